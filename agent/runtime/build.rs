@@ -27,14 +27,14 @@ fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     // With a different compiler, or without static libraries, fall back to dynamic linking.
     let Some(unwinder) = find(UNWINDER) else { return };
-    let folder = link_directory("unwinder", &[(UNWINDER, unwinder)]).expect("links in cargo's own folder");
-    println!("cargo::rustc-link-search=native={}", folder.display());
+    let directory = link_directory("unwinder", &[(UNWINDER, unwinder)]).expect("links in cargo's own directory");
+    println!("cargo::rustc-link-search=native={}", directory.display());
     println!("cargo::rustc-link-lib=static:+whole-archive,-bundle=gcc_eh");
     let found = LIBRARIES.map(|(name, library)| Some((name, find(library)?)));
     if let Some(found) = found.into_iter().collect::<Option<Vec<_>>>() {
-        let folder = link_directory("static", &found).expect("links in cargo's own folder");
+        let directory = link_directory("static", &found).expect("links in cargo's own directory");
         // `-lgcc` provides the arithmetic helpers that the C library needs.
-        let mut arguments = vec![format!("-L{}", folder.display()), "-static-pie".to_owned(), "-lgcc".to_owned()];
+        let mut arguments = vec![format!("-L{}", directory.display()), "-static-pie".to_owned(), "-lgcc".to_owned()];
         // All relocations are read at every start; packed ones take a twentieth of the space.
         if glibc().is_some_and(|version| version >= (2, 36)) {
             arguments.push("-Wl,-z,pack-relative-relocs".to_owned());
@@ -47,16 +47,16 @@ fn main() {
 }
 
 /// Creates a linker search directory with a symlink for each of the libraries.
-fn link_directory(folder: &str, libraries: &[(&str, PathBuf)]) -> io::Result<PathBuf> {
-    let folder = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets it")).join(folder);
-    if folder.exists() {
-        fs::remove_dir_all(&folder)?;
+fn link_directory(directory: &str, libraries: &[(&str, PathBuf)]) -> io::Result<PathBuf> {
+    let directory = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets it")).join(directory);
+    if directory.exists() {
+        fs::remove_dir_all(&directory)?;
     }
-    fs::create_dir_all(&folder)?;
+    fs::create_dir_all(&directory)?;
     for (name, path) in libraries {
-        symlink(path, folder.join(name))?;
+        symlink(path, directory.join(name))?;
     }
-    Ok(folder)
+    Ok(directory)
 }
 
 /// Asks the C compiler for the path of a library.

@@ -341,14 +341,14 @@ impl<R: Runtime> Reconciler<R> {
         if let Some(assignment) = wanted {
             local.facts.grace = assignment.spec.stop_grace_period;
         }
-        let footing = PlanContext {
+        let context = PlanContext {
             authoritative: self.current.authoritative,
             leased: self.leased.is_some_and(|until| until > BootTime::now()),
             partner,
         };
         let nothing = AssignmentSet::default();
         let wish = DesiredTask::of(set.as_deref().unwrap_or(&nothing), task);
-        let next = plan::next(task, wish, footing, local, Moment::now());
+        let next = plan::next(task, wish, context, local, Moment::now());
         if let Some(upkeep) = self.upkeep.get_mut(task) {
             upkeep.wake = next.wake;
         }

@@ -165,7 +165,7 @@ where
         let replay = Replay::new(body);
         let mut leadership = self.forward.leadership.clone();
         let mut give_up = Instant::now() + self.patience;
-        let mut trouble = None;
+        let mut problem = None;
         for _ in 0..MAX_TRIES {
             let Some(leader) = self.leader(&mut leadership, give_up).await else { break };
             let Some(body) = replay.body() else { break };
@@ -179,7 +179,7 @@ where
                 replay.forget();
                 return response;
             }
-            trouble = Some(response);
+            problem = Some(response);
             // The call may have been running for a long time before its leader was lost.
             if begun.elapsed() > LEADER_TIMEOUT {
                 give_up = Instant::now() + LEADER_TIMEOUT;
@@ -198,7 +198,7 @@ where
         {
             return self.here(Request::from_parts(parts, body)).await;
         }
-        trouble.unwrap_or_else(|| retry_safe(NO_LEADER).into_http())
+        problem.unwrap_or_else(|| retry_safe(NO_LEADER).into_http())
     }
 
     /// Whether this controller can serve the call as well as any other, now that no leader could be reached.

@@ -141,7 +141,7 @@ async fn attempt(
     }
     let scope = Scope::of(&parsed, recipe);
     let agents = Agents::open(&recipe.ssh)?;
-    let context = recipe.folder.as_ref().map(|folder| Context::open(folder, file.as_deref())).transpose()?;
+    let context = recipe.folder.as_ref().map(|directory| Context::open(directory, file.as_deref())).transpose()?;
     let listing = match context {
         Some(context) => Some(blocking(move || context.list()).await?),
         None => None,
@@ -249,12 +249,12 @@ async fn fetched(address: String, recipe: &BuildSpec) -> Result<(BuildSpec, Chec
 /// Returns the Dockerfile's text, its display name, and its path if it is a file.
 fn read(recipe: &BuildSpec) -> Result<(String, String, Option<PathBuf>), Error> {
     let file = match (&recipe.dockerfile, &recipe.folder) {
-        (_, Some(folder)) if !folder.is_dir() => {
-            return Err(Error::Refused(format!("the build context directory {} does not exist", folder.display())));
+        (_, Some(directory)) if !directory.is_dir() => {
+            return Err(Error::Refused(format!("the build context directory {} does not exist", directory.display())));
         }
         (Dockerfile::Text(text), _) => return Ok((text.clone(), "Dockerfile".to_owned(), None)),
         (Dockerfile::File(Some(file)), _) => file.clone(),
-        (Dockerfile::File(None), Some(folder)) => folder.join("Dockerfile"),
+        (Dockerfile::File(None), Some(directory)) => directory.join("Dockerfile"),
         (Dockerfile::File(None), None) => return Err(Error::Usage("specify the build context directory".to_owned())),
     };
     match input::read_file(&file, roster_dockerfile::MAX_BYTES) {

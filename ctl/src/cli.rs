@@ -125,7 +125,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    pub fn wishes(self) -> ConnectOptions {
+    pub fn options(self) -> ConnectOptions {
         let Self { endpoint, context, credentials, stale, request_timeout } = self;
         ConnectOptions {
             endpoints: endpoint,

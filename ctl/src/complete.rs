@@ -50,7 +50,7 @@ fn matching(current: &OsStr, names: impl IntoIterator<Item = String>) -> Vec<Com
 }
 
 /// The connection options in the partially typed command line.
-fn wishes() -> ConnectOptions {
+fn connect_options() -> ConnectOptions {
     let words: Vec<String> = std::env::args().skip_while(|word| word != "--").skip(2).collect();
     let option = |name: &str| {
         words.iter().enumerate().find_map(|(at, word)| match word.strip_prefix(name)? {
@@ -77,7 +77,7 @@ where
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return Vec::new() };
     let answer = runtime.block_on(async {
         let answered = async {
-            let transport = wishes().target().ok()?.connect_at_once().await.ok()?;
+            let transport = connect_options().target().ok()?.connect_at_once().await.ok()?;
             question(transport).await.ok()
         };
         // The timer must be created inside the runtime.

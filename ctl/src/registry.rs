@@ -49,9 +49,9 @@ fn key(registry: &str) -> &str {
 
 impl Logins {
     pub(crate) fn read() -> Result<Self, Error> {
-        let folder = env::var_os("DOCKER_CONFIG").map(PathBuf::from);
-        let folder = folder.or_else(|| Some(Path::new(&env::var_os("HOME")?).join(".docker")));
-        Self::at(folder.unwrap_or_default().join("config.json"))
+        let directory = env::var_os("DOCKER_CONFIG").map(PathBuf::from);
+        let directory = directory.or_else(|| Some(Path::new(&env::var_os("HOME")?).join(".docker")));
+        Self::at(directory.unwrap_or_default().join("config.json"))
     }
 
     fn at(path: PathBuf) -> Result<Self, Error> {
@@ -153,8 +153,8 @@ impl Logins {
 
     fn write(&self) -> Result<(), Error> {
         let cannot = |error| Error::io(format!("cannot write {}", self.path.display()), error);
-        if let Some(folder) = self.path.parent() {
-            fs::create_dir_all(folder).map_err(cannot)?;
+        if let Some(directory) = self.path.parent() {
+            fs::create_dir_all(directory).map_err(cannot)?;
         }
         let text = serde_json::to_string_pretty(&self.config).expect("it was JSON");
         atomic::write(&self.path, text.as_bytes(), 0o600, Durability::PowerCut).map_err(cannot)
@@ -208,8 +208,8 @@ mod tests {
 
     #[test]
     fn a_login_is_kept_as_docker_keeps_it_and_the_rest_stays() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("new/config.json");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("new/config.json");
         let logins = || Logins::at(path.clone()).unwrap();
         assert_eq!(logins().find("ghcr.io").unwrap(), None);
         logins().keep("ghcr.io", &login("ann", "a:b")).unwrap();
@@ -229,8 +229,8 @@ mod tests {
 
     #[test]
     fn a_malformed_file_is_reported_and_not_overwritten() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("config.json");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("config.json");
         fs::write(&path, "{").unwrap();
         assert!(Logins::at(path).unwrap_err().to_string().contains("config.json cannot be read"));
     }

@@ -27,8 +27,8 @@ fn rctl(arguments: &[&str]) -> (Option<i32>, String, String) {
 /// Uses the files whose errors the Compose reader's snapshots cover: the binary prints those errors and exits with 1.
 #[test]
 fn each_wrong_spec_is_refused_whole_by_the_binary() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../lib/compose/tests/bad");
-    let mut specs: Vec<_> = fs::read_dir(&folder)
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../lib/compose/tests/bad");
+    let mut specs: Vec<_> = fs::read_dir(&directory)
         .expect("the wrong specs")
         .map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned())
         .filter(|name| name.ends_with(".yaml"))
@@ -36,7 +36,7 @@ fn each_wrong_spec_is_refused_whole_by_the_binary() {
     specs.sort();
     assert!(specs.len() >= 30, "{} wrong specs", specs.len());
     for name in specs {
-        let file = folder.join(name).to_string_lossy().into_owned();
+        let file = directory.join(name).to_string_lossy().into_owned();
         for command in ["plan", "apply"] {
             let (code, stdout, stderr) = rctl(&[command, &file]);
             assert_eq!((code, stdout.as_str()), (Some(1), ""), "{command} {file}: {stderr}");
@@ -119,8 +119,8 @@ fn shells_complete_words_without_a_controller() {
 
 #[test]
 fn each_command_has_a_manual_page() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let pages = folder.path().join("man1");
+    let directory = tempfile::tempdir().expect("a temporary folder");
+    let pages = directory.path().join("man1");
     let (code, _, stderr) = rctl(&["man", &pages.to_string_lossy()]);
     assert_eq!(code, Some(0), "{stderr}");
     for (page, part) in [
@@ -136,14 +136,14 @@ fn each_command_has_a_manual_page() {
 /// A variable never overrides an option that names a cluster, and a variable that overrides a context causes a warning.
 #[test]
 fn another_cluster_than_the_one_that_was_named_is_never_spoken_to() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let at = |name: &str| format!("unix://{}/{name}.sock", folder.path().display());
+    let directory = tempfile::tempdir().expect("a temporary folder");
+    let at = |name: &str| format!("unix://{}/{name}.sock", directory.path().display());
     let run = |variable: &str, arguments: &[&str]| {
         let output = Command::new(RCTL)
             .args(arguments)
             .args(["--request-timeout", "0"])
             .env_clear()
-            .env("ROSTER_CONFIG", folder.path().join("config.yaml"))
+            .env("ROSTER_CONFIG", directory.path().join("config.yaml"))
             .env("ROSTER_ENDPOINT", variable)
             .output()
             .expect("rctl starts");
@@ -154,17 +154,17 @@ fn another_cluster_than_the_one_that_was_named_is_never_spoken_to() {
     assert_eq!(run("", &["context", "set", "shop", "--at", &shop]), "");
     assert!(run(&variable, &["--context", "lab", "ps"]).contains(&lab));
     assert!(run(&variable, &["--endpoint", &shop, "ps"]).contains(&shop));
-    let said = run(&variable, &["context", "use", "lab"]);
-    assert!(said.contains(&format!("ROSTER_ENDPOINT={variable} is set and overrides the context lab")), "{said}");
-    let said = run(&variable, &["ps"]);
+    let printed = run(&variable, &["context", "use", "lab"]);
+    assert!(printed.contains(&format!("ROSTER_ENDPOINT={variable} is set and overrides the context lab")), "{printed}");
+    let printed = run(&variable, &["ps"]);
     assert!(
-        said.contains("overrides the context lab") && said.contains(&format!("controller at {variable}")),
-        "{said}"
+        printed.contains("overrides the context lab") && printed.contains(&format!("controller at {variable}")),
+        "{printed}"
     );
-    let said = run("", &["ps"]);
-    assert!(!said.contains("warning") && said.contains(&format!("controller at {lab}")), "{said}");
-    let said = run("", &["--endpoint", &shop, "--context", "lab", "rm", "web"]);
-    assert!(said.contains("--context lab has no effect"), "{said}");
+    let printed = run("", &["ps"]);
+    assert!(!printed.contains("warning") && printed.contains(&format!("controller at {lab}")), "{printed}");
+    let printed = run("", &["--endpoint", &shop, "--context", "lab", "rm", "web"]);
+    assert!(printed.contains("--context lab has no effect"), "{printed}");
 }
 
 /// As when the output is redirected to a file on a full disk.
@@ -189,8 +189,8 @@ fn a_reader_that_goes_away_ends_rctl_quietly_and_a_controller_that_does_is_an_er
     let quietly = output.stderr.is_empty();
     assert!(output.status.signal() == Some(13) && quietly, "{output:?}");
 
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let socket = folder.path().join("controller.sock");
+    let directory = tempfile::tempdir().expect("a temporary folder");
+    let socket = directory.path().join("controller.sock");
     let listener = UnixListener::bind(&socket).expect("a socket of ours");
     // The thread runs until the test process exits.
     std::thread::spawn(move || listener.incoming().for_each(drop));

@@ -103,8 +103,8 @@ impl Error {
     }
 
     fn failed(command: &Command, output: &Output) -> Self {
-        let said = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes).trim().to_owned());
-        Self::Command { command: describe(command), stderr: said.join("\n").trim().to_owned() }
+        let printed = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes).trim().to_owned());
+        Self::Command { command: describe(command), stderr: printed.join("\n").trim().to_owned() }
     }
 
     fn unreadable(program: &'static str, source: serde_json::Error) -> Self {
@@ -339,8 +339,8 @@ impl Lab {
         if let Some(machine) = &host.machine {
             return machine.boot(&switch, host.address);
         }
-        for folder in [&host.run, &host.data] {
-            fs::create_dir_all(folder).map_err(Error::io("make", folder))?;
+        for directory in [&host.run, &host.data] {
+            fs::create_dir_all(directory).map_err(Error::io("make", directory))?;
         }
         let mounted =
             mount(Some("tmpfs"), &host.run, Some("tmpfs"), crate::cluster::RUN_MOUNT_FLAGS, Some("mode=0755"));
@@ -380,8 +380,8 @@ impl Lab {
             switch.unplug(&host.name)?;
         }
         host.kill_all()?;
-        for folder in [&host.run, &host.data] {
-            unmount_below(folder)?;
+        for directory in [&host.run, &host.data] {
+            unmount_below(directory)?;
         }
         remove_cgroups(&host.cgroup_parent)?;
         remove_cgroups(&host.builds_parent())?;
@@ -459,33 +459,33 @@ impl Lab {
     }
 }
 
-fn unmount_below(folder: &Path) -> Result<()> {
+fn unmount_below(directory: &Path) -> Result<()> {
     // In reverse order, because mounts may be stacked.
-    for point in leftovers::mount_points(folder).iter().rev() {
+    for point in leftovers::mount_points(directory).iter().rev() {
         umount2(point, MntFlags::MNT_DETACH).map_err(|error| Error::io("unmount", point)(error.into()))?;
     }
     Ok(())
 }
 
 fn remove_cgroups(parent: &str) -> Result<()> {
-    for folder in leftovers::cgroup_dirs(parent) {
+    for directory in leftovers::cgroup_dirs(parent) {
         let mut last = None;
-        let what = || format!("the cgroup {} to be empty", folder.display());
+        let what = || format!("the cgroup {} to be empty", directory.display());
         wait_until(what, || {
-            last = leftovers::remove_cgroup(&folder).err();
+            last = leftovers::remove_cgroup(&directory).err();
             // The kernel may still be removing the last processes.
             Ok(last.as_ref().is_none_or(|error| error.kind() != io::ErrorKind::ResourceBusy))
         })?;
         if let Some(error) = last {
-            return Err(Error::io("remove", &folder)(error));
+            return Err(Error::io("remove", &directory)(error));
         }
     }
     Ok(())
 }
 
 /// Uses rm(1), because containers create trees that are too deep for std. Mounted file systems are left alone.
-fn remove_tree(folder: &Path) -> Result<()> {
-    run(Command::new("rm").args(["-rf", "--one-file-system", "--"]).arg(folder)).map(drop)
+fn remove_tree(directory: &Path) -> Result<()> {
+    run(Command::new("rm").args(["-rf", "--one-file-system", "--"]).arg(directory)).map(drop)
 }
 
 pub(crate) fn wait_until(what: impl Fn() -> String, mut done: impl FnMut() -> Result<bool>) -> Result<()> {

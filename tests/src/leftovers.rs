@@ -23,10 +23,10 @@ pub fn of_containers(name: &str, agent_data: &Path, agent_run: &Path, netns: &Ne
     found.extend(mounts(agent_run));
     found.extend(links(netns).into_iter().filter(|link| link.contains("veth")));
     found.extend(mounts(&agent_data.join("containers")));
-    let folders = ["containers", "disks", "trash"].map(|name| agent_data.join(name));
-    let folders = folders.into_iter().chain(["tasks", "netns", "trash"].map(|name| agent_run.join(name)));
-    for folder in folders.chain(hierarchies().map(|hierarchy| hierarchy.join(name))) {
-        for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+    let directories = ["containers", "disks", "trash"].map(|name| agent_data.join(name));
+    let directories = directories.into_iter().chain(["tasks", "netns", "trash"].map(|name| agent_run.join(name)));
+    for directory in directories.chain(hierarchies().map(|hierarchy| hierarchy.join(name))) {
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             let path = entry.path();
             // In a cgroup directory, only subdirectories are leftovers.
             if path.is_dir() || !path.starts_with("/sys") {
@@ -89,8 +89,8 @@ pub fn cgroup_dirs(name: &str) -> Vec<PathBuf> {
 }
 
 /// Removes a cgroup and its descendants.
-pub fn remove_cgroup(folder: &Path) -> io::Result<()> {
-    let entries = match fs::read_dir(folder) {
+pub fn remove_cgroup(directory: &Path) -> io::Result<()> {
+    let entries = match fs::read_dir(directory) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error),
@@ -101,7 +101,7 @@ pub fn remove_cgroup(folder: &Path) -> io::Result<()> {
             remove_cgroup(&entry.path())?;
         }
     }
-    match fs::remove_dir(folder) {
+    match fs::remove_dir(directory) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }

@@ -20,14 +20,14 @@ pub fn until<T, E: Debug>(what: &str, mut look: impl FnMut() -> Result<T, E>) ->
 }
 
 #[track_caller]
-pub fn within<T, E: Debug>(patience: Duration, what: &str, mut look: impl FnMut() -> Result<T, E>) -> T {
-    let deadline = Instant::now() + patience;
+pub fn within<T, E: Debug>(timeout: Duration, what: &str, mut look: impl FnMut() -> Result<T, E>) -> T {
+    let deadline = Instant::now() + timeout;
     let mut pause = *BACKOFF.start();
     loop {
         match look() {
             Ok(found) => return found,
             Err(last) if Instant::now() >= deadline => {
-                panic!("waited {patience:?} for {what}; last seen: {last:#?}")
+                panic!("waited {timeout:?} for {what}; last seen: {last:#?}")
             }
             Err(_) => std::thread::sleep(pause),
         }

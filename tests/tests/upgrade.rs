@@ -106,8 +106,8 @@ fn no_container_restarts_and_nothing_fails_while_each_host_is_upgraded() {
     assert_eq!(before.len(), HOSTS.len());
 
     upgrade_under_load(&trial, 8080);
-    let said = apply_today(&trial, &trial.spec_file());
-    assert_eq!(web(&trial), before, "a container was restarted:\n{said}");
+    let output = apply_today(&trial, &trial.spec_file());
+    assert_eq!(web(&trial), before, "a container was restarted:\n{output}");
 
     // The current agents can exec into, read the logs of and replace containers that the old agents started.
     let name = format!("u/web.{}", "h2");
@@ -144,8 +144,8 @@ fn a_stateful_stack_keeps_its_containers_and_data() {
     let before = tasks();
 
     upgrade_under_load(&trial, 8090);
-    let said = apply_today(&trial, &file);
-    assert!(said.contains("Nothing to do"), "{said}");
+    let output = apply_today(&trial, &file);
+    assert!(output.contains("Nothing to do"), "{output}");
     assert_eq!(tasks(), before, "a container was restarted, or a job ran again");
 
     // New containers get the old data, secrets and image, also those of an earlier revision.

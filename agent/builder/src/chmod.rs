@@ -135,8 +135,8 @@ mod tests {
 
     #[test]
     fn modes_come_out_as_with_chmod() {
-        let folder = tempfile::tempdir().unwrap();
-        let (file, dir) = (folder.path().join("file"), folder.path().join("dir"));
+        let directory = tempfile::tempdir().unwrap();
+        let (file, dir) = (directory.path().join("file"), directory.path().join("dir"));
         fs::write(&file, "").unwrap();
         fs::create_dir(&dir).unwrap();
         let texts =

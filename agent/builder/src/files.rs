@@ -35,7 +35,7 @@ impl Build {
         let stage = match source {
             Source::Context => return self.context("").await,
             Source::Named(name) => return self.context(name).await,
-            Source::Stage(stage) => self.stage(*stage).await.map_err(|trouble| trouble.message)?,
+            Source::Stage(stage) => self.stage(*stage).await.map_err(|problem| problem.message)?,
             Source::Image(name) => self.image(name).await?,
         };
         let layers = stage.layers.iter().rev().map(|layer| self.building.path(layer)).collect();

@@ -110,7 +110,7 @@ pub(super) async fn build(
             build.clearing.finish().await;
             said
         }
-        Err(trouble) => Err(trouble),
+        Err(failure) => Err(failure),
     };
     let last = match said {
         Ok(result) => Event::Result(result),

@@ -42,7 +42,7 @@ pub trait Runtime: Send + Sync + 'static {
     fn start(
         &self,
         assignment: &Assignment,
-        legs: &[NetworkEndpoint],
+        endpoints: &[NetworkEndpoint],
     ) -> impl Future<Output = Result<Started, RuntimeError>> + Send;
 
     /// Resolves when the container no longer waits for a client to attach, at once if it is not waiting.

@@ -251,8 +251,8 @@ impl LinuxRuntime {
 
     /// Sets up stack DNS for a host-network task, and returns the DNS server's address. A failure is only logged,
     /// because the task can run without it.
-    async fn welcome(&self, assignment: &Assignment, legs: &[NetworkEndpoint]) -> Option<Ipv4Addr> {
-        let (task, leg) = (&assignment.task, legs.first()?);
+    async fn welcome(&self, assignment: &Assignment, endpoints: &[NetworkEndpoint]) -> Option<Ipv4Addr> {
+        let (task, leg) = (&assignment.task, endpoints.first()?);
         if let Err(error) = self.network.welcome(task, assignment.service.stack.as_str(), leg).await {
             tracing::warn!(%task, "it will not be able to resolve the service names of its stack: {}", Chain(&error));
             return None;
@@ -263,16 +263,18 @@ impl LinuxRuntime {
     async fn attach(
         &self,
         assignment: &Assignment,
-        legs: &[NetworkEndpoint],
+        endpoints: &[NetworkEndpoint],
     ) -> Result<Option<Attachment>, RuntimeError> {
         let (task, spec) = (&assignment.task, &assignment.spec);
         let attached = match spec.network {
             NetworkMode::Host | NetworkMode::None | NetworkMode::Service(_) => return Ok(None),
             NetworkMode::Bridge if assignment.addresses.is_empty() => self.network.attach(task).await,
-            NetworkMode::Bridge if legs.len() < assignment.addresses.len() => {
+            NetworkMode::Bridge if endpoints.len() < assignment.addresses.len() => {
                 Err(NetworkError::UnknownNetwork { task: task.clone() })
             }
-            NetworkMode::Bridge => self.network.join(task, assignment.service.stack.as_str(), legs, &spec.names).await,
+            NetworkMode::Bridge => {
+                self.network.join(task, assignment.service.stack.as_str(), endpoints, &spec.names).await
+            }
         };
         attached.map(Some).map_err(|error| no_network("connect it to the network", &error))
     }
@@ -299,16 +301,16 @@ impl Runtime for LinuxRuntime {
         Ok(prepared)
     }
 
-    async fn start(&self, assignment: &Assignment, legs: &[NetworkEndpoint]) -> Result<Started, RuntimeError> {
+    async fn start(&self, assignment: &Assignment, endpoints: &[NetworkEndpoint]) -> Result<Started, RuntimeError> {
         let image = self.image(&assignment.spec).await?;
         self.ports_are_free(assignment).await?;
-        let attachment = self.attach(assignment, legs).await?;
+        let attachment = self.attach(assignment, endpoints).await?;
         let servers = self.network.resolv_conf().map_err(|error| no_network("find DNS servers", &error))?;
         let resolv_conf =
-            servers.text(&assignment.spec.names, (!legs.is_empty()).then_some(roster_agent_network::dns::ADDRESS));
-        let addresses: Vec<Ipv4Addr> = match (&attachment, legs) {
+            servers.text(&assignment.spec.names, (!endpoints.is_empty()).then_some(roster_agent_network::dns::ADDRESS));
+        let addresses: Vec<Ipv4Addr> = match (&attachment, endpoints) {
             (Some(attachment), []) => vec![attachment.address],
-            _ => legs.iter().map(|leg| leg.address).collect(),
+            _ => endpoints.iter().map(|leg| leg.address).collect(),
         };
         let partner = self.containers.generated_files(assignment)?;
         let network = match (&attachment, &assignment.spec.network) {
@@ -318,7 +320,9 @@ impl Runtime for LinuxRuntime {
                 host: attachment.host,
                 resolv_conf: &resolv_conf,
             },
-            (None, NetworkMode::Host) => bundle::Network::Host { name_server: self.welcome(assignment, legs).await },
+            (None, NetworkMode::Host) => {
+                bundle::Network::Host { name_server: self.welcome(assignment, endpoints).await }
+            }
             (None, NetworkMode::None | NetworkMode::Bridge) => bundle::Network::None,
             (None, NetworkMode::Service(_)) => {
                 let (files, hostname) = partner.as_ref().ok_or_else(severed)?;

@@ -93,9 +93,9 @@ impl Import {
             self.pinned.push(chain);
             self.store.pin(chain)
         });
-        if let (Some(_), Some(journey)) = (known, &image.journey) {
+        if let (Some(_), Some(inflight)) = (known, &image.journey) {
             let layer = Content::of(self.path_of(chain), self.recipe_at(chain), image.next_diff());
-            journey.reach(image.layers.len(), Layer::Here(layer));
+            inflight.reach(image.layers.len(), Layer::Here(layer));
         }
         image.layers.extend(known);
         known.is_some()
@@ -162,11 +162,11 @@ impl Import {
         let recipe = recipe_of(target);
         let recorder = Recorder::create(&recipe, growth.clone());
         let recorder = recorder.map_err(|error| ImageError::io("write", &recipe, error))?;
-        if let Some(journey) = &image.journey {
+        if let Some(inflight) = &image.journey {
             let chain = image.next_chain();
             let place = (self.store.recipe_path(chain), self.store.layer_path(chain));
             let growing = PartialLayer { growth: growth.clone(), aside: (recipe, target.to_owned()), place };
-            journey.reach(image.layers.len(), Layer::Growing(Arc::new(growing)));
+            inflight.reach(image.layers.len(), Layer::Growing(Arc::new(growing)));
         }
         let found = unpack::unpack(input, place, target, &lowers, &mut self.budget, limits, Some(recorder))?;
         let mismatch = |what: &str, expected: Digest, found: Digest| ImageError::DigestMismatch {
@@ -297,8 +297,8 @@ impl Pending {
 
 impl Drop for Pending {
     fn drop(&mut self) {
-        if let Some(journey) = &self.journey {
-            journey.lose();
+        if let Some(inflight) = &self.journey {
+            inflight.lose();
         }
     }
 }

@@ -47,9 +47,9 @@ pub(super) enum Layer {
 impl PendingImage {
     pub(super) fn begin(&self, config: &[u8], names: &[Name], layers: usize) -> Arc<InflightImage> {
         let head = Head { config: config.to_vec(), names: names.iter().map(ToString::to_string).collect(), layers };
-        let journey = Arc::new(InflightImage { head, layers: watch::Sender::default() });
-        self.0.send_replace(Some(journey.clone()));
-        journey
+        let inflight = Arc::new(InflightImage { head, layers: watch::Sender::default() });
+        self.0.send_replace(Some(inflight.clone()));
+        inflight
     }
 
     pub(super) fn watch(&self) -> watch::Receiver<Option<Arc<InflightImage>>> {

@@ -297,9 +297,9 @@ impl Network {
         rules.loaded6 = None;
         rules.ports = None;
         rules.hosts = None;
-        let has_six = Netfilter::open().and_then(|socket| nft::has_table(&socket, IPV6, &self.config.table));
-        let removed = match has_six {
-            Ok(has_six) => nft::load(&self.scope.removal(has_six)).await,
+        let has_ipv6 = Netfilter::open().and_then(|socket| nft::has_table(&socket, IPV6, &self.config.table));
+        let removed = match has_ipv6 {
+            Ok(has_ipv6) => nft::load(&self.scope.removal(has_ipv6)).await,
             Err(error) => Err(NftError::Kernel(error)),
         };
         errors.extend(removed.map_err(|source| self.rules_error(source)).err());

@@ -58,10 +58,10 @@ impl Network {
     }
 
     /// Allows only these hosts to send to the tunnel.
-    pub(super) async fn allow_tunnel_hosts(&self, beyond: &RemoteHosts) -> Result<(), NetworkError> {
+    pub(super) async fn allow_tunnel_hosts(&self, remote_hosts: &RemoteHosts) -> Result<(), NetworkError> {
         let mut rules = self.rules.lock().await;
-        let is_needed = beyond.own.is_some() || rules.hosts.is_some();
-        let hosts = TunnelPeers { port: beyond.port, hosts: beyond.hosts.keys().copied().collect() };
+        let is_needed = remote_hosts.own.is_some() || rules.hosts.is_some();
+        let hosts = TunnelPeers { port: remote_hosts.port, hosts: remote_hosts.hosts.keys().copied().collect() };
         if !is_needed || rules.hosts.as_ref() == Some(&hosts) {
             return Ok(());
         }

@@ -125,8 +125,8 @@ impl Network {
     pub(super) async fn search(&self, silent: Option<String>) -> Result<(), NetworkError> {
         let mut found: Vec<String> = silent.into_iter().collect();
         let others = self.others().await?;
-        let has_six = self.has_ipv6_networks().await;
-        for barrier in others.barriers.into_iter().filter(|barrier| has_six || !barrier.six) {
+        let has_ipv6 = self.has_ipv6_networks().await;
+        for barrier in others.barriers.into_iter().filter(|barrier| has_ipv6 || !barrier.six) {
             found.push(format!(
                 "the firewall of this host drops {} ({}); to allow it: {}",
                 barrier.drops, barrier.chain, barrier.remedy
@@ -166,9 +166,9 @@ impl Network {
         if found.is_empty() && !former.is_empty() {
             info!("all network warnings of this host are resolved");
         }
-        self.obstacles.send_if_modified(|obstacles| {
-            let is_new = *obstacles != found;
-            *obstacles = found;
+        self.obstacles.send_if_modified(|warnings| {
+            let is_new = *warnings != found;
+            *warnings = found;
             is_new
         });
         Ok(())

@@ -232,15 +232,15 @@ impl Network {
             (Ok(()), Some(_)) => routing.trouble = None,
             (Err(error), Some(own)) => {
                 let why = Chain(&error).to_string();
-                if routing.trouble.as_ref().is_none_or(|trouble| trouble.why != why) {
+                if routing.trouble.as_ref().is_none_or(|problem| problem.why != why) {
                     warn!("this host's containers cannot communicate with those on other hosts: {why}");
                 }
                 routing.trouble = Some(Trouble { own, port, encrypted, why });
             }
             // The controller sends no tunnel address while this host reports that it cannot use the tunnel.
             (_, None) => {
-                if let Some(trouble) = &mut routing.trouble {
-                    (trouble.port, trouble.encrypted) = (port, encrypted);
+                if let Some(problem) = &mut routing.trouble {
+                    (problem.port, problem.encrypted) = (port, encrypted);
                 }
             }
         }
@@ -249,8 +249,8 @@ impl Network {
 
     /// Retries opening the tunnel. The cause of the failure may be gone: a module was loaded, or a port was freed.
     async fn retry_tunnel(&self, routing: &mut Routing) -> Result<(), NetworkError> {
-        let Routing { router: Some(router), trouble: Some(trouble), .. } = routing else { return Ok(()) };
-        let Ok(tunnel) = self.open_tunnel(router, trouble.own, trouble.port, trouble.encrypted).await else {
+        let Routing { router: Some(router), trouble: Some(problem), .. } = routing else { return Ok(()) };
+        let Ok(tunnel) = self.open_tunnel(router, problem.own, problem.port, problem.encrypted).await else {
             return Ok(());
         };
         router.tunnel = Some(tunnel);
@@ -282,8 +282,8 @@ impl Network {
                     Some(known) => known.to(&rules),
                     None => {
                         // An earlier agent may have had networks with IPv6.
-                        let has_six = nft::has_table(&router.netfilter, IPV6, rules::TABLE);
-                        rules.full(has_six.map_err(|error| failed(nft::NftError::Kernel(error)))?)
+                        let has_ipv6 = nft::has_table(&router.netfilter, IPV6, rules::TABLE);
+                        rules.full(has_ipv6.map_err(|error| failed(nft::NftError::Kernel(error)))?)
                     }
                 };
                 nft::load_within(&router.netns.file, &text).await.map_err(failed)?;
@@ -291,8 +291,8 @@ impl Network {
             // Scan conntrack only if necessary: that is slow on a host with a large table.
             if known.is_none_or(|known| known.makes_flows_stale(&rules)) {
                 let (netfilter, rules) = (router.netfilter.clone(), rules.clone());
-                let has_six = router.six.is_some();
-                delete_flows(move || conntrack::end(&netfilter, has_six, |flow| rules.is_stale_flow(flow))).await;
+                let has_ipv6 = router.six.is_some();
+                delete_flows(move || conntrack::end(&netfilter, has_ipv6, |flow| rules.is_stale_flow(flow))).await;
             }
         }
         router.loaded = Some((generation()?, rules));

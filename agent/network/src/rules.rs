@@ -166,9 +166,9 @@ add rule ip {table} tunnel_output ip protocol udp udp dport {port} ip daddr @hos
         )
     }
 
-    /// A batch that removes the table whether or not it exists, and the IPv6 table if `has_six`.
-    pub(super) fn removal(&self, has_six: bool) -> String {
-        let six = if has_six { format!("delete table ip6 {}\n", self.table) } else { String::new() };
+    /// A batch that removes the table whether or not it exists, and the IPv6 table if `has_ipv6`.
+    pub(super) fn removal(&self, has_ipv6: bool) -> String {
+        let six = if has_ipv6 { format!("delete table ip6 {}\n", self.table) } else { String::new() };
         format!("add table ip {0}\ndelete table ip {0}\n{six}", self.table)
     }
 

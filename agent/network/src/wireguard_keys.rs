@@ -93,8 +93,9 @@ impl Keys {
 
     /// Generates the next key if a rotation is due and all hosts would receive it. A host that missed it would lose its
     /// connection to this one.
-    fn prepare(&mut self, beyond: &RemoteHosts) -> io::Result<()> {
-        let is_heard = beyond.own_key == Some(self.current.public) && beyond.hosts.values().all(|host| !host.silent);
+    fn prepare(&mut self, remote_hosts: &RemoteHosts) -> io::Result<()> {
+        let is_heard =
+            remote_hosts.own_key == Some(self.current.public) && remote_hosts.hosts.values().all(|host| !host.silent);
         if self.next.is_none()
             && is_heard
             && self.file.metadata()?.modified()?.elapsed().is_ok_and(|age| age > KEY_LIFETIME)
@@ -106,8 +107,8 @@ impl Keys {
 
     /// Whether the other hosts have received the next key, or may have: a controller of an earlier release does not
     /// report that.
-    fn is_next_known(&self, beyond: &RemoteHosts) -> bool {
-        self.next.is_some() && beyond.own.is_some() && beyond.own_key != Some(self.current.public)
+    fn is_next_known(&self, remote_hosts: &RemoteHosts) -> bool {
+        self.next.is_some() && remote_hosts.own.is_some() && remote_hosts.own_key != Some(self.current.public)
     }
 
     fn advance(&mut self) -> io::Result<()> {
@@ -167,20 +168,20 @@ impl Keyring {
     }
 
     /// The first step of a key rotation, if one is due.
-    pub(super) fn announce_next_key(&self, beyond: &RemoteHosts) -> Result<(), NetworkError> {
+    pub(super) fn announce_next_key(&self, remote_hosts: &RemoteHosts) -> Result<(), NetworkError> {
         if self.session.borrow().is_none_or(|since| since.elapsed() < SETTLED) {
             return Ok(());
         }
         let mut keys = self.keys();
         let Some(keys) = keys.as_mut() else { return Ok(()) };
-        keys.prepare(beyond).map_err(NetworkError::file("renew", &self.path))?;
+        keys.prepare(remote_hosts).map_err(NetworkError::file("renew", &self.path))?;
         self.announced.send_replace(Some(keys.announced()));
         Ok(())
     }
 
     /// The second step of a key rotation, once the controller has distributed the next key.
-    pub(super) async fn use_next_key(&self, beyond: &RemoteHosts) -> Result<(), NetworkError> {
-        if !self.keys().as_ref().is_some_and(|keys| keys.is_next_known(beyond)) {
+    pub(super) async fn use_next_key(&self, remote_hosts: &RemoteHosts) -> Result<(), NetworkError> {
+        if !self.keys().as_ref().is_some_and(|keys| keys.is_next_known(remote_hosts)) {
             return Ok(());
         }
         tokio::time::sleep(HEAD_START).await;
@@ -233,9 +234,9 @@ mod tests {
         assert_eq!([keys.announced(), open().announced()], [first; 2], "it is young");
 
         keys.file.set_modified(SystemTime::now() - KEY_LIFETIME * 2).unwrap();
-        for beyond in [told(Some(first), true), told(None, false)] {
-            keys.prepare(&beyond).unwrap();
-            assert_eq!(keys.announced(), first, "{beyond:?}");
+        for remote_hosts in [told(Some(first), true), told(None, false)] {
+            keys.prepare(&remote_hosts).unwrap();
+            assert_eq!(keys.announced(), first, "{remote_hosts:?}");
         }
         keys.prepare(&told(Some(first), false)).unwrap();
         let second = keys.announced();

@@ -88,9 +88,9 @@ impl Channel {
 
     /// Connects to the process that listens on this socket; `None` if none does.
     pub fn to(dir: &Path, name: &str) -> io::Result<Option<Self>> {
-        let folder = File::open(dir)?;
+        let directory = File::open(dir)?;
         let socket = seqpacket()?;
-        match connect(socket.as_raw_fd(), &address_in(&folder, name)?) {
+        match connect(socket.as_raw_fd(), &address_in(&directory, name)?) {
             Ok(()) => Ok(Some(Self(socket))),
             Err(nix::Error::ENOENT | nix::Error::ECONNREFUSED) => Ok(None),
             Err(error) => Err(error.into()),
@@ -229,9 +229,9 @@ pub struct Listener(OwnedFd);
 
 impl Listener {
     pub fn bind(dir: &Path, name: &str) -> io::Result<Self> {
-        let folder = File::open(dir)?;
+        let directory = File::open(dir)?;
         let socket = seqpacket()?;
-        bind(socket.as_raw_fd(), &address_in(&folder, name)?)?;
+        bind(socket.as_raw_fd(), &address_in(&directory, name)?)?;
         listen(&socket, Backlog::new(1)?)?;
         Ok(Self(socket))
     }
@@ -252,8 +252,8 @@ fn seqpacket() -> io::Result<OwnedFd> {
 }
 
 /// Works for a directory path of any length: a socket address holds only 107 bytes, unix(7).
-fn address_in(folder: &File, name: &str) -> io::Result<UnixAddr> {
-    Ok(UnixAddr::new(format!("/proc/self/fd/{}/{name}", folder.as_raw_fd()).as_str())?)
+fn address_in(directory: &File, name: &str) -> io::Result<UnixAddr> {
+    Ok(UnixAddr::new(format!("/proc/self/fd/{}/{name}", directory.as_raw_fd()).as_str())?)
 }
 
 fn received(messages: impl Iterator<Item = ControlMessageOwned>) -> Option<OwnedFd> {

@@ -72,8 +72,8 @@ impl Watchers {
     pub(crate) fn listen(bundle: &BundleDir) -> io::Result<Self> {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let listener = socket(AddressFamily::Unix, SockType::SeqPacket, flags, None)?;
-        let folder = File::open(&bundle.0)?;
-        bind(listener.as_raw_fd(), &address_in(&folder)?)?;
+        let directory = File::open(&bundle.0)?;
+        bind(listener.as_raw_fd(), &address_in(&directory)?)?;
         listen(&listener, Backlog::new(8)?)?;
         Ok(Self { listener, all: Vec::new(), has_ended: false })
     }
@@ -229,6 +229,6 @@ fn send_input_fd(socket: &OwnedFd, streams: &Streams) -> nix::Result<()> {
 }
 
 /// Works for a directory path of any length: a socket address holds only 107 bytes, unix(7).
-pub fn address_in(folder: &File) -> io::Result<UnixAddr> {
-    Ok(UnixAddr::new(format!("/proc/self/fd/{}/{SOCKET}", folder.as_raw_fd()).as_str())?)
+pub fn address_in(directory: &File) -> io::Result<UnixAddr> {
+    Ok(UnixAddr::new(format!("/proc/self/fd/{}/{SOCKET}", directory.as_raw_fd()).as_str())?)
 }

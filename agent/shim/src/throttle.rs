@@ -58,8 +58,8 @@ pub enum OrderError {
 
 /// Sends a request from the agent to the shim, and blocks until it is done.
 pub fn order(bundle: &BundleDir, order: &Order) -> Result<(), OrderError> {
-    let folder = fs::File::open(&bundle.0)?;
-    let mut shim = UnixStream::connect(address(&folder)).map_err(|error| match error.kind() {
+    let directory = fs::File::open(&bundle.0)?;
+    let mut shim = UnixStream::connect(address(&directory)).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => OrderError::Earlier,
         _ => error.into(),
     })?;
@@ -70,8 +70,8 @@ pub fn order(bundle: &BundleDir, order: &Order) -> Result<(), OrderError> {
 }
 
 /// Works for a directory path of any length: a socket address holds only 107 bytes, unix(7).
-fn address(folder: &fs::File) -> PathBuf {
-    Path::new("/proc/self/fd").join(folder.as_raw_fd().to_string()).join(SOCKET)
+fn address(directory: &fs::File) -> PathBuf {
+    Path::new("/proc/self/fd").join(directory.as_raw_fd().to_string()).join(SOCKET)
 }
 
 fn send_message(to: &mut UnixStream, what: &impl Serialize) -> io::Result<()> {

@@ -164,7 +164,7 @@ impl Local {
                     // The partly created container is removed before the next attempt.
                     self.phase = Some(Phase::Broken);
                 }
-                let failures = self.facts.troubles.get(&verb).map_or(0, |trouble| trouble.failures) + 1;
+                let failures = self.facts.troubles.get(&verb).map_or(0, |problem| problem.failures) + 1;
                 let retry_at = now.plus(RETRY.delay(failures, jitter));
                 let (cause, transient) = (error.cause.clone(), error.transient);
                 self.facts.troubles.insert(verb, Trouble { cause, transient, failures, retry_at });
@@ -257,8 +257,8 @@ impl Facts {
     pub fn fatal(&self) -> Option<&Trouble> {
         [(Verb::Prepare, PREPARE_TRIES), (Verb::Start, START_TRIES)].into_iter().find_map(|(verb, tries)| {
             // A task waits for its volume's data, regardless of its restart policy.
-            let trouble = self.troubles.get(&verb).filter(|it| !matches!(it.cause, Cause::VolumeMissing { .. }));
-            trouble.filter(|trouble| !trouble.transient || trouble.failures >= tries)
+            let problem = self.troubles.get(&verb).filter(|it| !matches!(it.cause, Cause::VolumeMissing { .. }));
+            problem.filter(|problem| !problem.transient || problem.failures >= tries)
         })
     }
 }
@@ -302,12 +302,12 @@ fn underway(assignment: &Assignment, facts: &Facts, now: BootTime) -> Option<Tas
         (None, Some(since)) => (TaskState::Preparing, since, Verb::Prepare),
         (None, None) => return None,
     };
-    let trouble = facts.troubles.get(&verb).map(|trouble| trouble.cause.clone());
-    if trouble.is_none() && now < since.boot.plus(REPORT_DELAY) {
+    let problem = facts.troubles.get(&verb).map(|problem| problem.cause.clone());
+    if problem.is_none() && now < since.boot.plus(REPORT_DELAY) {
         return None;
     }
     let pulling = (verb == Verb::Prepare).then(|| Cause::Pulling { image: assignment.spec.image.clone() });
-    Some(TaskStatus { cause: trouble.or(pulling), ..TaskStatus::new(state, since.wall) })
+    Some(TaskStatus { cause: problem.or(pulling), ..TaskStatus::new(state, since.wall) })
 }
 
 /// The final status of a task whose container has exited.
@@ -348,13 +348,13 @@ pub fn lost_status(facts: &Facts, now: Moment) -> TaskStatus {
 }
 
 /// The final status of a task whose container could not be created.
-pub fn failed_status(trouble: &Trouble, facts: &Facts, now: Timestamp) -> TaskStatus {
-    let state = match trouble.cause {
+pub fn failed_status(problem: &Trouble, facts: &Facts, now: Timestamp) -> TaskStatus {
+    let state = match problem.cause {
         Cause::ImageUnavailable { .. } | Cause::Impossible { .. } | Cause::NotRun { .. } => TaskState::Rejected,
         Cause::Stopped { .. } => TaskState::Shutdown,
         _ => TaskState::Failed,
     };
-    last_status(state, trouble.cause.clone(), now, facts)
+    last_status(state, problem.cause.clone(), now, facts)
 }
 
 pub fn last_status(state: TaskState, cause: Cause, at: Timestamp, facts: &Facts) -> TaskStatus {

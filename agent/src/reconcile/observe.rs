@@ -73,7 +73,7 @@ impl<R: Runtime> Reconciler<R> {
             Ok(_) => {}
             Err(error) => {
                 self.parts.metrics.step_failed(verb.as_str());
-                let failures = local.facts.troubles.get(&verb).map_or(1, |trouble| trouble.failures);
+                let failures = local.facts.troubles.get(&verb).map_or(1, |problem| problem.failures);
                 if failures == 1 {
                     warn!(%task, step = %verb, "{}", Chain(error));
                 } else {

@@ -104,8 +104,8 @@ pub fn plan(view: View<'_>) -> Plan {
     let ids: BTreeSet<&TaskId> = set.tasks.keys().chain(view.tasks.keys()).collect();
     for id in ids {
         let local = view.tasks.get(id).unwrap_or(&nothing);
-        let footing = PlanContext { partner: Partner::of(set.tasks.get(id), view.tasks), ..view.footing };
-        let next = next(id, DesiredTask::of(set, id), footing, local, view.now);
+        let context = PlanContext { partner: Partner::of(set.tasks.get(id), view.tasks), ..view.footing };
+        let next = next(id, DesiredTask::of(set, id), context, local, view.now);
         plan.steps.extend(next.step);
         plan.wake = earlier(plan.wake, next.wake);
     }
@@ -144,26 +144,26 @@ impl<'a> DesiredTask<'a> {
 }
 
 /// The next step of one task.
-pub fn next(task: &TaskId, wish: DesiredTask<'_>, footing: PlanContext, local: &Local, now: Moment) -> Next {
+pub fn next(task: &TaskId, wish: DesiredTask<'_>, context: PlanContext, local: &Local, now: Moment) -> Next {
     let facts = &local.facts;
     let wanted = wish.assignment;
     if let Some((verb, since)) = facts.busy {
         let over = match wanted {
             Some(assignment) => assignment.desired != Desired::Run,
-            None => footing.authoritative,
+            None => context.authoritative,
         };
         let over = over || matches!(local.phase, Some(Phase::Ended(_) | Phase::Broken));
         return while_busy(task, over, verb, since, now);
     }
     let step = match wanted {
-        None if !footing.authoritative => return Next::default(),
+        None if !context.authoritative => return Next::default(),
         None => unwanted(task, wish.kept, local, now),
         Some(_) if facts.outcome.is_some() => settled(task, local, now),
-        Some(assignment) => toward(assignment, wish.networks, footing, local, now),
+        Some(assignment) => toward(assignment, wish.networks, context, local, now),
     };
     match step {
         Turn::Step(step) => match facts.troubles.get(&step.verb()) {
-            Some(trouble) if now.boot < trouble.retry_at => Next { step: None, wake: Some(trouble.retry_at) },
+            Some(error) if now.boot < error.retry_at => Next { step: None, wake: Some(error.retry_at) },
             _ => Next { step: Some(step), wake: None },
         },
         Turn::Wait(until) => Next { step: None, wake: until },
@@ -219,7 +219,7 @@ fn settled(task: &TaskId, local: &Local, now: Moment) -> Turn {
     }
 }
 
-fn toward(assignment: &Assignment, networks: &Networks, footing: PlanContext, local: &Local, now: Moment) -> Turn {
+fn toward(assignment: &Assignment, networks: &Networks, context: PlanContext, local: &Local, now: Moment) -> Turn {
     let facts = &local.facts;
     let task = assignment.task.clone();
     let grace = assignment.spec.stop_grace_period;
@@ -231,7 +231,7 @@ fn toward(assignment: &Assignment, networks: &Networks, footing: PlanContext, lo
         (Some(Phase::Ended(ended)), told) => settle(task, local::ended_status(told, facts, ended)),
         (Some(Phase::Running(_)), Some(reason)) => stop(task, Why::Told(reason.clone()), grace, facts, now),
         (Some(Phase::Running(_)), None) if facts.unhealthy.is_some() => stop(task, Why::Unhealthy, grace, facts, now),
-        (Some(Phase::Running(_)), None) if footing.partner == Partner::Gone => {
+        (Some(Phase::Running(_)), None) if context.partner == Partner::Gone => {
             stop(task, Why::Told(StopReason::Severed), grace, facts, now)
         }
         (Some(Phase::Running(_)), None) if assignment.paused != facts.frozen => pause(assignment, facts, now),
@@ -239,24 +239,24 @@ fn toward(assignment: &Assignment, networks: &Networks, footing: PlanContext, lo
         (Some(Phase::Broken | Phase::Kept) | None, Some(reason)) => settle(task, stopped_status(reason, facts, now)),
         (Some(Phase::Kept), None) => settle(task, local::lost_status(facts, now)),
         (Some(Phase::Broken) | None, None) if facts.started.is_some() => settle(task, local::lost_status(facts, now)),
-        (Some(Phase::Broken) | None, None) if footing.partner == Partner::Gone => {
+        (Some(Phase::Broken) | None, None) if context.partner == Partner::Gone => {
             settle(task, stopped_status(&StopReason::Severed, facts, now))
         }
         (Some(Phase::Broken) | None, None) => match facts.fatal() {
-            Some(trouble) => settle(task, local::failed_status(trouble, facts, now.wall)),
-            None => make(assignment, networks, footing, local),
+            Some(error) => settle(task, local::failed_status(error, facts, now.wall)),
+            None => make(assignment, networks, context, local),
         },
     }
 }
 
-fn make(assignment: &Assignment, networks: &Networks, footing: PlanContext, local: &Local) -> Turn {
+fn make(assignment: &Assignment, networks: &Networks, context: PlanContext, local: &Local) -> Turn {
     Turn::Step(match (&local.phase, &local.facts.prepared) {
         (Some(_), _) => Step::Remove { task: assignment.task.clone() },
         (None, None) => Step::Prepare { assignment: assignment.clone() },
         // A new lease triggers another plan.
-        (None, Some(_)) if assignment.spec.singleton && !footing.leased => return REST,
+        (None, Some(_)) if assignment.spec.singleton && !context.leased => return REST,
         // So does the start of the container whose namespaces it shares.
-        (None, Some(_)) if footing.partner == Partner::Waits => return REST,
+        (None, Some(_)) if context.partner == Partner::Waits => return REST,
         (None, Some(_)) => {
             Step::Start { legs: roster_agent_network::legs(assignment, networks), assignment: assignment.clone() }
         }
@@ -279,7 +279,7 @@ pub fn is_settled(set: &AssignmentSet, tasks: &BTreeMap<TaskId, Local>) -> bool 
 /// An adopted container is already running, but its image may have a healthcheck that this agent does not know yet.
 fn look_up_healthcheck(assignment: &Assignment, facts: &Facts) -> Turn {
     let disabled = assignment.spec.healthcheck.as_ref().is_some_and(|check| check.test == HealthTest::Disabled);
-    let hopeless = facts.troubles.get(&Verb::Prepare).is_some_and(|trouble| !trouble.transient);
+    let hopeless = facts.troubles.get(&Verb::Prepare).is_some_and(|error| !error.transient);
     if facts.prepared.is_some() || facts.stopping.is_some() || disabled || hopeless {
         return REST;
     }
@@ -327,7 +327,7 @@ fn stop(task: TaskId, why: Why, grace: Duration, facts: &Facts, now: Moment) -> 
         Some(Stopping { signaled: true, .. }) => Turn::Wait(facts.stopping.as_ref().map(kill_due)),
         // The signal was not delivered. Retry with the original reason and deadline.
         Some(stopping) => match facts.troubles.get(&Verb::Stop) {
-            Some(trouble) if now.boot < trouble.retry_at => Turn::Wait(Some(trouble.retry_at.min(kill_due(stopping)))),
+            Some(error) if now.boot < error.retry_at => Turn::Wait(Some(error.retry_at.min(kill_due(stopping)))),
             _ => Turn::Step(Step::Stop { task, why: stopping.why.clone(), grace }),
         },
     }

@@ -201,13 +201,13 @@ impl Search {
 
     fn note(&self, address: &str, error: &SessionError, count: usize) {
         let mut troubles = self.troubles.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut trouble = Chain(error).to_string();
+        let mut problem = Chain(error).to_string();
         if matches!(self.way, Way::Plain(_)) && error.leader().is_some() {
-            trouble += "; this node has no certificate to connect to the leader: run `rctl cluster join TOKEN --agent`";
+            problem += "; this node has no certificate to connect to the leader: run `rctl cluster join TOKEN --agent`";
         }
-        troubles.insert(address.to_owned(), trouble);
+        troubles.insert(address.to_owned(), problem);
         if troubles.len() >= count {
-            let all: Vec<String> = troubles.iter().map(|(address, trouble)| format!("{address}: {trouble}")).collect();
+            let all: Vec<String> = troubles.iter().map(|(address, problem)| format!("{address}: {problem}")).collect();
             let all = all.join("; ");
             self.hopeless.send_if_modified(|told| {
                 let news = *told != all;

@@ -377,16 +377,16 @@ impl Handlers for MemoryServices {
         if task.as_str().starts_with("absent") {
             return Err(Failure::NotFound(format!("task {task} does not run here")));
         }
-        let say = |said| output.send(wire::LiveOutput { output: Some(said) });
+        let say = |text| output.send(wire::LiveOutput { output: Some(text) });
         while let Some(heard) = futures::StreamExt::next(&mut input).await {
-            let said = match heard.map_err(Failure::Unavailable)? {
+            let text = match heard.map_err(Failure::Unavailable)? {
                 Input::Data(data) => Output::Stdout(data),
                 Input::End(_) => Output::Exit(wire::LiveExit::default()),
                 Input::Detach(_) => Output::Detached(wire::LiveDetached {}),
                 Input::Resize(_) | Input::Signal(_) => continue,
             };
-            let last = matches!(said, Output::Exit(_) | Output::Detached(_));
-            if say(said).await.is_err() || last {
+            let last = matches!(text, Output::Exit(_) | Output::Detached(_));
+            if say(text).await.is_err() || last {
                 return Ok(());
             }
         }

@@ -47,8 +47,11 @@ async fn one_that_fills_its_disk_fills_no_other() {
         echo full; while [ ! -e /proc/1/root/dev/shm/go ]; do sleep 0.01; done; rm /big; sync; echo some > /small && cat /small; \
         sync; while :; do sleep 1; done";
     let greedy = host.start("greedy", limited(greedy, 32 * MIB)).await.expect("runs");
-    let said = host.said("greedy", "full").await;
-    assert!(said.contains("No space left on device") && said.contains("dd 1") && said.contains("cat 1"), "{said}");
+    let output = host.said("greedy", "full").await;
+    assert!(
+        output.contains("No space left on device") && output.contains("dd 1") && output.contains("cat 1"),
+        "{output}"
+    );
     let full = taken(&host, "greedy");
     assert!(full > 24 * MIB && full <= 32 * MIB + BOOKKEEPING, "{full} bytes taken");
     fs::write(format!("/proc/{}/root/go", modest.pid), "").expect("told to go on");
@@ -69,10 +72,10 @@ async fn one_that_fills_its_disk_fills_no_other() {
 async fn empty_files_are_limited_too() {
     let host = Host::new();
     let script = "i=0; while echo -n > /f$i; do i=$((i+1)); done; echo $i files";
-    let (how, said) = host.script("t1", limited(script, 8 * MIB)).await;
+    let (how, output) = host.script("t1", limited(script, 8 * MIB)).await;
     assert_eq!(how, Exit::Code(0));
-    let files: u64 = said.lines().find_map(|line| line.strip_suffix(" files")?.parse().ok()).expect("a number");
-    assert!(files > 500 && files < 2000 && said.contains("No space left on device"), "{said}");
+    let files: u64 = output.lines().find_map(|line| line.strip_suffix(" files")?.parse().ok()).expect("a number");
+    assert!(files > 500 && files < 2000 && output.contains("No space left on device"), "{output}");
 }
 
 #[tokio::test]

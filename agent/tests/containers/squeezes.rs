@@ -80,18 +80,18 @@ async fn a_frozen_container_fails_its_healthcheck_and_resumes_automatically() {
     assert!(!is_paused(&host, "web"), "nobody has paused it, and nobody is to resume it");
     let ask = ["sh", "-c", ASKS].map(str::to_owned);
     // By the time the first probe times out, all earlier output is in the log.
-    let mut said = [0; 2];
-    for said in &mut said {
+    let mut output = [0; 2];
+    for output in &mut output {
         let probed = host.containers.probe(&task("web"), &ask, SHORT).await;
         assert_eq!(probed.expect("it took its time").code, None);
-        *said = lines(&host.log("web").await);
+        *output = lines(&host.log("web").await);
     }
-    let [said, still] = said;
-    assert_eq!(said, still, "it stood still all the time");
+    let [output, still] = output;
+    assert_eq!(output, still, "it stood still all the time");
 
     // Replace the fault with a short one.
     host.containers.squeeze(&task("web"), "1a", Squeeze::Frozen, SHORT).expect("begun");
-    host.said("web", &format!("n{}\n", said + 20)).await;
+    host.said("web", &format!("n{}\n", output + 20)).await;
     let probed = host.containers.probe(&task("web"), &ask, DEADLINE).await;
     assert_eq!(probed.expect("it was asked").code, Some(0));
 }

@@ -147,24 +147,24 @@ async fn a_volume_elsewhere_begins_with_all_of_the_image_s_files_or_none() {
 #[tokio::test]
 async fn other_file_systems_are_mounted_for_containers_alone() {
     let host = Host::new();
-    let folder = host.dir.path().join("folder");
-    fs::create_dir_all(folder.join("a/b")).expect("made");
-    fs::write(folder.join("a/b/here"), "").expect("written");
-    symlink("/etc", folder.join("out")).expect("linked");
+    let directory = host.dir.path().join("folder");
+    fs::create_dir_all(directory.join("a/b")).expect("made");
+    fs::write(directory.join("a/b/here"), "").expect("written");
+    symlink("/etc", directory.join("out")).expect("linked");
     let device = |kind: &str, options: &str, device: &Path| FileSystem {
         kind: kind.to_owned(),
         options: options.to_owned(),
         device: device.display().to_string(),
     };
-    let bind = device("none", "bind", &folder);
+    let bind = device("none", "bind", &directory);
     let log =
         host.run_on("t1", with(vec![volume(Some("f"), "/f")], "ls /f; echo x > /f/new"), &[("f", bind.clone())]).await;
     assert_eq!(log.as_deref(), Ok("a\nout\n"));
-    assert!(folder.join("new").exists());
+    assert!(directory.join("new").exists());
 
-    let within = |folder: &str| {
+    let within = |directory: &str| {
         let name = Some("f".parse().expect("a name"));
-        Mount::Volume { name, target: "/f".into(), read_only: false, no_copy: false, subpath: Some(folder.into()) }
+        Mount::Volume { name, target: "/f".into(), read_only: false, no_copy: false, subpath: Some(directory.into()) }
     };
     let log = host.run_on("t2", with(vec![within("a/b")], "ls /f"), &[("f", bind.clone())]).await;
     assert_eq!(log.as_deref(), Ok("here\n"));
@@ -199,5 +199,5 @@ async fn other_file_systems_are_mounted_for_containers_alone() {
         "{error}"
     );
     assert_eq!(fs::read_dir(host.config.run_dir.join("volumes")).expect("listed").count(), 0);
-    assert_eq!(fs::metadata(&folder).expect("there").uid(), 0);
+    assert_eq!(fs::metadata(&directory).expect("there").uid(), 0);
 }

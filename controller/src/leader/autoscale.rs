@@ -77,8 +77,8 @@ impl Autoscaler {
                     *watched = Watched::new(*autoscale);
                 }
                 let now = Instant::now();
-                let (load, trouble) = self.measure(&state, service, autoscale, &clock, now);
-                for command in watched.look(service, load, trouble, now.duration_since(begun)) {
+                let (load, problem) = self.measure(&state, service, autoscale, &clock, now);
+                for command in watched.look(service, load, problem, now.duration_since(begun)) {
                     if let Err(error) = self.cluster.change(command).await {
                         tracing::warn!(service = %service.id, error = chain(&error), "could not store the autoscaled replica count; trying again");
                     }
@@ -96,7 +96,7 @@ impl Autoscaler {
         clock: &Clock,
         now: Instant,
     ) -> (Load, Option<String>) {
-        let (mut load, mut trouble) = (Load::default(), None);
+        let (mut load, mut problem) = (Load::default(), None);
         let monitor = service.update_policy().monitor;
         let counts = |task: &&Arc<Task>| {
             task.desired == Desired::Run && state.is_up(task) && clock.since_transition(task) >= monitor
@@ -115,12 +115,12 @@ impl Autoscaler {
                     load.measured += 1;
                 }
                 UsageSample::Missing(why) => {
-                    trouble = trouble.or_else(|| Some(format!("{} on {node}: {why}", task.name())))
+                    problem = problem.or_else(|| Some(format!("{} on {node}: {why}", task.name())))
                 }
                 UsageSample::Unknown => {}
             }
         }
-        (load, trouble)
+        (load, problem)
     }
 }
 
@@ -129,11 +129,11 @@ impl Watched {
         Self { autoscale, looks: Samples::default(), trouble: (None, 0) }
     }
 
-    fn look(&mut self, service: &Service, load: Load, trouble: Option<String>, now: Duration) -> Vec<Command> {
+    fn look(&mut self, service: &Service, load: Load, problem: Option<String>, now: Duration) -> Vec<Command> {
         let mut commands = Vec::new();
         let id = || service.id.clone();
-        if self.trouble.0 != trouble {
-            self.trouble = (trouble, 0);
+        if self.trouble.0 != problem {
+            self.trouble = (problem, 0);
         }
         self.trouble.1 = self.trouble.1.saturating_add(1);
         if self.trouble.1 >= STABLE_SAMPLES && self.trouble.0 != service.unmeasured {

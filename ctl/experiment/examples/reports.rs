@@ -15,11 +15,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     let better = self::replicas(&mut Sample::new(10), 1.15);
     let all = [("replicas", &replicas), ("images", &images()), ("categories", &categories()), ("rates", &rates())];
     for (name, (experiment, runs)) in all {
-        let (mut folder, before) = ResultsDir::open(&dir.join(name), experiment)?;
+        let (mut directory, before) = ResultsDir::open(&dir.join(name), experiment)?;
         for run in &runs[before.len()..] {
-            folder.add(run)?;
+            directory.add(run)?;
         }
-        println!("{}\n\n{}", folder.publish()?.display(), summary(experiment, runs));
+        println!("{}\n\n{}", directory.publish()?.display(), summary(experiment, runs));
     }
     fs::write(dir.join("compared.html"), compare(&[replicas, better]))?;
     Ok(())

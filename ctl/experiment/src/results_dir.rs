@@ -55,9 +55,9 @@ impl ResultsDir {
         }
         let percentiles = percentiles(experiment);
         let figures = runs.iter().map(|run| RunStats::new(run, &percentiles)).collect();
-        let folder = Self { dir: dir.to_owned(), results, experiment: experiment.clone(), figures, moved };
-        folder.describe()?;
-        Ok((folder, runs))
+        let directory = Self { dir: dir.to_owned(), results, experiment: experiment.clone(), figures, moved };
+        directory.describe()?;
+        Ok((directory, runs))
     }
 
     /// Reads the results without locking, so it works while another process is writing.

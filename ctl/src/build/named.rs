@@ -30,7 +30,7 @@ pub(super) async fn open(contexts: &BTreeMap<String, Named>) -> Result<Opened, E
                 continue;
             }
             Named::Service(service) => return Err(Error::Refused(format!("service {service} is not built yet"))),
-            Named::Folder(folder) => Context::open(folder, None)?,
+            Named::Folder(directory) => Context::open(directory, None)?,
             Named::Git(address) => {
                 let address = address.clone();
                 let fetched = blocking(move || {

@@ -146,8 +146,8 @@ mod tests {
     /// Uses the real OpenSSH programs.
     #[tokio::test]
     async fn a_key_can_be_listed_but_not_removed() {
-        let folder = tempfile::tempdir().unwrap();
-        let key = folder.path().join("key");
+        let directory = tempfile::tempdir().unwrap();
+        let key = directory.path().join("key");
         let made = Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(&key).status().unwrap();
         assert!(made.success());
         let agents = Agents::open(&[format!("deploy={}", key.display())]).unwrap();
@@ -164,8 +164,8 @@ mod tests {
 
     #[test]
     fn invalid_ssh_options_are_rejected() {
-        let folder = tempfile::tempdir().unwrap();
-        let text = folder.path().join("text");
+        let directory = tempfile::tempdir().unwrap();
+        let text = directory.path().join("text");
         fs::write(&text, "no key").unwrap();
         for wrong in ["=x".to_owned(), "a=/none/there".to_owned(), format!("a={}", text.display())] {
             assert!(Agents::open(std::slice::from_ref(&wrong)).is_err(), "{wrong}");

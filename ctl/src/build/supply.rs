@@ -48,14 +48,19 @@ pub(super) struct Supply {
 
 impl Supply {
     /// `folders`: the contexts, by their names in the build order.
-    pub(super) fn new(folders: BTreeMap<String, Listing>, agents: Agents, scope: Scope, requests: Requests) -> Self {
+    pub(super) fn new(
+        directories: BTreeMap<String, Listing>,
+        agents: Agents,
+        scope: Scope,
+        requests: Requests,
+    ) -> Self {
         let (wants, mut wanted) = mpsc::unbounded_channel::<wire::BuildWantsContext>();
         let (to, sent) = (requests.clone(), Arc::new(AtomicU64::new(0)));
         let scope = Arc::new(scope);
         let (counted, allowed) = (sent.clone(), scope.clone());
         let sending = tokio::task::spawn_blocking(move || {
             while let Some(wants) = wanted.blocking_recv() {
-                match supplied(wants, &folders, &allowed, &ChunkWriter { requests: &to, sent: &counted }) {
+                match supplied(wants, &directories, &allowed, &ChunkWriter { requests: &to, sent: &counted }) {
                     // If the receiver is gone, the node reports the reason.
                     Err(_) if to.is_closed() => break,
                     sent => sent?,
@@ -136,11 +141,11 @@ impl Supply {
 
 fn supplied(
     wants: wire::BuildWantsContext,
-    folders: &BTreeMap<String, Listing>,
+    directories: &BTreeMap<String, Listing>,
     scope: &Scope,
     outlet: &ChunkWriter<'_>,
 ) -> Result<(), Error> {
-    match (wants.git, folders.get(&wants.name)) {
+    match (wants.git, directories.get(&wants.name)) {
         (None, Some(listing)) => send(outlet, |out| listing.write(&wants.files, out)),
         (None, None) => Err(Error::Refused("there is no build context to send".to_owned())),
         (Some(wire::GitSource { address, commit, keep_git_dir }), _) => {

@@ -33,20 +33,20 @@ fn load(args: &Files) -> Result<roster_compose::Loaded, Error> {
     Ok(loaded)
 }
 
-pub(super) async fn plan<F>(args: Plan, connect: impl FnOnce() -> F, wishes: &ConnectOptions) -> Result<Outcome, Error>
+pub(super) async fn plan<F>(args: Plan, connect: impl FnOnce() -> F, options: &ConnectOptions) -> Result<Outcome, Error>
 where
     F: Future<Output = Result<Client, Error>>,
 {
     // Load the file first, so that its errors are reported without a controller.
     let mut loaded = load(&args.spec.files)?;
     let choices = Choices { unnamed: true, ..Choices::default() };
-    build::services(&mut loaded.stack, &loaded.builds, &choices, false, wishes).await?;
+    build::services(&mut loaded.stack, &loaded.builds, &choices, false, options).await?;
     let mut client = connect().await?;
     tags::look_up(&mut loaded, false, &mut client).await?;
     let wanted = Wanted::File(loaded.stack.clone().into());
     let plan = request_plan(&mut client, &wanted, args.spec.prune).await?;
-    bind_check::warn(&loaded.stack, &plan, &loaded.folder, wishes).await;
-    data::warn(&loaded.stack, &plan, |_| true, wishes).await;
+    bind_check::warn(&loaded.stack, &plan, &loaded.folder, options).await;
+    data::warn(&loaded.stack, &plan, |_| true, options).await;
     match args.output.output.document(&PlanView::from(&plan)) {
         Some(document) => write_out(&document)?,
         None => write_out(&render::plan::plan(&plan, now()))?,
@@ -57,21 +57,21 @@ where
 pub(super) async fn apply<F>(
     args: Apply,
     connect: impl FnOnce() -> F,
-    wishes: &ConnectOptions,
+    options: &ConnectOptions,
 ) -> Result<Outcome, Error>
 where
     F: Future<Output = Result<Client, Error>>,
 {
     let mut loaded = load(&args.spec.files)?;
     let mut client = connect().await?;
-    build::services(&mut loaded.stack, &loaded.builds, &Choices::default(), args.quiet, wishes).await?;
+    build::services(&mut loaded.stack, &loaded.builds, &Choices::default(), args.quiet, options).await?;
     tags::look_up(&mut loaded, true, &mut client).await?;
     let wanted = Wanted::File(loaded.stack.clone().into());
     let (mut told, mut unchecked) = (false, BTreeSet::new());
     let carried = plan_and_apply(&mut client, &wanted, args.spec.prune, args.quiet, async |plan| {
         if !std::mem::replace(&mut told, true) {
-            bind_check::warn(&loaded.stack, plan, &loaded.folder, wishes).await;
-            let left = data::warn(&loaded.stack, plan, data::is_changed, wishes).await;
+            bind_check::warn(&loaded.stack, plan, &loaded.folder, options).await;
+            let left = data::warn(&loaded.stack, plan, data::is_changed, options).await;
             unchecked.extend(left.into_iter().map(|service| service.service.clone()));
         }
     });
@@ -79,7 +79,7 @@ where
     let ending = converged(&mut client, (version, plan.clone()), args.waiting, args.quiet).await?;
     // The nodes have pulled their images by now.
     let unchecked = plan.services.iter().filter(|service| unchecked.contains(&service.service));
-    data::warn_of_images(&loaded.stack, unchecked.collect(), wishes).await;
+    data::warn_of_images(&loaded.stack, unchecked.collect(), options).await;
     Ok(ending)
 }
 

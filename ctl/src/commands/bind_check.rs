@@ -19,15 +19,15 @@ use crate::render::style::BUSY;
 type Mounted = BTreeMap<String, BTreeMap<String, BTreeSet<String>>>;
 
 /// Warns about paths that exist on this machine but not on the node. If the check fails, there is no warning.
-pub(super) async fn warn(stack: &StackSpec, plan: &StackPlan, folder: &Path, wishes: &ConnectOptions) {
-    let mounted = mounted(stack, plan, folder);
+pub(super) async fn warn(stack: &StackSpec, plan: &StackPlan, directory: &Path, options: &ConnectOptions) {
+    let mounted = mounted(stack, plan, directory);
     if mounted.is_empty() {
         return;
     }
     let paths =
         mounted.iter().map(|(node, paths)| (node.clone(), wire::PathList { paths: paths.keys().cloned().collect() }));
     let request = wire::MissingPathsRequest { paths: paths.collect() };
-    let Ok(mut client) = roster_client::volumes(wishes).await else { return };
+    let Ok(mut client) = roster_client::volumes(options).await else { return };
     let Ok(answer) = client.missing(request).await else { return };
     for text in format_warnings(&mounted, &answer.into_inner().paths) {
         anstream::eprintln!("{BUSY}warning:{BUSY:#} {text}\n");
@@ -35,11 +35,11 @@ pub(super) async fn warn(stack: &StackSpec, plan: &StackPlan, folder: &Path, wis
 }
 
 /// The bind mounts of the tasks that the plan creates.
-fn mounted(stack: &StackSpec, plan: &StackPlan, folder: &Path) -> Mounted {
+fn mounted(stack: &StackSpec, plan: &StackPlan, directory: &Path) -> Mounted {
     let mut mounted = Mounted::new();
     for service in &plan.services {
         let Some(spec) = stack.services.get(&service.service.name) else { continue };
-        let sources: Vec<&Path> = spec.task.mounts.iter().filter_map(|mount| beside(mount, folder)).collect();
+        let sources: Vec<&Path> = spec.task.mounts.iter().filter_map(|mount| beside(mount, directory)).collect();
         let begins = |action| matches!(action, SlotAction::Start | SlotAction::Replace);
         for node in service.slots.iter().filter(|slot| begins(slot.action)).filter_map(|slot| slot.node.as_ref()) {
             for source in &sources {
@@ -52,9 +52,9 @@ fn mounted(stack: &StackSpec, plan: &StackPlan, folder: &Path) -> Mounted {
     mounted
 }
 
-fn beside<'a>(mount: &'a Mount, folder: &Path) -> Option<&'a Path> {
+fn beside<'a>(mount: &'a Mount, directory: &Path) -> Option<&'a Path> {
     match mount {
-        Mount::Bind { source, .. } if source.starts_with(folder) && source.exists() => Some(source),
+        Mount::Bind { source, .. } if source.starts_with(directory) && source.exists() => Some(source),
         _ => None,
     }
 }

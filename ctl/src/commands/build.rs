@@ -44,12 +44,12 @@ pub(super) async fn services(
     builds: &Builds,
     choices: &Choices,
     quiet: bool,
-    wishes: &ConnectOptions,
+    connect_options: &ConnectOptions,
 ) -> Result<(), Error> {
     if builds.is_empty() {
         return Ok(());
     }
-    let mut client = roster_client::builds(wishes).await?;
+    let mut client = roster_client::builds(connect_options).await?;
     let refused = |_| Error::Refused("the builds of the services depend on each other in a cycle".to_owned());
     let mut images: BTreeMap<&ServiceName, String> = BTreeMap::new();
     for service in build_spec::in_order(builds).map_err(refused)? {
@@ -85,7 +85,7 @@ pub(super) async fn services(
 }
 
 /// Builds the services of the Compose file in the current directory.
-async fn of_file(args: &Build, wishes: &ConnectOptions) -> Result<Outcome, Error> {
+async fn of_file(args: &Build, connect_options: &ConnectOptions) -> Result<Outcome, Error> {
     let only_with_folder = !args.tags.is_empty() || args.file.is_some() || args.target.is_some();
     if only_with_folder
         || !args.labels.is_empty()
@@ -118,7 +118,7 @@ async fn of_file(args: &Build, wishes: &ConnectOptions) -> Result<Outcome, Error
         pull: args.pull,
         unnamed: false,
     };
-    services(&mut loaded.stack, &loaded.builds, &choices, args.quiet, wishes).await?;
+    services(&mut loaded.stack, &loaded.builds, &choices, args.quiet, connect_options).await?;
     for (service, recipe) in &loaded.builds {
         if let Some(spec) = loaded.stack.services.get(service) {
             write_out(&format!("built {}\n", spec.task.image))?;
@@ -126,14 +126,14 @@ async fn of_file(args: &Build, wishes: &ConnectOptions) -> Result<Outcome, Error
         // Without `image`, the service has no name that can be pushed.
         let own = format!("{}-{service}", loaded.stack.name);
         for name in recipe.names.iter().filter(|name| args.push && **name != own) {
-            write_out(&registry::send(name.clone(), args.node.clone(), wishes).await?)?;
+            write_out(&registry::send(name.clone(), args.node.clone(), connect_options).await?)?;
         }
     }
     Ok(Outcome::Done)
 }
 
-pub(super) async fn run(args: Build, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let Some(folder) = &args.folder else { return of_file(&args, wishes).await };
+pub(super) async fn run(args: Build, connect_options: &ConnectOptions) -> Result<Outcome, Error> {
+    let Some(folder) = &args.folder else { return of_file(&args, connect_options).await };
     let recipe = recipe(&args, folder)?;
     if args.push && recipe.names.is_empty() {
         return Err(Error::Usage("--push needs a name: set one with --tag".to_owned()));
@@ -145,7 +145,7 @@ pub(super) async fn run(args: Build, wishes: &ConnectOptions) -> Result<Outcome,
         (None, Some(folder)) => folder.display().to_string(),
         (None, None) => recipe.git.clone().unwrap_or_default(),
     };
-    let mut builds = roster_client::builds(wishes).await?;
+    let mut builds = roster_client::builds(connect_options).await?;
     let node = args.node.as_deref().unwrap_or_default();
     let built = build::build(&mut builds, &recipe, node, &project, &mut Screen::new(args.quiet)).await?;
     if let Some(file) = &args.iidfile {
@@ -160,10 +160,12 @@ pub(super) async fn run(args: Build, wishes: &ConnectOptions) -> Result<Outcome,
     }
     match args.quiet || recipe.names.is_empty() {
         true => warn_of(&built.problems),
-        false => report_distribution(&built.on, &built.problems, &mut roster_client::control(wishes).await?).await?,
+        false => {
+            report_distribution(&built.on, &built.problems, &mut roster_client::control(connect_options).await?).await?
+        }
     }
     for name in recipe.names.iter().filter(|_| args.push) {
-        let pushed = registry::send(name.clone(), args.node.clone(), wishes).await?;
+        let pushed = registry::send(name.clone(), args.node.clone(), connect_options).await?;
         if !args.quiet {
             write_out(&pushed)?;
         }

@@ -16,50 +16,50 @@ use crate::{
     render::{Format, cluster},
 };
 
-pub(super) async fn run(args: Cluster, wishes: &ConnectOptions) -> Result<Outcome, Error> {
+pub(super) async fn run(args: Cluster, options: &ConnectOptions) -> Result<Outcome, Error> {
     let request = |controller: String| wire::ControllerRequest { controller };
     match args {
-        Cluster::Init(args) => host::init(args, wishes).await,
-        Cluster::Join(args) => host::join(args, wishes).await,
-        Cluster::Leave { force, sure } => host::leave(force, sure, wishes).await,
-        Cluster::Restore(args) => backup::restore(args, wishes).await,
-        Cluster::Recover { lost, sure } => host::recover(lost, sure, wishes).await,
-        Cluster::Backup { file } => backup::backup(&file, &mut roster_client::cluster(wishes).await?).await,
+        Cluster::Init(args) => host::init(args, options).await,
+        Cluster::Join(args) => host::join(args, options).await,
+        Cluster::Leave { force, sure } => host::leave(force, sure, options).await,
+        Cluster::Restore(args) => backup::restore(args, options).await,
+        Cluster::Recover { lost, sure } => host::recover(lost, sure, options).await,
+        Cluster::Backup { file } => backup::backup(&file, &mut roster_client::cluster(options).await?).await,
         Cluster::Promote(args) => {
             let status =
-                roster_client::cluster(wishes).await?.promote(request(args.controller.clone())).await?.into_inner();
+                roster_client::cluster(options).await?.promote(request(args.controller.clone())).await?.into_inner();
             done(&status, &format!("{} is now a voter.", args.controller))
         }
         Cluster::Demote(args) => {
             let status =
-                roster_client::cluster(wishes).await?.demote(request(args.controller.clone())).await?.into_inner();
+                roster_client::cluster(options).await?.demote(request(args.controller.clone())).await?.into_inner();
             done(&status, &format!("{} is now a spare.", args.controller))
         }
         Cluster::Transfer(args) => {
             let answer =
-                roster_client::cluster(wishes).await?.transfer_leadership(request(args.controller.clone())).await?;
+                roster_client::cluster(options).await?.transfer_leadership(request(args.controller.clone())).await?;
             done(&answer.into_inner(), &format!("{} is now the leader.", args.controller))
         }
         Cluster::Remove { controller, sure } => {
             let name = controller.controller;
             // Do not ask for confirmation if the controller does not exist.
-            let known = status(&mut roster_client::cluster(wishes).await?).await?.controllers;
+            let known = status(&mut roster_client::cluster(options).await?).await?.controllers;
             if !known.iter().any(|known| known.name == name || peer(known.id) == name) {
                 return Err(Error::NotFound(format!(
                     "there is no controller {name:?}: `rctl cluster status` lists them"
                 )));
             }
             confirm(&sure, &format!("Permanently remove controller {name} from the cluster?"))?;
-            let answer = roster_client::cluster(wishes).await?.remove_controller(request(name.clone())).await?;
+            let answer = roster_client::cluster(options).await?.remove_controller(request(name.clone())).await?;
             done(&answer.into_inner(), &format!("{name} was removed from the cluster."))
         }
         Cluster::Status(output) => {
-            let status = status(&mut roster_client::cluster(wishes).await?).await?;
+            let status = status(&mut roster_client::cluster(options).await?).await?;
             show(&status, output.output)
         }
-        Cluster::Set { settings } => set(settings, &mut roster_client::cluster(wishes).await?).await,
+        Cluster::Set { settings } => set(settings, &mut roster_client::cluster(options).await?).await,
         Cluster::Release => {
-            let mut client = roster_client::cluster(wishes).await?;
+            let mut client = roster_client::cluster(options).await?;
             let held = status(&mut client).await?.brake.is_some();
             // Release even if the brake (rescheduling pause) was off a moment ago, because it may be on by now.
             client.release_brake(wire::ReleaseBrakeRequest {}).await?;
@@ -70,7 +70,7 @@ pub(super) async fn run(args: Cluster, wishes: &ConnectOptions) -> Result<Outcom
             Ok(Outcome::Done)
         }
         Cluster::RotateCa => {
-            let mut client = roster_client::cluster(wishes).await?;
+            let mut client = roster_client::cluster(options).await?;
             let status = client.rotate_authority(wire::RotateAuthorityRequest {}).await?.into_inner();
             done(
                 &status,

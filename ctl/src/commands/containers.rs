@@ -20,16 +20,16 @@ use crate::{
 };
 
 /// Prints the tasks that got the signal, then the failures.
-pub(super) async fn kill(args: Kill, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let (mut containers, _) = roster_client::containers(wishes).await?;
+pub(super) async fn kill(args: Kill, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let (mut containers, _) = roster_client::containers(options).await?;
     let request = wire::KillRequest { targets: args.targets, signal: args.signal };
     let answer = containers.kill(request).await?.into_inner();
     print_results(&answer.tasks, &answer.failures)
 }
 
 /// Prints the tasks that are now in the requested state, then the failures.
-pub(super) async fn set_paused(targets: Vec<String>, paused: bool, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let (mut containers, _) = roster_client::containers(wishes).await?;
+pub(super) async fn set_paused(targets: Vec<String>, paused: bool, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let (mut containers, _) = roster_client::containers(options).await?;
     let answer = containers.set_paused(wire::SetPausedRequest { targets, paused }).await?.into_inner();
     print_results(&answer.tasks, &answer.failures)
 }
@@ -44,8 +44,8 @@ fn print_results(tasks: &[wire::TaskName], failures: &[String]) -> Result<Outcom
     }
 }
 
-pub(super) async fn restart(args: Restart, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let (mut containers, mut control) = roster_client::containers(wishes).await?;
+pub(super) async fn restart(args: Restart, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let (mut containers, mut control) = roster_client::containers(options).await?;
     let answer = containers.restart(wire::RestartRequest { targets: args.targets }).await?.into_inner();
     let version = Version(answer.version);
     if args.waiting.detach {

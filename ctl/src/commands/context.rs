@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-pub(super) async fn run(args: Command, wishes: ConnectOptions) -> Result<Outcome, Error> {
+pub(super) async fn run(args: Command, options: ConnectOptions) -> Result<Outcome, Error> {
     match args {
         Command::Ls(listing) => list(&listing)?,
         Command::Use { name } => {
@@ -30,10 +30,10 @@ pub(super) async fn run(args: Command, wishes: ConnectOptions) -> Result<Outcome
             config.current = Some(name.clone()).filter(|name| name != LOCAL);
             config.store()?;
             write_out(&format!("rctl uses {name} from now on.\n"))?;
-            warn(&wishes.variables, &name);
+            warn(&options.variables, &name);
         }
         Command::Show { name, output } => show(name, &output)?,
-        Command::Set { name, at, from, refresh, select } => set(name, at, from, refresh, select, wishes).await?,
+        Command::Set { name, at, from, refresh, select } => set(name, at, from, refresh, select, options).await?,
         Command::Rm { name } => {
             let mut config = Config::load()?;
             config.forget(&name)?;
@@ -135,7 +135,7 @@ async fn set(
     from: Option<PathBuf>,
     refresh: bool,
     select: bool,
-    wishes: ConnectOptions,
+    options: ConnectOptions,
 ) -> Result<(), Error> {
     let mut config = Config::load()?;
     let known = config.contexts.contains_key(&name);
@@ -161,7 +161,7 @@ async fn set(
     }
     config.store()?;
     if refresh {
-        self::refresh(&name, wishes).await?;
+        self::refresh(&name, options).await?;
     }
     let config = Config::load()?;
     let view = view(&name, config.get(&name)?, &config)?;
@@ -169,12 +169,13 @@ async fn set(
 }
 
 /// Fetches the controllers' current addresses and renews the certificate.
-async fn refresh(name: &str, wishes: ConnectOptions) -> Result<(), Error> {
-    let wishes = ConnectOptions { context: Some(name.to_owned()), endpoints: Vec::new(), credentials: None, ..wishes };
-    let status = cluster::status(&mut roster_client::cluster(&wishes).await?).await?;
+async fn refresh(name: &str, options: ConnectOptions) -> Result<(), Error> {
+    let options =
+        ConnectOptions { context: Some(name.to_owned()), endpoints: Vec::new(), credentials: None, ..options };
+    let status = cluster::status(&mut roster_client::cluster(&options).await?).await?;
     let addresses: Vec<String> = status.controllers.into_iter().map(|controller| controller.address).collect();
     let mut config = Config::load()?;
-    if let Some(mut identity) = wishes.identity()? {
+    if let Some(mut identity) = options.identity()? {
         let tls = roster_tls::client_config(&identity).map_err(|error| Error::Usage(error.to_string()))?;
         let channel = roster_tls::connect(&addresses, tls).await.map_err(|error| Error::Refused(error.to_string()))?;
         identity = roster_tls::renew(channel, &identity).await.map_err(|error| Error::Refused(error.to_string()))?;

@@ -26,20 +26,20 @@ pub(super) async fn warn<'a>(
     stack: &StackSpec,
     plan: &'a StackPlan,
     wanted: impl Fn(&ServicePlan) -> bool,
-    wishes: &ConnectOptions,
+    options: &ConnectOptions,
 ) -> Vec<&'a ServicePlan> {
     let services: Vec<&ServicePlan> = plan.services.iter().filter(|service| wanted(service)).collect();
     for service in &services {
         service.warnings.iter().for_each(|text| print_warning(service, text));
     }
-    warn_of_images(stack, services, wishes).await
+    warn_of_images(stack, services, options).await
 }
 
 /// Prints the warnings about images' `VOLUME`s. Returns the services whose images could not be inspected.
 pub(super) async fn warn_of_images<'a>(
     stack: &StackSpec,
     services: Vec<&'a ServicePlan>,
-    wishes: &ConnectOptions,
+    options: &ConnectOptions,
 ) -> Vec<&'a ServicePlan> {
     let task = |service: &ServicePlan| stack.services.get(&service.service.name).map(|spec| &spec.task);
     let images: BTreeSet<&str> =
@@ -48,7 +48,7 @@ pub(super) async fn warn_of_images<'a>(
         return Vec::new();
     }
     // A warning that cannot be checked does not stop the command.
-    let Ok(client) = roster_client::library(wishes).await else { return Vec::new() };
+    let Ok(client) = roster_client::library(options).await else { return Vec::new() };
     let declared = images.into_iter().map(async |image| {
         let request = wire::InspectImageRequest { reference: image.to_owned(), node: String::new() };
         let config = tokio::time::timeout(INSPECT_TIMEOUT, client.clone().inspect(request))

@@ -130,13 +130,13 @@ async fn follow(
     mut told: EventCursor,
     mut stream: tonic::Streaming<wire::Event>,
 ) -> Result<(), Error> {
-    let mut patience = Reconnect::default();
+    let mut timeout = Reconnect::default();
     // Set while the retained events are being requested again from the start.
     let mut anew = false;
     loop {
         let mut broken = match stream.message().await {
             Ok(Some(event)) => {
-                patience.renew();
+                timeout.renew();
                 anew = false;
                 if span.until.is_some_and(|until| event.at > until) {
                     return Ok(());
@@ -177,7 +177,7 @@ async fn follow(
                     None
                 }
                 Some(status) => {
-                    patience.broke(status).await?;
+                    timeout.broke(status).await?;
                     told.resume()
                 }
             };

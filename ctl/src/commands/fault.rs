@@ -14,11 +14,11 @@ use crate::{
     render::{fault, usage::escaped_lines},
 };
 
-pub(super) async fn run(args: cli::Fault, wishes: &ConnectOptions) -> Result<Outcome, Error> {
+pub(super) async fn run(args: cli::Fault, options: &ConnectOptions) -> Result<Outcome, Error> {
     let (wanted, lasting) = match args {
         cli::Fault::Kill(KillFault { target, daemon: None }) => {
             let kill = cli::Kill { signal: "SIGKILL".to_owned(), targets: vec![target] };
-            return containers::kill(kill, wishes).await;
+            return containers::kill(kill, options).await;
         }
         cli::Fault::Kill(KillFault { target, daemon: Some(daemon) }) => {
             let daemon = match daemon {
@@ -36,10 +36,10 @@ pub(super) async fn run(args: cli::Fault, wishes: &ConnectOptions) -> Result<Out
         cli::Fault::Squeeze(Squeeze { target, cpus, freeze, lasting }) => {
             (Wanted::Squeeze(wire::SqueezeFault { target, nano_cpus: cpus.unwrap_or_default(), freeze }), lasting)
         }
-        cli::Fault::Ls(listing) => return ls(&listing, &mut roster_client::faults(wishes).await?).await,
-        cli::Fault::End(args) => return end(args, &mut roster_client::faults(wishes).await?).await,
+        cli::Fault::Ls(listing) => return ls(&listing, &mut roster_client::faults(options).await?).await,
+        cli::Fault::End(args) => return end(args, &mut roster_client::faults(options).await?).await,
     };
-    let fault = begin(&mut roster_client::faults(wishes).await?, wanted, lasting).await?;
+    let fault = begin(&mut roster_client::faults(options).await?, wanted, lasting).await?;
     write_out(&fault::begun(&fault))?;
     Ok(Outcome::Done)
 }

@@ -31,8 +31,8 @@ mod tests {
 
     #[test]
     fn special_files_are_rejected_and_symlinks_are_followed() {
-        let folder = tempfile::tempdir().unwrap();
-        let at = |name: &str| folder.path().join(name);
+        let directory = tempfile::tempdir().unwrap();
+        let at = |name: &str| directory.path().join(name);
         fs::write(at("file"), "").unwrap();
         symlink("file", at("link")).unwrap();
         let _socket = UnixListener::bind(at("socket")).unwrap();

@@ -23,15 +23,15 @@ use crate::{
     render::{self, list},
 };
 
-pub(super) async fn run(args: Image, client: &mut Client, wishes: &ConnectOptions) -> Result<Outcome, Error> {
+pub(super) async fn run(args: Image, client: &mut Client, options: &ConnectOptions) -> Result<Outcome, Error> {
     match args {
-        Image::Tag { reference, name } => library::tag(reference, name, wishes).await?,
+        Image::Tag { reference, name } => library::tag(reference, name, options).await?,
         Image::Inspect { reference, node, format } => {
-            library::inspect(reference, node, &Shape { format }, wishes).await?;
+            library::inspect(reference, node, &Shape { format }, options).await?;
         }
-        Image::History { reference } => library::history(reference, wishes).await?,
-        Image::Save { reference, output, node } => library::save(reference, output, node, wishes).await?,
-        Image::Prune { all, nodes } => library::prune(all, nodes.nodes, wishes).await?,
+        Image::History { reference } => library::history(reference, options).await?,
+        Image::Save { reference, output, node } => library::save(reference, output, node, options).await?,
+        Image::Prune { all, nodes } => library::prune(all, nodes.nodes, options).await?,
         Image::Load { file, nodes } => load(&file, nodes, None, client).await?,
         Image::Import { file, name, change, message, nodes } => {
             let import = wire::ImportImage {

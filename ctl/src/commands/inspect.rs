@@ -94,8 +94,8 @@ pub(super) async fn run(args: Inspect, client: &mut Client) -> Result<Outcome, E
 }
 
 /// Always prints the whole stack, because `apply --prune` removes the services that a file omits.
-pub(super) async fn compose_file(name: &str, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let client = &mut roster_client::control(wishes).await?;
+pub(super) async fn compose_file(name: &str, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let client = &mut roster_client::control(options).await?;
     let mut stack = name.to_owned();
     // A stack's name has no slash.
     let mut found = if name.contains('/') { None } else { services_of(client, &stack).await? };
@@ -114,11 +114,11 @@ pub(super) async fn compose_file(name: &str, wishes: &ConnectOptions) -> Result<
     // Ask for volumes and networks only if they are used, because older controllers support neither.
     let volumes = match used.is_empty() {
         true => Vec::new(),
-        false => volume::listed(&mut roster_client::volumes(wishes).await?, used, false).await?,
+        false => volume::listed(&mut roster_client::volumes(options).await?, used, false).await?,
     };
     let networks = match kept.iter().all(|(_, spec)| spec.task.networks.is_empty()) {
         true => BTreeMap::new(),
-        false => own_networks(&roster_client::networks(wishes).await?.0, &stack).await?,
+        false => own_networks(&roster_client::networks(options).await?.0, &stack).await?,
     };
     let file = to_compose::file(&stack, kept, &volumes, &networks);
     super::write_out(&Format::Yaml.document(&file).unwrap_or_default())?;

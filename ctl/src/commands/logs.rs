@@ -83,11 +83,11 @@ async fn follow(
     mut stream: tonic::Streaming<wire::LogLine>,
     printer: &Mutex<Printer>,
 ) -> Result<(), Error> {
-    let mut patience = Reconnect::default();
+    let mut timeout = Reconnect::default();
     loop {
         let mut broken = match stream.message().await {
             Ok(Some(line)) => {
-                patience.renew();
+                timeout.renew();
                 note(&mut request.seen, &line);
                 let mut printer = printer.lock().expect("nobody panics while printing");
                 printer.print(&LogLine::try_from(line)?).map_err(|error| Error::io("cannot print", error))?;
@@ -97,7 +97,7 @@ async fn follow(
             Err(status) => status,
         };
         stream = loop {
-            patience.broke(broken).await?;
+            timeout.broke(broken).await?;
             match client.logs(request.clone()).await {
                 Ok(answer) => break answer.into_inner(),
                 // The target was removed in the meantime.

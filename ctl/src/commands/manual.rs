@@ -8,10 +8,10 @@ use crate::{
     error::{Error, Outcome},
 };
 
-pub(super) fn write(folder: &Path) -> Result<Outcome, Error> {
-    let failed = |error| Error::io(format!("cannot write manual pages to {}", folder.display()), error);
-    fs::create_dir_all(folder).map_err(failed)?;
-    clap_mangen::generate_to(cli::command(), folder).map_err(failed)?;
-    write_out(&format!("wrote rctl(1) and a page for each command to {}\n", folder.display()))?;
+pub(super) fn write(directory: &Path) -> Result<Outcome, Error> {
+    let failed = |error| Error::io(format!("cannot write manual pages to {}", directory.display()), error);
+    fs::create_dir_all(directory).map_err(failed)?;
+    clap_mangen::generate_to(cli::command(), directory).map_err(failed)?;
+    write_out(&format!("wrote rctl(1) and a page for each command to {}\n", directory.display()))?;
     Ok(Outcome::Done)
 }

@@ -24,8 +24,8 @@ use crate::{
     render::networks,
 };
 
-pub(super) async fn run(args: Network, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let (mut client, control) = roster_client::networks(wishes).await?;
+pub(super) async fn run(args: Network, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let (mut client, control) = roster_client::networks(options).await?;
     match args {
         Network::Ls(listing) => {
             let networks = listed(&client).await?;

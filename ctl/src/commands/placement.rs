@@ -14,8 +14,8 @@ use crate::{
     render::placement,
 };
 
-pub(super) async fn rebalance(args: Rebalance, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let (mut scheduler, mut control) = roster_client::scheduler(wishes).await?;
+pub(super) async fn rebalance(args: Rebalance, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let (mut scheduler, mut control) = roster_client::scheduler(options).await?;
     let request = wire::RebalanceRequest { names: args.services };
     let (version, plan) = if args.dry_run {
         (None, scheduler.plan_rebalance(request).await.map_err(explained)?.into_inner())
@@ -38,12 +38,12 @@ pub(super) async fn rebalance(args: Rebalance, wishes: &ConnectOptions) -> Resul
     Ok(Outcome::Done)
 }
 
-pub(super) async fn simulate(args: Simulate, wishes: &ConnectOptions) -> Result<Outcome, Error> {
+pub(super) async fn simulate(args: Simulate, options: &ConnectOptions) -> Result<Outcome, Error> {
     // Load the file first, so that its errors are reported without a controller.
     let loaded = roster_compose::load(&args.files.paths(), &args.files.options())?;
     super::warn(&loaded.warnings);
     let nodes = simulated_nodes(&args);
-    let (mut scheduler, _) = roster_client::scheduler(wishes).await?;
+    let (mut scheduler, _) = roster_client::scheduler(options).await?;
     let stack = Some(loaded.stack.into());
     let request = wire::SimulateRequest { stack, nodes: nodes.clone(), lose: args.lose, seed: args.seed };
     let answer = scheduler.simulate(request).await.map_err(explained)?.into_inner();

@@ -25,7 +25,7 @@ use crate::{
     },
 };
 
-pub(super) async fn login(args: Login, wishes: &ConnectOptions) -> Result<Outcome, Error> {
+pub(super) async fn login(args: Login, options: &ConnectOptions) -> Result<Outcome, Error> {
     let registry = args.registry.trim_start_matches("https://").trim_end_matches('/').to_owned();
     let user = match args.username {
         Some(user) => user,
@@ -49,7 +49,7 @@ pub(super) async fn login(args: Login, wishes: &ConnectOptions) -> Result<Outcom
     let logins = Logins::read()?;
     let credentials = RegistryLogin { user, password, identity_token: String::new() };
     let request = wire::VerifyRequest { registry: registry.clone(), credentials: Some(credentials.clone()) };
-    roster_client::library(wishes).await?.verify(request).await?;
+    roster_client::library(options).await?.verify(request).await?;
     let place = logins.keep(&registry, &credentials)?;
     write_out(&format!("logged in to {registry} as {}; credentials stored in {place}\n", clean(&credentials.user)))?;
     Ok(Outcome::Done)
@@ -64,16 +64,16 @@ pub(super) fn logout(args: &Logout) -> Result<Outcome, Error> {
     Ok(Outcome::Done)
 }
 
-pub(super) async fn push(args: Push, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    write_out(&send(args.reference, args.node, wishes).await?)?;
+pub(super) async fn push(args: Push, options: &ConnectOptions) -> Result<Outcome, Error> {
+    write_out(&send(args.reference, args.node, options).await?)?;
     Ok(Outcome::Done)
 }
 
 /// Pushes an image and returns the line to print.
-pub(super) async fn send(reference: String, node: Option<String>, wishes: &ConnectOptions) -> Result<String, Error> {
+pub(super) async fn send(reference: String, node: Option<String>, options: &ConnectOptions) -> Result<String, Error> {
     let credentials = for_image(&reference)?;
     let request = wire::PushImageRequest { reference: reference.clone(), node: node.unwrap_or_default(), credentials };
-    let library = roster_client::library(wishes).await?;
+    let library = roster_client::library(options).await?;
     retry_while_busy(|| async {
         let mut pushed = library.clone().push(request.clone()).await?.into_inner();
         while let Some(wire::ImagePushed { pushed: Some(event) }) = pushed.message().await? {
@@ -112,10 +112,10 @@ async fn retry_while_busy<T, F: Future<Output = Result<T, Status>>>(attempt: imp
     }
 }
 
-pub(super) async fn search(args: Search, wishes: &ConnectOptions) -> Result<Outcome, Error> {
+pub(super) async fn search(args: Search, options: &ConnectOptions) -> Result<Outcome, Error> {
     let Search { term, limit, listing } = args;
     let request = wire::SearchImagesRequest { credentials: for_image(&term)?, term, limit };
-    let found = roster_client::library(wishes).await?.search(request).await;
+    let found = roster_client::library(options).await?.search(request).await;
     let found = found.map_err(|status| unknown(status, "search registries"))?.into_inner().images;
     print_listing(&listing, found, |image| FoundView::from(image), list::found)?;
     Ok(Outcome::Done)

@@ -17,8 +17,8 @@ enum ToRemove {
     Service(String),
 }
 
-pub(super) async fn run(args: Rm, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let client = &mut roster_client::control(wishes).await?;
+pub(super) async fn run(args: Rm, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let client = &mut roster_client::control(options).await?;
     let services: Vec<ServiceView> =
         all(roster_client::services(client, wire::ListServicesRequest::default()).await?.services)?;
     // Resolve all names before anything is removed.
@@ -56,7 +56,7 @@ pub(super) async fn run(args: Rm, wishes: &ConnectOptions) -> Result<Outcome, Er
     let goal = Goal { version, services: BTreeSet::new(), gone: gone.clone() };
     let ending = converge::wait(client, goal, args.waiting, false).await?;
     if args.volumes && matches!(ending, Outcome::Done) {
-        let client = &mut roster_client::volumes(wishes).await?;
+        let client = &mut roster_client::volumes(options).await?;
         for stack in stacks {
             let (names, kept) = volume::of_stack(client, &stack, &gone).await?;
             write_out(&kept)?;

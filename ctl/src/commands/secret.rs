@@ -20,24 +20,24 @@ use crate::{
     render::files,
 };
 
-pub(super) async fn run(kind: FileKind, args: Kept, wishes: &ConnectOptions) -> Result<Outcome, Error> {
+pub(super) async fn run(kind: FileKind, args: Kept, options: &ConnectOptions) -> Result<Outcome, Error> {
     let wire_kind = wire::FileKind::from(kind).into();
     match args {
         Kept::Ls(listing) => {
             let request = wire::ListFilesRequest { kind: wire_kind };
             let found: Vec<FileView> =
-                all(roster_client::files(wishes).await?.list(request).await?.into_inner().files)?;
+                all(roster_client::files(options).await?.list(request).await?.into_inner().files)?;
             print_listing(&listing, found, |file| FileDocument::from(file), |all, _| files::table(all, now()))?;
         }
         Kept::Create(CreateKept { name, file, replace }) => {
             let content = content(kind, &file)?.into();
             let request = wire::CreateFileRequest { kind: wire_kind, name: name.clone(), content, replace };
-            roster_client::files(wishes).await?.create(request).await?;
+            roster_client::files(options).await?.create(request).await?;
             write_out(&format!("{name}\n"))?;
         }
         Kept::Rm { names } => {
             let request = wire::RemoveFilesRequest { kind: wire_kind, names: names.clone() };
-            roster_client::files(wishes).await?.remove(request).await?;
+            roster_client::files(options).await?.remove(request).await?;
             write_out(&names.iter().map(|name| format!("removed {name}\n")).collect::<String>())?;
         }
     }

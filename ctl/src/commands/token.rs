@@ -10,8 +10,8 @@ use crate::{
     render::cluster::{self, TokenInfo},
 };
 
-pub(super) async fn run(args: Token, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let mut client = roster_client::cluster(wishes).await?;
+pub(super) async fn run(args: Token, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let mut client = roster_client::cluster(options).await?;
     match args {
         Token::Create { role, ttl, uses, quiet } => {
             let (role, flag) = match role {

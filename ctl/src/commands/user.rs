@@ -13,8 +13,8 @@ use crate::{
     render::cluster::{self, UserInfo},
 };
 
-pub(super) async fn run(args: User, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let mut client = roster_client::cluster(wishes).await?;
+pub(super) async fn run(args: User, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let mut client = roster_client::cluster(options).await?;
     match args {
         User::Add { name, role, out, save_as, ttl } => {
             // Check the output file first, so that no certificate is issued that cannot be saved.

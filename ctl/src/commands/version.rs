@@ -9,12 +9,12 @@ use crate::{
     error::{Error, Outcome},
 };
 
-pub(super) async fn run(args: Version, wishes: &ConnectOptions) -> Result<Outcome, Error> {
+pub(super) async fn run(args: Version, options: &ConnectOptions) -> Result<Outcome, Error> {
     let mut versions = Versions { rctl: env!("CARGO_PKG_VERSION"), controller: None, leader: None };
     if !args.client {
-        let answer = roster_client::control(wishes).await?.version(wire::VersionRequest {}).await?.into_inner();
+        let answer = roster_client::control(options).await?.version(wire::VersionRequest {}).await?.into_inner();
         let wire::VersionResponse { version, state_version, leader, term } = answer;
-        versions.leader = find_leader(wishes, leader).await?;
+        versions.leader = find_leader(options, leader).await?;
         versions.controller = Some(Controller { version, state_version, leader, term });
     }
     if args.shape.format.is_some() {
@@ -27,9 +27,9 @@ pub(super) async fn run(args: Version, wishes: &ConnectOptions) -> Result<Outcom
 }
 
 /// Uses a stale read, so that the command also works in a cluster without a leader.
-async fn find_leader(wishes: &ConnectOptions, leader: u64) -> Result<Option<Leader>, Error> {
-    let wishes = ConnectOptions { stale: true, ..wishes.clone() };
-    let status = match roster_client::cluster(&wishes).await?.status(wire::ClusterStatusRequest {}).await {
+async fn find_leader(options: &ConnectOptions, leader: u64) -> Result<Option<Leader>, Error> {
+    let options = ConnectOptions { stale: true, ..options.clone() };
+    let status = match roster_client::cluster(&options).await?.status(wire::ClusterStatusRequest {}).await {
         Ok(status) => status.into_inner(),
         // The controller's release predates cluster support.
         Err(status) if status.code() == tonic::Code::Unimplemented => return Ok(None),

@@ -24,8 +24,8 @@ use crate::{
     render::{style::BUSY, volumes},
 };
 
-pub(super) async fn run(args: Volume, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let mut client = roster_client::volumes(wishes).await?;
+pub(super) async fn run(args: Volume, connect_options: &ConnectOptions) -> Result<Outcome, Error> {
+    let mut client = roster_client::volumes(connect_options).await?;
     match args {
         Volume::Ls(listing) => {
             let found = listed(&mut client, Vec::new(), false).await?;

@@ -145,8 +145,8 @@ pub fn valid_name(text: &str) -> Result<String, String> {
 
 /// Writes a file atomically, readable only by its owner.
 fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     atomic::write(path, bytes, 0o600, Durability::PowerCut)
 }
 
@@ -156,21 +156,21 @@ mod tests {
 
     #[test]
     fn what_is_written_reads_back() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("roster/config.yaml");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("roster/config.yaml");
         let context = Context { endpoints: vec!["10.0.0.1:7640".to_owned()], credentials: Some("lab.json".into()) };
         let config = Config { current: Some("lab".to_owned()), contexts: [("lab".to_owned(), context)].into() };
         write_private(&path, serde_saphyr::to_string(&config).unwrap().as_bytes()).unwrap();
         assert_eq!(Config::read(&path).unwrap(), config);
         let mode = std::os::unix::fs::MetadataExt::mode(&fs::metadata(&path).unwrap());
         assert_eq!(mode & 0o777, 0o600);
-        assert_eq!(fs::read_dir(folder.path().join("roster")).unwrap().count(), 1, "nothing is left behind");
+        assert_eq!(fs::read_dir(directory.path().join("roster")).unwrap().count(), 1, "nothing is left behind");
     }
 
     #[test]
     fn errors_name_the_file_or_the_field() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("config.yaml");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("config.yaml");
         assert_eq!(Config::read(&path).unwrap(), Config::default());
         fs::write(&path, "# Nothing yet.\n").unwrap();
         assert_eq!(Config::read(&path).unwrap(), Config::default());

@@ -163,7 +163,7 @@ pub async fn watch(
         },
         () = until(deadline) => return Ok(Verdict::NotYet),
     };
-    let mut patience = Reconnect::default();
+    let mut timeout = Reconnect::default();
     let mut last = 0;
     let mut tick = tokio::time::interval(Duration::from_secs(1));
     let mut current = false;
@@ -179,7 +179,7 @@ pub async fn watch(
                     // Resume the watch at the same version, possibly on another controller.
                     Err(status) => {
                         let again = async {
-                            patience.broke(status).await?;
+                            timeout.broke(status).await?;
                             begin(&mut client, goal, last).await
                         };
                         stream = tokio::select! {
@@ -192,7 +192,7 @@ pub async fn watch(
                         continue;
                     }
                 };
-                patience.renew();
+                timeout.renew();
                 last = message.version;
                 let services: Vec<ServiceView> = all(message.services)?;
                 let tasks: Vec<Task> = all(message.tasks)?;

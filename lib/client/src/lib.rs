@@ -52,8 +52,8 @@ const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 pub type Client = ControlClient<Transport>;
 
-async fn connected(wishes: &ConnectOptions) -> Result<Transport, Error> {
-    let target = wishes.target()?;
+async fn connected(options: &ConnectOptions) -> Result<Transport, Error> {
+    let target = options.target()?;
     if let Some(warning) = &target.warning {
         target.report(Notice::ContextOverridden(warning.clone()));
     }
@@ -61,8 +61,8 @@ async fn connected(wishes: &ConnectOptions) -> Result<Transport, Error> {
 }
 
 /// Connects eagerly, so that an unreachable controller is reported before any work begins.
-pub async fn control(wishes: &ConnectOptions) -> Result<Client, Error> {
-    Ok(control_over(connected(wishes).await?))
+pub async fn control(options: &ConnectOptions) -> Result<Client, Error> {
+    Ok(control_over(connected(options).await?))
 }
 
 pub fn control_over(transport: Transport) -> Client {
@@ -72,25 +72,25 @@ pub fn control_over(transport: Transport) -> Client {
 pub type Containers = ContainersClient<Transport>;
 
 /// Both clients share one connection.
-pub async fn containers(wishes: &ConnectOptions) -> Result<(Containers, Client), Error> {
-    let transport = connected(wishes).await?;
+pub async fn containers(options: &ConnectOptions) -> Result<(Containers, Client), Error> {
+    let transport = connected(options).await?;
     let containers = ContainersClient::new(transport.clone()).max_decoding_message_size(MAX_RESPONSE_BYTES);
     Ok((containers, control_over(transport)))
 }
 
-pub async fn builds(wishes: &ConnectOptions) -> Result<BuildsClient<Transport>, Error> {
-    Ok(BuildsClient::new(connected(wishes).await?).max_decoding_message_size(MAX_RESPONSE_BYTES))
+pub async fn builds(options: &ConnectOptions) -> Result<BuildsClient<Transport>, Error> {
+    Ok(BuildsClient::new(connected(options).await?).max_decoding_message_size(MAX_RESPONSE_BYTES))
 }
 
-pub async fn library(wishes: &ConnectOptions) -> Result<LibraryClient<Transport>, Error> {
-    Ok(LibraryClient::new(connected(wishes).await?).max_decoding_message_size(MAX_RESPONSE_BYTES))
+pub async fn library(options: &ConnectOptions) -> Result<LibraryClient<Transport>, Error> {
+    Ok(LibraryClient::new(connected(options).await?).max_decoding_message_size(MAX_RESPONSE_BYTES))
 }
 
 pub type Networks = NetworksClient<Transport>;
 
 /// Both clients share one connection.
-pub async fn networks(wishes: &ConnectOptions) -> Result<(Networks, Client), Error> {
-    let transport = connected(wishes).await?;
+pub async fn networks(options: &ConnectOptions) -> Result<(Networks, Client), Error> {
+    let transport = connected(options).await?;
     Ok((networks_over(transport.clone()), control_over(transport)))
 }
 
@@ -100,8 +100,8 @@ pub fn networks_over(transport: Transport) -> Networks {
 
 pub type Volumes = VolumesClient<Transport>;
 
-pub async fn volumes(wishes: &ConnectOptions) -> Result<Volumes, Error> {
-    Ok(volumes_over(connected(wishes).await?))
+pub async fn volumes(options: &ConnectOptions) -> Result<Volumes, Error> {
+    Ok(volumes_over(connected(options).await?))
 }
 
 pub fn volumes_over(transport: Transport) -> Volumes {
@@ -110,8 +110,8 @@ pub fn volumes_over(transport: Transport) -> Volumes {
 
 pub type Faults = FaultsClient<Transport>;
 
-pub async fn faults(wishes: &ConnectOptions) -> Result<Faults, Error> {
-    Ok(faults_over(connected(wishes).await?))
+pub async fn faults(options: &ConnectOptions) -> Result<Faults, Error> {
+    Ok(faults_over(connected(options).await?))
 }
 
 pub fn faults_over(transport: Transport) -> Faults {
@@ -119,35 +119,35 @@ pub fn faults_over(transport: Transport) -> Faults {
 }
 
 /// Both clients share one connection.
-pub async fn scheduler(wishes: &ConnectOptions) -> Result<(SchedulerClient<Transport>, Client), Error> {
-    let transport = connected(wishes).await?;
+pub async fn scheduler(options: &ConnectOptions) -> Result<(SchedulerClient<Transport>, Client), Error> {
+    let transport = connected(options).await?;
     let scheduler = SchedulerClient::new(transport.clone()).max_decoding_message_size(MAX_RESPONSE_BYTES);
     Ok((scheduler, control_over(transport)))
 }
 
-pub async fn files(wishes: &ConnectOptions) -> Result<FilesClient<Transport>, Error> {
-    Ok(files_over(connected(wishes).await?))
+pub async fn files(options: &ConnectOptions) -> Result<FilesClient<Transport>, Error> {
+    Ok(files_over(connected(options).await?))
 }
 
 pub fn files_over(transport: Transport) -> FilesClient<Transport> {
     FilesClient::new(transport).max_decoding_message_size(MAX_RESPONSE_BYTES)
 }
 
-pub async fn cluster(wishes: &ConnectOptions) -> Result<ClusterClient<Transport>, Error> {
-    Ok(cluster_over(connected(wishes).await?))
+pub async fn cluster(options: &ConnectOptions) -> Result<ClusterClient<Transport>, Error> {
+    Ok(cluster_over(connected(options).await?))
 }
 
 pub fn cluster_over(transport: Transport) -> ClusterClient<Transport> {
     ClusterClient::new(transport).max_decoding_message_size(MAX_RESPONSE_BYTES)
 }
 
-pub async fn live(wishes: &ConnectOptions) -> Result<LiveClient<Transport>, Error> {
-    Ok(LiveClient::new(connected(wishes).await?))
+pub async fn live(options: &ConnectOptions) -> Result<LiveClient<Transport>, Error> {
+    Ok(LiveClient::new(connected(options).await?))
 }
 
 /// The client for calls that only root on the controller's own host may make.
-pub async fn local(wishes: &ConnectOptions) -> Result<LocalClient<Transport>, Error> {
-    Ok(LocalClient::new(wishes.local_target()?.connect().await?))
+pub async fn local(options: &ConnectOptions) -> Result<LocalClient<Transport>, Error> {
+    Ok(LocalClient::new(options.local_target()?.connect().await?))
 }
 
 pub async fn services(

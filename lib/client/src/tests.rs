@@ -218,8 +218,8 @@ fn by_socket(path: &std::path::Path) -> ConnectOptions {
 
 #[tokio::test]
 async fn a_controller_that_starts_again_is_waited_for() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("controller.sock");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("controller.sock");
     let wishes = by_socket(&path);
     // First without a socket, then with a stale one.
     for _ in 0..2 {
@@ -246,8 +246,8 @@ async fn a_controller_that_starts_again_is_waited_for() {
 
 #[tokio::test]
 async fn does_not_wait_if_the_socket_directory_is_missing() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("roster/controller.sock");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("roster/controller.sock");
     let wishes = ConnectOptions { request_timeout: Duration::from_secs(3600), ..by_socket(&path) };
     let connected = tokio::time::timeout(Duration::from_secs(20), control(&wishes)).await;
     let error = connected.expect("it does not wait for the request timeout").unwrap_err().to_string();

@@ -85,8 +85,8 @@ impl fmt::Debug for Transport {
 }
 
 impl Transport {
-    /// Retries transient failures for up to `patience`.
-    pub(super) async fn connect(target: Target, patience: Duration) -> Result<Self, Error> {
+    /// Retries transient failures for up to `max_wait`.
+    pub(super) async fn connect(target: Target, max_wait: Duration) -> Result<Self, Error> {
         let transport =
             Self(Arc::new(Shared { target, connection: Mutex::default(), said_age: AtomicBool::default() }));
         let begun = Instant::now();
@@ -94,15 +94,15 @@ impl Transport {
         loop {
             let Err(failures) = transport.0.open().await else { return Ok(transport) };
             let waited = begun.elapsed();
-            if waited >= patience || !failures.iter().any(|failure| failure.passes) {
+            if waited >= max_wait || !failures.iter().any(|failure| failure.passes) {
                 return Err(connect_error(&failures));
             }
             if waited >= WAIT_NOTICE_DELAY && !said {
                 said = true;
                 let failures = failures.iter().map(line).collect();
-                transport.0.target.report(Notice::Connecting { failures, timeout: patience });
+                transport.0.target.report(Notice::Connecting { failures, timeout: max_wait });
             }
-            sleep(pause.min(patience - waited)).await;
+            sleep(pause.min(max_wait - waited)).await;
             pause = (pause * 2).min(*BACKOFF.end());
         }
     }
@@ -198,23 +198,23 @@ impl Shared {
         let replay = Replay::new(body);
         let deadline = Instant::now() + self.target.request_timeout;
         let mut pause = *BACKOFF.start();
-        let mut trouble = None;
+        let mut problem = None;
         for _ in 0..MAX_TRIES {
             let Some(body) = replay.body() else { break };
             let (again, outcome) = self.one_try(kind, &parts, body, deadline).await;
             if again == RetryPolicy::Elsewhere {
-                trouble = Some(outcome);
+                problem = Some(outcome);
                 continue;
             }
             if !again.allows(kind) || Instant::now() + pause >= deadline {
                 replay.forget();
-                return outcome.map_err(|status| self.with_previous_error(status, trouble));
+                return outcome.map_err(|status| self.with_previous_error(status, problem));
             }
-            trouble = Some(outcome);
+            problem = Some(outcome);
             sleep(pause).await;
             pause = (pause * 2).min(*BACKOFF.end());
         }
-        trouble.unwrap_or_else(|| Err(Status::internal("a call without a body")))
+        problem.unwrap_or_else(|| Err(Status::internal("a call without a body")))
     }
 
     async fn one_try(
@@ -280,8 +280,8 @@ fn lost(endpoint: &Endpoint, reason: &str) -> Status {
 
 impl Shared {
     /// On a timeout, reports the previous attempt's error, which is more informative than the timeout itself.
-    fn with_previous_error(&self, status: Status, trouble: Option<Result<Response<Body>, Status>>) -> Status {
-        let told = trouble.and_then(|outcome| match outcome {
+    fn with_previous_error(&self, status: Status, problem: Option<Result<Response<Body>, Status>>) -> Status {
+        let told = problem.and_then(|outcome| match outcome {
             Ok(response) => Status::from_header_map(response.headers()),
             Err(status) => Some(status),
         });
@@ -345,8 +345,8 @@ impl http_body::Body for ResponseBody {
 impl Target {
     /// Retries until the request timeout, like calls do.
     pub async fn connect(self) -> Result<Transport, Error> {
-        let patience = self.request_timeout;
-        Transport::connect(self, patience).await
+        let max_wait = self.request_timeout;
+        Transport::connect(self, max_wait).await
     }
 
     pub async fn connect_at_once(self) -> Result<Transport, Error> {

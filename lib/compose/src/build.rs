@@ -32,7 +32,7 @@ enum Place {
 impl Place {
     fn recipe(self) -> BuildSpec {
         match self {
-            Self::Folder(folder) => BuildSpec { folder: Some(folder), ..BuildSpec::default() },
+            Self::Folder(directory) => BuildSpec { folder: Some(directory), ..BuildSpec::default() },
             Self::Git(address) => BuildSpec { git: Some(address), ..BuildSpec::default() },
         }
     }
@@ -62,7 +62,7 @@ pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> Option<Bui
         (Some(node), None) => {
             let file = context.word(node, "dockerfile")?;
             Dockerfile::File(Some(match &place {
-                Place::Folder(folder) => folder.join(file),
+                Place::Folder(directory) => directory.join(file),
                 Place::Git(_) => file.into(),
             }))
         }

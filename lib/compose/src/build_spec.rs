@@ -97,9 +97,9 @@ pub fn in_order(builds: &BTreeMap<ServiceName, BuildSpec>) -> Result<Vec<&Servic
 }
 
 /// Returns the repository URL if the build context is a git repository.
-pub fn repository(text: &str, folder: &Path) -> Result<Option<String>, String> {
+pub fn repository(text: &str, directory: &Path) -> Result<Option<String>, String> {
     // Like Docker, treat `github.com/...` as a URL, unless such a directory exists.
-    let text = match text.starts_with("github.com/") && !folder.exists() {
+    let text = match text.starts_with("github.com/") && !directory.exists() {
         true => {
             let (path, rest) = text.find('#').map_or((text, ""), |at| text.split_at(at));
             format!("https://{}.git{rest}", path.trim_end_matches('/').trim_end_matches(".git"))

@@ -146,8 +146,8 @@ fn load(context: &mut Context<'_>, file: &EnvFile, known: Lookup<'_>) -> BTreeMa
 
 /// The `.env` file in the project directory, if any. A directory of that name is a Python virtual environment and is
 /// ignored.
-pub(super) fn beside(folder: &Path) -> Option<PathBuf> {
-    let path = clean(&folder.join(".env"));
+pub(super) fn beside(directory: &Path) -> Option<PathBuf> {
+    let path = clean(&directory.join(".env"));
     match fs::metadata(&path) {
         Ok(found) => (!found.is_dir()).then_some(path),
         // Any other error is reported when the file is read.
@@ -157,14 +157,14 @@ pub(super) fn beside(folder: &Path) -> Option<PathBuf> {
 
 /// Interpolation variables from the env files that were specified, or else from the `.env` in the directory.
 pub(super) fn project(
-    folder: &Path,
+    directory: &Path,
     options: &Options,
     process: &BTreeMap<String, String>,
     diagnostics: &mut Diagnostics,
 ) -> BTreeMap<String, String> {
     let from_environment = process.get("COMPOSE_ENV_FILES").filter(|files| !files.is_empty());
     let paths = match (&options.env_files[..], from_environment) {
-        ([], None) => beside(folder).into_iter().collect(),
+        ([], None) => beside(directory).into_iter().collect(),
         ([], Some(files)) => files.split(',').map(PathBuf::from).collect(),
         (files, _) => files.to_owned(),
     };

@@ -86,9 +86,9 @@ pub enum Fault {
 pub fn read(path: &Path) -> Result<(Definition, Vec<Problem>), Problems> {
     let mut diagnostics = Diagnostics::default();
     let read = files::spec(path, &mut diagnostics).and_then(|source| {
-        let folder = std::path::absolute(path).ok().and_then(|path| path.parent().map(clean)).unwrap_or_default();
+        let directory = std::path::absolute(path).ok().and_then(|path| path.parent().map(clean)).unwrap_or_default();
         let mut sources = Sources::default();
-        let source = sources.add(source, &folder, &Rc::default()).source;
+        let source = sources.add(source, &directory, &Rc::default()).source;
         let root = yaml::parse(&source, &mut diagnostics)?;
         let mut context = Context { source: &sources, diagnostics: &mut diagnostics };
         definition(&mut context, &root, source.text())

@@ -25,8 +25,8 @@ pub(super) fn files(here: &Path, variables: &Variables, diagnostics: &mut Diagno
         return Some(files.split(separator).map(|file| here.join(file)).collect());
     }
     let absolute = std::path::absolute(Path::new(".").join(here)).unwrap_or_default();
-    let folders = std::iter::once(here).chain(absolute.ancestors().skip(1));
-    let Some(found) = folders.map(|folder| existing(folder, &NAMES)).find(|found| !found.is_empty()) else {
+    let directories = std::iter::once(here).chain(absolute.ancestors().skip(1));
+    let Some(found) = directories.map(|directory| existing(directory, &NAMES)).find(|found| !found.is_empty()) else {
         let message = format!("there is no {} in this directory or any parent directory", NAMES.join(", "));
         diagnostics.general(message).help("name the Compose file");
         return None;
@@ -39,8 +39,8 @@ pub(super) fn files(here: &Path, variables: &Variables, diagnostics: &mut Diagno
     Some(std::iter::once(first).chain(one_of(overrides, diagnostics)).collect())
 }
 
-fn existing(folder: &Path, names: &[&str]) -> Vec<PathBuf> {
-    names.iter().map(|name| folder.join(name)).filter(|file| file.exists()).collect()
+fn existing(directory: &Path, names: &[&str]) -> Vec<PathBuf> {
+    names.iter().map(|name| directory.join(name)).filter(|file| file.exists()).collect()
 }
 
 fn one_of(found: Vec<PathBuf>, diagnostics: &mut Diagnostics) -> Option<PathBuf> {
@@ -58,41 +58,41 @@ fn one_of(found: Vec<PathBuf>, diagnostics: &mut Diagnostics) -> Option<PathBuf>
 mod tests {
     use super::*;
 
-    fn found(folder: &Path, variables: &[(&str, &str)]) -> Result<Vec<String>, String> {
+    fn found(directory: &Path, variables: &[(&str, &str)]) -> Result<Vec<String>, String> {
         let process = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let mut diagnostics = Diagnostics::default();
-        let files = files(folder, &Variables { process, ..Default::default() }, &mut diagnostics);
+        let files = files(directory, &Variables { process, ..Default::default() }, &mut diagnostics);
         let (files, _) = diagnostics.finish(files).map_err(|problems| problems.to_string())?;
-        Ok(files.iter().map(|file| file.strip_prefix(folder).unwrap_or(file).display().to_string()).collect())
+        Ok(files.iter().map(|file| file.strip_prefix(directory).unwrap_or(file).display().to_string()).collect())
     }
 
     #[test]
     fn spec_yaml_comes_first_then_dockers_names_with_their_override() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let write = |name: &str| std::fs::write(folder.path().join(name), "").expect("written");
-        assert!(found(folder.path(), &[]).expect_err("it is empty").contains("docker-compose.yml"));
+        let directory = tempfile::tempdir().expect("a folder");
+        let write = |name: &str| std::fs::write(directory.path().join(name), "").expect("written");
+        assert!(found(directory.path(), &[]).expect_err("it is empty").contains("docker-compose.yml"));
         write("docker-compose.override.yaml");
         for name in NAMES[1..].iter().rev() {
             write(name);
-            assert_eq!(found(folder.path(), &[]).expect("a file"), [name, "docker-compose.override.yaml"]);
+            assert_eq!(found(directory.path(), &[]).expect("a file"), [name, "docker-compose.override.yaml"]);
         }
         write("compose.override.yml");
-        assert_eq!(found(folder.path(), &[]).expect("both"), ["compose.yaml", "compose.override.yml"]);
+        assert_eq!(found(directory.path(), &[]).expect("both"), ["compose.yaml", "compose.override.yml"]);
         write("spec.yaml");
-        assert_eq!(found(folder.path(), &[]).expect("ours"), ["spec.yaml"]);
+        assert_eq!(found(directory.path(), &[]).expect("ours"), ["spec.yaml"]);
         let set = [("COMPOSE_FILE", "a.yaml:sub/b.yaml")];
-        assert_eq!(found(folder.path(), &set).expect("as it says"), ["a.yaml", "sub/b.yaml"]);
+        assert_eq!(found(directory.path(), &set).expect("as it says"), ["a.yaml", "sub/b.yaml"]);
         let set = [("COMPOSE_FILE", "a.yaml;-"), ("COMPOSE_PATH_SEPARATOR", ";")];
-        assert_eq!(found(folder.path(), &set).expect("as it says").len(), 2);
+        assert_eq!(found(directory.path(), &set).expect("as it says").len(), 2);
     }
 
     #[test]
     fn a_file_in_a_parent_directory_is_found() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let below = folder.path().join("a/b");
+        let directory = tempfile::tempdir().expect("a folder");
+        let below = directory.path().join("a/b");
         std::fs::create_dir_all(&below).expect("folders");
-        std::fs::write(folder.path().join("compose.yml"), "").expect("written");
-        let file = folder.path().join("compose.yml").display().to_string();
+        std::fs::write(directory.path().join("compose.yml"), "").expect("written");
+        let file = directory.path().join("compose.yml").display().to_string();
         assert_eq!(found(&below, &[]).expect("the one above"), [file]);
     }
 }

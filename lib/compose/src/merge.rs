@@ -105,10 +105,10 @@ fn device(node: &Node) -> Option<String> {
     }
 }
 
-fn mounted(node: &Node, folder: &str) -> Option<String> {
+fn mounted(node: &Node, directory: &str) -> Option<String> {
     let name = text(node).or_else(|| text_of(node, "source"));
     let target = text_of(node, "target").or(name)?;
-    Some(if target.starts_with('/') { target } else { format!("{folder}{target}") })
+    Some(if target.starts_with('/') { target } else { format!("{directory}{target}") })
 }
 
 /// Removes values tagged `!reset`, once there is nothing left for them to reset.

@@ -126,15 +126,15 @@ fn mount(context: &mut Context<'_>, node: &Node) -> Json {
 
 /// The `build` section in long syntax, with an absolute context.
 fn build(context: &mut Context<'_>, node: &Node) -> Json {
-    let (mut out, folder) = match &node.value {
+    let (mut out, directory) = match &node.value {
         Value::Scalar { text, .. } => (json!({}), text.as_str()),
         _ => (plain("", node), "."),
     };
     let written = node.entry("context").map(|entry| &entry.value.value);
-    let folder = if let Some(Value::Scalar { text, .. }) = written { text } else { folder };
+    let directory = if let Some(Value::Scalar { text, .. }) = written { text } else { directory };
     if !node.is_null() {
         let span = node.entry("context").map_or(node.span, |entry| entry.value.span);
-        out["context"] = json!(place(context, span, folder));
+        out["context"] = json!(place(context, span, directory));
     }
     if let Some(Value::Scalar { text, .. }) = node.entry("target").map(|entry| &entry.value.value) {
         out["target"] = json!(text);

@@ -12,7 +12,7 @@ pub(super) fn name(
     option: Option<&str>,
     variables: &Variables,
     key: Option<&Node>,
-    folder: &Path,
+    directory: &Path,
 ) -> Option<StackName> {
     let from_environment = variables.get("COMPOSE_PROJECT_NAME").filter(|name| !name.is_empty());
     let outside = option.map(|name| (name, "given on the command line"));
@@ -32,10 +32,10 @@ pub(super) fn name(
             })
             .ok();
     }
-    let folder = folder.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-    StackName::new(normalised(&folder))
+    let directory = directory.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+    StackName::new(normalised(&directory))
         .map_err(|invalid| {
-            let message = format!("cannot derive a stack name from the directory name {}", quoted(&folder));
+            let message = format!("cannot derive a stack name from the directory name {}", quoted(&directory));
             let help = format!("add `name: ...` to the Compose file ({})", invalid.rule);
             context.diagnostics.general(message).help(help);
         })
@@ -44,8 +44,8 @@ pub(super) fn name(
 
 /// Normalizes a `name` or a directory name as `docker compose` does: lower case, only letters, digits, `-` and `_`,
 /// starting with a letter or digit.
-fn normalised(folder: &str) -> String {
-    let kept: String = folder
+fn normalised(directory: &str) -> String {
+    let kept: String = directory
         .to_lowercase()
         .chars()
         .filter(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '-' | '_'))

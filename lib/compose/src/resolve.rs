@@ -46,13 +46,13 @@ impl<'a> Resolver<'a> {
     }
 
     /// Parses a file into its documents. Returns `None`, after reporting the error, if that fails.
-    pub(super) fn parse(&mut self, source: Source, folder: &Path, variables: &Rc<Variables>) -> Option<Vec<Node>> {
+    pub(super) fn parse(&mut self, source: Source, directory: &Path, variables: &Rc<Variables>) -> Option<Vec<Node>> {
         if self.sources.len() >= MAX_FILES {
             let message = format!("there are more than {MAX_FILES} Compose files, counting included and extended ones");
             self.diagnostics.general(message).help("merge some of them");
             return None;
         }
-        let origin = self.sources.add(source, folder, variables);
+        let origin = self.sources.add(source, directory, variables);
         let documents = yaml::documents(&origin.source, self.diagnostics)?;
         documents.iter().try_for_each(|document| self.spend(document))?;
         Some(documents)

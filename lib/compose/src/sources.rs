@@ -35,9 +35,9 @@ pub(super) struct Origin {
 pub(super) struct Sources(Vec<Origin>);
 
 impl Sources {
-    pub(super) fn add(&mut self, mut source: Source, folder: &Path, variables: &Rc<Variables>) -> Origin {
+    pub(super) fn add(&mut self, mut source: Source, directory: &Path, variables: &Rc<Variables>) -> Origin {
         source.number = self.0.len();
-        let origin = Origin { source: Rc::new(source), folder: folder.to_owned(), variables: Rc::clone(variables) };
+        let origin = Origin { source: Rc::new(source), folder: directory.to_owned(), variables: Rc::clone(variables) };
         self.0.push(origin.clone());
         origin
     }

@@ -23,18 +23,18 @@ impl GitAddress {
         if !is_git {
             return None;
         }
-        let (reference, folder) = rest.split_once(':').unwrap_or((rest, ""));
-        let folder = folder.trim_matches('/');
+        let (reference, directory) = rest.split_once(':').unwrap_or((rest, ""));
+        let directory = directory.trim_matches('/');
         let wrong = |what: &str| Some(Err(format!("{text}: {what}")));
         if reference.starts_with('-')
             || reference.contains(|letter: char| letter.is_whitespace() || letter.is_control())
         {
             return wrong("# must be followed by a branch, a tag or a commit");
         }
-        if folder.split('/').any(|part| part == "..") {
+        if directory.split('/').any(|part| part == "..") {
             return wrong("the directory must be inside the repository");
         }
-        Some(Ok(Self { url: url.to_owned(), reference: reference.to_owned(), folder: folder.to_owned() }))
+        Some(Ok(Self { url: url.to_owned(), reference: reference.to_owned(), folder: directory.to_owned() }))
     }
 
     /// Whether the reference is a full commit hash.
@@ -53,7 +53,7 @@ mod tests {
             let found = GitAddress::parse(text)?.expect("it is right");
             Some((found.url, found.reference, found.folder))
         };
-        let of = |url: &str, reference: &str, folder: &str| Some((url.into(), reference.into(), folder.into()));
+        let of = |url: &str, reference: &str, directory: &str| Some((url.into(), reference.into(), directory.into()));
         assert_eq!(parts("https://a.example/b.git"), of("https://a.example/b.git", "", ""));
         assert_eq!(parts("https://a.example/b.git#v1:c/d/"), of("https://a.example/b.git", "v1", "c/d"));
         assert_eq!(parts("git@a.example:b/c#:d"), of("git@a.example:b/c", "", "d"));

@@ -106,11 +106,11 @@ impl TaskSpec {
             || self.names != Names::default()
             || matches!(self.network, NetworkMode::Service(_));
         let volumes = self.mounts.iter().any(|mount| matches!(mount, Mount::Volume { .. }));
-        let has_six = self.ports.iter().any(|port| matches!(port.host_ip, Some(IpAddr::V6(_))));
+        let has_ipv6 = self.ports.iter().any(|port| matches!(port.host_ip, Some(IpAddr::V6(_))));
         let needed = [
             (self.outlasts_lease, Feature::AvailableSingletons),
             (!self.rights.cdi.is_empty(), Feature::Gpus),
-            (has_six, Feature::Ipv6Ports),
+            (has_ipv6, Feature::Ipv6Ports),
             (networks, Feature::Networks),
             (!self.files.is_empty(), Feature::Secrets),
             (volumes, Feature::Volumes),

@@ -44,7 +44,7 @@ const REPLICAS: usize = 20;
 /// From SIGKILL of the leader to the next acknowledged change.
 pub fn failover(effort: Effort) -> Result<Vec<Row>, String> {
     let Effort { kills, peer, with_peers, .. } = effort;
-    let ours = in_lab(CONTROLLERS, TestCluster::up, |trial| failover::roster(trial, kills))?;
+    let ours = in_lab(CONTROLLERS, TestCluster::up, |cluster| failover::roster(cluster, kills))?;
     let alone = [
         Row::new("failover", "leader's SIGKILL to next write, median", (ours.median()?, "s"), None, Aim::AtMost(1.0)),
         Row::new("failover", "the same, longest", (ours.most(), "s"), None, Aim::AtMost(2.0)),
@@ -57,11 +57,12 @@ pub fn failover(effort: Effort) -> Result<Vec<Row>, String> {
     };
     if with_peers && swarm::is_installed() {
         let theirs =
-            in_lab(CONTROLLERS, TestCluster::hosts, |trial| failover::swarm(&mut Swarms::start(trial)?, peer))?;
+            in_lab(CONTROLLERS, TestCluster::hosts, |cluster| failover::swarm(&mut Swarms::start(cluster)?, peer))?;
         beside("swarm", &theirs)?;
     }
     if with_peers && etcd::is_installed() {
-        let theirs = in_lab(CONTROLLERS, TestCluster::hosts, |trial| failover::etcd(&mut Etcd::start(trial)?, kills))?;
+        let theirs =
+            in_lab(CONTROLLERS, TestCluster::hosts, |cluster| failover::etcd(&mut Etcd::start(cluster)?, kills))?;
         beside("etcd", &theirs)?;
     }
     Ok(if rows.is_empty() { alone.into() } else { rows })
@@ -70,14 +71,14 @@ pub fn failover(effort: Effort) -> Result<Vec<Row>, String> {
 /// From the moment a host is cut off to all of its tasks running elsewhere.
 pub fn cut(effort: Effort) -> Result<Vec<Row>, String> {
     let Effort { cuts, peer, with_peers, .. } = effort;
-    let ours = in_lab(HOSTS, TestCluster::up, |trial| failover::roster_cut(trial, "770021", REPLICAS, cuts))?;
+    let ours = in_lab(HOSTS, TestCluster::up, |cluster| failover::roster_cut(cluster, "770021", REPLICAS, cuts))?;
     let mut rows = vec![
         Row::new("cut", "host cut off to its tasks elsewhere, median", (ours.median()?, "s"), None, Aim::AtMost(3.5)),
         Row::new("cut", "the same, longest", (ours.most(), "s"), None, Aim::AtMost(5.0)),
     ];
     if with_peers && swarm::is_installed() {
-        let theirs = in_lab(HOSTS, TestCluster::hosts, |trial| {
-            failover::swarm_cut(trial, &Swarms::start(trial)?, "770022", REPLICAS, peer)
+        let theirs = in_lab(HOSTS, TestCluster::hosts, |cluster| {
+            failover::swarm_cut(cluster, &Swarms::start(cluster)?, "770022", REPLICAS, peer)
         })?;
         rows = vec![rows[0].beside("swarm", theirs.median()?), rows[1].beside("swarm", theirs.most())];
     }
@@ -89,11 +90,11 @@ pub fn writes(effort: Effort) -> Result<Vec<Row>, String> {
     let measure = |measure: &dyn Fn(usize) -> Result<Load, String>| -> Result<Vec<Load>, String> {
         writes::CLIENTS.iter().map(|clients| measure(*clients)).collect()
     };
-    let ours = in_lab(CONTROLLERS, TestCluster::up, |trial| measure(&|clients| writes::roster(trial, clients)))?;
+    let ours = in_lab(CONTROLLERS, TestCluster::up, |cluster| measure(&|clients| writes::roster(cluster, clients)))?;
     let theirs = if effort.with_peers && etcd::is_installed() {
-        let theirs = in_lab(CONTROLLERS, TestCluster::hosts, |trial| {
-            let etcd = Etcd::start(trial)?;
-            measure(&|clients| writes::etcd(trial, &etcd, clients))
+        let theirs = in_lab(CONTROLLERS, TestCluster::hosts, |cluster| {
+            let etcd = Etcd::start(cluster)?;
+            measure(&|clients| writes::etcd(cluster, &etcd, clients))
         })?;
         theirs.into_iter().map(Some).collect()
     } else {
@@ -137,12 +138,12 @@ pub fn overlay(effort: Effort) -> Result<Vec<Row>, String> {
     const SWARM: usize = 4;
     const SWARM_ALONE: usize = 5;
     const INGRESS: usize = 6;
-    let trial = TestCluster::up(2, 1);
+    let cluster = TestCluster::up(2, 1);
     let kinds = [true, false].into_iter().filter(|_| effort.with_peers && swarm::is_installed());
     let peers: Vec<_> = kinds.map(|iptables| (TestCluster::hosts(2, 1), iptables)).collect();
     let swarms = peers.iter().map(|(peer, iptables)| Swarms::with_iptables(peer, *iptables));
     let swarms = swarms.collect::<Result<Vec<_>, _>>()?;
-    let [inside, by_service, through] = overlay::roster(&trial)?;
+    let [inside, by_service, through] = overlay::roster(&cluster)?;
     let mut ways = vec![overlay::plain()?, inside, by_service, through];
     for swarm in &swarms {
         ways.push(overlay::swarm(swarm)?);
@@ -162,7 +163,7 @@ pub fn overlay(effort: Effort) -> Result<Vec<Row>, String> {
         }
     }
     drop((ways, swarms));
-    peers.into_iter().map(|(peer, _)| peer).chain([trial]).for_each(TestCluster::down);
+    peers.into_iter().map(|(peer, _)| peer).chain([cluster]).for_each(TestCluster::down);
     let (between, by_port) = ("between containers of two hosts", "by a port of a host without replicas");
     let mut rows = Vec::new();
     for (metric, ours, peer, theirs, aim) in [
@@ -189,7 +190,7 @@ pub fn overlay(effort: Effort) -> Result<Vec<Row>, String> {
 
 /// Counts the requests that fail while all replicas are replaced.
 pub fn rolling(effort: Effort, rarer: u32) -> Result<Vec<Row>, String> {
-    let count = in_lab_of(3, 1, TestCluster::up, |trial| rolling::roster(trial, REPLICAS, effort.cuts, rarer))?;
+    let count = in_lab_of(3, 1, TestCluster::up, |cluster| rolling::roster(cluster, REPLICAS, effort.cuts, rarer))?;
     let row = |metric, value, unit, aim| Row::new("rolling", metric, (value, unit), None, aim);
     let mut rows = vec![
         row("requests while 20 replicas are updated", count.sent as f64, "", Aim::Stated),
@@ -197,7 +198,7 @@ pub fn rolling(effort: Effort, rarer: u32) -> Result<Vec<Row>, String> {
         row("of these, failed", count.failed as f64, "", Aim::AtMost(0.0)),
     ];
     if effort.with_peers && swarm::is_installed() && swarms::has_ingress() {
-        let count = in_lab_of(3, 1, TestCluster::hosts, |trial| rolling::swarm(trial, REPLICAS, rarer))?;
+        let count = in_lab_of(3, 1, TestCluster::hosts, |cluster| rolling::swarm(cluster, REPLICAS, rarer))?;
         rows.push(row("requests while Swarm updates them once", count.sent as f64, "", Aim::Stated));
         rows.push(row("the same, through each of 3 hosts", count.rate, "/s", Aim::Stated));
         rows.push(row("of these, failed", count.failed as f64, "", Aim::Stated));
@@ -207,14 +208,14 @@ pub fn rolling(effort: Effort, rarer: u32) -> Result<Vec<Row>, String> {
 
 /// Distributes a large image to five hosts, compared with one. Each host has its own link.
 pub fn spread(effort: Effort) -> Result<Vec<Row>, String> {
-    let [one, all] = in_lab_of(HOSTS + 1, 1, TestCluster::up, |trial| spread::measure(trial, effort.cuts))?;
+    let [one, all] = in_lab_of(HOSTS + 1, 1, TestCluster::up, |cluster| spread::measure(cluster, effort.cuts))?;
     let metric = "500 MB to 5 hosts with 1 Gbit/s, running";
     Ok(vec![Row::in_turns("spread", metric, (&all, "s"), ("1 host", &one), Better::Less, 1.0 / 1.5)])
 }
 
 /// How soon a new container's name resolves on every host.
 pub fn names(effort: Effort) -> Result<Vec<Row>, String> {
-    let mut took = in_lab_of(50, 1, TestCluster::up, |trial| overlay::found_by_name(trial, effort.kills))?;
+    let mut took = in_lab_of(50, 1, TestCluster::up, |cluster| overlay::found_by_name(cluster, effort.kills))?;
     took.sort_by(f64::total_cmp);
     let p99 = took.get(took.len() * 99 / 100).ok_or("no rounds")?;
     Ok(vec![Row::new("names", "running to found by name, 50 hosts, p99", (*p99, "s"), None, Aim::AtMost(0.3))])
@@ -249,8 +250,8 @@ pub fn repair(effort: Effort) -> Result<Vec<Row>, String> {
         (effort.cuts, &[("a cut of 30 s ends", LongCut)]),
         (effort.kills * 5, &[("random cuts, kills and scalings", Random)]),
     ];
-    in_lab_of(repair::HOSTS, 1, TestCluster::up, |trial| {
-        let (mut repairs, mut rows) = (Repairs::begin(trial), Vec::new());
+    in_lab_of(repair::HOSTS, 1, TestCluster::up, |cluster| {
+        let (mut repairs, mut rows) = (Repairs::begin(cluster), Vec::new());
         for (rounds, events) in series {
             let mut longest = vec![0.0_f64; events.len()];
             for _ in 0..rounds {
@@ -296,8 +297,8 @@ pub fn plan() -> Result<Vec<Row>, String> {
             rows.push(Row::new("plan", "nothing to do, 5,000 nodes", (measured.at_rest, "ms"), None, Aim::Stated));
         }
     }
-    let growth = plans::growth(took[1], took[4]);
-    rows.push(Row::new("plan", "growth from 100 to 2,500: nodes to the power", (growth, ""), None, Aim::Stated));
+    let progress = plans::growth(took[1], took[4]);
+    rows.push(Row::new("plan", "growth from 100 to 2,500: nodes to the power", (progress, ""), None, Aim::Stated));
     Ok(rows)
 }
 
@@ -315,8 +316,8 @@ fn in_lab_of<T>(
     make: impl FnOnce(u8, u8) -> TestCluster,
     measure: impl FnOnce(&TestCluster) -> Result<T, String>,
 ) -> Result<T, String> {
-    let trial = make(hosts, controllers);
-    let measured = measure(&trial)?;
-    trial.down();
+    let cluster = make(hosts, controllers);
+    let measured = measure(&cluster)?;
+    cluster.down();
     Ok(measured)
 }

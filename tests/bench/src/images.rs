@@ -61,9 +61,9 @@ fn timed(command: &mut Command) -> Result<f64, String> {
 }
 
 /// Uses the BuildKit in dockerd, for which Debian's client needs no plugin.
-fn docker_build(docker: &Dockerd, folder: &Path) -> Command {
+fn docker_build(docker: &Dockerd, directory: &Path) -> Command {
     let mut command = docker.command("/usr/bin/docker");
-    command.env("DOCKER_BUILDKIT", "1").args(["build", "-q", "--network=none", "-t", "app"]).arg(folder);
+    command.env("DOCKER_BUILDKIT", "1").args(["build", "-q", "--network=none", "-t", "app"]).arg(directory);
     command
 }
 
@@ -79,21 +79,21 @@ fn text(seed: usize) -> String {
 
 fn application() -> Result<TempDir, String> {
     let made = || -> io::Result<TempDir> {
-        let folder = tempfile::tempdir()?;
-        fs::write(folder.path().join("Dockerfile"), DOCKERFILE)?;
-        fs::create_dir(folder.path().join("src"))?;
-        Ok(folder)
+        let directory = tempfile::tempdir()?;
+        fs::write(directory.path().join("Dockerfile"), DOCKERFILE)?;
+        fs::create_dir(directory.path().join("src"))?;
+        Ok(directory)
     };
     made().map_err(failed("cannot write an application"))
 }
 
 /// Writes different sources and packages in each round, so that no cache helps.
-fn renew(folder: &Path, round: usize) -> Result<(), String> {
+fn renew(directory: &Path, round: usize) -> Result<(), String> {
     let written = || -> io::Result<()> {
         for number in 0..SOURCES {
-            fs::write(folder.join(format!("src/{number}.c")), text(number + round * SOURCES))?;
+            fs::write(directory.join(format!("src/{number}.c")), text(number + round * SOURCES))?;
         }
-        let file = BufWriter::new(File::create(folder.join("packages.tar.gz"))?);
+        let file = BufWriter::new(File::create(directory.join("packages.tar.gz"))?);
         let mut archive = tar::Builder::new(GzEncoder::new(file, Compression::fast()));
         for number in 0..PACKAGES {
             let text = text(1_000_000 + round * PACKAGES + number);
@@ -115,19 +115,21 @@ fn append(archive: &mut tar::Builder<impl Write>, name: &str, size: u64, content
 }
 
 pub fn build(docker: Option<&Dockerd>, rounds: Option<usize>) -> Result<Vec<Row>, String> {
-    let (cluster, folder) = (Cluster::start(), application()?);
-    let hello = folder.path().join("../roster-bench-hello.tar");
+    let (cluster, directory) = (Cluster::start(), application()?);
+    let hello = directory.path().join("../roster-bench-hello.tar");
     if let Some(docker) = docker {
         run(Command::new(repository().join("deploy/hello/build")).arg(&hello))?;
         docker.call(&["load", "--input", &hello.to_string_lossy()])?;
         fs::remove_file(&hello).map_err(failed("cannot remove an image"))?;
     }
-    let ours = || timed(&mut cluster.rctl_command(&["build", "-q", "-t", "app", &folder.path().to_string_lossy()]));
-    let theirs = || docker.map_or(Ok(f64::NAN), |docker| timed(&mut docker_build(docker, folder.path())));
+    let ours = || timed(&mut cluster.rctl_command(&["build", "-q", "-t", "app", &directory.path().to_string_lossy()]));
+    let theirs = || docker.map_or(Ok(f64::NAN), |docker| timed(&mut docker_build(docker, directory.path())));
     let mut took: [(Vec<f64>, Vec<f64>); 3] = Default::default();
     let change = |round: usize, what: usize| match what {
-        0 => renew(folder.path(), round),
-        1 => fs::write(folder.path().join("src/0.c"), text(round + 2_000_000)).map_err(failed("cannot change a file")),
+        0 => renew(directory.path(), round),
+        1 => {
+            fs::write(directory.path().join("src/0.c"), text(round + 2_000_000)).map_err(failed("cannot change a file"))
+        }
         _ => Ok(()),
     };
     for round in 0..rounds.unwrap_or(BUILDS).min(BUILDS) {
@@ -159,9 +161,9 @@ pub fn build(docker: Option<&Dockerd>, rounds: Option<usize>) -> Result<Vec<Row>
 }
 
 /// Creates an image with one gzip-compressed layer of this host's own programs and libraries.
-fn large_image(folder: &Path) -> Result<PathBuf, String> {
+fn large_image(directory: &Path) -> Result<PathBuf, String> {
     let made = || -> io::Result<PathBuf> {
-        let packed = folder.join("layer.tar.gz");
+        let packed = directory.join("layer.tar.gz");
         let diff = {
             let file = BufWriter::new(File::create(&packed)?);
             let mut archive =
@@ -191,7 +193,7 @@ fn large_image(folder: &Path) -> Result<PathBuf, String> {
         })
         .to_string();
         let manifest = json!([{"Config": "config.json", "RepoTags": ["large:latest"], "Layers": ["layer.tar.gz"]}]);
-        let image = folder.join("image.tar");
+        let image = directory.join("image.tar");
         let mut archive = tar::Builder::new(BufWriter::new(File::create(&image)?));
         append(&mut archive, "layer.tar.gz", packed.metadata()?.len(), File::open(&packed)?)?;
         append(&mut archive, "config.json", config.len() as u64, config.as_bytes())?;
@@ -222,8 +224,8 @@ impl<W: Write> Write for Hashing<W> {
 }
 
 pub fn unpack(docker: Option<&Dockerd>, rounds: Option<usize>) -> Result<Vec<Row>, String> {
-    let (cluster, folder) = (Cluster::start(), tempfile::tempdir().map_err(failed("a folder"))?);
-    let image = large_image(folder.path())?.to_string_lossy().into_owned();
+    let (cluster, directory) = (Cluster::start(), tempfile::tempdir().map_err(failed("a folder"))?);
+    let image = large_image(directory.path())?.to_string_lossy().into_owned();
     let (mut ours, mut dockers, mut containerds) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..rounds.unwrap_or(LOADS).min(LOADS) {
         ours.push(timed(&mut cluster.rctl_command(&["image", "load", &image]))?);

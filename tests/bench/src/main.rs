@@ -255,8 +255,8 @@ fn restart(cluster: &Cluster, peer: Option<&Swarm>) -> Result<Vec<Row>, String> 
 }
 
 fn health(cluster: &Cluster, peer: Option<&Swarm>) -> Result<Vec<Row>, String> {
-    let folder = tempfile::tempdir().map_err(|error| format!("a folder: {error}"))?;
-    let flag = folder.path().join("sick");
+    let directory = tempfile::tempdir().map_err(|error| format!("a folder: {error}"))?;
+    let flag = directory.path().join("sick");
     let ours = roster::health(cluster, "770008", &flag, 5)?;
     let theirs = beside(peer, |swarm| swarm.health("770009", &flag, 3))?;
     Ok(vec![Row::new("health", "sick to replacement, interval 1 s", (ours, "s"), theirs, Aim::AtMost(1.2))])

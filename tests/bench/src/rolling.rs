@@ -30,24 +30,24 @@ pub struct Count {
 }
 
 /// `rarer` divides the rate of requests and health checks.
-pub fn roster(trial: &TestCluster, replicas: usize, updates: usize, rarer: u32) -> Result<Count, String> {
+pub fn roster(cluster: &TestCluster, replicas: usize, updates: usize, rarer: u32) -> Result<Count, String> {
     // No encryption, like Swarm.
-    trial.ok(&["cluster", "set", "overlay-encryption=off"]);
+    cluster.ok(&["cluster", "set", "overlay-encryption=off"]);
     let apply = |version| {
-        let file = trial.spec(&spec(replicas, version, rarer));
-        trial.ok(&["apply", &format!("--timeout={rarer}m"), "--settle=1s", &file.to_string_lossy()]);
+        let file = cluster.spec(&spec(replicas, version, rarer));
+        cluster.ok(&["apply", &format!("--timeout={rarer}m"), "--settle=1s", &file.to_string_lossy()]);
     };
     apply(0);
-    wait::until("every host to know all containers", || trial.all_reach_all());
-    during(trial, rarer, || {
+    wait::until("every host to know all containers", || cluster.all_reach_all());
+    during(cluster, rarer, || {
         (1..=updates).for_each(apply);
         Ok(())
     })
 }
 
 /// The same service, updated once.
-pub fn swarm(trial: &TestCluster, replicas: usize, rarer: u32) -> Result<Count, String> {
-    let swarms = Swarms::with_iptables(trial, true)?;
+pub fn swarm(cluster: &TestCluster, replicas: usize, rarer: u32) -> Result<Count, String> {
+    let swarms = Swarms::with_iptables(cluster, true)?;
     let options = [
         &format!("--replicas={replicas}"),
         "--publish=8080:8080",
@@ -58,18 +58,18 @@ pub fn swarm(trial: &TestCluster, replicas: usize, rarer: u32) -> Result<Count, 
         "--update-monitor=0s",
     ];
     swarms.serve("web", &options, &["sh", "-c", SERVE])?;
-    let outside = trial.lab.operator().map_err(|error| error.to_string())?;
-    let answer = || trial.lab.hosts.iter().try_for_each(|host| request(host.address));
+    let outside = cluster.lab.operator().map_err(|error| error.to_string())?;
+    let answer = || cluster.lab.hosts.iter().try_for_each(|host| request(host.address));
     wait_for(|| outside.within(answer).ok()).ok_or("Swarm's published port does not answer")?;
-    during(trial, rarer, || swarms.update("web", 1))
+    during(cluster, rarer, || swarms.update("web", 1))
 }
 
 fn during(
-    trial: &TestCluster,
+    cluster: &TestCluster,
     rarer: u32,
     update: impl FnOnce() -> Result<(), String> + Send,
 ) -> Result<Count, String> {
-    let outside = trial.lab.operator().map_err(|error| error.to_string())?;
+    let outside = cluster.lab.operator().map_err(|error| error.to_string())?;
     let pace = PACE * rarer;
     let (sent, failed, began) = (AtomicUsize::new(0), AtomicUsize::new(0), Instant::now());
     thread::scope(|scope| {
@@ -87,7 +87,7 @@ fn during(
         };
         let (outside, client) = (&outside, &client);
         thread::scope(|scope| {
-            for host in &trial.lab.hosts {
+            for host in &cluster.lab.hosts {
                 for number in 0..CLIENTS {
                     scope.spawn(move || outside.within(|| client(host.address, began + pace * number / CLIENTS)));
                 }
@@ -96,7 +96,7 @@ fn during(
         updating.join().map_err(|_| "the update panicked")?
     })?;
     let sent = sent.into_inner();
-    let rate = sent as f64 / began.elapsed().as_secs_f64() / trial.lab.hosts.len() as f64;
+    let rate = sent as f64 / began.elapsed().as_secs_f64() / cluster.lab.hosts.len() as f64;
     Ok(Count { sent, failed: failed.into_inner(), rate })
 }
 

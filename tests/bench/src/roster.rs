@@ -136,7 +136,7 @@ pub fn one_more(cluster: &Cluster, marker: &str, others: usize, rounds: usize) -
 
 /// Waits until the previous round's containers are cleaned up, as Swarm's rounds do, so that no round pays for another.
 fn wait_for_quiet(cluster: &Cluster, containers: usize) -> Result<(), String> {
-    let entries = |folder: &str| std::fs::read_dir(cluster.path(folder)).map_or(0, Iterator::count);
+    let entries = |directory: &str| std::fs::read_dir(cluster.path(directory)).map_or(0, Iterator::count);
     wait_for(|| (entries("agent/containers") == containers && entries("agent/trash") == 0).then_some(()))
         .ok_or_else(|| "removed containers are not cleared away".to_owned())
 }
@@ -168,11 +168,11 @@ pub fn first_restart(cluster: &Cluster, marker: &str) -> Result<f64, String> {
 
 /// Time from when the probe starts to fail until the replacement runs.
 pub fn health(cluster: &Cluster, marker: &str, flag: &std::path::Path, rounds: usize) -> Result<f64, String> {
-    let folder = flag.parent().ok_or("the flag lies in a folder")?;
+    let directory = flag.parent().ok_or("the flag lies in a folder")?;
     let extra = format!(
         "{ALONE}    volumes: ['{}:/flags:ro']\n    \
          healthcheck: {{test: [CMD, test, '!', -e, /flags/sick], interval: 1s, retries: 1}}\n",
-        folder.display()
+        directory.display()
     );
     apply(cluster, marker, 1, &extra)?;
     let took = sick_to_replaced(marker, flag, rounds, || {

@@ -42,16 +42,16 @@ pub fn measure(trial: &TestCluster, rounds: usize) -> Result<[Vec<f64>; 2], Stri
 }
 
 fn make(trial: &TestCluster, host: &str) -> io::Result<()> {
-    let folder = tempfile::tempdir()?;
+    let directory = tempfile::tempdir()?;
     let mut dockerfile = format!("FROM {IMAGE}\n");
     for layer in 0..LAYERS {
         let mut random = File::open("/dev/urandom")?.take(LAYER);
-        io::copy(&mut random, &mut File::create(folder.path().join(layer.to_string()))?)?;
+        io::copy(&mut random, &mut File::create(directory.path().join(layer.to_string()))?)?;
         dockerfile += &format!("COPY {layer} /{layer}\n");
     }
-    fs::write(folder.path().join("Dockerfile"), dockerfile)?;
-    trial.ok(&["build", "-t", NAME, &folder.path().to_string_lossy()]);
-    let archive = folder.path().join("image.tar").to_string_lossy().into_owned();
+    fs::write(directory.path().join("Dockerfile"), dockerfile)?;
+    trial.ok(&["build", "-t", NAME, &directory.path().to_string_lossy()]);
+    let archive = directory.path().join("image.tar").to_string_lossy().into_owned();
     trial.ok(&["image", "save", "-o", &archive, NAME]);
     trial.ok(&["image", "rm", NAME]);
     trial.ok(&["image", "prune", "--all"]);

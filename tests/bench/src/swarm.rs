@@ -135,8 +135,8 @@ impl Swarm {
     }
 
     pub fn health(&self, marker: &str, flag: &std::path::Path, rounds: usize) -> Result<f64, String> {
-        let folder = flag.parent().ok_or("the flag lies in a folder")?;
-        let mount = format!("--mount=type=bind,source={},target=/flags,readonly", folder.display());
+        let directory = flag.parent().ok_or("the flag lies in a folder")?;
+        let mount = format!("--mount=type=bind,source={},target=/flags,readonly", directory.display());
         let check = [&mount, "--health-cmd=test ! -e /flags/sick", "--health-interval=1s", "--health-retries=1"];
         self.create(marker, 1, HOST, &check)?;
         let took = sick_to_replaced(marker, flag, rounds, || {

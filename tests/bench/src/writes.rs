@@ -27,11 +27,11 @@ fn value(number: u64) -> String {
     format!("{number:0>VALUE$}")
 }
 
-pub fn roster(trial: &TestCluster, clients: usize) -> Result<Load, String> {
-    let leader = trial.leader();
-    let socket = trial.lab.host(&leader).map_err(|error| error.to_string())?.socket();
-    let nodes: Vec<String> = trial.lab.hosts.iter().map(|host| host.name.clone()).collect();
-    let operator = trial.lab.operator().map_err(|error| error.to_string())?;
+pub fn roster(cluster: &TestCluster, clients: usize) -> Result<Load, String> {
+    let leader = cluster.leader();
+    let socket = cluster.lab.host(&leader).map_err(|error| error.to_string())?.socket();
+    let nodes: Vec<String> = cluster.lab.hosts.iter().map(|host| host.name.clone()).collect();
+    let operator = cluster.lab.operator().map_err(|error| error.to_string())?;
     wire::inside(&operator, async || {
         let mut connected = Vec::new();
         for number in 0..clients {
@@ -60,9 +60,9 @@ struct PutRequest {
 #[derive(Clone, PartialEq, Message)]
 struct PutResponse {}
 
-pub fn etcd(trial: &TestCluster, etcd: &Etcd, clients: usize) -> Result<Load, String> {
+pub fn etcd(cluster: &TestCluster, etcd: &Etcd, clients: usize) -> Result<Load, String> {
     let leader = etcd.endpoints()[etcd.leader()?].clone();
-    let operator = trial.lab.operator().map_err(|error| error.to_string())?;
+    let operator = cluster.lab.operator().map_err(|error| error.to_string())?;
     wire::inside(&operator, async || {
         let mut connected = Vec::new();
         for number in 0..clients {

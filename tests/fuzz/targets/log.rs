@@ -77,17 +77,17 @@ fn written(directory: &Path, pieces: &[(bool, &[u8], u8)], long: Option<(u8, u16
     }
     let lines = read(directory, LogQuery::default());
     for stream in [LogStream::Stdout, LogStream::Stderr] {
-        let mut said = Vec::new();
+        let mut output = Vec::new();
         for line in lines.iter().filter(|line| line.stream == stream) {
-            said.extend_from_slice(&line.line);
+            output.extend_from_slice(&line.line);
             if !line.partial {
-                said.push(b'\n');
+                output.push(b'\n');
             }
         }
         // The last line may have had no newline.
         let expected = &expected[stream as usize];
-        let same = said == *expected || said.strip_suffix(b"\n") == Some(&expected[..]);
-        assert!(same, "{stream:?}: {} came back as {}", expected.escape_ascii(), said.escape_ascii());
+        let same = output == *expected || output.strip_suffix(b"\n") == Some(&expected[..]);
+        assert!(same, "{stream:?}: {} came back as {}", expected.escape_ascii(), output.escape_ascii());
     }
     for tail in [0, 1, 3] {
         let last = read(directory, LogQuery { tail: Some(tail), ..LogQuery::default() });

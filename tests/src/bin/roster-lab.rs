@@ -128,8 +128,8 @@ fn main() -> ExitCode {
 }
 
 fn begin(arguments: Arguments) -> Result<()> {
-    let folder = bin("rctl").parent().map(PathBuf::from).unwrap_or_default();
-    let place = Place::named(&arguments.name, folder)?;
+    let directory = bin("rctl").parent().map(PathBuf::from).unwrap_or_default();
+    let place = Place::named(&arguments.name, directory)?;
     if let Verb::Up { hosts, controllers, vm } = arguments.verb {
         let most = if hosts < DEFAULT_CONTROLLERS { 1 } else { DEFAULT_CONTROLLERS };
         let size = Size::new(hosts, controllers.unwrap_or(most))?;

@@ -123,8 +123,8 @@ impl Lab {
     /// Retries until the attempt succeeds. The error includes the first failure, because the last may only be its
     /// consequence.
     fn until<T>(&self, what: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
-        let patience = if self.size.machines { TIMEOUT * 5 } else { TIMEOUT };
-        let deadline = Instant::now() + patience;
+        let timeout = if self.size.machines { TIMEOUT * 5 } else { TIMEOUT };
+        let deadline = Instant::now() + timeout;
         let mut first = None;
         loop {
             match attempt() {

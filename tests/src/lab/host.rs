@@ -58,8 +58,8 @@ pub struct Host {
 /// This process's PATH, with Roster's programs first.
 pub fn path_with(bin: &Path) -> OsString {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let folders = std::iter::once(bin.to_owned()).chain(std::env::split_paths(&path));
-    std::env::join_paths(folders).unwrap_or(path)
+    let directories = std::iter::once(bin.to_owned()).chain(std::env::split_paths(&path));
+    std::env::join_paths(directories).unwrap_or(path)
 }
 
 impl Daemon {
@@ -297,11 +297,11 @@ impl Host {
     }
 
     /// Sends SIGTERM to the remaining containers and waits briefly, as a shutdown does. Survivors are no error.
-    pub fn ask_containers_to_stop(&self, patience: Duration) -> Result<()> {
+    pub fn ask_containers_to_stop(&self, timeout: Duration) -> Result<()> {
         for process in self.contained()? {
             self.send(process.pid, Signal::SIGTERM)?;
         }
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         while Instant::now() < deadline && !self.contained()?.is_empty() {
             std::thread::sleep(POLL_INTERVAL);
         }

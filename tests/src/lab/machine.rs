@@ -78,8 +78,8 @@ impl Images {
         match output.status.code() {
             Some(0) => {}
             Some(CANNOT_BE_HAD) => {
-                let said = String::from_utf8_lossy(&output.stderr);
-                return Err(Error::NoMachines(said.lines().last().unwrap_or_default().to_owned()));
+                let printed = String::from_utf8_lossy(&output.stderr);
+                return Err(Error::NoMachines(printed.lines().last().unwrap_or_default().to_owned()));
             }
             _ => return Err(Error::failed(&command, &output)),
         }
@@ -139,8 +139,8 @@ impl Machine {
 
     /// Powers the machine on, without waiting until it responds.
     pub(super) fn boot(&self, switch: &Switch, address: Ipv4Addr) -> Result<()> {
-        for folder in [&self.folder, &self.run] {
-            fs::create_dir_all(folder).map_err(Error::io("make", folder))?;
+        for directory in [&self.folder, &self.run] {
+            fs::create_dir_all(directory).map_err(Error::io("make", directory))?;
         }
         if !self.disk().exists() {
             let (empty, new) = (self.images.0.join("empty.img"), self.disk().with_extension("new"));

@@ -29,9 +29,9 @@ impl Seen {
 pub(super) fn of_this_machine() -> Vec<Seen> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = entries.filter_map(|entry| Some((entry.file_name().to_str()?.parse().ok()?, entry.path())));
-    let seen = |(pid, folder): (u32, std::path::PathBuf)| {
-        let comm = comm(&fs::read_to_string(folder.join("stat")).ok()?)?;
-        let groups = fs::read_to_string(folder.join("cgroup")).ok()?;
+    let seen = |(pid, directory): (u32, std::path::PathBuf)| {
+        let comm = comm(&fs::read_to_string(directory.join("stat")).ok()?)?;
+        let groups = fs::read_to_string(directory.join("cgroup")).ok()?;
         Some(Seen { process: Process { pid, comm }, groups })
     };
     pids.filter_map(seen).collect()

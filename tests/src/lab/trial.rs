@@ -80,11 +80,11 @@ impl TestCluster {
 
     #[track_caller]
     fn hosts_of(hosts: u8, controllers: u8, bin: &Path) -> Self {
-        let trial = Self::make(Size::new(hosts, controllers).unwrap_or_else(|error| panic!("{error}")), bin);
-        for host in &trial.lab.hosts {
-            trial.done(trial.lab.switch_on(host));
+        let cluster = Self::make(Size::new(hosts, controllers).unwrap_or_else(|error| panic!("{error}")), bin);
+        for host in &cluster.lab.hosts {
+            cluster.done(cluster.lab.switch_on(host));
         }
-        trial
+        cluster
     }
 
     /// Like [`up`](Self::up) with virtual machines. The error explains why they cannot run here.
@@ -92,14 +92,14 @@ impl TestCluster {
     pub fn machines(hosts: u8, controllers: u8) -> Result<Self, String> {
         let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
         let size = Size::new(hosts, controllers).unwrap_or_else(|error| panic!("{error}"));
-        let mut trial = Self::make(size.of_machines(), &programs());
-        trial.turn = Some(turn);
-        match trial.lab.up(|what| eprintln!("lab: {what}")) {
+        let mut cluster = Self::make(size.of_machines(), &programs());
+        cluster.turn = Some(turn);
+        match cluster.lab.up(|what| eprintln!("lab: {what}")) {
             Err(Error::NoMachines(why)) => return Err(why),
-            up => trial.done(up),
+            up => cluster.done(up),
         }
-        trial.load_image();
-        Ok(trial)
+        cluster.load_image();
+        Ok(cluster)
     }
 
     /// Starts a cluster of Ready hosts that all have the example image. Only one runs at a time per process: two would
@@ -113,20 +113,20 @@ impl TestCluster {
     #[track_caller]
     pub fn up_of(hosts: u8, controllers: u8, bin: &Path) -> Self {
         let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut trial = Self::hosts_of(hosts, controllers, bin);
-        trial.turn = Some(turn);
-        trial.found();
-        trial
+        let mut cluster = Self::hosts_of(hosts, controllers, bin);
+        cluster.turn = Some(turn);
+        cluster.found();
+        cluster
     }
 
     /// A cluster of controllers only.
     #[track_caller]
     pub fn without_agents(hosts: u8, controllers: u8) -> Self {
         let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut trial = Self::hosts(hosts, controllers);
-        trial.turn = Some(turn);
-        trial.done(trial.lab.found(|what| eprintln!("lab: {what}")));
-        trial
+        let mut cluster = Self::hosts(hosts, controllers);
+        cluster.turn = Some(turn);
+        cluster.done(cluster.lab.found(|what| eprintln!("lab: {what}")));
+        cluster
     }
 
     /// Adds hosts, or controllers on existing hosts.
@@ -278,13 +278,13 @@ impl TestCluster {
             left.extend(leftovers::processes(&host.cgroup_parent, &host.data));
             left.extend(leftovers::cgroups(&host.cgroup_parent));
         }
-        for folder in &self.folders {
-            left.extend(leftovers::processes(&self.lab.place.name, folder.path()));
-            left.extend(leftovers::mounts(folder.path()));
+        for directory in &self.folders {
+            left.extend(leftovers::processes(&self.lab.place.name, directory.path()));
+            left.extend(leftovers::mounts(directory.path()));
         }
         assert!(left.is_empty(), "left over: {left:#?}");
-        for folder in [&self.lab.place.data, &self.lab.place.run] {
-            assert!(!folder.exists(), "{} is left over", folder.display());
+        for directory in [&self.lab.place.data, &self.lab.place.run] {
+            assert!(!directory.exists(), "{} is left over", directory.display());
         }
     }
 }

@@ -203,9 +203,9 @@ fn nothing_acknowledged_is_lost_and_nothing_is_left_over() {
 fn whole(trial: &TestCluster) -> Result<(), (Vec<Value>, String)> {
     let tasks = trial.tasks();
     let running = trial.running();
-    let said: BTreeSet<String> = tasks.iter().map(id).collect();
+    let printed: BTreeSet<String> = tasks.iter().map(id).collect();
     let really: BTreeSet<String> = running.keys().cloned().collect();
     let once = running.values().all(|hosts| hosts.len() == 1);
     let well = tasks.len() == REPLICAS + 1 && tasks.iter().all(roster_tests::drive::is_running);
-    if well && once && said == really { Ok(()) } else { Err((tasks, format!("{running:?}"))) }
+    if well && once && printed == really { Ok(()) } else { Err((tasks, format!("{running:?}"))) }
 }

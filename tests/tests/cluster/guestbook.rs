@@ -22,11 +22,11 @@ fn example(file: &str) -> String {
 
 /// Loads substitutes for the official images, which are built from Debian's packages once per checkout.
 fn load_images(trial: &TestCluster) {
-    let folder = repository().join("target/guestbook");
-    let made = Command::new(example("images")).arg(&folder).status().expect("a shell");
+    let directory = repository().join("target/guestbook");
+    let made = Command::new(example("images")).arg(&directory).status().expect("a shell");
     assert!(made.success(), "the images cannot be made: {made}");
     for name in ["nginx", "python", "postgres", "redis"] {
-        trial.ok(&["image", "load", &folder.join(format!("{name}.tar")).to_string_lossy()]);
+        trial.ok(&["image", "load", &directory.join(format!("{name}.tar")).to_string_lossy()]);
     }
 }
 

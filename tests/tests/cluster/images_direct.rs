@@ -21,13 +21,13 @@ const TROUBLE: &str = "cannot fetch the image from another node";
 
 /// Loads a large image onto these nodes only.
 fn load(trial: &TestCluster, nodes: &[&str]) {
-    let folder = tempfile::tempdir().expect("a folder");
-    let mut data = fs::File::create(folder.path().join("data")).expect("ours");
+    let directory = tempfile::tempdir().expect("a folder");
+    let mut data = fs::File::create(directory.path().join("data")).expect("ours");
     let random = fs::read("/proc/sys/kernel/random/uuid").expect("a kernel");
     data.write_all(&random.iter().copied().cycle().take(DATA).collect::<Vec<_>>()).expect("written");
-    fs::write(folder.path().join("Dockerfile"), format!("FROM {IMAGE}\nCOPY data /data\n")).expect("ours");
-    trial.ok(&["build", "-t", "data:1", &folder.path().to_string_lossy()]);
-    let archive = folder.path().join("data.tar").to_string_lossy().into_owned();
+    fs::write(directory.path().join("Dockerfile"), format!("FROM {IMAGE}\nCOPY data /data\n")).expect("ours");
+    trial.ok(&["build", "-t", "data:1", &directory.path().to_string_lossy()]);
+    let archive = directory.path().join("data.tar").to_string_lossy().into_owned();
     trial.ok(&["image", "save", "-o", &archive, "data:1"]);
     trial.ok(&["image", "rm", "data:1"]);
     trial.ok(&["image", "prune", "--all"]);

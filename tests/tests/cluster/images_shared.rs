@@ -276,8 +276,8 @@ fn a_private_image_runs_on_every_node() {
     trial.ok(&["image", "rm", &name]);
 
     let applied = as_ann(&["apply", &trial.spec(&everywhere(&name)).to_string_lossy()]);
-    let said = String::from_utf8_lossy(&applied.stderr);
-    assert!(applied.status.success() && said.contains("with your login"), "{applied:?}");
+    let output = String::from_utf8_lossy(&applied.stderr);
+    assert!(applied.status.success() && output.contains("with your login"), "{applied:?}");
     trial.until_running(3);
 
     // The same works with a digest reference.

@@ -30,14 +30,14 @@ const MIN_RESPONSES: usize = 200;
 
 /// The cluster tolerates the loss of a controller only once all three are voters.
 fn all_voting() -> TestCluster {
-    let trial = TestCluster::without_agents(CONTROLLERS, CONTROLLERS);
+    let cluster = TestCluster::without_agents(CONTROLLERS, CONTROLLERS);
     wait::until("all controllers to vote", || {
-        let status = trial.status().ok_or("no answer")?;
+        let status = cluster.status().ok_or("no answer")?;
         let controllers = status["controllers"].as_array().ok_or("no controllers")?;
         let voters = controllers.iter().filter(|controller| controller["role"] == "voter").count();
         if voters == usize::from(CONTROLLERS) { Ok(()) } else { Err("not all are voters") }
     });
-    trial
+    cluster
 }
 
 #[test]
@@ -45,12 +45,12 @@ fn what_clients_see_under_faults_is_linearizable() {
     let seconds = std::env::var("ROSTER_LINEARIZABLE_SECONDS").ok().and_then(|text| text.parse().ok());
     let length = Duration::from_secs(seconds.unwrap_or(SECONDS));
     let mut dice = Rng::seeded(0x5eed);
-    let trial = all_voting();
+    let cluster = all_voting();
     let (history, stop) = (History::default(), AtomicBool::new(false));
-    let clients = Clients::new(&trial, &history, &mut dice);
+    let clients = Clients::new(&cluster, &history, &mut dice);
     thread::scope(|scope| {
         let asked = scope.spawn(|| clients.run(&stop));
-        let tormented = catch_unwind(AssertUnwindSafe(|| inject_faults(&trial, &mut dice, length)));
+        let tormented = catch_unwind(AssertUnwindSafe(|| inject_faults(&cluster, &mut dice, length)));
         stop.store(true, Ordering::Relaxed);
         let asked = asked.join().expect("clients do not panic");
         tormented.unwrap_or_else(|panic| resume_unwind(panic));
@@ -60,27 +60,27 @@ fn what_clients_see_under_faults_is_linearizable() {
     let answers = history.check().unwrap_or_else(|violation| panic!("{violation}"));
     eprintln!("{answers:?}");
     assert!(answers.writes + answers.reads >= MIN_RESPONSES, "{answers:?}");
-    trial.down();
+    cluster.down();
 }
 
 /// The checker detects a stale read, and a partitioned controller serves one only on request.
 #[test]
 fn a_stale_read_is_found_out() {
-    let trial = all_voting();
-    let leader = trial.leader();
-    let names = trial.lab.hosts.iter().map(|host| host.name.as_str());
+    let cluster = all_voting();
+    let leader = cluster.leader();
+    let names = cluster.lab.hosts.iter().map(|host| host.name.as_str());
     let alone = names.clone().find(|name| *name != leader).expect("there are three");
     let (history, misled) = (History::default(), History::default());
     clients::block_on(async {
         let mut dice = Rng::seeded(1);
-        let mut at = |name: &str| Client::new(&[trial.host(name).socket()], &mut dice);
+        let mut at = |name: &str| Client::new(&[cluster.host(name).socket()], &mut dice);
         let (mut writer, mut reader) = (at(&leader), at(alone));
         for history in [&history, &misled] {
             history.note(0, "k", What::Write(1));
         }
         let first = writer.write("k", 1).await;
         let read = reader.read("k").await;
-        trial.cut(alone);
+        cluster.cut(alone);
         let second = writer.write("k", 2).await;
         for history in [&history, &misled] {
             history.note(0, "k", first.clone().expect("a write without faults"));
@@ -92,12 +92,12 @@ fn a_stale_read_is_found_out() {
         misled.note(1, "k", What::Read);
         misled.note(1, "k", reader.read_stale("k").await.expect("the question is understood"));
         assert_eq!(reader.read_once("k").await, None, "cut off, and sure of what it says");
-        trial.heal();
+        cluster.heal();
         history.note(1, "k", What::Read);
         history.note(1, "k", reader.read("k").await.expect("a read after the faults"));
     });
     history.check().unwrap_or_else(|violation| panic!("{violation}"));
     let violation = misled.check().expect_err("a stale read went unnoticed").to_string();
     assert!(violation.contains("\"k\""), "{violation}");
-    trial.down();
+    cluster.down();
 }

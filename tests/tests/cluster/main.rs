@@ -69,11 +69,11 @@ fn pids(tasks: &[Value]) -> BTreeSet<u32> {
 
 /// Waits until `count` tasks run, none on these nodes, and the kernel's process list agrees.
 #[track_caller]
-fn until_running_elsewhere(trial: &TestCluster, count: usize, not_on: &[&str]) -> Vec<Value> {
+fn until_running_elsewhere(cluster: &TestCluster, count: usize, not_on: &[&str]) -> Vec<Value> {
     wait::until(&format!("{count} tasks to run, none on {not_on:?}"), || {
-        let tasks = trial.tasks();
+        let tasks = cluster.tasks();
         let well = |task: &Value| is_running(task) && !not_on.contains(&node(task).as_str());
-        let really = trial.running();
+        let really = cluster.running();
         let runs = |task: &Value| really.get(&id(task)).is_some_and(|hosts| hosts.contains(&node(task)));
         let right = tasks.len() == count && tasks.iter().all(|task| well(task) && runs(task));
         if right { Ok(tasks) } else { Err(tasks) }

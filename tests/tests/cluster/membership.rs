@@ -64,8 +64,8 @@ fn a_cluster_begins_under_the_agent_of_its_first_host() {
             false => wait::until("the agent's folder", || if host.agent_data().is_dir() { Ok(()) } else { Err(()) }),
         }
         if round < 4 {
-            let said = here.ok(&["cluster", "init", "--name", "h1"]);
-            assert!(said.contains("This host's agent joins as node h1"), "{said}");
+            let output = here.ok(&["cluster", "init", "--name", "h1"]);
+            assert!(output.contains("This host's agent joins as node h1"), "{output}");
         } else {
             here.ok(&["cluster", "init", "--name", "h1", "--no-agent"]);
             until_ready();
@@ -85,8 +85,8 @@ fn a_cluster_begins_under_the_agent_of_its_first_host() {
             trial.signal("h1", daemon, Signal::SIGTERM);
             fs::remove_file(host.log_file(daemon)).expect("it wrote a log");
         }
-        for folder in [host.data.join("controller"), host.agent_data()] {
-            fs::remove_dir_all(folder).expect("it was there");
+        for directory in [host.data.join("controller"), host.agent_data()] {
+            fs::remove_dir_all(directory).expect("it was there");
         }
     }
     trial.down();

@@ -163,9 +163,9 @@ fn fifty(shared: &Path) -> String {
 
 #[test]
 fn fifty_services_on_three_hosts_come_up_in_their_order() {
-    let trial = TestCluster::up(3, 1);
+    let test_cluster = TestCluster::up(3, 1);
     let shared = tempfile::tempdir().expect("a temporary folder");
-    let done = trial.apply(&fifty(shared.path()));
+    let done = test_cluster.apply(&fifty(shared.path()));
     assert!(done.contains("25 up, 25 finished"), "{done}");
 
     let order = fs::read_to_string(shared.path().join("order")).expect("the services wrote it");
@@ -178,9 +178,9 @@ fn fifty_services_on_three_hosts_come_up_in_their_order() {
             assert!(at(format!("{earlier} is there")) < begins, "{service} did not wait for {earlier}: {told:?}");
         }
     }
-    let hosts: BTreeSet<_> = trial.tasks().iter().map(|task| task["node"].to_string()).collect();
+    let hosts: BTreeSet<_> = test_cluster.tasks().iter().map(|task| task["node"].to_string()).collect();
     assert_eq!(hosts.len(), 3, "{hosts:?}");
-    trial.down();
+    test_cluster.down();
 }
 
 #[test]

@@ -32,23 +32,23 @@ fn of(counts: &[(&str, usize)]) -> BTreeMap<String, usize> {
 
 #[test]
 fn replicas_move_to_a_host_that_joins_and_no_request_fails() {
-    let mut trial = TestCluster::up(3, 1);
-    trial.apply(SHOP);
-    assert_eq!(spread(&trial.tasks()), of(&[("h1", 2), ("h2", 2), ("h3", 2)]));
-    trial.grow(4, 1);
-    let before = trial.rctl(&["rebalance", "--dry-run", "-o", "json"]);
+    let mut cluster = TestCluster::up(3, 1);
+    cluster.apply(SHOP);
+    assert_eq!(spread(&cluster.tasks()), of(&[("h1", 2), ("h2", 2), ("h3", 2)]));
+    cluster.grow(4, 1);
+    let before = cluster.rctl(&["rebalance", "--dry-run", "-o", "json"]);
     let plan: Value = serde_json::from_str(&before.stdout).unwrap_or_else(|_| panic!("{before:?}"));
     let moves = plan["moves"].as_array().expect("a list");
     assert_eq!((moves.len(), &moves[0]["to"]), (1, &Value::from("h4")), "{plan}");
 
-    ExternalClients { trial: &trial, hosts: &["h1"], service: "web", port: 8080 }.throughout("a move", || {
+    ExternalClients { trial: &cluster, hosts: &["h1"], service: "web", port: 8080 }.throughout("a move", || {
         // The move happens automatically once the host has been up for a while.
         wait::within(3 * wait::TIMEOUT, "a replica to move to the new host, as was said", || {
-            let tasks = trial.tasks();
+            let tasks = cluster.tasks();
             let (total, moved) = (spread(&tasks).values().sum::<usize>(), &moves[0]["replica"]);
             let is_there = |task: &Value| task["node"] == "h4" && task["name"] == *moved;
             if total == 6 && tasks.iter().any(is_there) { Ok(()) } else { Err(tasks) }
         });
     });
-    trial.down();
+    cluster.down();
 }

@@ -48,8 +48,8 @@ fn runs_the_store(mut cluster: Cluster) {
 
     for stack in ["store", "keys"] {
         let file = cluster.path(&format!("stacks/{stack}/compose.yaml"));
-        let said = cluster.ok(&["apply", "--detach", &file.to_string_lossy()]);
-        assert!(said.contains("Nothing to do"), "{said}");
+        let text = cluster.ok(&["apply", "--detach", &file.to_string_lossy()]);
+        assert!(text.contains("Nothing to do"), "{text}");
     }
     cluster.ok(&["rollback", "--settle=1s", "store"]);
     assert_eq!(sh(&cluster, "store/app", "echo $VERSION"), "1\n");

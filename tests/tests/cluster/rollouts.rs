@@ -71,8 +71,8 @@ fn no_update_strategy_fails_a_request() {
     let before = versions(&trial);
     let bad = web("127.0.0.1:1/none", 9, 4, "").replace("UPDATE", "order: start-first, failure_action: rollback");
     let bad = trial.spec(&bad);
-    let said = without_a_failed_request(&trial, "a bad image", || trial.rctl(&["apply", &bad.to_string_lossy()]));
-    assert!(said.code == 3 && said.stderr.contains("the update failed and was rolled back"), "{said:?}");
+    let output = without_a_failed_request(&trial, "a bad image", || trial.rctl(&["apply", &bad.to_string_lossy()]));
+    assert!(output.code == 3 && output.stderr.contains("the update failed and was rolled back"), "{output:?}");
     assert_eq!(versions(&trial), before, "none of them was touched");
     let status = trial.rctl(&["rollout", "status", "web"]);
     assert!(status.code == 3 && status.stderr.contains("127.0.0.1:1/none"), "{status:?}");
@@ -139,15 +139,15 @@ fn a_canary_update_waits_for_the_user_after_its_first_replica() {
     cluster.apply(&alone(1, "x-canary: 1"));
     let old = *versions(&cluster).keys().next().expect("one version");
 
-    let said = cluster.apply(&alone(2, "x-canary: 1"));
+    let output = cluster.apply(&alone(2, "x-canary: 1"));
     let next = "shop/web: 1 of 3 replicas runs the new version. `rctl rollout resume shop/web` updates the others, \
                 `rctl rollout undo shop/web` rolls it back.";
-    assert!(said.contains("updates one replica first") && said.contains(next), "{said}");
+    assert!(output.contains("updates one replica first") && output.contains(next), "{output}");
     assert_eq!(versions(&cluster).values().copied().collect::<Vec<_>>(), [2, 1]);
     assert_eq!((status(&cluster)["state"].as_str(), status(&cluster)["updated"].as_u64()), (Some("canary"), Some(1)));
     for command in [["ps", "web"], ["services", "shop"], ["why", "web"]] {
-        let said = cluster.rctl(&command);
-        assert!(format!("{}{}", said.stdout, said.stderr).contains("`rctl rollout resume shop/web`"), "{said:?}");
+        let output = cluster.rctl(&command);
+        assert!(format!("{}{}", output.stdout, output.stderr).contains("`rctl rollout resume shop/web`"), "{output:?}");
     }
     // A replica that dies meanwhile is restarted with its previous version.
     cluster.ok(&["kill", "web.3"]);
@@ -205,9 +205,12 @@ fn revisions_are_compared_field_by_field() {
     cluster.apply(&with_secret("second-password").replace("replicas: 3", "replicas: 2"));
     cluster.apply(&alone(3, ""));
 
-    let said = cluster.ok(&["diff", "shop", "1..2"]);
-    assert!(said.starts_with("Stack shop, revision 1 → 2:\n") && said.contains("secret shop_key  changed"), "{said}");
-    assert!(said.contains("    deploy.replicas: 3 → 2\n") && !said.contains("password"), "{said}");
+    let output = cluster.ok(&["diff", "shop", "1..2"]);
+    assert!(
+        output.starts_with("Stack shop, revision 1 → 2:\n") && output.contains("secret shop_key  changed"),
+        "{output}"
+    );
+    assert!(output.contains("    deploy.replicas: 3 → 2\n") && !output.contains("password"), "{output}");
     let since = cluster.ok(&["diff", "shop", "2"]);
     assert!(since.contains("environment.VERSION: 1 → 3") && since.contains("secret shop_key  remove"), "{since}");
     assert_eq!(cluster.ok(&["diff", "2..3"]), since, "there is one stack only");

@@ -109,7 +109,7 @@ fn only_the_container_sees_what_is_in_a_secret() {
     }
 
     // The content appears neither in command output nor on disk.
-    let mut said = String::new();
+    let mut output = String::new();
     for command in [
         &["secret", "ls", "-o", "json"][..],
         &["events", "-o", "json"],
@@ -117,11 +117,11 @@ fn only_the_container_sees_what_is_in_a_secret() {
         &["inspect", "--compose", "shop"],
         &["inspect", "web.1", "-o", "json"],
     ] {
-        said += &cluster.ok(command);
+        output += &cluster.ok(command);
     }
-    assert!(said.contains("shop_password"), "{said}");
+    assert!(output.contains("shop_password"), "{output}");
     for text in [PASSWORD, CHANGED, "t0k3n-of-the-test"] {
-        assert!(!said.contains(text), "{said}");
+        assert!(!output.contains(text), "{output}");
         assert_eq!(found(text, &cluster.path("")), "");
     }
     cluster.ok(&["rm", "shop"]);

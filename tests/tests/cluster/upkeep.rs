@@ -76,14 +76,14 @@ fn two_nodes_are_drained_at_once_and_no_request_fails() {
     trial.apply(WEB);
     wait::until("every host to know all containers", || trial.all_reach_all());
     let clients = ExternalClients { trial: &trial, hosts: &["h1"], service: "web", port: 8080 };
-    let said = clients.throughout("two drains", || {
+    let output = clients.throughout("two drains", || {
         // Two users drain concurrently, without coordination.
         thread::scope(|scope| {
             let trial = &trial;
             ["h2", "h3"].map(|node| scope.spawn(move || trial.rctl(&["node", "drain", node]))).map(|drain| drain.join())
         })
     });
-    for answer in said {
+    for answer in output {
         let answer = answer.expect("rctl ends");
         assert!(answer.code == 0 && answer.stdout.contains("drained, in "), "{answer:?}");
         assert!(answer.stderr.contains(" moved to h"), "{answer:?}");

@@ -79,12 +79,12 @@ fn data_stays_until_the_user_removes_it() {
     assert!(missing.code == 1 && missing.stderr.contains("there is no volume nowhere"), "{missing:?}");
     cluster.apply(&external("copy"));
     assert_eq!(starts(&cluster, "/data/starts"), 4);
-    let folder = "name: folder\nservices: {s: {image: roster-hello, volumes: [{type: bind, source: /nowhere/at/all, \
+    let dir = "name: folder\nservices: {s: {image: roster-hello, volumes: [{type: bind, source: /nowhere/at/all, \
                   target: /x, bind: {create_host_path: false}}]}}\n";
-    cluster.ok(&["apply", "--detach", &cluster.spec(folder).to_string_lossy()]);
+    cluster.ok(&["apply", "--detach", &cluster.spec(dir).to_string_lossy()]);
     wait::until("the folder to be missed", || {
-        let said = cluster.ok(&["ps", "folder"]);
-        if said.contains("its source /nowhere/at/all does not exist on node vm1") { Ok(()) } else { Err(said) }
+        let printed = cluster.ok(&["ps", "folder"]);
+        if printed.contains("its source /nowhere/at/all does not exist on node vm1") { Ok(()) } else { Err(printed) }
     });
     cluster.ok(&["rm", "folder"]);
 
@@ -101,8 +101,8 @@ fn data_stays_until_the_user_removes_it() {
 #[track_caller]
 fn until_says(cluster: &impl Rctl, arguments: &[&str], text: &str) {
     wait::until(text, || {
-        let said = cluster.ok(arguments);
-        if said.contains(text) { Ok(()) } else { Err(said) }
+        let printed = cluster.ok(arguments);
+        if printed.contains(text) { Ok(()) } else { Err(printed) }
     });
 }
 
@@ -117,8 +117,8 @@ fn refusal(cluster: &impl Rctl, arguments: &[&str]) -> String {
 #[track_caller]
 fn until_starts(cluster: &impl Rctl, count: usize) {
     wait::until(&format!("start number {count}"), || {
-        let said = cluster.rctl(&["exec", "db", "cat", "/data/starts"]);
-        if said.code == 0 && said.stdout.lines().count() == count { Ok(()) } else { Err(said) }
+        let printed = cluster.rctl(&["exec", "db", "cat", "/data/starts"]);
+        if printed.code == 0 && printed.stdout.lines().count() == count { Ok(()) } else { Err(printed) }
     });
 }
 
@@ -129,8 +129,8 @@ fn removal_spares_external_volumes_other_stacks_and_what_is_mounted_inside() {
     cluster.apply(&spec("").replace("name: shop", "name: shop_old"));
     cluster.ok(&["rm", "shop_old"]);
     cluster.apply(&spec("").replace("{labels: {keep: forever}}", "{name: shop_data, external: true}"));
-    let said = cluster.ok(&["rm", "--volumes", "shop"]);
-    assert!(said.contains("kept shop_data: the file declares it external"), "{said}");
+    let printed = cluster.ok(&["rm", "--volumes", "shop"]);
+    assert!(printed.contains("kept shop_data: the file declares it external"), "{printed}");
     let left = cluster.ok(&["volume", "ls", "-q"]);
     let left: Vec<&str> = left.lines().collect();
     assert!(matches!(left[..], [own, "shop_data", "shop_old_data"] if own.starts_with("_shop_old_db.1_")), "{left:?}");
@@ -155,56 +155,56 @@ fn removal_spares_external_volumes_other_stacks_and_what_is_mounted_inside() {
 
 #[test]
 fn a_replica_never_starts_without_its_volume_and_abandoned_data_stays_away() {
-    let trial = TestCluster::up(3, 1);
+    let test_cluster = TestCluster::up(3, 1);
     let on_h3 = spec("deploy: {placement: {constraints: [node.id == h3]}}");
-    let volumes = trial.host("h3").agent_data().join("volumes");
-    let archive = trial.spec_file().with_file_name("data.tar").to_string_lossy().into_owned();
-    trial.apply(&on_h3);
-    trial.ok(&["volume", "export", "shop_data", "-o", &archive]);
+    let volumes = test_cluster.host("h3").agent_data().join("volumes");
+    let archive = test_cluster.spec_file().with_file_name("data.tar").to_string_lossy().into_owned();
+    test_cluster.apply(&on_h3);
+    test_cluster.ok(&["volume", "export", "shop_data", "-o", &archive]);
 
     // The host returns with an empty disk, and a backup is imported.
-    trial.kill("h3");
-    until_says(&trial, &["ps"], "Unknown");
-    until_says(&trial, &["services"], "waits for node h3");
-    assert!(refusal(&trial, &["node", "rm", "h3"]).contains("node h3 has the only copy of volume shop_data"));
+    test_cluster.kill("h3");
+    until_says(&test_cluster, &["ps"], "Unknown");
+    until_says(&test_cluster, &["services"], "waits for node h3");
+    assert!(refusal(&test_cluster, &["node", "rm", "h3"]).contains("node h3 has the only copy of volume shop_data"));
     fs::remove_dir_all(&volumes).expect("removed");
-    trial.start("h3");
-    until_says(&trial, &["ps"], "waits for the data of volume shop_data");
+    test_cluster.start("h3");
+    until_says(&test_cluster, &["ps"], "waits for the data of volume shop_data");
     assert!(!volumes.join("shop_data").exists());
-    trial.ok(&["volume", "import", "shop_data", &archive]);
-    until_starts(&trial, 2);
+    test_cluster.ok(&["volume", "import", "shop_data", &archive]);
+    until_starts(&test_cluster, 2);
 
     // The volume is force-removed while the host is down.
-    trial.kill("h3");
-    trial.until_nodes("Down", &["h3"]);
-    trial.ok(&["volume", "rm", "--force", "shop_data"]);
-    trial.start("h3");
-    until_starts(&trial, 1);
-    let listed = trial.json(&["volume", "ls", "-o", "json", "-f", "name=abandoned"]);
+    test_cluster.kill("h3");
+    test_cluster.until_nodes("Down", &["h3"]);
+    test_cluster.ok(&["volume", "rm", "--force", "shop_data"]);
+    test_cluster.start("h3");
+    until_starts(&test_cluster, 1);
+    let listed = test_cluster.json(&["volume", "ls", "-o", "json", "-f", "name=abandoned"]);
     assert_eq!((listed.len(), &listed[0]["unknown_on"][0]), (1, &"h3".into()), "{listed:?}");
     let abandoned = listed[0]["name"].as_str().expect("a name");
 
     // A volume that the cluster has no record of is not pruned, and a service that names it is placed on its node.
-    trial.ok(&["rm", "--volumes", "shop"]);
-    trial.ok(&["volume", "prune", "--all", "--yes"]);
-    let plan = trial.apply(&spec("").replace("{labels: {keep: forever}}", &format!("{{name: {abandoned}}}")));
+    test_cluster.ok(&["rm", "--volumes", "shop"]);
+    test_cluster.ok(&["volume", "prune", "--all", "--yes"]);
+    let plan = test_cluster.apply(&spec("").replace("{labels: {keep: forever}}", &format!("{{name: {abandoned}}}")));
     assert!(plan.contains(&format!("volume {abandoned} was found on h3")), "{plan}");
-    until_starts(&trial, 3);
-    let stays = refusal(&trial, &["node", "drain", "h3"]);
+    until_starts(&test_cluster, 3);
+    let stays = refusal(&test_cluster, &["node", "drain", "h3"]);
     assert!(stays.contains("shop/db.1") && stays.contains("rctl volume import --node NODE"), "{stays}");
-    trial.down();
+    test_cluster.down();
 }
 
 #[test]
 fn a_drain_keeps_a_replica_with_its_directory_and_names_what_others_leave() {
-    let trial = TestCluster::up(2, 1);
+    let test_cluster = TestCluster::up(2, 1);
     let directory = tempfile::tempdir_in("/var/tmp").expect("created");
     let root = directory.path();
     // The lab's hosts share their files, like hosts with a network share.
     fs::create_dir_all(root.join("share/old")).expect("created");
     fs::create_dir_all(root.join("context")).expect("created");
     fs::write(root.join("context/Dockerfile"), "FROM roster-hello\nVOLUME /var/db/data\n").expect("written");
-    trial.ok(&["build", "-t", "with-volume", &root.join("context").to_string_lossy()]);
+    test_cluster.ok(&["build", "-t", "with-volume", &root.join("context").to_string_lossy()]);
     let file = |pin: &str| {
         let common = "network_mode: none, init: true, command: [sh, -c, 'touch /data/file; sleep inf']";
         format!(
@@ -218,37 +218,37 @@ services:
         )
     };
     let nodes = || -> Vec<String> {
-        let tasks = trial.until_tasks("all to run", 3, is_running);
+        let tasks = test_cluster.until_tasks("all to run", 3, is_running);
         tasks.iter().map(|task| format!("{} {}", task["service"], task["node"]).replace('"', "")).collect()
     };
-    let warnings = |file: &str| trial.rctl(&["plan", &trial.spec(file).to_string_lossy()]).stderr;
+    let warnings = |file: &str| test_cluster.rctl(&["plan", &test_cluster.spec(file).to_string_lossy()]).stderr;
     assert!(warnings(&file("")).contains("s/cache: the image's VOLUME /var/db/data is an anonymous volume"));
     let above = "name: a\nservices: {db: {image: with-volume, volumes: ['v:/var/db']}}\nvolumes: {v: }\n";
     assert!(warnings(above).contains("VOLUME /var/db/data hides that part of volume a_v"));
 
-    trial.ok(&["node", "pause", "h1"]);
-    trial.apply(&file(""));
+    test_cluster.ok(&["node", "pause", "h1"]);
+    test_cluster.apply(&file(""));
     assert!(!root.join("docker.sock").exists());
     wait::until("the image's volume to be known", || {
-        let said = warnings(&file(""));
-        if said.contains("leaves behind its anonymous volumes") { Ok(()) } else { Err(said) }
+        let printed = warnings(&file(""));
+        if printed.contains("leaves behind its anonymous volumes") { Ok(()) } else { Err(printed) }
     });
-    trial.ok(&["node", "activate", "h1"]);
-    let said = refusal(&trial, &["node", "drain", "h2", "--timeout=5s"]);
-    assert!(said.contains(&format!("its data in {}/new keeps it there", root.display())), "{said}");
-    until_says(&trial, &["events"], "cache.1 leaves data on h2: its anonymous volumes");
+    test_cluster.ok(&["node", "activate", "h1"]);
+    let printed = refusal(&test_cluster, &["node", "drain", "h2", "--timeout=5s"]);
+    assert!(printed.contains(&format!("its data in {}/new keeps it there", root.display())), "{printed}");
+    until_says(&test_cluster, &["events"], "cache.1 leaves data on h2: its anonymous volumes");
     wait::until("the others to move", || {
         if nodes() == ["cache h1", "db h2", "shared h1"] { Ok(()) } else { Err(nodes()) }
     });
 
     // Simulate that the disk with the directory is not mounted.
     fs::rename(root.join("new"), root.join("away")).expect("renamed");
-    trial.ok(&["kill", "db"]);
-    until_says(&trial, &["ps"], "/new does not exist on node h2");
+    test_cluster.ok(&["kill", "db"]);
+    until_says(&test_cluster, &["ps"], "/new does not exist on node h2");
     fs::rename(root.join("away"), root.join("new")).expect("renamed");
 
-    trial.apply(&file("x-pin: false"));
-    trial.ok(&["node", "drain", "h2"]);
+    test_cluster.apply(&file("x-pin: false"));
+    test_cluster.ok(&["node", "drain", "h2"]);
     assert_eq!(nodes(), ["cache h1", "db h1", "shared h1"]);
-    trial.down();
+    test_cluster.down();
 }

@@ -32,14 +32,14 @@ struct Written {
 fn every_acknowledged_change_survives_kill_nine() {
     let mut cluster = Cluster::empty();
     cluster.start_controller();
-    let (endpoint, folder) = (cluster.endpoint(), cluster.path(""));
+    let (endpoint, directory) = (cluster.endpoint(), cluster.path(""));
     let (acknowledged, over) = (AtomicUsize::new(0), AtomicBool::new(false));
     let written: Vec<Written> = thread::scope(|scope| {
         let _over = SetOnDrop(&over);
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| {
-                let (endpoint, folder, acknowledged, over) = (&endpoint, &folder, &acknowledged, &over);
-                scope.spawn(move || write(writer, endpoint, folder, acknowledged, over))
+                let (endpoint, directory, acknowledged, over) = (&endpoint, &directory, &acknowledged, &over);
+                scope.spawn(move || write(writer, endpoint, directory, acknowledged, over))
             })
             .collect();
         for _ in 0..KILLS {
@@ -82,8 +82,8 @@ impl Drop for SetOnDrop<'_> {
 }
 
 /// Adds services to the writer's own stack one by one, and continues while the controller is down.
-fn write(writer: usize, endpoint: &str, folder: &Path, count: &AtomicUsize, over: &AtomicBool) -> Written {
-    let spec = folder.join(format!("w{writer}.yaml"));
+fn write(writer: usize, endpoint: &str, directory: &Path, count: &AtomicUsize, over: &AtomicBool) -> Written {
+    let spec = directory.join(format!("w{writer}.yaml"));
     let mut written = Written { asked: 0, acknowledged: BTreeSet::new() };
     while !over.load(Ordering::SeqCst) {
         let number = written.asked;
@@ -114,9 +114,9 @@ fn a_cut_log_is_refused(mut cluster: Cluster) {
         .arg("--metrics=none")
         .output()
         .expect("it can be started");
-    let said = String::from_utf8_lossy(&refused.stderr);
-    assert_eq!(refused.status.code(), Some(1), "{said}");
+    let output = String::from_utf8_lossy(&refused.stderr);
+    assert_eq!(refused.status.code(), Some(1), "{output}");
     for part in ["is damaged", "Restore the whole directory from a backup", "move it away"] {
-        assert!(said.contains(part), "{part:?} is missing from: {said}");
+        assert!(output.contains(part), "{part:?} is missing from: {output}");
     }
 }

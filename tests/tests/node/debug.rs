@@ -27,8 +27,8 @@ const SCRIPT: &str = "n=$(cat /shared/number); echo $n > /left; echo it was $n; 
 #[track_caller]
 fn until_kept(cluster: &Cluster, file: &str, content: &str) -> String {
     wait::until("the failed container to be kept", || {
-        let said = cluster.rctl(&["debug", "--failed", "web.1", "cat", file]);
-        if said.stdout == content { Ok(said.stderr) } else { Err(said) }
+        let output = cluster.rctl(&["debug", "--failed", "web.1", "cat", file]);
+        if output.stdout == content { Ok(output.stderr) } else { Err(output) }
     })
 }
 
@@ -93,9 +93,9 @@ fn what_failed_last_is_kept_until_the_next_failure_and_goes_with_its_service() {
 
     // Writes to the kept container persist, bind mounts are read-only, and there is no network.
     let script = "echo more >> /left; echo x > /shared/from-debug; cat /left; ls -A /sys/class/net; echo $KEPT; id -u";
-    let said = cluster.rctl(&["debug", "--failed", "web.1", "sh", "-c", script]);
-    assert_eq!(said.stdout, "1\nmore\nlo\nyes\n0\n", "{said:?}");
-    assert!(said.stderr.contains("Read-only file system") && !shared.join("from-debug").exists(), "{said:?}");
+    let output = cluster.rctl(&["debug", "--failed", "web.1", "sh", "-c", script]);
+    assert_eq!(output.stdout, "1\nmore\nlo\nyes\n0\n", "{output:?}");
+    assert!(output.stderr.contains("Read-only file system") && !shared.join("from-debug").exists(), "{output:?}");
     assert_eq!(cluster.rctl(&["debug", "--failed", "web.1", "sh", "-c", "kill -TERM $$"]).code, 143);
 
     // The kept container also survives a crash of the agent and of the controller.
@@ -144,13 +144,13 @@ fn bare_image(cluster: &Cluster) {
         printf '[{"Config":"%s.json","RepoTags":["bare"],"Layers":["%s.tar"]}]' "$config" "$layer" > image/manifest.json
         tar -C image -cf bare.tar .
     "#;
-    let folder = cluster.path("bare");
-    fs::create_dir(&folder).expect("ours");
+    let dir = cluster.path("bare");
+    fs::create_dir(&dir).expect("ours");
     // busybox does nothing under an unknown name. Under its own name, its first argument selects the applet.
     let script = script.replace("root/app/only &&", "root/app/busybox &&").replace("/app/only", "/app/busybox");
-    let built = Command::new("sh").args(["-c", &script, "sh"]).arg(&folder).status().expect("a shell");
+    let built = Command::new("sh").args(["-c", &script, "sh"]).arg(&dir).status().expect("a shell");
     assert!(built.success(), "{built}");
-    cluster.ok(&["image", "load", &folder.join("bare.tar").to_string_lossy()]);
+    cluster.ok(&["image", "load", &dir.join("bare.tar").to_string_lossy()]);
 }
 
 #[test]
@@ -167,20 +167,20 @@ fn a_container_without_a_shell_is_looked_into_with_the_nodes_programs() {
     assert_eq!(cluster.rctl(&["exec", "hello.1", "sh", "-c", "true"]).code, 127, "it has no shell");
 
     let debug = |arguments: &[&str]| cluster.rctl(&[&["debug"], arguments].concat());
-    let said =
+    let output =
         debug(&["hello.1", "sh", "-c", "cat /hello; ls /app /link/ /container/app; hostname; pwd; id -u; exit 7"]);
     let listed = "/app:\nbusybox\n\n/container/app:\nbusybox\n\n/link/:\nbusybox\n";
-    assert_eq!((said.code, said.stdout), (7, format!("hi\n{listed}hello-1\n/\n0\n")), "{}", said.stderr);
-    let said = debug(&["hello", "ps", "-e", "-o", "pid=,comm="]);
-    let names: Vec<&str> = said.stdout.lines().filter_map(|line| line.split_whitespace().nth(1)).collect();
+    assert_eq!((output.code, output.stdout), (7, format!("hi\n{listed}hello-1\n/\n0\n")), "{}", output.stderr);
+    let output = debug(&["hello", "ps", "-e", "-o", "pid=,comm="]);
+    let names: Vec<&str> = output.stdout.lines().filter_map(|line| line.split_whitespace().nth(1)).collect();
     assert_eq!(names, ["busybox", "roster-init", "ps"], "the container's, and the visit's with who waits for it");
-    let said = debug(&["hello.1", "cat", "/proc/self/cgroup", "/proc/1/cmdline"]);
-    assert!(said.stdout.contains("live-") && said.stdout.contains("/app/busybox\0sleep\0inf"), "{said:?}");
+    let output = debug(&["hello.1", "cat", "/proc/self/cgroup", "/proc/1/cmdline"]);
+    assert!(output.stdout.contains("live-") && output.stdout.contains("/app/busybox\0sleep\0inf"), "{output:?}");
     // Only the container's own tmpfs is writable.
     assert_eq!(debug(&["hello.1", "sh", "-c", "echo x > /scratch/made; cat /container/scratch/made"]).stdout, "x\n");
     for path in ["/made", "/hello", "/usr/made", "/container/usr", "/container/made"] {
-        let said = debug(&["hello.1", "sh", "-c", &format!("echo x > {path}")]);
-        assert!(said.code != 0 && said.stderr.contains("Read-only"), "{path}: {said:?}");
+        let output = debug(&["hello.1", "sh", "-c", &format!("echo x > {path}")]);
+        assert!(output.code != 0 && output.stderr.contains("Read-only"), "{path}: {output:?}");
     }
     // Without a terminal, the shell reads its commands from stdin.
     let mut command = cluster.rctl_command(&["debug", "hello.1"]);
@@ -198,11 +198,11 @@ fn a_container_without_a_shell_is_looked_into_with_the_nodes_programs() {
         secret = secret.display()
     );
     let before = fs::read("/usr/bin/env").expect("every host has it");
-    let said = debug(&["--privileged", "-u", "0", "hello.1", "sh", "-c", &script]);
-    assert!(!Path::new(&mark).exists() && fs::read("/usr/bin/env").expect("there") == before, "{said:?}");
-    assert!(!said.stdout.contains("of the host") && said.stderr.contains("Read-only"), "{said:?}");
-    let folder = cluster.path("").display().to_string();
-    assert!(said.stdout.contains("/container") && !said.stdout.contains(folder.trim_end_matches('/')), "{said:?}");
+    let output = debug(&["--privileged", "-u", "0", "hello.1", "sh", "-c", &script]);
+    assert!(!Path::new(&mark).exists() && fs::read("/usr/bin/env").expect("there") == before, "{output:?}");
+    assert!(!output.stdout.contains("of the host") && output.stderr.contains("Read-only"), "{output:?}");
+    let dir = cluster.path("").display().to_string();
+    assert!(output.stdout.contains("/container") && !output.stdout.contains(dir.trim_end_matches('/')), "{output:?}");
     cluster.down();
 }
 
@@ -240,8 +240,8 @@ fn a_hostile_container_cannot_reach_the_host_through_a_debug_session() {
     let before = fs::read("/usr/bin/env").expect("every host has it");
     // Repeat while the container keeps changing the top level of its root.
     for _ in 0..10 {
-        let said = cluster.rctl(&["debug", "web.1", "sh", "-c", "cat /container/container/mine; echo $0"]);
-        assert_eq!(said.stdout, "mine\nsh\n", "{said:?}");
+        let output = cluster.rctl(&["debug", "web.1", "sh", "-c", "cat /container/container/mine; echo $0"]);
+        assert_eq!(output.stdout, "mine\nsh\n", "{output:?}");
     }
     let mut visitor = cluster.rctl_command(&["debug", "web.1", "sleep", "inf"]).spawn().expect("rctl starts");
     let log = wait::until("the attack", || {

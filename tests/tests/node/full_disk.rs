@@ -136,21 +136,21 @@ fn a_controller_whose_disk_is_full_loses_nothing_and_comes_back_by_itself() {
 #[test]
 fn old_images_go_when_a_disk_fills_up_but_not_what_is_used_or_cannot_be_had_again() {
     let mut cluster = Cluster::start_on_a_small_disk("agent", "96m");
-    let folder = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a folder");
     let config = format!(
         "version: 0.1\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: '127.0.0.1:5000'}}\n",
-        folder.path().join("registry").display()
+        directory.path().join("registry").display()
     );
-    fs::write(folder.path().join("config.yml"), config).expect("ours");
+    fs::write(directory.path().join("config.yml"), config).expect("ours");
     let netns = Netns::of(cluster.agent_pid().expect("started")).expect("its network");
     let mut registry = netns.command("docker-registry");
-    registry.arg("serve").arg(folder.path().join("config.yml")).env("OTEL_TRACES_EXPORTER", "none");
+    registry.arg("serve").arg(directory.path().join("config.yml")).env("OTEL_TRACES_EXPORTER", "none");
     let mut registry = registry.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("docker-registry starts");
     let name = |what: &str| format!("127.0.0.1:5000/{what}:1");
     for what in ["old", "used"] {
-        fs::write(folder.path().join("Dockerfile"), format!("FROM roster-hello\nRUN echo {what} > /what\n"))
+        fs::write(directory.path().join("Dockerfile"), format!("FROM roster-hello\nRUN echo {what} > /what\n"))
             .expect("ours");
-        cluster.ok(&["build", "-t", &name(what), &folder.path().to_string_lossy()]);
+        cluster.ok(&["build", "-t", &name(what), &directory.path().to_string_lossy()]);
         wait::until("the registry to take the image", || {
             let pushed = cluster.rctl(&["push", &name(what)]);
             if pushed.code == 0 { Ok(()) } else { Err(pushed) }

@@ -12,19 +12,19 @@ services:
 #[test]
 fn a_service_waits_for_a_node_with_a_gpu_and_gets_all_that_belongs_to_it() {
     let mut cluster = Cluster::start();
-    let folder = cluster.path("cdi");
-    fs::create_dir(&folder).expect("a folder");
+    let directory = cluster.path("cdi");
+    fs::create_dir(&directory).expect("a folder");
     cluster.stop_agent();
-    cluster.start_agent_with(&[format!("--cdi-spec-dir={}", folder.display())]);
+    cluster.start_agent_with(&[format!("--cdi-spec-dir={}", directory.display())]);
     let spec = cluster.spec(SPEC).to_string_lossy().into_owned();
     cluster.ok(&["apply", "--detach", &spec]);
     wait::until("the reason", || {
-        let said = [cluster.ok(&["ps"]), cluster.rctl(&["plan", &spec]).stdout];
-        if said.iter().all(|said| said.contains("vm1 has no nvidia.com/gpu")) { Ok(()) } else { Err(said) }
+        let output = [cluster.ok(&["ps"]), cluster.rctl(&["plan", &spec]).stdout];
+        if output.iter().all(|output| output.contains("vm1 has no nvidia.com/gpu")) { Ok(()) } else { Err(output) }
     });
 
-    fs::write(folder.join("broken.yaml"), "kind: nvidia.com/gpu\n").expect("written");
-    fs::write(folder.join("driver"), "version 1\n").expect("written");
+    fs::write(directory.join("broken.yaml"), "kind: nvidia.com/gpu\n").expect("written");
+    fs::write(directory.join("driver"), "version 1\n").expect("written");
     let file = format!(
         r#"cdiVersion: 0.6.0
 kind: nvidia.com/gpu
@@ -42,25 +42,25 @@ containerEdits:
     - {{hookName: createRuntime, path: /bin/sh, args: [sh, -c, 'cat > {0}/state']}}
     - {{hookName: createContainer, path: /bin/sh, args: [sh, -c, echo linked > usr/lib/gpu/cache]}}
 "#,
-        folder.display()
+        directory.display()
     );
-    fs::write(folder.join("nvidia.yaml"), &file).expect("written");
+    fs::write(directory.join("nvidia.yaml"), &file).expect("written");
     cluster.until_running(1);
     let script = "echo $GPU; cat /usr/lib/gpu/*; head -c 5 /dev/gpu0 | wc -c; \
                   (: > /dev/gpuctl) && echo write; (: < /dev/gpuctl) 2>/dev/null || echo only; grep Groups /proc/1/status";
-    let said = cluster.ok(&["exec", "s", "sh", "-c", script]);
-    assert_eq!(said.split_whitespace().collect::<Vec<_>>().join(" "), "yes linked version 1 5 write only Groups: 44");
-    let state = fs::read_to_string(folder.join("state")).expect("the state that the hook was given");
+    let output = cluster.ok(&["exec", "s", "sh", "-c", script]);
+    assert_eq!(output.split_whitespace().collect::<Vec<_>>().join(" "), "yes linked version 1 5 write only Groups: 44");
+    let state = fs::read_to_string(directory.join("state")).expect("the state that the hook was given");
     assert!(state.contains("\"pid\""), "{state}");
     let inspected = cluster.ok(&["node", "inspect", "vm1"]);
     assert!(inspected.contains("Devices:      nvidia.com/gpu=all\n"), "{inspected}");
     assert!(inspected.contains("broken.yaml cannot be used: "), "{inspected}");
 
-    fs::write(folder.join("nvidia.yaml"), file.replace("cat >", "exit 3; cat >")).expect("written");
+    fs::write(directory.join("nvidia.yaml"), file.replace("cat >", "exit 3; cat >")).expect("written");
     cluster.ok(&["restart", "--detach", "s"]);
     wait::until("the hook's failure", || {
-        let said = cluster.ok(&["ps"]);
-        if said.contains("createRuntime hook /bin/sh: it exited with code 3") { Ok(()) } else { Err(said) }
+        let output = cluster.ok(&["ps"]);
+        if output.contains("createRuntime hook /bin/sh: it exited with code 3") { Ok(()) } else { Err(output) }
     });
     cluster.ok(&["rm", "a"]);
     cluster.until_no_traces();

@@ -16,8 +16,8 @@ fn a_replica_that_turns_unhealthy_is_replaced_and_says_why() {
          deploy: {replicas: 2}\n",
     );
     let before = cluster.until_running(2);
-    let said = cluster.netns.get("http://127.0.0.1:8080/cgi-bin/unhealthy").expect("a replica answers");
-    let victim = said.split_whitespace().next().expect("its name").to_owned();
+    let text = cluster.netns.get("http://127.0.0.1:8080/cgi-bin/unhealthy").expect("a replica answers");
+    let victim = text.split_whitespace().next().expect("its name").to_owned();
     let old = pid(before.iter().find(|task| task["name"] == *victim).expect("the victim"));
     wait::until("its replacement", || {
         let tasks = cluster.tasks();
@@ -124,8 +124,8 @@ fn the_first_failed_probe_is_shown_by_ps_and_apply() {
     );
     cluster.ok(&["apply", "--detach", &spec.to_string_lossy()]);
     wait::until("the probe's output", || {
-        let said = cluster.ok(&["ps"]);
-        if said.contains("Running (starting)") && said.contains("curl: not found") { Ok(()) } else { Err(said) }
+        let text = cluster.ok(&["ps"]);
+        if text.contains("Running (starting)") && text.contains("curl: not found") { Ok(()) } else { Err(text) }
     });
     let applied = cluster.rctl(&["apply", "--timeout=2s", &spec.to_string_lossy()]);
     assert!(applied.code == 3 && applied.stderr.contains("its last health probe failed: "), "{applied:?}");

@@ -59,9 +59,9 @@ fn folder(files: &[(&str, &str)]) -> TempDir {
 
 /// Runs a build that must succeed and returns its output.
 fn built(cluster: &impl Rctl, folder: &Path, more: &[&str]) -> String {
-    let said = cluster.rctl(&[&["build", &*folder.to_string_lossy()], more].concat());
-    assert_eq!(said.code, 0, "{said:?}");
-    said.stderr + &said.stdout
+    let output = cluster.rctl(&[&["build", &*folder.to_string_lossy()], more].concat());
+    assert_eq!(output.code, 0, "{output:?}");
+    output.stderr + &output.stdout
 }
 
 fn no_traces(cluster: &Cluster) {
@@ -82,16 +82,16 @@ fn what_is_built_runs_and_only_what_changed_is_built_again() {
     fs::write(folder.path().join("../key"), "secret\n").expect("written");
     let secret = format!("id=key,src={}", folder.path().join("../key").display());
     let all = ["-t", "app:1", "--secret", &secret, "--build-arg", "GREETING=good day"];
-    let said = built(&cluster, folder.path(), &all);
-    assert!(said.contains("[build 2/4] COPY . .: ") && said.contains("built app:1 ("), "{said}");
-    assert!(!said.contains("unused") && !said.contains("cached"), "{said}");
+    let output = built(&cluster, folder.path(), &all);
+    assert!(output.contains("[build 2/4] COPY . .: ") && output.contains("built app:1 ("), "{output}");
+    assert!(!output.contains("unused") && !output.contains("cached"), "{output}");
 
     // The same build is fully cached, although every file has a newer mtime.
     let touched = Command::new("find").arg(folder.path()).args(["-exec", "touch", "{}", "+"]).status().expect("find");
     assert!(touched.success());
     let again = built(&cluster, folder.path(), &all);
-    let last = |said: &str| said.lines().last().map(str::to_owned);
-    assert_eq!(last(&again), last(&said), "the same image");
+    let last = |output: &str| output.lines().last().map(str::to_owned);
+    assert_eq!(last(&again), last(&output), "the same image");
     assert!(again.lines().filter(|line| line.starts_with('[')).all(|line| line.ends_with(": cached")), "{again}");
 
     cluster.apply(
@@ -114,7 +114,7 @@ fn what_is_built_runs_and_only_what_changed_is_built_again() {
     let changed = built(&cluster, folder.path(), &all);
     assert!(changed.contains("WORKDIR /src: cached") && !changed.contains("COPY . .: cached"), "{changed}");
     assert!(changed.contains("passwd: cached"), "{changed}");
-    assert_ne!(last(&changed), last(&said));
+    assert_ne!(last(&changed), last(&output));
     no_traces(&cluster);
     cluster.down();
 }
@@ -201,8 +201,8 @@ fn what_is_wrong_is_told_with_its_line_and_leaves_nothing() {
         ),
     ] {
         fs::write(&dockerfile, text).expect("written");
-        let said = cluster.rctl(&["build", "-t", "x", &path]);
-        assert!(said.code == 1 && said.stderr.contains(words), "{text}: {said:?}");
+        let output = cluster.rctl(&["build", "-t", "x", &path]);
+        assert!(output.code == 1 && output.stderr.contains(words), "{text}: {output:?}");
     }
     fs::write(&dockerfile, "FROM roster-hello").expect("written");
     let large = folder.path().join(".dockerignore");
@@ -215,12 +215,12 @@ fn what_is_wrong_is_told_with_its_line_and_leaves_nothing() {
         (["-t", "x"], ".dockerignore: it is larger than 1 MiB"),
     ] {
         let mut rctl = cluster.rctl_command(&["build", &path, flags[0], flags[1]]);
-        let said = rctl.stdin(fs::File::open(&large).expect("made")).output().expect("rctl starts");
-        assert!(String::from_utf8_lossy(&said.stderr).contains(words), "{flags:?}: {said:?}");
+        let output = rctl.stdin(fs::File::open(&large).expect("made")).output().expect("rctl starts");
+        assert!(String::from_utf8_lossy(&output.stderr).contains(words), "{flags:?}: {output:?}");
     }
     fs::remove_file(large).expect("made");
-    let said = cluster.rctl(&["build", "-t", "No Name", &path]);
-    assert!(said.code == 1 && said.stderr.contains("is not an image name"), "{said:?}");
+    let output = cluster.rctl(&["build", "-t", "No Name", &path]);
+    assert!(output.code == 1 && output.stderr.contains("is not an image name"), "{output:?}");
     no_traces(&cluster);
     cluster.down();
 }
@@ -276,8 +276,8 @@ fn every_host_has_what_one_built() {
     trial.ok(&["image", "load", &archive.to_string_lossy()]);
     let folder =
         folder(&[("Dockerfile", "FROM roster-hello\nRUN mkdir -p /a/b; echo here > /a/b/c; rm /bin/md5sum\n")]);
-    let said = built(&trial, folder.path(), &["-t", "made"]);
-    assert!(said.contains("h1") && said.contains("h2"), "{said}");
+    let output = built(&trial, folder.path(), &["-t", "made"]);
+    assert!(output.contains("h1") && output.contains("h2"), "{output}");
     trial.apply(
         "name: m\nservices:\n  m:\n    image: made\n    command: sleep inf\n    init: true\n    network_mode: none\n    \
          stop_grace_period: 1s\n    deploy: {mode: global}\n",
@@ -306,7 +306,7 @@ fn a_build_outlives_its_node(trial: &TestCluster) {
     let step = "RUN --mount=type=cache,target=/c for i in $(seq 600); do test -e /c/go && exit; sleep 0.1; done; false";
     let folder = folder(&[("Dockerfile", &format!("FROM made\n{step}\n"))]);
     let cache_on = |host: &str| fs::read_dir(trial.host(host).agent_data().join("builds/caches")).ok()?.next()?.ok();
-    let (lost, said) = std::thread::scope(|scope| {
+    let (lost, output) = std::thread::scope(|scope| {
         let build = scope.spawn(|| built(trial, folder.path(), &[]));
         let (first, second) = wait::until("a node to build", || {
             [("h1", "h2"), ("h2", "h1")].into_iter().find(|(host, _)| cache_on(host).is_some()).ok_or("none")
@@ -316,7 +316,7 @@ fn a_build_outlives_its_node(trial: &TestCluster) {
         fs::write(cache.path().join("go"), "").expect("written");
         (first, build.join().expect("the build succeeds"))
     });
-    assert!(said.contains(&format!("node {lost} was lost; restarting the build")), "{said}");
+    assert!(output.contains(&format!("node {lost} was lost; restarting the build")), "{output}");
     trial.start_daemon(lost, Daemon::Agent);
     trial.until_nodes("Ready", &["h1", "h2"]);
 }
@@ -349,8 +349,8 @@ fn services_are_built_and_only_those_that_changed_are_replaced() {
         ids.sort();
         ids
     };
-    let said = cluster.ok(&["apply", &file]);
-    assert!(said.contains("2 to start"), "{said}");
+    let output = cluster.ok(&["apply", &file]);
+    assert!(output.contains("2 to start"), "{output}");
     assert_eq!(cluster.ok(&["exec", "web", "cat", "/page"]), "one");
     assert_eq!(cluster.ok(&["exec", "api", "cat", "/a"]), "1\n");
     let before = ids();
@@ -384,8 +384,8 @@ fn images_are_named_saved_looked_into_and_cleared_away() {
     let cluster = Cluster::start();
     let folder = folder(&[("a", "a"), ("Dockerfile", "FROM roster-hello\nCOPY a /a\nENV B=b\n")]);
     built(&cluster, folder.path(), &["-t", "shop:1"]);
-    let said = cluster.ok(&["image", "tag", "shop:1", "registry.example/shop:2"]);
-    assert!(said.starts_with("tagged ") && said.contains("registry.example/shop:2 on "), "{said}");
+    let output = cluster.ok(&["image", "tag", "shop:1", "registry.example/shop:2"]);
+    assert!(output.starts_with("tagged ") && output.contains("registry.example/shop:2 on "), "{output}");
     let history = cluster.ok(&["image", "history", "shop:1"]);
     assert!(history.lines().nth(1).is_some_and(|line| line.ends_with("ENV B=b")), "{history}");
     assert!(history.contains("COPY a /a"), "{history}");

@@ -144,8 +144,8 @@ fn logs_follow_replacements_and_outlive_containers() {
     cluster.ok(&["scale", "t=0"]);
     assert_eq!(cluster.rctl(&["ps", "t"]).stderr, "no tasks; `rctl services` shows how many are wanted\n");
     let nothing = cluster.rctl(&["logs", "t"]);
-    let said = "t has no replicas, so there is no output; `rctl scale` starts some\n";
-    assert_eq!((nothing.code, nothing.stdout.as_str(), nothing.stderr.as_str()), (0, "", said));
+    let printed = "t has no replicas, so there is no output; `rctl scale` starts some\n";
+    assert_eq!((nothing.code, nothing.stdout.as_str(), nothing.stderr.as_str()), (0, "", printed));
     cluster.down();
 }
 
@@ -280,10 +280,10 @@ fn an_update_that_fails_is_rolled_back() {
     let bad = cluster.spec(&spec("sh -c 'echo no such database; exit 3'", ", failure_action: rollback"));
     let failed = cluster.rctl(&["apply", &bad.to_string_lossy()]);
     assert_eq!(failed.code, 3, "{failed:?}");
-    for said in
+    for printed in
         ["rolled back", "s/web runs its earlier spec again, because web.1", "exited with code 3", "| no such database"]
     {
-        assert!(failed.stderr.contains(said), "{said}: {failed:?}");
+        assert!(failed.stderr.contains(printed), "{printed}: {failed:?}");
     }
     let after = pids(&cluster);
     assert_eq!(after.len(), 3);
@@ -355,11 +355,11 @@ fn earlier_revisions_are_listed_and_applied_again() {
 #[test]
 fn a_job_runs_to_its_end_once() {
     let cluster = Cluster::start();
-    let said = cluster.apply(
+    let printed = cluster.apply(
         "name: s\nservices:\n  job: {image: roster-hello, network_mode: none, command: echo done, \
          deploy: {mode: replicated-job, replicas: 3}}\n",
     );
-    assert!(said.contains("3 finished"), "{said}");
+    assert!(printed.contains("3 finished"), "{printed}");
     let states: Vec<_> = cluster.tasks().iter().map(|task| task["state"].clone()).collect();
     assert_eq!(states, ["Complete"; 3]);
     cluster.down();

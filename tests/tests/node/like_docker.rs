@@ -35,8 +35,8 @@ fn images_are_as_docker_builds_them() {
         return skip("needs Debian's docker.io");
     }
     let (cluster, docker) = (Cluster::start(), Dockerd::start().expect("dockerd"));
-    let folder = tempfile::tempdir().expect("a folder");
-    let file = |name: &str| folder.path().join(name);
+    let directory = tempfile::tempdir().expect("a folder");
+    let file = |name: &str| directory.path().join(name);
     let hello = file("../hello-for-docker.tar");
     let made = Command::new(repository().join("deploy/hello/build")).arg(&hello).status().expect("a shell");
     assert!(made.success(), "deploy/hello/build failed: {made}");
@@ -61,7 +61,7 @@ fn images_are_as_docker_builds_them() {
         let archive = file("ours.tar").to_string_lossy().into_owned();
         cluster.ok(&["image", "save", "-o", &archive, "ours"]);
         docker.call(&["load", "--input", &archive]).expect("docker takes what rctl saves");
-        let (theirs, ours) = (tree(&docker, "theirs", folder.path()), tree(&docker, "ours", folder.path()));
+        let (theirs, ours) = (tree(&docker, "theirs", directory.path()), tree(&docker, "ours", directory.path()));
         let paths: BTreeSet<&String> = theirs.keys().chain(ours.keys()).collect();
         let entries = paths.into_iter().map(|path| (path, ours.get(path), theirs.get(path)));
         let unlike = entries.filter(|(_, ours, theirs)| ours != theirs);
@@ -117,9 +117,9 @@ fn fill(context: &Path) {
 }
 
 /// Mode, owner, link target and content of an image's files, by path.
-fn tree(docker: &Dockerd, image: &str, folder: &Path) -> Tree {
+fn tree(docker: &Dockerd, image: &str, directory: &Path) -> Tree {
     let container = docker.call(&["create", "--network=none", image, "x"]).expect("created");
-    let archive = folder.join("tree.tar");
+    let archive = directory.join("tree.tar");
     docker.call(&["export", "-o", &archive.to_string_lossy(), container.trim()]).expect("exported");
     docker.call(&["rm", container.trim()]).expect("removed");
     let mut archive = tar::Archive::new(fs::File::open(archive).expect("there"));

@@ -179,11 +179,11 @@ fn a_container_that_fills_its_disk_affects_no_other() {
              command: ['sh', '-c', 'dd if=/dev/zero of=/big bs=1M count=100 2>&1; echo ended with $$?; exec sleep 1000']}\n  \
            other: {image: roster-hello, network_mode: none, init: true, command: [sleep, '1000']}\n",
     );
-    let said = wait::until("the disk to be full", || {
-        let said = cluster.ok(&["logs", "greedy"]);
-        if said.contains("ended with") { Ok(said) } else { Err(said) }
+    let output = wait::until("the disk to be full", || {
+        let output = cluster.ok(&["logs", "greedy"]);
+        if output.contains("ended with") { Ok(output) } else { Err(output) }
     });
-    assert!(said.contains("No space left on device") && said.contains("ended with 1"), "{said}");
+    assert!(output.contains("No space left on device") && output.contains("ended with 1"), "{output}");
     let stats = cluster.json(&["stats", "--no-stream", "-o", "json"]);
     let of = |name: &str| stats.iter().find(|one| one["name"] == name).expect("listed");
     let (used, limit) = (of("greedy.1")["files_size"].as_u64(), of("greedy.1")["files_limit"].as_u64());
@@ -218,9 +218,9 @@ fn a_container_that_floods_its_log_neither_fills_the_disk_nor_blocks_others() {
     let before = ticks();
     let logs = |name: &str| {
         let id = cluster.tasks().into_iter().find(|task| task["name"] == name).expect("listed")["id"].clone();
-        let folder = cluster.path("agent/logs").join(id.as_str().expect("an id"));
+        let directory = cluster.path("agent/logs").join(id.as_str().expect("an id"));
         // A file may be rotated in the meantime.
-        let sizes = std::fs::read_dir(folder).expect("its logs").flatten().filter_map(|file| file.metadata().ok());
+        let sizes = std::fs::read_dir(directory).expect("its logs").flatten().filter_map(|file| file.metadata().ok());
         sizes.map(|file| file.len()).sum::<u64>()
     };
     // roster_agent::runtime::linux::logs: three files of ten megabytes.
@@ -228,8 +228,8 @@ fn a_container_that_floods_its_log_neither_fills_the_disk_nor_blocks_others() {
     wait::until("the loud one to come to its end", || {
         let size = logs("loud.1");
         assert!(size <= most, "{size} bytes of log");
-        let said = cluster.ok(&["logs", "--tail", "1", "loud"]);
-        if said.contains("all is said") { Ok(()) } else { Err(size) }
+        let output = cluster.ok(&["logs", "--tail", "1", "loud"]);
+        if output.contains("all is said") { Ok(()) } else { Err(size) }
     });
     assert!(logs("loud.1") > 20 << 20, "nothing was thrown away: the test printed too little");
     wait::until("the other's log to go on", || {

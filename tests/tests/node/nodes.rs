@@ -48,29 +48,29 @@ fn settled(line: &str) -> String {
 fn a_node_is_listed_labelled_paused_drained_and_removed() {
     let mut cluster = Cluster::start();
     cluster.apply(SPEC);
-    let mut said = Transcript { cluster: &cluster, text: String::new() };
-    said.run(&["node", "ls"]);
-    said.run(&["node", "label", "vm1", "zone=a", "disk=ssd"]);
-    said.run(&["node", "label", "vm1", "disk-"]);
-    said.run(&["node", "label", "vm1", "disk-"]);
-    said.run(&["node", "label", "vm1", "zone=a", "zone-"]);
-    said.run(&["node", "label", "vm1", "a b=c"]);
-    said.run(&["node", "drain", "vm1", "vm9"]);
-    said.run(&["node", "inspect", "vm9"]);
-    said.run(&["node", "rm", "vm1"]);
-    said.run(&["node", "pause", "vm1"]);
-    said.run(&["node", "ls"]);
-    said.run(&["node", "drain", "vm1", "--timeout", "1s"]);
-    said.run(&["node", "activate", "vm1"]);
+    let mut output = Transcript { cluster: &cluster, text: String::new() };
+    output.run(&["node", "ls"]);
+    output.run(&["node", "label", "vm1", "zone=a", "disk=ssd"]);
+    output.run(&["node", "label", "vm1", "disk-"]);
+    output.run(&["node", "label", "vm1", "disk-"]);
+    output.run(&["node", "label", "vm1", "zone=a", "zone-"]);
+    output.run(&["node", "label", "vm1", "a b=c"]);
+    output.run(&["node", "drain", "vm1", "vm9"]);
+    output.run(&["node", "inspect", "vm9"]);
+    output.run(&["node", "rm", "vm1"]);
+    output.run(&["node", "pause", "vm1"]);
+    output.run(&["node", "ls"]);
+    output.run(&["node", "drain", "vm1", "--timeout", "1s"]);
+    output.run(&["node", "activate", "vm1"]);
     cluster.ok(&["rm", "a"]);
-    said.run(&["node", "drain", "vm1"]);
-    let Transcript { mut text, .. } = said;
+    output.run(&["node", "drain", "vm1"]);
+    let Transcript { mut text, .. } = output;
     // On a host that has not joined a cluster, a running agent would register again immediately.
     cluster.stop_agent();
-    let mut said = Transcript { cluster: &cluster, text: String::new() };
-    said.run(&["node", "rm", "vm1"]);
-    said.run(&["node", "ls"]);
-    text += &said.text;
+    let mut output = Transcript { cluster: &cluster, text: String::new() };
+    output.run(&["node", "rm", "vm1"]);
+    output.run(&["node", "ls"]);
+    text += &output.text;
     insta::assert_snapshot!("nodes", text);
     cluster.start_agent();
     cluster.down();
@@ -83,8 +83,8 @@ fn a_service_waits_for_a_node_with_its_runtime() {
         "name: a\nservices:\n  s: {image: roster-hello, network_mode: none, command: sleep inf, runtime: other}\n";
     cluster.ok(&["apply", "--detach", &cluster.spec(spec).to_string_lossy()]);
     wait::until("the reason", || {
-        let said = cluster.ok(&["ps"]);
-        if said.contains("vm1 has no runtime other") { Ok(()) } else { Err(said) }
+        let output = cluster.ok(&["ps"]);
+        if output.contains("vm1 has no runtime other") { Ok(()) } else { Err(output) }
     });
     assert!(!cluster.ok(&["node", "inspect", "vm1"]).contains("Runtimes"));
     cluster.stop_agent();
@@ -92,8 +92,8 @@ fn a_service_waits_for_a_node_with_its_runtime() {
     cluster.start_agent_with(&[format!("--runtime=other={}", bin("roster-runtime").display())]);
     cluster.until_running(1);
     assert!(cluster.ok(&["node", "inspect", "vm1"]).contains("Runtimes:     other\n"));
-    let said = cluster.rctl(&["exec", "s", "true"]);
-    assert!(said.stderr.contains("another runtime created the container"), "{said:?}");
+    let output = cluster.rctl(&["exec", "s", "true"]);
+    assert!(output.stderr.contains("another runtime created the container"), "{output:?}");
     cluster.ok(&["rm", "a"]);
     cluster.until_no_traces();
     cluster.down();

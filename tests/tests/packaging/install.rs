@@ -31,12 +31,12 @@ fn install(destdir: &Path, more: &[&str]) -> String {
 /// The modes of the files below a directory, by relative path.
 fn files(root: &Path) -> BTreeMap<String, u32> {
     let mut found = BTreeMap::new();
-    let mut folders = vec![root.to_owned()];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).into_iter().flatten().flatten() {
+    let mut directories = vec![root.to_owned()];
+    while let Some(dir) = directories.pop() {
+        for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
             let metadata = entry.metadata().expect("it is there");
             if metadata.is_dir() {
-                folders.push(entry.path());
+                directories.push(entry.path());
             } else {
                 let path = entry.path().strip_prefix(root).expect("it is below").display().to_string();
                 found.insert(path, metadata.permissions().mode() & 0o7777);
@@ -48,9 +48,9 @@ fn files(root: &Path) -> BTreeMap<String, u32> {
 
 #[test]
 fn everything_is_put_in_its_place_and_taken_away_again() {
-    let folder = tempfile::tempdir().expect("a folder");
-    install(folder.path(), &[]);
-    let installed = files(folder.path());
+    let dir = tempfile::tempdir().expect("a folder");
+    install(dir.path(), &[]);
+    let installed = files(dir.path());
     for program in PROGRAMS {
         assert_eq!(installed.get(&format!("usr/local/bin/{program}")), Some(&0o755), "{installed:#?}");
     }
@@ -63,9 +63,9 @@ fn everything_is_put_in_its_place_and_taken_away_again() {
     }
     assert_eq!(installed.get("usr/local/share/doc/roster/examples/hello-image"), Some(&0o755), "{installed:#?}");
     assert_eq!(installed.get("etc/needrestart/conf.d/roster.conf"), Some(&0o644), "{installed:#?}");
-    let example = fs::read_to_string(folder.path().join("usr/local/share/doc/roster/examples/hello.yaml"));
+    let example = fs::read_to_string(dir.path().join("usr/local/share/doc/roster/examples/hello.yaml"));
     assert!(!example.expect("it is there").contains("deploy/"), "it names a file of the checkout");
-    let examples = folder.path().join("usr/local/share/doc/roster/examples");
+    let examples = dir.path().join("usr/local/share/doc/roster/examples");
     assert_eq!(files(&examples.join("guestbook")).get("images"), Some(&0o755), "{installed:#?}");
     // `config` also reads the files that they name.
     for example in ["autoscale.yaml", "guestbook/compose.yaml"] {
@@ -73,16 +73,16 @@ fn everything_is_put_in_its_place_and_taken_away_again() {
     }
 
     // An upgrade keeps the administrator's configuration.
-    let config = folder.path().join("etc/roster/roster.env");
+    let config = dir.path().join("etc/roster/roster.env");
     fs::write(&config, "ROSTER_LOG=debug\n").expect("ours");
-    install(folder.path(), &[]);
-    assert_eq!(files(folder.path()), installed);
+    install(dir.path(), &[]);
+    assert_eq!(files(dir.path()), installed);
     assert_eq!(fs::read_to_string(&config).expect("it is there"), "ROSTER_LOG=debug\n");
 
-    install(folder.path(), &["uninstall"]);
-    assert_eq!(files(folder.path()).into_keys().collect::<Vec<_>>(), ["etc/roster/roster.env"]);
-    install(folder.path(), &["uninstall", "--purge"]);
-    assert_eq!(files(folder.path()), BTreeMap::new());
+    install(dir.path(), &["uninstall"]);
+    assert_eq!(files(dir.path()).into_keys().collect::<Vec<_>>(), ["etc/roster/roster.env"]);
+    install(dir.path(), &["uninstall", "--purge"]);
+    assert_eq!(files(dir.path()), BTreeMap::new());
 }
 
 /// `tests/tests/packaging/package/purge` covers a real agent's volumes in the default directory. This test covers the other
@@ -116,31 +116,31 @@ fn a_purge_deletes_only_what_the_daemons_stored() {
         LC_ALL=C "$2" uninstall --purge --destdir "$1""#;
     let mut purge = Command::new("unshare");
     purge.args(["--mount", "sh", "-ec", script, "sh"]).arg(&root).arg(repository().join("deploy/install"));
-    let said = run(&mut purge).unwrap_or_else(|error| panic!("{error}"));
+    let printed = run(&mut purge).unwrap_or_else(|error| panic!("{error}"));
 
     assert!(agent.join("volumes/shop_data/data/rows").exists());
     assert_eq!(files(&root).into_keys().filter(|file| file != "var/lib/roster/agent").collect::<Vec<_>>(), kept);
-    let said = said.replace(&format!("{}/var/lib/roster/", root.display()), "");
+    let printed = printed.replace(&format!("{}/var/lib/roster/", root.display()), "");
     for line in [
         "Not deleted: agent/trash, because a file system is mounted there or below it",
         "Kept: agent/volumes, which has the data of volumes",
         "Kept: cluster.backup",
         "Kept: two",
     ] {
-        assert!(said.lines().any(|one| one == line), "{line:?} is missing:\n{said}");
+        assert!(printed.lines().any(|one| one == line), "{line:?} is missing:\n{printed}");
     }
 }
 
 #[test]
 fn wrong_usage_is_told() {
-    for (words, code, said) in [
+    for (words, code, printed) in [
         (&["--prefix", "here"][..], 1, "must be an absolute path"),
         (&["--purge"], 1, "--purge goes with uninstall"),
         (&["everything"], 2, "Usage: deploy/install"),
     ] {
         let output = script("install").args(words).output().expect("bash runs it");
         let stderr = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.code() == Some(code) && stderr.contains(said), "{words:?}: {stderr}");
+        assert!(output.status.code() == Some(code) && stderr.contains(printed), "{words:?}: {stderr}");
     }
 }
 
@@ -207,23 +207,26 @@ fn every_line_of_the_configuration_file_can_be_used_as_it_stands() {
         // The log filter is checked first after the configuration is parsed, so an invalid one stops the program before
         // it starts anything.
         let output = command.env("ROSTER_LOG", "[").output().expect("it is built");
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(!output.status.success() && said.contains("--log") && !said.contains("invalid value"), "{said}");
+        let printed = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            !output.status.success() && printed.contains("--log") && !printed.contains("invalid value"),
+            "{printed}"
+        );
     }
 }
 
 #[test]
 fn the_units_are_right() {
-    let folder = tempfile::tempdir().expect("a folder");
-    install(folder.path(), &[]);
-    let units = folder.path().join("etc/systemd/system");
+    let dir = tempfile::tempdir().expect("a folder");
+    install(dir.path(), &[]);
+    let units = dir.path().join("etc/systemd/system");
     let paths: Vec<PathBuf> = fs::read_dir(&units).expect("units").flatten().map(|entry| entry.path()).collect();
     assert_eq!(paths.len(), 3);
     for path in &paths {
         let text = fs::read_to_string(path).expect("a unit");
         assert!(!text.contains('@'), "a place was not filled in:\n{text}");
         // The programs must exist at the paths in the unit, which here are below the test directory.
-        let there = folder.path().join("usr/local").display().to_string();
+        let there = dir.path().join("usr/local").display().to_string();
         fs::write(path, text.replace("/usr/local", &there)).expect("ours");
     }
     let output = Command::new("systemd-analyze")
@@ -231,9 +234,9 @@ fn the_units_are_right() {
         .args(&paths)
         .output()
         .expect("systemd is installed");
-    let said = String::from_utf8_lossy(&output.stderr);
-    let ours: Vec<&str> = said.lines().filter(|line| line.contains("roster")).collect();
-    assert!(output.status.success() && ours.is_empty(), "{said}");
+    let printed = String::from_utf8_lossy(&output.stderr);
+    let ours: Vec<&str> = printed.lines().filter(|line| line.contains("roster")).collect();
+    assert!(output.status.success() && ours.is_empty(), "{printed}");
 }
 
 /// Checks the limits that containers inherit, and the setting that keeps them from being stopped. No other test would
@@ -257,9 +260,9 @@ fn containers_have_room_and_outlive_updates_of_the_host() {
 
 #[test]
 fn the_package_is_whole() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a folder");
     // Compressing test builds would take most of the test's time.
-    let built = run(script("deb").arg(folder.path()).env("DPKG_DEB_COMPRESSOR_TYPE", "none"));
+    let built = run(script("deb").arg(dir.path()).env("DPKG_DEB_COMPRESSOR_TYPE", "none"));
     let package = built.unwrap_or_else(|error| panic!("{error}")).trim().to_owned();
     let ask = |arguments: &[&str]| {
         run(Command::new("dpkg-deb").args(arguments)).unwrap_or_else(|error| panic!("{error}")).trim().to_owned()
@@ -270,7 +273,7 @@ fn the_package_is_whole() {
     assert!(depends.contains("libc6 (>= ") && depends.contains("nftables"), "{depends}");
     assert_eq!(ask(&["-I", &package, "conffiles"]), "/etc/needrestart/conf.d/roster.conf\n/etc/roster/roster.env");
 
-    let tree = folder.path().join("tree");
+    let tree = dir.path().join("tree");
     ask(&["-x", &package, &tree.display().to_string()]);
     let unpacked = files(&tree);
     for program in PROGRAMS {

@@ -11,11 +11,11 @@ use roster_tests::{
 /// Starts an HTTP server on the host that responds with its name, as a user would in `deploy/lab shell`.
 fn serve(trial: &TestCluster, name: &str) {
     let host = trial.host(name);
-    let folder = host.data.join("www");
-    std::fs::create_dir_all(&folder).expect("the folder is ours");
-    std::fs::write(folder.join("index.html"), name).expect("the folder is ours");
+    let directory = host.data.join("www");
+    std::fs::create_dir_all(&directory).expect("the folder is ours");
+    std::fs::write(directory.join("index.html"), name).expect("the folder is ours");
     let mut command = trial.done(host.command("busybox"));
-    let started = command.args(["httpd", "-f", "-p", "80", "-h"]).arg(&folder).stdin(Stdio::null()).spawn();
+    let started = command.args(["httpd", "-f", "-p", "80", "-h"]).arg(&directory).stdin(Stdio::null()).spawn();
     let mut child = started.expect("busybox is there");
     std::thread::spawn(move || child.wait());
     wait::until(&format!("{name} to serve"), || host.here().expect("it is on").get("http://127.0.0.1/"));
@@ -106,8 +106,8 @@ fn rctl_on_a_host_without_a_controller_stays_in_the_lab() {
     let output =
         trial.done(host.command("rctl")).args(["--request-timeout", "1s", "ps"]).output().expect("it is built");
     assert!(!output.status.success());
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(said.contains(&host.socket().display().to_string()), "{said}");
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(text.contains(&host.socket().display().to_string()), "{text}");
     let refused = trial.lab.host_of(Daemon::Controller, "h2").expect_err("it has none").to_string();
     assert!(refused.starts_with("h2 has no controller, only h1: "), "{refused}");
     assert!(trial.lab.host_of(Daemon::Agent, "h2").is_ok());
@@ -144,8 +144,8 @@ fn a_power_cut_ends_every_process_and_a_boot_brings_the_address_back() {
 fn hosts_bear_their_names_and_see_the_operator() {
     let trial = TestCluster::hosts(1, 1);
     let host = trial.host("h1");
-    let said = trial.done(roster_tests::lab::run(&mut trial.done(host.command("hostname"))));
-    assert_eq!(said.trim(), "h1");
+    let text = trial.done(roster_tests::lab::run(&mut trial.done(host.command("hostname"))));
+    assert_eq!(text.trim(), "h1");
     let mut ping = trial.done(host.command("busybox"));
     trial.done(roster_tests::lab::run(ping.args(["ping", "-c1", "-W2", &OPERATOR.to_string()])));
     trial.down();
@@ -160,14 +160,14 @@ fn the_script_refuses_what_is_wrong() {
         let output = command.env("ROSTER_LAB", "absent").output().expect("bash runs it");
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
     };
-    for (words, said) in [
+    for (words, text) in [
         (&["status"][..], "there is no lab \"absent\": deploy/lab up"),
         (&["--name", "../x", "status"], "1 to 16 lower-case letters"),
         (&["up", "0"], "a lab has 1 to 200 hosts"),
         (&["up", "5", "--controllers", "2"], "an odd number"),
     ] {
         let (code, stderr) = lab(words);
-        assert!(code == Some(1) && stderr.contains(said), "{words:?}: {code:?} {stderr}");
+        assert!(code == Some(1) && stderr.contains(text), "{words:?}: {code:?} {stderr}");
     }
     assert_eq!(lab(&["explode"]).0, Some(2));
     // Help works before anything is built.

@@ -38,33 +38,33 @@ fn on_a_host(job: &str) -> String {
         .args([&place.name, job])
         .output()
         .expect("util-linux is there");
-    let [said, errors] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
-    assert!(output.status.success(), "{said}{errors}");
-    said.into_owned()
+    let [printed, errors] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
+    assert!(output.status.success(), "{printed}{errors}");
+    printed.into_owned()
 }
 
 #[test]
 fn an_installed_package_does_the_main_job_and_goes_without_a_trace() {
-    let said = on_a_host("main-job");
-    assert!(said.contains("3 up") && said.ends_with("installed, used and removed\n"), "{said}");
+    let printed = on_a_host("main-job");
+    assert!(printed.contains("3 up") && printed.ends_with("installed, used and removed\n"), "{printed}");
 }
 
 #[test]
 fn volumes_survive_every_kind_of_purge_and_are_used_again() {
-    let said = on_a_host("purge");
-    assert!(said.ends_with("volumes survived 3 purges\n"), "{said}");
+    let printed = on_a_host("purge");
+    assert!(printed.ends_with("volumes survived 3 purges\n"), "{printed}");
 }
 
 /// A workstation needs no daemon.
 #[test]
 fn rctl_alone_is_a_package() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let package = package(&["--cli"], folder.path());
+    let dir = tempfile::tempdir().expect("a folder");
+    let package = package(&["--cli"], dir.path());
     let ask =
         |arguments: &[&str]| run(Command::new("dpkg-deb").args(arguments)).unwrap_or_else(|error| panic!("{error}"));
     assert_eq!(ask(&["-f", &package, "Package"]).trim(), "roster-cli");
     assert_eq!(ask(&["-f", &package, "Conflicts"]).trim(), "roster");
-    let tree = folder.path().join("tree");
+    let tree = dir.path().join("tree");
     ask(&["-x", &package, &tree.display().to_string()]);
     let programs = std::fs::read_dir(tree.join("usr/bin")).expect("programs").flatten();
     let programs: BTreeSet<_> = programs.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
@@ -82,8 +82,8 @@ fn apply_with(rctl: &Path) {
     let cluster = Cluster::start();
     let spec = cluster.spec("name: i\nservices:\n  web: {image: roster-hello, init: true}\n");
     let mut rctl = cluster.netns.command(rctl);
-    let said = run(rctl.arg("--endpoint").arg(cluster.endpoint()).arg("apply").arg(spec));
-    assert!(said.as_ref().is_ok_and(|text| text.contains("1 up")), "{said:?}");
+    let printed = run(rctl.arg("--endpoint").arg(cluster.endpoint()).arg("apply").arg(spec));
+    assert!(printed.as_ref().is_ok_and(|text| text.contains("1 up")), "{printed:?}");
 }
 
 /// cargo refuses to build a crate that requires a newer Rust than the installed one.
@@ -120,12 +120,12 @@ rm -rf "$1"/debug/*/*roster* "$1"/debug/*/*rctl*"#;
 /// `cargo install --git URL rctl`, with this checkout as the URL.
 #[test]
 fn cargo_installs_rctl_from_the_repository() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a folder");
     let url = format!("file://{}", repository().display());
     let mut cargo = Command::new("cargo");
-    cargo.current_dir(folder.path()).args(["install", "--quiet", "--locked", "--debug", "--git", &url, "rctl"]);
-    cargo.arg("--root").arg(folder.path()).env("CARGO_TARGET_DIR", separate_target_dir());
+    cargo.current_dir(dir.path()).args(["install", "--quiet", "--locked", "--debug", "--git", &url, "rctl"]);
+    cargo.arg("--root").arg(dir.path()).env("CARGO_TARGET_DIR", separate_target_dir());
     run(&mut cargo).unwrap_or_else(|error| panic!("{error}"));
 
-    apply_with(&folder.path().join("bin/rctl"));
+    apply_with(&dir.path().join("bin/rctl"));
 }

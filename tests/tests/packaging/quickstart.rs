@@ -42,8 +42,8 @@ fn up_twice_then_down_leaves_nothing() {
     quickstart("down");
     let left = leftovers::of(&place.name, &root, &place.netns);
     assert!(left.is_empty(), "left over: {left:#?}");
-    for folder in ["var/lib/roster", "run/roster"] {
-        assert!(!root.join(folder).exists(), "{folder} is left over");
+    for directory in ["var/lib/roster", "run/roster"] {
+        assert!(!root.join(directory).exists(), "{directory} is left over");
     }
     quickstart("down");
 }
@@ -71,8 +71,8 @@ fn down_keeps_volumes_and_the_data_of_an_installation() {
     assert_eq!(leftovers::processes(&place.name, &root), [""; 0]);
 
     fs::remove_file(config).expect("ours");
-    let said = quickstart(&place, "down");
-    assert!(said.contains("agent/volumes, which has the data") && !said.contains("Nothing is left"), "{said}");
+    let printed = quickstart(&place, "down");
+    assert!(printed.contains("agent/volumes, which has the data") && !printed.contains("Nothing is left"), "{printed}");
     assert_eq!(fs::read_to_string(data.join("agent/volumes/shop_data/data/rows")).expect("it stays"), "1\n");
     assert!(!data.join("controller").exists() && !data.join("agent/images").exists());
 }
@@ -85,8 +85,8 @@ fn without_root_it_says_so() {
         .output()
         .expect("setpriv is part of util-linux");
     assert_eq!(output.status.code(), Some(1));
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(said.contains("must run as root"), "{said}");
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert!(printed.contains("must run as root"), "{printed}");
 }
 
 /// After a rustup installation, the user who runs `sudo deploy/quickstart` has cargo only in their home directory.
@@ -94,9 +94,9 @@ fn without_root_it_says_so() {
 fn sudo_finds_the_callers_rust_and_builds_as_the_caller() {
     const USER: &str = "newcomer";
     let place = Cluster::empty();
-    let folder = tempfile::tempdir().expect("a folder");
-    fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755)).expect("ours");
-    let [home, checkout] = ["home", "checkout"].map(|name| folder.path().join(name));
+    let directory = tempfile::tempdir().expect("a folder");
+    fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755)).expect("ours");
+    let [home, checkout] = ["home", "checkout"].map(|name| directory.path().join(name));
     let tools = home.join(".cargo/bin");
     fs::create_dir_all(&tools).expect("ours");
     fs::create_dir_all(checkout.join("target")).expect("ours");
@@ -108,7 +108,7 @@ fn sudo_finds_the_callers_rust_and_builds_as_the_caller() {
     fs::write(tools.join("cargo"), cargo).expect("ours");
     fs::set_permissions(tools.join("cargo"), fs::Permissions::from_mode(0o755)).expect("ours");
     let users = fs::read_to_string("/etc/passwd").expect("it is there");
-    fs::write(folder.path().join("passwd"), format!("{users}{USER}:x:7640:7640::{}:/bin/sh\n", home.display()))
+    fs::write(directory.path().join("passwd"), format!("{users}{USER}:x:7640:7640::{}:/bin/sh\n", home.display()))
         .expect("ours");
     let script = r#"set -e
         mount --bind "$1/passwd" /etc/passwd
@@ -122,15 +122,15 @@ fn sudo_finds_the_callers_rust_and_builds_as_the_caller() {
         .netns
         .command("unshare")
         .args(["--mount", "sh", "-c", script, "sh"])
-        .args([folder.path(), repository()])
+        .args([directory.path(), repository()])
         .env("PATH", "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
         .env("SUDO_USER", USER)
         .env("ROSTER_ROOT", place.path("root"))
         .env("ROSTER_NAME", &place.name)
         .output()
         .expect("util-linux is there");
-    let said = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && said.contains("sudo target/quick/rctl"), "{said}");
+    let printed = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && printed.contains("sudo target/quick/rctl"), "{printed}");
     assert_eq!(fs::read_to_string(home.join("builder")).expect("cargo ran").trim(), USER);
 }
 
@@ -150,7 +150,7 @@ fn a_daemon_that_does_not_start_says_why() {
         .env("ROSTER_CONTROLLER_METRICS", "192.0.2.1:1")
         .output()
         .expect("bash runs it");
-    let said = String::from_utf8_lossy(&output.stderr);
+    let printed = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1));
-    assert!(said.contains("roster-controller does not start: ") && said.contains("192.0.2.1:1"), "{said}");
+    assert!(printed.contains("roster-controller does not start: ") && printed.contains("192.0.2.1:1"), "{printed}");
 }

@@ -54,9 +54,9 @@ pub(crate) async fn fetch(
         }
     };
     let present = u32::try_from(layers.start).unwrap_or(u32::MAX);
-    if let Err(trouble) = talk.send_message(&request(Request::Present(present))).await {
+    if let Err(problem) = talk.send_message(&request(Request::Present(present))).await {
         *partial = Some(Partial { import, image });
-        return Err(trouble);
+        return Err(problem);
     }
     for _ in layers {
         let (writer, reader) = pipe::pipe();
@@ -106,13 +106,13 @@ fn pieces<S: AsyncRead + AsyncWrite + Unpin>(
 ) -> impl Stream<Item = Result<Bytes, ImageError>> {
     stream::unfold(Some(talk), async |talk| {
         let talk = talk?;
-        let trouble = match next(talk).await {
+        let problem = match next(talk).await {
             Ok(Answer::Data(data)) => return Some((Ok(data), Some(talk))),
             Ok(Answer::Done(_)) => return None,
             Ok(_) => TransferError::Unexpected,
-            Err(trouble) => trouble,
+            Err(problem) => problem,
         };
-        Some((Err(ImageError::Interrupted { source: Some(Arc::new(io::Error::other(trouble))) }), None))
+        Some((Err(ImageError::Interrupted { source: Some(Arc::new(io::Error::other(problem))) }), None))
     })
 }
 

@@ -123,8 +123,8 @@ impl ImageStore {
             let (store, identities) = (self.clone(), identities.clone());
             tokio::spawn(async move {
                 let _place = place;
-                if let Err(trouble) = store.answer(stream, &*identities).await {
-                    debug!(%address, "cannot send an image to another node: {}", Chain(&trouble));
+                if let Err(problem) = store.answer(stream, &*identities).await {
+                    debug!(%address, "cannot send an image to another node: {}", Chain(&problem));
                 }
             });
         }
@@ -142,8 +142,8 @@ impl ImageStore {
         let caller = caller.ok_or_else(|| io::Error::other("the peer has no node certificate"))?.name;
         let mut talk = PeerConnection::new(shaken.stream);
         let sent = self.send(&mut talk, &caller).await;
-        if let Err(trouble) = &sent {
-            let reason = match trouble {
+        if let Err(problem) = &sent {
+            let reason = match problem {
                 TransferError::Refused(reason) => reason.clone(),
                 other => Chain(other).to_string(),
             };
@@ -188,11 +188,11 @@ impl ImageStore {
             if self.store.find(&self.store.index(), reference)?.is_some() {
                 return Ok(Some(Sent::Here(self.saving(reference, "", &[], true).await?)));
             }
-            let Some(mut journey) = expected else { return Ok(None) };
+            let Some(mut inflight) = expected else { return Ok(None) };
             // Fails when the fetch is over. The image may have arrived by a path that cannot be streamed, so check
             // again.
-            if let Ok(journey) = journey.wait_for(Option::is_some).await {
-                return Ok(journey.clone().map(Sent::Coming));
+            if let Ok(inflight) = inflight.wait_for(Option::is_some).await {
+                return Ok(inflight.clone().map(Sent::Coming));
             }
         }
     }
@@ -228,14 +228,14 @@ impl Sent {
             Self::Here(saving) => {
                 Head { config: saving.config.1.clone(), names: saving.names.clone(), layers: saving.layers.len() }
             }
-            Self::Coming(journey) => journey.head.clone(),
+            Self::Coming(inflight) => inflight.head.clone(),
         }
     }
 
     async fn layer(&self, number: usize) -> Option<Layer> {
         match self {
             Self::Here(saving) => saving.layers.get(number)?.1.clone().map(Layer::Here),
-            Self::Coming(journey) => journey.layer(number).await,
+            Self::Coming(inflight) => inflight.layer(number).await,
         }
     }
 }

@@ -223,8 +223,8 @@ async fn wrong_bytes_cost_one_layer() {
     let (source, _playing) = play(&liar, &image, pieces).await;
     let node = Node::start(node).await;
     let mut partial = None;
-    let trouble = node.fetch(&source, &mut partial).await.unwrap_err();
-    assert!(matches!(trouble, TransferError::Image(ImageError::DigestMismatch { .. })), "{trouble}");
+    let error = node.fetch(&source, &mut partial).await.unwrap_err();
+    assert!(matches!(error, TransferError::Image(ImageError::DigestMismatch { .. })), "{error}");
     assert!(node.store.resolve("shop:1").await.unwrap().is_none());
 
     let (source, playing) = play(&honest, &image, vec![Piece::Data(image.layers[1].clone()), Piece::Done]).await;
@@ -242,8 +242,8 @@ fn a_disk_that_gets_full_loses_nothing_that_was_there() {
         let pieces = vec![Piece::Data(shop().layers[0].clone()), Piece::Done];
         let (source, _playing) = play(&source, &shop(), pieces).await;
         let (expected, mut partial) = (store.store.expect("shop:1"), None);
-        let trouble = fetch(&store.store, &node, &source, &expected, &mut partial).await.unwrap_err();
-        let TransferError::Image(ImageError::Io { source, .. }) = &trouble else { panic!("{trouble}") };
+        let error = fetch(&store.store, &node, &source, &expected, &mut partial).await.unwrap_err();
+        let TransferError::Image(ImageError::Io { source, .. }) = &error else { panic!("{error}") };
         assert_eq!(source.kind(), std::io::ErrorKind::StorageFull);
         drop((partial, store));
         // The existing image also survives an agent restart.
@@ -272,8 +272,7 @@ async fn only_the_node_that_the_leader_names_gets_the_image() {
     first.store.load(&docker_archive(&[shop()])[..]).await.unwrap();
     let (offered, source) = first.offer("shop:1", &second.identity).await;
 
-    let refused =
-        |trouble: TransferError| matches!(trouble, TransferError::Refused(reason) if reason.contains("ticket"));
+    let refused = |error: TransferError| matches!(error, TransferError::Refused(reason) if reason.contains("ticket"));
     assert!(refused(third.fetch(&source, &mut None).await.unwrap_err()));
     let stranger = Node::start(stranger).await;
     assert!(matches!(stranger.fetch(&source, &mut None).await.unwrap_err(), TransferError::Unreachable(_)));

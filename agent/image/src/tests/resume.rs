@@ -226,8 +226,8 @@ fn a_registry_on_loopback_is_asked_without_a_proxy() {
         pull.env(variable, format!("http://{unused}"));
     }
     let output = pull.env_remove("NO_PROXY").env_remove("no_proxy").output().unwrap();
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(said.contains("1 passed"), "{said}");
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(text.contains("1 passed"), "{text}");
 }
 
 #[tokio::test]

@@ -34,7 +34,7 @@ pub(crate) struct TunnelEntries {
 }
 
 impl Netlink {
-    pub(crate) async fn behind(&self, tunnel: u32, has_six: bool) -> Result<TunnelEntries, Error> {
+    pub(crate) async fn behind(&self, tunnel: u32, has_ipv6: bool) -> Result<TunnelEntries, Error> {
         let _turn = self.1.lock().await;
         let (ways, ways_back) = self.routes_by(tunnel).await?;
         let (neighbours, forwarded) = self.neighbours_on(tunnel).await?;
@@ -42,7 +42,7 @@ impl Netlink {
         let is_next_hop = |address: IpAddr| neighbours.contains(&address) && ways_back.contains(&address);
         let is_whole = |host: &Ipv4Addr| {
             is_next_hop((*host).into())
-                && (!has_six || is_next_hop(ipv6_addresses::next_hop(*host).into()))
+                && (!has_ipv6 || is_next_hop(ipv6_addresses::next_hop(*host).into()))
                 && forwarded.contains(&ifname::tunnel_mac(*host)[..])
                 && marks.iter().all(|marks| marks.contains(&ifname::mark(*host)) && marks.contains(&0))
         };

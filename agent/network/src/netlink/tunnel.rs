@@ -108,13 +108,13 @@ impl Netlink {
     }
 
     /// Adds a host behind the device, and routes packets with its mark to it. `end` is the host's tunnel endpoint.
-    pub(crate) async fn add_host(&self, tunnel: u32, host: Ipv4Addr, end: IpAddr, has_six: bool) -> Result<(), Error> {
+    pub(crate) async fn add_host(&self, tunnel: u32, host: Ipv4Addr, end: IpAddr, has_ipv6: bool) -> Result<(), Error> {
         let (mac, mark) = (ifname::tunnel_mac(host), ifname::mark(host));
         let forward = self.0.neighbours().add_bridge(tunnel, &mac).destination(end);
         forward.flags(NeighbourFlags::Own).replace().execute().await?;
         let four = RouteMessageBuilder::<Ipv4Addr>::new().gateway(host);
         self.set_route(four.output_interface(tunnel).onlink().table_id(mark)).await?;
-        if has_six {
+        if has_ipv6 {
             self.add_neighbour(tunnel, ipv6_addresses::next_hop(host), mac).await?;
             let six = RouteMessageBuilder::<Ipv6Addr>::new().gateway(ipv6_addresses::next_hop(host));
             self.set_route(six.output_interface(tunnel).table_id(mark)).await?;

@@ -38,14 +38,14 @@ impl Network {
         &self,
         task: &TaskId,
         stack: &str,
-        legs: &[NetworkEndpoint],
+        endpoints: &[NetworkEndpoint],
         names: &Names,
     ) -> Result<Attachment, NetworkError> {
         let _turn = self.turn(task).await;
         let _permit = self.attaching.acquire().await.expect("the semaphore is never closed");
-        let Some(first) = legs.first() else { return Err(NetworkError::UnknownNetwork { task: task.clone() }) };
+        let Some(first) = endpoints.first() else { return Err(NetworkError::UnknownNetwork { task: task.clone() }) };
         self.take_away(task).await?;
-        let asker = self.asker(stack, legs, names);
+        let asker = self.asker(stack, endpoints, names);
         let router = self.admit(task, &asker.networks).await?;
         let written = self.names().write_client(task, &asker);
         written.map_err(NetworkError::file("write DNS settings to", self.router_directory()))?;
@@ -53,12 +53,12 @@ impl Network {
         let made = netns::open_or_create(path.clone(), netns::ON_NETWORKS).await;
         let netns = made.map_err(NetworkError::file("create the network namespace", &path))?;
         let uplink = self.mtu().await?;
-        let mtu = legs.iter().filter_map(|leg| leg.settings.mtu).min().map_or(uplink, |mtu| mtu.min(uplink));
+        let mtu = endpoints.iter().filter_map(|leg| leg.settings.mtu).min().map_or(uplink, |mtu| mtu.min(uplink));
         let name = ifname::veth(&self.config.bridge, task);
         let pair = || VethPair { name: &name, bridge: None, address: first.address, netns: netns.file.as_fd(), mtu };
         let failed = || NetworkError::netlink(format!("connect task {task} to its networks"));
-        connect(&router, pair, &netns.netlink, legs).await.map_err(failed())?;
-        let twins = if ipv6_addresses::has_ipv6() && mtu >= ipv6::MIN_MTU { twins(legs) } else { Vec::new() };
+        connect(&router, pair, &netns.netlink, endpoints).await.map_err(failed())?;
+        let twins = if ipv6_addresses::has_ipv6() && mtu >= ipv6::MIN_MTU { twins(endpoints) } else { Vec::new() };
         if !twins.is_empty() {
             let enabled =
                 ipv6::enable(&router.file, &[&name]).and_then(|()| ipv6::enable(&netns.file, &["all", "default"]));
@@ -81,7 +81,7 @@ impl Network {
         written.map_err(NetworkError::file("write DNS settings to", self.router_directory()))
     }
 
-    fn asker(&self, stack: &str, legs: &[NetworkEndpoint], names: &Names) -> DnsClient {
+    fn asker(&self, stack: &str, endpoints: &[NetworkEndpoint], names: &Names) -> DnsClient {
         let link = |(alias, service): (&String, &ServiceName)| (alias.to_ascii_lowercase(), service.to_string());
         let settings = |leg: &NetworkEndpoint| NetworkSettings {
             ipv6: leg.settings.ipv6.filter(|_| ipv6_addresses::has_ipv6()),
@@ -89,9 +89,9 @@ impl Network {
         };
         DnsClient {
             stack: stack.to_owned(),
-            addresses: legs.iter().map(|leg| leg.address).collect(),
-            networks: legs.iter().map(|leg| (leg.network.clone(), settings(leg))).collect(),
-            internal: legs.iter().all(|leg| leg.settings.internal),
+            addresses: endpoints.iter().map(|leg| leg.address).collect(),
+            networks: endpoints.iter().map(|leg| (leg.network.clone(), settings(leg))).collect(),
+            internal: endpoints.iter().all(|leg| leg.settings.internal),
             links: names.links.iter().map(link).collect(),
             servers: match names.dns.is_empty() {
                 true => self.config.dns.iter().copied().map(Into::into).collect(),
@@ -180,8 +180,8 @@ struct Inside {
 }
 
 /// The endpoints' IPv6 addresses, each with its subnet. That of the default route comes last.
-fn twins(legs: &[NetworkEndpoint]) -> Vec<(Subnet6, Ipv6Addr)> {
-    legs.iter().rev().filter_map(|leg| Some((leg.settings.ipv6?, leg.settings.ipv6?.of(leg.address)))).collect()
+fn twins(endpoints: &[NetworkEndpoint]) -> Vec<(Subnet6, Ipv6Addr)> {
+    endpoints.iter().rev().filter_map(|leg| Some((leg.settings.ipv6?, leg.settings.ipv6?.of(leg.address)))).collect()
 }
 
 /// Sets up the IPv6 addresses and routes between a container and the router.
@@ -213,7 +213,7 @@ async fn connect<'a>(
     Inside { netlink: router, has_fast_path, .. }: &Inside,
     pair: impl Fn() -> VethPair<'a>,
     container: &Netlink,
-    legs: &[NetworkEndpoint],
+    endpoints: &[NetworkEndpoint],
 ) -> Result<(), rtnetlink::Error> {
     let VethPair { name, address, .. } = pair();
     match router.add_pair(pair()).await {
@@ -229,33 +229,33 @@ async fn connect<'a>(
         if *has_fast_path {
             router.share_filters(port).await?;
         }
-        for leg in legs {
+        for leg in endpoints {
             router.set_route(host(leg.address).output_interface(port).scope(RouteScope::Link)).await?;
             router.add_neighbour(port, leg.address, ifname::container_mac(address)).await?;
         }
         Ok(())
     };
-    tokio::try_join!(outside, configure(container, legs, ifname::host_mac(address))).map(drop)
+    tokio::try_join!(outside, configure(container, endpoints, ifname::host_mac(address))).map(drop)
 }
 
 /// Configures the container's side. Traffic to a network uses the container's address on that network as its source;
 /// all other traffic uses the first address.
-async fn configure(netlink: &Netlink, legs: &[NetworkEndpoint], router: [u8; 6]) -> Result<(), rtnetlink::Error> {
+async fn configure(netlink: &Netlink, endpoints: &[NetworkEndpoint], router: [u8; 6]) -> Result<(), rtnetlink::Error> {
     netlink.set_loopback_up().await?;
     let interface = netlink.link(CONTAINER_INTERFACE).await?.ok_or(rtnetlink::Error::RequestFailed)?.index;
-    for leg in legs {
+    for leg in endpoints {
         let _is_new = netlink.add_address(interface, leg.address, 32).await?;
     }
     netlink.set_up(interface).await?;
     netlink.add_neighbour(interface, GATEWAY, router).await?;
     netlink.set_route(host(GATEWAY).output_interface(interface).scope(RouteScope::Link)).await?;
     let by_router = |route: RouteMessageBuilder<Ipv4Addr>, address| route.gateway(GATEWAY).pref_source(address);
-    for leg in legs {
+    for leg in endpoints {
         for subnet in &leg.settings.subnets {
             netlink.set_route(by_router(destination(*subnet), leg.address)).await?;
         }
     }
-    let Some(first) = legs.first() else { return Ok(()) };
+    let Some(first) = endpoints.first() else { return Ok(()) };
     netlink.set_route(by_router(RouteMessageBuilder::<Ipv4Addr>::new(), first.address)).await?;
     // In the local table, so that it overrides the container's own route for 127.0.0.0/8.
     let names = by_router(host(dns::ADDRESS).output_interface(interface), first.address);

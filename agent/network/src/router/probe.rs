@@ -39,16 +39,16 @@ impl Network {
             if let Some(Trouble { why, .. }) = &routing.trouble {
                 return Ok(Some(format!("containers on this host and on other hosts cannot reach each other: {why}")));
             }
-            let beyond = &routing.directory.beyond;
+            let remote_hosts = &routing.directory.beyond;
             let Some((router, tunnel)) = routing.router.as_ref().and_then(|it| Some((it, it.tunnel.as_ref()?))) else {
                 return Ok(None);
             };
             // Hosts without containers have no tunnel yet.
-            let with_containers: BTreeSet<&Ipv4Addr> = beyond.ways.values().collect();
-            let expected = beyond.hosts.iter().filter(|(ip, host)| !host.silent && with_containers.contains(ip));
+            let with_containers: BTreeSet<&Ipv4Addr> = remote_hosts.ways.values().collect();
+            let expected = remote_hosts.hosts.iter().filter(|(ip, host)| !host.silent && with_containers.contains(ip));
             let hosts: BTreeMap<Ipv4Addr, NodeId> = expected.map(|(ip, host)| (*ip, host.node.clone())).collect();
             let failed = NetworkError::file("use the network namespace of", self.router_directory());
-            (hosts, beyond.port, router.netns.file.try_clone().map_err(failed)?, tunnel.index())
+            (hosts, remote_hosts.port, router.netns.file.try_clone().map_err(failed)?, tunnel.index())
         };
         if hosts.is_empty() || !ipv6_addresses::has_ipv6() {
             return Ok(None);

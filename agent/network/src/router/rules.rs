@@ -105,9 +105,9 @@ impl Rules {
         uplink: Uplink,
         networks: impl IntoIterator<Item = &'a NetworkSettings>,
         targets: &Targets,
-        beyond: &RemoteHosts,
+        remote_hosts: &RemoteHosts,
     ) -> Self {
-        let (mut four, mut six) = (Table::four(uplink, beyond), Table::six(uplink, beyond));
+        let (mut four, mut six) = (Table::four(uplink, remote_hosts), Table::six(uplink, remote_hosts));
         let target = |containers: Vec<IpAddr>| Target { containers, affinity: false };
         for (address, behind) in targets {
             let containers = behind.containers.iter().copied().map(IpAddr::from).collect();
@@ -133,15 +133,15 @@ impl Rules {
                 six.targets.insert(range.of(*address).into(), Target { containers, affinity: behind.affinity });
             }
         }
-        let has_six = !six.together.is_empty();
-        Self { four, six: has_six.then_some(six) }
+        let has_ipv6 = !six.together.is_empty();
+        Self { four, six: has_ipv6.then_some(six) }
     }
 
-    /// A batch that replaces all existing rules. `has_six`: an IPv6 table exists and must be replaced or deleted.
-    pub(crate) fn full(&self, has_six: bool) -> String {
+    /// A batch that replaces all existing rules. `has_ipv6`: an IPv6 table exists and must be replaced or deleted.
+    pub(crate) fn full(&self, has_ipv6: bool) -> String {
         let six = match &self.six {
             Some(six) => six.full(),
-            None if has_six => text::removal(&family::SIX),
+            None if has_ipv6 => text::removal(&family::SIX),
             None => String::new(),
         };
         self.four.full() + &six
@@ -194,13 +194,19 @@ impl Rules {
 }
 
 impl Table {
-    fn four(uplink: Uplink, beyond: &RemoteHosts) -> Self {
-        Self::of(&family::FOUR, uplink.host.into(), Range::Four(uplink.subnet), beyond.own.map(IpAddr::from), beyond)
+    fn four(uplink: Uplink, remote_hosts: &RemoteHosts) -> Self {
+        Self::of(
+            &family::FOUR,
+            uplink.host.into(),
+            Range::Four(uplink.subnet),
+            remote_hosts.own.map(IpAddr::from),
+            remote_hosts,
+        )
     }
 
-    fn six(uplink: Uplink, beyond: &RemoteHosts) -> Self {
-        let own = beyond.own.map(|own| ipv6::HOSTS.of(own).into());
-        Self::of(&family::SIX, ipv6::UPLINK.of(uplink.host).into(), Range::Six(ipv6::UPLINK), own, beyond)
+    fn six(uplink: Uplink, remote_hosts: &RemoteHosts) -> Self {
+        let own = remote_hosts.own.map(|own| ipv6::HOSTS.of(own).into());
+        Self::of(&family::SIX, ipv6::UPLINK.of(uplink.host).into(), Range::Six(ipv6::UPLINK), own, remote_hosts)
     }
 
     fn of(
@@ -208,9 +214,9 @@ impl Table {
         host: IpAddr,
         uplink: Range,
         own: Option<IpAddr>,
-        beyond: &RemoteHosts,
+        remote_hosts: &RemoteHosts,
     ) -> Self {
-        let hosts = beyond.hosts.keys().copied().collect();
+        let hosts = remote_hosts.hosts.keys().copied().collect();
         let (together, internal, targets) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
         Self { spelling, host, uplink, together, internal, gateways: BTreeSet::new(), targets, own, hosts }
     }

@@ -68,22 +68,22 @@ impl Network {
     pub(super) async fn reach(
         &self,
         router: &mut Router,
-        beyond: &RemoteHosts,
+        remote_hosts: &RemoteHosts,
         ways: &BTreeMap<IpAddr, IpAddr>,
     ) -> Result<(), NetworkError> {
         let key = self.keyring.key();
         // A host that cannot encrypt waits until the controllers have disabled encryption on the others.
-        let Some(own) = beyond.own.filter(|_| !beyond.encrypted || key.is_some()) else {
+        let Some(own) = remote_hosts.own.filter(|_| !remote_hosts.encrypted || key.is_some()) else {
             router.tunnel = None;
             return cut_off(&router.netns.netlink).await;
         };
         let mut tunnel = match router.tunnel.take() {
-            Some(tunnel) if tunnel.is_for(own, beyond.port, beyond.encrypted) => tunnel,
-            _ => self.open_tunnel(router, own, beyond.port, beyond.encrypted).await?,
+            Some(tunnel) if tunnel.is_for(own, remote_hosts.port, remote_hosts.encrypted) => tunnel,
+            _ => self.open_tunnel(router, own, remote_hosts.port, remote_hosts.encrypted).await?,
         };
-        let known = tunnel.sync_keys(key.as_ref(), beyond).await;
+        let known = tunnel.sync_keys(key.as_ref(), remote_hosts).await;
         known.map_err(NetworkError::file("configure the peers of", wireguard::DEVICE))?;
-        let updated = tunnel.follow(&router.netns.netlink, beyond, ways).await;
+        let updated = tunnel.follow(&router.netns.netlink, remote_hosts, ways).await;
         updated.map_err(NetworkError::netlink("add the routes to the containers of other hosts"))?;
         // Store the tunnel only on success, so that its state is reread after a partial change.
         router.tunnel = Some(tunnel);
@@ -95,11 +95,11 @@ impl Network {
     pub(super) async fn prune_tunnel(
         &self,
         router: &mut Router,
-        beyond: &RemoteHosts,
+        remote_hosts: &RemoteHosts,
         ways: &BTreeMap<IpAddr, IpAddr>,
     ) -> Result<(), NetworkError> {
         let Some(mut tunnel) = router.tunnel.take() else { return Ok(()) };
-        let forgotten = tunnel.forget(&router.netns.netlink, beyond, ways).await;
+        let forgotten = tunnel.forget(&router.netns.netlink, remote_hosts, ways).await;
         forgotten.map_err(NetworkError::netlink("remove the routes to the containers of other hosts"))?;
         // Store the tunnel only on success, so that its state is reread after a partial change.
         router.tunnel = Some(tunnel);
@@ -250,13 +250,13 @@ impl Tunnel {
     }
 
     /// Updates the WireGuard keys and peers. A host's key changes when it reboots or rotates the key.
-    async fn sync_keys(&mut self, own: Option<&Key>, beyond: &RemoteHosts) -> std::io::Result<()> {
+    async fn sync_keys(&mut self, own: Option<&Key>, remote_hosts: &RemoteHosts) -> std::io::Result<()> {
         let Some((wireguard, own)) = self.wireguard.as_ref().zip(own) else { return Ok(()) };
         let is_renewed = self.own_key != Some(own.public);
         if is_renewed {
             wireguard.set_key(own).await?;
         }
-        let now: BTreeMap<_, _> = beyond.hosts.iter().filter_map(|(ip, host)| Some((*ip, host.key?))).collect();
+        let now: BTreeMap<_, _> = remote_hosts.hosts.iter().filter_map(|(ip, host)| Some((*ip, host.key?))).collect();
         if self.keys.is_empty() {
             // Hosts may have left, or changed their keys, while no agent ran.
             for former in wireguard.keys().await?.iter().filter(|key| !now.values().any(|known| known == *key)) {
@@ -282,10 +282,10 @@ impl Tunnel {
     async fn follow(
         &mut self,
         inside: &Netlink,
-        beyond: &RemoteHosts,
+        remote_hosts: &RemoteHosts,
         ways: &BTreeMap<IpAddr, IpAddr>,
     ) -> Result<(), rtnetlink::Error> {
-        for host in beyond.hosts.keys() {
+        for host in remote_hosts.hosts.keys() {
             if !self.hosts.contains(host) {
                 inside.add_host(self.index, *host, self.end(*host), self.six).await?;
                 self.hosts.insert(*host);
@@ -304,7 +304,7 @@ impl Tunnel {
     async fn forget(
         &mut self,
         inside: &Netlink,
-        beyond: &RemoteHosts,
+        remote_hosts: &RemoteHosts,
         ways: &BTreeMap<IpAddr, IpAddr>,
     ) -> Result<(), rtnetlink::Error> {
         for container in self.ways.keys().copied().collect::<Vec<_>>() {
@@ -314,7 +314,7 @@ impl Tunnel {
             }
         }
         for host in &self.hosts | &std::mem::take(&mut self.broken) {
-            if !beyond.hosts.contains_key(&host) {
+            if !remote_hosts.hosts.contains_key(&host) {
                 inside.remove_host(self.index, host, self.end(host)).await?;
                 self.hosts.remove(&host);
             }
@@ -337,12 +337,12 @@ fn unfit<E>(_: E) -> rtnetlink::Error {
 
 /// The next hop of each remote container. Containers on networks with IPv6 get one for each IP version.
 pub(super) fn ways<'a>(
-    beyond: &RemoteHosts,
+    remote_hosts: &RemoteHosts,
     networks: impl Iterator<Item = &'a NetworkSettings> + Clone,
 ) -> BTreeMap<IpAddr, IpAddr> {
     let with_six: Vec<_> = networks.filter_map(|network| Some((network, network.ipv6?))).collect();
     let mut ways = BTreeMap::new();
-    for (container, host) in &beyond.ways {
+    for (container, host) in &remote_hosts.ways {
         ways.insert((*container).into(), (*host).into());
         if let Some((_, subnet)) = with_six.iter().find(|(network, _)| network.has(*container)) {
             ways.insert(subnet.of(*container).into(), ipv6_addresses::next_hop(*host).into());

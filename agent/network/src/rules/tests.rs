@@ -69,9 +69,9 @@ fn equivalent_publications_render_the_same() {
 
 #[test]
 fn containers_without_ipv6_are_behind_the_relay() {
-    let six = |host_ip: Option<&str>, port, protocol, has_six: bool| Publication {
+    let six = |host_ip: Option<&str>, port, protocol, has_ipv6: bool| Publication {
         host_ip: host_ip.map(|address| address.parse().unwrap()),
-        backends6: if has_six { vec![("fd12::2".parse().unwrap(), 80)] } else { Vec::new() },
+        backends6: if has_ipv6 { vec![("fd12::2".parse().unwrap(), 80)] } else { Vec::new() },
         ..publication(None, port, protocol, &[2])
     };
     let ports = [

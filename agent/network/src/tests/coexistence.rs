@@ -42,28 +42,28 @@ fn a_firewall_that_drops_is_named_and_its_remedy_works() {
         // Success may be slow on a busy machine; a dropped packet never arrives.
         let reaches_within = |millis| {
             let to = std::net::SocketAddr::from((NEIGHBOUR, 80));
-            let patience = std::time::Duration::from_millis(millis);
-            within(&a.netns, move || std::net::TcpStream::connect_timeout(&to, patience).is_ok())
+            let timeout = std::time::Duration::from_millis(millis);
+            within(&a.netns, move || std::net::TcpStream::connect_timeout(&to, timeout).is_ok())
         };
         run("ip route add default via 198.51.100.2");
         assert!(reaches_within(20_000));
-        let mut obstacles = network.obstacles();
+        let mut warnings = network.obstacles();
         network.search(None).await.unwrap();
-        assert!(!obstacles.borrow_and_update().iter().any(|text| text.contains("firewall")));
+        assert!(!warnings.borrow_and_update().iter().any(|text| text.contains("firewall")));
 
         nft("add table ip filter\nadd chain ip filter FORWARD { type filter hook forward priority 0; policy drop; }")
             .await;
         assert!(!reaches_within(300));
         network.search(None).await.unwrap();
-        assert!(obstacles.has_changed().unwrap());
+        assert!(warnings.has_changed().unwrap());
         let told =
-            obstacles.borrow_and_update().iter().find(|text| text.contains("ip filter FORWARD")).cloned().unwrap();
+            warnings.borrow_and_update().iter().find(|text| text.contains("ip filter FORWARD")).cloned().unwrap();
         let (_, remedy) = told.split_once("allow it: ").unwrap();
         let status = std::process::Command::new("sh").args(["-c", remedy]).status().unwrap();
         assert!(status.success(), "{remedy}");
         assert!(reaches_within(20_000), "{remedy}");
         network.search(None).await.unwrap();
-        assert!(!obstacles.borrow_and_update().iter().any(|text| text.contains("firewall")));
+        assert!(!warnings.borrow_and_update().iter().any(|text| text.contains("firewall")));
         drop(listener);
     });
 }
@@ -82,8 +82,8 @@ fn a_firewall_of_iptables_legacy_is_named_and_its_remedy_works() {
         let listener = within(&neighbour, || std::net::TcpListener::bind((NEIGHBOUR, 80)).unwrap());
         let reaches_within = |millis| {
             let to = std::net::SocketAddr::from((NEIGHBOUR, 80));
-            let patience = std::time::Duration::from_millis(millis);
-            within(&a.netns, move || std::net::TcpStream::connect_timeout(&to, patience).is_ok())
+            let timeout = std::time::Duration::from_millis(millis);
+            within(&a.netns, move || std::net::TcpStream::connect_timeout(&to, timeout).is_ok())
         };
         run("ip route add default via 198.51.100.2");
         assert!(!reaches_within(300));

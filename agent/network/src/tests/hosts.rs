@@ -95,11 +95,11 @@ fn containers_of_two_hosts_reach_each_other() {
             })
         };
         let strangers = RemoteHosts { hosts: BTreeMap::new(), ways: BTreeMap::new(), ..stage.0.beyond.clone() };
-        let beyond = std::mem::replace(&mut stage.0.beyond, strangers);
+        let remote_hosts = std::mem::replace(&mut stage.0.beyond, strangers);
         network.arrange(&stage.0).await.unwrap();
         sends(b"stranger");
         assert_eq!(waiting.recv(&mut [0; 8]).unwrap_err().kind(), io::ErrorKind::WouldBlock);
-        stage.0.beyond = beyond;
+        stage.0.beyond = remote_hosts;
         network.arrange(&stage.0).await.unwrap();
         sends(b"known");
         waiting.set_read_timeout(Some(Duration::from_secs(30))).unwrap();

@@ -60,15 +60,17 @@ impl Stage {
             let [a, b, c, _] = settings.gateway.octets();
             NetworkEndpoint { network: name(on), address: Ipv4Addr::new(a, b, c, *last), settings }
         };
-        let legs: Vec<NetworkEndpoint> = on.iter().map(leg).collect();
+        let endpoints: Vec<NetworkEndpoint> = on.iter().map(leg).collect();
         let (service, _) = replica.rsplit_once('.').unwrap();
         let service: ServiceId = service.parse().unwrap();
-        let attachment =
-            network.join(&task(&replica.replace(['/', '.'], "-")), service.stack.as_str(), &legs, names).await.unwrap();
+        let attachment = network
+            .join(&task(&replica.replace(['/', '.'], "-")), service.stack.as_str(), &endpoints, names)
+            .await
+            .unwrap();
         self.0.replicas.push(Arc::new(Replica {
             name: replica.split_once('/').unwrap().1.into(),
             service,
-            addresses: legs.into_iter().map(|leg| (leg.network, leg.address)).collect(),
+            addresses: endpoints.into_iter().map(|leg| (leg.network, leg.address)).collect(),
             ready: true,
             node_is_down: false,
         }));
@@ -288,14 +290,14 @@ fn a_hundred_join_at_once() {
         let network = Network::open(config(&dir)).await.unwrap();
         let settings = view(1, &[]).settings;
         let tasks: Vec<_> = (0..100).map(|number| task(&format!("t{number:03}"))).collect();
-        let legs = (100..200).map(|last| {
+        let endpoints = (100..200).map(|last| {
             let (network, settings) = (name("front"), settings.clone());
             [NetworkEndpoint { network, address: [10, 201, 1, last].into(), settings }]
         });
-        let legs: Vec<_> = legs.collect();
+        let endpoints: Vec<_> = endpoints.collect();
         let names = Names::default();
         let start = Instant::now();
-        let joins = tasks.iter().zip(&legs).map(|(task, legs)| network.join(task, "s", legs, &names));
+        let joins = tasks.iter().zip(&endpoints).map(|(task, endpoints)| network.join(task, "s", endpoints, &names));
         let places = futures::future::try_join_all(joins).await.unwrap();
         println!("join, 100 at once: {:?}", start.elapsed());
         serve(&places[0].netns, 80, "first");

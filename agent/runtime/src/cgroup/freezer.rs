@@ -28,14 +28,14 @@ use crate::error::{StartError, Step};
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Hierarchies {
-    /// Returns when all processes are frozen. If that takes longer than the timeout `patience`, thaws them all.
-    pub fn freeze(&self, path: &Path, patience: Duration) -> Result<(), StartError> {
+    /// Returns when all processes are frozen. If that takes longer than the timeout `timeout`, thaws them all.
+    pub fn freeze(&self, path: &Path, timeout: Duration) -> Result<(), StartError> {
         let home = CgroupDirs(vec![self.home(path)?]);
         let freezer = self.freezer(path)?;
         if let Freezer::V1(dir) = &freezer {
             make(dir, &mut Vec::new())?;
         }
-        let frozen = freezer.freeze(&home, patience);
+        let frozen = freezer.freeze(&home, timeout);
         if frozen.is_err() {
             freezer.thaw().step(|| format!("thaw {}", freezer.dir().display()))?;
         }
@@ -106,8 +106,8 @@ impl Freezer {
         }
     }
 
-    fn freeze(&self, home: &CgroupDirs, patience: Duration) -> io::Result<()> {
-        let deadline = Instant::now() + patience;
+    fn freeze(&self, home: &CgroupDirs, timeout: Duration) -> io::Result<()> {
+        let deadline = Instant::now() + timeout;
         let mut pause = Duration::from_micros(50);
         loop {
             match self {
@@ -120,7 +120,7 @@ impl Freezer {
                 return Ok(());
             }
             if Instant::now() > deadline {
-                let text = format!("could not pause all processes within {patience:?}; they are running again");
+                let text = format!("could not pause all processes within {timeout:?}; they are running again");
                 return Err(io::Error::new(io::ErrorKind::TimedOut, text));
             }
             thread::sleep(pause);

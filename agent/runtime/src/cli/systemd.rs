@@ -63,15 +63,15 @@ pub(super) fn make_room(container: &Container, spec: &mut Spec) -> Result<(), Er
         return Ok(());
     }
     let Some(mut process) = spec.process().clone() else { return Ok(()) };
-    let folder = container.dir.join(NOTIFY_DIR);
-    DirBuilder::new().mode(0o755).create(&folder).doing(|| format!("create {}", folder.display()))?;
+    let directory = container.dir.join(NOTIFY_DIR);
+    DirBuilder::new().mode(0o755).create(&directory).doing(|| format!("create {}", directory.display()))?;
     let place = Path::new("/run").join(NOTIFY_DIR);
     let mut env = process.env().clone().unwrap_or_default();
     env.push(format!("NOTIFY_SOCKET={}", place.join(SOCKET).display()));
     process.set_env(Some(env));
     spec.set_process(Some(process));
     let options = ["bind", "ro", "nosuid", "nodev", "noexec"].map(str::to_owned).to_vec();
-    let mount = MountBuilder::default().destination(place).source(folder).options(options).build();
+    let mount = MountBuilder::default().destination(place).source(directory).options(options).build();
     let mount = mount.map_err(|error| Error::Refused(format!("cannot mount the socket for systemd: {error}")))?;
     let mut mounts = spec.mounts().clone().unwrap_or_default();
     mounts.push(mount);
@@ -91,12 +91,12 @@ impl NotifyProxy {
     /// the socket.
     pub(super) fn listen(container: &Container) -> Result<Option<Self>, Error> {
         let Some(manager) = manager() else { return Ok(None) };
-        let folder = match File::open(container.dir.join(NOTIFY_DIR)) {
+        let directory = match File::open(container.dir.join(NOTIFY_DIR)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            folder => folder.doing(|| "open the directory of the container's socket for systemd".to_owned())?,
+            directory => directory.doing(|| "open the directory of the container's socket for systemd".to_owned())?,
         };
         // Works for a directory path of any length.
-        let path = format!("/proc/self/fd/{}/{SOCKET}", folder.as_raw_fd());
+        let path = format!("/proc/self/fd/{}/{SOCKET}", directory.as_raw_fd());
         let container = UnixDatagram::bind(&path)
             .and_then(|socket| socket.set_nonblocking(true).map(|()| socket))
             .and_then(|socket| fs::set_permissions(&path, Permissions::from_mode(0o777)).map(|()| socket))

@@ -60,15 +60,15 @@ fn no_working_directory_and_no_program_lies_outside() {
         let _ = fs::remove_file(bundle.image("work"));
         symlink(&outside, bundle.image("work")).expect("linked");
         for cwd in ["/work", &format!("{outside}/../..")] {
-            let said = bundle.call(&["exec", "--cwd", cwd, "one", "/bin/ls"]);
-            assert!(said.code == 255 && said.err.contains("working directory"), "exec in {cwd}: {said:?}");
+            let output = bundle.call(&["exec", "--cwd", cwd, "one", "/bin/ls"]);
+            assert!(output.code == 255 && output.err.contains("working directory"), "exec in {cwd}: {output:?}");
             bundle.set("/process/cwd", json!(cwd));
-            let said = bundle.call(&["run", "two"]);
-            assert!(said.code == 1 && said.out.is_empty() && said.err.contains(cwd), "run in {cwd}: {said:?}");
+            let output = bundle.call(&["run", "two"]);
+            assert!(output.code == 1 && output.out.is_empty() && output.err.contains(cwd), "run in {cwd}: {output:?}");
         }
         let program = format!("{outside}/bin/busybox");
-        let said = bundle.call(&["exec", "one", &program, "ls"]);
-        assert!(said.code == 255 && said.out.is_empty(), "{said:?}");
+        let output = bundle.call(&["exec", "one", &program, "ls"]);
+        assert!(output.code == 255 && output.out.is_empty(), "{output:?}");
     }
 }
 
@@ -119,8 +119,8 @@ fn the_hosts_sysctls_stay_as_they_are() {
         ("net/../kernel/core_pattern", "|/bin/evil"),
     ] {
         bundle.set("/linux/sysctl", json!({ key: value }));
-        let said = bundle.refused(&["run", "one"]);
-        assert!(said.contains(key), "{key}: {said}");
+        let output = bundle.refused(&["run", "one"]);
+        assert!(output.contains(key), "{key}: {output}");
     }
     bundle.set("/linux/sysctl", json!({ "net.ipv4.ip_forward": "1" }));
     let kinds = ["pid", "mount", "uts", "ipc"].map(|kind| json!({ "type": kind }));
@@ -144,9 +144,9 @@ fn a_node_of_a_disk_opens_nothing() {
     );
     bundle.shell(&script);
     bundle.set("/linux/resources/devices", json!([{ "allow": false, "access": "rwm" }]));
-    let said = bundle.call(&["run", "one"]);
-    assert_eq!(said.out, "made\nnull\n", "{said:?}");
-    assert_eq!(said.err.matches("Operation not permitted").count(), 3, "{said:?}");
+    let output = bundle.call(&["run", "one"]);
+    assert_eq!(output.out, "made\nnull\n", "{output:?}");
+    assert_eq!(output.err.matches("Operation not permitted").count(), 3, "{output:?}");
 }
 
 #[test]
@@ -217,11 +217,11 @@ fn nothing_of_the_hosts_is_left_in_the_environment_or_the_tree() {
                   cd /; cd ../../..; test \"$(ls)\" = \"$(ls /)\" && echo closed",
     );
     let mut command = bundle.command(&["run", "one"]);
-    let said = crate::harness::said(command.env("SECRET", "host").stdin(Stdio::null()).output().expect("it runs"));
-    assert_eq!(said.code, 0, "{said:?}");
-    assert!(!said.out.contains("SECRET") && said.out.contains("PATH=/bin"), "{said:?}");
-    let mounts = said.out.lines().filter(|line| line.contains(" - "));
+    let output = crate::harness::said(command.env("SECRET", "host").stdin(Stdio::null()).output().expect("it runs"));
+    assert_eq!(output.code, 0, "{output:?}");
+    assert!(!output.out.contains("SECRET") && output.out.contains("PATH=/bin"), "{output:?}");
+    let mounts = output.out.lines().filter(|line| line.contains(" - "));
     let points: Vec<_> = mounts.filter_map(|line| line.split(' ').nth(4)).collect();
     assert_eq!(points, ["/", "/proc", "/dev", "/dev/pts"]);
-    assert!(said.out.ends_with("closed\n"), "{said:?}");
+    assert!(output.out.ends_with("closed\n"), "{output:?}");
 }

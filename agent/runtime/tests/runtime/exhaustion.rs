@@ -33,9 +33,9 @@ fn shared_memory_is_no_larger_than_it_is_said() {
     bundle.mount(json!({ "destination": "/dev/shm", "type": "tmpfs", "source": "shm",
         "options": ["nosuid", "noexec", "nodev", "mode=1777", "size=1m"] }));
     bundle.shell("dd if=/dev/zero of=/dev/shm/all bs=64k; test -s /dev/shm/all && /bin/busybox wc -c < /dev/shm/all");
-    let said = bundle.call(&["run", "one"]);
-    assert_eq!((said.code, said.out.trim()), (0, "1048576"), "{said:?}");
-    assert!(said.err.contains("No space left on device"), "{said:?}");
+    let output = bundle.call(&["run", "one"]);
+    assert_eq!((output.code, output.out.trim()), (0, "1048576"), "{output:?}");
+    assert!(output.err.contains("No space left on device"), "{output:?}");
 }
 
 #[test]
@@ -43,8 +43,8 @@ fn all_memory_is_as_much_as_the_limit() {
     let mut bundle = Bundle::new(&[]);
     bundle.set("/linux/resources/memory", json!({ "limit": 33_554_432, "swap": 33_554_432 }));
     bundle.shell("/bin/busybox tail /dev/zero; echo $?; exec /bin/busybox tail /dev/zero");
-    let said = bundle.call(&["run", "one"]);
-    assert_eq!((said.code, said.out.trim()), (137, "137"), "the child, and then itself: {said:?}");
+    let output = bundle.call(&["run", "one"]);
+    assert_eq!((output.code, output.out.trim()), (137, "137"), "the child, and then itself: {output:?}");
     assert!(bundle.ok(&["list", "-q"]).is_empty());
 }
 

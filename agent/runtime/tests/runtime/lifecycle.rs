@@ -383,9 +383,9 @@ fn the_container_does_not_inherit_the_runtimes_cpu_affinity() {
 fn what_was_half_made_is_removed_with_its_groups() {
     let bundle = Bundle::new(&["/bin/true"]);
     bundle.ok(&["run", "one"]);
-    let folder = bundle.file("state/one");
-    fs::create_dir_all(&folder).expect("a folder");
-    fs::write(folder.join("config.json"), bundle.config.to_string()).expect("written");
+    let directory = bundle.file("state/one");
+    fs::create_dir_all(&directory).expect("a folder");
+    fs::write(directory.join("config.json"), bundle.config.to_string()).expect("written");
     let path = bundle.config["linux"]["cgroupsPath"].as_str().expect("a path");
     let roots = if fs::exists("/sys/fs/cgroup/pids").expect("it is looked for") {
         vec!["/sys/fs/cgroup/pids", "/sys/fs/cgroup/memory"]
@@ -396,5 +396,5 @@ fn what_was_half_made_is_removed_with_its_groups() {
     groups.iter().for_each(|group| fs::create_dir_all(group).expect("made"));
     assert_eq!(bundle.status("one"), "creating");
     bundle.ok(&["delete", "--force", "one"]);
-    assert!(groups.iter().all(|group| !fs::exists(group).expect("it is looked for")) && !folder.exists());
+    assert!(groups.iter().all(|group| !fs::exists(group).expect("it is looked for")) && !directory.exists());
 }

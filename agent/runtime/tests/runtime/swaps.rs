@@ -58,9 +58,9 @@ fn runs(bundle: &Bundle, mut check: impl FnMut(&Said)) {
     let begin = Instant::now();
     let mut made = false;
     until("a container to be made", || {
-        let said = bundle.call(&["run", "one"]);
-        check(&said);
-        made |= said.code == 0;
+        let output = bundle.call(&["run", "one"]);
+        check(&output);
+        made |= output.code == 0;
         made && begin.elapsed() > RACE_DURATION
     });
 }
@@ -73,14 +73,14 @@ fn a_root_that_becomes_a_link_does_not_lead_out() {
     for name in ["busybox", "cat"] {
         fs::copy("/bin/busybox", outside.join("bin").join(name)).expect("busybox-static is installed");
     }
-    for (folder, text) in [(&outside, "secret"), (&bundle.path().join("rootfs"), "own")] {
-        fs::create_dir_all(folder.join("proc")).expect("made");
-        fs::write(folder.join("secret"), text).expect("written");
+    for (directory, text) in [(&outside, "secret"), (&bundle.path().join("rootfs"), "own")] {
+        fs::create_dir_all(directory.join("proc")).expect("made");
+        fs::write(directory.join("secret"), text).expect("written");
     }
     let link = bundle.path().join("link");
     symlink(&outside, &link).expect("linked");
     swapping(bundle.path().join("rootfs"), link, || {
-        runs(&bundle, |said| assert!(!said.out.contains("secret"), "{said:?}"));
+        runs(&bundle, |output| assert!(!output.out.contains("secret"), "{output:?}"));
     });
 }
 
@@ -88,15 +88,15 @@ fn a_root_that_becomes_a_link_does_not_lead_out() {
 fn a_mount_target_that_becomes_a_link_does_not_lead_out() {
     let mut bundle = Bundle::new(&["/bin/cat", "/place/inner/file"]);
     let (outside, volume) = (bundle.file("outside"), bundle.file("volume"));
-    for folder in [&outside, &volume, &bundle.image("place"), &bundle.image("etc/inside")] {
-        fs::create_dir_all(folder).expect("made");
+    for directory in [&outside, &volume, &bundle.image("place"), &bundle.image("etc/inside")] {
+        fs::create_dir_all(directory).expect("made");
     }
     fs::write(volume.join("file"), "volume").expect("written");
     symlink(&outside, bundle.image("link")).expect("linked");
     bundle.mount(json!({ "destination": "/place/inner", "type": "bind", "source": volume, "options": ["bind"] }));
     bundle.mount(json!({ "destination": "/place/memory", "type": "tmpfs", "source": "tmpfs" }));
     swapping(bundle.image("place"), bundle.image("link"), || {
-        runs(&bundle, |said| assert!(said.code != 0 || said.out == "volume", "{said:?}"));
+        runs(&bundle, |output| assert!(output.code != 0 || output.out == "volume", "{output:?}"));
     });
     assert_eq!(fs::read_dir(&outside).expect("there").count(), 0, "nothing was made outside");
 }
@@ -115,8 +115,8 @@ fn masks_and_the_console_do_not_go_by_the_images_dev() {
     fs::create_dir(&outside).expect("made");
     fs::create_dir_all(bundle.image("dev/pts")).expect("made");
     symlink(&outside, bundle.image("link")).expect("linked");
-    let check = |said: &Said| {
-        assert!(said.code != 0 || said.out.replace('\r', "") == "end\n", "{said:?}");
+    let check = |output: &Said| {
+        assert!(output.code != 0 || output.out.replace('\r', "") == "end\n", "{output:?}");
         assert_eq!(fs::read_dir(&outside).expect("there").count(), 0, "nothing was made outside");
     };
     swapping(bundle.image("dev"), bundle.image("link"), || {

@@ -34,11 +34,11 @@ fn receive(listener: &UnixListener) -> fs::File {
 
 /// Reads until this text appears or the other end hangs up.
 fn read_until(mut master: &fs::File, words: &str) -> String {
-    let (mut said, mut buffer) = (Vec::new(), [0; 1024]);
+    let (mut output, mut buffer) = (Vec::new(), [0; 1024]);
     loop {
         let length = master.read(&mut buffer).unwrap_or(0);
-        said.extend_from_slice(&buffer[..length]);
-        let text = String::from_utf8_lossy(&said).replace("\r\n", "\n");
+        output.extend_from_slice(&buffer[..length]);
+        let text = String::from_utf8_lossy(&output).replace("\r\n", "\n");
         if length == 0 || text.contains(words) {
             return text;
         }

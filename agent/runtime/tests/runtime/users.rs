@@ -74,9 +74,9 @@ fn a_new_user_namespace_takes_a_network_that_was_made_before() {
     until("the network", || fs::read_link(&path).is_ok_and(|network| network != own));
     let network = fs::read_link(&path).expect("a link").display().to_string();
     bundle.namespace("network", Some(&path));
-    let said = bundle.call(&["run", "one"]);
+    let output = bundle.call(&["run", "one"]);
     holder.kill().and_then(|()| holder.wait()).expect("it ends");
-    assert!(said.code == 0 && said.out.contains(&network), "{network}: {said:?}");
+    assert!(output.code == 0 && output.out.contains(&network), "{network}: {output:?}");
     let refused = bundle.refused(&["run", "one"]);
     assert!(refused.contains(&format!("enter the net namespace {path}: No such file")), "{refused}");
     assert!(bundle.ok(&["list", "-q"]).is_empty());
@@ -114,9 +114,9 @@ fn what_lies_below_a_closed_directory_is_bound_all_the_same() {
     bundle.mount(json!({ "destination": "/made", "type": "tmpfs", "source": "tmpfs", "options": ["mode=750"] }));
     bundle.mount(bind(std::path::Path::new("rootfs/made"), "/again", &["bind"]));
     bundle.shell("cat /data/file /file; echo x > /made/x; cat /again/x; echo y > /file");
-    let said = bundle.call(&["run", "one"]);
-    assert_eq!(said.out, "found\nfound\nx\n", "{said:?}");
-    assert!(said.err.contains("Read-only"), "{said:?}");
+    let output = bundle.call(&["run", "one"]);
+    assert_eq!(output.out, "found\nfound\nx\n", "{output:?}");
+    assert!(output.err.contains("Read-only"), "{output:?}");
 }
 
 /// `mount -o remount` in the container must not make writable what the host has mounted read-only.
@@ -134,7 +134,7 @@ fn what_the_hosts_mount_denies_stays_denied() {
     assert_eq!(bundle.ok(&["run", "one"]), "written\n", "the attack works");
     mount(MsFlags::MS_BIND).expect("bound on itself");
     mount(MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY).expect("read-only");
-    let said = bundle.call(&["run", "one"]);
+    let output = bundle.call(&["run", "one"]);
     nix::mount::umount(&volume).expect("taken off");
-    assert!(said.out.is_empty() && said.err.contains("Read-only"), "{said:?}");
+    assert!(output.out.is_empty() && output.err.contains("Read-only"), "{output:?}");
 }

@@ -52,30 +52,30 @@ fn say(driver: &mut Driver<Words, SimDisk>, words: &[String]) -> (usize, Result<
     (answered, result)
 }
 
-fn words(sizes: &[usize], said: usize) -> Vec<String> {
-    sizes.iter().enumerate().map(|(at, size)| format!("{} {}", said + at, "x".repeat(*size))).collect()
+fn words(sizes: &[usize], output: usize) -> Vec<String> {
+    sizes.iter().enumerate().map(|(at, size)| format!("{} {}", output + at, "x".repeat(*size))).collect()
 }
 
 /// Proposes the groups until the disk fails, if it does. Returns the proposed words and how many were acknowledged.
 fn say_all(driver: &mut Driver<Words, SimDisk>, groups: &[Vec<usize>]) -> (Vec<String>, usize) {
-    let (mut said, mut answered) = (state(driver), driver.published().borrow().0.len());
+    let (mut output, mut answered) = (state(driver), driver.published().borrow().0.len());
     for group in groups {
-        let group = words(group, said.len());
+        let group = words(group, output.len());
         let (well, result) = say(driver, &group);
-        said.extend(group);
+        output.extend(group);
         answered += well;
         if result.is_err() {
             break;
         }
     }
-    (said, answered)
+    (output, answered)
 }
 
 /// Asserts that the state has all acknowledged words, in order, and nothing that was not proposed.
-fn assert_kept(driver: &Driver<Words, SimDisk>, said: &[String], answered: usize) {
+fn assert_kept(driver: &Driver<Words, SimDisk>, output: &[String], answered: usize) {
     let kept = state(driver);
     assert!(kept.len() >= answered, "{} of {answered} answered words are left", kept.len());
-    assert_eq!(kept, said[..kept.len()]);
+    assert_eq!(kept, output[..kept.len()]);
 }
 
 fn groups() -> impl Strategy<Value = Vec<Vec<usize>>> {
@@ -92,14 +92,14 @@ proptest! {
         runs in proptest::collection::vec((groups(), 0..60_usize, any::<bool>()), 1..5),
     ) {
         let medium = Medium::default();
-        let (mut said, mut answered) = (Vec::new(), 0);
+        let (mut output, mut answered) = (Vec::new(), 0);
         for (groups, operations, effective) in runs {
             let mut driver = open(&medium).unwrap();
-            assert_kept(&driver, &said, answered);
+            assert_kept(&driver, &output, answered);
             medium.crash_after(operations, effective);
-            (said, answered) = say_all(&mut driver, &groups);
+            (output, answered) = say_all(&mut driver, &groups);
         }
-        assert_kept(&open(&medium).unwrap(), &said, answered);
+        assert_kept(&open(&medium).unwrap(), &output, answered);
     }
 
     #[test]
@@ -124,14 +124,14 @@ fn a_crash_at_any_step_loses_nothing_that_was_answered() {
             medium.crash_after(operations, effective);
             let disk = medium.disk();
             medium.crash_after(operations, effective);
-            let (said, answered) = match open_disk(disk) {
+            let (output, answered) = match open_disk(disk) {
                 Ok(mut driver) => say_all(&mut driver, &groups),
                 Err(_) => (Vec::new(), 0),
             };
             let mut again = open(&medium).unwrap();
-            assert_kept(&again, &said, answered);
-            let (said, answered) = say_all(&mut again, &groups);
-            assert_eq!(said.len(), answered);
+            assert_kept(&again, &output, answered);
+            let (output, answered) = say_all(&mut again, &groups);
+            assert_eq!(output.len(), answered);
         }
     }
 }
@@ -141,15 +141,15 @@ fn a_crash_at_any_step_loses_nothing_that_was_answered() {
 fn a_record_that_is_not_the_one_written_is_found_out_or_does_not_count() {
     let medium = Medium::recording();
     let groups: Vec<_> = (0..9).map(|group| vec![10 * group, 7_000, 0]).collect();
-    let (said, answered) = say_all(&mut open(&medium).unwrap(), &groups);
-    assert_eq!(said.len(), answered);
+    let (output, answered) = say_all(&mut open(&medium).unwrap(), &groups);
+    assert_eq!(output.len(), answered);
     let content = medium.content().clone();
     let check = |what: &str, change: &dyn Fn(&mut super::sim_disk::Records)| {
         let copy = medium.copy();
         change(&mut copy.content().records);
         match open(&copy) {
             Ok(driver) => {
-                assert_eq!(state(&driver), said, "{what}");
+                assert_eq!(state(&driver), output, "{what}");
                 false
             }
             Err(OpenError::Damaged { .. }) => true,

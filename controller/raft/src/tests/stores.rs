@@ -147,7 +147,7 @@ impl Cluster {
 
     /// Proposes the word on the current leader, with retries, so it may be applied twice.
     async fn say(&self, word: &str) {
-        let said = async {
+        let output = async {
             loop {
                 let leader = self.leader().await;
                 match self.store(leader).propose(word.to_owned()).await {
@@ -157,7 +157,7 @@ impl Cluster {
                 }
             }
         };
-        within("an answer", said).await;
+        within("an answer", output).await;
     }
 }
 
@@ -201,12 +201,12 @@ async fn a_store_joins_by_a_snapshot_while_others_write() {
     let writing = tokio::spawn({
         let (store, stop) = (store.clone(), stop.clone());
         async move {
-            let mut said = 0;
+            let mut output = 0;
             while !stop.is_cancelled() {
-                store.propose(format!("meanwhile {said}")).await.unwrap();
-                said += 1;
+                store.propose(format!("meanwhile {output}")).await.unwrap();
+                output += 1;
             }
-            said
+            output
         }
     });
     cluster.open(4, Begin::Joining).await;
@@ -218,9 +218,9 @@ async fn a_store_joins_by_a_snapshot_while_others_write() {
     };
     within("the learner", status.wait_for(caught_up)).await.unwrap();
     stop.cancel();
-    let said = within("the writer", writing).await.unwrap();
+    let output = within("the writer", writing).await.unwrap();
     let state = within("a read", cluster.store(4).read_index()).await.unwrap();
-    assert_eq!(state.0.len(), 30 + said);
+    assert_eq!(state.0.len(), 30 + output);
     assert_eq!(*state, *store.read());
     for peer in 1..=4 {
         cluster.stop(peer).await;

@@ -61,7 +61,8 @@ async fn read_logs_without_leader(led: bool) {
     let mut control = survivor.control();
     let reading = tokio::spawn(async move { control.logs(stale(wire::LogsRequest::default())).await });
     let mut session = within("the session", waiting).await.expect("no panic").expect("let in").into_inner();
-    let mut next = async || within("a message", session.message()).await.map(|said| said.and_then(|said| said.message));
+    let mut next =
+        async || within("a message", session.message()).await.map(|output| output.and_then(|output| output.message));
     assert!(matches!(next().await, Ok(Some(Message::Welcome(_)))));
     let Ok(Some(Message::Request(request))) = next().await else { panic!("it is asked at once") };
     assert!(matches!(request.request, Some(Request::Logs(_))), "{request:?}");

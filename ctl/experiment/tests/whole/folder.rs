@@ -16,12 +16,12 @@ fn some() -> (Experiment, Vec<Run>) {
 
 fn filled(dir: &Path) -> (Experiment, Vec<Run>) {
     let (experiment, runs) = some();
-    let (mut folder, before) = ResultsDir::open(dir, &experiment).unwrap();
+    let (mut directory, before) = ResultsDir::open(dir, &experiment).unwrap();
     assert!(before.is_empty());
     for run in &runs {
-        folder.add(run).unwrap();
+        directory.add(run).unwrap();
     }
-    folder.publish().unwrap();
+    directory.publish().unwrap();
     (experiment, runs)
 }
 
@@ -34,12 +34,12 @@ fn resumes_where_it_stopped() {
 
     experiment.command.push_str(" --again");
     experiment.environment = json!({ "roster": "0.2.0" });
-    let (mut folder, before) = ResultsDir::open(&dir, &experiment).unwrap();
+    let (mut directory, before) = ResultsDir::open(&dir, &experiment).unwrap();
     assert_eq!(before, runs);
     let mut next = runs[0].clone();
     next.number = 4;
-    folder.add(&next).unwrap();
-    let report = fs::read_to_string(folder.publish().unwrap()).unwrap();
+    directory.add(&next).unwrap();
+    let report = fs::read_to_string(directory.publish().unwrap()).unwrap();
     assert!(report.contains("The environment changed after run 3"));
     runs.push(next);
     assert_eq!(ResultsDir::read(&dir).unwrap(), (experiment, runs), "what was given last is kept");
@@ -59,9 +59,9 @@ fn a_crash_in_the_midst_of_a_write_loses_only_that_run() {
         assert_eq!(ResultsDir::read(dir.path()).unwrap().1, runs[..kept], "cut at {cut}");
         // Opening also writes other files, which is too slow to do at every offset.
         if cut % 97 == 0 && kept < runs.len() {
-            let (mut folder, before) = ResultsDir::open(dir.path(), &experiment).unwrap();
+            let (mut directory, before) = ResultsDir::open(dir.path(), &experiment).unwrap();
             assert_eq!(before, runs[..kept]);
-            folder.add(&runs[kept]).unwrap();
+            directory.add(&runs[kept]).unwrap();
             assert_eq!(ResultsDir::read(dir.path()).unwrap().1, runs[..=kept], "gone on after {cut}");
         }
     }

@@ -33,11 +33,11 @@ fn replicas(cell: &[String]) -> f64 {
 
 fn page(experiment: &Experiment, runs: &[Run]) -> String {
     let dir = tempfile::tempdir().unwrap();
-    let (mut folder, _) = ResultsDir::open(dir.path(), experiment).unwrap();
+    let (mut directory, _) = ResultsDir::open(dir.path(), experiment).unwrap();
     for run in runs {
-        folder.add(run).unwrap();
+        directory.add(run).unwrap();
     }
-    std::fs::read_to_string(folder.publish().unwrap()).unwrap()
+    std::fs::read_to_string(directory.publish().unwrap()).unwrap()
 }
 
 #[test]

@@ -6,8 +6,8 @@ use super::{PROGRAM, server::Server};
 
 /// Runs with this `/etc/hosts` and an empty `/etc/resolv.conf`, so that no DNS server is queried.
 fn run(hosts: &str, url: &str) -> (Option<i32>, String) {
-    let folder = tempfile::tempdir().unwrap();
-    let [hosts_file, resolv_conf] = ["hosts", "resolv.conf"].map(|name| folder.path().join(name));
+    let directory = tempfile::tempdir().unwrap();
+    let [hosts_file, resolv_conf] = ["hosts", "resolv.conf"].map(|name| directory.path().join(name));
     fs::write(&hosts_file, hosts).unwrap();
     fs::write(&resolv_conf, "").unwrap();
     let script = r#"mount --bind "$1" /etc/hosts && mount --bind "$2" /etc/resolv.conf && shift 2 && exec "$@""#;

@@ -60,11 +60,11 @@ fn aliases_and_hints_name_valid_commands() {
                 assert!(more.iter().any(|more| is_ours(&format!("{same} {more}"))), "{typed}: {same}");
             }
             Answer::Say(text) => {
-                let said = aliases::say(text, &words(typed)[1..], first.len());
+                let output = aliases::say(text, &words(typed)[1..], first.len());
                 let quoted = text.split('`').skip(1).step_by(2).filter_map(|line| line.split("rctl ").nth(1));
                 for line in quoted {
                     let line = line.replace("{NAME}", "web").replace("=N", "=3").replace("agent, or", "agent");
-                    assert!(is_ours(&line), "{said}: {line}");
+                    assert!(is_ours(&line), "{output}: {line}");
                 }
                 assert!(text.contains("rctl "), "{typed}: no command is recommended");
             }
@@ -152,7 +152,7 @@ fn what_people_type_first_gets_the_right_answer() {
     ];
     let mut table = String::new();
     for line in lines {
-        let said = match parse(words(line)) {
+        let output = match parse(words(line)) {
             Ok(cli) => {
                 let command = format!("{:?}", cli.command);
                 format!("does {}", command.split_whitespace().collect::<Vec<_>>().join(" "))
@@ -163,7 +163,7 @@ fn what_people_type_first_gets_the_right_answer() {
             }
             Err(error) => error.to_string().trim_end().to_owned(),
         };
-        table += &format!("$ rctl {line}\n{said}\n\n");
+        table += &format!("$ rctl {line}\n{output}\n\n");
     }
     insta::assert_snapshot!("typed_first", table);
 }

@@ -81,7 +81,7 @@ async fn copy(
     if size == 0 { Err(Error::Refused("the controller sent an empty backup".to_owned())) } else { Ok(size) }
 }
 
-pub(super) async fn restore(args: Restore, wishes: &ConnectOptions) -> Result<Outcome, Error> {
+pub(super) async fn restore(args: Restore, options: &ConnectOptions) -> Result<Outcome, Error> {
     let Restore { file, force, advertise, name } = args;
     let file = file.as_path();
     let archive: Box<dyn AsyncRead + Send + Unpin> = match file == Path::new("-") {
@@ -113,7 +113,7 @@ pub(super) async fn restore(args: Restore, wishes: &ConnectOptions) -> Result<Ou
         ..Default::default()
     };
     let parts = futures::stream::once(std::future::ready(first)).chain(pieces);
-    let answer = roster_client::local(wishes).await?.restore(parts).await;
+    let answer = roster_client::local(options).await?.restore(parts).await;
     // A read error matters more than the controller's complaint about the truncated file.
     if let Ok(error) = failure.await {
         return Err(Error::io(format!("cannot read {}", file.display()), error));

@@ -25,8 +25,8 @@ use crate::{
 const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(super) async fn init(args: Init, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let controller = wishes.local_target()?.connect().await?;
+pub(super) async fn init(args: Init, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let controller = options.local_target()?.connect().await?;
     let mut client = LocalClient::new(controller.clone());
     let request =
         wire::InitRequest { name: args.name.unwrap_or_default(), address: args.advertise.unwrap_or_default() };
@@ -108,7 +108,7 @@ async fn adopt_agent(token: &str, agent: &AgentDir, controller: &Transport) -> R
     Ok(candidate.node)
 }
 
-pub(super) async fn join(args: Join, wishes: &ConnectOptions) -> Result<Outcome, Error> {
+pub(super) async fn join(args: Join, options: &ConnectOptions) -> Result<Outcome, Error> {
     let (wanted, flag) = if args.what.agent { (Role::Agent, "--agent") } else { (Role::Controller, "--controller") };
     if args.token.role != wanted {
         return Err(Error::Usage(format!(
@@ -118,16 +118,16 @@ pub(super) async fn join(args: Join, wishes: &ConnectOptions) -> Result<Outcome,
             role = args.token.role,
         )));
     }
-    if args.what.agent { join_agent(args, wishes).await } else { join_controller(args, wishes).await }
+    if args.what.agent { join_agent(args, options).await } else { join_controller(args, options).await }
 }
 
-async fn join_agent(args: Join, wishes: &ConnectOptions) -> Result<Outcome, Error> {
+async fn join_agent(args: Join, options: &ConnectOptions) -> Result<Outcome, Error> {
     let candidate = Candidate::new(&args.token, &args.agent)?;
     let identity = match candidate.ask(candidate.key()?).await {
         Err(EnrollError::Refused(status)) if status.code() == Code::AlreadyExists => {
             // The name may be taken by this same agent, which connected to its own host's controller without a
             // certificate.
-            candidate.ask_own(candidate.key()?, wishes).await.ok_or(status)?
+            candidate.ask_own(candidate.key()?, options).await.ok_or(status)?
         }
         Err(error @ EnrollError::Connect(_)) => return Err(with_address_hint(refused(error), &args.token)),
         ended => ended.map_err(refused)?,
@@ -173,8 +173,8 @@ impl<'a> Candidate<'a> {
     }
 
     /// Enrolls through this host's controller. `None` if there is none, or if it also refuses.
-    async fn ask_own(&self, key: KeyAndRequest, wishes: &ConnectOptions) -> Option<Identity> {
-        let controller = wishes.local_target().ok()?.connect_at_once().await.ok()?;
+    async fn ask_own(&self, key: KeyAndRequest, options: &ConnectOptions) -> Option<Identity> {
+        let controller = options.local_target().ok()?.connect_at_once().await.ok()?;
         self.ask_here(key, &controller).await.ok()
     }
 
@@ -202,8 +202,8 @@ fn refused(error: EnrollError) -> Error {
     }
 }
 
-async fn join_controller(args: Join, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let mut client = roster_client::local(wishes).await?;
+async fn join_controller(args: Join, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let mut client = roster_client::local(options).await?;
     let request = wire::JoinRequest {
         token: args.token.to_string(),
         name: args.name.unwrap_or_default(),
@@ -226,8 +226,8 @@ async fn join_controller(args: Join, wishes: &ConnectOptions) -> Result<Outcome,
     Ok(Outcome::Done)
 }
 
-pub(super) async fn leave(force: bool, sure: Confirm, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let mut client: LocalClient<Transport> = roster_client::local(wishes).await?;
+pub(super) async fn leave(force: bool, sure: Confirm, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let mut client: LocalClient<Transport> = roster_client::local(options).await?;
     confirm(&sure, "Remove this host's controller from its cluster, and delete its data?")?;
     let wire::LeaveResponse { still_counted } = client.leave(wire::LeaveRequest { force }).await?.into_inner();
     write_out(match still_counted {
@@ -239,8 +239,8 @@ pub(super) async fn leave(force: bool, sure: Confirm, wishes: &ConnectOptions) -
     Ok(Outcome::Done)
 }
 
-pub(super) async fn recover(lost: Vec<String>, sure: Confirm, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let mut client = roster_client::local(wishes).await?;
+pub(super) async fn recover(lost: Vec<String>, sure: Confirm, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let mut client = roster_client::local(options).await?;
     let request = wire::RecoverRequest { lost };
     let plan = match client.plan_recovery(request.clone()).await {
         // A controller of the previous release cannot plan a recovery in advance.

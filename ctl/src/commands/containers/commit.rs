@@ -13,7 +13,7 @@ use crate::{
     error::{Error, Outcome},
 };
 
-pub(in crate::commands) async fn run(args: Commit, wishes: &ConnectOptions) -> Result<Outcome, Error> {
+pub(in crate::commands) async fn run(args: Commit, options: &ConnectOptions) -> Result<Outcome, Error> {
     let commit = wire::CommitContainer {
         image: args.image,
         message: args.message.unwrap_or_default(),
@@ -22,7 +22,7 @@ pub(in crate::commands) async fn run(args: Commit, wishes: &ConnectOptions) -> R
         running: args.no_pause,
         ..Default::default()
     };
-    let (mut containers, _) = roster_client::containers(wishes).await?;
+    let (mut containers, _) = roster_client::containers(options).await?;
     let request = wire::CommitRequest { target: args.target, commit: Some(commit), on_demand: true };
     let answer = containers.commit(request).await?.into_inner();
     let images: Vec<ImageInfo> = all(answer.images)?;
@@ -33,7 +33,7 @@ pub(in crate::commands) async fn run(args: Commit, wishes: &ConnectOptions) -> R
     for (id, nodes) in nodes {
         write_out(&format!("{id} on {}\n", nodes.join(", ")))?;
     }
-    distribution::report_distribution(&images, &answer.problems, &mut roster_client::control(wishes).await?).await?;
+    distribution::report_distribution(&images, &answer.problems, &mut roster_client::control(options).await?).await?;
     Ok(Outcome::Done)
 }
 

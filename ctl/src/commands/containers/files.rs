@@ -19,8 +19,8 @@ use crate::{
 };
 
 /// Prints changes as they arrive; JSON and YAML are collected into one document.
-pub(in crate::commands) async fn diff(args: Diff, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let (mut containers, _) = roster_client::containers(wishes).await?;
+pub(in crate::commands) async fn diff(args: Diff, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let (mut containers, _) = roster_client::containers(options).await?;
     let mut stream =
         containers.diff(wire::DiffRequest { target: args.target, failed: args.failed }).await?.into_inner();
     let is_document = args.output.output.document(&()).is_some();
@@ -39,9 +39,9 @@ pub(in crate::commands) async fn diff(args: Diff, wishes: &ConnectOptions) -> Re
     Ok(Outcome::Done)
 }
 
-pub(in crate::commands) async fn export(args: Export, wishes: &ConnectOptions) -> Result<Outcome, Error> {
+pub(in crate::commands) async fn export(args: Export, options: &ConnectOptions) -> Result<Outcome, Error> {
     let output = output(args.output)?;
-    let (mut containers, _) = roster_client::containers(wishes).await?;
+    let (mut containers, _) = roster_client::containers(options).await?;
     let stream =
         containers.export(wire::ExportRequest { target: args.target, failed: args.failed }).await?.into_inner();
     save(stream, |piece| piece.data, output).await?;

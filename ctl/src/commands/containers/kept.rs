@@ -11,8 +11,8 @@ use crate::{
     render::kept,
 };
 
-pub(in crate::commands) async fn tell(args: Debug, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let (mut containers, _) = roster_client::containers(wishes).await?;
+pub(in crate::commands) async fn tell(args: Debug, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let (mut containers, _) = roster_client::containers(options).await?;
     let answer = containers.kept(wire::KeptRequest { target: args.target }).await?.into_inner();
     let view = KeptView::new(answer);
     write_out(&args.output.output.document(&view).unwrap_or_else(|| kept::words(&view, now())))?;
@@ -20,8 +20,8 @@ pub(in crate::commands) async fn tell(args: Debug, wishes: &ConnectOptions) -> R
 }
 
 /// The task id of the target's last failed container.
-pub(in crate::commands) async fn task(target: String, wishes: &ConnectOptions) -> Result<String, Error> {
-    let (mut containers, _) = roster_client::containers(wishes).await?;
+pub(in crate::commands) async fn task(target: String, options: &ConnectOptions) -> Result<String, Error> {
+    let (mut containers, _) = roster_client::containers(options).await?;
     let answer = containers.kept(wire::KeptRequest { target }).await?.into_inner();
     Ok(answer.task.unwrap_or_default().task)
 }

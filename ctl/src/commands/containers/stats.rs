@@ -20,8 +20,8 @@ use crate::{
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(in crate::commands) async fn run(args: Stats, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let (containers, _) = roster_client::containers(wishes).await?;
+pub(in crate::commands) async fn run(args: Stats, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let (containers, _) = roster_client::containers(options).await?;
     tokio::select! {
         ended = sample_loop(args, containers) => ended,
         interrupt = tokio::signal::ctrl_c() => {

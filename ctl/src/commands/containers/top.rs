@@ -11,8 +11,8 @@ use crate::{
     render::usage,
 };
 
-pub(in crate::commands) async fn run(args: Top, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let (mut containers, _) = roster_client::containers(wishes).await?;
+pub(in crate::commands) async fn run(args: Top, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let (mut containers, _) = roster_client::containers(options).await?;
     let mut stream = containers.top(wire::TopRequest { targets: args.targets }).await?.into_inner();
     let (mut processes, mut failures, mut tasks) = (Vec::new(), Vec::new(), 0);
     while let Some(answer) = stream.message().await? {

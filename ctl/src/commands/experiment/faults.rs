@@ -34,7 +34,7 @@ pub(super) fn rate(cell: &Cell, before: &[Run]) -> Option<f64> {
 pub(super) async fn inject(
     planned: &[PlannedFault],
     stack: &str,
-    wishes: &ConnectOptions,
+    options: &ConnectOptions,
 ) -> Result<Vec<Event>, Error> {
     let begun = Instant::now();
     let mut planned: Vec<&PlannedFault> = planned.iter().collect();
@@ -43,7 +43,7 @@ pub(super) async fn inject(
     for fault in planned {
         tokio::time::sleep_until(begun + fault.at).await;
         let at = Timestamp::now();
-        let text = inject_one(fault, stack, wishes).await?;
+        let text = inject_one(fault, stack, options).await?;
         // The stack's own events already report the throttling or freezing of a replica.
         if !matches!(fault.what, Fault::Squeeze { .. } | Fault::Freeze(_)) {
             events.push(Event { at, text });
@@ -53,22 +53,22 @@ pub(super) async fn inject(
 }
 
 /// Injects one fault and returns its description.
-async fn inject_one(fault: &PlannedFault, stack: &str, wishes: &ConnectOptions) -> Result<String, Error> {
+async fn inject_one(fault: &PlannedFault, stack: &str, options: &ConnectOptions) -> Result<String, Error> {
     let replica = |name: &str| format!("{stack}/{name}");
     let wanted = match &fault.what {
         Fault::Kill(name) => {
             let request = wire::KillRequest { targets: vec![replica(name)], signal: String::new() };
-            let answer = roster_client::containers(wishes).await?.0.kill(request).await?.into_inner();
+            let answer = roster_client::containers(options).await?.0.kill(request).await?.into_inner();
             return match &answer.failures[..] {
                 [] => Ok(format!("killed {name}")),
                 failures => Err(Error::Refused(escaped_lines(failures))),
             };
         }
-        Fault::Cut(node) => Wanted::Cut(wire::CutFault { node: node_of(node, stack, wishes).await?, from: None }),
+        Fault::Cut(node) => Wanted::Cut(wire::CutFault { node: node_of(node, stack, options).await?, from: None }),
         Fault::Slow { node, delay, loss, rate } => {
             let delay = delay.map(|delay| u64::try_from(delay.as_micros()).unwrap_or(u64::MAX));
             Wanted::Slow(wire::SlowFault {
-                node: node_of(node, stack, wishes).await?,
+                node: node_of(node, stack, options).await?,
                 delay: delay.unwrap_or_default(),
                 loss: loss.unwrap_or_default(),
                 rate: rate.unwrap_or_default(),
@@ -82,16 +82,16 @@ async fn inject_one(fault: &PlannedFault, stack: &str, wishes: &ConnectOptions) 
         }
     };
     let lasting = FaultDuration { lasts: fault.lasts, long: true };
-    let begun = fault::begin(&mut roster_client::faults(wishes).await?, wanted, lasting).await?;
+    let begun = fault::begin(&mut roster_client::faults(options).await?, wanted, lasting).await?;
     Ok(render::fault::begun(&begun).trim_end().to_owned())
 }
 
 /// Resolves a node name (`vm3`) or `node of web.2`.
-async fn node_of(name: &str, stack: &str, wishes: &ConnectOptions) -> Result<String, Error> {
+async fn node_of(name: &str, stack: &str, options: &ConnectOptions) -> Result<String, Error> {
     let Some(replica) = name.strip_prefix("node of ") else { return Ok(name.to_owned()) };
     let filter = lookup::by_task(&format!("{stack}/{}", replica.trim()));
     let request = wire::ListTasksRequest { filter: Some(filter), all: false };
-    let tasks: Vec<Task> = all(roster_client::tasks(&roster_client::control(wishes).await?, request).await?.tasks)?;
+    let tasks: Vec<Task> = all(roster_client::tasks(&roster_client::control(options).await?, request).await?.tasks)?;
     let node = tasks.into_iter().find_map(|task| task.node);
     node.map(|node| node.to_string())
         .ok_or_else(|| Error::Refused(format!("{replica} is not on any node at the moment")))

@@ -42,7 +42,7 @@ pub(super) struct Measured {
 impl Generators {
     pub(super) async fn find(
         client: &Client,
-        wishes: &ConnectOptions,
+        options: &ConnectOptions,
         stack: &str,
         http: &Http,
     ) -> Result<Self, Error> {
@@ -55,7 +55,7 @@ impl Generators {
                 "no generator is running: `rctl node ls` shows whether its nodes are Ready".to_owned(),
             ));
         }
-        Ok(Self { client: roster_client::live(wishes).await?, tasks, arguments: arguments(http) })
+        Ok(Self { client: roster_client::live(options).await?, tasks, arguments: arguments(http) })
     }
 
     /// Runs all generators concurrently, each with an equal share of the rate.

@@ -15,8 +15,8 @@ const IMBALANCE_RATIO: f64 = 1.5;
 const MIN_CPU_NANOS: u64 = 1_000_000_000;
 
 /// Describes imbalances in CPU time since the stack started.
-pub(super) async fn remarks(wishes: &ConnectOptions, stack: &str) -> Result<Vec<String>, Error> {
-    let (mut containers, _) = roster_client::containers(wishes).await?;
+pub(super) async fn remarks(options: &ConnectOptions, stack: &str) -> Result<Vec<String>, Error> {
+    let (mut containers, _) = roster_client::containers(options).await?;
     let used = containers.stats(wire::StatsRequest { targets: vec![stack.to_owned()] }).await?.into_inner();
     Ok(uneven(&used.tasks))
 }

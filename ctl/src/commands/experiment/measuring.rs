@@ -97,7 +97,7 @@ impl Measuring<'_> {
         rate: Option<f64>,
         planned: &[PlannedFault],
         stack: &str,
-        wishes: &ConnectOptions,
+        options: &ConnectOptions,
     ) -> Result<Findings, Error> {
         let mut found = Findings::default();
         let Some(rate) = rate else {
@@ -107,7 +107,7 @@ impl Measuring<'_> {
         self.warm_up(rate, Instant::now()).await?;
         let last = planned.iter().map(|fault| fault.at + fault.lasts).max().unwrap_or_default();
         let length = last.max(self.pace.faulted) + self.pace.recovery;
-        let inflicted = faults::inject(planned, stack, wishes);
+        let inflicted = faults::inject(planned, stack, options);
         let (measured, events) = tokio::try_join!(self.step(rate, length, 0), inflicted)?;
         // With faults, the limit may be missed.
         found.add(measured, None);

@@ -17,8 +17,8 @@ const COMPARISON: &str = "comparison.html";
 pub(super) fn run(args: &ReportExperiments) -> Result<Outcome, Error> {
     let (experiment, runs) = ResultsDir::read(&args.folder).map_err(refused)?;
     let Some(other) = &args.other else {
-        let (folder, _) = ResultsDir::open(&args.folder, &experiment).map_err(refused)?;
-        let report = folder.publish().map_err(refused)?;
+        let (directory, _) = ResultsDir::open(&args.folder, &experiment).map_err(refused)?;
+        let report = directory.publish().map_err(refused)?;
         return write_out(&summary_text(&experiment, &runs, &report)).map(|()| Outcome::Done);
     };
     let (later, its_runs) = ResultsDir::read(other).map_err(refused)?;

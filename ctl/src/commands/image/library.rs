@@ -22,9 +22,9 @@ use crate::{
 /// Maximum number of characters of an instruction in the table.
 const INSTRUCTION: usize = 80;
 
-pub(super) async fn tag(reference: String, name: String, wishes: &ConnectOptions) -> Result<(), Error> {
+pub(super) async fn tag(reference: String, name: String, options: &ConnectOptions) -> Result<(), Error> {
     let answer =
-        roster_client::library(wishes).await?.tag(wire::TagImageRequest { reference, name: name.clone() }).await?;
+        roster_client::library(options).await?.tag(wire::TagImageRequest { reference, name: name.clone() }).await?;
     let answer = answer.into_inner();
     let images: Vec<ImageInfo> = all(answer.images)?;
     for image in images {
@@ -37,11 +37,11 @@ pub(super) async fn tag(reference: String, name: String, wishes: &ConnectOptions
 async fn details(
     reference: String,
     node: Option<String>,
-    wishes: &ConnectOptions,
+    options: &ConnectOptions,
 ) -> Result<(ImageInfo, Value, Vec<wire::ImageLayer>), Error> {
     let request = wire::InspectImageRequest { reference, node: node.unwrap_or_default() };
     let wire::ImageDetails { image, config, layers } =
-        roster_client::library(wishes).await?.inspect(request).await?.into_inner();
+        roster_client::library(options).await?.inspect(request).await?.into_inner();
     let unreadable = |what: String| Error::Refused(format!("the image's configuration cannot be read: {what}"));
     let image = image.ok_or_else(|| unreadable("it is missing".to_owned()))?;
     let config = serde_json::from_slice(&config).map_err(|error| unreadable(error.to_string()))?;
@@ -53,9 +53,9 @@ pub(super) async fn inspect(
     reference: String,
     node: Option<String>,
     shape: &Shape,
-    wishes: &ConnectOptions,
+    options: &ConnectOptions,
 ) -> Result<(), Error> {
-    let (image, config, layers) = details(reference, node, wishes).await?;
+    let (image, config, layers) = details(reference, node, options).await?;
     let (digests, tags): (Vec<&String>, Vec<&String>) = image.names.iter().partition(|name| name.contains('@'));
     let field = |name: &str| config.get(name).cloned().unwrap_or(Value::Null);
     let document = json!({
@@ -78,8 +78,8 @@ pub(super) async fn inspect(
 }
 
 /// Prints the last step first, like Docker.
-pub(super) async fn history(reference: String, wishes: &ConnectOptions) -> Result<(), Error> {
-    let (_, config, layers) = details(reference, None, wishes).await?;
+pub(super) async fn history(reference: String, options: &ConnectOptions) -> Result<(), Error> {
+    let (_, config, layers) = details(reference, None, options).await?;
     write_out(&steps(&config, &layers).render())
 }
 
@@ -108,17 +108,17 @@ pub(super) async fn save(
     reference: String,
     output: Option<PathBuf>,
     node: Option<String>,
-    wishes: &ConnectOptions,
+    options: &ConnectOptions,
 ) -> Result<(), Error> {
     let output = files::output(output)?;
     let request = wire::SaveImageRequest { reference, node: node.unwrap_or_default() };
-    let archive = roster_client::library(wishes).await?.save(request).await?.into_inner();
+    let archive = roster_client::library(options).await?.save(request).await?.into_inner();
     files::save(archive, |piece| piece.data, output).await
 }
 
-pub(super) async fn prune(all_images: bool, nodes: Vec<String>, wishes: &ConnectOptions) -> Result<(), Error> {
+pub(super) async fn prune(all_images: bool, nodes: Vec<String>, options: &ConnectOptions) -> Result<(), Error> {
     let request = wire::PruneImagesRequest { nodes, all: all_images };
-    let answer = roster_client::library(wishes).await?.prune(request).await?.into_inner();
+    let answer = roster_client::library(options).await?.prune(request).await?.into_inner();
     for wire::PrunedImages { node, images, bytes: freed } in answer.nodes {
         report("removed", &all::<_, ImageInfo>(images)?)?;
         write_out(&format!("freed {} on {node}\n", bytes(freed)))?;

@@ -37,9 +37,9 @@ use crate::{
 /// that.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(in crate::commands) async fn run(args: Run, wishes: &ConnectOptions) -> Result<Outcome, Error> {
+pub(in crate::commands) async fn run(args: Run, options: &ConnectOptions) -> Result<Outcome, Error> {
     let request = request(&args)?;
-    let (mut containers, mut control) = roster_client::containers(wishes).await?;
+    let (mut containers, mut control) = roster_client::containers(options).await?;
     let answer = containers.run(request).await.map_err(|status| refused(&args.service, status))?.into_inner();
     let id: ServiceId = answer
         .service
@@ -62,7 +62,7 @@ pub(in crate::commands) async fn run(args: Run, wishes: &ConnectOptions) -> Resu
         };
     }
     let ending = match begun {
-        Begun::Waits(task) => watch(&args, roster_client::live(wishes).await?, &id, &task).await,
+        Begun::Waits(task) => watch(&args, roster_client::live(options).await?, &id, &task).await,
         Begun::Ended(task) => ended(&id, &task).map(SessionResult::Ended),
     };
     // If rctl does not remove the task here, the controller removes it once it has exited.
@@ -144,7 +144,7 @@ enum Begun {
 
 /// Waits until the container is created or the task has terminated, and prints what it is waiting for.
 async fn begun(client: &mut Client, id: &ServiceId, version: u64) -> Result<Begun, Error> {
-    let mut patience = Reconnect::default();
+    let mut max_wait = Reconnect::default();
     let (mut last, mut told) = (version.saturating_sub(1), String::new());
     let mut stream = open(client, id, last).await?;
     loop {
@@ -152,12 +152,12 @@ async fn begun(client: &mut Client, id: &ServiceId, version: u64) -> Result<Begu
             Ok(Some(message)) => message,
             Ok(None) => return Err(lost(id, "the controller closed the connection")),
             Err(status) => {
-                patience.broke(status).await.map_err(|error| lost(id, &error.to_string()))?;
+                max_wait.broke(status).await.map_err(|error| lost(id, &error.to_string()))?;
                 stream = open(client, id, last).await?;
                 continue;
             }
         };
-        patience.renew();
+        max_wait.renew();
         last = message.version;
         let services: Vec<ServiceView> = all(message.services)?;
         let tasks: Vec<Task> = all(message.tasks)?;

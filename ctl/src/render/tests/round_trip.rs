@@ -21,8 +21,8 @@ fn a_printed_file_reads_back_as_the_same_stack() {
         ..Default::default()
     };
     let mut stack = roster_compose::load(&[file], &options).unwrap().stack;
-    let folder = tempfile::tempdir().unwrap();
-    let again = folder.path().join("again.yaml");
+    let directory = tempfile::tempdir().unwrap();
+    let again = directory.path().join("again.yaml");
     let long = "long words ".repeat(40);
     let odd = [
         "",

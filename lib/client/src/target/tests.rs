@@ -20,20 +20,20 @@ fn config(in_use: Option<&str>) -> Config {
 
 /// Describes the choice that results from options and variables, written as on a command line.
 fn chosen(words: &str, in_use: Option<&str>) -> String {
-    let mut wishes = ConnectOptions::default();
+    let mut options = ConnectOptions::default();
     for word in words.split_whitespace() {
         let (name, value) = word.split_once('=').expect("NAME=VALUE");
         match name {
-            "--endpoint" => wishes.endpoints.push(value.to_owned()),
-            "--context" => wishes.context = Some(value.to_owned()),
-            "--credentials" => wishes.credentials = Some(value.into()),
-            "ROSTER_ENDPOINT" => wishes.variables.endpoints.push(value.to_owned()),
-            "ROSTER_CONTEXT" => wishes.variables.context = Some(value.to_owned()),
-            "ROSTER_CREDENTIALS" => wishes.variables.credentials = Some(value.into()),
+            "--endpoint" => options.endpoints.push(value.to_owned()),
+            "--context" => options.context = Some(value.to_owned()),
+            "--credentials" => options.credentials = Some(value.into()),
+            "ROSTER_ENDPOINT" => options.variables.endpoints.push(value.to_owned()),
+            "ROSTER_CONTEXT" => options.variables.context = Some(value.to_owned()),
+            "ROSTER_CREDENTIALS" => options.variables.credentials = Some(value.into()),
             other => panic!("{other}"),
         }
     }
-    let Choice { endpoints, listed_in, credentials, warning } = match wishes.choice(&config(in_use)) {
+    let Choice { endpoints, listed_in, credentials, warning } = match options.choice(&config(in_use)) {
         Ok(choice) => choice,
         Err(error) => return format!("error: {error}"),
     };
@@ -87,18 +87,18 @@ fn each_combination_leads_where_the_help_says() {
 
 #[test]
 fn local_commands_never_use_a_remote_controller() {
-    let local = |wishes: ConnectOptions| {
-        wishes.local_target().map(|target| target.endpoints[0].to_string()).map_err(|error| error.to_string())
+    let local = |options: ConnectOptions| {
+        options.local_target().map(|target| target.endpoints[0].to_string()).map_err(|error| error.to_string())
     };
     let variables = |endpoint: &str| Variables { endpoints: vec![endpoint.to_owned()], ..Variables::default() };
-    let wishes = ConnectOptions { variables: variables("unix:///variable.sock"), ..ConnectOptions::default() };
+    let options = ConnectOptions { variables: variables("unix:///variable.sock"), ..ConnectOptions::default() };
     assert_eq!(local(ConnectOptions::default()).as_deref(), Ok(LOCAL_ENDPOINT));
-    assert_eq!(local(wishes.clone()).as_deref(), Ok("unix:///variable.sock"));
+    assert_eq!(local(options.clone()).as_deref(), Ok("unix:///variable.sock"));
     assert_eq!(
-        local(ConnectOptions { context: Some(LOCAL.to_owned()), ..wishes.clone() }).as_deref(),
+        local(ConnectOptions { context: Some(LOCAL.to_owned()), ..options.clone() }).as_deref(),
         Ok(LOCAL_ENDPOINT)
     );
-    let named = ConnectOptions { endpoints: vec!["unix:///named.sock".to_owned()], ..wishes };
+    let named = ConnectOptions { endpoints: vec!["unix:///named.sock".to_owned()], ..options };
     assert_eq!(local(named).as_deref(), Ok("unix:///named.sock"));
     let far = local(ConnectOptions { variables: variables("vm1"), ..ConnectOptions::default() }).unwrap_err();
     assert!(far.contains("not at vm1:7640"), "{far}");

@@ -3,14 +3,14 @@ use std::fs;
 use super::*;
 
 fn read_text(text: &str) -> Result<Definition, String> {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("shop.experiment.yaml");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("shop.experiment.yaml");
     fs::write(&path, text).unwrap();
     let read = read(&path).map(|(definition, warnings)| {
         assert_eq!(warnings, []);
-        Definition { spec: definition.spec.strip_prefix(folder.path()).unwrap().to_owned(), ..definition }
+        Definition { spec: definition.spec.strip_prefix(directory.path()).unwrap().to_owned(), ..definition }
     });
-    read.map_err(|problems| problems.to_string().replace(&*folder.path().to_string_lossy(), "DIR"))
+    read.map_err(|problems| problems.to_string().replace(&*directory.path().to_string_lossy(), "DIR"))
 }
 
 const WHOLE: &str = "\

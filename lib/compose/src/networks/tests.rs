@@ -5,8 +5,8 @@ use roster_model::spec::{EndpointMode, NetworkMode, StackSpec};
 use crate::{Options, load};
 
 fn read(text: &str) -> StackSpec {
-    let folder = tempfile::tempdir().expect("a folder");
-    let file = folder.path().join("compose.yaml");
+    let directory = tempfile::tempdir().expect("a folder");
+    let file = directory.path().join("compose.yaml");
     std::fs::write(&file, text).expect("a file");
     let options = Options { project_name: Some("shop".to_owned()), ..Options::default() };
     let loaded = load(&[file], &options).unwrap_or_else(|problems| panic!("{problems}"));

@@ -142,8 +142,8 @@ impl Extender<'_, '_> {
 
     fn services_of(&mut self, path: &Path, span: Span) -> Option<Vec<Entry>> {
         let source = include::read_named(self.resolver, path, span)?;
-        let folder = path.parent().unwrap_or(Path::new("/"));
-        let documents = self.resolver.parse(source, folder, &self.variables)?;
+        let directory = path.parent().unwrap_or(Path::new("/"));
+        let documents = self.resolver.parse(source, directory, &self.variables)?;
         let (sources, diagnostics) = (&self.resolver.sources, &mut *self.resolver.diagnostics);
         let merged = documents.into_iter().reduce(|base, over| merge(base, over, &[], sources, diagnostics));
         let Some(Value::Mapping(entries)) = merged.map(|merged| merged.value) else { return Some(Vec::new()) };

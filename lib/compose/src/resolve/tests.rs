@@ -123,9 +123,9 @@ fn three_files_and_several_documents_are_merged_in_their_order() {
 
 #[test]
 fn what_cannot_be_merged_is_told_with_both_places() {
-    let said =
+    let output =
         merged(&["services: {a: {deploy: {replicas: 1}}}", "services:\n  a:\n    deploy: 5"]).expect_err("unlike");
-    insta::assert_snapshot!(said, @r#"
+    insta::assert_snapshot!(output, @r#"
     error: "deploy" is a single value here, which cannot be merged with a mapping
      --> 1.yaml:3:13
     3 |     deploy: 5
@@ -136,8 +136,8 @@ fn what_cannot_be_merged_is_told_with_both_places() {
     1 error; nothing was changed
     "#);
     // The merge must not drop an invalid value.
-    let said = merged(&["services: {a: {environment: {A: 1}}}", "services: {a: {environment: [B: 2]}}"]);
-    assert!(said.expect_err("a mapping in a list").contains("1.yaml:1:29"));
+    let output = merged(&["services: {a: {environment: {A: 1}}}", "services: {a: {environment: [B: 2]}}"]);
+    assert!(output.expect_err("a mapping in a list").contains("1.yaml:1:29"));
 }
 
 #[test]

@@ -63,8 +63,8 @@ fn every_form_is_read() {
 
 #[test]
 fn steps_get_what_the_file_gives_them() {
-    let folder = tempfile::tempdir().expect("a folder");
-    std::fs::write(folder.path().join("npmrc"), "geheim").expect("ours");
+    let directory = tempfile::tempdir().expect("a folder");
+    std::fs::write(directory.path().join("npmrc"), "geheim").expect("ours");
     let text = "name: shop\nservices:\n  base: {build: base}\n  cache: {image: 'redis:7'}\n  web:\n    build:\n      \
                 context: .\n      additional_contexts: {base: 'service:base', cache: 'service:cache', docs: ../docs, \
                 tools: 'docker-image://tools:1', lib: 'https://example.com/lib.git'}\n      \
@@ -73,13 +73,13 @@ fn steps_get_what_the_file_gives_them() {
                 token: {environment: TOKEN}\n";
     let options = Options { environment: [("TOKEN".to_owned(), "t".to_owned())].into(), ..Options::default() };
     let mut diagnostics = Diagnostics::default();
-    let read = read(in_folder(folder.path().to_str().expect("text"), text), &options, &mut diagnostics);
+    let read = read(in_folder(directory.path().to_str().expect("text"), text), &options, &mut diagnostics);
     let ((_, images), _) = diagnostics.finish(read).expect("a good file");
     let order = crate::build_spec::in_order(&images.builds).expect("no circle");
     assert_eq!(order.iter().map(|name| name.as_str()).collect::<Vec<_>>(), ["base", "web"]);
     let recipe = &images.builds[order[1]];
     let image = |name: &str| Named::Image(name.to_owned());
-    let docs = folder.path().parent().expect("one").join("docs");
+    let docs = directory.path().parent().expect("one").join("docs");
     let contexts = [
         ("base", Named::Service(order[0].clone())),
         ("cache", image("redis:7")),

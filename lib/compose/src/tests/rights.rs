@@ -61,11 +61,11 @@ fn what_a_container_may_do_is_read_in_every_notation() {
 
 #[test]
 fn a_seccomp_profile_is_embedded_without_white_space() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let file = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).expect("written");
+    let directory = tempfile::tempdir().expect("a folder");
+    let file = |name: &str, text: &str| std::fs::write(directory.path().join(name), text).expect("written");
     file("mine.json", "{\n  \"defaultAction\": \"SCMP_ACT_ALLOW\",\n  \"syscalls\": []\n}\n");
     file("spec.yaml", "name: a\nservices:\n  web: {image: nginx, security_opt: [seccomp=mine.json]}\n");
-    let loaded = load(&[folder.path().join("spec.yaml")], &Options::default()).expect("a good spec");
+    let loaded = load(&[directory.path().join("spec.yaml")], &Options::default()).expect("a good spec");
     let task = loaded.stack.services.into_values().next().expect("one service").task;
     let Seccomp::Profile(profile) = task.rights.seccomp else { panic!("{:?}", task.rights.seccomp) };
     assert!(!profile.contains(char::is_whitespace) && profile.contains("SCMP_ACT_ALLOW"), "{profile}");

@@ -127,13 +127,13 @@ fn what_config_prints_reads_back_as_the_same() {
         ("main/p.json", "{\"defaultAction\": \"SCMP_ACT_ALLOW\"}"),
         ("one/compose.yaml", "services: {one: {image: one, volumes: ['./x:/x']}}"),
     ];
-    let folder = tests::folder(&written);
+    let directory = tests::folder(&written);
     let resolve = |path: &str| {
-        resolve(&[folder.path().join(path)], &Options::default()).unwrap_or_else(|problems| panic!("{problems}"))
+        resolve(&[directory.path().join(path)], &Options::default()).unwrap_or_else(|problems| panic!("{problems}"))
     };
     let first = resolve("main/compose.yaml");
     for text in [serde_saphyr::to_string(&first.document).expect("YAML"), first.document.to_string()] {
-        std::fs::write(folder.path().join("printed.yaml"), &text).expect("written");
+        std::fs::write(directory.path().join("printed.yaml"), &text).expect("written");
         let second = resolve("printed.yaml");
         assert_eq!(second.stack, first.stack, "{text}");
         assert_eq!(second.document, first.document, "{text}");

@@ -49,8 +49,8 @@ fn errors_report_their_line() {
         ("# escape=x\nFROM a", "line 1: escape must be"),
         ("# escape=`\n# escape=`\nFROM a", "line 2: the directive escape appears twice"),
     ] {
-        let said = problem(text);
-        assert!(said.starts_with(expected), "{text:?}: {said}");
+        let output = problem(text);
+        assert!(output.starts_with(expected), "{text:?}: {output}");
     }
 }
 
@@ -73,8 +73,8 @@ fn files_that_expand_too_far_are_refused() {
         (format!("FROM a\n{}", "ENV A=1\n".repeat(20_000)), "line 10001: a Dockerfile may have at most 10000 instr"),
         ("FROM a\n".repeat(2_000), "line 1001: a Dockerfile may have at most 1000 stages"),
     ] {
-        let said = problem(&text);
-        assert!(said.contains(expected), "{expected}: {said}");
+        let output = problem(&text);
+        assert!(output.contains(expected), "{expected}: {output}");
     }
     let graph = Graph::new(parse(&nearly_spent()).unwrap(), Options::default()).unwrap();
     assert!(graph.steps(0, StageState::of_scratch()).is_ok(), "the common part alone is within the limit");

@@ -187,10 +187,10 @@ pub(crate) struct Clients<'a> {
 }
 
 impl<'a> Clients<'a> {
-    pub(crate) fn new(trial: &TestCluster, history: &'a History, dice: &mut Rng) -> Self {
+    pub(crate) fn new(cluster: &TestCluster, history: &'a History, dice: &mut Rng) -> Self {
         Self {
             history,
-            sockets: trial.lab.controllers().map(|host| host.socket()).collect(),
+            sockets: cluster.lab.controllers().map(|host| host.socket()).collect(),
             dice: (0..CLIENTS_PER_KEY * KEYS).map(|_| dice.another()).collect(),
             questions: AtomicUsize::new(0),
             process: AtomicUsize::new(0),

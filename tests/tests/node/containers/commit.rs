@@ -31,8 +31,8 @@ fn what_a_container_wrote_is_in_its_image() {
     cluster.ok(&["exec", "web", "sh", "-c", script]);
     let changes = ["-c", "CMD [\"sleep\", \"inf\"]", "-c", "ENV MODE=demo SAID='two words'", "-c", "WORKDIR /srv"];
     let more = ["-c", "USER www", "-c", "LABEL made.by=us", "-c", "EXPOSE 80", "-m", "a message", "-a", "ann"];
-    let said = cluster.ok(&[&["commit"][..], &changes, &more, &["web.1", "web:fixed"]].concat());
-    assert!(said.starts_with("sha256:") && said.contains(" on vm"), "{said}");
+    let output = cluster.ok(&[&["commit"][..], &changes, &more, &["web.1", "web:fixed"]].concat());
+    assert!(output.starts_with("sha256:") && output.contains(" on vm"), "{output}");
     // The container keeps running.
     assert_eq!(cluster.until_running(1)[0]["restarts"].as_u64(), Some(0));
     assert_eq!(cluster.ok(&["exec", "web", "cat", "/www/only"]), "new\n");
@@ -66,7 +66,7 @@ fn what_a_container_wrote_is_in_its_image() {
     cluster.ok(&["commit", "--no-pause", "o", "web:fixed"]);
     cluster.ok(&["exec", "-u", "0", "o", "sh", "-c", "echo third > /third"]);
     cluster.ok(&["commit", "o", "third"]);
-    let said = cluster.ok(&[
+    let output = cluster.ok(&[
         "apply",
         &cluster
             .spec(
@@ -75,7 +75,7 @@ fn what_a_container_wrote_is_in_its_image() {
             )
             .to_string_lossy(),
     ]);
-    assert!(said.contains("1 up"), "{said}");
+    assert!(output.contains("1 up"), "{output}");
     assert_eq!(
         cluster.ok(&["exec", "l", "sh", "-c", "cat /second /third; ls /srv"]),
         "second\nthird\ndeep\nholes\nsoft\n"
@@ -98,13 +98,13 @@ fn what_cannot_be_is_refused_and_leaves_nothing() {
         (&["commit", "-c", "RUN make", "web.1", "web:x"], "RUN is not one of CMD"),
         (&["commit", "-c", "CMD [x", "web.1", "web:x"], "not valid JSON"),
     ] {
-        let said = cluster.rctl(arguments);
-        assert!(said.code == 1 && said.stderr.contains(words), "{arguments:?}: {said:?}");
+        let output = cluster.rctl(arguments);
+        assert!(output.code == 1 && output.stderr.contains(words), "{arguments:?}: {output:?}");
     }
     // In a layer, this file name would be a whiteout.
     cluster.ok(&["exec", "web", "touch", "/.wh.bin"]);
-    let said = cluster.rctl(&["commit", "web", "web:x"]);
-    assert!(said.code == 1 && said.stderr.contains("cannot be in an image"), "{said:?}");
+    let output = cluster.rctl(&["commit", "web", "web:x"]);
+    assert!(output.code == 1 && output.stderr.contains("cannot be in an image"), "{output:?}");
     assert_eq!(cluster.json(&["image", "ls", "-o", "json"]).len(), before);
     let left = std::fs::read_dir(cluster.path("agent").join("images/staging")).expect("the store's").count();
     assert_eq!(left, 0);
@@ -120,31 +120,31 @@ fn what_cannot_be_is_refused_and_leaves_nothing() {
 
 #[test]
 fn a_committed_image_is_copied_to_a_host_that_lacks_its_base() {
-    let trial = TestCluster::up(3, 1);
+    let test_cluster = TestCluster::up(3, 1);
     for host in ["h1", "h3"] {
-        trial.ok(&["node", "drain", host]);
+        test_cluster.ok(&["node", "drain", host]);
     }
-    trial.apply(&spec("web", "roster-hello", "sleep inf", ""));
-    trial.until_running(1);
-    trial.ok(&["exec", "web", "sh", "-c", "echo here > /here"]);
+    test_cluster.apply(&spec("web", "roster-hello", "sleep inf", ""));
+    test_cluster.until_running(1);
+    test_cluster.ok(&["exec", "web", "sh", "-c", "echo here > /here"]);
     for host in ["h1", "h3"] {
-        trial.ok(&["image", "rm", "roster-hello", "--node", host]);
+        test_cluster.ok(&["image", "rm", "roster-hello", "--node", host]);
     }
-    let said = trial.ok(&["commit", "web", "made"]);
-    assert!(said.contains(" on h1, h2\n") || said.contains(" on h2, h3\n"), "{said}");
+    let output = test_cluster.ok(&["commit", "web", "made"]);
+    assert!(output.contains(" on h1, h2\n") || output.contains(" on h2, h3\n"), "{output}");
 
     // The host that created the image can fail, and a host that lacks the image can still run it.
-    trial.ok(&["rm", "made"]);
-    trial.until_no_traces();
-    trial.kill("h2");
-    trial.until_nodes("Down", &["h2"]);
+    test_cluster.ok(&["rm", "made"]);
+    test_cluster.until_no_traces();
+    test_cluster.kill("h2");
+    test_cluster.until_nodes("Down", &["h2"]);
     for host in ["h1", "h3"] {
-        trial.ok(&["node", "activate", host]);
+        test_cluster.ok(&["node", "activate", host]);
     }
-    trial.apply(&spec("web", "made", "sleep inf", "    deploy: {mode: global}\n"));
-    trial.until_running(2);
+    test_cluster.apply(&spec("web", "made", "sleep inf", "    deploy: {mode: global}\n"));
+    test_cluster.until_running(2);
     for host in ["web.h1", "web.h3"] {
-        assert_eq!(trial.ok(&["exec", host, "cat", "/here"]), "here\n");
+        assert_eq!(test_cluster.ok(&["exec", host, "cat", "/here"]), "here\n");
     }
-    trial.down();
+    test_cluster.down();
 }

@@ -90,8 +90,8 @@ fn what_is_paused_can_be_stopped_replaced_and_killed() {
     cluster.ok(&["scale", "s=2"]);
     let third = named(&first, "s.3")["id"].as_str().expect("an id").to_owned();
     let log = cluster.path("agent").join("logs").join(third).join("0.log");
-    let said = std::fs::read_to_string(log).expect("its log outlives it");
-    assert!(said.trim_end().ends_with("stdout F bye"), "{said}");
+    let output = std::fs::read_to_string(log).expect("its log outlives it");
+    assert!(output.trim_end().ends_with("stdout F bye"), "{output}");
     // When it is replaced by an update, the replacement is not paused.
     cluster.apply(&spec("two").replace("replicas: 3", "replicas: 2"));
     let second = cluster.until_running(2);

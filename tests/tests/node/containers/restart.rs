@@ -73,8 +73,8 @@ fn a_finished_task_can_be_restarted() {
     cluster.apply(&shell("job", "restart: on-failure", "echo done"));
     let first = cluster.tasks().remove(0);
     assert_eq!(first["state"], "Complete", "{first:#}");
-    let said = cluster.ok(&["restart", "job.1"]);
-    assert!(said.contains("Done in "), "{said}");
+    let output = cluster.ok(&["restart", "job.1"]);
+    assert!(output.contains("Done in "), "{output}");
     let second = cluster.tasks().remove(0);
     assert!(second["state"] == "Complete" && second["id"] != first["id"], "{second:#}");
     cluster.ok(&["restart", "job"]);

@@ -132,8 +132,8 @@ fn a_heredoc_script_runs_where_the_run_directory_is_noexec() {
     let given = cluster.path("agent-run").join("builds/given");
     fs::create_dir_all(&given).expect("made");
     mount(Some("tmpfs"), &given, Some("tmpfs"), MsFlags::MS_NOEXEC, Some("size=1m")).expect("root may mount");
-    let said = cluster.rctl(&["build", &context.path().to_string_lossy()]);
+    let output = cluster.rctl(&["build", &context.path().to_string_lossy()]);
     umount2(&given, MntFlags::MNT_DETACH).expect("it was mounted");
-    assert!(said.code == 0 && said.stderr.contains("  42\n"), "{said:?}");
+    assert!(output.code == 0 && output.stderr.contains("  42\n"), "{output:?}");
     cluster.down();
 }

@@ -98,8 +98,8 @@ fn an_image_that_does_not_fit_damages_no_existing_image() {
         &["image", "import", &large.replace("large.tar", "sent/large"), "kept"],
         &["image", "pull", &pulled],
     ] {
-        let said = cluster.rctl(arguments);
-        assert!(said.code == 1 && said.stderr.contains("No space left on device"), "{arguments:?}: {said:?}");
+        let output = cluster.rctl(arguments);
+        assert!(output.code == 1 && output.stderr.contains("No space left on device"), "{arguments:?}: {output:?}");
         assert_eq!(images(), there, "{arguments:?}");
         no_traces(&cluster);
     }
@@ -109,8 +109,8 @@ fn an_image_that_does_not_fit_damages_no_existing_image() {
     let mut file = File::create(&rest).expect("a new file");
     while file.write_all(&[1; 1 << 16]).is_ok() {}
     drop(file);
-    let said = cluster.rctl(&["push", &pushed]);
-    assert!(said.code == 1 && said.stderr.contains("No space left on device"), "{said:?}");
+    let output = cluster.rctl(&["push", &pushed]);
+    assert!(output.code == 1 && output.stderr.contains("No space left on device"), "{output:?}");
     fs::remove_file(rest).expect("there");
     cluster.ok(&["push", &pushed]);
     assert_eq!(images(), there);

@@ -101,8 +101,8 @@ fn repositories_are_built_from_and_added() {
         "ADD --checksum={} {SERVER}app#v1 /one\nADD --chown=7:8 {SERVER}app#main:web /two\nADD --keep-git-dir {SERVER}app /git",
         &first[..12]
     );
-    let said = build(&adds);
-    assert_eq!(said.code, 0, "{said:?}");
+    let printed = build(&adds);
+    assert_eq!(printed.code, 0, "{printed:?}");
     let seen = run("added", "cat /one/web/text /two/text; stat -c ' %u:%g' /two/text; ls -dA /*/.git");
     assert_eq!(seen, "onetwo 7:8\n/git/.git\n");
     // First with unchanged repositories, then after a new commit.
@@ -120,17 +120,17 @@ fn repositories_are_built_from_and_added() {
         (format!("ADD --checksum=0123456789 {SERVER}app /x"), "does not match --checksum"),
         (format!("ADD {SERVER}app#main:../x /x"), "the directory must be inside the repository"),
     ] {
-        let said = build(&text);
-        assert!(said.code == 1 && said.stderr.contains(words), "{text}: {said:?}");
+        let printed = build(&text);
+        assert!(printed.code == 1 && printed.stderr.contains(words), "{text}: {printed:?}");
     }
     // Only the base image names the repository, so an option must allow it.
     assert_eq!(build(&format!("ONBUILD ADD {SERVER}app /x")).code, 0);
     let child = super::folder(&[("Dockerfile", "FROM added\nRUN test -f /x/README\n")]);
-    let said = cluster.rctl(&["build", &child.path().to_string_lossy()]);
-    assert!(said.code == 1 && said.stderr.contains("neither the Dockerfile nor an option names"), "{said:?}");
+    let printed = cluster.rctl(&["build", &child.path().to_string_lossy()]);
+    assert!(printed.code == 1 && printed.stderr.contains("neither the Dockerfile nor an option names"), "{printed:?}");
     built(&cluster, child.path(), &["--build-context", &format!("app={SERVER}app")]);
-    let said = cluster.rctl(&["build", "https://127.0.0.1/app.tar.gz"]);
-    assert!(said.code == 1 && said.stderr.contains("neither a directory nor a git repository"), "{said:?}");
+    let printed = cluster.rctl(&["build", "https://127.0.0.1/app.tar.gz"]);
+    assert!(printed.code == 1 && printed.stderr.contains("neither a directory nor a git repository"), "{printed:?}");
     no_traces(&cluster);
     cluster.down();
 }

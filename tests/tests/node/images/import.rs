@@ -21,8 +21,8 @@ fn files_of_a_container_become_an_image() {
     let path = |name: &str| folder.path().join(name).to_string_lossy().into_owned();
     cluster.ok(&["export", "c", "-o", &path("c.tar")]);
     let changes = ["-c", "CMD [\"cat\", \"/marked\"]", "-c", "ENV A=1", "-m", "as it was"];
-    let said = cluster.ok(&[&["image", "import", &path("c.tar"), "made:1"], &changes[..]].concat());
-    assert!(said.starts_with("imported made:1 on vm1"), "{said}");
+    let output = cluster.ok(&[&["image", "import", &path("c.tar"), "made:1"], &changes[..]].concat());
+    assert!(output.starts_with("imported made:1 on vm1"), "{output}");
     cluster.apply(&format!("name: c\nservices:\n{}{}", service("c", "roster-hello"), service("made", "made:1")));
     cluster.until_running(2);
     let seen = cluster.ok(&["exec", "made", "sh", "-c", "cat /marked; stat -c '%u:%g %h' /again; echo $A"]);
@@ -39,11 +39,11 @@ fn files_of_a_container_become_an_image() {
     assert!(packed.wait().expect("waited").success());
 
     for (file, words) in [("text", "not a usable image"), ("none", "cannot open the archive")] {
-        let said = cluster.rctl(&["image", "import", &path(file), "x"]);
-        assert!(said.code == 1 && said.stderr.contains(words), "{said:?}");
+        let output = cluster.rctl(&["image", "import", &path(file), "x"]);
+        assert!(output.code == 1 && output.stderr.contains(words), "{output:?}");
     }
-    let said = cluster.rctl(&["image", "import", "-c", "RUN make", &path("c.tar"), "x"]);
-    assert!(said.code == 1 && said.stderr.contains("RUN is not one of"), "{said:?}");
+    let output = cluster.rctl(&["image", "import", "-c", "RUN make", &path("c.tar"), "x"]);
+    assert!(output.code == 1 && output.stderr.contains("RUN is not one of"), "{output:?}");
     no_traces(&cluster);
     cluster.down();
 }

@@ -69,9 +69,12 @@ fn the_login_lifts_the_rate_limit_of_a_registry_that_the_dockerfile_names() {
         let mut rctl = cluster.rctl_command(&["build", &context.path().to_string_lossy()]);
         rctl.env("DOCKER_CONFIG", home.path()).output().expect("rctl starts").into()
     };
-    let said = build("FROM trigger\n");
-    assert!(said.code == 1 && said.stderr.contains("429") && said.stderr.contains("no login is sent"), "{said:?}");
-    let said = build(&format!("FROM {registry}/a\nENV A=1\n"));
-    assert_eq!(said.code, 0, "{said:?}");
+    let output = build("FROM trigger\n");
+    assert!(
+        output.code == 1 && output.stderr.contains("429") && output.stderr.contains("no login is sent"),
+        "{output:?}"
+    );
+    let output = build(&format!("FROM {registry}/a\nENV A=1\n"));
+    assert_eq!(output.code, 0, "{output:?}");
     cluster.down();
 }

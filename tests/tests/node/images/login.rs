@@ -86,8 +86,8 @@ fn a_login_opens_the_registry_until_the_logout() {
         let output = command.output().expect("rctl starts");
         (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
     };
-    let says = |code: i32, words: &str, (ended, said): (Option<i32>, String)| {
-        assert!(ended == Some(code) && said.contains(words), "{words}: {ended:?} {said}");
+    let says = |code: i32, words: &str, (ended, text): (Option<i32>, String)| {
+        assert!(ended == Some(code) && text.contains(words), "{words}: {ended:?} {text}");
     };
     let (name, context) = (format!("{REGISTRY}/shop:1"), home.join("shop").display().to_string());
     let login = ["login", "--username", "ann", "--password-stdin", REGISTRY];

@@ -21,14 +21,14 @@ pub(super) const REGISTRY: &str = "127.0.0.1:5000";
 pub(super) struct Registry(Child);
 
 impl Registry {
-    pub(super) fn start(cluster: &Cluster, folder: &Path) -> Self {
-        Self::start_with(cluster, folder, "")
+    pub(super) fn start(cluster: &Cluster, directory: &Path) -> Self {
+        Self::start_with(cluster, directory, "")
     }
 
     /// `more` is appended to the registry's configuration.
-    pub(super) fn start_with(cluster: &Cluster, folder: &Path, more: &str) -> Self {
-        let config = folder.join("registry.yml");
-        let data = folder.join("registry");
+    pub(super) fn start_with(cluster: &Cluster, directory: &Path, more: &str) -> Self {
+        let config = directory.join("registry.yml");
+        let data = directory.join("registry");
         let text = format!(
             "version: 0.1\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: '{REGISTRY}'}}\n{more}",
             data.display()
@@ -51,8 +51,8 @@ impl Drop for Registry {
 #[test]
 fn what_was_pushed_is_found() {
     let cluster = Cluster::start();
-    let folder = tempfile::tempdir().expect("a folder");
-    let _registry = Registry::start(&cluster, folder.path());
+    let directory = tempfile::tempdir().expect("a folder");
+    let _registry = Registry::start(&cluster, directory.path());
     for name in ["team/shop", "workshop", "web"] {
         let name = format!("{REGISTRY}/{name}:1");
         cluster.ok(&["image", "tag", "roster-hello", &name]);
@@ -134,8 +134,8 @@ fn apply_uses_the_login_when_anonymous_pulls_are_over_the_limit() {
         ));
         let mut apply = cluster.rctl_command(&["apply", "--timeout=60s", &spec.to_string_lossy()]);
         let applied = apply.env("DOCKER_CONFIG", home.path()).output().expect("rctl starts");
-        let said = String::from_utf8_lossy(&applied.stderr);
-        assert!(applied.status.success() && said.contains("with your login") == takes_login, "{applied:?}");
+        let output = String::from_utf8_lossy(&applied.stderr);
+        assert!(applied.status.success() && output.contains("with your login") == takes_login, "{applied:?}");
     }
     cluster.down();
 }
@@ -156,9 +156,9 @@ fn retries_of_a_failing_registry_are_reported() {
     cluster.ok(&["image", "tag", "roster-hello", NAME]);
     let outlasts = |times, arguments: &[&str]| {
         failures.store(times, Ordering::Relaxed);
-        let said = cluster.rctl(arguments);
-        assert!(said.code == 0 && said.stderr.contains("502 Bad Gateway; trying again in 1 s"), "{said:?}");
-        said.stdout
+        let output = cluster.rctl(arguments);
+        assert!(output.code == 0 && output.stderr.contains("502 Bad Gateway; trying again in 1 s"), "{output:?}");
+        output.stdout
     };
     let pushed = outlasts(7, &["push", NAME]);
     assert_eq!(outlasts(1, &["image", "pull", NAME]), format!("pulled {NAME} on vm1\n"), "without its other names");

@@ -61,9 +61,10 @@ RUN --mount=type=ssh,id=deploy,uid=7,target=/agent /usr/bin/ssh-add -l && ! /usr
         let text = "FROM roster-hello\nRUN --mount=type=ssh,id=deploy,required true\n";
         fs::write(folder.path().join("Dockerfile"), text).expect("written");
         let path = folder.path().to_string_lossy().into_owned();
-        let said = cluster.rctl_command(&[&["build", &path], arguments].concat()).env_remove("SSH_AUTH_SOCK").output();
-        let said = String::from_utf8_lossy(&said.expect("rctl").stderr).into_owned();
-        assert!(said.contains(words), "{arguments:?}: {said}");
+        let output =
+            cluster.rctl_command(&[&["build", &path], arguments].concat()).env_remove("SSH_AUTH_SOCK").output();
+        let output = String::from_utf8_lossy(&output.expect("rctl").stderr).into_owned();
+        assert!(output.contains(words), "{arguments:?}: {output}");
     }
     cluster.down();
 }

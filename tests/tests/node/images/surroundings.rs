@@ -36,8 +36,8 @@ fn names_hosts_limits_and_networks_are_given_by_flags() {
     cluster.until_running(1);
     assert_eq!(cluster.ok(&["exec", "s", "sh", "-c", FOUND]), "10.0.0.5\tdb\n77\n32\n1\ngeheim\nb\nb\ntool\nbase\n");
 
-    let said = built(&cluster, base.path(), &["-t", "x:y", "--build-arg", "NOPE=1", "--progress=plain"]);
-    assert!(said.starts_with("warning: ") && said.contains("Dockerfile has no ARG NOPE\n"), "{said}");
+    let output = built(&cluster, base.path(), &["-t", "x:y", "--build-arg", "NOPE=1", "--progress=plain"]);
+    assert!(output.starts_with("warning: ") && output.contains("Dockerfile has no ARG NOPE\n"), "{output}");
     let refused = cluster.rctl(&["build", &base.path().to_string_lossy(), "--no-cache", "-t", "a:b:c"]);
     assert!(
         refused.code == 1 && refused.stderr.starts_with("error: cannot build: \"a:b:c\" does not name"),

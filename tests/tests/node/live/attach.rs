@@ -70,9 +70,9 @@ fn an_open_input_is_fed_and_stays_open() {
         let mut child = Running::start(command.stdin(Stdio::piped()).stdout(Stdio::piped()));
         let mut input = child.0.stdin.take().expect("a pipe");
         writeln!(input, "{word}").expect("it reads");
-        let mut said = vec![0; word.len() + 1];
-        child.0.stdout.as_mut().expect("a pipe").read_exact(&mut said).expect("the echo");
-        assert_eq!(said, format!("{word}\n").as_bytes());
+        let mut text = vec![0; word.len() + 1];
+        child.0.stdout.as_mut().expect("a pipe").read_exact(&mut text).expect("the echo");
+        assert_eq!(text, format!("{word}\n").as_bytes());
         // Neither the end of the input nor rctl's exit terminates the program.
         drop(input);
         child.0.kill().expect("SIGKILL");
@@ -119,9 +119,9 @@ fn a_client_can_leave_a_paused_container() {
     // As timeout(1) would.
     kill(Pid::from_raw(watcher.0.id().cast_signed()), Signal::SIGTERM).expect("our child");
     assert_eq!(watcher.code(), Some(1));
-    let mut said = String::new();
-    watcher.0.stderr.take().expect("a pipe").read_to_string(&mut said).expect("text");
-    assert!(said.contains("the container is paused"), "{said}");
+    let mut text = String::new();
+    watcher.0.stderr.take().expect("a pipe").read_to_string(&mut text).expect("text");
+    assert!(text.contains("the container is paused"), "{text}");
     let refused = cluster.rctl(&["attach", "s"]);
     assert!(refused.code == 1 && refused.stderr.contains("the container is paused"), "{refused:?}");
     // The signal was not left pending for the container.
@@ -152,9 +152,9 @@ fn a_client_that_does_not_read_blocks_the_container_only_briefly() {
     wait::until("the program to go on", || if age() != last { Ok(()) } else { Err(age()) });
     let rest = std::thread::spawn(move || std::io::copy(&mut output, &mut std::io::sink()));
     assert_eq!(child.code(), Some(1));
-    let mut said = String::new();
-    child.0.stderr.take().expect("a pipe").read_to_string(&mut said).expect("text");
-    assert!(said.contains("read too slowly"), "{said}");
+    let mut text = String::new();
+    child.0.stderr.take().expect("a pipe").read_to_string(&mut text).expect("text");
+    assert!(text.contains("read too slowly"), "{text}");
     rest.join().expect("a thread").expect("the rest");
     cluster.down();
 }

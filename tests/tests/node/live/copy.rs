@@ -24,9 +24,9 @@ fn cp(cluster: &Cluster, from: &str, to: &str) {
 
 #[track_caller]
 fn refused(cluster: &Cluster, from: &str, to: &str, words: &str) {
-    let said = cluster.rctl(&["cp", from, to]);
-    assert_eq!(said.code, 1, "cp {from} {to}: {said:?}");
-    assert!(said.stderr.contains(words), "cp {from} {to}: {said:?}");
+    let printed = cluster.rctl(&["cp", from, to]);
+    assert_eq!(printed.code, 1, "cp {from} {to}: {printed:?}");
+    assert!(printed.stderr.contains(words), "cp {from} {to}: {printed:?}");
 }
 
 #[test]
@@ -125,18 +125,18 @@ fn a_failed_copy_is_reported_and_leaves_no_partial_files() {
         let output = child.wait_with_output().expect("rctl ends");
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
     };
-    let (code, said) = put(&[b'x'; 4096]);
-    assert!(code == Some(1) && said.contains("not a tar archive"), "{said}");
+    let (code, printed) = put(&[b'x'; 4096]);
+    assert!(code == Some(1) && printed.contains("not a tar archive"), "{printed}");
     let tar = |arguments: &[&str]| {
         Command::new("tar").arg("-C").arg(here.path()).args(arguments).output().expect("tar").stdout
     };
-    let (code, said) = put(&tar(&["-c", "file"])[..700]);
-    assert!(code == Some(1) && said.contains("ends too early"), "{said}");
-    let (code, said) = put(&tar(&["-P", "-c", "--transform", "s,file,../../../escaped,", "file"]));
-    assert!(code == Some(1) && said.contains("escapes its directory"), "{said}");
+    let (code, printed) = put(&tar(&["-c", "file"])[..700]);
+    assert!(code == Some(1) && printed.contains("ends too early"), "{printed}");
+    let (code, printed) = put(&tar(&["-P", "-c", "--transform", "s,file,../../../escaped,", "file"]));
+    assert!(code == Some(1) && printed.contains("escapes its directory"), "{printed}");
     // An absolute name is taken as relative to the destination, as with tar.
-    let (code, said) = put(&tar(&["-P", "-c", "--transform", "s,file,/absolute,", "file"]));
-    assert_eq!(code, Some(0), "{said}");
+    let (code, printed) = put(&tar(&["-P", "-c", "--transform", "s,file,/absolute,", "file"]));
+    assert_eq!(code, Some(0), "{printed}");
     let found = cluster.rctl(&["exec", "web", "ls", "/escaped", "/absolute", "/tmp/absolute"]);
     assert_eq!((found.code, found.stdout.as_str()), (1, "/tmp/absolute\n"));
     cluster.down();

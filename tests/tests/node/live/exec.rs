@@ -28,12 +28,12 @@ fn a_program_runs_in_the_container_and_its_exit_code_is_returned() {
     let cluster = started(2);
     let exec = |arguments: &[&str]| cluster.rctl(&[&["exec"], arguments].concat());
 
-    let said = exec(&["web.2", "sh", "-c", "echo out; echo err >&2; hostname; exit 7"]);
-    assert_eq!((said.code, said.stdout.as_str(), said.stderr.as_str()), (7, "out\nweb-2\n", "err\n"));
+    let printed = exec(&["web.2", "sh", "-c", "echo out; echo err >&2; hostname; exit 7"]);
+    assert_eq!((printed.code, printed.stdout.as_str(), printed.stderr.as_str()), (7, "out\nweb-2\n", "err\n"));
     // A service name selects the first replica, and rctl reports that; `--` changes nothing.
-    let said = exec(&["web", "--", "hostname"]);
-    assert_eq!((said.code, said.stdout.as_str()), (0, "web-1\n"));
-    assert_eq!(said.stderr, "using web.1, the first of 2 replicas\n");
+    let printed = exec(&["web", "--", "hostname"]);
+    assert_eq!((printed.code, printed.stdout.as_str()), (0, "web-1\n"));
+    assert_eq!(printed.stderr, "using web.1, the first of 2 replicas\n");
     let id = cluster.tasks()[0]["id"].as_str().expect("an id").to_owned();
     assert_eq!(exec(&[&id, "hostname"]).code, 0);
 
@@ -44,31 +44,37 @@ fn a_program_runs_in_the_container_and_its_exit_code_is_returned() {
         ("no-such-program", 127, "executable file not found in PATH=/bin"),
         ("/etc/passwd", 126, "permission denied"),
     ] {
-        let said = exec(&["web.1", command]);
-        assert_eq!((said.code, said.stdout.as_str()), (code, ""), "{command}: {said:?}");
-        assert!(said.stderr.contains(words) && said.stderr.is_empty() == words.is_empty(), "{command}: {said:?}");
+        let printed = exec(&["web.1", command]);
+        assert_eq!((printed.code, printed.stdout.as_str()), (code, ""), "{command}: {printed:?}");
+        assert!(
+            printed.stderr.contains(words) && printed.stderr.is_empty() == words.is_empty(),
+            "{command}: {printed:?}"
+        );
     }
     assert_eq!(exec(&["web.1", "sh", "-c", "kill -KILL $$"]).code, 137);
     assert_eq!(exec(&["web.1", "sh", "-c", "kill -TERM $$"]).code, 143);
 
     // The container's environment, user and confinement apply, unless flags override them.
-    let said = exec(&[
+    let printed = exec(&[
         "web.1",
         "sh",
         "-c",
         "echo $KEPT $CHANGED $ROSTER_TASK_NAME; id -u; pwd; grep CapEff /proc/self/status",
     ]);
-    assert_eq!(said.stdout, "yes before web.1\n0\n/\nCapEff:\t00000000a80425fb\n");
+    assert_eq!(printed.stdout, "yes before web.1\n0\n/\nCapEff:\t00000000a80425fb\n");
     let told = ["-e", "CHANGED=after", "-e", "NO_COLOR", "-e", "ABSENT_HERE", "-u", "www", "-w", "/tmp"];
     let script = "echo $KEPT $CHANGED $NO_COLOR ${ABSENT_HERE-unset} $HOME; id -u; id -g; pwd; echo seen > /dev/stderr";
-    let said = exec(&[&told[..], &["web.1", "sh", "-c", script]].concat());
-    assert_eq!((said.stdout.as_str(), said.stderr.as_str()), ("yes after 1 unset /www\n33\n33\n/tmp\n", "seen\n"));
-    let said = exec(&["--privileged", "web.1", "grep", "-E", "CapEff|Seccomp:|NoNewPrivs", "/proc/self/status"]);
+    let printed = exec(&[&told[..], &["web.1", "sh", "-c", script]].concat());
+    assert_eq!(
+        (printed.stdout.as_str(), printed.stderr.as_str()),
+        ("yes after 1 unset /www\n33\n33\n/tmp\n", "seen\n")
+    );
+    let printed = exec(&["--privileged", "web.1", "grep", "-E", "CapEff|Seccomp:|NoNewPrivs", "/proc/self/status"]);
     let all = fs::read_to_string("/proc/self/status").expect("our own");
     let effective = all.lines().find(|line| line.starts_with("CapEff")).expect("capabilities");
-    assert_eq!(said.stdout, format!("{effective}\nNoNewPrivs:\t0\nSeccomp:\t0\n"));
-    let said = exec(&["web.1", "cat", "/proc/self/cgroup"]);
-    assert!(said.stdout.contains("live-"), "a cgroup of its own: {said:?}");
+    assert_eq!(printed.stdout, format!("{effective}\nNoNewPrivs:\t0\nSeccomp:\t0\n"));
+    let printed = exec(&["web.1", "cat", "/proc/self/cgroup"]);
+    assert!(printed.stdout.contains("live-"), "a cgroup of its own: {printed:?}");
 
     // Standard input is not connected unless requested.
     let mut command = cluster.rctl_command(&["exec", "web.1", "cat"]);
@@ -82,9 +88,9 @@ fn a_program_runs_in_the_container_and_its_exit_code_is_returned() {
 fn invalid_requests_are_refused_with_the_reason() {
     let cluster = started(1);
     let refused = |arguments: &[&str], words: &str| {
-        let said = cluster.rctl(&[&["exec"], arguments].concat());
-        assert_eq!((said.code, said.stdout.as_str()), (1, ""), "{arguments:?}: {said:?}");
-        assert!(said.stderr.contains(words), "{arguments:?}: {said:?}");
+        let printed = cluster.rctl(&[&["exec"], arguments].concat());
+        assert_eq!((printed.code, printed.stdout.as_str()), (1, ""), "{arguments:?}: {printed:?}");
+        assert!(printed.stderr.contains(words), "{arguments:?}: {printed:?}");
     };
     refused(&["wep", "true"], "there is no service \"wep\": did you mean \"web\"?");
     refused(&["web.7", "true"], "there is no task \"web.7\"");
@@ -108,14 +114,17 @@ fn tasks_that_do_not_run_say_why() {
         if tasks.iter().any(|task| task["state"] == "Failed") { Ok(()) } else { Err(tasks) }
     });
     for target in ["job", "job.1"] {
-        let said = cluster.rctl(&["exec", target, "true"]);
-        assert_eq!(said.code, 1);
-        assert!(said.stderr.contains("is Failed: exited with code 3"), "{said:?}");
+        let printed = cluster.rctl(&["exec", target, "true"]);
+        assert_eq!(printed.code, 1);
+        assert!(printed.stderr.contains("is Failed: exited with code 3"), "{printed:?}");
     }
     // A paused container is refused without blocking.
     cluster.ok(&["pause", "web"]);
-    let said = cluster.rctl(&["exec", "web", "true"]);
-    assert!(said.code == 1 && said.stderr.contains("the container is paused: `rctl unpause` it first"), "{said:?}");
+    let printed = cluster.rctl(&["exec", "web", "true"]);
+    assert!(
+        printed.code == 1 && printed.stderr.contains("the container is paused: `rctl unpause` it first"),
+        "{printed:?}"
+    );
     cluster.ok(&["unpause", "web"]);
     assert_eq!(cluster.rctl(&["exec", "web", "true"]).code, 0);
 
@@ -123,13 +132,13 @@ fn tasks_that_do_not_run_say_why() {
     let mut cluster = cluster;
     cluster.kill_agent();
     wait::until("the session's end", || {
-        let said = cluster.rctl(&["exec", "web", "true"]);
-        if said.code == 1 && said.stderr.contains("node vm1 has no session") { Ok(()) } else { Err(said) }
+        let printed = cluster.rctl(&["exec", "web", "true"]);
+        if printed.code == 1 && printed.stderr.contains("node vm1 has no session") { Ok(()) } else { Err(printed) }
     });
     cluster.start_agent();
     wait::until("the agent to be back", || {
-        let said = cluster.rctl(&["exec", "web", "echo", "back"]);
-        if said.stdout == "back\n" { Ok(()) } else { Err(said) }
+        let printed = cluster.rctl(&["exec", "web", "echo", "back"]);
+        if printed.stdout == "back\n" { Ok(()) } else { Err(printed) }
     });
     cluster.down();
 }
@@ -272,8 +281,8 @@ fn a_killed_client_leaves_no_process() {
 
     // A program that exits normally may leave processes behind, as with Docker. They move to the container's cgroup.
     wait::until("a program that leaves another one", || {
-        let said = cluster.rctl(&["exec", "web", "sh", "-c", "sleep 1007 & echo left"]);
-        if (said.code, said.stdout.as_str()) == (0, "left\n") { Ok(()) } else { Err(said) }
+        let printed = cluster.rctl(&["exec", "web", "sh", "-c", "sleep 1007 & echo left"]);
+        if (printed.code, printed.stdout.as_str()) == (0, "left\n") { Ok(()) } else { Err(printed) }
     });
     until_inside(&cluster, "what it left", |found| found.contains("sleep 1007"));
     let groups =
@@ -296,9 +305,9 @@ fn a_killed_client_leaves_no_zombie() {
         until_inside(&cluster, "all of it", |found| (1020..=1022).all(|n| found.contains(&format!("sleep {n}"))));
         child.0.kill().expect("SIGKILL");
         wait::until("nothing to be left", || {
-            let said = cluster.rctl(&["exec", "web", "sh", "-c", "cat /proc/[0-9]*/stat"]);
-            let left = said.stdout.lines().any(|line| line.contains(") Z ") || line.contains("(sleep) S 1 "));
-            if said.code == 0 && !left { Ok(()) } else { Err(said) }
+            let printed = cluster.rctl(&["exec", "web", "sh", "-c", "cat /proc/[0-9]*/stat"]);
+            let left = printed.stdout.lines().any(|line| line.contains(") Z ") || line.contains("(sleep) S 1 "));
+            if printed.code == 0 && !left { Ok(()) } else { Err(printed) }
         });
     }
     cluster.down();
@@ -308,10 +317,10 @@ fn a_killed_client_leaves_no_zombie() {
 fn nothing_that_was_written_is_lost_at_the_end() {
     let cluster = started(1);
     for round in 0..20 {
-        let said = cluster.rctl(&["exec", "web", "sh", "-c", "seq 1 5000; seq 1 100 >&2; kill -9 $$"]);
+        let printed = cluster.rctl(&["exec", "web", "sh", "-c", "seq 1 5000; seq 1 100 >&2; kill -9 $$"]);
         let last = |text: &str| text.lines().last().map(str::to_owned);
-        assert_eq!(said.code, 137, "round {round}");
-        assert_eq!((last(&said.stdout), last(&said.stderr)), (Some("5000".to_owned()), Some("100".to_owned())));
+        assert_eq!(printed.code, 137, "round {round}");
+        assert_eq!((last(&printed.stdout), last(&printed.stderr)), (Some("5000".to_owned()), Some("100".to_owned())));
     }
     // When the container stops, the program is killed and rctl returns its exit code.
     let mut child = Running::quiet(cluster.rctl_command(&["exec", "web", "sleep", "1008"]));
@@ -328,29 +337,33 @@ fn a_detached_program_keeps_running_without_rctl() {
     let exec = |arguments: &[&str]| cluster.rctl(&[&["exec", "-d"], arguments].concat());
     let until_said = |file: &str, words: &str| {
         wait::until(file, || {
-            let said = cluster.rctl(&["exec", "web", "cat", file]);
-            if said.stdout == words { Ok(()) } else { Err(said) }
+            let printed = cluster.rctl(&["exec", "web", "cat", file]);
+            if printed.stdout == words { Ok(()) } else { Err(printed) }
         });
     };
     // More output than a pipe or a terminal buffers, with and without a terminal.
     let script =
         "[ -t 1 ] && echo terminal > $0 || echo none > $0; seq 1 200000 && echo x >&2 && echo over >> $0; sleep $1";
-    let said = exec(&["web.1", "sh", "-c", script, "/tmp/without", "1016"]);
-    assert_eq!((said.code, said.stdout.as_str(), said.stderr.as_str()), (0, "", ""));
-    let said = exec(&["-t", "web.1", "sh", "-c", script, "/tmp/with", "1017"]);
-    assert_eq!((said.code, said.stdout.as_str(), said.stderr.as_str()), (0, "", ""));
+    let printed = exec(&["web.1", "sh", "-c", script, "/tmp/without", "1016"]);
+    assert_eq!((printed.code, printed.stdout.as_str(), printed.stderr.as_str()), (0, "", ""));
+    let printed = exec(&["-t", "web.1", "sh", "-c", script, "/tmp/with", "1017"]);
+    assert_eq!((printed.code, printed.stdout.as_str(), printed.stderr.as_str()), (0, "", ""));
     until_said("/tmp/without", "none\nover\n");
     until_said("/tmp/with", "terminal\nover\n");
     until_inside(&cluster, "both", |found| found.contains("sleep 1016") && found.contains("sleep 1017"));
 
     // A failure to start is reported.
-    let said = exec(&["web.1", "/no/such/program"]);
-    assert!(said.code == 127 && said.stderr.contains("no such program"), "{said:?}");
-    let said = exec(&["-it", "web.1", "sh", "-c", "sleep 1018"]);
-    assert_eq!((said.code, said.stdout.as_str(), said.stderr.as_str()), (0, "", ""), "as people write it for docker");
+    let printed = exec(&["web.1", "/no/such/program"]);
+    assert!(printed.code == 127 && printed.stderr.contains("no such program"), "{printed:?}");
+    let printed = exec(&["-it", "web.1", "sh", "-c", "sleep 1018"]);
+    assert_eq!(
+        (printed.code, printed.stdout.as_str(), printed.stderr.as_str()),
+        (0, "", ""),
+        "as people write it for docker"
+    );
     until_inside(&cluster, "the third", |found| found.contains("sleep 1018"));
-    let said = cluster.rctl(&["exec", "--detach-keys", "strg-p", "web.1", "cat"]);
-    assert!(said.code == 1 && said.stderr.contains("is not a valid key"), "{said:?}");
+    let printed = cluster.rctl(&["exec", "--detach-keys", "strg-p", "web.1", "cat"]);
+    assert!(printed.code == 1 && printed.stderr.contains("is not a valid key"), "{printed:?}");
     cluster.ok(&["rm", "live"]);
     cluster.until_no_traces();
     cluster.down();

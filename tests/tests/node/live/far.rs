@@ -12,17 +12,17 @@ use super::{Running, sleepers};
 
 #[test]
 fn a_program_runs_by_way_of_a_follower_and_not_for_a_viewer() {
-    let trial = TestCluster::up(3, 3);
-    trial.apply(&sleepers(3));
-    trial.until_running(3);
-    let leader = trial.leader();
+    let cluster = TestCluster::up(3, 3);
+    cluster.apply(&sleepers(3));
+    cluster.until_running(3);
+    let leader = cluster.leader();
     let follower = ["h1", "h2", "h3"].into_iter().find(|name| *name != leader).expect("one of three leads");
     for task in ["web.1", "web.2", "web.3"] {
-        let said = trial.on(follower).rctl(&["exec", task, "sh", "-c", "hostname; exit 5"]);
-        assert_eq!((said.code, said.stdout), (5, format!("{}\n", task.replace('.', "-"))), "{}", said.stderr);
+        let text = cluster.on(follower).rctl(&["exec", task, "sh", "-c", "hostname; exit 5"]);
+        assert_eq!((text.code, text.stdout), (5, format!("{}\n", task.replace('.', "-"))), "{}", text.stderr);
     }
     // Full duplex, through two controllers.
-    let mut command = trial.on(follower).rctl_command(&["exec", "-i", "web.2", "cat"]);
+    let mut command = cluster.on(follower).rctl_command(&["exec", "-i", "web.2", "cat"]);
     let mut child = Running::start(command.stdin(Stdio::piped()).stdout(Stdio::piped()));
     let mut input = child.0.stdin.take().expect("a pipe");
     let output = child.0.stdout.take().expect("a pipe");
@@ -36,36 +36,36 @@ fn a_program_runs_by_way_of_a_follower_and_not_for_a_viewer() {
     // Many unread streams through the same follower do not block other calls.
     let stuck: Vec<Running> = (0..12)
         .map(|_| {
-            let mut command = trial.on(follower).rctl_command(&["exec", "web.1", "yes"]);
+            let mut command = cluster.on(follower).rctl_command(&["exec", "web.1", "yes"]);
             Running::start(command.stdout(Stdio::piped()))
         })
         .collect();
     for _ in 0..3 {
-        assert_eq!(trial.on(follower).rctl(&["exec", "web.1", "true"]).code, 0);
+        assert_eq!(cluster.on(follower).rctl(&["exec", "web.1", "true"]).code, 0);
     }
-    assert_eq!(trial.nodes("Ready").len(), 3);
+    assert_eq!(cluster.nodes("Ready").len(), 3);
     drop(stuck);
 
-    let folder = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a folder");
     for (role, code) in [("viewer", 1), ("operator", 0)] {
-        let file = folder.path().join(format!("{role}.json"));
-        trial.ok(&["user", "add", role, "--role", role, "--out", &file.to_string_lossy()]);
-        let said = wait::until("an answer", || {
+        let file = directory.path().join(format!("{role}.json"));
+        cluster.ok(&["user", "add", role, "--role", role, "--out", &file.to_string_lossy()]);
+        let text = wait::until("an answer", || {
             // Use TLS from a host other than the leader's; the local socket would give every caller admin access.
             let arguments = ["--credentials", &file.to_string_lossy(), "exec", "web.1", "echo", "in"];
-            let mut command = trial.on(follower).rctl_command(&arguments);
-            let said = Output::from(command.env_remove("ROSTER_ENDPOINT").output().expect("rctl starts"));
-            if said.stderr.contains("temporarily unavailable") { Err(said) } else { Ok(said) }
+            let mut command = cluster.on(follower).rctl_command(&arguments);
+            let text = Output::from(command.env_remove("ROSTER_ENDPOINT").output().expect("rctl starts"));
+            if text.stderr.contains("temporarily unavailable") { Err(text) } else { Ok(text) }
         });
-        assert_eq!(said.code, code, "{said:?}");
+        assert_eq!(text.code, code, "{text:?}");
         match role {
-            "viewer" => assert!(said.stderr.contains("operator"), "{said:?}"),
-            _ => assert_eq!(said.stdout, "in\n"),
+            "viewer" => assert!(text.stderr.contains("operator"), "{text:?}"),
+            _ => assert_eq!(text.stdout, "in\n"),
         }
     }
 
     // The leader is killed: sessions that ran through it end, and rctl reports that.
-    let mut command = trial.on(follower).rctl_command(&["exec", "web.3", "sleep", "1009"]);
+    let mut command = cluster.on(follower).rctl_command(&["exec", "web.3", "sleep", "1009"]);
     let mut child = Running::start(command.stderr(Stdio::piped()));
     wait::until("sleep to run", || {
         let runs = std::fs::read_dir("/proc")
@@ -74,7 +74,7 @@ fn a_program_runs_by_way_of_a_follower_and_not_for_a_viewer() {
             .any(|entry| std::fs::read(entry.path().join("cmdline")).unwrap_or_default() == b"sleep\x001009\0");
         if runs { Ok(()) } else { Err("not yet") }
     });
-    trial.kill(&leader);
+    cluster.kill(&leader);
     assert_eq!(child.code(), Some(1));
-    trial.down();
+    cluster.down();
 }

@@ -55,10 +55,10 @@ fn a_one_off_task_runs_once_and_its_exit_code_is_returned() {
     let cluster = started();
     let script = "echo $KEPT $CHANGED $ROSTER_SERVICE; id -u; pwd; echo err >&2; exit 7";
     let told = ["--rm", "-e", "CHANGED=after", "-u", "www", "-w", "/tmp", "web", "sh", "-c", script];
-    let said = run(&cluster, &told);
-    assert_eq!((said.code, said.stderr.as_str()), (7, "err\n"), "{said:?}");
-    let mut lines = said.stdout.lines();
-    assert!(lines.next().is_some_and(|line| line.starts_with("yes after web-run-")), "{said:?}");
+    let output = run(&cluster, &told);
+    assert_eq!((output.code, output.stderr.as_str()), (7, "err\n"), "{output:?}");
+    let mut lines = output.stdout.lines();
+    assert!(lines.next().is_some_and(|line| line.starts_with("yes after web-run-")), "{output:?}");
     assert_eq!(lines.collect::<Vec<_>>(), ["33", "/tmp"]);
     assert_eq!(one_offs(&cluster), Vec::<Value>::new(), "forgotten when rctl says so");
 
@@ -69,17 +69,17 @@ fn a_one_off_task_runs_once_and_its_exit_code_is_returned() {
         ("no-such-program", 127, "executable file not found in PATH=/bin"),
         ("/etc/passwd", 126, "permission denied"),
     ] {
-        let said = run(&cluster, &["--rm", "web", command]);
-        assert_eq!((said.code, said.stdout.as_str()), (code, ""), "{command}: {said:?}");
-        assert!(said.stderr.contains(words) && said.stderr.is_empty() == words.is_empty(), "{command}: {said:?}");
+        let output = run(&cluster, &["--rm", "web", command]);
+        assert_eq!((output.code, output.stdout.as_str()), (code, ""), "{command}: {output:?}");
+        assert!(output.stderr.contains(words) && output.stderr.is_empty() == words.is_empty(), "{command}: {output:?}");
     }
     assert_eq!(run(&cluster, &["--rm", "web", "sh", "-c", "kill -KILL $$"]).code, 137);
     assert_eq!(run(&cluster, &["--rm", "--entrypoint", "echo 'one two'", "web"]).stdout, "one two\n");
     assert_eq!(run(&cluster, &["--rm", "--entrypoint", "echo", "web", "three"]).stdout, "three\n");
 
     // Without --rm the task stays in its final state, is never restarted, and `apply` ignores it.
-    let said = run(&cluster, &["--name", "job", "web", "sh", "-c", "echo done; exit 3"]);
-    assert_eq!((said.code, said.stdout.as_str()), (3, "done\n"), "{said:?}");
+    let output = run(&cluster, &["--name", "job", "web", "sh", "-c", "echo done; exit 3"]);
+    assert_eq!((output.code, output.stdout.as_str()), (3, "done\n"), "{output:?}");
     let task = until_one(&cluster, "its end", |task| task["state"] == "Failed");
     assert_eq!((task["service"].as_str(), task["restarts"].as_u64()), (Some("job"), Some(0)), "{task:#}");
     assert_eq!(cluster.ok(&["logs", "job.1"]).trim_end(), "done");
@@ -101,8 +101,8 @@ fn a_one_off_task_runs_once_and_its_exit_code_is_returned() {
         (&["run", "--entrypoint", "'x", "web"], "never closed"),
         (&["run", "--name", "No", "web"], "is not allowed"),
     ] {
-        let said = cluster.rctl(arguments);
-        assert!(said.code == 1 && said.stderr.contains(words), "{arguments:?}: {said:?}");
+        let output = cluster.rctl(arguments);
+        assert!(output.code == 1 && output.stderr.contains(words), "{arguments:?}: {output:?}");
     }
     cluster.ok(&["rm", "job"]);
     until_none(&cluster);
@@ -121,11 +121,14 @@ fn a_one_off_task_runs_once_and_its_exit_code_is_returned() {
     attached.0.stdout.take().expect("a pipe").read_to_string(&mut shown).expect("text");
     assert!(shown.contains("got words") && attached.code() == Some(0), "{shown}");
     for command in ["/no/such/program", "no-such-program"] {
-        let said = run(&cluster, &["-d", "--rm", "web", command]);
-        assert!(said.code == 127 && said.stdout.is_empty() && said.stderr.contains("no such program"), "{said:?}");
+        let output = run(&cluster, &["-d", "--rm", "web", command]);
+        assert!(
+            output.code == 127 && output.stdout.is_empty() && output.stderr.contains("no such program"),
+            "{output:?}"
+        );
     }
-    let said = run(&cluster, &["-d", "--rm", "web", "false"]);
-    assert!(said.code == 0 && said.stdout.starts_with("shop/web-run-"), "it began: {said:?}");
+    let output = run(&cluster, &["-d", "--rm", "web", "false"]);
+    assert!(output.code == 0 && output.stdout.starts_with("shop/web-run-"), "it began: {output:?}");
     cluster.ok(&["rm", "shop"]);
     assert!(cluster.tasks().is_empty());
     cluster.down();
@@ -137,21 +140,21 @@ fn no_output_or_input_is_lost() {
     // Repeatedly run a program that exits immediately.
     for round in 0..25 {
         let word = format!("round {round}");
-        let said = run(&cluster, &["--rm", "web", "echo", &word]);
-        assert_eq!((said.code, said.stdout), (0, format!("{word}\n")), "{}", said.stderr);
+        let output = run(&cluster, &["--rm", "web", "echo", &word]);
+        assert_eq!((output.code, output.stdout), (0, format!("{word}\n")), "{}", output.stderr);
     }
-    let said = run(&cluster, &["--rm", "web", "sh", "-c", "head -c 8388608 /dev/zero; echo last >&2"]);
-    assert_eq!((said.code, said.stdout.len(), said.stderr.as_str()), (0, STREAM_BYTES, "last\n"));
+    let output = run(&cluster, &["--rm", "web", "sh", "-c", "head -c 8388608 /dev/zero; echo last >&2"]);
+    assert_eq!((output.code, output.stdout.len(), output.stderr.as_str()), (0, STREAM_BYTES, "last\n"));
 
     let sent = cluster.path("sent");
     let bytes: Vec<u8> =
         (0..STREAM_BYTES / 8).flat_map(|n| (n as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15).to_le_bytes()).collect();
     fs::write(&sent, &bytes).expect("the folder is ours");
     let mut command = cluster.rctl_command(&["run", "--rm", "-i", "web", "md5sum"]);
-    let said = command.stdin(fs::File::open(&sent).expect("just written")).output().expect("rctl starts");
+    let output = command.stdin(fs::File::open(&sent).expect("just written")).output().expect("rctl starts");
     let own = Command::new("md5sum").arg(&sent).output().expect("coreutils");
     let digest = |text: &[u8]| String::from_utf8_lossy(text).split_whitespace().next().map(str::to_owned);
-    assert_eq!(digest(&said.stdout), digest(&own.stdout), "{}", String::from_utf8_lossy(&said.stderr));
+    assert_eq!(digest(&output.stdout), digest(&own.stdout), "{}", String::from_utf8_lossy(&output.stderr));
     // Without -i the program has no input, whatever rctl's standard input is.
     let mut command = cluster.rctl_command(&["run", "--rm", "web", "cat"]);
     let mut child = Running::start(command.stdin(Stdio::piped()));
@@ -178,11 +181,11 @@ fn output_that_is_read_after_the_exit_still_arrives() {
     // The task's exit does not wait for the reader.
     cluster.ok(&["kill", "-s", "KILL", id]);
     until_one(&cluster, "its end", |task| task["state"] == "Failed");
-    let mut said = String::new();
-    child.0.stdout.take().expect("a pipe").read_to_string(&mut said).expect("text");
+    let mut output = String::new();
+    child.0.stdout.take().expect("a pipe").read_to_string(&mut output).expect("text");
     assert_eq!(child.code(), Some(137));
     assert!(last() != seen, "there was more in its pipe");
-    assert_eq!(said.lines().last().map(str::to_owned), last().lines().last().map(str::to_owned));
+    assert_eq!(output.lines().last().map(str::to_owned), last().lines().last().map(str::to_owned));
     cluster.ok(&["rm", "shop"]);
     cluster.down();
 }
@@ -215,9 +218,9 @@ fn a_one_off_task_is_removed_although_rctl_was_killed() {
     let mut child = Running::start(command.stdin(Stdio::piped()).stdout(Stdio::piped()));
     let mut input = child.0.stdin.take().expect("a pipe");
     writeln!(input, "word").expect("rctl reads");
-    let mut said = [0; 11];
-    child.0.stdout.as_mut().expect("a pipe").read_exact(&mut said).expect("the echo");
-    assert_eq!(&said, b"begun\nword\n");
+    let mut output = [0; 11];
+    child.0.stdout.as_mut().expect("a pipe").read_exact(&mut output).expect("the echo");
+    assert_eq!(&output, b"begun\nword\n");
     child.0.kill().expect("SIGKILL");
     // The program's input closes when rctl dies, so the program exits.
     until_one(&cluster, "its end", |task| task["state"] == "Complete");

@@ -165,8 +165,8 @@ fn a_program_keeps_running_unblocked_after_the_detach_keys() {
     assert!(terminal.is_as_before());
     let until_file = |cluster: &roster_tests::cluster::Cluster, file: &str, words: &str| {
         wait::until(file, || {
-            let said = cluster.rctl(&["exec", "web", "cat", file]);
-            if said.stdout == words { Ok(()) } else { Err(said) }
+            let output = cluster.rctl(&["exec", "web", "cat", file]);
+            if output.stdout == words { Ok(()) } else { Err(output) }
         });
     };
     until_file(&cluster, "/tmp/said", "words\n");
@@ -198,9 +198,9 @@ fn a_program_keeps_running_unblocked_after_the_detach_keys() {
 #[test]
 fn a_build_shows_progress_and_leaves_only_its_final_lines() {
     let cluster = Cluster::start();
-    let folder = tempfile::tempdir().expect("a folder");
-    std::fs::write(folder.path().join("Dockerfile"), "FROM roster-hello\nRUN sleep 2\n").expect("ours");
-    let build = cluster.rctl_command(&["build", "-t", "slow", &folder.path().to_string_lossy()]);
+    let directory = tempfile::tempdir().expect("a folder");
+    std::fs::write(directory.path().join("Dockerfile"), "FROM roster-hello\nRUN sleep 2\n").expect("ours");
+    let build = cluster.rctl_command(&["build", "-t", "slow", &directory.path().to_string_lossy()]);
     let mut terminal = Terminal::start(build, 24, 80);
     terminal.until("[stage-0 1/1] RUN sleep 2: 1 s");
     assert_eq!(terminal.rctl.code(), Some(0));

@@ -161,8 +161,8 @@ fn connected(bundle: &Path) -> Result<Stream, LiveError> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let socket =
         socket(AddressFamily::Unix, SockType::SeqPacket, flags, None).map_err(|error| doing()(error.into()))?;
-    let folder = File::open(bundle).map_err(doing())?;
-    match connect(socket.as_raw_fd(), &address_in(&folder).map_err(doing())?) {
+    let directory = File::open(bundle).map_err(doing())?;
+    match connect(socket.as_raw_fd(), &address_in(&directory).map_err(doing())?) {
         Ok(()) => Stream::new(socket).map_err(doing()),
         Err(Errno::ENOENT) => Err(LiveError::CannotAttach),
         Err(error) => Err(doing()(error.into())),

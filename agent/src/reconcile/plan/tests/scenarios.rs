@@ -223,10 +223,10 @@ fn ending() -> Vec<Scenario> {
 
 fn tell(text: &mut String, scenario: &Scenario) {
     let assignment = scenario.desired.clone().map(|desired| assignment("a", desired));
-    let footing = PlanContext { authoritative: scenario.authoritative, ..PlanContext::default() };
+    let context = PlanContext { authoritative: scenario.authoritative, ..PlanContext::default() };
     let networks = BTreeMap::new();
     let wish = DesiredTask { assignment: assignment.as_ref(), kept: scenario.kept, networks: &networks };
-    let next = next(&id("a"), wish, footing, &scenario.local, at(NOW));
+    let next = next(&id("a"), wish, context, &scenario.local, at(NOW));
     writeln!(text, "{}", scenario.title).unwrap();
     match &next.step {
         Some(Step::Settle { status, .. }) => {
@@ -271,11 +271,11 @@ fn setting_the_clock_hastens_and_delays_nothing() {
     let wanted = assignment("a", RUN);
     for wall in [Timestamp(0), at(NOW).plus(Duration::from_secs(100 * 3600)).wall] {
         let next = |assignment, local, boot| {
-            let footing = PlanContext { authoritative: true, ..PlanContext::default() };
+            let context = PlanContext { authoritative: true, ..PlanContext::default() };
             next(
                 &id("a"),
                 DesiredTask { assignment: Some(assignment), kept: false, networks: &BTreeMap::new() },
-                footing,
+                context,
                 local,
                 Moment { boot, wall },
             )
@@ -293,9 +293,9 @@ fn a_singleton_waits_for_a_lease() {
     Arc::make_mut(&mut singleton.spec).singleton = true;
     let mut local = Local::default();
     let step = |local: &Local, leased| {
-        let footing = PlanContext { authoritative: true, leased, ..PlanContext::default() };
+        let context = PlanContext { authoritative: true, leased, ..PlanContext::default() };
         let wish = DesiredTask { assignment: Some(&singleton), kept: false, networks: &BTreeMap::new() };
-        next(&id("a"), wish, footing, local, at(NOW)).step.map(|step| step.verb())
+        next(&id("a"), wish, context, local, at(NOW)).step.map(|step| step.verb())
     };
     assert_eq!(step(&local, false), Some(Verb::Prepare), "its image may come before");
     prepared(&mut local);
@@ -326,11 +326,11 @@ fn what_shares_namespaces_waits_for_their_container_and_ends_with_it() {
     assert_eq!(Partner::of(Some(&assignment("a", RUN)), &BTreeMap::new()), Partner::Runs, "with nobody");
 
     let step = |local: &Local, partner| {
-        let footing = PlanContext { authoritative: true, partner, ..PlanContext::default() };
+        let context = PlanContext { authoritative: true, partner, ..PlanContext::default() };
         next(
             &id("a"),
             DesiredTask { assignment: Some(&sharer), kept: false, networks: &BTreeMap::new() },
-            footing,
+            context,
             local,
             at(NOW),
         )

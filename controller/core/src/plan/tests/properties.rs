@@ -106,13 +106,13 @@ proptest! {
         let mut world = World::default();
         world.advance(Duration::from_secs(1_000_000));
         let mut snapshot = (0, ClusterState::default().encode());
-        let (mut onlooker, mut runs, mut patience) = (SingletonChecker::default(), Runs::default(), BackoffChecker::default());
+        let (mut onlooker, mut runs, mut timeout) = (SingletonChecker::default(), Runs::default(), BackoffChecker::default());
         for (i, act) in acts.iter().enumerate() {
             perform(&mut world, act);
             assert_sound(&world, act);
             onlooker.look(&world.state);
             runs.look(&world.state);
-            patience.look(&world);
+            timeout.look(&world);
             if i == snapshot_at {
                 snapshot = (world.log.len(), world.state.encode());
             }

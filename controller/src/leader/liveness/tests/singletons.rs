@@ -278,7 +278,7 @@ impl Simulation {
     /// What the agent and its shims do, with or without a leader.
     fn reconcile(&mut self, host: usize) {
         let now = Instant::now();
-        let patience = GRACE.mul_f64(self.dice.random::<f64>());
+        let timeout = GRACE.mul_f64(self.dice.random::<f64>());
         let here = &mut self.hosts[host];
         let leased = here.lease > now;
         let mut begun = 0;
@@ -296,9 +296,9 @@ impl Simulation {
                 continue;
             }
             if !wanted(task) {
-                container.gone_at = Some((now + patience, TaskState::Shutdown));
+                container.gone_at = Some((now + timeout, TaskState::Shutdown));
             } else if container.singleton && !leased {
-                container.gone_at = Some((now + patience, TaskState::Failed));
+                container.gone_at = Some((now + timeout, TaskState::Failed));
             }
         }
         here.containers.retain(|task, container| {

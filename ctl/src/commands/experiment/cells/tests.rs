@@ -13,8 +13,8 @@ networks: {front: {}, back: {}}
 ";
 
 fn cells(vary: &str) -> Result<Cells, String> {
-    let folder = tempfile::tempdir().unwrap();
-    let at = |name: &str| -> PathBuf { folder.path().join(name) };
+    let directory = tempfile::tempdir().unwrap();
+    let at = |name: &str| -> PathBuf { directory.path().join(name) };
     fs::write(at("shop.yaml"), SHOP).unwrap();
     let text = format!("spec: shop.yaml\nvary: {vary}\nload: {{url: 'http://web/', rate: 1}}\n");
     fs::write(at("shop.experiment.yaml"), text).unwrap();
