@@ -49,7 +49,6 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info};
 
-pub use self::timings::Times;
 use self::{
     execute::execute,
     local::{Done, Local, RETRY},

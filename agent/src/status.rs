@@ -21,8 +21,6 @@ use roster_proto::wire;
 use roster_shim::clock::BootTime;
 use tokio::sync::Notify;
 
-use crate::reconcile::Times;
-
 /// Maximum number of unacknowledged batches. More than one, so that a status need not wait for the controller's disk.
 const UNACKNOWLEDGED_BATCHES: usize = 8;
 /// Maximum number of reports per batch. Keeps a message well below the size limit of both sides.
@@ -188,6 +186,16 @@ fn timing(times: &Times, now: BootTime) -> wire::Timing {
         start: times.start.map(micros),
         ready: times.ready.map(micros),
     }
+}
+
+/// The timings that are sent with a status.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Times {
+    /// When the task entered the reported state.
+    pub since: Option<BootTime>,
+    pub pull: Option<Duration>,
+    pub start: Option<Duration>,
+    pub ready: Option<Duration>,
 }
 
 #[cfg(test)]

@@ -46,7 +46,6 @@ use roster_compose::Problem;
 use roster_model::spec::FileKind;
 use serde::Serialize;
 
-pub use self::live::DetachKeys;
 use crate::{
     cli::{Cli, Command, Config, Confirm, Listing, Shape},
     complete,

@@ -10,6 +10,8 @@ use roster_model::{
 };
 use roster_shim::clock::BootTime;
 
+use crate::status::Times;
+
 /// The timings of one task.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TaskTimings {
@@ -23,16 +25,6 @@ pub(super) struct TaskTimings {
     /// Start time of the first of the probes that found it unhealthy.
     pub(super) unwell: Option<BootTime>,
     ended: Option<BootTime>,
-}
-
-/// The timings that are sent with a status.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Times {
-    /// When the task entered the reported state.
-    pub since: Option<BootTime>,
-    pub pull: Option<Duration>,
-    pub start: Option<Duration>,
-    pub ready: Option<Duration>,
 }
 
 impl TaskTimings {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use clap_complete::ArgValueCompleter;
 
-use crate::{commands::DetachKeys, complete};
+use crate::{complete, detach_keys::DetachKeys};
 
 /// Options for running a program in a container.
 #[derive(Debug, Args)]

@@ -3,7 +3,6 @@
 mod attach;
 mod copy;
 mod debug;
-mod detach;
 mod exec;
 mod output;
 mod run;
@@ -12,5 +11,3 @@ mod session;
 pub(super) use self::{
     attach::run as attach, copy::run as copy, debug::run as debug, exec::run as exec, output::output, run::run,
 };
-
-pub use self::detach::DetachKeys;

@@ -22,8 +22,8 @@ use tokio::{
 };
 use tonic::Streaming;
 
-use super::detach::DetachKeys;
 use crate::{
+    detach_keys::DetachKeys,
     error::{Error, Outcome},
     terminal::{self, Raw},
 };
