@@ -119,7 +119,7 @@ fn shells_complete_words_without_a_controller() {
 
 #[test]
 fn each_command_has_a_manual_page() {
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let pages = directory.path().join("man1");
     let (code, _, stderr) = rctl(&["man", &pages.to_string_lossy()]);
     assert_eq!(code, Some(0), "{stderr}");
@@ -136,7 +136,7 @@ fn each_command_has_a_manual_page() {
 /// A variable never overrides an option that names a cluster, and a variable that overrides a context causes a warning.
 #[test]
 fn another_cluster_than_the_one_that_was_named_is_never_spoken_to() {
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let at = |name: &str| format!("unix://{}/{name}.sock", directory.path().display());
     let run = |variable: &str, arguments: &[&str]| {
         let output = Command::new(RCTL)
@@ -189,7 +189,7 @@ fn a_reader_that_goes_away_ends_rctl_quietly_and_a_controller_that_does_is_an_er
     let quietly = output.stderr.is_empty();
     assert!(output.status.signal() == Some(13) && quietly, "{output:?}");
 
-    let directory = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let socket = directory.path().join("controller.sock");
     let listener = UnixListener::bind(&socket).expect("a socket of ours");
     // The thread runs until the test process exits.

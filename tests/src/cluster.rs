@@ -142,7 +142,7 @@ impl Cluster {
         Self {
             name: format!("rt{}x{number}", std::process::id()),
             netns: Netns::new().expect("root may make network namespaces"),
-            root: TempDir::with_prefix("roster-test-").expect("a temporary folder"),
+            root: TempDir::with_prefix("roster-test-").expect("a temporary directory"),
             run: Tmpfs::new(RUN_MOUNT_FLAGS, "mode=0755").expect("root may mount"),
             disk: None,
             controller: None,

@@ -60,7 +60,7 @@ pub trait Rctl {
 
     fn spec(&self, spec: &str) -> PathBuf {
         let file = self.spec_file();
-        fs::write(&file, spec).expect("the folder is ours");
+        fs::write(&file, spec).expect("the directory is ours");
         file
     }
 

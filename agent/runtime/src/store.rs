@@ -300,7 +300,7 @@ mod tests {
     /// Another process has created the directory and is about to write config.json.
     #[test]
     fn a_container_that_is_being_made_is_not_there_yet() {
-        let root = tempfile::tempdir().expect("a folder");
+        let root = tempfile::tempdir().expect("a directory");
         let store = Store::new(root.path().join("root"));
         store.reserve("one", b"").expect("reserved");
         assert!(matches!(store.find("one").expect("there").spec(), Err(StoreError::NotFound(_))));
@@ -308,7 +308,7 @@ mod tests {
 
     #[test]
     fn a_container_is_there_once() {
-        let root = tempfile::tempdir().expect("a folder");
+        let root = tempfile::tempdir().expect("a directory");
         let store = Store::new(root.path().join("root"));
         let one = store.reserve("one", b"{}").expect("reserved");
         assert!(matches!(store.reserve("one", b"{}"), Err(StoreError::Exists(_))));

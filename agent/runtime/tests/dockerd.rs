@@ -23,7 +23,7 @@ struct Docker {
 
 impl Docker {
     fn start() -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let path = |name: &str| folder.path().join(name);
         let cgroup = format!("roster-dockerd-test-{}", std::process::id());
         let log = fs::File::create(path("log")).expect("a file");

@@ -63,7 +63,7 @@ fn listing(dir: &Path) -> Vec<String> {
 const HAS_PIPES: bool = cfg!(all(target_os = "linux", not(feature = "portable")));
 
 fn source() -> TempDir {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let tree = dir.path().join("tree");
     fs::create_dir_all(tree.join("sub")).expect("made");
     fs::write(tree.join("file"), "words").expect("made");
@@ -108,7 +108,7 @@ fn a_tree_comes_out_as_it_went_in() {
         (copy("there", true), "there/"),
         (Target::Within("there".into()), "there/tree/"),
     ] {
-        let to = tempfile::tempdir().expect("a folder");
+        let to = tempfile::tempdir().expect("a directory");
         let expected = expected(at);
         if expected.contains(&"there/".to_owned()) {
             fs::create_dir(to.path().join("there")).expect("made");
@@ -134,9 +134,9 @@ fn a_tree_comes_out_as_it_went_in() {
 #[test]
 #[cfg(feature = "portable")]
 fn a_named_pipe_is_refused_with_the_reason() {
-    let from = tempfile::tempdir().expect("a folder");
+    let from = tempfile::tempdir().expect("a directory");
     nix::unistd::mkfifo(&from.path().join("pipe"), Mode::S_IRWXU).expect("made");
-    let to = tempfile::tempdir().expect("a folder");
+    let to = tempfile::tempdir().expect("a directory");
     let refused = unpack(&root_of(to.path()), &copy("", false), &packed(from.path(), "pipe")[..]).expect_err("a pipe");
     let why = std::error::Error::source(&refused).map(ToString::to_string).unwrap_or_default();
     assert!(why.contains("on Linux only"), "{refused}: {why}");
@@ -146,7 +146,7 @@ fn a_named_pipe_is_refused_with_the_reason() {
 fn one_file_goes_where_cp_would_put_it() {
     let from = source();
     let archive = packed(from.path(), "/tree/file");
-    let to = tempfile::tempdir().expect("a folder");
+    let to = tempfile::tempdir().expect("a directory");
     fs::create_dir_all(to.path().join("a/taken")).expect("made");
     fs::write(to.path().join("old"), "old").expect("made");
     let put = |path: &str| unpack(&root_of(to.path()), &copy(path, false), &archive[..]);
@@ -170,7 +170,7 @@ fn one_file_goes_where_cp_would_put_it() {
 
 #[test]
 fn kernel_generated_files_are_copied_as_read() {
-    let to = tempfile::tempdir().expect("a folder");
+    let to = tempfile::tempdir().expect("a directory");
     for path in ["/proc/filesystems", "/sys/class/net/lo/mtu"] {
         assert_ne!(fs::metadata(path).expect("there").len(), fs::read(path).expect("readable").len() as u64, "{path}");
         let archive = packed(Path::new("/"), path);
@@ -189,7 +189,7 @@ fn what_is_not_there_or_no_file_cannot_be_packed() {
     let mut archive = Vec::new();
     let result = super::pack(&root_of(from.path()), Path::new("deep"), false, &mut archive);
     assert!(matches!(result, Err(TreeError::TooDeep(_))), "{result:?}");
-    let to = tempfile::tempdir().expect("a folder");
+    let to = tempfile::tempdir().expect("a directory");
     assert!(unpack(&root_of(to.path()), &copy("", false), &archive[..]).is_err(), "half of it does not look whole");
     assert!(matches!(pack("tree/file/", false), Err(TreeError::NotADirectory(_))));
     assert!(pack("../../../tree/file", false).is_ok(), "as above the root of a file system");
@@ -230,7 +230,7 @@ fn archive_of(files: &[(&str, &str)]) -> Vec<u8> {
 #[test]
 fn no_archive_leads_out_of_its_root() {
     use EntryType::{Char, Directory, Link, Regular, Symlink};
-    let outside = tempfile::tempdir().expect("a folder");
+    let outside = tempfile::tempdir().expect("a directory");
     fs::write(outside.path().join("secret"), "secret").expect("made");
     let away = outside.path().display().to_string();
     let secret = format!("{away}/secret");
@@ -246,7 +246,7 @@ fn no_archive_leads_out_of_its_root() {
         vec![(Char, "d", "")],
     ];
     for entries in &attempts {
-        let to = tempfile::tempdir().expect("a folder");
+        let to = tempfile::tempdir().expect("a directory");
         let inner = to.path().join("inner");
         for target in [copy("", false), copy("new", false), Target::Within("".into())] {
             fs::create_dir_all(&inner).expect("made");
@@ -262,7 +262,7 @@ fn no_archive_leads_out_of_its_root() {
         }
     }
     // An entry outside the copied one, or an empty archive.
-    let to = tempfile::tempdir().expect("a folder");
+    let to = tempfile::tempdir().expect("a directory");
     for archive in [archive_of(&[("a", "1"), ("b", "2")]), raw(&[]), archive_of(&[("a/b", "1")])] {
         let error = unpack(&strict(to.path()), &copy("new", false), &archive[..]);
         assert!(matches!(error, Err(TreeError::Archive(_))), "{error:?}");
@@ -285,7 +285,7 @@ fn entry_names_are_relative_to_the_destination() {
         (Symlink, "lib", "srv"),
         (Regular, "lib/three", "3"),
     ];
-    let to = tempfile::tempdir().expect("a folder");
+    let to = tempfile::tempdir().expect("a directory");
     fs::create_dir(to.path().join("into")).expect("made");
     unpack(&root_of(to.path()), &Target::Within("into".into()), &raw(&entries)[..]).expect("all of it");
     let read = |name: &str| fs::read_to_string(to.path().join("into").join(name)).expect(name);
@@ -294,7 +294,7 @@ fn entry_names_are_relative_to_the_destination() {
     let mode = fs::metadata(to.path().join("into/srv")).expect("made").permissions().mode();
     assert_eq!(mode & 0o7777, 0o755, "it was left out");
 
-    let to = tempfile::tempdir().expect("a folder");
+    let to = tempfile::tempdir().expect("a directory");
     unpack(&strict(to.path()), &copy("new", false), &raw(&entries[1..4])[..]).expect("all of it");
     assert_eq!(fs::read_to_string(to.path().join("new/same")).expect("made"), "1");
 }
@@ -302,9 +302,9 @@ fn entry_names_are_relative_to_the_destination() {
 /// The tree's owner keeps swapping a directory with a symlink to the outside, as fast as possible.
 #[test]
 fn swapping_directories_for_symlinks_cannot_escape_the_root() {
-    let outside = tempfile::tempdir().expect("a folder");
+    let outside = tempfile::tempdir().expect("a directory");
     fs::write(outside.path().join("file"), "secret").expect("made");
-    let tree = tempfile::tempdir().expect("a folder");
+    let tree = tempfile::tempdir().expect("a directory");
     fs::create_dir_all(tree.path().join("d/real")).expect("made");
     fs::write(tree.path().join("d/real/file"), "plain").expect("made");
     let stop = Arc::new(AtomicBool::new(false));
@@ -344,7 +344,7 @@ fn swapping_directories_for_symlinks_cannot_escape_the_root() {
 
 #[test]
 fn a_file_that_changes_its_size_meanwhile_spoils_nothing() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("log");
     fs::write(&path, vec![b'a'; 1 << 20]).expect("made");
     struct Growing<'a>(&'a Path, Vec<u8>, bool);
@@ -363,7 +363,7 @@ fn a_file_that_changes_its_size_meanwhile_spoils_nothing() {
     }
     let mut growing = Growing(&path, Vec::new(), false);
     pack(&root_of(dir.path()), Path::new("log"), false, &mut growing).expect("packed");
-    let to = tempfile::tempdir().expect("a folder");
+    let to = tempfile::tempdir().expect("a directory");
     unpack(&root_of(to.path()), &copy("", false), &growing.1[..]).expect("whole");
     assert_eq!(fs::metadata(to.path().join("log")).expect("made").len(), 1 << 20);
 }

@@ -68,7 +68,7 @@ mod tests {
 
     #[test]
     fn spec_yaml_comes_first_then_dockers_names_with_their_override() {
-        let directory = tempfile::tempdir().expect("a folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let write = |name: &str| std::fs::write(directory.path().join(name), "").expect("written");
         assert!(found(directory.path(), &[]).expect_err("it is empty").contains("docker-compose.yml"));
         write("docker-compose.override.yaml");
@@ -88,9 +88,9 @@ mod tests {
 
     #[test]
     fn a_file_in_a_parent_directory_is_found() {
-        let directory = tempfile::tempdir().expect("a folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let below = directory.path().join("a/b");
-        std::fs::create_dir_all(&below).expect("folders");
+        std::fs::create_dir_all(&below).expect("directories");
         std::fs::write(directory.path().join("compose.yml"), "").expect("written");
         let file = directory.path().join("compose.yml").display().to_string();
         assert_eq!(found(&below, &[]).expect("the one above"), [file]);

@@ -288,7 +288,7 @@ fn no_part_of_a_spec_reaches_the_terminal_raw() {
 
 #[test]
 fn variables_come_from_the_process_then_the_env_file() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let write = |name: &str, text: &str| {
         let path = folder.path().join(name);
         std::fs::write(&path, text).expect("a file");
@@ -453,10 +453,10 @@ proptest! {
 
 /// A temporary directory with these files.
 pub(super) fn folder(written: &[(&str, &str)]) -> tempfile::TempDir {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a directory");
     for (name, text) in written {
         let path = folder.path().join(name);
-        std::fs::create_dir_all(path.parent().expect("a folder")).expect("folders");
+        std::fs::create_dir_all(path.parent().expect("a directory")).expect("directories");
         std::fs::write(path, text).expect("written");
     }
     folder
@@ -470,7 +470,7 @@ pub(super) fn load_of(written: &[(&str, &str)], files: &[&str], options: &Option
     let mut loaded = load(&paths, options).map_err(|problems| problems.to_string().replace(&place, "FOLDER"))?;
     for mount in loaded.stack.services.values_mut().flat_map(|service| &mut service.task.mounts) {
         if let Mount::Bind { source, .. } = mount {
-            *source = Path::new("FOLDER").join(source.strip_prefix(folder.path()).expect("a path in the folder"));
+            *source = Path::new("FOLDER").join(source.strip_prefix(folder.path()).expect("a path in the directory"));
         }
     }
     Ok(loaded)

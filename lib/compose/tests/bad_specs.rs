@@ -8,7 +8,7 @@ use roster_compose::{Options, load};
 #[test]
 fn every_bad_spec_says_what_is_wrong() {
     let mut paths: Vec<_> = std::fs::read_dir("tests/bad")
-        .expect("the folder of bad specs")
+        .expect("the directory of bad specs")
         .map(|entry| entry.expect("an entry").path())
         .filter(|path| path.extension().is_some_and(|extension| extension == "yaml"))
         .collect();

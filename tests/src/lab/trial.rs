@@ -51,7 +51,7 @@ pub struct HostClient<'a> {
 
 /// The directory of the programs that were built with this test.
 pub fn programs() -> PathBuf {
-    bin("rctl").parent().expect("programs lie in a folder").to_owned()
+    bin("rctl").parent().expect("programs lie in a directory").to_owned()
 }
 
 impl TestCluster {
@@ -59,8 +59,8 @@ impl TestCluster {
     fn make(size: Size, bin: &Path) -> Self {
         let number = TRIALS.fetch_add(1, Ordering::Relaxed);
         let folders = [
-            TempDir::with_prefix("roster-lab-").expect("a temporary folder"),
-            TempDir::with_prefix_in("roster-lab-", SHARED_MEMORY).expect("a temporary folder in memory"),
+            TempDir::with_prefix("roster-lab-").expect("a temporary directory"),
+            TempDir::with_prefix_in("roster-lab-", SHARED_MEMORY).expect("a temporary directory in memory"),
         ];
         let place = Place {
             name: format!("t{}x{number}", std::process::id()),

@@ -105,7 +105,7 @@ fn write(trial: &TestCluster, stop: &AtomicBool, acknowledged: &Mutex<Vec<String
         }
         let stack = format!("written-{number}");
         let file = trial.spec_file().with_file_name(format!("{stack}.yaml"));
-        std::fs::write(&file, sleepers(&stack, 0)).expect("the folder is ours");
+        std::fs::write(&file, sleepers(&stack, 0)).expect("the directory is ours");
         let output = trial.rctl(&["apply", "--detach", "--quiet", &file.to_string_lossy()]);
         if output.code == 0 {
             acknowledged.lock().expect("nobody panics with it").push(stack);

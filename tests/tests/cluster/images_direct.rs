@@ -21,7 +21,7 @@ const TROUBLE: &str = "cannot fetch the image from another node";
 
 /// Loads a large image onto these nodes only.
 fn load(trial: &TestCluster, nodes: &[&str]) {
-    let directory = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let mut data = fs::File::create(directory.path().join("data")).expect("ours");
     let random = fs::read("/proc/sys/kernel/random/uuid").expect("a kernel");
     data.write_all(&random.iter().copied().cycle().take(DATA).collect::<Vec<_>>()).expect("written");

@@ -38,7 +38,7 @@ fn everywhere(image: &str) -> String {
 #[test]
 fn an_image_on_one_node_is_enough() {
     let trial = TestCluster::up(3, 1);
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let archive = image(&trial, folder.path(), "only:here");
     trial.ok(&["image", "load", "--node", "h2", &archive]);
     // A build fetches the image from another node, just as a task does.
@@ -81,7 +81,7 @@ fn holders(trial: &TestCluster, name: &str) -> BTreeMap<String, Vec<String>> {
 #[test]
 fn two_nodes_keep_an_image_and_all_run_what_its_name_means_now() {
     let trial = TestCluster::up(4, 1);
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let archive = image(&trial, folder.path(), "shop:1");
     let loaded = trial.rctl(&["image", "load", &archive]);
     assert_eq!((loaded.code, loaded.stdout.lines().count()), (0, 2), "{loaded:?}");
@@ -123,7 +123,7 @@ fn another_node_keeps_an_image_when_one_of_two_goes_away() {
     trial.signal("h1", Daemon::Controller, Signal::SIGTERM);
     trial.done(trial.host("h1").start(Daemon::Controller, &["--image-care=2s"]));
     trial.until_nodes("Ready", &["h1", "h2", "h3", "h4"]);
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let archive = image(&trial, folder.path(), "shop:1");
     trial.ok(&["image", "load", "--node", "h2", "--node", "h3", &archive]);
     trial.kill("h3");
@@ -156,7 +156,7 @@ impl Registry {
     }
 
     fn start_with(trial: &TestCluster, more: &str) -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let config = folder.path().join("config.yml");
         let text = format!(
             "version: 0.1\nlog: {{accesslog: {{disabled: false}}, formatter: json}}\n\
@@ -301,7 +301,7 @@ fn a_private_image_runs_on_every_node() {
     // A build on the private image works too.
     trial.ok(&["rm", "shop"]);
     trial.ok(&["image", "prune", "--all"]);
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a directory");
     fs::write(folder.path().join("Dockerfile"), format!("FROM {name}\nRUN true\n")).expect("ours");
     let folder = folder.path().to_string_lossy();
     assert!(!trial.rctl(&["build", &folder]).stderr.is_empty(), "nobody has a login");
@@ -358,7 +358,7 @@ fn is_refused(trial: &TestCluster, name: &str, remedy: &str) {
 #[test]
 fn a_registry_of_an_own_authority_is_trusted_by_a_setting() {
     let trial = TestCluster::up(1, 1);
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
     let script = format!(
         "{new} -subj /CN=authority -keyout ca.key -out ca.pem && {new} -subj /CN=registry -keyout key -out pem \

@@ -68,7 +68,7 @@ fn migrations(shared: &Path) -> usize {
 fn services_start_in_order_at_first_after_a_failure_and_in_an_update() {
     let mut cluster = Cluster::start();
     let shared = cluster.path("shared");
-    fs::create_dir(&shared).expect("the folder is ours");
+    fs::create_dir(&shared).expect("the directory is ours");
     let answers = shared.join("answers");
     let spec = |migration: &str| SPEC.replace("SHARED", &shared.to_string_lossy()).replace("MIGRATION", migration);
 
@@ -81,7 +81,7 @@ fn services_start_in_order_at_first_after_a_failure_and_in_an_update() {
     until(&cluster, "db.1", "to run", runs);
     until_waits(&cluster, "migrate.1", WAITS_FOR_DB);
     until_waits(&cluster, "web.1", &whole);
-    fs::write(&answers, "").expect("the folder is ours");
+    fs::write(&answers, "").expect("the directory is ours");
     until(&cluster, "web.1", "to run", runs);
     let done = cluster.apply(&first);
     assert!(done.contains("2 up, 1 finished"), "{done}");
@@ -94,7 +94,7 @@ fn services_start_in_order_at_first_after_a_failure_and_in_an_update() {
     cluster.start_agent();
     until(&cluster, "db.1", "to run again", |task| runs(task) && pid(task) != before[0]);
     until_waits(&cluster, "web.1", WAITS_FOR_DB);
-    fs::write(&answers, "").expect("the folder is ours");
+    fs::write(&answers, "").expect("the directory is ours");
     let web = until(&cluster, "web.1", "to run again", |task| runs(task) && pid(task) != before[1]);
     assert_eq!(migrations(&shared), 1, "what has completed is not run again");
 
@@ -164,7 +164,7 @@ fn fifty(shared: &Path) -> String {
 #[test]
 fn fifty_services_on_three_hosts_come_up_in_their_order() {
     let test_cluster = TestCluster::up(3, 1);
-    let shared = tempfile::tempdir().expect("a temporary folder");
+    let shared = tempfile::tempdir().expect("a temporary directory");
     let done = test_cluster.apply(&fifty(shared.path()));
     assert!(done.contains("25 up, 25 finished"), "{done}");
 

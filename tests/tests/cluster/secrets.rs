@@ -39,7 +39,7 @@ fn read(cluster: &impl Rctl, path: &str) -> String {
 }
 
 fn write_password(cluster: &impl Rctl, password: &str) {
-    fs::write(cluster.spec_file().with_file_name("password.txt"), password).expect("the folder is ours");
+    fs::write(cluster.spec_file().with_file_name("password.txt"), password).expect("the directory is ours");
 }
 
 /// The files under `below` that contain the text, except its source files.
@@ -55,7 +55,7 @@ fn found(text: &str, below: &Path) -> String {
 fn only_the_container_sees_what_is_in_a_secret() {
     let mut cluster = Cluster::start();
     write_password(&cluster, PASSWORD);
-    fs::write(cluster.spec_file().with_file_name(".env"), "TOKEN=t0k3n-of-the-test\n").expect("the folder is ours");
+    fs::write(cluster.spec_file().with_file_name(".env"), "TOKEN=t0k3n-of-the-test\n").expect("the directory is ours");
     let spec = cluster.spec(SPEC).to_string_lossy().into_owned();
     let plan = cluster.rctl(&["plan", &spec]);
     assert!(plan.code == 2 && plan.stdout.contains("+ secret shop_password  create\n"), "{plan:?}");
@@ -138,7 +138,7 @@ fn a_manually_created_secret_can_be_used_by_compose_files() {
     let cluster = Cluster::start();
     let file = |text: &str| {
         let path = cluster.path("secret.txt");
-        fs::write(&path, text).expect("the folder is ours");
+        fs::write(&path, text).expect("the directory is ours");
         path.to_string_lossy().into_owned()
     };
     let external = "name: shop\nservices: {web: {image: roster-hello, network_mode: none, init: true, command: sleep inf, \

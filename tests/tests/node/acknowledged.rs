@@ -88,7 +88,7 @@ fn write(writer: usize, endpoint: &str, directory: &Path, count: &AtomicUsize, o
     while !over.load(Ordering::SeqCst) {
         let number = written.asked;
         let text = format!("name: w{writer}\nservices: {{s{number}: {{image: none, deploy: {{replicas: 0}}}}}}\n");
-        fs::write(&spec, text).expect("the folder is ours");
+        fs::write(&spec, text).expect("the directory is ours");
         written.asked += 1;
         let mut rctl = Command::new(bin("rctl"));
         rctl.args(["apply", "--detach"]).arg(&spec).env("ROSTER_ENDPOINT", endpoint);

@@ -136,7 +136,7 @@ fn a_controller_whose_disk_is_full_loses_nothing_and_comes_back_by_itself() {
 #[test]
 fn old_images_go_when_a_disk_fills_up_but_not_what_is_used_or_cannot_be_had_again() {
     let mut cluster = Cluster::start_on_a_small_disk("agent", "96m");
-    let directory = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let config = format!(
         "version: 0.1\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: '127.0.0.1:5000'}}\n",
         directory.path().join("registry").display()

@@ -13,7 +13,7 @@ services:
 fn a_service_waits_for_a_node_with_a_gpu_and_gets_all_that_belongs_to_it() {
     let mut cluster = Cluster::start();
     let directory = cluster.path("cdi");
-    fs::create_dir(&directory).expect("a folder");
+    fs::create_dir(&directory).expect("a directory");
     cluster.stop_agent();
     cluster.start_agent_with(&[format!("--cdi-spec-dir={}", directory.display())]);
     let spec = cluster.spec(SPEC).to_string_lossy().into_owned();

@@ -48,10 +48,10 @@ ENTRYPOINT [\"/app/run\"]
 ";
 
 fn folder(files: &[(&str, &str)]) -> TempDir {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a directory");
     for (name, text) in files {
         let path = folder.path().join(name);
-        fs::create_dir_all(path.parent().expect("in the folder")).expect("made");
+        fs::create_dir_all(path.parent().expect("in the directory")).expect("made");
         fs::write(path, text).expect("written");
     }
     folder

@@ -119,7 +119,7 @@ fn logs_follow_replacements_and_outlive_containers() {
     assert!(lines.contains("t.1") && lines.contains("t.2"), "{lines}");
 
     let out = cluster.path("followed");
-    let file = std::fs::File::create(&out).expect("the folder is ours");
+    let file = std::fs::File::create(&out).expect("the directory is ours");
     let mut follow = cluster
         .rctl_command(&["logs", "-f", "--tail", "2", "t"])
         .stdout(file)

@@ -35,7 +35,7 @@ fn images_are_as_docker_builds_them() {
         return skip("needs Debian's docker.io");
     }
     let (cluster, docker) = (Cluster::start(), Dockerd::start().expect("dockerd"));
-    let directory = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let file = |name: &str| directory.path().join(name);
     let hello = file("../hello-for-docker.tar");
     let made = Command::new(repository().join("deploy/hello/build")).arg(&hello).status().expect("a shell");
@@ -92,7 +92,7 @@ fn fill(context: &Path) {
     ];
     for (name, mode) in files {
         let path = context.join(name);
-        fs::create_dir_all(path.parent().expect("in the folder")).expect("made");
+        fs::create_dir_all(path.parent().expect("in the directory")).expect("made");
         fs::write(&path, name).expect("written");
         fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("set");
     }

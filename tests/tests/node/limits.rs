@@ -191,7 +191,7 @@ fn a_container_that_fills_its_disk_affects_no_other() {
     assert!(used > limit.map(|limit| limit / 10 * 9), "{stats:#?}");
     assert!(of("other.1")["files_limit"].is_null(), "{stats:#?}");
     // The host's disk usage stays within the limit, whatever the files' apparent sizes.
-    let files = std::fs::read_dir(cluster.path("agent/disks")).expect("a folder").flatten();
+    let files = std::fs::read_dir(cluster.path("agent/disks")).expect("a directory").flatten();
     let taken: u64 = files.map(|file| file.metadata().expect("a file").blocks() * 512).sum();
     assert!(taken <= 33 << 20, "{taken} bytes are taken of the host's disk");
     cluster.ok(&["exec", "other", "--", "dd", "if=/dev/zero", "of=/big", "bs=1M", "count=40"]);

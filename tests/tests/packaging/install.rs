@@ -20,7 +20,7 @@ const NOT_CONFIGURED: [&str; 4] =
 
 fn script(name: &str) -> Command {
     let mut command = Command::new(repository().join("deploy").join(name));
-    command.env("ROSTER_BIN", bin("rctl").parent().expect("a folder"));
+    command.env("ROSTER_BIN", bin("rctl").parent().expect("a directory"));
     command
 }
 
@@ -48,7 +48,7 @@ fn files(root: &Path) -> BTreeMap<String, u32> {
 
 #[test]
 fn everything_is_put_in_its_place_and_taken_away_again() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     install(dir.path(), &[]);
     let installed = files(dir.path());
     for program in PROGRAMS {
@@ -217,7 +217,7 @@ fn every_line_of_the_configuration_file_can_be_used_as_it_stands() {
 
 #[test]
 fn the_units_are_right() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     install(dir.path(), &[]);
     let units = dir.path().join("etc/systemd/system");
     let paths: Vec<PathBuf> = fs::read_dir(&units).expect("units").flatten().map(|entry| entry.path()).collect();
@@ -260,7 +260,7 @@ fn containers_have_room_and_outlive_updates_of_the_host() {
 
 #[test]
 fn the_package_is_whole() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     // Compressing test builds would take most of the test's time.
     let built = run(script("deb").arg(dir.path()).env("DPKG_DEB_COMPRESSOR_TYPE", "none"));
     let package = built.unwrap_or_else(|error| panic!("{error}")).trim().to_owned();

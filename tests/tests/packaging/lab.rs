@@ -12,8 +12,8 @@ use roster_tests::{
 fn serve(trial: &TestCluster, name: &str) {
     let host = trial.host(name);
     let directory = host.data.join("www");
-    std::fs::create_dir_all(&directory).expect("the folder is ours");
-    std::fs::write(directory.join("index.html"), name).expect("the folder is ours");
+    std::fs::create_dir_all(&directory).expect("the directory is ours");
+    std::fs::write(directory.join("index.html"), name).expect("the directory is ours");
     let mut command = trial.done(host.command("busybox"));
     let started = command.args(["httpd", "-f", "-p", "80", "-h"]).arg(&directory).stdin(Stdio::null()).spawn();
     let mut child = started.expect("busybox is there");
@@ -64,7 +64,7 @@ fn slowness_is_of_one_host_and_ends() {
     serve(&trial, "h1");
     let host = trial.host("h1");
     let big = host.data.join("www/big");
-    std::fs::write(&big, vec![b'x'; 200_000]).expect("the folder is ours");
+    std::fs::write(&big, vec![b'x'; 200_000]).expect("the directory is ours");
     let fetch = || {
         let url = format!("http://{}/big", host.address);
         let mut command = trial.done(trial.host("h2").command("curl"));
@@ -120,7 +120,7 @@ fn a_power_cut_ends_every_process_and_a_boot_brings_the_address_back() {
     serve(&trial, "h1");
     serve(&trial, "h2");
     let host = trial.host("h1");
-    std::fs::write(host.run.join("of-this-boot"), "").expect("the folder is ours");
+    std::fs::write(host.run.join("of-this-boot"), "").expect("the directory is ours");
     assert!(!trial.done(host.processes()).is_empty());
     trial.kill("h1");
     assert!(!trial.done(host.is_on()));
@@ -156,7 +156,7 @@ fn hosts_bear_their_names_and_see_the_operator() {
 fn the_script_refuses_what_is_wrong() {
     let lab = |words: &[&str]| {
         let mut command = Command::new(repository().join("deploy/lab"));
-        command.args(words).env("ROSTER_BIN", bin("roster-lab").parent().expect("a folder"));
+        command.args(words).env("ROSTER_BIN", bin("roster-lab").parent().expect("a directory"));
         let output = command.env("ROSTER_LAB", "absent").output().expect("bash runs it");
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
     };

@@ -15,7 +15,7 @@ use serde_json::Value;
 
 fn package(arguments: &[&str], out: &Path) -> String {
     let mut command = Command::new(repository().join("deploy/deb"));
-    command.args(arguments).arg(out).env("ROSTER_BIN", bin("rctl").parent().expect("a folder"));
+    command.args(arguments).arg(out).env("ROSTER_BIN", bin("rctl").parent().expect("a directory"));
     // Compressing test builds would take most of the test's time.
     let built = run(command.env("DPKG_DEB_COMPRESSOR_TYPE", "none"));
     built.unwrap_or_else(|error| panic!("{error}")).trim().to_owned()
@@ -58,7 +58,7 @@ fn volumes_survive_every_kind_of_purge_and_are_used_again() {
 /// A workstation needs no daemon.
 #[test]
 fn rctl_alone_is_a_package() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let package = package(&["--cli"], dir.path());
     let ask =
         |arguments: &[&str]| run(Command::new("dpkg-deb").args(arguments)).unwrap_or_else(|error| panic!("{error}"));
@@ -112,7 +112,8 @@ fn separate_target_dir() -> PathBuf {
     let script = r#"[ -d "$1" ] || { mkdir -p "$1/debug" && cd "$2" && cp -al deps build .fingerprint "$1/debug"; }
 rm -rf "$1"/debug/*/*roster* "$1"/debug/*/*rctl*"#;
     let built = bin("rctl");
-    let copied = run(Command::new("sh").args(["-c", script, "sh"]).arg(&target).arg(built.parent().expect("a folder")));
+    let copied =
+        run(Command::new("sh").args(["-c", script, "sh"]).arg(&target).arg(built.parent().expect("a directory")));
     copied.unwrap_or_else(|error| panic!("{error}"));
     target
 }
@@ -120,7 +121,7 @@ rm -rf "$1"/debug/*/*roster* "$1"/debug/*/*rctl*"#;
 /// `cargo install --git URL rctl`, with this checkout as the URL.
 #[test]
 fn cargo_installs_rctl_from_the_repository() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let url = format!("file://{}", repository().display());
     let mut cargo = Command::new("cargo");
     cargo.current_dir(dir.path()).args(["install", "--quiet", "--locked", "--debug", "--git", &url, "rctl"]);

@@ -94,7 +94,7 @@ fn without_root_it_says_so() {
 fn sudo_finds_the_callers_rust_and_builds_as_the_caller() {
     const USER: &str = "newcomer";
     let place = Cluster::empty();
-    let directory = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a directory");
     fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755)).expect("ours");
     let [home, checkout] = ["home", "checkout"].map(|name| directory.path().join(name));
     let tools = home.join(".cargo/bin");
@@ -103,7 +103,7 @@ fn sudo_finds_the_callers_rust_and_builds_as_the_caller() {
     // Instead of compiling, the fake cargo records its user and links the binaries that this test was built with.
     let cargo = format!(
         "#!/bin/sh\nid -un > \"$HOME/builder\"\nmkdir -p target/quick\nln -sf {}/r* target/quick/\n",
-        bin("rctl").parent().expect("a folder").display()
+        bin("rctl").parent().expect("a directory").display()
     );
     fs::write(tools.join("cargo"), cargo).expect("ours");
     fs::set_permissions(tools.join("cargo"), fs::Permissions::from_mode(0o755)).expect("ours");
@@ -146,7 +146,7 @@ fn a_daemon_that_does_not_start_says_why() {
         .arg(repository())
         .env("ROSTER_ROOT", place.path("root"))
         .env("ROSTER_NAME", &place.name)
-        .env("ROSTER_BIN", bin("rctl").parent().expect("a folder"))
+        .env("ROSTER_BIN", bin("rctl").parent().expect("a directory"))
         .env("ROSTER_CONTROLLER_METRICS", "192.0.2.1:1")
         .output()
         .expect("bash runs it");

@@ -85,7 +85,7 @@ fn a_fake_procfs_in_the_image_is_never_written() {
     ];
     for file in files {
         let path = bundle.image(file);
-        fs::create_dir_all(path.parent().expect("a folder")).expect("made");
+        fs::create_dir_all(path.parent().expect("a directory")).expect("made");
         fs::write(path, "fake").expect("written");
     }
     let outside = bundle.file("outside");

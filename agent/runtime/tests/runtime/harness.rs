@@ -37,7 +37,7 @@ pub(crate) struct Said {
 impl Bundle {
     /// Creates a bundle with busybox, its symlinks, and a minimal config.json.
     pub(crate) fn new(args: &[&str]) -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let bin = folder.path().join("bundle/rootfs/bin");
         fs::create_dir_all(&bin).expect("made");
         fs::copy("/bin/busybox", bin.join("busybox")).expect("busybox-static is installed");

@@ -384,7 +384,7 @@ fn what_was_half_made_is_removed_with_its_groups() {
     let bundle = Bundle::new(&["/bin/true"]);
     bundle.ok(&["run", "one"]);
     let directory = bundle.file("state/one");
-    fs::create_dir_all(&directory).expect("a folder");
+    fs::create_dir_all(&directory).expect("a directory");
     fs::write(directory.join("config.json"), bundle.config.to_string()).expect("written");
     let path = bundle.config["linux"]["cgroupsPath"].as_str().expect("a path");
     let roots = if fs::exists("/sys/fs/cgroup/pids").expect("it is looked for") {

@@ -5,7 +5,7 @@ use roster_model::spec::{EndpointMode, NetworkMode, StackSpec};
 use crate::{Options, load};
 
 fn read(text: &str) -> StackSpec {
-    let directory = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("compose.yaml");
     std::fs::write(&file, text).expect("a file");
     let options = Options { project_name: Some("shop".to_owned()), ..Options::default() };

@@ -63,7 +63,7 @@ fn every_form_is_read() {
 
 #[test]
 fn steps_get_what_the_file_gives_them() {
-    let directory = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a directory");
     std::fs::write(directory.path().join("npmrc"), "geheim").expect("ours");
     let text = "name: shop\nservices:\n  base: {build: base}\n  cache: {image: 'redis:7'}\n  web:\n    build:\n      \
                 context: .\n      additional_contexts: {base: 'service:base', cache: 'service:cache', docs: ../docs, \

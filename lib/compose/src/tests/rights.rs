@@ -61,7 +61,7 @@ fn what_a_container_may_do_is_read_in_every_notation() {
 
 #[test]
 fn a_seccomp_profile_is_embedded_without_white_space() {
-    let directory = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let file = |name: &str, text: &str| std::fs::write(directory.path().join(name), text).expect("written");
     file("mine.json", "{\n  \"defaultAction\": \"SCMP_ACT_ALLOW\",\n  \"syscalls\": []\n}\n");
     file("spec.yaml", "name: a\nservices:\n  web: {image: nginx, security_opt: [seccomp=mine.json]}\n");

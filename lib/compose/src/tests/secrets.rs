@@ -18,7 +18,7 @@ fn open(text: &str) -> FileSource {
 
 #[test]
 fn each_comes_from_where_the_file_says() {
-    let directory = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("password.txt");
     // Content is preserved byte for byte, because a program may treat the line ending as part of it.
     std::fs::write(&path, b"geheim\r\n\xff").expect("written");

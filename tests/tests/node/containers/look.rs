@@ -127,7 +127,7 @@ fn stats_are_what_the_kernel_counts() {
 
     // Streaming mode prints every second until Ctrl-C.
     let out = cluster.path("stats");
-    let file = std::fs::File::create(&out).expect("the folder is ours");
+    let file = std::fs::File::create(&out).expect("the directory is ours");
     let mut stream = cluster.rctl_command(&["stats", "busy"]).stdout(file).spawn().expect("rctl starts");
     wait::until("three looks", || {
         let text = std::fs::read_to_string(&out).unwrap_or_default();

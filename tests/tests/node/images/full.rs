@@ -73,7 +73,7 @@ fn an_image_that_does_not_fit_damages_no_existing_image() {
     };
     let there = images();
 
-    let elsewhere = tempfile::tempdir().expect("a folder");
+    let elsewhere = tempfile::tempdir().expect("a directory");
     let large = large_image(elsewhere.path());
     let _registry = Registry::start(&cluster, elsewhere.path());
     let pulled = format!("{REGISTRY}/large");

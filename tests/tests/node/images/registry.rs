@@ -51,7 +51,7 @@ impl Drop for Registry {
 #[test]
 fn what_was_pushed_is_found() {
     let cluster = Cluster::start();
-    let directory = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let _registry = Registry::start(&cluster, directory.path());
     for name in ["team/shop", "workshop", "web"] {
         let name = format!("{REGISTRY}/{name}:1");

@@ -13,7 +13,7 @@ fn bring(program: &str, root: &Path) {
     let paths = libraries.split_whitespace().filter(|word| word.starts_with('/'));
     for path in [program].into_iter().chain(paths) {
         let target = root.join(path.trim_start_matches('/'));
-        fs::create_dir_all(target.parent().expect("in the folder")).expect("made");
+        fs::create_dir_all(target.parent().expect("in the directory")).expect("made");
         fs::copy(path, target).expect("copied");
     }
 }
@@ -32,7 +32,7 @@ RUN --mount=type=ssh,id=deploy,uid=7,target=/agent /usr/bin/ssh-add -l && ! /usr
 ",
     )]);
     bring("/usr/bin/ssh-add", &folder.path().join("root"));
-    let keys = tempfile::tempdir().expect("a folder");
+    let keys = tempfile::tempdir().expect("a directory");
     let key = keys.path().join("key");
     let made = Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-C", "ann", "-f"]).arg(&key).status();
     assert!(made.expect("ssh-keygen").success());

@@ -32,7 +32,7 @@ fn refused(cluster: &Cluster, from: &str, to: &str, words: &str) {
 #[test]
 fn files_and_directories_are_copied_both_ways_unchanged() {
     let cluster = started(1);
-    let here = tempfile::tempdir().expect("a folder");
+    let here = tempfile::tempdir().expect("a directory");
     let tree = here.path().join("tree");
     fs::create_dir_all(tree.join("sub/deep")).expect("made");
     fs::write(tree.join("script"), "#!/bin/sh\necho ran\n").expect("made");
@@ -100,7 +100,7 @@ fn files_and_directories_are_copied_both_ways_unchanged() {
 #[test]
 fn a_failed_copy_is_reported_and_leaves_no_partial_files() {
     let cluster = started(1);
-    let here = tempfile::tempdir().expect("a folder");
+    let here = tempfile::tempdir().expect("a directory");
     fs::write(here.path().join("file"), "x").expect("made");
     let file = text(here.path().join("file"));
     refused(&cluster, "web:/no/such", &text(here.path()), "there is no /no/such");
@@ -146,7 +146,7 @@ fn a_failed_copy_is_reported_and_leaves_no_partial_files() {
 #[test]
 fn a_container_that_swaps_links_reaches_no_file_of_the_host() {
     let cluster = started(1);
-    let here = tempfile::tempdir().expect("a folder");
+    let here = tempfile::tempdir().expect("a directory");
     fs::write(here.path().join("secret"), "the host's").expect("made");
     fs::write(here.path().join("file"), "ours").expect("made");
     let away = text(here.path());
@@ -178,7 +178,7 @@ fn a_container_that_swaps_links_reaches_no_file_of_the_host() {
 #[test]
 fn a_copy_from_a_hostile_container_stays_in_its_place() {
     let cluster = started(1);
-    let here = tempfile::tempdir().expect("a folder");
+    let here = tempfile::tempdir().expect("a directory");
     let to = here.path().join("to");
     fs::create_dir(&to).expect("made");
     fs::create_dir(here.path().join("precious")).expect("made");

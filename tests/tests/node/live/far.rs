@@ -46,7 +46,7 @@ fn a_program_runs_by_way_of_a_follower_and_not_for_a_viewer() {
     assert_eq!(cluster.nodes("Ready").len(), 3);
     drop(stuck);
 
-    let directory = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a directory");
     for (role, code) in [("viewer", 1), ("operator", 0)] {
         let file = directory.path().join(format!("{role}.json"));
         cluster.ok(&["user", "add", role, "--role", role, "--out", &file.to_string_lossy()]);

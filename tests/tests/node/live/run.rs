@@ -149,7 +149,7 @@ fn no_output_or_input_is_lost() {
     let sent = cluster.path("sent");
     let bytes: Vec<u8> =
         (0..STREAM_BYTES / 8).flat_map(|n| (n as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15).to_le_bytes()).collect();
-    fs::write(&sent, &bytes).expect("the folder is ours");
+    fs::write(&sent, &bytes).expect("the directory is ours");
     let mut command = cluster.rctl_command(&["run", "--rm", "-i", "web", "md5sum"]);
     let output = command.stdin(fs::File::open(&sent).expect("just written")).output().expect("rctl starts");
     let own = Command::new("md5sum").arg(&sent).output().expect("coreutils");

@@ -198,7 +198,7 @@ fn a_program_keeps_running_unblocked_after_the_detach_keys() {
 #[test]
 fn a_build_shows_progress_and_leaves_only_its_final_lines() {
     let cluster = Cluster::start();
-    let directory = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a directory");
     std::fs::write(directory.path().join("Dockerfile"), "FROM roster-hello\nRUN sleep 2\n").expect("ours");
     let build = cluster.rctl_command(&["build", "-t", "slow", &directory.path().to_string_lossy()]);
     let mut terminal = Terminal::start(build, 24, 80);
