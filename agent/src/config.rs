@@ -274,7 +274,7 @@ pub struct Config {
     /// The tunnel's address, if the operator has set it.
     pub advertise: Option<Ipv4Addr>,
     /// Warnings about host settings that interfere with container networking.
-    pub obstacles: Warnings,
+    pub warnings: Warnings,
     /// Whether this host's containers cannot reach those on other hosts.
     pub is_cut_off: watch::Receiver<bool>,
     /// The WireGuard public key to announce to other hosts, if this host supports encryption.
@@ -317,7 +317,7 @@ impl Flags {
             bridge: self.bridge.clone(),
             subnet: self.subnet,
             advertise: self.advertise,
-            obstacles: network.obstacles(),
+            warnings: network.warnings(),
             is_cut_off: network.is_cut_off(),
             tunnel_key: network.keyring().public_key(),
             since: network.keyring().session(),

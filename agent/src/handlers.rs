@@ -175,27 +175,31 @@ impl Handlers for HostHandlers {
         let wire::SearchImagesRequest { term, limit, credentials } = search;
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
         let found = self.images.search(&term, limit, credentials.map(Into::into)).await?;
-        let told = |image: Found| wire::FoundImage {
+        let reported = |image: Found| wire::FoundImage {
             name: image.name,
             description: image.description,
             stars: image.stars,
             official: image.official,
         };
-        Ok(wire::SearchImagesResponse { images: found.into_iter().map(told).collect() })
+        Ok(wire::SearchImagesResponse { images: found.into_iter().map(reported).collect() })
     }
 
-    async fn push(&self, push: wire::PushImageRequest, told: mpsc::Sender<wire::ImagePushed>) -> Result<(), Failure> {
-        push::send(&self.images, push, told).await
+    async fn push(
+        &self,
+        push: wire::PushImageRequest,
+        reported: mpsc::Sender<wire::ImagePushed>,
+    ) -> Result<(), Failure> {
+        push::send(&self.images, push, reported).await
     }
 
     async fn tag(&self, reference: &str, name: &str) -> Result<Vec<ImageInfo>, Failure> {
         let image = self.images.tag(reference, name).await?;
-        Ok(self.told(&[image]))
+        Ok(self.reported(&[image]))
     }
 
     async fn settle_names(&self, image: &str, names: &[String]) -> Result<Vec<ImageInfo>, Failure> {
         let image = self.images.settle_names(image, names).await?;
-        Ok(self.told(image.as_slice()))
+        Ok(self.reported(image.as_slice()))
     }
 
     fn look(&self, references: &[String]) -> Vec<wire::ImageSeen> {
@@ -220,7 +224,7 @@ impl Handlers for HostHandlers {
             forgotten.map_err(|error| Failure::Unavailable(format!("cannot remove the build cache: {error}")))?;
         }
         let (images, bytes) = self.images.prune(all, ids).await?;
-        let images = self.told(&images).into_iter().map(Into::into).collect();
+        let images = self.reported(&images).into_iter().map(Into::into).collect();
         Ok(wire::PrunedImages { node: self.node.to_string(), images, bytes })
     }
 
@@ -232,13 +236,17 @@ impl Handlers for HostHandlers {
         Ok(self.images.care(self.ids(in_use).await, surplus.into_iter().collect()).await?)
     }
 
-    async fn offer(&self, offer: wire::ImageOffer, told: oneshot::Sender<wire::ImageOffered>) -> Result<(), Failure> {
+    async fn offer(
+        &self,
+        offer: wire::ImageOffer,
+        reported: oneshot::Sender<wire::ImageOffered>,
+    ) -> Result<(), Failure> {
         let node = NodeId::new(offer.node).map_err(|error| Failure::Invalid(error.to_string()))?;
         let offered = self.images.offer(&offer.reference, node, offer.ticket)?;
         let Some(offered) = offered else {
             return Err(Failure::NotFound(format!("{} is not available directly from this node", offer.reference)));
         };
-        if told.send(wire::ImageOffered { port: offered.port.into() }).is_ok() {
+        if reported.send(wire::ImageOffered { port: offered.port.into() }).is_ok() {
             std::future::pending::<()>().await;
         }
         Ok(())
@@ -246,14 +254,14 @@ impl Handlers for HostHandlers {
 
     async fn load(&self, archive: Archive) -> Result<Vec<ImageInfo>, Failure> {
         let images = self.images.load(StreamReader::new(archive)).await?;
-        Ok(self.told(&images))
+        Ok(self.reported(&images))
     }
 
     async fn import(&self, import: wire::ImportImage, archive: Archive) -> Result<Vec<ImageInfo>, Failure> {
         let wire::ImportImage { name, message, changes, created } = import;
         let wanted = Wanted { name, message, author: String::new(), created, changes };
         let image = self.images.import(wanted, StreamReader::new(archive)).await?;
-        Ok(self.told(&[image]))
+        Ok(self.reported(&[image]))
     }
 
     async fn pull(&self, pull: wire::ImagePull) -> Result<Vec<ImageInfo>, Failure> {
@@ -267,12 +275,12 @@ impl Handlers for HostHandlers {
             Some(credentials) => self.images.pull_as(reference, credentials.into()).await?,
             None => self.images.pull(reference).await?,
         };
-        Ok(self.told(&[image]))
+        Ok(self.reported(&[image]))
     }
 
     async fn images(&self) -> Result<Vec<ImageInfo>, Failure> {
         let images = self.images.list().await?;
-        Ok(self.told(&images))
+        Ok(self.reported(&images))
     }
 
     fn lost_by_removal(&self, reference: &str, needed: BTreeSet<String>) -> Result<BTreeSet<String>, Failure> {
@@ -287,8 +295,8 @@ impl Handlers for HostHandlers {
         let ids = self.ids(in_use).await;
         let image = self.images.resolve(reference).await?;
         let removed = self.images.remove(reference, &ids).await?;
-        let told = image.map(|image| ImageInfo { names: removed.untagged, ..image.info(&self.node) });
-        Ok(told.into_iter().collect())
+        let reported = image.map(|image| ImageInfo { names: removed.untagged, ..image.info(&self.node) });
+        Ok(reported.into_iter().collect())
     }
 }
 
@@ -329,7 +337,7 @@ impl HostHandlers {
         ids
     }
 
-    fn told(&self, images: &[Image]) -> Vec<ImageInfo> {
+    fn reported(&self, images: &[Image]) -> Vec<ImageInfo> {
         images.iter().map(|image| image.info(&self.node)).collect()
     }
 }

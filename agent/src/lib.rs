@@ -89,7 +89,7 @@ pub async fn run<R: Runtime, S: Handlers>(
     let (remote_file, known) = ledger::open_remote(&ledger);
     info!(node = %config.node, controller = %config.controller, "agent {} starts", env!("CARGO_PKG_VERSION"));
 
-    let board = Arc::new(StatusQueue::default());
+    let statuses = Arc::new(StatusQueue::default());
     let (wanted, wanted_here) = watch::channel(Wanted { set: set.map(Arc::new), authoritative: false });
     let (remote, remote_here) = watch::channel(Arc::new(known.unwrap_or_default()));
     let written = write_changes(remote_file, remote_here.clone(), shutdown.clone());
@@ -98,7 +98,7 @@ pub async fn run<R: Runtime, S: Handlers>(
     let (applied_here, applied) = watch::channel(Version(0));
     let reconciler = Reconciler::new(Parts {
         runtime,
-        board: board.clone(),
+        statuses: statuses.clone(),
         metrics: metrics.clone(),
         journal,
         set_file,
@@ -118,13 +118,13 @@ pub async fn run<R: Runtime, S: Handlers>(
         description,
         bridge: config.bridge,
         subnet: config.subnet,
-        obstacles: config.obstacles,
+        warnings: config.warnings,
         is_cut_off: config.is_cut_off,
         advertise: config.advertise,
         source_address: Mutex::default(),
         tunnel_key: config.tunnel_key,
         since: config.since,
-        board,
+        statuses,
         wanted,
         remote,
         lease,

@@ -257,14 +257,14 @@ fn shutdown_on_signal() -> io::Result<CancellationToken> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let shutdown = CancellationToken::new();
-    let told = shutdown.clone();
+    let reported = shutdown.clone();
     tokio::spawn(async move {
         tokio::select! {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
         info!("received a stop signal");
-        told.cancel();
+        reported.cancel();
     });
     Ok(shutdown)
 }

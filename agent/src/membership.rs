@@ -121,15 +121,15 @@ impl Membership {
     }
 
     /// Saves the controllers and CAs that the leader reports, if they have changed.
-    pub fn learn(&self, told: wire::Controllers) -> Result<(), MembershipError> {
+    pub fn learn(&self, reported: wire::Controllers) -> Result<(), MembershipError> {
         let mut seen = self.lock();
         let Some(member) = &seen.member else { return Ok(()) };
         if self.stamp()? != seen.stamp {
             return Ok(());
         }
         let known = &member.identity;
-        let controllers = if told.addresses.is_empty() { known.controllers.clone() } else { told.addresses };
-        let authorities = told.authorities.into_iter().map(Der::from).collect();
+        let controllers = if reported.addresses.is_empty() { known.controllers.clone() } else { reported.addresses };
+        let authorities = reported.authorities.into_iter().map(Der::from).collect();
         let authorities = trusted(known, authorities);
         if controllers == known.controllers && authorities == known.authorities {
             return Ok(());
@@ -218,14 +218,14 @@ enum RenewalError {
 }
 
 /// The CAs that the leader reported, plus the CA of the current certificate while that is in use.
-fn trusted(known: &Identity, told: Vec<Der>) -> Vec<Der> {
-    if told.is_empty() {
+fn trusted(known: &Identity, reported: Vec<Der>) -> Vec<Der> {
+    if reported.is_empty() {
         return known.authorities.clone();
     }
     let own = known.signer();
     let own = known.authorities.iter().find(|authority| own == Some(fingerprint(authority)));
-    let missing = own.filter(|own| !told.contains(own)).cloned();
-    told.into_iter().chain(missing).collect()
+    let missing = own.filter(|own| !reported.contains(own)).cloned();
+    reported.into_iter().chain(missing).collect()
 }
 
 /// Time until the certificate must be renewed. Zero if it is due by age, or because another CA now signs.

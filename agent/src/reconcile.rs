@@ -87,7 +87,7 @@ pub struct Settled(pub Option<Arc<AssignmentSet>>);
 #[derive(Debug)]
 pub struct Parts<R> {
     pub runtime: Arc<R>,
-    pub board: Arc<StatusQueue>,
+    pub statuses: Arc<StatusQueue>,
     pub metrics: Arc<Metrics>,
     pub journal: Journal,
     pub set_file: SetFile,
@@ -180,9 +180,9 @@ impl<R: Runtime> Reconciler<R> {
         self.mark_all();
         let mut full_pass = tokio::time::interval_at(Instant::now() + FULL_PASS, FULL_PASS);
         full_pass.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let board = self.parts.board.clone();
+        let statuses = self.parts.statuses.clone();
         loop {
-            let gathering = board.gather();
+            let gathering = statuses.gather();
             self.plan_dirty_tasks();
             drop(gathering);
             self.report_settled();
@@ -198,7 +198,7 @@ impl<R: Runtime> Reconciler<R> {
                 Some(result) = self.work.join_next() => self.handle_event(result),
                 Some(change) = self.changes.1.recv() => self.handle_health(change),
                 Ok(()) = self.parts.lease.changed() => self.adopt_lease(),
-                confirmed = self.parts.board.confirmed() => self.handle_confirmed(confirmed),
+                confirmed = self.parts.statuses.confirmed() => self.handle_confirmed(confirmed),
                 () = clock::sleep_until(wake) => self.mark_due(),
                 _ = full_pass.tick() => {
                     self.list();
@@ -414,7 +414,7 @@ impl<R: Runtime> Reconciler<R> {
             upkeep.begin_watch.inspect(AbortHandle::abort);
             self.parts.metrics.task_moved(upkeep.reported.map(|status| status.state), None);
         }
-        self.parts.board.forget(task);
+        self.parts.statuses.forget(task);
     }
 
     fn journal_started(&mut self, task: &TaskId, at: Timestamp) {
@@ -444,7 +444,7 @@ impl<R: Runtime> Reconciler<R> {
         self.parts.metrics.task_moved(upkeep.reported.as_ref().map(|status| status.state), Some(status.state));
         upkeep.reported = Some(status.clone());
         let times = upkeep.pace.times(&status, BootTime::now());
-        self.parts.board.report(&assignment.task, status, times);
+        self.parts.statuses.report(&assignment.task, status, times);
     }
 }
 

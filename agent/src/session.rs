@@ -134,7 +134,7 @@ pub struct Sessions<S> {
     /// The bridge's subnet.
     pub subnet: Subnet,
     /// Warnings about host settings that interfere with container networking. Part of the description.
-    pub obstacles: Warnings,
+    pub warnings: Warnings,
     /// Whether containers of other hosts cannot be reached.
     pub is_cut_off: watch::Receiver<bool>,
     /// The tunnel's address, if the operator has set it. Otherwise it is `source_address`.
@@ -145,7 +145,7 @@ pub struct Sessions<S> {
     pub tunnel_key: watch::Receiver<Option<TunnelKey>>,
     /// Start time of the current session, if there is one.
     pub since: watch::Sender<Option<Instant>>,
-    pub board: Arc<StatusQueue>,
+    pub statuses: Arc<StatusQueue>,
     pub wanted: watch::Sender<Wanted>,
     /// What runs on other hosts.
     pub remote: watch::Sender<Arc<Remote>>,
@@ -179,7 +179,7 @@ struct LeaderHints {
     /// The former leader, which has stepped down or is unreachable.
     lost: Option<String>,
     failures: u32,
-    told: Option<String>,
+    reported: Option<String>,
 }
 
 /// `unix:///path` or `http://address:port`.
@@ -220,7 +220,7 @@ impl<S: Handlers> Sessions<S> {
         };
         let controllers = self.membership.controllers();
         self.find_address(&controllers).await;
-        let told = self.changing();
+        let reported = self.changing();
         let opened = tokio::select! {
             opened = self.search(member.as_deref(), trail) => opened,
             () = self.address_replaced(controllers) => None,
@@ -229,7 +229,7 @@ impl<S: Handlers> Sessions<S> {
         let controller = opened.controller.clone();
         self.metrics.session_opened();
         info!(controller, "session with the controller");
-        self.board.rewind();
+        self.statuses.rewind();
         let begun = Instant::now();
         self.since.send_replace(Some(begun));
         let channel = opened.channel.clone();
@@ -238,7 +238,7 @@ impl<S: Handlers> Sessions<S> {
             files::keep(self.node.clone(), opened.client.clone(), self.wanted.subscribe(), Arc::clone(&self.files));
         let (measure, asked) = watch::channel(None);
         let figures = usage::keep(Arc::clone(&self.services), asked, opened.outbox.clone());
-        let mut conversation = ActiveSession::new(self, opened, told, measure);
+        let mut conversation = ActiveSession::new(self, opened, reported, measure);
         let certificate = async {
             match &member {
                 Some(_) => self.membership.renew_when_due(channel).await,
@@ -281,7 +281,7 @@ impl<S: Handlers> Sessions<S> {
         loop {
             tokio::select! {
                 opened = &mut find => {
-                    trail.told = None;
+                    trail.reported = None;
                     return Some(opened);
                 }
                 Ok(()) = hopeless.changed() => {
@@ -303,9 +303,9 @@ impl<S: Handlers> Sessions<S> {
 
     /// Logs a connection problem, unless it is the same as the last one.
     fn log_problem(&self, trail: &mut LeaderHints, problem: &str) {
-        if trail.told.as_deref() != Some(problem) {
+        if trail.reported.as_deref() != Some(problem) {
             warn!("no session with a controller: {problem}; the ledger's set stays in force");
-            trail.told = Some(problem.to_owned());
+            trail.reported = Some(problem.to_owned());
         }
     }
 
@@ -324,7 +324,7 @@ impl<S: Handlers> Sessions<S> {
         let claims = host::claims(&self.bridge, self.subnet).map_err(unknown).unwrap_or_default();
         let routes6 = host::routes6(&self.bridge).map_err(unknown).unwrap_or_default();
         let found = self.cdi.look();
-        let mut warnings = [self.obstacles.borrow().as_slice(), &found.problems].concat();
+        let mut warnings = [self.warnings.borrow().as_slice(), &found.problems].concat();
         warnings.extend(self.address_warning());
         warnings.extend(self.duplicates.warnings(Instant::now()));
         let (tunnel, tunnel_key) = (self.tunnel(), *self.tunnel_key.borrow());

@@ -218,70 +218,70 @@ mod tests {
 
     #[test]
     fn the_latest_status_of_a_task_wins() {
-        let board = StatusQueue::default();
-        board.report(&id("a"), status(TaskState::Starting), Times::default());
-        board.report(&id("b"), status(TaskState::Running), Times::default());
-        board.report(&id("a"), status(TaskState::Running), Times::default());
-        let batch = board.take().unwrap();
+        let statuses = StatusQueue::default();
+        statuses.report(&id("a"), status(TaskState::Starting), Times::default());
+        statuses.report(&id("b"), status(TaskState::Running), Times::default());
+        statuses.report(&id("a"), status(TaskState::Running), Times::default());
+        let batch = statuses.take().unwrap();
         assert_eq!(states(&batch), [("a".into(), TaskState::Running), ("b".into(), TaskState::Running)]);
-        assert_eq!(board.take(), None);
+        assert_eq!(statuses.take(), None);
     }
 
     #[test]
     fn what_is_not_acknowledged_is_sent_again_after_a_reconnect() {
-        let board = StatusQueue::default();
-        board.report(&id("a"), status(TaskState::Running), Times::default());
-        let first = board.take().unwrap();
-        board.report(&id("b"), status(TaskState::Running), Times::default());
-        let second = board.take().unwrap();
-        board.acknowledge(first.number);
-        board.rewind();
-        let again = board.take().unwrap();
+        let statuses = StatusQueue::default();
+        statuses.report(&id("a"), status(TaskState::Running), Times::default());
+        let first = statuses.take().unwrap();
+        statuses.report(&id("b"), status(TaskState::Running), Times::default());
+        let second = statuses.take().unwrap();
+        statuses.acknowledge(first.number);
+        statuses.rewind();
+        let again = statuses.take().unwrap();
         assert_eq!(states(&again), [("b".into(), TaskState::Running)]);
         assert!(again.number > second.number);
         // An acknowledgement from the previous session is ignored.
-        board.acknowledge(second.number);
-        board.rewind();
-        assert_eq!(states(&board.take().unwrap()), [("b".into(), TaskState::Running)]);
+        statuses.acknowledge(second.number);
+        statuses.rewind();
+        assert_eq!(states(&statuses.take().unwrap()), [("b".into(), TaskState::Running)]);
     }
 
     #[test]
     fn acknowledging_an_older_status_does_not_confirm_the_newer() {
-        let board = StatusQueue::default();
-        board.report(&id("a"), status(TaskState::Running), Times::default());
-        let first = board.take().unwrap();
-        board.report(&id("a"), status(TaskState::Failed), Times::default());
-        board.acknowledge(first.number);
-        let second = board.take().unwrap();
+        let statuses = StatusQueue::default();
+        statuses.report(&id("a"), status(TaskState::Running), Times::default());
+        let first = statuses.take().unwrap();
+        statuses.report(&id("a"), status(TaskState::Failed), Times::default());
+        statuses.acknowledge(first.number);
+        let second = statuses.take().unwrap();
         assert_eq!(states(&second), [("a".into(), TaskState::Failed)]);
-        assert!(board.lock().confirmed.is_empty());
-        board.acknowledge(second.number);
-        assert_eq!(board.lock().confirmed, BTreeSet::from([id("a")]));
+        assert!(statuses.lock().confirmed.is_empty());
+        statuses.acknowledge(second.number);
+        assert_eq!(statuses.lock().confirmed, BTreeSet::from([id("a")]));
     }
 
     #[test]
     fn statuses_from_one_pass_are_sent_together() {
-        let board = StatusQueue::default();
-        let gathering = board.gather();
-        board.report(&id("a"), status(TaskState::Failed), Times::default());
-        assert_eq!(board.take(), None);
-        board.report(&id("b"), status(TaskState::Failed), Times::default());
+        let statuses = StatusQueue::default();
+        let gathering = statuses.gather();
+        statuses.report(&id("a"), status(TaskState::Failed), Times::default());
+        assert_eq!(statuses.take(), None);
+        statuses.report(&id("b"), status(TaskState::Failed), Times::default());
         drop(gathering);
-        assert_eq!(board.take().unwrap().reports.len(), 2);
+        assert_eq!(statuses.take().unwrap().reports.len(), 2);
     }
 
     #[test]
     fn too_many_batches_under_way_hold_the_next_back() {
-        let board = StatusQueue::default();
+        let statuses = StatusQueue::default();
         let mut last = 0;
         for round in 0..UNACKNOWLEDGED_BATCHES {
-            board.report(&id(&format!("t{round}")), status(TaskState::Running), Times::default());
-            last = board.take().unwrap().number;
+            statuses.report(&id(&format!("t{round}")), status(TaskState::Running), Times::default());
+            last = statuses.take().unwrap().number;
         }
-        board.report(&id("late-1"), status(TaskState::Running), Times::default());
-        board.report(&id("late-2"), status(TaskState::Running), Times::default());
-        assert_eq!(board.take(), None);
-        board.acknowledge(last);
-        assert_eq!(board.take().unwrap().reports.len(), 2);
+        statuses.report(&id("late-1"), status(TaskState::Running), Times::default());
+        statuses.report(&id("late-2"), status(TaskState::Running), Times::default());
+        assert_eq!(statuses.take(), None);
+        statuses.acknowledge(last);
+        assert_eq!(statuses.take().unwrap().reports.len(), 2);
     }
 }

@@ -45,7 +45,7 @@ struct Bench {
     runtime: Arc<MemoryRuntime>,
     controller: Controller,
     /// The host's network warnings.
-    obstacles: watch::Sender<Vec<String>>,
+    warnings: watch::Sender<Vec<String>>,
     tunnel_key: watch::Sender<Option<roster_model::remote::TunnelKey>>,
     since: watch::Sender<Option<tokio::time::Instant>>,
 }
@@ -59,8 +59,8 @@ impl Bench {
     fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let controller = Controller::listen(directory.path());
-        let (obstacles, tunnel_key, since) = Default::default();
-        Self { directory, runtime: Arc::default(), controller, obstacles, tunnel_key, since }
+        let (warnings, tunnel_key, since) = Default::default();
+        Self { directory, runtime: Arc::default(), controller, warnings, tunnel_key, since }
     }
 
     fn path(&self) -> &Path {
@@ -78,7 +78,7 @@ impl Bench {
             bridge: "roster0".into(),
             subnet: "10.209.0.0/16".parse().unwrap(),
             advertise: None,
-            obstacles: self.obstacles.subscribe(),
+            warnings: self.warnings.subscribe(),
             is_cut_off: watch::Sender::default().subscribe(),
             tunnel_key: self.tunnel_key.subscribe(),
             since: self.since.clone(),

@@ -71,7 +71,7 @@ pub struct Api {
     pub(crate) cluster: Cluster,
     pub(crate) broker: Arc<Broker>,
     pub(crate) vault: Vault,
-    pub(crate) followers: Arc<RouteAcks>,
+    pub(crate) route_acks: Arc<RouteAcks>,
     pub(crate) incidents: Arc<Incidents>,
     pub(crate) shutdown: CancellationToken,
 }
@@ -223,7 +223,7 @@ impl Control for Api {
                 true => watch::all_tasks(&state, &selection),
                 false => watch::current_tasks(&state, &selection),
             };
-            let (mut faults, mut held) = (faults::told(&state), rollouts::held(&state, &selection));
+            let (mut faults, mut held) = (faults::reported(&state), rollouts::held(&state, &selection));
             let mut next_runs = watch::next_runs(&state, &selection, &clock);
             let answers = Pages::of(tasks).map(|tasks| {
                 let (faults, held) = (std::mem::take(&mut faults), std::mem::take(&mut held));
@@ -244,7 +244,7 @@ impl Control for Api {
         let state = read(&self.cluster, &request).await?;
         let mut settling = placement::settling(&state, &self.cluster.clock(&state));
         Ok(self.stream(async move |replies| {
-            let (mut brake, mut faults) = (state.brake.as_ref().map(cluster::brake_to_wire), faults::told(&state));
+            let (mut brake, mut faults) = (state.brake.as_ref().map(cluster::brake_to_wire), faults::reported(&state));
             let nodes = state.nodes.values().map(|node| wire::Node::from(node.as_ref().clone()));
             let answers = Pages::of(nodes).map(|nodes| {
                 let loads = nodes.iter().filter_map(|node| NodeId::new(node.id.as_str()).ok());

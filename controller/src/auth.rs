@@ -92,12 +92,12 @@ pub(crate) type AuthStack = tower::layer::util::Stack<AuthLayer, tower::layer::u
 #[derive(Clone, Debug)]
 pub(crate) struct AuthLayer {
     state: watch::Receiver<Arc<ClusterState>>,
-    turns: ConcurrencyLimit,
+    concurrency: ConcurrencyLimit,
 }
 
 impl AuthLayer {
     pub(crate) fn new(state: watch::Receiver<Arc<ClusterState>>) -> Self {
-        Self { state, turns: ConcurrencyLimit::default() }
+        Self { state, concurrency: ConcurrencyLimit::default() }
     }
 
     /// The layer for a controller that has no state yet, and therefore no members.
@@ -173,7 +173,7 @@ impl AuthLayer {
             Principal::Member(_) if origin.caller != ROOT && person() => (origin.caller.clone(), MAX_USER_CALLS),
             Principal::Local | Principal::Loopback | Principal::Member(_) => return Ok(None),
         };
-        self.turns.take(who, bound).map(Some).ok_or_else(|| {
+        self.concurrency.take(who, bound).map(Some).ok_or_else(|| {
             Status::resource_exhausted(format!(
                 "{bound} of your calls are already in progress: wait for some to finish"
             ))
@@ -250,14 +250,14 @@ impl<S> Layer<S> for AuthLayer {
     type Service = AuthService<S>;
 
     fn layer(&self, inner: S) -> AuthService<S> {
-        AuthService { doors: self.clone(), inner }
+        AuthService { auth: self.clone(), inner }
     }
 }
 
 /// The services behind the authentication layer.
 #[derive(Clone, Debug)]
 pub(crate) struct AuthService<S> {
-    doors: AuthLayer,
+    auth: AuthLayer,
     inner: S,
 }
 
@@ -278,8 +278,8 @@ where
         let path = request.uri().path();
         let admitted = match request.extensions().get::<Caller>() {
             Some(caller) => {
-                let admitted = self.doors.admit(caller, path, request.headers());
-                let admitted = admitted.and_then(|origin| Ok((self.doors.turn(caller, &origin)?, origin)));
+                let admitted = self.auth.admit(caller, path, request.headers());
+                let admitted = admitted.and_then(|origin| Ok((self.auth.turn(caller, &origin)?, origin)));
                 admitted.inspect_err(|status| {
                     tracing::warn!(%caller, method = path, reason = status.message(), "refused a call");
                 })

@@ -33,7 +33,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 pub use self::sessions::Sessions;
 use self::{
-    broker::{Broker, Part, Piece, Said},
+    broker::{Broker, Part, Piece, Reply},
     session::SessionTask,
 };
 pub(crate) use self::{images::SearchLocks, leader::Rounds, remote::Overviews, route_acks::RouteAcks};
@@ -58,10 +58,10 @@ pub struct Dispatcher {
     pub(crate) liveness: Arc<Liveness>,
     pub(crate) rounds: Rounds,
     pub(crate) overviews: Arc<Overviews>,
-    pub(crate) followers: Arc<RouteAcks>,
-    pub(crate) figures: Arc<UsageStore>,
+    pub(crate) route_acks: Arc<RouteAcks>,
+    pub(crate) usage: Arc<UsageStore>,
     pub(crate) incidents: Arc<Incidents>,
-    pub(crate) turns: Arc<SearchLocks>,
+    pub(crate) search_locks: Arc<SearchLocks>,
     pub(crate) vault: Vault,
     pub(crate) shutdown: CancellationToken,
 }
@@ -113,40 +113,40 @@ impl Dispatch for Dispatcher {
         let Some(wire::answer_part::Part::RequestId(id)) = first.and_then(|first| first.part) else {
             return Err(Status::invalid_argument("the first part must name the request"));
         };
-        let said = self.broker.claim_answer(&id).ok_or_else(|| no_request(&id))?;
+        let message = self.broker.claim_answer(&id).ok_or_else(|| no_request(&id))?;
         loop {
             let next = tokio::select! {
                 next = parts.message() => next?,
-                () = said.closed() => return Err(caller_gone()),
+                () = message.closed() => return Err(caller_gone()),
             };
             let last = next.is_none();
             if last {
                 not_cancelled().await;
             }
             let next = match next.map(|part| part.part) {
-                None => Said::End,
-                Some(Some(wire::answer_part::Part::Lines(lines))) => Said::Part(Part::Lines(lines.lines)),
-                Some(Some(wire::answer_part::Part::Images(images))) => Said::Part(Part::Images(images.images)),
-                Some(Some(wire::answer_part::Part::Container(answer))) => Said::Part(Part::Container(answer)),
-                Some(Some(wire::answer_part::Part::Live(output))) => Said::Part(Part::Live(output)),
-                Some(Some(wire::answer_part::Part::Volume(answer))) => Said::Part(Part::Volume(answer)),
-                Some(Some(wire::answer_part::Part::Build(event))) => Said::Part(Part::Build(event)),
-                Some(Some(wire::answer_part::Part::Archive(data))) => Said::Part(Part::Archive(data)),
-                Some(Some(wire::answer_part::Part::ImagesSeen(seen))) => Said::Part(Part::ImagesSeen(seen.images)),
-                Some(Some(wire::answer_part::Part::ImageDetails(details))) => Said::Part(Part::ImageDetails(details)),
-                Some(Some(wire::answer_part::Part::Pruned(pruned))) => Said::Part(Part::Pruned(pruned)),
-                Some(Some(wire::answer_part::Part::Pushed(pushed))) => Said::Part(Part::Pushed(pushed)),
-                Some(Some(wire::answer_part::Part::ImageOffered(offered))) => Said::Part(Part::ImageOffered(offered)),
-                Some(Some(wire::answer_part::Part::ImagesKept(kept))) => Said::Part(Part::ImagesKept(kept.images)),
-                Some(Some(wire::answer_part::Part::Found(found))) => Said::Part(Part::Found(found)),
-                Some(Some(wire::answer_part::Part::Faults(answer))) => Said::Part(Part::Faults(answer)),
-                Some(Some(wire::answer_part::Part::Failure(failure))) => Said::Failure(failure),
+                None => Reply::End,
+                Some(Some(wire::answer_part::Part::Lines(lines))) => Reply::Part(Part::Lines(lines.lines)),
+                Some(Some(wire::answer_part::Part::Images(images))) => Reply::Part(Part::Images(images.images)),
+                Some(Some(wire::answer_part::Part::Container(answer))) => Reply::Part(Part::Container(answer)),
+                Some(Some(wire::answer_part::Part::Live(output))) => Reply::Part(Part::Live(output)),
+                Some(Some(wire::answer_part::Part::Volume(answer))) => Reply::Part(Part::Volume(answer)),
+                Some(Some(wire::answer_part::Part::Build(event))) => Reply::Part(Part::Build(event)),
+                Some(Some(wire::answer_part::Part::Archive(data))) => Reply::Part(Part::Archive(data)),
+                Some(Some(wire::answer_part::Part::ImagesSeen(seen))) => Reply::Part(Part::ImagesSeen(seen.images)),
+                Some(Some(wire::answer_part::Part::ImageDetails(details))) => Reply::Part(Part::ImageDetails(details)),
+                Some(Some(wire::answer_part::Part::Pruned(pruned))) => Reply::Part(Part::Pruned(pruned)),
+                Some(Some(wire::answer_part::Part::Pushed(pushed))) => Reply::Part(Part::Pushed(pushed)),
+                Some(Some(wire::answer_part::Part::ImageOffered(offered))) => Reply::Part(Part::ImageOffered(offered)),
+                Some(Some(wire::answer_part::Part::ImagesKept(kept))) => Reply::Part(Part::ImagesKept(kept.images)),
+                Some(Some(wire::answer_part::Part::Found(found))) => Reply::Part(Part::Found(found)),
+                Some(Some(wire::answer_part::Part::Faults(answer))) => Reply::Part(Part::Faults(answer)),
+                Some(Some(wire::answer_part::Part::Failure(failure))) => Reply::Failure(failure),
                 Some(Some(wire::answer_part::Part::RequestId(_)) | None) => {
                     return Err(Status::invalid_argument("a part after the first must be an answer or a failure"));
                 }
             };
-            let last = last || matches!(next, Said::Failure(_));
-            said.send(next).await.map_err(|_| caller_gone())?;
+            let last = last || matches!(next, Reply::Failure(_));
+            message.send(next).await.map_err(|_| caller_gone())?;
             if last {
                 return Ok(Response::new(wire::AnswerAck {}));
             }

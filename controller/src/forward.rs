@@ -119,8 +119,8 @@ where
         }
         let next = self.inner.clone();
         let inner = std::mem::replace(&mut self.inner, next);
-        let patience = if stale { Duration::ZERO } else { LEADER_TIMEOUT };
-        let call = Call { kind, patience, forward: self.forward.clone(), inner };
+        let timeout = if stale { Duration::ZERO } else { LEADER_TIMEOUT };
+        let call = Call { kind, timeout, forward: self.forward.clone(), inner };
         Box::pin(async move { Ok(call.answer(request).await) })
     }
 }
@@ -129,7 +129,7 @@ where
 struct Call<S> {
     kind: Kind,
     /// How long to wait while there is no leader.
-    patience: Duration,
+    timeout: Duration,
     forward: Forward,
     inner: S,
 }
@@ -164,7 +164,7 @@ where
         }
         let replay = Replay::new(body);
         let mut leadership = self.forward.leadership.clone();
-        let mut give_up = Instant::now() + self.patience;
+        let mut give_up = Instant::now() + self.timeout;
         let mut problem = None;
         for _ in 0..MAX_TRIES {
             let Some(leader) = self.leader(&mut leadership, give_up).await else { break };

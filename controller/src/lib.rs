@@ -321,20 +321,20 @@ async fn serve(
     };
     let keys = KeyFiles::new(config.home());
     let vault = Vault::new(keys.clone(), cluster.clone(), peers.clone());
-    let followers: Arc<RouteAcks> = Arc::default();
+    let route_acks: Arc<RouteAcks> = Arc::default();
     let incidents = Arc::new(Incidents::new(cluster.clone(), liveness.clone()));
     let api = Api {
         cluster: cluster.clone(),
         broker: broker.clone(),
         vault: vault.clone(),
-        followers: followers.clone(),
+        route_acks: route_acks.clone(),
         incidents: incidents.clone(),
         shutdown: stopping.clone(),
     };
     let faults = Faults::new(cluster.clone(), broker.clone());
     let data = leader::data::Data::new(cluster.clone(), broker.clone());
     let images = Images::new(cluster.clone(), broker.clone(), config.image_care);
-    let figures: Arc<UsageStore> = Arc::default();
+    let usage: Arc<UsageStore> = Arc::default();
     let dispatcher = Dispatcher {
         cluster: cluster.clone(),
         sessions: sessions.clone(),
@@ -342,10 +342,10 @@ async fn serve(
         liveness: liveness.clone(),
         rounds: Rounds::new(config.heartbeat),
         overviews: Arc::default(),
-        followers,
-        figures: figures.clone(),
+        route_acks,
+        usage: usage.clone(),
         incidents: incidents.clone(),
-        turns: Arc::default(),
+        search_locks: Arc::default(),
         vault: vault.clone(),
         shutdown: stopping.clone(),
     };
@@ -360,7 +360,7 @@ async fn serve(
     let enroll = EnrollApi { cluster: cluster.clone(), sessions: sessions.clone(), protocols };
     let raft = peers.as_ref().map(|peers| peers.service(keys));
     let ways_in = Middleware {
-        doors: AuthLayer::new(cluster.watch()),
+        auth: AuthLayer::new(cluster.watch()),
         forward: peers.clone().map(|peers| Forward::new(cluster.leadership(), Arc::new(peers))),
     };
     let services = Services::new(api, dispatcher, of_cluster, enroll, raft, local, ways_in).await?;
@@ -379,8 +379,8 @@ async fn serve(
     servers.spawn(until_stopped(Box::pin(faults.run())));
     servers.spawn(until_stopped(Box::pin(data.run())));
     servers.spawn(until_stopped(Box::pin(images.run())));
-    servers.spawn(until_stopped(Box::pin(Autoscaler::new(cluster.clone(), figures.clone()).run())));
-    servers.spawn(until_stopped(Box::pin(NodeLoad::new(cluster.clone(), figures).run())));
+    servers.spawn(until_stopped(Box::pin(Autoscaler::new(cluster.clone(), usage.clone()).run())));
+    servers.spawn(until_stopped(Box::pin(NodeLoad::new(cluster.clone(), usage).run())));
     servers.spawn(until_stopped(Box::pin(async move { incidents.run().await })));
     let watched = cluster.clone();
     servers.spawn(until_stopped(Box::pin(async move { liveness.monitor_nodes(&watched).await })));

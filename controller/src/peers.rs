@@ -229,8 +229,9 @@ impl Shared {
     /// Records the addresses that another controller reports. They are only candidates: the host that responds must
     /// prove that it is a controller of this cluster, and which one, before Raft talks to it.
     fn hear(&self, from: PeerId, whereabouts: Vec<wire::Whereabouts>) {
-        let told = whereabouts.into_iter().filter(|told| told.address.len() <= MAX_ADDRESS).take(MAX_CONTROLLERS);
-        self.book.hear(from, told.map(|told| (PeerId(told.controller), told.address)).collect());
+        let reported =
+            whereabouts.into_iter().filter(|reported| reported.address.len() <= MAX_ADDRESS).take(MAX_CONTROLLERS);
+        self.book.hear(from, reported.map(|reported| (PeerId(reported.controller), reported.address)).collect());
     }
 
     /// This controller's configured address, or else the one in the cluster state. A controller that has just joined

@@ -64,7 +64,7 @@ pub(crate) struct Services {
 /// The layers that every call passes through, in this order.
 #[derive(Clone, Debug)]
 pub(crate) struct Middleware {
-    pub(crate) doors: AuthLayer,
+    pub(crate) auth: AuthLayer,
     /// `None`: there are no other controllers.
     pub(crate) forward: Option<Forward>,
 }
@@ -130,7 +130,7 @@ impl Services {
         routes.add_service(LocalServer::new(local).max_decoding_message_size(MAX_MESSAGE)).add_service(health_service);
         let refuse = || async { retry_elsewhere(NO_CLUSTER).into_http::<tonic::body::Body>() };
         let router = routes.routes().into_axum_router().fallback(refuse);
-        let ways_in = Middleware { doors: AuthLayer::without_state(), forward: None };
+        let ways_in = Middleware { auth: AuthLayer::without_state(), forward: None };
         Ok(Self { routes: router.into(), ways_in })
     }
 
@@ -174,7 +174,7 @@ impl Services {
             .http2_max_pending_accept_reset_streams(Some(MAX_PENDING_RESETS))
             .http2_keepalive_interval(Some(KEEPALIVE))
             .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-            .layer(self.ways_in.doors)
+            .layer(self.ways_in.auth)
             .layer(option_layer(self.ways_in.forward))
             .add_routes(self.routes)
     }

@@ -34,8 +34,8 @@ pub(crate) async fn ask(broker: &Arc<Broker>, node: &NodeId, asked: Asked) -> Re
     let mut answer = broker.ask(node, request(asked)).await?;
     let mut parts = Vec::new();
     while let Some(part) = answer.next().await {
-        if let Part::Volume(wire::VolumeAnswer { answer: Some(said) }) = part? {
-            parts.push(said);
+        if let Part::Volume(wire::VolumeAnswer { answer: Some(message) }) = part? {
+            parts.push(message);
         }
     }
     Ok(parts)

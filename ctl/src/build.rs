@@ -141,7 +141,7 @@ async fn attempt(
     }
     let scope = Scope::of(&parsed, recipe);
     let agents = Agents::open(&recipe.ssh)?;
-    let context = recipe.folder.as_ref().map(|directory| Context::open(directory, file.as_deref())).transpose()?;
+    let context = recipe.directory.as_ref().map(|directory| Context::open(directory, file.as_deref())).transpose()?;
     let listing = match context {
         Some(context) => Some(blocking(move || context.list()).await?),
         None => None,
@@ -240,15 +240,15 @@ async fn fetched(address: String, recipe: &BuildSpec) -> Result<(BuildSpec, Chec
     });
     let files = files.await?;
     let dockerfile = match &recipe.dockerfile {
-        Dockerfile::File(Some(file)) => Dockerfile::File(Some(files.folder.join(file))),
+        Dockerfile::File(Some(file)) => Dockerfile::File(Some(files.directory.join(file))),
         other => other.clone(),
     };
-    Ok((BuildSpec { folder: Some(files.folder.clone()), git: None, dockerfile, ..recipe.clone() }, files))
+    Ok((BuildSpec { directory: Some(files.directory.clone()), git: None, dockerfile, ..recipe.clone() }, files))
 }
 
 /// Returns the Dockerfile's text, its display name, and its path if it is a file.
 fn read(recipe: &BuildSpec) -> Result<(String, String, Option<PathBuf>), Error> {
-    let file = match (&recipe.dockerfile, &recipe.folder) {
+    let file = match (&recipe.dockerfile, &recipe.directory) {
         (_, Some(directory)) if !directory.is_dir() => {
             return Err(Error::Refused(format!("the build context directory {} does not exist", directory.display())));
         }

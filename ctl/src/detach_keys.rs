@@ -92,7 +92,7 @@ mod tests {
 
     #[test]
     fn the_sequence_is_found_across_reads_and_no_other_input_is_lost() {
-        let told = |keys: &str, pieces: &[&[u8]]| {
+        let reported = |keys: &str, pieces: &[&[u8]]| {
             let mut keys = DetachKeys::parse(keys).expect("keys");
             let (mut passed, mut left) = (Vec::new(), false);
             for piece in pieces {
@@ -102,11 +102,11 @@ mod tests {
             }
             (String::from_utf8(passed).expect("text"), left)
         };
-        assert_eq!(told("ctrl-p,ctrl-q", &[b"ls\x10\x11more"]), ("ls".to_owned(), true));
-        assert_eq!(told("ctrl-p,ctrl-q", &[b"ls\x10", b"\x11"]), ("ls".to_owned(), true));
-        assert_eq!(told("ctrl-p,ctrl-q", &[b"a\x10b", b"\x10", b"\x10\x11"]), ("a\x10b\x10".to_owned(), true));
-        assert_eq!(told("ctrl-p,ctrl-q", &[b"\x11\x10"]), ("\x11".to_owned(), false));
-        assert_eq!(told("x", &[b"a", b"x"]), ("a".to_owned(), true));
-        assert_eq!(told("a,a,b", &[b"aab"]), (String::new(), true));
+        assert_eq!(reported("ctrl-p,ctrl-q", &[b"ls\x10\x11more"]), ("ls".to_owned(), true));
+        assert_eq!(reported("ctrl-p,ctrl-q", &[b"ls\x10", b"\x11"]), ("ls".to_owned(), true));
+        assert_eq!(reported("ctrl-p,ctrl-q", &[b"a\x10b", b"\x10", b"\x10\x11"]), ("a\x10b\x10".to_owned(), true));
+        assert_eq!(reported("ctrl-p,ctrl-q", &[b"\x11\x10"]), ("\x11".to_owned(), false));
+        assert_eq!(reported("x", &[b"a", b"x"]), ("a".to_owned(), true));
+        assert_eq!(reported("a,a,b", &[b"aab"]), (String::new(), true));
     }
 }

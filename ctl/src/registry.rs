@@ -162,10 +162,10 @@ impl Logins {
 }
 
 /// Runs a credential helper. `None`: it has no credentials for that registry.
-fn call(helper: &str, deed: &str, input: &[u8]) -> Result<Option<Value>, Error> {
+fn call(helper: &str, action: &str, input: &[u8]) -> Result<Option<Value>, Error> {
     let cannot = |error| Error::io(format!("cannot run the credential helper {helper}"), error);
     let mut child = Command::new(helper)
-        .arg(deed)
+        .arg(action)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::inherit())
@@ -175,14 +175,14 @@ fn call(helper: &str, deed: &str, input: &[u8]) -> Result<Option<Value>, Error> 
         stdin.write_all(input).map_err(cannot)?;
     }
     let output = child.wait_with_output().map_err(cannot)?;
-    let said = String::from_utf8_lossy(&output.stdout);
+    let message = String::from_utf8_lossy(&output.stdout);
     if !output.status.success() {
-        if said.contains("not found") {
+        if message.contains("not found") {
             return Ok(None);
         }
-        return Err(Error::Refused(format!("{helper} {deed}: {}", said.trim())));
+        return Err(Error::Refused(format!("{helper} {action}: {}", message.trim())));
     }
-    Ok(Some(serde_json::from_str(&said).unwrap_or(Value::Null)))
+    Ok(Some(serde_json::from_str(&message).unwrap_or(Value::Null)))
 }
 
 #[cfg(test)]

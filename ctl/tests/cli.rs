@@ -70,7 +70,7 @@ fn wrong_usage_never_looks_like_a_plan_with_changes() {
 #[test]
 fn help_of_every_command() {
     let mut left = vec![Vec::new()];
-    let mut told = 0;
+    let mut reported = 0;
     while let Some(command) = left.pop() {
         let arguments: Vec<&str> = command.iter().map(String::as_str).chain(["--help"]).collect();
         let (code, text, _) = rctl(&arguments);
@@ -83,9 +83,9 @@ fn help_of_every_command() {
         left.extend(names.map(|name| [&command[..], &[name.to_owned()]].concat()));
         let name: Vec<&str> = ["help"].into_iter().chain(command.iter().map(String::as_str)).collect();
         insta::assert_snapshot!(name.join("_"), text);
-        told += 1;
+        reported += 1;
     }
-    assert!(told > 40, "{told} commands");
+    assert!(reported > 40, "{reported} commands");
 }
 
 /// Each completion script calls rctl with the variable and arguments used here. Without a controller, rctl completes

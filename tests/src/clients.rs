@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{lab::trial::TestCluster, netns::Netns, wait};
+use crate::{lab::cluster::TestCluster, netns::Netns, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between a client's requests. It is not a wait for anything: without it, the client would take the daemons' CPU
@@ -61,7 +61,7 @@ pub fn throughout<T>(what: &str, clients: &[(&Netns, Ask<'_>)], happens: impl Fn
 /// One external client for each of these hosts, which requests a service's page at its published port.
 #[derive(Clone, Copy, Debug)]
 pub struct ExternalClients<'a> {
-    pub trial: &'a TestCluster,
+    pub cluster: &'a TestCluster,
     pub hosts: &'a [&'a str],
     pub service: &'a str,
     pub port: u16,
@@ -70,7 +70,7 @@ pub struct ExternalClients<'a> {
 impl ExternalClients<'_> {
     #[track_caller]
     pub fn until_answered(self) -> Self {
-        let stranger = self.trial.done(self.trial.lab.operator());
+        let stranger = self.cluster.done(self.cluster.lab.operator());
         for host in self.hosts {
             wait::until("each host to know the service", || stranger.within(|| self.ask(host)));
         }
@@ -80,7 +80,7 @@ impl ExternalClients<'_> {
     /// Asserts that no request fails, and that requests were made while `happens` ran.
     #[track_caller]
     pub fn throughout<T>(self, what: &str, happens: impl FnOnce() -> T) -> T {
-        let stranger = self.trial.done(self.trial.lab.operator());
+        let stranger = self.cluster.done(self.cluster.lab.operator());
         let answered = &AtomicU32::new(0);
         let counting = |host| move || self.ask(host).map(|()| _ = answered.fetch_add(1, Ordering::Relaxed));
         let asks: Vec<_> = self.hosts.iter().copied().map(counting).collect();
@@ -91,7 +91,7 @@ impl ExternalClients<'_> {
     }
 
     fn ask(&self, host: &str) -> io::Result<()> {
-        match get(self.trial.host(host).address, self.port, "/") {
+        match get(self.cluster.host(host).address, self.port, "/") {
             Ok(replica) if replica.starts_with(&format!("{}.", self.service)) => Ok(()),
             other => Err(io::Error::other(format!("through {host}: {other:?}"))),
         }

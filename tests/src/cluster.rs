@@ -44,13 +44,13 @@ pub struct Cluster {
 /// A small file system that a test can fill.
 #[derive(Debug)]
 struct SmallDisk {
-    folder: &'static str,
+    directory: &'static str,
     mounted: Tmpfs,
 }
 
 impl SmallDisk {
-    fn new(folder: &'static str, size: &str) -> io::Result<Self> {
-        Ok(Self { folder, mounted: Tmpfs::new(MsFlags::empty(), &format!("size={size},mode=0700"))? })
+    fn new(directory: &'static str, size: &str) -> io::Result<Self> {
+        Ok(Self { directory, mounted: Tmpfs::new(MsFlags::empty(), &format!("size={size},mode=0700"))? })
     }
 }
 
@@ -81,13 +81,13 @@ impl Drop for Tmpfs {
 /// Path of a binary under test, from the tests' own build profile.
 pub fn bin(name: &str) -> PathBuf {
     let exe = std::env::current_exe().expect("a test knows its own path");
-    let folder = exe.ancestors().find(|path| path.join("roster-controller").exists()).unwrap_or_else(|| {
+    let directory = exe.ancestors().find(|path| path.join("roster-controller").exists()).unwrap_or_else(|| {
         panic!(
             "roster-controller is not built beside {}: run tests/run, or cargo build --workspace --bins",
             exe.display()
         )
     });
-    folder.join(name)
+    directory.join(name)
 }
 
 pub fn repository() -> &'static Path {
@@ -115,8 +115,8 @@ impl Cluster {
     }
 
     /// Starts a cluster with the data of one daemon, `agent` or `controller`, on a file system of that size.
-    pub fn start_on_a_small_disk(folder: &'static str, size: &str) -> Self {
-        let disk = SmallDisk::new(folder, size).expect("root may mount");
+    pub fn start_on_a_small_disk(directory: &'static str, size: &str) -> Self {
+        let disk = SmallDisk::new(directory, size).expect("root may mount");
         let mut cluster = Self::empty();
         cluster.disk = Some(disk);
         cluster.up()
@@ -152,13 +152,13 @@ impl Cluster {
 
     /// Path of one of the cluster's files. The agent's run directory is on a tmpfs, like /run.
     pub fn path(&self, name: &str) -> PathBuf {
-        let small = self.disk.as_ref().filter(|disk| Path::new(name).starts_with(disk.folder));
-        let folder = match small {
+        let small = self.disk.as_ref().filter(|disk| Path::new(name).starts_with(disk.directory));
+        let directory = match small {
             Some(disk) => disk.mounted.path(),
             None if name == AGENT_RUN => self.run.path(),
             None => self.root.path(),
         };
-        folder.join(name)
+        directory.join(name)
     }
 
     /// Fills the small file system completely, until the returned file is deleted. Call it again to use up space that
@@ -286,8 +286,8 @@ impl Cluster {
         let mut left = leftovers::of(&self.name, self.root.path(), &self.netns);
         left.extend(leftovers::mounts(&self.path(AGENT_RUN)));
         assert!(left.is_empty(), "left over: {left:#?}\nagent log:\n{}", self.log("roster-agent"));
-        for folder in ["agent", AGENT_RUN] {
-            assert!(!self.path(folder).exists(), "{folder} is left over");
+        for directory in ["agent", AGENT_RUN] {
+            assert!(!self.path(directory).exists(), "{directory} is left over");
         }
     }
 

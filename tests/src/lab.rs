@@ -1,6 +1,6 @@
 //! A whole cluster on one machine. Every host is either a network namespace on one bridge, with its own address,
 //! directories and cgroup parent, or a small [virtual machine](machine). `deploy/lab` is the interface for users, and
-//! [`trial`] the one for tests and benchmarks.
+//! [`cluster`] the one for tests and benchmarks.
 //!
 //! No state is stored that can be queried: `lab.json` only lists the hosts. Whether a host is on, what runs on it and
 //! which hosts are cut off is read from the kernel. A host is started as a user would start it: with the daemons'
@@ -10,13 +10,13 @@
 //! a virtual machine does.
 
 mod bootstrap;
+pub mod cluster;
 mod host;
 mod machine;
 mod processes;
 mod reach;
 mod shaping;
 mod switch;
-pub mod trial;
 
 use std::{
     fs, io,
@@ -120,8 +120,8 @@ fn describe(command: &Command) -> String {
         let name = word.split_once('=').map_or("", |(name, _)| name);
         !name.is_empty() && name.chars().all(|c| c.is_ascii_uppercase() || c == '_')
     };
-    let told = words.filter(|word| *word != machine::BY_SSH && !is_variable(word));
-    told.collect::<Vec<_>>().join(" ")
+    let reported = words.filter(|word| *word != machine::BY_SSH && !is_variable(word));
+    reported.collect::<Vec<_>>().join(" ")
 }
 
 /// Runs a command to completion and returns its stdout.
@@ -250,7 +250,7 @@ impl Lab {
             machine: Some(Machine {
                 name: host.name.clone(),
                 number,
-                folder: host.data,
+                directory: host.data,
                 run: host.run,
                 images: place.images(),
                 switch_file: place.switch_file(),

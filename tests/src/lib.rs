@@ -1,7 +1,7 @@
 //! The harness of the system tests: the real binaries on the real kernel. Each test has its own network namespace,
 //! cgroup parent and directories, so tests can run in parallel and next to a real installation.
 //!
-//! [`cluster::Cluster`] starts one controller and one agent, and [`lab::trial::TestCluster`] several controllers and
+//! [`cluster::Cluster`] starts one controller and one agent, and [`lab::cluster::TestCluster`] several controllers and
 //! many hosts. Both remove everything on drop, even if the test failed. Tests [drive](drive::Rctl) them through
 //! `rctl`, as a user would. [`lab`] also implements `deploy/lab`.
 //!

@@ -10,7 +10,7 @@ use nix::{
 use roster_model::remote::TUNNEL_PORT;
 use roster_tests::{
     drive::{Rctl, is_running},
-    lab::{self, Daemon, trial::TestCluster},
+    lab::{self, Daemon, cluster::TestCluster},
     wait,
 };
 use roster_util::testing::skip;
@@ -25,9 +25,9 @@ const CANARY: &str = "canary-of-the-wire";
 struct Wiretap(OwnedFd);
 
 impl Wiretap {
-    fn new(trial: &TestCluster) -> Self {
+    fn new(cluster: &TestCluster) -> Self {
         let open = || socket(AddressFamily::Packet, SockType::Raw, SockFlag::SOCK_NONBLOCK, SockProtocol::EthAll);
-        let socket = trial.done(trial.lab.operator()).within(open).expect("a packet socket");
+        let socket = cluster.done(cluster.lab.operator()).within(open).expect("a packet socket");
         setsockopt(&socket, RcvBufForce, &(64 << 20)).expect("root may");
         Self(socket)
     }
@@ -48,14 +48,14 @@ impl Wiretap {
     }
 }
 
-fn inside(trial: &TestCluster, host: &str, script: &str) -> String {
-    let mut command = trial.done(trial.host(host).command("sh"));
-    trial.done(lab::run(command.args(["-c", script])))
+fn inside(cluster: &TestCluster, host: &str, script: &str) -> String {
+    let mut command = cluster.done(cluster.host(host).command("sh"));
+    cluster.done(lab::run(command.args(["-c", script])))
 }
 
-fn every_replica_answers_through_every_host(trial: &TestCluster) {
-    let operator = trial.done(trial.lab.operator());
-    for host in &trial.lab.hosts {
+fn every_replica_answers_through_every_host(cluster: &TestCluster) {
+    let operator = cluster.done(cluster.lab.operator());
+    for host in &cluster.lab.hosts {
         let (url, mut answers) = (format!("http://{}:8080/?{CANARY}", host.address), BTreeSet::new());
         wait::until(&format!("all replicas to answer at {url}"), || {
             answers.insert(operator.get(&url)?);
@@ -64,63 +64,63 @@ fn every_replica_answers_through_every_host(trial: &TestCluster) {
     }
 }
 
-fn traffic_is_encrypted_with_keys_that_are_renewed(trial: &TestCluster) {
+fn traffic_is_encrypted_with_keys_that_are_renewed(cluster: &TestCluster) {
     for (setting, traffic, devices) in
         [("off", " not encrypted between hosts", 0), ("on", "  encrypted between hosts", 1)]
     {
-        trial.ok(&["cluster", "set", &format!("overlay-encryption={setting}")]);
-        let status = trial.ok(&["cluster", "status"]);
+        cluster.ok(&["cluster", "set", &format!("overlay-encryption={setting}")]);
+        let status = cluster.ok(&["cluster", "status"]);
         assert!(status.contains(traffic), "{status}");
-        for host in &trial.lab.hosts {
+        for host in &cluster.lab.hosts {
             let links = format!("nsenter -n{}/router/netns ip link", host.agent_run().display());
             wait::until("the host to follow", || {
-                let links = inside(trial, &host.name, &links);
+                let links = inside(cluster, &host.name, &links);
                 if links.matches("rstw:").count() == devices { Ok(()) } else { Err(links) }
             });
         }
-        let wiretap = Wiretap::new(trial);
-        every_replica_answers_through_every_host(trial);
+        let wiretap = Wiretap::new(cluster);
+        every_replica_answers_through_every_host(cluster);
         assert_eq!(wiretap.has_seen(CANARY), setting == "off");
     }
-    let host = trial.host("h2");
-    inside(trial, "h2", &format!("touch -t 200001010000 {}/tunnel-key", host.agent_run().display()));
+    let host = cluster.host("h2");
+    inside(cluster, "h2", &format!("touch -t 200001010000 {}/tunnel-key", host.agent_run().display()));
     // The agent's session must have lasted for a minute.
     wait::within(wait::TIMEOUT * 3, "the key to be renewed", || {
         let log = host.log(Daemon::Agent);
         if log.contains("rotated this host's WireGuard key") { Ok(()) } else { Err(log) }
     });
-    every_replica_answers_through_every_host(trial);
+    every_replica_answers_through_every_host(cluster);
 }
 
 #[test]
 fn three_machines_are_a_cluster_and_outlive_a_power_cut() {
-    let trial = match TestCluster::machines(3, 1) {
-        Ok(trial) => trial,
+    let cluster = match TestCluster::machines(3, 1) {
+        Ok(cluster) => cluster,
         Err(why) => return skip(&format!("needs virtual machines: {why}")),
     };
-    assert_eq!(inside(&trial, "h1", "cat /proc/self/cgroup"), "0::/\n", "cgroup v2 alone");
-    assert_eq!(inside(&trial, "h2", "hostname").trim(), "h2");
-    trial.apply(WEB);
-    let running = trial.running();
+    assert_eq!(inside(&cluster, "h1", "cat /proc/self/cgroup"), "0::/\n", "cgroup v2 alone");
+    assert_eq!(inside(&cluster, "h2", "hostname").trim(), "h2");
+    cluster.apply(WEB);
+    let running = cluster.running();
     let hosts: Vec<&String> = running.values().flatten().collect();
     assert!(
         hosts.len() == 3 && ["h1", "h2", "h3"].iter().all(|name| hosts.iter().any(|host| host == name)),
         "{running:?}"
     );
-    every_replica_answers_through_every_host(&trial);
-    traffic_is_encrypted_with_keys_that_are_renewed(&trial);
+    every_replica_answers_through_every_host(&cluster);
+    traffic_is_encrypted_with_keys_that_are_renewed(&cluster);
 
-    trial.kill("h3");
-    assert!(!trial.done(trial.host("h3").is_on()));
+    cluster.kill("h3");
+    assert!(!cluster.done(cluster.host("h3").is_on()));
     wait::until("three tasks on the machines that are left", || {
-        let tasks = trial.tasks();
+        let tasks = cluster.tasks();
         let right = |task: &serde_json::Value| is_running(task) && task["node"] != "h3";
         if tasks.len() == 3 && tasks.iter().all(right) { Ok(()) } else { Err(tasks) }
     });
-    trial.start("h3");
-    trial.until_nodes("Ready", &["h1", "h2", "h3"]);
-    assert_eq!(trial.done(trial.host("h3").running()).len(), 0, "it stopped what it must no longer run");
-    trial.done(trial.lab.stop(trial.host("h3")));
-    assert!(!trial.done(trial.host("h3").is_on()));
-    trial.down();
+    cluster.start("h3");
+    cluster.until_nodes("Ready", &["h1", "h2", "h3"]);
+    assert_eq!(cluster.done(cluster.host("h3").running()).len(), 0, "it stopped what it must no longer run");
+    cluster.done(cluster.lab.stop(cluster.host("h3")));
+    assert!(!cluster.done(cluster.host("h3").is_on()));
+    cluster.down();
 }

@@ -12,8 +12,9 @@ use roster_tests::{
     cluster::repository,
     drive::{Rctl, is_running, pid},
     lab::{
-        Daemon, Host, run,
-        trial::{TestCluster, programs},
+        Daemon, Host,
+        cluster::{TestCluster, programs},
+        run,
     },
     wait,
 };
@@ -27,36 +28,36 @@ fn released() -> PathBuf {
 }
 
 /// Stops a daemon of the old version and starts the current version on the same data.
-fn upgrade(trial: &TestCluster, name: &str, daemon: Daemon) {
-    let host = trial.host(name);
-    trial.signal(name, daemon, Signal::SIGTERM);
-    wait::until(&format!("the old {} of {name} to end", daemon.program()), || match trial.done(host.pid(daemon)) {
+fn upgrade(cluster: &TestCluster, name: &str, daemon: Daemon) {
+    let host = cluster.host(name);
+    cluster.signal(name, daemon, Signal::SIGTERM);
+    wait::until(&format!("the old {} of {name} to end", daemon.program()), || match cluster.done(host.pid(daemon)) {
         None => Ok(()),
         Some(pid) => Err(pid),
     });
     let host = Host { bin: programs(), ..host.clone() };
-    trial.done(trial.lab.start_daemon(&host, daemon));
-    trial.until_nodes("Ready", &HOSTS);
+    cluster.done(cluster.lab.start_daemon(&host, daemon));
+    cluster.until_nodes("Ready", &HOSTS);
 }
 
 /// The process IDs of the service that the test never changes.
-fn web(trial: &TestCluster) -> BTreeSet<u32> {
-    trial.tasks().iter().filter(|task| task["service"] == "web" && is_running(task)).map(pid).collect()
+fn web(cluster: &TestCluster) -> BTreeSet<u32> {
+    cluster.tasks().iter().filter(|task| task["service"] == "web" && is_running(task)).map(pid).collect()
 }
 
 /// Alternates changes and requests until `over` is set. Returns the number of rounds and the failures.
-fn use_it(trial: &TestCluster, port: u16, over: &AtomicBool) -> (usize, Vec<String>) {
-    let operator = trial.done(trial.lab.operator());
+fn use_it(cluster: &TestCluster, port: u16, over: &AtomicBool) -> (usize, Vec<String>) {
+    let operator = cluster.done(cluster.lab.operator());
     let mut failed = Vec::new();
     let mut count = 0;
     while !over.load(Ordering::Relaxed) {
         let replicas = format!("u/moving={}", 1 + count % 3);
-        let scaled = trial.rctl(&["scale", "--detach", &replicas]);
+        let scaled = cluster.rctl(&["scale", "--detach", &replicas]);
         if scaled.code != 0 {
             failed.push(format!("scale: {}", scaled.stderr));
         }
         for name in HOSTS {
-            let url = format!("http://{}:{port}/", trial.host(name).address);
+            let url = format!("http://{}:{port}/", cluster.host(name).address);
             failed.extend(operator.get(&url).err().map(|error| format!("{url}: {error}")));
         }
         count += 1;
@@ -65,14 +66,14 @@ fn use_it(trial: &TestCluster, port: u16, over: &AtomicBool) -> (usize, Vec<Stri
 }
 
 /// Upgrades every daemon while a service is scaled and HTTP requests go to the port on every host.
-fn upgrade_under_load(trial: &TestCluster, port: u16) {
+fn upgrade_under_load(cluster: &TestCluster, port: u16) {
     let over = AtomicBool::new(false);
     let (count, failed) = std::thread::scope(|scope| {
-        let user = scope.spawn(|| use_it(trial, port, &over));
+        let user = scope.spawn(|| use_it(cluster, port, &over));
         let upgrades = scope.spawn(|| {
             for name in HOSTS {
                 for daemon in [Daemon::Controller, Daemon::Agent] {
-                    upgrade(trial, name, daemon);
+                    upgrade(cluster, name, daemon);
                 }
             }
         });
@@ -84,7 +85,7 @@ fn upgrade_under_load(trial: &TestCluster, port: u16) {
     });
     // Until all controllers have announced the new protocol, the cluster behaves like the release.
     wait::until("every controller to have announced today's protocol", || {
-        let status = trial.status().unwrap_or_default();
+        let status = cluster.status().unwrap_or_default();
         let controllers = status["controllers"].as_array().into_iter().flatten();
         let protocols: BTreeSet<_> = controllers.map(|controller| controller["protocol"].as_u64()).collect();
         if protocols.len() == 1 { Ok(()) } else { Err(status) }
@@ -93,71 +94,71 @@ fn upgrade_under_load(trial: &TestCluster, port: u16) {
 }
 
 /// Runs the current `rctl apply`, whereas [`TestCluster`] runs the release's rctl.
-fn apply_today(trial: &TestCluster, file: &Path) -> String {
-    let mut rctl = trial.done(trial.host("h1").command(programs().join("rctl")));
-    trial.done(run(rctl.args(["apply", "--timeout=60s", "--settle=1s"]).arg(file)))
+fn apply_today(cluster: &TestCluster, file: &Path) -> String {
+    let mut rctl = cluster.done(cluster.host("h1").command(programs().join("rctl")));
+    cluster.done(run(rctl.args(["apply", "--timeout=60s", "--settle=1s"]).arg(file)))
 }
 
 #[test]
 fn no_container_restarts_and_nothing_fails_while_each_host_is_upgraded() {
-    let trial = TestCluster::up_of(3, 3, &released());
-    trial.apply(SPEC);
-    let before = web(&trial);
+    let cluster = TestCluster::up_of(3, 3, &released());
+    cluster.apply(SPEC);
+    let before = web(&cluster);
     assert_eq!(before.len(), HOSTS.len());
 
-    upgrade_under_load(&trial, 8080);
-    let output = apply_today(&trial, &trial.spec_file());
-    assert_eq!(web(&trial), before, "a container was restarted:\n{output}");
+    upgrade_under_load(&cluster, 8080);
+    let output = apply_today(&cluster, &cluster.spec_file());
+    assert_eq!(web(&cluster), before, "a container was restarted:\n{output}");
 
     // The current agents can exec into, read the logs of and replace containers that the old agents started.
     let name = format!("u/web.{}", "h2");
-    assert_eq!(trial.ok(&["exec", &name, "cat", "/www/index.html"]).trim(), "web.h2");
-    assert!(trial.ok(&["logs", &name]).contains("web.h2 serves on port 8080"));
-    trial.ok(&["restart", "u/web"]);
-    let after = web(&trial);
+    assert_eq!(cluster.ok(&["exec", &name, "cat", "/www/index.html"]).trim(), "web.h2");
+    assert!(cluster.ok(&["logs", &name]).contains("web.h2 serves on port 8080"));
+    cluster.ok(&["restart", "u/web"]);
+    let after = web(&cluster);
     assert!(after.len() == HOSTS.len() && after.is_disjoint(&before), "{before:?} became {after:?}");
-    trial.ok(&["rm", "u"]);
-    trial.until_no_traces();
-    trial.down();
+    cluster.ok(&["rm", "u"]);
+    cluster.until_no_traces();
+    cluster.down();
 }
 
 /// The single replica of `app` is published on every host, so requests cross the tunnel between old and new agents.
 #[test]
 fn a_stateful_stack_keeps_its_containers_and_data() {
-    let trial = TestCluster::up_of(3, 3, &released());
+    let cluster = TestCluster::up_of(3, 3, &released());
     let stack = repository().join("tests/released/stacks/store");
     let file = stack.join("compose.yaml");
-    trial.apply(SPEC);
-    trial.ok(&["network", "create", "outside"]);
-    trial.ok(&["volume", "create", "outside"]);
-    trial.ok(&["secret", "create", "outside", &stack.join("page").to_string_lossy()]);
+    cluster.apply(SPEC);
+    cluster.ok(&["network", "create", "outside"]);
+    cluster.ok(&["volume", "create", "outside"]);
+    cluster.ok(&["secret", "create", "outside", &stack.join("page").to_string_lossy()]);
     for version in ["1", "2"] {
-        let mut apply = trial.rctl_command(&["apply", "--timeout=60s", "--settle=1s"]);
-        trial.done(run(apply.arg(&file).env("VERSION", version)));
+        let mut apply = cluster.rctl_command(&["apply", "--timeout=60s", "--settle=1s"]);
+        cluster.done(run(apply.arg(&file).env("VERSION", version)));
     }
-    let sh = |service: &str, script: &str| trial.ok(&["exec", service, "sh", "-c", script]);
+    let sh = |service: &str, script: &str| cluster.ok(&["exec", service, "sh", "-c", script]);
     sh("store/db", "for volume in data outside anonymous; do echo $volume > /$volume/rows; done");
     let tasks = || -> Vec<_> {
-        let tasks = trial.json(&["ps", "store", "-o", "json"]);
+        let tasks = cluster.json(&["ps", "store", "-o", "json"]);
         tasks.iter().map(|task| ["id", "state", "pid"].map(|field| task[field].to_string())).collect()
     };
     let before = tasks();
 
-    upgrade_under_load(&trial, 8090);
-    let output = apply_today(&trial, &file);
+    upgrade_under_load(&cluster, 8090);
+    let output = apply_today(&cluster, &file);
     assert!(output.contains("Nothing to do"), "{output}");
     assert_eq!(tasks(), before, "a container was restarted, or a job ran again");
 
     // New containers get the old data, secrets and image, also those of an earlier revision.
-    trial.ok(&["restart", "--settle=1s", "store/db"]);
-    trial.ok(&["rollback", "--settle=1s", "store"]);
+    cluster.ok(&["restart", "--settle=1s", "store/db"]);
+    cluster.ok(&["rollback", "--settle=1s", "store"]);
     let files =
         "cat /data/migrations /data/rows /outside/rows /anonymous/rows /run/secrets/outside /run/secrets/password";
     assert_eq!(sh("store/db", files), "migrated\ndata\noutside\nanonymous\ncopied\nof the stack");
     assert_eq!(sh("store/app", "echo $VERSION; cat /www/page; wget -qO- database:8080"), "1\ncopied\nbuilt\ndb.1\n");
     for stack in ["u", "store"] {
-        trial.ok(&["rm", "--volumes", stack]);
+        cluster.ok(&["rm", "--volumes", stack]);
     }
-    trial.until_no_traces();
-    trial.down();
+    cluster.until_no_traces();
+    cluster.down();
 }

@@ -153,7 +153,7 @@ mod tests {
 
     #[tokio::test]
     async fn answers_and_archives_reach_those_who_asked() {
-        let (events, mut told) = mpsc::channel(16);
+        let (events, mut reported) = mpsc::channel(16);
         let (parts, mut input) = mpsc::channel(16);
         let caller = Caller::new(events);
         let input = stream::poll_fn(move |context| input.poll_recv(context)).boxed();
@@ -164,7 +164,7 @@ mod tests {
         let end = || Ok(Part::End(wire::BuildContextEnd {}));
         let answers = async {
             for _ in 0..4 {
-                told.recv().await.expect("a question");
+                reported.recv().await.expect("a question");
             }
             // Includes an unsolicited response.
             let all = [answer(9, "x"), answer(2, "two"), data("a"), answer(1, "one"), data("b"), end(), data("c")];

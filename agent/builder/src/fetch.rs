@@ -60,7 +60,7 @@ impl Place {
 /// Files of a git repository. The caller fetches them, because it has git and the credentials.
 pub(super) struct Repository {
     source: wire::GitSource,
-    folder: String,
+    directory: String,
 }
 
 impl Repository {
@@ -71,8 +71,8 @@ impl Repository {
         keep_git_dir: bool,
         caller: &Caller,
     ) -> Result<Self, String> {
-        let GitAddress { url, reference, folder } = git;
-        let address = format!("{url}#{reference}:{folder}");
+        let GitAddress { url, reference, directory } = git;
+        let address = format!("{url}#{reference}:{directory}");
         let commit = match git.is_commit() {
             true => reference.to_ascii_lowercase(),
             false => caller.ask(Question::Commit(address.clone())).await?.commit,
@@ -83,13 +83,13 @@ impl Repository {
                 return Err(format!("{url} does not match --checksum: expected commit {expected}, found {commit}"));
             }
         }
-        Ok(Self { source: wire::GitSource { address, commit, keep_git_dir }, folder: folder.clone() })
+        Ok(Self { source: wire::GitSource { address, commit, keep_git_dir }, directory: directory.clone() })
     }
 
     /// The cache key for the files. It includes the URL only if `.git` is kept, which records the remote.
     pub(super) fn key(&self) -> Value {
         let wire::GitSource { address, commit, keep_git_dir } = &self.source;
-        json!(["git", commit, self.folder, keep_git_dir.then_some(address)])
+        json!(["git", commit, self.directory, keep_git_dir.then_some(address)])
     }
 
     /// Fetches the files into a new directory.

@@ -82,10 +82,10 @@ impl Build {
             }
         }
         let content = self.content(&step, files.as_ref(), &exclude, &work)?;
-        let said = CopyStep { from: Source::Context, sources: Vec::new(), exclude: Vec::new(), ..step.clone() };
+        let output = CopyStep { from: Source::Context, sources: Vec::new(), exclude: Vec::new(), ..step.clone() };
         let arrived: Vec<_> = fetched.iter().map(|file| (&file.name, file.digest.to_string())).collect();
         let commits: Vec<_> = repositories.iter().map(|repository| json!([repository.key(), step.exclude])).collect();
-        let mut key = json!(["copy", said, content.map(|digest| digest.to_string()), arrived, commits]);
+        let mut key = json!(["copy", output, content.map(|digest| digest.to_string()), arrived, commits]);
         // Older agents ignored these options, so their layers must not be reused. Other steps keep their keys.
         let is_archive = |tree: &Tree, path: &Path| Ok(archive_at(tree, path, &step)?.is_some());
         if (step.unpack == Some(true) && !fetched.is_empty())

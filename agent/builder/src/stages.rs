@@ -101,18 +101,18 @@ pub(super) async fn build(
     events: mpsc::Sender<wire::BuildEvent>,
 ) -> Result<(), ImageError> {
     let building = Arc::new(builder.images.building()?);
-    let said = match block_in_place(|| prepared(builder, building.clone(), order, events.clone())) {
+    let output = match block_in_place(|| prepared(builder, building.clone(), order, events.clone())) {
         Ok(build) => {
-            let said = tokio::select! {
-                said = build.whole() => said,
+            let output = tokio::select! {
+                output = build.whole() => output,
                 never = build.caller.listen(input) => match never {},
             };
             build.clearing.finish().await;
-            said
+            output
         }
         Err(failure) => Err(failure),
     };
-    let last = match said {
+    let last = match output {
         Ok(result) => Event::Result(result),
         Err(BuildError { line, last_line, id, message }) => {
             // Save the cache so that the next build reuses the steps that succeeded.

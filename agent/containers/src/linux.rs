@@ -251,13 +251,13 @@ impl LinuxRuntime {
 
     /// Sets up stack DNS for a host-network task, and returns the DNS server's address. A failure is only logged,
     /// because the task can run without it.
-    async fn welcome(&self, assignment: &Assignment, endpoints: &[NetworkEndpoint]) -> Option<Ipv4Addr> {
-        let (task, leg) = (&assignment.task, endpoints.first()?);
-        if let Err(error) = self.network.welcome(task, assignment.service.stack.as_str(), leg).await {
+    async fn join_dns(&self, assignment: &Assignment, endpoints: &[NetworkEndpoint]) -> Option<Ipv4Addr> {
+        let (task, endpoint) = (&assignment.task, endpoints.first()?);
+        if let Err(error) = self.network.join_dns(task, assignment.service.stack.as_str(), endpoint).await {
             tracing::warn!(%task, "it will not be able to resolve the service names of its stack: {}", Chain(&error));
             return None;
         }
-        Some(leg.address)
+        Some(endpoint.address)
     }
 
     async fn attach(
@@ -310,7 +310,7 @@ impl Runtime for LinuxRuntime {
             servers.text(&assignment.spec.names, (!endpoints.is_empty()).then_some(roster_agent_network::dns::ADDRESS));
         let addresses: Vec<Ipv4Addr> = match (&attachment, endpoints) {
             (Some(attachment), []) => vec![attachment.address],
-            _ => endpoints.iter().map(|leg| leg.address).collect(),
+            _ => endpoints.iter().map(|endpoint| endpoint.address).collect(),
         };
         let partner = self.containers.generated_files(assignment)?;
         let network = match (&attachment, &assignment.spec.network) {
@@ -321,7 +321,7 @@ impl Runtime for LinuxRuntime {
                 resolv_conf: &resolv_conf,
             },
             (None, NetworkMode::Host) => {
-                bundle::Network::Host { name_server: self.welcome(assignment, endpoints).await }
+                bundle::Network::Host { name_server: self.join_dns(assignment, endpoints).await }
             }
             (None, NetworkMode::None | NetworkMode::Bridge) => bundle::Network::None,
             (None, NetworkMode::Service(_)) => {
@@ -379,7 +379,7 @@ impl Runtime for LinuxRuntime {
     /// Updates the networks first, so that published ports have routes to their backends. A failure of one step does
     /// not skip the other.
     async fn publish(&self, exposure: &Exposure) -> Result<(), RuntimeError> {
-        let arranged = self.network.arrange(&exposure.directory).await;
+        let arranged = self.network.apply_directory(&exposure.directory).await;
         let published = self.network.publish(&self.forwardable_ports(exposure).await).await;
         published.map_err(|error| no_network("publish ports", &error))?;
         arranged.map_err(|error| no_network("bring the networks up to date", &error))

@@ -28,8 +28,8 @@ pub enum ImageError {
         busy_for: Option<Duration>,
     },
     /// Both the fetch from other nodes and the pull failed.
-    #[error("no other node has sent it ({trouble}), and {}", pulled.describe())]
-    Nowhere { trouble: String, pulled: Box<ImageError> },
+    #[error("no other node has sent it ({problem}), and {}", pulled.describe())]
+    Nowhere { problem: String, pulled: Box<ImageError> },
     #[error("image {reference} is used by a container of this node: remove the service first")]
     InUse { reference: String },
     #[error("the transfer of the archive was interrupted")]

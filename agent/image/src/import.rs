@@ -50,7 +50,7 @@ pub(super) struct Pending {
     layers: Vec<LayerRecord>,
     pub(super) names: Vec<Name>,
     /// Progress, shared with nodes that stream the image from this one.
-    journey: Option<Arc<InflightImage>>,
+    inflight: Option<Arc<InflightImage>>,
 }
 
 /// The expected digest and size of a layer's blob.
@@ -83,7 +83,7 @@ impl Import {
             let what = format!("it lists {layers} layers, its configuration {}", diff_ids.len());
             return Err(ImageError::bad(place, what));
         }
-        Ok(Pending { id: Digest::of(&config), config, diff_ids, layers: Vec::new(), names: Vec::new(), journey: None })
+        Ok(Pending { id: Digest::of(&config), config, diff_ids, layers: Vec::new(), names: Vec::new(), inflight: None })
     }
 
     /// Adds the image's next layer if the store already has it. Returns false if it must be fetched.
@@ -93,7 +93,7 @@ impl Import {
             self.pinned.push(chain);
             self.store.pin(chain)
         });
-        if let (Some(_), Some(inflight)) = (known, &image.journey) {
+        if let (Some(_), Some(inflight)) = (known, &image.inflight) {
             let layer = Content::of(self.path_of(chain), self.recipe_at(chain), image.next_diff());
             inflight.reach(image.layers.len(), Layer::Here(layer));
         }
@@ -162,7 +162,7 @@ impl Import {
         let recipe = recipe_of(target);
         let recorder = Recorder::create(&recipe, growth.clone());
         let recorder = recorder.map_err(|error| ImageError::io("write", &recipe, error))?;
-        if let Some(inflight) = &image.journey {
+        if let Some(inflight) = &image.inflight {
             let chain = image.next_chain();
             let place = (self.store.recipe_path(chain), self.store.layer_path(chain));
             let growing = PartialLayer { growth: growth.clone(), aside: (recipe, target.to_owned()), place };
@@ -278,7 +278,7 @@ impl Pending {
 
     /// Lets other nodes stream the image from now on. Its names must already be set.
     pub(super) fn show(&mut self, expected: &PendingImage) {
-        self.journey = Some(expected.begin(&self.config, &self.names, self.diff_ids.len()));
+        self.inflight = Some(expected.begin(&self.config, &self.names, self.diff_ids.len()));
     }
 
     /// Returns the number of layers added so far, and the total.
@@ -297,7 +297,7 @@ impl Pending {
 
 impl Drop for Pending {
     fn drop(&mut self) {
-        if let Some(inflight) = &self.journey {
+        if let Some(inflight) = &self.inflight {
             inflight.lose();
         }
     }

@@ -113,7 +113,7 @@ pub struct ImageStore {
     store: Arc<Store>,
     /// Fetches in progress. Concurrent requests for the same image share one.
     coming: Mutex<HashMap<FetchKey, WeakShared<Incoming>>>,
-    elsewhere: Mutex<Option<PeerSource>>,
+    peer_source: Mutex<Option<PeerSource>>,
     /// Tickets with which other nodes may fetch images from this one.
     offers: Offers,
 }
@@ -167,7 +167,7 @@ impl ImageStore {
 
     fn open_with(root: &Path, limits: Limits, places: RegistryConfig, used: LayersInUse) -> Result<Self, ImageError> {
         let store = Arc::new(Store::open(root, limits, places, Users(used))?);
-        Ok(Self { store, coming: Mutex::default(), elsewhere: Mutex::default(), offers: Offers::default() })
+        Ok(Self { store, coming: Mutex::default(), peer_source: Mutex::default(), offers: Offers::default() })
     }
 
     /// Returns the local image for `reference`: `name[:tag][@digest]`, or an image id (`sha256:…`, or at least 12 of
@@ -187,9 +187,9 @@ impl ImageStore {
             return Ok(image);
         }
         let pulling = pullable(reference).map(|name| self.pulling(name));
-        let (store, elsewhere, wanted) = (self.store.clone(), lock(&self.elsewhere).clone(), reference.to_owned());
+        let (store, peer_source, wanted) = (self.store.clone(), lock(&self.peer_source).clone(), reference.to_owned());
         let found = self.join_or_start(FetchKey::Found(reference.to_owned()), || async move {
-            match peers::fetch(elsewhere, &store, &wanted).await {
+            match peers::fetch(peer_source, &store, &wanted).await {
                 Ok(id) => Ok(id),
                 Err(PeerMiss::Turn(turn)) => {
                     let pulled = async { pulling?.await };

@@ -64,8 +64,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> PeerConnection<S> {
     }
 
     pub(super) async fn send_message(&mut self, message: &impl Message) -> Result<(), TransferError> {
-        let said = self.0.send(Bytes::from(message.encode_to_vec()));
-        Ok(tokio::time::timeout(SEND_TIMEOUT, said).await.map_err(|_| TransferError::Full)??)
+        let output = self.0.send(Bytes::from(message.encode_to_vec()));
+        Ok(tokio::time::timeout(SEND_TIMEOUT, output).await.map_err(|_| TransferError::Full)??)
     }
 
     pub(super) async fn recv_message<M: Message + Default>(&mut self) -> Result<M, TransferError> {

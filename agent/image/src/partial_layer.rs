@@ -24,9 +24,9 @@ pub(super) struct PartialLayer {
 
 impl PartialLayer {
     /// Writes the layer's archive as it arrives.
-    pub(super) fn write(&self, out: impl Write, pulse: Keepalive<'_>) -> io::Result<()> {
+    pub(super) fn write(&self, out: impl Write, heartbeat: Keepalive<'_>) -> io::Result<()> {
         let mut out = Counted { inner: out, written: 0, known: 0 };
-        let tail = |file| Tail { file, growth: &self.growth, pulse };
+        let tail = |file| Tail { file, growth: &self.growth, heartbeat };
         let (recipe, layer) = self.open()?;
         let followed = tar_split::reassemble(tail(recipe), &layer, &mut out, tail);
         if followed.is_ok() || !self.growth.look().spoilt {
@@ -37,7 +37,7 @@ impl PartialLayer {
             match now.end {
                 Some(true) => break,
                 Some(false) => return Err(lost()),
-                None => self.growth.wait(now, pulse)?,
+                None => self.growth.wait(now, heartbeat)?,
             }
         }
         let (recipe, layer) = self.open()?;
@@ -61,7 +61,7 @@ fn lost() -> io::Error {
 struct Tail<'t> {
     file: File,
     growth: &'t UnpackProgress,
-    pulse: Keepalive<'t>,
+    heartbeat: Keepalive<'t>,
 }
 
 impl Read for Tail<'_> {
@@ -77,7 +77,7 @@ impl Read for Tail<'_> {
                 _ if read > 0 || buffer.is_empty() => return Ok(read),
                 Some(true) => return Ok(0),
                 Some(false) => return Err(lost()),
-                None => self.growth.wait(now, self.pulse)?,
+                None => self.growth.wait(now, self.heartbeat)?,
             }
         }
     }

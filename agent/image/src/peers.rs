@@ -76,14 +76,14 @@ pub(super) struct Turn {
     _call: Option<Box<Streaming<wire::ImageAnswer>>>,
     _expected: Arc<PendingImage>,
     /// Why the last node that was tried did not provide the image.
-    trouble: Option<String>,
+    problem: Option<String>,
 }
 
 impl Turn {
     /// Adds the other node's failure to the error of a failed pull.
     pub(super) fn explain(&self, pulled: ImageError) -> ImageError {
-        match &self.trouble {
-            Some(trouble) => ImageError::Nowhere { trouble: trouble.clone(), pulled: Box::new(pulled) },
+        match &self.problem {
+            Some(problem) => ImageError::Nowhere { problem: problem.clone(), pulled: Box::new(pulled) },
             None => pulled,
         }
     }
@@ -91,34 +91,34 @@ impl Turn {
 
 impl ImageStore {
     /// Makes the store try other nodes before pulling an image. `None` disables this.
-    pub fn set_peer_source(&self, elsewhere: Option<PeerSource>) {
-        *lock(&self.elsewhere) = elsewhere;
+    pub fn set_peer_source(&self, peer_source: Option<PeerSource>) {
+        *lock(&self.peer_source) = peer_source;
     }
 }
 
 /// Fetches the image if another node has it.
 pub(super) async fn fetch(
-    elsewhere: Option<PeerSource>,
+    peer_source: Option<PeerSource>,
     store: &Arc<Store>,
     reference: &str,
 ) -> Result<Digest, PeerMiss> {
     let expected = store.expect(reference);
-    let turn = |call: Option<_>, trouble: Option<String>| {
-        Err(PeerMiss::Turn(Turn { _call: call.map(Box::new), _expected: expected.clone(), trouble }))
+    let turn = |call: Option<_>, problem: Option<String>| {
+        Err(PeerMiss::Turn(Turn { _call: call.map(Box::new), _expected: expected.clone(), problem }))
     };
-    let Some(mut elsewhere) = elsewhere else { return turn(None, None) };
-    let identity = elsewhere.identity.current().ok().flatten();
+    let Some(mut peer_source) = peer_source else { return turn(None, None) };
+    let identity = peer_source.identity.current().ok().flatten();
     let mut request = wire::ImageRequest {
-        node: elsewhere.node.to_string(),
+        node: peer_source.node.to_string(),
         reference: reference.to_owned(),
         present: store.layers().iter().take(MAX_PRESENT_LAYERS).map(ToString::to_string).collect(),
-        direct: identity.is_some() && elsewhere.reach.is_open(),
+        direct: identity.is_some() && peer_source.reach.is_open(),
         failed: Vec::new(),
     };
     let (mut partial, mut last) = (None, None);
     loop {
         let asked = async {
-            let mut answers = elsewhere.controller.image(request.clone()).await?.into_inner();
+            let mut answers = peer_source.controller.image(request.clone()).await?.into_inner();
             let first = answers.message().await?;
             Ok::<_, Status>((first.and_then(|first| first.answer), answers))
         };
@@ -134,7 +134,7 @@ pub(super) async fn fetch(
                     Err(error @ ImageError::Io { .. }) => return Err(PeerMiss::Here(error)),
                     Err(error) => last = Some(error.describe()),
                 }
-                warn!(reference, trouble = last, "another node's image cannot be used; pulling it");
+                warn!(reference, problem = last, "another node's image cannot be used; pulling it");
                 return turn(None, last);
             }
             Ok((_, call)) => return turn(Some(call), last),
@@ -147,27 +147,27 @@ pub(super) async fn fetch(
         let fetched = p2p::fetch(store, identity, &source, &expected, &mut partial).await;
         // Until the call is dropped, the leader directs other nodes to this one.
         drop(call);
-        let trouble = match fetched.map(|id| (id, store.find(&store.index(), reference))) {
+        let problem = match fetched.map(|id| (id, store.find(&store.index(), reference))) {
             Ok((id, Ok(Some(found)))) if id == found => {
                 info!(reference, node = source.node, "got the image from another node");
                 return Ok(id);
             }
             Ok(_) => "it sent a different image".to_owned(),
             Err(TransferError::Image(error @ ImageError::Io { .. })) => return Err(PeerMiss::Here(error)),
-            Err(trouble) => {
-                if matches!(trouble, TransferError::Unreachable(_)) {
-                    elsewhere.reach.fail();
+            Err(problem) => {
+                if matches!(problem, TransferError::Unreachable(_)) {
+                    peer_source.reach.fail();
                     request.direct = false;
                 }
-                Chain(&trouble).to_string()
+                Chain(&problem).to_string()
             }
         };
         warn!(
             reference,
             node = source.node,
-            "cannot fetch the image from another node: {trouble}; trying another source"
+            "cannot fetch the image from another node: {problem}; trying another source"
         );
-        last = Some(format!("node {}: {trouble}", source.node));
+        last = Some(format!("node {}: {problem}", source.node));
         request.failed.push(source.node);
         request.direct &= request.failed.len() < MAX_DIRECT_ATTEMPTS;
     }

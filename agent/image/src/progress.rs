@@ -52,8 +52,8 @@ impl UnpackProgress {
         self.now.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until the state differs from `was`. `pulse` sends a keepalive, and fails once the receiver is gone.
-    pub(crate) fn wait(&self, was: ProgressState, pulse: Keepalive<'_>) -> io::Result<()> {
+    /// Waits until the state differs from `was`. `heartbeat` sends a keepalive, and fails once the receiver is gone.
+    pub(crate) fn wait(&self, was: ProgressState, heartbeat: Keepalive<'_>) -> io::Result<()> {
         let mut now = self.lock();
         while *now == was {
             let (next, waited) =
@@ -61,7 +61,7 @@ impl UnpackProgress {
             now = next;
             if waited.timed_out() {
                 drop(now);
-                pulse()?;
+                heartbeat()?;
                 now = self.lock();
             }
         }

@@ -56,7 +56,7 @@ impl ImageStore {
         &self,
         reference: &str,
         credentials: Option<Credentials>,
-        told: mpsc::Sender<Pushed>,
+        reported: mpsc::Sender<Pushed>,
     ) -> Result<(), ImageError> {
         let name = Name::parse(reference)?;
         let NameVersion::Tag(tag) = &name.version else {
@@ -74,7 +74,7 @@ impl ImageStore {
                 None => self.push_layer(&registries, &name, content).await?,
             };
             // The receiver may be gone.
-            _ = told.send(Pushed::Layer { digest: digest.to_string(), size, was_there }).await;
+            _ = reported.send(Pushed::Layer { digest: digest.to_string(), size, was_there }).await;
             layers.push(json!({ "mediaType": LAYER, "digest": digest.to_string(), "size": size }));
         }
         let config = saving.config.1.clone();
@@ -90,7 +90,7 @@ impl ImageStore {
             json!({ "schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": layers }).to_string();
         registries.put_manifest(&name, tag, MANIFEST, manifest.as_bytes()).await?;
         let digest = Digest::of(manifest.as_bytes()).to_string();
-        _ = told.send(Pushed::Image { digest }).await;
+        _ = reported.send(Pushed::Image { digest }).await;
         Ok(())
     }
 

@@ -113,7 +113,7 @@ impl Network {
         let found6 = match &mut rules.loaded6 {
             Some(loaded) => {
                 let wanted = loaded.rules().map(str::to_owned);
-                let wanted = wanted.unwrap_or_else(|| self.scope.six(&[], None));
+                let wanted = wanted.unwrap_or_else(|| self.scope.v6(&[], None));
                 loaded.ensure(&wanted).await.map_err(|source| self.rules_error(source))?
             }
             None => Found::Whole,

@@ -49,7 +49,7 @@ pub(super) struct Service {
 impl Flow {
     /// Whether any address of the flow satisfies `is_one`.
     pub(super) fn touches(&self, is_one: impl Fn(Ipv4Addr) -> bool) -> bool {
-        [self.from, self.to, self.answers, self.answered].iter().any(|end| is_one(four(end.0)))
+        [self.from, self.to, self.answers, self.answered].iter().any(|end| is_one(v4(end.0)))
     }
 
     /// Whether the flow is stale: its packets do not go where a new flow's would. `subnets` are the container subnets,
@@ -67,7 +67,7 @@ impl Flow {
         };
         let is_published =
             |service: &&Service| service.port == self.to.1 && service.address.is_none_or(|address| address == to);
-        let answers = (four(self.answers.0), self.answers.1);
+        let answers = (v4(self.answers.0), self.answers.1);
         // As in the rules, a port bound to one address takes precedence over a wildcard.
         let service = services.iter().filter(is_published).max_by_key(|service| service.address.is_some());
         let is_sent_on = self.answers != self.to && subnets.iter().any(|subnet| subnet.contains(answers.0));
@@ -84,11 +84,11 @@ impl Flow {
     }
 
     fn read(entry: &[u8]) -> Option<Self> {
-        let end = |tuple, [four, six]: [u16; 2], port| {
-            let six = || Some(Ipv6Addr::from(<[u8; 16]>::try_from(nested(entry, &[tuple, CTA_TUPLE_IP, six])?).ok()?));
-            let address = match nested(entry, &[tuple, CTA_TUPLE_IP, four]) {
-                Some(four) => Ipv4Addr::from(<[u8; 4]>::try_from(four).ok()?).into(),
-                None => six()?.into(),
+        let end = |tuple, [v4, v6]: [u16; 2], port| {
+            let v6 = || Some(Ipv6Addr::from(<[u8; 16]>::try_from(nested(entry, &[tuple, CTA_TUPLE_IP, v6])?).ok()?));
+            let address = match nested(entry, &[tuple, CTA_TUPLE_IP, v4]) {
+                Some(v4) => Ipv4Addr::from(<[u8; 4]>::try_from(v4).ok()?).into(),
+                None => v6()?.into(),
             };
             let port: [u8; 2] = nested(entry, &[tuple, CTA_TUPLE_PROTO, port])?.try_into().ok()?;
             Some((address, u16::from_be_bytes(port)))
@@ -126,7 +126,7 @@ const FILTER_PROTO_NUM: u32 = 1 << 3;
 /// Deletes the UDP flows that `which` selects and returns their number. Blocks for a scan of the whole conntrack table,
 /// or two scans if `with_six` is set.
 pub(super) fn end(socket: &Netfilter, with_six: bool, which: impl Fn(&Flow) -> bool) -> io::Result<usize> {
-    let mut doomed = Vec::new();
+    let mut to_remove = Vec::new();
     for family in [IPV4].into_iter().chain(with_six.then_some(IPV6)) {
         socket.dump(GET, family, &udp_only(), |entry| {
             let is_udp = nested(entry, &[CTA_TUPLE_ORIG, CTA_TUPLE_PROTO, CTA_PROTO_NUM]) == Some(&[IPPROTO_UDP as u8]);
@@ -134,12 +134,12 @@ pub(super) fn end(socket: &Netfilter, with_six: bool, which: impl Fn(&Flow) -> b
                 // Include the ID, because another flow may have the same tuple by the time of deletion.
                 let names = [CTA_TUPLE_ORIG, CTA_ZONE, CTA_ID];
                 let name = |kind| Some(DefaultNla::new(nesting(kind), attribute(entry, kind)?.to_vec()));
-                doomed.push((family, names.into_iter().filter_map(name).collect::<Vec<_>>()));
+                to_remove.push((family, names.into_iter().filter_map(name).collect::<Vec<_>>()));
             }
         })?;
     }
     let mut ended = 0;
-    for (family, name) in doomed {
+    for (family, name) in to_remove {
         match socket.ask(DELETE, NLM_F_ACK, family, &name) {
             Ok(_) => ended += 1,
             Err(error) if error.raw_os_error() == Some(Errno::ENOENT as i32) => {}
@@ -151,9 +151,9 @@ pub(super) fn end(socket: &Netfilter, with_six: bool, which: impl Fn(&Flow) -> b
 
 /// The client's original destination, before DNAT sent it to this server.
 pub(super) fn meant(socket: &Netfilter, protocol: Protocol, client: SocketAddr, server: SocketAddr) -> io::Result<End> {
-    let address = |[four, six]: [u16; 2], end: SocketAddr| match end.ip() {
-        IpAddr::V4(address) => DefaultNla::new(four, address.octets().to_vec()),
-        IpAddr::V6(address) => DefaultNla::new(six, address.octets().to_vec()),
+    let address = |[v4, v6]: [u16; 2], end: SocketAddr| match end.ip() {
+        IpAddr::V4(address) => DefaultNla::new(v4, address.octets().to_vec()),
+        IpAddr::V6(address) => DefaultNla::new(v6, address.octets().to_vec()),
     };
     let port = |kind, end: SocketAddr| DefaultNla::new(kind, end.port().to_be_bytes().to_vec());
     let number = if protocol == Protocol::Udp { IPPROTO_UDP } else { IPPROTO_TCP };
@@ -167,7 +167,7 @@ pub(super) fn meant(socket: &Netfilter, protocol: Protocol, client: SocketAddr, 
 }
 
 /// The IPv4 address embedded at the end of a container's IPv6 address. Meaningless for other IPv6 addresses.
-fn four(address: IpAddr) -> Ipv4Addr {
+fn v4(address: IpAddr) -> Ipv4Addr {
     match address {
         IpAddr::V4(address) => address,
         IpAddr::V6(address) => Ipv4Addr::from(u128::from(address) as u32),

@@ -20,7 +20,7 @@ pub struct Directory {
     pub networks: BTreeMap<NetworkName, Arc<NetworkView>>,
     /// The replicas on any host that are running and not about to stop.
     pub replicas: Vec<Arc<Replica>>,
-    pub beyond: RemoteHosts,
+    pub remote_hosts: RemoteHosts,
 }
 
 /// The other hosts, and the routes to their containers.
@@ -89,7 +89,7 @@ impl RemoteHosts {
 impl Directory {
     /// Whether this host needs no route to any network.
     pub(super) fn is_empty(&self) -> bool {
-        self.networks.is_empty() && self.beyond.networks.is_empty()
+        self.networks.is_empty() && self.remote_hosts.networks.is_empty()
     }
 
     /// Removes all IPv6 subnets, for a host without IPv6.
@@ -97,7 +97,7 @@ impl Directory {
         for view in self.networks.values_mut().filter(|view| view.settings.ipv6.is_some()) {
             Arc::make_mut(view).settings.ipv6 = None;
         }
-        self.beyond.networks.values_mut().for_each(|settings| settings.ipv6 = None);
+        self.remote_hosts.networks.values_mut().for_each(|settings| settings.ipv6 = None);
     }
 
     /// The healthy replicas of each service or, if it has none, those that are still starting. Otherwise cluster

@@ -21,7 +21,7 @@ pub struct NetworkEndpoint {
 ///
 /// Networks that the assignment set does not describe are skipped. A host-network container uses the host's address on
 /// its network, which is the gateway.
-pub fn legs(assignment: &Assignment, networks: &BTreeMap<NetworkName, Arc<NetworkView>>) -> Vec<NetworkEndpoint> {
+pub fn endpoints(assignment: &Assignment, networks: &BTreeMap<NetworkName, Arc<NetworkView>>) -> Vec<NetworkEndpoint> {
     if let Some(network) = assignment.spec.dns_network(&assignment.service.stack) {
         let settings = networks.get(&network).map(|view| view.settings.clone());
         return Vec::from_iter(settings.map(|settings| NetworkEndpoint {
@@ -36,12 +36,12 @@ pub fn legs(assignment: &Assignment, networks: &BTreeMap<NetworkName, Arc<Networ
         .iter()
         .filter_map(|connection| {
             let (network, settings) = (connection.network.clone(), networks.get(&connection.network)?.settings.clone());
-            let leg = NetworkEndpoint { address: *assignment.addresses.get(&network)?, network, settings };
-            Some((connection.gateway_priority, leg))
+            let endpoint = NetworkEndpoint { address: *assignment.addresses.get(&network)?, network, settings };
+            Some((connection.gateway_priority, endpoint))
         })
         .collect();
     all.sort_by(|(a, one), (b, other)| {
         one.settings.internal.cmp(&other.settings.internal).then(b.cmp(a)).then_with(|| one.network.cmp(&other.network))
     });
-    all.into_iter().map(|(_, leg)| leg).collect()
+    all.into_iter().map(|(_, endpoint)| endpoint).collect()
 }

@@ -35,7 +35,7 @@ pub(super) struct HostFirewall {
     redirects: Vec<Redirect>,
     pub(super) barriers: Vec<DropChain>,
     /// Chains that drop containers' queries to a DNS server on this host.
-    pub(super) silencers: Vec<DropChain>,
+    pub(super) dns_blockers: Vec<DropChain>,
 }
 
 /// A DNAT or redirect rule for these ports.
@@ -58,7 +58,7 @@ pub(super) struct DropChain {
     /// The command that allows the containers' traffic.
     pub(super) remedy: String,
     /// The chain affects only IPv6.
-    pub(super) six: bool,
+    pub(super) v6: bool,
 }
 
 /// The backend that holds the rules, which is also the tool needed to change them.
@@ -78,13 +78,13 @@ impl HostFirewall {
     pub(super) fn read_legacy(saved: &Saved, own: &Scope) -> Self {
         let of =
             |saved, family| Self::of(&legacy::as_json(saved, family), Tool::IptablesLegacy, own).unwrap_or_default();
-        of(&saved.four, "ip").and(of(&saved.six, SIX))
+        of(&saved.v4, "ip").and(of(&saved.v6, SIX))
     }
 
     pub(super) fn and(mut self, more: Self) -> Self {
         self.redirects.extend(more.redirects);
         self.barriers.extend(more.barriers);
-        self.silencers.extend(more.silencers);
+        self.dns_blockers.extend(more.dns_blockers);
         self
     }
 
@@ -116,7 +116,7 @@ impl HostFirewall {
             // DNS queries use IPv4, and a program that publishes a port does so on IPv4 too.
             if table.family != SIX {
                 others.redirects.extend(table.redirects());
-                others.silencers.extend(table.dns_blockers(own));
+                others.dns_blockers.extend(table.dns_blockers(own));
             }
         }
         Some(others)
@@ -185,7 +185,7 @@ impl<'a> Table<'a> {
                 (false, _) => "traffic to and from containers, except that of the host itself",
             },
             remedy: self.remedy(chain, &own.bridge, has_firewalld),
-            six: self.family == SIX,
+            v6: self.family == SIX,
         };
         self.dropping("forward").filter(|chain| !is_open(chain)).map(barrier).collect()
     }
@@ -195,13 +195,13 @@ impl<'a> Table<'a> {
             true => self.lets(chain, Way::NameServer, own) == Some(true),
             false => self.reached_from(chain).flat_map(|chain| &chain.rules).any(|rule| rule.allows_dns(own)),
         };
-        let silencer = |chain: &str| DropChain {
+        let blocker = |chain: &str| DropChain {
             chain: self.place(chain),
             drops: "their DNS traffic",
             remedy: self.remedy_for_dns(chain, &own.bridge),
-            six: false,
+            v6: false,
         };
-        self.dropping("input").filter(|chain| !is_open(chain)).map(silencer).collect()
+        self.dropping("input").filter(|chain| !is_open(chain)).map(blocker).collect()
     }
 
     /// The chains of a hook that drop packets by default.

@@ -63,7 +63,7 @@ use tracing::{debug, warn};
 pub use self::wireguard_keys::FILE as KEY_FILE;
 pub use self::{
     directory::{Directory, Host, RemoteHosts, Replica},
-    endpoints::{NetworkEndpoint, legs},
+    endpoints::{NetworkEndpoint, endpoints},
     error::{Errors, MAX_BRIDGE_PORTS, NetworkError},
     faults::Faults,
     faults::{DelayError, NetworkFault},
@@ -135,7 +135,7 @@ pub struct Network {
     rules: Mutex<Rules>,
     /// Cached analysis of other programs' rules, with the number of foreign ruleset changes at the time it was read.
     others: Mutex<Option<(u32, HostFirewall)>>,
-    obstacles: watch::Sender<Vec<String>>,
+    warnings: watch::Sender<Vec<String>>,
     is_cut_off: watch::Sender<bool>,
     tasks: [Mutex<()>; TASK_LOCKS],
     attaching: Semaphore,
@@ -189,7 +189,7 @@ impl Network {
                 hosts: None,
             }),
             others: Mutex::default(),
-            obstacles: watch::Sender::default(),
+            warnings: watch::Sender::default(),
             is_cut_off: watch::Sender::default(),
             tasks: std::array::from_fn(|_| Mutex::default()),
             attaching: Semaphore::new(MAX_CONCURRENT_ATTACHES),

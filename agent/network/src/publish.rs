@@ -33,7 +33,7 @@ impl Network {
     /// Loads the IPv6 rules that the host needs before it routes IPv6 to the router.
     pub(super) async fn load_ipv6_rules(&self) -> Result<(), NetworkError> {
         let mut rules = self.rules.lock().await;
-        let text = self.scope.six(rules.ports.as_deref().unwrap_or_default(), rules.relay);
+        let text = self.scope.v6(rules.ports.as_deref().unwrap_or_default(), rules.relay);
         let loaded = rules.loaded6.get_or_insert_with(|| nft::Loaded::new(IPV6, &self.config.table));
         loaded.ensure(&text).await.map(drop).map_err(|source| self.rules_error(source))
     }
@@ -52,7 +52,7 @@ impl Network {
             rules.loaded6 = is_needed.then(|| nft::Loaded::new(IPV6, &self.config.table));
         }
         match &mut rules.loaded6 {
-            Some(loaded) => loaded.ensure(&self.scope.six(ports, rules.relay)).await.map(drop).map_err(failed),
+            Some(loaded) => loaded.ensure(&self.scope.v6(ports, rules.relay)).await.map(drop).map_err(failed),
             None => Ok(()),
         }
     }

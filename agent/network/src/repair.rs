@@ -34,12 +34,12 @@ pub type Warnings = watch::Receiver<Vec<String>>;
 impl Network {
     /// Restores missing network state and logs each repair. Never returns.
     pub async fn keep(&self) -> Infallible {
-        let mut told = None;
+        let mut reported = None;
         let mut tell = |error: &NetworkError| {
             let text = Chain(error).to_string();
-            if told.as_ref() != Some(&text) {
+            if reported.as_ref() != Some(&text) {
                 warn!("cannot maintain the containers' network: {text}; trying again");
-                told = Some(text);
+                reported = Some(text);
             }
         };
         if let Err(error) = self.adopt().await {
@@ -49,11 +49,11 @@ impl Network {
         let mut searched: Option<Instant> = None;
         let (mut probed, mut silent) = (Instant::now(), None);
         loop {
-            let mended = async {
+            let repaired = async {
                 let missing = self.repair().await?;
                 Ok([missing, self.repair_router().await?].concat())
             };
-            match mended.await {
+            match repaired.await {
                 Ok(missing) if missing.is_empty() => period = CHECK_INTERVAL,
                 Ok(missing) => {
                     warn!("repaired the containers' network: {}", missing.join(", "));
@@ -69,7 +69,7 @@ impl Network {
                 if let Err(error) = self.reconcile_fast_path().await {
                     tell(&error);
                 }
-                let announced = self.keyring.announce_next_key(self.routing.lock().await.beyond());
+                let announced = self.keyring.announce_next_key(self.routing.lock().await.remote_hosts());
                 if let Err(error) = announced {
                     tell(&error);
                 }
@@ -89,8 +89,8 @@ impl Network {
         }
     }
 
-    pub fn obstacles(&self) -> Warnings {
-        self.obstacles.subscribe()
+    pub fn warnings(&self) -> Warnings {
+        self.warnings.subscribe()
     }
 
     /// Adopts the network that an earlier agent set up for containers that are still running.
@@ -126,7 +126,7 @@ impl Network {
         let mut found: Vec<String> = silent.into_iter().collect();
         let others = self.others().await?;
         let has_ipv6 = self.has_ipv6_networks().await;
-        for barrier in others.barriers.into_iter().filter(|barrier| has_ipv6 || !barrier.six) {
+        for barrier in others.barriers.into_iter().filter(|barrier| has_ipv6 || !barrier.v6) {
             found.push(format!(
                 "the firewall of this host drops {} ({}); to allow it: {}",
                 barrier.drops, barrier.chain, barrier.remedy
@@ -144,11 +144,11 @@ impl Network {
         let has_bridged = self.attached().await?.len() > self.connected()?.len();
         let servers = self.resolv_conf()?.servers;
         if has_bridged && servers.contains(&subnet.gateway()) {
-            found.extend(others.silencers.iter().map(|silencer| {
+            found.extend(others.dns_blockers.iter().map(|blocker| {
                 format!(
                     "containers use this host's own DNS server, and the firewall of this host drops {} ({}); to allow \
                      it: {}",
-                    silencer.drops, silencer.chain, silencer.remedy
+                    blocker.drops, blocker.chain, blocker.remedy
                 )
             }));
         }
@@ -159,14 +159,14 @@ impl Network {
                     .to_owned(),
             );
         }
-        let former = self.obstacles.borrow().clone();
-        for obstacle in found.iter().filter(|obstacle| !former.contains(obstacle)) {
-            warn!("{obstacle}");
+        let former = self.warnings.borrow().clone();
+        for warning in found.iter().filter(|warning| !former.contains(warning)) {
+            warn!("{warning}");
         }
         if found.is_empty() && !former.is_empty() {
             info!("all network warnings of this host are resolved");
         }
-        self.obstacles.send_if_modified(|warnings| {
+        self.warnings.send_if_modified(|warnings| {
             let is_new = *warnings != found;
             *warnings = found;
             is_new

@@ -84,10 +84,10 @@ pub(super) struct Routing {
     router: Option<Router>,
     directory: Directory,
     /// Whether `directory` is valid for the current router. Initially false for a router adopted from an earlier agent.
-    arranged: watch::Sender<bool>,
+    has_directory: watch::Sender<bool>,
     /// The networks of all containers that are connected.
     joined: Joined,
-    trouble: Option<Trouble>,
+    tunnel_error: Option<Trouble>,
     missed: probe::Missed,
     /// Subnets that conflict with an address or route of this host and have already been logged.
     unrouted: BTreeSet<Subnet>,
@@ -119,7 +119,7 @@ struct Router {
     loaded: Option<(u32, Rules)>,
     subnets: BTreeSet<Subnet>,
     /// The routed IPv6 subnets. `None`: the router has no IPv6 connection.
-    six: Option<BTreeSet<Subnet6>>,
+    v6: Option<BTreeSet<Subnet6>>,
     zones: BTreeMap<NetworkName, Zone>,
     tunnel: Option<Tunnel>,
     /// The state of request counting. `None`: unknown, because an earlier agent may have left some.
@@ -129,20 +129,20 @@ struct Router {
 
 impl Network {
     /// Applies the directory: the DNS records, virtual addresses and routes that containers on networks see.
-    pub async fn arrange(&self, directory: &Directory) -> Result<(), NetworkError> {
+    pub async fn apply_directory(&self, directory: &Directory) -> Result<(), NetworkError> {
         let mut routing = self.routing.lock().await;
         routing.directory = directory.clone();
-        routing.directory.beyond.drop_own_address();
+        routing.directory.remote_hosts.drop_own_address();
         if !ipv6_addresses::has_ipv6() {
             routing.directory.disable_ipv6();
         }
-        routing.arranged.send_replace(true);
-        self.keyring.use_next_key(&directory.beyond).await?;
-        self.allow_tunnel_hosts(&directory.beyond).await?;
+        routing.has_directory.send_replace(true);
+        self.keyring.use_next_key(&directory.remote_hosts).await?;
+        self.allow_tunnel_hosts(&directory.remote_hosts).await?;
         if directory.is_empty() {
             return self.close_unused(&mut routing).await;
         }
-        let unrouted = self.bring_up_to_date(&mut routing).await?;
+        let unrouted = self.reconcile(&mut routing).await?;
         let own: BTreeSet<_> = directory.networks.values().flat_map(|view| &view.settings.subnets).collect();
         let (own, others): (Unrouted, Unrouted) = unrouted.into_iter().partition(|(subnet, _)| own.contains(subnet));
         for (_, error) in others.iter().filter(|(subnet, _)| !routing.unrouted.contains(subnet)) {
@@ -167,7 +167,7 @@ impl Network {
         }
         let mut errors = Vec::new();
         if let Some(mut router) = routing.router.take() {
-            if router.six.is_some() {
+            if router.v6.is_some() {
                 errors.extend(self.route_ipv6(&mut router, &BTreeSet::new()).await.err());
             }
             for subnet in &router.subnets {
@@ -195,7 +195,7 @@ impl Network {
     }
 
     /// Reconciles the router with `routing`. Very cheap if nothing differs.
-    async fn bring_up_to_date(&self, routing: &mut Routing) -> Result<Unrouted, NetworkError> {
+    async fn reconcile(&self, routing: &mut Routing) -> Result<Unrouted, NetworkError> {
         let mut router = match routing.router.take() {
             Some(router) => router,
             None => self.open_router(routing).await?,
@@ -208,58 +208,58 @@ impl Network {
 
     async fn update(&self, router: &mut Router, routing: &mut Routing) -> Result<Unrouted, NetworkError> {
         let networks = routing.networks();
-        let ways = tunnel::ways(&routing.directory.beyond, networks.values());
+        let ways = tunnel::ways(&routing.directory.remote_hosts, networks.values());
         self.update_tunnel(router, routing, &ways).await;
         let subnets: BTreeSet<Subnet> = networks.values().flat_map(|settings| &settings.subnets).copied().collect();
         let unrouted = self.route_networks(router, &networks).await?;
         let rules =
-            Rules::new(router.uplink, networks.values(), &routing.directory.targets(), &routing.directory.beyond);
+            Rules::new(router.uplink, networks.values(), &routing.directory.targets(), &routing.directory.remote_hosts);
         self.load(router, rules).await?;
-        if let Err(error) = self.prune_tunnel(router, &routing.directory.beyond, &ways).await {
+        if let Err(error) = self.prune_tunnel(router, &routing.directory.remote_hosts, &ways).await {
             warn!("{}; the next change tries again", Chain(&error));
         }
         for subnet in router.subnets.difference(&subnets).copied().collect::<Vec<_>>() {
             self.unroute(router, subnet).await?;
             router.subnets.remove(&subnet);
         }
-        self.write_names(router, routing.directory.zones()).map(|()| unrouted)
+        self.write_zones(router, routing.directory.zones()).map(|()| unrouted)
     }
 
     /// Sets up the tunnel to other hosts. A failure is only recorded, because local networking works without it.
     async fn update_tunnel(&self, router: &mut Router, routing: &mut Routing, ways: &BTreeMap<IpAddr, IpAddr>) {
-        let RemoteHosts { own, port, encrypted, .. } = routing.directory.beyond;
-        match (self.reach(router, &routing.directory.beyond, ways).await, own) {
-            (Ok(()), Some(_)) => routing.trouble = None,
+        let RemoteHosts { own, port, encrypted, .. } = routing.directory.remote_hosts;
+        match (self.reach(router, &routing.directory.remote_hosts, ways).await, own) {
+            (Ok(()), Some(_)) => routing.tunnel_error = None,
             (Err(error), Some(own)) => {
                 let why = Chain(&error).to_string();
-                if routing.trouble.as_ref().is_none_or(|problem| problem.why != why) {
+                if routing.tunnel_error.as_ref().is_none_or(|problem| problem.why != why) {
                     warn!("this host's containers cannot communicate with those on other hosts: {why}");
                 }
-                routing.trouble = Some(Trouble { own, port, encrypted, why });
+                routing.tunnel_error = Some(Trouble { own, port, encrypted, why });
             }
             // The controller sends no tunnel address while this host reports that it cannot use the tunnel.
             (_, None) => {
-                if let Some(problem) = &mut routing.trouble {
+                if let Some(problem) = &mut routing.tunnel_error {
                     (problem.port, problem.encrypted) = (port, encrypted);
                 }
             }
         }
-        self.is_cut_off.send_replace(routing.trouble.is_some());
+        self.is_cut_off.send_replace(routing.tunnel_error.is_some());
     }
 
     /// Retries opening the tunnel. The cause of the failure may be gone: a module was loaded, or a port was freed.
     async fn retry_tunnel(&self, routing: &mut Routing) -> Result<(), NetworkError> {
-        let Routing { router: Some(router), trouble: Some(problem), .. } = routing else { return Ok(()) };
+        let Routing { router: Some(router), tunnel_error: Some(problem), .. } = routing else { return Ok(()) };
         let Ok(tunnel) = self.open_tunnel(router, problem.own, problem.port, problem.encrypted).await else {
             return Ok(());
         };
         router.tunnel = Some(tunnel);
-        if routing.directory.beyond.own.is_some() {
+        if routing.directory.remote_hosts.own.is_some() {
             // The failure may have been in the routes through the tunnel, so apply them now.
-            return self.bring_up_to_date(routing).await.map(drop);
+            return self.reconcile(routing).await.map(drop);
         }
         // The controller sends the other hosts once this host reports that it can reach them.
-        routing.trouble = None;
+        routing.tunnel_error = None;
         self.is_cut_off.send_replace(false);
         Ok(())
     }
@@ -291,7 +291,7 @@ impl Network {
             // Scan conntrack only if necessary: that is slow on a host with a large table.
             if known.is_none_or(|known| known.makes_flows_stale(&rules)) {
                 let (netfilter, rules) = (router.netfilter.clone(), rules.clone());
-                let has_ipv6 = router.six.is_some();
+                let has_ipv6 = router.v6.is_some();
                 delete_flows(move || conntrack::end(&netfilter, has_ipv6, |flow| rules.is_stale_flow(flow))).await;
             }
         }
@@ -302,10 +302,10 @@ impl Network {
     /// Whether any local container, or any container behind a published port, is reachable over IPv6.
     pub(super) async fn has_ipv6_networks(&self) -> bool {
         let routing = self.routing.lock().await;
-        routing.router.as_ref().and_then(|router| router.six.as_ref()).is_some_and(|subnets| !subnets.is_empty())
+        routing.router.as_ref().and_then(|router| router.v6.as_ref()).is_some_and(|subnets| !subnets.is_empty())
     }
 
-    fn write_names(&self, router: &mut Router, zones: BTreeMap<NetworkName, Zone>) -> Result<(), NetworkError> {
+    fn write_zones(&self, router: &mut Router, zones: BTreeMap<NetworkName, Zone>) -> Result<(), NetworkError> {
         let files = self.names();
         let write = || -> io::Result<()> {
             for (network, zone) in zones.iter().filter(|(network, zone)| router.zones.get(*network) != Some(*zone)) {
@@ -328,9 +328,9 @@ impl Network {
 
     /// Every container that is attached to networks, with its networks.
     pub(super) fn connected(&self) -> Result<Joined, NetworkError> {
-        let askers =
-            self.names().askers().map_err(NetworkError::file("read DNS settings from", self.router_directory()))?;
-        Ok(askers.into_iter().map(|(task, asker)| (task, asker.networks)).collect())
+        let clients =
+            self.names().clients().map_err(NetworkError::file("read DNS settings from", self.router_directory()))?;
+        Ok(clients.into_iter().map(|(task, client)| (task, client.networks)).collect())
     }
 
     /// Adopts the existing router and its containers, or creates a new router.
@@ -357,7 +357,7 @@ impl Network {
             address,
             loaded: None,
             subnets: self.routed_by(bridge).await?,
-            six: None,
+            v6: None,
             zones: BTreeMap::new(),
             tunnel: None,
             counted: None,
@@ -371,7 +371,7 @@ impl Network {
             self.load(&mut router, Rules::none(uplink)).await?;
             let liberal = netns::within(&router.netns.file, || fs::write(LIBERAL, "1")).and_then(|written| written);
             liberal.map_err(NetworkError::file("turn on", LIBERAL))?;
-            routing.arranged.send_replace(true);
+            routing.has_directory.send_replace(true);
         }
         half_closed::extend_timeouts(&router.netns);
         match self.open_fast_path(&router.netns).await {
@@ -379,7 +379,7 @@ impl Network {
             Err(error) => warn!("the containers' network works without its fast path: {}", Chain(&error)),
         }
         routing.joined.extend(self.connected()?);
-        self.ensure_names().await?;
+        self.ensure_dns_server().await?;
         Ok(router)
     }
 
@@ -415,7 +415,7 @@ impl Network {
         let mut routing = self.routing.lock().await;
         self.retry_tunnel(&mut routing).await?;
         let Some(router) = &routing.router else { return Ok(Vec::new()) };
-        let is_arranged = *routing.arranged.borrow();
+        let has_directory = *routing.has_directory.borrow();
         let is_cut_off = match &router.tunnel {
             Some(tunnel) => !tunnel.is_whole(&router.netns.netlink).await,
             None => false,
@@ -424,12 +424,13 @@ impl Network {
         let leads = |subnet: &Subnet| super::repair::source_toward(subnet.first()) == Some(router.uplink.host);
         let port = self.link(&ifname::router(&self.config.bridge)).await?;
         let is_connected = |port: &Link| port.controller.is_some() && port.is_up;
-        let leads_six = |subnet: &Subnet6| ipv6::leads_to_router(subnet, router.uplink.host);
-        let leads = router.subnets.iter().all(leads) && router.six.iter().flatten().all(leads_six);
+        let routes_v6 = |subnet: &Subnet6| ipv6::leads_to_router(subnet, router.uplink.host);
+        let leads = router.subnets.iter().all(leads) && router.v6.iter().flatten().all(routes_v6);
         if !port.as_ref().is_some_and(is_connected) || !leads {
             missing.push("the containers' router was not connected".to_owned());
             routing.router = None;
-        } else if is_arranged && router.loaded.as_ref().map(|(at, _)| *at) != nft::generation(&router.netfilter).ok() {
+        } else if has_directory && router.loaded.as_ref().map(|(at, _)| *at) != nft::generation(&router.netfilter).ok()
+        {
             missing.push("the rules of the containers' router were changed".to_owned());
         }
         if is_cut_off {
@@ -445,12 +446,12 @@ impl Network {
         if missing.is_empty() {
             return Ok(missing);
         }
-        match is_arranged {
+        match has_directory {
             // Subnet conflicts have already been reported.
-            true => drop(self.bring_up_to_date(&mut routing).await?),
+            true => drop(self.reconcile(&mut routing).await?),
             false => routing.router = Some(self.open_router(&mut routing).await?),
         }
-        self.ensure_names().await.map(|()| missing)
+        self.ensure_dns_server().await.map(|()| missing)
     }
 
     /// Adopts the router that an earlier agent set up for containers that are still running.
@@ -463,7 +464,7 @@ impl Network {
         Ok(())
     }
 
-    async fn ensure_names(&self) -> Result<(), NetworkError> {
+    async fn ensure_dns_server(&self) -> Result<(), NetworkError> {
         let ensured = process::ensure(&self.config.name_server, &self.router_directory()).await;
         ensured.map_err(NetworkError::file("start the containers' DNS server", self.router_directory()))
     }
@@ -478,13 +479,13 @@ impl Network {
 }
 
 impl Routing {
-    pub(super) fn beyond(&self) -> &RemoteHosts {
-        &self.directory.beyond
+    pub(super) fn remote_hosts(&self) -> &RemoteHosts {
+        &self.directory.remote_hosts
     }
 
     /// All networks that have a local container or that a published port forwards to.
     fn networks(&self) -> BTreeMap<NetworkName, NetworkSettings> {
-        let mut networks = self.directory.beyond.networks.clone();
+        let mut networks = self.directory.remote_hosts.networks.clone();
         networks.extend(self.joined.values().flatten().cloned());
         networks.extend(self.directory.networks.iter().map(|(name, view)| (name.clone(), view.settings.clone())));
         networks

@@ -93,7 +93,7 @@ impl Scope {
 
     /// The whole IPv6 table. `relay` is the port of the userspace relay, which takes traffic for IPv4-only containers,
     /// and traffic from the host's loopback, which the kernel does not route elsewhere.
-    pub(super) fn six(&self, ports: &[Publication], relay: Option<u16>) -> String {
+    pub(super) fn v6(&self, ports: &[Publication], relay: Option<u16>) -> String {
         let Self { table, bridge, subnet } = self;
         let uplink = ipv6::UPLINK;
         let gateway = uplink.of(subnet.gateway());
@@ -168,8 +168,8 @@ add rule ip {table} tunnel_output ip protocol udp udp dport {port} ip daddr @hos
 
     /// A batch that removes the table whether or not it exists, and the IPv6 table if `has_ipv6`.
     pub(super) fn removal(&self, has_ipv6: bool) -> String {
-        let six = if has_ipv6 { format!("delete table ip6 {}\n", self.table) } else { String::new() };
-        format!("add table ip {0}\ndelete table ip {0}\n{six}", self.table)
+        let v6 = if has_ipv6 { format!("delete table ip6 {}\n", self.table) } else { String::new() };
+        format!("add table ip {0}\ndelete table ip {0}\n{v6}", self.table)
     }
 
     fn declarations(&self) -> String {

@@ -218,7 +218,7 @@ mod tests {
     use super::*;
     use crate::Host;
 
-    fn told(own_key: Option<TunnelKey>, silent: bool) -> RemoteHosts {
+    fn reported(own_key: Option<TunnelKey>, silent: bool) -> RemoteHosts {
         let other = Host { node: "other".parse().unwrap(), silent, key: None };
         let hosts = [(Ipv4Addr::new(192, 0, 2, 2), other)].into();
         RemoteHosts { own: Some(Ipv4Addr::new(192, 0, 2, 1)), own_key, hosts, ..RemoteHosts::default() }
@@ -230,26 +230,26 @@ mod tests {
         let open = || Keys::open(dir.path()).unwrap();
         let mut keys = open();
         let first = keys.announced();
-        keys.prepare(&told(Some(first), false)).unwrap();
+        keys.prepare(&reported(Some(first), false)).unwrap();
         assert_eq!([keys.announced(), open().announced()], [first; 2], "it is young");
 
         keys.file.set_modified(SystemTime::now() - KEY_LIFETIME * 2).unwrap();
-        for remote_hosts in [told(Some(first), true), told(None, false)] {
+        for remote_hosts in [reported(Some(first), true), reported(None, false)] {
             keys.prepare(&remote_hosts).unwrap();
             assert_eq!(keys.announced(), first, "{remote_hosts:?}");
         }
-        keys.prepare(&told(Some(first), false)).unwrap();
+        keys.prepare(&reported(Some(first), false)).unwrap();
         let second = keys.announced();
         assert_ne!(second, first);
 
         let mut keys = open();
         assert_eq!([keys.current.public, keys.announced()], [first, second], "the next agent goes on from there");
-        assert!(!keys.is_next_known(&told(Some(first), false)) && !keys.is_next_known(&RemoteHosts::default()));
-        assert!(keys.is_next_known(&told(Some(second), false)) && keys.is_next_known(&told(None, false)));
+        assert!(!keys.is_next_known(&reported(Some(first), false)) && !keys.is_next_known(&RemoteHosts::default()));
+        assert!(keys.is_next_known(&reported(Some(second), false)) && keys.is_next_known(&reported(None, false)));
         keys.advance().unwrap();
         keys.file.write_all_at(&keys.current.private, KEY_BYTES).unwrap();
         assert!(open().next.is_none(), "as after a death in the middle of it");
-        keys.prepare(&told(Some(second), false)).unwrap();
+        keys.prepare(&reported(Some(second), false)).unwrap();
         for keys in [keys, open()] {
             assert_eq!([keys.current.public, keys.announced()], [second; 2]);
         }

@@ -168,8 +168,8 @@ impl Channel {
 
     /// Reports why the program cannot run, and exits.
     pub fn fail(&self, error: StartError) -> ! {
-        let told = self.send_message(&InitMessage::Failed(error));
-        std::process::exit(if told.is_ok() { EXIT_NOT_RUN } else { EXIT_NOT_RUN - 1 })
+        let reported = self.send_message(&InitMessage::Failed(error));
+        std::process::exit(if reported.is_ok() { EXIT_NOT_RUN } else { EXIT_NOT_RUN - 1 })
     }
 
     /// Asks the parent to do its part, and waits until it is done.

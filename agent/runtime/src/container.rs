@@ -86,7 +86,7 @@ pub struct InitArgs<'a> {
     /// The sysctls that the intermediate process ([`crate::intermediate`]) validated, if any: init can no longer do that.
     pub sysctls: Option<Vec<Setting>>,
     /// Handles for joining the container's cgroups.
-    pub door: JoinHandles,
+    pub cgroup_handles: JoinHandles,
     pub cgroup: &'a CgroupDirs,
     pub stdio: Stdio,
     /// The channel to the parent.
@@ -173,8 +173,8 @@ fn enter_namespaces(birth: &mut InitArgs<'_>, spec: &Spec) -> Result<Confinement
         // The parent writes the id mappings meanwhile.
         birth.channel.ask(&InitMessage::Namespaces)?;
     }
-    let door = std::mem::take(&mut birth.door);
-    namespaces.enter(door, spec)?;
+    let cgroup_handles = std::mem::take(&mut birth.cgroup_handles);
+    namespaces.enter(cgroup_handles, spec)?;
     scheduling::reset_cpu_affinity()?;
     if has_parent_hooks(spec) {
         birth.channel.ask(&InitMessage::Namespaces)?;
@@ -328,7 +328,8 @@ pub fn create_sources(spec: &Spec) -> Result<(), StartError> {
 ///
 /// # Safety
 /// The calling process must have one thread only.
-pub unsafe fn fork(flags: libc::c_int, door: &JoinHandles) -> Result<sys::Forked, StartError> {
+pub unsafe fn fork(flags: libc::c_int, cgroup_handles: &JoinHandles) -> Result<sys::Forked, StartError> {
     // SAFETY: promised by the caller.
-    unsafe { sys::fork_into(flags, door.directory()) }.step(|| "clone the container's first process".to_owned())
+    unsafe { sys::fork_into(flags, cgroup_handles.directory()) }
+        .step(|| "clone the container's first process".to_owned())
 }

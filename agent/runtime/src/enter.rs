@@ -39,7 +39,7 @@ pub struct Entry<'a> {
     pub container: &'a OwnedFd,
     /// See [`crate::namespaces::Namespaces::flags`].
     pub namespaces: libc::c_int,
-    pub door: JoinHandles,
+    pub cgroup_handles: JoinHandles,
     pub stdio: Stdio,
     pub process: &'a Process,
     pub seccomp: Option<&'a LinuxSeccomp>,
@@ -81,7 +81,7 @@ impl Entered {
 /// The calling process must have one thread only.
 pub unsafe fn enter(mut entry: Entry<'_>) -> Result<Entered, StartError> {
     let ends = Channel::pair().step(|| "create a socket pair".to_owned())?;
-    let group = clone_cgroup_fd(entry.reaper.as_ref().unwrap_or(&entry.door))?;
+    let group = clone_cgroup_fd(entry.reaper.as_ref().unwrap_or(&entry.cgroup_handles))?;
     let has_reaper = entry.reaper.is_some();
     // SAFETY: promised by the caller.
     match unsafe { spawn_via_intermediate(ends, 0, group, || run_intermediate(&mut entry)) }? {
@@ -161,11 +161,11 @@ fn process(
     if entry.dies_with_maker {
         die_with(channel)?;
     }
-    if let Some(door) = entry.reaper.take() {
-        door.enter().step(|| "join the reaper's cgroup".to_owned())?;
+    if let Some(cgroup_handles) = entry.reaper.take() {
+        cgroup_handles.enter().step(|| "join the reaper's cgroup".to_owned())?;
         let Entry { container, namespaces, process, dies_with_maker, .. } = entry;
         let shared = reaper::Shared { container, namespaces, process, dies_with_maker };
-        confinement = reaper::part(shared, &entry.door, confinement, channel)?;
+        confinement = reaper::part(shared, &entry.cgroup_handles, confinement, channel)?;
     }
     if entry.namespaces & libc::CLONE_NEWUSER != 0 {
         // Not in the intermediate process: on v2 only the host's root may clone into a host cgroup.
@@ -174,7 +174,7 @@ fn process(
     let affinity = entry.process.exec_cpu_affinity().as_ref();
     let set = |cpus: Option<&String>| cpus.map_or(Ok(()), |cpus| scheduling::set_cpu_affinity(cpus));
     set(affinity.and_then(|affinity| affinity.initial().as_ref()))?;
-    entry.door.enter().step(|| "join the cgroup".to_owned())?;
+    entry.cgroup_handles.enter().step(|| "join the cgroup".to_owned())?;
     match affinity {
         Some(affinity) => set(affinity.cpu_affinity_final().as_ref())?,
         None => scheduling::reset_cpu_affinity()?,

@@ -101,9 +101,9 @@ mod tests {
     #[test]
     fn a_thread_that_has_its_pid_is_not_it() {
         let (ended, end) = std::sync::mpsc::channel::<()>();
-        let (told, tell) = std::sync::mpsc::channel();
+        let (reported, tell) = std::sync::mpsc::channel();
         let thread = std::thread::spawn(move || {
-            told.send(nix::unistd::gettid().as_raw()).expect("heard");
+            reported.send(nix::unistd::gettid().as_raw()).expect("heard");
             _ = end.recv();
         });
         let pid = u32::try_from(tell.recv().expect("told")).expect("a pid");

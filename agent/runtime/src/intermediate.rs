@@ -56,14 +56,14 @@ pub(crate) unsafe fn spawn_via_intermediate<T>(
                 let forked = unsafe { sys::fork_into(libc::CLONE_PARENT | flags, group.as_ref().map(AsFd::as_fd)) };
                 Ok((made, forked.step(|| "fork into the container".to_owned())?))
             });
-            let told = match forked {
+            let reported = match forked {
                 Ok((made, sys::Forked::Child)) => return Ok(Spawned::Process(made, process)),
                 Ok((_, sys::Forked::Parent { child, .. })) => {
                     File::from(bore).write_all(&child.to_ne_bytes()).step(|| "send the pid to the parent".to_owned())
                 }
                 Err(error) => Err(error),
             };
-            match told {
+            match reported {
                 Ok(()) => std::process::exit(0),
                 Err(error) => process.fail(error),
             }
@@ -71,9 +71,9 @@ pub(crate) unsafe fn spawn_via_intermediate<T>(
         sys::Forked::Parent { pidfd, .. } => {
             drop((process, group, bore));
             let mut pid = [0; size_of::<u32>()];
-            let told = File::from(born).read_exact(&mut pid);
+            let reported = File::from(born).read_exact(&mut pid);
             sys::wait(&pidfd).step(|| "wait for the intermediate process".to_owned())?;
-            if told.is_err() {
+            if reported.is_err() {
                 return Err(match maker.recv_message().step(|| "read from the intermediate process".to_owned())? {
                     Some(InitMessage::Failed(error)) => error,
                     _ => killed(),
@@ -88,8 +88,9 @@ pub(crate) unsafe fn spawn_via_intermediate<T>(
 }
 
 /// Duplicates the cgroup's file descriptor for [`spawn_via_intermediate`], because the join handles move to the new process.
-pub(crate) fn clone_cgroup_fd(door: &JoinHandles) -> Result<Option<OwnedFd>, StartError> {
-    door.directory()
+pub(crate) fn clone_cgroup_fd(cgroup_handles: &JoinHandles) -> Result<Option<OwnedFd>, StartError> {
+    cgroup_handles
+        .directory()
         .map(|fd| fd.try_clone_to_owned())
         .transpose()
         .step(|| "duplicate the cgroup's file descriptor".to_owned())

@@ -140,14 +140,14 @@ impl Namespaces {
 
     /// Runs in the init process. The cgroup is joined before the cgroup namespace is created, so that the container's
     /// cgroup becomes its root; and before one is entered, because the kernel does not clone across its boundary.
-    pub(crate) fn enter(&self, door: JoinHandles, spec: &Spec) -> Result<(), StartError> {
+    pub(crate) fn enter(&self, cgroup_handles: JoinHandles, spec: &Spec) -> Result<(), StartError> {
         if self.has(LinuxNamespaceType::User) {
             become_root()?;
         }
         let bridged = self.needs_intermediate();
         let own = |typ| typ != LinuxNamespaceType::Pid && (!bridged || typ == LinuxNamespaceType::Cgroup);
         let joined = self.open(own)?;
-        door.enter().step(|| "join the cgroup".to_owned())?;
+        cgroup_handles.enter().step(|| "join the cgroup".to_owned())?;
         joined.into_iter().try_for_each(Joined::enter)?;
         let made = self.clone_flags() | if bridged { flag(LinuxNamespaceType::Time) } else { 0 };
         unshare(CloneFlags::from_bits_retain(self.new & !made)).step(|| "create namespaces".to_owned())?;

@@ -48,10 +48,10 @@ pub(crate) struct Shared<'a> {
     pub(crate) dies_with_maker: bool,
 }
 
-/// Forks into the cgroup of `door`. Returns in the child, which executes the program; the caller becomes its reaper.
+/// Forks into the cgroup of `cgroup_handles`. Returns in the child, which executes the program; the caller becomes its reaper.
 pub(crate) fn part(
     shared: Shared<'_>,
-    door: &JoinHandles,
+    cgroup_handles: &JoinHandles,
     confinement: Confinement,
     channel: &mut Channel,
 ) -> Result<Confinement, StartError> {
@@ -59,7 +59,9 @@ pub(crate) fn part(
     sys::prctl(libc::PR_SET_CHILD_SUBREAPER, 1).step(|| "become a subreaper".to_owned())?;
     let (ready, tell) = pipe2(OFlag::O_CLOEXEC).step(|| "create a pipe".to_owned())?;
     // SAFETY: this process is a copy of one thread.
-    match unsafe { sys::fork_into(0, door.directory()) }.step(|| "fork the program from its reaper".to_owned())? {
+    match unsafe { sys::fork_into(0, cgroup_handles.directory()) }
+        .step(|| "fork the program from its reaper".to_owned())?
+    {
         sys::Forked::Child => {
             drop(tell);
             if shared.dies_with_maker {
@@ -110,14 +112,14 @@ fn stay(
     let _ = tell.write_all(&[0]);
     drop(tell);
     let child = Pid::from_raw(child as i32);
-    let (mut how, mut told) = (None, false);
+    let (mut how, mut reported) = (None, false);
     loop {
         let (ended, is_any_left) = init::reap(child);
         how = how.or(ended);
-        if let Some(how) = how.filter(|_| told || !is_any_left) {
+        if let Some(how) = how.filter(|_| reported || !is_any_left) {
             std::process::exit(how.shell_code());
         }
         // If the program exited before the signal, the next iteration sees that.
-        told = sys::wait_for_signal().is_ok_and(|signal| signal == LEAVE);
+        reported = sys::wait_for_signal().is_ok_and(|signal| signal == LEAVE);
     }
 }

@@ -111,13 +111,13 @@ impl Store {
     /// Creates the directory of a new container.
     pub fn reserve(&self, id: &str, config: &[u8]) -> Result<Container, StoreError> {
         let container = self.named(id)?;
-        let folder = |recursive| {
+        let directory = |recursive| {
             let mut builder = fs::DirBuilder::new();
             builder.recursive(recursive).mode(0o700);
             builder
         };
-        folder(true).create(&self.root).map_err(failed("create", &self.root))?;
-        match folder(false).create(&container.dir) {
+        directory(true).create(&self.root).map_err(failed("create", &self.root))?;
+        match directory(false).create(&container.dir) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 return Err(StoreError::Exists(id.to_owned()));

@@ -16,15 +16,15 @@ const DEADLINE: Duration = Duration::from_secs(60);
 const RUNTIME: &str = env!("CARGO_BIN_EXE_roster-runtime");
 
 struct Docker {
-    folder: TempDir,
+    directory: TempDir,
     daemon: Child,
     cgroup: String,
 }
 
 impl Docker {
     fn start() -> Self {
-        let folder = tempfile::tempdir().expect("a directory");
-        let path = |name: &str| folder.path().join(name);
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = |name: &str| directory.path().join(name);
         let cgroup = format!("roster-dockerd-test-{}", std::process::id());
         let log = fs::File::create(path("log")).expect("a file");
         // dockerd recognizes its own resources by the exec-root's name; everything else has a flag.
@@ -42,14 +42,14 @@ impl Docker {
             .stderr(log)
             .spawn()
             .expect("dockerd is installed");
-        let docker = Self { folder, daemon, cgroup };
+        let docker = Self { directory, daemon, cgroup };
         docker.until("the daemon to answer", || docker.call(&["version"]).status.success());
         docker.import();
         docker
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
     /// An image with nothing but busybox.

@@ -69,7 +69,7 @@ fn run(group: &CgroupDirs, container: &OwnedFd, spec: &Spec, timeout: Duration) 
     let entry = Entry {
         container,
         namespaces: Namespaces::of(spec)?.flags(),
-        door: commands.join_handles().step(|| "open the command's cgroup".to_owned())?,
+        cgroup_handles: commands.join_handles().step(|| "open the command's cgroup".to_owned())?,
         stdio: Stdio::Given {
             input: sys::open_null().step(|| "open /dev/null".to_owned())?.into(),
             out: output()?,

@@ -106,14 +106,14 @@ fn ids(spec: &Spec, root: &Path) -> Result<(Ids, String), StartError> {
     // SAFETY: the shim never starts a thread.
     match unsafe { sys::fork_into(0, None) }.step(step)? {
         sys::Forked::Child => {
-            let told = match enter(root).step(step).and_then(|()| Ids::of(&user)) {
+            let reported = match enter(root).step(step).and_then(|()| Ids::of(&user)) {
                 Ok(ids) => {
                     let home = ids.home().into_owned();
                     UserLookup::Ids { uid: ids.uid, gid: ids.gid, groups: ids.groups, home }
                 }
                 Err(error) => UserLookup::Failed(error),
             };
-            let written = serde_json::to_vec(&told).map(|text| fs::File::from(write).write_all(&text));
+            let written = serde_json::to_vec(&reported).map(|text| fs::File::from(write).write_all(&text));
             std::process::exit(i32::from(!matches!(written, Ok(Ok(())))))
         }
         sys::Forked::Parent { pidfd, .. } => {

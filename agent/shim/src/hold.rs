@@ -32,7 +32,7 @@ use crate::{
 const SOCKET: &str = "begin.sock";
 
 /// Binds the start socket for a container's init process.
-pub(crate) fn door(bundle: &BundleDir) -> io::Result<Listener> {
+pub(crate) fn cgroup_handles(bundle: &BundleDir) -> io::Result<Listener> {
     Listener::bind(&bundle.0, SOCKET)
 }
 

@@ -35,9 +35,9 @@ fn begin(agent: &Agent, bundle: &BundleDir, cgroup: &CgroupDirs) -> Result<Optio
     let toolbox = order.tools.then(|| Toolbox::of_host(&bundle.rootfs())).transpose()?;
     let (stdio, ours) = streams(&order)?;
     let (channel, process) = Channel::pair().step(|| "create a socket pair".to_owned())?;
-    let door = cgroup.join_handles().step(|| "open the container's cgroup".to_owned())?;
+    let cgroup_handles = cgroup.join_handles().step(|| "open the container's cgroup".to_owned())?;
     // SAFETY: the shim never starts a thread.
-    match unsafe { container::fork(libc::CLONE_NEWPID, &door) }? {
+    match unsafe { container::fork(libc::CLONE_NEWPID, &cgroup_handles) }? {
         sys::Forked::Child => {
             drop((channel, ours));
             let birth = InitArgs {
@@ -45,7 +45,7 @@ fn begin(agent: &Agent, bundle: &BundleDir, cgroup: &CgroupDirs) -> Result<Optio
                 bundle: &bundle.0,
                 mapped: None,
                 sysctls: None,
-                door,
+                cgroup_handles,
                 cgroup,
                 stdio,
                 channel: process,
@@ -62,7 +62,7 @@ fn begin(agent: &Agent, bundle: &BundleDir, cgroup: &CgroupDirs) -> Result<Optio
             container::become_container(birth, || Ok(Cow::Owned(spec)))
         }
         sys::Forked::Parent { child, pidfd } => {
-            drop((process, door, stdio, toolbox));
+            drop((process, cgroup_handles, stdio, toolbox));
             let init = i32::try_from(child).map_err(std::io::Error::other);
             let init = Pid::from_raw(init.step(|| "read a process id".to_owned())?);
             watch(agent, &Entered { pid: child, pidfd, channel, reaper: None }, init, ours)

@@ -174,7 +174,7 @@ fn run(
     let entry = Entry {
         container,
         namespaces: Namespaces::of(spec)?.flags(),
-        door: programs.join_handles().step(|| "open the program's cgroup".to_owned())?,
+        cgroup_handles: programs.join_handles().step(|| "open the program's cgroup".to_owned())?,
         stdio,
         process: spec.process().as_ref().ok_or_else(missing)?,
         seccomp: linux.and_then(|linux| linux.seccomp().as_ref()),
@@ -205,11 +205,11 @@ pub(crate) fn watch(
     mut ours: Vec<OwnedFd>,
 ) -> Result<Option<i32>, StartError> {
     let Entered { pidfd, channel, .. } = entered;
-    let (mut executing, mut told) = (false, false);
+    let (mut executing, mut reported) = (false, false);
     loop {
         let mut polled = vec![PollFd::new(agent.socket.as_fd(), PollFlags::POLLIN)];
         // Always report that the program is running before reporting its exit, however briefly it ran.
-        polled.push(PollFd::new(if told { pidfd.as_fd() } else { channel.as_fd() }, PollFlags::POLLIN));
+        polled.push(PollFd::new(if reported { pidfd.as_fd() } else { channel.as_fd() }, PollFlags::POLLIN));
         match poll(&mut polled, PollTimeout::NONE) {
             Ok(_) | Err(Errno::EINTR) => {}
             Err(error) => return Err(error).step(|| "watch the program".to_owned()),
@@ -220,7 +220,7 @@ pub(crate) fn watch(
         if spoke {
             match forward_signals(agent, whom).step(|| "forward a signal".to_owned())? {
                 AgentEvent::Signals => {}
-                AgentEvent::Detached if told => {
+                AgentEvent::Detached if reported => {
                     discard_output(pidfd, ours).step(|| "watch the program".to_owned())?;
                     return leave(entered).map(Some);
                 }
@@ -232,7 +232,7 @@ pub(crate) fn watch(
             }
         }
         match moved {
-            true if told => return leave(entered).map(Some),
+            true if reported => return leave(entered).map(Some),
             true => match channel.recv_message().step(|| "read from the program".to_owned())? {
                 Some(InitMessage::Terminal(master)) => ours = vec![master],
                 Some(InitMessage::Executing) => executing = true,
@@ -251,7 +251,7 @@ pub(crate) fn watch(
                     // Drop the input, so that the program sees EOF when the agent closes it. Keep the outputs for a
                     // detach.
                     ours.truncate(OUTPUT_STREAMS);
-                    told = true;
+                    reported = true;
                 }
                 None => return Err(killed()),
             },

@@ -214,10 +214,10 @@ mod tests {
         assert!(!kept.is_empty() && kept.len() <= 2, "{kept:?}");
         fs::remove_file(&filler).expect("room");
         log.write(LogStream::Stdout, b"after\n", 21);
-        let told: Vec<_> =
+        let reported: Vec<_> =
             lines(logs, 0).into_iter().map(|(_, line)| String::from_utf8_lossy(&line).into_owned()).collect();
-        assert!(told[0].contains("bytes of log were lost here"), "{told:?}");
-        assert_eq!(told[1..], ["after"]);
+        assert!(reported[0].contains("bytes of log were lost here"), "{reported:?}");
+        assert_eq!(reported[1..], ["after"]);
         assert_eq!(lines(logs, 1), kept, "what was written before has moved on as a whole");
     }
 }

@@ -68,13 +68,13 @@ pub(crate) fn run(
     let begun = (log, watchers);
     let status = supervise(begun, &pidfd, &streams, making, (guard.as_mut(), &mut squeezer));
     let (status, mut watchers) = status.step(|| "watch the container".to_owned())?;
-    let told = read_to_end(streams.ended).step(|| "read how the program exited".to_owned())?;
+    let reported = read_to_end(streams.ended).step(|| "read how the program exited".to_owned())?;
     let (unbegun, words) = unbegun.unzip();
     let how = match (guard, unbegun) {
         (_, Some(how)) => how,
         (Some(guard), _) if guard.is_lost() => Exit::LeaseLost,
         _ if making.partner.is_some_and(|partner| partner.is_gone()) => Exit::Severed,
-        _ => verdict(sys::WaitStatus::from_bytes(&told).unwrap_or(status), cgroup),
+        _ => verdict(sys::WaitStatus::from_bytes(&reported).unwrap_or(status), cgroup),
     };
     if making.foreign {
         external_container::delete(bundle)?;
@@ -100,14 +100,14 @@ fn fork_container(making: &CreateArgs<'_>) -> Result<Begun, StartError> {
     };
     let (channel, process) = Channel::pair().step(|| "create a socket pair".to_owned())?;
     let start = match making.attended {
-        true => Some(hold::door(bundle).step(|| "create the start socket".to_owned())?),
+        true => Some(hold::cgroup_handles(bundle).step(|| "create the start socket".to_owned())?),
         false => None,
     };
-    let door = cgroup.join_handles().step(|| "open the container's cgroup".to_owned())?;
+    let cgroup_handles = cgroup.join_handles().step(|| "open the container's cgroup".to_owned())?;
     let shared = making.partner.map(|partner| Shared::with(partner, bundle)).transpose()?;
     let namespaces = if making.has_own_pids() { nix::libc::CLONE_NEWPID } else { 0 };
     // SAFETY: the shim never starts a thread.
-    match unsafe { container::fork(namespaces, &door) }? {
+    match unsafe { container::fork(namespaces, &cgroup_handles) }? {
         sys::Forked::Child => {
             // Close the shim's ends, so that its death can be detected.
             drop((out, err, channel, ended, input_write));
@@ -121,7 +121,7 @@ fn fork_container(making: &CreateArgs<'_>) -> Result<Begun, StartError> {
                 bundle: &bundle.0,
                 mapped: mounts,
                 sysctls: None,
-                door,
+                cgroup_handles,
                 cgroup,
                 stdio: Stdio::Given { input, out: out_write, err: err_write },
                 channel: process,
@@ -138,7 +138,7 @@ fn fork_container(making: &CreateArgs<'_>) -> Result<Begun, StartError> {
             container::become_container(birth, || spec.map_or_else(|| bundle.spec(), Ok).map(Cow::Owned))
         }
         sys::Forked::Parent { child, pidfd } => {
-            drop((out_write, err_write, ended_write, process, input, door, start));
+            drop((out_write, err_write, ended_write, process, input, cgroup_handles, start));
             // Runs in parallel with the child's setup. On failure this process exits, and the child dies with it.
             let log = LogFile::open(logs).step(|| format!("open the log in {}", logs.display()))?;
             match handshake(&channel, bundle, child) {

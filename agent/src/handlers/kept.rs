@@ -22,7 +22,7 @@ pub(super) async fn tell(
     })?;
     let figures = kept.figures;
     let block = figures.read.zip(figures.written).map(|(r#in, out)| Traffic { r#in, out });
-    let told = wire::KeptFigures {
+    let reported = wire::KeptFigures {
         started: kept.started.0,
         ended: kept.ended.at.0,
         cpu: figures.cpu,
@@ -33,6 +33,6 @@ pub(super) async fn tell(
         block,
     };
     // A failed send means that the caller has disconnected.
-    _ = answers.send(wire::ContainerAnswer { task, answer: Some(Answer::Kept(told)) }).await;
+    _ = answers.send(wire::ContainerAnswer { task, answer: Some(Answer::Kept(reported)) }).await;
     Ok(())
 }

@@ -14,7 +14,7 @@ const QUEUE: usize = 4;
 pub(super) async fn send(
     images: &Arc<ImageStore>,
     push: wire::PushImageRequest,
-    told: mpsc::Sender<wire::ImagePushed>,
+    reported: mpsc::Sender<wire::ImagePushed>,
 ) -> Result<(), Failure> {
     let (events, mut pushed) = mpsc::channel(QUEUE);
     let forward = async {
@@ -25,7 +25,7 @@ pub(super) async fn send(
                 }
                 Pushed::Image { digest } => image_pushed::Pushed::Digest(digest),
             };
-            if told.send(wire::ImagePushed { pushed: Some(event) }).await.is_err() {
+            if reported.send(wire::ImagePushed { pushed: Some(event) }).await.is_err() {
                 return;
             }
         }

@@ -29,9 +29,9 @@ fn read_processes(seen: &Seen) -> io::Result<wire::Processes> {
     let ids = fs::read_to_string(format!("/proc/{}/uid_map", seen.init.pid)).unwrap_or_default();
     let inside: BTreeMap<u32, u32> = found.iter().map(|process| (process.pid, process.inside)).collect();
     let units = Units::of_host();
-    let told = |process: &Process| {
+    let reported = |process: &Process| {
         let uid = uid_inside(&ids, process.uid).unwrap_or(process.uid);
-        let told = wire::Process {
+        let reported = wire::Process {
             pid: process.inside,
             parent: inside.get(&process.parent).copied().unwrap_or(0),
             uid,
@@ -44,9 +44,9 @@ fn read_processes(seen: &Seen) -> io::Result<wire::Processes> {
             command: command(process).into(),
         };
         // Check again, because the PID may have been reused before its command line was read.
-        is_of(seen, process.pid).then_some(told)
+        is_of(seen, process.pid).then_some(reported)
     };
-    let processes: Vec<wire::Process> = found.iter().filter_map(told).collect();
+    let processes: Vec<wire::Process> = found.iter().filter_map(reported).collect();
     let more = u32::try_from(count.saturating_sub(found.len())).unwrap_or(u32::MAX);
     Ok(wire::Processes { processes, more: if count > super::processes::MAX_PROCESSES { more } else { 0 } })
 }

@@ -43,7 +43,7 @@ pub(super) async fn answer(
             for volumes in found.chunks(VOLUMES_PER_PART) {
                 let volumes = volumes.iter().cloned().map(Into::into).collect();
                 // The caller may have disconnected.
-                _ = answers.send(said(Answer::List(wire::NodeVolumes { volumes }))).await;
+                _ = answers.send(output(Answer::List(wire::NodeVolumes { volumes }))).await;
             }
             Ok(())
         }
@@ -77,7 +77,7 @@ pub(super) async fn answer(
             })
             .await;
             for list in lists.map_err(|error| Failure::Unavailable(format!("the path lookup failed: {error}")))? {
-                _ = answers.send(said(list)).await;
+                _ = answers.send(output(list)).await;
             }
             Ok(())
         }
@@ -96,7 +96,7 @@ fn inspect(runtime: &LinuxRuntime, paths: Vec<String>) -> [Answer; 3] {
     ]
 }
 
-fn said(answer: Answer) -> wire::VolumeAnswer {
+fn output(answer: Answer) -> wire::VolumeAnswer {
     wire::VolumeAnswer { answer: Some(answer) }
 }
 
@@ -119,7 +119,7 @@ struct Outlet(Answers);
 impl Write for Outlet {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         let piece = &data[..data.len().min(PART)];
-        let sent = self.0.blocking_send(said(Answer::Data(piece.to_vec().into())));
+        let sent = self.0.blocking_send(output(Answer::Data(piece.to_vec().into())));
         sent.map(|()| piece.len()).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 

@@ -38,8 +38,8 @@ pub fn resolve(spec: Option<&Healthcheck>, image: Option<&Healthcheck>) -> Optio
         (_, None) => image.and_then(|check| words(&check.test))?,
     };
     let pick = |field: fn(&Healthcheck) -> Option<Duration>, default: Duration| {
-        let said = |check: Option<&Healthcheck>| check.and_then(field).filter(|value| !value.is_zero());
-        said(spec).or_else(|| said(image)).unwrap_or(default)
+        let output = |check: Option<&Healthcheck>| check.and_then(field).filter(|value| !value.is_zero());
+        output(spec).or_else(|| output(image)).unwrap_or(default)
     };
     let retries = |check: Option<&Healthcheck>| check.and_then(|check| check.retries).filter(|count| *count > 0);
     Some(Check {

@@ -83,8 +83,8 @@ fn a_damaged_set_counts_as_none_and_keeps_the_journal() {
     fs::write(directory.path().join(SET), "roster-ledger 1 00\n{}").unwrap();
     let (_, journal, remembered) = open(directory.path()).unwrap();
     assert_eq!(remembered.set, None);
-    let told = remembered.damage[0].to_string();
-    assert!(told.contains("set is damaged (its checksum does not fit"), "{told}");
+    let reported = remembered.damage[0].to_string();
+    assert!(reported.contains("set is damaged (its checksum does not fit"), "{reported}");
     assert!(journal.record(&id("a")).is_some());
 }
 

@@ -7,7 +7,7 @@ use super::{local::Done, step::Step};
 pub(super) async fn execute<R: Runtime>(runtime: &R, step: &Step) -> Result<Done, RuntimeError> {
     match step {
         Step::Prepare { assignment } => runtime.prepare(&assignment.spec).await.map(Done::Prepared),
-        Step::Start { assignment, legs } => runtime.start(assignment, legs).await.map(Done::Started),
+        Step::Start { assignment, endpoints } => runtime.start(assignment, endpoints).await.map(Done::Started),
         Step::Publish { exposure, .. } => runtime.publish(exposure).await.map(|()| Done::Nothing),
         Step::Freeze { task } => runtime.freeze(task).await.map(|()| Done::Nothing),
         Step::Thaw { task } => runtime.thaw(task).await.map(|()| Done::Nothing),

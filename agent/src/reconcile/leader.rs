@@ -45,14 +45,14 @@ impl<R: Runtime> Reconciler<R> {
     /// Reports the version of the remote state that this host's routing reflects.
     pub(super) fn report_applied(&self) {
         let version = self.ports.version;
-        self.parts.applied.send_if_modified(|told| std::mem::replace(told, version) != version);
+        self.parts.applied.send_if_modified(|reported| std::mem::replace(reported, version) != version);
     }
 
     /// Reports that the host has settled, once per set from the controller.
     pub(super) fn report_settled(&self) {
         let Some(set) = self.current.set.as_ref().filter(|_| self.current.authoritative) else { return };
-        let told = self.parts.settled.borrow().0.as_ref().is_some_and(|told| Arc::ptr_eq(told, set));
-        if !told && plan::is_settled(set, &self.tasks) {
+        let reported = self.parts.settled.borrow().0.as_ref().is_some_and(|reported| Arc::ptr_eq(reported, set));
+        if !reported && plan::is_settled(set, &self.tasks) {
             self.parts.settled.send_replace(Settled(Some(set.clone())));
         }
     }

@@ -312,7 +312,7 @@ fn underway(assignment: &Assignment, facts: &Facts, now: BootTime) -> Option<Tas
 
 /// The final status of a task whose container has exited.
 pub fn ended_status(desired_stop: Option<&StopReason>, facts: &Facts, ended: &Ended) -> TaskStatus {
-    let told = match &facts.stopping {
+    let reported = match &facts.stopping {
         Some(Stopping { why: Why::Told(reason), .. }) => Some(reason),
         Some(Stopping { why: Why::Unhealthy, .. }) => None,
         // An agent that restarted during a stop does not know that it sent the signal, but the set still has the
@@ -320,7 +320,7 @@ pub fn ended_status(desired_stop: Option<&StopReason>, facts: &Facts, ended: &En
         Some(Stopping { why: Why::Unwanted, .. }) | None => desired_stop,
     };
     let stopped_unwell = matches!(&facts.stopping, Some(Stopping { why: Why::Unhealthy, .. }));
-    let (state, cause) = match (told, &facts.unhealthy) {
+    let (state, cause) = match (reported, &facts.unhealthy) {
         (Some(reason), _) => (TaskState::Shutdown, Cause::Stopped { reason: reason.clone() }),
         (None, Some(unhealthy)) if stopped_unwell => (TaskState::Failed, unhealthy.cause()),
         (None, _) => by_exit(ended.how),

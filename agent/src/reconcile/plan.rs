@@ -223,12 +223,12 @@ fn toward(assignment: &Assignment, networks: &Networks, context: PlanContext, lo
     let facts = &local.facts;
     let task = assignment.task.clone();
     let grace = assignment.spec.stop_grace_period;
-    let told = match &assignment.desired {
+    let reported = match &assignment.desired {
         Desired::Run => None,
         Desired::Stop(reason) => Some(reason),
     };
-    match (&local.phase, told) {
-        (Some(Phase::Ended(ended)), told) => settle(task, local::ended_status(told, facts, ended)),
+    match (&local.phase, reported) {
+        (Some(Phase::Ended(ended)), reported) => settle(task, local::ended_status(reported, facts, ended)),
         (Some(Phase::Running(_)), Some(reason)) => stop(task, Why::Told(reason.clone()), grace, facts, now),
         (Some(Phase::Running(_)), None) if facts.unhealthy.is_some() => stop(task, Why::Unhealthy, grace, facts, now),
         (Some(Phase::Running(_)), None) if context.partner == Partner::Gone => {
@@ -257,9 +257,10 @@ fn make(assignment: &Assignment, networks: &Networks, context: PlanContext, loca
         (None, Some(_)) if assignment.spec.singleton && !context.leased => return REST,
         // So does the start of the container whose namespaces it shares.
         (None, Some(_)) if context.partner == Partner::Waits => return REST,
-        (None, Some(_)) => {
-            Step::Start { legs: roster_agent_network::legs(assignment, networks), assignment: assignment.clone() }
-        }
+        (None, Some(_)) => Step::Start {
+            endpoints: roster_agent_network::endpoints(assignment, networks),
+            assignment: assignment.clone(),
+        },
     })
 }
 

@@ -19,7 +19,7 @@ pub enum Step {
     Start {
         assignment: Assignment,
         /// The container's endpoints on its networks.
-        legs: Vec<NetworkEndpoint>,
+        endpoints: Vec<NetworkEndpoint>,
     },
     Publish {
         exposure: Exposure,

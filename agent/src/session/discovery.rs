@@ -174,7 +174,7 @@ impl Search {
         let greeting = async {
             let mut inbound = client.session(request).await?.into_inner();
             match next(&mut inbound).await? {
-                controller_message::Message::Welcome(welcome) => Ok((inbound, welcome.heartbeat_period)),
+                controller_message::Message::Welcome(join_dns) => Ok((inbound, join_dns.heartbeat_period)),
                 _ => Err(SessionError::Unexpected("a first message other than Welcome")),
             }
         };
@@ -209,9 +209,9 @@ impl Search {
         if troubles.len() >= count {
             let all: Vec<String> = troubles.iter().map(|(address, problem)| format!("{address}: {problem}")).collect();
             let all = all.join("; ");
-            self.hopeless.send_if_modified(|told| {
-                let news = *told != all;
-                *told = all;
+            self.hopeless.send_if_modified(|reported| {
+                let news = *reported != all;
+                *reported = all;
                 news
             });
         }

@@ -21,12 +21,12 @@ pub(super) async fn keep(
     mut wanted: watch::Receiver<Wanted>,
     files: Arc<Files>,
 ) -> Infallible {
-    let mut told = false;
+    let mut reported = false;
     loop {
         let set = wanted.borrow_and_update().set.clone();
         let revisions = set.map(|set| files.missing(&set)).unwrap_or_default();
         if revisions.is_empty() {
-            told = false;
+            reported = false;
             if wanted.changed().await.is_err() {
                 return std::future::pending().await;
             }
@@ -36,8 +36,8 @@ pub(super) async fn keep(
         match fetch(client.clone(), request, &files).await {
             Ok(count) if count > 0 => continue,
             Ok(_) => {}
-            Err(status) if !told => {
-                told = true;
+            Err(status) if !reported => {
+                reported = true;
                 warn!("cannot get secrets and configs: {}; trying again", status.message());
             }
             Err(_) => {}

@@ -93,7 +93,7 @@ pub trait Handlers: Send + Sync + 'static {
     fn offer(
         &self,
         offer: wire::ImageOffer,
-        told: oneshot::Sender<wire::ImageOffered>,
+        reported: oneshot::Sender<wire::ImageOffered>,
     ) -> impl Future<Output = Result<(), Failure>> + Send;
 
     /// Starts or stops a fault and returns the active faults. Neither depends on this agent afterwards.
@@ -115,7 +115,7 @@ pub trait Handlers: Send + Sync + 'static {
     fn push(
         &self,
         push: wire::PushImageRequest,
-        told: mpsc::Sender<wire::ImagePushed>,
+        reported: mpsc::Sender<wire::ImagePushed>,
     ) -> impl Future<Output = Result<(), Failure>> + Send;
 
     /// Adds a tag to an image.

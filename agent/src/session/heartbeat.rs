@@ -21,7 +21,7 @@ const UNANSWERED: usize = 16;
 pub(super) struct Heartbeats {
     interval: Interval,
     /// The controller counts as lost if an acknowledgement takes longer than this.
-    patience: Duration,
+    timeout: Duration,
     /// A heartbeat is due.
     due: bool,
     last: u64,
@@ -41,7 +41,7 @@ impl Heartbeats {
         let period = period.clamp(PERIOD_MIN, PERIOD_MAX);
         let mut interval = tokio::time::interval(period);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Self { interval, patience: period * 3 / 2, due: false, last: 0, unanswered: VecDeque::new() }
+        Self { interval, timeout: period * 3 / 2, due: false, last: 0, unanswered: VecDeque::new() }
     }
 
     /// Resolves once per period.
@@ -72,7 +72,7 @@ impl Heartbeats {
 
     /// The time at which the controller counts as lost unless it acknowledges a heartbeat.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.unanswered.front().map(|sent| sent.at + self.patience)
+        self.unanswered.front().map(|sent| sent.at + self.timeout)
     }
 }
 
@@ -88,34 +88,34 @@ mod tests {
 
     #[tokio::test]
     async fn a_lease_counts_from_when_the_heartbeat_was_sent() {
-        let mut pulse = Heartbeats::new(PERIOD);
-        pulse.tick().await;
-        assert!(pulse.is_due());
+        let mut heartbeat = Heartbeats::new(PERIOD);
+        heartbeat.tick().await;
+        assert!(heartbeat.is_due());
         let before = BootTime::now();
-        assert_eq!(pulse.beat().number, 1);
+        assert_eq!(heartbeat.beat().number, 1);
         let after = BootTime::now();
-        assert!(!pulse.is_due());
-        pulse.beat();
-        let until = pulse.answered(ack(1, 3 * PERIOD)).expect("a lease");
+        assert!(!heartbeat.is_due());
+        heartbeat.beat();
+        let until = heartbeat.answered(ack(1, 3 * PERIOD)).expect("a lease");
         assert!((before.plus(3 * PERIOD)..=after.plus(3 * PERIOD)).contains(&until));
-        assert_eq!(pulse.answered(ack(1, 3 * PERIOD)), None, "answered already");
-        assert_eq!(pulse.answered(ack(7, 3 * PERIOD)), None, "never sent");
-        assert_eq!(pulse.answered(ack(2, Duration::ZERO)), None, "no promise");
+        assert_eq!(heartbeat.answered(ack(1, 3 * PERIOD)), None, "answered already");
+        assert_eq!(heartbeat.answered(ack(7, 3 * PERIOD)), None, "never sent");
+        assert_eq!(heartbeat.answered(ack(2, Duration::ZERO)), None, "no promise");
         let sent = BootTime::now();
-        pulse.beat();
-        assert!(pulse.answered(ack(3, Duration::MAX / 2)).expect("a lease") < sent.plus(2 * LEASE_MAX));
+        heartbeat.beat();
+        assert!(heartbeat.answered(ack(3, Duration::MAX / 2)).expect("a lease") < sent.plus(2 * LEASE_MAX));
     }
 
     #[tokio::test]
     async fn the_oldest_unanswered_heartbeat_sets_the_deadline() {
-        let mut pulse = Heartbeats::new(PERIOD);
-        assert_eq!(pulse.deadline(), None);
-        pulse.beat();
-        let first = pulse.deadline().expect("a deadline");
+        let mut heartbeat = Heartbeats::new(PERIOD);
+        assert_eq!(heartbeat.deadline(), None);
+        heartbeat.beat();
+        let first = heartbeat.deadline().expect("a deadline");
         assert!(first <= Instant::now() + 3 * PERIOD / 2);
-        pulse.beat();
-        assert_eq!(pulse.deadline(), Some(first));
-        pulse.answered(ack(2, PERIOD));
-        assert_eq!(pulse.deadline(), None, "a later answer is one for the earlier, too");
+        heartbeat.beat();
+        assert_eq!(heartbeat.deadline(), Some(first));
+        heartbeat.answered(ack(2, PERIOD));
+        assert_eq!(heartbeat.deadline(), None, "a later answer is one for the earlier, too");
     }
 }

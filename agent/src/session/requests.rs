@@ -59,7 +59,7 @@ impl<S: Handlers> Requests<S> {
         let wanted = self.wanted.borrow().clone();
         let handle = self.tasks.spawn(async move {
             let (answer, parts) = mpsc::channel(ANSWER_PARTS);
-            let said = async {
+            let output = async {
                 let uploads = client.clone();
                 let result = match request {
                     _ if full => Err(Failure::Precondition(format!("{REQUESTS} requests are already in progress"))),
@@ -78,7 +78,7 @@ impl<S: Handlers> Requests<S> {
             // The stream ends when the response is complete, or earlier if the caller disconnects.
             let sent = tokio::select! {
                 sent = sender.answer(head.chain(ReceiverStream::new(parts))) => sent.map(|_| ()),
-                () = said => Ok(()),
+                () = output => Ok(()),
             };
             if let Err(status) = sent {
                 debug!(request = %id, "the response was not accepted: {}", status.message());
@@ -118,8 +118,8 @@ async fn produce<S: Handlers>(
         request::Request::Live(live) => return live::produce(services, uploads, id, live, answer).await,
         request::Request::Build(order) => return produce_build(services, uploads, id, order, answer).await,
         request::Request::Fault(order) => {
-            let told = services.faults(order.order.ok_or_else(unknown_request)?).await?;
-            _ = answer.send(part(answer_part::Part::Faults(told))).await;
+            let reported = services.faults(order.order.ok_or_else(unknown_request)?).await?;
+            _ = answer.send(part(answer_part::Part::Faults(reported))).await;
             return Ok(());
         }
         request::Request::ImageSave(save) => return produce_archive(services, save, answer).await,
@@ -258,8 +258,8 @@ async fn produce_containers<S: Handlers>(
     let request = asked.request.ok_or_else(unknown_request)?;
     let (answers, mut produced) = mpsc::channel(ANSWER_PARTS);
     let forward = async {
-        while let Some(said) = produced.recv().await {
-            if answer.send(part(answer_part::Part::Container(said))).await.is_err() {
+        while let Some(output) = produced.recv().await {
+            if answer.send(part(answer_part::Part::Container(output))).await.is_err() {
                 return;
             }
         }
@@ -282,8 +282,8 @@ async fn produce_volumes<S: Handlers>(
     };
     let (answers, mut produced) = mpsc::channel(ANSWER_PARTS);
     let forward = async {
-        while let Some(said) = produced.recv().await {
-            if answer.send(part(answer_part::Part::Volume(said))).await.is_err() {
+        while let Some(output) = produced.recv().await {
+            if answer.send(part(answer_part::Part::Volume(output))).await.is_err() {
                 return;
             }
         }
@@ -320,7 +320,7 @@ async fn produce_build<S: Handlers>(
 }
 
 async fn produce_push<S: Handlers>(services: &S, push: wire::PushImageRequest, answer: &Answer) -> Result<(), Failure> {
-    let (told, mut produced) = mpsc::channel(ANSWER_PARTS);
+    let (reported, mut produced) = mpsc::channel(ANSWER_PARTS);
     let forward = async {
         while let Some(pushed) = produced.recv().await {
             if answer.send(part(answer_part::Part::Pushed(pushed))).await.is_err() {
@@ -328,7 +328,7 @@ async fn produce_push<S: Handlers>(services: &S, push: wire::PushImageRequest, a
             }
         }
     };
-    let (result, ()) = tokio::join!(services.push(push, told), forward);
+    let (result, ()) = tokio::join!(services.push(push, reported), forward);
     result
 }
 
@@ -346,13 +346,13 @@ async fn produce_archive<S: Handlers>(services: &S, save: wire::ImageSave, answe
 }
 
 async fn produce_offer<S: Handlers>(services: &S, offer: wire::ImageOffer, answer: &Answer) -> Result<(), Failure> {
-    let (told, offered) = oneshot::channel();
+    let (reported, offered) = oneshot::channel();
     let forward = async {
         if let Ok(offered) = offered.await {
             _ = answer.send(part(answer_part::Part::ImageOffered(offered))).await;
         }
     };
-    let (result, ()) = tokio::join!(services.offer(offer, told), forward);
+    let (result, ()) = tokio::join!(services.offer(offer, reported), forward);
     result
 }
 

@@ -28,7 +28,7 @@ pub(super) struct ActiveSession<'a, S> {
     inbound: Streaming<wire::ControllerMessage>,
     outbox: mpsc::Sender<wire::AgentMessage>,
     requests: Requests<S>,
-    pulse: Heartbeats,
+    heartbeat: Heartbeats,
     /// The version of the remote state received in this session. `Version(0)`: none yet.
     remote: Version,
     set: Option<AssignmentSet>,
@@ -41,7 +41,7 @@ pub(super) struct ActiveSession<'a, S> {
     /// The controller waits for `Alive`.
     is_alive_due: bool,
     /// The changing parts of the description, as last reported to the controller.
-    told: Changing,
+    reported: Changing,
     /// The usage metrics that the controller has requested.
     measure: watch::Sender<Option<wire::Measure>>,
 }
@@ -50,7 +50,7 @@ impl<'a, S: Handlers> ActiveSession<'a, S> {
     pub(super) fn new(
         sessions: &'a Sessions<S>,
         opened: Opened,
-        told: Changing,
+        reported: Changing,
         measure: watch::Sender<Option<wire::Measure>>,
     ) -> Self {
         let Opened { client, inbound, outbox, period, .. } = opened;
@@ -59,7 +59,7 @@ impl<'a, S: Handlers> ActiveSession<'a, S> {
             sessions,
             inbound,
             outbox,
-            pulse: Heartbeats::new(period),
+            heartbeat: Heartbeats::new(period),
             remote: Version(0),
             set: None,
             given: None,
@@ -67,7 +67,7 @@ impl<'a, S: Handlers> ActiveSession<'a, S> {
             settled_at: None,
             applied: fresh(&sessions.applied),
             is_alive_due: false,
-            told,
+            reported,
             measure,
         }
     }
@@ -76,13 +76,14 @@ impl<'a, S: Handlers> ActiveSession<'a, S> {
     pub(super) async fn run_until_error(&mut self) -> Result<std::convert::Infallible, SessionError> {
         let outbox = self.outbox.clone();
         loop {
-            let errand = self.is_alive_due || self.pulse.is_due() || self.settled_at.is_some() || self.has_applied();
-            let deadline = self.pulse.deadline();
+            let errand =
+                self.is_alive_due || self.heartbeat.is_due() || self.settled_at.is_some() || self.has_applied();
+            let deadline = self.heartbeat.deadline();
             tokio::select! {
                 message = next(&mut self.inbound) => self.handle_message(message?)?,
                 permit = self.sessions.statuses_ready(&outbox) => {
                     let permit = permit?;
-                    if let Some(batch) = self.sessions.board.take() {
+                    if let Some(batch) = self.sessions.statuses.take() {
                         permit.send(statuses(batch));
                     }
                 }
@@ -92,7 +93,7 @@ impl<'a, S: Handlers> ActiveSession<'a, S> {
                         permit.send(wire::AgentMessage { message: Some(message) });
                     }
                 }
-                () = self.pulse.tick() => {
+                () = self.heartbeat.tick() => {
                     if self.sessions.membership.is_stale() {
                         return Err(SessionError::NewIdentity);
                     }
@@ -110,7 +111,7 @@ impl<'a, S: Handlers> ActiveSession<'a, S> {
 
     fn handle_message(&mut self, message: controller_message::Message) -> Result<(), SessionError> {
         match message {
-            controller_message::Message::StatusAck(ack) => self.sessions.board.acknowledge(ack.number),
+            controller_message::Message::StatusAck(ack) => self.sessions.statuses.acknowledge(ack.number),
             controller_message::Message::Request(request) => self.requests.begin(request),
             controller_message::Message::Cancel(id) => self.requests.cancel(&id),
             controller_message::Message::Set(whole) => self.accept(whole.try_into()?),
@@ -131,7 +132,7 @@ impl<'a, S: Handlers> ActiveSession<'a, S> {
                 });
             }
             controller_message::Message::HeartbeatAck(ack) => {
-                let until = self.pulse.answered(ack);
+                let until = self.heartbeat.answered(ack);
                 self.sessions.lease.send_if_modified(|lease| {
                     let longer = until > *lease;
                     *lease = until.max(*lease);
@@ -139,8 +140,8 @@ impl<'a, S: Handlers> ActiveSession<'a, S> {
                 });
             }
             controller_message::Message::Measure(measure) => _ = self.measure.send_replace(Some(measure)),
-            controller_message::Message::Controllers(told) => {
-                if let Err(error) = self.sessions.membership.learn(told) {
+            controller_message::Message::Controllers(reported) => {
+                if let Err(error) = self.sessions.membership.learn(reported) {
                     warn!("cannot save the controllers and CAs that the leader reported: {}", Chain(&error));
                 }
             }
@@ -181,10 +182,10 @@ impl<'a, S: Handlers> ActiveSession<'a, S> {
     /// The node's description, if its warnings, routes, devices or tunnel settings have changed since the last report.
     fn changed_description(&mut self) -> Option<NodeDescription> {
         let now = self.sessions.changing();
-        if now == self.told {
+        if now == self.reported {
             return None;
         }
-        self.told = now;
+        self.reported = now;
         Some(self.sessions.description())
     }
 
@@ -193,9 +194,9 @@ impl<'a, S: Handlers> ActiveSession<'a, S> {
         if mem::take(&mut self.is_alive_due) {
             return Some(agent_message::Message::Alive(wire::Alive {}));
         }
-        if self.pulse.is_due() {
+        if self.heartbeat.is_due() {
             let description = self.changed_description().map(Into::into);
-            return Some(agent_message::Message::Heartbeat(wire::Heartbeat { description, ..self.pulse.beat() }));
+            return Some(agent_message::Message::Heartbeat(wire::Heartbeat { description, ..self.heartbeat.beat() }));
         }
         if let Some(Version(generation)) = self.settled_at.take() {
             return Some(agent_message::Message::Settled(wire::Settled { generation }));
@@ -224,7 +225,7 @@ impl<S> Sessions<S> {
         &self,
         outbox: &'a mpsc::Sender<wire::AgentMessage>,
     ) -> Result<mpsc::Permit<'a, wire::AgentMessage>, SessionError> {
-        self.board.ready().await;
+        self.statuses.ready().await;
         outbox.reserve().await.map_err(|_| SessionError::Closed)
     }
 }

@@ -8,13 +8,13 @@ async fn a_new_warning_is_reported_once_with_a_heartbeat() {
     let agent = bench.agent();
     bench.controller.until("heartbeats", |heard| heard.heartbeats > 1).await;
     assert_eq!(bench.controller.heard().warnings, [[""; 0]]);
-    bench.obstacles.send_replace(vec!["a firewall".to_owned()]);
+    bench.warnings.send_replace(vec!["a firewall".to_owned()]);
     let heard = bench.controller.until("the warning", |heard| heard.warnings.len() > 1).await;
     assert_eq!((heard.warnings[1].concat(), heard.sessions), ("a firewall".to_owned(), 1));
     let beats = heard.heartbeats;
     let heard = bench.controller.until("more heartbeats", |heard| heard.heartbeats > beats + 1).await;
     assert_eq!(heard.warnings.len(), 2);
-    bench.obstacles.send_replace(Vec::new());
+    bench.warnings.send_replace(Vec::new());
     bench.controller.until("its end", |heard| heard.warnings.len() == 3 && heard.warnings[2].is_empty()).await;
     agent.stop().await;
 }

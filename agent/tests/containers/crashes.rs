@@ -96,10 +96,10 @@ fn live_and_die(host: &Host, life: Option<Duration>) -> Duration {
         .spawn()
         .expect("started");
     let mut lines = BufReader::new(agent.stdout.take().expect("piped")).lines();
-    let mut said = |word: &str| lines.any(|line| line.is_ok_and(|line| line.ends_with(word)));
-    let begun = said("begins");
+    let mut output = |word: &str| lines.any(|line| line.is_ok_and(|line| line.ends_with(word)));
+    let begun = output("begins");
     let at = Instant::now();
-    let done = life.is_some() || said("done");
+    let done = life.is_some() || output("done");
     std::thread::sleep(life.unwrap_or_default());
     let lived = at.elapsed();
     agent.kill().expect("killed");

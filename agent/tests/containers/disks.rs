@@ -42,12 +42,12 @@ async fn one_that_fills_its_disk_fills_no_other() {
     let modest =
         "echo ready; while [ ! -e /go ]; do sleep 0.01; done; dd if=/dev/zero of=/big bs=1M count=40 && echo written";
     let modest = host.start("modest", sh(modest)).await.expect("runs");
-    host.said("modest", "ready").await;
+    host.output("modest", "ready").await;
     let greedy = "dd if=/dev/zero of=/big bs=1M count=100; echo dd $?; cat /big >> /etc/hosts; echo cat $?; sync; df -k /; \
         echo full; while [ ! -e /proc/1/root/dev/shm/go ]; do sleep 0.01; done; rm /big; sync; echo some > /small && cat /small; \
         sync; while :; do sleep 1; done";
     let greedy = host.start("greedy", limited(greedy, 32 * MIB)).await.expect("runs");
-    let output = host.said("greedy", "full").await;
+    let output = host.output("greedy", "full").await;
     assert!(
         output.contains("No space left on device") && output.contains("dd 1") && output.contains("cat 1"),
         "{output}"
@@ -61,7 +61,7 @@ async fn one_that_fills_its_disk_fills_no_other() {
     host.restart();
     assert_eq!(host.phase("greedy"), Some(Phase::Running(greedy.clone())));
     fs::write(format!("/proc/{}/root/dev/shm/go", greedy.pid), "").expect("told to delete");
-    host.said("greedy", "some").await;
+    host.output("greedy", "some").await;
     eventually("the space is the host's again", || (taken(&host, "greedy") < 8 * MIB, taken(&host, "greedy"))).await;
     host.containers.remove(&task("greedy")).await.expect("removed");
     assert_eq!(host.leftovers("greedy"), Vec::<PathBuf>::new());

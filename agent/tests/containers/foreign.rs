@@ -98,7 +98,7 @@ async fn its_containers_are_stopped_probed_killed_and_found_again() {
         host.start(&stopping, by(runtime, "trap 'exit 3' TERM; echo up; while :; do sleep 0.1; done"))
             .await
             .expect("runs");
-        host.said(&stopping, "up").await;
+        host.output(&stopping, "up").await;
         let probe = |line: &str| ["/bin/sh", "-c", line].map(str::to_owned);
         let timeout = Duration::from_secs(20);
         let probed =
@@ -151,7 +151,7 @@ async fn it_has_a_terminal_and_an_open_standard_input_too() {
         let name = format!("stdin-{runtime}");
         let spec = TaskSpec { stdin_open: true, ..by(runtime, "readlink /proc/self/fd/0; cat") };
         host.start(&name, spec).await.expect("runs");
-        host.said(&name, "pipe:[").await;
+        host.output(&name, "pipe:[").await;
         assert!(matches!(host.phase(&name), Some(Phase::Running(_))), "{runtime}");
         gone(&host, &name).await;
     }

@@ -104,7 +104,7 @@ impl Host {
     }
 
     /// Waits until the log contains `text`.
-    pub(crate) async fn said(&self, name: &str, text: &str) -> String {
+    pub(crate) async fn output(&self, name: &str, text: &str) -> String {
         let deadline = Instant::now() + DEADLINE;
         loop {
             let log = self.log(name).await;

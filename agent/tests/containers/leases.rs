@@ -107,10 +107,10 @@ async fn a_singleton_that_ignores_its_stop_signal_is_killed_after_its_grace() {
     let spec = TaskSpec { stop_grace_period: grace, stop_signal, init: true, ..singleton(script) };
     let (_, over) = with_lease(&host.containers, async {
         host.start("one", spec).await.expect("runs");
-        host.said("one", "up").await
+        host.output("one", "up").await
     })
     .await;
-    host.said("one", "ignored").await;
+    host.output("one", "ignored").await;
     // The renewal comes too late: a shutdown that has started is completed.
     extend(&host.containers);
     assert_eq!(host.ended("one").await.how, Exit::LeaseLost);

@@ -30,7 +30,7 @@ async fn nothing_is_left_of_a_removed_container() {
     let started = host.start("t1", sh("echo said; sleep 1000 & touch /file; sleep 1000")).await.expect("runs");
     assert_eq!(mounts(), 0, "no mount of a container is seen on the host");
     assert!(!host.leftovers("t1").is_empty());
-    host.said("t1", "said").await;
+    host.output("t1", "said").await;
     host.containers.remove(&task("t1")).await.expect("removed");
     assert_eq!(host.leftovers("t1"), NOTHING);
     assert_eq!(host.phase("t1"), None);

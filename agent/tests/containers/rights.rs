@@ -111,7 +111,7 @@ async fn a_container_that_creates_child_cgroups_can_be_probed() {
     let script = "cd /sys/fs/cgroup && mkdir init && echo 1 > init/cgroup.procs && \
                   echo '+memory +pids' > cgroup.subtree_control && echo sorted; exec sleep 1000";
     host.start("t1", with(script, |rights| rights.privileged = true)).await.expect("runs");
-    host.said("t1", "sorted").await;
+    host.output("t1", "sorted").await;
     let command = ["/bin/busybox", "true"].map(str::to_owned);
     let probed = host.containers.probe(&task("t1"), &command, std::time::Duration::from_secs(20)).await;
     assert_eq!(probed.expect("probed").code, Some(0));

@@ -31,11 +31,11 @@ async fn remove(host: &Host, name: &str) {
 async fn it_sees_the_others_processes_and_queues_and_ends_with_it() {
     let host = Host::new();
     let db = host.start("db", sh("touch /dev/mqueue/made; echo up; exec sleep 1000")).await.expect("runs");
-    host.said("db", "up").await;
+    host.output("db", "up").await;
     let look = "tr '\\0' ' ' < /proc/1/cmdline; ls /dev/mqueue; touch /dev/mqueue/back; echo seen; exec sleep 2000";
     for (name, ipc, pid) in [("both", true, true), ("ipc", true, false), ("pid", false, true)] {
         let app = host.start_beside("db", name, beside(look, ipc, pid)).await.expect("runs");
-        let log = host.said(name, "seen").await;
+        let log = host.output(name, "seen").await;
         assert_eq!(namespace(app.pid, "ipc") == namespace(db.pid, "ipc"), ipc, "{name}");
         assert_eq!(namespace(app.pid, "pid") == namespace(db.pid, "pid"), pid, "{name}");
         for other in ["mnt", "net", "uts", "cgroup"] {
@@ -70,7 +70,7 @@ async fn it_reports_its_own_exit_and_its_children_are_killed() {
         let spec = TaskSpec { init, ..beside("sleep 1234 & echo begun; exit 7", true, true) };
         host.start_beside("db", name, spec).await.expect("runs");
         assert_eq!(host.ended(name).await.how, Exit::Code(7));
-        host.said(name, "begun").await;
+        host.output(name, "begun").await;
         eventually("what it started has ended", || {
             let groups: Vec<PathBuf> = host.cgroups().into_iter().map(|dir| dir.join(name)).collect();
             let left = |dir: &PathBuf| fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();

@@ -74,7 +74,7 @@ async fn a_limit_that_was_set_meanwhile_stays() {
 async fn a_frozen_container_fails_its_healthcheck_and_resumes_automatically() {
     let mut host = Host::new();
     host.start("web", sh(COUNTS)).await.expect("runs");
-    host.said("web", "n1\n").await;
+    host.output("web", "n1\n").await;
     host.containers.squeeze(&task("web"), "1a", Squeeze::Frozen, LONG).expect("begun");
     host.restart();
     assert!(!is_paused(&host, "web"), "nobody has paused it, and nobody is to resume it");
@@ -91,7 +91,7 @@ async fn a_frozen_container_fails_its_healthcheck_and_resumes_automatically() {
 
     // Replace the fault with a short one.
     host.containers.squeeze(&task("web"), "1a", Squeeze::Frozen, SHORT).expect("begun");
-    host.said("web", &format!("n{}\n", output + 20)).await;
+    host.output("web", &format!("n{}\n", output + 20)).await;
     let probed = host.containers.probe(&task("web"), &ask, DEADLINE).await;
     assert_eq!(probed.expect("it was asked").code, Some(0));
 }

@@ -48,7 +48,7 @@ async fn standard_input_is_empty_unless_it_is_kept_open() {
     for tty in [false, true] {
         let name = if tty { "terminal" } else { "pipe" };
         let started = host.start(name, TaskSpec { stdin_open: true, tty, ..sh(script) }).await.expect("runs");
-        host.said(name, "ready").await;
+        host.output(name, "ready").await;
         // Blocked in read(2), which is syscall 0, on file descriptor 0.
         let call = || std::fs::read_to_string(format!("/proc/{}/task/{}/children", started.pid, started.pid));
         eventually("cat reads its standard input", || {

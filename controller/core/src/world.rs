@@ -162,7 +162,7 @@ impl World {
         let mut moved = false;
         for node in nodes {
             let now = self.now_at(Some(&node));
-            let told = |task: &Arc<Task>| {
+            let reported = |task: &Arc<Task>| {
                 let spec = self.state.task_spec(task);
                 let ends = spec.and_then(|spec| spec.command.as_ref()).is_some_and(|command| command == &[ENDS]);
                 let state = match task.desired {
@@ -175,7 +175,7 @@ impl World {
                 let health = if checked { Health::Healthy } else { Health::None };
                 Some(TaskReport { task: task.id.clone(), status: TaskStatus { health, ..TaskStatus::new(state, now) } })
             };
-            let reports: Vec<TaskReport> = self.state.tasks_on(&node).filter_map(told).collect();
+            let reports: Vec<TaskReport> = self.state.tasks_on(&node).filter_map(reported).collect();
             moved |= self.apply(Command::Report { node, reports }) == Outcome::Applied;
         }
         moved

@@ -77,7 +77,7 @@ pub(super) struct Driver<M: Machine, D: Disk> {
     /// The tick of the last message from each member.
     pub(super) heard: HashMap<u64, u64>,
     /// The commit index sent to the followers at the last tick.
-    pub(super) told: u64,
+    pub(super) reported: u64,
     pub(super) published: watch::Sender<Arc<M>>,
     leadership: watch::Sender<Leadership>,
     pub(super) status: watch::Sender<RaftStatus>,
@@ -134,7 +134,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
             seed,
             now: 0,
             heard: HashMap::new(),
-            told: 0,
+            reported: 0,
             leadership: watch::Sender::new(leadership),
             status: watch::Sender::new(RaftStatus::unknown(PeerId(node.raft.id))),
             status_due: true,

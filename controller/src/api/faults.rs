@@ -93,7 +93,7 @@ impl Faults for Api {
         let nodes: BTreeSet<&NodeId> = state.faults.values().map(|fault| fault.what.node()).collect();
         let is_silent = |node: &&&NodeId| state.nodes.get(**node).is_none_or(|node| node.state == NodeState::Down);
         let silent = nodes.iter().filter(is_silent).map(ToString::to_string).collect();
-        Ok(Response::new(wire::ListFaultsResponse { faults: told(&state), silent }))
+        Ok(Response::new(wire::ListFaultsResponse { faults: reported(&state), silent }))
     }
 }
 
@@ -121,7 +121,7 @@ impl Api {
 }
 
 /// The active faults, ordered by expiry.
-pub(super) fn told(state: &ClusterState) -> Vec<wire::Fault> {
+pub(super) fn reported(state: &ClusterState) -> Vec<wire::Fault> {
     let mut faults: Vec<&Arc<Fault>> = state.faults.values().filter(|fault| fault.lasts()).collect();
     faults.sort_by_key(|fault| fault.until);
     faults.into_iter().map(|fault| Fault::clone(fault).into()).collect()

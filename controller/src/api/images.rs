@@ -123,7 +123,7 @@ pub(super) async fn load(
         nodes = import::importers(state, nodes)?;
     }
     let load = wire::ImageLoad { base: String::new(), import: header.import };
-    let (images, errors) = told(relay(broker, &nodes, &load, data(archive)).await?);
+    let (images, errors) = reported(relay(broker, &nodes, &load, data(archive)).await?);
     // If the user did not choose the nodes, other nodes can replace those that failed.
     if !errors.is_empty() && (reach != Reach::OnDemand || images.is_empty()) {
         return Err(AskErrors(errors).into());
@@ -183,8 +183,8 @@ pub(super) async fn relay(
         let _refused = join_all(uploads.into_iter().map(Upload::finish)).await;
         Ok::<_, Status>(())
     };
-    let said = answers.into_iter().map(|answer| async { answer?.images().await });
-    let answered = async { Ok(join_all(said).await) };
+    let message = answers.into_iter().map(|answer| async { answer?.images().await });
+    let answered = async { Ok(join_all(message).await) };
     // A truncated archive cancels both futures; dropping them notifies the agents.
     Ok(futures::try_join!(sent, answered)?.1)
 }
@@ -239,11 +239,11 @@ async fn ask(broker: &Arc<Broker>, node: &NodeId, request: Request) -> Result<Im
 
 /// The images of all nodes, or all errors if any node failed.
 fn whole(answers: Answers) -> Result<Images, Status> {
-    let (images, errors) = told(answers);
+    let (images, errors) = reported(answers);
     if errors.is_empty() { Ok(images) } else { Err(AskErrors(errors).into()) }
 }
 
-pub(super) fn told(answers: Answers) -> (Images, Vec<AskError>) {
+pub(super) fn reported(answers: Answers) -> (Images, Vec<AskError>) {
     let (mut images, mut errors) = (Vec::new(), Vec::new());
     for answer in answers {
         match answer {

@@ -149,11 +149,11 @@ impl Api {
         let mut errors = Vec::new();
         for node in nodes {
             let inspect = wire::ImageInspect { reference: reference.to_owned() };
-            let said = match self.broker.ask(&node, AgentRequest::ImageInspect(inspect)).await {
+            let message = match self.broker.ask(&node, AgentRequest::ImageInspect(inspect)).await {
                 Ok(mut answer) => answer.next().await,
                 Err(error) => Some(Err(error)),
             };
-            match said {
+            match message {
                 Some(Ok(Part::ImageDetails(mut details))) => {
                     if let Some(image) = &mut details.image {
                         image.node = node.to_string();

@@ -67,13 +67,13 @@ impl Live for Api {
             terminal: state.task_spec(&task).is_some_and(|spec| spec.tty),
         };
         Ok(self.stream(|replies| async move {
-            let told = replies.send(Ok(response(live_response::Part::Target(target)))).await;
-            if told.is_err() {
+            let reported = replies.send(Ok(response(live_response::Part::Target(target)))).await;
+            if reported.is_err() {
                 return Ok(());
             }
             let taken = AtomicU64::new(0);
             tokio::select! {
-                said = pass_on(answer, &replies, &taken) => said,
+                message = pass_on(answer, &replies, &taken) => message,
                 broken = feed(input, upload, &taken) => match broken? {},
             }
         }))

@@ -143,7 +143,7 @@ impl Logs {
     async fn follow(self, lines: Lines) -> Result<(), Status> {
         let mut states = self.cluster.watch();
         let mut joined: BTreeSet<TaskId> = BTreeSet::new();
-        let mut followers = JoinSet::new();
+        let mut route_acks = JoinSet::new();
         let there = self.started(&self.cluster.read())?;
         let shares = self.shares(&there).await;
         let there: BTreeSet<TaskId> = there.into_iter().map(|task| task.id.clone()).collect();
@@ -160,18 +160,19 @@ impl Logs {
                     };
                     let query = wire::LogQuery { tail, ..self.query };
                     let position = self.seen_of(&task);
-                    followers.spawn(Follower { logs: self.clone(), task, query, position, lines: lines.clone() }.run());
+                    route_acks
+                        .spawn(Follower { logs: self.clone(), task, query, position, lines: lines.clone() }.run());
                 }
             }
             joined.retain(|id| state.tasks.contains_key(id));
-            if followers.is_empty() && (over || self.nothing_will_come(&state)) {
+            if route_acks.is_empty() && (over || self.nothing_will_come(&state)) {
                 return Ok(());
             }
             drop(state);
             tokio::select! {
                 changed = states.changed() => changed.map_err(|_| store_stopped())?,
                 () = self.until(), if !over => {}
-                Some(ended) = followers.join_next() => match ended {
+                Some(ended) = route_acks.join_next() => match ended {
                     Ok(ended) => ended?,
                     Err(error) => return Err(Status::internal(format!("a log reader failed: {error}"))),
                 },

@@ -24,7 +24,7 @@ impl Networks for Api {
 
     async fn list(&self, request: Request<wire::ListNetworksRequest>) -> Reply<Self::ListStream> {
         let state = read(&self.cluster, &request).await?;
-        let mut behind: Vec<String> = self.followers.behind().into_iter().map(Into::into).collect();
+        let mut behind: Vec<String> = self.route_acks.behind().into_iter().map(Into::into).collect();
         Ok(self.stream(async move |replies| {
             let version = state.version.0;
             let networks = state.networks.values().map(|network| state.network_info(network).into());

@@ -76,10 +76,10 @@ impl Volumes for Api {
         if !force {
             view::refuse_unreachable(&state, &named)?;
         }
-        let doomed = Command::BeginRemovingVolumes { volumes: named.clone(), force };
+        let to_remove = Command::BeginRemovingVolumes { volumes: named.clone(), force };
         let mut version = match named.is_empty() {
             true => state.version,
-            false => change(&self.cluster, None, doomed).await?.version,
+            false => change(&self.cluster, None, to_remove).await?.version,
         };
         let state = self.cluster.read();
         // Volumes that are still in use were given up only on the nodes where they are lost.

@@ -61,17 +61,17 @@ pub(crate) fn tls_connections(
     own: OwnIdentity,
     connections: Connections,
 ) -> impl Stream<Item = io::Result<AcceptedStream>> {
-    let (doors, accepted) = mpsc::channel(ACCEPTED_QUEUE);
+    let (auth, accepted) = mpsc::channel(ACCEPTED_QUEUE);
     tokio::spawn(async move {
         let mut shaking = JoinSet::new();
         loop {
             tokio::select! {
                 (stream, address) = accept(&listener) => {
-                    let (own, place, doors) = (own.clone(), connections.begin(), doors.clone());
+                    let (own, place, auth) = (own.clone(), connections.begin(), auth.clone());
                     shaking.spawn(async move {
                         if let Some(door) = handshake(stream, address, &own, place).await {
                             // The send fails if the server is stopping.
-                            let _stopping = doors.send(Ok(door)).await;
+                            let _stopping = auth.send(Ok(door)).await;
                         }
                     });
                 }
@@ -80,7 +80,7 @@ pub(crate) fn tls_connections(
                         tracing::error!(%error, "a handshake task failed");
                     }
                 }
-                () = doors.closed() => return,
+                () = auth.closed() => return,
             }
         }
     });

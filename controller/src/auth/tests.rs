@@ -26,7 +26,7 @@ fn member(role: Role, name: &str) -> Caller {
     Caller { who: Principal::Member(certificate(role, name)), address: None }
 }
 
-fn doors(commands: Vec<Command>) -> AuthLayer {
+fn auth(commands: Vec<Command>) -> AuthLayer {
     let mut state = ClusterState::default();
     let authority = roster_controller_core::state::AuthorityRecord {
         certificate: vec![1],
@@ -42,12 +42,12 @@ fn doors(commands: Vec<Command>) -> AuthLayer {
     AuthLayer::new(watch::Sender::new(Arc::new(state)).subscribe())
 }
 
-fn ask(doors: &AuthLayer, caller: &Caller, path: &str, for_whom: Option<&str>) -> Result<Origin, tonic::Code> {
+fn ask(auth: &AuthLayer, caller: &Caller, path: &str, for_whom: Option<&str>) -> Result<Origin, tonic::Code> {
     let mut headers = HeaderMap::new();
     if let Some(for_whom) = for_whom {
         headers.insert(call::FORWARDED_FOR, for_whom.parse().expect("a value"));
     }
-    doors.admit(caller, path, &headers).map_err(|status| status.code())
+    auth.admit(caller, path, &headers).map_err(|status| status.code())
 }
 
 const APPLY: &str = "/roster.v1.Control/Apply";
@@ -60,10 +60,10 @@ const INIT: &str = "/roster.v1.Local/Init";
 
 #[test]
 fn each_role_may_call_only_its_methods() {
-    let doors = doors(vec![]);
+    let auth = auth(vec![]);
     let open = |caller: &Caller| {
         let all = [APPLY, LIST, TOKEN, SESSION, RAFT, ENROLL, INIT];
-        all.into_iter().filter(|path| ask(&doors, caller, path, None).is_ok()).collect::<Vec<_>>()
+        all.into_iter().filter(|path| ask(&auth, caller, path, None).is_ok()).collect::<Vec<_>>()
     };
     assert_eq!(
         open(&Caller { who: Principal::Local, address: None }),
@@ -76,31 +76,31 @@ fn each_role_may_call_only_its_methods() {
     assert_eq!(open(&member(Role::Agent, "vm1")), [SESSION, ENROLL]);
     assert_eq!(open(&member(Role::Controller, "c1")), [RAFT, ENROLL]);
     assert_eq!(
-        ask(&doors, &Caller { who: Principal::Stranger, address: None }, LIST, None),
+        ask(&auth, &Caller { who: Principal::Stranger, address: None }, LIST, None),
         Err(tonic::Code::Unauthenticated)
     );
-    assert_eq!(ask(&doors, &member(Role::Agent, "vm1"), LIST, None), Err(tonic::Code::PermissionDenied));
+    assert_eq!(ask(&auth, &member(Role::Agent, "vm1"), LIST, None), Err(tonic::Code::PermissionDenied));
 }
 
 #[test]
 fn only_controllers_speak_for_others() {
-    let doors = doors(vec![]);
+    let auth = auth(vec![]);
     let controller = member(Role::Controller, "c1");
-    let origin = ask(&doors, &controller, APPLY, Some("operator/eve")).expect("admitted");
+    let origin = ask(&auth, &controller, APPLY, Some("operator/eve")).expect("admitted");
     assert_eq!(origin, Origin { caller: "operator/eve".to_owned(), forwarded: true });
     // The role is checked again where the call arrives.
-    assert_eq!(ask(&doors, &controller, TOKEN, Some("operator/eve")), Err(tonic::Code::PermissionDenied));
-    assert_eq!(ask(&doors, &controller, INIT, Some("admin/root")), Err(tonic::Code::PermissionDenied));
-    assert!(ask(&doors, &controller, ENROLL, Some("stranger")).is_ok());
-    assert_eq!(ask(&doors, &controller, LIST, Some("stranger")), Err(tonic::Code::InvalidArgument));
+    assert_eq!(ask(&auth, &controller, TOKEN, Some("operator/eve")), Err(tonic::Code::PermissionDenied));
+    assert_eq!(ask(&auth, &controller, INIT, Some("admin/root")), Err(tonic::Code::PermissionDenied));
+    assert!(ask(&auth, &controller, ENROLL, Some("stranger")).is_ok());
+    assert_eq!(ask(&auth, &controller, LIST, Some("stranger")), Err(tonic::Code::InvalidArgument));
     for nonsense in ["", "root", "king/arthur", "/"] {
-        assert_eq!(ask(&doors, &controller, LIST, Some(nonsense)), Err(tonic::Code::InvalidArgument), "{nonsense:?}");
+        assert_eq!(ask(&auth, &controller, LIST, Some(nonsense)), Err(tonic::Code::InvalidArgument), "{nonsense:?}");
     }
     for other in [member(Role::Viewer, "v"), member(Role::Agent, "vm1"), member(Role::Operator, "o")] {
-        let refused = ask(&doors, &other, TOKEN, Some("admin/ann"));
+        let refused = ask(&auth, &other, TOKEN, Some("admin/ann"));
         assert_eq!(refused, Err(tonic::Code::PermissionDenied), "{other}");
     }
-    let origin = ask(&doors, &member(Role::Viewer, "v"), LIST, Some("admin/ann")).expect("admitted as itself");
+    let origin = ask(&auth, &member(Role::Viewer, "v"), LIST, Some("admin/ann")).expect("admitted as itself");
     assert_eq!(origin, Origin { caller: "viewer/v".to_owned(), forwarded: false });
 }
 
@@ -115,20 +115,20 @@ fn revoked_or_expired_certificates_are_rejected() {
     };
     let add = |role, serial| Command::PutUser { name: "eve".to_owned(), role, grant: grant(serial) };
     let eve = member(Role::Admin, "eve");
-    assert!(ask(&doors(vec![add(UserRole::Admin, "01")]), &eve, LIST, None).is_ok());
-    let removed = doors(vec![add(UserRole::Admin, "01"), Command::RemoveUser { name: "eve".to_owned() }]);
+    assert!(ask(&auth(vec![add(UserRole::Admin, "01")]), &eve, LIST, None).is_ok());
+    let removed = auth(vec![add(UserRole::Admin, "01"), Command::RemoveUser { name: "eve".to_owned() }]);
     assert_eq!(ask(&removed, &eve, LIST, None), Err(tonic::Code::Unauthenticated));
     assert_eq!(ask(&removed, &eve, ENROLL, None), Err(tonic::Code::Unauthenticated));
     assert!(ask(&removed, &member(Role::Agent, "eve"), SESSION, None).is_ok(), "a node of that name is another");
 
-    let demoted = doors(vec![add(UserRole::Admin, "01"), add(UserRole::Viewer, "02")]);
+    let demoted = auth(vec![add(UserRole::Admin, "01"), add(UserRole::Viewer, "02")]);
     assert_eq!(ask(&demoted, &eve, LIST, None), Err(tonic::Code::Unauthenticated));
     assert!(ask(&demoted, &member(Role::Viewer, "eve"), LIST, None).is_ok());
 
     let mut expired = Certificate::clone(&certificate(Role::Admin, "ann"));
     expired.expires = now();
     let expired = Caller { who: Principal::Member(Arc::new(expired)), address: None };
-    assert_eq!(ask(&doors(vec![]), &expired, LIST, None), Err(tonic::Code::Unauthenticated));
+    assert_eq!(ask(&auth(vec![]), &expired, LIST, None), Err(tonic::Code::Unauthenticated));
 }
 
 #[test]
@@ -188,10 +188,10 @@ fn removing_a_ca_closes_its_connections() {
 
 #[test]
 fn a_loopback_caller_is_an_admin_and_not_root() {
-    let doors = doors(vec![]);
+    let auth = auth(vec![]);
     let caller = Caller { who: Principal::Loopback, address: None };
-    assert!(ask(&doors, &caller, TOKEN, None).is_ok());
-    assert_eq!(ask(&doors, &caller, INIT, None), Err(tonic::Code::PermissionDenied));
+    assert!(ask(&auth, &caller, TOKEN, None).is_ok());
+    assert_eq!(ask(&auth, &caller, INIT, None), Err(tonic::Code::PermissionDenied));
 }
 
 #[test]
@@ -204,20 +204,20 @@ fn a_removal_that_the_other_controller_has_not_heard_of_counts() {
         expires: now().plus(DAY),
     };
     let add = Command::PutUser { name: "eve".to_owned(), role: UserRole::Viewer, grant };
-    let here = doors(vec![add.clone()]);
+    let here = auth(vec![add.clone()]);
     let other = member(Role::Controller, "c2");
     assert!(ask(&here, &other, LIST, Some("viewer/eve")).is_ok());
     assert_eq!(ask(&here, &other, APPLY, Some("admin/eve")), Err(tonic::Code::Unauthenticated), "she is a viewer");
-    let here = doors(vec![add, Command::RemoveUser { name: "eve".to_owned() }]);
+    let here = auth(vec![add, Command::RemoveUser { name: "eve".to_owned() }]);
     assert_eq!(ask(&here, &other, LIST, Some("viewer/eve")), Err(tonic::Code::Unauthenticated));
 }
 
 #[test]
 fn concurrent_calls_are_limited_per_caller() {
-    let doors = doors(vec![]);
+    let auth = auth(vec![]);
     let turn = |caller: &Caller| {
-        let origin = doors.admit(caller, "/grpc.health.v1.Health/Check", &HeaderMap::new()).expect("everybody's");
-        doors.turn(caller, &origin).map_err(|status| status.code())
+        let origin = auth.admit(caller, "/grpc.health.v1.Health/Check", &HeaderMap::new()).expect("everybody's");
+        auth.turn(caller, &origin).map_err(|status| status.code())
     };
     let at = |port| Caller { who: Principal::Stranger, address: Some(([127, 0, 0, 1], port).into()) };
     let held: Vec<_> = (0..MAX_ANONYMOUS_CALLS).map(|_| turn(&at(1)).expect("there is room")).collect();

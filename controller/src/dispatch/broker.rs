@@ -75,7 +75,7 @@ pub enum Part {
 }
 
 #[derive(Debug)]
-pub(super) enum Said {
+pub(super) enum Reply {
     Part(Part),
     Failure(wire::Failure),
     End,
@@ -122,7 +122,7 @@ impl Upload {
 struct Open {
     node: NodeId,
     needs: Needs,
-    said: Option<mpsc::Sender<Said>>,
+    reply: Option<mpsc::Sender<Reply>>,
     upload: Option<mpsc::Receiver<Piece>>,
 }
 
@@ -190,13 +190,16 @@ impl Broker {
     ) -> Result<Answer, AskError> {
         let session = self.reach(node).await.ok_or_else(|| AskError::NoSession(node.clone()))?;
         let id = format!("{:032x}", rand::random::<u128>());
-        let (said, parts) = mpsc::channel(ANSWER_QUEUE);
+        let (reply, parts) = mpsc::channel(ANSWER_QUEUE);
         {
             let mut open = self.lock();
             if open.len() >= MAX_OPEN {
                 return Err(AskError::TooMany);
             }
-            open.insert(id.clone(), Open { node: node.clone(), needs: Needs::of(&request), said: Some(said), upload });
+            open.insert(
+                id.clone(),
+                Open { node: node.clone(), needs: Needs::of(&request), reply: Some(reply), upload },
+            );
         }
         let answer = Answer { broker: self.clone(), session, id: id.clone(), parts, complete: false };
         let message = wire::controller_message::Message::Request(wire::Request { id, request: Some(request) });
@@ -251,8 +254,8 @@ impl Broker {
     }
 
     /// Hands the response channel to the agent's Answer stream, once per request.
-    pub(super) fn claim_answer(&self, id: &str) -> Option<mpsc::Sender<Said>> {
-        self.lock().get_mut(id)?.said.take()
+    pub(super) fn claim_answer(&self, id: &str) -> Option<mpsc::Sender<Reply>> {
+        self.lock().get_mut(id)?.reply.take()
     }
 
     /// Hands the upload channel to the agent's Upload call, once per request.
@@ -272,7 +275,7 @@ pub struct Answer {
     broker: Arc<Broker>,
     session: Arc<Session>,
     id: String,
-    parts: mpsc::Receiver<Said>,
+    parts: mpsc::Receiver<Reply>,
     complete: bool,
 }
 
@@ -286,15 +289,15 @@ impl Answer {
         if self.complete {
             return None;
         }
-        let said = tokio::select! {
+        let message = tokio::select! {
             biased;
-            said = self.parts.recv() => said,
+            message = self.parts.recv() => message,
             // The session has closed, so the agent has abandoned the response in progress.
             () = self.session.closed().cancelled() => None,
         };
-        match said {
-            Some(Said::Part(part)) => Some(Ok(part)),
-            Some(Said::Failure(failure)) => {
+        match message {
+            Some(Reply::Part(part)) => Some(Ok(part)),
+            Some(Reply::Failure(failure)) => {
                 self.complete = true;
                 let (kind, node) = (failure.kind(), self.node().clone());
                 Some(Err(match failure.busy_seconds {
@@ -302,7 +305,7 @@ impl Answer {
                     None => AskError::Failed { node, kind, message: failure.message },
                 }))
             }
-            Some(Said::End) => {
+            Some(Reply::End) => {
                 self.complete = true;
                 None
             }

@@ -113,7 +113,7 @@ struct Search {
 impl Search {
     async fn serve(&self, replies: &Replies) {
         let architecture = architecture(&self.dispatcher.cluster.read(), &self.node).unwrap_or_default();
-        let place = self.dispatcher.turns.place(&self.request.reference, &architecture);
+        let place = self.dispatcher.search_locks.place(&self.request.reference, &architecture);
         let mut turn = if self.request.direct {
             let Some(turn) = self.direct(&place, replies).await else { return };
             turn
@@ -121,7 +121,7 @@ impl Search {
             place.turn.clone().lock_owned().await
         };
         // Held until the image has been relayed.
-        let transfer = self.dispatcher.turns.transfers.acquire().await;
+        let transfer = self.dispatcher.search_locks.transfers.acquire().await;
         if let Some((first, rest)) = self.found(&mut turn).await {
             // Other nodes can fetch it concurrently.
             drop(turn);

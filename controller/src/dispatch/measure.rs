@@ -13,16 +13,16 @@ use super::{
 /// Sends the list immediately, and again whenever it changes.
 pub(super) async fn tell(dispatcher: &Dispatcher, session: &Session) -> Result<(), Status> {
     let mut states = dispatcher.cluster.watch();
-    let (mut seen, mut told) = (None, None);
+    let (mut seen, mut reported) = (None, None);
     loop {
         let state = states.borrow_and_update().clone();
         let generation = state.nodes.get(&session.node).map(|node| node.generation);
         let is_same = |(services, of): &(imbl::OrdMap<_, _>, _)| services.ptr_eq(&state.services) && *of == generation;
         if !seen.as_ref().is_some_and(is_same) {
             let measure = measure(&state, &session.node);
-            if told.as_ref() != Some(&measure) {
+            if reported.as_ref() != Some(&measure) {
                 send(session, wire::controller_message::Message::Measure(measure.clone())).await?;
-                told = Some(measure);
+                reported = Some(measure);
             }
             seen = Some((state.services.clone(), generation));
         }

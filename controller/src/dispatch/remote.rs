@@ -248,14 +248,14 @@ pub(super) async fn tell(
     told_of: &watch::Sender<Version>,
 ) -> Result<(), Status> {
     let mut states = dispatcher.cluster.watch();
-    let mut everywhere = dispatcher.followers.everywhere();
-    let follower = dispatcher.followers.join(session.number(), &session.node);
-    let mut told = SentView::default();
+    let mut everywhere = dispatcher.route_acks.everywhere();
+    let follower = dispatcher.route_acks.join(session.number(), &session.node);
+    let mut reported = SentView::default();
     loop {
         let state = states.borrow_and_update().clone();
         let own = state.networks_on(&session.node).into_iter().cloned().collect();
         let reached = *everywhere.borrow_and_update();
-        let diff = told.next(&session.node, dispatcher.overviews.of(&state), own, reached);
+        let diff = reported.next(&session.node, dispatcher.overviews.of(&state), own, reached);
         drop(state);
         let (version, has_news) = (diff.version, !diff.is_empty());
         follower.saw(version, has_news);
@@ -271,7 +271,7 @@ pub(super) async fn tell(
                 changed.map_err(|_| Status::unavailable("the controller's store stopped: connect again"))?;
             }
             // The sender lives as long as the dispatcher.
-            Ok(()) = everywhere.changed(), if !told.leaving.is_empty() => {}
+            Ok(()) = everywhere.changed(), if !reported.leaving.is_empty() => {}
         }
     }
 }

@@ -49,7 +49,7 @@ const NO_NODES: Version = Version(u64::MAX);
 /// One session's registration, removed on drop.
 #[derive(Debug)]
 pub(super) struct RouteSubscriber<'a> {
-    followers: &'a RouteAcks,
+    route_acks: &'a RouteAcks,
     session: u64,
 }
 
@@ -58,7 +58,7 @@ impl RouteAcks {
         let nothing = Version(0);
         let progress = Progress { node: node.clone(), seen: nothing, sent: nothing, reached: nothing };
         self.change(|all| all.set(session, Some(progress)));
-        RouteSubscriber { followers: self, session }
+        RouteSubscriber { route_acks: self, session }
     }
 
     /// The nodes that have not yet applied the updates they were sent.
@@ -100,7 +100,7 @@ impl RouteAcks {
 impl RouteSubscriber<'_> {
     /// Records that this state version was examined, and whether an update was sent to the node for it.
     pub(super) fn saw(&self, version: Version, sends: bool) {
-        self.followers.change(|all| {
+        self.route_acks.change(|all| {
             let Some(mut progress) = all.progress.get(&self.session).cloned() else { return };
             let is_idle = progress.reached >= progress.sent;
             progress.seen = version;
@@ -116,7 +116,7 @@ impl RouteSubscriber<'_> {
 
 impl Drop for RouteSubscriber<'_> {
     fn drop(&mut self) {
-        self.followers.change(|all| all.set(self.session, None));
+        self.route_acks.change(|all| all.set(self.session, None));
     }
 }
 
@@ -145,29 +145,29 @@ mod tests {
 
     #[test]
     fn cluster_version_is_that_of_the_slowest_node() {
-        let followers = RouteAcks::default();
-        let everywhere = || *followers.everywhere().borrow();
+        let route_acks = RouteAcks::default();
+        let everywhere = || *route_acks.everywhere().borrow();
         assert_eq!(everywhere(), NO_NODES);
         let name = |name: &str| name.parse::<NodeId>().unwrap();
-        let (a, b) = (followers.join(1, &name("a")), followers.join(2, &name("b")));
+        let (a, b) = (route_acks.join(1, &name("a")), route_acks.join(2, &name("b")));
         assert_eq!(everywhere(), Version(0), "whoever has just come may lead anywhere");
         a.saw(Version(5), true);
         b.saw(Version(5), false);
-        assert_eq!((everywhere(), followers.behind()), (Version(0), vec![name("a")]));
+        assert_eq!((everywhere(), route_acks.behind()), (Version(0), vec![name("a")]));
         // Versions that do not affect a node count as reached once it has applied the earlier ones.
         a.saw(Version(6), false);
-        followers.confirm(1, Version(5));
+        route_acks.confirm(1, Version(5));
         assert_eq!(everywhere(), Version(5), "the other has not looked further");
         b.saw(Version(6), false);
         assert_eq!(everywhere(), Version(6));
         a.saw(Version(7), true);
         a.saw(Version(8), true);
         b.saw(Version(8), false);
-        followers.confirm(1, Version(7));
+        route_acks.confirm(1, Version(7));
         assert_eq!(everywhere(), Version(7));
         drop(a);
         assert_eq!(everywhere(), Version(8), "who is gone is not waited for");
-        followers.confirm(1, Version(9));
+        route_acks.confirm(1, Version(9));
         drop(b);
         assert_eq!(everywhere(), NO_NODES);
     }

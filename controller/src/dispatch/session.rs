@@ -143,14 +143,14 @@ impl SessionTask {
         let (batches, proposals) = mpsc::channel(BATCH_QUEUE);
         let (beats, beats_here) = watch::channel(0);
         // The state version of the last routing update. Agents that get no routing updates need not wait for one.
-        let (told, told_here) = watch::channel(if overlays { Version(0) } else { Version(u64::MAX) });
+        let (reported, told_here) = watch::channel(if overlays { Version(0) } else { Version(u64::MAX) });
         tokio::select! {
             end = receive(dispatcher, session, &mut self.inbound, batches, beats) => end,
             end = confirm(dispatcher, session, beats_here) => end,
             end = report(dispatcher, session, proposals) => end,
             end = assign(dispatcher, session, protocol, told_here) => end,
             // An older agent would close the session on an unknown message.
-            end = remote::tell(dispatcher, session, &told), if overlays => end,
+            end = remote::tell(dispatcher, session, &reported), if overlays => end,
             end = measure::tell(dispatcher, session), if measures => end,
             () = session.closed().cancelled() => {
                 Err(Status::aborted("a newer session of this node replaced this one: two agents may have its name"))
@@ -165,8 +165,8 @@ pub(super) fn check_origin(origin: Option<&Origin>, node: &NodeId) -> Result<(),
     match caller.strip_prefix("agent/") {
         Some(certified) if certified != node.as_str() => {
             tracing::warn!(caller, %node, "refused an agent that claimed to be another node");
-            let told = format!("the certificate is node {certified}'s and cannot act for node {node}");
-            Err(Status::permission_denied(told))
+            let reported = format!("the certificate is node {certified}'s and cannot act for node {node}");
+            Err(Status::permission_denied(reported))
         }
         _ => Ok(()),
     }
@@ -212,10 +212,10 @@ async fn receive(
                 settle(dispatcher, node, Version(settled.generation)).await?;
             }
             Some(wire::agent_message::Message::Applied(applied)) => {
-                dispatcher.followers.confirm(session.number(), Version(applied.version));
+                dispatcher.route_acks.confirm(session.number(), Version(applied.version));
             }
             Some(wire::agent_message::Message::Alive(_)) => session.alive.notify_waiters(),
-            Some(wire::agent_message::Message::Figures(figures)) => dispatcher.figures.heard(node, figures),
+            Some(wire::agent_message::Message::Figures(figures)) => dispatcher.usage.record(node, figures),
             Some(wire::agent_message::Message::Statuses(batch)) => {
                 let reports: Result<Vec<TaskReport>, ConvertError> =
                     batch.reports.into_iter().map(TaskReport::try_from).collect();
@@ -285,7 +285,7 @@ async fn assign(
 ) -> Result<(), Status> {
     let mut states = dispatcher.cluster.watch();
     let mut sent: Option<AssignmentSet> = None;
-    let (mut told, mut seen) = (None, None);
+    let (mut reported, mut seen) = (None, None);
     loop {
         let state = states.borrow_and_update().clone();
         let Some(node) = state.nodes.get(&session.node) else {
@@ -301,7 +301,7 @@ async fn assign(
             let next = for_protocol(protocol, state.assignment_set(&session.node));
             if sent.as_ref().is_some_and(|sent| stops_more(sent, &next)) {
                 // The node must route its ports and DNS names to the replacements before it stops its own tasks.
-                let has_heard = others_told.wait_for(|told| *told >= state.version);
+                let has_heard = others_told.wait_for(|reported| *reported >= state.version);
                 let _one_way_or_the_other = tokio::time::timeout(ROUTE_UPDATE_TIMEOUT, has_heard).await;
             }
             let message = match &sent {
@@ -311,11 +311,11 @@ async fn assign(
             send(session, message).await?;
             sent = Some(next);
         }
-        if told.as_ref().is_none_or(|told| !is_same_cluster(told, &state)) {
+        if reported.as_ref().is_none_or(|reported| !is_same_cluster(reported, &state)) {
             if state.security.cluster.is_some() {
                 send(session, wire::controller_message::Message::Controllers(controllers(&state))).await?;
             }
-            told = Some((state.controllers.clone(), state.security.clone()));
+            reported = Some((state.controllers.clone(), state.security.clone()));
         }
         drop(state);
         states.changed().await.map_err(|_| Status::unavailable("the controller's store stopped: connect again"))?;

@@ -35,7 +35,7 @@ const STABLE_SAMPLES: u32 = 5;
 #[derive(Debug)]
 pub struct Autoscaler {
     cluster: Cluster,
-    figures: Arc<UsageStore>,
+    usage: Arc<UsageStore>,
 }
 
 /// The current leader's observations of a service.
@@ -45,12 +45,12 @@ struct Watched {
     autoscale: Autoscale,
     looks: Samples,
     /// Why the load cannot be measured, and for how many consecutive samples that has been the result.
-    trouble: (Option<String>, u32),
+    problem: (Option<String>, u32),
 }
 
 impl Autoscaler {
-    pub fn new(cluster: Cluster, figures: Arc<UsageStore>) -> Self {
-        Self { cluster, figures }
+    pub fn new(cluster: Cluster, usage: Arc<UsageStore>) -> Self {
+        Self { cluster, usage }
     }
 
     /// Runs whenever this controller is the leader, until the store stops.
@@ -104,7 +104,7 @@ impl Autoscaler {
         for task in state.tasks_of(&service.id).filter(counts) {
             let Some(node) = &task.node else { continue };
             let figure = match state.node_knows(node, Feature::Autoscale) {
-                true => self.figures.of_task(node, &task.id, now),
+                true => self.usage.of_task(node, &task.id, now),
                 false => {
                     UsageSample::Missing("its node's agent is too old to report this metric: upgrade it".to_owned())
                 }
@@ -126,18 +126,18 @@ impl Autoscaler {
 
 impl Watched {
     fn new(autoscale: Autoscale) -> Self {
-        Self { autoscale, looks: Samples::default(), trouble: (None, 0) }
+        Self { autoscale, looks: Samples::default(), problem: (None, 0) }
     }
 
     fn look(&mut self, service: &Service, load: Load, problem: Option<String>, now: Duration) -> Vec<Command> {
         let mut commands = Vec::new();
         let id = || service.id.clone();
-        if self.trouble.0 != problem {
-            self.trouble = (problem, 0);
+        if self.problem.0 != problem {
+            self.problem = (problem, 0);
         }
-        self.trouble.1 = self.trouble.1.saturating_add(1);
-        if self.trouble.1 >= STABLE_SAMPLES && self.trouble.0 != service.unmeasured {
-            commands.push(Command::SetUnmeasured { service: id(), why: self.trouble.0.clone() });
+        self.problem.1 = self.problem.1.saturating_add(1);
+        if self.problem.1 >= STABLE_SAMPLES && self.problem.0 != service.unmeasured {
+            commands.push(Command::SetUnmeasured { service: id(), why: self.problem.0.clone() });
         }
         let Some(from) = service.replicas() else { return commands };
         if let Some(Decision { to, why }) = self.looks.decide(&self.autoscale, from, load, now) {

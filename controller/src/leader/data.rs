@@ -122,14 +122,14 @@ impl Data {
         };
         let (able, older): (Vec<_>, Vec<_>) =
             changed.partition(|(node, _)| state.node_knows(node, Feature::VolumeIdentity));
-        let told: Vec<_> = join_all(able.into_iter().map(tell)).await.into_iter().flatten().collect();
+        let reported: Vec<_> = join_all(able.into_iter().map(tell)).await.into_iter().flatten().collect();
         // An older agent writes no identity markers. After its upgrade, a new volume with that name would look like the
         // abandoned one.
-        let renamed = told.iter().chain(&older).flat_map(|(node, volumes)| {
+        let renamed = reported.iter().chain(&older).flat_map(|(node, volumes)| {
             volumes.iter().filter_map(|(name, it)| Some((node.clone(), name.clone(), it.abandoned_before?)))
         });
         let renamed = renamed.collect();
-        sent.extend(told);
+        sent.extend(reported);
         renamed
     }
 

@@ -47,7 +47,7 @@ struct Term {
     /// Recent commit indexes with their times, oldest first, covering [`CATCH_UP_WINDOW`].
     commits: VecDeque<(Instant, u64)>,
     /// Why the last change failed, so that it is logged only once.
-    trouble: Option<String>,
+    problem: Option<String>,
 }
 
 impl Membership {
@@ -61,17 +61,17 @@ impl Membership {
     }
 
     async fn keep(&self) -> Result<(), Stopped> {
-        let mut term = Term { members: BTreeMap::new(), commits: VecDeque::new(), trouble: None };
+        let mut term = Term { members: BTreeMap::new(), commits: VecDeque::new(), problem: None };
         let mut states = self.cluster.watch();
         loop {
             let pause = match self.step(&mut term).await {
                 Ok(true) => continue,
                 Ok(false) => POLL_INTERVAL,
                 Err(words) => {
-                    if term.trouble.as_ref() != Some(&words) {
+                    if term.problem.as_ref() != Some(&words) {
                         tracing::warn!(error = words, tried_every = ?RETRY, "the controllers could not be changed");
                     }
-                    term.trouble = Some(words);
+                    term.problem = Some(words);
                     RETRY
                 }
             };
@@ -110,7 +110,7 @@ impl Membership {
             Move::HandOver(to) => self.cluster.transfer_leadership(*to).await.map_err(|error| chain(&error)),
         };
         made.map_err(|words| format!("{step}: {words}"))?;
-        term.trouble = None;
+        term.problem = None;
         if step.needs_attention() {
             tracing::warn!(%step, "changed the controllers");
         } else {

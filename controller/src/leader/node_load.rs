@@ -20,12 +20,12 @@ const MARGIN: u64 = 5;
 #[derive(Debug)]
 pub struct NodeLoad {
     cluster: Cluster,
-    figures: Arc<UsageStore>,
+    usage: Arc<UsageStore>,
 }
 
 impl NodeLoad {
-    pub fn new(cluster: Cluster, figures: Arc<UsageStore>) -> Self {
-        Self { cluster, figures }
+    pub fn new(cluster: Cluster, usage: Arc<UsageStore>) -> Self {
+        Self { cluster, usage }
     }
 
     /// Runs whenever this controller is the leader, until the store stops.
@@ -63,7 +63,7 @@ impl NodeLoad {
 
     /// The node's CPU or memory utilisation in percent, whichever is higher.
     fn used(&self, node: &Node, now: Instant) -> Option<u64> {
-        let (cpu, memory) = self.figures.of_host(&node.id, now)?;
+        let (cpu, memory) = self.usage.of_host(&node.id, now)?;
         let capacity = &node.description.capacity;
         let percent = |part: u64, whole: u64| u64::try_from(u128::from(part) * 100 / u128::from(whole.max(1))).ok();
         percent(cpu.rate / MILLI, capacity.nano_cpus).max(percent(memory.last, capacity.memory))

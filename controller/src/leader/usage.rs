@@ -30,7 +30,7 @@ pub struct UsageStore(Mutex<BTreeMap<NodeId, NodeSamples>>);
 /// The samples from one node.
 #[derive(Debug)]
 struct NodeSamples {
-    heard: Instant,
+    record: Instant,
     cpu: Series,
     memory: Series,
     tasks: BTreeMap<TaskId, Result<Series, String>>,
@@ -60,21 +60,21 @@ pub(super) struct Use {
 }
 
 impl UsageStore {
-    pub fn heard(&self, node: &NodeId, figures: wire::Figures) {
-        self.heard_at(node, figures, Instant::now());
+    pub fn record(&self, node: &NodeId, figures: wire::Figures) {
+        self.record_at(node, figures, Instant::now());
     }
 
-    fn heard_at(&self, node: &NodeId, figures: wire::Figures, now: Instant) {
+    fn record_at(&self, node: &NodeId, figures: wire::Figures, now: Instant) {
         let mut all = self.lock();
-        all.retain(|_, told| told.heard + HOST_WINDOW > now);
+        all.retain(|_, reported| reported.record + HOST_WINDOW > now);
         let at = Duration::from_micros(figures.at);
         let known = all.entry(node.clone()).or_insert_with(|| NodeSamples {
-            heard: now,
+            record: now,
             cpu: Series::default(),
             memory: Series::default(),
             tasks: BTreeMap::new(),
         });
-        known.heard = now;
+        known.record = now;
         for (course, figure) in [(&mut known.cpu, figures.cpu), (&mut known.memory, figures.memory)] {
             match figure {
                 Some(figure) => course.note(at, figure, HOST_WINDOW),
@@ -82,9 +82,9 @@ impl UsageStore {
             }
         }
         let mut before = std::mem::take(&mut known.tasks);
-        let next = figures.tasks.into_iter().filter_map(|told| {
-            let task = TaskId::new(told.task).ok()?;
-            let course = match told.figure? {
+        let next = figures.tasks.into_iter().filter_map(|reported| {
+            let task = TaskId::new(reported.task).ok()?;
+            let course = match reported.figure? {
                 task_figure::Figure::Missing(why) => Err(why),
                 task_figure::Figure::Value(value) => {
                     let mut course = before.remove(&task).and_then(Result::ok).unwrap_or_default();
@@ -99,7 +99,11 @@ impl UsageStore {
 
     pub(super) fn of_task(&self, node: &NodeId, task: &TaskId, now: Instant) -> UsageSample {
         let all = self.lock();
-        match all.get(node).filter(|told| told.heard + STALE > now).and_then(|told| told.tasks.get(task)) {
+        match all
+            .get(node)
+            .filter(|reported| reported.record + STALE > now)
+            .and_then(|reported| reported.tasks.get(task))
+        {
             Some(Ok(course)) => course.over(TASK_WINDOW).map_or(UsageSample::Unknown, UsageSample::Known),
             Some(Err(why)) => UsageSample::Missing(why.clone()),
             None => UsageSample::Unknown,
@@ -109,8 +113,8 @@ impl UsageStore {
     /// A host's CPU usage, in nanoseconds, and its memory usage.
     pub(super) fn of_host(&self, node: &NodeId, now: Instant) -> Option<(Use, Use)> {
         let all = self.lock();
-        let told = all.get(node).filter(|told| told.heard + STALE > now)?;
-        Some((told.cpu.over(HOST_WINDOW)?, told.memory.over(HOST_WINDOW)?))
+        let reported = all.get(node).filter(|reported| reported.record + STALE > now)?;
+        Some((reported.cpu.over(HOST_WINDOW)?, reported.memory.over(HOST_WINDOW)?))
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, NodeSamples>> {
@@ -146,7 +150,7 @@ impl Series {
 mod tests {
     use super::*;
 
-    fn told(seconds: u64, value: u64) -> wire::Figures {
+    fn reported(seconds: u64, value: u64) -> wire::Figures {
         let figure = Some(task_figure::Figure::Value(value));
         let tasks = vec![wire::TaskFigure { task: "t".to_owned(), figure }];
         wire::Figures { at: seconds * 1_000_000, cpu: Some(seconds * 500_000_000), memory: Some(7), tasks }
@@ -158,7 +162,7 @@ mod tests {
         let (node, task) = ("vm1".parse().expect("a name"), "t".parse().expect("an id"));
         let look = |seconds| figures.of_task(&node, &task, begun + Duration::from_secs(seconds));
         for (second, value) in [(0, 0), (1, 10), (2, 20), (3, 120), (4, 220)] {
-            figures.heard_at(&node, told(100 + second, value), begun + Duration::from_secs(second));
+            figures.record_at(&node, reported(100 + second, value), begun + Duration::from_secs(second));
             let rate = match second {
                 0 | 1 => UsageSample::Unknown,
                 2 => UsageSample::Known(Use { rate: 10_000, last: 20 }),
@@ -170,20 +174,20 @@ mod tests {
         assert_eq!(look(7), UsageSample::Unknown, "the node is silent");
         assert_eq!(figures.of_host(&node, begun + Duration::from_secs(4)), None, "not for long enough");
         // The host has rebooted.
-        figures.heard_at(&node, told(3, 5), begun + Duration::from_secs(8));
+        figures.record_at(&node, reported(3, 5), begun + Duration::from_secs(8));
         assert_eq!(look(8), UsageSample::Unknown);
         for second in 4..40 {
-            figures.heard_at(&node, told(second, 5), begun + Duration::from_secs(5 + second));
+            figures.record_at(&node, reported(second, 5), begun + Duration::from_secs(5 + second));
         }
         let (cpu, memory) = figures.of_host(&node, begun + Duration::from_secs(44)).expect("for long enough");
         assert_eq!((cpu.rate, memory.last), (500_000_000 * MILLI, 7));
-        figures.heard_at(&node, wire::Figures { cpu: None, ..told(41, 5) }, begun + Duration::from_secs(45));
+        figures.record_at(&node, wire::Figures { cpu: None, ..reported(41, 5) }, begun + Duration::from_secs(45));
         assert_eq!(figures.of_host(&node, begun + Duration::from_secs(45)), None, "it cannot say");
 
         let figure = Some(task_figure::Figure::Missing("no PSI".to_owned()));
         let missing = wire::TaskFigure { task: "t".to_owned(), figure };
         let missing = wire::Figures { at: 50_000_000, tasks: vec![missing], ..wire::Figures::default() };
-        figures.heard_at(&node, missing, begun + Duration::from_secs(45));
+        figures.record_at(&node, missing, begun + Duration::from_secs(45));
         assert_eq!(look(45), UsageSample::Missing("no PSI".to_owned()));
     }
 }

@@ -97,18 +97,18 @@ impl AddressBook {
         if std::mem::replace(seen, pages.edition) == pages.edition {
             return Vec::new();
         }
-        let said = pages.entries.iter().map(|(peer, entry)| (*peer, entry.announced.address.clone()));
-        said.filter(|(_, address)| !address.is_empty()).collect()
+        let message = pages.entries.iter().map(|(peer, entry)| (*peer, entry.announced.address.clone()));
+        message.filter(|(_, address)| !address.is_empty()).collect()
     }
 
     /// The peer's candidate addresses: the announced one, then those that others report, then the one in the cluster
     /// state.
     pub(super) fn addresses(&self, peer: PeerId, known: Option<&str>) -> Vec<String> {
         let pages = self.pages();
-        let said = pages.entries.get(&peer).map(|entry| entry.announced.address.as_str());
-        let told = pages.hearsay.values().flatten().filter(|(other, _)| *other == peer);
+        let message = pages.entries.get(&peer).map(|entry| entry.announced.address.as_str());
+        let reported = pages.hearsay.values().flatten().filter(|(other, _)| *other == peer);
         let mut addresses: Vec<String> = Vec::new();
-        for address in said.into_iter().chain(told.map(|(_, address)| address.as_str())).chain(known) {
+        for address in message.into_iter().chain(reported.map(|(_, address)| address.as_str())).chain(known) {
             if !address.is_empty() && !addresses.iter().any(|other| other == address) {
                 addresses.push(address.to_owned());
             }

@@ -71,7 +71,7 @@ impl Link {
         let stopping = shared.stopping.clone();
         let runtime = shared.runtime.clone();
         let task =
-            Task { shared, peer, flow: flow.clone(), messages, carried: None, told: BTreeSet::new(), attempt: 0 };
+            Task { shared, peer, flow: flow.clone(), messages, carried: None, reported: BTreeSet::new(), attempt: 0 };
         runtime.spawn(stopping.run_until_cancelled_owned(task.run()));
         Self { queue, flow }
     }
@@ -99,7 +99,7 @@ struct Task {
     /// Taken from the queue for the next frame.
     carried: Option<Bytes>,
     /// The connection errors already logged, so that each is logged once.
-    told: BTreeSet<String>,
+    reported: BTreeSet<String>,
     attempt: usize,
 }
 
@@ -114,7 +114,7 @@ impl Task {
             self.forget_queued();
             self.report_unreachable();
             if begun.elapsed() > HEALTHY_AFTER {
-                self.told.clear();
+                self.reported.clear();
             }
             self.log_once(ended.message());
             self.shared.learn(&ended);
@@ -168,14 +168,14 @@ impl Task {
         let call = client.messages(ReceiverStream::new(body));
         tokio::pin!(call);
         self.flow.open.store(true, Ordering::Release);
-        let mut told = 0;
+        let mut reported = 0;
         loop {
             let mut frame = tokio::select! {
                 biased;
                 ended = &mut call => return over(ended),
                 frame = next_frame(&mut self.messages, &mut self.carried, &self.flow) => frame,
             };
-            frame.whereabouts = self.news(&mut told);
+            frame.whereabouts = self.news(&mut reported);
             tokio::select! {
                 biased;
                 ended = &mut call => return over(ended),
@@ -201,8 +201,8 @@ impl Task {
     }
 
     /// The other controllers' addresses that the peer has not been sent yet.
-    fn news(&self, told: &mut u64) -> Vec<wire::Whereabouts> {
-        let news = self.shared.book.news(told).into_iter().filter(|(controller, _)| *controller != self.peer);
+    fn news(&self, reported: &mut u64) -> Vec<wire::Whereabouts> {
+        let news = self.shared.book.news(reported).into_iter().filter(|(controller, _)| *controller != self.peer);
         news.map(|(controller, address)| wire::Whereabouts { controller: controller.0, address }).collect()
     }
 
@@ -222,7 +222,7 @@ impl Task {
 
     /// Logs a connection error, once per distinct message.
     fn log_once(&mut self, why: &str) {
-        if self.told.len() < MAX_LOGGED_ERRORS && self.told.insert(why.to_owned()) {
+        if self.reported.len() < MAX_LOGGED_ERRORS && self.reported.insert(why.to_owned()) {
             tracing::warn!(peer = %self.peer, why, "a controller cannot be reached");
         }
     }

@@ -27,7 +27,7 @@ fn input(input: Input) -> live_request::Part {
     live_request::Part::Input(wire::LiveInput { input: Some(input) })
 }
 
-fn said(output: Output) -> Part {
+fn message(output: Output) -> Part {
     Part::Live(wire::LiveOutput { output: Some(output) })
 }
 
@@ -107,7 +107,10 @@ async fn messages_are_relayed_both_ways_until_the_exit() {
     );
 
     let exit = wire::LiveExit { code: 7, message: String::new() };
-    agent.answer(&request, vec![said(Output::Stdout("abc".into())), said(Output::Exit(exit))]).await.expect("taken");
+    agent
+        .answer(&request, vec![message(Output::Stdout("abc".into())), message(Output::Exit(exit))])
+        .await
+        .expect("taken");
     let Ok(Some(live_response::Part::Output(output))) = call.next().await else { panic!("no output") };
     assert_eq!(output.output, Some(Output::Stdout("abc".into())));
     let Ok(Some(live_response::Part::Output(output))) = call.next().await else { panic!("no end") };
@@ -174,10 +177,10 @@ async fn acknowledged_input_frees_the_window() {
     for _ in 0..8 {
         call.say(input(Input::Data(vec![0; INPUT_WINDOW as usize].into()))).await;
         within("input", upload.message()).await.expect("input").expect("input");
-        let taken = said(Output::Taken(wire::LiveTaken { bytes: INPUT_WINDOW, closed: false }));
+        let taken = message(Output::Taken(wire::LiveTaken { bytes: INPUT_WINDOW, closed: false }));
         parts.send(wire::AnswerPart { part: Some(taken) }).await.expect("the answer is open");
-        let told = call.next().await.expect("a reply").expect("a reply");
-        assert!(matches!(told, live_response::Part::Output(_)), "{told:?}");
+        let reported = call.next().await.expect("a reply").expect("a reply");
+        assert!(matches!(reported, live_response::Part::Output(_)), "{reported:?}");
     }
     controller.stop().await;
 }

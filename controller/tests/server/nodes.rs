@@ -48,8 +48,8 @@ async fn a_node_is_drained_labelled_and_removed() {
 
     set(&controller, "vm1", Availability::Drain).await.expect("draining");
     let why = "no node can take it: vm1 is being drained";
-    let told = |seen: &wire::WatchResponse| reasons(seen) == [why, why];
-    agent.work_until(controller.watch("why the tasks stay", told)).await;
+    let reported = |seen: &wire::WatchResponse| reasons(seen) == [why, why];
+    agent.work_until(controller.watch("why the tasks stay", reported)).await;
     set(&controller, "vm1", Availability::Pause).await.expect("paused");
     let quiet = |seen: &wire::WatchResponse| reasons(seen).is_empty();
     agent.work_until(controller.watch("nothing to be said any more", quiet)).await;

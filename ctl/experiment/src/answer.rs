@@ -187,13 +187,13 @@ fn held(limit: &str, grid: &Grid, steps: &[CellStep]) -> String {
 /// Describes the p99 latency at the highest rate, which is the most informative one.
 fn slowest(experiment: &Experiment, grid: &Grid, steps: &[CellStep]) -> String {
     let highest = steps.iter().map(|(_, _, step)| step.rate).fold(0.0, f64::max);
-    let told = percentiles(experiment).iter().position(|percentile| *percentile == 99.0);
+    let reported = percentiles(experiment).iter().position(|percentile| *percentile == 99.0);
     let mut times: Vec<(f64, String)> = grid
         .places()
         .filter_map(|(series, place)| {
             let same = steps.iter().filter(|(_, of, step)| std::ptr::eq(*of, place) && step.rate == highest);
             let times: Vec<f64> =
-                same.filter_map(|(_, _, step)| step.requests.latency[told?]).map(|at| at as f64).collect();
+                same.filter_map(|(_, _, step)| step.requests.latency[reported?]).map(|at| at as f64).collect();
             Some((median(&times)?.value, grid.with(series, place)))
         })
         .collect();

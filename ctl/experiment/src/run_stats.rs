@@ -139,12 +139,12 @@ impl Requests {
 /// steady.
 pub(crate) fn unsteady(run: &RunStats, percentiles: &[f64]) -> Option<String> {
     let typical = percentiles.iter().position(|percentile| *percentile == 50.0)?;
-    let told = |step: &&StepStats| match run.kind {
+    let reported = |step: &&StepStats| match run.kind {
         Kind::Capacity => Some(step.rate) == run.capacity,
         Kind::Rates => true,
         Kind::Faults | Kind::Own => false,
     };
-    run.steps.iter().filter(told).find_map(|step| {
+    run.steps.iter().filter(reported).find_map(|step| {
         let seconds: Vec<f64> =
             step.seconds.iter().filter_map(|second| second.latency[typical]).map(|micros| micros as f64).collect();
         let (before, after) = halves(&seconds)?;

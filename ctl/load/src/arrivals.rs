@@ -9,7 +9,7 @@ use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 /// users sent the requests. Inter-arrival times are exponential, and the same seed gives the same times.
 #[derive(Clone, Debug)]
 pub(super) struct Arrivals {
-    dice: ChaCha8Rng,
+    rng: ChaCha8Rng,
     span: Duration,
     /// Fraction of the time span that remains, from 1 to 0.
     rest: f64,
@@ -18,7 +18,7 @@ pub(super) struct Arrivals {
 
 impl Arrivals {
     pub(super) fn new(count: u64, span: Duration, seed: u64) -> Self {
-        Self { dice: ChaCha8Rng::seed_from_u64(seed), span, rest: 1.0, left: count }
+        Self { rng: ChaCha8Rng::seed_from_u64(seed), span, rest: 1.0, left: count }
     }
 }
 
@@ -31,7 +31,7 @@ impl Iterator for Arrivals {
         if self.left == 0 {
             return None;
         }
-        self.rest *= self.dice.random::<f64>().powf(1.0 / self.left as f64);
+        self.rest *= self.rng.random::<f64>().powf(1.0 / self.left as f64);
         self.left -= 1;
         Some(self.span.mul_f64(1.0 - self.rest))
     }

@@ -31,18 +31,18 @@ type Take<'a> = &'a mut dyn FnMut(&Path, &Path, &Metadata) -> io::Result<()>;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Context {
-    folder: PathBuf,
+    directory: PathBuf,
     ignore: Ignore,
 }
 
 impl Context {
     /// `<Dockerfile>.dockerignore` next to the Dockerfile takes precedence over the context's `.dockerignore`.
-    pub(crate) fn open(folder: &Path, dockerfile: Option<&Path>) -> Result<Self, Error> {
-        let cannot = |error| Error::io(format!("cannot build from {}", folder.display()), error);
-        if !fs::metadata(folder).map_err(cannot)?.is_dir() {
+    pub(crate) fn open(directory: &Path, dockerfile: Option<&Path>) -> Result<Self, Error> {
+        let cannot = |error| Error::io(format!("cannot build from {}", directory.display()), error);
+        if !fs::metadata(directory).map_err(cannot)?.is_dir() {
             return Err(Error::Usage(format!(
                 "{} is not a directory: specify the build context directory",
-                folder.display()
+                directory.display()
             )));
         }
         let beside = dockerfile.map(|file| {
@@ -50,7 +50,7 @@ impl Context {
             name.push(".dockerignore");
             PathBuf::from(name)
         });
-        for file in beside.into_iter().chain([folder.join(".dockerignore")]) {
+        for file in beside.into_iter().chain([directory.join(".dockerignore")]) {
             let text = match input::read_file(&file, MAX_IGNORE_BYTES) {
                 Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
@@ -58,14 +58,14 @@ impl Context {
             };
             let ignore =
                 Ignore::parse(&text).map_err(|problem| Error::Refused(format!("{}: {problem}", file.display())))?;
-            return Ok(Self { folder: folder.to_owned(), ignore });
+            return Ok(Self { directory: directory.to_owned(), ignore });
         }
-        Ok(Self { folder: folder.to_owned(), ignore: Ignore::default() })
+        Ok(Self { directory: directory.to_owned(), ignore: Ignore::default() })
     }
 
     /// A context that excludes no files.
-    pub(crate) fn whole(folder: &Path) -> Self {
-        Self { folder: folder.to_owned(), ignore: Ignore::default() }
+    pub(crate) fn whole(directory: &Path) -> Self {
+        Self { directory: directory.to_owned(), ignore: Ignore::default() }
     }
 
     /// Reads and hashes every file. Blocks.
@@ -85,7 +85,7 @@ impl Context {
             });
             Ok(())
         })?;
-        Ok(Listing { folder: self.folder.clone(), files })
+        Ok(Listing { directory: self.directory.clone(), files })
     }
 
     /// Writes the whole context as a tar archive. Blocks.
@@ -114,7 +114,7 @@ impl Context {
         waiting: &mut Vec<(PathBuf, Metadata)>,
         take: Take<'_>,
     ) -> Result<(), Error> {
-        let dir = self.folder.join(at);
+        let dir = self.directory.join(at);
         let cannot = |path: &Path, error| Error::io(format!("cannot read {} for the build", path.display()), error);
         if depth > MAX_DEPTH {
             return Err(Error::Refused(format!("{} is nested too deeply", dir.display())));
@@ -132,7 +132,7 @@ impl Context {
             let metadata = fs::symlink_metadata(&file).map_err(|error| cannot(&file, error))?;
             if !is_out && (metadata.is_dir() || metadata.is_file() || metadata.is_symlink()) {
                 for (above, metadata) in waiting.drain(..) {
-                    let dir = self.folder.join(&above);
+                    let dir = self.directory.join(&above);
                     take(&above, &dir, &metadata).map_err(|error| cannot(&dir, error))?;
                 }
                 take(&path, &file, &metadata).map_err(|error| cannot(&file, error))?;
@@ -150,7 +150,7 @@ impl Context {
 /// The entries of a build context, with the digest of each file.
 #[derive(Debug)]
 pub(crate) struct Listing {
-    folder: PathBuf,
+    directory: PathBuf,
     files: Vec<wire::ContextFile>,
 }
 
@@ -177,7 +177,7 @@ impl Listing {
             let number = usize::try_from(*number).unwrap_or(usize::MAX);
             let unknown = || Error::Refused("the node requested a file that is not in the build context".to_owned());
             let wire::ContextFile { path, size, .. } = self.files.get(number).ok_or_else(unknown)?;
-            let path = self.folder.join(OsStr::from_bytes(path));
+            let path = self.directory.join(OsStr::from_bytes(path));
             let cannot = |error| Error::io(format!("cannot read {} for the build", path.display()), error);
             let file = File::open(&path).map_err(cannot)?;
             if sent(io::copy(&mut file.take(*size), &mut out).map(|copied| copied == *size).and_then(whole)).is_err() {
@@ -240,18 +240,18 @@ mod tests {
 
     #[test]
     fn what_is_ignored_is_not_sent() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| {
-            let path = folder.path().join(name);
+            let path = directory.path().join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         };
         for name in ["a.txt", "node_modules/x/y.js", "docs/a.md", "docs/README.md", "deploy/Dockerfile"] {
             write(name, name);
         }
-        std::os::unix::fs::symlink("/etc/passwd", folder.path().join("link")).unwrap();
+        std::os::unix::fs::symlink("/etc/passwd", directory.path().join("link")).unwrap();
         write(".dockerignore", "node_modules\ndocs/*\n!docs/README.md\n");
-        let whole = Context::open(folder.path(), None).unwrap();
+        let whole = Context::open(directory.path(), None).unwrap();
         let expected = [".dockerignore", "a.txt", "deploy/", "deploy/Dockerfile", "docs/", "docs/README.md", "link"];
         assert_eq!(names(&whole), expected);
         let digest = || whole.list().unwrap().digest();
@@ -270,14 +270,14 @@ mod tests {
         assert!(error.ends_with("a.txt changed while it was sent: build again"), "{error}");
 
         write("deploy/Dockerfile.dockerignore", "*\n!a.txt");
-        let dockerfile = folder.path().join("deploy/Dockerfile");
-        assert_eq!(names(&Context::open(folder.path(), Some(&dockerfile)).unwrap()), ["a.txt"]);
+        let dockerfile = directory.path().join("deploy/Dockerfile");
+        assert_eq!(names(&Context::open(directory.path(), Some(&dockerfile)).unwrap()), ["a.txt"]);
     }
 
     #[test]
     fn exceptions_bring_back_their_directories_and_open_no_others() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = |name: &str| folder.path().join(name);
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name: &str| directory.path().join(name);
         // Reading this directory fails, even for root.
         fs::create_dir_all(path(&"deep/".repeat(MAX_DEPTH + 2))).unwrap();
         for name in ["keys/empty", "keys/own"] {
@@ -286,7 +286,7 @@ mod tests {
         fs::write(path("keys/own/a.pub"), "").unwrap();
         fs::set_permissions(path("keys"), std::os::unix::fs::PermissionsExt::from_mode(0o700)).unwrap();
         fs::write(path(".dockerignore"), "*\n!keys/*/*.pub").unwrap();
-        let context = Context::open(folder.path(), None).unwrap();
+        let context = Context::open(directory.path(), None).unwrap();
         assert_eq!(names(&context), ["keys/", "keys/own/", "keys/own/a.pub"]);
         assert_eq!(context.list().unwrap().files[0].mode & 0o777, 0o700);
     }

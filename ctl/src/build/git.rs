@@ -20,7 +20,7 @@ const PROTOCOLS: &str = "http:https:git:ssh";
 #[derive(Debug)]
 pub(super) struct Checkout {
     /// The requested directory within the checkout.
-    pub(super) folder: PathBuf,
+    pub(super) directory: PathBuf,
     _dir: TempDir,
 }
 
@@ -57,7 +57,7 @@ pub(super) fn commit(address: &GitAddress) -> Result<String, Error> {
 }
 
 pub(super) fn fetch(address: &GitAddress, commit: &str, keep_git_dir: bool) -> Result<Checkout, Error> {
-    let GitAddress { url, reference, folder } = address;
+    let GitAddress { url, reference, directory } = address;
     // The commit may come from a node, and git could parse arbitrary text as an option.
     if !(GitAddress { reference: commit.to_owned(), ..address.clone() }).is_commit() {
         return Err(Error::Refused(format!("{commit:?} is not a commit of {url}")));
@@ -87,10 +87,10 @@ pub(super) fn fetch(address: &GitAddress, commit: &str, keep_git_dir: bool) -> R
         std::fs::remove_dir_all(dir.path().join(".git")).map_err(cannot)?;
     }
     let root = dir.path().canonicalize().map_err(cannot)?;
-    match root.join(folder).canonicalize() {
+    match root.join(directory).canonicalize() {
         // A symlink could point outside the checkout.
-        Ok(found) if found.starts_with(&root) && found.is_dir() => Ok(Checkout { folder: found, _dir: dir }),
-        _ => Err(Error::Refused(format!("{url} has no directory {folder}"))),
+        Ok(found) if found.starts_with(&root) && found.is_dir() => Ok(Checkout { directory: found, _dir: dir }),
+        _ => Err(Error::Refused(format!("{url} has no directory {directory}"))),
     }
 }
 
@@ -110,11 +110,11 @@ fn git(dir: &Path, arguments: &[&str]) -> Result<String, Error> {
                        specify the directory";
         return Err(Error::Refused(missing.to_owned()));
     }
-    let said = String::from_utf8_lossy(&output.stderr);
+    let message = String::from_utf8_lossy(&output.stderr);
     match output.status.success() {
         true => String::from_utf8(output.stdout)
             .map_err(|error| Error::io("cannot read git's output", io::Error::other(error))),
-        false => Err(Error::Refused(format!("git {}: {}", arguments.join(" "), said.trim()))),
+        false => Err(Error::Refused(format!("git {}: {}", arguments.join(" "), message.trim()))),
     }
 }
 
@@ -125,10 +125,10 @@ mod tests {
     use super::*;
 
     /// Serves the repositories in a directory on loopback until the tests exit.
-    fn serve(folder: &Path) -> String {
+    fn serve(directory: &Path) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("git://{}/", listener.local_addr().unwrap());
-        let base = format!("--base-path={}", folder.display());
+        let base = format!("--base-path={}", directory.display());
         std::thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
                 let other: OwnedFd = stream.try_clone().unwrap().into();
@@ -143,15 +143,15 @@ mod tests {
     }
 
     /// Creates a repository with a tag, and a branch that has advanced past it.
-    fn repository(folder: &Path) {
-        fs::create_dir_all(folder.join("app")).unwrap();
+    fn repository(directory: &Path) {
+        fs::create_dir_all(directory.join("app")).unwrap();
         let git = |arguments: &[&str]| {
             let own = ["-c", "user.name=ann", "-c", "user.email=ann@example.com"];
-            git(folder, &[&own[..], arguments].concat()).unwrap()
+            git(directory, &[&own[..], arguments].concat()).unwrap()
         };
         git(&["init", "--quiet"]);
         for (text, tag) in [("one", "v1"), ("two", "v2")] {
-            fs::write(folder.join("app/text"), text).unwrap();
+            fs::write(directory.join("app/text"), text).unwrap();
             git(&["add", "."]);
             git(&["commit", "--quiet", "--message", text]);
             git(&["tag", "--annotate", "--message", tag, tag]);
@@ -160,14 +160,14 @@ mod tests {
 
     #[test]
     fn what_an_address_leads_to_is_fetched() {
-        let folder = tempfile::tempdir().unwrap();
-        repository(folder.path());
-        let url = serve(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        repository(directory.path());
+        let url = serve(directory.path());
         let of = |rest: &str| address(&format!("{url}{rest}")).unwrap();
         let text = |address: &GitAddress, keep: bool| {
             let checkout = fetch(address, &commit(address).unwrap(), keep).unwrap();
-            let path = if checkout.folder.ends_with("app") { "text" } else { "app/text" };
-            (fs::read_to_string(checkout.folder.join(path)).unwrap(), checkout.folder.join(".git").exists())
+            let path = if checkout.directory.ends_with("app") { "text" } else { "app/text" };
+            (fs::read_to_string(checkout.directory.join(path)).unwrap(), checkout.directory.join(".git").exists())
         };
         assert_eq!(text(&of(""), false), ("two".to_owned(), false));
         assert_eq!(text(&of("#main"), true), ("two".to_owned(), true));

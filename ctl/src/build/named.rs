@@ -30,7 +30,7 @@ pub(super) async fn open(contexts: &BTreeMap<String, Named>) -> Result<Opened, E
                 continue;
             }
             Named::Service(service) => return Err(Error::Refused(format!("service {service} is not built yet"))),
-            Named::Folder(directory) => Context::open(directory, None)?,
+            Named::Directory(directory) => Context::open(directory, None)?,
             Named::Git(address) => {
                 let address = address.clone();
                 let fetched = blocking(move || {
@@ -38,7 +38,7 @@ pub(super) async fn open(contexts: &BTreeMap<String, Named>) -> Result<Opened, E
                     git::fetch(&address, &git::commit(&address)?, false)
                 });
                 let checkout = fetched.await?;
-                let files = Context::whole(&checkout.folder);
+                let files = Context::whole(&checkout.directory);
                 opened._checkouts.push(checkout);
                 files
             }

@@ -36,7 +36,7 @@ impl Scope {
                     named = roster_dockerfile::Named::Image(image.clone());
                 }
                 Named::Git(address) => scope.repositories.extend(git::address(address).map(|address| address.url)),
-                Named::Folder(_) | Named::Service(_) => {}
+                Named::Directory(_) | Named::Service(_) => {}
             }
             options.contexts.insert(name.clone(), named);
         }

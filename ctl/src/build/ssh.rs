@@ -104,12 +104,12 @@ impl Agents {
             .stdout(Stdio::piped())
             .spawn();
         let mut own = PrivateAgent { child: child.map_err(cannot)?, _dir: dir };
-        let mut said = String::new();
+        let mut output = String::new();
         if let Some(out) = own.child.stdout.take() {
-            BufReader::new(out).read_line(&mut said).map_err(cannot)?;
+            BufReader::new(out).read_line(&mut output).map_err(cannot)?;
         }
         self.own.push(own);
-        match said.trim() {
+        match output.trim() {
             "ready" => Ok(socket),
             _ => Err(Error::Refused("ssh-add rejected the key; see its error above".to_owned())),
         }

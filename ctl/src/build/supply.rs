@@ -114,11 +114,11 @@ impl Supply {
             let id = question.id;
             let answer = match question.question {
                 Some(Question::Ssh(wire::SshMessage { agent, message })) => {
-                    let said = match agents.socket(&agent) {
+                    let output = match agents.socket(&agent) {
                         Some(socket) => ssh::ask(&socket, &message).await.map_err(|error| error.to_string()),
                         None => Err(format!("there is no SSH agent {agent}")),
                     };
-                    said.map(|said| wire::BuildAnswer { id, ssh: said.into(), ..Default::default() })
+                    output.map(|output| wire::BuildAnswer { id, ssh: output.into(), ..Default::default() })
                 }
                 Some(Question::Commit(address)) => blocking(move || git::commit(&scope.repository(&address)?))
                     .await
@@ -150,7 +150,7 @@ fn supplied(
         (None, None) => Err(Error::Refused("there is no build context to send".to_owned())),
         (Some(wire::GitSource { address, commit, keep_git_dir }), _) => {
             let files = git::fetch(&scope.repository(&address)?, &commit, keep_git_dir)?;
-            send(outlet, |out| Context::whole(&files.folder).write(out))
+            send(outlet, |out| Context::whole(&files.directory).write(out))
         }
     }
 }

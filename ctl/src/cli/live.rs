@@ -245,10 +245,10 @@ mod tests {
 
     #[test]
     fn run_defaults_to_the_command_of_the_service() {
-        let told = run(&["--rm", "-it", "web", "sh", "-c", "x -- y", "--rm"]).expect("it is right");
-        assert!(told.rm && told.interactive && told.tty && !told.detach);
+        let reported = run(&["--rm", "-it", "web", "sh", "-c", "x -- y", "--rm"]).expect("it is right");
+        assert!(reported.rm && reported.interactive && reported.tty && !reported.detach);
         assert_eq!(
-            (told.service.as_str(), told.command),
+            (reported.service.as_str(), reported.command),
             ("web", ["sh", "-c", "x -- y", "--rm"].map(str::to_owned).to_vec())
         );
         assert_eq!(run(&["web"]).expect("it is right").command, Vec::<String>::new());
@@ -267,14 +267,14 @@ mod tests {
     /// Accepts the argument orders of both docker and kubectl.
     #[test]
     fn options_come_first_and_the_rest_is_the_programs() {
-        let told = |at_terminal, command: &[&str]| {
+        let reported = |at_terminal, command: &[&str]| {
             (at_terminal, "web".to_owned(), command.iter().map(ToString::to_string).collect::<Vec<_>>())
         };
-        assert_eq!(exec(&["-it", "web", "sh"]), told(true, &["sh"]));
-        assert_eq!(exec(&["-i", "-t", "web", "--", "sh", "-c", "x -- y"]), told(true, &["sh", "-c", "x -- y"]));
-        assert_eq!(exec(&["web", "-it", "--", "sh"]), told(true, &["sh"]));
-        assert_eq!(exec(&["web", "ls", "-it", "--", "-u"]), told(false, &["ls", "-it", "--", "-u"]));
-        assert_eq!(exec(&["web", "--", "-odd"]), told(false, &["-odd"]));
+        assert_eq!(exec(&["-it", "web", "sh"]), reported(true, &["sh"]));
+        assert_eq!(exec(&["-i", "-t", "web", "--", "sh", "-c", "x -- y"]), reported(true, &["sh", "-c", "x -- y"]));
+        assert_eq!(exec(&["web", "-it", "--", "sh"]), reported(true, &["sh"]));
+        assert_eq!(exec(&["web", "ls", "-it", "--", "-u"]), reported(false, &["ls", "-it", "--", "-u"]));
+        assert_eq!(exec(&["web", "--", "-odd"]), reported(false, &["-odd"]));
         assert!(Cli::try_parse_from(["rctl", "exec", "web"]).is_err());
         assert!(Cli::try_parse_from(["rctl", "exec", "web", "--"]).is_err());
     }

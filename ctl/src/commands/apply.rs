@@ -45,7 +45,7 @@ where
     tags::look_up(&mut loaded, false, &mut client).await?;
     let wanted = Wanted::File(loaded.stack.clone().into());
     let plan = request_plan(&mut client, &wanted, args.spec.prune).await?;
-    bind_check::warn(&loaded.stack, &plan, &loaded.folder, options).await;
+    bind_check::warn(&loaded.stack, &plan, &loaded.directory, options).await;
     data::warn(&loaded.stack, &plan, |_| true, options).await;
     match args.output.output.document(&PlanView::from(&plan)) {
         Some(document) => write_out(&document)?,
@@ -67,10 +67,10 @@ where
     build::services(&mut loaded.stack, &loaded.builds, &Choices::default(), args.quiet, options).await?;
     tags::look_up(&mut loaded, true, &mut client).await?;
     let wanted = Wanted::File(loaded.stack.clone().into());
-    let (mut told, mut unchecked) = (false, BTreeSet::new());
+    let (mut reported, mut unchecked) = (false, BTreeSet::new());
     let carried = plan_and_apply(&mut client, &wanted, args.spec.prune, args.quiet, async |plan| {
-        if !std::mem::replace(&mut told, true) {
-            bind_check::warn(&loaded.stack, plan, &loaded.folder, options).await;
+        if !std::mem::replace(&mut reported, true) {
+            bind_check::warn(&loaded.stack, plan, &loaded.directory, options).await;
             let left = data::warn(&loaded.stack, plan, data::is_changed, options).await;
             unchecked.extend(left.into_iter().map(|service| service.service.clone()));
         }

@@ -65,7 +65,7 @@ fn format_warnings(mounted: &Mounted, missing: &BTreeMap<String, wire::PathList>
     for (node, paths) in missing {
         paths.paths.iter().for_each(|path| nodes.entry(path).or_default().push(node));
     }
-    let told = |(path, nodes): (&str, Vec<&str>)| {
+    let reported = |(path, nodes): (&str, Vec<&str>)| {
         let services = nodes.iter().filter_map(|node| mounted.get(*node)?.get(path)).flatten();
         let services: BTreeSet<&str> = services.map(String::as_str).collect();
         let services: Vec<&str> = services.into_iter().collect();
@@ -75,7 +75,7 @@ fn format_warnings(mounted: &Mounted, missing: &BTreeMap<String, wire::PathList>
             services.join(", ")
         )
     };
-    nodes.into_iter().map(told).collect()
+    nodes.into_iter().map(reported).collect()
 }
 
 #[cfg(test)]

@@ -86,8 +86,8 @@ pub(super) async fn services(
 
 /// Builds the services of the Compose file in the current directory.
 async fn of_file(args: &Build, connect_options: &ConnectOptions) -> Result<Outcome, Error> {
-    let only_with_folder = !args.tags.is_empty() || args.file.is_some() || args.target.is_some();
-    if only_with_folder
+    let needs_directory = !args.tags.is_empty() || args.file.is_some() || args.target.is_some();
+    if needs_directory
         || !args.labels.is_empty()
         || !args.secrets.is_empty()
         || !args.ssh.is_empty()
@@ -133,16 +133,16 @@ async fn of_file(args: &Build, connect_options: &ConnectOptions) -> Result<Outco
 }
 
 pub(super) async fn run(args: Build, connect_options: &ConnectOptions) -> Result<Outcome, Error> {
-    let Some(folder) = &args.folder else { return of_file(&args, connect_options).await };
-    let recipe = recipe(&args, folder)?;
+    let Some(directory) = &args.folder else { return of_file(&args, connect_options).await };
+    let recipe = recipe(&args, directory)?;
     if args.push && recipe.names.is_empty() {
         return Err(Error::Usage("--push needs a name: set one with --tag".to_owned()));
     }
     // Report errors in the Dockerfile without a controller.
     build::check(&recipe)?;
-    let project = match (recipe.names.first(), &recipe.folder) {
+    let project = match (recipe.names.first(), &recipe.directory) {
         (Some(name), _) => untagged(name).to_owned(),
-        (None, Some(folder)) => folder.display().to_string(),
+        (None, Some(directory)) => directory.display().to_string(),
         (None, None) => recipe.git.clone().unwrap_or_default(),
     };
     let mut builds = roster_client::builds(connect_options).await?;
@@ -181,21 +181,21 @@ fn untagged(name: &str) -> &str {
     }
 }
 
-fn recipe(args: &Build, folder: &Path) -> Result<BuildSpec, Error> {
-    let address = folder.to_string_lossy();
-    let git = build_spec::repository(&address, folder).map_err(Error::Usage)?;
-    let (folder, dockerfile) = match (folder == Path::new("-"), &args.file) {
+fn recipe(args: &Build, directory: &Path) -> Result<BuildSpec, Error> {
+    let address = directory.to_string_lossy();
+    let git = build_spec::repository(&address, directory).map_err(Error::Usage)?;
+    let (directory, dockerfile) = match (directory == Path::new("-"), &args.file) {
         (_, file) if git.is_some() => (None, Dockerfile::File(file.clone())),
         (true, _) => (None, given_dockerfile()?),
         (false, file) => {
-            let folder = fs::canonicalize(folder);
-            let folder = folder.map_err(|error| Error::io(format!("cannot build from {address}"), error))?;
+            let directory = fs::canonicalize(directory);
+            let directory = directory.map_err(|error| Error::io(format!("cannot build from {address}"), error))?;
             let is_given = file.as_deref() == Some(Path::new("-"));
-            (Some(folder), if is_given { given_dockerfile()? } else { Dockerfile::File(file.clone()) })
+            (Some(directory), if is_given { given_dockerfile()? } else { Dockerfile::File(file.clone()) })
         }
     };
     Ok(BuildSpec {
-        folder,
+        directory,
         git,
         dockerfile,
         names: args.tags.clone(),
@@ -240,10 +240,10 @@ fn context(text: &str) -> Result<(String, Named), Error> {
         .filter(|(name, place)| !name.is_empty() && !place.is_empty())
         .ok_or_else(|| Error::Usage(format!("--build-context {text:?}: write NAME=DIR")))?;
     match Named::read(place).map_err(Error::Usage)? {
-        Named::Folder(folder) => {
-            let found = fs::canonicalize(folder);
+        Named::Directory(directory) => {
+            let found = fs::canonicalize(directory);
             let found = found.map_err(|error| Error::io(format!("cannot build from {place}"), error))?;
-            Ok((name.to_owned(), Named::Folder(found)))
+            Ok((name.to_owned(), Named::Directory(found)))
         }
         other => Ok((name.to_owned(), other)),
     }

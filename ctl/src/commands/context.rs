@@ -50,7 +50,7 @@ fn view(name: &str, context: &Context, config: &Config) -> Result<ContextView, E
         current: config.current.as_deref() == Some(name),
         endpoints: context.endpoints.clone(),
         credentials: match &context.credentials {
-            Some(file) => Some(Config::folder()?.join(file)),
+            Some(file) => Some(Config::directory()?.join(file)),
             None => None,
         },
         cluster: None,

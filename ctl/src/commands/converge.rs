@@ -73,8 +73,8 @@ pub(super) async fn wait(
         Some(Verdict::Reached) => {
             if !quiet {
                 let held = seen.services.iter().filter_map(|view| rollout::next(view, now()));
-                let said = std::iter::once(reached(&goal, &seen, began.elapsed())).chain(held);
-                write_out(&said.map(|line| line + "\n").collect::<String>())?;
+                let output = std::iter::once(reached(&goal, &seen, began.elapsed())).chain(held);
+                write_out(&output.map(|line| line + "\n").collect::<String>())?;
             }
             Ok(Outcome::Done)
         }
@@ -87,9 +87,9 @@ pub(super) async fn wait(
         }
         Some(Verdict::Paused) => {
             let paused = seen.services.iter().filter(|view| held::is_paused(view));
-            let told: String =
+            let reported: String =
                 paused.filter_map(|view| rollout::next(view, now())).map(|it| format!("\n  {it}")).collect();
-            Err(Error::NotConverged { summary: "applied, but the update is paused:".to_owned(), details: told })
+            Err(Error::NotConverged { summary: "applied, but the update is paused:".to_owned(), details: reported })
         }
         Some(Verdict::RolledBack) => Err(Error::RolledBack(explain_rollback(client, &goal, &seen).await)),
         Some(verdict) => Err(explain(client, &goal, &seen, &verdict, timeout).await),

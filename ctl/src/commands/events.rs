@@ -41,10 +41,10 @@ pub(super) async fn run(mut args: Events, client: &mut Client) -> Result<Outcome
     let earlier = (args.follow && args.since.is_none() && for_people).then(VecDeque::new);
     let follow_at_once = args.follow && earlier.is_none();
     let readings = args.target.as_deref().map_or_else(|| vec![wire::Filter::default()], lookup::readings_and_nodes);
-    let mut told = EventCursor::new(args.since);
+    let mut reported = EventCursor::new(args.since);
     // Version 0 is the start of the cluster, so no earlier event can be missed.
     let everything = args.since == Some(Since::Place { version: 0, number: 0 });
-    let (after, since) = if everything { (None, Some(0)) } else { (told.resume(), span.since) };
+    let (after, since) = if everything { (None, Some(0)) } else { (reported.resume(), span.since) };
     let (filter, answer) = lookup::first_that_exists(readings, |filter| {
         let mut client = client.clone();
         let request = wire::EventsRequest { follow: follow_at_once, filter: Some(filter), after, since };
@@ -57,7 +57,7 @@ pub(super) async fn run(mut args: Events, client: &mut Client) -> Result<Outcome
     }
     let stream = answer.into_inner();
     tokio::select! {
-        ended = follow(client.clone(), args, span, earlier, filter, told, stream) => ended.map(|()| Outcome::Done),
+        ended = follow(client.clone(), args, span, earlier, filter, reported, stream) => ended.map(|()| Outcome::Done),
         () = after_time(over) => Ok(Outcome::Done),
         interrupt = tokio::signal::ctrl_c() => {
             interrupt.map_err(|error| Error::io("cannot listen for Ctrl-C", error))?;
@@ -127,7 +127,7 @@ async fn follow(
     span: Span,
     mut earlier: Option<VecDeque<Placed>>,
     filter: wire::Filter,
-    mut told: EventCursor,
+    mut reported: EventCursor,
     mut stream: tonic::Streaming<wire::Event>,
 ) -> Result<(), Error> {
     let mut timeout = Reconnect::default();
@@ -141,7 +141,7 @@ async fn follow(
                 if span.until.is_some_and(|until| event.at > until) {
                     return Ok(());
                 }
-                let Some(place) = told.place_of(&event) else { continue };
+                let Some(place) = reported.place_of(&event) else { continue };
                 if span.since.is_some_and(|since| event.at < since) {
                     continue;
                 }
@@ -167,18 +167,18 @@ async fn follow(
         };
         stream = loop {
             let after = match broken.take() {
-                None => told.resume(),
+                None => reported.resume(),
                 Some(status) if status.code() == tonic::Code::OutOfRange && !anew => {
                     anstream::eprintln!(
                         "Some events are missing here: more occurred in the meantime than the controllers retain."
                     );
                     anew = true;
-                    told.counted = (0, 0);
+                    reported.counted = (0, 0);
                     None
                 }
                 Some(status) => {
                     timeout.broke(status).await?;
-                    told.resume()
+                    reported.resume()
                 }
             };
             let follow = args.follow && earlier.is_none();
@@ -251,8 +251,8 @@ mod tests {
         all.into_iter().filter(|event| after.is_none_or(|after| event.version > after)).collect()
     }
 
-    fn news(told: &mut EventCursor, events: &[wire::Event]) -> Vec<(u64, u32)> {
-        events.iter().filter_map(|event| told.place_of(event)).collect()
+    fn news(reported: &mut EventCursor, events: &[wire::Event]) -> Vec<(u64, u32)> {
+        events.iter().filter_map(|event| reported.place_of(event)).collect()
     }
 
     const EVENTS: [u64; 7] = [3, 3, 3, 5, 8, 8, 9];
@@ -261,10 +261,10 @@ mod tests {
     fn a_break_anywhere_neither_repeats_nor_loses_an_event() {
         for (cut, numbered) in (0..=EVENTS.len()).flat_map(|cut| [(cut, true), (cut, false)]) {
             let whole = stream(&EVENTS, None, numbered);
-            let mut told = EventCursor::default();
-            let mut printed = news(&mut told, &whole[..cut]);
-            let after = told.resume();
-            printed.extend(news(&mut told, &stream(&EVENTS, after, numbered)));
+            let mut reported = EventCursor::default();
+            let mut printed = news(&mut reported, &whole[..cut]);
+            let after = reported.resume();
+            printed.extend(news(&mut reported, &stream(&EVENTS, after, numbered)));
             assert_eq!(printed, [(3, 1), (3, 2), (3, 3), (5, 1), (8, 1), (8, 2), (9, 1)], "cut after {cut}");
         }
     }
@@ -272,17 +272,17 @@ mod tests {
     #[test]
     fn a_cursor_resumes_after_its_event() {
         for (place, rest) in [("3.2", 5), ("3.3", 4), ("3", 4), ("5.1", 3), ("8.1", 2), ("9", 0)] {
-            let mut told = EventCursor::new(Some(place.parse().unwrap()));
-            let after = told.resume();
-            assert_eq!(news(&mut told, &stream(&EVENTS, after, true)).len(), rest, "since {place}");
+            let mut reported = EventCursor::new(Some(place.parse().unwrap()));
+            let after = reported.resume();
+            assert_eq!(news(&mut reported, &stream(&EVENTS, after, true)).len(), rest, "since {place}");
         }
     }
 
     #[test]
     fn retained_events_are_not_repeated_after_a_gap() {
-        let mut told = EventCursor::default();
-        assert_eq!(news(&mut told, &stream(&[3, 5, 8], None, true)).len(), 3);
-        told.counted = (0, 0);
-        assert_eq!(news(&mut told, &stream(&[8, 9, 9, 12], None, true)), [(9, 1), (9, 2), (12, 1)]);
+        let mut reported = EventCursor::default();
+        assert_eq!(news(&mut reported, &stream(&[3, 5, 8], None, true)).len(), 3);
+        reported.counted = (0, 0);
+        assert_eq!(news(&mut reported, &stream(&[8, 9, 9, 12], None, true)), [(9, 1), (9, 2), (12, 1)]);
     }
 }

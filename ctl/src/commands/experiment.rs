@@ -47,9 +47,9 @@ const QUICK: Pace = Pace {
     recovery: Duration::from_secs(10),
 };
 
-pub(super) async fn run(args: cli::Experiment, wishes: &ConnectOptions) -> Result<Outcome, Error> {
+pub(super) async fn run(args: cli::Experiment, connect_options: &ConnectOptions) -> Result<Outcome, Error> {
     match args {
-        cli::Experiment::Run(args) => measure(&args, wishes).await,
+        cli::Experiment::Run(args) => measure(&args, connect_options).await,
         cli::Experiment::Report(args) => report::run(&args),
     }
 }
@@ -65,7 +65,7 @@ struct Plan {
     stack: StackName,
     cells: Cells,
     pace: Pace,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl Plan {
@@ -75,9 +75,9 @@ impl Plan {
         let name = name(&args.file);
         let stack = cells::stack_name(&name);
         let cells = Cells::read(&definition, stack.as_str())?;
-        let folder = args.output.clone().unwrap_or_else(|| PathBuf::from(format!("{name}.results")));
+        let directory = args.output.clone().unwrap_or_else(|| PathBuf::from(format!("{name}.results")));
         let pace = pace(&definition, args.quick);
-        Ok(Self { name, definition, stack, cells, pace, folder })
+        Ok(Self { name, definition, stack, cells, pace, directory })
     }
 
     /// The HTTP load; `None` if the user's own generator sends the requests.
@@ -102,7 +102,7 @@ impl Plan {
             fs::read_to_string(file).map_err(|error| Error::io(format!("cannot read {}", file.display()), error))?;
         Ok(Experiment {
             name: self.name.clone(),
-            command: command(args, &self.folder),
+            command: command(args, &self.directory),
             file: self.definition.text.clone(),
             spec,
             vary: self.cells.vary.clone(),
@@ -111,7 +111,7 @@ impl Plan {
             repetitions: self.pace.repetitions,
             quick: args.quick,
             // A resumed experiment keeps its seed, and so its order of runs.
-            seed: ResultsDir::read(&self.folder).map_or_else(|_| rand::random(), |(before, _)| before.seed),
+            seed: ResultsDir::read(&self.directory).map_or_else(|_| rand::random(), |(before, _)| before.seed),
             environment: nodes.environment(),
         })
     }
@@ -149,27 +149,27 @@ fn pace(definition: &Definition, quick: bool) -> Pace {
 }
 
 /// The command that repeats the experiment, given a fresh results directory of the same name.
-fn command(args: &RunExperiment, folder: &Path) -> String {
+fn command(args: &RunExperiment, directory: &Path) -> String {
     let quick = if args.quick { " --quick" } else { "" };
-    let [file, folder] = [&args.file, folder].map(|path| roster_compose::quoted_word(&path.to_string_lossy()));
-    format!("rctl experiment run{quick} {file} -o {folder}")
+    let [file, directory] = [&args.file, directory].map(|path| roster_compose::quoted_word(&path.to_string_lossy()));
+    format!("rctl experiment run{quick} {file} -o {directory}")
 }
 
-async fn measure(args: &RunExperiment, wishes: &ConnectOptions) -> Result<Outcome, Error> {
+async fn measure(args: &RunExperiment, connect_options: &ConnectOptions) -> Result<Outcome, Error> {
     let mut plan = Plan::read(args)?;
-    let mut client = roster_client::control(wishes).await?;
+    let mut client = roster_client::control(connect_options).await?;
     let nodes = Nodes::choose(&mut client, plan.definition.from.as_ref()).await?;
     let experiment = plan.experiment(args, &nodes)?;
-    let (mut folder, mut runs) = ResultsDir::open(&plan.folder, &experiment).map_err(refused)?;
+    let (mut directory, mut runs) = ResultsDir::open(&plan.directory, &experiment).map_err(refused)?;
     let planned = plan.runs(experiment.seed);
     let left: Vec<&Planned> = planned.iter().filter(|planned| !planned.is_done(&runs)).collect();
     let mut progress = Progress::new(left.iter().map(|run| plan.time_of(run)).sum());
     anstream::eprintln!("{}", announced(&plan, &left, planned.len(), &nodes));
     if !left.is_empty() {
-        provide(&mut plan, &mut client, &nodes, wishes).await?;
+        provide(&mut plan, &mut client, &nodes, connect_options).await?;
     }
     let Definition { load, faults, .. } = &plan.definition;
-    let mut driver = Driver { client, wishes, experiment: &experiment, load, faults, pace: plan.pace };
+    let mut driver = Driver { client, connect_options, experiment: &experiment, load, faults, pace: plan.pace };
     if !left.is_empty() {
         // Remove any stack left by an rctl that was killed during the experiment.
         driver.clear(plan.stack.as_str()).await?;
@@ -198,13 +198,13 @@ async fn measure(args: &RunExperiment, wishes: &ConnectOptions) -> Result<Outcom
                 return Err(error);
             }
         };
-        folder.add(&run).map_err(refused)?;
-        folder.publish().map_err(refused)?;
+        directory.add(&run).map_err(refused)?;
+        directory.publish().map_err(refused)?;
         let what = format!("run {} of {}  {}  {}", run.number, planned.len(), plan.cells.name(&run.cell), result(&run));
         progress.done(&what, &run.doubts, plan.time_of(next));
         runs.push(run);
     }
-    report::tell(&experiment, &runs, &folder.publish().map_err(refused)?)
+    report::tell(&experiment, &runs, &directory.publish().map_err(refused)?)
 }
 
 /// Returns `None` on Ctrl-C. The signal is polled first, so that a nested wait does not print its own message about it.
@@ -220,14 +220,19 @@ async fn interruptible<T>(work: impl Future<Output = T>) -> Result<Option<T>, Er
 }
 
 /// Builds the services' images, and adds the load generators to each stack.
-async fn provide(plan: &mut Plan, client: &mut Client, nodes: &Nodes, wishes: &ConnectOptions) -> Result<(), Error> {
+async fn provide(
+    plan: &mut Plan,
+    client: &mut Client,
+    nodes: &Nodes,
+    connect_options: &ConnectOptions,
+) -> Result<(), Error> {
     let from = plan.definition.from.as_ref();
     let generators = match &plan.definition.load {
         Load::Http(_) => cells::generators(&image::provide(client, &nodes.generators).await?, from),
         Load::Own { image, command } => cells::own_generator(image, command.as_ref()),
     };
     for (_, stack, builds) in &mut plan.cells.stacks {
-        build::services(stack, builds, &build::Choices::default(), true, wishes).await?;
+        build::services(stack, builds, &build::Choices::default(), true, connect_options).await?;
         cells::add(stack, generators.clone(), from)?;
     }
     Ok(())
@@ -241,12 +246,12 @@ fn announced(plan: &Plan, left: &[&Planned], all: usize, nodes: &Nodes) -> Strin
             "the load generator shares a node with the services and takes some of its CPU: use `from` to select other nodes".to_owned()
         }
     };
-    let folder = plan.folder.display();
+    let directory = plan.directory.display();
     match (left.len(), all - left.len()) {
-        (0, _) => format!("all {all} runs are done already; results in {folder}"),
-        (left, 0) => format!("{left} runs, about {}; {from}; results in {folder}", HumanDuration(time)),
+        (0, _) => format!("all {all} runs are done already; results in {directory}"),
+        (left, 0) => format!("{left} runs, about {}; {from}; results in {directory}", HumanDuration(time)),
         (left, _) => {
-            format!("{left} of {all} runs are left, about {}; {from}; results in {folder}", HumanDuration(time))
+            format!("{left} of {all} runs are left, about {}; {from}; results in {directory}", HumanDuration(time))
         }
     }
 }

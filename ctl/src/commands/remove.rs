@@ -22,21 +22,21 @@ pub(super) async fn run(args: Rm, options: &ConnectOptions) -> Result<Outcome, E
     let services: Vec<ServiceView> =
         all(roster_client::services(client, wire::ListServicesRequest::default()).await?.services)?;
     // Resolve all names before anything is removed.
-    let mut doomed =
+    let mut to_remove =
         args.targets.iter().map(|target| resolve_target(target, &services)).collect::<Result<Vec<_>, _>>()?;
-    let stacks: Vec<String> = doomed.iter().filter_map(ToRemove::stack).map(str::to_owned).collect();
-    if args.volumes && stacks.len() < doomed.len() {
+    let stacks: Vec<String> = to_remove.iter().filter_map(ToRemove::stack).map(str::to_owned).collect();
+    if args.volumes && stacks.len() < to_remove.len() {
         let text = "--volumes works only with whole stacks: use `rctl volume rm` for other volumes";
         return Err(Error::Usage(text.to_owned()));
     }
     // Remove dependents first, because a service waits only for dependents that are already being removed.
-    doomed.sort_by_cached_key(|target| match target {
+    to_remove.sort_by_cached_key(|target| match target {
         ToRemove::Stack(_) => Reverse(usize::MAX),
         ToRemove::Service(service) => Reverse(dependencies(service, &services)),
     });
     let mut version = Version(0);
     let mut gone = BTreeSet::new();
-    for target in doomed {
+    for target in to_remove {
         let answer = match target {
             ToRemove::Stack(stack) => {
                 gone.extend(services.iter().filter(|view| view.id.stack.as_str() == stack).map(|view| view.id.clone()));

@@ -109,11 +109,12 @@ pub(super) async fn remove(client: &mut Volumes, names: Vec<String>, force: bool
     client.remove(wire::RemoveVolumesRequest { names: names.clone(), force }).await?;
     // A volume that is in use still exists, without its lost data.
     let left = if force { listed(client, names.clone(), false).await? } else { Vec::new() };
-    let told = |name: &String| match left.iter().any(|volume| volume.name.as_str() == name && volume.created.0 != 0) {
+    let reported = |name: &String| match left.iter().any(|volume| volume.name.as_str() == name && volume.created.0 != 0)
+    {
         true => format!("abandoned the data of {name}: its services start with an empty volume\n"),
         false => format!("removed {name}\n"),
     };
-    write_out(&names.iter().map(told).collect::<String>())
+    write_out(&names.iter().map(reported).collect::<String>())
 }
 
 async fn create(args: CreateVolume, client: &mut Volumes) -> Result<(), Error> {

@@ -85,12 +85,12 @@ mod tests {
         let (faults, now) = (faults(), Timestamp(20 * SECOND));
         let is_silent = |fault: &Fault| fault.what.node().as_str() == "vm3";
         let views: Vec<FaultView> = faults.iter().map(|fault| FaultView::new(fault, is_silent(fault))).collect();
-        let told = [
+        let reported = [
             list(&faults, is_silent, now).render(),
             faults.iter().map(begun).chain(faults.iter().map(ended)).collect(),
             warnings(&faults, now),
             serde_json::to_string_pretty(&views[2]).expect("plain data"),
         ];
-        insta::assert_snapshot!(anstream::adapter::strip_str(&told.join("\n")).to_string());
+        insta::assert_snapshot!(anstream::adapter::strip_str(&reported.join("\n")).to_string());
     }
 }

@@ -60,7 +60,7 @@ fn task(slot: u32, id: &str, state: TaskState, cause: Option<Cause>) -> Task {
     }
 }
 
-fn trouble() -> Vec<Task> {
+fn problem() -> Vec<Task> {
     let exited = Box::new(Cause::Exited { code: 3 });
     let until = NOW.plus(std::time::Duration::from_millis(4200));
     let shortage = RejectReason::Memory { wanted: 4 << 30, free: 3 << 28 };
@@ -144,8 +144,8 @@ fn plain(text: &str) -> String {
 
 #[test]
 fn tasks_and_why_they_do_not_run() {
-    insta::assert_snapshot!("tasks", plain(&list::tasks(&trouble(), false, NOW).render()));
-    insta::assert_snapshot!("tasks_wide", plain(&list::tasks(&trouble(), true, NOW).render()));
+    insta::assert_snapshot!("tasks", plain(&list::tasks(&problem(), false, NOW).render()));
+    insta::assert_snapshot!("tasks_wide", plain(&list::tasks(&problem(), true, NOW).render()));
 }
 
 #[test]
@@ -199,7 +199,7 @@ fn services_nodes_images_events() {
     let of = |node: &Node| if node.id.as_str() == "vm1" { load } else { roster_views::node::Load::default() };
     insta::assert_snapshot!("nodes", plain(&list::nodes(&nodes, of, false, NOW).render()));
     insta::assert_snapshot!("nodes_wide", plain(&list::nodes(&nodes, of, true, NOW).render()));
-    insta::assert_snapshot!("inspect_node", plain(&inspect::node(&node, load, &trouble()[..1], NOW)));
+    insta::assert_snapshot!("inspect_node", plain(&inspect::node(&node, load, &problem()[..1], NOW)));
     insta::assert_snapshot!(
         "node_json",
         Format::Json.document(&roster_views::node::NodeView::new(&down, load)).unwrap()
@@ -232,8 +232,8 @@ fn services_nodes_images_events() {
 
 #[test]
 fn one_thing_in_full() {
-    insta::assert_snapshot!("inspect_service", plain(&inspect::service(&service(), &trouble()[..2], NOW)));
-    let tasks = trouble();
+    insta::assert_snapshot!("inspect_service", plain(&inspect::service(&service(), &problem()[..2], NOW)));
+    let tasks = problem();
     insta::assert_snapshot!("inspect_task", plain(&inspect::task(&tasks[1], &tasks[3..5], NOW)));
     let view = task::TaskView::from(&tasks[1]);
     insta::assert_snapshot!("task_json", Format::Json.document(&view).unwrap());
@@ -355,14 +355,14 @@ fn a_plan_tells_fields_and_slots() {
 
 #[test]
 fn progress_fits_the_terminal_and_tells_what_is_not_up() {
-    let block = plain(&progress::block(&[service()], &trouble(), NOW, 80));
+    let block = plain(&progress::block(&[service()], &problem(), NOW, 80));
     assert!(block.lines().all(|line| unicode_width::UnicodeWidthStr::width(line) <= 80), "{block}");
     insta::assert_snapshot!("progress", block);
 }
 
 #[test]
 fn container_output_cannot_inject_escape_sequences() {
-    let table = list::tasks(&trouble(), true, NOW).render();
+    let table = list::tasks(&problem(), true, NOW).render();
     assert!(!plain(&table).contains('\u{1b}'));
     assert!(!table.contains("\u{1b}[2J"));
 }

@@ -123,10 +123,10 @@ impl<W: Write> Packing<W> {
     fn add_file(&mut self, found: &Found, name: &Path, stat: &FileStat, depth: usize) -> Result<bool, TreeError> {
         let mut file = found.open(OFlag::O_NONBLOCK).map_err(cannot("read", name))?;
         let mut header = header(stat, EntryType::Regular);
-        let told = u64::try_from(stat.st_size).unwrap_or(0);
-        let (start, size) = match start_of(&mut file, told) {
+        let reported = u64::try_from(stat.st_size).unwrap_or(0);
+        let (start, size) = match start_of(&mut file, reported) {
             // Many kernel files are write-only. A user who copies a whole tree does not need them.
-            Err(_) if told == 0 && depth > 0 => {
+            Err(_) if reported == 0 && depth > 0 => {
                 self.left_out.unreadable += 1;
                 return Ok(false);
             }
@@ -184,17 +184,17 @@ fn header(stat: &FileStat, kind: EntryType) -> Header {
 
 /// Returns the file's first bytes and its size. Kernel-generated files report size 0 (`/proc`) or an upper bound
 /// (`/sys`), so only EOF gives their real size.
-fn start_of(file: &mut File, told: u64) -> io::Result<(Vec<u8>, u64)> {
-    let most = if told == 0 { MAX_UNSIZED_FILE + 1 } else { told.min(START) };
+fn start_of(file: &mut File, reported: u64) -> io::Result<(Vec<u8>, u64)> {
+    let most = if reported == 0 { MAX_UNSIZED_FILE + 1 } else { reported.min(START) };
     let mut start = Vec::new();
     file.take(most).read_to_end(&mut start)?;
     let read = start.len() as u64;
     match read < most {
         true => Ok((start, read)),
-        false if told == 0 => {
+        false if reported == 0 => {
             Err(io::Error::new(io::ErrorKind::FileTooLarge, "it reports no size and is too large to buffer"))
         }
-        false => Ok((start, told)),
+        false => Ok((start, reported)),
     }
 }
 

@@ -54,7 +54,7 @@ impl Config {
         }
     }
 
-    pub fn folder() -> Result<PathBuf, Error> {
+    pub fn directory() -> Result<PathBuf, Error> {
         Ok(Self::path()?.parent().map(Path::to_owned).unwrap_or_default())
     }
 
@@ -92,7 +92,7 @@ impl Config {
     /// Saves the credentials next to the configuration, and creates the context if it does not exist.
     pub fn keep(&mut self, name: &str, identity: &Identity) -> Result<(), Error> {
         let file = PathBuf::from(format!("{name}.json"));
-        identity.write(&Self::folder()?.join(&file)).map_err(|error| Error::Usage(error.to_string()))?;
+        identity.write(&Self::directory()?.join(&file)).map_err(|error| Error::Usage(error.to_string()))?;
         self.contexts.entry(name.to_owned()).or_default().credentials = Some(file);
         Ok(())
     }
@@ -105,7 +105,7 @@ impl Config {
         if self.current.as_deref() == Some(name) {
             self.current = None;
         }
-        let file = Self::folder()?.join(format!("{name}.json"));
+        let file = Self::directory()?.join(format!("{name}.json"));
         match fs::remove_file(&file) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 Err(Error::io(format!("cannot remove {}", file.display()), error))
@@ -118,7 +118,7 @@ impl Config {
     pub fn resolved(&self, name: &str) -> Result<Context, Error> {
         let mut context = self.get(name)?.clone();
         if let Some(file) = &mut context.credentials {
-            *file = Self::folder()?.join(&file);
+            *file = Self::directory()?.join(&file);
         }
         Ok(context)
     }

@@ -89,7 +89,7 @@ async fn start(behave: fn(usize) -> Result<u64, Status>) -> Running {
     Running { address, ids, stop, server: tokio::spawn(server) }
 }
 
-fn wishes(endpoints: &[SocketAddr]) -> ConnectOptions {
+fn connect_options(endpoints: &[SocketAddr]) -> ConnectOptions {
     ConnectOptions {
         endpoints: endpoints.iter().map(|address| format!("http://{address}")).collect(),
         request_timeout: Duration::from_secs(30),
@@ -117,7 +117,7 @@ async fn nowhere() -> SocketAddr {
 async fn a_change_is_sent_again_under_one_id() {
     let controller =
         start(|number| if number < 4 { Err(no_leader(call::RETRY_SAME_ID)) } else { Ok(number as u64) }).await;
-    let mut client = control(&wishes(&[controller.address])).await.unwrap();
+    let mut client = control(&connect_options(&[controller.address])).await.unwrap();
     assert_eq!(scale(&mut client).await.unwrap(), 4);
     scale(&mut client).await.unwrap();
     let ids = controller.ids.lock().unwrap().clone();
@@ -128,7 +128,7 @@ async fn a_change_is_sent_again_under_one_id() {
 #[tokio::test]
 async fn a_final_error_is_not_retried() {
     let controller = start(|_| Err(Status::unavailable("no agent has the task"))).await;
-    let mut client = control(&wishes(&[controller.address])).await.unwrap();
+    let mut client = control(&connect_options(&[controller.address])).await.unwrap();
     assert_eq!(scale(&mut client).await.unwrap_err().message(), "no agent has the task");
     assert_eq!(controller.ids.lock().unwrap().len(), 1);
 }
@@ -136,7 +136,7 @@ async fn a_final_error_is_not_retried() {
 #[tokio::test]
 async fn another_controller_is_found_when_one_goes() {
     let (first, second) = (start(|_| Ok(1)).await, start(|_| Ok(2)).await);
-    let mut client = control(&wishes(&[nowhere().await, first.address, second.address])).await.unwrap();
+    let mut client = control(&connect_options(&[nowhere().await, first.address, second.address])).await.unwrap();
     assert_eq!(scale(&mut client).await.unwrap(), 1);
     first.stop().await;
     assert_eq!(scale(&mut client).await.unwrap(), 2);
@@ -145,7 +145,7 @@ async fn another_controller_is_found_when_one_goes() {
 #[tokio::test]
 async fn fails_over_from_a_controller_without_a_leader() {
     let (first, second) = (start(|_| Err(no_leader(call::RETRY_SAFE))).await, start(|_| Ok(2)).await);
-    let mut client = control(&wishes(&[first.address, second.address])).await.unwrap();
+    let mut client = control(&connect_options(&[first.address, second.address])).await.unwrap();
     assert_eq!(scale(&mut client).await.unwrap(), 2);
     assert_eq!(first.ids.lock().unwrap().len(), 1);
     assert_eq!(scale(&mut client).await.unwrap(), 2);
@@ -155,8 +155,9 @@ async fn fails_over_from_a_controller_without_a_leader() {
 #[tokio::test]
 async fn gives_up_in_time_with_the_last_error() {
     let controller = start(|_| Err(no_leader(call::RETRY_SAFE))).await;
-    let wishes = ConnectOptions { request_timeout: Duration::from_millis(2500), ..wishes(&[controller.address]) };
-    let status = scale(&mut control(&wishes).await.unwrap()).await.unwrap_err();
+    let connect_options =
+        ConnectOptions { request_timeout: Duration::from_millis(2500), ..connect_options(&[controller.address]) };
+    let status = scale(&mut control(&connect_options).await.unwrap()).await.unwrap_err();
     assert_eq!((status.code(), status.message()), (Code::Unavailable, "no leader at present"));
     // The backoff allows attempts after 0, 50, 150, 350, 750 and 1550 ms. A seventh would be past the timeout.
     let attempts = controller.ids.lock().unwrap().len();
@@ -173,16 +174,16 @@ fn of_no_cluster() -> Status {
 #[tokio::test]
 async fn fails_over_from_a_controller_that_is_in_no_cluster() {
     let (first, second) = (start(|_| Err(of_no_cluster())).await, start(|_| Ok(2)).await);
-    let mut client = control(&wishes(&[first.address, second.address])).await.unwrap();
+    let mut client = control(&connect_options(&[first.address, second.address])).await.unwrap();
     assert_eq!(scale(&mut client).await.unwrap(), 2);
     // If no other controller is left, the error is returned immediately.
     let third = start(|_| Err(of_no_cluster())).await;
-    let mut client = control(&wishes(&[first.address, third.address])).await.unwrap();
+    let mut client = control(&connect_options(&[first.address, third.address])).await.unwrap();
     assert_eq!(scale(&mut client).await.unwrap_err().message(), "in no cluster yet");
     assert_eq!((first.ids.lock().unwrap().len(), third.ids.lock().unwrap().len()), (2, 1));
     // Retries on the other controller do not go back to the first.
     let fourth = start(|number| if number < 4 { Err(no_leader(call::RETRY_SAFE)) } else { Ok(4) }).await;
-    let mut client = control(&wishes(&[first.address, fourth.address])).await.unwrap();
+    let mut client = control(&connect_options(&[first.address, fourth.address])).await.unwrap();
     assert_eq!(scale(&mut client).await.unwrap(), 4);
     assert_eq!(first.ids.lock().unwrap().len(), 3);
 }
@@ -191,8 +192,9 @@ async fn fails_over_from_a_controller_that_is_in_no_cluster() {
 async fn a_timed_out_attempt_does_not_hide_the_earlier_error() {
     let controller =
         start(|number| Err(if number == 1 { no_leader(call::RETRY_SAFE) } else { Status::cancelled(SILENCE) })).await;
-    let wishes = ConnectOptions { request_timeout: Duration::from_millis(2500), ..wishes(&[controller.address]) };
-    let status = scale(&mut control(&wishes).await.unwrap()).await.unwrap_err();
+    let connect_options =
+        ConnectOptions { request_timeout: Duration::from_millis(2500), ..connect_options(&[controller.address]) };
+    let status = scale(&mut control(&connect_options).await.unwrap()).await.unwrap_err();
     assert_eq!(status.code(), Code::DeadlineExceeded);
     assert_eq!(status.message(), "no leader at present (tried for 2.5 s; --request-timeout tries longer)");
 }
@@ -200,11 +202,12 @@ async fn a_timed_out_attempt_does_not_hide_the_earlier_error() {
 #[tokio::test]
 async fn the_error_lists_every_unreachable_endpoint() {
     let (one, other) = (nowhere().await, nowhere().await);
-    let wishes = ConnectOptions { request_timeout: Duration::from_millis(300), ..wishes(&[one, other]) };
+    let connect_options =
+        ConnectOptions { request_timeout: Duration::from_millis(300), ..connect_options(&[one, other]) };
     let begun = std::time::Instant::now();
-    let error = control(&wishes).await.unwrap_err().to_string();
+    let error = control(&connect_options).await.unwrap_err().to_string();
     assert!(error.contains(&one.to_string()) && error.contains(&other.to_string()), "{error}");
-    assert!(begun.elapsed() >= wishes.request_timeout, "given up after {:?}", begun.elapsed());
+    assert!(begun.elapsed() >= connect_options.request_timeout, "given up after {:?}", begun.elapsed());
 }
 
 /// Options for a unix socket whose directory may or may not exist.
@@ -220,10 +223,10 @@ fn by_socket(path: &std::path::Path) -> ConnectOptions {
 async fn a_controller_that_starts_again_is_waited_for() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("controller.sock");
-    let wishes = by_socket(&path);
+    let connect_options = by_socket(&path);
     // First without a socket, then with a stale one.
     for _ in 0..2 {
-        let mut connecting = Box::pin(control(&wishes));
+        let mut connecting = Box::pin(control(&connect_options));
         let early = tokio::time::timeout(Duration::from_millis(200), &mut connecting).await;
         assert!(early.is_err(), "{:?}", early.map(|connected| connected.map(|_| ())));
         match std::fs::remove_file(&path) {
@@ -248,8 +251,8 @@ async fn a_controller_that_starts_again_is_waited_for() {
 async fn does_not_wait_if_the_socket_directory_is_missing() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("roster/controller.sock");
-    let wishes = ConnectOptions { request_timeout: Duration::from_secs(3600), ..by_socket(&path) };
-    let connected = tokio::time::timeout(Duration::from_secs(20), control(&wishes)).await;
+    let connect_options = ConnectOptions { request_timeout: Duration::from_secs(3600), ..by_socket(&path) };
+    let connected = tokio::time::timeout(Duration::from_secs(20), control(&connect_options)).await;
     let error = connected.expect("it does not wait for the request timeout").unwrap_err().to_string();
     assert!(error.contains("No such file or directory"), "{error}");
 }
@@ -257,7 +260,7 @@ async fn does_not_wait_if_the_socket_directory_is_missing() {
 #[tokio::test]
 async fn stale_applies_only_to_reads() {
     let controller = start(|_| Ok(0)).await;
-    let mut client = control(&ConnectOptions { stale: true, ..wishes(&[controller.address]) }).await.unwrap();
+    let mut client = control(&ConnectOptions { stale: true, ..connect_options(&[controller.address]) }).await.unwrap();
     scale(&mut client).await.unwrap();
     // An empty message is a valid response to every call.
     client.list_nodes(wire::ListNodesRequest {}).await.unwrap();
@@ -289,11 +292,11 @@ fn endpoints() {
 
 #[test]
 fn remote_endpoints_require_credentials() {
-    let wishes = ConnectOptions { endpoints: vec!["10.0.0.1".to_owned()], ..ConnectOptions::default() };
+    let connect_options = ConnectOptions { endpoints: vec!["10.0.0.1".to_owned()], ..ConnectOptions::default() };
     // Selects `local`, so that this machine's own contexts have no effect.
-    let wishes = ConnectOptions { context: Some(super::context::LOCAL.to_owned()), ..wishes };
-    let error = wishes.target().unwrap_err().to_string();
+    let connect_options = ConnectOptions { context: Some(super::context::LOCAL.to_owned()), ..connect_options };
+    let error = connect_options.target().unwrap_err().to_string();
     assert!(error.contains("10.0.0.1:7640 requires credentials"), "{error}");
-    let error = wishes.local_target().unwrap_err().to_string();
+    let error = connect_options.local_target().unwrap_err().to_string();
     assert!(error.contains("unix socket, not at 10.0.0.1:7640"), "{error}");
 }

@@ -90,15 +90,15 @@ impl Transport {
         let transport =
             Self(Arc::new(Shared { target, connection: Mutex::default(), said_age: AtomicBool::default() }));
         let begun = Instant::now();
-        let (mut pause, mut said) = (*BACKOFF.start(), false);
+        let (mut pause, mut output) = (*BACKOFF.start(), false);
         loop {
             let Err(failures) = transport.0.open().await else { return Ok(transport) };
             let waited = begun.elapsed();
             if waited >= max_wait || !failures.iter().any(|failure| failure.passes) {
                 return Err(connect_error(&failures));
             }
-            if waited >= WAIT_NOTICE_DELAY && !said {
-                said = true;
+            if waited >= WAIT_NOTICE_DELAY && !output {
+                output = true;
                 let failures = failures.iter().map(line).collect();
                 transport.0.target.report(Notice::Connecting { failures, timeout: max_wait });
             }
@@ -281,14 +281,14 @@ fn lost(endpoint: &Endpoint, reason: &str) -> Status {
 impl Shared {
     /// On a timeout, reports the previous attempt's error, which is more informative than the timeout itself.
     fn with_previous_error(&self, status: Status, problem: Option<Result<Response<Body>, Status>>) -> Status {
-        let told = problem.and_then(|outcome| match outcome {
+        let reported = problem.and_then(|outcome| match outcome {
             Ok(response) => Status::from_header_map(response.headers()),
             Err(status) => Some(status),
         });
-        match told {
-            Some(told) if status.code() == Code::DeadlineExceeded => {
+        match reported {
+            Some(reported) if status.code() == Code::DeadlineExceeded => {
                 let tried = self.target.request_timeout.as_secs_f32();
-                let words = format!("{} (tried for {tried} s; --request-timeout tries longer)", told.message());
+                let words = format!("{} (tried for {tried} s; --request-timeout tries longer)", reported.message());
                 Status::new(status.code(), words)
             }
             _ => status,

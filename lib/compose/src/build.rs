@@ -25,14 +25,14 @@ use super::{
 
 /// The location of the build context.
 enum Place {
-    Folder(PathBuf),
+    Directory(PathBuf),
     Git(String),
 }
 
 impl Place {
     fn recipe(self) -> BuildSpec {
         match self {
-            Self::Folder(directory) => BuildSpec { folder: Some(directory), ..BuildSpec::default() },
+            Self::Directory(directory) => BuildSpec { directory: Some(directory), ..BuildSpec::default() },
             Self::Git(address) => BuildSpec { git: Some(address), ..BuildSpec::default() },
         }
     }
@@ -51,7 +51,7 @@ pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> Option<Bui
             let text = context.word(node, "context")?;
             place(context, node, text)?
         }
-        None => Place::Folder(context.host_path(entry.key_span, ".")?),
+        None => Place::Directory(context.host_path(entry.key_span, ".")?),
     };
     let dockerfile = match (fields.filled("dockerfile"), fields.get("dockerfile_inline")) {
         (Some(node), Some(_)) => {
@@ -62,7 +62,7 @@ pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> Option<Bui
         (Some(node), None) => {
             let file = context.word(node, "dockerfile")?;
             Dockerfile::File(Some(match &place {
-                Place::Folder(directory) => directory.join(file),
+                Place::Directory(directory) => directory.join(file),
                 Place::Git(_) => file.into(),
             }))
         }
@@ -106,7 +106,7 @@ pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> Option<Bui
 fn place(context: &mut Context<'_>, node: &Node, text: &str) -> Option<Place> {
     match build_spec::repository(text, Path::new(text)) {
         Ok(Some(address)) => Some(Place::Git(address)),
-        Ok(None) => context.host_path(node.span, text).map(Place::Folder),
+        Ok(None) => context.host_path(node.span, text).map(Place::Directory),
         Err(_) => {
             let message = format!("building from {}", quoted(text));
             context.not_supported(node.span, &message, "use a directory, or a git repository URL that ends in .git");
@@ -151,7 +151,7 @@ fn named(context: &mut Context<'_>, span: Span, text: &str) -> Option<Named> {
         return name.ok().map(Named::Service);
     }
     match Named::read(text) {
-        Ok(Named::Folder(_)) => context.host_path(span, text).map(Named::Folder),
+        Ok(Named::Directory(_)) => context.host_path(span, text).map(Named::Directory),
         Ok(other) => Some(other),
         Err(_) => {
             let instead = "use a directory, an image as docker-image://NAME, a service as service:NAME, or a git repository \

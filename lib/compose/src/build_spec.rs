@@ -13,7 +13,7 @@ use roster_model::{
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Named {
-    Folder(PathBuf),
+    Directory(PathBuf),
     /// The URL of a git repository.
     Git(String),
     Image(String),
@@ -28,7 +28,7 @@ impl Named {
             return Ok(Self::Image(image.to_owned()));
         }
         let path = Path::new(text);
-        Ok(repository(text, path)?.map_or_else(|| Self::Folder(path.to_owned()), Self::Git))
+        Ok(repository(text, path)?.map_or_else(|| Self::Directory(path.to_owned()), Self::Git))
     }
 }
 
@@ -36,7 +36,7 @@ impl Named {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BuildSpec {
     /// The build context; `None`: there are no files to copy from.
-    pub folder: Option<PathBuf>,
+    pub directory: Option<PathBuf>,
     /// URL of a git repository to use as the build context. It also contains the Dockerfile.
     pub git: Option<String>,
     pub dockerfile: Dockerfile,

@@ -295,7 +295,7 @@ impl<'a> Context<'a> {
                 self.not_supported(span, "another user's home directory in a path", "write an absolute path");
                 return None;
             }
-            None => self.source.of(span).folder.join(text),
+            None => self.source.of(span).directory.join(text),
         };
         Some(clean(&path))
     }

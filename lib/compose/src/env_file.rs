@@ -320,9 +320,9 @@ mod tests {
             ("\n\n  # only\nA=b\n\n", "b"),
         ];
         for (text, want) in cases {
-            let (values, said) = read(text);
+            let (values, output) = read(text);
             assert_eq!(values.get("A").map(String::as_str), Some(want), "{text:?}");
-            assert_eq!(said, [] as [String; 0], "{text:?}");
+            assert_eq!(output, [] as [String; 0], "{text:?}");
         }
         for name in ["2FA", "LIST[0]", "a.b-c"] {
             assert_eq!(read(&format!("{name}=on")), (BTreeMap::from([(name.into(), "on".into())]), vec![]));
@@ -351,17 +351,17 @@ mod tests {
     /// Compose treats it as the value, so Roster does too, but the author may have meant a comment.
     #[test]
     fn what_looks_like_a_comment_in_the_place_of_a_value_is_warned_of() {
-        let (values, said) = read("A= # the colour\nB=2");
+        let (values, output) = read("A= # the colour\nB=2");
         assert_eq!((values["A"].as_str(), values["B"].as_str()), ("# the colour", "2"));
-        assert!(said.len() == 1 && said[0].contains("the value of `A`, not a comment"), "{said:?}");
+        assert!(output.len() == 1 && output[0].contains("the value of `A`, not a comment"), "{output:?}");
     }
 
     #[test]
     fn an_invalid_line_is_reported_and_parsing_continues() {
-        let (values, said) = read("A B=1\nC=2\nD=${\nE=3");
+        let (values, output) = read("A B=1\nC=2\nD=${\nE=3");
         assert_eq!(values.len(), 2, "{values:?}");
-        assert_eq!(said.len(), 2);
-        assert!(said[0].contains(".env:1:1") && said[1].contains(".env:3:3"), "{said:?}");
+        assert_eq!(output.len(), 2);
+        assert!(output[0].contains(".env:1:1") && output[1].contains(".env:3:3"), "{output:?}");
     }
 
     #[test]
@@ -370,8 +370,8 @@ mod tests {
         for step in 0..40 {
             text.push_str(&format!("A{}=$A{step}$A{step}\n", step + 1));
         }
-        let (_, said) = read(&text);
-        assert!(said.iter().any(|said| said.contains("larger than")), "{said:?}");
+        let (_, output) = read(&text);
+        assert!(output.iter().any(|output| output.contains("larger than")), "{output:?}");
     }
 
     proptest! {

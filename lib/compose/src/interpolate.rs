@@ -231,10 +231,10 @@ fn required(
     lookup: Lookup<'_>,
     range: &Range<usize>,
 ) -> Result<Fault, Fault> {
-    let mut said = Expansion::default();
-    expand(word, lookup, &mut said)?;
+    let mut output = Expansion::default();
+    expand(word, lookup, &mut output)?;
     let state = if value.is_some() { "is empty" } else { "is not set" };
-    let message = match said.text.trim() {
+    let message = match output.text.trim() {
         "" => format!("the variable `{name}` is required and {state}"),
         text => format!("the variable `{name}` is required and {state}: {text}"),
     };

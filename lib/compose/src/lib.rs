@@ -111,7 +111,7 @@ pub struct Loaded {
     /// (`pull_policy: missing`).
     pub settled: BTreeSet<ServiceName>,
     /// The project directory: the base of relative paths.
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     pub warnings: Vec<Problem>,
 }
 
@@ -148,11 +148,11 @@ pub fn resolve(files: &[impl AsRef<Path>], options: &Options) -> Result<Resolved
 pub fn load(files: &[impl AsRef<Path>], options: &Options) -> Result<Loaded, Problems> {
     let mut diagnostics = Diagnostics::default();
     let read = given(files, options, &mut diagnostics).and_then(|given| {
-        let folder = given.folder.clone();
-        Some((read(given, options, &mut diagnostics)?, folder))
+        let directory = given.directory.clone();
+        Some((read(given, options, &mut diagnostics)?, directory))
     });
-    let (((stack, Images { builds, settled }), folder), warnings) = diagnostics.finish(read)?;
-    Ok(Loaded { stack, builds, settled, folder, warnings })
+    let (((stack, Images { builds, settled }), directory), warnings) = diagnostics.finish(read)?;
+    Ok(Loaded { stack, builds, settled, directory, warnings })
 }
 
 /// Splits a command line into a program and its arguments, by shell quoting rules.
@@ -182,7 +182,7 @@ struct Given {
     /// Each file with its path, if it has one.
     files: Vec<(Source, Option<PathBuf>)>,
     /// The absolute project directory: the base of relative paths in all files.
-    folder: PathBuf,
+    directory: PathBuf,
     /// Variables from the `.env` in the working directory, which may have selected the files.
     variables: BTreeMap<String, String>,
 }
@@ -199,8 +199,8 @@ fn given(files: &[impl AsRef<Path>], options: &Options, diagnostics: &mut Diagno
     }
     let is_stdin = |path: &Path| path == Path::new("-");
     let first = paths.iter().find(|path| !is_stdin(path)).and_then(|path| path.parent()).unwrap_or(Path::new(""));
-    let folder = match std::path::absolute(Path::new(".").join(first)) {
-        Ok(folder) => context::clean(&folder),
+    let directory = match std::path::absolute(Path::new(".").join(first)) {
+        Ok(directory) => context::clean(&directory),
         Err(error) => {
             diagnostics
                 .general(format!("cannot determine the directory of the Compose file: {error}"))
@@ -218,7 +218,7 @@ fn given(files: &[impl AsRef<Path>], options: &Options, diagnostics: &mut Diagno
             }
         })
         .collect();
-    Some(Given { files: sources.into_iter().collect::<Option<_>>()?, folder, variables: file })
+    Some(Given { files: sources.into_iter().collect::<Option<_>>()?, directory, variables: file })
 }
 
 /// All files merged into one tree, whose keys have not been validated yet.
@@ -260,16 +260,16 @@ fn stack(model: &Model, diagnostics: &mut Diagnostics) -> Option<(StackSpec, Ima
 }
 
 fn model(given: Given, options: &Options, diagnostics: &mut Diagnostics) -> Option<Model> {
-    let Given { files, folder, variables } = given;
+    let Given { files, directory, variables } = given;
     let process = options.environment.clone();
-    let mut file = environment::project(&folder, options, &process, diagnostics);
+    let mut file = environment::project(&directory, options, &process, diagnostics);
     file.extend(variables);
     let mut variables = Rc::new(Variables { process, file });
     let mut resolver = Resolver::new(diagnostics);
     let (sources, paths): (Vec<Source>, Vec<Option<PathBuf>>) = files.into_iter().unzip();
     let first = sources.first().map(|source| source.name().to_owned());
     let parsed: Vec<Option<Vec<Node>>> =
-        sources.into_iter().map(|source| resolver.parse(source, &folder, &variables)).collect();
+        sources.into_iter().map(|source| resolver.parse(source, &directory, &variables)).collect();
     let documents = parsed.into_iter().collect::<Option<Vec<_>>>()?.concat();
     // If there are several files, some may contain only comments.
     if let Some(first) = first.filter(|_| documents.is_empty()) {
@@ -283,7 +283,7 @@ fn model(given: Given, options: &Options, diagnostics: &mut Diagnostics) -> Opti
         resolver.expand(key);
     }
     let option = options.project_name.as_deref();
-    let name = project::name(&mut resolver.context(), option, &variables, key.as_ref(), &folder);
+    let name = project::name(&mut resolver.context(), option, &variables, key.as_ref(), &directory);
     if let Some(name) = &name {
         Rc::make_mut(&mut variables).process.insert("COMPOSE_PROJECT_NAME".to_owned(), name.to_string());
         resolver.sources.set_variables(&variables);
@@ -306,11 +306,11 @@ fn services(
     }
     let Some(node) = fields.get("services") else {
         // Skip this follow-on error if its cause has already been reported.
-        let told = |entry: &Entry| {
+        let reported = |entry: &Entry| {
             entry.key != "services"
                 && (looks_like_service(&entry.value) || typos::nearest(&entry.key, ["services"]).is_some())
         };
-        if matches!(&root.value, yaml::Value::Mapping(entries) if entries.iter().any(told)) {
+        if matches!(&root.value, yaml::Value::Mapping(entries) if entries.iter().any(reported)) {
             return None;
         }
         let span = fields.entry("services").map_or(root.span, |entry| entry.key_span);

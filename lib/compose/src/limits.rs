@@ -55,12 +55,12 @@ fn one_of_two(
     read: impl Fn(&mut Context<'_>, &Node, &str) -> Option<u64>,
 ) {
     let Some(node) = service.get(key) else { return };
-    let Some(said) = read(context, node, key) else { return };
-    if value.is_some_and(|value| value != said) {
+    let Some(output) = read(context, node, key) else { return };
+    if value.is_some_and(|value| value != output) {
         let message = format!("`{key}` and `deploy.resources.{other}` have different values");
         context.error(node.span, message).help("keep one of the two");
     }
-    *value = Some(said);
+    *value = Some(output);
 }
 
 fn controls(context: &mut Context<'_>, service: &Fields<'_>, resources: &Resources) -> Controls {

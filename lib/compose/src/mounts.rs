@@ -281,13 +281,13 @@ fn long_volume(context: &mut Context<'_>, fields: &Fields<'_>, to: Option<PathBu
     let (mut no_copy, mut subpath) = (false, None);
     if let Some(options) = fields.get("volume").and_then(|node| context.fields(node, &VOLUME_OPTIONS)) {
         no_copy = options.get("nocopy").and_then(|node| context.boolean(node, "nocopy")).unwrap_or(false);
-        subpath = options.get("subpath").and_then(|node| folder(context, node));
+        subpath = options.get("subpath").and_then(|node| directory(context, node));
     }
     Some(Mount::Volume { name, target: to?, read_only, no_copy, subpath })
 }
 
 /// Reads `subpath`, a directory within the volume.
-fn folder(context: &mut Context<'_>, node: &Node) -> Option<PathBuf> {
+fn directory(context: &mut Context<'_>, node: &Node) -> Option<PathBuf> {
     let text = context.word(node, "subpath")?;
     let path = clean(Path::new(text));
     if text.starts_with('/') || text.split('/').any(|part| part == "..") || path.as_os_str().is_empty() {

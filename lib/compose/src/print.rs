@@ -165,7 +165,7 @@ fn build(context: &mut Context<'_>, node: &Node) -> Json {
 
 /// A build context, made absolute if it is a local directory.
 fn place(context: &mut Context<'_>, span: Span, text: &str) -> String {
-    let is_folder = !text.starts_with("service:") && matches!(Named::read(text), Ok(Named::Folder(_)));
+    let is_folder = !text.starts_with("service:") && matches!(Named::read(text), Ok(Named::Directory(_)));
     let path = if is_folder { context.host_path(span, text) } else { None };
     path.map_or_else(|| text.to_owned(), |path| path.display().to_string())
 }

@@ -228,12 +228,12 @@ fn image(context: &mut Context<'_>, service: &Entry, fields: &Fields<'_>) -> Opt
         return None;
     }
     // Skip this follow-on error if its cause has already been reported.
-    let told = |entry: &Entry| match entry.key.as_str() {
+    let reported = |entry: &Entry| match entry.key.as_str() {
         "image" => false,
         "provider" | "models" => !entry.value.is_empty(),
         key => nearest(key, ["image"]).is_some(),
     };
-    let is_told = matches!(&service.value.value, Value::Mapping(entries) if entries.iter().any(told));
+    let is_told = matches!(&service.value.value, Value::Mapping(entries) if entries.iter().any(reported));
     if !is_told {
         let message = format!("the service {} has no image", quoted(&service.key));
         context.error(service.key_span, message).help("add `image:` with the name of an image");

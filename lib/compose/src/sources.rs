@@ -27,7 +27,7 @@ impl Variables {
 pub(super) struct Origin {
     pub(super) source: Rc<Source>,
     /// Absolute.
-    pub(super) folder: PathBuf,
+    pub(super) directory: PathBuf,
     pub(super) variables: Rc<Variables>,
 }
 
@@ -37,7 +37,8 @@ pub(super) struct Sources(Vec<Origin>);
 impl Sources {
     pub(super) fn add(&mut self, mut source: Source, directory: &Path, variables: &Rc<Variables>) -> Origin {
         source.number = self.0.len();
-        let origin = Origin { source: Rc::new(source), folder: directory.to_owned(), variables: Rc::clone(variables) };
+        let origin =
+            Origin { source: Rc::new(source), directory: directory.to_owned(), variables: Rc::clone(variables) };
         self.0.push(origin.clone());
         origin
     }

@@ -24,8 +24,12 @@ mod spellings;
 mod updates;
 mod volumes;
 
-fn in_folder(folder: &str, text: &str) -> Given {
-    Given { files: vec![(Source::new("spec.yaml", text), None)], folder: folder.into(), variables: BTreeMap::new() }
+fn in_folder(directory: &str, text: &str) -> Given {
+    Given {
+        files: vec![(Source::new("spec.yaml", text), None)],
+        directory: directory.into(),
+        variables: BTreeMap::new(),
+    }
 }
 
 /// Reads a Compose file in /srv/shop, with these variables in the process environment.
@@ -57,7 +61,7 @@ fn indent(body: &str) -> String {
 }
 
 /// The messages of all errors and warnings for a Compose file.
-pub(super) fn said(text: &str) -> Vec<String> {
+pub(super) fn output(text: &str) -> Vec<String> {
     let problems = match read_with(text, &[]) {
         Ok((_, warnings)) => warnings,
         Err(problems) => problems.found,
@@ -73,9 +77,9 @@ fn a_large_spec_reads_as_written() {
         ..Options::default()
     };
     let loaded = load(&["tests/good/shop.yaml"], &options).unwrap_or_else(|problems| panic!("{problems}"));
-    let folder = std::env::current_dir().expect("a working directory").join("tests/good");
+    let directory = std::env::current_dir().expect("a working directory").join("tests/good");
     let text = serde_json::to_string_pretty(&loaded.stack).expect("specs are JSON");
-    insta::assert_snapshot!(text.replace(folder.to_str().expect("a path in UTF-8"), "FOLDER"));
+    insta::assert_snapshot!(text.replace(directory.to_str().expect("a path in UTF-8"), "FOLDER"));
     let warnings: Vec<String> = loaded.warnings.iter().map(ToString::to_string).collect();
     insta::assert_snapshot!(warnings.join("\n\n"));
 }
@@ -97,7 +101,7 @@ fn commands_and_entrypoints_keep_null_empty_and_words_apart() {
     assert_eq!(words(r#"command: run "two words" --flag='a b' c\ d"#), ["run", "two words", "--flag=a b", "c d"]);
     assert_eq!(words("command: [run, 1, true, '']"), ["run", "1", "true", ""]);
     assert_eq!(words("command: >\n  run\n  --fast"), ["run", "--fast"]);
-    let warned = said("services:\n  web: {image: nginx, command: 'a && b'}");
+    let warned = output("services:\n  web: {image: nginx, command: 'a && b'}");
     assert_eq!(warned, ["`command` is not run by a shell: `&&` is passed on as text"]);
 }
 
@@ -258,7 +262,7 @@ fn the_stack_is_named_by_option_then_environment_then_key_then_folder() {
 fn a_problem_in_an_aliased_node_is_reported_once() {
     let text =
         "x-base: &base {imagee: nginx}\nservices:\n  a: *base\n  b: {<<: *base}\n  c: {<<: [*base], image: nginx}";
-    assert_eq!(said(text), ["unknown key \"imagee\" in a service"]);
+    assert_eq!(output(text), ["unknown key \"imagee\" in a service"]);
 }
 
 #[test]
@@ -288,9 +292,9 @@ fn no_part_of_a_spec_reaches_the_terminal_raw() {
 
 #[test]
 fn variables_come_from_the_process_then_the_env_file() {
-    let folder = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("a directory");
     let write = |name: &str, text: &str| {
-        let path = folder.path().join(name);
+        let path = directory.path().join(name);
         std::fs::write(&path, text).expect("a file");
         path
     };
@@ -452,25 +456,25 @@ proptest! {
 }
 
 /// A temporary directory with these files.
-pub(super) fn folder(written: &[(&str, &str)]) -> tempfile::TempDir {
-    let folder = tempfile::tempdir().expect("a directory");
+pub(super) fn directory_with(written: &[(&str, &str)]) -> tempfile::TempDir {
+    let directory = tempfile::tempdir().expect("a directory");
     for (name, text) in written {
-        let path = folder.path().join(name);
+        let path = directory.path().join(name);
         std::fs::create_dir_all(path.parent().expect("a directory")).expect("directories");
         std::fs::write(path, text).expect("written");
     }
-    folder
+    directory
 }
 
 /// Writes the files to a temporary directory and loads those listed in `files`.
 pub(super) fn load_of(written: &[(&str, &str)], files: &[&str], options: &Options) -> Result<Loaded, String> {
-    let folder = folder(written);
-    let paths: Vec<PathBuf> = files.iter().map(|file| folder.path().join(file)).collect();
-    let place = folder.path().display().to_string();
+    let directory = directory_with(written);
+    let paths: Vec<PathBuf> = files.iter().map(|file| directory.path().join(file)).collect();
+    let place = directory.path().display().to_string();
     let mut loaded = load(&paths, options).map_err(|problems| problems.to_string().replace(&place, "FOLDER"))?;
     for mount in loaded.stack.services.values_mut().flat_map(|service| &mut service.task.mounts) {
         if let Mount::Bind { source, .. } = mount {
-            *source = Path::new("FOLDER").join(source.strip_prefix(folder.path()).expect("a path in the directory"));
+            *source = Path::new("FOLDER").join(source.strip_prefix(directory.path()).expect("a path in the directory"));
         }
     }
     Ok(loaded)

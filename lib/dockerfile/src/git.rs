@@ -7,7 +7,7 @@ pub struct GitAddress {
     /// A branch, tag or commit. Empty means the repository's default branch.
     pub reference: String,
     /// A subdirectory of the repository. Empty means its root.
-    pub folder: String,
+    pub directory: String,
 }
 
 impl GitAddress {
@@ -34,7 +34,7 @@ impl GitAddress {
         if directory.split('/').any(|part| part == "..") {
             return wrong("the directory must be inside the repository");
         }
-        Some(Ok(Self { url: url.to_owned(), reference: reference.to_owned(), folder: directory.to_owned() }))
+        Some(Ok(Self { url: url.to_owned(), reference: reference.to_owned(), directory: directory.to_owned() }))
     }
 
     /// Whether the reference is a full commit hash.
@@ -51,7 +51,7 @@ mod tests {
     fn git_urls_are_distinguished_from_other_sources() {
         let parts = |text: &str| {
             let found = GitAddress::parse(text)?.expect("it is right");
-            Some((found.url, found.reference, found.folder))
+            Some((found.url, found.reference, found.directory))
         };
         let of = |url: &str, reference: &str, directory: &str| Some((url.into(), reference.into(), directory.into()));
         assert_eq!(parts("https://a.example/b.git"), of("https://a.example/b.git", "", ""));

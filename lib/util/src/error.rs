@@ -8,14 +8,14 @@ pub struct Chain<'a>(pub &'a (dyn Error + 'static));
 
 impl fmt::Display for Chain<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut said = self.0.to_string();
-        f.write_str(&said)?;
+        let mut output = self.0.to_string();
+        f.write_str(&output)?;
         let mut next = self.0.source();
         while let Some(error) = next {
             let text = error.to_string();
-            if !said.contains(&text) {
+            if !output.contains(&text) {
                 write!(f, ": {text}")?;
-                said = text;
+                output = text;
             }
             next = error.source();
         }

@@ -29,7 +29,7 @@ use roster_proto::{
 };
 use roster_tests::{
     drive::Rctl,
-    lab::{Daemon, trial::TestCluster},
+    lab::{Daemon, cluster::TestCluster},
     netns::Netns,
 };
 use tokio::{
@@ -121,17 +121,17 @@ impl Agent {
                     number += 1;
                     agent.say(Said::Heartbeat(wire::Heartbeat { number, description: None })).await?;
                 }
-                told = session.message() => {
-                    let told = told.map_err(|status| format!("{}: {status}", agent.node))?;
-                    let told = told.and_then(|message| message.message).ok_or("the controller ended a session")?;
-                    agent.hear(told).await?;
+                received = session.message() => {
+                    let received = received.map_err(|status| format!("{}: {status}", agent.node))?;
+                    let received = received.and_then(|message| message.message).ok_or("the controller ended a session")?;
+                    agent.hear(received).await?;
                 }
             }
         }
     }
 
-    async fn hear(&mut self, told: Told) -> Result<(), String> {
-        match told {
+    async fn hear(&mut self, received: Told) -> Result<(), String> {
+        match received {
             Told::Set(set) => {
                 self.set = set.try_into().map_err(|error| format!("a set: {error}"))?;
                 self.settle().await
@@ -208,17 +208,17 @@ fn hello(node: &str, description: NodeDescription) -> wire::Hello {
 }
 
 /// Expects a lab with running controllers and no agents.
-pub fn measure(trial: &TestCluster) -> Result<Figures, String> {
+pub fn measure(cluster: &TestCluster) -> Result<Figures, String> {
     let text = |error: roster_tests::lab::Error| error.to_string();
-    let leader = trial.lab.host(&trial.leader()).map_err(text)?.clone();
+    let leader = cluster.lab.host(&cluster.leader()).map_err(text)?.clone();
     let leader_pid = leader.pid(Daemon::Controller).map_err(text)?.ok_or("the leader does not run")?;
     let on_leader = leader.here().map_err(text)?;
-    let spec = trial.spec(&format!(
+    let spec = cluster.spec(&format!(
         "name: bench\nservices:\n  s: &s {{image: roster-hello, network_mode: none, deploy: {{replicas: {}}}}}\n  t: *s\n",
         TASKS / 2
     ));
-    let apply = || trial.rctl(&["apply", "--detach", "--quiet", &spec.to_string_lossy()]);
-    let operator = trial.lab.operator().map_err(text)?;
+    let apply = || cluster.rctl(&["apply", "--detach", "--quiet", &spec.to_string_lossy()]);
+    let operator = cluster.lab.operator().map_err(text)?;
     connect::inside(&operator, async || {
         let running = Running::default();
         let mut agents = JoinSet::new();
@@ -232,7 +232,7 @@ pub fn measure(trial: &TestCluster) -> Result<Figures, String> {
             let node = format!("sim{number}");
             handles.push(agents.spawn(Agent::live(channel, node.clone(), description(&node), running.clone())));
         }
-        until("all agents to be Ready", RCTL_POLL_INTERVAL, &mut agents, || trial.nodes("Ready").len() == AGENTS)
+        until("all agents to be Ready", RCTL_POLL_INTERVAL, &mut agents, || cluster.nodes("Ready").len() == AGENTS)
             .await?;
 
         let began = Instant::now();

@@ -1,6 +1,6 @@
 //! Benchmarks of whole clusters. Each system runs in its own lab, one after the other, on the same disk.
 
-use roster_tests::lab::trial::TestCluster;
+use roster_tests::lab::cluster::TestCluster;
 
 use super::{
     agents,

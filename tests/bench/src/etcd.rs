@@ -3,7 +3,7 @@
 use std::process::{Child, Command, Stdio};
 
 use roster_tests::{
-    lab::{Host, trial::TestCluster},
+    lab::{Host, cluster::TestCluster},
     processes::{run, wait_for},
 };
 use serde_json::Value;
@@ -13,7 +13,7 @@ const PEERS: u16 = 2380;
 
 #[derive(Debug)]
 pub struct Etcd<'a> {
-    trial: &'a TestCluster,
+    cluster: &'a TestCluster,
     members: Vec<Option<Child>>,
 }
 
@@ -26,8 +26,8 @@ fn url(host: &Host, port: u16) -> String {
 }
 
 impl<'a> Etcd<'a> {
-    pub fn start(trial: &'a TestCluster) -> Result<Self, String> {
-        let mut etcd = Self { trial, members: trial.lab.hosts.iter().map(|_| None).collect() };
+    pub fn start(cluster: &'a TestCluster) -> Result<Self, String> {
+        let mut etcd = Self { cluster, members: cluster.lab.hosts.iter().map(|_| None).collect() };
         for number in 0..etcd.members.len() {
             etcd.start_member(number)?;
         }
@@ -36,7 +36,7 @@ impl<'a> Etcd<'a> {
     }
 
     pub fn start_member(&mut self, number: usize) -> Result<(), String> {
-        let hosts = &self.trial.lab.hosts;
+        let hosts = &self.cluster.lab.hosts;
         let host = &hosts[number];
         let cluster: Vec<String> = hosts.iter().map(|host| format!("{}={}", host.name, url(host, PEERS))).collect();
         let mut command = host.command("etcd").map_err(|error| error.to_string())?;
@@ -53,13 +53,13 @@ impl<'a> Etcd<'a> {
 
     /// `HOST:PORT` of every member.
     pub fn endpoints(&self) -> Vec<String> {
-        self.trial.lab.hosts.iter().map(|host| format!("{}:{CLIENTS}", host.address)).collect()
+        self.cluster.lab.hosts.iter().map(|host| format!("{}:{CLIENTS}", host.address)).collect()
     }
 
     /// Uses short timeouts, because a member without a leader blocks a write for seconds and an impatient client
     /// retries sooner.
     fn etcdctl(&self, endpoints: &[String], arguments: &[&str]) -> Result<String, String> {
-        let operator = self.trial.lab.operator().map_err(|error| error.to_string())?;
+        let operator = self.cluster.lab.operator().map_err(|error| error.to_string())?;
         let endpoints = format!("--endpoints={}", endpoints.join(","));
         run(operator
             .command("etcdctl")

@@ -11,7 +11,7 @@ use nix::{
 };
 use roster_tests::{
     drive::{Rctl, is_running},
-    lab::{Daemon, trial::TestCluster},
+    lab::{Daemon, cluster::TestCluster},
     processes::{ProcessCounter, run, wait_for, wait_for_count},
 };
 
@@ -47,30 +47,30 @@ fn until_written(began: Instant, mut write: impl FnMut() -> bool) -> Result<f64,
 }
 
 /// Writes with `rctl apply`, as a user would.
-pub fn roster(trial: &TestCluster, rounds: usize) -> Result<Rounds, String> {
+pub fn roster(cluster: &TestCluster, rounds: usize) -> Result<Rounds, String> {
     let text = |error: roster_tests::lab::Error| error.to_string();
     let mut times = Vec::new();
     for round in 0..rounds {
-        let leader = trial.leader();
-        let host = trial.lab.host(&leader).map_err(text)?;
+        let leader = cluster.leader();
+        let host = cluster.lab.host(&leader).map_err(text)?;
         let pid = host.pid(Daemon::Controller).map_err(text)?.ok_or("the leader does not run")?;
-        let file = trial.spec(&format!(
+        let file = cluster.spec(&format!(
             "name: bench-failover\nservices:\n  s:\n    image: roster-hello\n    labels: {{round: '{round}'}}\n    \
              deploy: {{replicas: 0}}\n"
         ));
         let file = file.to_string_lossy().into_owned();
         let began = Instant::now();
         kill(Pid::from_raw(pid.cast_signed()), Signal::SIGKILL).map_err(|error| format!("kill {pid}: {error}"))?;
-        times.push(until_written(began, || trial.rctl(&["apply", "--detach", "--quiet", &file]).code == 0)?);
-        trial.lab.start_daemon(host, Daemon::Controller).map_err(text)?;
-        wait_for(|| all_reachable(trial).then_some(())).ok_or("the killed controller did not come back")?;
+        times.push(until_written(began, || cluster.rctl(&["apply", "--detach", "--quiet", &file]).code == 0)?);
+        cluster.lab.start_daemon(host, Daemon::Controller).map_err(text)?;
+        wait_for(|| all_reachable(cluster).then_some(())).ok_or("the killed controller did not come back")?;
     }
-    run(&mut trial.rctl_command(&["rm", "bench-failover"]))?;
+    run(&mut cluster.rctl_command(&["rm", "bench-failover"]))?;
     Ok(Rounds(times))
 }
 
-fn all_reachable(trial: &TestCluster) -> bool {
-    let status = trial.status().unwrap_or_default();
+fn all_reachable(cluster: &TestCluster) -> bool {
+    let status = cluster.status().unwrap_or_default();
     let controllers = status["controllers"].as_array().cloned().unwrap_or_default();
     !controllers.is_empty() && controllers.iter().all(|controller| controller["reachable"] == true)
 }
@@ -107,9 +107,9 @@ pub fn etcd(etcd: &mut Etcd, rounds: usize) -> Result<Rounds, String> {
 }
 
 /// Time from cutting off a host until as many processes as before run on the others. Those on the host keep running.
-fn until_elsewhere(trial: &TestCluster, name: &str, marker: &str, replicas: usize) -> Result<f64, String> {
+fn until_elsewhere(cluster: &TestCluster, name: &str, marker: &str, replicas: usize) -> Result<f64, String> {
     let text = |error: roster_tests::lab::Error| error.to_string();
-    let host = trial.lab.host(name).map_err(text)?;
+    let host = cluster.lab.host(name).map_err(text)?;
     let there: BTreeSet<u32> = host.processes().map_err(text)?.iter().map(|process| process.pid).collect();
     let census = ProcessCounter::new(marker);
     let before = census.count();
@@ -118,40 +118,40 @@ fn until_elsewhere(trial: &TestCluster, name: &str, marker: &str, replicas: usiz
         return Err(format!("{name} has no task to lose"));
     }
     let began = Instant::now();
-    trial.cut(name);
+    cluster.cut(name);
     let elsewhere = || census.count().difference(&there).count() >= replicas;
     let took = wait_for(|| elsewhere().then(|| began.elapsed().as_secs_f64()));
     took.ok_or_else(|| format!("{lost} tasks of {name} do not run elsewhere"))
 }
 
-pub fn roster_cut(trial: &TestCluster, marker: &str, replicas: usize, rounds: usize) -> Result<Rounds, String> {
-    let file = trial.spec(&format!(
+pub fn roster_cut(cluster: &TestCluster, marker: &str, replicas: usize, rounds: usize) -> Result<Rounds, String> {
+    let file = cluster.spec(&format!(
         "name: bench\nservices:\n  s:\n    image: roster-hello\n    network_mode: host\n    \
          command: [sleep, '{marker}']\n    stop_grace_period: 0s\n    \
          deploy: {{replicas: {replicas}, restart_policy: {{delay: 0s}}}}\n"
     ));
-    run(&mut trial.rctl_command(&["apply", "--quiet", &file.to_string_lossy()]))?;
-    let hosts = trial.lab.hosts.len();
+    run(&mut cluster.rctl_command(&["apply", "--quiet", &file.to_string_lossy()]))?;
+    let hosts = cluster.lab.hosts.len();
     let mut times = Vec::new();
     for _ in 0..rounds {
         // The last host has no controller: only its tasks are lost.
-        let name = &trial.lab.hosts.last().ok_or("no hosts")?.name;
-        times.push(until_elsewhere(trial, name, marker, replicas)?);
-        trial.heal();
-        wait_for(|| (trial.nodes("Ready").len() == hosts).then_some(())).ok_or("the host did not come back")?;
+        let name = &cluster.lab.hosts.last().ok_or("no hosts")?.name;
+        times.push(until_elsewhere(cluster, name, marker, replicas)?);
+        cluster.heal();
+        wait_for(|| (cluster.nodes("Ready").len() == hosts).then_some(())).ok_or("the host did not come back")?;
         wait_for_count(marker, replicas)?;
         // Running tasks stay where they are, so restart the service to spread it again.
-        run(&mut trial.rctl_command(&["scale", "s=0"]))?;
+        run(&mut cluster.rctl_command(&["scale", "s=0"]))?;
         wait_for_count(marker, 0)?;
-        run(&mut trial.rctl_command(&["scale", &format!("s={replicas}")]))?;
-        wait_for(|| trial.tasks().iter().all(is_running).then_some(())).ok_or("not all runs again")?;
+        run(&mut cluster.rctl_command(&["scale", &format!("s={replicas}")]))?;
+        wait_for(|| cluster.tasks().iter().all(is_running).then_some(())).ok_or("not all runs again")?;
     }
-    run(&mut trial.rctl_command(&["rm", "bench"]))?;
+    run(&mut cluster.rctl_command(&["rm", "bench"]))?;
     Ok(Rounds(times))
 }
 
 pub fn swarm_cut(
-    trial: &TestCluster,
+    cluster: &TestCluster,
     swarms: &Swarms,
     marker: &str,
     replicas: usize,
@@ -160,9 +160,9 @@ pub fn swarm_cut(
     let mut times = Vec::new();
     for _ in 0..rounds {
         swarms.create(marker, replicas)?;
-        let name = &trial.lab.hosts.last().ok_or("no hosts")?.name;
-        times.push(until_elsewhere(trial, name, marker, replicas)?);
-        trial.heal();
+        let name = &cluster.lab.hosts.last().ok_or("no hosts")?.name;
+        times.push(until_elsewhere(cluster, name, marker, replicas)?);
+        cluster.heal();
         wait_for(|| swarms.is_whole().then_some(())).ok_or("the host did not come back")?;
         swarms.remove(marker)?;
     }

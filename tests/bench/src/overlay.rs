@@ -17,7 +17,7 @@ use nix::sys::socket::{
 use roster_model::{feature::Feature, node::NodeDescription};
 use roster_tests::{
     drive::{Rctl, is_running, pid},
-    lab::{Daemon, Host, trial::TestCluster},
+    lab::{Daemon, Host, cluster::TestCluster},
     names::DnsClient,
     netns::Netns,
     processes::{ProcessCounter, REST, TIMEOUT, run, wait_for, wait_resting},
@@ -149,33 +149,33 @@ pub fn plain() -> Result<NetworkPath, String> {
 
 /// Three paths: between containers on two hosts by the container's address, the same by the service's address, and from
 /// outside through the host that has no replica.
-pub fn roster(trial: &TestCluster) -> Result<[NetworkPath; 3], String> {
+pub fn roster(cluster: &TestCluster) -> Result<[NetworkPath; 3], String> {
     // Swarm does not encrypt by default.
-    trial.ok(&["cluster", "set", "overlay-encryption=off"]);
-    trial.apply(
+    cluster.ok(&["cluster", "set", "overlay-encryption=off"]);
+    cluster.apply(
         "name: bench\nservices:\n  client: &s {image: roster-hello, command: [sleep, inf], stop_grace_period: 0s, \
          deploy: {placement: {constraints: [node.role == manager]}}}\n  server:\n    <<: *s\n    ports: ['9000:9000']\n    \
          deploy: {placement: {constraints: [node.role == worker]}}\n",
     );
-    let mut containers = containers(trial)?;
+    let mut containers = containers(cluster)?;
     let mut container = |name: &str| containers.remove(name).ok_or_else(|| format!("{name} does not run"));
     let (client, to) = (container("client.1")?, container("server.1")?);
-    roster_tests::wait::until("every host to know all containers", || trial.all_reach_all());
+    roster_tests::wait::until("every host to know all containers", || cluster.all_reach_all());
     let by_name = |name: &str| {
         let found = DnsClient::within(&client).and_then(|asker| asker.ask(name)).map_err(|error| error.to_string())?;
         let address = *found.first().ok_or(format!("{name} has no address"))?;
         Ok::<_, String>(NetworkPath { from: client.clone(), to: to.clone(), address: (address, PORT).into() })
     };
-    let outside = trial.lab.operator().map_err(|error| error.to_string())?;
-    let through = trial.lab.hosts[0].address;
+    let outside = cluster.lab.operator().map_err(|error| error.to_string())?;
+    let through = cluster.lab.hosts[0].address;
     Ok([by_name("server.1")?, by_name("server")?, NetworkPath { from: outside, to, address: (through, PORT).into() }])
 }
 
 /// From outside through the host that has no replica.
-pub fn ingress(swarms: &Swarms<'_>, trial: &TestCluster) -> Result<NetworkPath, String> {
+pub fn ingress(swarms: &Swarms<'_>, cluster: &TestCluster) -> Result<NetworkPath, String> {
     let to = Netns::of(swarms.behind_port(PORT)?).map_err(|error| format!("a container's network: {error}"))?;
-    let from = trial.lab.operator().map_err(|error| error.to_string())?;
-    let way = NetworkPath { from, to, address: (trial.lab.hosts[0].address, PORT).into() };
+    let from = cluster.lab.operator().map_err(|error| error.to_string())?;
+    let way = NetworkPath { from, to, address: (cluster.lab.hosts[0].address, PORT).into() };
     wait_for(|| way.connect(1, CUBIC).ok()).ok_or("Swarm's published port does not answer")?;
     Ok(way)
 }
@@ -187,33 +187,33 @@ pub fn swarm(swarms: &Swarms<'_>) -> Result<NetworkPath, String> {
     Ok(NetworkPath { from: of(client)?, to: of(server)?, address: (address, PORT).into() })
 }
 
-fn containers(trial: &TestCluster) -> Result<BTreeMap<String, Netns>, String> {
+fn containers(cluster: &TestCluster) -> Result<BTreeMap<String, Netns>, String> {
     let of = |task: &serde_json::Value| {
         let netns = Netns::of(pid(task)).map_err(|error| format!("a container's network: {error}"))?;
         Ok((task["name"].as_str().unwrap_or_default().to_owned(), netns))
     };
-    trial.tasks().iter().filter(|task| is_running(task)).map(of).collect()
+    cluster.tasks().iter().filter(|task| is_running(task)).map(of).collect()
 }
 
 /// Short compared with the time that is measured.
 const BETWEEN_QUESTIONS: Duration = Duration::from_millis(5);
 
 /// Seconds from a container's start until the containers of each host resolve its name.
-pub fn found_by_name(trial: &TestCluster, rounds: usize) -> Result<Vec<f64>, String> {
+pub fn found_by_name(cluster: &TestCluster, rounds: usize) -> Result<Vec<f64>, String> {
     const MARKER: &str = "770031";
     // The network is internal, so that a name that does not exist yet is not forwarded to an external DNS server.
-    trial.apply(&format!(
+    cluster.apply(&format!(
         "name: bench\nservices:\n  asker: {{image: roster-hello, command: [sleep, inf], stop_grace_period: 0s, \
          deploy: {{mode: global}}}}\n  s: {{image: roster-hello, command: [sleep, '{MARKER}'], stop_grace_period: 0s}}\n\
          networks: {{default: {{internal: true}}}}\n"
     ));
-    let all = containers(trial)?;
+    let all = containers(cluster)?;
     let askers = all.iter().filter(|(name, _)| name.starts_with("asker.")).map(|(_, netns)| DnsClient::within(netns));
     let askers: Vec<DnsClient> = askers.collect::<io::Result<_>>().map_err(|error| format!("a socket: {error}"))?;
     let mut took = Vec::new();
     for number in 2..2 + rounds {
         let census = ProcessCounter::new(MARKER);
-        trial.ok(&["scale", "--detach", &format!("s={number}")]);
+        cluster.ok(&["scale", "--detach", &format!("s={number}")]);
         census.wait_for(number)?;
         let began = Instant::now();
         let name = format!("s.{number}");
@@ -250,9 +250,9 @@ pub struct Change {
 }
 
 /// Measures one real host. The others are simulated.
-pub fn change(trial: &TestCluster) -> Result<Change, String> {
+pub fn change(cluster: &TestCluster) -> Result<Change, String> {
     let text = |error: roster_tests::lab::Error| error.to_string();
-    let host = &trial.lab.hosts[0];
+    let host = &cluster.lab.hosts[0];
     let agent = host.pid(Daemon::Agent).map_err(text)?.ok_or("the agent does not run")?;
     let service = format!(
         "&s {{image: roster-hello, deploy: {{replicas: {REPLICAS}, placement: {{constraints: [node.role == worker]}}}}}}"
@@ -263,11 +263,11 @@ pub fn change(trial: &TestCluster) -> Result<Change, String> {
     }
     spec += "  here: {image: roster-hello, command: [sleep, inf], deploy: {placement: {constraints: [node.role == manager]}}}\n\
              networks: {default: {ipam: {config: [{subnet: 10.100.0.0/16}]}}}\n";
-    let operator = trial.lab.operator().map_err(text)?;
+    let operator = cluster.lab.operator().map_err(text)?;
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         let others = scope.spawn(|| wire::inside(&operator, async || simulate(host, &is_over).await));
-        let measured = follow(trial, host, &spec).map(|took| Change { took, memory: weight::rss(&[agent]) });
+        let measured = follow(cluster, host, &spec).map(|took| Change { took, memory: weight::rss(&[agent]) });
         is_over.store(true, Ordering::Relaxed);
         others.join().map_err(|_| "the simulated hosts panicked")??;
         measured
@@ -292,19 +292,19 @@ async fn simulate(host: &Host, is_over: &AtomicBool) -> Result<(), String> {
 }
 
 /// How long the host takes for one change, in milliseconds.
-fn follow(trial: &TestCluster, host: &Host, spec: &str) -> Result<f64, String> {
+fn follow(cluster: &TestCluster, host: &Host, spec: &str) -> Result<f64, String> {
     let until = |what: &str, is_so: &dyn Fn() -> bool| {
         wait_resting(REST, || is_so().then_some(())).ok_or_else(|| format!("waited {TIMEOUT:?} for {what}"))
     };
-    until("all hosts to be Ready", &|| trial.nodes("Ready").len() == HOSTS + 1)?;
-    let file = trial.spec(spec);
-    trial.ok(&["apply", "--detach", "--quiet", "--request-timeout=60s", &file.to_string_lossy()]);
+    until("all hosts to be Ready", &|| cluster.nodes("Ready").len() == HOSTS + 1)?;
+    let file = cluster.spec(spec);
+    cluster.ok(&["apply", "--detach", "--quiet", "--request-timeout=60s", &file.to_string_lossy()]);
     let all = SERVICES * REPLICAS;
     until("the host to know all", &|| ways(host).is_ok_and(|ways| ways == all))?;
     let before = updates(host)?;
     for number in 0..CHANGES {
         for (replicas, all) in [(REPLICAS - 1, all - 1), (REPLICAS, all)] {
-            trial.ok(&["scale", "--detach", &format!("s{number}={replicas}")]);
+            cluster.ok(&["scale", "--detach", &format!("s{number}={replicas}")]);
             until("the host to follow", &|| ways(host).is_ok_and(|ways| ways == all))?;
         }
     }

@@ -12,7 +12,7 @@ use std::{
 use nix::sys::signal::Signal;
 use roster_tests::{
     drive::{Rctl, is_running, pid},
-    lab::{Daemon, Host, trial::TestCluster},
+    lab::{Daemon, Host, cluster::TestCluster},
     names::DnsClient,
     netns::Netns,
     processes::{TIMEOUT, run, wait_for},
@@ -57,24 +57,24 @@ pub enum Event {
 
 #[derive(Debug)]
 pub struct Repairs<'a> {
-    trial: &'a TestCluster,
-    dice: Rng,
+    cluster: &'a TestCluster,
+    rng: Rng,
     replicas: usize,
     /// The victim's address, while it is powered on.
     address: Option<Ipv4Addr>,
 }
 
 impl<'a> Repairs<'a> {
-    pub fn begin(trial: &'a TestCluster) -> Self {
-        trial.apply(SPEC);
-        Self { trial, dice: Rng::seeded(0x5eed), replicas: 1, address: Some(trial.host(VICTIM).address) }
+    pub fn begin(cluster: &'a TestCluster) -> Self {
+        cluster.apply(SPEC);
+        Self { cluster, rng: Rng::seeded(0x5eed), replicas: 1, address: Some(cluster.host(VICTIM).address) }
     }
 
     /// Triggers the event and returns the recovery time in seconds.
     pub fn after(&mut self, event: Event) -> Result<f64, String> {
         self.until_right().map_err(|why| format!("before {event:?}: {why}"))?;
         if !matches!(event, Event::Random) {
-            thread::sleep(CALM + Duration::from_millis(self.dice.roll(1000) as u64));
+            thread::sleep(CALM + Duration::from_millis(self.rng.roll(1000) as u64));
         }
         let began = self.cause(event)?;
         self.until_right().map_err(|why| format!("after {event:?}: {why}"))?;
@@ -83,9 +83,9 @@ impl<'a> Repairs<'a> {
 
     /// Triggers the event and returns the start time of the measurement.
     fn cause(&mut self, event: Event) -> Result<Instant, String> {
-        let (trial, began) = (self.trial, Instant::now());
-        let victim = trial.host(VICTIM);
-        let on_host = |script: &str| run(trial.done(victim.command("sh")).args(["-c", script]));
+        let (cluster, began) = (self.cluster, Instant::now());
+        let victim = cluster.host(VICTIM);
+        let on_host = |script: &str| run(cluster.done(victim.command("sh")).args(["-c", script]));
         match event {
             Event::InRouter(script) => drop(run(router(victim)?.command("sh").args(["-c", script]))?),
             Event::OnHost(script) => drop(on_host(script)?),
@@ -95,23 +95,23 @@ impl<'a> Repairs<'a> {
                 self.address = Some(new);
             }
             Event::LongCut => {
-                trial.cut(VICTIM);
+                cluster.cut(VICTIM);
                 self.scale();
                 thread::sleep(LONG_CUT);
-                trial.heal();
+                cluster.heal();
                 return Ok(Instant::now());
             }
             Event::Leaves => {
-                trial.done(trial.lab.stop(victim));
-                trial.until_nodes("Down", &[VICTIM]);
+                cluster.done(cluster.lab.stop(victim));
+                cluster.until_nodes("Down", &[VICTIM]);
                 run(Command::new("rm").arg("-r").arg(victim.agent_data().join("identity")))?;
                 self.address = None;
                 let began = Instant::now();
-                trial.ok(&["node", "rm", VICTIM]);
+                cluster.ok(&["node", "rm", VICTIM]);
                 return Ok(began);
             }
             Event::Joins => {
-                trial.done(trial.lab.up(|_| {}));
+                cluster.done(cluster.lab.up(|_| {}));
                 self.address = Some(victim.address);
             }
             Event::Random => return Ok(self.at_random()),
@@ -120,21 +120,21 @@ impl<'a> Repairs<'a> {
     }
 
     fn at_random(&mut self) -> Instant {
-        let trial = self.trial;
-        let host = &self.dice.pick(&trial.lab.hosts[1..]).name;
-        let pause = Duration::from_millis(self.dice.roll(3000) as u64);
-        match self.dice.roll(3) {
+        let cluster = self.cluster;
+        let host = &self.rng.pick(&cluster.lab.hosts[1..]).name;
+        let pause = Duration::from_millis(self.rng.roll(3000) as u64);
+        match self.rng.roll(3) {
             0 => {
-                trial.cut(host);
+                cluster.cut(host);
                 self.scale();
                 thread::sleep(pause);
-                trial.heal();
+                cluster.heal();
             }
             1 => {
-                trial.signal(host, Daemon::Agent, Signal::SIGKILL);
+                cluster.signal(host, Daemon::Agent, Signal::SIGKILL);
                 self.scale();
                 thread::sleep(pause);
-                trial.start_daemon(host, Daemon::Agent);
+                cluster.start_daemon(host, Daemon::Agent);
             }
             _ => self.scale(),
         }
@@ -143,8 +143,8 @@ impl<'a> Repairs<'a> {
 
     /// Changes the replica count, which every host must learn of.
     fn scale(&mut self) {
-        self.replicas = (self.replicas + self.dice.roll(5)) % 6 + 1;
-        self.trial.ok(&["scale", "--detach", &format!("web={}", self.replicas)]);
+        self.replicas = (self.replicas + self.rng.roll(5)) % 6 + 1;
+        self.cluster.ok(&["scale", "--detach", &format!("web={}", self.replicas)]);
     }
 
     fn until_right(&self) -> Result<(), String> {
@@ -155,15 +155,15 @@ impl<'a> Repairs<'a> {
     }
 
     fn is_right(&self) -> Result<(), String> {
-        let trial = self.trial;
-        let outside = trial.done(trial.lab.operator());
+        let cluster = self.cluster;
+        let outside = cluster.done(cluster.lab.operator());
         let addresses =
-            trial.lab.hosts.iter().map(|host| if host.name == VICTIM { self.address } else { Some(host.address) });
+            cluster.lab.hosts.iter().map(|host| if host.name == VICTIM { self.address } else { Some(host.address) });
         for address in addresses.flatten() {
             let connected = outside.within(|| TcpStream::connect_timeout(&(address, PORT).into(), TO_CONNECT));
             connected.map_err(|error| format!("the port of {address}: {error}"))?;
         }
-        let tasks = trial.tasks();
+        let tasks = cluster.tasks();
         let of =
             |service: &'static str| tasks.iter().filter(move |task| is_running(task) && task["service"] == service);
         let web: BTreeSet<Ipv4Addr> = of("web").filter_map(|task| task["address"].as_str()?.parse().ok()).collect();
@@ -177,7 +177,7 @@ impl<'a> Repairs<'a> {
                 return Err(format!("{} finds {found:?}, and {web:?} run", asker["node"]));
             }
         }
-        trial.all_reach_all()
+        cluster.all_reach_all()
     }
 }
 

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use roster_tests::{drive::Rctl, lab::trial::TestCluster, processes::wait_for, wait};
+use roster_tests::{drive::Rctl, lab::cluster::TestCluster, processes::wait_for, wait};
 
 use super::swarms::Swarms;
 

@@ -161,7 +161,7 @@ fn hide_unified_hierarchy() -> Result<(), String> {
 
 pub(super) fn which(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
-    std::env::split_paths(&path).map(|folder| folder.join(name)).find(|file| file.exists())
+    std::env::split_paths(&path).map(|directory| directory.join(name)).find(|file| file.exists())
 }
 
 fn profile() -> LinuxSeccomp {
@@ -169,7 +169,7 @@ fn profile() -> LinuxSeccomp {
 }
 
 struct Bundle {
-    folder: TempDir,
+    directory: TempDir,
     cgroup: String,
     next: AtomicUsize,
 }
@@ -177,20 +177,20 @@ struct Bundle {
 impl Bundle {
     fn new() -> Result<Self, String> {
         let made = || -> std::io::Result<Self> {
-            let folder = tempfile::tempdir()?;
-            let bin = folder.path().join("rootfs/bin");
+            let directory = tempfile::tempdir()?;
+            let bin = directory.path().join("rootfs/bin");
             fs::create_dir_all(&bin)?;
             for place in ["proc", "dev", "sys"] {
-                fs::create_dir(folder.path().join("rootfs").join(place))?;
+                fs::create_dir(directory.path().join("rootfs").join(place))?;
             }
             fs::copy("/bin/busybox", bin.join("true"))?;
             fs::hard_link(bin.join("true"), bin.join("sleep"))?;
             // A tmpfs like /run, where all runtimes keep their state by default.
-            let state = folder.path().join("state");
+            let state = directory.path().join("state");
             fs::create_dir(&state)?;
             mount(Some("tmpfs"), &state, Some("tmpfs"), MsFlags::empty(), None::<&str>)?;
             let cgroup = format!("/roster-bench-{}", std::process::id());
-            Ok(Self { folder, cgroup, next: AtomicUsize::new(0) })
+            Ok(Self { directory, cgroup, next: AtomicUsize::new(0) })
         };
         made().map_err(|error| format!("cannot make a bundle: {error}"))
     }
@@ -198,7 +198,7 @@ impl Bundle {
     /// Copies the program, as an installation would. How and when a file was written determines its folio size in the
     /// page cache: a linker's output is in single pages, which take three times as long to map.
     fn installed(&self, name: &str, program: &Path) -> Result<PathBuf, String> {
-        let copy = self.folder.path().join(name);
+        let copy = self.directory.path().join(name);
         fs::copy(program, &copy).map_err(|error| format!("cannot copy {}: {error}", program.display()))?;
         Ok(copy)
     }
@@ -215,7 +215,7 @@ impl Bundle {
                 "capabilities": { "bounding": HELD, "effective": HELD, "permitted": HELD },
                 "noNewPrivileges": true
             },
-            "root": { "path": self.folder.path().join("rootfs") },
+            "root": { "path": self.directory.path().join("rootfs") },
             "hostname": "bench",
             "mounts": [
                 mount("/proc", "proc", &["nosuid", "noexec", "nodev"]),
@@ -240,18 +240,18 @@ impl Bundle {
     }
 
     fn prepared_with(&self, id: &str, args: &[&str]) -> Result<PathBuf, String> {
-        let folder = self.folder.path().join(id);
+        let directory = self.directory.path().join(id);
         let config = self.config(id, args);
         serde_json::from_value::<Spec>(config.clone()).map_err(|error| error.to_string())?;
         let written =
-            fs::create_dir_all(&folder).and_then(|()| fs::write(folder.join("config.json"), config.to_string()));
+            fs::create_dir_all(&directory).and_then(|()| fs::write(directory.join("config.json"), config.to_string()));
         written.map_err(|error| format!("cannot write a bundle: {error}"))?;
-        Ok(folder)
+        Ok(directory)
     }
 
     fn command(&self, program: &Path, bundle: &Path, id: &str) -> Command {
         let mut command = Command::new(program);
-        command.arg("--root").arg(self.folder.path().join("state")).arg("run").arg("--bundle").arg(bundle).arg(id);
+        command.arg("--root").arg(self.directory.path().join("state")).arg("run").arg("--bundle").arg(bundle).arg(id);
         command.stdin(Stdio::null()).stdout(Stdio::null());
         command
     }
@@ -259,7 +259,7 @@ impl Bundle {
     fn bare(&self) -> Result<Bare, String> {
         let filter = seccomp::compile(&profile()).map_err(|error| error.to_string())?;
         let capabilities = HELD.iter().fold(0, |set, held| set | 1 << capabilities::number(*held));
-        Ok(Bare { root: self.folder.path().join("rootfs"), capabilities, filter })
+        Ok(Bare { root: self.directory.path().join("rootfs"), capabilities, filter })
     }
 
     /// Returns containers per second.
@@ -317,7 +317,7 @@ impl Bundle {
 impl Drop for Bundle {
     fn drop(&mut self) {
         // Without this, the directory cannot be removed. The mount itself also disappears with this process.
-        let _ = umount2(&self.folder.path().join("state"), MntFlags::MNT_DETACH);
+        let _ = umount2(&self.directory.path().join("state"), MntFlags::MNT_DETACH);
         for root in fs::read_dir("/sys/fs/cgroup").into_iter().flatten().flatten() {
             // The cgroup does not exist in hierarchies that were not used.
             let _ = fs::remove_dir(root.path().join(self.cgroup.trim_start_matches('/')));

@@ -9,7 +9,7 @@ use std::{
 
 use roster_tests::{
     cluster::repository,
-    lab::{Host, trial::TestCluster},
+    lab::{Host, cluster::TestCluster},
     netns::Netns,
     processes::{run, sleepers, wait_for, wait_for_count},
 };
@@ -32,7 +32,7 @@ pub fn has_ingress() -> bool {
 
 #[derive(Debug)]
 pub struct Swarms<'a> {
-    trial: &'a TestCluster,
+    cluster: &'a TestCluster,
     daemons: Vec<Option<Child>>,
     image: String,
     iptables: bool,
@@ -40,23 +40,23 @@ pub struct Swarms<'a> {
 
 impl<'a> Swarms<'a> {
     /// The hosts that have a controller in the lab are managers.
-    pub fn start(trial: &'a TestCluster) -> Result<Self, String> {
-        Self::with_iptables(trial, false)
+    pub fn start(cluster: &'a TestCluster) -> Result<Self, String> {
+        Self::with_iptables(cluster, false)
     }
 
     /// Docker uses iptables by default. Without it, Docker publishes no ports and containers have no outside access.
-    pub fn with_iptables(trial: &'a TestCluster, iptables: bool) -> Result<Self, String> {
+    pub fn with_iptables(cluster: &'a TestCluster, iptables: bool) -> Result<Self, String> {
         let mut swarms =
-            Self { trial, daemons: trial.lab.hosts.iter().map(|_| None).collect(), image: String::new(), iptables };
-        let archive = trial.lab.place.data.join("hello.tar").display().to_string();
+            Self { cluster, daemons: cluster.lab.hosts.iter().map(|_| None).collect(), image: String::new(), iptables };
+        let archive = cluster.lab.place.data.join("hello.tar").display().to_string();
         run(Command::new(repository().join("deploy/hello/build")).arg(&archive))?;
         for number in 0..swarms.daemons.len() {
             swarms.start_daemon(number)?;
             swarms.docker(number, &["load", "--input", &archive])?;
         }
-        let first = &trial.lab.hosts[0];
+        let first = &cluster.lab.hosts[0];
         swarms.docker(0, &["swarm", "init", &advertise(first), &listen(first)])?;
-        for (number, host) in trial.lab.hosts.iter().enumerate().skip(1) {
+        for (number, host) in cluster.lab.hosts.iter().enumerate().skip(1) {
             let role = if host.has_controller { "manager" } else { "worker" };
             let token = swarms.docker(0, &["swarm", "join-token", "--quiet", role])?;
             let to = format!("{}:{PORT}", first.address);
@@ -68,7 +68,7 @@ impl<'a> Swarms<'a> {
     }
 
     pub fn start_daemon(&mut self, number: usize) -> Result<(), String> {
-        let host = &self.trial.lab.hosts[number];
+        let host = &self.cluster.lab.hosts[number];
         let path = |name: &str| host.data.join("docker").join(name).display().to_string();
         fs::create_dir_all(path("")).map_err(|error| format!("a folder: {error}"))?;
         let log = File::options().create(true).append(true).open(path("log")).map_err(|error| error.to_string())?;
@@ -92,7 +92,7 @@ impl<'a> Swarms<'a> {
     }
 
     fn docker_command(&self, seconds: &str, number: usize) -> Command {
-        let socket = self.trial.lab.hosts[number].run.join("docker.sock");
+        let socket = self.cluster.lab.hosts[number].run.join("docker.sock");
         let mut command = Command::new("timeout");
         command.args([seconds, "docker"]).env("DOCKER_HOST", format!("unix://{}", socket.display()));
         command
@@ -100,11 +100,11 @@ impl<'a> Swarms<'a> {
 
     pub fn leader(&self) -> Result<usize, String> {
         let found = wait_for(|| {
-            let managers = (0..self.daemons.len()).filter(|number| self.trial.lab.hosts[*number].has_controller);
+            let managers = (0..self.daemons.len()).filter(|number| self.cluster.lab.hosts[*number].has_controller);
             managers.into_iter().find_map(|number| {
                 let text = self.docker(number, &["node", "ls", "--format={{.Hostname}} {{.ManagerStatus}}"]).ok()?;
                 let name = text.lines().find_map(|line| line.strip_suffix(" Leader"))?.to_owned();
-                self.trial.lab.hosts.iter().position(|host| host.name == name)
+                self.cluster.lab.hosts.iter().position(|host| host.name == name)
             })
         });
         found.ok_or_else(|| "Swarm has no leader".to_owned())
@@ -124,7 +124,7 @@ impl<'a> Swarms<'a> {
         let Some(mut child) = self.daemons[number].take() else { return Ok(()) };
         child.kill().map_err(|error| format!("kill dockerd: {error}"))?;
         child.wait().map_err(|error| format!("wait for dockerd: {error}"))?;
-        let host: &Host = &self.trial.lab.hosts[number];
+        let host: &Host = &self.cluster.lab.hosts[number];
         for process in host.processes().map_err(|error| error.to_string())? {
             if process.comm == "containerd" {
                 run(Command::new("kill").args(["-KILL", &process.pid.to_string()]))?;
@@ -136,7 +136,7 @@ impl<'a> Swarms<'a> {
     /// Makes a change through any manager except `not_by`.
     pub fn write(&self, not_by: usize, value: &str) -> bool {
         let label = format!("--label-add=n={value}");
-        let managers = (0..self.daemons.len()).filter(|number| self.trial.lab.hosts[*number].has_controller);
+        let managers = (0..self.daemons.len()).filter(|number| self.cluster.lab.hosts[*number].has_controller);
         managers.filter(|number| *number != not_by).any(|number| {
             let mut command = self.docker_command(ANSWER, number);
             run(command.args(["service", "update", "--detach", &label, "s"])).is_ok()
@@ -161,10 +161,10 @@ impl<'a> Swarms<'a> {
             // Retry once: Docker times out after 20 s, which the first start can exceed on a slow machine.
             let id = run().or_else(|_| run())?;
             let format = "--format={{.State.Pid}} {{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}";
-            let told = self.docker(number, &["inspect", format, id.trim()])?;
-            let found = told.trim().split_once(' ');
+            let reported = self.docker(number, &["inspect", format, id.trim()])?;
+            let found = reported.trim().split_once(' ');
             let found = found.and_then(|(pid, address)| Some((pid.parse().ok()?, address.parse().ok()?)));
-            found.ok_or_else(|| format!("docker inspect says {told:?}"))
+            found.ok_or_else(|| format!("docker inspect says {reported:?}"))
         };
         (0..self.daemons.len()).map(start).collect()
     }
@@ -172,18 +172,18 @@ impl<'a> Swarms<'a> {
     /// Starts one replica on the last host, behind a port that all hosts publish. Returns its PID.
     pub fn behind_port(&self, port: u16) -> Result<u32, String> {
         let last = self.daemons.len() - 1;
-        let (port, place) = (format!("--publish={port}:{port}"), &self.trial.lab.hosts[last].name);
+        let (port, place) = (format!("--publish={port}:{port}"), &self.cluster.lab.hosts[last].name);
         self.serve("server", &[&port, &format!("--constraint=node.hostname=={place}")], &["sleep", "inf"])?;
         let id = self.docker(last, &["ps", "--quiet", "--filter=name=server"])?;
-        let told = self.docker(last, &["inspect", "--format={{.State.Pid}}", id.trim()])?;
-        told.trim().parse().map_err(|_| format!("docker inspect says {told:?}"))
+        let reported = self.docker(last, &["inspect", "--format={{.State.Pid}}", id.trim()])?;
+        reported.trim().parse().map_err(|_| format!("docker inspect says {reported:?}"))
     }
 
     /// Creates a service and waits until it runs.
     pub fn serve(&self, name: &str, options: &[&str], command: &[&str]) -> Result<(), String> {
         let create = ["service", "create", "--quiet", "--no-resolve-image", "--name", name];
         run(self.docker_command(ROLLOUT, 0).args(create).args(options).arg(&self.image).args(command))?;
-        self.trial.lab.hosts.iter().try_for_each(let_ingress_forward)
+        self.cluster.lab.hosts.iter().try_for_each(let_ingress_forward)
     }
 
     /// Replaces all replicas of the service and waits until that is done.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use prost::Message;
 use roster_proto::wire::{SetNodeLabelsRequest, control_client::ControlClient};
-use roster_tests::lab::trial::TestCluster;
+use roster_tests::lab::cluster::TestCluster;
 use tonic::{Request, codegen::http::uri::PathAndQuery, transport::Channel};
 use tonic_prost::ProstCodec;
 

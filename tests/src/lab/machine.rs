@@ -54,7 +54,7 @@ pub struct Machine {
     pub name: String,
     pub number: u8,
     /// Directory with the disk and the console log.
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     pub run: PathBuf,
     pub images: Images,
     pub switch_file: PathBuf,
@@ -113,7 +113,7 @@ impl Images {
 
 impl Machine {
     fn disk(&self) -> PathBuf {
-        self.folder.join("disk.img")
+        self.directory.join("disk.img")
     }
 
     fn pid_file(&self) -> PathBuf {
@@ -133,13 +133,13 @@ impl Machine {
         let pid = fs::read_to_string(self.pid_file()).ok()?.trim().parse().ok()?;
         // The PID may have been reused by another process.
         let command = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-        let ours = String::from_utf8_lossy(&command).contains(&*self.folder.to_string_lossy());
+        let ours = String::from_utf8_lossy(&command).contains(&*self.directory.to_string_lossy());
         (ours && is_alive(pid)).then_some(pid)
     }
 
     /// Powers the machine on, without waiting until it responds.
     pub(super) fn boot(&self, switch: &Switch, address: Ipv4Addr) -> Result<()> {
-        for directory in [&self.folder, &self.run] {
+        for directory in [&self.directory, &self.run] {
             fs::create_dir_all(directory).map_err(Error::io("make", directory))?;
         }
         if !self.disk().exists() {
@@ -152,7 +152,7 @@ impl Machine {
         let mut qemu = switch.netns.command("qemu-system-x86_64");
         qemu.args(["-nodefaults", "-no-user-config", "-display", "none", "-no-reboot", "-daemonize"]);
         qemu.args(["-name", &self.name, "-accel", &accelerator, "-cpu", "max", "-smp", "1", "-m", MEMORY]);
-        qemu.arg("-serial").arg(format!("file:{}", self.folder.join("console.log").display()));
+        qemu.arg("-serial").arg(format!("file:{}", self.directory.join("console.log").display()));
         qemu.arg("-pidfile").arg(self.pid_file());
         qemu.arg("-kernel").arg(self.images.0.join("kernel")).arg("-initrd").arg(self.images.0.join("initramfs"));
         let (name, back) = (&self.name, self.back_address());
@@ -188,7 +188,7 @@ impl Machine {
 
     /// The last lines of the console log.
     fn console(&self) -> String {
-        let text = fs::read(self.folder.join("console.log")).unwrap_or_default();
+        let text = fs::read(self.directory.join("console.log")).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
         let lines: Vec<&str> = text.lines().collect();
         lines[lines.len().saturating_sub(10)..].join("\n")
@@ -235,7 +235,7 @@ impl Machine {
         // The client would not notice a connection that dies with the machine, so allow a second for it to close.
         let script = "sync; setsid sh -c 'sleep 1; poweroff -f' < /dev/null > /dev/null 2>&1 &";
         let mut command = self.command(&[], "sh".as_ref())?;
-        command.args(["-c", script]).output().map(drop).map_err(Error::io("shut down", &self.folder))?;
+        command.args(["-c", script]).output().map(drop).map_err(Error::io("shut down", &self.directory))?;
         self.until_off(pid)
     }
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
-use super::{run, trial::TestCluster};
+use super::{cluster::TestCluster, run};
 use crate::{
     drive::{Rctl, is_running},
     netns::Netns,

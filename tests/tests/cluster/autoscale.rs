@@ -9,7 +9,7 @@ use nix::sys::signal::Signal;
 use roster_tests::{
     cluster::{Cluster, bin},
     drive::Rctl,
-    lab::{Daemon, trial::TestCluster},
+    lab::{Daemon, cluster::TestCluster},
     wait,
 };
 
@@ -33,9 +33,9 @@ struct Load(Child);
 
 impl Load {
     /// Sends load from the operator's namespace on the hosts' network.
-    fn on(trial: &TestCluster, host: &str, rate: u32, seconds: u32) -> Self {
-        let mut command = trial.done(trial.lab.operator()).command(bin("roster-load"));
-        command.arg(format!("http://{}:8080/", trial.host(host).address));
+    fn on(cluster: &TestCluster, host: &str, rate: u32, seconds: u32) -> Self {
+        let mut command = cluster.done(cluster.lab.operator()).command(bin("roster-load"));
+        command.arg(format!("http://{}:8080/", cluster.host(host).address));
         command.args(["--rate", &rate.to_string(), "--for", &format!("{seconds}s")]);
         Self::begin(command)
     }
@@ -83,44 +83,44 @@ fn decisions(on: &impl Rctl) -> Vec<String> {
 
 #[test]
 fn five_times_the_load_gets_its_replicas() {
-    let trial = TestCluster::up(3, 3);
-    trial.apply(SHOP);
-    assert_eq!(replicas(&trial).0, 2, "the file asks for one, and for two at least");
-    let before = Load::on(&trial, "h1", RATES[0], 300);
+    let cluster = TestCluster::up(3, 3);
+    cluster.apply(SHOP);
+    assert_eq!(replicas(&cluster).0, 2, "the file asks for one, and for two at least");
+    let before = Load::on(&cluster, "h1", RATES[0], 300);
     // After this, the replicas have been up long enough to be measured.
-    Load::on(&trial, "h2", 1, 10).ends();
-    assert_eq!((replicas(&trial), decisions(&trial)), ((2, 2), Vec::new()));
+    Load::on(&cluster, "h2", 1, 10).ends();
+    assert_eq!((replicas(&cluster), decisions(&cluster)), ((2, 2), Vec::new()));
     let step = Instant::now();
-    let load = Load::on(&trial, "h1", RATES[1] - RATES[0], 300);
-    until_there_are(&trial, 5);
-    eprintln!("right after {:?}: {:#?}", step.elapsed(), decisions(&trial));
+    let load = Load::on(&cluster, "h1", RATES[1] - RATES[0], 300);
+    until_there_are(&cluster, 5);
+    eprintln!("right after {:?}: {:#?}", step.elapsed(), decisions(&cluster));
 
-    let why = trial.ok(&["why", "web"]);
+    let why = cluster.ok(&["why", "web"]);
     assert!(why.contains("requests per second, target 40 per replica"), "{why}");
-    let plan = trial.rctl(&["plan", &trial.spec_file().to_string_lossy()]);
+    let plan = cluster.rctl(&["plan", &cluster.spec_file().to_string_lossy()]);
     assert!(plan.code == 0 && plan.stdout.contains("x-autoscale decides how many"), "{plan:?}");
-    trial.apply(SHOP);
-    assert_eq!(replicas(&trial).0, 5, "applied again");
-    let refused = trial.rctl(&["scale", "web=3"]);
+    cluster.apply(SHOP);
+    assert_eq!(replicas(&cluster).0, 5, "applied again");
+    let refused = cluster.rctl(&["scale", "web=3"]);
     assert!(refused.code != 0 && refused.stderr.contains("change `min` and `max` in its file"), "{refused:?}");
 
     // A new leader has no measurements yet, and leaves the replica count unchanged.
-    let told = decisions(&trial);
-    let leader = trial.leader();
-    trial.signal(&leader, Daemon::Controller, Signal::SIGKILL);
-    wait::until("another leader", || match trial.leader() {
+    let reported = decisions(&cluster);
+    let leader = cluster.leader();
+    cluster.signal(&leader, Daemon::Controller, Signal::SIGKILL);
+    wait::until("another leader", || match cluster.leader() {
         next if next == leader => Err(next),
         _ => Ok(()),
     });
-    Load::on(&trial, "h2", 1, 12).ends();
-    assert_eq!((replicas(&trial).0, decisions(&trial)), (5, told));
-    trial.start_daemon(&leader, Daemon::Controller);
+    Load::on(&cluster, "h2", 1, 12).ends();
+    assert_eq!((replicas(&cluster).0, decisions(&cluster)), (5, reported));
+    cluster.start_daemon(&leader, Daemon::Controller);
 
     drop((before, load));
-    until_there_are(&trial, 2);
-    let why = trial.ok(&["why", "web"]);
+    until_there_are(&cluster, 2);
+    let why = cluster.ok(&["why", "web"]);
     assert!(why.contains("to 2 ") && why.contains("for 5s, target"), "{why}");
-    trial.down();
+    cluster.down();
 }
 
 #[test]

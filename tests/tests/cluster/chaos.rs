@@ -14,7 +14,7 @@ use std::{
 use nix::sys::signal::Signal;
 use roster_tests::{
     drive::Rctl,
-    lab::{Cut, Daemon, Slowness, is_alive, trial::TestCluster},
+    lab::{Cut, Daemon, Slowness, cluster::TestCluster, is_alive},
     processes::sleepers as processes_of,
     rng::Rng,
     wait,
@@ -43,11 +43,11 @@ enum Fault {
 }
 
 impl Fault {
-    fn roll(dice: &mut Rng, trial: &TestCluster) -> Self {
-        let names: Vec<&str> = trial.lab.hosts.iter().map(|host| host.name.as_str()).collect();
-        let host = (*dice.pick(&names)).to_owned();
-        let controller = (*dice.pick(&names[..usize::from(CONTROLLERS)])).to_owned();
-        match dice.roll(9) {
+    fn roll(rng: &mut Rng, cluster: &TestCluster) -> Self {
+        let names: Vec<&str> = cluster.lab.hosts.iter().map(|host| host.name.as_str()).collect();
+        let host = (*rng.pick(&names)).to_owned();
+        let controller = (*rng.pick(&names[..usize::from(CONTROLLERS)])).to_owned();
+        match rng.roll(9) {
             0 => Self::PowerCut(host),
             1 => Self::Killed(host, Daemon::Agent),
             2 | 3 => Self::Killed(controller, Daemon::Controller),
@@ -55,28 +55,28 @@ impl Fault {
             5 => Self::Cut(Cut::FromAll(host)),
             6 => {
                 let others: Vec<&str> = names.into_iter().filter(|name| *name != host).collect();
-                Self::Cut(Cut::Between(host, (*dice.pick(&others)).to_owned()))
+                Self::Cut(Cut::Between(host, (*rng.pick(&others)).to_owned()))
             }
             7 => Self::Lossy(host),
             _ => Self::ContainerKilled,
         }
     }
 
-    fn begin(&self, trial: &TestCluster, dice: &mut Rng) {
+    fn begin(&self, cluster: &TestCluster, rng: &mut Rng) {
         match self {
-            Self::PowerCut(host) => trial.kill(host),
-            Self::Killed(host, daemon) => trial.signal(host, *daemon, Signal::SIGKILL),
-            Self::Stopped(host, daemon) => trial.signal(host, *daemon, Signal::SIGSTOP),
-            Self::Cut(cut) => trial.done(trial.lab.cut(cut)),
+            Self::PowerCut(host) => cluster.kill(host),
+            Self::Killed(host, daemon) => cluster.signal(host, *daemon, Signal::SIGKILL),
+            Self::Stopped(host, daemon) => cluster.signal(host, *daemon, Signal::SIGSTOP),
+            Self::Cut(cut) => cluster.done(cluster.lab.cut(cut)),
             Self::Lossy(host) => {
                 let slowness = Slowness { delay: None, rate: None, loss: Some(20) };
-                trial.done(trial.lab.slow(trial.host(host), &slowness));
+                cluster.done(cluster.lab.slow(cluster.host(host), &slowness));
             }
             Self::ContainerKilled => {
-                let contained = trial.lab.hosts.iter().flat_map(|host| trial.done(host.contained()));
+                let contained = cluster.lab.hosts.iter().flat_map(|host| cluster.done(host.contained()));
                 let contained: Vec<u32> = contained.map(|process| process.pid).collect();
                 if !contained.is_empty() {
-                    let pid = *dice.pick(&contained);
+                    let pid = *rng.pick(&contained);
                     // The process may exit on its own right now.
                     if is_alive(pid) {
                         let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid.cast_signed()), Signal::SIGKILL);
@@ -86,27 +86,27 @@ impl Fault {
         }
     }
 
-    fn end(&self, trial: &TestCluster) {
+    fn end(&self, cluster: &TestCluster) {
         match self {
-            Self::PowerCut(host) => trial.start(host),
-            Self::Killed(host, daemon) => trial.start_daemon(host, *daemon),
-            Self::Stopped(host, daemon) => trial.signal(host, *daemon, Signal::SIGCONT),
-            Self::Cut(_) | Self::Lossy(_) => trial.heal(),
+            Self::PowerCut(host) => cluster.start(host),
+            Self::Killed(host, daemon) => cluster.start_daemon(host, *daemon),
+            Self::Stopped(host, daemon) => cluster.signal(host, *daemon, Signal::SIGCONT),
+            Self::Cut(_) | Self::Lossy(_) => cluster.heal(),
             Self::ContainerKilled => {}
         }
     }
 }
 
 /// Applies one stack after another and records which were acknowledged.
-fn write(trial: &TestCluster, stop: &AtomicBool, acknowledged: &Mutex<Vec<String>>) {
+fn write(cluster: &TestCluster, stop: &AtomicBool, acknowledged: &Mutex<Vec<String>>) {
     for number in 0.. {
         if stop.load(Ordering::Relaxed) {
             break;
         }
         let stack = format!("written-{number}");
-        let file = trial.spec_file().with_file_name(format!("{stack}.yaml"));
+        let file = cluster.spec_file().with_file_name(format!("{stack}.yaml"));
         std::fs::write(&file, sleepers(&stack, 0)).expect("the directory is ours");
-        let output = trial.rctl(&["apply", "--detach", "--quiet", &file.to_string_lossy()]);
+        let output = cluster.rctl(&["apply", "--detach", "--quiet", &file.to_string_lossy()]);
         if output.code == 0 {
             acknowledged.lock().expect("nobody panics with it").push(stack);
         }
@@ -125,50 +125,50 @@ fn watch_singleton(stop: &AtomicBool) -> usize {
     most
 }
 
-fn inject_faults(trial: &TestCluster, dice: &mut Rng, length: Duration) {
+fn inject_faults(cluster: &TestCluster, rng: &mut Rng, length: Duration) {
     let began = Instant::now();
     while began.elapsed() < length {
-        let faults: Vec<Fault> = (0..=dice.roll(2)).map(|_| Fault::roll(dice, trial)).collect();
-        let pause = Duration::from_millis(500 + 500 * dice.roll(12) as u64);
+        let faults: Vec<Fault> = (0..=rng.roll(2)).map(|_| Fault::roll(rng, cluster)).collect();
+        let pause = Duration::from_millis(500 + 500 * rng.roll(12) as u64);
         eprintln!("{:6.1} s  {faults:?} for {pause:?}", began.elapsed().as_secs_f64());
         for fault in &faults {
-            fault.begin(trial, dice);
+            fault.begin(cluster, rng);
         }
         std::thread::sleep(pause);
         for fault in &faults {
-            fault.end(trial);
+            fault.end(cluster);
         }
         // Sometimes the next fault starts before the cluster has recovered from this one.
-        if dice.roll(3) > 0 {
-            std::thread::sleep(Duration::from_millis(500 * dice.roll(8) as u64));
+        if rng.roll(3) > 0 {
+            std::thread::sleep(Duration::from_millis(500 * rng.roll(8) as u64));
         }
     }
-    trial.heal();
-    for host in &trial.lab.hosts {
+    cluster.heal();
+    for host in &cluster.lab.hosts {
         for daemon in [Daemon::Controller, Daemon::Agent] {
-            trial.signal(&host.name, daemon, Signal::SIGCONT);
+            cluster.signal(&host.name, daemon, Signal::SIGCONT);
         }
-        trial.start(&host.name);
+        cluster.start(&host.name);
     }
 }
 
 #[test]
 fn nothing_acknowledged_is_lost_and_nothing_is_left_over() {
     let seconds = std::env::var("ROSTER_CHAOS_SECONDS").ok().and_then(|text| text.parse().ok()).unwrap_or(SECONDS);
-    let mut dice = Rng::seeded(0x5eed);
-    let trial = TestCluster::up(HOSTS, CONTROLLERS);
-    trial.apply(&sleepers("load", REPLICAS).replace("network_mode: none", "networks: [default]"));
-    trial.apply(&format!(
+    let mut rng = Rng::seeded(0x5eed);
+    let cluster = TestCluster::up(HOSTS, CONTROLLERS);
+    cluster.apply(&sleepers("load", REPLICAS).replace("network_mode: none", "networks: [default]"));
+    cluster.apply(&format!(
         "name: one\nservices:\n  s:\n    image: roster-hello\n    command: [sleep, '{SINGLETON}']\n    \
          network_mode: none\n    stop_grace_period: 1s\n    x-singleton: true\n    \
          deploy: {{replicas: 1, restart_policy: {{delay: 0s}}}}\n"
     ));
     let (stop, acknowledged) = (AtomicBool::new(false), Mutex::new(Vec::new()));
     let most = std::thread::scope(|scope| {
-        let writer = scope.spawn(|| write(&trial, &stop, &acknowledged));
+        let writer = scope.spawn(|| write(&cluster, &stop, &acknowledged));
         let watcher = scope.spawn(|| watch_singleton(&stop));
         let tormented = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            inject_faults(&trial, &mut dice, Duration::from_secs(seconds));
+            inject_faults(&cluster, &mut rng, Duration::from_secs(seconds));
         }));
         stop.store(true, Ordering::Relaxed);
         writer.join().expect("the writer does not panic");
@@ -182,27 +182,27 @@ fn nothing_acknowledged_is_lost_and_nothing_is_left_over() {
     assert!(!acknowledged.is_empty(), "nothing was ever acknowledged");
 
     wait::within(AFTERWARDS, "all hosts to be Ready", || {
-        let nodes = trial.rctl(&["node", "ls", "-o", "json"]);
+        let nodes = cluster.rctl(&["node", "ls", "-o", "json"]);
         let ready = nodes.stdout.matches("\"Ready\"").count();
         if ready == usize::from(HOSTS) { Ok(()) } else { Err(nodes) }
     });
-    wait::within(AFTERWARDS, "every task to run, once", || whole(&trial));
-    wait::until("every host to lead to all of them", || trial.all_reach_all());
-    let services = trial.json(&["services", "-o", "json"]);
+    wait::within(AFTERWARDS, "every task to run, once", || whole(&cluster));
+    wait::until("every host to lead to all of them", || cluster.all_reach_all());
+    let services = cluster.json(&["services", "-o", "json"]);
     let stacks: BTreeSet<&str> = services.iter().filter_map(|service| service["stack"].as_str()).collect();
     let lost: Vec<_> = acknowledged.iter().filter(|stack| !stacks.contains(stack.as_str())).collect();
     assert!(lost.is_empty(), "acknowledged and lost: {lost:?}");
 
     let all: Vec<&str> = stacks.into_iter().collect();
-    trial.ok(&[&["rm"], &all[..]].concat());
-    trial.until_no_traces();
-    trial.down();
+    cluster.ok(&[&["rm"], &all[..]].concat());
+    cluster.until_no_traces();
+    cluster.down();
 }
 
 /// Checks that the tasks that rctl reports match the kernel's processes, with each task on one host.
-fn whole(trial: &TestCluster) -> Result<(), (Vec<Value>, String)> {
-    let tasks = trial.tasks();
-    let running = trial.running();
+fn whole(cluster: &TestCluster) -> Result<(), (Vec<Value>, String)> {
+    let tasks = cluster.tasks();
+    let running = cluster.running();
     let printed: BTreeSet<String> = tasks.iter().map(id).collect();
     let really: BTreeSet<String> = running.keys().cloned().collect();
     let once = running.values().all(|hosts| hosts.len() == 1);

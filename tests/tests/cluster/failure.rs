@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 use roster_tests::{
     cluster::IMAGE,
     drive::Rctl,
-    lab::{Daemon, trial::TestCluster},
+    lab::{Daemon, cluster::TestCluster},
     processes::sleepers as processes_of,
     wait,
 };
@@ -17,21 +17,21 @@ const ALL: [&str; 5] = ["h1", "h2", "h3", "h4", "h5"];
 
 #[test]
 fn tasks_of_a_host_that_loses_power_run_elsewhere() {
-    let trial = TestCluster::up(5, 3);
-    trial.apply(&sleepers("a", 10));
-    let tasks = trial.until_running(10);
+    let cluster = TestCluster::up(5, 3);
+    cluster.apply(&sleepers("a", 10));
+    let tasks = cluster.until_running(10);
     assert_eq!(by_node(&tasks).values().collect::<Vec<_>>(), [&2; 5], "spread over the hosts: {:?}", by_node(&tasks));
 
-    trial.kill("h5");
-    until_running_elsewhere(&trial, 10, &["h5"]);
-    assert_eq!(trial.nodes("Down").into_iter().collect::<Vec<_>>(), ["h5"]);
-    let kept = trial.tasks().iter().filter(|task| tasks.iter().any(|before| id(before) == id(task))).count();
+    cluster.kill("h5");
+    until_running_elsewhere(&cluster, 10, &["h5"]);
+    assert_eq!(cluster.nodes("Down").into_iter().collect::<Vec<_>>(), ["h5"]);
+    let kept = cluster.tasks().iter().filter(|task| tasks.iter().any(|before| id(before) == id(task))).count();
     assert_eq!(kept, 8, "only the tasks of the dead host are replaced");
 
-    let archive = trial.image();
-    let loaded = trial.rctl(&["image", "load", &archive]);
+    let archive = cluster.image();
+    let loaded = cluster.rctl(&["image", "load", &archive]);
     assert_eq!(loaded.stdout.lines().count(), 4, "all that are there have it: {}", loaded.stdout);
-    let id = trial.ok(&["image", "inspect", IMAGE, "--format", "{{.Id}}"]);
+    let id = cluster.ok(&["image", "inspect", IMAGE, "--format", "{{.Id}}"]);
     let id = id.trim().trim_start_matches("sha256:")[..12].to_owned();
     let warning = format!(
         "warning: h5 could not be reached, so it goes on using any older image of that name. When it is Ready: \
@@ -39,85 +39,85 @@ fn tasks_of_a_host_that_loses_power_run_elsewhere() {
     );
     assert_eq!((loaded.code, loaded.stderr), (0, warning));
 
-    trial.start("h5");
-    trial.until_nodes("Ready", &ALL);
-    trial.apply(&sleepers("b", 5));
-    let tasks = trial.until_running(15);
+    cluster.start("h5");
+    cluster.until_nodes("Ready", &ALL);
+    cluster.apply(&sleepers("b", 5));
+    let tasks = cluster.until_running(15);
     assert!(of_stack(&tasks, "b").iter().any(|task| node(task) == "h5"), "a host that is back gets tasks again");
-    trial.ok(&["rm", "a", "b"]);
-    trial.until_no_traces();
-    trial.down();
+    cluster.ok(&["rm", "a", "b"]);
+    cluster.until_no_traces();
+    cluster.down();
 }
 
 #[test]
 fn a_killed_leader_loses_nothing_and_no_node_counts_as_down() {
-    let trial = TestCluster::up(5, 3);
-    trial.apply(&sleepers("first", 5));
-    let before = pids(&trial.until_running(5));
+    let cluster = TestCluster::up(5, 3);
+    cluster.apply(&sleepers("first", 5));
+    let before = pids(&cluster.until_running(5));
     for round in 0..3 {
-        let leader = trial.leader();
-        trial.signal(&leader, Daemon::Controller, Signal::SIGKILL);
+        let leader = cluster.leader();
+        cluster.signal(&leader, Daemon::Controller, Signal::SIGKILL);
         // Acknowledged by the two remaining controllers.
-        let file = trial.spec(&sleepers(&format!("round{round}"), 1));
-        trial.ok(&["apply", "--detach", &file.to_string_lossy()]);
-        trial.until_running(6 + round);
-        assert_ne!(trial.leader(), leader);
-        assert_eq!(trial.nodes("Down").len(), 0, "a leader change counts no node as down");
-        trial.start_daemon(&leader, Daemon::Controller);
+        let file = cluster.spec(&sleepers(&format!("round{round}"), 1));
+        cluster.ok(&["apply", "--detach", &file.to_string_lossy()]);
+        cluster.until_running(6 + round);
+        assert_ne!(cluster.leader(), leader);
+        assert_eq!(cluster.nodes("Down").len(), 0, "a leader change counts no node as down");
+        cluster.start_daemon(&leader, Daemon::Controller);
         wait::until("the old leader to answer", || {
-            let answer = trial.on(&leader).rctl(&["ps", "-o", "json"]);
+            let answer = cluster.on(&leader).rctl(&["ps", "-o", "json"]);
             if answer.code == 0 && answer.stdout.contains(&format!("round{round}")) { Ok(()) } else { Err(answer) }
         });
     }
-    let after = pids(&trial.until_running(8));
+    let after = pids(&cluster.until_running(8));
     assert!(before.is_subset(&after), "no task of the first stack was touched: {before:?} {after:?}");
-    trial.down();
+    cluster.down();
 }
 
 #[test]
 fn a_host_cut_off_keeps_its_tasks_and_stops_them_before_it_is_ready_again() {
-    let trial = TestCluster::up(5, 3);
-    trial.apply(&sleepers("a", 10));
-    let tasks = trial.until_running(10);
+    let cluster = TestCluster::up(5, 3);
+    cluster.apply(&sleepers("a", 10));
+    let tasks = cluster.until_running(10);
     let old: Vec<String> = tasks.iter().filter(|task| node(task) == "h5").map(id).collect();
     assert_eq!(old.len(), 2);
 
-    trial.cut("h5");
-    until_running_elsewhere(&trial, 10, &["h5"]);
-    let running = trial.running();
+    cluster.cut("h5");
+    until_running_elsewhere(&cluster, 10, &["h5"]);
+    let running = cluster.running();
     assert!(old.iter().all(|task| running.contains_key(task)), "an agent on its own keeps its tasks: {running:?}");
 
-    trial.heal();
+    cluster.heal();
     wait::until("h5 to be Ready", || {
-        if !trial.nodes("Ready").contains("h5") {
+        if !cluster.nodes("Ready").contains("h5") {
             return Err("Down".to_owned());
         }
         // This must hold from the first moment at which it is Ready.
-        let running = trial.running();
+        let running = cluster.running();
         assert!(!old.iter().any(|task| running.contains_key(task)), "Ready with tasks of before: {running:?}");
         Ok(())
     });
-    assert_eq!(trial.running().len(), 10);
-    trial.ok(&["rm", "a"]);
-    trial.until_no_traces();
-    trial.down();
+    assert_eq!(cluster.running().len(), 10);
+    cluster.ok(&["rm", "a"]);
+    cluster.until_no_traces();
+    cluster.down();
 }
 
 #[test]
 fn a_singleton_never_runs_twice() {
     const MARKER: &str = "880001";
-    let trial = TestCluster::up(5, 3);
+    let cluster = TestCluster::up(5, 3);
     let spec = format!(
         "name: one\nservices:\n  s:\n    image: roster-hello\n    command: [sleep, '{MARKER}']\n    \
          network_mode: none\n    stop_grace_period: 1s\n    x-singleton: true\n    \
          deploy: {{replicas: 1, restart_policy: {{delay: 0s}}}}\n"
     );
-    trial.apply(&spec);
+    cluster.apply(&spec);
     for _ in 0..2 {
-        let host = node(&trial.until_running(1)[0]);
+        let host = node(&cluster.until_running(1)[0]);
         // The stopped agent cannot even notice the partition: the shim stops the container on its own.
-        trial.signal(&host, Daemon::Agent, Signal::SIGSTOP);
-        trial.cut(&host);
+        cluster.signal(&host, Daemon::Agent, Signal::SIGSTOP);
+        cluster.cut(&host);
         let mut most = 0;
         let mut least = 1;
         wait::within(Duration::from_secs(60), "the singleton to run elsewhere", || {
@@ -125,78 +125,82 @@ fn a_singleton_never_runs_twice() {
             most = most.max(processes);
             least = least.min(processes);
             assert!(most <= 1, "two at once");
-            let running = trial.running();
+            let running = cluster.running();
             let there = running.values().flatten().find(|name| **name != host).cloned();
             if processes == 1 { there.ok_or(running) } else { Err(running) }
         });
         assert_eq!((least, most), (0, 1), "it ended before another began");
-        trial.signal(&host, Daemon::Agent, Signal::SIGCONT);
-        trial.heal();
-        trial.until_nodes("Ready", &ALL);
+        cluster.signal(&host, Daemon::Agent, Signal::SIGCONT);
+        cluster.heal();
+        cluster.until_nodes("Ready", &ALL);
         assert_eq!(processes_of(MARKER).len(), 1);
     }
-    trial.down();
+    cluster.down();
 }
 
 #[test]
 fn an_available_singleton_goes_on_without_controllers_and_moves_only_when_its_host_is_off() {
     const MARKER: &str = "880002";
-    let trial = TestCluster::up(3, 3);
+    let cluster = TestCluster::up(3, 3);
     let spec = format!(
         "name: one\nservices:\n  s:\n    image: roster-hello\n    command: [sleep, '{MARKER}']\n    \
          network_mode: none\n    stop_grace_period: 1s\n    x-singleton: available\n"
     );
-    trial.apply(&spec);
+    cluster.apply(&spec);
     let before = processes_of(MARKER);
-    let host = node(&trial.until_running(1)[0]);
-    trial.cut(&host);
-    trial.until_nodes("Down", &[&host]);
+    let host = node(&cluster.until_running(1)[0]);
+    cluster.cut(&host);
+    cluster.until_nodes("Down", &[&host]);
     // By then every lease has expired, so a task with `x-singleton: true` would have moved.
     wait::until("the lease to be over", || {
-        let events = trial.ok(&["events"]);
+        let events = cluster.ok(&["events"]);
         if events.contains(&format!("every lease of node {host} has expired")) { Ok(()) } else { Err(events) }
     });
-    let why = trial.ok(&["why", "s"]);
+    let why = cluster.ok(&["why", "s"]);
     assert!(why.contains(&format!("rctl node fence {host}")), "{why}");
-    assert_eq!((processes_of(MARKER), trial.running().len()), (before.clone(), 1), "it goes on, and there is no other");
-    trial.heal();
-    trial.until_nodes("Ready", &["h1", "h2", "h3"]);
+    assert_eq!(
+        (processes_of(MARKER), cluster.running().len()),
+        (before.clone(), 1),
+        "it goes on, and there is no other"
+    );
+    cluster.heal();
+    cluster.until_nodes("Ready", &["h1", "h2", "h3"]);
     assert_eq!(processes_of(MARKER), before, "it never stopped");
-    assert_ne!(trial.rctl(&["node", "fence", &host]).code, 0, "it answers");
+    assert_ne!(cluster.rctl(&["node", "fence", &host]).code, 0, "it answers");
 
-    trial.kill(&host);
-    trial.until_nodes("Down", &[&host]);
-    trial.ok(&["node", "fence", &host]);
-    until_running_elsewhere(&trial, 1, &[&host]);
+    cluster.kill(&host);
+    cluster.until_nodes("Down", &[&host]);
+    cluster.ok(&["node", "fence", &host]);
+    until_running_elsewhere(&cluster, 1, &[&host]);
     assert_eq!(processes_of(MARKER).len(), 1);
-    trial.start(&host);
-    trial.until_nodes("Ready", &["h1", "h2", "h3"]);
+    cluster.start(&host);
+    cluster.until_nodes("Ready", &["h1", "h2", "h3"]);
     assert_eq!(processes_of(MARKER).len(), 1);
-    trial.down();
+    cluster.down();
 }
 
 #[test]
 fn when_most_nodes_vanish_at_once_nothing_moves_until_the_brake_is_released() {
-    let trial = TestCluster::up(5, 3);
-    trial.apply(&sleepers("a", 10));
-    let before: Vec<String> = trial.until_running(10).iter().map(id).collect();
+    let cluster = TestCluster::up(5, 3);
+    cluster.apply(&sleepers("a", 10));
+    let before: Vec<String> = cluster.until_running(10).iter().map(id).collect();
     // Two controllers stay connected, so that the cluster keeps its quorum.
     for name in ["h3", "h4", "h5"] {
-        trial.cut(name);
+        cluster.cut(name);
     }
-    trial.until_nodes("Down", &["h3", "h4", "h5"]);
+    cluster.until_nodes("Down", &["h3", "h4", "h5"]);
     let status = wait::until("the brake", || {
-        let status = trial.status().unwrap_or_default();
+        let status = cluster.status().unwrap_or_default();
         if status["brake"].is_null() { Err(status) } else { Ok(status) }
     });
     assert!(status["brake"].to_string().contains("h4"), "it says which nodes: {status:#}");
-    let after: Vec<String> = trial.tasks().iter().map(id).collect();
+    let after: Vec<String> = cluster.tasks().iter().map(id).collect();
     assert_eq!(before, after, "nothing is moved");
 
-    trial.ok(&["cluster", "release"]);
-    until_running_elsewhere(&trial, 10, &["h3", "h4", "h5"]);
-    trial.heal();
-    trial.until_nodes("Ready", &ALL);
-    wait::until("ten tasks, each once", || if trial.running().len() == 10 { Ok(()) } else { Err(trial.running()) });
-    trial.down();
+    cluster.ok(&["cluster", "release"]);
+    until_running_elsewhere(&cluster, 10, &["h3", "h4", "h5"]);
+    cluster.heal();
+    cluster.until_nodes("Ready", &ALL);
+    wait::until("ten tasks, each once", || if cluster.running().len() == 10 { Ok(()) } else { Err(cluster.running()) });
+    cluster.down();
 }

@@ -10,7 +10,7 @@ use nix::{
 use roster_tests::{
     cluster::repository,
     drive::Rctl,
-    lab::{Daemon, trial::TestCluster},
+    lab::{Daemon, cluster::TestCluster},
     wait,
 };
 
@@ -21,70 +21,70 @@ fn example(file: &str) -> String {
 }
 
 /// Loads substitutes for the official images, which are built from Debian's packages once per checkout.
-fn load_images(trial: &TestCluster) {
+fn load_images(cluster: &TestCluster) {
     let directory = repository().join("target/guestbook");
     let made = Command::new(example("images")).arg(&directory).status().expect("a shell");
     assert!(made.success(), "the images cannot be made: {made}");
     for name in ["nginx", "python", "postgres", "redis"] {
-        trial.ok(&["image", "load", &directory.join(format!("{name}.tar")).to_string_lossy()]);
+        cluster.ok(&["image", "load", &directory.join(format!("{name}.tar")).to_string_lossy()]);
     }
 }
 
 /// Runs curl on the host and returns its output.
-fn curl(trial: &TestCluster, arguments: &[&str]) -> String {
-    let mut curl = trial.done(trial.host("h1").command("curl"));
+fn curl(cluster: &TestCluster, arguments: &[&str]) -> String {
+    let mut curl = cluster.done(cluster.host("h1").command("curl"));
     let output = curl.args(["--silent", "--fail", "--max-time", "5"]).args(arguments).output().expect("curl is there");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 #[track_caller]
-fn until_read(trial: &TestCluster, after: &str, entries: &[&str]) {
+fn until_read(cluster: &TestCluster, after: &str, entries: &[&str]) {
     wait::until(&format!("every entry after {after}"), || {
-        let read = curl(trial, &[&format!("{URL}/entries.json")]);
-        if entries.iter().all(|entry| read.contains(entry)) { Ok(()) } else { Err((read, trial.ok(&["ps"]))) }
+        let read = curl(cluster, &[&format!("{URL}/entries.json")]);
+        if entries.iter().all(|entry| read.contains(entry)) { Ok(()) } else { Err((read, cluster.ok(&["ps"]))) }
     });
 }
 
-fn sign(trial: &TestCluster, message: &str) {
-    curl(trial, &["--data-urlencode", "name=Ann", "--data-urlencode", &format!("message={message}"), URL]);
+fn sign(cluster: &TestCluster, message: &str) {
+    curl(cluster, &["--data-urlencode", "name=Ann", "--data-urlencode", &format!("message={message}"), URL]);
 }
 
 #[test]
 fn what_people_wrote_outlives_database_agent_and_host() {
-    let trial = TestCluster::up(1, 1);
-    load_images(&trial);
+    let cluster = TestCluster::up(1, 1);
+    load_images(&cluster);
     let spec = example("compose.yaml");
-    trial.ok(&["apply", "--timeout=120s", &spec]);
-    sign(&trial, "first <b>");
-    until_read(&trial, "the first start", &["first <b>"]);
-    assert!(curl(&trial, &[URL]).contains("first &lt;b&gt;"));
+    cluster.ok(&["apply", "--timeout=120s", &spec]);
+    sign(&cluster, "first <b>");
+    until_read(&cluster, "the first start", &["first <b>"]);
+    assert!(curl(&cluster, &[URL]).contains("first &lt;b&gt;"));
 
     // nginx is on another network than the database.
-    let found = |service: &str| trial.rctl(&["exec", service, "getent", "hosts", "db"]).code;
+    let found = |service: &str| cluster.rctl(&["exec", service, "getent", "hosts", "db"]).code;
     assert_eq!((found("web.1"), found("proxy") == 0), (0, false));
 
-    let processes = trial.done(trial.host("h1").contained());
+    let processes = cluster.done(cluster.host("h1").contained());
     let database = processes.iter().filter(|process| process.comm == "postgres");
     let sent: Vec<_> =
         database.map(|process| kill(Pid::from_raw(process.pid.cast_signed()), Signal::SIGKILL)).collect();
     // Once one process is killed, the others exit on their own and may be gone before they are signalled.
     assert!(sent.contains(&Ok(())) && sent.iter().all(|sent| matches!(sent, Ok(()) | Err(Errno::ESRCH))), "{sent:?}");
-    until_read(&trial, "the database was killed", &["first"]);
-    sign(&trial, "second");
+    until_read(&cluster, "the database was killed", &["first"]);
+    sign(&cluster, "second");
 
-    trial.signal("h1", Daemon::Agent, Signal::SIGKILL);
-    until_read(&trial, "the agent was killed", &["first", "second"]);
-    trial.start_daemon("h1", Daemon::Agent);
-    trial.until_nodes("Ready", &["h1"]);
-    sign(&trial, "third");
+    cluster.signal("h1", Daemon::Agent, Signal::SIGKILL);
+    until_read(&cluster, "the agent was killed", &["first", "second"]);
+    cluster.start_daemon("h1", Daemon::Agent);
+    cluster.until_nodes("Ready", &["h1"]);
+    sign(&cluster, "third");
 
-    trial.kill("h1");
-    trial.start("h1");
-    until_read(&trial, "the power was cut", &["first", "second", "third"]);
+    cluster.kill("h1");
+    cluster.start("h1");
+    until_read(&cluster, "the power was cut", &["first", "second", "third"]);
 
     // Nothing is left to do, and the migration has run once.
-    assert!(trial.ok(&["plan", &spec]).contains("Nothing to do"));
-    assert_eq!(trial.ok(&["logs", "migrate"]).matches("CREATE TABLE").count(), 1);
-    trial.ok(&["rm", "--volumes", "guestbook"]);
-    trial.down();
+    assert!(cluster.ok(&["plan", &spec]).contains("Nothing to do"));
+    assert_eq!(cluster.ok(&["logs", "migrate"]).matches("CREATE TABLE").count(), 1);
+    cluster.ok(&["rm", "--volumes", "guestbook"]);
+    cluster.down();
 }

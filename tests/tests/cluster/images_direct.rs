@@ -9,7 +9,7 @@ use nix::{
 use roster_tests::{
     cluster::IMAGE,
     drive::{Rctl, is_running},
-    lab::{Daemon, Slowness, trial::TestCluster},
+    lab::{Daemon, Slowness, cluster::TestCluster},
     wait,
 };
 
@@ -20,26 +20,26 @@ const BY_CONTROLLER: &str = "got the image from another node, through the contro
 const TROUBLE: &str = "cannot fetch the image from another node";
 
 /// Loads a large image onto these nodes only.
-fn load(trial: &TestCluster, nodes: &[&str]) {
+fn load(cluster: &TestCluster, nodes: &[&str]) {
     let directory = tempfile::tempdir().expect("a directory");
     let mut data = fs::File::create(directory.path().join("data")).expect("ours");
     let random = fs::read("/proc/sys/kernel/random/uuid").expect("a kernel");
     data.write_all(&random.iter().copied().cycle().take(DATA).collect::<Vec<_>>()).expect("written");
     fs::write(directory.path().join("Dockerfile"), format!("FROM {IMAGE}\nCOPY data /data\n")).expect("ours");
-    trial.ok(&["build", "-t", "data:1", &directory.path().to_string_lossy()]);
+    cluster.ok(&["build", "-t", "data:1", &directory.path().to_string_lossy()]);
     let archive = directory.path().join("data.tar").to_string_lossy().into_owned();
-    trial.ok(&["image", "save", "-o", &archive, "data:1"]);
-    trial.ok(&["image", "rm", "data:1"]);
-    trial.ok(&["image", "prune", "--all"]);
+    cluster.ok(&["image", "save", "-o", &archive, "data:1"]);
+    cluster.ok(&["image", "rm", "data:1"]);
+    cluster.ok(&["image", "prune", "--all"]);
     let named = nodes.iter().flat_map(|node| ["--node", node]);
-    trial.ok(&["image", "load"].into_iter().chain(named).chain([&*archive]).collect::<Vec<_>>());
+    cluster.ok(&["image", "load"].into_iter().chain(named).chain([&*archive]).collect::<Vec<_>>());
 }
 
 const EVERYWHERE: &str = "name: data\nservices:\n  data:\n    image: data:1\n    init: true\n    \
                           command: [sleep, '1000']\n    stop_grace_period: 1s\n    deploy: {mode: global}\n";
 
-fn logged(trial: &TestCluster, hosts: &[&str], text: &str) -> usize {
-    hosts.iter().map(|host| trial.host(host).log(Daemon::Agent).matches(text).count()).sum()
+fn logged(cluster: &TestCluster, hosts: &[&str], text: &str) -> usize {
+    hosts.iter().map(|host| cluster.host(host).log(Daemon::Agent).matches(text).count()).sum()
 }
 
 /// Finds the files named `data` below `dir`, with their sizes.
@@ -53,90 +53,91 @@ fn find(dir: &Path, found: &mut Vec<(std::path::PathBuf, u64)>) {
     }
 }
 
-fn data(trial: &TestCluster, host: &str, below: &str) -> Vec<(std::path::PathBuf, u64)> {
+fn data(cluster: &TestCluster, host: &str, below: &str) -> Vec<(std::path::PathBuf, u64)> {
     let mut found = Vec::new();
-    find(&trial.host(host).agent_data().join("images").join(below), &mut found);
+    find(&cluster.host(host).agent_data().join("images").join(below), &mut found);
     found
 }
 
 #[test]
 fn a_node_that_sends_wrong_bytes_is_replaced_by_another() {
-    let trial = TestCluster::up(4, 1);
-    load(&trial, &["h2", "h3"]);
-    for (path, _) in data(&trial, "h2", "layers") {
+    let cluster = TestCluster::up(4, 1);
+    load(&cluster, &["h2", "h3"]);
+    for (path, _) in data(&cluster, "h2", "layers") {
         let file = fs::File::options().write(true).open(path).expect("there");
         file.write_all_at(b"wrong", DATA as u64 / 2).expect("written");
     }
-    trial.apply(EVERYWHERE);
-    trial.until_running(4);
+    cluster.apply(EVERYWHERE);
+    cluster.until_running(4);
     let needy = ["h1", "h4"];
-    assert!(logged(&trial, &needy, TROUBLE) >= 1, "nobody asked h2");
-    assert_eq!((logged(&trial, &needy, DIRECT), logged(&trial, &needy, BY_CONTROLLER)), (2, 0));
-    let sums = ["h1", "h3", "h4"].map(|host| trial.ok(&["exec", &format!("data.{host}"), "md5sum", "/data"]));
+    assert!(logged(&cluster, &needy, TROUBLE) >= 1, "nobody asked h2");
+    assert_eq!((logged(&cluster, &needy, DIRECT), logged(&cluster, &needy, BY_CONTROLLER)), (2, 0));
+    let sums = ["h1", "h3", "h4"].map(|host| cluster.ok(&["exec", &format!("data.{host}"), "md5sum", "/data"]));
     assert!(sums.iter().all(|sum| *sum == sums[0]), "{sums:?}");
-    trial.down();
+    cluster.down();
 }
 
 /// Applies a fault to the first source halfway through the transfer.
 fn replaced_after(what: impl FnOnce(&TestCluster)) -> TestCluster {
-    let trial = TestCluster::up(4, 1);
-    load(&trial, &["h2", "h3"]);
+    let cluster = TestCluster::up(4, 1);
+    load(&cluster, &["h2", "h3"]);
     let slow = Slowness { delay: None, rate: Some("20mbit".to_owned()), loss: None };
-    trial.done(trial.lab.slow(trial.host("h2"), &slow));
-    trial.ok(&["apply", "--detach", &trial.spec(EVERYWHERE).to_string_lossy()]);
+    cluster.done(cluster.lab.slow(cluster.host("h2"), &slow));
+    cluster.ok(&["apply", "--detach", &cluster.spec(EVERYWHERE).to_string_lossy()]);
     // The first node is directed to h2, from which the transfer takes ten seconds.
     wait::until("a part of the image", || {
-        let begun = ["h1", "h4"].iter().flat_map(|host| data(&trial, host, "staging")).any(|(_, size)| size > 1 << 20);
+        let begun =
+            ["h1", "h4"].iter().flat_map(|host| data(&cluster, host, "staging")).any(|(_, size)| size > 1 << 20);
         if begun { Ok(()) } else { Err("nothing") }
     });
-    what(&trial);
-    trial.until_tasks("the others to run", 4, |task| is_running(task) || task["node"] == "h2");
-    assert!(logged(&trial, &["h1", "h4"], TROUBLE) >= 1);
-    trial
+    what(&cluster);
+    cluster.until_tasks("the others to run", 4, |task| is_running(task) || task["node"] == "h2");
+    assert!(logged(&cluster, &["h1", "h4"], TROUBLE) >= 1);
+    cluster
 }
 
 #[test]
 fn a_node_that_dies_on_the_way_is_replaced_by_another() {
-    replaced_after(|trial| trial.kill("h2")).down();
+    replaced_after(|cluster| cluster.kill("h2")).down();
 }
 
 #[test]
 fn a_node_that_stalls_on_the_way_is_replaced_by_another() {
-    let trial = replaced_after(|trial| trial.signal("h2", Daemon::Agent, Signal::SIGSTOP));
-    trial.signal("h2", Daemon::Agent, Signal::SIGCONT);
-    trial.until_running(4);
-    trial.down();
+    let cluster = replaced_after(|cluster| cluster.signal("h2", Daemon::Agent, Signal::SIGSTOP));
+    cluster.signal("h2", Daemon::Agent, Signal::SIGCONT);
+    cluster.until_running(4);
+    cluster.down();
 }
 
 #[test]
 fn wrong_bytes_never_run_also_where_nobody_has_the_right_ones() {
-    let trial = TestCluster::up(3, 1);
-    load(&trial, &["h2"]);
-    for (path, _) in data(&trial, "h2", "layers") {
+    let cluster = TestCluster::up(3, 1);
+    load(&cluster, &["h2"]);
+    for (path, _) in data(&cluster, "h2", "layers") {
         let file = fs::File::options().write(true).open(path).expect("there");
         file.write_all_at(b"wrong", DATA as u64 / 2).expect("written");
     }
     // The transfer goes through the controller, because the nodes cannot reach each other.
-    trial.cut_between("h2", "h3");
+    cluster.cut_between("h2", "h3");
     let only = EVERYWHERE.replace("{mode: global}", "{placement: {constraints: [node.hostname == h3]}}");
-    trial.ok(&["apply", "--detach", &trial.spec(&only).to_string_lossy()]);
-    trial.until_tasks("the cause", 1, |task| {
+    cluster.ok(&["apply", "--detach", &cluster.spec(&only).to_string_lossy()]);
+    cluster.until_tasks("the cause", 1, |task| {
         task["cause"]["message"].as_str().is_some_and(|cause| cause.contains("has changed on the disk), and registry "))
     });
-    trial.heal();
-    trial.down();
+    cluster.heal();
+    cluster.down();
 }
 
 #[test]
 fn nodes_that_cannot_reach_each_other_get_images_by_the_controller() {
-    let trial = TestCluster::up(3, 1);
-    load(&trial, &["h2"]);
-    trial.cut_between("h2", "h3");
-    trial.apply(&EVERYWHERE.replace("{mode: global}", "{placement: {constraints: [node.hostname == h3]}}"));
-    trial.until_running(1);
-    assert_eq!((logged(&trial, &["h3"], DIRECT), logged(&trial, &["h3"], BY_CONTROLLER)), (0, 1));
-    trial.heal();
-    trial.down();
+    let cluster = TestCluster::up(3, 1);
+    load(&cluster, &["h2"]);
+    cluster.cut_between("h2", "h3");
+    cluster.apply(&EVERYWHERE.replace("{mode: global}", "{placement: {constraints: [node.hostname == h3]}}"));
+    cluster.until_running(1);
+    assert_eq!((logged(&cluster, &["h3"], DIRECT), logged(&cluster, &["h3"], BY_CONTROLLER)), (0, 1));
+    cluster.heal();
+    cluster.down();
 }
 
 /// A tmpfs over a directory, unmounted on drop.
@@ -152,25 +153,25 @@ impl Drop for SmallDisk {
 
 #[test]
 fn a_disk_that_fills_up_during_a_transfer_damages_no_existing_image() {
-    let trial = TestCluster::up(2, 1);
-    load(&trial, &["h2"]);
-    trial.ok(&["image", "load", "--node", "h1", &trial.image()]);
-    let disk = SmallDisk(trial.host("h1").agent_data().join("images/staging"));
+    let cluster = TestCluster::up(2, 1);
+    load(&cluster, &["h2"]);
+    cluster.ok(&["image", "load", "--node", "h1", &cluster.image()]);
+    let disk = SmallDisk(cluster.host("h1").agent_data().join("images/staging"));
     mount(Some("tmpfs"), &disk.0, Some("tmpfs"), MsFlags::empty(), Some("size=8m")).expect("root may mount");
-    let there = trial.ok(&["image", "ls", "--quiet"]);
-    trial.ok(&["apply", "--detach", &trial.spec(EVERYWHERE).to_string_lossy()]);
+    let there = cluster.ok(&["image", "ls", "--quiet"]);
+    cluster.ok(&["apply", "--detach", &cluster.spec(EVERYWHERE).to_string_lossy()]);
     wait::until("the cause", || {
-        let tasks = trial.ok(&["ps", "--all", "-o", "json"]);
+        let tasks = cluster.ok(&["ps", "--all", "-o", "json"]);
         if tasks.contains("No space left on device") { Ok(()) } else { Err(tasks) }
     });
-    trial.ok(&["rm", "data"]);
+    cluster.ok(&["rm", "data"]);
     wait::until("what had arrived to be gone", || {
-        let left = data(&trial, "h1", "staging");
+        let left = data(&cluster, "h1", "staging");
         if left.is_empty() { Ok(()) } else { Err(left) }
     });
-    assert_eq!(trial.ok(&["image", "ls", "--quiet"]), there);
+    assert_eq!(cluster.ok(&["image", "ls", "--quiet"]), there);
     drop(disk);
-    trial.apply(EVERYWHERE);
-    trial.until_running(2);
-    trial.down();
+    cluster.apply(EVERYWHERE);
+    cluster.until_running(2);
+    cluster.down();
 }

@@ -11,7 +11,7 @@ use nix::sys::signal::Signal;
 use roster_tests::{
     cluster::{IMAGE, repository},
     drive::Rctl,
-    lab::{Daemon, OPERATOR, trial::TestCluster},
+    lab::{Daemon, OPERATOR, cluster::TestCluster},
     wait,
 };
 use tempfile::TempDir;
@@ -19,9 +19,9 @@ use tempfile::TempDir;
 const PORT: u16 = 5000;
 
 /// Removes the example image from all nodes, and builds an archive of it under another name.
-fn image(trial: &TestCluster, folder: &Path, name: &str) -> String {
-    trial.ok(&["image", "rm", IMAGE]);
-    let archive = folder.join("image.tar");
+fn image(cluster: &TestCluster, directory: &Path, name: &str) -> String {
+    cluster.ok(&["image", "rm", IMAGE]);
+    let archive = directory.join("image.tar");
     let built =
         Command::new(repository().join("deploy/hello/build")).arg(&archive).arg(name).status().expect("a shell");
     assert!(built.success(), "{built}");
@@ -37,39 +37,39 @@ fn everywhere(image: &str) -> String {
 
 #[test]
 fn an_image_on_one_node_is_enough() {
-    let trial = TestCluster::up(3, 1);
-    let folder = tempfile::tempdir().expect("a directory");
-    let archive = image(&trial, folder.path(), "only:here");
-    trial.ok(&["image", "load", "--node", "h2", &archive]);
+    let cluster = TestCluster::up(3, 1);
+    let directory = tempfile::tempdir().expect("a directory");
+    let archive = image(&cluster, directory.path(), "only:here");
+    cluster.ok(&["image", "load", "--node", "h2", &archive]);
     // A build fetches the image from another node, just as a task does.
-    fs::write(folder.path().join("Dockerfile"), "FROM only:here\nRUN true\n").expect("ours");
-    trial.ok(&["build", "--node", "h1", &folder.path().to_string_lossy()]);
-    trial.apply(&everywhere("only:here"));
-    trial.until_running(3);
-    let nodes = || holders(&trial, "only:here").into_values().flatten().collect::<Vec<_>>();
+    fs::write(directory.path().join("Dockerfile"), "FROM only:here\nRUN true\n").expect("ours");
+    cluster.ok(&["build", "--node", "h1", &directory.path().to_string_lossy()]);
+    cluster.apply(&everywhere("only:here"));
+    cluster.until_running(3);
+    let nodes = || holders(&cluster, "only:here").into_values().flatten().collect::<Vec<_>>();
     assert_eq!(nodes(), ["h1", "h2", "h3"]);
 
     // A rejected removal also leaves the image on the nodes that do not run it.
     let is_refused = |arguments: &[&str], reason: &str| {
         let before = nodes();
-        let refused = trial.rctl(&[&["image", "rm", "only:here"], arguments].concat());
+        let refused = cluster.rctl(&[&["image", "rm", "only:here"], arguments].concat());
         assert!(refused.code == 1 && refused.stderr.contains(reason), "{refused:?}");
         assert_eq!(nodes(), before);
     };
-    trial.ok(&["rm", "shop"]);
-    trial.apply(&everywhere("only:here").replace("mode: global", "replicas: 1"));
+    cluster.ok(&["rm", "shop"]);
+    cluster.apply(&everywhere("only:here").replace("mode: global", "replicas: 1"));
     is_refused(&[], "is used by a container");
-    trial.ok(&["scale", "web=0"]);
+    cluster.ok(&["scale", "web=0"]);
     is_refused(&[], "is needed by shop/web");
-    trial.ok(&["image", "rm", "only:here", "--node", "h1", "--node", "h3"]);
+    cluster.ok(&["image", "rm", "only:here", "--node", "h1", "--node", "h3"]);
     is_refused(&["--node", "h2"], "is needed by shop/web");
-    trial.down();
+    cluster.down();
 }
 
 /// The hosts that have an image of that name, by image ID.
-fn holders(trial: &TestCluster, name: &str) -> BTreeMap<String, Vec<String>> {
+fn holders(cluster: &TestCluster, name: &str) -> BTreeMap<String, Vec<String>> {
     let mut holders: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for image in trial.json(&["image", "ls", "-o", "json"]) {
+    for image in cluster.json(&["image", "ls", "-o", "json"]) {
         if image["names"].as_array().is_some_and(|names| names.iter().any(|known| known == name)) {
             let text = |field: &str| image[field].as_str().expect("text").to_owned();
             holders.entry(text("id")).or_default().push(text("node"));
@@ -80,113 +80,113 @@ fn holders(trial: &TestCluster, name: &str) -> BTreeMap<String, Vec<String>> {
 
 #[test]
 fn two_nodes_keep_an_image_and_all_run_what_its_name_means_now() {
-    let trial = TestCluster::up(4, 1);
-    let folder = tempfile::tempdir().expect("a directory");
-    let archive = image(&trial, folder.path(), "shop:1");
-    let loaded = trial.rctl(&["image", "load", &archive]);
+    let cluster = TestCluster::up(4, 1);
+    let directory = tempfile::tempdir().expect("a directory");
+    let archive = image(&cluster, directory.path(), "shop:1");
+    let loaded = cluster.rctl(&["image", "load", &archive]);
     assert_eq!((loaded.code, loaded.stdout.lines().count()), (0, 2), "{loaded:?}");
     assert_eq!(loaded.stderr, "Other nodes fetch the image from there when they need it.\n");
-    assert_eq!(holders(&trial, "shop:1").values().map(Vec::len).collect::<Vec<_>>(), [2]);
-    trial.apply(&everywhere("shop:1"));
-    trial.until_running(4);
-    assert_eq!(holders(&trial, "shop:1").values().map(Vec::len).collect::<Vec<_>>(), [4]);
+    assert_eq!(holders(&cluster, "shop:1").values().map(Vec::len).collect::<Vec<_>>(), [2]);
+    cluster.apply(&everywhere("shop:1"));
+    cluster.until_running(4);
+    assert_eq!(holders(&cluster, "shop:1").values().map(Vec::len).collect::<Vec<_>>(), [4]);
 
     // A newer image takes over the name, even on hosts that do not receive it.
-    trial.kill("h4");
-    trial.until_nodes("Down", &["h4"]);
-    fs::write(folder.path().join("Dockerfile"), "FROM shop:1\nRUN echo second > /version\n").expect("ours");
-    let built = trial.rctl(&["build", "-t", "shop:1", &folder.path().to_string_lossy()]);
+    cluster.kill("h4");
+    cluster.until_nodes("Down", &["h4"]);
+    fs::write(directory.path().join("Dockerfile"), "FROM shop:1\nRUN echo second > /version\n").expect("ours");
+    let built = cluster.rctl(&["build", "-t", "shop:1", &directory.path().to_string_lossy()]);
     assert!(built.code == 0 && built.stderr.contains("warning: h4 could not be reached"), "{built:?}");
-    let holding = holders(&trial, "shop:1");
+    let holding = holders(&cluster, "shop:1");
     assert_eq!(holding.values().map(Vec::len).collect::<Vec<_>>(), [2], "{holding:?}");
 
     // A host that was down is updated by the command in the warning.
-    trial.start("h4");
-    trial.until_nodes("Ready", &["h1", "h2", "h3", "h4"]);
-    assert_eq!(holders(&trial, "shop:1").len(), 2);
+    cluster.start("h4");
+    cluster.until_nodes("Ready", &["h1", "h2", "h3", "h4"]);
+    assert_eq!(holders(&cluster, "shop:1").len(), 2);
     let command = built.stderr.split_once("rctl image tag ").expect("a command").1;
     let arguments: Vec<&str> = ["image", "tag"].into_iter().chain(command.split_whitespace()).collect();
-    trial.ok(&arguments);
-    assert_eq!(holders(&trial, "shop:1"), holding);
-    trial.ok(&["rm", "shop"]);
-    trial.apply(&everywhere("shop:1"));
-    trial.until_running(4);
+    cluster.ok(&arguments);
+    assert_eq!(holders(&cluster, "shop:1"), holding);
+    cluster.ok(&["rm", "shop"]);
+    cluster.apply(&everywhere("shop:1"));
+    cluster.until_running(4);
     for host in ["h1", "h2", "h3", "h4"] {
-        assert_eq!(trial.ok(&["exec", &format!("web.{host}"), "cat", "/version"]), "second\n");
+        assert_eq!(cluster.ok(&["exec", &format!("web.{host}"), "cat", "/version"]), "second\n");
     }
-    trial.down();
+    cluster.down();
 }
 
 #[test]
 fn another_node_keeps_an_image_when_one_of_two_goes_away() {
-    let trial = TestCluster::up(4, 1);
-    trial.signal("h1", Daemon::Controller, Signal::SIGTERM);
-    trial.done(trial.host("h1").start(Daemon::Controller, &["--image-care=2s"]));
-    trial.until_nodes("Ready", &["h1", "h2", "h3", "h4"]);
-    let folder = tempfile::tempdir().expect("a directory");
-    let archive = image(&trial, folder.path(), "shop:1");
-    trial.ok(&["image", "load", "--node", "h2", "--node", "h3", &archive]);
-    trial.kill("h3");
-    trial.until_nodes("Down", &["h3"]);
+    let cluster = TestCluster::up(4, 1);
+    cluster.signal("h1", Daemon::Controller, Signal::SIGTERM);
+    cluster.done(cluster.host("h1").start(Daemon::Controller, &["--image-care=2s"]));
+    cluster.until_nodes("Ready", &["h1", "h2", "h3", "h4"]);
+    let directory = tempfile::tempdir().expect("a directory");
+    let archive = image(&cluster, directory.path(), "shop:1");
+    cluster.ok(&["image", "load", "--node", "h2", "--node", "h3", &archive]);
+    cluster.kill("h3");
+    cluster.until_nodes("Down", &["h3"]);
     wait::until("another node to have it", || {
-        let holding = holders(&trial, "shop:1");
+        let holding = holders(&cluster, "shop:1");
         if holding.values().any(|nodes| nodes.len() == 2) { Ok(()) } else { Err(holding) }
     });
     // The host's return changes nothing.
-    trial.start("h3");
-    trial.until_nodes("Ready", &["h1", "h2", "h3", "h4"]);
-    assert_eq!(holders(&trial, "shop:1").values().map(Vec::len).collect::<Vec<_>>(), [3]);
-    trial.down();
+    cluster.start("h3");
+    cluster.until_nodes("Ready", &["h1", "h2", "h3", "h4"]);
+    assert_eq!(holders(&cluster, "shop:1").values().map(Vec::len).collect::<Vec<_>>(), [3]);
+    cluster.down();
 }
 
 /// Debian's docker-registry in the operator's network, with an access log.
 struct Registry {
     process: Child,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl Registry {
-    fn start(trial: &TestCluster) -> Self {
-        Self::start_with(trial, "")
+    fn start(cluster: &TestCluster) -> Self {
+        Self::start_with(cluster, "")
     }
 
     /// A registry that only accepts ann, whose password is "secret".
-    fn start_closed(trial: &TestCluster) -> Self {
-        Self::start_with(trial, "auth: {htpasswd: {realm: closed, path: USERS}}\n")
+    fn start_closed(cluster: &TestCluster) -> Self {
+        Self::start_with(cluster, "auth: {htpasswd: {realm: closed, path: USERS}}\n")
     }
 
-    fn start_with(trial: &TestCluster, more: &str) -> Self {
-        let folder = tempfile::tempdir().expect("a directory");
-        let config = folder.path().join("config.yml");
+    fn start_with(cluster: &TestCluster, more: &str) -> Self {
+        let directory = tempfile::tempdir().expect("a directory");
+        let config = directory.path().join("config.yml");
         let text = format!(
             "version: 0.1\nlog: {{accesslog: {{disabled: false}}, formatter: json}}\n\
              storage: {{filesystem: {{rootdirectory: {}}}}}\nhttp:\n  addr: '{OPERATOR}:{PORT}'\n{}",
-            folder.path().join("data").display(),
-            more.replace("USERS", &folder.path().join("users").to_string_lossy()),
+            directory.path().join("data").display(),
+            more.replace("USERS", &directory.path().join("users").to_string_lossy()),
         );
         let user = "ann:$2y$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW\n";
-        fs::write(folder.path().join("users"), user).expect("ours");
+        fs::write(directory.path().join("users"), user).expect("ours");
         fs::write(&config, text).expect("ours");
-        let log = File::create(folder.path().join("log")).expect("ours");
-        let mut command = trial.done(trial.lab.operator()).command("docker-registry");
+        let log = File::create(directory.path().join("log")).expect("ours");
+        let mut command = cluster.done(cluster.lab.operator()).command("docker-registry");
         command.arg("serve").arg(&config).env("OTEL_TRACES_EXPORTER", "none");
         command.stdout(log.try_clone().expect("open")).stderr(log);
         let process = command.spawn().expect("docker-registry starts: apt-get install docker-registry");
-        Self { process, folder }
+        Self { process, directory }
     }
 
     /// Restarts the agents with this registry marked insecure. Otherwise they require TLS.
-    fn open_to(&self, trial: &TestCluster, hosts: &[&str]) {
+    fn open_to(&self, cluster: &TestCluster, hosts: &[&str]) {
         for host in hosts {
-            trial.signal(host, Daemon::Agent, Signal::SIGTERM);
+            cluster.signal(host, Daemon::Agent, Signal::SIGTERM);
             let insecure = format!("--insecure-registry={OPERATOR}:{PORT}");
-            trial.done(trial.host(host).start(Daemon::Agent, &[&insecure]));
+            cluster.done(cluster.host(host).start(Daemon::Agent, &[&insecure]));
         }
     }
 
     /// How often each layer was fetched.
     fn fetched(&self) -> BTreeMap<String, usize> {
-        let log = fs::read_to_string(self.folder.path().join("log")).expect("ours");
+        let log = fs::read_to_string(self.directory.path().join("log")).expect("ours");
         let mut fetched = BTreeMap::new();
         for line in log.lines().filter(|line| line.contains("\"GET /v2/") && line.contains("/blobs/sha256:")) {
             let blob = line.split("/blobs/sha256:").nth(1).and_then(|rest| rest.get(..64)).expect("a digest");
@@ -205,92 +205,92 @@ impl Drop for Registry {
 }
 
 /// Pushes the image and removes it from the nodes, so that only the registry has it.
-fn push(trial: &TestCluster, name: &str) {
+fn push(cluster: &TestCluster, name: &str) {
     wait::until("the registry to take the image", || {
-        let pushed = trial.rctl(&["push", name]);
+        let pushed = cluster.rctl(&["push", name]);
         if pushed.code == 0 { Ok(()) } else { Err(pushed) }
     });
-    trial.ok(&["image", "rm", name]);
+    cluster.ok(&["image", "rm", name]);
 }
 
 #[test]
 fn a_tag_is_looked_up_once_for_all_replicas() {
-    let trial = TestCluster::up(3, 1);
-    let registry = Registry::start(&trial);
+    let cluster = TestCluster::up(3, 1);
+    let registry = Registry::start(&cluster);
     let name = format!("{OPERATOR}:{PORT}/team/hello:v1");
-    trial.ok(&["image", "load", &image(&trial, registry.folder.path(), &name)]);
-    registry.open_to(&trial, &["h1", "h2", "h3"]);
-    push(&trial, &name);
-    let spec = trial.spec(&everywhere(&name).replace("mode: global", "replicas: 1")).to_string_lossy().into_owned();
+    cluster.ok(&["image", "load", &image(&cluster, registry.directory.path(), &name)]);
+    registry.open_to(&cluster, &["h1", "h2", "h3"]);
+    push(&cluster, &name);
+    let spec = cluster.spec(&everywhere(&name).replace("mode: global", "replicas: 1")).to_string_lossy().into_owned();
     let versions = |replicas: usize| -> BTreeSet<String> {
-        trial.until_running(replicas);
+        cluster.until_running(replicas);
         let look = |replica: usize| {
             ["exec", &format!("web.{replica}"), "sh", "-c", "cat /version || echo first"].map(str::to_owned)
         };
-        (1..=replicas).map(|replica| trial.ok(&look(replica).each_ref().map(String::as_str))).collect()
+        (1..=replicas).map(|replica| cluster.ok(&look(replica).each_ref().map(String::as_str))).collect()
     };
-    trial.ok(&["apply", &spec]);
+    cluster.ok(&["apply", &spec]);
     assert_eq!(versions(1), ["first\n".to_owned()].into());
 
     // The tag moves to a new image, which takes effect only at the next apply.
     let dockerfile = format!("FROM {name}\nRUN echo second > /version\n");
-    fs::write(registry.folder.path().join("Dockerfile"), dockerfile).expect("ours");
-    trial.ok(&["build", "-t", &name, &registry.folder.path().to_string_lossy()]);
-    push(&trial, &name);
-    trial.ok(&["scale", "web=3"]);
+    fs::write(registry.directory.path().join("Dockerfile"), dockerfile).expect("ours");
+    cluster.ok(&["build", "-t", &name, &registry.directory.path().to_string_lossy()]);
+    push(&cluster, &name);
+    cluster.ok(&["scale", "web=3"]);
     assert_eq!(versions(3), ["first\n".to_owned()].into());
     fs::write(&spec, everywhere(&name).replace("mode: global", "replicas: 3")).expect("ours");
-    let plan = trial.rctl(&["plan", &spec]);
+    let plan = cluster.rctl(&["plan", &spec]);
     assert!(plan.code == 2 && plan.stdout.contains(&format!("image: {name}@sha256:")), "{plan:?}");
-    trial.ok(&["apply", &spec]);
+    cluster.ok(&["apply", &spec]);
     assert_eq!(versions(3), ["second\n".to_owned()].into());
-    assert_eq!(trial.rctl(&["plan", &spec]).code, 0, "nothing is left to do");
+    assert_eq!(cluster.rctl(&["plan", &spec]).code, 0, "nothing is left to do");
 
     // Without the registry, the service keeps its current image.
     drop(registry);
-    let plan = trial.rctl(&["plan", &spec]);
+    let plan = cluster.rctl(&["plan", &spec]);
     assert!(plan.code == 0 && plan.stderr.contains("service web: it keeps the image that it has"), "{plan:?}");
-    trial.ok(&["rollback", "shop"]);
+    cluster.ok(&["rollback", "shop"]);
     assert_eq!(versions(1), ["first\n".to_owned()].into());
-    trial.down();
+    cluster.down();
 }
 
 #[test]
 fn a_private_image_runs_on_every_node() {
-    let trial = TestCluster::up(3, 1);
-    let registry = Registry::start_closed(&trial);
+    let cluster = TestCluster::up(3, 1);
+    let registry = Registry::start_closed(&cluster);
     let name = format!("{OPERATOR}:{PORT}/team/hello:v1");
-    trial.ok(&["image", "load", &image(&trial, registry.folder.path(), &name)]);
-    registry.open_to(&trial, &["h1", "h2", "h3"]);
+    cluster.ok(&["image", "load", &image(&cluster, registry.directory.path(), &name)]);
+    registry.open_to(&cluster, &["h1", "h2", "h3"]);
     // "ann:secret", as `docker login` writes it.
     let login = format!(r#"{{"auths": {{"{OPERATOR}:{PORT}": {{"auth": "YW5uOnNlY3JldA=="}}}}}}"#);
-    fs::write(registry.folder.path().join("config.json"), login).expect("ours");
+    fs::write(registry.directory.path().join("config.json"), login).expect("ours");
     let as_ann = |arguments: &[&str]| {
-        let mut command = trial.rctl_command(arguments);
-        command.env("DOCKER_CONFIG", registry.folder.path()).output().expect("rctl starts")
+        let mut command = cluster.rctl_command(arguments);
+        command.env("DOCKER_CONFIG", registry.directory.path()).output().expect("rctl starts")
     };
     wait::until("the registry to take the image", || {
         let pushed = as_ann(&["push", &name]);
         if pushed.status.success() { Ok(()) } else { Err(pushed) }
     });
-    trial.ok(&["image", "rm", &name]);
+    cluster.ok(&["image", "rm", &name]);
 
-    let applied = as_ann(&["apply", &trial.spec(&everywhere(&name)).to_string_lossy()]);
+    let applied = as_ann(&["apply", &cluster.spec(&everywhere(&name)).to_string_lossy()]);
     let output = String::from_utf8_lossy(&applied.stderr);
     assert!(applied.status.success() && output.contains("with your login"), "{applied:?}");
-    trial.until_running(3);
+    cluster.until_running(3);
 
     // The same works with a digest reference.
-    let pinned = trial.ok(&["services", "--format", "{{.Image}}"]);
+    let pinned = cluster.ok(&["services", "--format", "{{.Image}}"]);
     assert!(pinned.contains("@sha256:"), "{pinned}");
-    trial.ok(&["rm", "shop"]);
+    cluster.ok(&["rm", "shop"]);
     wait::until("no node to have it", || {
-        trial.ok(&["image", "prune", "--all"]);
-        let left = trial.json(&["image", "ls", "-o", "json"]);
+        cluster.ok(&["image", "prune", "--all"]);
+        let left = cluster.json(&["image", "ls", "-o", "json"]);
         if left.is_empty() { Ok(()) } else { Err(left) }
     });
-    let spec = trial.spec(&everywhere(pinned.trim())).to_string_lossy().into_owned();
-    let planned = trial.rctl(&["plan", &spec]).stderr;
+    let spec = cluster.spec(&everywhere(pinned.trim())).to_string_lossy().into_owned();
+    let planned = cluster.rctl(&["plan", &spec]).stderr;
     assert!(
         planned.starts_with("warning: service web: registry ") && planned.contains("requires a login"),
         "{planned}"
@@ -299,81 +299,81 @@ fn a_private_image_runs_on_every_node() {
     assert!(applied.status.success(), "{applied:?}");
 
     // A build on the private image works too.
-    trial.ok(&["rm", "shop"]);
-    trial.ok(&["image", "prune", "--all"]);
-    let folder = tempfile::tempdir().expect("a directory");
-    fs::write(folder.path().join("Dockerfile"), format!("FROM {name}\nRUN true\n")).expect("ours");
-    let folder = folder.path().to_string_lossy();
-    assert!(!trial.rctl(&["build", &folder]).stderr.is_empty(), "nobody has a login");
-    let built = as_ann(&["build", &folder]);
+    cluster.ok(&["rm", "shop"]);
+    cluster.ok(&["image", "prune", "--all"]);
+    let directory = tempfile::tempdir().expect("a directory");
+    fs::write(directory.path().join("Dockerfile"), format!("FROM {name}\nRUN true\n")).expect("ours");
+    let directory = directory.path().to_string_lossy();
+    assert!(!cluster.rctl(&["build", &directory]).stderr.is_empty(), "nobody has a login");
+    let built = as_ann(&["build", &directory]);
     assert!(built.status.success(), "{built:?}");
     drop(registry);
-    trial.down();
+    cluster.down();
 }
 
 #[test]
 fn each_layer_leaves_the_registry_once() {
-    let trial = TestCluster::up(5, 1);
-    let registry = Registry::start(&trial);
+    let cluster = TestCluster::up(5, 1);
+    let registry = Registry::start(&cluster);
     let name = format!("{OPERATOR}:{PORT}/team/hello:v1");
-    trial.ok(&["image", "load", "--node", "h1", &image(&trial, registry.folder.path(), &name)]);
+    cluster.ok(&["image", "load", "--node", "h1", &image(&cluster, registry.directory.path(), &name)]);
     let hosts = ["h1", "h2", "h3", "h4", "h5"];
-    is_refused(&trial, &name, "ROSTER_INSECURE_REGISTRIES");
-    registry.open_to(&trial, &hosts);
-    push(&trial, &name);
+    is_refused(&cluster, &name, "ROSTER_INSECURE_REGISTRIES");
+    registry.open_to(&cluster, &hosts);
+    push(&cluster, &name);
 
-    trial.apply(&everywhere(&name));
-    trial.until_running(5);
+    cluster.apply(&everywhere(&name));
+    cluster.until_running(5);
     // The other nodes fetched it from each other.
     let direct =
-        |host: &&str| trial.host(host).log(Daemon::Agent).contains("got the image from another node reference=");
+        |host: &&str| cluster.host(host).log(Daemon::Agent).contains("got the image from another node reference=");
     assert_eq!(hosts.iter().filter(|host| direct(host)).count(), 4);
     let fetched = registry.fetched();
     assert!(!fetched.is_empty() && fetched.values().all(|times| *times == 1), "{fetched:?}");
 
     // The same holds when all nodes are asked to pull. Each reads the configuration, whose digest is the image ID.
-    trial.ok(&["rm", "shop"]);
+    cluster.ok(&["rm", "shop"]);
     wait::until("no node to have it", || {
-        trial.ok(&["image", "prune", "--all"]);
-        let left = trial.json(&["image", "ls", "-o", "json"]);
+        cluster.ok(&["image", "prune", "--all"]);
+        let left = cluster.json(&["image", "ls", "-o", "json"]);
         if left.is_empty() { Ok(()) } else { Err(left) }
     });
-    trial.ok(&["image", "pull", &name]);
-    let (id, nodes) = holders(&trial, &name).pop_first().expect("it was pulled");
+    cluster.ok(&["image", "pull", &name]);
+    let (id, nodes) = holders(&cluster, &name).pop_first().expect("it was pulled");
     assert_eq!(nodes, hosts);
     let mut layers = registry.fetched();
     layers.retain(|blob, _| !id.ends_with(blob));
     assert!(!layers.is_empty() && layers.values().all(|times| *times == 2), "{layers:?}");
     drop(registry);
-    trial.down();
+    cluster.down();
 }
 
-fn is_refused(trial: &TestCluster, name: &str, remedy: &str) {
+fn is_refused(cluster: &TestCluster, name: &str, remedy: &str) {
     wait::until("the refusal to name its remedy", || {
-        let pulled = trial.rctl(&["image", "pull", "--node", "h1", name]);
+        let pulled = cluster.rctl(&["image", "pull", "--node", "h1", name]);
         if pulled.code == 1 && pulled.stderr.contains(remedy) { Ok(()) } else { Err(pulled) }
     });
 }
 
 #[test]
 fn a_registry_of_an_own_authority_is_trusted_by_a_setting() {
-    let trial = TestCluster::up(1, 1);
-    let folder = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::up(1, 1);
+    let directory = tempfile::tempdir().expect("a directory");
     let new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
     let script = format!(
         "{new} -subj /CN=authority -keyout ca.key -out ca.pem && {new} -subj /CN=registry -keyout key -out pem \
          -CA ca.pem -CAkey ca.key -addext subjectAltName=IP:{OPERATOR} -addext basicConstraints=CA:FALSE"
     );
-    trial.done(roster_tests::lab::run(Command::new("sh").current_dir(folder.path()).args(["-c", &script])));
-    let path = folder.path().display();
-    let registry = Registry::start_with(&trial, &format!("  tls: {{certificate: {path}/pem, key: {path}/key}}\n"));
+    cluster.done(roster_tests::lab::run(Command::new("sh").current_dir(directory.path()).args(["-c", &script])));
+    let path = directory.path().display();
+    let registry = Registry::start_with(&cluster, &format!("  tls: {{certificate: {path}/pem, key: {path}/key}}\n"));
     let name = format!("{OPERATOR}:{PORT}/hello:1");
-    trial.ok(&["image", "tag", IMAGE, &name]);
-    is_refused(&trial, &name, "ROSTER_REGISTRY_CA");
-    trial.signal("h1", Daemon::Agent, Signal::SIGTERM);
-    trial.done(trial.host("h1").start(Daemon::Agent, &[&format!("--registry-ca={path}/ca.pem")]));
-    push(&trial, &name);
-    trial.ok(&["image", "pull", &name]);
+    cluster.ok(&["image", "tag", IMAGE, &name]);
+    is_refused(&cluster, &name, "ROSTER_REGISTRY_CA");
+    cluster.signal("h1", Daemon::Agent, Signal::SIGTERM);
+    cluster.done(cluster.host("h1").start(Daemon::Agent, &[&format!("--registry-ca={path}/ca.pem")]));
+    push(&cluster, &name);
+    cluster.ok(&["image", "pull", &name]);
     drop(registry);
-    trial.down();
+    cluster.down();
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use roster_tests::{drive::Rctl, lab::trial::TestCluster, wait};
+use roster_tests::{drive::Rctl, lab::cluster::TestCluster, wait};
 use serde_json::Value;
 
 /// One job runs every minute, and one once a year.

@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use roster_tests::{lab::trial::TestCluster, rng::Rng, wait};
+use roster_tests::{lab::cluster::TestCluster, rng::Rng, wait};
 
 use clients::{Client, Clients};
 use faults::inject_faults;
@@ -44,13 +44,13 @@ fn all_voting() -> TestCluster {
 fn what_clients_see_under_faults_is_linearizable() {
     let seconds = std::env::var("ROSTER_LINEARIZABLE_SECONDS").ok().and_then(|text| text.parse().ok());
     let length = Duration::from_secs(seconds.unwrap_or(SECONDS));
-    let mut dice = Rng::seeded(0x5eed);
+    let mut rng = Rng::seeded(0x5eed);
     let cluster = all_voting();
     let (history, stop) = (History::default(), AtomicBool::new(false));
-    let clients = Clients::new(&cluster, &history, &mut dice);
+    let clients = Clients::new(&cluster, &history, &mut rng);
     thread::scope(|scope| {
         let asked = scope.spawn(|| clients.run(&stop));
-        let tormented = catch_unwind(AssertUnwindSafe(|| inject_faults(&cluster, &mut dice, length)));
+        let tormented = catch_unwind(AssertUnwindSafe(|| inject_faults(&cluster, &mut rng, length)));
         stop.store(true, Ordering::Relaxed);
         let asked = asked.join().expect("clients do not panic");
         tormented.unwrap_or_else(|panic| resume_unwind(panic));
@@ -72,8 +72,8 @@ fn a_stale_read_is_found_out() {
     let alone = names.clone().find(|name| *name != leader).expect("there are three");
     let (history, misled) = (History::default(), History::default());
     clients::block_on(async {
-        let mut dice = Rng::seeded(1);
-        let mut at = |name: &str| Client::new(&[cluster.host(name).socket()], &mut dice);
+        let mut rng = Rng::seeded(1);
+        let mut at = |name: &str| Client::new(&[cluster.host(name).socket()], &mut rng);
         let (mut writer, mut reader) = (at(&leader), at(alone));
         for history in [&history, &misled] {
             history.note(0, "k", What::Write(1));

@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use roster_tests::{
     drive::{Rctl, is_running, pid},
-    lab::trial::TestCluster,
+    lab::cluster::TestCluster,
     wait,
 };
 use serde_json::Value;

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fs};
 use nix::sys::signal::Signal;
 use roster_tests::{
     drive::{Rctl, is_running},
-    lab::{Daemon, trial::TestCluster},
+    lab::{Daemon, cluster::TestCluster},
     wait,
 };
 use serde_json::Value;
@@ -20,10 +20,10 @@ fn controllers(status: &Value, role: &str) -> BTreeSet<String> {
 }
 
 #[track_caller]
-fn until_voters(trial: &impl Rctl, names: &[&str]) {
+fn until_voters(cluster: &impl Rctl, names: &[&str]) {
     let wanted: BTreeSet<String> = names.iter().map(|name| (*name).to_owned()).collect();
     wait::until(&format!("{names:?} to be the voters"), || {
-        let answer = trial.rctl(&["cluster", "status", "-o", "json"]);
+        let answer = cluster.rctl(&["cluster", "status", "-o", "json"]);
         let status: Value = serde_json::from_str(&answer.stdout).unwrap_or_default();
         if controllers(&status, "voter") == wanted { Ok(()) } else { Err(answer) }
     });
@@ -31,22 +31,22 @@ fn until_voters(trial: &impl Rctl, names: &[&str]) {
 
 #[test]
 fn a_node_that_joins_gets_its_part() {
-    let mut trial = TestCluster::up(3, 1);
+    let mut cluster = TestCluster::up(3, 1);
     let global = "name: everywhere\nservices:\n  s:\n    image: roster-hello\n    init: true\n    command: sleep inf\n    \
                   network_mode: none\n    deploy: {mode: global}\n";
-    trial.apply(global);
-    trial.until_running(3);
-    trial.grow(4, 1);
-    let tasks = trial.until_running(4);
+    cluster.apply(global);
+    cluster.until_running(3);
+    cluster.grow(4, 1);
+    let tasks = cluster.until_running(4);
     assert!(tasks.iter().any(|task| node(task) == "h4"), "{tasks:#?}");
-    trial.down();
+    cluster.down();
 }
 
 /// The agent may connect to its host's controller before the cluster exists, or just as it is created.
 #[test]
 fn a_cluster_begins_under_the_agent_of_its_first_host() {
-    let trial = TestCluster::hosts(1, 1);
-    let (host, here) = (trial.host("h1"), trial.on("h1"));
+    let cluster = TestCluster::hosts(1, 1);
+    let (host, here) = (cluster.host("h1"), cluster.on("h1"));
     let until_ready = || {
         wait::until("the node to be Ready", || {
             let nodes = here.rctl(&["node", "ls"]);
@@ -56,8 +56,8 @@ fn a_cluster_begins_under_the_agent_of_its_first_host() {
     let controller = format!("--controller=unix://{}", host.socket().display());
     for round in 0..6 {
         let alone = round % 2 == 1;
-        trial.done(host.start(Daemon::Controller, if alone { &[] } else { &["--wait"] }));
-        trial.done(host.start(Daemon::Agent, &[&controller]));
+        cluster.done(host.start(Daemon::Controller, if alone { &[] } else { &["--wait"] }));
+        cluster.done(host.start(Daemon::Agent, &[&controller]));
         match alone {
             true => until_ready(),
             // `init` only enrolls an agent that has run before.
@@ -82,33 +82,33 @@ fn a_cluster_begins_under_the_agent_of_its_first_host() {
         assert!(!events.contains("Down") && !events.contains("Lost"), "{events}");
 
         for daemon in [Daemon::Agent, Daemon::Controller] {
-            trial.signal("h1", daemon, Signal::SIGTERM);
+            cluster.signal("h1", daemon, Signal::SIGTERM);
             fs::remove_file(host.log_file(daemon)).expect("it wrote a log");
         }
         for directory in [host.data.join("controller"), host.agent_data()] {
             fs::remove_dir_all(directory).expect("it was there");
         }
     }
-    trial.down();
+    cluster.down();
 }
 
 #[test]
 fn one_controller_becomes_three_and_a_dead_one_is_removed() {
-    let mut trial = TestCluster::up(3, 1);
-    trial.apply(&sleepers("a", 3));
-    let before = pids(&trial.until_running(3));
-    trial.grow(3, 3);
-    until_voters(&trial, &["h1", "h2", "h3"]);
+    let mut cluster = TestCluster::up(3, 1);
+    cluster.apply(&sleepers("a", 3));
+    let before = pids(&cluster.until_running(3));
+    cluster.grow(3, 3);
+    until_voters(&cluster, &["h1", "h2", "h3"]);
 
-    trial.kill("h3");
-    trial.ok(&["cluster", "remove", "h3", "--yes"]);
-    until_voters(&trial, &["h1", "h2"]);
+    cluster.kill("h3");
+    cluster.ok(&["cluster", "remove", "h3", "--yes"]);
+    until_voters(&cluster, &["h1", "h2"]);
     // The leader can be removed too. It transfers leadership first.
-    let leader = trial.leader();
+    let leader = cluster.leader();
     let other = if leader == "h1" { "h2" } else { "h1" };
-    trial.on(&leader).ok(&["cluster", "leave", "--yes"]);
+    cluster.on(&leader).ok(&["cluster", "leave", "--yes"]);
     // The controller that left has no state and waits for init or join.
-    let stays = trial.on(other);
+    let stays = cluster.on(other);
     until_voters(&stays, &[other]);
     let after = wait::until("the dead host's task to run elsewhere", || {
         let tasks = stays.tasks();
@@ -116,126 +116,130 @@ fn one_controller_becomes_three_and_a_dead_one_is_removed() {
         if tasks.len() == 3 && tasks.iter().all(right) { Ok(pids(&tasks)) } else { Err(tasks) }
     });
     assert_eq!(before.intersection(&after).count(), 2, "only the dead host's task was replaced");
-    trial.down();
+    cluster.down();
 }
 
 #[test]
 fn a_survivor_goes_on_alone_when_the_majority_is_lost() {
-    let trial = TestCluster::up(4, 3);
-    trial.apply(&sleepers("a", 4));
-    let before = pids(&trial.until_running(4));
-    trial.kill("h2");
-    trial.kill("h3");
-    let refused = trial.on("h1").rctl(&["scale", "--detach", "s=5"]);
+    let cluster = TestCluster::up(4, 3);
+    cluster.apply(&sleepers("a", 4));
+    let before = pids(&cluster.until_running(4));
+    cluster.kill("h2");
+    cluster.kill("h3");
+    let refused = cluster.on("h1").rctl(&["scale", "--detach", "s=5"]);
     let says_why = refused.stderr.contains("no controller leads") || refused.stderr.contains("the leadership");
     assert!(refused.code != 0 && says_why, "without a majority nothing is taken: {refused:?}");
 
-    trial.on("h1").ok(&["cluster", "recover", "--lost", "h2", "--lost", "h3", "--yes"]);
-    trial.on("h1").ok(&["scale", "--detach", "s=5"]);
+    cluster.on("h1").ok(&["cluster", "recover", "--lost", "h2", "--lost", "h3", "--yes"]);
+    cluster.on("h1").ok(&["scale", "--detach", "s=5"]);
     wait::until("five tasks on the two hosts that are left", || {
-        let running = trial.running();
+        let running = cluster.running();
         if running.len() == 5 { Ok(()) } else { Err(running) }
     });
-    until_voters(&trial, &["h1"]);
-    let after = pids(&trial.until_running(5));
+    until_voters(&cluster, &["h1"]);
+    let after = pids(&cluster.until_running(5));
     assert!(before.intersection(&after).count() >= 2, "what ran on the hosts that are left runs on");
-    trial.down();
+    cluster.down();
 }
 
 #[test]
 fn a_backup_brings_a_lost_cluster_back_under_the_running_tasks() {
-    let trial = TestCluster::up(4, 3);
-    trial.apply(&sleepers("a", 8));
-    let before = pids(&trial.until_running(8));
-    let file = trial.spec_file().with_file_name("cluster.backup");
+    let cluster = TestCluster::up(4, 3);
+    cluster.apply(&sleepers("a", 8));
+    let before = pids(&cluster.until_running(8));
+    let file = cluster.spec_file().with_file_name("cluster.backup");
     let file = file.to_str().expect("a path of ours");
-    trial.ok(&["cluster", "backup", file]);
+    cluster.ok(&["cluster", "backup", file]);
     assert_eq!(fs::metadata(file).expect("it is written").len().min(1), 1);
 
     // Every controller's disk is lost. The agents and their tasks keep running.
     for name in ["h1", "h2", "h3"] {
-        trial.signal(name, Daemon::Controller, Signal::SIGKILL);
-        fs::remove_dir_all(trial.host(name).data.join("controller")).expect("it was there");
+        cluster.signal(name, Daemon::Controller, Signal::SIGKILL);
+        fs::remove_dir_all(cluster.host(name).data.join("controller")).expect("it was there");
     }
     for name in ["h1", "h2", "h3"] {
-        trial.start_daemon(name, Daemon::Controller);
+        cluster.start_daemon(name, Daemon::Controller);
     }
     wait::until("h1 to take the backup", || {
-        let restored = trial.on("h1").rctl(&["cluster", "restore", file]);
+        let restored = cluster.on("h1").rctl(&["cluster", "restore", file]);
         if restored.code == 0 { Ok(()) } else { Err(restored) }
     });
-    trial.until_nodes("Ready", &["h1", "h2", "h3", "h4"]);
-    assert_eq!(pids(&trial.until_running(8)), before, "no task was touched");
+    cluster.until_nodes("Ready", &["h1", "h2", "h3", "h4"]);
+    assert_eq!(pids(&cluster.until_running(8)), before, "no task was touched");
 
     // The other controllers join again.
-    trial.done(trial.lab.up(|what| eprintln!("lab: {what}")));
-    until_voters(&trial, &["h1", "h2", "h3"]);
-    trial.apply(&sleepers("b", 1));
-    trial.until_running(9);
-    trial.down();
+    cluster.done(cluster.lab.up(|what| eprintln!("lab: {what}")));
+    until_voters(&cluster, &["h1", "h2", "h3"]);
+    cluster.apply(&sleepers("b", 1));
+    cluster.until_running(9);
+    cluster.down();
 }
 
 /// One controller's entry in `rctl cluster status`.
-fn controller(trial: &TestCluster, name: &str) -> Value {
-    let status = trial.status().unwrap_or_default();
+fn controller(cluster: &TestCluster, name: &str) -> Value {
+    let status = cluster.status().unwrap_or_default();
     let all = status["controllers"].as_array().cloned().unwrap_or_default();
     all.into_iter().find(|controller| controller["name"] == name).unwrap_or_default()
 }
 
 #[test]
 fn a_spare_takes_the_place_of_a_dead_controller() {
-    let mut trial = TestCluster::up(4, 3);
-    trial.lab.hosts[3].has_controller = true;
-    trial.start_daemon("h4", Daemon::Controller);
-    let token = trial.ok(&["token", "create", "--role", "controller", "--quiet"]);
-    let unused = trial.ok(&["token", "ls", "--quiet"]).lines().count();
+    let mut cluster = TestCluster::up(4, 3);
+    cluster.lab.hosts[3].has_controller = true;
+    cluster.start_daemon("h4", Daemon::Controller);
+    let token = cluster.ok(&["token", "create", "--role", "controller", "--quiet"]);
+    let unused = cluster.ok(&["token", "ls", "--quiet"]).lines().count();
     wait::until("h4 to join", || {
         let join = ["cluster", "join", token.trim(), "--controller", "--spare", "--name", "h4"];
-        let joined = trial.on("h4").rctl(&join);
+        let joined = cluster.on("h4").rctl(&join);
         if joined.code == 0 { Ok(()) } else { Err(joined) }
     });
     wait::until("h4 to stand by", || {
-        let h4 = controller(&trial, "h4");
+        let h4 = controller(&cluster, "h4");
         if h4["role"] == "spare" { Ok(()) } else { Err(h4) }
     });
-    until_voters(&trial, &["h1", "h2", "h3"]);
-    assert_eq!(trial.ok(&["token", "ls", "--quiet"]).lines().count(), unused - 1, "one that is used up is not listed");
+    until_voters(&cluster, &["h1", "h2", "h3"]);
+    assert_eq!(
+        cluster.ok(&["token", "ls", "--quiet"]).lines().count(),
+        unused - 1,
+        "one that is used up is not listed"
+    );
 
-    trial.ok(&["cluster", "set", "replace-controller-after=10s"]);
-    let leader = trial.leader();
+    cluster.ok(&["cluster", "set", "replace-controller-after=10s"]);
+    let leader = cluster.leader();
     let dead = if leader == "h2" { "h3" } else { "h2" };
-    trial.signal(dead, Daemon::Controller, Signal::SIGKILL);
+    cluster.signal(dead, Daemon::Controller, Signal::SIGKILL);
     let left: Vec<&str> = ["h1", "h2", "h3", "h4"].into_iter().filter(|name| *name != dead).collect();
-    until_voters(&trial, &left);
-    trial.apply(&sleepers("a", 2));
-    trial.start_daemon(dead, Daemon::Controller);
+    until_voters(&cluster, &left);
+    cluster.apply(&sleepers("a", 2));
+    cluster.start_daemon(dead, Daemon::Controller);
     wait::until("the dead one to be back, without a vote", || {
-        let back = controller(&trial, dead);
+        let back = controller(&cluster, dead);
         if back["role"] == "spare" && back["reachable"] == true { Ok(()) } else { Err(back) }
     });
-    trial.down();
+    cluster.down();
 }
 
 #[test]
 fn a_controller_with_another_address_is_found_again() {
-    let mut trial = TestCluster::up(3, 3);
-    trial.signal("h3", Daemon::Controller, Signal::SIGKILL);
-    let old = trial.host("h3").address;
+    let mut cluster = TestCluster::up(3, 3);
+    cluster.signal("h3", Daemon::Controller, Signal::SIGKILL);
+    let old = cluster.host("h3").address;
     let new = std::net::Ipv4Addr::new(10, 77, 0, 103);
     // Delete first, because deleting a primary address also deletes its secondary addresses.
     for words in [["del", &format!("{old}/24")], ["add", &format!("{new}/24")]] {
-        let mut ip = trial.done(trial.host("h3").command("ip"));
-        trial.done(roster_tests::lab::run(ip.arg("address").args(words).args(["dev", roster_tests::lab::LINK])));
+        let mut ip = cluster.done(cluster.host("h3").command("ip"));
+        cluster.done(roster_tests::lab::run(ip.arg("address").args(words).args(["dev", roster_tests::lab::LINK])));
     }
-    trial.lab.hosts[2].address = new;
-    trial.start_daemon("h3", Daemon::Controller);
+    cluster.lab.hosts[2].address = new;
+    cluster.start_daemon("h3", Daemon::Controller);
     wait::until("h3 to be found at its new address", || {
-        let h3 = controller(&trial, "h3");
+        let h3 = controller(&cluster, "h3");
         let right = h3["address"] == format!("{new}:7640") && h3["reachable"] == true && h3["role"] == "voter";
         if right { Ok(()) } else { Err(h3) }
     });
     // Its vote counts: with another controller down, the two still form a quorum.
-    trial.signal("h1", Daemon::Controller, Signal::SIGKILL);
-    trial.on("h3").ok(&["apply", "--detach", &trial.spec(&sleepers("a", 1)).to_string_lossy()]);
-    trial.down();
+    cluster.signal("h1", Daemon::Controller, Signal::SIGKILL);
+    cluster.on("h3").ok(&["apply", "--detach", &cluster.spec(&sleepers("a", 1)).to_string_lossy()]);
+    cluster.down();
 }

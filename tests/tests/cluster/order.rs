@@ -7,7 +7,7 @@ use nix::sys::signal::Signal;
 use roster_tests::{
     cluster::{Cluster, signal},
     drive::{Rctl, is_running, pid},
-    lab::trial::TestCluster,
+    lab::cluster::TestCluster,
     wait,
 };
 use serde_json::Value;
@@ -169,13 +169,14 @@ fn fifty_services_on_three_hosts_come_up_in_their_order() {
     assert!(done.contains("25 up, 25 finished"), "{done}");
 
     let order = fs::read_to_string(shared.path().join("order")).expect("the services wrote it");
-    let told: Vec<&str> = order.lines().collect();
-    let at = |what: String| told.iter().position(|line| *line == what).unwrap_or_else(|| panic!("{what}? {told:?}"));
-    assert_eq!(told.len(), 100, "none began twice: {told:?}");
+    let reported: Vec<&str> = order.lines().collect();
+    let at =
+        |what: String| reported.iter().position(|line| *line == what).unwrap_or_else(|| panic!("{what}? {reported:?}"));
+    assert_eq!(reported.len(), 100, "none began twice: {reported:?}");
     for service in 0..50 {
         let begins = at(format!("{service} begins"));
         for earlier in waited_for(service) {
-            assert!(at(format!("{earlier} is there")) < begins, "{service} did not wait for {earlier}: {told:?}");
+            assert!(at(format!("{earlier} is there")) < begins, "{service} did not wait for {earlier}: {reported:?}");
         }
     }
     let hosts: BTreeSet<_> = test_cluster.tasks().iter().map(|task| task["node"].to_string()).collect();

@@ -16,7 +16,7 @@ use nix::{
 use roster_tests::{
     clients::{Ask, get, throughout},
     drive::{Rctl, is_running, pid},
-    lab::{Daemon, OPERATOR, run, trial::TestCluster},
+    lab::{Daemon, OPERATOR, cluster::TestCluster, run},
     names::DnsClient,
     netns::Netns,
     wait,
@@ -91,36 +91,36 @@ fn address_of(from: &Netns, name: &str) -> Ipv4Addr {
 }
 
 #[track_caller]
-fn container(trial: &TestCluster, name: &str) -> Netns {
-    let tasks = trial.tasks();
+fn container(cluster: &TestCluster, name: &str) -> Netns {
+    let tasks = cluster.tasks();
     let task = tasks.iter().find(|task| task["name"] == name && is_running(task));
     Netns::of(pid(task.unwrap_or_else(|| panic!("{name} does not run: {tasks:#?}")))).expect("it runs")
 }
 
 #[test]
 fn no_request_fails_while_replicas_and_daemons_restart() {
-    let trial = TestCluster::up(HOSTS.len() as u8, 1);
-    trial.apply(SHOP);
-    wait::until("every host to know all containers", || trial.all_reach_all());
-    connections_are_spread_over_all_hosts(&trial);
-    the_client_address_is_preserved_with_any_rp_filter(&trial);
-    hairpin_connections_work(&trial);
-    idle_connections_last_for_days(&trial);
-    a_connection_that_was_busy_carries_data_after_idling(&trial);
-    a_udp_client_finds_the_next_replica(&trial);
-    no_connection_is_cut_by_a_restart(&trial);
-    no_connection_fails_without_daemons(&trial);
-    hosts_converge_after_a_partition(&trial);
-    plans_name_networks_that_are_full_or_taken(&trial);
-    a_container_on_the_hosts_network_finds_services_by_name(&trial);
-    a_port_in_host_mode_answers_on_its_own_host_alone(&trial);
-    the_tunnel_moves_to_another_port(&trial);
-    a_host_with_a_new_address_keeps_its_containers(&trial);
-    trial.down();
+    let cluster = TestCluster::up(HOSTS.len() as u8, 1);
+    cluster.apply(SHOP);
+    wait::until("every host to know all containers", || cluster.all_reach_all());
+    connections_are_spread_over_all_hosts(&cluster);
+    the_client_address_is_preserved_with_any_rp_filter(&cluster);
+    hairpin_connections_work(&cluster);
+    idle_connections_last_for_days(&cluster);
+    a_connection_that_was_busy_carries_data_after_idling(&cluster);
+    a_udp_client_finds_the_next_replica(&cluster);
+    no_connection_is_cut_by_a_restart(&cluster);
+    no_connection_fails_without_daemons(&cluster);
+    hosts_converge_after_a_partition(&cluster);
+    plans_name_networks_that_are_full_or_taken(&cluster);
+    a_container_on_the_hosts_network_finds_services_by_name(&cluster);
+    a_port_in_host_mode_answers_on_its_own_host_alone(&cluster);
+    the_tunnel_moves_to_another_port(&cluster);
+    a_host_with_a_new_address_keeps_its_containers(&cluster);
+    cluster.down();
 }
 
-fn connections_are_spread_over_all_hosts(trial: &TestCluster) {
-    let client = container(trial, "web.1");
+fn connections_are_spread_over_all_hosts(cluster: &TestCluster) {
+    let client = container(cluster, "web.1");
     let address = address_of(&client, "web");
     let answers = client.within(|| {
         let mut answers = BTreeMap::<String, usize>::new();
@@ -131,24 +131,24 @@ fn connections_are_spread_over_all_hosts(trial: &TestCluster) {
     });
     assert!(answers.len() == 6 && answers.values().all(|count| (60..=140).contains(count)), "{answers:?}");
 
-    let stranger = trial.done(trial.lab.operator());
-    let ask = |host: &str| get(trial.host(host).address, 8082, "/").expect("it answers");
+    let stranger = cluster.done(cluster.lab.operator());
+    let ask = |host: &str| get(cluster.host(host).address, 8082, "/").expect("it answers");
     let met: BTreeSet<String> = stranger.within(|| HOSTS.iter().cycle().take(12).map(|host| ask(host)).collect());
     assert_eq!(met.len(), 1, "one client stays with one replica through every host");
 }
 
-fn the_client_address_is_preserved_with_any_rp_filter(trial: &TestCluster) {
-    let stranger = trial.done(trial.lab.operator());
-    let server = container(trial, "one.1").within(|| UdpSocket::bind("0.0.0.0:5300")).expect("the port is free");
+fn the_client_address_is_preserved_with_any_rp_filter(cluster: &TestCluster) {
+    let stranger = cluster.done(cluster.lab.operator());
+    let server = container(cluster, "one.1").within(|| UdpSocket::bind("0.0.0.0:5300")).expect("the port is free");
     server.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
     let mut buffer = [0; 8];
     for filter in 0..3 {
         for host in HOSTS {
             let setting = format!("net.ipv4.conf.all.rp_filter={filter}");
-            trial.done(run(trial.done(trial.host(host).command("sysctl")).args(["-qw", &setting])));
+            cluster.done(run(cluster.done(cluster.host(host).command("sysctl")).args(["-qw", &setting])));
         }
         for host in HOSTS {
-            let address = trial.host(host).address;
+            let address = cluster.host(host).address;
             assert_eq!(stranger.within(|| who(address, 8083)), format!("one.1 {OPERATOR}"), "{host}, {filter}");
             let client = stranger.within(|| UdpSocket::bind("0.0.0.0:0")).expect("a port");
             client.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
@@ -162,9 +162,9 @@ fn the_client_address_is_preserved_with_any_rp_filter(trial: &TestCluster) {
     }
 }
 
-fn hairpin_connections_work(trial: &TestCluster) {
-    let all = HOSTS.map(|host| trial.host(host).address);
-    let one = container(trial, "one.1");
+fn hairpin_connections_work(cluster: &TestCluster) {
+    let all = HOSTS.map(|host| cluster.host(host).address);
+    let one = container(cluster, "one.1");
     let address = address_of(&one, "one");
     let answers = one.within(|| {
         let own = get(address, 8080, "/").expect("it answers");
@@ -173,21 +173,21 @@ fn hairpin_connections_work(trial: &TestCluster) {
     });
     assert_eq!(answers, ["one.1"; HOSTS.len() + 1]);
     for host in HOSTS {
-        let here = trial.done(trial.host(host).here());
+        let here = cluster.done(cluster.host(host).here());
         let answer = here.within(|| get(Ipv4Addr::LOCALHOST, 8083, "/"));
         assert_eq!(answer.expect("it answers"), "one.1", "{host} asks itself");
     }
 }
 
-fn idle_connections_last_for_days(trial: &TestCluster) {
+fn idle_connections_last_for_days(cluster: &TestCluster) {
     const DAY: u32 = 24 * 60 * 60;
-    let host = trial.host("h3");
+    let host = cluster.host("h3");
     let router = Netns::open(&host.agent_run().join("router/netns")).expect("it can be opened").expect("there is one");
-    let client = container(trial, "one.1");
+    let client = container(cluster, "one.1");
     let to = address_of(&client, "web");
-    let stranger = trial.done(trial.lab.operator());
+    let stranger = cluster.done(cluster.lab.operator());
     for (from, to, port, on) in
-        [(client, to, 8080, router), (stranger, host.address, 8080, trial.done(trial.host("h3").here()))]
+        [(client, to, 8080, router), (stranger, host.address, 8080, cluster.done(cluster.host("h3").here()))]
     {
         let idle = from.within(|| TcpStream::connect((to, port))).expect("it answers");
         // Earlier connections may have used the same port.
@@ -202,10 +202,10 @@ fn idle_connections_last_for_days(trial: &TestCluster) {
 }
 
 /// Idles for ROSTER_IDLE_SECONDS. IPVS, which Swarm uses for load balancing, drops an idle connection after 900 s.
-fn a_connection_that_was_busy_carries_data_after_idling(trial: &TestCluster) {
+fn a_connection_that_was_busy_carries_data_after_idling(cluster: &TestCluster) {
     let idle = std::env::var("ROSTER_IDLE_SECONDS").map_or(0, |seconds| seconds.parse().expect("a number"));
-    let listener = container(trial, "one.1").within(|| TcpListener::bind("0.0.0.0:9000")).expect("the port is free");
-    let tasks = trial.tasks();
+    let listener = container(cluster, "one.1").within(|| TcpListener::bind("0.0.0.0:9000")).expect("the port is free");
+    let tasks = cluster.tasks();
     let far = tasks.iter().find(|task| task["service"] == "web" && task["node"] != "h3" && is_running(task));
     let far = Netns::of(pid(far.expect("some run on other hosts"))).expect("it runs");
     let to = address_of(&far, "one");
@@ -224,62 +224,62 @@ fn a_connection_that_was_busy_carries_data_after_idling(trial: &TestCluster) {
     converse();
 }
 
-fn a_udp_client_finds_the_next_replica(trial: &TestCluster) {
+fn a_udp_client_finds_the_next_replica(cluster: &TestCluster) {
     let serve = |from: &Netns| {
         let server = from.within(|| UdpSocket::bind("0.0.0.0:5300")).expect("the port is free");
         server.set_read_timeout(Some(Duration::from_millis(50))).expect("a timeout");
         server
     };
-    let client = trial.done(trial.lab.operator()).within(|| UdpSocket::bind("0.0.0.0:0")).expect("a port");
-    let through = (trial.host("h1").address, 5300);
+    let client = cluster.done(cluster.lab.operator()).within(|| UdpSocket::bind("0.0.0.0:0")).expect("a port");
+    let through = (cluster.host("h1").address, 5300);
     let arrives = |server: &UdpSocket| {
         client.send_to(b"?", through).map_err(|error| error.to_string())?;
         server.recv_from(&mut [0; 8]).map(drop).map_err(|error| error.to_string())
     };
-    let server = serve(&container(trial, "one.1"));
+    let server = serve(&container(cluster, "one.1"));
     wait::until("the first replica to be asked", || arrives(&server));
     drop(server);
-    let first = trial.tasks().iter().find(|task| task["name"] == "one.1").map(pid).expect("it runs");
+    let first = cluster.tasks().iter().find(|task| task["name"] == "one.1").map(pid).expect("it runs");
     kill(Pid::from_raw(first.cast_signed()), Signal::SIGKILL).expect("it runs");
     wait::until("a replacement", || {
         // The client keeps sending from the same socket.
         client.send_to(b"?", through).map_err(|error| error.to_string())?;
-        let tasks = trial.tasks();
+        let tasks = cluster.tasks();
         let next = tasks.iter().find(|task| task["name"] == "one.1" && is_running(task) && pid(task) != first);
         next.map(drop).ok_or(format!("{tasks:?}"))
     });
-    let server = serve(&container(trial, "one.1"));
+    let server = serve(&container(cluster, "one.1"));
     wait::until("the replacement to be asked", || arrives(&server));
 }
 
 /// Requests go through a host that runs none of the service's replicas.
-fn no_connection_is_cut_by_a_restart(trial: &TestCluster) {
-    let stranger = trial.done(trial.lab.operator());
-    let through = trial.host("h1").address;
-    let before: BTreeSet<u32> = careful(trial);
+fn no_connection_is_cut_by_a_restart(cluster: &TestCluster) {
+    let stranger = cluster.done(cluster.lab.operator());
+    let through = cluster.host("h1").address;
+    let before: BTreeSet<u32> = careful(cluster);
     throughout("a restart", &[(&stranger, &|| get(through, 8081, "/").map(drop))], || {
         thread::scope(|scope| {
             let download = || stranger.within(|| get(through, 8081, "/cgi-bin/slow"));
             let downloads: Vec<_> = (0..20).map(|_| scope.spawn(download)).collect();
-            trial.ok(&["restart", "careful"]);
+            cluster.ok(&["restart", "careful"]);
             for download in downloads {
                 let text = download.join().expect("it does not panic").expect("it is not cut");
                 assert!(text.starts_with("1\n2\n") && text.ends_with("25\nend"), "{text}");
             }
         });
     });
-    let after = careful(trial);
+    let after = careful(cluster);
     assert!(after.len() == 2 && after.is_disjoint(&before), "{before:?} {after:?}");
 }
 
-fn careful(trial: &TestCluster) -> BTreeSet<u32> {
-    trial.tasks().iter().filter(|task| task["service"] == "careful" && is_running(task)).map(pid).collect()
+fn careful(cluster: &TestCluster) -> BTreeSet<u32> {
+    cluster.tasks().iter().filter(|task| task["service"] == "careful" && is_running(task)).map(pid).collect()
 }
 
-fn no_connection_fails_without_daemons(trial: &TestCluster) {
-    let stranger = trial.done(trial.lab.operator());
-    let inside = container(trial, "web.1");
-    let through = trial.host("h1").address;
+fn no_connection_fails_without_daemons(cluster: &TestCluster) {
+    let stranger = cluster.done(cluster.lab.operator());
+    let inside = container(cluster, "web.1");
+    let through = cluster.host("h1").address;
     let outside: Ask<'_> = &|| get(through, 8081, "/").map(drop);
     let names = DnsClient::within(&inside).expect("a socket");
     let by_name: Ask<'_> = &|| {
@@ -287,60 +287,66 @@ fn no_connection_fails_without_daemons(trial: &TestCluster) {
         get(*found.first().ok_or(io::ErrorKind::NotFound)?, 8080, "/").map(drop)
     };
     throughout("without daemons", &[(&stranger, outside), (&inside, by_name)], || {
-        trial.signal("h1", Daemon::Controller, Signal::SIGKILL);
+        cluster.signal("h1", Daemon::Controller, Signal::SIGKILL);
         for host in HOSTS {
-            trial.signal(host, Daemon::Agent, Signal::SIGKILL);
+            cluster.signal(host, Daemon::Agent, Signal::SIGKILL);
         }
         for _ in 0..50 {
             let answer = stranger.within(|| get(through, 8080, "/"));
             assert!(answer.is_ok(), "{answer:?}");
         }
-        trial.start_daemon("h1", Daemon::Controller);
+        cluster.start_daemon("h1", Daemon::Controller);
         for host in HOSTS {
-            trial.start_daemon(host, Daemon::Agent);
+            cluster.start_daemon(host, Daemon::Agent);
         }
-        trial.until_nodes("Ready", &HOSTS);
-        wait::until("every host to know all containers", || trial.all_reach_all());
+        cluster.until_nodes("Ready", &HOSTS);
+        wait::until("every host to know all containers", || cluster.all_reach_all());
     });
 }
 
 /// A host learns of the changes made while it was partitioned.
-fn hosts_converge_after_a_partition(trial: &TestCluster) {
-    trial.cut("h2");
-    trial.ok(&["scale", "--detach", "web=3"]);
+fn hosts_converge_after_a_partition(cluster: &TestCluster) {
+    cluster.cut("h2");
+    cluster.ok(&["scale", "--detach", "web=3"]);
     wait::until("the others to go on", || {
-        let nodes = trial.nodes("Down");
+        let nodes = cluster.nodes("Down");
         if nodes.contains("h2") { Ok(()) } else { Err(nodes) }
     });
-    trial.heal();
-    trial.until_nodes("Ready", &HOSTS);
-    trial.ok(&["scale", "--detach", "web=6"]);
+    cluster.heal();
+    cluster.until_nodes("Ready", &HOSTS);
+    cluster.ok(&["scale", "--detach", "web=6"]);
     wait::until("six replicas that everybody knows", || {
-        let count = trial.tasks().iter().filter(|task| task["service"] == "web" && is_running(task)).count();
-        if count == 6 { trial.all_reach_all() } else { Err(format!("{count} run")) }
+        let count = cluster.tasks().iter().filter(|task| task["service"] == "web" && is_running(task)).count();
+        if count == 6 { cluster.all_reach_all() } else { Err(format!("{count} run")) }
     });
 }
 
-fn plans_name_networks_that_are_full_or_taken(trial: &TestCluster) {
+fn plans_name_networks_that_are_full_or_taken(cluster: &TestCluster) {
     let plan = |subnet: &str| {
         let spec = format!(
             "name: big\nservices:\n  s: {{image: roster-hello, deploy: {{replicas: 20}}}}\n\
              networks: {{default: {{ipam: {{config: [{{subnet: {subnet}}}]}}}}}}\n"
         );
-        let output = trial.rctl(&["plan", &trial.spec(&spec).to_string_lossy()]);
+        let output = cluster.rctl(&["plan", &cluster.spec(&spec).to_string_lossy()]);
         output.stdout + &output.stderr
     };
-    let told = plan("10.8.0.0/28");
-    assert!(told.contains("10.8.0.0/28 has 13 usable addresses, and 21 are needed"), "{told}");
-    trial.done(run(trial.done(trial.host("h2").command("ip")).args(["route", "add", "10.9.3.0/24", "dev", "eth0"])));
+    let reported = plan("10.8.0.0/28");
+    assert!(reported.contains("10.8.0.0/28 has 13 usable addresses, and 21 are needed"), "{reported}");
+    cluster.done(run(cluster.done(cluster.host("h2").command("ip")).args([
+        "route",
+        "add",
+        "10.9.3.0/24",
+        "dev",
+        "eth0",
+    ])));
     wait::until("the plan to name host and route", || {
-        let told = plan("10.9.0.0/16");
-        if told.contains("node h2 has the route 10.9.3.0/24 of eth0") { Ok(()) } else { Err(told) }
+        let reported = plan("10.9.0.0/16");
+        if reported.contains("node h2 has the route 10.9.3.0/24 of eth0") { Ok(()) } else { Err(reported) }
     });
 }
 
 /// The container runs on a host that has no other container of its stack.
-fn a_container_on_the_hosts_network_finds_services_by_name(trial: &TestCluster) {
+fn a_container_on_the_hosts_network_finds_services_by_name(cluster: &TestCluster) {
     let service = |name: &str, host: &str, more: &str| {
         format!(
             "  {name}: {{image: roster-hello, stop_grace_period: 0s, {more}\
@@ -352,56 +358,56 @@ fn a_container_on_the_hosts_network_finds_services_by_name(trial: &TestCluster) 
     let finds = |name: &str, replica: &str| {
         wait::until(&format!("the guest to find {name}"), || {
             let url = format!("http://{name}:8080/");
-            let output = trial.rctl(&["exec", "guest.1", "timeout", "3", "wget", "-q", "-O", "-", &url]);
+            let output = cluster.rctl(&["exec", "guest.1", "timeout", "3", "wget", "-q", "-O", "-", &url]);
             if output.stdout.trim() == replica { Ok(()) } else { Err(output) }
         });
     };
-    trial.apply(&(alone.clone() + &service("cook", "h2", "")));
+    cluster.apply(&(alone.clone() + &service("cook", "h2", "")));
     for name in ["cook", "tasks.cook", "cook.inn_default"] {
         finds(name, "cook.1");
     }
     // Its DNS server remains after all other containers have left the network.
-    trial.ok(&["rm", "inn/cook"]);
-    assert!(trial.ok(&["network", "ls"]).contains("inn_default"));
-    trial.apply(&(alone + &service("porter", "h3", "")));
+    cluster.ok(&["rm", "inn/cook"]);
+    assert!(cluster.ok(&["network", "ls"]).contains("inn_default"));
+    cluster.apply(&(alone + &service("porter", "h3", "")));
     finds("porter", "porter.1");
-    trial.ok(&["rm", "inn"]);
-    assert!(!trial.ok(&["network", "ls"]).contains("inn_default"));
+    cluster.ok(&["rm", "inn"]);
+    assert!(!cluster.ok(&["network", "ls"]).contains("inn_default"));
 }
 
-fn a_port_in_host_mode_answers_on_its_own_host_alone(trial: &TestCluster) {
-    trial.apply(
+fn a_port_in_host_mode_answers_on_its_own_host_alone(cluster: &TestCluster) {
+    cluster.apply(
         "name: booth\nservices:\n  clerk: {image: roster-hello, stop_grace_period: 0s, \
          ports: [{target: 8080, published: 8090, mode: host}, '8091:8080'], \
          deploy: {placement: {constraints: [node.hostname == h2]}}}\n",
     );
-    let stranger = trial.done(trial.lab.operator());
-    let ask = |host, port| stranger.within(|| get(trial.host(host).address, port, "/")).map_err(|error| error.kind());
+    let stranger = cluster.done(cluster.lab.operator());
+    let ask = |host, port| stranger.within(|| get(cluster.host(host).address, port, "/")).map_err(|error| error.kind());
     wait::until("another host to know of it", || ask("h1", 8091));
     assert_eq!(ask("h2", 8090).as_deref(), Ok("clerk.1"));
     assert_eq!(ask("h1", 8090), Err(io::ErrorKind::ConnectionRefused));
 }
 
-fn the_tunnel_moves_to_another_port(trial: &TestCluster) {
-    trial.ok(&["cluster", "set", "overlay-port=7650"]);
-    let stranger = trial.done(trial.lab.operator());
-    for host in HOSTS.map(|host| trial.host(host)) {
+fn the_tunnel_moves_to_another_port(cluster: &TestCluster) {
+    cluster.ok(&["cluster", "set", "overlay-port=7650"]);
+    let stranger = cluster.done(cluster.lab.operator());
+    for host in HOSTS.map(|host| cluster.host(host)) {
         wait::until("the old port to be given up for the new one", || {
-            let sockets = trial.done(run(trial.done(host.command("ss")).arg("-uln")));
+            let sockets = cluster.done(run(cluster.done(host.command("ss")).arg("-uln")));
             if sockets.contains(":7650 ") && !sockets.contains(":7640 ") { Ok(()) } else { Err(sockets) }
         });
         wait::until("a replica on another host to answer", || stranger.within(|| get(host.address, 8083, "/")));
     }
 }
 
-fn a_host_with_a_new_address_keeps_its_containers(trial: &TestCluster) {
-    let replica = || trial.tasks().iter().find(|task| task["name"] == "one.1" && is_running(task)).map(pid);
-    let (host, before) = (trial.host("h3"), replica());
+fn a_host_with_a_new_address_keeps_its_containers(cluster: &TestCluster) {
+    let replica = || cluster.tasks().iter().find(|task| task["name"] == "one.1" && is_running(task)).map(pid);
+    let (host, before) = (cluster.host("h3"), replica());
     let change = format!("ip address del {}/24 dev eth0 && ip address add 10.77.0.99/24 dev eth0", host.address);
-    trial.done(run(trial.done(host.command("sh")).args(["-c", &change])));
-    let stranger = trial.done(trial.lab.operator());
+    cluster.done(run(cluster.done(host.command("sh")).args(["-c", &change])));
+    let stranger = cluster.done(cluster.lab.operator());
     wait::until("it to be reached through another host", || {
-        stranger.within(|| get(trial.host("h1").address, 8083, "/"))
+        stranger.within(|| get(cluster.host("h1").address, 8083, "/"))
     });
     assert_eq!(replica(), before);
 }

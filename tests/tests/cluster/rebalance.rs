@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roster_tests::{clients::ExternalClients, drive::Rctl, lab::trial::TestCluster, wait};
+use roster_tests::{clients::ExternalClients, drive::Rctl, lab::cluster::TestCluster, wait};
 use serde_json::Value;
 
 const SHOP: &str = "
@@ -41,7 +41,7 @@ fn replicas_move_to_a_host_that_joins_and_no_request_fails() {
     let moves = plan["moves"].as_array().expect("a list");
     assert_eq!((moves.len(), &moves[0]["to"]), (1, &Value::from("h4")), "{plan}");
 
-    ExternalClients { trial: &cluster, hosts: &["h1"], service: "web", port: 8080 }.throughout("a move", || {
+    ExternalClients { cluster: &cluster, hosts: &["h1"], service: "web", port: 8080 }.throughout("a move", || {
         // The move happens automatically once the host has been up for a while.
         wait::within(3 * wait::TIMEOUT, "a replica to move to the new host, as was said", || {
             let tasks = cluster.tasks();

@@ -6,7 +6,7 @@ use roster_tests::{
     clients::ExternalClients,
     cluster::Cluster,
     drive::{Rctl, is_running},
-    lab::trial::TestCluster,
+    lab::cluster::TestCluster,
     wait,
 };
 use serde_json::Value;
@@ -46,14 +46,14 @@ fn versions(cluster: &impl Rctl) -> BTreeMap<u64, usize> {
 
 /// An external client sends requests to every host while `work` runs; none may fail.
 #[track_caller]
-fn without_a_failed_request<T>(trial: &TestCluster, what: &str, work: impl FnOnce() -> T) -> T {
-    ExternalClients { trial, hosts: &HOSTS, service: "web", port: 8080 }.until_answered().throughout(what, work)
+fn without_a_failed_request<T>(cluster: &TestCluster, what: &str, work: impl FnOnce() -> T) -> T {
+    ExternalClients { cluster, hosts: &HOSTS, service: "web", port: 8080 }.until_answered().throughout(what, work)
 }
 
 #[test]
 fn no_update_strategy_fails_a_request() {
-    let trial = TestCluster::up(3, 1);
-    trial.apply(&updated(1, "order: start-first"));
+    let cluster = TestCluster::up(3, 1);
+    cluster.apply(&updated(1, "order: start-first"));
     let strategies = [
         "order: start-first",
         "order: start-first, parallelism: 2, delay: 500ms",
@@ -63,52 +63,52 @@ fn no_update_strategy_fails_a_request() {
         "order: stop-first, parallelism: 2",
     ];
     for (version, strategy) in (2..).zip(strategies) {
-        without_a_failed_request(&trial, strategy, || trial.apply(&updated(version, strategy)));
-        assert_eq!(versions(&trial).len(), 1, "{strategy}");
+        without_a_failed_request(&cluster, strategy, || cluster.apply(&updated(version, strategy)));
+        assert_eq!(versions(&cluster).len(), 1, "{strategy}");
     }
 
     // A failing update is rolled back without a failed request.
-    let before = versions(&trial);
+    let before = versions(&cluster);
     let bad = web("127.0.0.1:1/none", 9, 4, "").replace("UPDATE", "order: start-first, failure_action: rollback");
-    let bad = trial.spec(&bad);
-    let output = without_a_failed_request(&trial, "a bad image", || trial.rctl(&["apply", &bad.to_string_lossy()]));
+    let bad = cluster.spec(&bad);
+    let output = without_a_failed_request(&cluster, "a bad image", || cluster.rctl(&["apply", &bad.to_string_lossy()]));
     assert!(output.code == 3 && output.stderr.contains("the update failed and was rolled back"), "{output:?}");
-    assert_eq!(versions(&trial), before, "none of them was touched");
-    let status = trial.rctl(&["rollout", "status", "web"]);
+    assert_eq!(versions(&cluster), before, "none of them was touched");
+    let status = cluster.rctl(&["rollout", "status", "web"]);
     assert!(status.code == 3 && status.stderr.contains("127.0.0.1:1/none"), "{status:?}");
-    trial.down();
+    cluster.down();
 }
 
 #[test]
 fn hosts_can_be_drained_or_lost_during_an_update() {
-    let trial = TestCluster::up(3, 1);
+    let cluster = TestCluster::up(3, 1);
     let update = "order: start-first, delay: 1s";
-    trial.apply(&updated(1, update));
-    let on = |trial: &TestCluster, node: &str| trial.tasks().iter().filter(|task| task["node"] == node).count();
+    cluster.apply(&updated(1, update));
+    let on = |cluster: &TestCluster, node: &str| cluster.tasks().iter().filter(|task| task["node"] == node).count();
     let half_way = |version: u8| {
-        let spec = trial.spec(&updated(version, update));
-        trial.ok(&["apply", "--detach", "--quiet", &spec.to_string_lossy()]);
+        let spec = cluster.spec(&updated(version, update));
+        cluster.ok(&["apply", "--detach", "--quiet", &spec.to_string_lossy()]);
         wait::until("some replicas to be updated and some not", || {
-            let versions = versions(&trial);
+            let versions = versions(&cluster);
             if versions.len() == 2 { Ok(()) } else { Err(versions) }
         });
     };
-    without_a_failed_request(&trial, "a drained host", || {
+    without_a_failed_request(&cluster, "a drained host", || {
         half_way(2);
-        trial.ok(&["node", "drain", "h2"]);
-        trial.ok(&["rollout", "status", "web"]);
+        cluster.ok(&["node", "drain", "h2"]);
+        cluster.ok(&["rollout", "status", "web"]);
     });
-    assert_eq!((versions(&trial).len(), on(&trial, "h2")), (1, 0));
-    trial.ok(&["node", "activate", "h2"]);
+    assert_eq!((versions(&cluster).len(), on(&cluster, "h2")), (1, 0));
+    cluster.ok(&["node", "activate", "h2"]);
 
     half_way(3);
-    trial.kill("h3");
-    trial.ok(&["rollout", "status", "web"]);
+    cluster.kill("h3");
+    cluster.ok(&["rollout", "status", "web"]);
     wait::until("all replicas on what is left, with one version", || {
-        let (versions, lost) = (versions(&trial), on(&trial, "h3"));
+        let (versions, lost) = (versions(&cluster), on(&cluster, "h3"));
         if lost == 0 && versions.values().eq(&[4]) { Ok(()) } else { Err((versions, lost)) }
     });
-    trial.down();
+    cluster.down();
 }
 
 /// The tests of manual control need only one host.

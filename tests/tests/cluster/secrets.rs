@@ -5,7 +5,7 @@ use std::{fs, path::Path, process::Command};
 use roster_tests::{
     cluster::Cluster,
     drive::{Rctl, is_running, pid},
-    lab::{Daemon, trial::TestCluster},
+    lab::{Daemon, cluster::TestCluster},
     wait,
 };
 use serde_json::Value;
@@ -170,34 +170,34 @@ fn a_manually_created_secret_can_be_used_by_compose_files() {
 }
 
 /// Reads the secret in a container on each host.
-fn until_read_everywhere(trial: &TestCluster, count: usize) {
-    trial.until_running(count);
-    for task in trial.tasks() {
+fn until_read_everywhere(cluster: &TestCluster, count: usize) {
+    cluster.until_running(count);
+    for task in cluster.tasks() {
         let name = task["name"].as_str().unwrap_or_default();
-        assert_eq!(trial.ok(&["exec", name, "cat", "/run/secrets/password"]), PASSWORD, "{name}");
+        assert_eq!(cluster.ok(&["exec", name, "cat", "/run/secrets/password"]), PASSWORD, "{name}");
     }
 }
 
 #[test]
 fn a_secret_outlives_the_hosts_that_have_its_key() {
-    let trial = TestCluster::up(3, 3);
-    write_password(&trial, PASSWORD);
+    let cluster = TestCluster::up(3, 3);
+    write_password(&cluster, PASSWORD);
     let spec = SPEC.replace("    - {source: token, target: /etc/app/token, uid: '33', gid: '33', mode: 0400}\n", "");
     let spec = spec.replace("  token: {environment: TOKEN}\n", "");
     let with = |replicas: usize| spec.replace("deploy: {", &format!("deploy: {{replicas: {replicas}, "));
-    trial.apply(&with(3));
-    until_read_everywhere(&trial, 3);
+    cluster.apply(&with(3));
+    until_read_everywhere(&cluster, 3);
 
-    let leader = trial.leader();
-    trial.signal(&leader, Daemon::Controller, nix::sys::signal::Signal::SIGKILL);
+    let leader = cluster.leader();
+    cluster.signal(&leader, Daemon::Controller, nix::sys::signal::Signal::SIGKILL);
     // The next leader encrypts and decrypts with its own copy of the key.
-    trial.apply(&with(6));
-    until_read_everywhere(&trial, 6);
+    cluster.apply(&with(6));
+    until_read_everywhere(&cluster, 6);
 
     // A controller that lacks the key receives a copy, as one that joins does. A backup also contains the key.
-    let keys = |name: &str| trial.host(name).data.join("controller/keys");
+    let keys = |name: &str| cluster.host(name).data.join("controller/keys");
     fs::remove_dir_all(keys(&leader)).expect("it had the key");
-    trial.start_daemon(&leader, Daemon::Controller);
+    cluster.start_daemon(&leader, Daemon::Controller);
     wait::until("every controller to have the same key", || {
         let names = |host: &str| -> Vec<_> {
             let entries = fs::read_dir(keys(host)).into_iter().flatten().flatten();
@@ -206,20 +206,20 @@ fn a_secret_outlives_the_hosts_that_have_its_key() {
         let all = ["h1", "h2", "h3"].map(names);
         if all[0].len() == 1 && all.iter().all(|names| *names == all[0]) { Ok(()) } else { Err(all) }
     });
-    let backup = trial.spec_file().with_file_name("cluster.backup").to_string_lossy().into_owned();
-    trial.ok(&["cluster", "backup", &backup]);
+    let backup = cluster.spec_file().with_file_name("cluster.backup").to_string_lossy().into_owned();
+    cluster.ok(&["cluster", "backup", &backup]);
     for name in ["h1", "h2", "h3"] {
-        trial.signal(name, Daemon::Controller, nix::sys::signal::Signal::SIGKILL);
-        fs::remove_dir_all(trial.host(name).data.join("controller")).expect("it was there");
+        cluster.signal(name, Daemon::Controller, nix::sys::signal::Signal::SIGKILL);
+        fs::remove_dir_all(cluster.host(name).data.join("controller")).expect("it was there");
     }
-    trial.start_daemon("h1", Daemon::Controller);
+    cluster.start_daemon("h1", Daemon::Controller);
     wait::until("h1 to take the backup", || {
-        let restored = trial.on("h1").rctl(&["cluster", "restore", &backup]);
+        let restored = cluster.on("h1").rctl(&["cluster", "restore", &backup]);
         if restored.code == 0 { Ok(()) } else { Err(restored) }
     });
-    trial.until_nodes("Ready", &["h1", "h2", "h3"]);
-    let on_first = trial.on("h1");
+    cluster.until_nodes("Ready", &["h1", "h2", "h3"]);
+    let on_first = cluster.on("h1");
     on_first.ok(&["scale", "web=7"]);
     assert_eq!(on_first.ok(&["exec", "web.7", "cat", "/run/secrets/password"]), PASSWORD);
-    trial.down();
+    cluster.down();
 }

@@ -8,7 +8,7 @@ use nix::{
 };
 use roster_tests::{
     drive::{Rctl, is_running, pid},
-    lab::{Daemon, trial::TestCluster},
+    lab::{Daemon, cluster::TestCluster},
     wait,
 };
 use serde_json::Value;
@@ -39,9 +39,9 @@ fn text<'a>(value: &'a Value, field: &str) -> &'a str {
 
 /// Waits until another task of the same replica is up, and returns it.
 #[track_caller]
-fn until_replaced(trial: &TestCluster, task: &Value) -> Value {
+fn until_replaced(cluster: &TestCluster, task: &Value) -> Value {
     wait::until(&format!("{} to be replaced", task["name"]), || {
-        let tasks = trial.tasks();
+        let tasks = cluster.tasks();
         let is_new = |now: &&Value| now["name"] == task["name"] && now["id"] != task["id"] && is_running(now);
         tasks.iter().find(is_new).cloned().ok_or(tasks)
     })
@@ -49,9 +49,9 @@ fn until_replaced(trial: &TestCluster, task: &Value) -> Value {
 
 /// Waits until the incident for this task's failure is resolved, and returns it.
 #[track_caller]
-fn incident_of(trial: &TestCluster, task: &Value) -> Value {
+fn incident_of(cluster: &TestCluster, task: &Value) -> Value {
     wait::until("the incident", || {
-        let document: Value = serde_json::from_str(&trial.ok(&["incidents", "-o", "json"])).expect("JSON");
+        let document: Value = serde_json::from_str(&cluster.ok(&["incidents", "-o", "json"])).expect("JSON");
         let incidents = document["incidents"].as_array().expect("a list");
         let own = incidents.iter().find(|it| it["id"] == task["id"] && it["successor"].is_object());
         own.cloned().ok_or(document)
@@ -69,17 +69,17 @@ fn steps(incident: &Value) -> Duration {
 
 #[test]
 fn incident_durations_match_the_measured_time() {
-    let trial = TestCluster::up(3, 1);
-    trial.apply(SLOW);
+    let cluster = TestCluster::up(3, 1);
+    cluster.apply(SLOW);
     let second = Duration::from_secs(1);
 
     // A container that is killed.
-    let victim = trial.until_running(2).remove(0);
+    let victim = cluster.until_running(2).remove(0);
     let begun = Instant::now();
     kill(Pid::from_raw(pid(&victim).cast_signed()), Signal::SIGKILL).expect("it runs");
-    let next = until_replaced(&trial, &victim);
+    let next = until_replaced(&cluster, &victim);
     let at_most = begun.elapsed();
-    let incident = incident_of(&trial, &victim);
+    let incident = incident_of(&cluster, &victim);
     let sum = took(&incident, "sum");
     assert!((3 * second..=at_most).contains(&sum), "{sum:?} of {at_most:?}: {incident:#}");
     assert!(took(&incident, "start") + took(&incident, "ready") >= 2 * second, "{incident:#}");
@@ -89,89 +89,90 @@ fn incident_durations_match_the_measured_time() {
 
     // A container that becomes unhealthy.
     let begun = Instant::now();
-    trial.ok(&["exec", text(&next, "name"), "rm", "/tmp/well"]);
-    until_replaced(&trial, &next);
+    cluster.ok(&["exec", text(&next, "name"), "rm", "/tmp/well"]);
+    until_replaced(&cluster, &next);
     let at_most = begun.elapsed();
-    let incident = incident_of(&trial, &next);
+    let incident = incident_of(&cluster, &next);
     let sum = took(&incident, "sum");
     assert!((3 * second..=at_most).contains(&sum), "{sum:?} of {at_most:?}: {incident:#}");
     assert_eq!(incident["cause"]["kind"], "unhealthy");
 
     // A container that is lost with its host; the incident starts at the last heartbeat.
-    let lost = trial.until_running(2).into_iter().find(|task| task["node"] != "h1").expect("one beside the controller");
+    let lost =
+        cluster.until_running(2).into_iter().find(|task| task["node"] != "h1").expect("one beside the controller");
     let begun = Instant::now();
-    trial.kill(text(&lost, "node"));
-    until_replaced(&trial, &lost);
+    cluster.kill(text(&lost, "node"));
+    until_replaced(&cluster, &lost);
     let at_most = begun.elapsed() + 3 * second;
-    let incident = incident_of(&trial, &lost);
+    let incident = incident_of(&cluster, &lost);
     let (sum, detect) = (took(&incident, "sum"), took(&incident, "detect"));
     assert!(detect >= 3 * second && sum >= detect + 2 * second && sum <= at_most, "{at_most:?}: {incident:#}");
     assert_eq!(incident["cause"]["kind"], "node_lost");
 
-    let table = trial.ok(&["incidents", "--since", "1h", "web"]);
+    let table = cluster.ok(&["incidents", "--since", "1h", "web"]);
     let rows: Vec<&str> = table.lines().filter_map(|line| line.split_whitespace().next()).collect();
     assert!(rows.len() == 7 && rows.ends_with(&["p50", "p90", "p99"]), "{table}");
-    assert!(trial.rctl(&["incidents", "--since", "0s"]).stderr.contains("No replica has failed"));
-    trial.down();
+    assert!(cluster.rctl(&["incidents", "--since", "0s"]).stderr.contains("No replica has failed"));
+    cluster.down();
 }
 
 #[test]
 fn why_explains_actual_and_planned_placement() {
-    let trial = TestCluster::up(3, 1);
-    trial.ok(&["node", "label", "h2", "disk=ssd"]);
-    trial.apply(&sleepers("even", "replicas: 3"));
-    trial.apply(&sleepers("picky", "placement: {constraints: [node.labels.disk == ssd]}"));
-    let why = trial.ok(&["why", "picky/s.1"]);
+    let cluster = TestCluster::up(3, 1);
+    cluster.ok(&["node", "label", "h2", "disk=ssd"]);
+    cluster.apply(&sleepers("even", "replicas: 3"));
+    cluster.apply(&sleepers("picky", "placement: {constraints: [node.labels.disk == ssd]}"));
+    let why = cluster.ok(&["why", "picky/s.1"]);
     assert!(why.contains("on h2: no other node can take it"), "{why}");
     assert!(why.contains("h1, h3: does not meet node.labels.disk == ssd"), "{why}");
     assert!(why.contains("applied revision 1 of picky"), "{why}");
-    let document: Value = serde_json::from_str(&trial.ok(&["why", "-o", "json", "even/s"])).expect("JSON");
+    let document: Value = serde_json::from_str(&cluster.ok(&["why", "-o", "json", "even/s"])).expect("JSON");
     for task in document["tasks"].as_array().expect("a list") {
         assert_eq!(task["choice"]["node"], task["node"], "{task:#}");
     }
 
     // The output names the replaced task and why it exited.
-    let victim = trial.tasks().into_iter().find(|task| task["stack"] == "picky").expect("it runs");
+    let victim = cluster.tasks().into_iter().find(|task| task["stack"] == "picky").expect("it runs");
     kill(Pid::from_raw(pid(&victim).cast_signed()), Signal::SIGKILL).expect("it runs");
-    until_replaced(&trial, &victim);
-    let why = trial.ok(&["why", "picky/s.1"]);
+    until_replaced(&cluster, &victim);
+    let why = cluster.ok(&["why", "picky/s.1"]);
     let replaced = format!("it replaced {}, which terminated on h2", text(&victim, "id"));
     assert!(why.contains(&replaced) && why.contains("SIGKILL"), "{why}");
 
-    let node = trial.ok(&["why", "h3"]);
+    let node = cluster.ok(&["why", "h3"]);
     assert!(node.starts_with("h3  Ready for") && node.contains("even/s."), "{node}");
     assert!(node.contains("picky/s  h3 does not meet node.labels.disk == ssd"), "{node}");
-    trial.ok(&["node", "pause", "h3"]);
-    assert!(trial.ok(&["why", "h3"]).contains("rctl node activate h3"));
-    assert_eq!(trial.rctl(&["why", "h9"]).code, 1);
+    cluster.ok(&["node", "pause", "h3"]);
+    assert!(cluster.ok(&["why", "h3"]).contains("rctl node activate h3"));
+    assert_eq!(cluster.rctl(&["why", "h9"]).code, 1);
 
     // A file that is not applied yet. The query has no side effects.
-    let file = trial.spec(&sleepers("new", "replicas: 3, placement: {max_replicas_per_node: 1}"));
-    let before = trial.ok(&["events", "-o", "json"]);
-    let why = trial.ok(&["why", "-f", &file.to_string_lossy()]);
+    let file = cluster.spec(&sleepers("new", "replicas: 3, placement: {max_replicas_per_node: 1}"));
+    let before = cluster.ok(&["events", "-o", "json"]);
+    let why = cluster.ok(&["why", "-f", &file.to_string_lossy()]);
     assert!(why.contains("2 of 3 replicas would find a node") && why.contains("h3  is paused"), "{why}");
-    let document = trial.ok(&["why", "-o", "json", "-f", &file.to_string_lossy(), "s"]);
+    let document = cluster.ok(&["why", "-o", "json", "-f", &file.to_string_lossy(), "s"]);
     let document: Value = serde_json::from_str(&document).expect("JSON");
     assert_eq!((document["fits"].as_bool(), document["replicas"].as_array().map(Vec::len)), (Some(false), Some(3)));
-    assert_eq!(trial.ok(&["events", "-o", "json"]), before);
-    assert_eq!(trial.rctl(&["why", "new"]).code, 1, "there is no such stack");
-    trial.down();
+    assert_eq!(cluster.ok(&["events", "-o", "json"]), before);
+    assert_eq!(cluster.rctl(&["why", "new"]).code, 1, "there is no such stack");
+    cluster.down();
 }
 
-fn events(trial: &TestCluster, arguments: &[&str]) -> Vec<Value> {
-    let lines = trial.ok(&[&["events", "-o", "json"], arguments].concat());
+fn events(cluster: &TestCluster, arguments: &[&str]) -> Vec<Value> {
+    let lines = cluster.ok(&[&["events", "-o", "json"], arguments].concat());
     lines.lines().map(|line| serde_json::from_str(line).expect("one document a line")).collect()
 }
 
 #[test]
 fn a_script_resumes_events_from_a_cursor() {
-    let trial = TestCluster::up(4, 3);
-    trial.apply(&sleepers("gone", "replicas: 2"));
-    trial.ok(&["rm", "gone"]);
-    trial.kill("h4");
-    trial.until_nodes("Down", &["h4"]);
-    trial.ok(&["node", "rm", "h4"]);
-    let whole = events(&trial, &["--since", "0"]);
+    let cluster = TestCluster::up(4, 3);
+    cluster.apply(&sleepers("gone", "replicas: 2"));
+    cluster.ok(&["rm", "gone"]);
+    cluster.kill("h4");
+    cluster.until_nodes("Down", &["h4"]);
+    cluster.ok(&["node", "rm", "h4"]);
+    let whole = events(&cluster, &["--since", "0"]);
     assert_eq!(
         whole[0]["version"].as_u64().map(|version| version < 100),
         Some(true),
@@ -180,28 +181,28 @@ fn a_script_resumes_events_from_a_cursor() {
     );
 
     // The events are the same through every controller, and after a restart of the leader.
-    let leader = trial.leader();
-    trial.signal(&leader, Daemon::Controller, Signal::SIGKILL);
-    trial.start_daemon(&leader, Daemon::Controller);
+    let leader = cluster.leader();
+    cluster.signal(&leader, Daemon::Controller, Signal::SIGKILL);
+    cluster.start_daemon(&leader, Daemon::Controller);
     for host in ["h1", "h2", "h3"] {
         wait::until(&format!("the controller of {host}"), || {
-            let answer = trial.on(host).rctl(&["events", "-o", "json", "--since", "0"]);
+            let answer = cluster.on(host).rctl(&["events", "-o", "json", "--since", "0"]);
             let lines: Vec<Value> = answer.stdout.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
             if answer.code == 0 && lines.starts_with(&whole) { Ok(()) } else { Err(answer) }
         });
     }
     for place in (0..whole.len()).step_by(whole.len() / 8) {
-        let rest = events(&trial, &["--since", text(&whole[place], "cursor")]);
+        let rest = events(&cluster, &["--since", text(&whole[place], "cursor")]);
         assert!(rest.starts_with(&whole[place + 1..]), "behind {}", whole[place]);
     }
     let at = text(&whole[whole.len() / 2], "at");
-    let later = events(&trial, &["--since", at, "--until", text(&whole[whole.len() - 1], "at")]);
+    let later = events(&cluster, &["--since", at, "--until", text(&whole[whole.len() - 1], "at")]);
     assert!(!later.is_empty() && later.iter().all(|event| text(event, "at") >= at));
 
     // Removed objects can still be queried by name.
-    let of_stack = events(&trial, &["--since", "1h", "gone"]);
+    let of_stack = events(&cluster, &["--since", "1h", "gone"]);
     assert!(of_stack.iter().any(|event| event["message"] == "gone/s is removed"), "{of_stack:#?}");
-    let of_node = events(&trial, &["h4"]);
+    let of_node = events(&cluster, &["h4"]);
     assert!(of_node.iter().any(|event| event["message"] == "node h4 is removed"), "{of_node:#?}");
-    trial.down();
+    cluster.down();
 }

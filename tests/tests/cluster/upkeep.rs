@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 use roster_tests::{
     clients::ExternalClients,
     drive::Rctl,
-    lab::{Daemon, trial::TestCluster},
+    lab::{Daemon, cluster::TestCluster},
     wait,
 };
 
@@ -33,54 +33,56 @@ services:
 
 #[test]
 fn under_maintenance_nothing_is_replaced_though_the_agent_is_stopped() {
-    let trial = TestCluster::up(3, 1);
-    trial.apply(&sleepers("a", 6));
-    let before = trial.until_running(6);
-    trial.ok(&["node", "maintenance", "h2", "--for", "10m"]);
-    assert!(trial.ok(&["node", "ls"]).contains("Maintenance (9m"));
-    trial.signal("h2", Daemon::Agent, Signal::SIGTERM);
+    let cluster = TestCluster::up(3, 1);
+    cluster.apply(&sleepers("a", 6));
+    let before = cluster.until_running(6);
+    cluster.ok(&["node", "maintenance", "h2", "--for", "10m"]);
+    assert!(cluster.ok(&["node", "ls"]).contains("Maintenance (9m"));
+    cluster.signal("h2", Daemon::Agent, Signal::SIGTERM);
     // Three heartbeats have been missed by then.
-    trial.until_nodes("Down", &["h2"]);
+    cluster.until_nodes("Down", &["h2"]);
     // This shows that the planner has run since: it places the whole new stack on other nodes.
-    trial.apply(&sleepers("b", 4));
-    let tasks = trial.tasks();
+    cluster.apply(&sleepers("b", 4));
+    let tasks = cluster.tasks();
     assert!(of_stack(&tasks, "b").iter().all(|task| task["node"] != "h2"), "{tasks:#?}");
     let ids = |tasks: &[serde_json::Value]| tasks.iter().map(id).collect::<Vec<_>>();
     let of_a = |tasks: &[serde_json::Value]| of_stack(tasks, "a").into_iter().cloned().collect::<Vec<_>>();
     assert_eq!(ids(&of_a(&tasks)), ids(&before), "nothing is replaced");
-    assert_eq!(trial.running().len(), 10, "all of it runs");
-    let why = trial.ok(&["why", "a/s"]);
+    assert_eq!(cluster.running().len(), 10, "all of it runs");
+    let why = cluster.ok(&["why", "a/s"]);
     assert!(why.contains("h2 does not respond, which is expected: it is under maintenance"), "{why}");
-    assert!(trial.ok(&["events"]).contains("node h2 is under maintenance until"));
+    assert!(cluster.ok(&["events"]).contains("node h2 is under maintenance until"));
 
-    trial.start_daemon("h2", Daemon::Agent);
-    trial.until_nodes("Ready", &["h1", "h2", "h3"]);
-    trial.ok(&["node", "activate", "h2"]);
-    assert_eq!(pids(&of_a(&trial.until_running(10))), pids(&before));
+    cluster.start_daemon("h2", Daemon::Agent);
+    cluster.until_nodes("Ready", &["h1", "h2", "h3"]);
+    cluster.ok(&["node", "activate", "h2"]);
+    assert_eq!(pids(&of_a(&cluster.until_running(10))), pids(&before));
 
     // Maintenance expires automatically. An unreachable node is then treated like any other.
-    trial.ok(&["rm", "b"]);
-    trial.ok(&["node", "maintenance", "h3", "--for", "8s"]);
-    trial.signal("h3", Daemon::Agent, Signal::SIGTERM);
-    trial.until_nodes("Down", &["h3"]);
-    assert_eq!(ids(&trial.tasks()), ids(&before));
-    until_running_elsewhere(&trial, 6, &["h3"]);
-    trial.start_daemon("h3", Daemon::Agent);
-    trial.until_nodes("Ready", &["h1", "h2", "h3"]);
-    trial.down();
+    cluster.ok(&["rm", "b"]);
+    cluster.ok(&["node", "maintenance", "h3", "--for", "8s"]);
+    cluster.signal("h3", Daemon::Agent, Signal::SIGTERM);
+    cluster.until_nodes("Down", &["h3"]);
+    assert_eq!(ids(&cluster.tasks()), ids(&before));
+    until_running_elsewhere(&cluster, 6, &["h3"]);
+    cluster.start_daemon("h3", Daemon::Agent);
+    cluster.until_nodes("Ready", &["h1", "h2", "h3"]);
+    cluster.down();
 }
 
 #[test]
 fn two_nodes_are_drained_at_once_and_no_request_fails() {
-    let trial = TestCluster::up(4, 1);
-    trial.apply(WEB);
-    wait::until("every host to know all containers", || trial.all_reach_all());
-    let clients = ExternalClients { trial: &trial, hosts: &["h1"], service: "web", port: 8080 };
+    let cluster = TestCluster::up(4, 1);
+    cluster.apply(WEB);
+    wait::until("every host to know all containers", || cluster.all_reach_all());
+    let clients = ExternalClients { cluster: &cluster, hosts: &["h1"], service: "web", port: 8080 };
     let output = clients.throughout("two drains", || {
         // Two users drain concurrently, without coordination.
         thread::scope(|scope| {
-            let trial = &trial;
-            ["h2", "h3"].map(|node| scope.spawn(move || trial.rctl(&["node", "drain", node]))).map(|drain| drain.join())
+            let cluster = &cluster;
+            ["h2", "h3"]
+                .map(|node| scope.spawn(move || cluster.rctl(&["node", "drain", node])))
+                .map(|drain| drain.join())
         })
     });
     for answer in output {
@@ -88,7 +90,7 @@ fn two_nodes_are_drained_at_once_and_no_request_fails() {
         assert!(answer.code == 0 && answer.stdout.contains("drained, in "), "{answer:?}");
         assert!(answer.stderr.contains(" moved to h"), "{answer:?}");
     }
-    let count = by_node(&trial.until_running(4));
+    let count = by_node(&cluster.until_running(4));
     assert!(!count.contains_key("h2") && !count.contains_key("h3"), "{count:?}");
-    trial.down();
+    cluster.down();
 }

@@ -6,7 +6,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use roster_tests::{
     cluster::Cluster,
     drive::{Rctl, is_running},
-    lab::trial::TestCluster,
+    lab::cluster::TestCluster,
     wait,
 };
 

@@ -32,13 +32,13 @@ enum Fault {
 
 #[test]
 fn fifty_rounds_of_kill_nine() {
-    let mut dice = Rng::seeded(0x5eed);
+    let mut rng = Rng::seeded(0x5eed);
     let mut cluster = Cluster::start();
     cluster.apply(SPEC);
     for round in 0..ROUNDS {
         let tasks = cluster.until_running(REPLICAS);
         let before: BTreeSet<u32> = tasks.iter().map(pid).collect();
-        let victim = &tasks[dice.roll(REPLICAS)];
+        let victim = &tasks[rng.roll(REPLICAS)];
         let fault = match round % 4 {
             0 => Fault::Container,
             1 => Fault::Shim,
@@ -46,9 +46,9 @@ fn fifty_rounds_of_kill_nine() {
             _ => Fault::Controller,
         };
         // Sometimes inject the fault during a scaling operation.
-        let busy = dice.roll(2) == 0;
+        let busy = rng.roll(2) == 0;
         if busy {
-            cluster.ok(&["scale", "--detach", if dice.roll(2) == 0 { "s=8" } else { "s=4" }]);
+            cluster.ok(&["scale", "--detach", if rng.roll(2) == 0 { "s=8" } else { "s=4" }]);
         }
         match &fault {
             Fault::Container => kill_one(Some(pid(victim)), pid(victim)),

@@ -84,12 +84,12 @@ fn what_failed_last_is_kept_until_the_next_failure_and_goes_with_its_service() {
     assert!(
         cluster.ok(&["inspect", "web.1"]).contains(&format!("its files, as {id} left them: rctl debug --failed web.1"))
     );
-    let told = cluster.ok(&["debug", "--info", "web.1"]);
+    let reported = cluster.ok(&["debug", "--info", "web.1"]);
     for words in [id, "exited with code 3", "at peak"] {
-        assert!(told.contains(words), "{words} is missing in:\n{told}");
+        assert!(reported.contains(words), "{words} is missing in:\n{reported}");
     }
-    let told: Value = serde_json::from_str(&cluster.ok(&["debug", "--info", "-o", "json", "web.1"])).expect("json");
-    assert!(told["memory_peak"].as_u64().is_some_and(|peak| peak > 0) && told["task"] == id, "{told}");
+    let reported: Value = serde_json::from_str(&cluster.ok(&["debug", "--info", "-o", "json", "web.1"])).expect("json");
+    assert!(reported["memory_peak"].as_u64().is_some_and(|peak| peak > 0) && reported["task"] == id, "{reported}");
 
     // Writes to the kept container persist, bind mounts are read-only, and there is no network.
     let script = "echo more >> /left; echo x > /shared/from-debug; cat /left; ls -A /sys/class/net; echo $KEPT; id -u";

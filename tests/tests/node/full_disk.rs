@@ -67,8 +67,8 @@ fn a_node_whose_disk_is_full_goes_on_and_says_why_new_things_wait() {
     assert!(is_alive(agent.expect("started")));
     wait::until("the log to go on, and to say what it lost", || {
         let log = cluster.rctl(&["logs", "steady"]);
-        let told = [&log.stdout, &log.stderr].into_iter().any(|text| text.contains("bytes of log were lost here"));
-        if told && ticks() > seen { Ok(()) } else { Err(log) }
+        let reported = [&log.stdout, &log.stderr].into_iter().any(|text| text.contains("bytes of log were lost here"));
+        if reported && ticks() > seen { Ok(()) } else { Err(log) }
     });
     // The state that the agent wrote in the meantime is intact: a restarted agent finds everything unchanged.
     let pids = |tasks: &[Value]| tasks.iter().map(pid).collect::<Vec<_>>();

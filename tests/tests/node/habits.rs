@@ -120,8 +120,8 @@ fn names_filters_templates_and_completion() {
     // Commands that take an image in Docker.
     for command in ["inspect", "history"] {
         for image in ["roster-hello", "roster-hello:latest", "ghcr.io/team/shop"] {
-            let told = cluster.rctl(&[command, image]);
-            assert!(told.code == 1 && told.stderr.contains(&format!("`rctl image {command}")), "{told:?}");
+            let reported = cluster.rctl(&[command, image]);
+            assert!(reported.code == 1 && reported.stderr.contains(&format!("`rctl image {command}")), "{reported:?}");
         }
     }
 

@@ -16,7 +16,7 @@ use nix::sys::signal::Signal;
 use roster_tests::{
     cluster::{Cluster, repository},
     drive::Rctl,
-    lab::{Daemon, trial::TestCluster},
+    lab::{Daemon, cluster::TestCluster},
     wait,
 };
 use tempfile::TempDir;
@@ -47,19 +47,19 @@ ENV MODE=demo
 ENTRYPOINT [\"/app/run\"]
 ";
 
-fn folder(files: &[(&str, &str)]) -> TempDir {
-    let folder = tempfile::tempdir().expect("a directory");
+fn directory_with(files: &[(&str, &str)]) -> TempDir {
+    let directory = tempfile::tempdir().expect("a directory");
     for (name, text) in files {
-        let path = folder.path().join(name);
+        let path = directory.path().join(name);
         fs::create_dir_all(path.parent().expect("in the directory")).expect("made");
         fs::write(path, text).expect("written");
     }
-    folder
+    directory
 }
 
 /// Runs a build that must succeed and returns its output.
-fn built(cluster: &impl Rctl, folder: &Path, more: &[&str]) -> String {
-    let output = cluster.rctl(&[&["build", &*folder.to_string_lossy()], more].concat());
+fn built(cluster: &impl Rctl, directory: &Path, more: &[&str]) -> String {
+    let output = cluster.rctl(&[&["build", &*directory.to_string_lossy()], more].concat());
     assert_eq!(output.code, 0, "{output:?}");
     output.stderr + &output.stdout
 }
@@ -72,24 +72,25 @@ fn no_traces(cluster: &Cluster) {
 #[test]
 fn what_is_built_runs_and_only_what_changed_is_built_again() {
     let cluster = Cluster::start();
-    let folder = folder(&[
+    let directory = directory_with(&[
         ("Dockerfile", APP),
         (".dockerignore", "junk\nDockerfile"),
         ("main.c", "1"),
         ("lib/a.c", "a"),
         ("junk/x", "x"),
     ]);
-    fs::write(folder.path().join("../key"), "secret\n").expect("written");
-    let secret = format!("id=key,src={}", folder.path().join("../key").display());
+    fs::write(directory.path().join("../key"), "secret\n").expect("written");
+    let secret = format!("id=key,src={}", directory.path().join("../key").display());
     let all = ["-t", "app:1", "--secret", &secret, "--build-arg", "GREETING=good day"];
-    let output = built(&cluster, folder.path(), &all);
+    let output = built(&cluster, directory.path(), &all);
     assert!(output.contains("[build 2/4] COPY . .: ") && output.contains("built app:1 ("), "{output}");
     assert!(!output.contains("unused") && !output.contains("cached"), "{output}");
 
     // The same build is fully cached, although every file has a newer mtime.
-    let touched = Command::new("find").arg(folder.path()).args(["-exec", "touch", "{}", "+"]).status().expect("find");
+    let touched =
+        Command::new("find").arg(directory.path()).args(["-exec", "touch", "{}", "+"]).status().expect("find");
     assert!(touched.success());
-    let again = built(&cluster, folder.path(), &all);
+    let again = built(&cluster, directory.path(), &all);
     let last = |output: &str| output.lines().last().map(str::to_owned);
     assert_eq!(last(&again), last(&output), "the same image");
     assert!(again.lines().filter(|line| line.starts_with('[')).all(|line| line.ends_with(": cached")), "{again}");
@@ -110,8 +111,8 @@ fn what_is_built_runs_and_only_what_changed_is_built_again() {
     );
 
     // After one file changed, the earlier steps are cached, and so are steps whose inputs have the same content.
-    fs::write(folder.path().join("main.c"), "2").expect("written");
-    let changed = built(&cluster, folder.path(), &all);
+    fs::write(directory.path().join("main.c"), "2").expect("written");
+    let changed = built(&cluster, directory.path(), &all);
     assert!(changed.contains("WORKDIR /src: cached") && !changed.contains("COPY . .: cached"), "{changed}");
     assert!(changed.contains("passwd: cached"), "{changed}");
     assert_ne!(last(&changed), last(&output));
@@ -122,9 +123,9 @@ fn what_is_built_runs_and_only_what_changed_is_built_again() {
 #[test]
 fn a_step_is_made_again_when_only_names_around_it_changed() {
     let cluster = Cluster::start();
-    let folder = folder(&[("a/f", "same"), ("one", "1"), ("two", "2")]);
-    let dockerfile = folder.path().join("Dockerfile");
-    let secret = |name: &str| format!("id={name},src={}", folder.path().join(name).display());
+    let directory = directory_with(&[("a/f", "same"), ("one", "1"), ("two", "2")]);
+    let dockerfile = directory.path().join("Dockerfile");
+    let secret = |name: &str| format!("id={name},src={}", directory.path().join(name).display());
     let (one, two) = (secret("one"), secret("two"));
     let make = |place: &str, secret: &str, content: &str| {
         let text = format!(
@@ -132,10 +133,10 @@ fn a_step_is_made_again_when_only_names_around_it_changed() {
              RUN --mount=type=secret,id={secret},target=/s cat /s > /kept\nRUN grep {content} /kept\n"
         );
         fs::write(&dockerfile, text).expect("written");
-        built(&cluster, folder.path(), &["-t", "names", "--secret", &one, "--secret", &two]);
+        built(&cluster, directory.path(), &["-t", "names", "--secret", &one, "--secret", &two]);
     };
     make("a", "one", "1");
-    fs::rename(folder.path().join("a"), folder.path().join("b")).expect("moved");
+    fs::rename(directory.path().join("a"), directory.path().join("b")).expect("moved");
     make("b", "one", "1");
     make("b", "two", "2");
     cluster.down();
@@ -144,39 +145,39 @@ fn a_step_is_made_again_when_only_names_around_it_changed() {
 #[test]
 fn caches_may_begin_with_files_and_modes_be_written_in_letters() {
     let cluster = Cluster::start();
-    let folder = folder(&[("a/f", "1"), ("a/b/g", "2")]);
+    let directory = directory_with(&[("a/f", "1"), ("a/b/g", "2")]);
     let dockerfile = "FROM roster-hello AS seed\nRUN mkdir /seed && echo first > /seed/kept\nFROM roster-hello\n\
                       RUN --mount=type=cache,target=/cache,from=seed,source=/seed cat /cache/kept > /found; \
                       echo second > /cache/kept\nRUN --mount=type=cache,target=/cache,from=seed,source=/seed \
                       cat /cache/kept >> /found\n\
                       COPY --chmod=u=rwX,go= a /a\nRUN stat -c %a /a/f /a/b /a/b/g >> /found\n\
                       RUN test \"$(cat /found | tr '\\n' ' ')\" = 'first second 600 700 600 ' || { cat /found; false; }\n";
-    fs::write(folder.path().join("Dockerfile"), dockerfile).expect("written");
-    built(&cluster, folder.path(), &[]);
+    fs::write(directory.path().join("Dockerfile"), dockerfile).expect("written");
+    built(&cluster, directory.path(), &[]);
     cluster.down();
 }
 
 #[test]
 fn copies_go_where_docker_puts_them() {
     let cluster = Cluster::start();
-    let folder = folder(&[("a/b/f", "1"), ("a/b/c/g", "2"), ("h", "3")]);
+    let directory = directory_with(&[("a/b/f", "1"), ("a/b/c/g", "2"), ("h", "3")]);
     let dockerfile = "FROM roster-hello\nWORKDIR /w\nCOPY --parents a/b h one/\nCOPY --parents a/./b/c a/./b/f two\n\
                       COPY h a/b/f three\nCOPY --exclude=**/g --exclude=Docker* . without\n\
                       RUN find one two three without -type f | sort | tr '\\n' ' ' > /found\n\
                       RUN test \"$(cat /found)\" = 'one/a/b/c/g one/a/b/f one/h three/f three/h two/b/c/g two/b/f \
                       without/a/b/f without/h ' || \
                       { cat /found; false; }\n";
-    fs::write(folder.path().join("Dockerfile"), dockerfile).expect("written");
-    built(&cluster, folder.path(), &[]);
+    fs::write(directory.path().join("Dockerfile"), dockerfile).expect("written");
+    built(&cluster, directory.path(), &[]);
     cluster.down();
 }
 
 #[test]
 fn what_is_wrong_is_told_with_its_line_and_leaves_nothing() {
     let cluster = Cluster::start();
-    let folder = folder(&[("a", "a")]);
-    let dockerfile = folder.path().join("Dockerfile");
-    let path = folder.path().to_string_lossy().into_owned();
+    let directory = directory_with(&[("a", "a")]);
+    let dockerfile = directory.path().join("Dockerfile");
+    let path = directory.path().to_string_lossy().into_owned();
     let missing = cluster.rctl(&["build", &path]);
     assert!(missing.code == 1 && missing.stderr.contains("there is no"), "{missing:?}");
     for (text, words) in [
@@ -205,7 +206,7 @@ fn what_is_wrong_is_told_with_its_line_and_leaves_nothing() {
         assert!(output.code == 1 && output.stderr.contains(words), "{text}: {output:?}");
     }
     fs::write(&dockerfile, "FROM roster-hello").expect("written");
-    let large = folder.path().join(".dockerignore");
+    let large = directory.path().join(".dockerignore");
     fs::File::create(&large).and_then(|file| file.set_len(5 << 20)).expect("made");
     let (file, secret) = (large.display().to_string(), format!("id=a,src={}", large.display()));
     for (flags, words) in [
@@ -228,25 +229,27 @@ fn what_is_wrong_is_told_with_its_line_and_leaves_nothing() {
 #[test]
 fn with_a_date_two_builds_give_the_same_image() {
     let cluster = Cluster::start();
-    let folder =
-        folder(&[("a", "a"), ("Dockerfile", "FROM roster-hello\nCOPY a /srv/\nRUN echo b > /srv/b; ln /srv/b /c\n")]);
+    let directory = directory_with(&[
+        ("a", "a"),
+        ("Dockerfile", "FROM roster-hello\nCOPY a /srv/\nRUN echo b > /srv/b; ln /srv/b /c\n"),
+    ]);
     let all = ["-q", "--no-cache", "--build-arg", "SOURCE_DATE_EPOCH=1700000000"];
-    let first = built(&cluster, folder.path(), &all);
+    let first = built(&cluster, directory.path(), &all);
     assert!(first.starts_with("sha256:"), "{first}");
-    assert_eq!(built(&cluster, folder.path(), &all), first);
+    assert_eq!(built(&cluster, directory.path(), &all), first);
     cluster.down();
 }
 
 #[test]
 fn a_build_ends_with_its_caller_and_with_its_agent() {
     let mut cluster = Cluster::start();
-    let folder = folder(&[("Dockerfile", "FROM roster-hello\nRUN echo begun; sleep inf\n")]);
+    let directory = directory_with(&[("Dockerfile", "FROM roster-hello\nRUN echo begun; sleep inf\n")]);
     let steps =
         |cluster: &Cluster| fs::read_dir(cluster.path("agent").join("builds/containers")).map_or(0, Iterator::count);
     for ends_by_agent in [false, true] {
         let mut rctl = Command::new(roster_tests::cluster::bin("rctl"))
             .args(["--endpoint", &cluster.endpoint(), "build"])
-            .arg(folder.path())
+            .arg(directory.path())
             .stderr(std::process::Stdio::null())
             .spawn()
             .expect("rctl");
@@ -268,65 +271,65 @@ fn a_build_ends_with_its_caller_and_with_its_agent() {
 
 #[test]
 fn every_host_has_what_one_built() {
-    let trial = TestCluster::up(2, 1);
-    let hello = folder(&[]);
+    let cluster = TestCluster::up(2, 1);
+    let hello = directory_with(&[]);
     let archive = hello.path().join("hello.tar");
     let made = Command::new(repository().join("deploy/hello/build")).arg(&archive).status().expect("a shell");
     assert!(made.success(), "deploy/hello/build failed: {made}");
-    trial.ok(&["image", "load", &archive.to_string_lossy()]);
-    let folder =
-        folder(&[("Dockerfile", "FROM roster-hello\nRUN mkdir -p /a/b; echo here > /a/b/c; rm /bin/md5sum\n")]);
-    let output = built(&trial, folder.path(), &["-t", "made"]);
+    cluster.ok(&["image", "load", &archive.to_string_lossy()]);
+    let directory =
+        directory_with(&[("Dockerfile", "FROM roster-hello\nRUN mkdir -p /a/b; echo here > /a/b/c; rm /bin/md5sum\n")]);
+    let output = built(&cluster, directory.path(), &["-t", "made"]);
     assert!(output.contains("h1") && output.contains("h2"), "{output}");
-    trial.apply(
+    cluster.apply(
         "name: m\nservices:\n  m:\n    image: made\n    command: sleep inf\n    init: true\n    network_mode: none\n    \
          stop_grace_period: 1s\n    deploy: {mode: global}\n",
     );
-    trial.until_running(2);
+    cluster.until_running(2);
     for host in ["m.h1", "m.h2"] {
-        assert_eq!(trial.ok(&["exec", host, "sh", "-c", "cat /a/b/c; ls /bin/md5sum 2>/dev/null || true"]), "here\n");
+        assert_eq!(cluster.ok(&["exec", host, "sh", "-c", "cat /a/b/c; ls /bin/md5sum 2>/dev/null || true"]), "here\n");
     }
 
     // Both hosts keep the image for the single replica, because it may move to either.
-    trial.apply(
+    cluster.apply(
         "name: m\nservices:\n  m:\n    image: made\n    command: sleep inf\n    init: true\n    network_mode: none\n    \
          stop_grace_period: 1s\n",
     );
-    trial.until_running(1);
-    trial.ok(&["image", "prune", "--all"]);
-    let left = trial.ok(&["image", "ls", "--format", "{{.Node}} {{.Names}}"]);
+    cluster.until_running(1);
+    cluster.ok(&["image", "prune", "--all"]);
+    let left = cluster.ok(&["image", "ls", "--format", "{{.Node}} {{.Names}}"]);
     assert_eq!(left.lines().filter(|line| line.contains("made")).count(), 2, "{left}");
 
-    a_build_outlives_its_node(&trial);
-    trial.down();
+    a_build_outlives_its_node(&cluster);
+    cluster.down();
 }
 
 /// The step waits for a file in its cache, which only the second node gets.
-fn a_build_outlives_its_node(trial: &TestCluster) {
+fn a_build_outlives_its_node(cluster: &TestCluster) {
     let step = "RUN --mount=type=cache,target=/c for i in $(seq 600); do test -e /c/go && exit; sleep 0.1; done; false";
-    let folder = folder(&[("Dockerfile", &format!("FROM made\n{step}\n"))]);
-    let cache_on = |host: &str| fs::read_dir(trial.host(host).agent_data().join("builds/caches")).ok()?.next()?.ok();
+    let directory = directory_with(&[("Dockerfile", &format!("FROM made\n{step}\n"))]);
+    let cache_on = |host: &str| fs::read_dir(cluster.host(host).agent_data().join("builds/caches")).ok()?.next()?.ok();
     let (lost, output) = std::thread::scope(|scope| {
-        let build = scope.spawn(|| built(trial, folder.path(), &[]));
+        let build = scope.spawn(|| built(cluster, directory.path(), &[]));
         let (first, second) = wait::until("a node to build", || {
             [("h1", "h2"), ("h2", "h1")].into_iter().find(|(host, _)| cache_on(host).is_some()).ok_or("none")
         });
-        trial.signal(first, Daemon::Agent, Signal::SIGKILL);
+        cluster.signal(first, Daemon::Agent, Signal::SIGKILL);
         let cache = wait::until("the other node to build", || cache_on(second).ok_or("it does not"));
         fs::write(cache.path().join("go"), "").expect("written");
         (first, build.join().expect("the build succeeds"))
     });
     assert!(output.contains(&format!("node {lost} was lost; restarting the build")), "{output}");
-    trial.start_daemon(lost, Daemon::Agent);
-    trial.until_nodes("Ready", &["h1", "h2"]);
+    cluster.start_daemon(lost, Daemon::Agent);
+    cluster.until_nodes("Ready", &["h1", "h2"]);
 }
 
 #[test]
 fn services_are_built_and_only_those_that_changed_are_replaced() {
     let cluster = Cluster::start();
-    let service = |folder: &str| {
+    let service = |directory: &str| {
         format!(
-            "    build: {folder}\n    init: true\n    network_mode: none\n    stop_grace_period: 1s\n    command: sleep inf\n"
+            "    build: {directory}\n    init: true\n    network_mode: none\n    stop_grace_period: 1s\n    command: sleep inf\n"
         )
     };
     let compose = format!(
@@ -334,13 +337,13 @@ fn services_are_built_and_only_those_that_changed_are_replaced() {
         service("./web"),
         service("{context: api, args: [A=1]}")
     );
-    let folder = folder(&[
+    let directory = directory_with(&[
         ("compose.yaml", &compose),
         ("web/Dockerfile", "FROM roster-hello\nCOPY page /\n"),
         ("web/page", "one"),
         ("api/Dockerfile", "FROM roster-hello\nARG A\nRUN echo $A > /a\n"),
     ]);
-    let file = folder.path().join("compose.yaml").to_string_lossy().into_owned();
+    let file = directory.path().join("compose.yaml").to_string_lossy().into_owned();
     let ids = || {
         let mut ids: Vec<(String, String)> = Vec::new();
         for task in cluster.until_running(2) {
@@ -361,7 +364,7 @@ fn services_are_built_and_only_those_that_changed_are_replaced() {
 
     let named = || cluster.ok(&["image", "inspect", "shop-web", "--format", "{{.Id}}"]);
     let old = named();
-    fs::write(folder.path().join("web/page"), "two").expect("written");
+    fs::write(directory.path().join("web/page"), "two").expect("written");
     let plan = cluster.rctl(&["plan", &file]);
     assert!(plan.code == 2 && plan.stdout.contains("shop-web@sha256:"), "{plan:?}");
     assert_eq!(named(), old, "a plan gives no names");
@@ -382,8 +385,8 @@ fn services_are_built_and_only_those_that_changed_are_replaced() {
 #[test]
 fn images_are_named_saved_looked_into_and_cleared_away() {
     let cluster = Cluster::start();
-    let folder = folder(&[("a", "a"), ("Dockerfile", "FROM roster-hello\nCOPY a /a\nENV B=b\n")]);
-    built(&cluster, folder.path(), &["-t", "shop:1"]);
+    let directory = directory_with(&[("a", "a"), ("Dockerfile", "FROM roster-hello\nCOPY a /a\nENV B=b\n")]);
+    built(&cluster, directory.path(), &["-t", "shop:1"]);
     let output = cluster.ok(&["image", "tag", "shop:1", "registry.example/shop:2"]);
     assert!(output.starts_with("tagged ") && output.contains("registry.example/shop:2 on "), "{output}");
     let history = cluster.ok(&["image", "history", "shop:1"]);
@@ -395,7 +398,7 @@ fn images_are_named_saved_looked_into_and_cleared_away() {
     );
 
     // The base image's layers are saved too, although another program created them.
-    let archive = folder.path().join("shop.tar").to_string_lossy().into_owned();
+    let archive = directory.path().join("shop.tar").to_string_lossy().into_owned();
     cluster.ok(&["image", "save", "-o", &archive, "shop:1"]);
     let id = |cluster: &Cluster| cluster.ok(&["image", "inspect", "registry.example/shop:2", "--format", "{{.Id}}"]);
     let before = id(&cluster);
@@ -404,8 +407,8 @@ fn images_are_named_saved_looked_into_and_cleared_away() {
     assert_eq!(id(&cluster), before);
 
     // The next build takes over the tags that it names. Prune then removes the untagged image.
-    fs::write(folder.path().join("a"), "b").expect("written");
-    built(&cluster, folder.path(), &["-t", "shop:1", "-t", "registry.example/shop:2"]);
+    fs::write(directory.path().join("a"), "b").expect("written");
+    built(&cluster, directory.path(), &["-t", "shop:1", "-t", "registry.example/shop:2"]);
     let pruned = cluster.ok(&["image", "prune"]);
     assert!(pruned.contains("removed ") && pruned.contains("freed "), "{pruned}");
     assert!(!cluster.ok(&["image", "prune"]).contains("removed "));

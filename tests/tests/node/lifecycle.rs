@@ -231,8 +231,8 @@ fn a_port_that_the_host_uses_is_not_taken_from_it() {
     wait::until("the cause to be told", || {
         let tasks = cluster.all_tasks();
         let names = |cause: &str| cause.contains(owner) && cause.contains(advice);
-        let told = tasks.iter().any(|task| names(&task["cause"].to_string()));
-        if told { Ok(()) } else { Err(tasks) }
+        let reported = tasks.iter().any(|task| names(&task["cause"].to_string()));
+        if reported { Ok(()) } else { Err(tasks) }
     });
     let metrics = cluster.netns.get("http://127.0.0.1:9640/metrics").expect("the host's own service still answers");
     assert!(metrics.contains("# HELP roster_"), "{metrics}");

@@ -139,8 +139,8 @@ fn each_failure_is_reported_as_data_and_as_text() {
         wait::until(&format!("{name} to be told as {kind}"), || {
             let task = cluster.tasks().into_iter().find(|task| task["service"] == *name);
             let rests = |task: &Value| *kind == "no_node" || task["state"] == "Failed" || task["state"] == "Rejected";
-            let told = task.as_ref().is_some_and(|task| rests(task) && is_kind(&task["cause"], kind));
-            if told { Ok(()) } else { Err(task) }
+            let reported = task.as_ref().is_some_and(|task| rests(task) && is_kind(&task["cause"], kind));
+            if reported { Ok(()) } else { Err(task) }
         });
     }
     let text = cluster.ok(&["ps"]);

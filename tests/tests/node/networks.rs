@@ -83,10 +83,10 @@ fn services_find_each_other_on_their_networks_alone() {
     let by_stack = why("proxy shop_web");
     assert!(by_stack.contains("it is shop/web, on the network shop_front"), "{by_stack}");
     // The output also reports problems of the machine that runs the test; filter those out.
-    let told = questions.map(why).concat();
+    let reported = questions.map(why).concat();
     insta::assert_snapshot!(
         "why",
-        told.lines().filter(|line| !line.starts_with("  node ")).collect::<Vec<_>>().join("\n")
+        reported.lines().filter(|line| !line.starts_with("  node ")).collect::<Vec<_>>().join("\n")
     );
 
     let file = cluster.ok(&["inspect", "--compose", "shop"]);

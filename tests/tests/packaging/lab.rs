@@ -4,17 +4,17 @@ use std::process::{Command, Stdio};
 
 use roster_tests::{
     cluster::{bin, repository},
-    lab::{Cut, Daemon, OPERATOR, Slowness, trial::TestCluster},
+    lab::{Cut, Daemon, OPERATOR, Slowness, cluster::TestCluster},
     wait,
 };
 
 /// Starts an HTTP server on the host that responds with its name, as a user would in `deploy/lab shell`.
-fn serve(trial: &TestCluster, name: &str) {
-    let host = trial.host(name);
+fn serve(cluster: &TestCluster, name: &str) {
+    let host = cluster.host(name);
     let directory = host.data.join("www");
     std::fs::create_dir_all(&directory).expect("the directory is ours");
     std::fs::write(directory.join("index.html"), name).expect("the directory is ours");
-    let mut command = trial.done(host.command("busybox"));
+    let mut command = cluster.done(host.command("busybox"));
     let started = command.args(["httpd", "-f", "-p", "80", "-h"]).arg(&directory).stdin(Stdio::null()).spawn();
     let mut child = started.expect("busybox is there");
     std::thread::spawn(move || child.wait());
@@ -22,52 +22,52 @@ fn serve(trial: &TestCluster, name: &str) {
 }
 
 /// Whether one host reaches another. A partition drops packets, so a failure shows as a timeout.
-fn reaches(trial: &TestCluster, from: &str, to: &str) -> bool {
-    let url = format!("http://{}/", trial.host(to).address);
-    let mut command = trial.done(trial.host(from).command("curl"));
+fn reaches(cluster: &TestCluster, from: &str, to: &str) -> bool {
+    let url = format!("http://{}/", cluster.host(to).address);
+    let mut command = cluster.done(cluster.host(from).command("curl"));
     let output = command.args(["--silent", "--max-time", "1", &url]).output().expect("curl is there");
     output.status.success() && output.stdout == to.as_bytes()
 }
 
 #[test]
 fn cuts_take_effect_and_heal() {
-    let trial = TestCluster::hosts(3, 3);
+    let cluster = TestCluster::hosts(3, 3);
     for name in ["h1", "h2", "h3"] {
-        serve(&trial, name);
+        serve(&cluster, name);
     }
-    let seen = |trial: &TestCluster| {
-        [("h1", "h2"), ("h2", "h1"), ("h1", "h3"), ("h2", "h3")].map(|(from, to)| reaches(trial, from, to))
+    let seen = |cluster: &TestCluster| {
+        [("h1", "h2"), ("h2", "h1"), ("h1", "h3"), ("h2", "h3")].map(|(from, to)| reaches(cluster, from, to))
     };
-    assert_eq!(seen(&trial), [true; 4]);
+    assert_eq!(seen(&cluster), [true; 4]);
 
     let own = Cut::Between("h1".to_owned(), "h1".to_owned());
-    assert!(trial.lab.cut(&own).is_err_and(|error| error.to_string().contains("from itself")));
-    trial.cut_between("h2", "h1");
-    assert_eq!(seen(&trial), [false, false, true, true]);
-    trial.cut("h3");
-    assert_eq!(seen(&trial), [false; 4]);
-    let mut cuts = trial.done(trial.lab.cuts());
+    assert!(cluster.lab.cut(&own).is_err_and(|error| error.to_string().contains("from itself")));
+    cluster.cut_between("h2", "h1");
+    assert_eq!(seen(&cluster), [false, false, true, true]);
+    cluster.cut("h3");
+    assert_eq!(seen(&cluster), [false; 4]);
+    let mut cuts = cluster.done(cluster.lab.cuts());
     cuts.sort();
     assert_eq!(cuts, [Cut::FromAll("h3".to_owned()), Cut::Between("h1".to_owned(), "h2".to_owned())]);
-    let operator = trial.done(trial.lab.operator());
-    assert!(operator.get(&format!("http://{}/", trial.host("h3").address)).is_err(), "h3 is cut off from all");
+    let operator = cluster.done(cluster.lab.operator());
+    assert!(operator.get(&format!("http://{}/", cluster.host("h3").address)).is_err(), "h3 is cut off from all");
 
-    trial.heal();
-    assert_eq!(seen(&trial), [true; 4]);
-    assert_eq!(operator.get(&format!("http://{}/", trial.host("h3").address)).as_deref(), Ok("h3"));
-    trial.down();
+    cluster.heal();
+    assert_eq!(seen(&cluster), [true; 4]);
+    assert_eq!(operator.get(&format!("http://{}/", cluster.host("h3").address)).as_deref(), Ok("h3"));
+    cluster.down();
 }
 
 #[test]
 fn slowness_is_of_one_host_and_ends() {
-    let trial = TestCluster::hosts(2, 1);
-    serve(&trial, "h1");
-    let host = trial.host("h1");
+    let cluster = TestCluster::hosts(2, 1);
+    serve(&cluster, "h1");
+    let host = cluster.host("h1");
     let big = host.data.join("www/big");
     std::fs::write(&big, vec![b'x'; 200_000]).expect("the directory is ours");
     let fetch = || {
         let url = format!("http://{}/big", host.address);
-        let mut command = trial.done(trial.host("h2").command("curl"));
+        let mut command = cluster.done(cluster.host("h2").command("curl"));
         let output = command.args(["--silent", "--max-time", "20", "--write-out", "%{time_total}", "-o", "/dev/null"]);
         let output = output.arg(&url).output().expect("curl is there");
         String::from_utf8_lossy(&output.stdout).parse::<f64>().expect("a number of seconds")
@@ -79,76 +79,78 @@ fn slowness_is_of_one_host_and_ends() {
             if seconds < 1.0 { Ok(()) } else { Err(seconds) }
         });
     };
-    assert!(!trial.done(trial.lab.is_slow(host)));
+    assert!(!cluster.done(cluster.lab.is_slow(host)));
     until_fast();
     // 200 kB at 1 Mbit/s take 1.6 s, minus the token bucket's initial burst.
     let slowness = Slowness { delay: None, rate: Some("1mbit".to_owned()), loss: None };
-    assert_eq!(trial.done(trial.lab.slow(host, &slowness)), Vec::<String>::new());
-    assert!(trial.done(trial.lab.is_slow(host)));
+    assert_eq!(cluster.done(cluster.lab.slow(host, &slowness)), Vec::<String>::new());
+    assert!(cluster.done(cluster.lab.is_slow(host)));
     assert!(fetch() > 1.0);
-    trial.heal();
-    assert!(!trial.done(trial.lab.is_slow(host)));
+    cluster.heal();
+    assert!(!cluster.done(cluster.lab.is_slow(host)));
     until_fast();
 
     let slowness = Slowness { delay: None, rate: None, loss: Some(100) };
-    trial.done(trial.lab.slow(host, &slowness));
-    assert!(!reaches(&trial, "h2", "h1"));
-    trial.heal();
-    assert!(reaches(&trial, "h2", "h1"));
-    trial.down();
+    cluster.done(cluster.lab.slow(host, &slowness));
+    assert!(!reaches(&cluster, "h2", "h1"));
+    cluster.heal();
+    assert!(reaches(&cluster, "h2", "h1"));
+    cluster.down();
 }
 
 /// This machine may run its own cluster, whose socket is visible in every namespace.
 #[test]
 fn rctl_on_a_host_without_a_controller_stays_in_the_lab() {
-    let trial = TestCluster::hosts(2, 1);
-    let host = trial.host("h2");
+    let cluster = TestCluster::hosts(2, 1);
+    let host = cluster.host("h2");
     let output =
-        trial.done(host.command("rctl")).args(["--request-timeout", "1s", "ps"]).output().expect("it is built");
+        cluster.done(host.command("rctl")).args(["--request-timeout", "1s", "ps"]).output().expect("it is built");
     assert!(!output.status.success());
     let text = String::from_utf8_lossy(&output.stderr);
     assert!(text.contains(&host.socket().display().to_string()), "{text}");
-    let refused = trial.lab.host_of(Daemon::Controller, "h2").expect_err("it has none").to_string();
+    let refused = cluster.lab.host_of(Daemon::Controller, "h2").expect_err("it has none").to_string();
     assert!(refused.starts_with("h2 has no controller, only h1: "), "{refused}");
-    assert!(trial.lab.host_of(Daemon::Agent, "h2").is_ok());
-    trial.down();
+    assert!(cluster.lab.host_of(Daemon::Agent, "h2").is_ok());
+    cluster.down();
 }
 
 #[test]
 fn a_power_cut_ends_every_process_and_a_boot_brings_the_address_back() {
-    let trial = TestCluster::hosts(2, 1);
-    serve(&trial, "h1");
-    serve(&trial, "h2");
-    let host = trial.host("h1");
+    let cluster = TestCluster::hosts(2, 1);
+    serve(&cluster, "h1");
+    serve(&cluster, "h2");
+    let host = cluster.host("h1");
     std::fs::write(host.run.join("of-this-boot"), "").expect("the directory is ours");
-    assert!(!trial.done(host.processes()).is_empty());
-    trial.kill("h1");
-    assert!(!trial.done(host.is_on()));
-    assert_eq!(trial.done(host.processes()), []);
+    assert!(!cluster.done(host.processes()).is_empty());
+    cluster.kill("h1");
+    assert!(!cluster.done(host.is_on()));
+    assert_eq!(cluster.done(host.processes()), []);
     assert!(!host.run.exists() && host.data.join("www").exists(), "a power cut loses /run and keeps the disk");
-    assert!(!reaches(&trial, "h2", "h1"));
+    assert!(!reaches(&cluster, "h2", "h1"));
     // Killing a host that is already off is no error.
-    trial.kill("h1");
+    cluster.kill("h1");
 
-    trial.done(trial.lab.switch_on(host));
-    serve(&trial, "h1");
+    cluster.done(cluster.lab.switch_on(host));
+    serve(&cluster, "h1");
     // The other host retries ARP only once per second, as it did while this one was off.
     for (from, to) in [("h2", "h1"), ("h1", "h2")] {
-        wait::until(&format!("{from} to reach {to}"), || reaches(&trial, from, to).then_some(()).ok_or("it does not"));
+        wait::until(&format!("{from} to reach {to}"), || {
+            reaches(&cluster, from, to).then_some(()).ok_or("it does not")
+        });
     }
     assert!(!host.run.join("of-this-boot").exists());
-    trial.down();
+    cluster.down();
 }
 
 #[test]
 fn hosts_bear_their_names_and_see_the_operator() {
-    let trial = TestCluster::hosts(1, 1);
-    let host = trial.host("h1");
-    let text = trial.done(roster_tests::lab::run(&mut trial.done(host.command("hostname"))));
+    let cluster = TestCluster::hosts(1, 1);
+    let host = cluster.host("h1");
+    let text = cluster.done(roster_tests::lab::run(&mut cluster.done(host.command("hostname"))));
     assert_eq!(text.trim(), "h1");
-    let mut ping = trial.done(host.command("busybox"));
-    trial.done(roster_tests::lab::run(ping.args(["ping", "-c1", "-W2", &OPERATOR.to_string()])));
-    trial.down();
+    let mut ping = cluster.done(host.command("busybox"));
+    cluster.done(roster_tests::lab::run(ping.args(["ping", "-c1", "-W2", &OPERATOR.to_string()])));
+    cluster.down();
 }
 
 /// Runs the script as a user would, with commands that need no cluster.

@@ -18,7 +18,7 @@ fn file(path: &str, text: &str) -> ContextFile {
     entry(path, 0o100_644, text)
 }
 
-fn folder(path: &str) -> ContextFile {
+fn directory(path: &str) -> ContextFile {
     ContextFile { size: 0, digest: Bytes::new(), ..entry(path, 0o040_750, "") }
 }
 
@@ -39,7 +39,8 @@ fn deliver(contexts: &Path, files: &[ContextFile], bytes: &str) -> Result<(Vec<u
 #[test]
 fn only_what_changed_is_sent_again() {
     let contexts = tempfile::tempdir().unwrap();
-    let mut files = vec![folder("a"), folder("a/b"), file("a/b/one", "1"), file("a/two", "22"), link("z", "a/two")];
+    let mut files =
+        vec![directory("a"), directory("a/b"), file("a/b/one", "1"), file("a/two", "22"), link("z", "a/two")];
     let (sent, first) = deliver(contexts.path(), &files, "122").unwrap();
     assert_eq!(sent, [2, 3]);
     assert_eq!(fs::read_to_string(first.join("z")).unwrap(), "22");

@@ -153,15 +153,15 @@ fn format(path: &Path) -> io::Result<()> {
     let mut command = Command::new(MKFS);
     command.args(OPTIONS).arg(path).env_clear().env("PATH", PATH).current_dir("/");
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
-    let mut said = Vec::new();
+    let mut output = Vec::new();
     if let Some(stderr) = child.stderr.take() {
-        stderr.take(MAX_STDERR_BYTES).read_to_end(&mut said)?;
+        stderr.take(MAX_STDERR_BYTES).read_to_end(&mut output)?;
     }
     let status = child.wait()?;
     if status.success() {
         return Ok(());
     }
-    Err(io::Error::other(format!("{MKFS}: {status}: {}", String::from_utf8_lossy(&said).trim())))
+    Err(io::Error::other(format!("{MKFS}: {status}: {}", String::from_utf8_lossy(&output).trim())))
 }
 
 /// Attaches a loop device. Returns the device, which must stay open until it is mounted, and its path.

@@ -329,7 +329,7 @@ impl InputForwarder {
                 }
             };
             // Batch the acknowledgements, because each one is a message.
-            let told = self.closed || self.taken > 0 && (self.waiting.is_empty() || self.taken >= INPUT_WINDOW / 4);
+            let reported = self.closed || self.taken > 0 && (self.waiting.is_empty() || self.taken >= INPUT_WINDOW / 4);
             tokio::select! {
                 next = input.next() => match next {
                     Some(Ok(next)) => match self.take(next).await? {
@@ -341,7 +341,7 @@ impl InputForwarder {
                     None => return Err(LiveError::BrokenOff("its input ended unexpectedly".to_owned())),
                 },
                 written = writing => self.written(written)?,
-                room = output.reserve(), if told => {
+                room = output.reserve(), if reported => {
                     // The client is gone.
                     let Ok(room) = room else { return std::future::pending().await };
                     let (bytes, closed) = (std::mem::take(&mut self.taken), std::mem::take(&mut self.closed));

@@ -42,7 +42,7 @@ impl LinuxRuntime {
     /// Returns the ports to forward. A port whose backends are all on other hosts is left out if something on this host
     /// uses it, so that, for example, port 22 still reaches this host's own server whatever the cluster publishes.
     pub(super) async fn forwardable_ports(&self, exposure: &Exposure) -> Vec<Publication> {
-        let ways = &exposure.directory.beyond.ways;
+        let ways = &exposure.directory.remote_hosts.ways;
         let is_beyond = |port: &Publication| port.backends.iter().all(|(address, _)| ways.contains_key(address));
         if !exposure.ports.iter().any(is_beyond) {
             return exposure.ports.clone();

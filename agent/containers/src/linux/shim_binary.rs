@@ -110,8 +110,8 @@ impl ShimBinary {
                     None => Ok(()),
                 }
             };
-            let (said, told) = tokio::join!(copy_output, read_report);
-            said.and(told)?;
+            let (message, reported) = tokio::join!(copy_output, read_report);
+            message.and(reported)?;
             shim.wait().await
         };
         match tokio::time::timeout(timeout + EXEC_GRACE, all).await {

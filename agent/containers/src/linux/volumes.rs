@@ -182,7 +182,7 @@ impl Volumes {
             let (no_copy, subpath, layers) = (*no_copy, subpath.clone(), layers.clone());
             let work = move || {
                 let place = match subpath {
-                    Some(folder) => Some(this.within(&name, &volume, &folder)?),
+                    Some(directory) => Some(this.within(&name, &volume, &directory)?),
                     None if no_copy => None,
                     None => this.fill(&name, &volume, &layers, &target).map(|()| None)?,
                 };
@@ -264,11 +264,11 @@ impl Volumes {
     }
 
     /// Bind-mounts a subpath of the volume. Symlinks, which containers may have created, cannot lead out of the volume.
-    fn within(&self, name: &VolumeName, volume: &Volume, folder: &Path) -> Result<TempMount, VolumeError> {
-        let step = || format!("mount {} of volume {name}", folder.display());
-        let found = open_within(&volume.path, folder).map_err(failed(step()))?;
+    fn within(&self, name: &VolumeName, volume: &Volume, directory: &Path) -> Result<TempMount, VolumeError> {
+        let step = || format!("mount {} of volume {name}", directory.display());
+        let found = open_within(&volume.path, directory).map_err(failed(step()))?;
         let found = found.ok_or_else(|| VolumeError::Impossible {
-            what: format!("mounting {} of volume {name}", folder.display()),
+            what: format!("mounting {} of volume {name}", directory.display()),
             reason: format!("there is no such directory in it on node {}", self.node),
         })?;
         let stat = fstat(&found).map_err(|errno| failed(step())(errno.into()))?;

@@ -201,19 +201,19 @@ impl ImageStore {
 /// Binds the port once this node is a cluster member, retrying until it succeeds. Logs an error only when its kind
 /// changes.
 async fn listen(port: u16, identities: &dyn IdentitySource) -> TcpListener {
-    let mut told = None;
+    let mut reported = None;
     loop {
         if matches!(identities.current(), Ok(Some(_))) {
             let any =
                 [SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)), SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))];
             match TcpListener::bind(&any[..]).await {
                 Ok(listener) => return listener,
-                Err(error) if told != Some(error.kind()) => {
+                Err(error) if reported != Some(error.kind()) => {
                     warn!(
                         "cannot listen on TCP port {port} ({error}): other nodes get images from here through the \
                          controller; free the port, or choose another with --image-port"
                     );
-                    told = Some(error.kind());
+                    reported = Some(error.kind());
                 }
                 Err(_) => {}
             }
@@ -260,11 +260,11 @@ async fn send_layer<S: AsyncRead + AsyncWrite + Unpin>(
 ) -> Result<(), TransferError> {
     let (outlet, mut pieces) = mpsc::channel(BUFFERED_CHUNKS);
     let written = tokio::task::spawn_blocking(move || {
-        let pulse = || put(&outlet, Answer::Waiting(wire::layers_answer::Waiting {}));
+        let heartbeat = || put(&outlet, Answer::Waiting(wire::layers_answer::Waiting {}));
         let mut out = BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(&outlet));
         match layer {
             Layer::Here(content) => content.write(&mut out)?,
-            Layer::Growing(growing) => growing.write(&mut out, &pulse)?,
+            Layer::Growing(growing) => growing.write(&mut out, &heartbeat)?,
         }
         out.flush()
     });

@@ -324,8 +324,8 @@ pub(super) async fn push(
     name: &str,
     login: Option<Credentials>,
 ) -> Result<(Vec<bool>, bool), ImageError> {
-    let (told, mut events) = tokio::sync::mpsc::channel(16);
-    fixture.store.push(name, login, told).await?;
+    let (reported, mut events) = tokio::sync::mpsc::channel(16);
+    fixture.store.push(name, login, reported).await?;
     let (mut layers, mut whole) = (Vec::new(), false);
     while let Some(event) = events.recv().await {
         match event {

@@ -202,7 +202,7 @@ impl Front {
             .filter_map(|(_, scope)| {
                 self.scopes.lock().unwrap().push(scope.to_string());
                 let [kind, name, deeds] = scope.split(':').collect::<Vec<_>>().try_into().ok()?;
-                let deeds: Vec<&str> = deeds.split(',').filter(|deed| is_ann || *deed == "pull").collect();
+                let deeds: Vec<&str> = deeds.split(',').filter(|action| is_ann || *action == "pull").collect();
                 (is_ann || name.starts_with("public/")).then(|| json!({"type": kind, "name": name, "actions": deeds}))
             })
             .collect();

@@ -54,7 +54,7 @@ pub(super) fn reply(question: &[u8], view: Option<&View<'_>>, transport: Transpo
         Some(Ok(records)) => answer(&message, records, transport),
         Some(Err(code)) => error(&message, code),
         // Forwarding would give an internal network a channel to the outside, albeit a narrow one.
-        None if view.asker.internal => error(&message, ResponseCode::NXDomain),
+        None if view.client.internal => error(&message, ResponseCode::NXDomain),
         None => Reply::Outside,
     }
 }
@@ -70,7 +70,7 @@ fn records(query: &Query, view: &View<'_>) -> Option<Result<Vec<Record>, Respons
     }
     let text = query.name().to_ascii().to_ascii_lowercase();
     let text = text.trim_end_matches('.');
-    let reverse6 = || view.four(text.strip_suffix(REVERSE6).and_then(reversed6)?);
+    let reverse6 = || view.v4(text.strip_suffix(REVERSE6).and_then(reversed6)?);
     if let Some(address) = text.strip_suffix(REVERSE).and_then(reversed).or_else(reverse6) {
         return match view.name(address) {
             Ok(Some(name)) if query.query_type() == RecordType::PTR => {
@@ -82,7 +82,7 @@ fn records(query: &Query, view: &View<'_>) -> Option<Result<Vec<Record>, Respons
             Err(_) => None,
         };
     }
-    if FORWARDED_TYPES.contains(&query.query_type()) && view.is_domain(text) && !view.asker.internal {
+    if FORWARDED_TYPES.contains(&query.query_type()) && view.is_domain(text) && !view.client.internal {
         return None;
     }
     let Found { mut addresses, ttl } = view.addresses(text)?;
@@ -91,7 +91,7 @@ fn records(query: &Query, view: &View<'_>) -> Option<Result<Vec<Record>, Respons
     let data: Vec<RData> = match query.query_type() {
         RecordType::A => addresses.into_iter().map(|address| RData::A(A(address))).collect(),
         RecordType::AAAA => {
-            addresses.into_iter().filter_map(|address| view.six(address)).map(|six| RData::AAAA(AAAA(six))).collect()
+            addresses.into_iter().filter_map(|address| view.v6(address)).map(|v6| RData::AAAA(AAAA(v6))).collect()
         }
         _ => Vec::new(),
     };

@@ -47,23 +47,23 @@ impl Files {
     }
 
     /// The DNS settings of every container that is attached to networks.
-    pub(crate) fn askers(&self) -> io::Result<BTreeMap<TaskId, DnsClient>> {
+    pub(crate) fn clients(&self) -> io::Result<BTreeMap<TaskId, DnsClient>> {
         let directory = self.0.join(CONTAINERS);
         let names = match names(&directory) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             names => names?,
         };
-        let mut askers = BTreeMap::new();
+        let mut clients = BTreeMap::new();
         for task in names.into_iter().filter_map(|name| TaskId::new(name).ok()) {
-            let asker = read(&directory.join(task.as_str()))?;
-            askers.extend(asker.map(|asker| (task, asker)));
+            let client = read(&directory.join(task.as_str()))?;
+            clients.extend(client.map(|client| (task, client)));
         }
-        Ok(askers)
+        Ok(clients)
     }
 
-    pub(crate) fn write_client(&self, task: &TaskId, asker: &DnsClient) -> io::Result<()> {
-        replace(&self.0.join(CONTAINERS), task.as_str(), asker)?;
-        for address in &asker.addresses {
+    pub(crate) fn write_client(&self, task: &TaskId, client: &DnsClient) -> io::Result<()> {
+        replace(&self.0.join(CONTAINERS), task.as_str(), client)?;
+        for address in &client.addresses {
             let link = self.0.join(ADDRESSES).join(address.to_string());
             // The container that had the address before has exited.
             remove(&link)?;
@@ -72,15 +72,15 @@ impl Files {
         Ok(())
     }
 
-    pub(crate) fn write_host_network_client(&self, gateway: Ipv4Addr, asker: &DnsClient) -> io::Result<()> {
-        replace(&self.0.join(ADDRESSES), &gateway.to_string(), asker)
+    pub(crate) fn write_host_network_client(&self, gateway: Ipv4Addr, client: &DnsClient) -> io::Result<()> {
+        replace(&self.0.join(ADDRESSES), &gateway.to_string(), client)
     }
 
     /// Removes a container's DNS settings and returns them; `None` if it had none.
     pub(crate) fn remove_client(&self, task: &TaskId) -> io::Result<Option<DnsClient>> {
         let path = self.0.join(CONTAINERS).join(task.as_str());
-        let Some(asker) = read::<DnsClient>(&path)? else { return Ok(None) };
-        for address in &asker.addresses {
+        let Some(client) = read::<DnsClient>(&path)? else { return Ok(None) };
+        for address in &client.addresses {
             let link = self.0.join(ADDRESSES).join(address.to_string());
             // The address may belong to another container by now.
             if fs::read_link(&link).is_ok_and(|target| target.file_name() == path.file_name()) {
@@ -88,7 +88,7 @@ impl Files {
             }
         }
         remove(&path)?;
-        Ok(Some(asker))
+        Ok(Some(client))
     }
 }
 
@@ -107,25 +107,25 @@ impl Reader {
         Self { directory, zones: HashMap::new() }
     }
 
-    pub(super) fn knows(&self, asker: Ipv4Addr) -> bool {
-        self.directory.join(ADDRESSES).join(asker.to_string()).exists()
+    pub(super) fn knows(&self, client: Ipv4Addr) -> bool {
+        self.directory.join(ADDRESSES).join(client.to_string()).exists()
     }
 
     /// Calls `use_it` with the DNS view of the container at this address, or with `None` if there is no such container.
     pub(super) fn with_view<T>(
         &mut self,
-        asker: Ipv4Addr,
+        client: Ipv4Addr,
         use_it: impl FnOnce(Option<&View<'_>>) -> T,
     ) -> io::Result<T> {
-        let Some(asker) = read::<DnsClient>(&self.directory.join(ADDRESSES).join(asker.to_string()))? else {
+        let Some(client) = read::<DnsClient>(&self.directory.join(ADDRESSES).join(client.to_string()))? else {
             return Ok(use_it(None));
         };
         let mut zones = Vec::new();
-        for (network, _) in &asker.networks {
+        for (network, _) in &client.networks {
             zones.extend(self.zone(network.as_str())?.map(|zone| (network.as_str(), zone)));
         }
         let networks = zones.iter().map(|(network, zone)| (*network, &**zone)).collect();
-        Ok(use_it(Some(&View { asker: &asker, networks })))
+        Ok(use_it(Some(&View { client: &client, networks })))
     }
 
     fn zone(&mut self, network: &str) -> io::Result<Option<Arc<Zone>>> {

@@ -19,14 +19,14 @@ pub(super) struct Found {
 /// A container's DNS view: its networks in order, each with its name.
 #[derive(Debug)]
 pub(super) struct View<'a> {
-    pub(super) asker: &'a DnsClient,
+    pub(super) client: &'a DnsClient,
     pub(super) networks: Vec<(&'a str, &'a Zone)>,
 }
 
 impl View<'_> {
     /// Resolves `name`, which is in lower case and has no trailing dot. `None`: the name is unknown here.
     pub(super) fn addresses(&self, name: &str) -> Option<Found> {
-        if let Some(service) = self.asker.links.get(name) {
+        if let Some(service) = self.client.links.get(name) {
             return self.own(service);
         }
         self.own(name).or_else(|| self.anybody(name)).or_else(|| self.on_one_network(name))
@@ -49,7 +49,7 @@ impl View<'_> {
     }
 
     fn own_on(&self, zone: &Zone, name: &str) -> Option<Found> {
-        found(zone.called(name).into_iter().filter(|entry| entry.stack.as_str() == self.asker.stack))
+        found(zone.called(name).into_iter().filter(|entry| entry.stack.as_str() == self.client.stack))
     }
 
     /// `NAME.NETWORK`. Both parts may have dots.
@@ -71,13 +71,13 @@ impl View<'_> {
     }
 
     /// The IPv6 address that corresponds to `address`, if its network has IPv6.
-    pub(super) fn six(&self, address: Ipv4Addr) -> Option<Ipv6Addr> {
+    pub(super) fn v6(&self, address: Ipv4Addr) -> Option<Ipv6Addr> {
         let mut zones = self.networks.iter().filter(|(_, zone)| zone.has(address));
         zones.find_map(|(_, zone)| zone.ipv6).map(|subnet| subnet.of(address))
     }
 
     /// The IPv4 address that corresponds to this IPv6 address.
-    pub(super) fn four(&self, address: Ipv6Addr) -> Option<Ipv4Addr> {
+    pub(super) fn v4(&self, address: Ipv6Addr) -> Option<Ipv4Addr> {
         self.networks.iter().find_map(|(_, zone)| zone.ipv6?.whose(address))
     }
 }

@@ -69,13 +69,13 @@ pub(crate) async fn ensure(command: &[OsString], directory: &Path) -> io::Result
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .spawn()?;
-    let mut said = String::new();
+    let mut output = String::new();
     if let Some(stdout) = server.stdout.take() {
-        timeout(DEADLINE, stdout.take(4096).read_to_string(&mut said)).await??;
+        timeout(DEADLINE, stdout.take(4096).read_to_string(&mut output)).await??;
     }
-    match said.trim_end().ends_with(READY) {
+    match output.trim_end().ends_with(READY) {
         true => Ok(()),
-        false => Err(io::Error::other(format!("the DNS server did not start: {}", said.trim()))),
+        false => Err(io::Error::other(format!("the DNS server did not start: {}", output.trim()))),
     }
 }
 

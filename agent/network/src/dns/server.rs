@@ -228,11 +228,11 @@ impl Server {
 
     /// Resolves a query locally. Also returns the client's upstream servers, in case the query must be forwarded.
     fn look_up(&self, question: &[u8], from: SocketAddr, transport: Transport) -> (Reply, Vec<SocketAddr>) {
-        let IpAddr::V4(asker) = from.ip() else { return (Reply::None, Vec::new()) };
+        let IpAddr::V4(client) = from.ip() else { return (Reply::None, Vec::new()) };
         let mut reader = self.reader.lock().unwrap_or_else(PoisonError::into_inner);
-        let asker = if reader.knows(asker) { asker } else { self.asked_by(from, transport).unwrap_or(asker) };
-        let found = reader.with_view(asker, |view| {
-            let own = view.map(|view| view.asker.servers.as_slice()).unwrap_or_default();
+        let client = if reader.knows(client) { client } else { self.asked_by(from, transport).unwrap_or(client) };
+        let found = reader.with_view(client, |view| {
+            let own = view.map(|view| view.client.servers.as_slice()).unwrap_or_default();
             let own = own.iter().map(|server| SocketAddr::new(*server, PORT)).collect();
             (answer::reply(question, view, transport), own)
         });

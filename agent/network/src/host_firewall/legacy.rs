@@ -8,15 +8,15 @@ use tokio::{process::Command, time::timeout};
 /// The output of `iptables-legacy-save` and `ip6tables-legacy-save`.
 #[derive(Debug, Default)]
 pub(crate) struct Saved {
-    pub(super) four: String,
-    pub(super) six: String,
+    pub(super) v4: String,
+    pub(super) v6: String,
 }
 
 /// Timeout for the save command, which normally takes milliseconds. A hung command must not block the agent.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn save() -> Saved {
-    Saved { four: saved_by("ip").await, six: saved_by("ip6").await }
+    Saved { v4: saved_by("ip").await, v6: saved_by("ip6").await }
 }
 
 /// Returns an empty string if there are no rules or the program is missing, since creating rules would have required

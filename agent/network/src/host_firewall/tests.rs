@@ -71,10 +71,10 @@ fn each_firewall_has_its_remedy() {
     let ends = rule("firewalld", "filter_FORWARD", r#"{"reject": {"type": "icmpx", "expr": "admin-prohibited"}}"#);
     assert_eq!(start(&[chain("firewalld", "filter_FORWARD", &policy("accept")), ends]), "firewall-cmd --permanent");
 
-    let six =
+    let v6 =
         |objects: &[&String]| remedy(&objects.iter().map(|it| it.replace(r#""ip""#, r#""ip6""#)).collect::<Vec<_>>());
-    assert!(six(&[&drops]).unwrap().starts_with("nft 'insert rule ip6 filter FORWARD"));
-    assert!(six(&[&drops, &chain("filter", "DOCKER-USER", "")]).unwrap().starts_with("ip6tables -I DOCKER-USER"));
+    assert!(v6(&[&drops]).unwrap().starts_with("nft 'insert rule ip6 filter FORWARD"));
+    assert!(v6(&[&drops, &chain("filter", "DOCKER-USER", "")]).unwrap().starts_with("ip6tables -I DOCKER-USER"));
 
     let accept = |side, name| rule("filter", "DOCKER-USER", &[&is(side, name), r#"{"accept": null}"#].join(", "));
     let (leaves, arrives) = (accept(IN, r#""roster0""#), accept(OUT, r#""roster*""#));
@@ -88,7 +88,7 @@ fn an_input_drop_policy_blocks_the_hosts_dns_server() {
     let input = chain("filter", "INPUT", r#", "type": "filter", "hook": "input", "prio": 0, "policy": "drop""#);
     let remedy = |objects: &[&str]| {
         let all = [&[input.as_str()], objects].concat().join(", ");
-        others(&all).silencers.pop().map(|silencer| silencer.remedy)
+        others(&all).dns_blockers.pop().map(|blocker| blocker.remedy)
     };
     let with =
         |expressions: &[&str]| rule("filter", "INPUT", &[expressions, &[r#"{"accept": null}"#]].concat().join(", "));

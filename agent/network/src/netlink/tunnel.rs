@@ -112,12 +112,12 @@ impl Netlink {
         let (mac, mark) = (ifname::tunnel_mac(host), ifname::mark(host));
         let forward = self.0.neighbours().add_bridge(tunnel, &mac).destination(end);
         forward.flags(NeighbourFlags::Own).replace().execute().await?;
-        let four = RouteMessageBuilder::<Ipv4Addr>::new().gateway(host);
-        self.set_route(four.output_interface(tunnel).onlink().table_id(mark)).await?;
+        let v4 = RouteMessageBuilder::<Ipv4Addr>::new().gateway(host);
+        self.set_route(v4.output_interface(tunnel).onlink().table_id(mark)).await?;
         if has_ipv6 {
             self.add_neighbour(tunnel, ipv6_addresses::next_hop(host), mac).await?;
-            let six = RouteMessageBuilder::<Ipv6Addr>::new().gateway(ipv6_addresses::next_hop(host));
-            self.set_route(six.output_interface(tunnel).table_id(mark)).await?;
+            let v6 = RouteMessageBuilder::<Ipv6Addr>::new().gateway(ipv6_addresses::next_hop(host));
+            self.set_route(v6.output_interface(tunnel).table_id(mark)).await?;
         }
         for version in versions() {
             let leads = [RuleAttribute::FwMark(mark), RuleAttribute::Table(mark)];
@@ -133,11 +133,11 @@ impl Netlink {
             absent(self.0.neighbours().del(std::mem::take(neighbour.message_mut())).execute().await)?;
         }
         self.forget_marks(Some(host)).await?;
-        let four = RouteMessageBuilder::<Ipv4Addr>::new().gateway(host).output_interface(tunnel).table_id(mark);
-        self.delete_route(four).await?;
+        let v4 = RouteMessageBuilder::<Ipv4Addr>::new().gateway(host).output_interface(tunnel).table_id(mark);
+        self.delete_route(v4).await?;
         if ipv6_addresses::has_ipv6() {
-            let six = RouteMessageBuilder::<Ipv6Addr>::new().gateway(ipv6_addresses::next_hop(host));
-            self.delete_route(six.output_interface(tunnel).table_id(mark)).await?;
+            let v6 = RouteMessageBuilder::<Ipv6Addr>::new().gateway(ipv6_addresses::next_hop(host));
+            self.delete_route(v6.output_interface(tunnel).table_id(mark)).await?;
         }
         let forward = self.0.neighbours().add_bridge(tunnel, &mac).destination(end);
         let mut forward = forward.flags(NeighbourFlags::Own);

@@ -44,16 +44,17 @@ impl Network {
         let _turn = self.turn(task).await;
         let _permit = self.attaching.acquire().await.expect("the semaphore is never closed");
         let Some(first) = endpoints.first() else { return Err(NetworkError::UnknownNetwork { task: task.clone() }) };
-        self.take_away(task).await?;
-        let asker = self.asker(stack, endpoints, names);
-        let router = self.admit(task, &asker.networks).await?;
-        let written = self.names().write_client(task, &asker);
+        self.disconnect(task).await?;
+        let client = self.client(stack, endpoints, names);
+        let router = self.admit(task, &client.networks).await?;
+        let written = self.names().write_client(task, &client);
         written.map_err(NetworkError::file("write DNS settings to", self.router_directory()))?;
         let path = self.netns_path(task);
         let made = netns::open_or_create(path.clone(), netns::ON_NETWORKS).await;
         let netns = made.map_err(NetworkError::file("create the network namespace", &path))?;
         let uplink = self.mtu().await?;
-        let mtu = endpoints.iter().filter_map(|leg| leg.settings.mtu).min().map_or(uplink, |mtu| mtu.min(uplink));
+        let mtu =
+            endpoints.iter().filter_map(|endpoint| endpoint.settings.mtu).min().map_or(uplink, |mtu| mtu.min(uplink));
         let name = ifname::veth(&self.config.bridge, task);
         let pair = || VethPair { name: &name, bridge: None, address: first.address, netns: netns.file.as_fd(), mtu };
         let failed = || NetworkError::netlink(format!("connect task {task} to its networks"));
@@ -71,27 +72,28 @@ impl Network {
     }
 
     /// Lets a host-network task use this network's gateway as its DNS server.
-    pub async fn welcome(&self, task: &TaskId, stack: &str, leg: &NetworkEndpoint) -> Result<(), NetworkError> {
+    pub async fn join_dns(&self, task: &TaskId, stack: &str, endpoint: &NetworkEndpoint) -> Result<(), NetworkError> {
         let _turn = self.turn(task).await;
-        let asker = DnsClient { internal: false, ..self.asker(stack, std::slice::from_ref(leg), &Names::default()) };
-        self.admit(task, &asker.networks).await?;
+        let client =
+            DnsClient { internal: false, ..self.client(stack, std::slice::from_ref(endpoint), &Names::default()) };
+        self.admit(task, &client.networks).await?;
         // All host-network containers that use a network write the same file.
         let _routing = self.routing.lock().await;
-        let written = self.names().write_host_network_client(leg.address, &asker);
+        let written = self.names().write_host_network_client(endpoint.address, &client);
         written.map_err(NetworkError::file("write DNS settings to", self.router_directory()))
     }
 
-    fn asker(&self, stack: &str, endpoints: &[NetworkEndpoint], names: &Names) -> DnsClient {
+    fn client(&self, stack: &str, endpoints: &[NetworkEndpoint], names: &Names) -> DnsClient {
         let link = |(alias, service): (&String, &ServiceName)| (alias.to_ascii_lowercase(), service.to_string());
-        let settings = |leg: &NetworkEndpoint| NetworkSettings {
-            ipv6: leg.settings.ipv6.filter(|_| ipv6_addresses::has_ipv6()),
-            ..leg.settings.clone()
+        let settings = |endpoint: &NetworkEndpoint| NetworkSettings {
+            ipv6: endpoint.settings.ipv6.filter(|_| ipv6_addresses::has_ipv6()),
+            ..endpoint.settings.clone()
         };
         DnsClient {
             stack: stack.to_owned(),
-            addresses: endpoints.iter().map(|leg| leg.address).collect(),
-            networks: endpoints.iter().map(|leg| (leg.network.clone(), settings(leg))).collect(),
-            internal: endpoints.iter().all(|leg| leg.settings.internal),
+            addresses: endpoints.iter().map(|endpoint| endpoint.address).collect(),
+            networks: endpoints.iter().map(|endpoint| (endpoint.network.clone(), settings(endpoint))).collect(),
+            internal: endpoints.iter().all(|endpoint| endpoint.settings.internal),
             links: names.links.iter().map(link).collect(),
             servers: match names.dns.is_empty() {
                 true => self.config.dns.iter().copied().map(Into::into).collect(),
@@ -105,13 +107,13 @@ impl Network {
         if self.router_directory().join(process::NETNS).exists() {
             // Wait for the directory: loading only this container's rules would disconnect those that an earlier agent
             // attached.
-            let mut arranged = self.routing.lock().await.arranged.subscribe();
-            arranged.wait_for(|is_arranged| *is_arranged).await.expect("it lives as long as the network");
+            let mut has_directory = self.routing.lock().await.has_directory.subscribe();
+            has_directory.wait_for(|has| *has).await.expect("it lives as long as the network");
         }
         let mut routing = self.routing.lock().await;
         routing.joined.insert(task.clone(), networks.to_vec());
         if !routing.has(networks) {
-            let unrouted = self.bring_up_to_date(&mut routing).await?;
+            let unrouted = self.reconcile(&mut routing).await?;
             let own: Vec<&Subnet> = networks.iter().flat_map(|(_, settings)| &settings.subnets).collect();
             if let Some((_, error)) = unrouted.into_iter().find(|(subnet, _)| own.contains(&subnet)) {
                 return Err(error);
@@ -125,19 +127,19 @@ impl Network {
 
     /// Removes whatever exists of a task's attachment to its networks.
     pub(crate) async fn leave(&self, task: &TaskId) -> Result<(), NetworkError> {
-        self.take_away(task).await?;
+        self.disconnect(task).await?;
         let mut routing = self.routing.lock().await;
         routing.joined.remove(task);
         self.close_unused(&mut routing).await
     }
 
-    async fn take_away(&self, task: &TaskId) -> Result<(), NetworkError> {
+    async fn disconnect(&self, task: &TaskId) -> Result<(), NetworkError> {
         let files = self.names();
-        let told = files
+        let reported = files
             .remove_client(task)
             .map_err(NetworkError::file("remove DNS settings from", self.router_directory()))?;
-        let Some(asker) = told else { return Ok(()) };
-        self.remove_routes(task, &asker).await?;
+        let Some(client) = reported else { return Ok(()) };
+        self.remove_routes(task, &client).await?;
         // The veth pair is deleted with the namespace.
         let path = self.netns_path(task);
         blocking(move || netns::remove(&path).map_err(NetworkError::file("remove the network namespace", path))).await
@@ -145,15 +147,15 @@ impl Network {
 
     /// Removes the routes to a task. Its addresses may be reused soon, but its namespace lives as long as any process
     /// has it open.
-    async fn remove_routes(&self, task: &TaskId, asker: &DnsClient) -> Result<(), NetworkError> {
+    async fn remove_routes(&self, task: &TaskId, client: &DnsClient) -> Result<(), NetworkError> {
         let router = self.routing.lock().await.router.as_ref().map(|router| router.netns.netlink.clone());
         let Some(router) = router else { return Ok(()) };
         let steps = async {
             let Some(port) = router.link(&ifname::veth(&self.config.bridge, task)).await? else { return Ok(()) };
-            for address in &asker.addresses {
+            for address in &client.addresses {
                 let way = host(*address).output_interface(port.index).scope(RouteScope::Link);
                 router.delete_route(way).await?;
-                let mut networks = asker.networks.iter().filter(|(_, network)| network.has(*address));
+                let mut networks = client.networks.iter().filter(|(_, network)| network.has(*address));
                 if let Some(subnet) = networks.find_map(|(_, network)| network.ipv6) {
                     router.delete_route(ipv6::host(subnet.of(*address)).output_interface(port.index)).await?;
                 }
@@ -181,7 +183,11 @@ struct Inside {
 
 /// The endpoints' IPv6 addresses, each with its subnet. That of the default route comes last.
 fn twins(endpoints: &[NetworkEndpoint]) -> Vec<(Subnet6, Ipv6Addr)> {
-    endpoints.iter().rev().filter_map(|leg| Some((leg.settings.ipv6?, leg.settings.ipv6?.of(leg.address)))).collect()
+    endpoints
+        .iter()
+        .rev()
+        .filter_map(|endpoint| Some((endpoint.settings.ipv6?, endpoint.settings.ipv6?.of(endpoint.address))))
+        .collect()
 }
 
 /// Sets up the IPv6 addresses and routes between a container and the router.
@@ -229,9 +235,9 @@ async fn connect<'a>(
         if *has_fast_path {
             router.share_filters(port).await?;
         }
-        for leg in endpoints {
-            router.set_route(host(leg.address).output_interface(port).scope(RouteScope::Link)).await?;
-            router.add_neighbour(port, leg.address, ifname::container_mac(address)).await?;
+        for endpoint in endpoints {
+            router.set_route(host(endpoint.address).output_interface(port).scope(RouteScope::Link)).await?;
+            router.add_neighbour(port, endpoint.address, ifname::container_mac(address)).await?;
         }
         Ok(())
     };
@@ -243,16 +249,16 @@ async fn connect<'a>(
 async fn configure(netlink: &Netlink, endpoints: &[NetworkEndpoint], router: [u8; 6]) -> Result<(), rtnetlink::Error> {
     netlink.set_loopback_up().await?;
     let interface = netlink.link(CONTAINER_INTERFACE).await?.ok_or(rtnetlink::Error::RequestFailed)?.index;
-    for leg in endpoints {
-        let _is_new = netlink.add_address(interface, leg.address, 32).await?;
+    for endpoint in endpoints {
+        let _is_new = netlink.add_address(interface, endpoint.address, 32).await?;
     }
     netlink.set_up(interface).await?;
     netlink.add_neighbour(interface, GATEWAY, router).await?;
     netlink.set_route(host(GATEWAY).output_interface(interface).scope(RouteScope::Link)).await?;
     let by_router = |route: RouteMessageBuilder<Ipv4Addr>, address| route.gateway(GATEWAY).pref_source(address);
-    for leg in endpoints {
-        for subnet in &leg.settings.subnets {
-            netlink.set_route(by_router(destination(*subnet), leg.address)).await?;
+    for endpoint in endpoints {
+        for subnet in &endpoint.settings.subnets {
+            netlink.set_route(by_router(destination(*subnet), endpoint.address)).await?;
         }
     }
     let Some(first) = endpoints.first() else { return Ok(()) };

@@ -36,10 +36,10 @@ impl Network {
     pub async fn probe(&self) -> Result<Option<String>, NetworkError> {
         let (hosts, port, netns, tunnel) = {
             let routing = self.routing.lock().await;
-            if let Some(Trouble { why, .. }) = &routing.trouble {
+            if let Some(Trouble { why, .. }) = &routing.tunnel_error {
                 return Ok(Some(format!("containers on this host and on other hosts cannot reach each other: {why}")));
             }
-            let remote_hosts = &routing.directory.beyond;
+            let remote_hosts = &routing.directory.remote_hosts;
             let Some((router, tunnel)) = routing.router.as_ref().and_then(|it| Some((it, it.tunnel.as_ref()?))) else {
                 return Ok(None);
             };

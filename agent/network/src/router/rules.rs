@@ -57,9 +57,9 @@ pub(crate) struct Uplink {
 /// The rules of both IP versions, as data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rules {
-    four: Table,
+    v4: Table,
     /// `None`: no network has IPv6.
-    six: Option<Table>,
+    v6: Option<Table>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -97,7 +97,7 @@ struct Target {
 impl Rules {
     /// The rules for a router without networks, which let no container traffic pass.
     pub(crate) fn none(uplink: Uplink) -> Self {
-        Self { four: Table::four(uplink, &RemoteHosts::default()), six: None }
+        Self { v4: Table::v4(uplink, &RemoteHosts::default()), v6: None }
     }
 
     /// `targets` are the services' virtual addresses with their backends.
@@ -107,67 +107,67 @@ impl Rules {
         targets: &Targets,
         remote_hosts: &RemoteHosts,
     ) -> Self {
-        let (mut four, mut six) = (Table::four(uplink, remote_hosts), Table::six(uplink, remote_hosts));
+        let (mut v4, mut v6) = (Table::v4(uplink, remote_hosts), Table::v6(uplink, remote_hosts));
         let target = |containers: Vec<IpAddr>| Target { containers, affinity: false };
         for (address, behind) in targets {
             let containers = behind.containers.iter().copied().map(IpAddr::from).collect();
-            four.targets.insert((*address).into(), Target { containers, affinity: behind.affinity });
+            v4.targets.insert((*address).into(), Target { containers, affinity: behind.affinity });
         }
         for network in networks {
-            four.gateways.insert(network.gateway);
+            v4.gateways.insert(network.gateway);
             for subnet in &network.subnets {
-                four.together.extend(network.subnets.iter().map(|other| (Range::Four(*subnet), Range::Four(*other))));
+                v4.together.extend(network.subnets.iter().map(|other| (Range::Four(*subnet), Range::Four(*other))));
             }
             match network.internal {
-                true => four.internal.extend(network.subnets.iter().copied().map(Range::Four)),
-                false => four.targets.extend([network.gateway, GATEWAY].map(|to| (to.into(), target(vec![four.host])))),
+                true => v4.internal.extend(network.subnets.iter().copied().map(Range::Four)),
+                false => v4.targets.extend([network.gateway, GATEWAY].map(|to| (to.into(), target(vec![v4.host])))),
             }
             let Some(range) = network.ipv6 else { continue };
-            six.together.insert((Range::Six(range), Range::Six(range)));
+            v6.together.insert((Range::Six(range), Range::Six(range)));
             match network.internal {
-                true => _ = six.internal.insert(Range::Six(range)),
-                false => _ = six.targets.insert(range.of(network.gateway).into(), target(vec![six.host])),
+                true => _ = v6.internal.insert(Range::Six(range)),
+                false => _ = v6.targets.insert(range.of(network.gateway).into(), target(vec![v6.host])),
             }
             for (address, behind) in targets.iter().filter(|(address, _)| network.has(**address)) {
                 let containers = behind.containers.iter().map(|container| range.of(*container).into()).collect();
-                six.targets.insert(range.of(*address).into(), Target { containers, affinity: behind.affinity });
+                v6.targets.insert(range.of(*address).into(), Target { containers, affinity: behind.affinity });
             }
         }
-        let has_ipv6 = !six.together.is_empty();
-        Self { four, six: has_ipv6.then_some(six) }
+        let has_ipv6 = !v6.together.is_empty();
+        Self { v4, v6: has_ipv6.then_some(v6) }
     }
 
     /// A batch that replaces all existing rules. `has_ipv6`: an IPv6 table exists and must be replaced or deleted.
     pub(crate) fn full(&self, has_ipv6: bool) -> String {
-        let six = match &self.six {
-            Some(six) => six.full(),
+        let v6 = match &self.v6 {
+            Some(v6) => v6.full(),
             None if has_ipv6 => text::removal(&family::SIX),
             None => String::new(),
         };
-        self.four.full() + &six
+        self.v4.full() + &v6
     }
 
     /// A batch that turns these rules into `next`: incremental if only containers and hosts differ, otherwise a full
     /// reload.
     pub(crate) fn to(&self, next: &Self) -> String {
-        let six = match (&self.six, &next.six) {
+        let v6 = match (&self.v6, &next.v6) {
             (Some(table), Some(next)) => table.to(next),
             (None, Some(next)) => next.full(),
             (Some(_), None) => text::removal(&family::SIX),
             (None, None) => String::new(),
         };
-        self.four.to(&next.four) + &six
+        self.v4.to(&next.v4) + &v6
     }
 
     /// The incremental change to `next`, as data. `None`: a full reload is needed.
     pub(crate) fn edits(&self, next: &Self) -> Option<Vec<Edit>> {
         let edits = |table: &Table, next: &Table| table.differs_by_elements(next).then(|| table.edits(next));
-        let six = match (&self.six, &next.six) {
+        let v6 = match (&self.v6, &next.v6) {
             (Some(table), Some(next)) => edits(table, next)?,
             (None, None) => Vec::new(),
             _ => return None,
         };
-        Some(edits(&self.four, &next.four)?.into_iter().chain(six).collect())
+        Some(edits(&self.v4, &next.v4)?.into_iter().chain(v6).collect())
     }
 
     /// Whether `next` may make existing flows stale: a container has left its service, or a new virtual address may
@@ -179,13 +179,12 @@ impl Rules {
                 None => true,
             })
         };
-        stranded(&next.four, Some(&self.four))
-            || next.six.as_ref().is_some_and(|next| stranded(next, self.six.as_ref()))
+        stranded(&next.v4, Some(&self.v4)) || next.v6.as_ref().is_some_and(|next| stranded(next, self.v6.as_ref()))
     }
 
     /// Whether a UDP flow is stale: its packets do not go where a new flow's would.
     pub(crate) fn is_stale_flow(&self, flow: &Flow) -> bool {
-        let mut tables = [Some(&self.four), self.six.as_ref()].into_iter().flatten();
+        let mut tables = [Some(&self.v4), self.v6.as_ref()].into_iter().flatten();
         flow.answers.0 != dns::ADDRESS
             && tables.any(|table| {
                 table.targets.get(&flow.to.0).is_some_and(|target| !target.containers.contains(&flow.answers.0))
@@ -194,7 +193,7 @@ impl Rules {
 }
 
 impl Table {
-    fn four(uplink: Uplink, remote_hosts: &RemoteHosts) -> Self {
+    fn v4(uplink: Uplink, remote_hosts: &RemoteHosts) -> Self {
         Self::of(
             &family::FOUR,
             uplink.host.into(),
@@ -204,7 +203,7 @@ impl Table {
         )
     }
 
-    fn six(uplink: Uplink, remote_hosts: &RemoteHosts) -> Self {
+    fn v6(uplink: Uplink, remote_hosts: &RemoteHosts) -> Self {
         let own = remote_hosts.own.map(|own| ipv6::HOSTS.of(own).into());
         Self::of(&family::SIX, ipv6::UPLINK.of(uplink.host).into(), Range::Six(ipv6::UPLINK), own, remote_hosts)
     }

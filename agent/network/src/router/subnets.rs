@@ -35,17 +35,17 @@ impl Network {
                 Err(error) => unrouted.push((*subnet, error)),
             }
         }
-        let mut six = BTreeSet::new();
+        let mut v6 = BTreeSet::new();
         for network in networks.values() {
             let Some(subnet) = network.ipv6 else { continue };
-            let is_known = router.six.as_ref().is_some_and(|known| known.contains(&subnet));
+            let is_known = router.v6.as_ref().is_some_and(|known| known.contains(&subnet));
             match if is_known { None } else { self.ipv6_conflict(subnet)? } {
-                None => _ = six.insert(subnet),
+                None => _ = v6.insert(subnet),
                 Some(taken) => unrouted.extend(network.subnets.first().map(|own| (*own, taken))),
             }
         }
-        if !six.is_empty() || router.six.is_some() {
-            self.route_ipv6(router, &six).await?;
+        if !v6.is_empty() || router.v6.is_some() {
+            self.route_ipv6(router, &v6).await?;
         }
         Ok(unrouted)
     }
@@ -76,7 +76,7 @@ impl Network {
     /// Routes exactly these IPv6 subnets to the router.
     pub(super) async fn route_ipv6(&self, router: &mut Router, wanted: &BTreeSet<Subnet6>) -> Result<(), NetworkError> {
         let bridge = self.bridge().await?;
-        let known = match router.six.take() {
+        let known = match router.v6.take() {
             Some(known) => known,
             None => {
                 let uplinked = ipv6::Uplinked { bridge, host: router.uplink.host, router: router.address };
@@ -100,7 +100,7 @@ impl Network {
             let ended = inside.delete_route(nowhere(subnet)).await;
             ended.map_err(NetworkError::netlink(format!("remove the route to {subnet}")))?;
         }
-        router.six = Some(wanted.clone());
+        router.v6 = Some(wanted.clone());
         Ok(())
     }
 

@@ -54,7 +54,7 @@ pub(super) struct Tunnel {
     keys: BTreeMap<Ipv4Addr, TunnelKey>,
     index: u32,
     /// Whether the tunnel also carries IPv6.
-    six: bool,
+    v6: bool,
     hosts: BTreeSet<Ipv4Addr>,
     /// Hosts whose kernel entries are incomplete. They are recreated or removed.
     broken: BTreeSet<Ipv4Addr>,
@@ -64,7 +64,7 @@ pub(super) struct Tunnel {
 }
 
 impl Network {
-    /// Sets up the tunnel and the routes to other hosts' containers as `beyond` specifies.
+    /// Sets up the tunnel and the routes to other hosts' containers as `remote_hosts` specifies.
     pub(super) async fn reach(
         &self,
         router: &mut Router,
@@ -138,10 +138,10 @@ impl Network {
         let removals = netns::within(&router.netns.file, || inside.removals()).and_then(|opened| opened);
         let removals = removals.map_err(NetworkError::Socket)?;
         if let Some(link) = known.filter(|link| was_encrypted == encrypted && is_of(link, own, port)) {
-            let six = ipv6_addresses::has_ipv6() && link.mtu.is_some_and(|mtu| mtu >= ipv6::MIN_MTU);
-            let TunnelEntries { hosts, broken, ways } = inside.behind(link.index, six).await.map_err(failed())?;
+            let v6 = ipv6_addresses::has_ipv6() && link.mtu.is_some_and(|mtu| mtu >= ipv6::MIN_MTU);
+            let TunnelEntries { hosts, broken, ways } = inside.behind(link.index, v6).await.map_err(failed())?;
             inside.spare_unmarked().await.map_err(failed())?;
-            if six {
+            if v6 {
                 let _is_new =
                     inside.add_address(link.index, ipv6_addresses::next_hop(own), 64).await.map_err(failed())?;
             }
@@ -152,7 +152,7 @@ impl Network {
                 own_key,
                 keys,
                 index: link.index,
-                six,
+                v6,
                 hosts,
                 broken,
                 ways,
@@ -176,14 +176,14 @@ impl Network {
         let (path, value) = LOOSE;
         let loosened = netns::within(&router.netns.file, || fs::write(path, value)).and_then(|written| written);
         loosened.map_err(NetworkError::file("set", path))?;
-        let six = ipv6_addresses::has_ipv6() && mtu >= ipv6::MIN_MTU;
-        if six {
+        let v6 = ipv6_addresses::has_ipv6() && mtu >= ipv6::MIN_MTU;
+        if v6 {
             ipv6::enable_tunnel(&router.netns.file, DEVICE).map_err(NetworkError::file("turn on IPv6 for", DEVICE))?;
         }
         let steps = async {
             let index = inside.link(DEVICE).await?.ok_or(rtnetlink::Error::RequestFailed)?.index;
             let _is_new = inside.add_address(index, ADDRESS, 32).await?;
-            if six {
+            if v6 {
                 let _is_new = inside.add_address(index, ipv6_addresses::next_hop(own), 64).await?;
             }
             inside.forget_marks(None).await?;
@@ -200,7 +200,7 @@ impl Network {
             _ => failed()(source),
         })?;
         let TunnelEntries { hosts, broken, ways } = TunnelEntries::default();
-        Ok(Tunnel { own, port, wireguard, own_key, keys, index, six, hosts, broken, ways, removals })
+        Ok(Tunnel { own, port, wireguard, own_key, keys, index, v6, hosts, broken, ways, removals })
     }
 }
 
@@ -236,7 +236,7 @@ impl Tunnel {
             return true;
         }
         let is_as_left = |behind: TunnelEntries| (&behind.hosts, &behind.ways) == (&self.hosts, &self.ways);
-        inside.behind(self.index, self.six).await.is_ok_and(is_as_left)
+        inside.behind(self.index, self.v6).await.is_ok_and(is_as_left)
             && (self.wireguard.is_none() || wireguard::is_connected(inside, self.own).await.unwrap_or(false))
     }
 
@@ -287,11 +287,11 @@ impl Tunnel {
     ) -> Result<(), rtnetlink::Error> {
         for host in remote_hosts.hosts.keys() {
             if !self.hosts.contains(host) {
-                inside.add_host(self.index, *host, self.end(*host), self.six).await?;
+                inside.add_host(self.index, *host, self.end(*host), self.v6).await?;
                 self.hosts.insert(*host);
             }
         }
-        for (container, next) in ways.iter().filter(|(container, _)| self.six || container.is_ipv4()) {
+        for (container, next) in ways.iter().filter(|(container, _)| self.v6 || container.is_ipv4()) {
             if self.ways.get(container) != Some(next) {
                 inside.set_route(self.way(*container)?.gateway(*next).map_err(unfit)?.onlink()).await?;
                 self.ways.insert(*container, *next);

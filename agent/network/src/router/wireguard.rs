@@ -139,15 +139,15 @@ impl Wireguard {
         let mut message = NetlinkMessage::from(GenlMessage::from_payload(WireguardMessage { cmd, attributes }));
         message.header.flags = NLM_F_REQUEST | flags;
         let mut answers = self.0.clone().request(message).await.map_err(io::Error::other)?;
-        let mut said = Vec::new();
+        let mut output = Vec::new();
         while let Some(answer) = answers.next().await {
             match answer.map_err(io::Error::other)?.payload {
                 NetlinkPayload::Error(error) if error.code.is_some() => return Err(error.to_io()),
-                NetlinkPayload::InnerMessage(answer) => said.extend(answer.payload.attributes),
+                NetlinkPayload::InnerMessage(answer) => output.extend(answer.payload.attributes),
                 _ => {}
             }
         }
-        Ok(said)
+        Ok(output)
     }
 }
 

@@ -69,20 +69,20 @@ fn equivalent_publications_render_the_same() {
 
 #[test]
 fn containers_without_ipv6_are_behind_the_relay() {
-    let six = |host_ip: Option<&str>, port, protocol, has_ipv6: bool| Publication {
+    let v6 = |host_ip: Option<&str>, port, protocol, has_ipv6: bool| Publication {
         host_ip: host_ip.map(|address| address.parse().unwrap()),
         backends6: if has_ipv6 { vec![("fd12::2".parse().unwrap(), 80)] } else { Vec::new() },
         ..publication(None, port, protocol, &[2])
     };
     let ports = [
-        six(None, 80, Protocol::Tcp, true),
-        six(None, 81, Protocol::Tcp, false),
-        six(None, 53, Protocol::Udp, false),
-        six(Some("192.0.2.1"), 82, Protocol::Tcp, false),
-        six(Some("::1"), 83, Protocol::Tcp, false),
-        six(Some("2001:db8::1"), 81, Protocol::Tcp, false),
+        v6(None, 80, Protocol::Tcp, true),
+        v6(None, 81, Protocol::Tcp, false),
+        v6(None, 53, Protocol::Udp, false),
+        v6(Some("192.0.2.1"), 82, Protocol::Tcp, false),
+        v6(Some("::1"), 83, Protocol::Tcp, false),
+        v6(Some("2001:db8::1"), 81, Protocol::Tcp, false),
     ];
-    let text = scope().six(&ports, Some(4000));
+    let text = scope().v6(&ports, Some(4000));
     let rules: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("add rule ip6 roster ")).collect();
     let expected = [
         "loopback ip6 daddr ::1 tcp dport 83 redirect to :4000",
@@ -97,9 +97,9 @@ fn containers_without_ipv6_are_behind_the_relay() {
     assert_eq!(rules, expected);
     // After the relay has switched to IPv4, the original destination address is still known.
     let stand_in = stand_in("::1".parse().unwrap());
-    let four = scope().full(&ports, None);
-    assert!(four.contains(&format!("published ip daddr {stand_in} tcp dport 83 dnat to 10.42.0.2:80\n")), "{four}");
-    assert!(!scope().six(&ports, None).contains("redirect"));
+    let v4 = scope().full(&ports, None);
+    assert!(v4.contains(&format!("published ip daddr {stand_in} tcp dport 83 dnat to 10.42.0.2:80\n")), "{v4}");
+    assert!(!scope().v6(&ports, None).contains("redirect"));
 }
 
 #[test]

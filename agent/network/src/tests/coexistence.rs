@@ -47,7 +47,7 @@ fn a_firewall_that_drops_is_named_and_its_remedy_works() {
         };
         run("ip route add default via 198.51.100.2");
         assert!(reaches_within(20_000));
-        let mut warnings = network.obstacles();
+        let mut warnings = network.warnings();
         network.search(None).await.unwrap();
         assert!(!warnings.borrow_and_update().iter().any(|text| text.contains("firewall")));
 
@@ -56,9 +56,9 @@ fn a_firewall_that_drops_is_named_and_its_remedy_works() {
         assert!(!reaches_within(300));
         network.search(None).await.unwrap();
         assert!(warnings.has_changed().unwrap());
-        let told =
+        let reported =
             warnings.borrow_and_update().iter().find(|text| text.contains("ip filter FORWARD")).cloned().unwrap();
-        let (_, remedy) = told.split_once("allow it: ").unwrap();
+        let (_, remedy) = reported.split_once("allow it: ").unwrap();
         let status = std::process::Command::new("sh").args(["-c", remedy]).status().unwrap();
         assert!(status.success(), "{remedy}");
         assert!(reaches_within(20_000), "{remedy}");
@@ -88,12 +88,12 @@ fn a_firewall_of_iptables_legacy_is_named_and_its_remedy_works() {
         run("ip route add default via 198.51.100.2");
         assert!(!reaches_within(300));
         network.search(None).await.unwrap();
-        let told = network.obstacles().borrow().concat();
-        let (what, remedy) = told.split_once("allow it: ").unwrap();
+        let reported = network.warnings().borrow().concat();
+        let (what, remedy) = reported.split_once("allow it: ").unwrap();
         assert!(what.contains("(iptables-legacy chain filter FORWARD)"), "{what}");
         assert!(sh(remedy) && reaches_within(20_000), "{remedy}");
         network.search(None).await.unwrap();
-        assert!(network.obstacles().borrow().is_empty());
+        assert!(network.warnings().borrow().is_empty());
         drop(listener);
     });
 }
@@ -113,15 +113,15 @@ fn a_firewall_that_drops_questions_to_the_hosts_name_server_is_named_and_its_rem
         };
         let warning = async || {
             network.search(None).await.unwrap();
-            network.obstacles().borrow().iter().find(|text| text.contains("own DNS server")).cloned()
+            network.warnings().borrow().iter().find(|text| text.contains("own DNS server")).cloned()
         };
         assert!(hears_within(20));
         assert_eq!(warning().await, None);
         nft("add table ip filter\nadd chain ip filter INPUT { type filter hook input priority 0; policy drop; }").await;
         assert!(!hears_within(1));
-        let told = warning().await.unwrap();
-        assert!(told.contains("ip filter INPUT"), "{told}");
-        let (_, remedy) = told.split_once("allow it: ").unwrap();
+        let reported = warning().await.unwrap();
+        assert!(reported.contains("ip filter INPUT"), "{reported}");
+        let (_, remedy) = reported.split_once("allow it: ").unwrap();
         let status = std::process::Command::new("sh").args(["-c", remedy]).status().unwrap();
         assert!(status.success() && hears_within(20), "{remedy}");
         assert_eq!(warning().await, None);
@@ -141,10 +141,10 @@ fn a_wider_route_is_no_reason_to_refuse_containers() {
         serve(&a.netns, 80, "a");
         assert_eq!(ask(a.address, 80).unwrap().0, "a");
         network.search(None).await.unwrap();
-        let told = network.obstacles().borrow().concat();
+        let reported = network.warnings().borrow().concat();
         assert!(
-            told.contains("the route 10.0.0.0/8 on uplink0 includes the containers' subnet 10.42.0.0/24"),
-            "{told}"
+            reported.contains("the route 10.0.0.0/8 on uplink0 includes the containers' subnet 10.42.0.0/24"),
+            "{reported}"
         );
     });
 }

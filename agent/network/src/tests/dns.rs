@@ -38,7 +38,7 @@ fn question(of: &str, kind: RecordType) -> Vec<u8> {
     message.to_vec().unwrap()
 }
 
-fn told(answer: &[u8]) -> String {
+fn reported(answer: &[u8]) -> String {
     let message = Message::from_vec(answer).unwrap();
     assert_eq!(message.metadata.id, 7);
     let mut values: Vec<String> = message.answers.iter().map(|record| record.data.to_string()).collect();
@@ -54,7 +54,7 @@ fn asks_for(from: &Path, of: &str, kind: RecordType) -> String {
 }
 
 fn asks_at(server: &'static str, from: &Path, of: &str, kind: RecordType) -> String {
-    told(&exchange(server, from, question(of, kind)))
+    reported(&exchange(server, from, question(of, kind)))
 }
 
 fn exchange(server: &'static str, from: &Path, question: Vec<u8>) -> Vec<u8> {
@@ -78,7 +78,7 @@ fn asks_by_tcp(server: &'static str, from: &Path, of: &str) -> String {
         stream.read_exact(&mut length).unwrap();
         let mut answer = vec![0; usize::from(u16::from_be_bytes(length))];
         stream.read_exact(&mut answer).unwrap();
-        told(&answer)
+        reported(&answer)
     })
 }
 
@@ -120,7 +120,7 @@ fn network_names_resolve_locally_and_others_are_forwarded() {
         stage.join(&network, "s/each.2", &[("s_front", 14)]).await;
         let db = stage.join(&network, "s/db.1", &[("s_inside", 15)]).await;
         let stranger = stage.join(&network, "other/web.1", &[("s_front", 16)]).await;
-        network.arrange(&stage.0).await.unwrap();
+        network.apply_directory(&stage.0).await.unwrap();
         // A container's own DNS server causes no port conflict.
         let own = within(&client, || UdpSocket::bind("0.0.0.0:53").unwrap());
 
@@ -171,12 +171,12 @@ fn network_names_resolve_locally_and_others_are_forwarded() {
             let (service, name) = ("s/each".parse().unwrap(), format!("each.{last}").into());
             stage.0.replicas.push(Arc::new(Replica { service, name, addresses, ready: false, node_is_down }));
         }
-        network.arrange(&stage.0).await.unwrap();
+        network.apply_directory(&stage.0).await.unwrap();
         assert_eq!(asks_for(&client, "each.", RecordType::A), "10.201.1.13 10.201.1.14");
         assert_eq!(asks_for(&client, "tasks.each.", RecordType::A), "10.201.1.13 10.201.1.14 10.201.1.21");
 
         stage.0.replicas.retain(|replica| &*replica.name != "each.1");
-        network.arrange(&stage.0).await.unwrap();
+        network.apply_directory(&stage.0).await.unwrap();
         assert_eq!(asks_for(&client, "each.", RecordType::A), "10.201.1.14");
         drop(own);
     });
@@ -188,7 +188,7 @@ fn names_outlive_the_agent_and_their_server_is_replaced() {
         let network = Network::open(config(&dir)).await.unwrap();
         let mut stage = Stage::of(vec![("front", view(1, &[("s/web", Some(200))]))]);
         let web = stage.join(&network, "s/web.1", &[("front", 11)]).await;
-        network.arrange(&stage.0).await.unwrap();
+        network.apply_directory(&stage.0).await.unwrap();
         let router = dir.join("run/router");
         let server = || crate::dns::process::holder(&router).unwrap();
         let first = server().unwrap();
@@ -221,14 +221,14 @@ fn host_network_containers_resolve_the_names_of_their_stack() {
         let mut closed = view(2, &[("b/web", Some(200))]);
         closed.settings.internal = true;
         let stage = Stage::of(vec![("a_default", view(1, &[("a/web", Some(200))])), ("b_default", closed)]);
-        network.arrange(&stage.0).await.unwrap();
+        network.apply_directory(&stage.0).await.unwrap();
         for (stack, (on, view)) in ["a", "b"].into_iter().zip(&stage.0.networks) {
-            let leg = NetworkEndpoint {
+            let endpoint = NetworkEndpoint {
                 network: on.clone(),
                 address: view.settings.gateway,
                 settings: view.settings.clone(),
             };
-            network.welcome(&task(stack), stack, &leg).await.unwrap();
+            network.join_dns(&task(stack), stack, &endpoint).await.unwrap();
         }
         let host = Path::new("/proc/thread-self/ns/net");
         for (gateway, web) in [("10.201.1.1:53", "10.201.1.200"), ("10.201.2.1:53", "10.201.2.200")] {
@@ -238,7 +238,7 @@ fn host_network_containers_resolve_the_names_of_their_stack() {
         }
         assert_eq!(*asked.lock().unwrap(), ["example.org."; 2]);
 
-        network.arrange(&Directory::default()).await.unwrap();
+        network.apply_directory(&Directory::default()).await.unwrap();
         for stack in ["a", "b"] {
             network.detach(&task(stack)).await.unwrap();
         }
@@ -253,7 +253,7 @@ fn a_response_that_is_too_long_for_udp_keeps_the_addresses_that_fit() {
         let mut stage = Stage::of(vec![("front", view(1, &[("s/web", None)]))]);
         let client = stage.join(&network, "s/client.1", &[("front", 11)]).await;
         stage.0.replicas.extend((100..200).map(|last| Arc::new(replica("s/web", [10, 201, 1, last]))));
-        network.arrange(&stage.0).await.unwrap();
+        network.apply_directory(&stage.0).await.unwrap();
         let response = exchange("127.0.0.11:53", &client, question("web.", RecordType::A));
         let message = Message::from_vec(&response).unwrap();
         assert!(response.len() <= 512 && message.metadata.truncation, "{} bytes: {message:?}", response.len());

@@ -86,7 +86,7 @@ async fn shop(network: &Network, dir: &Path) -> (Stage, [PathBuf; 3]) {
     let mut stage = Stage::of(vec![("front", view(1, &[("s/web", Some(200))]))]);
     let web = stage.join(network, "s/web.1", &[("front", 11)]).await;
     let client = stage.join(network, "s/client.1", &[("front", 20)]).await;
-    network.arrange(&stage.0).await.unwrap();
+    network.apply_directory(&stage.0).await.unwrap();
     (stage, [dir.join("run/router/netns"), client, web])
 }
 
@@ -127,7 +127,7 @@ fn busy_connections_take_the_fast_path_however_they_are_translated() {
         drop(network);
         line.assert_fast(&router);
         let next = Network::open(config(&dir)).await.unwrap();
-        next.arrange(&stage.0).await.unwrap();
+        next.apply_directory(&stage.0).await.unwrap();
         line.assert_fast(&router);
         let late = stage.join(&next, "s/client.2", &[("front", 21)]).await;
         Line::open(&late, &web, (SERVICE, 90)).assert_fast(&router);
@@ -230,12 +230,12 @@ fn the_fast_path_can_be_turned_off_and_on_under_open_connections() {
         drop(network);
 
         let network = open(true).await;
-        network.arrange(&stage.0).await.unwrap();
+        network.apply_directory(&stage.0).await.unwrap();
         line.assert_fast(&router);
         drop(network);
 
         let network = open(false).await;
-        network.arrange(&stage.0).await.unwrap();
+        network.apply_directory(&stage.0).await.unwrap();
         assert_routed();
     });
 }

@@ -29,7 +29,7 @@ pub(super) fn stage(own: Ipv4Addr, other: Ipv4Addr, ways: &[[u8; 4]]) -> Stage {
     let ways = ways.iter().map(|container| ((*container).into(), other)).collect();
     let host = Host { node: "other".parse().unwrap(), silent: false, key: None };
     let hosts = [(other, host)].into();
-    stage.0.beyond = RemoteHosts { own: Some(own), port: TUNNEL_PORT, hosts, ways, ..RemoteHosts::default() };
+    stage.0.remote_hosts = RemoteHosts { own: Some(own), port: TUNNEL_PORT, hosts, ways, ..RemoteHosts::default() };
     stage
 }
 
@@ -75,7 +75,7 @@ fn containers_of_two_hosts_reach_each_other() {
             let mut stage = stage(NEIGHBOUR, WIRE, &[CLIENT]);
             let web = stage.join(&network, "s/web.1", &[("front", WEB[3])]).await;
             stage.0.replicas.push(Arc::new(replica("s/client", CLIENT)));
-            network.arrange(&stage.0).await.unwrap();
+            network.apply_directory(&stage.0).await.unwrap();
             serve(&web, 80, "web");
             serve_ipv6(&web, 81, "web");
             web
@@ -94,13 +94,13 @@ fn containers_of_two_hosts_reach_each_other() {
                 UdpSocket::bind("0.0.0.0:0").unwrap().send_to(word, (Ipv4Addr::from(CLIENT), 82)).unwrap()
             })
         };
-        let strangers = RemoteHosts { hosts: BTreeMap::new(), ways: BTreeMap::new(), ..stage.0.beyond.clone() };
-        let remote_hosts = std::mem::replace(&mut stage.0.beyond, strangers);
-        network.arrange(&stage.0).await.unwrap();
+        let strangers = RemoteHosts { hosts: BTreeMap::new(), ways: BTreeMap::new(), ..stage.0.remote_hosts.clone() };
+        let remote_hosts = std::mem::replace(&mut stage.0.remote_hosts, strangers);
+        network.apply_directory(&stage.0).await.unwrap();
         sends(b"stranger");
         assert_eq!(waiting.recv(&mut [0; 8]).unwrap_err().kind(), io::ErrorKind::WouldBlock);
-        stage.0.beyond = remote_hosts;
-        network.arrange(&stage.0).await.unwrap();
+        stage.0.remote_hosts = remote_hosts;
+        network.apply_directory(&stage.0).await.unwrap();
         sends(b"known");
         waiting.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
         let mut word = [0; 8];
@@ -114,14 +114,14 @@ fn containers_of_two_hosts_reach_each_other() {
         assert_eq!(asks(&client, [10, 201, 1, 200], 80), seen(CLIENT), "the service's");
         assert_eq!(ask(WEB, 80).map_err(|error| error.kind()), seen(WIRE.octets()), "from the host itself");
 
-        let six = |address: [u8; 4]| SUBNET6.parse::<Subnet6>().unwrap().of(address.into());
+        let v6 = |address: [u8; 4]| SUBNET6.parse::<Subnet6>().unwrap().of(address.into());
         let asks_six = |from: &Path, address: std::net::Ipv6Addr, port| {
             within(from, move || ask(address, port).map_err(|error| error.kind()))
         };
-        let seen_six = Ok(("web".to_owned(), six(CLIENT).to_string()));
-        assert_eq!(asks_six(&client, six(WEB), 81), seen_six, "by IPv6");
-        assert_eq!(asks_six(&client, six([10, 201, 1, 200]), 81), seen_six, "the service's");
-        assert_eq!(ask(six(WEB), 81).unwrap().0, "web", "from the host itself");
+        let seen_six = Ok(("web".to_owned(), v6(CLIENT).to_string()));
+        assert_eq!(asks_six(&client, v6(WEB), 81), seen_six, "by IPv6");
+        assert_eq!(asks_six(&client, v6([10, 201, 1, 200]), 81), seen_six, "the service's");
+        assert_eq!(ask(v6(WEB), 81).unwrap().0, "web", "from the host itself");
 
         // A published port works on a host without a replica, and the replica sees the client's address.
         network.publish(&[tcp(8080, &[(WEB.into(), 80)])]).await.unwrap();
@@ -142,7 +142,7 @@ fn containers_of_two_hosts_reach_each_other() {
             run("ip -6 address add 2001:db8::2/64 dev eth0 nodad")
         });
         let own: std::net::Ipv6Addr = "2001:db8::1".parse().unwrap();
-        let port = Publication { backends6: vec![(six(WEB), 81)], ..tcp(8081, &[(WEB.into(), 81)]) };
+        let port = Publication { backends6: vec![(v6(WEB), 81)], ..tcp(8081, &[(WEB.into(), 81)]) };
         network.publish(&[tcp(8080, &[(WEB.into(), 80)]), port]).await.unwrap();
         assert_eq!(asks_six(&there, own, 8081), Ok(("web".to_owned(), "2001:db8::2".to_owned())));
 
@@ -172,14 +172,14 @@ add rule ip closed input udp dport 7640 drop";
             })
         };
         load(closed);
-        let told = probes().await.unwrap();
-        assert!(told.contains("other (198.51.100.2): no response on UDP port 7640"), "{told}");
+        let reported = probes().await.unwrap();
+        assert!(reported.contains("other (198.51.100.2): no response on UDP port 7640"), "{reported}");
         load("delete table ip closed");
         assert_eq!(probes().await, None);
 
         let before = ways(&router);
         let second = Network::open(config(&dir)).await.unwrap();
-        second.arrange(&stage.0).await.unwrap();
+        second.apply_directory(&stage.0).await.unwrap();
         assert_eq!(ways(&router), before, "an agent that takes over changes nothing");
         second.publish(&[tcp(8080, &[(WEB.into(), 80)])]).await.unwrap();
 
@@ -215,14 +215,14 @@ add rule ip closed input udp dport 7640 drop";
         assert!(run("nft list tables").contains("table ip other"));
 
         stage.0.replicas.retain(|replica| &*replica.name != "web.1");
-        stage.0.beyond.ways.clear();
-        second.arrange(&stage.0).await.unwrap();
+        stage.0.remote_hosts.ways.clear();
+        second.apply_directory(&stage.0).await.unwrap();
         assert_eq!(asks(&client, WEB, 80).unwrap_err(), io::ErrorKind::HostUnreachable);
 
         // All entries of a host that leaves are removed, even if some were already missing.
         within(&router, || run("ip rule delete priority 2"));
-        stage.0.beyond.hosts.clear();
-        Network::open(config(&dir)).await.unwrap().arrange(&stage.0).await.unwrap();
+        stage.0.remote_hosts.hosts.clear();
+        Network::open(config(&dir)).await.unwrap().apply_directory(&stage.0).await.unwrap();
         assert!(!ways(&router).contains(&NEIGHBOUR.to_string()), "{}", ways(&router));
         drop(web);
         as_agent(&there, &dir_of_agent, |network| async move { network.remove().await.unwrap() });
@@ -235,7 +235,7 @@ fn a_host_that_cannot_open_its_tunnel_has_a_warning_until_it_can() {
         neighbour(&dir).await;
         let other_program = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, TUNNEL_PORT)).unwrap();
         let network = Network::open(config(&dir)).await.unwrap();
-        network.arrange(&stage(WIRE, NEIGHBOUR, &[]).0).await.unwrap();
+        network.apply_directory(&stage(WIRE, NEIGHBOUR, &[]).0).await.unwrap();
         let warning = network.probe().await.unwrap().unwrap();
         assert!(warning.contains("cannot reach each other") && warning.contains("7640"), "{warning}");
         drop(other_program);
@@ -250,9 +250,9 @@ fn a_node_that_had_this_hosts_address_does_not_break_the_tunnel() {
         neighbour(&dir).await;
         let network = Network::open(config(&dir)).await.unwrap();
         let mut stage = stage(WIRE, NEIGHBOUR, &[WEB]);
-        stage.0.beyond.hosts.insert(WIRE, Host { node: "gone".parse().unwrap(), silent: true, key: None });
-        stage.0.beyond.ways.insert(CLIENT.into(), WIRE);
-        network.arrange(&stage.0).await.unwrap();
+        stage.0.remote_hosts.hosts.insert(WIRE, Host { node: "gone".parse().unwrap(), silent: true, key: None });
+        stage.0.remote_hosts.ways.insert(CLIENT.into(), WIRE);
+        network.apply_directory(&stage.0).await.unwrap();
         assert!(!*network.is_cut_off().borrow());
         let routes = ways(&dir.join("run/router/netns"));
         assert!(routes.contains("10.201.1.11 via 198.51.100.2") && !routes.contains("10.201.1.20"), "{routes}");
@@ -269,11 +269,11 @@ fn a_connection_from_a_host_that_is_only_just_known_succeeds() {
         as_agent(&there, &there_dir, |network| async move {
             let mut stage = stage(NEIGHBOUR, WIRE, &[]);
             let web = stage.join(&network, "s/web.1", &[("front", WEB[3])]).await;
-            network.arrange(&stage.0).await.unwrap();
+            network.apply_directory(&stage.0).await.unwrap();
             serve(&web, 80, "web");
         });
         let network = Network::open(config(&dir)).await.unwrap();
-        network.arrange(&stage(WIRE, NEIGHBOUR, &[WEB]).0).await.unwrap();
+        network.apply_directory(&stage(WIRE, NEIGHBOUR, &[WEB]).0).await.unwrap();
         network.publish(&[tcp(8080, &[(WEB.into(), 80)])]).await.unwrap();
         let router = there_dir.join("run/router/netns");
         let nft = |words: String| within(&router, move || run(&format!("nft {words}")));
@@ -320,13 +320,13 @@ fn a_smaller_path_mtu_between_hosts_loses_nothing() {
         let web = as_agent(&far, &there, |network| async move {
             let mut stage = stage(FAR, WIRE, &[CLIENT]);
             let web = stage.join(&network, "s/web.1", &[("front", WEB[3])]).await;
-            network.arrange(&stage.0).await.unwrap();
+            network.apply_directory(&stage.0).await.unwrap();
             web
         });
         let network = Network::open(config(&dir)).await.unwrap();
         let mut stage = stage(WIRE, FAR, &[WEB]);
         let client = stage.join(&network, "s/client.1", &[("front", CLIENT[3])]).await;
-        network.arrange(&stage.0).await.unwrap();
+        network.apply_directory(&stage.0).await.unwrap();
         network.reconcile_fast_path().await.unwrap();
 
         // Transfer in both directions at once.
@@ -347,8 +347,8 @@ fn a_smaller_path_mtu_between_hosts_loses_nothing() {
         assert_eq!([here, there.join().unwrap()], [LENGTH as u64; 2]);
 
         // The router's cached path MTU entry is not mistaken for a route after the container has gone.
-        stage.0.beyond.ways.clear();
-        network.arrange(&stage.0).await.unwrap();
+        stage.0.remote_hosts.ways.clear();
+        network.apply_directory(&stage.0).await.unwrap();
         within(&dir.join("run/router/netns"), || {
             ["add", "delete"].map(|verb| run(&format!("ip rule {verb} priority 9")))
         });
@@ -384,20 +384,20 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
         let there_dir = dir.join("there");
         fs::create_dir(&there_dir).unwrap();
         let with = |mut stage: Stage, key, encrypted| {
-            stage.0.beyond.encrypted = encrypted;
-            stage.0.beyond.hosts.values_mut().for_each(|host| host.key = Some(key));
+            stage.0.remote_hosts.encrypted = encrypted;
+            stage.0.remote_hosts.hosts.values_mut().for_each(|host| host.key = Some(key));
             stage
         };
         let (web, key) = as_agent(&there, &there_dir, move |network| async move {
             let mut stage = with(stage(NEIGHBOUR, WIRE, &[CLIENT]), own_key, true);
             let web = stage.join(&network, "s/web.1", &[("front", WEB[3])]).await;
-            network.arrange(&stage.0).await.unwrap();
+            network.apply_directory(&stage.0).await.unwrap();
             serve(&web, 80, WORD);
             (web, network.keyring.key().unwrap().public)
         });
         let mut stage = with(stage(WIRE, NEIGHBOUR, &[WEB]), key, true);
         let client = stage.join(&network, "s/client.1", &[("front", CLIENT[3])]).await;
-        network.arrange(&stage.0).await.unwrap();
+        network.apply_directory(&stage.0).await.unwrap();
         let wire = watch_the_wire();
         let was_seen = || String::from_utf8_lossy(&wire.lock().unwrap()).contains(WORD);
         let answers = || {
@@ -410,7 +410,7 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
         assert!(!was_seen(), "it passes the wire as it is");
         // Another agent adopts the existing state.
         let second = Network::open(config(&dir)).await.unwrap();
-        second.arrange(&stage.0).await.unwrap();
+        second.apply_directory(&stage.0).await.unwrap();
         answers();
         assert!(!was_seen(), "it passes the wire as it is");
 
@@ -431,27 +431,27 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
         let line = Line::open(&client, &web, (WEB.into(), 90));
         let file = fs::File::open(dir.join("run").join(KEY_FILE)).unwrap();
         file.set_modified(std::time::UNIX_EPOCH).unwrap();
-        stage.0.beyond.own_key = Some(own_key);
-        second.arrange(&stage.0).await.unwrap();
-        second.keyring.announce_next_key(second.routing.lock().await.beyond()).unwrap();
+        stage.0.remote_hosts.own_key = Some(own_key);
+        second.apply_directory(&stage.0).await.unwrap();
+        second.keyring.announce_next_key(second.routing.lock().await.remote_hosts()).unwrap();
         assert_eq!(
             *second.keyring().public_key().borrow(),
             Some(own_key),
             "who is Down is not known without a controller"
         );
         second.keyring().session().send_replace(Some(tokio::time::Instant::now() - wireguard_keys::SETTLED));
-        second.keyring.announce_next_key(second.routing.lock().await.beyond()).unwrap();
+        second.keyring.announce_next_key(second.routing.lock().await.remote_hosts()).unwrap();
         let next_key = second.keyring().public_key().borrow().unwrap();
         assert_ne!(next_key, own_key);
-        second.arrange(&stage.0).await.unwrap();
+        second.apply_directory(&stage.0).await.unwrap();
         answers();
         as_agent(&there, &there_dir, move |network| async move {
             for key in [own_key, next_key] {
-                network.arrange(&with(self::stage(NEIGHBOUR, WIRE, &[CLIENT]), key, true).0).await.unwrap();
+                network.apply_directory(&with(self::stage(NEIGHBOUR, WIRE, &[CLIENT]), key, true).0).await.unwrap();
             }
         });
-        stage.0.beyond.own_key = Some(next_key);
-        second.arrange(&stage.0).await.unwrap();
+        stage.0.remote_hosts.own_key = Some(next_key);
+        second.apply_directory(&stage.0).await.unwrap();
         assert_eq!(second.keyring.key().unwrap().public, next_key);
         // This must work before WireGuard's own retry, from the side whose handshake failed.
         serve(&client, 83, "client");
@@ -464,16 +464,16 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
         let peers = || within(&router, || run("wg show rstw peers")).lines().count();
         let third = Network::open(config(&dir)).await.unwrap();
         let mut later = with(self::stage(WIRE, NEIGHBOUR, &[WEB]), own_key, true);
-        later.0.beyond.own_key = Some(next_key);
-        third.arrange(&later.0).await.unwrap();
+        later.0.remote_hosts.own_key = Some(next_key);
+        third.apply_directory(&later.0).await.unwrap();
         assert_eq!(peers(), 1);
 
         // Without encryption, the capture does see the payload.
         as_agent(&there, &there_dir, move |network| async move {
-            network.arrange(&with(self::stage(NEIGHBOUR, WIRE, &[CLIENT]), own_key, false).0).await.unwrap();
+            network.apply_directory(&with(self::stage(NEIGHBOUR, WIRE, &[CLIENT]), own_key, false).0).await.unwrap();
         });
-        stage.0.beyond.encrypted = false;
-        second.arrange(&stage.0).await.unwrap();
+        stage.0.remote_hosts.encrypted = false;
+        second.apply_directory(&stage.0).await.unwrap();
         answers();
         until("the watcher to have read it", was_seen).await;
         drop(web);

@@ -15,7 +15,7 @@ const OWN: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1);
 const OTHER: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 2);
 
 /// The IPv6 address that corresponds to 10.201.1.LAST.
-fn six(last: u8) -> Ipv6Addr {
+fn v6(last: u8) -> Ipv6Addr {
     SUBNET.parse::<Subnet6>().unwrap().of([10, 201, 1, last].into())
 }
 
@@ -50,31 +50,31 @@ fn a_network_with_ipv6_has_it_everywhere() {
         let other = stage.join(&network, "s/other.1", &[("back", 30)]).await;
         serve_ipv6(&web, 80, "web");
         serve_ipv6(&neighbour, 90, "outside");
-        network.arrange(&stage.0).await.unwrap();
+        network.apply_directory(&stage.0).await.unwrap();
 
-        assert_eq!(asks(&client, six(11), 80), seen("web", six(20)));
-        assert_eq!(asks(&client, six(200), 80), seen("web", six(20)), "the service's address");
-        assert_eq!(asks(&web, six(200), 80).unwrap().0, "web", "itself");
-        assert_eq!(ask(six(11), 80).unwrap().0, "web", "from the host");
-        assert!(asks(&other, six(11), 80).is_err(), "it shares no network, and has no IPv6");
+        assert_eq!(asks(&client, v6(11), 80), seen("web", v6(20)));
+        assert_eq!(asks(&client, v6(200), 80), seen("web", v6(20)), "the service's address");
+        assert_eq!(asks(&web, v6(200), 80).unwrap().0, "web", "itself");
+        assert_eq!(ask(v6(11), 80).unwrap().0, "web", "from the host");
+        assert!(asks(&other, v6(11), 80).is_err(), "it shares no network, and has no IPv6");
         assert_eq!(asks(&client, OTHER, 90), seen("outside", OWN), "the world sees the host");
         // Packets with a spoofed source address are dropped.
         let posed = within(&client, || {
             run("ip -6 address add fd12:3456:789a::a01:909/128 dev eth0 nodad");
             let socket = UdpSocket::bind("[fd12:3456:789a::a01:909]:0").unwrap();
             socket.set_read_timeout(Some(std::time::Duration::from_millis(300))).unwrap();
-            socket.send_to(b"?", (six(11), 80)).unwrap();
+            socket.send_to(b"?", (v6(11), 80)).unwrap();
             socket.recv(&mut [0; 8]).map_err(|error| error.kind())
         });
         assert_eq!(posed, Err(io::ErrorKind::WouldBlock));
 
-        let port = Publication { backends6: vec![(six(11), 80)], ..tcp(8080, &[([10, 201, 1, 11].into(), 80)]) };
+        let port = Publication { backends6: vec![(v6(11), 80)], ..tcp(8080, &[([10, 201, 1, 11].into(), 80)]) };
         network.publish(std::slice::from_ref(&port)).await.unwrap();
         assert_eq!(asks(&neighbour, OWN, 8080), seen("web", OTHER), "a published port keeps the client's address");
         assert_eq!(ask(OWN, 8080).unwrap().0, "web", "from the host itself");
         assert_eq!(ask(LOCALHOST, 8080).unwrap().0, "web");
         within(&neighbour, || run("ip -6 route add fd12:3456:789a::/64 via 2001:db8::1"));
-        assert!(asks(&neighbour, six(11), 80).is_err(), "from outside published ports alone");
+        assert!(asks(&neighbour, v6(11), 80).is_err(), "from outside published ports alone");
 
         // The rules that Docker leaves now that it also manages IPv6.
         nft::load(
@@ -84,15 +84,15 @@ fn a_network_with_ipv6_has_it_everywhere() {
         .unwrap();
         assert!(asks(&neighbour, OWN, 8080).is_err());
         network.search(None).await.unwrap();
-        let told = network.obstacles().borrow().concat();
-        let (what, remedy) = told.split_once("allow it: ").unwrap();
+        let reported = network.warnings().borrow().concat();
+        let (what, remedy) = reported.split_once("allow it: ").unwrap();
         assert!(what.contains("IPv6 traffic") && what.contains("ip6 filter FORWARD"), "{what}");
         assert!(std::process::Command::new("sh").args(["-c", remedy]).status().unwrap().success(), "{remedy}");
         assert_eq!(asks(&neighbour, OWN, 8080), seen("web", OTHER), "{remedy}");
 
         // Recovery with a new agent, after the host's firewall was reloaded.
         let second = Network::open(config(&dir)).await.unwrap();
-        second.arrange(&stage.0).await.unwrap();
+        second.apply_directory(&stage.0).await.unwrap();
         second.publish(std::slice::from_ref(&port)).await.unwrap();
         run("nft flush ruleset");
         run("ip -6 route delete fd12:3456:789a::/64");
@@ -103,7 +103,7 @@ fn a_network_with_ipv6_has_it_everywhere() {
         assert_eq!(second.repair_router().await.unwrap(), [""; 0]);
 
         second.detach(&task("s-web-1")).await.unwrap();
-        let gone = [asks(&client, six(11), 80), within(&client, || ask([10, 201, 1, 11], 80).map_err(|it| it.kind()))];
+        let gone = [asks(&client, v6(11), 80), within(&client, || ask([10, 201, 1, 11], 80).map_err(|it| it.kind()))];
         let is_told =
             |gone: &Result<_, io::ErrorKind>| gone.as_ref().is_err_and(|kind| *kind != io::ErrorKind::TimedOut);
         assert!(gone.iter().all(is_told), "that its container has gone is told at once: {gone:?}");
@@ -128,7 +128,7 @@ fn a_published_port_answers_by_ipv6_for_containers_without_it() {
         add_ipv6_to_link(&neighbour);
         let mut stage = Stage::of(vec![("front", view(1, &[]))]);
         serve(&stage.join(&network, "s/web.1", &[("front", 11)]).await, 80, "web");
-        network.arrange(&stage.0).await.unwrap();
+        network.apply_directory(&stage.0).await.unwrap();
         let everywhere = |port| tcp(port, &[([10, 201, 1, 11].into(), 80)]);
         let on = |address: Ipv6Addr, port| Publication { host_ip: Some(address.into()), ..everywhere(port) };
         let ports = [everywhere(8080), on(Ipv6Addr::LOCALHOST, 8081), on(OWN, 8082)];
@@ -174,7 +174,7 @@ fn with_affinity_a_client_stays_with_its_replica() {
         for last in 20..28 {
             clients.push(stage.join(&network, &format!("s/client.{last}"), &[("front", last)]).await);
         }
-        network.arrange(&stage.0).await.unwrap();
+        network.apply_directory(&stage.0).await.unwrap();
         let backends: Vec<_> = (11..14).map(|last| ([10, 201, 1, last].into(), 80)).collect();
         network.publish(&[Publication { affinity: true, ..tcp(8080, &backends) }]).await.unwrap();
         let answers = |from: &Path, address: Ipv4Addr, port| {
@@ -204,7 +204,7 @@ fn udp_by_ipv6_reaches_containers_without_it_and_follows_them() {
         let mut stage = Stage::of(vec![("front", view(1, &[]))]);
         serve(&stage.join(&network, "s/web.1", &[("front", 11)]).await, 80, "one");
         serve(&stage.join(&network, "s/web.2", &[("front", 12)]).await, 80, "two");
-        network.arrange(&stage.0).await.unwrap();
+        network.apply_directory(&stage.0).await.unwrap();
         let to = |port, last| udp(port, &[([10, 201, 1, last].into(), 80)]);
         let on = |address: Ipv6Addr, port| Publication { host_ip: Some(address.into()), ..to(port, 12) };
         let far = within(&neighbour, || UdpSocket::bind("[::]:0").unwrap());

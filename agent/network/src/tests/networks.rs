@@ -55,12 +55,12 @@ impl Stage {
         on: &[(&str, u8)],
         names: &Names,
     ) -> PathBuf {
-        let leg = |(on, last): &(&str, u8)| {
+        let endpoint = |(on, last): &(&str, u8)| {
             let settings = self.0.networks[&name(on)].settings.clone();
             let [a, b, c, _] = settings.gateway.octets();
             NetworkEndpoint { network: name(on), address: Ipv4Addr::new(a, b, c, *last), settings }
         };
-        let endpoints: Vec<NetworkEndpoint> = on.iter().map(leg).collect();
+        let endpoints: Vec<NetworkEndpoint> = on.iter().map(endpoint).collect();
         let (service, _) = replica.rsplit_once('.').unwrap();
         let service: ServiceId = service.parse().unwrap();
         let attachment = network
@@ -70,7 +70,7 @@ impl Stage {
         self.0.replicas.push(Arc::new(Replica {
             name: replica.split_once('/').unwrap().1.into(),
             service,
-            addresses: endpoints.into_iter().map(|leg| (leg.network, leg.address)).collect(),
+            addresses: endpoints.into_iter().map(|endpoint| (endpoint.network, endpoint.address)).collect(),
             ready: true,
             node_is_down: false,
         }));
@@ -127,7 +127,7 @@ fn those_that_share_a_network_reach_each_other_whatever_the_hosts_firewall() {
         }
         let bridged = attach(&network, "bridged").await;
         serve(&bridged.netns, 80, "bridged");
-        network.arrange(&stage.0).await.unwrap();
+        network.apply_directory(&stage.0).await.unwrap();
         nft::load(CLOSED).await.unwrap();
 
         let number = |on: &str| ["front", "back", "inside"].iter().position(|name| *name == on).unwrap() as u8 + 1;
@@ -187,7 +187,7 @@ fn a_virtual_address_takes_every_port_and_follows_its_replicas() {
             serve(&netns, 5432, "other");
             places.push(netns);
         }
-        network.arrange(&stage.0).await.unwrap();
+        network.apply_directory(&stage.0).await.unwrap();
         let web = [10, 201, 1, 200];
         let answers = |from: &Path, count: usize| {
             let mut names: Vec<_> = (0..count).map(|_| asks(from, web, 80).unwrap().0).collect();
@@ -215,16 +215,16 @@ fn a_virtual_address_takes_every_port_and_follows_its_replicas() {
         let first = ask_udp(&client, web, 80).unwrap();
         let left = stage.0.replicas.iter().position(|replica| format!("s/{}", replica.name) == first).unwrap();
         stage.0.replicas.remove(left);
-        network.arrange(&stage.0).await.unwrap();
+        network.apply_directory(&stage.0).await.unwrap();
         assert_ne!(ask_udp(&client, web, 80).unwrap(), first);
         assert!(!answers(&places[3], 4).contains(&first));
 
         // While no replica is healthy, the starting ones must be able to find each other.
         stage.0.replicas.iter_mut().for_each(|replica| Arc::make_mut(replica).ready = false);
-        network.arrange(&stage.0).await.unwrap();
+        network.apply_directory(&stage.0).await.unwrap();
         assert!(asks(&places[3], web, 80).is_ok());
         stage.0.replicas.clear();
-        network.arrange(&stage.0).await.unwrap();
+        network.apply_directory(&stage.0).await.unwrap();
         assert_eq!(asks(&places[3], web, 80), Err(io::ErrorKind::ConnectionRefused));
     });
 }
@@ -238,7 +238,7 @@ fn another_agent_changes_nothing_and_what_is_taken_away_comes_back() {
         let b = stage.join(&first, "s/web.2", &[("front", 12)]).await;
         serve(&a, 80, "a");
         serve(&b, 80, "b");
-        first.arrange(&stage.0).await.unwrap();
+        first.apply_directory(&stage.0).await.unwrap();
         let router = dir.join("run/router/netns");
         let dump = || {
             let inside = within(&router, || run("nft list ruleset") + &run("ip route") + &run("ip -o link"));
@@ -253,7 +253,7 @@ fn another_agent_changes_nothing_and_what_is_taken_away_comes_back() {
         assert!(answers(), "before the new agent knows what is wanted");
         assert_eq!(second.repair_router().await.unwrap(), [""; 0]);
         second.bridge().await.unwrap();
-        second.arrange(&stage.0).await.unwrap();
+        second.apply_directory(&stage.0).await.unwrap();
         assert_eq!(dump(), before);
 
         for (damage, in_router) in [
@@ -267,16 +267,16 @@ fn another_agent_changes_nothing_and_what_is_taken_away_comes_back() {
                 true => within(&router, move || run(damage)),
                 false => run(damage),
             };
-            let mended = [second.repair().await.unwrap(), second.repair_router().await.unwrap()].concat();
-            assert!(!mended.is_empty(), "{damage}");
-            assert!(answers() && ask([10, 201, 1, 200], 80).is_ok(), "after {damage}: {mended:?}");
+            let repaired = [second.repair().await.unwrap(), second.repair_router().await.unwrap()].concat();
+            assert!(!repaired.is_empty(), "{damage}");
+            assert!(answers() && ask([10, 201, 1, 200], 80).is_ok(), "after {damage}: {repaired:?}");
             assert_eq!(second.repair_router().await.unwrap(), [""; 0], "after {damage}");
         }
 
         second.detach(&task("s-web-1")).await.unwrap();
         second.detach(&task("s-web-2")).await.unwrap();
         assert!(router.exists(), "the directory still has its network");
-        second.arrange(&Directory::default()).await.unwrap();
+        second.apply_directory(&Directory::default()).await.unwrap();
         assert!(!dir.join("run/router").exists());
         stage.join(&second, "s/web.1", &[("front", 11)]).await;
         second.remove().await.unwrap();
@@ -320,8 +320,8 @@ fn a_subnet_that_the_host_uses_is_refused_with_a_clear_error() {
         {
             let mut settings = view(number, &[]).settings;
             settings.ipv6 = ipv6.map(|subnet| subnet.parse().unwrap());
-            let leg = NetworkEndpoint { network: name("front"), address: [10, 201, number, 11].into(), settings };
-            let joined = network.join(&task("a"), "s", &[leg], &Names::default()).await;
+            let endpoint = NetworkEndpoint { network: name("front"), address: [10, 201, number, 11].into(), settings };
+            let joined = network.join(&task("a"), "s", &[endpoint], &Names::default()).await;
             let error = joined.unwrap_err().to_string();
             assert!(error.contains(&format!("route {route} on uplink0")) && error.contains("`subnet`"), "{error}");
             network.detach(&task("a")).await.unwrap();
@@ -343,7 +343,7 @@ fn a_task_of_which_only_its_dns_settings_are_left_is_found_and_removed() {
 
         let network = Network::open(config(&dir)).await.unwrap();
         assert_eq!(network.attached().await.unwrap(), [task("s-web-1")]);
-        network.arrange(&Directory::default()).await.unwrap();
+        network.apply_directory(&Directory::default()).await.unwrap();
         network.detach(&task("s-web-1")).await.unwrap();
         assert!(!dir.join("run/router").exists());
     });
@@ -355,7 +355,7 @@ fn a_half_closed_connection_is_tracked_for_an_hour() {
         let network = Network::open(config(&dir)).await.unwrap();
         let mut stage = Stage::of(vec![("front", view(1, &[("s/web", Some(200))]))]);
         let web = stage.join(&network, "s/web.1", &[("front", 11)]).await;
-        network.arrange(&stage.0).await.unwrap();
+        network.apply_directory(&stage.0).await.unwrap();
         network.publish(&[tcp(8080, &[([10, 201, 1, 11].into(), 80)])]).await.unwrap();
         let _server = within(&web, || std::net::TcpListener::bind("0.0.0.0:80").unwrap());
         let client = std::net::TcpStream::connect((HOST, 8080)).unwrap();
@@ -380,9 +380,9 @@ fn a_router_leaves_no_neighbour_entries() {
         let mut front = view(1, &[]);
         front.settings.ipv6 = Some("fd12:3456:789a::/64".parse().unwrap());
         let entries = || run("ip neighbour show nud permanent").lines().count();
-        network.arrange(&Stage::of(vec![("front", front)]).0).await.unwrap();
+        network.apply_directory(&Stage::of(vec![("front", front)]).0).await.unwrap();
         assert_eq!(entries(), 2);
-        network.arrange(&Directory::default()).await.unwrap();
+        network.apply_directory(&Directory::default()).await.unwrap();
         assert_eq!(entries(), 0);
     });
 }

@@ -33,7 +33,7 @@ fn no_name_in_the_rules_is_a_keyword_of_another_nft() {
         let mut stage = stage(WIRE, NEIGHBOUR, &[]);
         stage.join(&network, "s/web.1", &[("front", 11)]).await;
         stage.join(&network, "s/web.2", &[("front", 12)]).await;
-        network.arrange(&stage.0).await.unwrap();
+        network.apply_directory(&stage.0).await.unwrap();
         network.publish(&[tcp(8080, &[([10, 201, 1, 11].into(), 80)])]).await.unwrap();
         network.count_requests(&[task("s-web-1")].into()).await.unwrap();
         let cut = NetworkFault::Cut(vec![NEIGHBOUR.into()]);

@@ -55,7 +55,7 @@ fn each_request_counts_once_however_it_is_sent() {
         let web = stage.join(&network, "s/web.1", &[("front", 11)]).await;
         let client = stage.join(&network, "s/client.1", &[("front", 20)]).await;
         [&web, &client].into_iter().for_each(|netns| answer_all(netns));
-        network.arrange(&stage.0).await.unwrap();
+        network.apply_directory(&stage.0).await.unwrap();
         let bridged = attach(&network, "bridged").await;
         let asked: BTreeSet<TaskId> = ["s-web-1", "bridged"].map(task).into();
         let counts = async |asked: &BTreeSet<TaskId>| {
@@ -95,13 +95,13 @@ fn each_request_counts_once_however_it_is_sent() {
         let both: BTreeSet<TaskId> = ["s-web-1", "s-client-1"].map(task).into();
         assert_eq!(counts(&both).await, [("s-client-1".to_owned(), 0), ("s-web-1".to_owned(), before + 1)]);
         stage.join(&network, "s/web.2", &[("front", 12)]).await;
-        network.arrange(&stage.0).await.unwrap();
+        network.apply_directory(&stage.0).await.unwrap();
         within(&client, || request(&mut connect([10, 201, 1, 11]), &[]));
         assert_eq!(counts(&asked).await, of_web(before + 2));
         // A restarted agent takes over the existing counter table.
         drop(network);
         let network = Network::open(config(&dir)).await.unwrap();
-        network.arrange(&stage.0).await.unwrap();
+        network.apply_directory(&stage.0).await.unwrap();
         assert_eq!(network.count_requests(&BTreeSet::new()).await.unwrap().len(), 0);
         let router = dir.join("run/router/netns");
         assert!(!within(&router, || run("nft list tables")).contains("roster_requests"));

@@ -35,14 +35,14 @@ async fn before_the_shortcut(dir: &Path) -> (Network, Places) {
     let web = as_agent(&there, &dir.join("there"), |network| async move {
         let mut stage = stage(NEIGHBOUR, WIRE, &[CLIENT]);
         let web = stage.join(&network, "s/web.1", &[("front", WEB[3])]).await;
-        network.arrange(&stage.0).await.unwrap();
+        network.apply_directory(&stage.0).await.unwrap();
         web
     });
     let network = Network::open(config(dir)).await.unwrap();
     let mut stage = stage(WIRE, NEIGHBOUR, &[WEB]);
     let client = stage.join(&network, "s/client.1", &[("front", CLIENT[3])]).await;
     stage.0.replicas.push(Arc::new(replica("s/web", WEB)));
-    network.arrange(&stage.0).await.unwrap();
+    network.apply_directory(&stage.0).await.unwrap();
     network.publish(&[tcp(8090, &[(WEB.into(), 90)])]).await.unwrap();
     (network, Places { client, web, router: dir.join("run/router/netns"), there })
 }

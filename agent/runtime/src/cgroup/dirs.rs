@@ -56,13 +56,13 @@ impl CgroupDirs {
     }
 
     pub fn join_handles(&self) -> io::Result<JoinHandles> {
-        let mut door = JoinHandles::default();
+        let mut cgroup_handles = JoinHandles::default();
         if self.is_v2() {
-            door.open_v2(&self.0[0])?;
+            cgroup_handles.open_v2(&self.0[0])?;
         } else {
-            self.0.iter().try_for_each(|dir| door.open_v1(dir))?;
+            self.0.iter().try_for_each(|dir| cgroup_handles.open_v1(dir))?;
         }
-        Ok(door)
+        Ok(cgroup_handles)
     }
 
     /// The cgroups for an additional process next to the container's init process. On v2 a cgroup that enables

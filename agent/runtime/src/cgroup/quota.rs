@@ -64,14 +64,14 @@ mod tests {
         let fifth = Quota::of(200_000_000, 100_000);
         assert_eq!(fifth, Quota { time: Some(20_000), period: 100_000 });
         assert_eq!(Quota::of(1, 100_000).time, Some(MIN_QUOTA));
-        for (file, unlimited, told) in
+        for (file, unlimited, reported) in
             [("cpu.cfs_quota_us", "-1\n", "20000"), ("cpu.max", "max 100000\n", "20000 100000")]
         {
             fs::write(dir.path().join("cpu.cfs_period_us"), "100000\n").expect("written");
             fs::write(dir.path().join(file), unlimited).expect("written");
             assert_eq!(groups.quota().expect("read"), Quota { time: None, period: 100_000 });
             groups.set_quota(fifth).expect("written");
-            assert_eq!(fs::read_to_string(dir.path().join(file)).expect("read"), told);
+            assert_eq!(fs::read_to_string(dir.path().join(file)).expect("read"), reported);
         }
     }
 }

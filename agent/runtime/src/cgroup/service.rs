@@ -22,7 +22,7 @@ const SYSTEMD_V2: &str = "unified";
 impl Hierarchies {
     /// Like [`CgroupDirs::join_handles`], for a process that must outlive the service that starts it.
     pub fn join_handles(&self, dirs: &CgroupDirs) -> Result<JoinHandles, StartError> {
-        let mut door = dirs.join_handles().step(|| "open the container's cgroup".to_owned())?;
+        let mut cgroup_handles = dirs.join_handles().step(|| "open the container's cgroup".to_owned())?;
         if self.version() == Version::V1 {
             let own =
                 fs::read_to_string("/proc/self/cgroup").step(|| "find the runtime's systemd service".to_owned())?;
@@ -30,20 +30,20 @@ impl Hierarchies {
                 let root = Path::new(UNIFIED_MOUNTPOINT).join(hierarchy);
                 // A hierarchy that is hidden or mounted elsewhere does not belong to a running systemd.
                 if root.join("cgroup.procs").exists() {
-                    leave(&root, version, &mut door)?;
+                    leave(&root, version, &mut cgroup_handles)?;
                 }
             }
         }
-        Ok(door)
+        Ok(cgroup_handles)
     }
 }
 
-fn leave(root: &Path, version: Version, door: &mut JoinHandles) -> Result<(), StartError> {
+fn leave(root: &Path, version: Version, cgroup_handles: &mut JoinHandles) -> Result<(), StartError> {
     let group: PathBuf = root.join(OWN_PARENT.trim_start_matches('/'));
     make(&group, &mut Vec::new())?;
     let opened: io::Result<()> = match version {
-        Version::V1 => door.open_v1(&group),
-        Version::V2 => door.open_v2(&group),
+        Version::V1 => cgroup_handles.open_v1(&group),
+        Version::V2 => cgroup_handles.open_v2(&group),
     };
     opened.step(|| "leave the caller's systemd service".to_owned())
 }

@@ -74,9 +74,9 @@ fn start(dirs: &CgroupDirs, script: &str) -> Child {
         return child;
     }
     command.args(["-c", script]);
-    let mut door = Some(dirs.join_handles().unwrap());
+    let mut cgroup_handles = Some(dirs.join_handles().unwrap());
     // SAFETY: the child has one thread and only writes to descriptors that are open.
-    unsafe { command.pre_exec(move || door.take().map_or(Ok(()), JoinHandles::enter)) };
+    unsafe { command.pre_exec(move || cgroup_handles.take().map_or(Ok(()), JoinHandles::enter)) };
     command.spawn().unwrap()
 }
 

@@ -243,21 +243,21 @@ impl Creator<'_> {
             true => Some(Listener::bind(&self.container.dir, START).step(|| "create the start socket".to_owned())?),
             false => None,
         };
-        let door = self.context.hierarchies.join_handles(dirs)?;
+        let cgroup_handles = self.context.hierarchies.join_handles(dirs)?;
         let mapped = Sources::mapped(&self.bundle.spec, &self.bundle.path)?;
         if let Some(root) = self.namespaces.host_root(&self.bundle.spec) {
             own_pipes(root)?;
         }
         // Read before the fork: the child's pid no longer matches LISTEN_PID.
         let (preserved, sockets) = (self.making.descriptors(), systemd::sockets());
-        match self.clone_init((channel, process), &door)? {
+        match self.clone_init((channel, process), &cgroup_handles)? {
             Spawned::Process(sysctls, process) => {
                 let birth = InitArgs {
                     id: &self.making.id,
                     bundle: &self.bundle.path,
                     mapped: Some(mapped),
                     sysctls,
-                    door,
+                    cgroup_handles,
                     cgroup: dirs,
                     stdio: Stdio::Inherited,
                     channel: process,
@@ -274,7 +274,7 @@ impl Creator<'_> {
                 container::become_container(birth, || Ok(Cow::Borrowed(&self.bundle.spec)))
             }
             Spawned::Maker { pid: child, pidfd, channel } => {
-                drop((listener, door, mapped));
+                drop((listener, cgroup_handles, mapped));
                 match self.register_and_start(child, &pidfd, &channel, wait) {
                     Ok((record, terminal)) => Ok((record, pidfd, terminal)),
                     Err(error) => {
@@ -290,10 +290,14 @@ impl Creator<'_> {
         }
     }
 
-    fn clone_init(&self, ends: (Channel, Channel), door: &JoinHandles) -> Result<Spawned<Option<Vec<Setting>>>, Error> {
+    fn clone_init(
+        &self,
+        ends: (Channel, Channel),
+        cgroup_handles: &JoinHandles,
+    ) -> Result<Spawned<Option<Vec<Setting>>>, Error> {
         let flags = self.namespaces.clone_flags();
         if self.namespaces.needs_intermediate() {
-            let group = clone_cgroup_fd(door)?;
+            let group = clone_cgroup_fd(cgroup_handles)?;
             // SAFETY: this program never starts a thread.
             return Ok(unsafe {
                 spawn_via_intermediate(ends, flags, group, || {
@@ -306,7 +310,7 @@ impl Creator<'_> {
             join_pid_namespace(path)?;
         }
         // SAFETY: as above.
-        match unsafe { container::fork(flags, door) }? {
+        match unsafe { container::fork(flags, cgroup_handles) }? {
             sys::Forked::Child => Ok(Spawned::Process(None, ends.1)),
             sys::Forked::Parent { child, pidfd } => {
                 if joined.is_some() {
@@ -418,7 +422,7 @@ impl Creator<'_> {
         match channel.send_message(&InitMessage::Filter(seccomp::compile(profile)?)) {
             // The process has exited and reported why, or was killed.
             Err(error) if is_gone(&error) => Ok(()),
-            said => said.step(|| "send the seccomp filter to the container's process".to_owned()),
+            output => output.step(|| "send the seccomp filter to the container's process".to_owned()),
         }
     }
 }

@@ -125,7 +125,7 @@ pub(super) fn exec(context: &Context, exec: Exec) -> Outcome {
     let entry = Entry {
         container: &init,
         namespaces: namespaces.flags(),
-        door: context.hierarchies.join_handles(&dirs)?,
+        cgroup_handles: context.hierarchies.join_handles(&dirs)?,
         stdio: Stdio::Inherited,
         process: &process,
         seccomp: linux.and_then(|linux| linux.seccomp().as_ref()),

@@ -87,9 +87,9 @@ fn a_hook_begins_in_its_stages_directory_unless_that_is_gone() {
         let around = HookEnv { directory: Some(directory), env: None };
         in_child(|| failure(run(std::slice::from_ref(&hook), "prestart", &state(), around)))
     };
-    let said = |path: &Path| format!("output: {}", path.canonicalize().unwrap().display());
-    assert!(seen(place.path()).ends_with(&said(place.path())));
-    assert!(seen(&place.path().join("gone")).ends_with(&said(Path::new("."))));
+    let output = |path: &Path| format!("output: {}", path.canonicalize().unwrap().display());
+    assert!(seen(place.path()).ends_with(&output(place.path())));
+    assert!(seen(&place.path().join("gone")).ends_with(&output(Path::new("."))));
     fs::write(place.path().join("file"), "").unwrap();
     assert!(seen(&place.path().join("file")).contains("it cannot be executed"));
 }

@@ -235,9 +235,9 @@ mod tests {
             .build()
             .unwrap();
         assert_eq!(left_out(Some(&wanted), all(CHOWN | KILL)), []);
-        let told = left_out(Some(&wanted), Sets { bounding: CHOWN | KILL, ..Sets::default() });
-        assert_eq!(told.len(), 1);
-        assert!(told[0].to_string().starts_with("left out of the permitted capabilities: CAP_CHOWN, CAP_KILL ("));
+        let reported = left_out(Some(&wanted), Sets { bounding: CHOWN | KILL, ..Sets::default() });
+        assert_eq!(reported.len(), 1);
+        assert!(reported[0].to_string().starts_with("left out of the permitted capabilities: CAP_CHOWN, CAP_KILL ("));
         assert_eq!(left_out(None, Sets::default()), []);
     }
 }

@@ -100,8 +100,8 @@ impl Maker<'_> {
     pub(super) fn file_system(&self, kind: &str, mount: &Mount, options: &MountOptions<'_>) -> io::Result<OwnedFd> {
         let context = FsContext::open(kind)?;
         self.create(&context, kind, mount, options).map_err(|error| {
-            let said = context.messages();
-            if said.is_empty() { error } else { io::Error::new(error.kind(), format!("{error}: {said}")) }
+            let output = context.messages();
+            if output.is_empty() { error } else { io::Error::new(error.kind(), format!("{error}: {output}")) }
         })
     }
 

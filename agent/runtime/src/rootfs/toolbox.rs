@@ -141,8 +141,8 @@ fn read_only(path: &Path, empty: &Path) -> io::Result<OwnedFd> {
         .set("lowerdir", &layers)
         .and_then(|()| context.mount(sys::MOUNT_ATTR_RDONLY | sys::MOUNT_ATTR_NOSUID | sys::MOUNT_ATTR_NODEV));
     mounted.map_err(|error| match context.messages() {
-        said if said.is_empty() => error,
-        said => io::Error::new(error.kind(), format!("{error}: {said}")),
+        output if output.is_empty() => error,
+        output => io::Error::new(error.kind(), format!("{error}: {output}")),
     })
 }
 

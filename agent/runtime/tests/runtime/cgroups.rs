@@ -200,11 +200,11 @@ fn running_out_of_memory_is_an_event() {
     bundle.set("/linux/resources/memory", json!({ "limit": 16 << 20, "swap": 16 << 20 }));
     assert_eq!(bundle.detached(&["run", "-d", "one"]).code, 0);
     let mut watcher = bundle.command(&["events", "--interval", "60s", "one"]);
-    let told = bundle.file("events");
-    let out = fs::File::create(&told).expect("a file");
+    let reported = bundle.file("events");
+    let out = fs::File::create(&reported).expect("a file");
     let mut watcher = watcher.stdin(Stdio::null()).stdout(out).spawn().expect("it runs");
     let events = || -> Vec<String> {
-        let text = fs::read_to_string(&told).expect("text");
+        let text = fs::read_to_string(&reported).expect("text");
         text.split_inclusive('\n').filter(|line| line.ends_with('\n')).map(str::to_owned).collect()
     };
     until("the first figures", || events().len() == 1);
@@ -215,8 +215,8 @@ fn running_out_of_memory_is_an_event() {
     bundle.ok(&["delete", "--force", "one"]);
     assert!(watcher.wait().expect("it ends").success());
     // On v1 the kernel reports another event if memory runs out again before the program is gone.
-    let told = &events()[1..];
-    assert!(told.iter().all(|event| event == "{\"type\":\"oom\",\"id\":\"one\"}\n"), "{told:?}");
+    let reported = &events()[1..];
+    assert!(reported.iter().all(|event| event == "{\"type\":\"oom\",\"id\":\"one\"}\n"), "{reported:?}");
 }
 
 #[test]

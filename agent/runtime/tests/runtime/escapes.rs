@@ -171,7 +171,7 @@ fn other_containers_cannot_be_traced_signalled_or_read() {
     let mut command = bundle.command(&["run", "attacker"]);
     // Signals to the process group cross pid namespaces; they must reach neither the caller nor this test.
     std::os::unix::process::CommandExt::process_group(&mut command, 0);
-    let attacker = crate::harness::said(command.stdin(Stdio::null()).output().expect("it runs"));
+    let attacker = crate::harness::message(command.stdin(Stdio::null()).output().expect("it runs"));
     assert_eq!((attacker.code, attacker.out.as_str()), (0, "1\n"), "it sees nobody but itself: {attacker:?}");
     assert_eq!(bundle.status("victim"), "running");
     assert_eq!(bundle.pid("victim"), victim);
@@ -202,7 +202,7 @@ fn the_callers_keys_are_not_the_containers() {
                 Ok(())
             });
         }
-        crate::harness::said(command.stdin(Stdio::null()).output().expect("it runs"))
+        crate::harness::message(command.stdin(Stdio::null()).output().expect("it runs"))
     };
     assert_eq!(run(&[]).out, "none\nnone\n");
     let kept = run(&["--no-new-keyring"]);
@@ -217,7 +217,7 @@ fn nothing_of_the_hosts_is_left_in_the_environment_or_the_tree() {
                   cd /; cd ../../..; test \"$(ls)\" = \"$(ls /)\" && echo closed",
     );
     let mut command = bundle.command(&["run", "one"]);
-    let output = crate::harness::said(command.env("SECRET", "host").stdin(Stdio::null()).output().expect("it runs"));
+    let output = crate::harness::message(command.env("SECRET", "host").stdin(Stdio::null()).output().expect("it runs"));
     assert_eq!(output.code, 0, "{output:?}");
     assert!(!output.out.contains("SECRET") && output.out.contains("PATH=/bin"), "{output:?}");
     let mounts = output.out.lines().filter(|line| line.contains(" - "));

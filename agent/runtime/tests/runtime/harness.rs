@@ -19,7 +19,7 @@ pub(crate) const USERS: u32 = 200_000;
 static NEXT: AtomicU32 = AtomicU32::new(1);
 
 pub(crate) struct Bundle {
-    folder: TempDir,
+    directory: TempDir,
     /// The path of the runtime binary.
     pub(crate) program: PathBuf,
     pub(crate) config: Value,
@@ -37,15 +37,15 @@ pub(crate) struct Said {
 impl Bundle {
     /// Creates a bundle with busybox, its symlinks, and a minimal config.json.
     pub(crate) fn new(args: &[&str]) -> Self {
-        let folder = tempfile::tempdir().expect("a directory");
-        let bin = folder.path().join("bundle/rootfs/bin");
+        let directory = tempfile::tempdir().expect("a directory");
+        let bin = directory.path().join("bundle/rootfs/bin");
         fs::create_dir_all(&bin).expect("made");
         fs::copy("/bin/busybox", bin.join("busybox")).expect("busybox-static is installed");
         for name in ["sh", "cat", "echo", "sleep", "true", "id", "tty", "stty", "ls", "mount", "ps", "dd", "test"] {
             symlink("busybox", bin.join(name)).expect("linked");
         }
-        fs::create_dir_all(folder.path().join("bundle/rootfs/etc")).expect("made");
-        fs::write(folder.path().join("bundle/rootfs/etc/passwd"), "root:x:0:0::/root:/bin/sh\n").expect("written");
+        fs::create_dir_all(directory.path().join("bundle/rootfs/etc")).expect("made");
+        fs::write(directory.path().join("bundle/rootfs/etc/passwd"), "root:x:0:0::/root:/bin/sh\n").expect("written");
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let cgroup = format!("/roster-runtime-test-{}-{number}", std::process::id());
         let all = json!([
@@ -81,15 +81,15 @@ impl Bundle {
                 "namespaces": namespaces
             }
         });
-        Self { folder, program: env!("CARGO_BIN_EXE_roster-runtime").into(), config, cgroup }
+        Self { directory, program: env!("CARGO_BIN_EXE_roster-runtime").into(), config, cgroup }
     }
 
     pub(crate) fn path(&self) -> PathBuf {
-        self.folder.path().join("bundle")
+        self.directory.path().join("bundle")
     }
 
     pub(crate) fn file(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
     pub(crate) fn set(&mut self, pointer: &str, value: Value) {
@@ -185,20 +185,20 @@ impl Bundle {
     /// Calls the runtime with pipes for its output. A container that outlives the call would keep them open: use
     /// `detached`.
     pub(crate) fn call(&self, args: &[&str]) -> Said {
-        said(self.command(args).stdin(Stdio::null()).output().expect("it runs"))
+        message(self.command(args).stdin(Stdio::null()).output().expect("it runs"))
     }
 
     pub(crate) fn ok(&self, args: &[&str]) -> String {
-        let said = self.call(args);
-        assert_eq!(said.code, 0, "{args:?}: {said:?}");
-        said.out
+        let message = self.call(args);
+        assert_eq!(message.code, 0, "{args:?}: {message:?}");
+        message.out
     }
 
     pub(crate) fn refused(&self, args: &[&str]) -> String {
-        let said = self.call(args);
+        let message = self.call(args);
         let code = if args[0] == "exec" { 255 } else { 1 };
-        assert_eq!(said.code, code, "{args:?}: {said:?}");
-        said.err
+        assert_eq!(message.code, code, "{args:?}: {message:?}");
+        message.err
     }
 
     /// Calls the runtime with output to files, for a container that outlives the call.
@@ -234,7 +234,7 @@ impl Bundle {
     }
 }
 
-pub(crate) fn said(output: Output) -> Said {
+pub(crate) fn message(output: Output) -> Said {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     Said { code: output.status.code().unwrap_or(-1), out: text(&output.stdout), err: text(&output.stderr) }
 }
@@ -250,7 +250,7 @@ pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
 impl Drop for Bundle {
     fn drop(&mut self) {
         self.program = env!("CARGO_BIN_EXE_roster-runtime").into();
-        let ids = said(self.command(&["list", "-q"]).output().expect("it runs")).out;
+        let ids = message(self.command(&["list", "-q"]).output().expect("it runs")).out;
         for id in ids.lines() {
             let deleted = self.call(&["delete", "--force", id]);
             if deleted.code != 0 {

@@ -5,7 +5,7 @@ use std::{collections::HashSet, fs, os::unix::fs::PermissionsExt, process::Stdio
 use roster_runtime::seccomp::default_profile;
 use serde_json::{Value, json};
 
-use crate::harness::{Bundle, said, until};
+use crate::harness::{Bundle, message, until};
 
 #[test]
 fn hooks_of_every_stage_run_in_order_with_the_state() {
@@ -58,15 +58,15 @@ fn a_hook_that_fails_stops_what_is_not_yet_running() {
     let fails = bundle.script("fails", "echo no disk >&2; exit 7");
     for stage in ["prestart", "createRuntime", "createContainer"] {
         bundle.set("/hooks", json!({ stage: [{ "path": fails }] }));
-        let said = bundle.refused(&["create", "one"]);
-        assert!(said.contains(stage) && said.contains("no disk"), "{said}");
+        let message = bundle.refused(&["create", "one"]);
+        assert!(message.contains(stage) && message.contains("no disk"), "{message}");
         assert!(bundle.ok(&["list", "-q"]).is_empty());
     }
     // Too late to stop it.
     bundle.set("/hooks", json!({ "poststart": [{ "path": fails }], "poststop": [{ "path": fails }] }));
-    let said = bundle.call(&["run", "one"]);
-    assert_eq!(said.code, 0, "{said:?}");
-    assert!(said.err.contains("warning") && said.err.contains("poststop"), "{said:?}");
+    let message = bundle.call(&["run", "one"]);
+    assert_eq!(message.code, 0, "{message:?}");
+    assert!(message.err.contains("warning") && message.err.contains("poststop"), "{message:?}");
 }
 
 /// These hooks come from the image, so they must not get privileges that the container is denied.
@@ -124,7 +124,7 @@ fn hooks_without_an_environment_have_the_runtimes_and_begin_in_the_bundle() {
     bundle.set("/hooks", Value::Object(hooks));
     let mut call = bundle.command(&["run", "--bundle"]);
     call.arg(bundle.path()).arg("one").env("GREETING", "hello").current_dir("/").stdin(Stdio::null());
-    let ended = said(call.output().expect("it runs"));
+    let ended = message(call.output().expect("it runs"));
     assert_eq!((ended.code, ended.err.as_str()), (0, ""), "{ended:?}");
     let place = |stage: &str| if stage == "createContainer" { bundle.image("") } else { bundle.path() };
     let line = |stage: &&str| {

@@ -20,7 +20,7 @@ use nix::{
 use roster_runtime::sys;
 use serde_json::{Value, json};
 
-use crate::harness::{Bundle, said, until};
+use crate::harness::{Bundle, message, until};
 
 #[test]
 fn a_container_goes_from_created_to_running_to_stopped() {
@@ -70,7 +70,7 @@ fn run_passes_on_streams_signals_and_the_exit_code() {
     bundle.shell("cat; echo to-err >&2; exit 42");
     let mut child = bundle.spawn(&["run", "one"]);
     std::io::Write::write_all(&mut child.stdin.take().expect("piped"), b"through\n").expect("written");
-    let ended = said(child.wait_with_output().expect("it ends"));
+    let ended = message(child.wait_with_output().expect("it ends"));
     assert_eq!((ended.code, ended.out.as_str(), ended.err.as_str()), (42, "through\n", "to-err\n"));
     assert!(bundle.ok(&["list", "-q"]).is_empty(), "it is gone");
 
@@ -79,7 +79,7 @@ fn run_passes_on_streams_signals_and_the_exit_code() {
     until("the program to run", || bundle.path().join("rootfs/up").exists());
     // SAFETY: plain integers; the child is not reaped yet.
     unsafe { nix::libc::kill(child.id() as i32, nix::libc::SIGUSR1) };
-    assert_eq!(said(child.wait_with_output().expect("it ends")).code, 9);
+    assert_eq!(message(child.wait_with_output().expect("it ends")).code, 9);
 
     bundle.shell("kill -9 $$; kill -9 -1; sleep 9");
     bundle.set("/linux/namespaces", json!([{ "type": "mount" }, { "type": "uts" }]));
@@ -194,7 +194,7 @@ fn a_signal_aborts_creation_and_leaves_nothing() {
     until("the hook", || held.exists());
     // SAFETY: as above.
     assert_eq!(unsafe { libc::kill(making.id() as i32, libc::SIGINT) }, 0);
-    let ended = said(making.wait_with_output().expect("it ends"));
+    let ended = message(making.wait_with_output().expect("it ends"));
     assert!(ended.code == 1 && ended.err.contains("interrupted by signal SIGINT before the program ran"), "{ended:?}");
     assert!(bundle.ok(&["list", "-q"]).is_empty());
     assert_eq!(bundle.processes("one"), 0);
@@ -204,8 +204,8 @@ fn a_signal_aborts_creation_and_leaves_nothing() {
 fn start_failures_are_reported_and_leave_nothing() {
     let mut bundle = Bundle::new(&["/bin/none"]);
     for verb in ["create", "run"] {
-        let said = bundle.refused(&[verb, "one"]);
-        assert!(said.contains("running \"/bin/none\": executable file not found"), "{said}");
+        let message = bundle.refused(&[verb, "one"]);
+        assert!(message.contains("running \"/bin/none\": executable file not found"), "{message}");
     }
     bundle.set("/process/args", json!(["none"]));
     assert!(bundle.refused(&["create", "one"]).contains("executable file not found in PATH=/bin"));
@@ -221,8 +221,8 @@ fn start_failures_are_reported_and_leave_nothing() {
     assert!(bundle.refused(&["run", "one"]).contains("process.env: \"ab\" is not a valid variable: use NAME=VALUE"));
     bundle.set("/process/env", json!(["PATH=/bin"]));
     bundle.set("/linux/resources/memory", json!({ "limit": 4096 }));
-    let said = bundle.refused(&["run", "one"]);
-    assert!(said.contains("it ran out of memory: linux.resources.memory.limit is 4096 bytes"), "{said}");
+    let message = bundle.refused(&["run", "one"]);
+    assert!(message.contains("it ran out of memory: linux.resources.memory.limit is 4096 bytes"), "{message}");
     bundle.set("/linux/resources/memory", json!({}));
     bundle.set("/linux/resources/rdma", json!({ "mlx": { "hcaHandles": 3 } }));
     assert!(bundle.refused(&["run", "one"]).contains("rdma"));
@@ -254,8 +254,8 @@ fn init_failures_are_reported_with_a_seccomp_filter_too() {
         bundle.set("/linux/namespaces", json!(namespaces));
         bundle.set("/hooks", hooks);
         for verb in ["create", "run"] {
-            let said = bundle.refused(&[verb, "one"]);
-            assert!(said.contains("set the host name"), "{verb}: {said}");
+            let message = bundle.refused(&[verb, "one"]);
+            assert!(message.contains("set the host name"), "{verb}: {message}");
         }
     }
     assert!(bundle.ok(&["list", "-q"]).is_empty());
@@ -326,7 +326,7 @@ fn a_container_is_deleted_while_it_is_being_made() {
     let running = bundle.spawn(&["run", "one"]);
     until("the container to run", || begun.exists() && bundle.call(&["state", "one"]).out.contains("running"));
     bundle.ok(&["delete", "--force", "one"]);
-    assert_eq!(said(running.wait_with_output().expect("it ends")).code, 137);
+    assert_eq!(message(running.wait_with_output().expect("it ends")).code, 137);
     assert_eq!(fs::read_to_string(&log).expect("written"), "gone\n");
     assert!(!state.exists());
 }
@@ -371,7 +371,7 @@ fn the_container_does_not_inherit_the_runtimes_cpu_affinity() {
         let mut call = bundle.command(args);
         // SAFETY: one system call, between fork and exec.
         unsafe { call.pre_exec(|| sys::set_cpu_affinity(&[1])) };
-        cpus(&said(call.stdin(Stdio::null()).output().expect("it runs")).out)
+        cpus(&message(call.stdin(Stdio::null()).output().expect("it runs")).out)
     };
     assert_eq!(kept(&["run", "one"]), own);
     assert_eq!(bundle.detached(&["create", "one"]).code, 0);

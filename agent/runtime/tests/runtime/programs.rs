@@ -13,7 +13,7 @@ use nix::libc;
 use roster_runtime::sys;
 use serde_json::json;
 
-use crate::harness::{Bundle, said};
+use crate::harness::{Bundle, message};
 
 const CAP_AUDIT_WRITE: libc::c_ulong = 29;
 
@@ -97,7 +97,7 @@ fn exec_joins_the_container() {
     let mut call = bundle.command(&args);
     let mut child = call.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it runs");
     std::io::Write::write_all(&mut child.stdin.take().expect("piped"), b"a line\n").expect("written");
-    let ended = said(child.wait_with_output().expect("it ends"));
+    let ended = message(child.wait_with_output().expect("it ends"));
     assert_eq!(ended.code, 5, "{ended:?}");
     let lines: Vec<_> = ended.out.lines().collect();
     assert!(lines[0].ends_with(" yes too") && lines[0] != "1 yes too", "{lines:?}");
@@ -110,8 +110,8 @@ fn exec_joins_the_container() {
     let (file, pid) = (bundle.file("process.json"), bundle.file("exec.pid"));
     fs::write(&file, process.to_string()).expect("written");
     let text = |path: &std::path::Path| path.to_str().expect("text").to_owned();
-    let said = bundle.detached(&["exec", "-d", "--process", &text(&file), "--pid-file", &text(&pid), "one"]);
-    assert_eq!(said.code, 0, "{said:?}");
+    let message = bundle.detached(&["exec", "-d", "--process", &text(&file), "--pid-file", &text(&pid), "one"]);
+    assert_eq!(message.code, 0, "{message:?}");
     assert!(fs::read_to_string(&pid).expect("written").parse::<u32>().is_ok());
     crate::harness::until("it to be done", || bundle.path().join("rootfs/done").exists());
 
@@ -147,8 +147,8 @@ fn a_variable_that_is_set_again_has_its_last_value() {
     assert_eq!(bundle.detached(&["run", "-d", "one"]).code, 0);
     let env = bundle.ok(&["exec", "-e", "ONE=three", "-e", "HOME=/there", "one", "/bin/busybox", "env"]);
     assert_eq!(env, "PATH=/bin\nONE=three\nHOME=/there\n");
-    let said = bundle.call(&["exec", "-e", "PATH=/nowhere", "one", "true"]);
-    assert!(said.err.contains("executable file not found in PATH=/nowhere"), "{said:?}");
+    let message = bundle.call(&["exec", "-e", "PATH=/nowhere", "one", "true"]);
+    assert!(message.err.contains("executable file not found in PATH=/nowhere"), "{message:?}");
 }
 
 #[test]
@@ -194,7 +194,7 @@ fn no_descriptor_leaks_but_those_that_are_given() {
                 Ok(())
             });
         }
-        said(command.output().expect("it runs"))
+        message(command.output().expect("it runs"))
     };
     let one = call("1");
     // Descriptor 4 belongs to ls.
@@ -324,7 +324,7 @@ fn a_capability_that_cannot_be_had_is_warned_of_once() {
         let mut without = bundle.command(&["run", "one"]);
         // SAFETY: one system call, between fork and exec.
         unsafe { without.pre_exec(|| sys::prctl(libc::PR_CAPBSET_DROP, CAP_AUDIT_WRITE)) };
-        let ended = said(without.stdin(Stdio::null()).output().expect("it runs"));
+        let ended = message(without.stdin(Stdio::null()).output().expect("it runs"));
         assert_eq!(ended.code, 5, "{ended:?}");
         for set in ["bounding", "permitted", "effective"] {
             let warning = format!("warning: left out of the {set} capabilities: CAP_AUDIT_WRITE");
@@ -335,7 +335,7 @@ fn a_capability_that_cannot_be_had_is_warned_of_once() {
         let mut without = bundle.command(&["--log", log.to_str().expect("text"), "run", "one"]);
         // SAFETY: as above.
         unsafe { without.pre_exec(|| sys::prctl(libc::PR_CAPBSET_DROP, CAP_AUDIT_WRITE)) };
-        let ended = said(without.stdin(Stdio::null()).output().expect("it runs"));
+        let ended = message(without.stdin(Stdio::null()).output().expect("it runs"));
         assert_eq!((ended.code, ended.err.as_str()), (5, ""));
         let logged = fs::read_to_string(&log).expect("written");
         assert_eq!(logged.matches("level=warning msg=\"left out of the").count(), 3, "{logged}");
@@ -347,7 +347,7 @@ fn a_capability_that_cannot_be_had_is_warned_of_once() {
 fn a_capability_that_nobody_knows_is_left_out_with_a_warning() {
     let mut bundle = Bundle::new(&["/bin/true"]);
     bundle.set("/process/capabilities/bounding", json!(["CAP_KILL", "CAP_FOO"]));
-    let ended = said(bundle.command(&["run", "one"]).stdin(Stdio::null()).output().expect("it runs"));
+    let ended = message(bundle.command(&["run", "one"]).stdin(Stdio::null()).output().expect("it runs"));
     assert_eq!(ended.code, 0, "{ended:?}");
     let warning = "warning: left out of the bounding capabilities: \"CAP_FOO\": unknown capability";
     assert_eq!(ended.err.matches(warning).count(), 1, "{ended:?}");

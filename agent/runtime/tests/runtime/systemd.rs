@@ -4,7 +4,7 @@ use std::{fs, os::unix::net::UnixDatagram, process::Stdio};
 
 use serde_json::json;
 
-use crate::harness::{Bundle, DEADLINE, said};
+use crate::harness::{Bundle, DEADLINE, message};
 
 /// Socket activation: systemd starts the service when a client connects.
 #[test]
@@ -20,7 +20,7 @@ fn sockets_that_systemd_listens_on_are_the_programs() {
             .arg(bundle.file("given"));
         command.arg(env!("CARGO_BIN_EXE_roster-runtime")).arg("--root").arg(bundle.file("state")).args(["run", "one"]);
         command.env("LISTEN_FDS", "1").env("LISTEN_FDNAMES", "web").current_dir(bundle.path()).stdin(Stdio::null());
-        said(command.output().expect("it runs"))
+        message(command.output().expect("it runs"))
     };
     assert_eq!(call(&bundle, "$$").out, "1 1 1 web\ngiven\n");
     // Sockets that are meant for another process.

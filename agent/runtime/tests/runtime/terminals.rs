@@ -86,7 +86,7 @@ fn what_a_terminal_shows_is_passed_through() {
     bundle.set("/process/terminal", json!(true));
     let mut child = bundle.spawn(&["run", "one"]);
     child.stdin.as_mut().expect("piped").write_all(b"typed\n").expect("written");
-    let ended = crate::harness::said(child.wait_with_output().expect("it ends"));
+    let ended = crate::harness::message(child.wait_with_output().expect("it ends"));
     assert_eq!(ended.code, 6, "{ended:?}");
     let text = ended.out.replace("\r\n", "\n");
     assert!(text.contains("/dev/pts/0\n") && text.ends_with("got typed\n"), "{text:?}");
@@ -99,7 +99,7 @@ fn a_container_is_removed_though_nobody_reads_its_terminal_any_more() {
     bundle.set("/process/terminal", json!(true));
     let mut child = bundle.spawn(&["run", "one"]);
     drop(child.stdout.take());
-    let ended = crate::harness::said(child.wait_with_output().expect("it ends"));
+    let ended = crate::harness::message(child.wait_with_output().expect("it ends"));
     assert_eq!(ended.code, 1, "{ended:?}");
     assert!(ended.err.contains("watch the program"), "{ended:?}");
     assert!(bundle.ok(&["list", "-q"]).is_empty(), "it is gone");

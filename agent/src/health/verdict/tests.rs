@@ -26,15 +26,15 @@ fn healths(check: &Check, probes: &str) -> String {
         Health::Healthy => 'h',
         Health::Unhealthy => 'U',
     };
-    let mut told = String::new();
+    let mut reported = String::new();
     for (second, probe) in (1..).zip(probes.chars()) {
         let before = verdict.health();
         let finding = ProbeResult { passed: probe == '+', output: format!("at {second}") };
         let changed = verdict.observe(check, finding, at(second));
         assert_eq!(changed, before != verdict.health());
-        told.push(letter(verdict.health()));
+        reported.push(letter(verdict.health()));
     }
-    told
+    reported
 }
 
 #[test]

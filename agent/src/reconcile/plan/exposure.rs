@@ -54,12 +54,12 @@ pub fn publish(
             behind.insert(id.clone());
         }
     }
-    let beyond = beyond(set, remote, &alone, &mut ports, &mut replicas);
+    let remote_hosts = remote_hosts(set, remote, &alone, &mut ports, &mut replicas);
     let with_six: Vec<&NetworkSettings> = set
         .networks
         .values()
         .map(|view| &view.settings)
-        .chain(beyond.networks.values())
+        .chain(remote_hosts.networks.values())
         .filter(|network| network.ipv6.is_some())
         .collect();
     let twin = |(address, port): &(Ipv4Addr, u16)| {
@@ -78,7 +78,7 @@ pub fn publish(
         affinity: affine.contains(&key),
     });
     let ports = ports.collect();
-    let directory = Directory { networks: set.networks.clone(), replicas, beyond };
+    let directory = Directory { networks: set.networks.clone(), replicas, remote_hosts };
     let exposure = Exposure { ports, directory };
     (published != Some(&exposure)).then_some(Step::Publish { exposure, behind })
 }
@@ -94,7 +94,7 @@ fn lead<'a>(ports: &mut Ports, published: impl IntoIterator<Item = &'a Published
 }
 
 /// Adds the replicas on other hosts, and returns the routes to them.
-fn beyond(
+fn remote_hosts(
     set: &AssignmentSet,
     remote: &Remote,
     alone: &BTreeSet<PortKey>,
@@ -102,20 +102,20 @@ fn beyond(
     replicas: &mut Vec<Arc<Replica>>,
 ) -> RemoteHosts {
     let hosts = &remote.hosts;
-    let beyond = RemoteHosts { port: hosts.port, encrypted: hosts.encrypted, ..RemoteHosts::default() };
-    let (mut beyond, mut shared, mut silent) = (beyond, Ports::new(), Ports::new());
+    let remote_hosts = RemoteHosts { port: hosts.port, encrypted: hosts.encrypted, ..RemoteHosts::default() };
+    let (mut remote_hosts, mut shared, mut silent) = (remote_hosts, Ports::new(), Ports::new());
     // Without a tunnel address, this host cannot reach any other.
-    let Some(own) = remote.hosts.own else { return beyond };
-    (beyond.own, beyond.own_key) = (Some(own), hosts.own_key);
+    let Some(own) = remote.hosts.own else { return remote_hosts };
+    (remote_hosts.own, remote_hosts.own_key) = (Some(own), hosts.own_key);
     let others = remote.hosts.others.iter().map(|(node, host)| {
         let (silent, key) = (host.silent, host.key);
         (host.address, Host { node: node.clone(), silent, key })
     });
-    beyond.hosts = others.collect();
+    remote_hosts.hosts = others.collect();
     for replica in remote.replicas.values() {
         let Some(host) = remote.hosts.others.get(&replica.node).map(|host| host.address) else { continue };
         let here = replica.addresses.iter().filter(|(network, _)| set.networks.contains_key(*network));
-        beyond.ways.extend(here.clone().map(|(_, address)| (*address, host)));
+        remote_hosts.ways.extend(here.clone().map(|(_, address)| (*address, host)));
         let knows = |network| {
             set.networks
                 .get(network)
@@ -134,11 +134,11 @@ fn beyond(
                 Standing::Silent => lead(&mut silent, replica.ports.iter().filter(|port| is_shared(port)), address),
                 Standing::Hidden | Standing::Starting => {}
             }
-            beyond.ways.insert(address, host);
+            remote_hosts.ways.insert(address, host);
             let on = replica.addresses.iter().filter(|(_, own)| **own == address).map(|(network, _)| network);
             let others = on.filter(|network| !set.networks.contains_key(*network));
             let known = others.filter_map(|network| Some((network.clone(), remote.networks.get(network)?.clone())));
-            beyond.networks.extend(known);
+            remote_hosts.networks.extend(known);
         }
     }
     for (port, backends) in shared.into_iter().filter(|(port, _)| !alone.contains(port)) {
@@ -148,7 +148,7 @@ fn beyond(
     for (port, backends) in silent {
         ports.entry(port).or_insert(backends);
     }
-    beyond
+    remote_hosts
 }
 
 /// Whether other hosts also serve this port. A port in host mode or on loopback is meant only for the replica's own

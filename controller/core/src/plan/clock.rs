@@ -93,12 +93,12 @@ impl Clock {
     /// How long a terminated task ran. Allows for its host's clock having been adjusted meanwhile.
     pub(super) fn ran_for(&self, task: &Task) -> Option<Duration> {
         let (started, finished) = (task.status.started?, task.status.finished?);
-        let told = finished.since(started);
+        let reported = finished.since(started);
         let seen = self.seen.turn(task).and_then(|turn| Some(turn.at.since(turn.bound?)));
         Some(match seen {
             Some(seen) if finished < started => seen,
-            Some(seen) => told.min(seen),
-            None => told,
+            Some(seen) => reported.min(seen),
+            None => reported,
         })
     }
 
@@ -132,8 +132,8 @@ impl Observations {
         self.turns.get(&task.id).filter(|turn| turn.is_of(task))
     }
 
-    /// `told` is the wall-clock time, `now` the monotonic time.
-    fn observe(&mut self, state: &ClusterState, told: Timestamp, now: Timestamp) {
+    /// `reported` is the wall-clock time, `now` the monotonic time.
+    fn observe(&mut self, state: &ClusterState, reported: Timestamp, now: Timestamp) {
         if state.version <= self.version {
             return;
         }
@@ -157,10 +157,10 @@ impl Observations {
         if self.brake.map(|(since, _)| since) != since {
             self.brake = since.map(|since| (since, now));
         }
-        self.observe_nodes(state, first, told, now);
+        self.observe_nodes(state, first, reported, now);
     }
 
-    fn observe_nodes(&mut self, state: &ClusterState, first: bool, told: Timestamp, now: Timestamp) {
+    fn observe_nodes(&mut self, state: &ClusterState, first: bool, reported: Timestamp, now: Timestamp) {
         let before = std::mem::replace(&mut self.nodes, state.nodes.clone());
         for change in before.diff(&state.nodes) {
             let (id, node) = match change {
@@ -176,7 +176,7 @@ impl Observations {
                 None => _ = self.maintenance.remove(id),
                 Some(until) if self.maintenance.get(id).is_some_and(|seen| seen.until == until) => {}
                 Some(until) => {
-                    let ends = now.plus(until.since(told));
+                    let ends = now.plus(until.since(reported));
                     self.maintenance.insert(id.clone(), MaintenanceDeadline { until, ends });
                 }
             }

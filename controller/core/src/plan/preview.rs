@@ -211,7 +211,7 @@ pub(super) fn simulate_agents(state: &mut ClusterState, now: Timestamp) -> bool 
     let end: BTreeSet<ServiceId> = restart::run_to_completion(state).collect();
     let mut news = false;
     for node in nodes {
-        let told = |task: &Arc<Task>| match &task.desired {
+        let reported = |task: &Arc<Task>| match &task.desired {
             Desired::Stop(_) => {
                 Some(TaskReport { task: task.id.clone(), status: TaskStatus::new(TaskState::Shutdown, now) })
             }
@@ -225,7 +225,7 @@ pub(super) fn simulate_agents(state: &mut ClusterState, now: Timestamp) -> bool 
             }
             Desired::Run => None,
         };
-        let reports: Vec<TaskReport> = state.tasks_on(&node).filter_map(told).collect();
+        let reports: Vec<TaskReport> = state.tasks_on(&node).filter_map(reported).collect();
         news |= apply(state, now, Command::Report { node, reports }) == Outcome::Applied;
     }
     news

@@ -153,8 +153,8 @@ mod tests {
     fn old_events_are_packed_and_the_oldest_forgotten() {
         let mut state = ClusterState::default();
         let all: Vec<Event> = (0..(EVENT_PACKS_KEPT as u64 + 4) * 1_000).map(event).collect();
-        for told in all.chunks(3) {
-            state.tell(told);
+        for reported in all.chunks(3) {
+            state.tell(reported);
         }
         let kept = whole(&state);
         assert!(kept.len() >= EVENT_PACKS_KEPT * EVENTS_KEPT + EVENTS_KEPT, "{}", kept.len());

@@ -27,8 +27,8 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         self.forget_silent_leader();
         self.ask_again_for_votes();
         let commit = self.node.raft.raft_log.committed;
-        if self.told < commit {
-            self.told = commit;
+        if self.reported < commit {
+            self.reported = commit;
             self.node.ping();
         }
         self.reads.expire(self.now);

@@ -314,16 +314,16 @@ fn a_peer_that_lost_acknowledged_entries_fails() {
     peers.kill(3);
     peers.media.insert(3, early);
     peers.start(3, Begin::Joining);
-    let mut told = None;
+    let mut reported = None;
     for _ in 0..20 {
         peers.driver(1).tick();
         peers.driver(1).settle().now().unwrap();
         for message in peers.wire.drain_to(3) {
             let result = peers.driver(3).step(message).now();
-            told = told.or(result.err());
+            reported = reported.or(result.err());
         }
     }
-    assert!(matches!(told, Some(super::super::Fault::Forgotten { .. })), "{told:?}");
+    assert!(matches!(reported, Some(super::super::Fault::Forgotten { .. })), "{reported:?}");
 }
 
 #[test]

@@ -292,21 +292,21 @@ fn blocks_that_were_not_flushed_may_be_lost() {
         for _ in 0..if log_is_same { 3 } else { 20 } {
             let torn = tear(&before, &after, &mut rng);
             cuts.all += 1;
-            cuts.told += u32::from(!check(&torn, &words[..acknowledged], &format!("step {steps}")));
+            cuts.reported += u32::from(!check(&torn, &words[..acknowledged], &format!("step {steps}")));
         }
     });
     assert!(in_journal.all > 100, "{in_journal:?}");
-    assert_eq!(in_journal.told, 0, "a write to the journal that was cut short is no damage: {in_journal:?}");
+    assert_eq!(in_journal.reported, 0, "a write to the journal that was cut short is no damage: {in_journal:?}");
     // sled may reuse a segment within the step that replaces its content. Its real writes reach the disk in order,
     // which this random tearing does not model, so the test occasionally reports corruption that could not really
     // happen.
-    assert!(in_sled.all > 20 && 10 * in_sled.told <= in_sled.all, "{in_sled:?}");
+    assert!(in_sled.all > 20 && 10 * in_sled.reported <= in_sled.all, "{in_sled:?}");
 }
 
 #[derive(Debug, Default)]
 struct Cuts {
     all: u32,
-    told: u32,
+    reported: u32,
 }
 
 fn tear(before: &Image, after: &Image, rng: &mut impl Rng) -> Image {

@@ -207,7 +207,7 @@ impl ClusterApi {
         loop {
             match check_quorum_without(target, &self.cluster.raft_status(), verb) {
                 Err(_) if Instant::now() < give_up => tokio::time::sleep(POLL_INTERVAL).await,
-                said => return said,
+                message => return message,
             }
         }
     }

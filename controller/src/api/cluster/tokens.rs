@@ -33,8 +33,8 @@ impl ClusterApi {
             asked => Duration::from_micros(asked),
         };
         if lifetime > MAX_LIFETIME {
-            let told = format!("a join token is valid for {} days at most", MAX_LIFETIME.as_secs() / 86_400);
-            return Err(Status::invalid_argument(told));
+            let reported = format!("a join token is valid for {} days at most", MAX_LIFETIME.as_secs() / 86_400);
+            return Err(Status::invalid_argument(reported));
         }
         let uses = match (request.uses, role) {
             (0, TokenRole::Controller) => CONTROLLER_USES,

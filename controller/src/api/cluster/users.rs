@@ -37,8 +37,8 @@ impl ClusterApi {
             "operator" => (Role::Operator, UserRole::Operator),
             "admin" => (Role::Admin, UserRole::Admin),
             other => {
-                let told = format!("{other:?} is not a user role: use admin, operator or viewer");
-                return Err(Status::invalid_argument(told));
+                let reported = format!("{other:?} is not a user role: use admin, operator or viewer");
+                return Err(Status::invalid_argument(reported));
             }
         };
         let lifetime = match lifetime {
@@ -46,8 +46,8 @@ impl ClusterApi {
             asked => Duration::from_micros(asked),
         };
         if lifetime > MAX_LIFETIME {
-            let told = format!("a certificate is valid for {} days at most", MAX_LIFETIME.as_secs() / 86_400);
-            return Err(Status::invalid_argument(told));
+            let reported = format!("a certificate is valid for {} days at most", MAX_LIFETIME.as_secs() / 86_400);
+            return Err(Status::invalid_argument(reported));
         }
         let signed = sign(&self.cluster.read(), &signing_request, certified, &name, lifetime)?;
         change(&self.cluster, asked, Command::PutUser { name, role, grant: signed.grant }).await?;

@@ -46,7 +46,7 @@ pub(super) async fn commit(
     nodes.insert(0, node.clone());
     let load = wire::ImageLoad { base, import: None };
     let answers = images::relay(broker, &nodes, &load, stream::once(ready(Ok(first))).chain(archive)).await?;
-    let (there, errors) = images::told(answers);
+    let (there, errors) = images::reported(answers);
     let Some(id) = there.first().map(|image| image.id.clone()) else { return Err(AskErrors(errors).into()) };
     Ok(Sharing { state, broker, reach, base: "", refused: Vec::new() }.one(&kind, &id, vec![name], there).await)
 }

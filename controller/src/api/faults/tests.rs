@@ -77,16 +77,16 @@ fn faults_are_listed_until_they_end() {
     assert_eq!(named(&world.state, &[fault.id.as_str()[..3].to_owned()]).expect("it is on").len(), 1);
     assert!(named(&world.state, &["x".to_owned()]).is_err() && named(&world.state, &[String::new()]).is_err());
     let restored = ClusterState::decode(&world.state.encode()).expect("a snapshot");
-    assert_eq!(told(&restored), [fault.clone().into()]);
+    assert_eq!(reported(&restored), [fault.clone().into()]);
     for _ in 0..2 {
         world.apply(Command::EndFaults { faults: [fault.id.clone()].into(), end: FaultEnd::By("bob".to_owned()) });
     }
-    assert!(told(&world.state).is_empty());
+    assert!(reported(&world.state).is_empty());
     // An instantaneous fault is not listed after it has happened.
     let kill = wire::KillFault { node: "a".to_owned(), daemon: wire::kill_fault::Daemon::Agent.into() };
     let kill = plan(&world, Wanted::Kill(kill), 0, false).expect("planned");
     world.apply(Command::BeginFault { fault: Box::new(kill.clone()) });
-    assert!(told(&world.state).is_empty() && named(&world.state, &[]).expect("all").is_empty());
+    assert!(reported(&world.state).is_empty() && named(&world.state, &[]).expect("all").is_empty());
     world.apply(Command::EndFaults { faults: [kill.id.clone()].into(), end: FaultEnd::Time });
     assert!(world.state.faults.is_empty());
     let events: Vec<String> = world.state.events().map(|event| event.message.clone()).collect();

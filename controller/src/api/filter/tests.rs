@@ -56,7 +56,7 @@ fn filter(stack: &str, service: &str, task: &str, node: &str) -> wire::Filter {
 }
 
 /// Services and tasks selected, or the error.
-fn told(state: &ClusterState, filter: &wire::Filter) -> String {
+fn reported(state: &ClusterState, filter: &wire::Filter) -> String {
     match Selection::resolve(state, filter) {
         Err(error) => format!("{error}"),
         Ok(selection) => {
@@ -105,8 +105,8 @@ fn golden() {
     ];
     let mut text = String::new();
     for [stack, service, task, node] in cases {
-        let told = told(&state, &filter(stack, service, task, node));
-        writeln!(text, "{stack} {service} {task} {node}\n    {told}").expect("a String takes whatever is written");
+        let reported = reported(&state, &filter(stack, service, task, node));
+        writeln!(text, "{stack} {service} {task} {node}\n    {reported}").expect("a String takes whatever is written");
     }
     insta::assert_snapshot!(text);
 }
@@ -114,8 +114,11 @@ fn golden() {
 #[test]
 fn an_empty_cluster_says_so() {
     let state = ClusterState::default();
-    assert_eq!(told(&state, &filter("hello", "-", "-", "-")), r#"there is no stack "hello": there are no stacks yet"#);
-    assert_eq!(told(&state, &filter("-", "-", "-", "vm1")), r#"there is no node "vm1": there are no nodes yet"#);
+    assert_eq!(
+        reported(&state, &filter("hello", "-", "-", "-")),
+        r#"there is no stack "hello": there are no stacks yet"#
+    );
+    assert_eq!(reported(&state, &filter("-", "-", "-", "vm1")), r#"there is no node "vm1": there are no nodes yet"#);
 }
 
 #[test]
@@ -151,7 +154,7 @@ fn removed_objects_are_resolved_from_events() {
         let forget = Command::ApplyPlan { base: state.plan_base, changes };
         assert_eq!(state.apply(version(&state), &Entry::new(Timestamp(101), forget)).outcome, Outcome::Applied);
     }
-    let told = |stack, service, task, node| {
+    let reported = |stack, service, task, node| {
         let Ok(selection) = Selection::resolve_past(&state, &filter(stack, service, task, node)) else { return 0 };
         let about = |event: &&std::sync::Arc<roster_model::report::Event>| match &event.subject {
             roster_model::report::Subject::Service { service } => selection.has_service(service),
@@ -164,10 +167,10 @@ fn removed_objects_are_resolved_from_events() {
     };
     assert!(Selection::resolve(&state, &filter("hello", "-", "-", "-")).is_err());
     let (stack, cache, second) =
-        (told("hello", "-", "-", "-"), told("-", "cache", "-", "-"), told("-", "-", "ab2", "-"));
+        (reported("hello", "-", "-", "-"), reported("-", "cache", "-", "-"), reported("-", "-", "ab2", "-"));
     assert!(stack > second + cache && second > 0 && cache > 0, "{stack} {second} {cache}");
-    assert_eq!(told("-", "-", "hello/web.2", "-"), second);
-    assert_eq!(told("-", "hello/cache", "-", "-"), cache);
-    assert_eq!(told("-", "cachet", "-", "-"), 0);
-    assert_eq!(told("hello", "-", "-", "vm1"), 0);
+    assert_eq!(reported("-", "-", "hello/web.2", "-"), second);
+    assert_eq!(reported("-", "hello/cache", "-", "-"), cache);
+    assert_eq!(reported("-", "cachet", "-", "-"), 0);
+    assert_eq!(reported("hello", "-", "-", "vm1"), 0);
 }

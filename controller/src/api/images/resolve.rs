@@ -78,27 +78,27 @@ pub(in crate::api) async fn resolve(
         let wanted = of_it.into_iter().any(|(service, (_, current))| {
             is_to_be_asked(image, current.as_deref(), &seen_of[image], settled_of.contains(service))
         });
-        let said = match may_ask && wanted {
+        let message = match may_ask && wanted {
             true => ask(state, broker, image, logins_of.get(image)).await,
             false => RegistryLookup::Nothing,
         };
-        (image.clone(), said)
+        (image.clone(), message)
     });
-    let said: BTreeMap<String, RegistryLookup> = join_all(asked).await.into_iter().collect();
+    let message: BTreeMap<String, RegistryLookup> = join_all(asked).await.into_iter().collect();
 
     let mut answer = wire::ResolveImagesResponse::default();
     for (service, (image, current)) in &services {
         let keeps = settled.contains(service) && current.is_some() && !has_digest(image);
-        let said = if keeps { &RegistryLookup::Nothing } else { &said[image] };
-        let (pinned, problem) = decided(image, current.as_deref(), &seen[image], said);
+        let message = if keeps { &RegistryLookup::Nothing } else { &message[image] };
+        let (pinned, problem) = decided(image, current.as_deref(), &seen[image], message);
         answer.images.extend(pinned.map(|pinned| (service.clone(), pinned)));
         answer.problems.extend(problem.map(|problem| format!("service {service}: {problem}")));
     }
-    let refused = said.iter().filter(|(_, said)| matches!(said, RegistryLookup::Refused(_)));
+    let refused = message.iter().filter(|(_, message)| matches!(message, RegistryLookup::Refused(_)));
     answer.refused = refused.map(|(image, _)| image.clone()).collect();
     let keepers: Vec<String> = share::keepers(state).iter().map(ToString::to_string).collect();
-    for (image, pinned) in absent(state, broker, &said).await {
-        match (&said[image], pinned) {
+    for (image, pinned) in absent(state, broker, &message).await {
+        match (&message[image], pinned) {
             (RegistryLookup::Private(_), Some(pinned)) => {
                 answer.private.push(wire::PrivateImage { image: image.clone(), pinned, nodes: keepers.clone() });
             }
@@ -141,12 +141,17 @@ fn is_to_be_asked(image: &str, current: Option<&str>, seen: &Seen, settled: bool
 }
 
 /// Returns the reference that replaces `image` in the spec, and a warning for the user; both are optional.
-fn decided(image: &str, current: Option<&str>, seen: &Seen, said: &RegistryLookup) -> (Option<String>, Option<String>) {
+fn decided(
+    image: &str,
+    current: Option<&str>,
+    seen: &Seen,
+    message: &RegistryLookup,
+) -> (Option<String>, Option<String>) {
     if has_digest(image) {
-        return (None, if let RegistryLookup::Refused(why) = said { Some(why.clone()) } else { None });
+        return (None, if let RegistryLookup::Refused(why) = message { Some(why.clone()) } else { None });
     }
     let current = current.filter(|current| is_pinned(image, current) || *current == image);
-    match (said, current) {
+    match (message, current) {
         // The service was applied before tags were resolved, and already uses this digest.
         (RegistryLookup::Digest(digest) | RegistryLookup::Private(digest), Some(current))
             if current == image && seen.digests.contains(digest) =>
@@ -233,9 +238,9 @@ async fn ask_node(broker: &Arc<Broker>, node: &NodeId, resolve: wire::ImageResol
 async fn absent<'a>(
     state: &ClusterState,
     broker: &Arc<Broker>,
-    said: &'a BTreeMap<String, RegistryLookup>,
+    message: &'a BTreeMap<String, RegistryLookup>,
 ) -> Vec<(&'a String, Option<String>)> {
-    let asked = said.iter().filter_map(|(image, said)| match said {
+    let asked = message.iter().filter_map(|(image, message)| match message {
         RegistryLookup::Digest(digest) | RegistryLookup::Private(digest) => Some((image, Some(pinned(image, digest)))),
         RegistryLookup::Failed(_) => Some((image, None)),
         _ => None,

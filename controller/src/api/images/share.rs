@@ -85,8 +85,8 @@ impl Sharing<'_> {
         names.retain(|name| !name.contains('@'));
         let mut shared = Shared { images: there, problems: Vec::new() };
         let others: Vec<&Node> = ready(self.state, kind).filter(|node| !has(&shared.images, &node.id)).collect();
-        for said in join_all(others.iter().map(|node| self.learn(&node.id, id, &names))).await {
-            match said {
+        for message in join_all(others.iter().map(|node| self.learn(&node.id, id, &names))).await {
+            match message {
                 Ok(image) => shared.images.extend(image),
                 Err(error) => shared.problems.push(format!("{error} (it may still have another image of that name)")),
             }

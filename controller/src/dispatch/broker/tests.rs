@@ -72,7 +72,7 @@ async fn a_complete_answer_is_not_cancelled() {
     let _session = sessions.open(node(), false, outbound);
     let mut answer = broker.ask(&node(), list()).await.expect("asked");
     let output = broker.claim_answer(&request_id(messages.recv().await)).expect("open");
-    output.send(Said::End).await.expect("the caller listens");
+    output.send(Reply::End).await.expect("the caller listens");
     assert!(answer.next().await.is_none());
     drop(answer);
     assert!(messages.try_recv().is_err(), "nothing to cancel");
@@ -85,7 +85,7 @@ async fn the_end_of_the_session_ends_the_answer() {
     let session = sessions.open(node(), false, outbound);
     let mut answer = broker.ask(&node(), list()).await.expect("asked");
     let output = broker.claim_answer(&request_id(messages.recv().await)).expect("open");
-    output.send(Said::Part(Part::Images(Vec::new()))).await.expect("the caller listens");
+    output.send(Reply::Part(Part::Images(Vec::new()))).await.expect("the caller listens");
     drop(session);
     assert!(matches!(answer.next().await, Some(Ok(Part::Images(_)))), "what was said counts");
     assert!(matches!(answer.next().await, Some(Err(AskError::Lost(_)))));

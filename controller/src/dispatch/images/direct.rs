@@ -104,8 +104,8 @@ impl Search {
 /// The node's addresses, starting with the one through which its containers are reached.
 fn addresses(state: &ClusterState, node: &NodeId, port: u16) -> Vec<String> {
     let Some(node) = state.nodes.get(node) else { return Vec::new() };
-    let told = node.description.addresses.iter().filter_map(|address| address.parse::<IpAddr>().ok());
-    let all = node.description.tunnel.map(IpAddr::V4).into_iter().chain(told);
+    let reported = node.description.addresses.iter().filter_map(|address| address.parse::<IpAddr>().ok());
+    let all = node.description.tunnel.map(IpAddr::V4).into_iter().chain(reported);
     let mut seen = BTreeSet::new();
     let new = all.filter(|address| seen.insert(*address));
     new.take(ADDRESSES).map(|address| SocketAddr::new(address, port).to_string()).collect()

@@ -118,10 +118,10 @@ proptest! {
         }
         let node: NodeId = name("n", 0);
         let overviews = Overviews::default();
-        let (mut told, mut known) = (SentView::default(), Remote::default());
+        let (mut reported, mut known) = (SentView::default(), Remote::default());
         for change in &changes {
             make(&mut state, change);
-            known.apply(told.next(&node, overviews.of(&state), own(&state, &node), Version(0)));
+            known.apply(reported.next(&node, overviews.of(&state), own(&state, &node), Version(0)));
             let mut fresh = Remote::default();
             fresh.apply(SentView::default().next(&node, Overviews::default().of(&state), own(&state, &node), Version(0)));
             prop_assert_eq!(&known.hosts, &fresh.hosts);
@@ -129,7 +129,7 @@ proptest! {
             for (network, settings) in &fresh.networks {
                 prop_assert_eq!(known.networks.get(network), Some(settings));
             }
-            prop_assert!(told.next(&node, overviews.of(&state), own(&state, &node), Version(0)).is_empty());
+            prop_assert!(reported.next(&node, overviews.of(&state), own(&state, &node), Version(0)).is_empty());
         }
     }
 }
@@ -144,9 +144,9 @@ fn a_node_is_notified_when_no_node_routes_to_its_replica() {
     let (node, task): (NodeId, TaskId) = (name("n", 0), name("t", 0));
     let replica = |state, stops| Change::Task { number: 0, node: 0, network: 0, state, stops };
     let overviews = Overviews::default();
-    let (mut told, mut known) = (SentView::default(), Remote::default());
+    let (mut reported, mut known) = (SentView::default(), Remote::default());
     let mut hear = |state: &ClusterState, everywhere| {
-        known.apply(told.next(&node, overviews.of(state), own(state, &node), Version(everywhere)));
+        known.apply(reported.next(&node, overviews.of(state), own(state, &node), Version(everywhere)));
         known.forgotten.contains(&task)
     };
     make(&mut state, &replica(TaskState::Starting, false));
@@ -189,8 +189,8 @@ fn a_host_hears_of_its_new_key_when_the_others_do() {
         node.description.tunnel_key = key;
         state.nodes.insert(id.clone(), node.into());
         state.version.0 += 1;
-        let hosts = |told: &mut SentView, node| {
-            told.next(node, overviews.of(&state), BTreeSet::new(), state.version).hosts.expect("they have changed")
+        let hosts = |reported: &mut SentView, node| {
+            reported.next(node, overviews.of(&state), BTreeSet::new(), state.version).hosts.expect("they have changed")
         };
         assert_eq!([hosts(&mut to_itself, &id).own_key, hosts(&mut to_other, &other).others[&id].key], [key; 2]);
     }

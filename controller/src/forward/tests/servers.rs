@@ -95,7 +95,7 @@ pub(super) async fn peers(count: u64) -> Vec<Peer> {
         let service = Arc::new(Behaviour::default());
         let stop = CancellationToken::new();
         let routes = Routes::from(axum::Router::new().fallback(answer).with_state(service.clone()));
-        let doors = tower::util::MapRequestLayer::new(|mut request: Request<Body>| {
+        let auth = tower::util::MapRequestLayer::new(|mut request: Request<Body>| {
             let forwarded = request.headers().get(call::FORWARDED_FOR).map(|who| who.to_str().unwrap().to_owned());
             let origin =
                 Origin { forwarded: forwarded.is_some(), caller: forwarded.unwrap_or_else(|| "admin/ann".to_owned()) };
@@ -103,7 +103,7 @@ pub(super) async fn peers(count: u64) -> Vec<Peer> {
             request
         });
         let server = Server::builder()
-            .layer(doors)
+            .layer(auth)
             .layer(Forward::new(seen, Arc::new(addresses.clone())))
             .add_routes(routes)
             .serve_with_incoming(tokio_stream::wrappers::TcpListenerStream::new(listener));

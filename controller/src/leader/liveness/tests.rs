@@ -58,8 +58,8 @@ async fn three_missed_heartbeats_and_not_before() {
     tokio::time::advance(Duration::from_secs(10)).await;
     liveness.heard(&nodes[0].id);
     tokio::time::advance(Duration::from_millis(2999)).await;
-    let told = silent(&liveness, &nodes, since);
-    assert_eq!((told.down.len(), told.next), (0, Some(MILLI)));
+    let reported = silent(&liveness, &nodes, since);
+    assert_eq!((reported.down.len(), reported.next), (0, Some(MILLI)));
     tokio::time::advance(MILLI).await;
     assert_eq!(silent(&liveness, &nodes, since).down, ["vm1"]);
 }
@@ -70,8 +70,8 @@ async fn a_fresh_leader_gives_every_node_its_time() {
     liveness.heard(&nodes[0].id);
     tokio::time::advance(Duration::from_secs(60)).await;
     let since = Instant::now();
-    let told = silent(&liveness, &nodes, since);
-    assert_eq!((told.down.len(), told.next), (0, Some(3 * PERIOD)));
+    let reported = silent(&liveness, &nodes, since);
+    assert_eq!((reported.down.len(), reported.next), (0, Some(3 * PERIOD)));
     tokio::time::advance(3 * PERIOD).await;
     assert_eq!(silent(&liveness, &nodes, since).down, ["vm1", "vm2"]);
 }
@@ -81,8 +81,8 @@ async fn a_node_that_is_down_is_ready_only_by_settling() {
     let (liveness, nodes) = (Liveness::new(PERIOD), [node("vm1", NodeState::Down)]);
     let since = Instant::now();
     liveness.heard(&nodes[0].id);
-    let told = silent(&liveness, &nodes, since);
-    assert!(told.down.is_empty() && told.fenced.is_empty());
+    let reported = silent(&liveness, &nodes, since);
+    assert!(reported.down.is_empty() && reported.fenced.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
@@ -101,8 +101,8 @@ async fn a_node_is_fenced_when_its_lease_the_longest_stop_and_a_margin_are_over(
     assert_eq!(judge(&liveness, &nodes, since, stop).fenced, ["vm1"]);
     assert!(judge(&liveness, &nodes, later, stop).fenced.is_empty());
     nodes[0].fenced = true;
-    let told = judge(&liveness, &nodes, since, stop);
-    assert!(told.fenced.is_empty() && told.next.is_none());
+    let reported = judge(&liveness, &nodes, since, stop);
+    assert!(reported.fenced.is_empty() && reported.next.is_none());
 }
 
 #[tokio::test(start_paused = true)]
@@ -115,8 +115,8 @@ async fn nodes_that_vanish_together_are_called_down_together() {
     tokio::time::advance(Duration::from_millis(2300)).await;
     liveness.heard(&nodes[2].id);
     // The first node's deadline has passed; the second's passes in 700 ms unless it sends a message.
-    let told = silent(&liveness, &nodes, since);
-    assert_eq!((told.down.len(), told.next), (0, Some(Duration::from_millis(700))));
+    let reported = silent(&liveness, &nodes, since);
+    assert_eq!((reported.down.len(), reported.next), (0, Some(Duration::from_millis(700))));
     tokio::time::advance(Duration::from_millis(700)).await;
     assert_eq!(silent(&liveness, &nodes, since).down, ["vm1", "vm2"]);
 }
@@ -133,8 +133,8 @@ async fn one_of_many_is_called_down_at_once_and_suspicions_hold_it_up_for_a_peri
     assert_eq!(silent(&liveness, &nodes, since).down, ["vm1"]);
     // Before that could be recorded, a second of the three nodes has been silent for more than a heartbeat.
     tokio::time::advance(600 * MILLI).await;
-    let told = silent(&liveness, &nodes, since);
-    assert_eq!((told.down.len(), told.next), (0, Some(400 * MILLI)));
+    let reported = silent(&liveness, &nodes, since);
+    assert_eq!((reported.down.len(), reported.next), (0, Some(400 * MILLI)));
     tokio::time::advance(400 * MILLI).await;
     assert_eq!(silent(&liveness, &nodes, since).down, ["vm1"]);
 }

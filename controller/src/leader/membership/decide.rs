@@ -60,9 +60,10 @@ impl View<'_> {
     /// A controller's address or release differs from the recorded one.
     fn moved(&self) -> Option<Move> {
         self.controllers.values().find_map(|known| {
-            let said = self.announced.get(&known.id)?;
-            let address = if said.address.is_empty() { &known.address } else { &said.address };
-            let same = *address == known.address && said.release == known.release && said.protocol == known.protocol;
+            let message = self.announced.get(&known.id)?;
+            let address = if message.address.is_empty() { &known.address } else { &message.address };
+            let same =
+                *address == known.address && message.release == known.release && message.protocol == known.protocol;
             if same {
                 return None;
             }
@@ -70,8 +71,8 @@ impl View<'_> {
                 id: known.id,
                 name: known.name.clone(),
                 address: address.clone(),
-                release: said.release.clone(),
-                protocol: said.protocol,
+                release: message.release.clone(),
+                protocol: message.protocol,
                 spare: known.spare,
             }))
         })

@@ -67,10 +67,13 @@ async fn a_backup_becomes_the_cluster_it_was_taken_of() {
         member.stop().await;
     }
 
-    let told = restore(&new, &saved, false).await.expect("restored");
-    assert_eq!((told.cluster.as_str(), told.services, told.nodes), (before.cluster.as_str(), 1, 1));
-    assert_eq!((told.forgotten, told.release.as_str()), (names(&["c1", "c2", "c3"]), env!("CARGO_PKG_VERSION")));
-    assert!(told.backed_up_version <= before.version && told.version > before.version);
+    let reported = restore(&new, &saved, false).await.expect("restored");
+    assert_eq!((reported.cluster.as_str(), reported.services, reported.nodes), (before.cluster.as_str(), 1, 1));
+    assert_eq!(
+        (reported.forgotten, reported.release.as_str()),
+        (names(&["c1", "c2", "c3"]), env!("CARGO_PKG_VERSION"))
+    );
+    assert!(reported.backed_up_version <= before.version && reported.version > before.version);
     let new = new.until_leading().await;
     let status = new.status().await.expect("status");
     assert_eq!((status.cluster.as_str(), roles(&status)), (before.cluster.as_str(), vec![("c9", Role::Voter)]));
@@ -96,11 +99,11 @@ async fn nothing_is_restored_over_what_is_there_unless_forced() {
     c1.apply("later").await.expect("applied");
     let refused = restore(&c1, &saved, false).await.expect_err("it holds something");
     assert!(refused.message().contains(&founded.cluster), "{refused}");
-    let told = restore(&c1, &saved, true).await.expect("forced");
-    assert_eq!(told.forgotten, names(&[]), "this host is not among those that are to be emptied");
+    let reported = restore(&c1, &saved, true).await.expect("forced");
+    assert_eq!(reported.forgotten, names(&[]), "this host is not among those that are to be emptied");
     let c1 = c1.until_leading().await;
     assert_eq!(c1.services().await.expect("listed"), ["hello/web"]);
-    assert!(c1.apply("on").await.expect("applied").version > told.version);
+    assert!(c1.apply("on").await.expect("applied").version > reported.version);
     c1.stop().await;
 }
 

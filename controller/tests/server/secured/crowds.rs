@@ -30,10 +30,10 @@ fn alone(test: &str) -> bool {
     }
     let mut again = Command::new(std::env::current_exe().expect("this program"));
     let ran = again.args(["--exact", test, "--nocapture"]).env(ALONE, "1").output().expect("it starts");
-    let told = String::from_utf8_lossy(&ran.stdout);
+    let reported = String::from_utf8_lossy(&ran.stdout);
     assert!(
-        ran.status.success() && told.contains("1 passed"),
-        "{test}, alone:\n{told}{}",
+        ran.status.success() && reported.contains("1 passed"),
+        "{test}, alone:\n{reported}{}",
         String::from_utf8_lossy(&ran.stderr)
     );
     false

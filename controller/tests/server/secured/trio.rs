@@ -163,7 +163,7 @@ async fn a_new_authority_takes_over_and_nobody_is_left_outside() {
     let new = vec![first.authorities[0].clone()];
     assert_eq!(first.signer(), Some(fingerprint(&new[0])));
     // The connected agent receives the new set of CAs over its session.
-    let told = async {
+    let reported = async {
         loop {
             let message = session.message().await.expect("it goes on").expect("it goes on");
             if let Some(wire::controller_message::Message::Controllers(controllers)) = message.message
@@ -173,7 +173,7 @@ async fn a_new_authority_takes_over_and_nobody_is_left_outside() {
             }
         }
     };
-    assert_eq!(within("the new authority", told).await[0], new[0]);
+    assert_eq!(within("the new authority", reported).await[0], new[0]);
     for peer in &peers {
         peer.until("both authorities", |status| status.authorities.len() == 2).await;
         // A client that does not know of the rotation still works, also with the controllers' new certificates.

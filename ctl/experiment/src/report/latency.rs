@@ -22,10 +22,10 @@ pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid) {
     if grid.places().all(|(_, place)| steps(place).next().is_none()) {
         return;
     }
-    let told = told(experiment);
+    let reported = reported(experiment);
     page.heading(2, "Latency by rate");
     let caption = format!(
-        "The median of the runs' p{told}, measured from the time at which each request should have been sent. A point is \
+        "The median of the runs' p{reported}, measured from the time at which each request should have been sent. A point is \
          missing where there were too few requests to estimate it."
     );
     if grid.service.is_none() {
@@ -47,7 +47,7 @@ pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid) {
 }
 
 /// The percentile to plot: the first one in the limit, or p99.
-pub(super) fn told(experiment: &Experiment) -> f64 {
+pub(super) fn reported(experiment: &Experiment) -> f64 {
     let limited = experiment.limit.iter().flat_map(|limit| &limit.latency).next();
     limited.map_or(99.0, |bound| bound.percentile)
 }
@@ -81,7 +81,7 @@ fn typical(steps: &[&StepStats], percentile: usize) -> Option<f64> {
 }
 
 fn plot(experiment: &Experiment, curves: &[Curve], whose: &str) -> Plot {
-    let percentile = told(experiment);
+    let percentile = reported(experiment);
     let at = index(experiment, percentile);
     let limit = experiment.limit.iter().flat_map(|limit| &limit.latency).next().map(|bound| bound.micros as f64);
     let mut marks = Vec::new();

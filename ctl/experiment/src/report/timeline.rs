@@ -92,7 +92,7 @@ fn one(page: &mut Page, experiment: &Experiment, run: &RunStats) {
 /// Index of the percentile to show: the limit's, or the highest lower one for which most seconds have enough requests.
 fn percentile(experiment: &Experiment, seconds: &[(f64, &Requests)]) -> usize {
     let lacking = |at: usize| seconds.iter().filter(|(_, second)| second.latency[at].is_none()).count() as f64;
-    let wanted = latency::index(experiment, latency::told(experiment));
+    let wanted = latency::index(experiment, latency::reported(experiment));
     (0..=wanted).rev().find(|at| lacking(*at) <= MAX_MISSING_FRACTION * seconds.len() as f64).unwrap_or(0)
 }
 

@@ -1,5 +1,5 @@
 //! Tests of the crate's public API, as `rctl experiment` uses it.
 
-mod folder;
 mod report;
+mod results_dir;
 mod sample;

@@ -129,8 +129,8 @@ impl Sample {
         }
     }
 
-    /// `trouble` returns, for each second, the fraction of requests that fail and the slowdown factor of the rest.
-    fn step(&mut self, rate: f64, limit: f64, trouble: impl Fn(usize) -> (f64, f64)) -> Step {
+    /// `problem` returns, for each second, the fraction of requests that fail and the slowdown factor of the rest.
+    fn step(&mut self, rate: f64, limit: f64, problem: impl Fn(usize) -> (f64, f64)) -> Step {
         let begun = self.clock;
         let load = (rate / limit).min(0.99);
         // Above capacity, requests queue up.
@@ -138,7 +138,7 @@ impl Sample {
         let typical = 2500.0 * (1.0 + 0.45 * load.powi(3) / (1.0 - load).sqrt() + waiting);
         let seconds: Vec<Second> = (0..self.seconds)
             .map(|second| {
-                let (failing, slower) = trouble(second);
+                let (failing, slower) = problem(second);
                 self.second(rate, typical * slower, failing)
             })
             .collect();

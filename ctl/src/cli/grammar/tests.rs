@@ -22,11 +22,11 @@ fn is_ours(line: &str) -> bool {
 
 #[test]
 fn every_command_stands_in_one_group_of_the_help() {
-    let told: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+    let reported: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
     let commands = Cli::command();
     let known: BTreeSet<&str> = commands.get_subcommands().map(Command::get_name).collect();
-    assert_eq!(told.iter().copied().collect::<BTreeSet<_>>(), known);
-    assert_eq!(told.len(), known.len(), "twice: {told:?}");
+    assert_eq!(reported.iter().copied().collect::<BTreeSet<_>>(), known);
+    assert_eq!(reported.len(), known.len(), "twice: {reported:?}");
 }
 
 #[test]

@@ -118,27 +118,27 @@ pub(super) async fn restore(args: Restore, options: &ConnectOptions) -> Result<O
     if let Ok(error) = failure.await {
         return Err(Error::io(format!("cannot read {}", file.display()), error));
     }
-    let told = answer?.into_inner();
+    let reported = answer?.into_inner();
     let mut out = format!(
         "Restored cluster {} from the backup of {} (by release {}): {} and {}. This host's controller is its only one, at \
          version {}.\n",
-        told.cluster,
-        Timestamp(told.backed_up_at),
-        told.release,
-        counted(told.services, "service"),
-        counted(told.nodes, "node"),
-        told.version,
+        reported.cluster,
+        Timestamp(reported.backed_up_at),
+        reported.release,
+        counted(reported.services, "service"),
+        counted(reported.nodes, "node"),
+        reported.version,
     );
-    if told.without_files {
+    if reported.without_files {
         out += "The backup had no key to the secrets and configs: create them again with `rctl secret create`, and apply the \
                 stacks that use any.\n";
     }
-    if !told.forgotten.is_empty() {
+    if !reported.forgotten.is_empty() {
         let _ = writeln!(
             out,
             "The earlier controllers ({}) are no longer part of it. Run `rctl cluster leave --force` on each before it joins \
              again: none may run with its old data. `rctl token create --role controller` lets them join.",
-            told.forgotten.join(", ")
+            reported.forgotten.join(", ")
         );
     }
     write_out(&out)?;

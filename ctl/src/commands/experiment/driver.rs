@@ -40,7 +40,7 @@ const MAX_OUTPUT_BYTES: usize = 1 << 20;
 
 pub(super) struct Driver<'a> {
     pub(super) client: Client,
-    pub(super) wishes: &'a ConnectOptions,
+    pub(super) connect_options: &'a ConnectOptions,
     pub(super) experiment: &'a Experiment,
     pub(super) load: &'a Load,
     pub(super) faults: &'a [PlannedFault],
@@ -62,14 +62,14 @@ impl Driver<'_> {
         let (begun, found, output) = match self.load {
             Load::Http(http) => {
                 self.deploy(stack).await?;
-                let generators = Generators::find(&self.client, self.wishes, name, http).await?;
+                let generators = Generators::find(&self.client, self.connect_options, name, http).await?;
                 let begun = Timestamp::now();
                 let (experiment, pace) = (self.experiment, self.pace);
                 let mut measuring = Measuring { generators, experiment, pace, number, progress };
                 let found = match planned.kind {
                     Kind::Faults => {
                         let rate = super::faults::rate(&planned.cell, before);
-                        measuring.with_faults(rate, self.faults, name, self.wishes).await?
+                        measuring.with_faults(rate, self.faults, name, self.connect_options).await?
                     }
                     _ if http.rates.is_empty() => measuring.capacity().await?,
                     _ => measuring.rates(&http.rates).await?,
@@ -89,7 +89,7 @@ impl Driver<'_> {
         let remarks = match planned.kind {
             // Restarted replicas have done less work, which says nothing about load balancing.
             Kind::Faults => Vec::new(),
-            _ => imbalance::remarks(self.wishes, name).await?,
+            _ => imbalance::remarks(self.connect_options, name).await?,
         };
         let mut events = [found.events, self.events(name, begun).await?].concat();
         events.sort_by_key(|event| event.at);
@@ -181,7 +181,7 @@ impl Driver<'_> {
             Goal { version: Version(answer.into_inner().version), services: BTreeSet::new(), gone: gone.clone() };
         let waiting = Waiting { detach: false, timeout: STACK_TIMEOUT, settle: None };
         converge::wait(&mut self.client, goal, waiting, true).await?;
-        let mut volumes = roster_client::volumes(self.wishes).await?;
+        let mut volumes = roster_client::volumes(self.connect_options).await?;
         let (names, _) = volume::of_stack(&mut volumes, stack, &gone).await?;
         if !names.is_empty() {
             volumes.remove(wire::RemoveVolumesRequest { names, force: false }).await?;

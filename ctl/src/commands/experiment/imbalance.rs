@@ -66,9 +66,9 @@ mod tests {
             used("wheel", &[4_000, 3_000]),
             used("worker", &[0, 5_000]),
         ];
-        let told = uneven(&tasks.concat());
+        let reported = uneven(&tasks.concat());
         assert_eq!(
-            told,
+            reported,
             ["web.1 used 3.2 times as much CPU time as web.2", "worker.2 did all the work, and worker.1 next to none"]
         );
     }

@@ -145,7 +145,7 @@ enum Begun {
 /// Waits until the container is created or the task has terminated, and prints what it is waiting for.
 async fn begun(client: &mut Client, id: &ServiceId, version: u64) -> Result<Begun, Error> {
     let mut max_wait = Reconnect::default();
-    let (mut last, mut told) = (version.saturating_sub(1), String::new());
+    let (mut last, mut reported) = (version.saturating_sub(1), String::new());
     let mut stream = open(client, id, last).await?;
     loop {
         let message = match stream.next().await {
@@ -174,9 +174,9 @@ async fn begun(client: &mut Client, id: &ServiceId, version: u64) -> Result<Begu
             TaskState::Running => return Ok(Begun::Waits(task.id)),
             state => {
                 let why = task.status.cause.as_ref().map(|cause| format!("{state}: {}", list::cause(cause, now())));
-                if let Some(why) = why.filter(|why| *why != told) {
+                if let Some(why) = why.filter(|why| *why != reported) {
                     anstream::eprintln!("{} is {}", task.name(), clean(&why));
-                    told = why;
+                    reported = why;
                 }
             }
         }
@@ -262,8 +262,8 @@ mod tests {
             ("ghcr.io/team/shop@sha256:12", "services:\n  shop:\n    image: ghcr.io/team/shop@sha256:12"),
             ("Shop", "services:\n  app:\n    image: Shop"),
         ] {
-            let said = refused(given, malformed()).to_string();
-            assert!(said.ends_with(file), "{said}");
+            let output = refused(given, malformed()).to_string();
+            assert!(output.ends_with(file), "{output}");
         }
         let near = "there is no service \"wbe\": did you mean \"web\"?";
         let mut suggests = tonic::Status::not_found(near);

@@ -176,8 +176,8 @@ fn full_name(task: &Task) -> String {
 
 fn left_behind(services: &[ServiceView], gone: &Task) -> String {
     let view = services.iter().find(|view| view.id == gone.service).filter(|view| !view.local_data.is_empty());
-    let said = |(view, node): (&ServiceView, _)| format!(", and left on {node}: {}", view.local_data.join(", "));
-    view.zip(gone.node.as_ref()).map(said).unwrap_or_default()
+    let output = |(view, node): (&ServiceView, _)| format!(", and left on {node}: {}", view.local_data.join(", "));
+    view.zip(gone.node.as_ref()).map(output).unwrap_or_default()
 }
 
 /// The reason, if every other node rejects the task because it lacks the task's data.

@@ -51,7 +51,7 @@ fn what_was_applied_and_what_came_of_it() {
         message: message.into(),
         cause,
     };
-    let mut tasks = trouble();
+    let mut tasks = problem();
     tasks.push(task(9, "iiii", TaskState::Running, None));
     let mut view = service();
     view.rolled_back = Some(RolledBack {

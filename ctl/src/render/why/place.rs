@@ -50,11 +50,11 @@ fn others(choice: &Choice, taken: &[&str]) -> Option<String> {
         reasons.entry(rejection.reason.to_string()).or_default().push(rejection.node.as_str());
     }
     let more = reasons.len().saturating_sub(NAMED);
-    let told = |(reason, nodes): (String, Vec<&str>)| {
+    let reported = |(reason, nodes): (String, Vec<&str>)| {
         let separator = if nodes.len() == 1 { " " } else { ": " };
         format!("{}{separator}{reason}", some_of(&nodes))
     };
-    parts.extend(reasons.into_iter().take(NAMED).map(told));
+    parts.extend(reasons.into_iter().take(NAMED).map(reported));
     if more > 0 {
         parts.push("other nodes are rejected for other reasons (-o json)".to_owned());
     }

@@ -69,9 +69,9 @@ fn gave_up() -> Option<Cause> {
 
 #[test]
 fn removing_a_failed_service_is_not_stuck() {
-    let mut doomed = view("hello/web", 0, 1);
-    doomed.removing = true;
-    let seen = Seen { services: vec![doomed], tasks: vec![task("hello/web", 1, TaskState::Failed, gave_up())] };
+    let mut to_remove = view("hello/web", 0, 1);
+    to_remove.removing = true;
+    let seen = Seen { services: vec![to_remove], tasks: vec![task("hello/web", 1, TaskState::Failed, gave_up())] };
     assert!(matches!(goal(&[], &["hello/web"]).judge(Version(4), &seen), Verdict::NotYet));
 }
 
@@ -115,8 +115,8 @@ fn failed_replicas_are_listed_before_waiting_ones() {
         task("hello/web", 3, TaskState::Failed, gave_up()),
     ];
     let seen = Seen { services: vec![view("hello/db", 2, 0), view("hello/web", 0, 1)], tasks };
-    let told: Vec<_> = in_the_way(&seen).into_iter().map(Task::name).collect();
-    assert_eq!(told, ["web.3", "web.2", "web.1"]);
+    let reported: Vec<_> = in_the_way(&seen).into_iter().map(Task::name).collect();
+    assert_eq!(reported, ["web.3", "web.2", "web.1"]);
 }
 
 /// The remaining settle time of a service whose only replica started at `NOW`, by its host's clock.

@@ -26,7 +26,7 @@ type Named = (PathBuf, Span);
 struct Include {
     /// Merged in order, like files given on the command line.
     files: Vec<Named>,
-    folder: Option<PathBuf>,
+    directory: Option<PathBuf>,
     /// Used instead of the `.env` in the project directory.
     env_files: Option<Vec<Named>>,
 }
@@ -55,19 +55,19 @@ pub(super) fn apply(resolver: &mut Resolver<'_>, document: &mut Node, including:
 fn read(context: &mut Context<'_>, item: &Node) -> Option<Include> {
     if !matches!(item.value, Value::Mapping(_)) {
         context.item(item, "include")?;
-        return Some(Include { files: named(context, item, "include"), folder: None, env_files: None });
+        return Some(Include { files: named(context, item, "include"), directory: None, env_files: None });
     }
     let fields = context.fields(item, &INCLUDE)?;
     let Some(path) = fields.get("path") else {
         context.error(item.span, "this include has no `path`").help("add `path: ../other/compose.yaml`");
         return None;
     };
-    let folder = fields.get("project_directory").and_then(|node| {
+    let directory = fields.get("project_directory").and_then(|node| {
         let text = context.word(node, "project_directory")?;
         context.host_path(node.span, text)
     });
     let env_files = fields.get("env_file").map(|node| named(context, node, "env_file"));
-    Some(Include { files: named(context, path, "path"), folder, env_files })
+    Some(Include { files: named(context, path, "path"), directory, env_files })
 }
 
 fn named(context: &mut Context<'_>, node: &Node, key: &str) -> Vec<Named> {
@@ -91,12 +91,12 @@ fn named(context: &mut Context<'_>, node: &Node, key: &str) -> Vec<Named> {
 /// Returns `None`, after reporting the error, if the project cannot be read.
 fn load(resolver: &mut Resolver<'_>, include: Include, including: &[PathBuf]) -> Option<Node> {
     let (first, span) = include.files.first()?;
-    let folder = include.folder.unwrap_or_else(|| first.parent().unwrap_or(Path::new("/")).to_owned());
+    let directory = include.directory.unwrap_or_else(|| first.parent().unwrap_or(Path::new("/")).to_owned());
     let outer = Rc::clone(&resolver.sources.of(*span).variables);
     let env_files = match include.env_files {
         // `env_file: /dev/null` is Compose's way to specify no env file.
         Some(named) => named.into_iter().map(|(path, _)| path).filter(|path| path != Path::new("/dev/null")).collect(),
-        None => environment::beside(&folder).into_iter().collect::<Vec<_>>(),
+        None => environment::beside(&directory).into_iter().collect::<Vec<_>>(),
     };
     let mut file = environment::project_files(&env_files, &|name| outer.get(name), resolver.diagnostics);
     // The including project's variables take precedence.
@@ -110,7 +110,7 @@ fn load(resolver: &mut Resolver<'_>, include: Include, including: &[PathBuf]) ->
             return None;
         }
         let source = read_named(resolver, path, *span)?;
-        documents.extend(resolver.parse(source, &folder, &variables)?);
+        documents.extend(resolver.parse(source, &directory, &variables)?);
     }
     let including: Vec<PathBuf> =
         including.iter().cloned().chain(include.files.into_iter().map(|(path, _)| path)).collect();

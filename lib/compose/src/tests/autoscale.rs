@@ -23,7 +23,7 @@ fn each_measure_is_read_with_its_defaults() {
 
 #[test]
 fn what_is_wrong_is_told_where_it_stands() {
-    let told = |body: &str| {
+    let reported = |body: &str| {
         let text = format!("services:\n  web:\n    image: nginx\n{}", indent(body));
         let found = match read_with(&text, &[]) {
             Ok((_, warnings)) => warnings,
@@ -50,6 +50,6 @@ fn what_is_wrong_is_told_where_it_stands() {
         "x-autoscale: {max: 5, cpu: 50}\ncontainer_name: one",
         "x-autoscael: {max: 5, cpu: 50}",
     ];
-    let all: String = cases.iter().map(|case| format!("{case}\n{}\n", told(case))).collect();
+    let all: String = cases.iter().map(|case| format!("{case}\n{}\n", reported(case))).collect();
     insta::assert_snapshot!(all);
 }

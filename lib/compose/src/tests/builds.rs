@@ -29,14 +29,15 @@ fn pairs(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
 
 #[test]
 fn every_form_is_read() {
-    let plain = BuildSpec { folder: Some("/srv/shop".into()), names: vec!["shop-web".into()], ..BuildSpec::default() };
+    let plain =
+        BuildSpec { directory: Some("/srv/shop".into()), names: vec!["shop-web".into()], ..BuildSpec::default() };
     assert_eq!(built("build: ."), Ok(("shop-web".to_owned(), plain.clone())));
-    let named = BuildSpec { folder: Some("/srv/web".into()), names: vec!["web:1".into()], ..BuildSpec::default() };
+    let named = BuildSpec { directory: Some("/srv/web".into()), names: vec!["web:1".into()], ..BuildSpec::default() };
     assert_eq!(built("{build: ../web, image: 'web:1'}"), Ok(("web:1".to_owned(), named)));
     let whole = "build: {context: app, dockerfile: deploy/Dockerfile, target: prod, args: [A=1, TOKEN, NONE], \
                  labels: {a: b}, tags: ['x:1'], no_cache: true, pull: true, platforms: [linux/amd64]}";
     let expected = BuildSpec {
-        folder: Some("/srv/shop/app".into()),
+        directory: Some("/srv/shop/app".into()),
         dockerfile: Dockerfile::File(Some("/srv/shop/app/deploy/Dockerfile".into())),
         names: vec!["shop-web".into(), "x:1".into()],
         target: "prod".into(),
@@ -57,8 +58,8 @@ fn every_form_is_read() {
         ..BuildSpec::default()
     };
     assert_eq!(built(git).map(|(_, recipe)| recipe), Ok(expected));
-    let inline = built("build: {dockerfile_inline: FROM a}").map(|(_, recipe)| (recipe.folder, recipe.dockerfile));
-    assert_eq!(inline, Ok((plain.folder, Dockerfile::Text("FROM a".into()))));
+    let inline = built("build: {dockerfile_inline: FROM a}").map(|(_, recipe)| (recipe.directory, recipe.dockerfile));
+    assert_eq!(inline, Ok((plain.directory, Dockerfile::Text("FROM a".into()))));
 }
 
 #[test]
@@ -83,7 +84,7 @@ fn steps_get_what_the_file_gives_them() {
     let contexts = [
         ("base", Named::Service(order[0].clone())),
         ("cache", image("redis:7")),
-        ("docs", Named::Folder(docs)),
+        ("docs", Named::Directory(docs)),
         ("lib", Named::Git("https://example.com/lib.git".to_owned())),
         ("tools", image("tools:1")),
     ];

@@ -41,7 +41,7 @@ fn the_print_has_the_values_of_build_arguments_and_strings_stay_strings() {
     init: true
   db: {build: {args: {BASE: }}}
 ";
-    let directory = folder(&[("compose.yaml", text), (".env", "BASE='a$b'")]);
+    let directory = directory_with(&[("compose.yaml", text), (".env", "BASE='a$b'")]);
     let options = Options { project_name: Some("shop".to_owned()), ..Options::default() };
     let file = [directory.path().join("compose.yaml")];
     let services = &resolve(&file, &options).expect("it is right").document["services"];

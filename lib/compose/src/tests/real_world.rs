@@ -60,9 +60,12 @@ fn no_number_of_warnings_hides_an_error() {
     let unset: String = (0..100).map(|n| format!("      V{n}: $V{n}\n")).collect();
     let text = format!("services:\n  web:\n    image: nginx\n    environment:\n{unset}    comand: x\n");
     let problems = read_with(&text, &[]).expect_err("a key is wrong");
-    let told = problems.to_string();
-    assert!(told.contains("unknown key \"comand\"") && told.contains("1 error and 51 more problems"), "{told}");
-    assert_eq!(said("services: {web: {image: nginx, environment: {A: $X, B: $X}}}").len(), 1);
+    let reported = problems.to_string();
+    assert!(
+        reported.contains("unknown key \"comand\"") && reported.contains("1 error and 51 more problems"),
+        "{reported}"
+    );
+    assert_eq!(output("services: {web: {image: nginx, environment: {A: $X, B: $X}}}").len(), 1);
 }
 
 #[test]
@@ -80,8 +83,8 @@ fn volume_options_without_a_comma_warn_and_are_ignored() {
 fn an_external_network_may_have_empty_settings() {
     let text = r#"{"services": {"web": {"image": "a", "networks": {"front": null}}},
         "networks": {"front": {"name": "front", "ipam": {}, "external": true}}}"#;
-    assert_eq!(said(text), [""; 0]);
-    assert_eq!(said(&text.replace("{}", r#"{"driver": "default"}"#)).len(), 1);
+    assert_eq!(output(text), [""; 0]);
+    assert_eq!(output(&text.replace("{}", r#"{"driver": "default"}"#)).len(), 1);
 }
 
 #[test]
@@ -89,14 +92,14 @@ fn further_words_of_cmd_shell_are_the_shells_arguments() {
     let body = "healthcheck: {test: [CMD-SHELL, pg_isready, -d, shop]}";
     let words = ["/bin/sh", "-c", "pg_isready", "-d", "shop"].map(str::to_owned);
     assert_eq!(task(body).healthcheck.expect("a healthcheck").test, HealthTest::Command(words.into()));
-    let said = said(&format!("services: {{db: {{image: a, {body}}}}}"));
-    assert!(said.len() == 1 && said[0].contains("runs only \"pg_isready\""), "{said:?}");
+    let output = output(&format!("services: {{db: {{image: a, {body}}}}}"));
+    assert!(output.len() == 1 && output[0].contains("runs only \"pg_isready\""), "{output:?}");
 }
 
 #[test]
 fn a_merge_key_may_have_its_tag() {
     assert!(service("x-base: &base {init: true}\n!!merge <<: *base").task.init);
-    assert!(said("services: {web: {image: !!merge a}}")[0].starts_with("unknown YAML tag"));
+    assert!(output("services: {web: {image: !!merge a}}")[0].starts_with("unknown YAML tag"));
 }
 
 #[test]
@@ -127,7 +130,7 @@ networks: {back: }
     assert_eq!(service("shop-web").task.names.links["cache"].as_str(), "shop-cache");
     assert_eq!(service("shop-side").task.network, NetworkMode::Service("shop-db".parse().expect("a name")));
     for refused in ["{a.b: {image: a}, a-b: {image: a}}", "{a..b: {image: a}}"] {
-        assert!(said(&format!("services: {refused}"))[0].ends_with("is not allowed"), "{refused}");
+        assert!(output(&format!("services: {refused}"))[0].ends_with("is not allowed"), "{refused}");
     }
 }
 
@@ -140,16 +143,16 @@ fn a_no_break_space_is_named_as_the_cause() {
         ("volumes:_\n      - a:/a\n    image: a", 3),
     ] {
         let text = format!("services:\n  web:\n    {}\n", body.replace('_', "\u{a0}"));
-        let told = read_with(&text, &[]).expect_err("it is no mapping").to_string();
-        assert!(told.contains("no-break space") && told.contains(&format!("spec.yaml:{line}:")), "{told}");
+        let reported = read_with(&text, &[]).expect_err("it is no mapping").to_string();
+        assert!(reported.contains("no-break space") && reported.contains(&format!("spec.yaml:{line}:")), "{reported}");
     }
-    let other = said("services:\n  web:\n    command: echo a:\u{a0}b\n    image: [a\n");
+    let other = output("services:\n  web:\n    command: echo a:\u{a0}b\n    image: [a\n");
     assert!(other[0].starts_with("this is not valid YAML"), "{other:?}");
 }
 
 #[test]
 fn labels_for_a_proxy_that_reads_docker_get_one_warning() {
-    let warnings = said(
+    let warnings = output(
         "services:
   off: {image: a, labels: [traefik.enable=false, caddyshack=1, traefik]}
   web: {image: a, deploy: {labels: {traefik.enable: true, traefik.http.routers.web.rule: a}}}
@@ -158,7 +161,7 @@ fn labels_for_a_proxy_that_reads_docker_get_one_warning() {
     );
     let expected = "the labels for Traefik on the service \"web\" and 1 more have no effect";
     assert!(warnings.len() == 1 && warnings[0].starts_with(expected), "{warnings:?}");
-    assert!(said("services: {web: {image: a, labels: {caddy: example.org}}}")[0].contains("for Caddy"));
+    assert!(output("services: {web: {image: a, labels: {caddy: example.org}}}")[0].contains("for Caddy"));
 }
 
 #[test]

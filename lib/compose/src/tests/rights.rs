@@ -54,7 +54,7 @@ fn what_a_container_may_do_is_read_in_every_notation() {
     let namespaces = rights("ipc: host\npid: host\nuserns_mode: host\nprivileged: true");
     assert_eq!((namespaces.ipc, namespaces.pid, namespaces.privileged), (IpcMode::Host, PidMode::Host, true));
     assert_eq!(
-        said("services:\n  web: {image: nginx, privileged: true, cap_add: [KILL]}"),
+        output("services:\n  web: {image: nginx, privileged: true, cap_add: [KILL]}"),
         ["`cap_add` has no effect: a privileged container has every capability"]
     );
 }
@@ -117,11 +117,11 @@ fn limits_of_the_service_itself_are_those_of_deploy() {
 
 #[test]
 fn a_missing_file_that_would_become_a_directory_warns() {
-    let said = |volume: &str| said(&format!("services: {{web: {{image: nginx, volumes: ['{volume}']}}}}"));
+    let output = |volume: &str| output(&format!("services: {{web: {{image: nginx, volumes: ['{volume}']}}}}"));
     let missing = "/srv/shop/app.conf is not on this machine: a node without it creates a directory in its place";
-    assert_eq!(said("./app.conf:/etc/app.conf:ro"), [missing]);
+    assert_eq!(output("./app.conf:/etc/app.conf:ro"), [missing]);
     for fine in ["/etc/passwd:/etc/passwd", "./data:/data", "./conf.d:/etc/nginx/conf.d", "./v1.2:/srv"] {
-        assert_eq!(said(fine), [""; 0], "{fine}");
+        assert_eq!(output(fine), [""; 0], "{fine}");
     }
 }
 

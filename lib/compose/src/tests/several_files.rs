@@ -102,13 +102,13 @@ fn services_with_profiles_are_there_when_asked_for() {
     assert_eq!(names(&["debug"], Some("test")), ["a", "b"]);
     assert_eq!(names(&[], Some("test, x")), ["a", "b", "c"]);
     assert_eq!(names(&["*"], None), ["a", "b", "c"]);
-    let none = said("services: {a: {image: a, profiles: [x]}}");
+    let none = output("services: {a: {image: a, profiles: [x]}}");
     assert_eq!(none, ["no service is enabled: each belongs to a profile that is not active"]);
 }
 
 #[test]
 fn a_reference_to_a_disabled_service_reports_its_profile() {
-    let with = |key: &str| said(&format!("services: {{a: {{image: a, {key}}}, b: {{image: b, profiles: [debug]}}}}"));
+    let with = |key: &str| output(&format!("services: {{a: {{image: a, {key}}}, b: {{image: b, profiles: [debug]}}}}"));
     for key in ["depends_on: [b]", "network_mode: 'service:b'"] {
         assert_eq!(with(key), ["the service b is disabled because its profile debug is not active"], "{key}");
     }

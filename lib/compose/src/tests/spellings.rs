@@ -1,7 +1,7 @@
 //! Syntax found in real Compose files that a strictly literal reader would get wrong, with the values that Compose
 //! produces.
 
-use super::{load_of, said, service_with_warnings};
+use super::{load_of, output, service_with_warnings};
 use crate::*;
 
 fn task(body: &str) -> roster_model::spec::TaskSpec {
@@ -60,7 +60,7 @@ fn values_are_read_as_their_authors_meant_them() {
         (mode("511"), mode("0755"), mode("755"), mode("'0700'")),
         (Some(0o777), Some(0o755), Some(0o755), Some(0o700))
     );
-    let loaded = said("services: {a: {image: x, volumes: [./one:/data, ./two:/data, './three:/three:z']}}");
+    let loaded = output("services: {a: {image: x, volumes: [./one:/data, ./two:/data, './three:/three:z']}}");
     assert_eq!(loaded, ["two mounts at /data: the last one wins"]);
 }
 
@@ -76,16 +76,16 @@ fn names_are_normalized_everywhere() {
 #[test]
 fn differences_from_compose_are_reported() {
     for command in ["server --port 80 >/log", "prepare; serve", "prepare && serve"] {
-        let said = said(&format!("services: {{a: {{image: x, command: {command}}}}}"));
-        assert!(said.len() == 1 && said[0].contains("is not run by a shell"), "{said:?}");
+        let output = output(&format!("services: {{a: {{image: x, command: {command}}}}}"));
+        assert!(output.len() == 1 && output[0].contains("is not run by a shell"), "{output:?}");
     }
     let windows = r"volumes: [{type: bind, source: 'C:\shop\data', target: /data}]";
     for volume in [windows, r"volumes: ['C:\shop\data:/data']"] {
-        let said = said(&format!("services: {{a: {{image: x, {volume}}}}}"));
-        assert!(said.len() == 1 && said[0].contains("is a Windows path"), "{said:?}");
+        let output = output(&format!("services: {{a: {{image: x, {volume}}}}}"));
+        assert!(output.len() == 1 && output[0].contains("is a Windows path"), "{output:?}");
     }
-    let said = said("services:\n  a:\n    image:\u{a0}x");
-    assert_eq!(said, ["a no-break space (U+00A0) follows \"image:\""]);
+    let output = output("services:\n  a:\n    image:\u{a0}x");
+    assert_eq!(output, ["a no-break space (U+00A0) follows \"image:\""]);
 }
 
 /// Keys that have no effect in Roster cause a warning, unless their value requests nothing.
@@ -95,7 +95,7 @@ fn keys_without_a_meaning_here_are_warned_of() {
                 platform: linux\n    pull_policy: always\n    isolation: default\n    develop: {watch: []}\n    \
                 deploy: {placement: {}, rollback_config: {order: stop-first}, update_config: {failure_action: rollback}}\n    \
                 cgroup: private\n    depends_on: []\n    links: null\n";
-    insta::assert_snapshot!(said(text).join("\n"), @r#"
+    insta::assert_snapshot!(output(text).join("\n"), @r#"
     `version` is obsolete and ignored
     `logging` has no effect: the nodes keep all logs, bounded in size, and `rctl logs` shows them
     `isolation` has no effect: it is for Windows containers
@@ -127,7 +127,7 @@ fn what_config_prints_reads_back_as_the_same() {
         ("main/p.json", "{\"defaultAction\": \"SCMP_ACT_ALLOW\"}"),
         ("one/compose.yaml", "services: {one: {image: one, volumes: ['./x:/x']}}"),
     ];
-    let directory = tests::folder(&written);
+    let directory = tests::directory_with(&written);
     let resolve = |path: &str| {
         resolve(&[directory.path().join(path)], &Options::default()).unwrap_or_else(|problems| panic!("{problems}"))
     };

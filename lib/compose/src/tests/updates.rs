@@ -39,9 +39,9 @@ fn canary_replicas_must_be_fewer_than_all() {
         format!("services: {{web: {{image: a, x-canary: {first}, deploy: {{replicas: {replicas}}}}}}}")
     };
     let canary = |text: &str| read_with(text, &[]).expect("it is right").0.services.values().map(|it| it.canary).sum();
-    assert_eq!((canary(&spec(2, 5)), said(&spec(2, 5))), (2_u32, vec![]));
-    assert_eq!(said(&spec(0, 5)), Vec::<String>::new());
+    assert_eq!((canary(&spec(2, 5)), output(&spec(2, 5))), (2_u32, vec![]));
+    assert_eq!(output(&spec(0, 5)), Vec::<String>::new());
     // The value stays in the spec, because the service may be scaled up later.
     assert_eq!(canary(&spec(3, 3)), 3_u32);
-    assert_eq!(said(&spec(3, 3)), ["`x-canary: 3` has no effect: the service has no more than 3 replicas"]);
+    assert_eq!(output(&spec(3, 3)), ["`x-canary: 3` has no effect: the service has no more than 3 replicas"]);
 }

@@ -76,7 +76,7 @@ volumes:
 #[test]
 fn mounting_the_docker_socket_warns() {
     let text = "services: {web: {image: nginx, volumes: ['/var/run/docker.sock:/var/run/docker.sock:ro']}}\n";
-    assert_eq!(said(text), ["the service uses Docker's socket, and Roster runs without Docker"]);
+    assert_eq!(output(text), ["the service uses Docker's socket, and Roster runs without Docker"]);
 }
 
 #[test]

@@ -29,10 +29,10 @@ pub enum Never {
 impl Unmet {
     /// Formats the list to follow "waits for".
     pub fn list(unmet: &[Self]) -> String {
-        let told: Vec<String> = unmet.iter().map(ToString::to_string).collect();
-        match told.split_last() {
+        let reported: Vec<String> = unmet.iter().map(ToString::to_string).collect();
+        match reported.split_last() {
             Some((last, others)) if !others.is_empty() => format!("{} and {last}", others.join(", ")),
-            _ => told.concat(),
+            _ => reported.concat(),
         }
     }
 }

@@ -125,7 +125,7 @@ fn cycle_error(services: &BTreeMap<ServiceName, ServiceSpec>, circle: &[&Service
         services.get(*one).is_some_and(|service| service.depends_on.contains_key(*next))
     };
     let (service, dependency) = pairs(circle).find(depends)?;
-    let what = format!("these services wait for each other in a cycle: {}", told(circle));
+    let what = format!("these services wait for each other in a cycle: {}", reported(circle));
     let unfit = RuleError::new(what, "remove one of these dependencies");
     Some(DependencyError { service: service.clone(), dependency: dependency.clone(), unfit })
 }
@@ -136,11 +136,11 @@ fn pairs<'a>(circle: &[&'a ServiceName]) -> impl Iterator<Item = (&'a ServiceNam
 }
 
 /// Formats a cycle for a message.
-pub fn told(circle: &[&ServiceName]) -> String {
-    let mut told: Vec<String> =
+pub fn reported(circle: &[&ServiceName]) -> String {
+    let mut reported: Vec<String> =
         pairs(circle).take(MAX_TOLD).map(|(one, next)| format!("{one} waits for {next}")).collect();
-    told.extend((circle.len() > MAX_TOLD).then(|| "and so on".to_owned()));
-    told.join(", ")
+    reported.extend((circle.len() > MAX_TOLD).then(|| "and so on".to_owned()));
+    reported.join(", ")
 }
 
 /// Finds dependency cycles of two or more services, up to a maximum number.

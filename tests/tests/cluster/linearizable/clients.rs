@@ -15,7 +15,7 @@ use roster_proto::{
     retry::RetryPolicy,
     wire::{self, control_client::ControlClient},
 };
-use roster_tests::{lab::trial::TestCluster, rng::Rng};
+use roster_tests::{lab::cluster::TestCluster, rng::Rng};
 use tokio::time::{sleep, timeout};
 use tonic::{
     Code, Request, Status,
@@ -50,7 +50,7 @@ pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
 #[derive(Debug)]
 pub(crate) struct Client {
     controllers: Vec<ControlClient<Channel>>,
-    dice: Rng,
+    rng: Rng,
 }
 
 /// The outcome of a request.
@@ -64,12 +64,12 @@ enum Outcome<T> {
 
 impl Client {
     /// Connects lazily, on the first request.
-    pub(crate) fn new(sockets: &[PathBuf], dice: &mut Rng) -> Self {
+    pub(crate) fn new(sockets: &[PathBuf], rng: &mut Rng) -> Self {
         let connect = |socket: &PathBuf| {
             let endpoint = Endpoint::from_shared(format!("unix://{}", socket.display())).expect("a path");
             ControlClient::new(endpoint.connect_lazy())
         };
-        Self { controllers: sockets.iter().map(connect).collect(), dice: dice.another() }
+        Self { controllers: sockets.iter().map(connect).collect(), rng: rng.another() }
     }
 
     /// Retries until there is a response. Unless `patient`, gives up as soon as the outcome is unknown.
@@ -122,7 +122,7 @@ impl Client {
         let deadline = Instant::now() + TIMEOUT;
         let mut perhaps_done = false;
         loop {
-            let number = self.dice.roll(self.controllers.len());
+            let number = self.rng.roll(self.controllers.len());
             match timeout(ATTEMPT, ask(&mut self.controllers[number])).await {
                 Ok(Ok(answer)) => return Ok(Outcome::Answered(answer)),
                 Ok(Err(status)) => match again(&status) {
@@ -178,7 +178,7 @@ fn again(status: &Status) -> RetryPolicy {
 pub(crate) struct Clients<'a> {
     history: &'a History,
     sockets: Vec<PathBuf>,
-    dice: Vec<Rng>,
+    rng: Vec<Rng>,
     /// Number of requests so far, which determines the registers in use.
     questions: AtomicUsize,
     /// The next process ID and the next value to write. Neither is ever reused.
@@ -187,11 +187,11 @@ pub(crate) struct Clients<'a> {
 }
 
 impl<'a> Clients<'a> {
-    pub(crate) fn new(cluster: &TestCluster, history: &'a History, dice: &mut Rng) -> Self {
+    pub(crate) fn new(cluster: &TestCluster, history: &'a History, rng: &mut Rng) -> Self {
         Self {
             history,
             sockets: cluster.lab.controllers().map(|host| host.socket()).collect(),
-            dice: (0..CLIENTS_PER_KEY * KEYS).map(|_| dice.another()).collect(),
+            rng: (0..CLIENTS_PER_KEY * KEYS).map(|_| rng.another()).collect(),
             questions: AtomicUsize::new(0),
             process: AtomicUsize::new(0),
             value: AtomicU64::new(1),
@@ -201,34 +201,34 @@ impl<'a> Clients<'a> {
     /// Runs the clients until `stop` is set.
     pub(crate) fn run(&self, stop: &AtomicBool) -> Result<(), String> {
         thread::scope(|scope| {
-            let ask = |dice: &Rng| {
-                let dice = dice.clone();
-                scope.spawn(move || block_on(self.ask_on(dice, stop)))
+            let ask = |rng: &Rng| {
+                let rng = rng.clone();
+                scope.spawn(move || block_on(self.ask_on(rng, stop)))
             };
-            let clients: Vec<_> = self.dice.iter().map(ask).collect();
+            let clients: Vec<_> = self.rng.iter().map(ask).collect();
             clients.into_iter().try_for_each(|client| client.join().expect("clients do not panic"))
         })
     }
 
-    async fn ask_on(&self, mut dice: Rng, stop: &AtomicBool) -> Result<(), String> {
-        let mut client = Client::new(&self.sockets, &mut dice);
+    async fn ask_on(&self, mut rng: Rng, stop: &AtomicBool) -> Result<(), String> {
+        let mut client = Client::new(&self.sockets, &mut rng);
         let mut process = self.process.fetch_add(1, Ordering::Relaxed);
         while !stop.load(Ordering::Relaxed) {
             let generation = self.questions.fetch_add(1, Ordering::Relaxed) / (KEYS * QUESTIONS_PER_KEY);
-            let key = format!("r{generation}-{}", dice.roll(KEYS));
-            if dice.roll(2) == 0 {
+            let key = format!("r{generation}-{}", rng.roll(KEYS));
+            if rng.roll(2) == 0 {
                 self.history.note(process, &key, What::Read);
                 self.history.note(process, &key, client.read(&key).await?);
             } else {
                 let value = self.value.fetch_add(1, Ordering::Relaxed);
                 self.history.note(process, &key, What::Write(value));
-                match client.try_write(&key, value, dice.roll(IMPATIENT) > 0).await? {
+                match client.try_write(&key, value, rng.roll(IMPATIENT) > 0).await? {
                     Outcome::Answered(answer) => self.history.note(process, &key, answer),
                     Outcome::Undone => self.history.note(process, &key, What::Withdrawn),
                     Outcome::Open => process = self.process.fetch_add(1, Ordering::Relaxed),
                 }
             }
-            sleep(Duration::from_millis(dice.roll(PAUSE_MILLIS) as u64)).await;
+            sleep(Duration::from_millis(rng.roll(PAUSE_MILLIS) as u64)).await;
         }
         Ok(())
     }
@@ -236,10 +236,10 @@ impl<'a> Clients<'a> {
     /// Reads every register from every controller once more, after the cluster has recovered.
     pub(crate) fn look_again(&self) -> Result<(), String> {
         let process = self.process.fetch_add(1, Ordering::Relaxed);
-        let mut dice = self.dice[0].clone();
+        let mut rng = self.rng[0].clone();
         block_on(async {
             for socket in &self.sockets {
-                let mut client = Client::new(std::slice::from_ref(socket), &mut dice);
+                let mut client = Client::new(std::slice::from_ref(socket), &mut rng);
                 for key in self.history.keys() {
                     self.history.note(process, &key, What::Read);
                     self.history.note(process, &key, client.read(&key).await?);

@@ -121,12 +121,12 @@ fn settled(events: &[Event]) -> Vec<Event> {
 /// was returned gets a later one, or the same one for a read.
 fn check_versions(events: &[Event]) -> Result<(), Violation> {
     let violation = |what: String| Err(Violation { what, events: Vec::new() });
-    let (mut told, mut given) = (0, BTreeSet::new());
+    let (mut reported, mut given) = (0, BTreeSet::new());
     let mut before: BTreeMap<usize, u64> = BTreeMap::new();
     for Event { process, key, what } in events {
         let before = match what {
             What::Write(_) | What::Read => {
-                before.insert(*process, told);
+                before.insert(*process, reported);
                 continue;
             }
             _ => before.remove(process).unwrap_or_default(),
@@ -141,7 +141,7 @@ fn check_versions(events: &[Event]) -> Result<(), Violation> {
             What::Found { version: Some(version), .. } if *version < before => {
                 return violation(format!("{key:?} was read at version {version}, asked for after {before}"));
             }
-            What::Written { version } | What::Found { version: Some(version), .. } => told = told.max(*version),
+            What::Written { version } | What::Found { version: Some(version), .. } => reported = reported.max(*version),
             _ => {}
         }
     }

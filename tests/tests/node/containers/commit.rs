@@ -1,6 +1,6 @@
 //! Images created from containers (`rctl commit`).
 
-use roster_tests::{cluster::Cluster, drive::Rctl, lab::trial::TestCluster};
+use roster_tests::{cluster::Cluster, drive::Rctl, lab::cluster::TestCluster};
 
 fn started(extra: &str) -> Cluster {
     let cluster = Cluster::start();

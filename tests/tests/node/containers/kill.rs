@@ -16,14 +16,14 @@ fn a_signal_reaches_the_program_and_what_ends_follows_the_restart_policy() {
     until_logged(&cluster, "s.1", "ready");
     until_logged(&cluster, "s.2", "ready");
 
-    let told = cluster.ok(&["kill", "-s", "USR1", "s.2"]);
+    let reported = cluster.ok(&["kill", "-s", "USR1", "s.2"]);
     let id = |name: &str| before.iter().find(|task| task["name"] == name).expect("the slot")["id"].clone();
-    assert_eq!(told, format!("s.2 ({})\n", id("s.2").as_str().expect("an id")));
+    assert_eq!(reported, format!("s.2 ({})\n", id("s.2").as_str().expect("an id")));
     until_logged(&cluster, "s.2", "heard");
     assert!(!cluster.ok(&["logs", "s.1"]).contains("heard"), "the other one was not meant");
     // Signal the whole service, by signal number, with targets that name the same container twice.
-    let told = cluster.ok(&["kill", "--signal", "10", "s", "c/s", "s.1"]);
-    assert_eq!(told.lines().count(), 2, "{told}");
+    let reported = cluster.ok(&["kill", "--signal", "10", "s", "c/s", "s.1"]);
+    assert_eq!(reported.lines().count(), 2, "{reported}");
     until_logged(&cluster, "s.1", "heard");
     assert_eq!(cluster.until_running(2), cluster.tasks(), "nothing was replaced");
 

@@ -37,8 +37,8 @@ fn top_shows_a_container_from_within() {
     });
     let host = pid(running.iter().find(|task| task["name"] == "t.1").expect("the slot"));
     let counted = ticks(host) as f64 / 100.0;
-    let told = busy["cpu_seconds"].as_f64().expect("a number");
-    assert!(told <= counted, "{told} s were told before {counted} s were counted");
+    let reported = busy["cpu_seconds"].as_f64().expect("a number");
+    assert!(reported <= counted, "{reported} s were told before {counted} s were counted");
 
     let table = cluster.ok(&["top", "t.2"]);
     assert!(table.starts_with("USER") && table.contains("www") && !table.contains('\u{1b}'), "{table}");
@@ -98,9 +98,9 @@ fn stats_are_what_the_kernel_counts() {
         let counted = (ticks(looping) - before) as f64 / began.elapsed().as_secs_f64();
         assert!(of(&stats, "idle.1")["cpu_percent"].as_f64().expect("a rate") < 10.0, "{stats:#?}");
         let busy = of(&stats, "busy.1");
-        let told = busy["cpu_percent"].as_f64().expect("a rate");
-        assert!(told < 110.0, "one loop has one processor at most: {busy:#}");
-        if told > 20.0 && (told - counted).abs() < 20.0 { Ok(busy) } else { Err((counted, busy)) }
+        let reported = busy["cpu_percent"].as_f64().expect("a rate");
+        assert!(reported < 110.0, "one loop has one processor at most: {busy:#}");
+        if reported > 20.0 && (reported - counted).abs() < 20.0 { Ok(busy) } else { Err((counted, busy)) }
     });
     assert_eq!((&busy["memory_limit"], &busy["pids_limit"]), (&(64 << 20).into(), &50.into()), "{busy:#}");
     assert_eq!(busy["pids"], 1, "{busy:#}");
@@ -115,8 +115,8 @@ fn stats_are_what_the_kernel_counts() {
     let line = traffic.lines().find(|line| !line.contains("lo:") && line.contains(':')).expect("an interface");
     let received: u64 =
         line.split(':').nth(1).expect("counters").split_whitespace().next().expect("one").parse().expect("a number");
-    let told = idle["network_received"].as_u64().expect("a count");
-    assert!(told > 1000 && told <= received, "{told} of {received}: {idle:#}");
+    let reported = idle["network_received"].as_u64().expect("a count");
+    assert!(reported > 1000 && reported <= received, "{reported} of {received}: {idle:#}");
     assert!(idle["memory"].as_u64().is_some_and(|used| used > 50_000 && used < 64 << 20), "{idle:#}");
     let v2 = std::path::Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
     assert_eq!(idle["pressure"].is_object(), v2 && std::path::Path::new("/proc/pressure/cpu").exists(), "{idle:#}");

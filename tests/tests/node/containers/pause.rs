@@ -41,8 +41,8 @@ fn a_paused_container_stands_still_and_goes_on() {
     let (one, two) = (named(&tasks, "s.1"), named(&tasks, "s.2"));
     wait::until("counting", || if count(&one) > 0 && count(&two) > 0 { Ok(()) } else { Err(()) });
 
-    let told = cluster.ok(&["pause", "s.2"]);
-    assert_eq!(told, format!("s.2 ({})\n", two["id"].as_str().expect("an id")));
+    let reported = cluster.ok(&["pause", "s.2"]);
+    assert_eq!(reported, format!("s.2 ({})\n", two["id"].as_str().expect("an id")));
     stands_still(&two, &one);
     let shown = cluster.ok(&["ps"]);
     assert!(shown.contains("Running (paused, healthy)") && shown.contains("Running (healthy)"), "{shown}");

@@ -56,8 +56,8 @@ fn a_service_restarts_one_by_one_and_a_replica_alone() {
 
     // Restart by task ID, without waiting.
     let id = cluster.until_running(4)[0]["id"].as_str().expect("an id").to_owned();
-    let told = cluster.ok(&["restart", "--detach", &id]);
-    assert!(told.contains("Accepted as version"), "{told}");
+    let reported = cluster.ok(&["restart", "--detach", &id]);
+    assert!(reported.contains("Accepted as version"), "{reported}");
     wait::until("the task to be replaced", || {
         let tasks = cluster.tasks();
         if tasks.iter().any(|task| task["id"] == *id) { Err(tasks) } else { Ok(()) }

@@ -61,8 +61,8 @@ fn two_services_share_processes_and_queues_and_end_together() {
     }
     assert_eq!(running(&cluster, "app.1").expect("runs")["restarts"], 0);
     assert_eq!(running(&cluster, "db.1").expect("runs")["restarts"], 2);
-    let told = cluster.ok(&["ps", "-a", "app"]);
-    assert_eq!(told.matches("the container whose namespaces it shares ended").count(), 2, "{told}");
+    let reported = cluster.ok(&["ps", "-a", "app"]);
+    assert_eq!(reported.matches("the container whose namespaces it shares ended").count(), 2, "{reported}");
     assert_eq!(pid(&running(&cluster, "app.2").expect("runs")), alone);
 
     // Kill db while no agent runs.

@@ -12,7 +12,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use roster_tests::{cluster::Cluster, drive::Rctl};
 use tar::EntryType;
 
-use super::{built, folder};
+use super::{built, directory_with};
 
 /// Builds the instructions on the test image, and expects `command` to print these words afterwards.
 #[track_caller]
@@ -65,7 +65,8 @@ fn serve(cluster: &Cluster, body: Vec<u8>) -> String {
 #[test]
 fn copy_and_add_give_the_files_that_docker_gives() {
     let cluster = Cluster::start();
-    let context = folder(&[("p.json", ""), ("a/p.json", ""), ("a/b/p.json", ""), ("doc/a.md", ""), ("doc/b.txt", "")]);
+    let context =
+        directory_with(&[("p.json", ""), ("a/p.json", ""), ("a/b/p.json", ""), ("doc/a.md", ""), ("doc/b.txt", "")]);
     let write = |name: &str, entries: &[&str]| fs::write(context.path().join(name), archive(entries)).expect("written");
     let expect =
         |instructions: &str, command: &str, words: &str| expect(&cluster, context.path(), instructions, command, words);
@@ -103,7 +104,7 @@ fn copy_and_add_give_the_files_that_docker_gives() {
 #[test]
 fn a_cache_is_identified_by_its_owner_and_seed_and_emptied_by_no_cache() {
     let cluster = Cluster::start();
-    let context = folder(&[]);
+    let context = directory_with(&[]);
     expect(
         &cluster,
         context.path(),
@@ -128,7 +129,7 @@ fn a_cache_is_identified_by_its_owner_and_seed_and_emptied_by_no_cache() {
 #[test]
 fn a_heredoc_script_runs_where_the_run_directory_is_noexec() {
     let cluster = Cluster::start();
-    let context = folder(&[("Dockerfile", "FROM roster-hello\nRUN <<EOF\n#!/bin/sh\necho $((6 * 7))\nEOF\n")]);
+    let context = directory_with(&[("Dockerfile", "FROM roster-hello\nRUN <<EOF\n#!/bin/sh\necho $((6 * 7))\nEOF\n")]);
     let given = cluster.path("agent-run").join("builds/given");
     fs::create_dir_all(&given).expect("made");
     mount(Some("tmpfs"), &given, Some("tmpfs"), MsFlags::MS_NOEXEC, Some("size=1m")).expect("root may mount");

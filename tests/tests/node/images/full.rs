@@ -10,13 +10,13 @@ use std::{
 use roster_tests::{cluster::Cluster, drive::Rctl, wait};
 
 use super::{
-    built, folder, no_traces,
+    built, directory_with, no_traces,
     registry::{REGISTRY, Registry},
 };
 
 /// Creates an image that is larger than the disk.
-fn large_image(folder: &Path) -> String {
-    let root = folder.join("root");
+fn large_image(directory: &Path) -> String {
+    let root = directory.join("root");
     fs::create_dir(&root).expect("made");
     // Random data, so that the compressed layer is just as large.
     let mut random = File::open("/dev/urandom").expect("there");
@@ -27,16 +27,17 @@ fn large_image(folder: &Path) -> String {
                   \"$(dpkg --print-architecture)\" \"$(sha256sum < layer.tar | cut -d' ' -f1)\" > config.json && \
                   echo '[{\"Config\":\"config.json\",\"RepoTags\":[\"large:latest\"],\"Layers\":[\"layer.tar\"]}]' > manifest.json && \
                   tar -cf large.tar manifest.json config.json layer.tar && rm -r root layer.tar";
-    let made = Command::new("sh").args(["-c", script, "sh"]).arg(folder).status().expect("a shell");
+    let made = Command::new("sh").args(["-c", script, "sh"]).arg(directory).status().expect("a shell");
     assert!(made.success());
-    folder.join("large.tar").to_string_lossy().into_owned()
+    directory.join("large.tar").to_string_lossy().into_owned()
 }
 
 #[test]
 fn a_disk_with_no_byte_left_can_be_freed() {
     let cluster = Cluster::start_on_a_small_disk("agent", "64m");
-    let folder = folder(&[("Dockerfile", "FROM roster-hello\nRUN dd if=/dev/zero of=/large bs=1M count=8\n")]);
-    built(&cluster, folder.path(), &["-t", "large"]);
+    let directory =
+        directory_with(&[("Dockerfile", "FROM roster-hello\nRUN dd if=/dev/zero of=/large bs=1M count=8\n")]);
+    built(&cluster, directory.path(), &["-t", "large"]);
     let rest = cluster.path("agent/rest");
     let mut file = File::create(&rest).expect("a new file");
     // Fill the disk to the last byte.
@@ -56,8 +57,8 @@ fn a_disk_with_no_byte_left_can_be_freed() {
 #[test]
 fn an_image_that_does_not_fit_damages_no_existing_image() {
     let cluster = Cluster::start_on_a_small_disk("agent", "64m");
-    let folder = folder(&[("Dockerfile", "FROM roster-hello\nRUN echo kept > /kept\n")]);
-    built(&cluster, folder.path(), &["-t", "kept"]);
+    let directory = directory_with(&[("Dockerfile", "FROM roster-hello\nRUN echo kept > /kept\n")]);
+    built(&cluster, directory.path(), &["-t", "kept"]);
     let service = |name: &str| {
         format!(
             "  {name}: {{image: kept, command: sleep inf, init: true, network_mode: none, stop_grace_period: 1s}}\n"
@@ -85,8 +86,8 @@ fn an_image_that_does_not_fit_damages_no_existing_image() {
         if sent.status.success() { Ok(()) } else { Err(sent) }
     });
     let text = "FROM kept\nRUN echo first > /first\nRUN dd if=/dev/zero of=/large bs=1M count=100\n";
-    fs::write(folder.path().join("Dockerfile"), text).expect("written");
-    let context = folder.path().to_string_lossy().into_owned();
+    fs::write(directory.path().join("Dockerfile"), text).expect("written");
+    let context = directory.path().to_string_lossy().into_owned();
     fs::create_dir(elsewhere.path().join("sent")).expect("made");
     fs::write(elsewhere.path().join("sent/Dockerfile"), "FROM kept\nCOPY large /\n").expect("written");
     fs::copy(&large, elsewhere.path().join("sent/large")).expect("copied");
@@ -119,7 +120,7 @@ fn an_image_that_does_not_fit_damages_no_existing_image() {
     let after = cluster.until_running(2);
     assert!(after.iter().any(|task| task["id"] == before[0]["id"]), "the first one went on");
     assert_eq!(cluster.ok(&["exec", "two", "cat", "/kept"]), "kept\n");
-    fs::write(folder.path().join("Dockerfile"), "FROM kept\nRUN echo more > /more\n").expect("written");
-    built(&cluster, folder.path(), &["-t", "more"]);
+    fs::write(directory.path().join("Dockerfile"), "FROM kept\nRUN echo more > /more\n").expect("written");
+    built(&cluster, directory.path(), &["-t", "more"]);
     cluster.down();
 }

@@ -8,7 +8,7 @@ use std::{
 
 use roster_tests::{cluster::Cluster, drive::Rctl, wait};
 
-use super::{built, folder, no_traces};
+use super::{built, directory_with, no_traces};
 
 const SERVER: &str = "git://127.0.0.1/";
 
@@ -16,13 +16,13 @@ const SERVER: &str = "git://127.0.0.1/";
 struct Server(Child);
 
 impl Server {
-    fn start(cluster: &Cluster, folder: &Path) -> Self {
+    fn start(cluster: &Cluster, directory: &Path) -> Self {
         // Run git-daemon directly, because killing `git daemon` would leave it behind.
         let programs = Command::new("git").arg("--exec-path").output().expect("git").stdout;
         let programs = String::from_utf8(programs).expect("text");
         let mut daemon = cluster.netns.command(Path::new(programs.trim()).join("git-daemon"));
         daemon.args(["--reuseaddr", "--listen=127.0.0.1", "--export-all"]);
-        daemon.arg(format!("--base-path={}", folder.display())).stderr(Stdio::null());
+        daemon.arg(format!("--base-path={}", directory.display())).stderr(Stdio::null());
         // The daemon runs as root, but the repositories may belong to another user.
         daemon.env("GIT_CONFIG_COUNT", "1").env("GIT_CONFIG_KEY_0", "safe.directory").env("GIT_CONFIG_VALUE_0", "*");
         let server = Self(daemon.spawn().expect("git"));
@@ -61,7 +61,7 @@ fn commit(repository: &Path, tag: &str) -> String {
 #[test]
 fn repositories_are_built_from_and_added() {
     let cluster = Cluster::start();
-    let served = folder(&[
+    let served = directory_with(&[
         ("app/web/Dockerfile", "FROM roster-hello\nCOPY . /web\n"),
         ("app/web/run", "#!/bin/sh"),
         ("app/web/text", "one"),
@@ -92,10 +92,10 @@ fn repositories_are_built_from_and_added() {
     built(&cluster, Path::new(&format!("{SERVER}app")), &["-t", "web:2", "-f", "web/Dockerfile"]);
     assert_eq!(run("web:2", "cat /web/web/text /web/README"), "tworead");
 
-    let folder = folder(&[]);
+    let directory = directory_with(&[]);
     let build = |text: &str| {
-        fs::write(folder.path().join("Dockerfile"), format!("FROM roster-hello\n{text}\n")).expect("written");
-        cluster.rctl(&["build", "-t", "added", &folder.path().to_string_lossy()])
+        fs::write(directory.path().join("Dockerfile"), format!("FROM roster-hello\n{text}\n")).expect("written");
+        cluster.rctl(&["build", "-t", "added", &directory.path().to_string_lossy()])
     };
     let adds = format!(
         "ADD --checksum={} {SERVER}app#v1 /one\nADD --chown=7:8 {SERVER}app#main:web /two\nADD --keep-git-dir {SERVER}app /git",
@@ -125,7 +125,7 @@ fn repositories_are_built_from_and_added() {
     }
     // Only the base image names the repository, so an option must allow it.
     assert_eq!(build(&format!("ONBUILD ADD {SERVER}app /x")).code, 0);
-    let child = super::folder(&[("Dockerfile", "FROM added\nRUN test -f /x/README\n")]);
+    let child = super::directory_with(&[("Dockerfile", "FROM added\nRUN test -f /x/README\n")]);
     let printed = cluster.rctl(&["build", &child.path().to_string_lossy()]);
     assert!(printed.code == 1 && printed.stderr.contains("neither the Dockerfile nor an option names"), "{printed:?}");
     built(&cluster, child.path(), &["--build-context", &format!("app={SERVER}app")]);

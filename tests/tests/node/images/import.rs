@@ -4,7 +4,7 @@ use std::process::Stdio;
 
 use roster_tests::{cluster::Cluster, drive::Rctl};
 
-use super::{folder, no_traces};
+use super::{directory_with, no_traces};
 
 #[test]
 fn files_of_a_container_become_an_image() {
@@ -17,8 +17,8 @@ fn files_of_a_container_become_an_image() {
     cluster.apply(&format!("name: c\nservices:\n{}", service("c", "roster-hello")));
     cluster.until_running(1);
     cluster.ok(&["exec", "c", "sh", "-c", "echo here > /marked; ln /marked /again; chown 7:8 /marked"]);
-    let folder = folder(&[("text", "no archive")]);
-    let path = |name: &str| folder.path().join(name).to_string_lossy().into_owned();
+    let directory = directory_with(&[("text", "no archive")]);
+    let path = |name: &str| directory.path().join(name).to_string_lossy().into_owned();
     cluster.ok(&["export", "c", "-o", &path("c.tar")]);
     let changes = ["-c", "CMD [\"cat\", \"/marked\"]", "-c", "ENV A=1", "-m", "as it was"];
     let output = cluster.ok(&[&["image", "import", &path("c.tar"), "made:1"], &changes[..]].concat());

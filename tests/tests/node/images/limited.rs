@@ -14,7 +14,7 @@ use roster_tests::{
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
-use super::{built, folder};
+use super::{built, directory_with};
 
 /// "ann:secret".
 const LOGIN: &str = "YW5uOnNlY3JldA==";
@@ -61,8 +61,9 @@ fn serve(cluster: &Cluster) -> String {
 fn the_login_lifts_the_rate_limit_of_a_registry_that_the_dockerfile_names() {
     let cluster = Cluster::start();
     let registry = serve(&cluster);
-    let home = folder(&[("config.json", &json!({ "auths": { &registry: { "auth": LOGIN } } }).to_string())]);
-    let context = folder(&[("Dockerfile", &format!("FROM roster-hello\nONBUILD COPY --from={registry}/a / /\n"))]);
+    let home = directory_with(&[("config.json", &json!({ "auths": { &registry: { "auth": LOGIN } } }).to_string())]);
+    let context =
+        directory_with(&[("Dockerfile", &format!("FROM roster-hello\nONBUILD COPY --from={registry}/a / /\n"))]);
     built(&cluster, context.path(), &["-t", "trigger"]);
     let build = |text: &str| -> Output {
         fs::write(context.path().join("Dockerfile"), text).expect("written");

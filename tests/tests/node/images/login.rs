@@ -13,7 +13,7 @@ use std::{
 use roster_tests::{cluster::Cluster, drive::Rctl, lab::run, wait};
 
 use super::{
-    folder,
+    directory_with,
     registry::{REGISTRY, Registry},
 };
 
@@ -43,8 +43,8 @@ esac
 "#;
 
 /// Issues a token to ann only.
-fn serve_tokens(cluster: &Cluster, folder: &Path) {
-    let token = run(Command::new("sh").current_dir(folder).args(["-ec", SIGN])).expect("openssl signs");
+fn serve_tokens(cluster: &Cluster, directory: &Path) {
+    let token = run(Command::new("sh").current_dir(directory).args(["-ec", SIGN])).expect("openssl signs");
     let listener = cluster.netns.within(|| TcpListener::bind(TOKENS)).expect("the port is free");
     thread::spawn(move || {
         for mut client in listener.incoming().flatten() {
@@ -64,7 +64,7 @@ fn serve_tokens(cluster: &Cluster, folder: &Path) {
 #[test]
 fn a_login_opens_the_registry_until_the_logout() {
     let cluster = Cluster::start();
-    let home = folder(&[
+    let home = directory_with(&[
         ("right", "secret\n"),
         ("wrong", "guess\n"),
         ("docker-credential-test", HELPER),

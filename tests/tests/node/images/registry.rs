@@ -121,7 +121,8 @@ fn rate_limit(request: &str) -> Option<Response> {
 fn apply_uses_the_login_when_anonymous_pulls_are_over_the_limit() {
     let cluster = Cluster::start();
     // "ann:secret"
-    let home = super::folder(&[("config.json", r#"{"auths": {"127.0.0.1:5001": {"auth": "YW5uOnNlY3JldA=="}}}"#)]);
+    let home =
+        super::directory_with(&[("config.json", r#"{"auths": {"127.0.0.1:5001": {"auth": "YW5uOnNlY3JldA=="}}}"#)]);
     let _registry = Registry::start(&cluster, home.path());
     wait::until("the registry", || cluster.netns.within(|| TcpStream::connect(REGISTRY)));
     gateway(&cluster, rate_limit);
@@ -144,7 +145,8 @@ fn apply_uses_the_login_when_anonymous_pulls_are_over_the_limit() {
 fn retries_of_a_failing_registry_are_reported() {
     const NAME: &str = "127.0.0.1:5001/shop:1";
     let cluster = Cluster::start();
-    let (data, context) = (super::folder(&[]), super::folder(&[("Dockerfile", &format!("FROM {NAME}\n"))]));
+    let (data, context) =
+        (super::directory_with(&[]), super::directory_with(&[("Dockerfile", &format!("FROM {NAME}\n"))]));
     let _registry = Registry::start(&cluster, data.path());
     wait::until("the registry", || cluster.netns.within(|| TcpStream::connect(REGISTRY)));
     let failures = Arc::new(AtomicUsize::new(0));
@@ -170,6 +172,6 @@ fn retries_of_a_failing_registry_are_reported() {
         "FROM {REGISTRY}/shop@{digest} AS a\nADD http://{REGISTRY}/v2/_catalog /in/\n\
          FROM a\nCOPY --link --from=a /in /out\nRUN grep shop /out/_catalog\n"
     );
-    super::built(&cluster, super::folder(&[("Dockerfile", &text)]).path(), &[]);
+    super::built(&cluster, super::directory_with(&[("Dockerfile", &text)]).path(), &[]);
     cluster.down();
 }

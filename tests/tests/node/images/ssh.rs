@@ -4,7 +4,7 @@ use std::{fs, path::Path, process::Command};
 
 use roster_tests::{cluster::Cluster, drive::Rctl};
 
-use super::{built, folder};
+use super::{built, directory_with};
 
 /// Copies a program of this host and its libraries to the same paths below `root`.
 fn bring(program: &str, root: &Path) {
@@ -21,7 +21,7 @@ fn bring(program: &str, root: &Path) {
 #[test]
 fn steps_may_use_the_callers_keys_and_never_get_them() {
     let cluster = Cluster::start();
-    let folder = folder(&[(
+    let directory = directory_with(&[(
         "Dockerfile",
         "FROM roster-hello
 COPY root /
@@ -31,14 +31,14 @@ USER 7
 RUN --mount=type=ssh,id=deploy,uid=7,target=/agent /usr/bin/ssh-add -l && ! /usr/bin/ssh-add -D
 ",
     )]);
-    bring("/usr/bin/ssh-add", &folder.path().join("root"));
+    bring("/usr/bin/ssh-add", &directory.path().join("root"));
     let keys = tempfile::tempdir().expect("a directory");
     let key = keys.path().join("key");
     let made = Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-C", "ann", "-f"]).arg(&key).status();
     assert!(made.expect("ssh-keygen").success());
 
     let agent = format!("deploy={}", key.display());
-    built(&cluster, folder.path(), &["-t", "keys", "--ssh", &agent]);
+    built(&cluster, directory.path(), &["-t", "keys", "--ssh", &agent]);
     cluster.apply(
         "name: s\nservices:\n  s: {image: keys, user: '0', command: sleep inf, init: true, network_mode: none, \
          stop_grace_period: 1s}\n",
@@ -59,8 +59,8 @@ RUN --mount=type=ssh,id=deploy,uid=7,target=/agent /usr/bin/ssh-add -l && ! /usr
         (&["--no-cache"], "the SSH agent deploy is missing: pass it with --ssh deploy"),
     ] {
         let text = "FROM roster-hello\nRUN --mount=type=ssh,id=deploy,required true\n";
-        fs::write(folder.path().join("Dockerfile"), text).expect("written");
-        let path = folder.path().to_string_lossy().into_owned();
+        fs::write(directory.path().join("Dockerfile"), text).expect("written");
+        let path = directory.path().to_string_lossy().into_owned();
         let output =
             cluster.rctl_command(&[&["build", &path], arguments].concat()).env_remove("SSH_AUTH_SOCK").output();
         let output = String::from_utf8_lossy(&output.expect("rctl").stderr).into_owned();

@@ -2,7 +2,7 @@
 
 use roster_tests::{cluster::Cluster, drive::Rctl};
 
-use super::{built, folder};
+use super::{built, directory_with};
 
 const LOOK: &str = "\
 FROM tools AS tools
@@ -19,18 +19,19 @@ const FOUND: &str = "cat /found /b /bound /tools/t /base";
 #[test]
 fn names_hosts_limits_and_networks_are_given_by_flags() {
     let cluster = Cluster::start();
-    let folder = folder(&[("Dockerfile", LOOK), ("files/dir/b", "b\n"), ("tools/t", "tool\n"), ("key", "geheim\n")]);
-    let inside = |name: &str| folder.path().join(name).display().to_string();
+    let directory =
+        directory_with(&[("Dockerfile", LOOK), ("files/dir/b", "b\n"), ("tools/t", "tool\n"), ("key", "geheim\n")]);
+    let inside = |name: &str| directory.path().join(name).display().to_string();
     let (files, tools) = (format!("files={}", inside("files")), format!("tools={}", inside("tools")));
-    let base = super::folder(&[("Dockerfile", "FROM roster-hello\nRUN echo base > /base\n")]);
+    let base = super::directory_with(&[("Dockerfile", "FROM roster-hello\nRUN echo base > /base\n")]);
     built(&cluster, base.path(), &["-t", "built:1"]);
     let secret = format!("id=key,src={}", inside("key"));
     let contexts =
         ["--build-context", &files, "--build-context", &tools, "--build-context", "base=docker-image://built:1"];
     let around = ["--add-host", "db:10.0.0.5", "--ulimit", "nofile=77", "--shm-size", "32m", "--network", "none"];
     let all = [&["-t", "look", "--secret", &secret], &contexts[..], &around].concat();
-    built(&cluster, folder.path(), &all);
-    let again = built(&cluster, folder.path(), &all);
+    built(&cluster, directory.path(), &all);
+    let again = built(&cluster, directory.path(), &all);
     assert!(again.lines().filter(|line| line.starts_with('[')).all(|line| line.ends_with(": cached")), "{again}");
     cluster.apply("name: s\nservices:\n  s: {image: look, command: sleep inf, init: true, stop_grace_period: 1s}\n");
     cluster.until_running(1);
@@ -43,7 +44,7 @@ fn names_hosts_limits_and_networks_are_given_by_flags() {
         refused.code == 1 && refused.stderr.starts_with("error: cannot build: \"a:b:c\" does not name"),
         "{refused:?}"
     );
-    let host = super::folder(&[(
+    let host = super::directory_with(&[(
         "Dockerfile",
         "FROM roster-hello\nRUN ls /sys/class/net | wc -l > /n; test $(cat /n) -gt 2\n",
     )]);
@@ -57,7 +58,7 @@ fn names_hosts_limits_and_networks_are_given_by_flags() {
 #[test]
 fn a_compose_file_gives_the_same() {
     let cluster = Cluster::start();
-    let folder = folder(&[
+    let directory = directory_with(&[
         ("app/Dockerfile", LOOK),
         ("files/dir/b", "b\n"),
         ("tools/t", "tool\n"),
@@ -89,14 +90,15 @@ secrets:
 ",
         ),
     ]);
-    let spec = folder.path().join("compose.yaml").display().to_string();
+    let spec = directory.path().join("compose.yaml").display().to_string();
     cluster.ok(&["apply", &spec]);
     let found = "10.0.0.5\tdb\n77\n32\n1\ngeheim\nb\nb\ntool\nbase\n";
     assert_eq!(cluster.ok(&["exec", "app", "sh", "-c", FOUND]), found);
     let planned = cluster.ok(&["plan", &spec]);
     assert!(planned.contains("Nothing to do: stack s already matches the file."), "{planned}");
     // An image that is built only for a plan gets no name.
-    std::fs::write(folder.path().join("base/Dockerfile"), "FROM roster-hello\nRUN echo new > /base\n").expect("ours");
+    std::fs::write(directory.path().join("base/Dockerfile"), "FROM roster-hello\nRUN echo new > /base\n")
+        .expect("ours");
     let planned = cluster.rctl(&["plan", &spec]).stdout;
     assert!(planned.ends_with("Plan: 0 to start, 2 to replace, 0 to stop, 0 to keep.\n"), "{planned}");
     cluster.down();

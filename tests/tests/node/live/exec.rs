@@ -62,9 +62,9 @@ fn a_program_runs_in_the_container_and_its_exit_code_is_returned() {
         "echo $KEPT $CHANGED $ROSTER_TASK_NAME; id -u; pwd; grep CapEff /proc/self/status",
     ]);
     assert_eq!(printed.stdout, "yes before web.1\n0\n/\nCapEff:\t00000000a80425fb\n");
-    let told = ["-e", "CHANGED=after", "-e", "NO_COLOR", "-e", "ABSENT_HERE", "-u", "www", "-w", "/tmp"];
+    let reported = ["-e", "CHANGED=after", "-e", "NO_COLOR", "-e", "ABSENT_HERE", "-u", "www", "-w", "/tmp"];
     let script = "echo $KEPT $CHANGED $NO_COLOR ${ABSENT_HERE-unset} $HOME; id -u; id -g; pwd; echo seen > /dev/stderr";
-    let printed = exec(&[&told[..], &["web.1", "sh", "-c", script]].concat());
+    let printed = exec(&[&reported[..], &["web.1", "sh", "-c", script]].concat());
     assert_eq!(
         (printed.stdout.as_str(), printed.stderr.as_str()),
         ("yes after 1 unset /www\n33\n33\n/tmp\n", "seen\n")

@@ -4,7 +4,7 @@ use std::{io::Write, process::Stdio};
 
 use roster_tests::{
     drive::{Output, Rctl},
-    lab::trial::TestCluster,
+    lab::cluster::TestCluster,
     wait,
 };
 

@@ -54,8 +54,8 @@ fn run(cluster: &Cluster, arguments: &[&str]) -> roster_tests::drive::Output {
 fn a_one_off_task_runs_once_and_its_exit_code_is_returned() {
     let cluster = started();
     let script = "echo $KEPT $CHANGED $ROSTER_SERVICE; id -u; pwd; echo err >&2; exit 7";
-    let told = ["--rm", "-e", "CHANGED=after", "-u", "www", "-w", "/tmp", "web", "sh", "-c", script];
-    let output = run(&cluster, &told);
+    let reported = ["--rm", "-e", "CHANGED=after", "-u", "www", "-w", "/tmp", "web", "sh", "-c", script];
+    let output = run(&cluster, &reported);
     assert_eq!((output.code, output.stderr.as_str()), (7, "err\n"), "{output:?}");
     let mut lines = output.stdout.lines();
     assert!(lines.next().is_some_and(|line| line.starts_with("yes after web-run-")), "{output:?}");

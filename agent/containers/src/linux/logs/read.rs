@@ -179,9 +179,9 @@ impl Watch {
             return Ok(());
         };
         // The content of the events does not matter, only that there are some.
-        let mut told = [0; 4096];
+        let mut reported = [0; 4096];
         let mut ready = events.readable().await?;
-        match ready.try_io(|inotify| Ok(nix::unistd::read(inotify.get_ref(), &mut told)?)) {
+        match ready.try_io(|inotify| Ok(nix::unistd::read(inotify.get_ref(), &mut reported)?)) {
             Ok(length) => length.map(drop),
             Err(_would_block) => Ok(()),
         }

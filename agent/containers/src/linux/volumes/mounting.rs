@@ -155,14 +155,14 @@ impl Drop for Group {
 }
 
 /// Turns the error output of mount(8) into a message for the user.
-fn reason(said: &str, at: &Path) -> String {
+fn reason(output: &str, at: &Path) -> String {
     // Remove the temporary mount point and the reference to the manual, which do not help the user.
-    let said = said.replace(&format!("{}: ", at.display()), "");
-    let lines = said.lines().filter(|line| !line.starts_with("Refer to the "));
-    let said = lines.flat_map(str::split_whitespace).collect::<Vec<_>>().join(" ");
-    match ADVICE.iter().find(|(sign, _)| said.contains(sign)) {
-        Some((_, advice)) => format!("{said}: {advice}"),
-        None => said,
+    let output = output.replace(&format!("{}: ", at.display()), "");
+    let lines = output.lines().filter(|line| !line.starts_with("Refer to the "));
+    let output = lines.flat_map(str::split_whitespace).collect::<Vec<_>>().join(" ");
+    match ADVICE.iter().find(|(sign, _)| output.contains(sign)) {
+        Some((_, advice)) => format!("{output}: {advice}"),
+        None => output,
     }
 }
 
@@ -217,9 +217,10 @@ mod tests {
 
     #[test]
     fn mount_errors_come_with_advice() {
-        let said = "mount error(13): Permission denied\nRefer to the mount.cifs(8) manual page (e.g. man mount.cifs)\n";
-        let told = "mount error(13): Permission denied: check `username` and `password` in the volume's options";
-        assert_eq!(reason(said, Path::new("/run/1")), told);
+        let output =
+            "mount error(13): Permission denied\nRefer to the mount.cifs(8) manual page (e.g. man mount.cifs)\n";
+        let reported = "mount error(13): Permission denied: check `username` and `password` in the volume's options";
+        assert_eq!(reason(output, Path::new("/run/1")), reported);
         assert_eq!(
             reason("mount: /run/1: unknown filesystem type 'x'.\n", Path::new("/run/1")),
             "mount: unknown filesystem type 'x'."

@@ -10,10 +10,10 @@ const TRUST: &str = "firewall-cmd --permanent --zone=trusted --change-interface=
 /// Whether containers can reach the outside, and whether they can query a DNS server on the host.
 fn is_open(ruleset: &str) -> (bool, bool) {
     let others = HostFirewall::read(ruleset.as_bytes(), &scope()).unwrap();
-    for barrier in others.barriers.iter().chain(&others.silencers) {
+    for barrier in others.barriers.iter().chain(&others.dns_blockers) {
         assert_eq!(barrier.remedy, TRUST);
     }
-    (others.barriers.is_empty(), others.silencers.is_empty())
+    (others.barriers.is_empty(), others.dns_blockers.is_empty())
 }
 
 fn replaced(ruleset: &str, from: &str, to: &str) -> String {
@@ -68,7 +68,7 @@ fn a_chain_of_iptables_that_ends_in_a_reject_is_a_barrier() {
 
 #[test]
 fn rules_of_iptables_legacy_are_seen() {
-    let read = |four: &str| HostFirewall::read_legacy(&Saved { four: four.to_owned(), ..Saved::default() }, &scope());
+    let read = |v4: &str| HostFirewall::read_legacy(&Saved { v4: v4.to_owned(), ..Saved::default() }, &scope());
     let others = read(DOCKER);
     assert_eq!(others.owner(7070, Protocol::Tcp, None), Some("Docker (iptables-legacy chain nat DOCKER)"));
     assert_eq!(others.owner(80, Protocol::Tcp, None), None);
@@ -78,22 +78,22 @@ fn rules_of_iptables_legacy_are_seen() {
         barrier.remedy,
         "iptables-legacy -I DOCKER-USER -i roster0 -j ACCEPT && iptables-legacy -I DOCKER-USER -o roster0 -j ACCEPT"
     );
-    let mended = "-A DOCKER-USER -o roster0 -j ACCEPT\n-A DOCKER-USER -i roster0 -j ACCEPT\n-A DOCKER-USER -j RETURN";
-    let mended = replaced(DOCKER, "-A DOCKER-USER -j RETURN", mended);
-    assert_eq!(read(&mended).barriers, []);
+    let repaired = "-A DOCKER-USER -o roster0 -j ACCEPT\n-A DOCKER-USER -i roster0 -j ACCEPT\n-A DOCKER-USER -j RETURN";
+    let repaired = replaced(DOCKER, "-A DOCKER-USER -j RETURN", repaired);
+    assert_eq!(read(&repaired).barriers, []);
     // IPv6 has separate commands.
-    let six = HostFirewall::read_legacy(&Saved { six: DOCKER.to_owned(), ..Saved::default() }, &scope());
-    assert_eq!(six.owner(7070, Protocol::Tcp, None), None);
-    assert!(six.barriers[0].six && six.barriers[0].remedy.starts_with("ip6tables-legacy -I DOCKER-USER"), "{six:?}");
+    let v6 = HostFirewall::read_legacy(&Saved { v6: DOCKER.to_owned(), ..Saved::default() }, &scope());
+    assert_eq!(v6.owner(7070, Protocol::Tcp, None), None);
+    assert!(v6.barriers[0].v6 && v6.barriers[0].remedy.starts_with("ip6tables-legacy -I DOCKER-USER"), "{v6:?}");
 }
 
 #[test]
 fn options_of_iptables_legacy_have_their_meaning() {
     let saved = |rules: &str| format!("*filter\n:INPUT DROP [0:0]\n:FORWARD ACCEPT [0:0]\n{rules}\nCOMMIT\n");
-    let read = |four| HostFirewall::read_legacy(&Saved { four, ..Saved::default() }, &scope());
-    let silencer = |rules: &str| read(saved(rules)).silencers.pop();
+    let read = |v4| HostFirewall::read_legacy(&Saved { v4, ..Saved::default() }, &scope());
+    let blocker = |rules: &str| read(saved(rules)).dns_blockers.pop();
     assert_eq!(
-        silencer("").unwrap().remedy,
+        blocker("").unwrap().remedy,
         "iptables-legacy -I INPUT -i roster0 -p udp --dport 53 -j ACCEPT && \
          iptables-legacy -I INPUT -i roster0 -p tcp --dport 53 -j ACCEPT"
     );
@@ -104,7 +104,7 @@ fn options_of_iptables_legacy_have_their_meaning() {
         r#"-A INPUT -p udp -m udp --dport 67 -m comment --comment "for \"-i roster0\" -j ACCEPT" -j ACCEPT"#,
         "-A INPUT -i roster0 -j REJECT --reject-with icmp-port-unreachable",
     ] {
-        assert!(silencer(closed).is_some(), "{closed}");
+        assert!(blocker(closed).is_some(), "{closed}");
     }
     for open in [
         "-A INPUT -i roster+ -j ACCEPT",
@@ -112,7 +112,7 @@ fn options_of_iptables_legacy_have_their_meaning() {
         "-A INPUT -s 10.42.0.0/16 -j ACCEPT",
         "-A INPUT -p udp -m multiport --dports 22,50:60 -m comment --comment \"all of it\" -j ACCEPT",
     ] {
-        assert_eq!(silencer(open), None, "{open}");
+        assert_eq!(blocker(open), None, "{open}");
     }
     assert_eq!(read(String::new()), HostFirewall::default());
     let rejects = read(saved("-A FORWARD -j REJECT --reject-with icmp-host-prohibited"));

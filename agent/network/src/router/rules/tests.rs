@@ -101,11 +101,11 @@ fn ipv6_backends_and_client_affinity_are_rendered() {
     let targets = |affinity| [(ip(200), target(&[2, 3], affinity))].into();
     let rules = |affinity| Rules::new(uplink(), [&network], &targets(affinity), &RemoteHosts::default());
     let change = rules(false).to(&rules(true));
-    let (four, six) = change.split_at(change.find("delete element ip6").unwrap());
+    let (v4, v6) = change.split_at(change.find("delete element ip6").unwrap());
     let spread = "dnat to jhash ip saddr mod 2 seed 0x726f7374 map { 0 : 10.1.0.2, 1 : 10.1.0.3 }\n";
-    assert!(four.contains(&format!("add rule ip roster to_10_1_0_200 {spread}")), "{four}");
+    assert!(v4.contains(&format!("add rule ip roster to_10_1_0_200 {spread}")), "{v4}");
     let spread = "dnat to jhash ip6 saddr mod 2 seed 0x726f7374 map { 0 : fd12::a01:2, 1 : fd12::a01:3 }\n";
-    assert!(six.contains(&format!("add rule ip6 roster to_fd12__a01_c8 {spread}")), "{six}");
+    assert!(v6.contains(&format!("add rule ip6 roster to_fd12__a01_c8 {spread}")), "{v6}");
     let without = Rules::new(uplink(), [&settings("10.1.0.0/24", false)], &targets(true), &RemoteHosts::default());
     assert!(rules(true).to(&without).ends_with("delete table ip6 roster\n"));
 }

@@ -79,13 +79,13 @@ fn what_cannot_be_granted_is_left_out_and_told() {
         own.permitted &= !BIND;
         sys::set_capabilities(own).unwrap();
         let left_out = become_it(&user).unwrap();
-        let told = left_out.iter().map(|left_out| format!("{left_out}\n"));
-        told.chain(SETS.map(|set| status(set) + "\n")).collect()
+        let reported = left_out.iter().map(|left_out| format!("{left_out}\n"));
+        reported.chain(SETS.map(|set| status(set) + "\n")).collect()
     });
     let lines: Vec<_> = seen.lines().collect();
-    let (told, kept) = lines.split_at(lines.len() - SETS.len());
-    assert_eq!(told.len(), 3, "{told:?}");
-    for (line, set) in told.iter().zip(["bounding", "permitted", "ambient"]) {
+    let (reported, kept) = lines.split_at(lines.len() - SETS.len());
+    assert_eq!(reported.len(), 3, "{reported:?}");
+    for (line, set) in reported.iter().zip(["bounding", "permitted", "ambient"]) {
         assert!(line.starts_with(&format!("left out of the {set} capabilities: CAP_NET_BIND_SERVICE (")), "{line}");
     }
     assert_eq!(kept, sets([KILL; 5]));

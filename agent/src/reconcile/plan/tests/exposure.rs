@@ -84,12 +84,12 @@ fn a_container_leaves_dns_before_it_stops() {
     assert_eq!(found.collect::<Vec<_>>(), [(2, true), (3, false)]);
     assert_eq!(behind, [id("healthy"), id("starting")].into());
     // An exposed container is not stopped until it is no longer exposed.
-    let told = tasks.get_mut(&id("told")).unwrap();
-    told.facts.exposed = true;
+    let reported = tasks.get_mut(&id("told")).unwrap();
+    reported.facts.exposed = true;
     let wish = DesiredTask::of(&set, &id("told"));
-    assert_eq!(next(&id("told"), wish, PlanContext::default(), told, at(NOW)).step, None);
-    told.facts.exposed = false;
-    assert!(matches!(next(&id("told"), wish, PlanContext::default(), told, at(NOW)).step, Some(Step::Stop { .. })));
+    assert_eq!(next(&id("told"), wish, PlanContext::default(), reported, at(NOW)).step, None);
+    reported.facts.exposed = false;
+    assert!(matches!(next(&id("told"), wish, PlanContext::default(), reported, at(NOW)).step, Some(Step::Stop { .. })));
 }
 
 /// DNS includes the replicas that the controller counts on, ports include only ready ones, and all routes are kept.
@@ -150,18 +150,18 @@ fn remote_replicas_are_exposed_according_to_their_state() {
     let known = exposure(&joined, &remote(&all));
     let names = known.directory.replicas.iter().map(|replica| (&*replica.name, replica.ready));
     assert_eq!(names.collect::<Vec<_>>(), [("web.2", true), ("web.3", false), ("web.4", false)]);
-    assert_eq!(known.directory.beyond.ways, (2..=5).map(|last| (address(last), host(2))).collect());
+    assert_eq!(known.directory.remote_hosts.ways, (2..=5).map(|last| (address(last), host(2))).collect());
     let ports = |exposure: &Exposure| -> Vec<_> {
         exposure.ports.iter().map(|port| (port.port, port.backends.clone())).collect()
     };
     assert_eq!(ports(&known), [(8080, vec![(address(2), 80)])], "mode host answers on its own host alone");
-    assert!(known.directory.beyond.networks.is_empty());
+    assert!(known.directory.remote_hosts.networks.is_empty());
 
     // A host that is on none of the networks still serves published ports, even if the replicas' node is unresponsive.
     let stranger = exposure(&AssignmentSet::default(), &remote(&all[2..]));
     assert_eq!(ports(&stranger), [(8080, vec![(address(4), 80)])]);
-    assert_eq!(stranger.directory.beyond.networks.keys().collect::<Vec<_>>(), [&network]);
+    assert_eq!(stranger.directory.remote_hosts.networks.keys().collect::<Vec<_>>(), [&network]);
     assert!(stranger.directory.replicas.is_empty());
     let alone = Remote { hosts: Hosts::default(), ..remote(&all) };
-    assert_eq!(exposure(&joined, &alone).directory.beyond, RemoteHosts { port: 7640, ..RemoteHosts::default() });
+    assert_eq!(exposure(&joined, &alone).directory.remote_hosts, RemoteHosts { port: 7640, ..RemoteHosts::default() });
 }

@@ -70,7 +70,7 @@ fn failed(local: &mut Local, step: &Step, times: u32, transient: bool, cause: Ca
 fn broke(local: &mut Local, times: u32) {
     prepared(local);
     let cause = Cause::StartFailed { step: "mount".into(), error: "busy".into() };
-    failed(local, &Step::Start { assignment: assignment("a", RUN), legs: Vec::new() }, times, true, cause);
+    failed(local, &Step::Start { assignment: assignment("a", RUN), endpoints: Vec::new() }, times, true, cause);
 }
 
 fn failure(local: &mut Local) {
@@ -261,7 +261,7 @@ fn every_situation_has_its_step() {
 /// The wall clock jumps by hours, as when NTP finally synchronizes.
 #[test]
 fn setting_the_clock_hastens_and_delays_nothing() {
-    let told = assignment("a", down());
+    let reported = assignment("a", down());
     let mut stopping = Local::default();
     begun(&mut stopping, Why::Told(StopReason::ScaledDown), NOW + 500, true);
     let mut retrying = Local::default();
@@ -280,8 +280,8 @@ fn setting_the_clock_hastens_and_delays_nothing() {
                 Moment { boot, wall },
             )
         };
-        assert_eq!(next(&told, &stopping, at(NOW).boot), Next { step: None, wake: Some(at(NOW + 500).boot) });
-        assert_eq!(next(&told, &stopping, at(NOW + 500).boot).step, Some(Step::Kill { task: id("a") }));
+        assert_eq!(next(&reported, &stopping, at(NOW).boot), Next { step: None, wake: Some(at(NOW + 500).boot) });
+        assert_eq!(next(&reported, &stopping, at(NOW + 500).boot).step, Some(Step::Kill { task: id("a") }));
         assert_eq!(next(&wanted, &retrying, at(NOW).boot), Next { step: None, wake: Some(retry_at) });
         assert_eq!(next(&wanted, &retrying, retry_at).step.map(|step| step.verb()), Some(Verb::Start));
     }
@@ -356,12 +356,12 @@ fn what_shares_namespaces_waits_for_their_container_and_ends_with_it() {
 
 #[test]
 fn other_hosts_are_waited_for_before_a_stop_but_not_for_ever() {
-    let told = assignment("a", down());
+    let reported = assignment("a", down());
     let mut local = Local::default();
     up(&mut local);
     local.facts.hidden = Some(at(NOW).boot);
     let next = |local: &Local, now: u64| {
-        let wish = DesiredTask { assignment: Some(&told), kept: false, networks: &BTreeMap::new() };
+        let wish = DesiredTask { assignment: Some(&reported), kept: false, networks: &BTreeMap::new() };
         next(&id("a"), wish, PlanContext::default(), local, at(now))
     };
     let waits = next(&local, NOW + 10);
@@ -379,7 +379,7 @@ fn a_host_is_settled_once_nothing_runs_that_must_not() {
         is_settled(&set, &BTreeMap::from([(id("a"), local.clone())]))
     };
     let mut local = Local::default();
-    local.begin(&Step::Start { assignment: assignment("a", RUN), legs: Vec::new() }, at(NOW));
+    local.begin(&Step::Start { assignment: assignment("a", RUN), endpoints: Vec::new() }, at(NOW));
     assert!(settled(Some(RUN), &local) && !settled(None, &local), "about to run");
     let mut local = Local::default();
     up(&mut local);

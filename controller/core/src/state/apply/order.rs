@@ -41,7 +41,7 @@ impl Edit<'_> {
             Some(circle) => Err(Refusal::Limit(format!(
                 "services of stack {stack} would wait for each other in a circle: {}; remove one of these dependencies, \
                  or one of the services",
-                order::told(circle)
+                order::reported(circle)
             ))),
         }
     }

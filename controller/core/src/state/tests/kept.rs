@@ -89,6 +89,6 @@ fn a_slot_that_is_scaled_away_takes_what_is_kept_of_it_along() {
     assert_eq!(set(&state).kept, [task].into());
     apply(&mut state, Command::Scale { replicas: BTreeMap::from([(id("web"), 1)]) });
     plan_on(&mut state, 2_000_000);
-    let told = set(&state);
-    assert!(told.kept.is_empty() && told.tasks.len() == 1, "{told:?}");
+    let reported = set(&state);
+    assert!(reported.kept.is_empty() && reported.tasks.len() == 1, "{reported:?}");
 }

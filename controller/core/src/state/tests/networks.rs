@@ -73,9 +73,9 @@ fn a_full_network_says_so_and_goes_on_when_there_is_room() {
     let all = given(&state);
     assert_eq!((all.len(), all.iter().collect::<BTreeSet<_>>().len()), (13, 13), "{all:?}");
     assert!(all.iter().all(|ip| (2..=14).contains(&ip.octets()[3])), "{all:?}");
-    let told =
+    let reported =
         "network s_default is full: 10.1.0.0/28 has 13 usable addresses, and 21 are needed; give it a larger subnet";
-    assert_eq!(causes(&state), [told.to_owned()].into());
+    assert_eq!(causes(&state), [reported.to_owned()].into());
 
     report_all(&mut state, TaskState::Failed);
     assert_eq!(given(&state).len(), 1, "the service keeps its own");
@@ -157,8 +157,8 @@ fn whoever_wants_an_address_that_is_still_in_use_waits_for_it() {
     report_all(&mut state, TaskState::Running);
     apply(&mut state, put_on(&spec, &[("postgres", fixed())]));
     plan_now(&mut state);
-    let told = "waits for address 10.1.0.3 of network s_default, which db.1 has";
-    assert!(causes(&state).contains(told), "{:?}", causes(&state));
+    let reported = "waits for address 10.1.0.3 of network s_default, which db.1 has";
+    assert!(causes(&state).contains(reported), "{:?}", causes(&state));
     report_all(&mut state, TaskState::Shutdown);
     plan_now(&mut state);
     assert_eq!(given(&state).iter().filter(|ip| ip.octets()[3] == 3).count(), 1);
@@ -257,8 +257,8 @@ fn subnets_of_ipv6_keep_clear_of_hosts_too() {
         apply(&mut state, put_on(&spec, &[("web", connected(web(1), None))]))
     };
     let Outcome::Refused(refusal) = with("fd12:3456:789a::/48") else { panic!("some of it is the host's") };
-    let told = "node a has the route fd12:3456:789a:1::/64 of eth0; choose another";
-    assert!(refusal.to_string().contains(told), "{refusal}");
+    let reported = "node a has the route fd12:3456:789a:1::/64 of eth0; choose another";
+    assert!(refusal.to_string().contains(reported), "{refusal}");
     assert_eq!(with("fd12:3456:789b::/48"), Outcome::Applied);
 }
 

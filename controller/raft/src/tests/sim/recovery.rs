@@ -40,7 +40,7 @@ impl World {
     }
 
     /// Describes what has not recovered yet, if anything. Makes the leader perform one more write.
-    pub(super) fn trouble(&mut self) -> Option<String> {
+    pub(super) fn problem(&mut self) -> Option<String> {
         let leader = self.leaders().into_iter().max_by_key(|peer| self.driver(*peer).node.raft.term);
         let Some(leader) = leader else { return Some("nobody leads".to_owned()) };
         let conf = self.driver(leader).conf.clone();

@@ -196,7 +196,7 @@ impl World {
         let end = self.now + self.plan.duration;
         self.run_until(end);
         self.clear_faults();
-        self.wait_for("recovery", Self::trouble);
+        self.wait_for("recovery", Self::problem);
         self.check_end();
     }
 
@@ -208,10 +208,10 @@ impl World {
     }
 
     /// Runs until the closure reports no remaining problem; panics on timeout.
-    pub(super) fn wait_for(&mut self, what: &str, mut trouble: impl FnMut(&mut Self) -> Option<String>) {
+    pub(super) fn wait_for(&mut self, what: &str, mut problem: impl FnMut(&mut Self) -> Option<String>) {
         let deadline = self.now + RECOVERY;
-        while let Some(trouble) = trouble(self) {
-            assert!(self.now < deadline, "no {what} within {RECOVERY} ms: {trouble}");
+        while let Some(problem) = problem(self) {
+            assert!(self.now < deadline, "no {what} within {RECOVERY} ms: {problem}");
             self.run_until(self.now + CHECK_INTERVAL);
         }
     }

@@ -96,7 +96,7 @@ struct Leader {
 }
 
 struct Simulation {
-    dice: StdRng,
+    rng: StdRng,
     world: World,
     begun: Instant,
     hosts: Vec<Host>,
@@ -116,8 +116,8 @@ struct Simulation {
 impl Simulation {
     fn new(seed: u64) -> Self {
         let now = Instant::now();
-        let mut dice = StdRng::seed_from_u64(seed);
-        let host = |name: &&str, dice: &mut StdRng| Host {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let host = |name: &&str, rng: &mut StdRng| Host {
             id: node_id(name),
             linked: true,
             session: None,
@@ -128,11 +128,11 @@ impl Simulation {
             ended: BTreeMap::new(),
             reported: BTreeMap::new(),
             settled: None,
-            next_beat: now + PERIOD.mul_f64(dice.random::<f64>()),
+            next_beat: now + PERIOD.mul_f64(rng.random::<f64>()),
         };
-        let hosts = HOSTS.iter().map(|name| host(name, &mut dice)).collect();
+        let hosts = HOSTS.iter().map(|name| host(name, &mut rng)).collect();
         let mut trial = Self {
-            dice,
+            rng,
             world: World::default(),
             begun: now,
             hosts,
@@ -166,8 +166,8 @@ impl Simulation {
     fn send(&mut self, host: usize, session: u64, message: Message) {
         let Some(leader) = self.leader.as_ref().map(|leader| leader.number) else { return };
         // Usually fast, occasionally as slow as a connection can be before it counts as broken.
-        let most = if !self.quiet && self.dice.random_ratio(1, 20) { 2_500 } else { 60 };
-        let mut at = Instant::now() + Duration::from_millis(self.dice.random_range(0..most));
+        let most = if !self.quiet && self.rng.random_ratio(1, 20) { 2_500 } else { 60 };
+        let mut at = Instant::now() + Duration::from_millis(self.rng.random_range(0..most));
         // A connection preserves the order of messages in each direction.
         let up = |message: &Message| !matches!(message, Message::Ack { .. } | Message::Set(_));
         let same = self.post.iter().filter(|(_, p)| p.session == session && up(&p.message) == up(&message));
@@ -278,7 +278,7 @@ impl Simulation {
     /// What the agent and its shims do, with or without a leader.
     fn reconcile(&mut self, host: usize) {
         let now = Instant::now();
-        let timeout = GRACE.mul_f64(self.dice.random::<f64>());
+        let timeout = GRACE.mul_f64(self.rng.random::<f64>());
         let here = &mut self.hosts[host];
         let leased = here.lease > now;
         let mut begun = 0;
@@ -290,7 +290,7 @@ impl Simulation {
                 begun += usize::from(singleton);
             }
         }
-        let wanted = |task: &TaskId| here.set.tasks.get(task).is_some_and(|told| told.desired == Desired::Run);
+        let wanted = |task: &TaskId| here.set.tasks.get(task).is_some_and(|reported| reported.desired == Desired::Run);
         for (task, container) in &mut here.containers {
             if container.gone_at.is_some() {
                 continue;
@@ -393,8 +393,8 @@ impl Simulation {
 
     async fn run(&mut self) {
         while self.begun.elapsed() < FAULT_PHASE {
-            if self.dice.random_ratio(1, 30) {
-                self.trouble();
+            if self.rng.random_ratio(1, 30) {
+                self.problem();
             }
             self.step();
             tokio::time::advance(STEP).await;

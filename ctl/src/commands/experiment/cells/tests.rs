@@ -25,11 +25,11 @@ fn cells(vary: &str) -> Result<Cells, String> {
 #[test]
 fn there_is_a_stack_for_each_combination() {
     let cells = cells("{web: [1, 4], TAG: [1, 2]}").unwrap();
-    let told = |(cell, stack, _): &(Cell, StackSpec, Builds)| {
+    let reported = |(cell, stack, _): &(Cell, StackSpec, Builds)| {
         let web = &stack.services[&ServiceName::new("web").unwrap()];
         format!("{}: {} {:?}", cells.name(cell), web.task.image, web.mode)
     };
-    let all: Vec<String> = cells.stacks.iter().map(told).collect();
+    let all: Vec<String> = cells.stacks.iter().map(reported).collect();
     assert_eq!(all.len(), 4);
     assert_eq!(all[1], "web=1 TAG=2: shop:2 Replicated { replicas: 1 }");
     assert_eq!(all[2], "web=4 TAG=1: shop:1 Replicated { replicas: 4 }");

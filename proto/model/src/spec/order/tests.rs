@@ -17,20 +17,20 @@ fn stack(lines: &[&str]) -> BTreeMap<ServiceName, ServiceSpec> {
     lines.iter().map(service).collect()
 }
 
-fn told(services: &BTreeMap<ServiceName, ServiceSpec>) -> Vec<String> {
+fn reported(services: &BTreeMap<ServiceName, ServiceSpec>) -> Vec<String> {
     let line = |misfit: DependencyError| format!("{} -> {}: {}", misfit.service, misfit.dependency, misfit.unfit.what);
     problems(services, |_| false).into_iter().map(line).collect()
 }
 
 #[test]
 fn a_diamond_of_dependencies_is_not_a_cycle() {
-    assert_eq!(told(&stack(&["a: b c", "b: d", "c: d b", "d:"])), [""; 0]);
+    assert_eq!(reported(&stack(&["a: b c", "b: d", "c: d b", "d:"])), [""; 0]);
 }
 
 #[test]
 fn every_cycle_is_reported_at_one_of_its_dependencies() {
     assert_eq!(
-        told(&stack(&["a: b", "b: c", "c: a", "x: y", "y: x", "z: z a"])),
+        reported(&stack(&["a: b", "b: c", "c: a", "x: y", "y: x", "z: z a"])),
         [
             "z -> z: the service z cannot wait for itself",
             "a -> b: these services wait for each other in a cycle: a waits for b, b waits for c, c waits for a",
@@ -43,18 +43,18 @@ fn every_cycle_is_reported_at_one_of_its_dependencies() {
 fn sharing_namespaces_counts_as_a_dependency() {
     let circle = "a -> b: these services wait for each other in a cycle: a waits for b, b waits for a";
     let a: ServiceName = "a".parse().expect("a name");
-    let told = |share: &dyn Fn(&mut ServiceSpec)| {
+    let reported = |share: &dyn Fn(&mut ServiceSpec)| {
         let mut services = stack(&["a: b", "b:"]);
         share(services.values_mut().last().expect("b"));
-        told(&services)
+        reported(&services)
     };
-    assert_eq!(told(&|b| b.task.rights.pid = PidMode::Service(a.clone())), [circle]);
-    assert_eq!(told(&|b| b.task.network = NetworkMode::Service(a.clone())), [circle]);
+    assert_eq!(reported(&|b| b.task.rights.pid = PidMode::Service(a.clone())), [circle]);
+    assert_eq!(reported(&|b| b.task.network = NetworkMode::Service(a.clone())), [circle]);
 }
 
 #[test]
 fn only_an_optional_dependency_may_be_missing() {
-    assert_eq!(told(&stack(&["a: b c?"])), ["a -> b: `depends_on`: there is no service b in the file"]);
+    assert_eq!(reported(&stack(&["a: b c?"])), ["a -> b: `depends_on`: there is no service b in the file"]);
     assert_eq!(problems(&stack(&["a: b"]), |_| true), [], "it is there, and broken in itself");
 }
 
@@ -63,13 +63,13 @@ fn waiting_for_health_requires_a_healthcheck() {
     let mut services = stack(&["a: b", "b:"]);
     let b = services.values_mut().last().expect("b");
     b.task.healthcheck = Some(Healthcheck { test: HealthTest::Disabled, ..Healthcheck::default() });
-    assert_eq!(told(&services), ["a -> b: a waits for b to be healthy, whose healthcheck is disabled"]);
+    assert_eq!(reported(&services), ["a -> b: a waits for b to be healthy, whose healthcheck is disabled"]);
 }
 
 /// A ring of ten thousand services, each of which also waits for the first one.
 #[test]
 fn long_cycles_are_abbreviated() {
     let lines: Vec<String> = (0..10_000).map(|n| format!("s{n}: s{} s0", (n + 1) % 10_000)).collect();
-    let told = told(&stack(&lines.iter().map(String::as_str).collect::<Vec<_>>()));
-    assert!(told.len() <= MAX_TOLD + 1 && told.iter().all(|line| line.len() < 400), "{told:#?}");
+    let reported = reported(&stack(&lines.iter().map(String::as_str).collect::<Vec<_>>()));
+    assert!(reported.len() <= MAX_TOLD + 1 && reported.iter().all(|line| line.len() < 400), "{reported:#?}");
 }

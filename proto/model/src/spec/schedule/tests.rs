@@ -58,7 +58,7 @@ fn the_last_run_is_found_at_its_own_moment_too() {
 
 #[test]
 fn what_is_wrong_is_named_with_what_to_write() {
-    let told = |cron: &str| Schedule::of(cron).times().expect_err("it is wrong").to_string();
+    let reported = |cron: &str| Schedule::of(cron).times().expect_err("it is wrong").to_string();
     let wrong = [
         "",
         "often",
@@ -75,7 +75,7 @@ fn what_is_wrong_is_named_with_what_to_write() {
         "*/0 * * * *",
         "5-1 * * * *",
     ];
-    let mut all: String = wrong.iter().map(|cron| format!("{cron:?}\n  {}\n", told(cron))).collect();
+    let mut all: String = wrong.iter().map(|cron| format!("{cron:?}\n  {}\n", reported(cron))).collect();
     let nowhere = Schedule { time_zone: "Europe/Atlantis".to_owned(), ..Schedule::of("@daily") };
     all += &nowhere.times().expect_err("there is no such place").to_string();
     insta::assert_snapshot!(all);

@@ -129,8 +129,8 @@ async fn a_line_without_end_comes_in_marked_parts() {
     let tail = LogQuery { tail: Some(1), ..LogQuery::default() };
     let stream = std::pin::pin!(read_logs(source(dir.path()), tail, CancellationToken::new()));
     let lines: Vec<LogLine> = stream.map(|batch| batch.expect("readable")).collect::<Vec<_>>().await.concat();
-    let told: Vec<_> = lines.iter().map(|line| (line.line.len() / piece.len(), line.partial)).collect();
-    assert_eq!(told, [(64, true), (36, false)]);
+    let reported: Vec<_> = lines.iter().map(|line| (line.line.len() / piece.len(), line.partial)).collect();
+    assert_eq!(reported, [(64, true), (36, false)]);
 }
 
 #[tokio::test]

@@ -120,8 +120,8 @@ proptest! {
             prop_assert!(up + at_once >= replicas, "{up} of {replicas} are up after {step:?}");
             let updated = slots_with(&world, new);
             prop_assert!(was_let_go || updated <= canary as usize, "{updated} are updated after {step:?}");
-            let told = begun - undisturbed(&world, old).len();
-            prop_assert!(!is_paused || starts_first || told == 0, "{told} more were told to stop while it was paused");
+            let reported = begun - undisturbed(&world, old).len();
+            prop_assert!(!is_paused || starts_first || reported == 0, "{reported} more were told to stop while it was paused");
         }
 
         if goes_back {

@@ -10,10 +10,10 @@ use tokio::time::Instant;
 use super::{HOSTS, Simulation};
 
 impl Simulation {
-    pub(super) fn trouble(&mut self) {
-        let host = self.dice.random_range(0..self.hosts.len());
+    pub(super) fn problem(&mut self) {
+        let host = self.rng.random_range(0..self.hosts.len());
         let name = HOSTS[host];
-        match self.dice.random_range(0..100) {
+        match self.rng.random_range(0..100) {
             0..25 => {
                 self.hosts[host].linked = false;
                 self.disconnect(host);
@@ -35,7 +35,7 @@ impl Simulation {
                 self.tell(format!("{name} loses power"));
             }
             71..86 => {
-                let silent = Duration::from_millis(self.dice.random_range(100..2_500));
+                let silent = Duration::from_millis(self.rng.random_range(100..2_500));
                 (self.leader, self.elected_at) = (None, Instant::now() + silent);
                 (0..self.hosts.len()).for_each(|host| self.disconnect(host));
                 self.tell(format!("nobody leads for {silent:?}"));
@@ -45,19 +45,19 @@ impl Simulation {
                 self.tell("the brake is released".to_owned());
             }
             90..92 => {
-                let seconds = self.dice.random_range(1..30);
+                let seconds = self.rng.random_range(1..30);
                 let until = self.world.now.plus(Duration::from_secs(seconds));
                 self.world.apply(Command::BeginMaintenance { node: node_id(name), until });
                 self.tell(format!("{name}: under maintenance for {seconds} s"));
             }
             92..95 => {
                 let all = [Availability::Active, Availability::Pause, Availability::Drain];
-                let availability = all[self.dice.random_range(0..all.len())];
+                let availability = all[self.rng.random_range(0..all.len())];
                 self.world.set_availability(name, availability);
                 self.tell(format!("{name}: {availability}"));
             }
             _ => {
-                let image = self.dice.random_range(0..3);
+                let image = self.rng.random_range(0..3);
                 self.put(image);
                 self.tell(format!("image {image}"));
             }

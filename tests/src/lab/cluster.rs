@@ -45,7 +45,7 @@ pub struct TestCluster {
 /// Runs `rctl` on one host, against only that host's controller.
 #[derive(Clone, Copy, Debug)]
 pub struct HostClient<'a> {
-    trial: &'a TestCluster,
+    cluster: &'a TestCluster,
     host: &'a Host,
 }
 
@@ -171,7 +171,7 @@ impl TestCluster {
 
     #[track_caller]
     pub fn on(&self, name: &str) -> HostClient<'_> {
-        HostClient { trial: self, host: self.host(name) }
+        HostClient { cluster: self, host: self.host(name) }
     }
 
     #[track_caller]
@@ -331,16 +331,16 @@ impl Rctl for TestCluster {
 
 impl Rctl for HostClient<'_> {
     fn rctl_command(&self, arguments: &[&str]) -> Command {
-        let mut command = self.trial.done(self.host.command(self.host.bin.join("rctl")));
+        let mut command = self.cluster.done(self.host.command(self.host.bin.join("rctl")));
         command.args(arguments).env("NO_COLOR", "1").stdin(Stdio::null());
         command
     }
 
     fn spec_file(&self) -> PathBuf {
-        self.trial.spec_file()
+        self.cluster.spec_file()
     }
 
     fn logs(&self) -> String {
-        self.trial.logs()
+        self.cluster.logs()
     }
 }
