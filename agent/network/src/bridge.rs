@@ -2,31 +2,112 @@
 //!
 //! They are created when the first container needs them. The same steps repair them, and each reports what was missing.
 
+mod veth;
+
 use std::{
     fs,
+    net::Ipv4Addr,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
+use roster_model::id::TaskId;
+use tokio::sync::Mutex;
+
 use super::{
-    Network, NetworkConfig, NetworkError, ifname,
-    netlink::Link,
-    nft::Found,
-    relay,
+    NetworkConfig, NetworkError,
+    firewall::Firewall,
+    ifname,
+    ipam::Ipam,
+    netlink::{Link, Netlink},
     subnet::{self, Claim},
 };
+use crate::host;
 
 const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
 
 /// The bridge's interface index, and what had to be created or restored.
 #[derive(Debug)]
-pub(super) struct Prepared {
-    pub(super) index: u32,
-    pub(super) missing: Vec<String>,
+struct Prepared {
+    index: u32,
+    missing: Vec<String>,
 }
 
-impl Network {
+#[derive(Debug)]
+pub(crate) struct Bridge {
+    config: NetworkConfig,
+    netlink: Netlink,
+    firewall: Arc<Firewall>,
+    ipam: Ipam,
+    /// Whether this process has verified or created the bridge, forwarding and the base rules.
+    prepared: Mutex<bool>,
+    /// Held while a veth pair is deleted.
+    deleting: Mutex<()>,
+}
+
+impl Bridge {
+    /// Reads the addresses in use from the kernel. Creates nothing.
+    pub(crate) async fn open(
+        config: NetworkConfig,
+        netlink: Netlink,
+        firewall: Arc<Firewall>,
+    ) -> Result<Self, NetworkError> {
+        let ipam = Ipam::new(config.subnet);
+        let bridge = Self { config, netlink, firewall, ipam, prepared: Mutex::new(false), deleting: Mutex::default() };
+        bridge.read_addresses().await?;
+        bridge.ipam.pool().begin_after_highest();
+        bridge.delete_flows_of_earlier_agents().await?;
+        Ok(bridge)
+    }
+
+    pub(crate) async fn is_prepared(&self) -> bool {
+        *self.prepared.lock().await
+    }
+
+    /// Repairs the bridge, sysctls and rules. Returns what was missing.
+    pub(crate) async fn repair(&self) -> Result<Vec<String>, NetworkError> {
+        let prepared = self.prepared.lock().await;
+        if *prepared && !self.is_reachable() {
+            let link = self.link(&self.config.bridge).await?;
+            return Ok(self.prepare(link).await?.missing);
+        }
+        let is_loaded = self.firewall.is_loaded().await;
+        let missing = if is_loaded { self.firewall.restore_rules().await? } else { None };
+        Ok(missing.into_iter().collect())
+    }
+
+    /// Whether the host forwards the containers' traffic and routes to them through their bridge.
+    fn is_reachable(&self) -> bool {
+        let subnet = self.config.subnet;
+        self.settings().iter().all(|setting| is_on(setting).is_ok_and(|is_on| is_on))
+            && source_toward(subnet.first()) == Some(subnet.gateway())
+    }
+
+    /// The task that owns this veth, if it belongs to this network. Another agent's veths have different names.
+    pub(crate) fn task_of(&self, link: &Link) -> Option<TaskId> {
+        let task = ifname::task_of(link.alias.as_deref()?)?;
+        (ifname::veth(&self.config.bridge, &task) == link.name).then_some(task)
+    }
+
+    pub(crate) async fn link(&self, name: &str) -> Result<Option<Link>, NetworkError> {
+        self.netlink.link(name).await.map_err(NetworkError::netlink(format!("look up the interface {name}")))
+    }
+
+    pub(crate) async fn links(&self) -> Result<Vec<Link>, NetworkError> {
+        self.netlink.links().await.map_err(NetworkError::netlink("list the host's interfaces"))
+    }
+
+    /// Removes the bridge and the rules. Continues after errors and returns all of them.
+    pub(crate) async fn remove(&self) -> Vec<NetworkError> {
+        let mut prepared = self.prepared.lock().await;
+        *prepared = false;
+        let bridge = self.remove_bridge().await.err();
+        // Remove the rules last: they protect the host for as long as the bridge exists.
+        bridge.into_iter().chain(self.firewall.remove().await.err()).collect()
+    }
+
     /// Creates any missing shared resources and returns the bridge's interface index.
-    pub(super) async fn bridge(&self) -> Result<u32, NetworkError> {
+    pub(crate) async fn ensure(&self) -> Result<u32, NetworkError> {
         let mut prepared = self.prepared.lock().await;
         let link = self.link(&self.config.bridge).await?;
         if let Some(link) = &link
@@ -40,7 +121,7 @@ impl Network {
         Ok(index)
     }
 
-    pub(super) async fn prepare(&self, link: Option<Link>) -> Result<Prepared, NetworkError> {
+    async fn prepare(&self, link: Option<Link>) -> Result<Prepared, NetworkError> {
         let NetworkConfig { bridge, subnet, .. } = &self.config;
         let mut missing = Vec::new();
         let index = match link {
@@ -61,7 +142,7 @@ impl Network {
             }
         };
         // Load the rules before the bridge gets an address and route_localnet, because they protect the host from it.
-        missing.extend(self.restore_rules().await?);
+        missing.extend(self.firewall.restore_rules().await?);
         let (address, prefix) = (subnet.gateway(), subnet.prefix());
         let added = self.netlink.add_address(index, address, prefix).await;
         if added.map_err(NetworkError::netlink(format!("give the bridge {bridge} its address")))? {
@@ -73,13 +154,13 @@ impl Network {
                 missing.push(format!("{} was 0", setting_name(&setting)));
             }
         }
-        let directory = self.netns_directory();
+        let directory = self.config.netns_directory();
         fs::create_dir_all(&directory).map_err(NetworkError::file("create the directory", directory))?;
         Ok(Prepared { index, missing })
     }
 
     /// The two sysctls that must be on for containers to be reachable.
-    pub(super) fn settings(&self) -> [PathBuf; 2] {
+    fn settings(&self) -> [PathBuf; 2] {
         [FORWARDING.into(), format!("/proc/sys/net/ipv4/conf/{}/route_localnet", self.config.bridge).into()]
     }
 
@@ -97,37 +178,6 @@ impl Network {
             self.set_port(&link.name, &ifname::alias(&task)).await?;
         }
         Ok(made.index)
-    }
-
-    /// Reloads the rules if the kernel no longer has them, and returns what was wrong.
-    pub(super) async fn restore_rules(&self) -> Result<Option<String>, NetworkError> {
-        let mut rules = self.rules.lock().await;
-        if let Some(ports) = rules.ports.clone()
-            && rules.relay != relay::port(&self.router_directory())
-        {
-            self.publish_ipv6(&mut rules, &ports).await?;
-        }
-        let wanted = rules.loaded.rules().map_or_else(|| self.scope.base(), str::to_owned);
-        let found = rules.loaded.ensure(&wanted).await.map_err(|source| self.rules_error(source))?;
-        let table = &self.config.table;
-        let found6 = match &mut rules.loaded6 {
-            Some(loaded) => {
-                let wanted = loaded.rules().map(str::to_owned);
-                let wanted = wanted.unwrap_or_else(|| self.scope.v6(&[], None));
-                loaded.ensure(&wanted).await.map_err(|source| self.rules_error(source))?
-            }
-            None => Found::Whole,
-        };
-        let found = if matches!(found, Found::Whole | Found::Unknown) { found6 } else { found };
-        let what = match found {
-            Found::Whole | Found::Unknown => return Ok(None),
-            Found::Changed => format!("the nftables table {table} was changed"),
-            Found::Gone => format!("there was no nftables table {table}"),
-        };
-        if let Some(ports) = &rules.ports {
-            self.redirect_flows(ports).await;
-        }
-        Ok(Some(what))
     }
 
     /// The reason, if any, why an interface with the bridge's name cannot be used as the bridge.
@@ -160,7 +210,7 @@ impl Network {
         Ok(found.unwrap_or_else(|| format!("interface {}", claim.interface)))
     }
 
-    pub(super) async fn remove_bridge(&self) -> Result<(), NetworkError> {
+    async fn remove_bridge(&self) -> Result<(), NetworkError> {
         let bridge = &self.config.bridge;
         let Some(link) = self.link(bridge).await? else { return Ok(()) };
         // Do not remove another program's interface; none of our veths can be attached to it.
@@ -192,4 +242,10 @@ pub(super) fn is_on(path: &Path) -> std::io::Result<bool> {
 
 fn setting_name(path: &Path) -> String {
     path.strip_prefix("/proc/sys").unwrap_or(path).display().to_string().replace('/', ".")
+}
+
+/// The source address that the kernel would use to reach `address`. No packet is sent.
+pub(super) fn source_toward(address: Ipv4Addr) -> Option<Ipv4Addr> {
+    const ANY_PORT: u16 = 9;
+    host::source_toward((address, ANY_PORT).into())
 }

@@ -14,7 +14,7 @@ use std::{
 use roster_model::subnet6::Subnet6;
 use rtnetlink::RouteMessageBuilder;
 
-use super::{Network, NetworkError, ifname, netns};
+use super::{NetworkError, ifname, netlink::Netlink, netns};
 use crate::ipv6_addresses::SETTINGS;
 
 /// The subnet between a host and its router. It is the same on all hosts, because outbound traffic is masqueraded.
@@ -75,28 +75,30 @@ pub(super) struct Uplinked {
     pub(super) router: Ipv4Addr,
 }
 
-impl Network {
-    /// Sets up IPv6 between the host and its router.
-    pub(super) async fn connect_ipv6(&self, inside: &netns::Netns, uplinked: Uplinked) -> Result<(), NetworkError> {
-        let Uplinked { bridge, host, router } = uplinked;
-        self.load_ipv6_rules().await?;
-        let enabled = forward()
-            .and_then(|()| enable_here(&[&self.config.bridge]))
-            .and_then(|()| enable(&inside.file, &["lo", ifname::CONTAINER_INTERFACE]))
-            .and_then(|()| netns::within(&inside.file, forward)?);
-        enabled.map_err(NetworkError::file("turn on IPv6 in", SETTINGS))?;
-        let steps = async {
-            let own = inside.netlink.link(ifname::CONTAINER_INTERFACE).await?.ok_or(rtnetlink::Error::RequestFailed)?;
-            let _is_new = self.netlink.add_address(bridge, UPLINK.of(host), UPLINK.prefix()).await?;
-            let _is_new = inside.netlink.add_address(own.index, UPLINK.of(router), UPLINK.prefix()).await?;
-            if let Some(mac) = self.netlink.link_at(bridge).await?.and_then(|link| link.mac) {
-                inside.netlink.add_neighbour(own.index, UPLINK.of(host), mac).await?;
-            }
-            self.netlink.add_neighbour(bridge, UPLINK.of(router), ifname::container_mac(router)).await?;
-            inside.netlink.set_route(RouteMessageBuilder::<Ipv6Addr>::new().gateway(UPLINK.of(host))).await
-        };
-        steps.await.map_err(NetworkError::netlink("connect the containers' router by IPv6"))
-    }
+/// Sets up IPv6 between the host and its router. `interface` is the bridge's name.
+pub(super) async fn connect(
+    netlink: &Netlink,
+    interface: &str,
+    inside: &netns::Netns,
+    uplinked: Uplinked,
+) -> Result<(), NetworkError> {
+    let Uplinked { bridge, host, router } = uplinked;
+    let enabled = forward()
+        .and_then(|()| enable_here(&[interface]))
+        .and_then(|()| enable(&inside.file, &["lo", ifname::CONTAINER_INTERFACE]))
+        .and_then(|()| netns::within(&inside.file, forward)?);
+    enabled.map_err(NetworkError::file("turn on IPv6 in", SETTINGS))?;
+    let steps = async {
+        let own = inside.netlink.link(ifname::CONTAINER_INTERFACE).await?.ok_or(rtnetlink::Error::RequestFailed)?;
+        let _is_new = netlink.add_address(bridge, UPLINK.of(host), UPLINK.prefix()).await?;
+        let _is_new = inside.netlink.add_address(own.index, UPLINK.of(router), UPLINK.prefix()).await?;
+        if let Some(mac) = netlink.link_at(bridge).await?.and_then(|link| link.mac) {
+            inside.netlink.add_neighbour(own.index, UPLINK.of(host), mac).await?;
+        }
+        netlink.add_neighbour(bridge, UPLINK.of(router), ifname::container_mac(router)).await?;
+        inside.netlink.set_route(RouteMessageBuilder::<Ipv6Addr>::new().gateway(UPLINK.of(host))).await
+    };
+    steps.await.map_err(NetworkError::netlink("connect the containers' router by IPv6"))
 }
 
 /// Whether the host routes this subnet over the bridge to its router.

@@ -4,7 +4,7 @@
 //! A check that finds nothing wrong costs about ten syscalls: it reads the nftables generation and two sysctls, and
 //! looks up the route to the containers.
 
-use std::{convert::Infallible, net::Ipv4Addr, time::Duration};
+use std::{convert::Infallible, time::Duration};
 
 use roster_util::error::Chain;
 use tokio::{
@@ -13,11 +13,7 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use super::{
-    Network, NetworkError, bridge, host,
-    host_firewall::{self, HostFirewall},
-    nft, subnet,
-};
+use super::{Network, NetworkError, subnet};
 
 /// Interval between checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,7 +31,7 @@ impl Network {
     /// Restores missing network state and logs each repair. Never returns.
     pub async fn keep(&self) -> Infallible {
         let mut reported = None;
-        let mut tell = |error: &NetworkError| {
+        let mut report = |error: &NetworkError| {
             let text = Chain(error).to_string();
             if reported.as_ref() != Some(&text) {
                 warn!("cannot maintain the containers' network: {text}; trying again");
@@ -43,15 +39,15 @@ impl Network {
             }
         };
         if let Err(error) = self.adopt().await {
-            tell(&error);
+            report(&error);
         }
         let mut period = CHECK_INTERVAL;
         let mut searched: Option<Instant> = None;
         let (mut probed, mut silent) = (Instant::now(), None);
         loop {
             let repaired = async {
-                let missing = self.repair().await?;
-                Ok([missing, self.repair_router().await?].concat())
+                let missing = self.bridge.repair().await?;
+                Ok([missing, self.router.repair().await?].concat())
             };
             match repaired.await {
                 Ok(missing) if missing.is_empty() => period = CHECK_INTERVAL,
@@ -59,30 +55,29 @@ impl Network {
                     warn!("repaired the containers' network: {}", missing.join(", "));
                     period = (period * 2).min(MAX_CHECK_INTERVAL);
                 }
-                Err(error) => tell(&error),
+                Err(error) => report(&error),
             }
             if let Err(error) = self.faults().list().await {
-                tell(&error);
+                report(&error);
             }
             if probed.elapsed() >= PROBE_INTERVAL {
                 probed = Instant::now();
-                if let Err(error) = self.reconcile_fast_path().await {
-                    tell(&error);
+                if let Err(error) = self.router.reconcile_fast_path().await {
+                    report(&error);
                 }
-                let announced = self.keyring.announce_next_key(self.routing.lock().await.remote_hosts());
-                if let Err(error) = announced {
-                    tell(&error);
+                if let Err(error) = self.router.announce_next_key().await {
+                    report(&error);
                 }
-                match self.probe().await {
+                match self.router.probe().await {
                     Ok(found) if found != silent => (silent, searched) = (found, None),
                     Ok(_) => {}
-                    Err(error) => tell(&error),
+                    Err(error) => report(&error),
                 }
             }
-            if searched.is_none_or(|at| at.elapsed() >= SEARCH_INTERVAL) && *self.prepared.lock().await {
+            if searched.is_none_or(|at| at.elapsed() >= SEARCH_INTERVAL) && self.bridge.is_prepared().await {
                 searched = Some(Instant::now());
                 if let Err(error) = self.search(silent.clone()).await {
-                    tell(&error);
+                    report(&error);
                 }
             }
             sleep(period).await;
@@ -96,52 +91,33 @@ impl Network {
     /// Adopts the network that an earlier agent set up for containers that are still running.
     async fn adopt(&self) -> Result<(), NetworkError> {
         if !self.attached().await?.is_empty() {
-            self.bridge().await?;
+            self.bridge.ensure().await?;
         }
-        self.adopt_router().await
-    }
-
-    /// Repairs the bridge, sysctls and rules. Returns what was missing.
-    pub(super) async fn repair(&self) -> Result<Vec<String>, NetworkError> {
-        let prepared = self.prepared.lock().await;
-        if *prepared && !self.is_reachable() {
-            let link = self.link(&self.config.bridge).await?;
-            return Ok(self.prepare(link).await?.missing);
-        }
-        let is_loaded = self.rules.lock().await.loaded.rules().is_some();
-        let missing = if is_loaded { self.restore_rules().await? } else { None };
-        Ok(missing.into_iter().collect())
-    }
-
-    /// Whether the host forwards the containers' traffic and routes to them through their bridge.
-    fn is_reachable(&self) -> bool {
-        let subnet = self.config.subnet;
-        self.settings().iter().all(|setting| bridge::is_on(setting).is_ok_and(|is_on| is_on))
-            && source_toward(subnet.first()) == Some(subnet.gateway())
+        self.router.adopt().await
     }
 
     /// Searches for host settings that interfere with containers and logs new findings. `silent`: the warning about
     /// hosts that do not respond.
     pub(super) async fn search(&self, silent: Option<String>) -> Result<(), NetworkError> {
         let mut found: Vec<String> = silent.into_iter().collect();
-        let others = self.others().await?;
-        let has_ipv6 = self.has_ipv6_networks().await;
+        let others = self.firewall.others().await?;
+        let has_ipv6 = self.router.has_ipv6_networks().await;
         for barrier in others.barriers.into_iter().filter(|barrier| has_ipv6 || !barrier.v6) {
             found.push(format!(
                 "the firewall of this host drops {} ({}); to allow it: {}",
                 barrier.drops, barrier.chain, barrier.remedy
             ));
         }
-        let (subnet, claims) = (self.config.subnet, self.claims().await?);
+        let (subnet, claims) = (self.config.subnet, self.bridge.claims().await?);
         for claim in subnet::surroundings(subnet, &claims) {
-            let interface = self.interface(claim).await?;
+            let interface = self.bridge.interface(claim).await?;
             found.push(format!(
                 "{claim} on {interface} includes the containers' subnet {subnet}: addresses of {subnet} on that interface \
                  cannot be reached from this host; if that is needed, choose another subnet with --subnet"
             ));
         }
         // Containers on networks are unaffected: their DNS server forwards queries from the host's namespace.
-        let has_bridged = self.attached().await?.len() > self.connected()?.len();
+        let has_bridged = self.attached().await?.len() > self.router.connected()?.len();
         let servers = self.resolv_conf()?.servers;
         if has_bridged && servers.contains(&subnet.gateway()) {
             found.extend(others.dns_blockers.iter().map(|blocker| {
@@ -173,38 +149,4 @@ impl Network {
         });
         Ok(())
     }
-
-    /// Analyzes how other programs' firewall rules affect this network.
-    pub(super) async fn others(&self) -> Result<HostFirewall, NetworkError> {
-        // iptables-legacy has no generation counter, so its rules are read every time.
-        let legacy = host_firewall::legacy::save().await;
-        Ok(self.others_in_nftables().await?.and(HostFirewall::read_legacy(&legacy, &self.scope)))
-    }
-
-    /// Analyzes other programs' nftables rules. Cached until another program changes the ruleset.
-    async fn others_in_nftables(&self) -> Result<HostFirewall, NetworkError> {
-        let mut known = self.others.lock().await;
-        let changes = {
-            let rules = self.rules.lock().await;
-            let own = [Some(&rules.loaded), rules.loaded6.as_ref()].into_iter().flatten().map(nft::Loaded::own);
-            let generation = nft::own_generation().map_err(|error| self.rules_error(nft::NftError::Kernel(error)))?;
-            own.fold(generation, u32::wrapping_sub)
-        };
-        if let Some((at, others)) = &*known
-            && *at == changes
-        {
-            return Ok(others.clone());
-        }
-        let listed = nft::list().await.map_err(|error| self.rules_error(error))?;
-        let others =
-            HostFirewall::read(&listed, &self.scope).ok_or_else(|| self.rules_error(nft::NftError::Unreadable))?;
-        *known = Some((changes, others.clone()));
-        Ok(others)
-    }
-}
-
-/// The source address that the kernel would use to reach `address`. No packet is sent.
-pub(super) fn source_toward(address: Ipv4Addr) -> Option<Ipv4Addr> {
-    const ANY_PORT: u16 = 9;
-    host::source_toward((address, ANY_PORT).into())
 }

@@ -26,7 +26,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
     net::{IpAddr, Ipv4Addr},
-    path::PathBuf,
     sync::Arc,
 };
 
@@ -37,7 +36,7 @@ use roster_model::{
 };
 use roster_util::error::Chain;
 use rtnetlink::RouteMessageBuilder;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tracing::warn;
 
 use self::{
@@ -46,12 +45,15 @@ use self::{
     tunnel::Tunnel,
 };
 use super::{
-    Network, NetworkError, blocking, conntrack, delete_flows,
+    Keyring, NetworkConfig, NetworkError, blocking,
+    bridge::Bridge,
+    conntrack, delete_flows,
     directory::{Directory, RemoteHosts},
     dns::{Zone, files::Files, process},
+    firewall::Firewall,
     ifname, ipv6,
     netfilter::{IPV6, Netfilter},
-    netlink::Link,
+    netlink::{Link, Netlink},
     netns::{self, Netns, Settings},
     nft,
     subnet::Subnet,
@@ -79,15 +81,28 @@ const SETTINGS: Settings = &[
 /// The file exists only once the namespace has rules that use conntrack.
 const LIBERAL: &str = "/proc/sys/net/netfilter/nf_conntrack_tcp_be_liberal";
 
+#[derive(Debug)]
+pub(crate) struct Router {
+    config: NetworkConfig,
+    /// For the host's namespace.
+    netlink: Netlink,
+    bridge: Arc<Bridge>,
+    firewall: Arc<Firewall>,
+    pub(crate) keyring: Keyring,
+    /// Whether a problem on this host keeps its containers from reaching those on other hosts.
+    pub(crate) is_cut_off: watch::Sender<bool>,
+    routing: Mutex<Routing>,
+}
+
 #[derive(Debug, Default)]
-pub(super) struct Routing {
-    router: Option<Router>,
+struct Routing {
+    router: Option<OpenRouter>,
     directory: Directory,
     /// Whether `directory` is valid for the current router. Initially false for a router adopted from an earlier agent.
     has_directory: watch::Sender<bool>,
     /// The networks of all containers that are connected.
     joined: Joined,
-    tunnel_error: Option<Trouble>,
+    tunnel_error: Option<TunnelError>,
     missed: probe::Missed,
     /// Subnets that conflict with an address or route of this host and have already been logged.
     unrouted: BTreeSet<Subnet>,
@@ -95,7 +110,7 @@ pub(super) struct Routing {
 
 /// Why the containers of other hosts are unreachable.
 #[derive(Debug)]
-struct Trouble {
+struct TunnelError {
     /// This host's tunnel address. `port` is the tunnel port of all hosts.
     own: Ipv4Addr,
     port: u16,
@@ -108,8 +123,9 @@ type Unrouted = Vec<(Subnet, NetworkError)>;
 
 type Joined = BTreeMap<TaskId, Vec<(NetworkName, NetworkSettings)>>;
 
+/// The router's namespace, and what this process has configured in it.
 #[derive(Debug)]
-struct Router {
+struct OpenRouter {
     netns: Netns,
     netfilter: Arc<Netfilter>,
     uplink: Uplink,
@@ -127,9 +143,30 @@ struct Router {
     fast_path: Option<FastPath>,
 }
 
-impl Network {
+impl Router {
+    pub(crate) fn new(config: NetworkConfig, netlink: Netlink, bridge: Arc<Bridge>, firewall: Arc<Firewall>) -> Self {
+        let keyring = Keyring::open(&config.run_dir);
+        Self {
+            config,
+            netlink,
+            bridge,
+            firewall,
+            keyring,
+            is_cut_off: watch::Sender::default(),
+            routing: Mutex::default(),
+        }
+    }
+
+    pub(crate) async fn announce_next_key(&self) -> Result<(), NetworkError> {
+        self.keyring.announce_next_key(&self.routing.lock().await.directory.remote_hosts)
+    }
+
+    pub(crate) async fn remove(&self) -> Result<(), NetworkError> {
+        self.close_router(&mut *self.routing.lock().await).await
+    }
+
     /// Applies the directory: the DNS records, virtual addresses and routes that containers on networks see.
-    pub async fn apply_directory(&self, directory: &Directory) -> Result<(), NetworkError> {
+    pub(crate) async fn apply_directory(&self, directory: &Directory) -> Result<(), NetworkError> {
         let mut routing = self.routing.lock().await;
         routing.directory = directory.clone();
         routing.directory.remote_hosts.drop_own_address();
@@ -138,7 +175,7 @@ impl Network {
         }
         routing.has_directory.send_replace(true);
         self.keyring.use_next_key(&directory.remote_hosts).await?;
-        self.allow_tunnel_hosts(&directory.remote_hosts).await?;
+        self.firewall.allow_tunnel_hosts(&directory.remote_hosts).await?;
         if directory.is_empty() {
             return self.close_unused(&mut routing).await;
         }
@@ -160,8 +197,8 @@ impl Network {
         self.close_router(routing).await
     }
 
-    pub(super) async fn close_router(&self, routing: &mut Routing) -> Result<(), NetworkError> {
-        let directory = self.router_directory();
+    async fn close_router(&self, routing: &mut Routing) -> Result<(), NetworkError> {
+        let directory = self.config.router_directory();
         if !directory.exists() {
             return Ok(());
         }
@@ -174,8 +211,8 @@ impl Network {
                 errors.extend(self.unroute(&router, *subnet).await.err());
             }
         }
-        self.routed().clear();
-        errors.extend(self.delete_pair(&ifname::router(&self.config.bridge)).await.err());
+        self.firewall.set_routed(Vec::new());
+        errors.extend(self.bridge.delete_pair(&ifname::router(&self.config.bridge)).await.err());
         errors.extend(self.delete_router_neighbours().await.err());
         let removed = blocking(move || {
             process::end(&directory).map_err(NetworkError::file("stop the DNS server in", &directory))?;
@@ -189,7 +226,7 @@ impl Network {
 
     /// The next router has another address, so its entries would not replace these.
     async fn delete_router_neighbours(&self) -> Result<(), NetworkError> {
-        let Some(bridge) = self.link(&self.config.bridge).await? else { return Ok(()) };
+        let Some(bridge) = self.bridge.link(&self.config.bridge).await? else { return Ok(()) };
         let deleted = self.netlink.delete_permanent_neighbours(bridge.index).await;
         deleted.map_err(NetworkError::netlink("delete the router's neighbour entries"))
     }
@@ -201,12 +238,12 @@ impl Network {
             None => self.open_router(routing).await?,
         };
         let result = self.update(&mut router, routing).await;
-        *self.routed() = router.subnets.iter().copied().collect();
+        self.firewall.set_routed(router.subnets.iter().copied().collect());
         routing.router = Some(router);
         result
     }
 
-    async fn update(&self, router: &mut Router, routing: &mut Routing) -> Result<Unrouted, NetworkError> {
+    async fn update(&self, router: &mut OpenRouter, routing: &mut Routing) -> Result<Unrouted, NetworkError> {
         let networks = routing.networks();
         let ways = tunnel::ways(&routing.directory.remote_hosts, networks.values());
         self.update_tunnel(router, routing, &ways).await;
@@ -226,7 +263,7 @@ impl Network {
     }
 
     /// Sets up the tunnel to other hosts. A failure is only recorded, because local networking works without it.
-    async fn update_tunnel(&self, router: &mut Router, routing: &mut Routing, ways: &BTreeMap<IpAddr, IpAddr>) {
+    async fn update_tunnel(&self, router: &mut OpenRouter, routing: &mut Routing, ways: &BTreeMap<IpAddr, IpAddr>) {
         let RemoteHosts { own, port, encrypted, .. } = routing.directory.remote_hosts;
         match (self.reach(router, &routing.directory.remote_hosts, ways).await, own) {
             (Ok(()), Some(_)) => routing.tunnel_error = None,
@@ -235,7 +272,7 @@ impl Network {
                 if routing.tunnel_error.as_ref().is_none_or(|problem| problem.why != why) {
                     warn!("this host's containers cannot communicate with those on other hosts: {why}");
                 }
-                routing.tunnel_error = Some(Trouble { own, port, encrypted, why });
+                routing.tunnel_error = Some(TunnelError { own, port, encrypted, why });
             }
             // The controller sends no tunnel address while this host reports that it cannot use the tunnel.
             (_, None) => {
@@ -264,7 +301,7 @@ impl Network {
         Ok(())
     }
 
-    async fn load(&self, router: &mut Router, rules: Rules) -> Result<(), NetworkError> {
+    async fn load(&self, router: &mut OpenRouter, rules: Rules) -> Result<(), NetworkError> {
         let failed = |source| NetworkError::RouterRules { source };
         let generation = || nft::generation(&router.netfilter).map_err(|error| failed(nft::NftError::Kernel(error)));
         let known = match router.loaded.take() {
@@ -305,7 +342,7 @@ impl Network {
         routing.router.as_ref().and_then(|router| router.v6.as_ref()).is_some_and(|subnets| !subnets.is_empty())
     }
 
-    fn write_zones(&self, router: &mut Router, zones: BTreeMap<NetworkName, Zone>) -> Result<(), NetworkError> {
+    fn write_zones(&self, router: &mut OpenRouter, zones: BTreeMap<NetworkName, Zone>) -> Result<(), NetworkError> {
         let files = self.names();
         let write = || -> io::Result<()> {
             for (network, zone) in zones.iter().filter(|(network, zone)| router.zones.get(*network) != Some(*zone)) {
@@ -320,7 +357,7 @@ impl Network {
             Ok(()) => router.zones = zones,
             Err(error) => {
                 router.zones = BTreeMap::new();
-                return Err(NetworkError::file("write DNS records to", self.router_directory())(error));
+                return Err(NetworkError::file("write DNS records to", self.config.router_directory())(error));
             }
         }
         Ok(())
@@ -328,15 +365,17 @@ impl Network {
 
     /// Every container that is attached to networks, with its networks.
     pub(super) fn connected(&self) -> Result<Joined, NetworkError> {
-        let clients =
-            self.names().clients().map_err(NetworkError::file("read DNS settings from", self.router_directory()))?;
+        let clients = self
+            .names()
+            .clients()
+            .map_err(NetworkError::file("read DNS settings from", self.config.router_directory()))?;
         Ok(clients.into_iter().map(|(task, client)| (task, client.networks)).collect())
     }
 
     /// Adopts the existing router and its containers, or creates a new router.
-    async fn open_router(&self, routing: &mut Routing) -> Result<Router, NetworkError> {
-        let bridge = self.bridge().await?;
-        let directory = self.router_directory();
+    async fn open_router(&self, routing: &mut Routing) -> Result<OpenRouter, NetworkError> {
+        let bridge = self.bridge.ensure().await?;
+        let directory = self.config.router_directory();
         self.names().make().map_err(NetworkError::file("create the directory", &directory))?;
         let path = directory.join(process::NETNS);
         let failed = || NetworkError::file("create or open the network namespace", &path);
@@ -350,7 +389,7 @@ impl Network {
             let ended = blocking(move || process::end(&ended)).await;
             ended.map_err(NetworkError::file("stop the DNS server in", &directory))?;
         }
-        let mut router = Router {
+        let mut router = OpenRouter {
             netns,
             netfilter: Arc::new(netfilter),
             uplink,
@@ -386,12 +425,12 @@ impl Network {
     /// Makes the router a port of the bridge. Returns its address there.
     async fn connect_router(&self, bridge: u32, netns: &Netns) -> Result<Ipv4Addr, NetworkError> {
         let name = ifname::router(&self.config.bridge);
-        let address = match self.existing_pair(&name, bridge, netns).await? {
+        let address = match self.bridge.existing_pair(&name, bridge, netns).await? {
             Some(address) => address,
-            None => self.add_pair(&name, bridge, netns).await?,
+            None => self.bridge.add_pair(&name, bridge, netns).await?,
         };
-        self.set_port(&name, ifname::ROUTER_ALIAS).await?;
-        self.configure(&netns.netlink, address, "the router").await?;
+        self.bridge.set_port(&name, ifname::ROUTER_ALIAS).await?;
+        self.bridge.configure(&netns.netlink, address, "the router").await?;
         let steps = async {
             let (inside, outside) = (&netns.netlink, &self.netlink);
             inside.add_address(1, GATEWAY, 32).await?;
@@ -411,7 +450,7 @@ impl Network {
     }
 
     /// Repairs the router and returns what was missing. Costs about ten syscalls if nothing was.
-    pub(super) async fn repair_router(&self) -> Result<Vec<String>, NetworkError> {
+    pub(super) async fn repair(&self) -> Result<Vec<String>, NetworkError> {
         let mut routing = self.routing.lock().await;
         self.retry_tunnel(&mut routing).await?;
         let Some(router) = &routing.router else { return Ok(Vec::new()) };
@@ -421,8 +460,8 @@ impl Network {
             None => false,
         };
         let mut missing = Vec::new();
-        let leads = |subnet: &Subnet| super::repair::source_toward(subnet.first()) == Some(router.uplink.host);
-        let port = self.link(&ifname::router(&self.config.bridge)).await?;
+        let leads = |subnet: &Subnet| crate::bridge::source_toward(subnet.first()) == Some(router.uplink.host);
+        let port = self.bridge.link(&ifname::router(&self.config.bridge)).await?;
         let is_connected = |port: &Link| port.controller.is_some() && port.is_up;
         let routes_v6 = |subnet: &Subnet6| ipv6::leads_to_router(subnet, router.uplink.host);
         let leads = router.subnets.iter().all(leads) && router.v6.iter().flatten().all(routes_v6);
@@ -439,7 +478,7 @@ impl Network {
                 router.tunnel = None;
             }
         }
-        let directory = self.router_directory();
+        let directory = self.config.router_directory();
         if process::holder(&directory).map_err(NetworkError::file("check the DNS server in", directory))?.is_none() {
             missing.push("the containers' DNS server was not running".to_owned());
         }
@@ -455,9 +494,9 @@ impl Network {
     }
 
     /// Adopts the router that an earlier agent set up for containers that are still running.
-    pub(super) async fn adopt_router(&self) -> Result<(), NetworkError> {
+    pub(super) async fn adopt(&self) -> Result<(), NetworkError> {
         let mut routing = self.routing.lock().await;
-        if routing.router.is_none() && self.router_directory().join(process::NETNS).exists() {
+        if routing.router.is_none() && self.config.router_directory().join(process::NETNS).exists() {
             // Its rules and DNS records are updated when the first directory arrives.
             routing.router = Some(self.open_router(&mut routing).await?);
         }
@@ -465,24 +504,16 @@ impl Network {
     }
 
     async fn ensure_dns_server(&self) -> Result<(), NetworkError> {
-        let ensured = process::ensure(&self.config.name_server, &self.router_directory()).await;
-        ensured.map_err(NetworkError::file("start the containers' DNS server", self.router_directory()))
+        let ensured = process::ensure(&self.config.name_server, &self.config.router_directory()).await;
+        ensured.map_err(NetworkError::file("start the containers' DNS server", self.config.router_directory()))
     }
 
-    pub(super) fn names(&self) -> Files {
-        Files::new(self.router_directory())
-    }
-
-    pub(super) fn router_directory(&self) -> PathBuf {
-        self.config.run_dir.join("router")
+    fn names(&self) -> Files {
+        Files::new(self.config.router_directory())
     }
 }
 
 impl Routing {
-    pub(super) fn remote_hosts(&self) -> &RemoteHosts {
-        &self.directory.remote_hosts
-    }
-
     /// All networks that have a local container or that a published port forwards to.
     fn networks(&self) -> BTreeMap<NetworkName, NetworkSettings> {
         let mut networks = self.directory.remote_hosts.networks.clone();

@@ -12,7 +12,6 @@
 pub(crate) mod reads;
 pub(crate) mod reconfigure;
 pub(crate) mod snapshots;
-mod ticks;
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -30,7 +29,11 @@ use roster_model::{
 use tokio::sync::{oneshot, watch};
 
 pub(super) use self::snapshots::SnapshotPolicy;
-use self::{reads::Reads, reconfigure::Reconfiguration, snapshots::Received};
+use self::{
+    reads::Reads,
+    reconfigure::Reconfiguration,
+    snapshots::{Received, Snapshots},
+};
 use super::{
     disk::Disk,
     error::{End, Fault, MembersError, ProposeError},
@@ -38,11 +41,14 @@ use super::{
     log::Log,
     logger,
     status::RaftStatus,
-    transport::{EncodedMachine, Transport},
+    transport::Transport,
 };
 use crate::{jitter::ELECTION_TICKS, status::Leadership};
 
 pub(super) const HEARTBEAT_TICKS: usize = 2;
+
+/// Ticks between two pre-vote attempts.
+const PRE_VOTE_RETRY_TICKS: usize = 2;
 
 /// Maximum size of an append message, which always carries at least one entry.
 const MESSAGE_BYTES: u64 = 1 << 20;
@@ -77,18 +83,12 @@ pub(super) struct Driver<M: Machine, D: Disk> {
     /// The tick of the last message from each member.
     pub(super) heard: HashMap<u64, u64>,
     /// The commit index sent to the followers at the last tick.
-    pub(super) reported: u64,
+    pub(super) announced_commit: u64,
     pub(super) published: watch::Sender<Arc<M>>,
     leadership: watch::Sender<Leadership>,
     pub(super) status: watch::Sender<RaftStatus>,
     pub(super) status_due: bool,
-    pub(super) policy: SnapshotPolicy,
-    /// The members as of the snapshot that is being encoded.
-    pub(super) encoding: Option<ConfState>,
-    /// The most recent snapshots sent to peers, by index.
-    pub(super) offers: Vec<(u64, Arc<EncodedMachine>)>,
-    /// The data of the last snapshot passed to raft.
-    pub(super) received: Option<Received<M>>,
+    snapshots: Snapshots<M>,
 }
 
 impl<M: Machine, D: Disk> Driver<M, D> {
@@ -134,16 +134,13 @@ impl<M: Machine, D: Disk> Driver<M, D> {
             seed,
             now: 0,
             heard: HashMap::new(),
-            reported: 0,
+            announced_commit: 0,
             leadership: watch::Sender::new(leadership),
             status: watch::Sender::new(RaftStatus::unknown(PeerId(node.raft.id))),
             status_due: true,
             node,
             conf,
-            policy,
-            encoding: None,
-            offers: Vec::new(),
-            received: None,
+            snapshots: Snapshots::new(policy),
         };
         driver.offer_current();
         driver.after_input();
@@ -173,6 +170,55 @@ impl<M: Machine, D: Disk> Driver<M, D> {
             self.settle().await?;
         }
         Ok(())
+    }
+
+    /// Makes a learner forget a silent leader. Voters notice that through elections, in which a learner takes no part;
+    /// after two election timeouts they have.
+    fn forget_silent_leader(&mut self) {
+        let raft = &mut self.node.raft;
+        let is_learner = raft.state == StateRole::Follower && !raft.promotable();
+        if is_learner && raft.leader_id != ::raft::INVALID_ID && raft.election_elapsed >= 2 * ELECTION_TICKS {
+            raft.become_follower(raft.term, ::raft::INVALID_ID);
+        }
+    }
+
+    /// Advances raft's clock by one tick; call [`Self::settle`] afterwards.
+    pub(super) fn tick(&mut self) {
+        self.now += 1;
+        self.node.tick();
+        self.forget_silent_leader();
+        self.ask_again_for_votes();
+        let commit = self.node.raft.raft_log.committed;
+        if self.announced_commit < commit {
+            self.announced_commit = commit;
+            self.node.ping();
+        }
+        self.reads.expire(self.now);
+        self.drop_offer_when_idle();
+        self.status_due = true;
+        self.after_input();
+    }
+
+    /// Retries a pre-vote. A voter whose clock is slightly behind still trusts the dead leader and ignores the request.
+    /// A pre-vote commits no peer to anything, so it is retried soon instead of after a whole election timeout.
+    fn ask_again_for_votes(&mut self) {
+        let raft = &mut self.node.raft;
+        if raft.state == StateRole::PreCandidate && raft.election_elapsed >= PRE_VOTE_RETRY_TICKS {
+            raft.election_elapsed = 0;
+            // An error here recurs with the next message and is reported then; raft's own tick ignores it too.
+            let _ = self.node.campaign();
+        }
+    }
+
+    /// Whether the driver needs ticks: there are other members, or this peer is alone and has yet to campaign, or a
+    /// read is pending.
+    pub(super) fn needs_ticks(&self) -> bool {
+        let ConfState { voters, learners, voters_outgoing, .. } = &self.conf;
+        let is_other = |peer: &u64| *peer != self.id();
+        let knows_others = voters.iter().chain(learners).chain(voters_outgoing).any(is_other);
+        // A joining peer knows only its leader, and votes for another candidate only after that leader has timed out.
+        let may_stand = !self.is_leader() && (!voters.is_empty() || self.leader().is_some());
+        knows_others || may_stand || self.reads.are_awaited()
     }
 
     /// Handles a message from another peer; call [`Self::settle`] afterwards. Invalid messages are dropped. A

@@ -8,7 +8,7 @@ use std::{
 
 use roster_client::{
     Client, all,
-    converge::{Goal, Seen, Verdict, held, in_the_way, watch},
+    converge::{self, Goal, Seen, Verdict, in_the_way, watch},
     lookup,
 };
 use roster_model::{
@@ -86,7 +86,7 @@ pub(super) async fn wait(
             Err(Error::RolledBack(format!("the update was undone (`rctl rollout undo`):{who}")))
         }
         Some(Verdict::Paused) => {
-            let paused = seen.services.iter().filter(|view| held::is_paused(view));
+            let paused = seen.services.iter().filter(|view| converge::is_paused(view));
             let reported: String =
                 paused.filter_map(|view| rollout::next(view, now())).map(|it| format!("\n  {it}")).collect();
             Err(Error::NotConverged { summary: "applied, but the update is paused:".to_owned(), details: reported })

@@ -1,7 +1,5 @@
 //! Decides whether the cluster has reached what was applied, and waits for that.
 
-pub mod blocked;
-pub mod held;
 pub mod settling;
 #[cfg(test)]
 mod tests;
@@ -12,14 +10,15 @@ use std::{
 };
 
 use roster_model::{
+    cause::{Cause, Unmet},
     id::{ServiceId, Version},
-    report::{RolledBack, ServiceAction, ServicePlan, ServiceView, StackPlan, Undone},
+    report::{RolledBack, RolloutHold, ServiceAction, ServicePlan, ServiceView, StackPlan, Undone},
     spec::Condition,
-    task::Task,
+    task::{Desired, Task},
 };
 use roster_proto::{paging::Versions, wire};
 
-use self::{blocked::is_blocked, settling::Settling};
+use self::settling::Settling;
 use super::{Client, all, lookup, reconnect::Reconnect};
 use crate::{Error, now};
 
@@ -80,17 +79,17 @@ impl Goal {
         let present = |id: &ServiceId| seen.services.iter().find(|view| view.id == *id);
         // The result of a job's earlier run is irrelevant to this change.
         let ran_before = |view: &ServiceView| view.runs.is_some() && view.spec_version < self.version;
-        let rests = |view: &ServiceView| {
+        let is_on_hold = |view: &ServiceView| {
             let is_done = view.converged && !seen.is_still_running(view);
-            !view.removing && (is_done || ran_before(view) || held::rests(view, &seen.tasks))
+            !view.removing && (is_done || ran_before(view) || is_on_hold(view, &seen.tasks))
         };
-        let reached = self.services.iter().all(|id| present(id).is_some_and(rests))
+        let reached = self.services.iter().all(|id| present(id).is_some_and(is_on_hold))
             && self.gone.iter().all(|id| present(id).is_none());
         if reached && self.rolled_back(seen).next().is_some() {
             Verdict::RolledBack
         } else if reached && self.undone(seen).next().is_some() {
             Verdict::Undone
-        } else if reached && seen.services.iter().any(held::is_paused) {
+        } else if reached && seen.services.iter().any(is_paused) {
             Verdict::Paused
         } else if reached {
             Verdict::Reached
@@ -244,4 +243,37 @@ pub fn in_the_way(seen: &Seen) -> Vec<&Task> {
         seen.tasks.iter().filter(|task| !task.is_up() && unfinished.contains(&task.service)).collect();
     tasks.sort_by_key(|task| (!task.status.state.is_terminal(), task.status.cause.is_none()));
     tasks
+}
+
+/// Whether the task waits for a dependency that will never be met.
+///
+/// A task's cause may predate the watched change, so it counts only if the current specs still have that dependency.
+pub fn is_blocked(services: &[ServiceView], task: &Task) -> bool {
+    let Some(Cause::Dependencies { unmet }) = task.status.cause.as_ref().filter(|_| task.node.is_none()) else {
+        return false;
+    };
+    let Some(own) = services.iter().find(|view| view.id == task.service) else { return false };
+    let still = |unmet: &&Unmet| {
+        let dependency = own.spec.depends_on.get(&unmet.service);
+        let other = services.iter().find(|view| view.id.stack == own.id.stack && view.id.name == unmet.service);
+        dependency.is_some_and(|dependency| dependency.required && dependency.condition == unmet.condition)
+            && other.is_none_or(|other| !other.removing && other.wanted > 0 && other.updated == other.wanted)
+    };
+    unmet.iter().filter(|unmet| unmet.never.is_some()).any(|unmet| still(&unmet))
+}
+
+/// Whether all replicas started so far are up, and the update will not continue automatically.
+fn is_on_hold(view: &ServiceView, tasks: &[Task]) -> bool {
+    let begun = match &view.hold {
+        None => return false,
+        Some(RolloutHold::Paused(_)) => true,
+        Some(RolloutHold::Canary { replicas }) => view.updated >= view.wanted.min(*replicas),
+    };
+    let own: Vec<&Task> = tasks.iter().filter(|task| task.service == view.id).collect();
+    let settled = own.len() == view.wanted as usize;
+    begun && settled && own.iter().all(|task| task.is_up() && task.desired == Desired::Run)
+}
+
+pub fn is_paused(view: &ServiceView) -> bool {
+    !view.converged && matches!(view.hold, Some(RolloutHold::Paused(_)))
 }

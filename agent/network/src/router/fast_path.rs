@@ -29,9 +29,9 @@ use self::{
     programs::{Maps, Redirect},
     shortcut::Shortcut,
 };
-use super::Router;
+use super::{OpenRouter, Router};
 use crate::{
-    Network, NetworkError, ifname,
+    NetworkError, ifname,
     netlink::{Direction, LOOPBACK_INDEX},
     netns::{self, Netns},
 };
@@ -139,7 +139,7 @@ fn conntrack_setting(name: &str) -> String {
     format!("/proc/sys/net/netfilter/nf_conntrack_{name}")
 }
 
-impl Network {
+impl Router {
     /// Installs the fast path or, if it is turned off, removes that of an earlier agent.
     pub(super) async fn open_fast_path(&self, router: &Netns) -> Result<Option<FastPath>, FastPathError> {
         if !self.config.fast_path {
@@ -151,8 +151,9 @@ impl Network {
 
     pub(crate) async fn reconcile_fast_path(&self) -> Result<(), NetworkError> {
         let mut routing = self.routing.lock().await;
-        let Some(Router { netns, tunnel, fast_path: Some(path), .. }) = &mut routing.router else { return Ok(()) };
-        adjust_tracking(netns).map_err(NetworkError::file("adjust connection tracking in", self.router_directory()))?;
+        let Some(OpenRouter { netns, tunnel, fast_path: Some(path), .. }) = &mut routing.router else { return Ok(()) };
+        adjust_tracking(netns)
+            .map_err(NetworkError::file("adjust connection tracking in", self.config.router_directory()))?;
         self.reconcile_shortcut(path, tunnel.as_ref()).await
     }
 }

@@ -16,9 +16,9 @@ use roster_model::{
 };
 use rtnetlink::RouteMessageBuilder;
 
-use super::{GATEWAY, Routing, host, subnets::destination};
+use super::{GATEWAY, Router, Routing, host, subnets::destination};
 use crate::{
-    Attachment, Network, NetworkError, blocking,
+    Attachment, NetworkError, blocking,
     dns::{self, DnsClient, process},
     endpoints::NetworkEndpoint,
     ifname::{self, CONTAINER_INTERFACE},
@@ -31,28 +31,26 @@ use crate::{
 /// The routing table that the kernel consults first (RT_TABLE_LOCAL of linux/rtnetlink.h).
 const LOCAL_TABLE: u32 = 255;
 
-impl Network {
+impl Router {
     /// Gives the task its own namespace with `lo` and `eth0`, which has an address on each of its networks. Leftovers
     /// of an earlier call are removed first.
-    pub async fn join(
+    pub(crate) async fn join(
         &self,
         task: &TaskId,
         stack: &str,
         endpoints: &[NetworkEndpoint],
         names: &Names,
     ) -> Result<Attachment, NetworkError> {
-        let _turn = self.turn(task).await;
-        let _permit = self.attaching.acquire().await.expect("the semaphore is never closed");
         let Some(first) = endpoints.first() else { return Err(NetworkError::UnknownNetwork { task: task.clone() }) };
         self.disconnect(task).await?;
         let client = self.client(stack, endpoints, names);
         let router = self.admit(task, &client.networks).await?;
         let written = self.names().write_client(task, &client);
-        written.map_err(NetworkError::file("write DNS settings to", self.router_directory()))?;
-        let path = self.netns_path(task);
+        written.map_err(NetworkError::file("write DNS settings to", self.config.router_directory()))?;
+        let path = self.config.netns_path(task);
         let made = netns::open_or_create(path.clone(), netns::ON_NETWORKS).await;
         let netns = made.map_err(NetworkError::file("create the network namespace", &path))?;
-        let uplink = self.mtu().await?;
+        let uplink = self.bridge.mtu().await?;
         let mtu =
             endpoints.iter().filter_map(|endpoint| endpoint.settings.mtu).min().map_or(uplink, |mtu| mtu.min(uplink));
         let name = ifname::veth(&self.config.bridge, task);
@@ -72,15 +70,19 @@ impl Network {
     }
 
     /// Lets a host-network task use this network's gateway as its DNS server.
-    pub async fn join_dns(&self, task: &TaskId, stack: &str, endpoint: &NetworkEndpoint) -> Result<(), NetworkError> {
-        let _turn = self.turn(task).await;
+    pub(crate) async fn join_dns(
+        &self,
+        task: &TaskId,
+        stack: &str,
+        endpoint: &NetworkEndpoint,
+    ) -> Result<(), NetworkError> {
         let client =
             DnsClient { internal: false, ..self.client(stack, std::slice::from_ref(endpoint), &Names::default()) };
         self.admit(task, &client.networks).await?;
         // All host-network containers that use a network write the same file.
         let _routing = self.routing.lock().await;
         let written = self.names().write_host_network_client(endpoint.address, &client);
-        written.map_err(NetworkError::file("write DNS settings to", self.router_directory()))
+        written.map_err(NetworkError::file("write DNS settings to", self.config.router_directory()))
     }
 
     fn client(&self, stack: &str, endpoints: &[NetworkEndpoint], names: &Names) -> DnsClient {
@@ -104,7 +106,7 @@ impl Network {
 
     /// Ensures that the task's networks are set up.
     async fn admit(&self, task: &TaskId, networks: &[(NetworkName, NetworkSettings)]) -> Result<Inside, NetworkError> {
-        if self.router_directory().join(process::NETNS).exists() {
+        if self.config.router_directory().join(process::NETNS).exists() {
             // Wait for the directory: loading only this container's rules would disconnect those that an earlier agent
             // attached.
             let mut has_directory = self.routing.lock().await.has_directory.subscribe();
@@ -120,7 +122,7 @@ impl Network {
             }
         }
         let router = routing.router.as_ref().expect("it was opened, or it has the networks");
-        let failed = NetworkError::file("use the network namespace of", self.router_directory());
+        let failed = NetworkError::file("use the network namespace of", self.config.router_directory());
         let file = router.netns.file.try_clone().map_err(failed)?;
         Ok(Inside { netlink: router.netns.netlink.clone(), file, has_fast_path: router.fast_path.is_some() })
     }
@@ -137,11 +139,11 @@ impl Network {
         let files = self.names();
         let reported = files
             .remove_client(task)
-            .map_err(NetworkError::file("remove DNS settings from", self.router_directory()))?;
+            .map_err(NetworkError::file("remove DNS settings from", self.config.router_directory()))?;
         let Some(client) = reported else { return Ok(()) };
         self.remove_routes(task, &client).await?;
         // The veth pair is deleted with the namespace.
-        let path = self.netns_path(task);
+        let path = self.config.netns_path(task);
         blocking(move || netns::remove(&path).map_err(NetworkError::file("remove the network namespace", path))).await
     }
 

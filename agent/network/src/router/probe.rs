@@ -14,8 +14,8 @@ use std::{
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 use roster_model::id::NodeId;
 
-use super::Trouble;
-use crate::{Network, NetworkError, blocking, ipv6_addresses, netns};
+use super::{Router, TunnelError};
+use crate::{NetworkError, blocking, ipv6_addresses, netns};
 
 /// Total timeout for all replies.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -31,12 +31,12 @@ const ECHO_REPLY: u8 = 129;
 /// The number of consecutive missed replies per host.
 pub(super) type Missed = BTreeMap<Ipv4Addr, u32>;
 
-impl Network {
+impl Router {
     /// Probes every host that is expected to respond. Returns a warning if one does not, or if this host has no tunnel.
-    pub async fn probe(&self) -> Result<Option<String>, NetworkError> {
+    pub(crate) async fn probe(&self) -> Result<Option<String>, NetworkError> {
         let (hosts, port, netns, tunnel) = {
             let routing = self.routing.lock().await;
-            if let Some(Trouble { why, .. }) = &routing.tunnel_error {
+            if let Some(TunnelError { why, .. }) = &routing.tunnel_error {
                 return Ok(Some(format!("containers on this host and on other hosts cannot reach each other: {why}")));
             }
             let remote_hosts = &routing.directory.remote_hosts;
@@ -47,7 +47,7 @@ impl Network {
             let with_containers: BTreeSet<&Ipv4Addr> = remote_hosts.ways.values().collect();
             let expected = remote_hosts.hosts.iter().filter(|(ip, host)| !host.silent && with_containers.contains(ip));
             let hosts: BTreeMap<Ipv4Addr, NodeId> = expected.map(|(ip, host)| (*ip, host.node.clone())).collect();
-            let failed = NetworkError::file("use the network namespace of", self.router_directory());
+            let failed = NetworkError::file("use the network namespace of", self.config.router_directory());
             (hosts, remote_hosts.port, router.netns.file.try_clone().map_err(failed)?, tunnel.index())
         };
         if hosts.is_empty() || !ipv6_addresses::has_ipv6() {

@@ -15,9 +15,9 @@ use std::{
 use roster_model::id::TaskId;
 use rtnetlink::packet_core::DefaultNla;
 
-use super::Router;
+use super::{OpenRouter, Router};
 use crate::{
-    Network, NetworkError, ifname,
+    NetworkError, ifname,
     netfilter::{Kind, attribute, nested},
     nft::{self, NftError},
 };
@@ -37,10 +37,10 @@ const NFTA_COUNTER_PACKETS: u16 = 2;
 /// The interfaces on which requests are counted.
 pub(super) type Counted = BTreeSet<String>;
 
-impl Network {
+impl Router {
     /// The number of requests that each task has received since it was first passed here. Tasks on no network are
     /// omitted. Counting stops for all other tasks.
-    pub async fn count_requests(&self, tasks: &BTreeSet<TaskId>) -> Result<BTreeMap<TaskId, u64>, NetworkError> {
+    pub(crate) async fn count_requests(&self, tasks: &BTreeSet<TaskId>) -> Result<BTreeMap<TaskId, u64>, NetworkError> {
         let mut routing = self.routing.lock().await;
         let joined = |task: &&TaskId| routing.joined.contains_key(*task);
         let interface = |task: &TaskId| (ifname::veth(&self.config.bridge, task), task.clone());
@@ -65,7 +65,7 @@ impl Network {
     }
 }
 
-impl Router {
+impl OpenRouter {
     async fn count_at(&mut self, wanted: Counted) -> Result<(), NftError> {
         let text = match &self.counted {
             Some(counted) if *counted == wanted => return Ok(()),

@@ -13,18 +13,18 @@ use roster_model::{
 };
 use rtnetlink::RouteMessageBuilder;
 
-use super::{Router, Unrouted};
+use super::{OpenRouter, Router, Unrouted};
 use crate::{
-    Network, NetworkError, host, ipv6,
+    NetworkError, host, ipv6,
     subnet::{self, Subnet},
 };
 
-impl Network {
+impl Router {
     /// Routes these networks to the router. Returns the subnets that conflict with an address or route of this host;
     /// the others are routed regardless.
     pub(super) async fn route_networks(
         &self,
-        router: &mut Router,
+        router: &mut OpenRouter,
         networks: &BTreeMap<NetworkName, NetworkSettings>,
     ) -> Result<Unrouted, NetworkError> {
         let mut unrouted = Unrouted::new();
@@ -59,11 +59,11 @@ impl Network {
     }
 
     /// Routes this subnet to the router, where addresses without a container are unreachable.
-    async fn route(&self, router: &Router, subnet: Subnet) -> Result<(), NetworkError> {
-        let bridge = self.bridge().await?;
-        let claims = self.claims().await?;
+    async fn route(&self, router: &OpenRouter, subnet: Subnet) -> Result<(), NetworkError> {
+        let bridge = self.bridge.ensure().await?;
+        let claims = self.bridge.claims().await?;
         if let Some(claim) = subnet::collision(subnet, Some(bridge), &claims) {
-            let interface = self.interface(claim).await?;
+            let interface = self.bridge.interface(claim).await?;
             return Err(NetworkError::NetworkTaken { subnet: subnet.to_string(), claim: claim.to_string(), interface });
         }
         let failed = || NetworkError::netlink(format!("route {subnet} to the containers"));
@@ -74,13 +74,18 @@ impl Network {
     }
 
     /// Routes exactly these IPv6 subnets to the router.
-    pub(super) async fn route_ipv6(&self, router: &mut Router, wanted: &BTreeSet<Subnet6>) -> Result<(), NetworkError> {
-        let bridge = self.bridge().await?;
+    pub(super) async fn route_ipv6(
+        &self,
+        router: &mut OpenRouter,
+        wanted: &BTreeSet<Subnet6>,
+    ) -> Result<(), NetworkError> {
+        let bridge = self.bridge.ensure().await?;
         let known = match router.v6.take() {
             Some(known) => known,
             None => {
                 let uplinked = ipv6::Uplinked { bridge, host: router.uplink.host, router: router.address };
-                self.connect_ipv6(&router.netns, uplinked).await?;
+                self.firewall.load_ipv6_rules().await?;
+                ipv6::connect(&self.netlink, &self.config.bridge, &router.netns, uplinked).await?;
                 BTreeSet::new()
             }
         };
@@ -114,7 +119,7 @@ impl Network {
         Ok(routes.into_iter().find(|route| route.takes_from(&subnet)).map(taken))
     }
 
-    pub(super) async fn unroute(&self, router: &Router, subnet: Subnet) -> Result<(), NetworkError> {
+    pub(super) async fn unroute(&self, router: &OpenRouter, subnet: Subnet) -> Result<(), NetworkError> {
         let failed = || NetworkError::netlink(format!("remove the route to {subnet}"));
         self.netlink.delete_route(destination(subnet).gateway(router.address)).await.map_err(failed())?;
         let nowhere = destination(subnet).kind(RouteType::Unreachable);

@@ -20,11 +20,11 @@ use roster_model::{network::NetworkSettings, remote::TunnelKey};
 use rtnetlink::RouteMessageBuilder;
 
 use super::{
-    Router,
+    OpenRouter, Router,
     wireguard::{self, Wireguard},
 };
 use crate::{
-    Network, NetworkError,
+    NetworkError,
     directory::RemoteHosts,
     ifname, ipv6, ipv6_addresses,
     netlink::{self, Link, Netlink, Removals, TunnelEntries},
@@ -63,11 +63,11 @@ pub(super) struct Tunnel {
     removals: Removals,
 }
 
-impl Network {
+impl Router {
     /// Sets up the tunnel and the routes to other hosts' containers as `remote_hosts` specifies.
     pub(super) async fn reach(
         &self,
-        router: &mut Router,
+        router: &mut OpenRouter,
         remote_hosts: &RemoteHosts,
         ways: &BTreeMap<IpAddr, IpAddr>,
     ) -> Result<(), NetworkError> {
@@ -94,7 +94,7 @@ impl Network {
     /// started agent may know fewer containers than its router, whose old rules would send packets nowhere.
     pub(super) async fn prune_tunnel(
         &self,
-        router: &mut Router,
+        router: &mut OpenRouter,
         remote_hosts: &RemoteHosts,
         ways: &BTreeMap<IpAddr, IpAddr>,
     ) -> Result<(), NetworkError> {
@@ -116,7 +116,7 @@ impl Network {
     /// Adopts the existing tunnel device, or creates one.
     pub(super) async fn open_tunnel(
         &self,
-        router: &Router,
+        router: &OpenRouter,
         own: Ipv4Addr,
         port: u16,
         encrypted: bool,
@@ -128,7 +128,7 @@ impl Network {
         if known.as_ref().is_none_or(|link| !is_of(link, own, port)) || was_encrypted != encrypted {
             cut_off(inside).await?;
         }
-        let mtu = self.mtu().await?;
+        let mtu = self.bridge.mtu().await?;
         let key = self.keyring.key().filter(|_| encrypted);
         let wireguard = match &key {
             Some(key) => Some(Wireguard::open(&self.netlink, &router.netns, own, port, key, mtu).await?),

@@ -49,7 +49,7 @@ fn a_udp_client_follows_the_service() {
         network.publish(&[udp(5300, &[(b.address, 53)])]).await.unwrap();
         assert_eq!(answers(), "bbb", "after the replica left the rotation");
         run("nft flush ruleset");
-        assert_eq!(network.repair().await.unwrap(), ["there was no nftables table roster"]);
+        assert_eq!(network.bridge.repair().await.unwrap(), ["there was no nftables table roster"]);
         assert_eq!(answers(), "bbb", "after the firewall was reloaded");
         network.publish(&[]).await.unwrap();
         assert_eq!(answers_within(short), "---", "after the service");

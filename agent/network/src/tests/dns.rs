@@ -196,7 +196,7 @@ fn names_outlive_the_agent_and_their_server_is_replaced() {
         assert_eq!(asks_for(&web, "web.", RecordType::A), "10.201.1.200");
 
         let network = Network::open(config(&dir)).await.unwrap();
-        network.adopt_router().await.unwrap();
+        network.router.adopt().await.unwrap();
         assert_eq!(server(), Some(first), "the next agent has no reason to start another");
         // As after an upgrade: the process re-execs and keeps its sockets.
         run(&format!("kill -HUP {first}"));
@@ -207,7 +207,7 @@ fn names_outlive_the_agent_and_their_server_is_replaced() {
 
         run(&format!("kill -KILL {first}"));
         until("the server to end", || server().is_none()).await;
-        assert_eq!(network.repair_router().await.unwrap(), ["the containers' DNS server was not running"]);
+        assert_eq!(network.router.repair().await.unwrap(), ["the containers' DNS server was not running"]);
         assert_eq!(asks_for(&web, "web.", RecordType::A), "10.201.1.200");
         assert!(stage.0.networks.contains_key(&name("front")));
     });

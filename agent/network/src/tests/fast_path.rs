@@ -172,7 +172,7 @@ fn a_router_that_tracks_many_connections_gives_up_on_silent_ones_sooner() {
             let path = format!("/proc/sys/net/netfilter/nf_conntrack_{name}");
             within(&router, || fs::read_to_string(path).unwrap().trim().parse().unwrap())
         };
-        network.reconcile_fast_path().await.unwrap();
+        network.router.reconcile_fast_path().await.unwrap();
         assert_eq!(setting("tcp_timeout_unacknowledged"), 2 * 24 * 60 * 60);
 
         // Set a timeout longer than it takes to create the flows.
@@ -186,7 +186,7 @@ fn a_router_that_tracks_many_connections_gives_up_on_silent_ones_sooner() {
                 socket.send_to(b"", (WEB, port)).unwrap();
             }
         });
-        network.reconcile_fast_path().await.unwrap();
+        network.router.reconcile_fast_path().await.unwrap();
         assert_eq!(setting("tcp_timeout_unacknowledged"), 300, "{} of {flows}", setting("count"));
     });
 }

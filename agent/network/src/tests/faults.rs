@@ -33,7 +33,7 @@ fn a_cut_expires_without_an_agent_and_spares_local_traffic() {
             network.faults().begin(&fault("1a"), &cut, Duration::from_secs(3600)).await.unwrap();
             assert_eq!(from_neighbour().unwrap_err().kind(), io::ErrorKind::TimedOut);
             // The host and its containers still reach each other, and the repair leaves the fault alone.
-            assert_eq!(network.repair().await.unwrap(), [""; 0]);
+            assert_eq!(network.bridge.repair().await.unwrap(), [""; 0]);
             assert_eq!(ask(LOCALHOST, 8080).unwrap().0, "a");
             assert_eq!(within(&b.netns, move || ask(address, 80)).unwrap().0, "a");
             assert_eq!(network.faults().list().await.unwrap(), [fault("1a")]);

@@ -155,9 +155,9 @@ fn containers_of_two_hosts_reach_each_other() {
         // A firewall that drops the tunnel's port is noticed.
         let probes = async || {
             for _ in 0..3 {
-                network.probe().await.unwrap();
+                network.router.probe().await.unwrap();
             }
-            network.probe().await.unwrap()
+            network.router.probe().await.unwrap()
         };
         assert_eq!(probes().await, None);
         let closed = "add table ip closed
@@ -207,9 +207,9 @@ add rule ip closed input udp dport 7640 drop";
         ] {
             netns::within(&fs::File::open(&router).unwrap(), || damage.split("; ").for_each(|step| drop(run(step))))
                 .unwrap();
-            assert_eq!(second.repair_router().await.unwrap(), ["the tunnel to other hosts was missing"], "{damage}");
+            assert_eq!(second.router.repair().await.unwrap(), ["the tunnel to other hosts was missing"], "{damage}");
             assert_eq!(asks(&client, WEB, 80), seen(CLIENT), "{damage}");
-            assert_eq!(second.repair_router().await.unwrap(), [""; 0], "{damage}");
+            assert_eq!(second.router.repair().await.unwrap(), [""; 0], "{damage}");
             assert_eq!(leading(&router), leading_before, "{damage}");
         }
         assert!(run("nft list tables").contains("table ip other"));
@@ -236,11 +236,11 @@ fn a_host_that_cannot_open_its_tunnel_has_a_warning_until_it_can() {
         let other_program = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, TUNNEL_PORT)).unwrap();
         let network = Network::open(config(&dir)).await.unwrap();
         network.apply_directory(&stage(WIRE, NEIGHBOUR, &[]).0).await.unwrap();
-        let warning = network.probe().await.unwrap().unwrap();
+        let warning = network.router.probe().await.unwrap().unwrap();
         assert!(warning.contains("cannot reach each other") && warning.contains("7640"), "{warning}");
         drop(other_program);
-        network.repair_router().await.unwrap();
-        assert_eq!(network.probe().await.unwrap(), None);
+        network.router.repair().await.unwrap();
+        assert_eq!(network.router.probe().await.unwrap(), None);
     });
 }
 
@@ -327,7 +327,7 @@ fn a_smaller_path_mtu_between_hosts_loses_nothing() {
         let mut stage = stage(WIRE, FAR, &[WEB]);
         let client = stage.join(&network, "s/client.1", &[("front", CLIENT[3])]).await;
         network.apply_directory(&stage.0).await.unwrap();
-        network.reconcile_fast_path().await.unwrap();
+        network.router.reconcile_fast_path().await.unwrap();
 
         // Transfer in both directions at once.
         let exchange = |mut stream: TcpStream| {
@@ -352,7 +352,7 @@ fn a_smaller_path_mtu_between_hosts_loses_nothing() {
         within(&dir.join("run/router/netns"), || {
             ["add", "delete"].map(|verb| run(&format!("ip rule {verb} priority 9")))
         });
-        assert_eq!(network.repair_router().await.unwrap(), [""; 0]);
+        assert_eq!(network.router.repair().await.unwrap(), [""; 0]);
     });
 }
 
@@ -393,7 +393,7 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
             let web = stage.join(&network, "s/web.1", &[("front", WEB[3])]).await;
             network.apply_directory(&stage.0).await.unwrap();
             serve(&web, 80, WORD);
-            (web, network.keyring.key().unwrap().public)
+            (web, network.keyring().key().unwrap().public)
         });
         let mut stage = with(stage(WIRE, NEIGHBOUR, &[WEB]), key, true);
         let client = stage.join(&network, "s/client.1", &[("front", CLIENT[3])]).await;
@@ -406,7 +406,7 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
         };
         answers();
         Line::open(&client, &web, (WEB.into(), 90)).assert_fast(&dir.join("run/router/netns"));
-        assert_eq!(network.probe().await.unwrap(), None);
+        assert_eq!(network.router.probe().await.unwrap(), None);
         assert!(!was_seen(), "it passes the wire as it is");
         // Another agent adopts the existing state.
         let second = Network::open(config(&dir)).await.unwrap();
@@ -422,9 +422,9 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
             "ip address flush dev rstw",
         ] {
             within(&dir.join("run/router/netns"), || damage.split("; ").for_each(|step| drop(run(step))));
-            assert_eq!(second.repair_router().await.unwrap(), ["the tunnel to other hosts was missing"], "{damage}");
+            assert_eq!(second.router.repair().await.unwrap(), ["the tunnel to other hosts was missing"], "{damage}");
             until(damage, || within(&client, || ask(WEB, 80).is_ok())).await;
-            assert_eq!(second.repair_router().await.unwrap(), [""; 0], "{damage}");
+            assert_eq!(second.router.repair().await.unwrap(), [""; 0], "{damage}");
         }
 
         // Rotate the key during a connection.
@@ -433,14 +433,14 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
         file.set_modified(std::time::UNIX_EPOCH).unwrap();
         stage.0.remote_hosts.own_key = Some(own_key);
         second.apply_directory(&stage.0).await.unwrap();
-        second.keyring.announce_next_key(second.routing.lock().await.remote_hosts()).unwrap();
+        second.router.announce_next_key().await.unwrap();
         assert_eq!(
             *second.keyring().public_key().borrow(),
             Some(own_key),
             "who is Down is not known without a controller"
         );
         second.keyring().session().send_replace(Some(tokio::time::Instant::now() - wireguard_keys::SETTLED));
-        second.keyring.announce_next_key(second.routing.lock().await.remote_hosts()).unwrap();
+        second.router.announce_next_key().await.unwrap();
         let next_key = second.keyring().public_key().borrow().unwrap();
         assert_ne!(next_key, own_key);
         second.apply_directory(&stage.0).await.unwrap();
@@ -452,7 +452,7 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
         });
         stage.0.remote_hosts.own_key = Some(next_key);
         second.apply_directory(&stage.0).await.unwrap();
-        assert_eq!(second.keyring.key().unwrap().public, next_key);
+        assert_eq!(second.keyring().key().unwrap().public, next_key);
         // This must work before WireGuard's own retry, from the side whose handshake failed.
         serve(&client, 83, "client");
         assert_eq!(within(&web, || ask(CLIENT, 83)).unwrap().0, "client");

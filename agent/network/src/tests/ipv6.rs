@@ -96,11 +96,11 @@ fn a_network_with_ipv6_has_it_everywhere() {
         second.publish(std::slice::from_ref(&port)).await.unwrap();
         run("nft flush ruleset");
         run("ip -6 route delete fd12:3456:789a::/64");
-        assert!(!second.repair().await.unwrap().is_empty());
-        assert!(!second.repair_router().await.unwrap().is_empty());
+        assert!(!second.bridge.repair().await.unwrap().is_empty());
+        assert!(!second.router.repair().await.unwrap().is_empty());
         assert_eq!(asks(&neighbour, OWN, 8080), seen("web", OTHER));
         assert_eq!(asks(&client, OTHER, 90), seen("outside", OWN));
-        assert_eq!(second.repair_router().await.unwrap(), [""; 0]);
+        assert_eq!(second.router.repair().await.unwrap(), [""; 0]);
 
         second.detach(&task("s-web-1")).await.unwrap();
         let gone = [asks(&client, v6(11), 80), within(&client, || ask([10, 201, 1, 11], 80).map_err(|it| it.kind()))];
@@ -154,8 +154,8 @@ fn a_published_port_answers_by_ipv6_for_containers_without_it() {
         let program = crate::dns::process::holder(&router).unwrap().unwrap();
         run(&format!("kill -KILL {program}"));
         until("the program to end", || crate::dns::process::holder(&router).unwrap().is_none()).await;
-        assert!(!network.repair_router().await.unwrap().is_empty());
-        network.repair().await.unwrap();
+        assert!(!network.router.repair().await.unwrap().is_empty());
+        network.bridge.repair().await.unwrap();
         assert!(answers().iter().all(Result::is_ok));
     });
 }

@@ -249,10 +249,10 @@ fn another_agent_changes_nothing_and_what_is_taken_away_comes_back() {
         assert!(answers());
         drop(first);
         let second = Network::open(config(&dir)).await.unwrap();
-        second.adopt_router().await.unwrap();
+        second.router.adopt().await.unwrap();
         assert!(answers(), "before the new agent knows what is wanted");
-        assert_eq!(second.repair_router().await.unwrap(), [""; 0]);
-        second.bridge().await.unwrap();
+        assert_eq!(second.router.repair().await.unwrap(), [""; 0]);
+        second.bridge.ensure().await.unwrap();
         second.apply_directory(&stage.0).await.unwrap();
         assert_eq!(dump(), before);
 
@@ -267,10 +267,10 @@ fn another_agent_changes_nothing_and_what_is_taken_away_comes_back() {
                 true => within(&router, move || run(damage)),
                 false => run(damage),
             };
-            let repaired = [second.repair().await.unwrap(), second.repair_router().await.unwrap()].concat();
+            let repaired = [second.bridge.repair().await.unwrap(), second.router.repair().await.unwrap()].concat();
             assert!(!repaired.is_empty(), "{damage}");
             assert!(answers() && ask([10, 201, 1, 200], 80).is_ok(), "after {damage}: {repaired:?}");
-            assert_eq!(second.repair_router().await.unwrap(), [""; 0], "after {damage}");
+            assert_eq!(second.router.repair().await.unwrap(), [""; 0], "after {damage}");
         }
 
         second.detach(&task("s-web-1")).await.unwrap();

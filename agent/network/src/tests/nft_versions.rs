@@ -7,7 +7,7 @@ use rtnetlink::packet_core::{DefaultNla, NLM_F_CREATE};
 use serde_json::Value;
 
 use super::{hosts::stage, *};
-use crate::netfilter::Message;
+use crate::netfilter::{IPV4, Message, Netfilter};
 
 /// Refused as names by nft 1.0.2, but not by 1.0.6.
 const KEYWORDS_OF_1_0_2: &str = "ackseq addr chains checksum code counters cpi doff dport dscp frag-off fully-random \

@@ -19,7 +19,7 @@ async fn serving(dir: &Path) -> (Network, Attachment, PathBuf) {
 fn whatever_is_missing_is_put_back_and_named() {
     on_a_host(|dir| async move {
         let (network, a, neighbour) = serving(&dir).await;
-        assert_eq!(network.repair().await.unwrap(), [""; 0]);
+        assert_eq!(network.bridge.repair().await.unwrap(), [""; 0]);
         let address = a.address;
         for (damage, missing) in [
             ("nft flush ruleset", "there was no nftables table roster"),
@@ -32,9 +32,9 @@ fn whatever_is_missing_is_put_back_and_named() {
             ("sysctl -qw net.ipv4.conf.roster0.route_localnet=0", "net.ipv4.conf.roster0.route_localnet was 0"),
         ] {
             run(damage);
-            let put_back = network.repair().await.unwrap();
+            let put_back = network.bridge.repair().await.unwrap();
             assert!(put_back.iter().any(|what| what == missing), "{damage}: {put_back:?}");
-            assert_eq!(network.repair().await.unwrap(), [""; 0], "after {damage}");
+            assert_eq!(network.bridge.repair().await.unwrap(), [""; 0], "after {damage}");
             assert_eq!(ask(LOCALHOST, 8080).unwrap().0, "a", "after {damage}");
             assert_eq!(within(&neighbour, || ask(WIRE, 8080)).unwrap().0, "a", "after {damage}");
             assert_eq!(ask(address, 80).unwrap().0, "a", "after {damage}");
@@ -53,7 +53,7 @@ fn connections_by_a_published_port_outlast_the_repair() {
             let clients = [(Path::new("/proc/thread-self/ns/net"), LOCALHOST), (&b.netns, HOST)];
             let lines = clients.map(|(from, address)| Line::open(from, &a.netns, (address, 8080)));
             run(damage);
-            network.repair().await.unwrap();
+            network.bridge.repair().await.unwrap();
             // The server sends first, because a packet from the client would recreate the NAT entry.
             for Line(client, server) in lines {
                 Line(server, client).converse();
@@ -68,7 +68,7 @@ fn changes_to_the_rules_of_others_leave_ours_alone() {
         let (network, _, _) = serving(&dir).await;
         let before = run("nft -a list table ip roster");
         run("nft add table ip other");
-        assert_eq!(network.repair().await.unwrap(), [""; 0]);
+        assert_eq!(network.bridge.repair().await.unwrap(), [""; 0]);
         assert_eq!(run("nft -a list table ip roster"), before);
     });
 }

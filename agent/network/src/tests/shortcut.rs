@@ -25,7 +25,7 @@ struct Places {
 
 async fn two_hosts(dir: &Path) -> (Network, Places) {
     let (network, places) = before_the_shortcut(dir).await;
-    network.reconcile_fast_path().await.unwrap();
+    network.router.reconcile_fast_path().await.unwrap();
     (network, places)
 }
 
@@ -111,7 +111,7 @@ fn the_shortcut_opens_without_a_change_of_queues() {
         let (network, places) = before_the_shortcut(&dir).await;
         let queues = || [run("tc qdisc show"), within(&places.router, || run("tc qdisc show"))];
         let (line, before) = (places.line(), queues());
-        network.reconcile_fast_path().await.unwrap();
+        network.router.reconcile_fast_path().await.unwrap();
         places.assert_shortcut(&line);
         assert_eq!(queues(), before);
     });
@@ -163,7 +163,7 @@ fn marked_or_rerouted_packets_take_no_shortcut() {
         places.assert_shortcut(&places.line());
 
         run("ip link set wire gso_max_segs 32");
-        network.reconcile_fast_path().await.unwrap();
+        network.router.reconcile_fast_path().await.unwrap();
         assert_eq!(places.skips_the_device(&places.line()), [false; 2]);
     });
 }
@@ -206,10 +206,10 @@ fn connections_outlive_the_shortcut() {
             let line = places.line();
             places.assert_shortcut(&line);
             run(&format!("tc qdisc add dev wire {queue}"));
-            network.reconcile_fast_path().await.unwrap();
+            network.router.reconcile_fast_path().await.unwrap();
             until("the uplink's own filters to see all packets", || places.skips_the_device(&line) == [false; 2]).await;
             run(&format!("tc qdisc delete dev wire {queue}"));
-            network.reconcile_fast_path().await.unwrap();
+            network.router.reconcile_fast_path().await.unwrap();
         }
         let line = places.line();
         places.assert_shortcut(&line);

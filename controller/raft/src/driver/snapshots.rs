@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use ::raft::eraftpb::{HardState, Message, MessageType, SnapshotMetadata};
+use ::raft::eraftpb::{ConfState, HardState, Message, MessageType, SnapshotMetadata};
 use bytes::Bytes;
 use roster_model::machine::{Machine, Undecodable};
 
@@ -45,6 +45,22 @@ impl<M: Machine> Received<M> {
     }
 }
 
+pub(super) struct Snapshots<M> {
+    policy: SnapshotPolicy,
+    /// The members as of the snapshot that is being encoded.
+    encoding: Option<ConfState>,
+    /// The most recent snapshots sent to peers, by index.
+    offers: Vec<(u64, Arc<EncodedMachine>)>,
+    /// The data of the last snapshot passed to raft.
+    received: Option<Received<M>>,
+}
+
+impl<M> Snapshots<M> {
+    pub(super) fn new(policy: SnapshotPolicy) -> Self {
+        Self { policy, encoding: None, offers: Vec::new(), received: None }
+    }
+}
+
 impl<M: Machine, D: Disk> Driver<M, D> {
     /// Handles a MsgSnapshot whose machine is already decoded. On return it is installed, unless raft ignored it.
     pub(crate) async fn receive_snapshot(&mut self, message: Message, received: Received<M>) -> Result<(), Fault> {
@@ -53,10 +69,10 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         }
         // Finish any earlier snapshot before its data is replaced.
         self.settle().await?;
-        self.received = Some(received);
+        self.snapshots.received = Some(received);
         self.give(message)?;
         self.settle().await?;
-        self.received = None;
+        self.snapshots.received = None;
         Ok(())
     }
 
@@ -67,7 +83,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         hard_state: Option<&HardState>,
     ) -> Result<(), Fault> {
         let index = metadata.index;
-        let Some(Received { bytes, machine }) = self.received.take() else {
+        let Some(Received { bytes, machine }) = self.snapshots.received.take() else {
             return Err(Fault::Undecodable {
                 index,
                 source: Undecodable::new("raft kept a snapshot without its data"),
@@ -89,18 +105,18 @@ impl<M: Machine, D: Disk> Driver<M, D> {
     pub(crate) fn snapshot_due(&mut self) -> Option<SnapshotWork<M>> {
         let log = self.node.store();
         let entries = self.applied - log.snapshot_index();
-        let bytes = self.policy.bytes.max(log.snapshot_size());
-        let due = entries >= self.policy.entries || (entries > 0 && log.size() >= bytes);
-        if !due || self.encoding.is_some() || log.is_writing_snapshot() {
+        let bytes = self.snapshots.policy.bytes.max(log.snapshot_size());
+        let due = entries >= self.snapshots.policy.entries || (entries > 0 && log.size() >= bytes);
+        if !due || self.snapshots.encoding.is_some() || log.is_writing_snapshot() {
             return None;
         }
-        self.encoding = Some(self.conf.clone());
+        self.snapshots.encoding = Some(self.conf.clone());
         Some(SnapshotWork { index: self.applied, machine: self.machine.clone() })
     }
 
     /// Accepts the encoded machine; the next writes store it.
     pub(crate) fn store_snapshot(&mut self, index: u64, machine: Vec<u8>) {
-        let conf = self.encoding.take().expect("only what was due is given back");
+        let conf = self.snapshots.encoding.take().expect("only what was due is given back");
         self.node.mut_store().take_snapshot(index, conf, machine);
     }
 
@@ -116,24 +132,24 @@ impl<M: Machine, D: Disk> Driver<M, D> {
 
     /// The machine for a snapshot that raft sends: a previously sent one, or the current one.
     pub(crate) fn offered(&mut self, metadata: &SnapshotMetadata) -> Arc<EncodedMachine> {
-        if let Some((_, machine)) = self.offers.iter().find(|(index, _)| *index == metadata.index) {
+        if let Some((_, machine)) = self.snapshots.offers.iter().find(|(index, _)| *index == metadata.index) {
             return machine.clone();
         }
         assert_eq!(metadata.index, self.applied, "raft is offered the machine as it is");
         let machine = self.machine.clone();
         let machine = Arc::new(EncodedMachine::new(move || machine.encode()));
         // Keep the previous snapshot too: other messages of the same batch may still refer to it.
-        if self.offers.len() == OFFERS {
-            self.offers.remove(0);
+        if self.snapshots.offers.len() == OFFERS {
+            self.snapshots.offers.remove(0);
         }
-        self.offers.push((metadata.index, machine.clone()));
+        self.snapshots.offers.push((metadata.index, machine.clone()));
         self.node.mut_store().offers.sent = Some(metadata.clone());
         machine
     }
 
     /// Drops the sent snapshots once every responsive peer can be served from the log.
     pub(crate) fn drop_offer_when_idle(&mut self) {
-        if self.offers.is_empty() {
+        if self.snapshots.offers.is_empty() {
             return;
         }
         let reach = self.node.store().tail.before().0;
@@ -142,7 +158,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
             *peer != self.id() && progress.matched < reach && heard
         };
         if !self.is_leader() || !self.node.raft.prs().iter().any(needs_it) {
-            self.offers.clear();
+            self.snapshots.offers.clear();
             self.node.mut_store().offers.sent = None;
         }
     }

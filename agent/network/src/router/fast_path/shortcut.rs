@@ -18,7 +18,11 @@ use super::{
     FastPath, FastPathError, Linux,
     programs::shortcut::{self as programs, MAX_SEGMENTS, Way},
 };
-use crate::{Network, NetworkError, ifname, netlink::Link, router::tunnel::Tunnel};
+use crate::{
+    NetworkError, ifname,
+    netlink::Link,
+    router::{Router, tunnel::Tunnel},
+};
 
 /// The minimum kernel versions for the outbound and the inbound shortcut.
 const OUT: Linux = Linux(6, 7);
@@ -31,7 +35,7 @@ pub(super) struct Shortcut {
     links: Vec<OwnedFd>,
 }
 
-impl Network {
+impl Router {
     /// Installs the host's program that forwards the packets that the router hands over. Call this before the router
     /// carries traffic: an interface briefly drops all packets when it gets its first filter.
     ///

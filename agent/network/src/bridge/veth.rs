@@ -5,13 +5,13 @@ use std::{net::Ipv4Addr, os::fd::AsFd};
 
 use nix::errno::Errno;
 
-use super::{
-    Network, NetworkError, conntrack, delete_flows, ifname,
+use super::Bridge;
+use crate::{
+    NetworkError, conntrack, delete_flows, ifname, ipv6_addresses,
     netfilter::Netfilter,
     netlink::{self, Netlink, VethPair},
     netns::Netns,
 };
-use crate::ipv6_addresses;
 
 /// The MTU used when there is no default route.
 const DEFAULT_MTU: u32 = 1500;
@@ -20,10 +20,10 @@ const MIN_MTU: u32 = 576;
 /// The maximum size of an IPv4 packet. Loopback's MTU is larger.
 const MAX_MTU: u32 = 65535;
 
-impl Network {
+impl Bridge {
     /// Returns the address of a veth pair that an earlier call left in this namespace, and reattaches it to the bridge.
     /// A pair whose other end is not in the namespace is deleted.
-    pub(super) async fn existing_pair(
+    pub(crate) async fn existing_pair(
         &self,
         name: &str,
         bridge: u32,
@@ -48,7 +48,7 @@ impl Network {
         }
     }
 
-    pub(super) async fn add_pair(&self, name: &str, bridge: u32, netns: &Netns) -> Result<Ipv4Addr, NetworkError> {
+    pub(crate) async fn add_pair(&self, name: &str, bridge: u32, netns: &Netns) -> Result<Ipv4Addr, NetworkError> {
         let address = self.take_address().await?;
         let mtu = self.mtu().await.inspect_err(|_| self.ipam.pool().release(address))?;
         let pair = || VethPair { name, bridge: Some(bridge), address, netns: netns.file.as_fd(), mtu };
@@ -80,7 +80,7 @@ impl Network {
     }
 
     /// The MTU of the host's uplink. Larger packets could be dropped silently.
-    pub(super) async fn mtu(&self) -> Result<u32, NetworkError> {
+    pub(crate) async fn mtu(&self) -> Result<u32, NetworkError> {
         let failed = || NetworkError::netlink("find the default route's MTU");
         let Some(uplink) = self.netlink.uplink().await.map_err(failed())? else { return Ok(DEFAULT_MTU) };
         let link = self.netlink.link_at(uplink).await.map_err(failed())?;
@@ -92,14 +92,14 @@ impl Network {
         connected.map_err(NetworkError::netlink(format!("make {name} a port of {}", self.config.bridge)))
     }
 
-    pub(super) async fn set_port(&self, name: &str, alias: &str) -> Result<(), NetworkError> {
+    pub(crate) async fn set_port(&self, name: &str, alias: &str) -> Result<(), NetworkError> {
         self.netlink
             .set_port(name, alias)
             .await
             .map_err(NetworkError::netlink(format!("set up the bridge's port {name}")))
     }
 
-    pub(super) async fn configure(
+    pub(crate) async fn configure(
         &self,
         netlink: &Netlink,
         address: Ipv4Addr,
@@ -118,7 +118,7 @@ impl Network {
     }
 
     /// Deletes a veth pair. Concurrent calls are batched: the first deletes all pairs marked so far.
-    pub(super) async fn delete_pair(&self, name: &str) -> Result<(), NetworkError> {
+    pub(crate) async fn delete_pair(&self, name: &str) -> Result<(), NetworkError> {
         let Some(link) = self.link(name).await? else { return Ok(()) };
         let failed = || NetworkError::netlink(format!("delete the interface {name}"));
         self.netlink.mark_for_deletion(name).await.map_err(failed())?;
