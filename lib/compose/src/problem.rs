@@ -235,8 +235,14 @@ impl Source {
         }
         let indent = |line: &str| line.len() - line.trim_start().len();
         let above = (1..number).rev().map(|number| self.line(number)).filter(|above| !above.trim().is_empty());
-        let parent = above.take(MAX_CONTENT_LINES).find(|above| indent(above) < indent(line))?;
-        parent.trim_start().starts_with(CONTENT).then_some(0)
+        // The content may have indentation of its own, so every enclosing line counts.
+        let mut depth = indent(line);
+        let mut enclosing = above.take(MAX_CONTENT_LINES).filter(|above| {
+            let encloses = indent(above) < depth;
+            depth = depth.min(indent(above));
+            encloses
+        });
+        enclosing.any(|above| above.trim_start().starts_with(CONTENT)).then_some(0)
     }
 
     fn excerpt(&self, span: Span) -> Excerpt {

@@ -92,3 +92,14 @@ fn what_is_too_large_is_refused_and_nothing_is_shown_of_it() {
     let problems = read_with(&text, &[("A", &most)]).expect_err("they are too large together").to_string();
     assert!(problems.contains("may total at most 3 MiB"), "{problems:.2000}");
 }
+
+#[test]
+fn an_error_shows_no_line_of_a_secret_however_deep_it_is_indented() {
+    for indent in ["", "  ", "      "] {
+        let text = format!(
+            "services: {{web: {{image: nginx, secrets: [a]}}}}\nsecrets:\n  a:\n    content: |\n      db:\n       user:\n      {indent}hunter2 ${{\n"
+        );
+        let problems = read_with(&text, &[]).expect_err("the variable is not closed").to_string();
+        assert!(!problems.contains("hunter2"), "{problems}");
+    }
+}
