@@ -42,6 +42,7 @@ impl Files for Api {
     async fn remove(&self, request: Request<wire::RemoveFilesRequest>) -> Reply<wire::ChangeResponse> {
         let id = request_id(&request)?;
         let files = files::removed(&request.into_inner()).map_err(malformed)?;
+        all_know(&self.cluster.read(), FEATURES, UNKNOWN)?;
         self.change(id, Command::RemoveFiles { files }).await
     }
 }

@@ -66,6 +66,7 @@ impl Volumes for Api {
         let wire::RemoveVolumesRequest { names, force } = request.into_inner();
         let names = parsed(names)?;
         let state = self.cluster.read();
+        all_know(&state, FEATURES, "does not know volumes")?;
         let here = if names.is_empty() { Vec::new() } else { on_nodes(&self.broker, &state, &names, false).await };
         let is_unrecorded = |name: &VolumeName| {
             name.is_of_replica() || !state.volumes.contains_key(name) && here.iter().any(|here| here.name == *name)
