@@ -38,10 +38,12 @@ use roster_controller_raft::{EncodedMachine, Message, Store, Transport};
 use roster_model::id::PeerId;
 use roster_proto::{call, wire};
 use roster_util::error::chain;
+use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status, transport::Channel};
 
 pub(crate) use self::incoming::IncomingError;
+
 use self::{address_book::AddressBook, incoming::Incoming, link::Link};
 pub use self::{address_book::Announced, service::RaftService};
 use crate::{forward, vault::key::KeyFiles};
@@ -85,8 +87,8 @@ struct Shared {
     dial: Dial,
     book: AddressBook,
     links: Mutex<BTreeMap<PeerId, Link>>,
-    /// Channels for calls that are forwarded to the leader.
-    channels: tokio::sync::Mutex<BTreeMap<PeerId, Channel>>,
+    /// Channels for calls to other controllers. A cell each, so that dialling a dead peer delays no call to another.
+    channels: Mutex<BTreeMap<PeerId, Arc<OnceCell<Channel>>>>,
     incoming: Incoming,
     /// Set later, because opening the store needs the transport.
     store: OnceLock<Store<ClusterState>>,
@@ -104,7 +106,7 @@ impl Peers {
             dial,
             book: AddressBook::default(),
             links: Mutex::default(),
-            channels: tokio::sync::Mutex::default(),
+            channels: Mutex::default(),
             incoming: Incoming::new(incoming),
             store: OnceLock::new(),
             removed: AtomicBool::new(false),
@@ -149,19 +151,13 @@ impl Peers {
 
     /// A channel for calls to the peer: the current one, or a new one.
     pub async fn connect(&self, peer: PeerId) -> Result<Channel, Unreachable> {
-        let mut channels = self.0.channels.lock().await;
-        if let Some(channel) = channels.get(&peer) {
-            return Ok(channel.clone());
-        }
-        let channel = self.0.dial_any(peer).await?;
-        channels.insert(peer, channel.clone());
-        Ok(channel)
+        let channel = self.0.channels().entry(peer).or_default().clone();
+        channel.get_or_try_init(|| self.0.dial_any(peer)).await.cloned()
     }
 
     /// Drops the channel after a failed call, so that later calls get a new one.
     pub fn disconnect(&self, peer: PeerId) {
-        let shared = self.0.clone();
-        self.0.runtime.spawn(async move { shared.channels.lock().await.remove(&peer) });
+        self.0.channels().remove(&peer);
     }
 
     /// Call this with another controller's error status, to detect that this one was removed.
@@ -213,6 +209,10 @@ impl Shared {
     fn protocols(&self) -> RangeInclusive<u32> {
         let own = &self.me.protocols;
         self.store.get().map_or_else(|| own.clone(), |store| store.read().member_protocols(own))
+    }
+
+    fn channels(&self) -> MutexGuard<'_, BTreeMap<PeerId, Arc<OnceCell<Channel>>>> {
+        self.channels.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn links(&self) -> MutexGuard<'_, BTreeMap<PeerId, Link>> {
@@ -295,3 +295,28 @@ const MAX_ADDRESS: usize = 260;
 
 /// Timeout for operations that should be instant.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[cfg(test)]
+mod tests {
+    use futures::{FutureExt, future::pending};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn dialling_a_dead_peer_delays_no_call_to_another() {
+        let dial: Dial = Arc::new(|address| match address.as_str() {
+            "dead:1" => pending().boxed(),
+            _ => async { Ok(Channel::from_static("http://127.0.0.1:1").connect_lazy()) }.boxed(),
+        });
+        let me = LocalPeer { id: PeerId(1), cluster: String::new(), address: None, protocols: 1..=1 };
+        let peers = Peers::new(me, dial, PathBuf::new(), CancellationToken::new());
+        peers
+            .0
+            .book
+            .hear(PeerId(4), vec![(PeerId(2), "dead:1".into()), (PeerId(3), "alive:1".into())].into_iter().collect());
+
+        let mut dead = Box::pin(peers.connect(PeerId(2)));
+        assert!((&mut dead).now_or_never().is_none());
+        assert!(matches!(peers.connect(PeerId(3)).now_or_never(), Some(Ok(_))));
+    }
+}
