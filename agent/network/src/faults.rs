@@ -10,7 +10,7 @@
 
 mod delay;
 
-use std::{net::IpAddr, time::Duration};
+use std::{io, net::IpAddr, time::Duration};
 
 use roster_model::{
     fault::{MILLION, Slowness},
@@ -148,14 +148,15 @@ impl Faults {
     async fn table_of(&self, id: &FaultId) -> Result<Option<Vec<Value>>, NetworkError> {
         match nft::objects(&["list", "table", "inet", &self.fault_table(id)]).await {
             // Without nft, no fault can have been started.
-            Err(nft::NftError::Refused(_) | nft::NftError::Run(_)) => Ok(None),
+            Err(nft::NftError::Run(error)) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(nft::NftError::Refused(_)) if !self.fault_ids().await?.contains(id) => Ok(None),
             table => table.map(Some).map_err(|source| self.fault_error(id, source)),
         }
     }
 
     async fn fault_ids(&self) -> Result<Vec<FaultId>, NetworkError> {
         let listed = match nft::objects(&["list", "tables", "inet"]).await {
-            Err(nft::NftError::Run(_)) => return Ok(Vec::new()),
+            Err(nft::NftError::Run(error)) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             listed => listed.map_err(|source| NetworkError::Rules { table: self.table.clone(), source })?,
         };
         let prefix = self.fault_prefix();
