@@ -249,6 +249,8 @@ impl Container {
     pub fn remove(&self) -> Result<(), StoreError> {
         let path = self.dir.join(MOUNT);
         match fs::read(&path) {
+            // The writer was killed, before it attached the mount.
+            Ok(bytes) if bytes.is_empty() => {}
             Ok(bytes) => {
                 let mount: HostMount =
                     serde_json::from_slice(&bytes).map_err(|error| failed("parse", &path)(error.into()))?;
@@ -304,6 +306,16 @@ mod tests {
         let store = Store::new(root.path().join("root"));
         store.reserve("one", b"").expect("reserved");
         assert!(matches!(store.find("one").expect("there").spec(), Err(StoreError::NotFound(_))));
+    }
+
+    #[test]
+    fn a_container_whose_mount_record_was_cut_short_can_be_removed() {
+        let root = tempfile::tempdir().expect("a directory");
+        let store = Store::new(root.path().join("root"));
+        let one = store.reserve("one", b"{}").expect("reserved");
+        fs::write(one.dir.join(MOUNT), "").expect("written");
+        one.remove().expect("removed");
+        assert!(matches!(store.find("one"), Err(StoreError::NotFound(_))));
     }
 
     #[test]
