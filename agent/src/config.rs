@@ -155,7 +155,7 @@ pub struct Flags {
     pub fast_path: bool,
 
     /// The nftables table for published ports
-    #[arg(long, global = true, env = "ROSTER_NFT_TABLE", value_name = "NAME", default_value = "roster", value_parser = plain_name)]
+    #[arg(long, global = true, env = "ROSTER_NFT_TABLE", value_name = "NAME", default_value = "roster", value_parser = table_name)]
     pub nft_table: String,
 
     /// A label for this host, shown by `rctl node inspect`; may be repeated
@@ -451,6 +451,10 @@ fn cgroup_path(text: &str) -> Result<String, String> {
         Err("write names of letters, digits and -_.@: with / between them, as in roster or system.slice/a.service/b"
             .to_owned())
     }
+}
+
+fn table_name(text: &str) -> Result<String, &'static str> {
+    roster_agent_network::check_table(text).map(|()| text.to_owned())
 }
 
 fn interface_name(text: &str) -> Result<String, String> {

@@ -102,7 +102,8 @@ pub(super) fn check_bridge(name: &str) -> Result<(), &'static str> {
     }
 }
 
-pub(super) fn check_table(name: &str) -> Result<(), &'static str> {
+/// Validates the name of an nftables table.
+pub fn check_table(name: &str) -> Result<(), &'static str> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || c == '_';
     if name.len() <= 63 && name.starts_with(|c: char| c.is_ascii_alphabetic()) && name.chars().all(allowed) {
         Ok(())

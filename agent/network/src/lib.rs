@@ -75,7 +75,7 @@ pub use self::{
     error::{Errors, MAX_BRIDGE_PORTS, NetworkError},
     faults::Faults,
     faults::{DelayError, NetworkFault},
-    ifname::is_bridge,
+    ifname::{check_table, is_bridge},
     ipv6_addresses::has_ipv6,
     listening::{listener, listening, listening_ports},
     nft::NftError,

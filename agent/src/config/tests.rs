@@ -91,3 +91,10 @@ fn names_cannot_escape_their_directory() {
     assert_eq!(cgroup_path("/system.slice/a@1.service/held").as_deref(), Ok("system.slice/a@1.service/held"));
     assert!(interface_name("roster0").is_ok() && interface_name("sixteen-letters-").is_err());
 }
+
+#[test]
+fn a_table_name_that_nft_would_not_take_is_refused_with_the_flag() {
+    let error = parse(&["--nft-table", "roster-two"]).unwrap_err();
+    assert!(error.contains("--nft-table") && error.contains("letters, digits or '_'"), "{error}");
+    assert_eq!(parse(&["--nft-table", "roster_two"]).unwrap().flags.nft_table, "roster_two");
+}
