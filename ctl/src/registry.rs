@@ -47,6 +47,12 @@ fn key(registry: &str) -> &str {
     if matches!(registry, DOCKER_HUB | "index.docker.io" | "registry-1.docker.io") { DOCKER_HUB_KEY } else { registry }
 }
 
+/// The host in a key of `auths`, which some programs write with a scheme or a path.
+fn host(key: &str) -> &str {
+    let key = key.strip_prefix("https://").or_else(|| key.strip_prefix("http://")).unwrap_or(key);
+    key.split('/').next().unwrap_or_default()
+}
+
 impl Logins {
     pub(crate) fn read() -> Result<Self, Error> {
         let directory = env::var_os("DOCKER_CONFIG").map(PathBuf::from);
@@ -119,7 +125,8 @@ impl Logins {
             }
             return Ok(known);
         }
-        let known = self.auths().remove(key).is_some();
+        let known = self.entry(key).is_some();
+        self.auths().retain(|name, _| host(name) != host(key));
         if known {
             self.write()?;
         }
@@ -134,13 +141,9 @@ impl Logins {
         auths.as_object_mut().expect("it was just made one")
     }
 
-    /// The registry's entry in `auths`. Some programs write the key with a scheme or a path.
+    /// The registry's entry in `auths`.
     fn entry(&self, key: &str) -> Option<&Value> {
         let auths = self.config.get("auths")?.as_object()?;
-        let host = |name: &str| {
-            let name = name.strip_prefix("https://").or_else(|| name.strip_prefix("http://")).unwrap_or(name);
-            name.split('/').next().unwrap_or_default().to_owned()
-        };
         auths.get(key).or_else(|| auths.iter().find(|(name, _)| host(name) == host(key)).map(|(_, value)| value))
     }
 
@@ -225,6 +228,17 @@ mod tests {
         assert!(logins().forget("ghcr.io").unwrap() && !logins().forget("ghcr.io").unwrap());
         assert_eq!(logins().config["detachKeys"], "ctrl-e");
         assert_eq!(logins().find("ghcr.io").unwrap(), None);
+    }
+
+    #[test]
+    fn logout_removes_every_spelling_of_the_registry() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("config.json");
+        let auth = json!({ "auth": "YmVuOmM=" });
+        let auths = json!({ "https://ghcr.io/v2/": auth, "ghcr.io": auth, "quay.io": auth });
+        fs::write(&path, json!({ "auths": auths }).to_string()).unwrap();
+        assert!(Logins::at(path.clone()).unwrap().forget("ghcr.io").unwrap());
+        assert_eq!(Logins::at(path).unwrap().config["auths"], json!({ "quay.io": auth }));
     }
 
     #[test]
