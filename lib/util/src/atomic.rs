@@ -1,15 +1,12 @@
 //! Replaces a file so that a reader, or a process that starts after a crash, finds either the old or the new content.
 
-use std::{
-    ffi::OsString,
-    fs::{self, File},
-    io::{self, Write},
-    os::unix::fs::OpenOptionsExt,
-    path::Path,
-};
+use std::{ffi::{OsString, OsStr}, fs::{self, File}, io::{self, Write}, os::unix::{fs::OpenOptionsExt, ffi::OsStrExt}, path::Path, time::Duration};
 
 /// Ends the names of files that are still being written. They also begin with a dot.
 const UNFINISHED: &str = ".unfinished";
+
+/// No write takes this long.
+const ABANDONED_AFTER: Duration = Duration::from_secs(600);
 
 /// What the new content must survive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +32,10 @@ pub fn write_with(
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut prefix = OsString::from(".");
     prefix.push(path.file_name().ok_or(io::ErrorKind::InvalidInput)?);
+    if durability == Durability::PowerCut {
+        // Next to two flushes, reading the directory costs nothing.
+        remove_abandoned(directory, &prefix)?;
+    }
     let mut builder = tempfile::Builder::new();
     builder.prefix(&prefix).suffix(UNFINISHED);
     // Not `tempfile_in`, whose errors lose their errno and name the temporary file.
@@ -47,6 +48,23 @@ pub fn write_with(
     file.persist(path).map_err(|failure| failure.error)?;
     if durability == Durability::PowerCut {
         File::open(directory)?.sync_all()?;
+    }
+    Ok(())
+}
+
+/// Deletes what earlier writers of one file have left. Another process may be writing it now.
+fn remove_abandoned(directory: &Path, prefix: &OsStr) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        let name = entry.file_name();
+        let is_temporary = name.as_bytes().starts_with(prefix.as_bytes()) && name.as_bytes().ends_with(UNFINISHED.as_bytes());
+        let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
+        if is_temporary && age().is_some_and(|age| age > ABANDONED_AFTER) {
+            match fs::remove_file(entry.path()) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+        }
     }
     Ok(())
 }
@@ -83,6 +101,20 @@ mod tests {
         assert_eq!(fs::read(&path).unwrap(), b"old");
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(names(directory.path()), ["config"]);
+    }
+
+    #[test]
+    fn a_durable_write_removes_what_a_crashed_writer_of_that_file_left() {
+        let directory = tempfile::tempdir().unwrap();
+        let long_ago = std::time::SystemTime::now() - 2 * ABANDONED_AFTER;
+        for name in [".mark1.unfinished", ".other1.unfinished"] {
+            File::create(directory.path().join(name)).unwrap().set_modified(long_ago).unwrap();
+        }
+        File::create(directory.path().join(".mark2.unfinished")).unwrap();
+        write(&directory.path().join("mark"), b"", 0o600, Durability::PowerCut).unwrap();
+        let mut left = names(directory.path());
+        left.sort();
+        assert_eq!(left, [".mark2.unfinished", ".other1.unfinished", "mark"]);
     }
 
     #[test]
