@@ -97,9 +97,7 @@ impl ComposeOptions {
         Options {
             profiles: self.profiles.clone(),
             project_name: self.project_name.clone(),
-            environment: std::env::vars_os()
-                .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-                .collect(),
+            environment: Options::process_environment(),
             env_files: self.env_files.clone(),
         }
     }

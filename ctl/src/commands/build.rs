@@ -97,13 +97,14 @@ async fn of_file(args: &Build, connect_options: &ConnectOptions) -> Result<Outco
         || !args.ulimits.is_empty()
         || args.network.is_some()
         || args.shm_size.is_some()
+        || args.iidfile.is_some()
     {
         return Err(Error::Usage("specify the build context directory, such as . for the current one".to_owned()));
     }
     if Path::new("Dockerfile").is_file() && !roster_compose::is_here() {
         return Err(Error::Usage("there is no Compose file here: `rctl build .` builds the Dockerfile".to_owned()));
     }
-    let options = Options { environment: env::vars().collect(), ..Options::default() };
+    let options = Options { environment: Options::process_environment(), ..Options::default() };
     let mut loaded = roster_compose::load(&[] as &[&Path], &options)?;
     super::warn(&loaded.warnings);
     if loaded.builds.is_empty() {

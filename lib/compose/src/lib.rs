@@ -12,16 +12,9 @@
 //!
 //! Deliberately absent: checks that images, users or host paths exist, which only the nodes can do.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::{Path, PathBuf},
-    rc::Rc,
-};
+use std::{collections::{BTreeMap, BTreeSet}, path::{Path, PathBuf}, rc::Rc, ffi::OsString};
 
-use roster_model::{
-    id::{ServiceName, StackName},
-    spec::{StackSpec, sharing},
-};
+use roster_model::{id::{ServiceName, StackName}, spec::{StackSpec, sharing}};
 
 mod autoscale;
 mod build;
@@ -97,6 +90,14 @@ pub struct Options {
     pub environment: BTreeMap<String, String>,
     /// `--env-file` or `COMPOSE_ENV_FILES`: files read instead of the `.env` next to the Compose file. They must exist.
     pub env_files: Vec<PathBuf>,
+}
+
+impl Options {
+    /// This process's environment, without the variables that are not UTF-8.
+    pub fn process_environment() -> BTreeMap<String, String> {
+        let text = |(name, value): (OsString, OsString)| Some((name.into_string().ok()?, value.into_string().ok()?));
+        std::env::vars_os().filter_map(text).collect()
+    }
 }
 
 /// The build definition of each service that has one.

@@ -27,9 +27,7 @@ pub(super) struct Cells {
 impl Cells {
     /// Reads the Compose file once for each combination, so that errors are reported before anything runs.
     pub(super) fn read(definition: &Definition, stack: &str) -> Result<Self, Error> {
-        let environment: BTreeMap<String, String> = std::env::vars_os()
-            .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-            .collect();
+        let environment = Options::process_environment();
         let read = |variables: BTreeMap<String, String>| {
             let options = Options {
                 project_name: Some(stack.to_owned()),
