@@ -12,9 +12,17 @@
 //!
 //! Deliberately absent: checks that images, users or host paths exist, which only the nodes can do.
 
-use std::{collections::{BTreeMap, BTreeSet}, path::{Path, PathBuf}, rc::Rc, ffi::OsString};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ffi::OsString,
+    path::{Path, PathBuf},
+    rc::Rc,
+};
 
-use roster_model::{id::{ServiceName, StackName}, spec::{StackSpec, sharing}};
+use roster_model::{
+    id::{ServiceName, StackName},
+    spec::{StackSpec, sharing},
+};
 
 mod autoscale;
 mod build;

@@ -1,6 +1,13 @@
 //! Replaces a file so that a reader, or a process that starts after a crash, finds either the old or the new content.
 
-use std::{ffi::{OsString, OsStr}, fs::{self, File}, io::{self, Write}, os::unix::{fs::OpenOptionsExt, ffi::OsStrExt}, path::Path, time::Duration};
+use std::{
+    ffi::{OsStr, OsString},
+    fs::{self, File},
+    io::{self, Write},
+    os::unix::{ffi::OsStrExt, fs::OpenOptionsExt},
+    path::Path,
+    time::Duration,
+};
 
 /// Ends the names of files that are still being written. They also begin with a dot.
 const UNFINISHED: &str = ".unfinished";
@@ -57,7 +64,8 @@ fn remove_abandoned(directory: &Path, prefix: &OsStr) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let name = entry.file_name();
-        let is_temporary = name.as_bytes().starts_with(prefix.as_bytes()) && name.as_bytes().ends_with(UNFINISHED.as_bytes());
+        let is_temporary =
+            name.as_bytes().starts_with(prefix.as_bytes()) && name.as_bytes().ends_with(UNFINISHED.as_bytes());
         let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
         if is_temporary && age().is_some_and(|age| age > ABANDONED_AFTER) {
             match fs::remove_file(entry.path()) {

@@ -103,3 +103,25 @@ async fn a_member_downgraded_below_what_the_state_needs_is_kept_out() {
         member.stop().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn volumes_and_secrets_are_not_removed_beside_a_controller_that_lacks_them() {
+    let c1 = Member::start("c1").await;
+    let founded = c1.init().await.expect("founded");
+    let old = Member::start_with("c2", speaks(1, 2)).await;
+    old.join(&founded.controller_token, false).await.expect("joined");
+    c1.until("its version to be known", |status| of(status, "c2").is_some_and(|one| one.protocol == 2)).await;
+
+    let names = vec!["data".to_owned()];
+    let volumes = wire::RemoveVolumesRequest { names: names.clone(), force: true };
+    let secrets = wire::RemoveFilesRequest { kind: wire::FileKind::Secret.into(), names };
+    for refused in [
+        wire::volumes_client::VolumesClient::new(c1.channel.clone()).remove(volumes).await.expect_err("c2 is old"),
+        wire::files_client::FilesClient::new(c1.channel.clone()).remove(secrets).await.expect_err("c2 is old"),
+    ] {
+        assert!(refused.message().contains("controller c2 runs release"), "{refused}");
+    }
+    for member in [c1, old] {
+        member.stop().await;
+    }
+}
