@@ -19,6 +19,7 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     signal::unix::{Signal, SignalKind, signal},
     sync::{Semaphore, mpsc},
+    time::{Instant, sleep_until},
 };
 use tonic::Streaming;
 
@@ -38,6 +39,9 @@ const MAX_INTERRUPTS: u32 = 3;
 const DETACH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same timeout for a program that keeps running even without that confirmation.
 const SHORT_DETACH_TIMEOUT: Duration = Duration::from_secs(1);
+/// The terminal's size is read again this long after SIGWINCH. For a pseudoterminal, Linux sends the signal before it
+/// stores the new size, so the first read may return the old one.
+const RESIZE_DELAY: Duration = Duration::from_millis(250);
 
 pub(super) struct Session {
     pub(super) target: String,
@@ -291,11 +295,17 @@ impl InputForwarder {
         let mut stdin = tokio::io::stdin();
         let mut buffer = vec![0; CHUNK_BYTES as usize];
         let mut impatience = 0;
+        let mut resize_again = None;
         loop {
             tokio::select! {
+                () = sleep_until(resize_again.unwrap_or_else(Instant::now)), if resize_again.is_some() => {
+                    resize_again = None;
+                    self.say(Input::Resize(terminal::size())).await;
+                }
                 signal = self.signals.next() => {
                     let number = match signal {
                         Received::Resized if self.terminal => {
+                            resize_again = Some(Instant::now() + RESIZE_DELAY);
                             self.say(Input::Resize(terminal::size())).await;
                             continue;
                         }
