@@ -19,7 +19,7 @@
 
 use std::{
     fs::{DirBuilder, File, OpenOptions},
-    io::{self, Read as _},
+    io,
     os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt},
     path::{Path, PathBuf},
 };
@@ -34,6 +34,7 @@ const HEADER: usize = 16;
 /// Records start at multiples of this, so that those after a damaged one can be found.
 const ALIGNMENT: u64 = 512;
 const NAMES: [&str; 2] = ["0", "1"];
+const ZEROS: [u8; 8192] = [0; 8192];
 
 #[derive(Debug)]
 pub(super) struct Journal {
@@ -82,7 +83,10 @@ impl Journal {
         for name in NAMES {
             let path = dir.join(name);
             let written = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path).and_then(|file| {
-                io::copy(&mut io::repeat(0).take(limit), &mut &file)?;
+                // Not `io::repeat`, which is slow in the unoptimized programs of the tests.
+                for at in (0..limit).step_by(ZEROS.len()) {
+                    file.write_all_at(&ZEROS[..(limit - at).min(ZEROS.len() as u64) as usize], at)?;
+                }
                 file.sync_all()
             });
             written.map_err(DiskError::failed_to("write", &path))?;
