@@ -38,12 +38,6 @@ cargo_as_caller() {
     fi
 }
 
-# The load generator in the folder of this profile's programs. It is linked statically: in the containers of experiments
-# there is no other file.
-build_load() {
-    cargo_as_caller rustc --profile "$1" --locked --quiet -p roster-load --bin roster-load -- -C target-feature=+crt-static
-}
-
 # need PROGRAM PACKAGE: remembers the package where the program is missing, for install_missing.
 missing=()
 need() { command -v "$1" > /dev/null || missing+=("$2"); }

@@ -3,6 +3,8 @@
 //! The unwinder, otherwise a shared library, is linked into everything that uses this crate. `roster-runtime` and
 //! (through the agent's build script) the shim start with every container, so they also link the whole C library
 //! statically. They do no host or user lookups through it, which a static C library could not do.
+//!
+//! `roster-load` uses this script too, because its containers have no other file.
 
 use std::{
     env, fs, io,
@@ -24,7 +26,8 @@ const LIBRARIES: [(&str, &str); 7] = [
 ];
 
 fn main() {
-    println!("cargo::rerun-if-changed=build.rs");
+    // Cargo reruns a script that has changed. Naming any input stops it from doing so for every other file.
+    println!("cargo::rerun-if-env-changed=CC");
     // With a different compiler, or without static libraries, fall back to dynamic linking.
     let Some(unwinder) = find(UNWINDER) else { return };
     let directory = link_directory("unwinder", &[(UNWINDER, unwinder)]).expect("links in cargo's own directory");
@@ -39,8 +42,12 @@ fn main() {
         if glibc().is_some_and(|version| version >= (2, 36)) {
             arguments.push("-Wl,-z,pack-relative-relocs".to_owned());
         }
+        let has_examples = Path::new("examples").is_dir();
         for argument in &arguments {
-            println!("cargo::rustc-link-arg-bin=roster-runtime={argument}");
+            println!("cargo::rustc-link-arg-bins={argument}");
+            if has_examples {
+                println!("cargo::rustc-link-arg-examples={argument}");
+            }
         }
         println!("cargo::metadata=static={}", arguments.join("\t"));
     }

@@ -1,39 +1,91 @@
 //! Request arrival times.
 
-use std::time::Duration;
+use std::{
+    cmp::Reverse,
+    collections::{BinaryHeap, VecDeque},
+    time::{Duration, Instant},
+};
 
 use rand::Rng;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
+use roster_experiment::Stage;
 
-/// Ascending offsets from the start: a Poisson process conditioned on an exact request count, as if many independent
-/// users sent the requests. Inter-arrival times are exponential, and the same seed gives the same times.
+/// Ascending offsets from the start: a Poisson process conditioned on an exact request count in each stage, as if many
+/// independent users sent the requests. The same seed gives the same times.
 #[derive(Clone, Debug)]
 pub(super) struct Arrivals {
     rng: ChaCha8Rng,
-    span: Duration,
-    /// Fraction of the time span that remains, from 1 to 0.
+    /// The current stage and those after it.
+    stages: VecDeque<Stage>,
+    /// The start of the current stage, in seconds.
+    start: f64,
+    /// Fraction of the stage's expected requests that remains, from 1 to 0.
     rest: f64,
     left: u64,
 }
 
+/// The number of requests in a stage.
+pub(super) fn count(stage: &Stage) -> u64 {
+    (stage.from.midpoint(stage.to) * stage.seconds).round() as u64
+}
+
 impl Arrivals {
-    pub(super) fn new(count: u64, span: Duration, seed: u64) -> Self {
-        Self { rng: ChaCha8Rng::seed_from_u64(seed), span, rest: 1.0, left: count }
+    pub(super) fn new(stages: &[Stage], seed: u64) -> Self {
+        let (rng, left) = (ChaCha8Rng::seed_from_u64(seed), stages.first().map_or(0, count));
+        Self { rng, stages: stages.iter().copied().collect(), start: 0.0, rest: 1.0, left }
     }
 }
 
 impl Iterator for Arrivals {
     type Item = Duration;
 
-    /// The fraction of time left after the first of N uniformly distributed arrivals is distributed like the maximum of
-    /// N uniform samples, that is, like the N-th root of one sample.
+    /// The fraction left after the first of N uniformly distributed arrivals is distributed like the maximum of N
+    /// uniform samples, that is, like the N-th root of one sample.
     fn next(&mut self) -> Option<Duration> {
-        if self.left == 0 {
-            return None;
+        while self.left == 0 {
+            self.start += self.stages.pop_front()?.seconds;
+            (self.rest, self.left) = (1.0, count(self.stages.front()?));
         }
         self.rest *= self.rng.random::<f64>().powf(1.0 / self.left as f64);
         self.left -= 1;
-        Some(self.span.mul_f64(1.0 - self.rest))
+        let (Stage { from, to, seconds }, done) = (*self.stages.front()?, 1.0 - self.rest);
+        // In a ramp, the square of the rate is linear in the number of requests so far.
+        let rate = (from * from + (to * to - from * from) * done).sqrt();
+        let elapsed = if from == to { done } else { ((rate - from) / (to - from)).clamp(0.0, 1.0) };
+        Some(Duration::from_secs_f64(self.start + seconds * elapsed))
+    }
+}
+
+/// Closed-loop users: each waits for its response, thinks, and then sends its next request.
+#[derive(Clone, Debug)]
+pub(super) struct Users {
+    rng: ChaCha8Rng,
+    /// The mean of the exponentially distributed think time.
+    think: Duration,
+    /// When each user who is thinking sends again.
+    thinking: BinaryHeap<Reverse<Instant>>,
+}
+
+impl Users {
+    /// All begin by thinking, so that they do not send at the same moment.
+    pub(super) fn new(count: u32, think: Duration, start: Instant, seed: u64) -> Self {
+        let mut users = Self { rng: ChaCha8Rng::seed_from_u64(seed), think, thinking: BinaryHeap::new() };
+        (0..count).for_each(|_| users.think_from(start));
+        users
+    }
+
+    pub(super) fn think_from(&mut self, now: Instant) {
+        let time = self.think.mul_f64(-(1.0 - self.rng.random::<f64>()).ln());
+        self.thinking.push(Reverse(now + time));
+    }
+
+    pub(super) fn next(&self) -> Option<Instant> {
+        self.thinking.peek().map(|Reverse(at)| *at)
+    }
+
+    /// Records that the next user has sent a request.
+    pub(super) fn sent(&mut self) {
+        self.thinking.pop();
     }
 }
 
@@ -42,13 +94,33 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_rate_follows_ramps_steps_and_pauses() {
+        let stages = [(0.0, 4000.0, 4.0), (0.0, 0.0, 1.0), (3000.0, 1000.0, 2.0), (500.0, 500.0, 1.0)];
+        let stages = stages.map(|(from, to, seconds)| Stage { from, to, seconds });
+        let moments: Vec<Duration> = Arrivals::new(&stages, 7).collect();
+        assert!(moments.is_sorted() && moments.len() == 12_500);
+        for (second, expected) in (0..).zip([500, 1500, 2500, 3500, 0, 2500, 1500, 500usize]) {
+            let count = moments.iter().filter(|moment| moment.as_secs() == second).count();
+            assert!(count.abs_diff(expected) <= expected / 8, "{count} in second {second}");
+        }
+    }
+
+    #[test]
+    fn users_think_for_the_mean_time() {
+        let start = Instant::now();
+        let users = Users::new(10_000, Duration::from_secs(2), start, 7);
+        let mean = users.thinking.iter().map(|Reverse(at)| *at - start).sum::<Duration>() / 10_000;
+        assert!((mean.as_secs_f64() - 2.0).abs() < 0.1, "{mean:?}");
+    }
+
+    #[test]
     fn the_rate_is_kept_and_the_gaps_are_random() {
         const SPAN: Duration = Duration::from_secs(10);
-        let moments: Vec<Duration> = Arrivals::new(10_000, SPAN, 7).collect();
+        let moments: Vec<Duration> = Arrivals::new(&[Stage { from: 1000.0, to: 1000.0, seconds: 10.0 }], 7).collect();
         assert_eq!(moments.len(), 10_000);
         assert!(moments.is_sorted() && moments.iter().all(|moment| *moment <= SPAN));
-        assert!(moments.iter().copied().eq(Arrivals::new(10_000, SPAN, 7)));
-        assert!(moments.iter().copied().ne(Arrivals::new(10_000, SPAN, 8)));
+        assert!(moments.iter().copied().eq(Arrivals::new(&[Stage { from: 1000.0, to: 1000.0, seconds: 10.0 }], 7)));
+        assert!(moments.iter().copied().ne(Arrivals::new(&[Stage { from: 1000.0, to: 1000.0, seconds: 10.0 }], 8)));
 
         // With exponential gaps, a fraction of 1/e exceeds the mean, and 1/e³ exceeds three times the mean.
         let share_over = |times: f64| {

@@ -5,17 +5,19 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-use clap::{CommandFactory, Parser, error::ErrorKind};
+use clap::{ArgGroup, CommandFactory, Parser, error::ErrorKind};
 use http::Method;
+use roster_experiment::{MAX_URLS, MAX_USERS, Stage};
 use roster_model::units;
 
 use super::{
     Error,
-    arrivals::Arrivals,
-    generator::{Load, Plan},
+    arrivals::{self, Arrivals, Users},
+    generator::{Load, Plan, Target},
     pool::Limits,
     random::random,
     request::{Header, Request, Url},
+    resolver::Addresses,
     tally::MAX_LATENCY,
 };
 
@@ -37,29 +39,47 @@ const EXAMPLES: &str = "\
 Examples:
   roster-load http://web:8080/ --rate 500              500 requests per second for 10 seconds
   roster-load http://web:8080/ --rate max              as many as 50 connections allow
+  roster-load http://web:8080/ --users 200 --think 1s  200 users who each wait a second between requests
+  roster-load http://web:8080/ --stage 0-500:1m --stage 2000:5s     a ramp, then a spike
+  roster-load http://web:8080/ https://api/v1 --weights 9,1 --rate 100
   roster-load http://web:8080/cart --rate 50 --body @cart.json --header 'Content-Type: application/json'
 
 Exit codes: 0 measured, even if some requests failed; 1 nothing could be measured; 2 usage error";
 
-/// Sends HTTP requests at a constant average rate and measures their latency
+/// Sends HTTP requests and measures their latency
 ///
-/// The load is open loop: like independent users, requests do not wait for earlier responses. Latency is measured from
-/// the time a request was due, even if no connection was free then, which avoids coordinated omission.
+/// With a rate or stages, the load is open loop: like independent users, requests do not wait for earlier responses.
+/// Latency is measured from the time a request was due, even if no connection was free then, which avoids coordinated
+/// omission. With HTTPS, certificates are not verified.
 #[derive(Debug, Parser)]
 #[command(name = "roster-load", version, max_term_width = 100, after_help = EXAMPLES)]
+#[command(group(ArgGroup::new("load").required(true)))]
 pub(super) struct Cli {
-    /// Target URL, such as http://web:8080/cart
-    url: Url,
+    /// Target URLs, such as http://web:8080/cart
+    #[arg(required = true, num_args = 1..=MAX_URLS)]
+    url: Vec<Url>,
+    /// How often each URL is chosen, relative to the others [default: equally]
+    #[arg(long, value_name = "N,N...", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    weights: Vec<u32>,
     /// Requests per second, with Poisson arrivals; max: closed loop, each connection sends again after each response
-    #[arg(long, value_name = "N", value_parser = rate)]
-    rate: Rate,
+    #[arg(long, value_name = "N", value_parser = rate, group = "load")]
+    rate: Option<Rate>,
+    /// A constant rate or a linear ramp, and its duration, such as 500:10s or 0-500:1m; may be repeated
+    #[arg(long = "stage", value_name = "RATE[-RATE]:TIME", value_parser = stage, group = "load", conflicts_with = "span")]
+    stages: Vec<Stage>,
+    /// Closed loop: this many users each wait for a response, think, and send again
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_USERS)), group = "load")]
+    users: Option<u32>,
+    /// A user's mean think time, which is exponentially distributed [default: none]
+    #[arg(long, value_name = "TIME", value_parser = think, conflicts_with_all = ["rate", "stages"])]
+    think: Option<Duration>,
     /// How long to send requests
     #[arg(long = "for", value_name = "TIME", default_value = "10s", value_parser = duration)]
     span: Duration,
     /// Start time in Unix milliseconds, so that several generators start together [default: now]
     #[arg(long, value_name = "UNIX_MS")]
     at: Option<u64>,
-    /// Maximum open connections [default: as many as needed, up to 1000; 50 with --rate max]
+    /// Maximum open connections per URL [default: as many as needed, up to 1000; 50 with --rate max; one per user]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=50_000))]
     connections: Option<u32>,
     /// Replace each connection after this time, because published ports are load-balanced per connection
@@ -110,6 +130,19 @@ fn duration(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| "write a duration such as 500ms, 10s or 5m".to_owned())
 }
 
+fn stage(text: &str) -> Result<Stage, String> {
+    const FORM: &str = "write RATE:TIME or RATE-RATE:TIME, such as 500:10s or 0-500:1m";
+    let (rates, time) = text.split_once(':').ok_or(FORM)?;
+    let rate = |text: &str| text.parse().ok().filter(|rate: &f64| (0.0..=1e9).contains(rate)).ok_or(FORM);
+    let (from, to) = rates.split_once('-').unwrap_or((rates, rates));
+    Ok(Stage { from: rate(from)?, to: rate(to)?, seconds: duration(time)?.as_secs_f64() })
+}
+
+fn think(text: &str) -> Result<Duration, String> {
+    let time = units::duration_argument(text).ok().filter(|time| *time <= MAX_START_AHEAD);
+    time.ok_or_else(|| "write a duration of at most a day, such as 500ms or 2s".to_owned())
+}
+
 fn timeout(text: &str) -> Result<Duration, String> {
     duration(text)?.le(&MAX_LATENCY).then(|| duration(text)).ok_or("latencies are measured up to 60s")?
 }
@@ -122,45 +155,80 @@ fn body(text: &str) -> Result<Body, String> {
 }
 
 impl Cli {
-    pub(super) fn url(&self) -> &Url {
-        &self.url
+    pub(super) fn has_users(&self) -> bool {
+        self.users.is_some()
     }
 
-    pub(super) fn request(&self) -> Request {
+    pub(super) fn urls(&self) -> String {
+        self.url.iter().map(Url::to_string).collect::<Vec<_>>().join(", ")
+    }
+
+    pub(super) fn targets(&self) -> Result<Vec<Target>, Error> {
         let usual = if self.body.is_some() { Method::POST } else { Method::GET };
         let body = self.body.as_ref().map(|body| body.0.as_slice());
-        Request::new(&self.url, self.method.as_ref().unwrap_or(&usual), &self.headers, body)
+        let weights = if self.weights.is_empty() { vec![1; self.url.len()] } else { self.weights.clone() };
+        let total = f64::from(weights.iter().sum::<u32>());
+        let target = |(url, weight): (&Url, u32)| {
+            let request = Request::new(url, self.method.as_ref().unwrap_or(&usual), &self.headers, body);
+            let limits = self.limits(f64::from(weight) / total);
+            Ok(Target { request, addresses: Addresses::find(url)?, weight, limits })
+        };
+        self.url.iter().zip(weights).map(target).collect()
     }
 
     /// Validates combinations of options.
     pub(super) fn check(&self) -> Result<(), clap::Error> {
+        let is_idle = self.open_loop().iter().all(|stage| arrivals::count(stage) == 0);
+        let problem = match self.rate {
+            _ if !self.weights.is_empty() && self.weights.len() != self.url.len() => {
+                format!("--weights has {} numbers for {} URLs; give one for each", self.weights.len(), self.url.len())
+            }
+            Some(Rate::PerSecond(rate)) if is_idle => {
+                format!("no request is due within {:?} at a rate of {rate}; use a longer --for", self.span)
+            }
+            None if is_idle && !self.stages.is_empty() => "no request is due in any stage; use higher rates".to_owned(),
+            _ => return Ok(()),
+        };
+        Err(Self::command().error(ErrorKind::ValueValidation, problem))
+    }
+
+    /// Empty for a closed loop.
+    fn open_loop(&self) -> Vec<Stage> {
         match self.rate {
-            Rate::PerSecond(rate) if self.count(rate) == 0 => Err(Self::command().error(
-                ErrorKind::ValueValidation,
-                format!("no request is due within {:?} at a rate of {rate}; use a longer --for", self.span),
-            )),
-            _ => Ok(()),
+            Some(Rate::PerSecond(rate)) => vec![Stage { from: rate, to: rate, seconds: self.span.as_secs_f64() }],
+            _ => self.stages.clone(),
         }
     }
 
-    fn count(&self, rate: f64) -> u64 {
-        (rate * self.span.as_secs_f64()).round() as u64
+    /// The limits of the pool for a URL that gets this share of the requests.
+    fn limits(&self, share: f64) -> Limits {
+        let (fewest, most) = match (self.rate, self.users) {
+            (Some(Rate::Max), _) => {
+                let most = self.connections.unwrap_or(CLOSED_LOOP_CONNECTIONS);
+                (most, most)
+            }
+            (_, Some(users)) => (users.min(MIN_POOL_BOUNDS.1), self.connections.unwrap_or(users)),
+            _ => {
+                let fewest = (Stage::peak(&self.open_loop()) / RATE_PER_CONNECTION) as u32;
+                (
+                    fewest.clamp(MIN_POOL_BOUNDS.0, MIN_POOL_BOUNDS.1),
+                    self.connections.unwrap_or(DEFAULT_MAX_CONNECTIONS),
+                )
+            }
+        };
+        let fewest = (f64::from(fewest.min(most)) * share).ceil() as usize;
+        Limits { fewest, most: most as usize, renew: self.renew }
     }
 
     pub(super) fn plan(&self) -> Result<Plan, Error> {
-        let (load, fewest, most) = match self.rate {
-            Rate::PerSecond(rate) => {
-                let arrivals = Arrivals::new(self.count(rate), self.span, self.seed.unwrap_or_else(random));
-                let fewest = ((rate / RATE_PER_CONNECTION) as u32).clamp(MIN_POOL_BOUNDS.0, MIN_POOL_BOUNDS.1);
-                (Load::Open(Box::new(arrivals)), fewest, self.connections.unwrap_or(DEFAULT_MAX_CONNECTIONS))
-            }
-            Rate::Max => {
-                let most = self.connections.unwrap_or(CLOSED_LOOP_CONNECTIONS);
-                (Load::Closed(most as usize), most, most)
-            }
+        let (start, seed, stages) = (self.start()?, self.seed.unwrap_or_else(random), self.open_loop());
+        let load = match (self.rate, self.users) {
+            (Some(Rate::Max), _) => Load::Closed(self.limits(1.0).most),
+            (_, Some(users)) => Load::Users(Box::new(Users::new(users, self.think.unwrap_or_default(), start, seed))),
+            _ => Load::Open(Box::new(Arrivals::new(&stages, seed))),
         };
-        let limits = Limits { fewest: fewest.min(most) as usize, most: most as usize, renew: self.renew };
-        Ok(Plan { load, start: self.start()?, span: self.span, timeout: self.timeout, limits })
+        let staged = self.stages.iter().map(|stage| Duration::from_secs_f64(stage.seconds)).reduce(|a, b| a + b);
+        Ok(Plan { load, start, span: staged.unwrap_or(self.span), timeout: self.timeout, seed })
     }
 
     fn start(&self) -> Result<Instant, Error> {
@@ -187,7 +255,7 @@ mod tests {
     #[test]
     fn defaults_follow_from_the_rate() {
         let limits = |arguments: &[&str]| {
-            let limits = parse(arguments).unwrap().plan().unwrap().limits;
+            let limits = parse(arguments).unwrap().limits(1.0);
             (limits.fewest, limits.most)
         };
         assert_eq!(limits(&["--rate", "5"]), (10, 1000));
@@ -195,6 +263,8 @@ mod tests {
         assert_eq!(limits(&["--rate", "50000"]), (100, 1000));
         assert_eq!(limits(&["--rate", "500", "--connections", "3"]), (3, 3));
         assert_eq!(limits(&["--rate", "max"]), (50, 50));
+        assert_eq!(limits(&["--users", "2000"]), (100, 2000));
+        assert_eq!(limits(&["--stage", "0-300:1s"]), (30, 1000));
     }
 
     #[test]
@@ -203,6 +273,8 @@ mod tests {
             (["--rate", "0"], "write a number of requests per second, or max"),
             (["--rate", "many"], "write a number of requests per second, or max"),
             (["--for", "0s"], "write a duration such as"),
+            (["--stage", "500"], "write RATE:TIME"),
+            (["--think", "1s"], "required arguments"),
             (["--timeout", "2m"], "latencies are measured up to 60s"),
             (["--connections", "0"], "0 is not in 1..=50000"),
             (["--header", "Accept"], "write NAME: VALUE"),

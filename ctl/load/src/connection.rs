@@ -8,7 +8,7 @@ use std::{
 
 use mio::{Interest, Registry, Token, net::TcpStream};
 
-use super::{request::Request, tally::Failure};
+use super::{request::Request, stream::Stream, tally::Failure};
 use crate::http_response::{HttpResponse, Reader};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub(super) enum State {
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) state: State,
-    stream: TcpStream,
+    stream: Stream,
     reader: Reader,
     /// Bytes of the request written so far.
     written: usize,
@@ -36,21 +36,25 @@ impl Connection {
     pub(super) fn open(address: SocketAddr, registry: &Registry, token: Token, request: &Request) -> io::Result<Self> {
         let mut stream = TcpStream::connect(address)?;
         registry.register(&mut stream, token, Interest::READABLE | Interest::WRITABLE)?;
+        let stream = Stream::new(stream, request)?;
         Ok(Self { state: State::Connecting, stream, reader: Reader::new(request.has_method_head), written: 0 })
     }
 
     /// Returns whether the connection is now established.
     pub(super) fn finish_connecting(&mut self) -> io::Result<bool> {
-        if let Some(error) = self.stream.take_error()? {
+        if let Some(error) = self.stream.tcp.take_error()? {
             return Err(error);
         }
-        match self.stream.peer_addr() {
+        match self.stream.tcp.peer_addr() {
             Ok(_) => {}
             Err(error) if error.kind() == ErrorKind::NotConnected => return Ok(false),
             Err(error) => return Err(error),
         }
         // Disable Nagle's algorithm: the end of a long request must not wait for the ACK of its start.
-        self.stream.set_nodelay(true)?;
+        self.stream.tcp.set_nodelay(true)?;
+        if !self.stream.handshake()? {
+            return Ok(false);
+        }
         self.state = State::Idle;
         Ok(true)
     }
@@ -97,7 +101,7 @@ impl Connection {
                         return Ok(Some(HttpResponse { keeps, ..answer }));
                     }
                     // A short read drained the socket; more data will trigger another event.
-                    if length < buffer.len() && !is_closed {
+                    if length < buffer.len() && !is_closed && self.stream.short_reads_drain() {
                         return Ok(None);
                     }
                 }

@@ -13,11 +13,16 @@ use std::{
 use hdrhistogram::Histogram;
 use mio::{Events, Poll, event::Event};
 use nix::time::{ClockId, clock_gettime};
-use roster_experiment::{Second, line::End};
+use rand::distr::{Distribution, weighted::WeightedIndex};
+use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
+use roster_experiment::{
+    Second,
+    line::{End, SATURATED_GENERATOR},
+};
 
 use super::{
-    arrivals::Arrivals,
-    pool::{Id, Limits, Pool, PoolEvent},
+    arrivals::{Arrivals, Users},
+    pool::{self, Id, Limits, Pool, PoolEvent},
     request::Request,
     tally::{Failure, Tally, histogram, micros},
     wake::{Alarm, OUTPUT, SIGNALS, TIMER},
@@ -29,9 +34,10 @@ const GRACE_PERIOD: Duration = Duration::from_millis(500);
 /// Due requests are sent in batches of this size, so that responses are read in between.
 const BATCH_SIZE: usize = 64;
 const EVENTS: usize = 256;
+/// A user whose request got no response waits at least this long, or a refusing server would be asked in a busy loop.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Thresholds above which the generator itself may have been the bottleneck.
-const BUSY: f64 = 0.8;
 const LATE: Duration = Duration::from_millis(1);
 /// A send delay below the median latency divided by this is also negligible.
 const NEGLIGIBLE_DELAY_DIVISOR: u32 = 20;
@@ -43,6 +49,59 @@ pub(super) enum Load {
     Open(Box<Arrivals>),
     /// Closed loop with this many requests in flight: the next one is due when one completes.
     Closed(usize),
+    /// Closed loop with think time.
+    Users(Box<Users>),
+}
+
+/// One of the URLs.
+#[derive(Debug)]
+pub(super) struct Target {
+    pub(super) request: Request,
+    pub(super) addresses: Addresses,
+    pub(super) weight: u32,
+    pub(super) limits: Limits,
+}
+
+/// The requests of one URL, and their connections.
+#[derive(Debug)]
+struct UrlQueue {
+    pool: Pool,
+    /// Requests that are due but not yet sent, oldest first.
+    waiting: VecDeque<Instant>,
+    /// Sent requests, oldest first. Most have completed already; [`Pool::awaits`] identifies those still in flight.
+    sent: VecDeque<(Instant, Id)>,
+}
+
+impl UrlQueue {
+    fn send_waiting(&mut self) {
+        while let Some(due) = self.waiting.front().copied()
+            && let Some(id) = self.pool.send(due)
+        {
+            self.waiting.pop_front();
+            self.sent.push_back((due, id));
+        }
+    }
+
+    /// Abandons one request that was due at `deadline` or earlier, and returns its due time.
+    fn abandon(&mut self, deadline: Instant) -> Option<Instant> {
+        while let Some((due, id)) = self.sent.front().copied() {
+            let is_awaited = self.pool.awaits(id, due);
+            if is_awaited && due > deadline {
+                break;
+            }
+            self.sent.pop_front();
+            if is_awaited {
+                self.pool.give_up(id);
+                return Some(due);
+            }
+        }
+        self.waiting.front().filter(|due| **due <= deadline)?;
+        self.waiting.pop_front()
+    }
+
+    fn oldest(&self) -> Option<Instant> {
+        self.sent.front().map(|(due, _)| *due).into_iter().chain(self.waiting.front().copied()).min()
+    }
 }
 
 #[derive(Debug)]
@@ -52,7 +111,8 @@ pub(super) struct Plan {
     pub(super) span: Duration,
     /// Measured from a request's due time.
     pub(super) timeout: Duration,
-    pub(super) limits: Limits,
+    /// For the choice of URLs.
+    pub(super) seed: u64,
 }
 
 #[derive(Debug)]
@@ -73,16 +133,16 @@ pub(super) struct Generator {
     timeout: Duration,
     poll: Poll,
     alarm: Alarm,
-    pool: Pool,
+    queues: Vec<UrlQueue>,
+    weights: WeightedIndex<u32>,
+    rng: ChaCha8Rng,
     tally: Tally,
     /// When the next request is due.
     next: Option<Instant>,
-    /// Requests that are due but not yet sent, oldest first.
-    waiting: VecDeque<Instant>,
-    /// Sent requests, oldest first. Most have completed already; [`Pool::awaits`] identifies those still in flight.
-    sent: VecDeque<(Instant, Id)>,
     /// Number of requests that have neither received a response nor failed.
     open: usize,
+    /// Successful responses before `end`.
+    completed: u64,
     late: Histogram<u64>,
     /// Requests that had to wait because the connection limit was reached.
     short: u64,
@@ -93,10 +153,15 @@ pub(super) struct Generator {
 }
 
 impl Generator {
-    pub(super) fn new(plan: Plan, request: Request, addresses: Addresses) -> io::Result<Self> {
+    pub(super) fn new(plan: Plan, targets: Vec<Target>) -> io::Result<Self> {
         let poll = Poll::new()?;
         let alarm = Alarm::new(poll.registry())?;
-        let pool = Pool::new(plan.limits, request, addresses, poll.registry().try_clone()?);
+        let weights = WeightedIndex::new(targets.iter().map(|target| target.weight)).map_err(io::Error::other)?;
+        let queue = |(index, target): (usize, Target)| {
+            let pool = Pool::new(index, target.limits, target.request, target.addresses, poll.registry().try_clone()?);
+            Ok(UrlQueue { pool, waiting: VecDeque::new(), sent: VecDeque::new() })
+        };
+        let queues = targets.into_iter().enumerate().map(queue).collect::<io::Result<_>>()?;
         let mut generator = Self {
             load: plan.load,
             start: plan.start,
@@ -104,12 +169,14 @@ impl Generator {
             timeout: plan.timeout,
             poll,
             alarm,
-            pool,
+            queues,
+            weights,
+            // Not the sequence of the arrival times, which would correlate with the choices.
+            rng: ChaCha8Rng::seed_from_u64(!plan.seed),
             tally: Tally::new(plan.start),
             next: None,
-            waiting: VecDeque::new(),
-            sent: VecDeque::new(),
             open: 0,
+            completed: 0,
             late: histogram(),
             short: 0,
             used: None,
@@ -125,15 +192,16 @@ impl Generator {
         loop {
             let now = Instant::now();
             self.send_due(now);
-            self.give_up(now);
-            self.pool.maintain(now);
+            if let Some(deadline) = now.checked_sub(self.timeout) {
+                self.abandon(deadline, Failure::Timeout);
+            }
             self.provide(now);
             if self.used.is_none() && now >= self.end {
                 self.used = Some(cpu_time()?);
             }
             self.report_seconds(now, seconds);
             if self.interrupted.is_some_and(|at| at <= now) {
-                self.fail_all();
+                self.abandon(now, Failure::Interrupted);
             }
             if self.next.is_none() && self.open == 0 && now >= self.end {
                 break;
@@ -161,22 +229,27 @@ impl Generator {
         match &mut self.load {
             Load::Open(arrivals) => arrivals.next().map(|after| self.start + after),
             Load::Closed(_) => None,
+            Load::Users(users) => users.next().filter(|due| *due < self.end && self.interrupted.is_none()),
         }
     }
 
     fn send_due(&mut self, mut now: Instant) {
         for _ in 0..BATCH_SIZE {
             let due = match self.load {
-                Load::Open(_) => match self.next.filter(|due| *due <= now) {
+                Load::Open(_) | Load::Users(_) => match self.next.filter(|due| *due <= now) {
                     None => break,
                     Some(due) => {
+                        if let Load::Users(users) = &mut self.load {
+                            users.sent();
+                        }
                         self.next = self.next_arrival();
                         self.late.saturating_record(micros(now - due));
                         due
                     }
                 },
                 Load::Closed(most) => {
-                    let is_time = (self.start..self.end).contains(&now) && !self.pool.is_paused(now);
+                    let is_time = (self.start..self.end).contains(&now)
+                        && !self.queues.iter().any(|queue| queue.pool.is_paused(now));
                     if !is_time || self.open >= most {
                         break;
                     }
@@ -185,80 +258,64 @@ impl Generator {
             };
             self.tally.due(due);
             self.open += 1;
-            self.waiting.push_back(due);
-            self.send_waiting();
-            if !self.waiting.is_empty() && self.pool.is_exhausted() {
+            let queue = &mut self.queues[self.weights.sample(&mut self.rng)];
+            queue.waiting.push_back(due);
+            queue.send_waiting();
+            if !queue.waiting.is_empty() && queue.pool.is_exhausted() {
                 self.short += 1;
             }
             now = Instant::now();
         }
-        self.send_waiting();
+        self.queues.iter_mut().for_each(UrlQueue::send_waiting);
     }
 
-    fn send_waiting(&mut self) {
-        while let Some(due) = self.waiting.front().copied()
-            && let Some(id) = self.pool.send(due)
-        {
-            self.waiting.pop_front();
-            self.sent.push_back((due, id));
-        }
-    }
-
+    /// Renews and opens connections.
     fn provide(&mut self, now: Instant) {
-        while let Err(failure) = self.pool.provide(self.waiting.len(), now) {
-            self.fail_waiting(failure);
+        for index in 0..self.queues.len() {
+            self.queues[index].pool.maintain(now);
+            while let UrlQueue { pool, waiting, .. } = &mut self.queues[index]
+                && let Err(failure) = pool.provide(waiting.len(), now)
+            {
+                self.fail_waiting(index, failure);
+            }
         }
     }
 
     /// Fails the oldest waiting request, which would have used the connection that could not be opened.
-    fn fail_waiting(&mut self, failure: Failure) {
-        if let Some(due) = self.waiting.pop_front() {
+    fn fail_waiting(&mut self, queue: usize, failure: Failure) {
+        if let Some(due) = self.queues[queue].waiting.pop_front() {
             self.fail(due, failure);
         }
     }
 
     fn fail(&mut self, due: Instant, failure: Failure) {
+        let now = Instant::now();
+        self.tally.fail(due, if matches!(self.load, Load::Users(_)) { now } else { due }, failure);
+        self.complete(now.max(due + RETRY_DELAY));
+    }
+
+    /// Ends a request. Its user, if it has one, begins to think at `at`.
+    fn complete(&mut self, at: Instant) {
         self.open -= 1;
-        self.tally.fail(due, failure);
-    }
-
-    fn give_up(&mut self, now: Instant) {
-        while let Some((due, id)) = self.sent.front().copied() {
-            let is_awaited = self.pool.awaits(id, due);
-            if is_awaited && due + self.timeout > now {
-                break;
-            }
-            self.sent.pop_front();
-            if is_awaited {
-                self.pool.give_up(id);
-                self.fail(due, Failure::Timeout);
-            }
-        }
-        while self.waiting.front().is_some_and(|due| *due + self.timeout <= now) {
-            self.fail_waiting(Failure::Timeout);
+        if let Load::Users(users) = &mut self.load {
+            users.think_from(at);
+            self.next = self.next_arrival();
         }
     }
 
-    fn fail_all(&mut self) {
-        while !self.waiting.is_empty() {
-            self.fail_waiting(Failure::Interrupted);
-        }
-        while let Some((due, id)) = self.sent.pop_front() {
-            if self.pool.awaits(id, due) {
-                self.pool.give_up(id);
-                self.fail(due, Failure::Interrupted);
-            }
+    /// Fails all requests that were due at `deadline` or earlier.
+    fn abandon(&mut self, deadline: Instant, failure: Failure) {
+        while let Some(due) = self.queues.iter_mut().find_map(|queue| queue.abandon(deadline)) {
+            self.fail(due, failure);
         }
     }
 
     fn wait(&mut self, events: &mut Events) -> io::Result<()> {
-        let timeout = |due: Instant| due + self.timeout;
         let now = Instant::now();
         let next = [
             self.next,
-            self.sent.front().map(|(due, _)| timeout(*due)),
-            self.waiting.front().map(|due| timeout(*due)),
-            self.pool.next_task(now),
+            self.queues.iter().filter_map(UrlQueue::oldest).min().map(|due| due + self.timeout),
+            self.queues.iter().filter_map(|queue| queue.pool.next_task(now)).min(),
             // Once a second is over, its last response completes it, so no timer is needed.
             self.tally.next_end().filter(|end| *end > now),
             [self.start, self.end].into_iter().find(|moment| *moment > now),
@@ -283,16 +340,18 @@ impl Generator {
             }
             _ => {}
         }
-        let news = self.pool.on_event(event.token().0, event.is_read_closed(), Instant::now());
+        let (queue, key) = pool::locate(event.token());
+        let news = self.queues[queue].pool.on_event(key, event.is_read_closed(), Instant::now());
         let now = Instant::now();
         match news {
             PoolEvent::None => {}
             PoolEvent::Answered { due, status } => {
-                self.open -= 1;
                 self.tally.answer(due, status, now - due);
+                self.completed += u64::from(now <= self.end && Failure::of_status(status).is_none());
+                self.complete(now);
             }
             PoolEvent::Failed { due, failure } => self.fail(due, failure),
-            PoolEvent::NotConnected(failure) => self.fail_waiting(failure),
+            PoolEvent::NotConnected(failure) => self.fail_waiting(queue, failure),
         }
         // Many events may remain, and due requests must not wait for them.
         self.send_due(now);
@@ -320,22 +379,24 @@ impl Generator {
         // A closed loop always uses all connections, so that is no shortage.
         let short = if self.late.is_empty() { 0.0 } else { self.short as f64 / self.late.len() as f64 };
         let mut reasons = Vec::new();
-        if busy > BUSY {
+        if busy > SATURATED_GENERATOR {
             reasons.push(format!("its thread was busy for {:.0} % of the time", busy * 100.0));
         }
         if late > micros(LATE.max(self.tally.typical() / NEGLIGIBLE_DELAY_DIVISOR)) {
             reasons.push(format!("1 % of the requests were sent at least {:.1} ms late", late as f64 / 1000.0));
         }
         if short > SHORT_OF_CONNECTIONS {
-            let most = self.pool.most_allowed();
+            let most = self.queues[0].pool.most_allowed();
             reasons.push(format!("{:.0} % of the requests found all {most} connections in use", short * 100.0));
         }
         Outcome {
             end: End {
                 end: true,
                 late,
+                delays: Some((&self.late).into()),
                 busy: (busy * 1000.0).round() / 1000.0,
-                connections: self.pool.most_open() as u64,
+                completed: self.completed,
+                connections: self.queues.iter().map(|queue| queue.pool.most_open() as u64).sum(),
                 limited: (!reasons.is_empty()).then(|| reasons.join("; ")),
             },
             answered: self.tally.answered(),

@@ -1,4 +1,4 @@
-//! `roster-load`: an open-loop load generator for HTTP/1.1.
+//! `roster-load`: a load generator for HTTP/1.1 and HTTPS, open loop or closed loop.
 //!
 //! One thread sends and receives ([`generator`]), the main thread prints its results, and a third resolves the host
 //! name.
@@ -12,6 +12,7 @@ mod pool;
 mod random;
 mod request;
 mod resolver;
+mod stream;
 mod summary;
 mod tally;
 mod wake;
@@ -31,7 +32,7 @@ use nix::sys::{
 };
 use roster_experiment::line::Line;
 
-use self::{cli::Cli, generator::Generator, resolver::Addresses, summary::Summary};
+use self::{cli::Cli, generator::Generator, summary::Summary};
 
 #[derive(Debug, thiserror::Error)]
 enum Error {
@@ -69,10 +70,11 @@ pub fn main() -> ExitCode {
 }
 
 fn measure(cli: &Cli) -> Result<(), Error> {
-    let addresses = Addresses::find(cli.url())?;
     raise_fd_limit()?;
+    // Before the resolvers start their threads.
     wake::block_signals()?;
-    let generator = Generator::new(cli.plan()?, cli.request(), addresses)?;
+    let targets = cli.targets()?;
+    let generator = Generator::new(cli.plan()?, targets)?;
     let (sender, seconds) = mpsc::channel();
     let sending = thread::spawn(move || generator.run(&sender));
 
@@ -86,7 +88,11 @@ fn measure(cli: &Cli) -> Result<(), Error> {
     }
     let outcome = sending.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
     if summary.sent() == 0 {
-        return Err(Error::Nothing);
+        // Users may think for the whole time, which is a result too.
+        return match cli.json && cli.has_users() {
+            true => Ok(write_line(&mut output, &Line::End(outcome.end))?),
+            false => Err(Error::Nothing),
+        };
     }
     if cli.json {
         write_line(&mut output, &Line::End(outcome.end))?;
@@ -96,7 +102,7 @@ fn measure(cli: &Cli) -> Result<(), Error> {
         output.write_all(text.as_bytes())?;
     }
     if outcome.answered == 0 {
-        let (url, sent) = (cli.url().to_string(), summary.sent());
+        let (url, sent) = (cli.urls(), summary.sent());
         return Err(Error::NoAnswer { url, sent, reasons: summary.reasons() });
     }
     Ok(())

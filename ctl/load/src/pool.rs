@@ -1,4 +1,4 @@
-//! The connection pool. Connections are opened ahead of need and replaced between requests.
+//! The connection pool of one URL. Connections are opened ahead of need and replaced between requests.
 
 use std::{
     cmp::Reverse,
@@ -28,6 +28,12 @@ const GROWTH: usize = 4;
 /// Connect timeout. It allows for the kernel's SYN retransmission after one second.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const BUFFER: usize = 64 << 10;
+const MAX_POOLS: usize = roster_experiment::MAX_URLS;
+
+/// The index of the pool that a token belongs to, and the key of its connection there.
+pub(super) fn locate(Token(token): Token) -> (usize, usize) {
+    (token % MAX_POOLS, token / MAX_POOLS)
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
@@ -74,6 +80,8 @@ struct Slot {
 
 #[derive(Debug)]
 pub(super) struct Pool {
+    /// Distinguishes the tokens of this pool from those of the others.
+    index: usize,
     limits: Limits,
     request: Request,
     addresses: Addresses,
@@ -96,8 +104,15 @@ pub(super) struct Pool {
 }
 
 impl Pool {
-    pub(super) fn new(limits: Limits, request: Request, addresses: Addresses, registry: Registry) -> Self {
+    pub(super) fn new(
+        index: usize,
+        limits: Limits,
+        request: Request,
+        addresses: Addresses,
+        registry: Registry,
+    ) -> Self {
         Self {
+            index,
             limits,
             request,
             addresses,
@@ -134,7 +149,7 @@ impl Pool {
         self.paused_until.is_some_and(|until| now < until)
     }
 
-    /// When [`keep_up`](Self::maintain) or [`provide`](Self::provide) has something to do next.
+    /// When [`maintain`](Self::maintain) or [`provide`](Self::provide) has something to do next.
     pub(super) fn next_task(&self, now: Instant) -> Option<Instant> {
         let renewal = self.renewals.peek().map(|Reverse((at, _))| *at);
         let attempt = self.attempts.front().map(|(at, _)| *at);
@@ -184,7 +199,12 @@ impl Pool {
         self.opened += 1;
         let entry = self.places.vacant_entry();
         let id = Id { key: entry.key(), serial: self.opened };
-        let connection = Connection::open(self.addresses.get(turn), &self.registry, Token(id.key), &self.request)?;
+        let connection = Connection::open(
+            self.addresses.get(turn),
+            &self.registry,
+            Token(id.key * MAX_POOLS + self.index),
+            &self.request,
+        )?;
         entry.insert(Slot { connection, serial: id.serial, role, misses });
         self.attempts.push_back((now + CONNECT_TIMEOUT, id));
         if role == Role::Member {
@@ -319,8 +339,11 @@ impl Pool {
             && at <= now
         {
             self.attempts.pop_front();
-            if self.find(id).is_some_and(|place| place.connection.state == State::Connecting) {
+            if let Some(role) = self.find(id).filter(|it| it.connection.state == State::Connecting).map(|it| it.role) {
                 self.remove(id.key);
+                if let Role::Successor(before) = role {
+                    self.renewals.push(Reverse((now + self.limits.renew, before)));
+                }
             }
         }
         while let Some(Reverse((at, id))) = self.renewals.peek().copied()

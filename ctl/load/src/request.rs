@@ -1,8 +1,14 @@
 //! The target URL and the request, which is serialized once and sent unchanged each time.
 
-use std::{fmt, net::IpAddr, str::FromStr};
+use std::{
+    fmt,
+    net::{IpAddr, Ipv4Addr},
+    str::FromStr,
+    sync::Arc,
+};
 
 use http::{HeaderName, HeaderValue, Method, Uri, header};
+use rustls::{ClientConfig, pki_types::ServerName};
 
 const AGENT: &str = concat!("roster-load/", env!("CARGO_PKG_VERSION"));
 
@@ -15,6 +21,7 @@ pub(super) enum Host {
 /// `http://web:8080/cart?id=1`
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Url {
+    pub(super) tls: bool,
     pub(super) host: Host,
     pub(super) port: u16,
     /// As written in the URL, for the `Host` header.
@@ -24,7 +31,7 @@ pub(super) struct Url {
 
 impl fmt::Display for Url {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "http://{}{}", self.authority, self.path)
+        write!(f, "http{}://{}{}", if self.tls { "s" } else { "" }, self.authority, self.path)
     }
 }
 
@@ -32,9 +39,7 @@ impl fmt::Display for Url {
 pub(super) enum UrlError {
     #[error("write http:// before it, as in http://web:8080/")]
     NoScheme,
-    #[error("TLS is not supported; measure the service directly, over http://")]
-    Https,
-    #[error("only http:// is supported")]
+    #[error("only http:// and https:// are supported")]
     OtherScheme,
     #[error("credentials in the URL are not supported; use a header: --header 'Authorization: Basic ...'")]
     Login,
@@ -48,12 +53,11 @@ impl FromStr for Url {
     type Err = UrlError;
 
     fn from_str(text: &str) -> Result<Self, UrlError> {
-        match text.split_once("://") {
-            None => return Err(UrlError::NoScheme),
-            Some((scheme, _)) if scheme.eq_ignore_ascii_case("https") => return Err(UrlError::Https),
-            Some((scheme, _)) if !scheme.eq_ignore_ascii_case("http") => return Err(UrlError::OtherScheme),
-            Some(_) => {}
-        }
+        let tls = match text.split_once("://").ok_or(UrlError::NoScheme)?.0.to_ascii_lowercase().as_str() {
+            "http" => false,
+            "https" => true,
+            _ => return Err(UrlError::OtherScheme),
+        };
         let uri = Uri::from_str(text).map_err(|error| UrlError::Invalid(error.to_string()))?;
         let authority = uri.authority().ok_or_else(|| UrlError::Invalid("the URL has no host".to_owned()))?;
         if authority.as_str().contains('@') {
@@ -62,6 +66,7 @@ impl FromStr for Url {
         // `web:` and `web:99999` have a colon but no valid port.
         let after_host = &authority.as_str()[authority.host().len()..];
         let port = match after_host.strip_prefix(':') {
+            None if tls => 443,
             None => 80,
             Some(port) => port.parse().map_err(|_| UrlError::Invalid(format!("{port:?} is not a valid port")))?,
         };
@@ -71,6 +76,7 @@ impl FromStr for Url {
         let host = authority.host();
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
         Ok(Self {
+            tls,
             host: bare.parse().map_or_else(|_| Host::Name(host.to_owned()), Host::Address),
             port,
             authority: authority.to_string(),
@@ -102,6 +108,8 @@ impl FromStr for Header {
 pub(super) struct Request {
     pub(super) bytes: Vec<u8>,
     pub(super) has_method_head: bool,
+    /// For HTTPS.
+    pub(super) tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
 }
 
 impl Request {
@@ -127,7 +135,13 @@ impl Request {
         }
         bytes.extend_from_slice(b"\r\n");
         bytes.extend_from_slice(body.unwrap_or_default());
-        Self { bytes, has_method_head: *method == Method::HEAD }
+        let name = match &url.host {
+            Host::Address(address) => ServerName::from(*address),
+            // An address stands for no SNI, if the name is one that TLS cannot carry.
+            Host::Name(name) => ServerName::try_from(name.clone()).unwrap_or(Ipv4Addr::UNSPECIFIED.into()),
+        };
+        let tls = url.tls.then(|| (roster_tls::unverified::client_config(), name));
+        Self { bytes, has_method_head: *method == Method::HEAD, tls }
     }
 }
 
@@ -145,7 +159,7 @@ mod tests {
         assert_eq!(parsed("http://127.0.0.1:1").unwrap().host, Host::Address("127.0.0.1".parse().unwrap()));
 
         assert_eq!(parsed("web:8080/cart"), Err(UrlError::NoScheme));
-        assert_eq!(parsed("https://web"), Err(UrlError::Https));
+        assert_eq!(parsed("https://web").map(|url| (url.tls, url.port)), Ok((true, 443)));
         assert_eq!(parsed("ftp://web"), Err(UrlError::OtherScheme));
         assert_eq!(parsed("http://me:secret@web"), Err(UrlError::Login));
         assert_eq!(parsed("http://web:0"), Err(UrlError::NoPort));

@@ -92,8 +92,16 @@ mod tests {
         let mut latency = histogram();
         latency.record_n(2000, 297).unwrap();
         let errors = [("status 503".to_owned(), 1), ("timeout".to_owned(), 2)].into();
-        summary.add(&Second { sent: 300, errors, latency: latency.clone().into() });
-        let end = End { end: true, late: 80, busy: 0.1, connections: 10, limited: Some("it slept".to_owned()) };
+        summary.add(&Second { sent: 300, errors, latency: latency.clone().into(), failing: None });
+        let end = End {
+            end: true,
+            late: 80,
+            delays: None,
+            busy: 0.1,
+            completed: 0,
+            connections: 10,
+            limited: Some("it slept".to_owned()),
+        };
         let text = |summary: &Summary| {
             let mut text = String::new();
             summary.write(&mut text, Duration::from_secs(2), &end).unwrap();
@@ -108,7 +116,7 @@ mod tests {
         );
         latency.reset();
         latency.record_n(3000, 2).unwrap();
-        summary.add(&Second { sent: 2, errors: BTreeMap::new(), latency: latency.into() });
+        summary.add(&Second { sent: 2, errors: BTreeMap::new(), latency: latency.into(), failing: None });
         assert!(text(&summary).contains("p99 2.00 ms, longest 3.00 ms"), "{}", text(&summary));
     }
 }

@@ -24,6 +24,7 @@ pub(super) enum Failure {
     Unreachable,
     /// The connection was closed or reset before the answer was complete.
     Closed,
+    Tls,
     Malformed(Malformed),
     Status(u16),
     /// A signal stopped the generator before the response arrived.
@@ -46,6 +47,7 @@ impl From<&io::Error> for Failure {
             Some(Errno::ECONNREFUSED) => Self::Refused,
             Some(Errno::ETIMEDOUT) => Self::Timeout,
             Some(Errno::ENETUNREACH | Errno::EHOSTUNREACH) => Self::Unreachable,
+            None if error.kind() == io::ErrorKind::InvalidData => Self::Tls,
             Some(Errno::ECONNRESET | Errno::EPIPE | Errno::ECONNABORTED) | None => Self::Closed,
             Some(other) => Self::System(other as i32),
         }
@@ -59,6 +61,7 @@ impl fmt::Display for Failure {
             Self::Refused => f.write_str("refused"),
             Self::Unreachable => f.write_str("unreachable"),
             Self::Closed => f.write_str("closed"),
+            Self::Tls => f.write_str("TLS error"),
             Self::Malformed(reason) => write!(f, "bad answer: {reason}"),
             Self::Status(status) => write!(f, "status {status}"),
             Self::Interrupted => f.write_str("interrupted"),
@@ -73,6 +76,7 @@ struct Open {
     /// How many of the sent requests are still outstanding.
     awaited: u64,
     errors: BTreeMap<Failure, u64>,
+    failing: Option<(u16, u16)>,
     latency: Histogram<u64>,
 }
 
@@ -117,7 +121,13 @@ impl Tally {
         let number = due.duration_since(self.start).as_secs() - self.first;
         let number = usize::try_from(number).expect("seconds that are still open");
         while self.seconds.len() <= number {
-            self.seconds.push_back(Open { sent: 0, awaited: 0, errors: BTreeMap::new(), latency: histogram() });
+            self.seconds.push_back(Open {
+                sent: 0,
+                awaited: 0,
+                errors: BTreeMap::new(),
+                failing: None,
+                latency: histogram(),
+            });
         }
         &mut self.seconds[number]
     }
@@ -132,7 +142,7 @@ impl Tally {
     pub(super) fn answer(&mut self, due: Instant, status: u16, after: Duration) {
         self.answered += 1;
         match Failure::of_status(status) {
-            Some(failure) => self.fail(due, failure),
+            Some(failure) => self.fail(due, due, failure),
             None => {
                 let second = self.second(due);
                 second.awaited -= 1;
@@ -142,8 +152,12 @@ impl Tally {
         }
     }
 
-    pub(super) fn fail(&mut self, due: Instant, failure: Failure) {
+    /// `until`: the end of the outage that this failure is evidence of.
+    pub(super) fn fail(&mut self, due: Instant, until: Instant, failure: Failure) {
+        let from = due.duration_since(self.start).subsec_millis() as u16;
+        let to = u16::try_from(u128::from(from) + (until - due).as_millis()).unwrap_or(u16::MAX);
         let second = self.second(due);
+        second.failing = Some(second.failing.map_or((from, to), |(first, last)| (first.min(from), last.max(to))));
         second.awaited -= 1;
         *second.errors.entry(failure).or_default() += 1;
     }
@@ -156,11 +170,11 @@ impl Tally {
     /// Removes and returns the oldest second, if it is over and has no outstanding requests.
     pub(super) fn take(&mut self, now: Instant) -> Option<(u64, Second)> {
         while self.next_end().is_some_and(|end| end <= now) && self.seconds.front()?.awaited == 0 {
-            let Open { sent, errors, latency, .. } = self.seconds.pop_front()?;
+            let Open { sent, errors, failing, latency, .. } = self.seconds.pop_front()?;
             self.first += 1;
             if sent > 0 {
                 let errors = errors.into_iter().map(|(failure, count)| (failure.to_string(), count)).collect();
-                return Some((self.first - 1, Second { sent, errors, latency: latency.into() }));
+                return Some((self.first - 1, Second { sent, errors, latency: latency.into(), failing }));
             }
         }
         None
@@ -182,11 +196,12 @@ mod tests {
         tally.answer(at(3100), 200, Duration::from_millis(1));
         tally.answer(at(100), 503, Duration::from_millis(1));
         assert!(tally.take(at(5000)).is_none(), "a request of the first second is awaited");
-        tally.fail(at(900), Failure::Timeout);
+        tally.fail(at(900), at(2500), Failure::Timeout);
         assert!(tally.take(at(999)).is_none(), "the first second is not over");
 
         let (number, second) = tally.take(at(5000)).unwrap();
         assert_eq!((number, second.sent, second.latency.histogram().len()), (0, 2, 0));
+        assert_eq!(second.failing, Some((100, 2500)));
         assert_eq!(second.errors, [("timeout".to_owned(), 1), ("status 503".to_owned(), 1)].into());
         let (number, second) = tally.take(at(5000)).unwrap();
         assert_eq!((number, second.sent, second.latency.histogram().max()), (3, 1, 1000));

@@ -25,6 +25,7 @@ mod subject;
 mod tests;
 mod tls;
 mod token;
+pub mod unverified;
 
 pub use self::{
     accept::{AcceptError, Accepted, accept},

@@ -119,7 +119,7 @@ fn wrong_usage_has_a_code_of_its_own() {
     let server = Server::simple();
     let address = server.url.strip_prefix("http://").unwrap();
     for (arguments, reason) in [
-        (&[&format!("https://{address}"), "--rate", "1"][..], "TLS is not supported"),
+        (&[&format!("ftp://{address}"), "--rate", "1"][..], "only http:// and https://"),
         (&[address, "--rate", "1"], "write http:// before it"),
         (&[&server.url], "--rate"),
         (&[&server.url, "--rate", "0.01"], "no request is due within 10s"),

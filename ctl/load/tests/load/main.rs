@@ -4,6 +4,7 @@ mod endings;
 mod figures;
 mod names;
 mod server;
+mod shapes;
 
 use std::process::{Command, Output};
 
