@@ -4,6 +4,7 @@
 mod commit;
 pub mod faults;
 mod files;
+mod host;
 mod kept;
 mod processes;
 mod push;
@@ -305,7 +306,7 @@ async fn of_each(
     runtime: &LinuxRuntime,
     tasks: Vec<String>,
     answers: mpsc::Sender<wire::ContainerAnswer>,
-    look: fn(&Seen) -> std::io::Result<Answer>,
+    look: impl Fn(&Seen) -> std::io::Result<Answer> + Copy + Send + 'static,
 ) -> Result<(), Failure> {
     for task in tasks {
         let id = TaskId::new(task.as_str()).map_err(|error| Failure::Invalid(error.to_string()))?;

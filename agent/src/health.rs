@@ -1,8 +1,11 @@
 //! Health probes: one loop for each running container that has a healthcheck.
 //!
 //! [`verdict`] evaluates the results; this module runs the probes, one at a time and exactly when due. The loop exits
-//! when the container becomes unhealthy; otherwise its owner cancels it.
+//! when the container becomes unhealthy; otherwise its owner cancels it. [`readiness`] has the same loop for
+//! `x-readiness`, and `network` the probes that need no program in the image.
 
+mod network;
+pub mod readiness;
 pub mod verdict;
 
 use std::{sync::Arc, time::Duration};
@@ -10,10 +13,14 @@ use std::{sync::Arc, time::Duration};
 use roster_agent_containers::{Probed, Runtime};
 use roster_model::{id::TaskId, task::Health};
 use roster_shim::clock::BootTime;
+use roster_util::error::Chain;
 use tokio::sync::mpsc;
 
-pub use self::verdict::{Check, resolve};
-use self::verdict::{OUTPUT_LIMIT, ProbeResult, Verdict};
+pub use self::verdict::{Check, resolve, resolve_readiness};
+use self::{
+    network::ProbeError,
+    verdict::{OUTPUT_LIMIT, Probe, ProbeResult, Verdict},
+};
 use crate::metrics::Metrics;
 
 /// A container's health changed, or its probes began to fail or to pass again.
@@ -79,21 +86,40 @@ pub async fn probe_until_unhealthy<R: Runtime>(
 }
 
 async fn probe<R: Runtime>(runtime: &R, task: &TaskId, check: &Check, metrics: &Metrics) -> ProbeResult {
-    let (result, finding) = match runtime.probe(task, &check.command, check.timeout).await {
+    let (outcome, result) = match &check.probe {
+        Probe::Command(command) => run(runtime, task, command, check.timeout).await,
+        Probe::Network(probe) => match network::probe(runtime.connect(task, probe.port), probe, check.timeout).await {
+            Ok(()) => ("passed", ProbeResult { passed: true, output: String::new() }),
+            Err(error) => {
+                let outcome = if matches!(error, ProbeError::Timeout(_)) { "timeout" } else { "failed" };
+                (outcome, ProbeResult { passed: false, output: format!("{probe}: {}", Chain(&error)) })
+            }
+        },
+    };
+    metrics.probed(outcome);
+    ProbeResult { output: last_bytes(result.output, OUTPUT_LIMIT), ..result }
+}
+
+/// Runs a probe's command. Also returns the result's label in the metrics.
+async fn run<R: Runtime>(
+    runtime: &R,
+    task: &TaskId,
+    command: &[String],
+    timeout: Duration,
+) -> (&'static str, ProbeResult) {
+    match runtime.probe(task, command, timeout).await {
         Ok(Probed { code: Some(0), output }) => ("passed", ProbeResult { passed: true, output }),
         Ok(Probed { code: Some(code), output }) if output.trim().is_empty() => {
             ("failed", ProbeResult { passed: false, output: format!("exit code {code}") })
         }
         Ok(Probed { code: Some(_), output }) => ("failed", ProbeResult { passed: false, output }),
         Ok(Probed { code: None, output }) => {
-            let output = format!("no result within {:?} {output}", check.timeout);
+            let output = format!("no result within {timeout:?} {output}");
             ("timeout", ProbeResult { passed: false, output })
         }
         // As in Docker, a probe that cannot be run counts as failed.
         Err(error) => ("error", ProbeResult { passed: false, output: error.to_string() }),
-    };
-    metrics.probed(result);
-    ProbeResult { output: last_bytes(finding.output, OUTPUT_LIMIT), ..finding }
+    }
 }
 
 /// The end of `text`, at most `limit` bytes of it.

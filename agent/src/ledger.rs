@@ -66,6 +66,12 @@ pub struct Record {
     pub started: Option<Timestamp>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<TaskStatus>,
+    /// Its `post_start` hooks have succeeded, and must not run again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub post_started: bool,
+    /// The last result of its readiness probe, so that load balancing does not change when the agent restarts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ready: Option<bool>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -172,11 +178,21 @@ impl Journal {
         if self.records.get(task).is_some_and(|record| record.started.is_some()) {
             return Ok(());
         }
-        self.append(task, Record { started: Some(at), outcome: None })
+        self.append(task, Record { started: Some(at), ..Record::default() })
     }
 
     pub fn ended(&mut self, task: &TaskId, outcome: &TaskStatus) -> Result<(), LedgerError> {
-        self.append(task, Record { started: outcome.started, outcome: Some(outcome.clone()) })
+        self.append(task, Record { started: outcome.started, outcome: Some(outcome.clone()), ..Record::default() })
+    }
+
+    pub fn post_started(&mut self, task: &TaskId) -> Result<(), LedgerError> {
+        self.append(task, Record { post_started: true, ..Record::default() })
+    }
+
+    /// Also compacts the file, which a flapping replica would otherwise fill.
+    pub fn ready(&mut self, task: &TaskId, ready: bool) -> Result<(), LedgerError> {
+        self.append(task, Record { ready: Some(ready), ..Record::default() })?;
+        self.compact(|_| true)
     }
 
     /// Drops the records that `keep` rejects once enough have accumulated. Also repairs the file after a failed write.
@@ -216,6 +232,8 @@ impl Record {
     fn merge(&mut self, later: Record) {
         self.started = self.started.or(later.started);
         self.outcome = self.outcome.take().or(later.outcome);
+        self.post_started |= later.post_started;
+        self.ready = later.ready.or(self.ready);
     }
 }
 

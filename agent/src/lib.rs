@@ -19,6 +19,7 @@ pub mod clock;
 pub mod config;
 pub mod handlers;
 pub mod health;
+mod hooks;
 pub mod ledger;
 pub mod membership;
 pub mod metrics;

@@ -36,7 +36,7 @@ use roster_model::{
     assignment::{Assignment, AssignmentSet},
     id::{TaskId, Version},
     remote::Remote,
-    task::{Health, TaskStatus},
+    task::{Health, Readiness, TaskStatus},
     time::Timestamp,
 };
 use roster_shim::clock::BootTime;
@@ -60,7 +60,7 @@ use self::{
 };
 use crate::{
     clock::{self, Moment},
-    health::Change,
+    health::{Change, readiness::ReadinessChange},
     ledger::{Journal, LedgerError, SetFile},
     metrics::Metrics,
     status::StatusQueue,
@@ -122,6 +122,7 @@ pub struct Reconciler<R> {
     written: Option<Arc<AssignmentSet>>,
     work: JoinSet<Event>,
     changes: (mpsc::Sender<Change>, mpsc::Receiver<Change>),
+    readiness_changes: (mpsc::Sender<ReadinessChange>, mpsc::Receiver<ReadinessChange>),
     permits: Permits,
 }
 
@@ -135,8 +136,16 @@ struct TaskWork {
     end_watch: Option<AbortHandle>,
     begin_watch: Option<AbortHandle>,
     probes: Option<AbortHandle>,
+    readiness_probes: Option<AbortHandle>,
     wake: Option<BootTime>,
     changed: u64,
+}
+
+impl TaskWork {
+    fn stop_probes(&mut self) {
+        self.probes.take().inspect(AbortHandle::abort);
+        self.readiness_probes.take().inspect(AbortHandle::abort);
+    }
 }
 
 #[derive(Debug)]
@@ -166,6 +175,7 @@ impl<R: Runtime> Reconciler<R> {
             writing: false,
             work: JoinSet::new(),
             changes: mpsc::channel(CHANGES),
+            readiness_changes: mpsc::channel(CHANGES),
             permits: Permits::default(),
         }
     }
@@ -197,6 +207,7 @@ impl<R: Runtime> Reconciler<R> {
                 Ok(()) = self.parts.remote.changed() => self.adopt_remote(),
                 Some(result) = self.work.join_next() => self.handle_event(result),
                 Some(change) = self.changes.1.recv() => self.handle_health(change),
+                Some(change) = self.readiness_changes.1.recv() => self.handle_readiness(change),
                 Ok(()) = self.parts.lease.changed() => self.adopt_lease(),
                 confirmed = self.parts.statuses.confirmed() => self.handle_confirmed(confirmed),
                 () = clock::sleep_until(wake) => self.mark_due(),
@@ -254,6 +265,8 @@ impl<R: Runtime> Reconciler<R> {
         if let Some(record) = self.parts.journal.record(task) {
             local.facts.started = record.started;
             local.facts.outcome = record.outcome.clone();
+            local.facts.post_started = record.post_started;
+            local.facts.ready.ready = record.ready == Some(true);
         }
         self.tasks.insert(task.clone(), local);
         self.upkeep.insert(task.clone(), TaskWork::default());
@@ -339,6 +352,7 @@ impl<R: Runtime> Reconciler<R> {
         let Some(local) = self.tasks.get_mut(task) else { return };
         if let Some(assignment) = wanted {
             local.facts.grace = assignment.spec.stop_grace_period;
+            local.facts.pre_stop.clone_from(&assignment.spec.pre_stop);
         }
         let context = PlanContext {
             authoritative: self.current.authoritative,
@@ -408,8 +422,8 @@ impl<R: Runtime> Reconciler<R> {
 
     fn forget(&mut self, task: &TaskId) {
         self.tasks.remove(task);
-        if let Some(upkeep) = self.upkeep.remove(task) {
-            upkeep.probes.inspect(AbortHandle::abort);
+        if let Some(mut upkeep) = self.upkeep.remove(task) {
+            upkeep.stop_probes();
             upkeep.end_watch.inspect(AbortHandle::abort);
             upkeep.begin_watch.inspect(AbortHandle::abort);
             self.parts.metrics.task_moved(upkeep.reported.map(|status| status.state), None);
@@ -429,14 +443,15 @@ impl<R: Runtime> Reconciler<R> {
             return;
         };
         let Some(mut status) = local::status(assignment, local, BootTime::now()) else { return };
-        // Report Healthy only once the ports are published: a client that waits for health connects to them next.
-        let was_well = upkeep.reported.as_ref().is_some_and(|status| status.health == Health::Healthy);
-        if status.health == Health::Healthy
-            && !was_well
-            && !local.facts.taken_back
-            && self.ports.are_awaited(assignment, status.address)
-        {
-            status.health = Health::Starting;
+        // Report a task as up only once the ports are published: a client that waits for that connects to them next.
+        if status.is_up() && !local.facts.taken_back && self.ports.are_awaited(assignment, status.address) {
+            let before = upkeep.reported.as_ref();
+            if status.health == Health::Healthy && before.is_none_or(|before| before.health != Health::Healthy) {
+                status.health = Health::Starting;
+            }
+            if before.is_some_and(|before| before.readiness == Readiness::NotReady) {
+                status.readiness = Readiness::NotReady;
+            }
         }
         if upkeep.reported.as_ref() == Some(&status) {
             return;
@@ -451,8 +466,6 @@ impl<R: Runtime> Reconciler<R> {
 impl<R> Drop for Reconciler<R> {
     fn drop(&mut self) {
         // The rest of the work is dropped with its JoinSet.
-        for upkeep in self.upkeep.values() {
-            upkeep.probes.as_ref().inspect(|probes| probes.abort());
-        }
+        self.upkeep.values_mut().for_each(TaskWork::stop_probes);
     }
 }

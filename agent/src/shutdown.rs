@@ -8,10 +8,10 @@ use roster_agent_containers::{Phase, Runtime};
 use roster_model::{
     assignment::{Assignment, AssignmentSet},
     id::TaskId,
-    spec::STOP_GRACE_PERIOD,
+    spec::{Hook, STOP_GRACE_PERIOD},
 };
 
-use crate::clean::Leftovers;
+use crate::{clean::Leftovers, hooks};
 
 /// Stops and removes the running containers and returns their number. `grace` overrides their own grace periods.
 ///
@@ -38,9 +38,10 @@ pub async fn stop_all<R: Runtime>(
             due = std::mem::take(&mut waiting);
         }
         for task in due {
-            let own = set.tasks.get(task).map_or(STOP_GRACE_PERIOD, |assignment| assignment.spec.stop_grace_period);
+            let spec = set.tasks.get(task).map(|assignment| &assignment.spec);
+            let grace = grace.or(spec.map(|spec| spec.stop_grace_period)).unwrap_or(STOP_GRACE_PERIOD);
             stops.push(async move {
-                stop(runtime, task, grace.unwrap_or(own)).await;
+                stop(runtime, task, spec.map_or(&[], |spec| &spec.pre_stop), grace).await;
                 (task, runtime.remove(task).await)
             });
         }
@@ -54,10 +55,14 @@ fn needs(dependent: &Assignment, other: &Assignment) -> bool {
     dependent.service.stack == other.service.stack && dependent.depends_on.contains(&other.service.name)
 }
 
-/// Sends the stop signal and waits. A container that does not stop in time, or cannot be signalled, is killed by its
-/// removal.
-async fn stop<R: Runtime>(runtime: &R, task: &TaskId, grace: Duration) {
-    if !grace.is_zero() && runtime.stop(task).await.is_ok() {
+/// Runs the hooks, sends the stop signal and waits. A container that does not stop in time, or cannot be signalled, is
+/// killed by its removal.
+async fn stop<R: Runtime>(runtime: &R, task: &TaskId, pre_stop: &[Hook], grace: Duration) {
+    if grace.is_zero() {
+        return;
+    }
+    hooks::pre_stop(runtime, task, pre_stop, grace).await;
+    if runtime.stop(task).await.is_ok() {
         _ = tokio::time::timeout(grace, runtime.ended(task)).await;
     }
 }

@@ -4,10 +4,12 @@ mod cluster;
 mod controller;
 mod describing;
 mod following;
+mod hooks;
 mod leases;
 mod lifecycle;
 pub(crate) mod memory;
 mod pauses;
+mod readiness;
 mod requests;
 mod restarts;
 

@@ -9,6 +9,7 @@ mod cause;
 mod choice;
 pub mod fault;
 pub mod files;
+mod health;
 mod incident;
 mod kernel;
 mod networks;

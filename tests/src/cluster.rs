@@ -150,6 +150,17 @@ impl Cluster {
         }
     }
 
+    /// Builds the image `limited`, whose only file is that example server of `roster-load`.
+    #[track_caller]
+    pub fn build_limited_server(&self) {
+        let directory = self.path("limited");
+        fs::create_dir(&directory).expect("the directory is ours");
+        fs::copy(bin("examples/limited"), directory.join("limited")).expect("the examples are built with the tests");
+        let dockerfile = "FROM scratch\nCOPY limited /\nENTRYPOINT [\"/limited\"]\n";
+        fs::write(directory.join("Dockerfile"), dockerfile).expect("the directory is ours");
+        self.ok(&["build", "--tag=limited", &directory.to_string_lossy()]);
+    }
+
     /// Path of one of the cluster's files. The agent's run directory is on a tmpfs, like /run.
     pub fn path(&self, name: &str) -> PathBuf {
         let small = self.disk.as_ref().filter(|disk| Path::new(name).starts_with(disk.directory));

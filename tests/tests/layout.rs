@@ -18,7 +18,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("views", "model proto"),
     ("client", "model proto tls compose"),
     ("rctl", "model proto tls archive dockerfile experiment compose views client"),
-    ("load", "model experiment"),
+    ("load", "model experiment tls"),
     ("controller-core", "model"),
     ("controller-raft", "model"),
     ("controller", "model proto tls controller-core controller-raft"),

@@ -17,18 +17,19 @@ pub mod cdi;
 pub mod linux;
 pub mod secrets;
 
-use std::{future::Future, net::Ipv4Addr, time::Duration};
+use std::{future::Future, io, net::Ipv4Addr, time::Duration};
 
 use roster_agent_network::{Directory, NetworkEndpoint, Publication};
 use roster_model::{
     assignment::Assignment,
     cause::Cause,
     id::TaskId,
-    spec::{Healthcheck, TaskSpec},
+    spec::{Healthcheck, Hook, TaskSpec},
     time::Timestamp,
 };
 use roster_shim::clock::BootTime;
 pub use roster_shim::{ATTACH_TIMEOUT, Ended, Exit};
+use tokio::net::TcpStream;
 
 pub trait Runtime: Send + Sync + 'static {
     /// Lists all containers of this agent: running, exited, and leftovers of a partial creation or removal.
@@ -70,6 +71,12 @@ pub trait Runtime: Send + Sync + 'static {
         command: &[String],
         timeout: Duration,
     ) -> impl Future<Output = Result<Probed, RuntimeError>> + Send;
+
+    /// Opens a TCP connection to a port of the container, from inside its network namespace.
+    fn connect(&self, task: &TaskId, port: u16) -> impl Future<Output = io::Result<TcpStream>> + Send;
+
+    /// Runs a hook in the container until it exits. Dropping the future kills it. What it leaves running stays.
+    fn run_hook(&self, task: &TaskId, hook: &Hook) -> impl Future<Output = Result<Probed, RuntimeError>> + Send;
 
     /// Like `remove`, but keeps its files, log and final statistics for inspection. Returns false if it was removed
     /// instead, because there was nothing to keep or no space.

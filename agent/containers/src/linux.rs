@@ -34,13 +34,13 @@ use roster_model::{
     fault::Squeeze,
     id::{NodeId, TaskId, VolumeName},
     report::NodeVolume,
-    spec::{NetworkMode, Protocol, TaskSpec},
+    spec::{Hook, NetworkMode, Protocol, TaskSpec},
 };
 use roster_proto::wire::live_work::Work;
 pub use roster_shim::throttle::OrderError;
 use roster_shim::{clock::BootTime, external_runtime::ExternalRuntime};
 use roster_util::error::Chain;
-use tokio::sync::Mutex;
+use tokio::{net::TcpStream, sync::Mutex};
 
 pub use self::{
     containers::Seen,
@@ -360,6 +360,14 @@ impl Runtime for LinuxRuntime {
 
     async fn probe(&self, task: &TaskId, command: &[String], timeout: Duration) -> Result<Probed, RuntimeError> {
         self.containers.probe(task, command, timeout).await
+    }
+
+    async fn connect(&self, task: &TaskId, port: u16) -> io::Result<TcpStream> {
+        self.containers.connect(task, port).await
+    }
+
+    async fn run_hook(&self, task: &TaskId, hook: &Hook) -> Result<Probed, RuntimeError> {
+        self.containers.run_hook(task, hook).await
     }
 
     async fn keep(&self, task: &TaskId) -> Result<bool, RuntimeError> {

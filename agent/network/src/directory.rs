@@ -58,6 +58,8 @@ pub struct Replica {
     pub addresses: Box<[(NetworkName, Ipv4Addr)]>,
     /// False: its healthcheck has not succeeded yet, or its node is Down.
     pub ready: bool,
+    /// Its readiness keeps it out of load balancing, even if no other replica is ready.
+    pub excluded: bool,
     pub node_is_down: bool,
 }
 
@@ -103,24 +105,7 @@ impl Directory {
     /// The healthy replicas of each service or, if it has none, those that are still starting. Otherwise cluster
     /// members that must find each other before becoming healthy would never come up.
     fn backends(&self) -> Backends<'_> {
-        self.preferring(|replica| replica.ready)
-    }
-
-    /// For each service the preferred replicas, or the others if it has none.
-    fn preferring(&self, is_preferred: impl Fn(&Replica) -> bool) -> Backends<'_> {
-        let of = |preferred: bool| {
-            let mut found = Backends::new();
-            for replica in self.replicas.iter().filter(|replica| is_preferred(replica) == preferred) {
-                for (network, address) in &replica.addresses {
-                    found.entry((network, &replica.service)).or_default().push(*address);
-                }
-            }
-            found.values_mut().for_each(|addresses| addresses.sort_unstable());
-            found
-        };
-        let mut all = of(false);
-        all.extend(of(true));
-        all
+        preferring(self.replicas.iter().filter(|replica| !replica.excluded), |replica| replica.ready)
     }
 
     pub(super) fn targets(&self) -> Targets {
@@ -140,7 +125,7 @@ impl Directory {
     pub(super) fn zones(&self) -> BTreeMap<NetworkName, Zone> {
         let backends = self.backends();
         // Replicas that are still starting are included: members of a cluster wait for each other by `tasks.NAME`.
-        let running = self.preferring(|replica| !replica.node_is_down);
+        let running = preferring(self.replicas.iter(), |replica| !replica.node_is_down);
         let mut zones: BTreeMap<NetworkName, Zone> = BTreeMap::new();
         for (network, view) in &self.networks {
             let zone = zones.entry(network.clone()).or_default();
@@ -166,6 +151,26 @@ impl Directory {
         }
         zones
     }
+}
+
+/// For each service the preferred replicas, or the others if it has none.
+fn preferring<'a>(
+    replicas: impl Iterator<Item = &'a Arc<Replica>> + Clone,
+    is_preferred: impl Fn(&Replica) -> bool,
+) -> Backends<'a> {
+    let of = |preferred: bool| {
+        let mut found = Backends::new();
+        for replica in replicas.clone().filter(|replica| is_preferred(replica) == preferred) {
+            for (network, address) in &replica.addresses {
+                found.entry((network, &replica.service)).or_default().push(*address);
+            }
+        }
+        found.values_mut().for_each(|addresses| addresses.sort_unstable());
+        found
+    };
+    let mut all = of(false);
+    all.extend(of(true));
+    all
 }
 
 impl Zone {

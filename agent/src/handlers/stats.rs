@@ -12,23 +12,22 @@ use roster_shim::clock::BootTime;
 use tokio::sync::mpsc;
 
 use super::{
-    of_each,
+    host, of_each,
     processes::{Process, all},
     top::Units,
 };
 use crate::session::Failure;
-
-const KIB: u64 = 1024;
 
 pub(super) async fn measure(
     runtime: &LinuxRuntime,
     tasks: Vec<String>,
     answers: mpsc::Sender<wire::ContainerAnswer>,
 ) -> Result<(), Failure> {
-    of_each(runtime, tasks, answers, |seen| read_usage(seen).map(|usage| Answer::Usage(usage.into()))).await
+    let host = host::usage();
+    of_each(runtime, tasks, answers, move |seen| read_usage(seen, host).map(|usage| Answer::Usage(usage.into()))).await
 }
 
-fn read_usage(seen: &Seen) -> io::Result<wire::Usage> {
+fn read_usage(seen: &Seen, host: Option<usage::Host>) -> io::Result<wire::Usage> {
     let stats = seen.cgroup.stats();
     let counts = (stats.cpu.usage.total, blocks(&stats));
     // Read the processes only if the cgroups lack a value.
@@ -37,10 +36,12 @@ fn read_usage(seen: &Seen) -> io::Result<wire::Usage> {
     let pressure = |psi: &Option<roster_runtime::cgroup::Pressure>| {
         psi.as_ref().map(|psi| usage::Pressure { some: psi.some.avg10, full: psi.full.avg10 })
     };
+    let throttling =
+        stats.cpu.throttling.periods.filter(|periods| *periods > 0).zip(stats.cpu.throttling.throttled_periods);
     Ok(wire::Usage {
         cpu: counts.0.or_else(|| Some(times(&processes))),
         memory: used(&stats),
-        memory_limit: limit.min(host_memory()),
+        memory_limit: limit.min(host.map_or(u64::MAX, |host| host.memory_total)),
         network: network(seen),
         block: counts.1.or_else(|| blocks_of(&processes)),
         pids: stats.pids.current,
@@ -48,6 +49,8 @@ fn read_usage(seen: &Seen) -> io::Result<wire::Usage> {
         cpu_pressure: pressure(&stats.cpu.psi),
         memory_pressure: pressure(&stats.memory.psi),
         io_pressure: pressure(&stats.blkio.psi),
+        throttling: throttling.map(|(periods, throttled)| usage::Throttling { periods, throttled }),
+        host,
         files: seen.disk.as_deref().and_then(space),
         at: u64::try_from(BootTime::now().0.as_micros()).unwrap_or(u64::MAX),
     })
@@ -128,12 +131,6 @@ fn traffic(dev: &str) -> usage::Traffic {
         }
     }
     sum
-}
-
-fn host_memory() -> u64 {
-    let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse().ok());
-    total.map_or(u64::MAX, |kib: u64| kib.saturating_mul(KIB))
 }
 
 #[cfg(test)]

@@ -1,9 +1,6 @@
 //! Cumulative resource usage of the host and selected containers, which the controller compares from second to second.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fs,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use roster_agent_containers::linux::{LinuxRuntime, Seen};
 use roster_model::id::TaskId;
@@ -11,9 +8,10 @@ use roster_proto::wire::{self, autoscale::Measure, task_figure::Figure};
 use roster_shim::clock::BootTime;
 use roster_util::error::Chain;
 
-use super::{stats, top::Units};
-
-const KIB: u64 = 1024;
+use super::{
+    host::{CpuTimes, Memory},
+    stats,
+};
 
 pub(super) async fn tell(runtime: &LinuxRuntime, measure: &wire::Measure) -> wire::Figures {
     let asked = measure.tasks.iter().filter_map(|task| Some((TaskId::new(task.task.as_str()).ok()?, task.measure())));
@@ -38,7 +36,12 @@ pub(super) async fn tell(runtime: &LinuxRuntime, measure: &wire::Measure) -> wir
         };
         let tasks = seen.iter().filter_map(figure).collect();
         let at = u64::try_from(BootTime::now().0.as_micros()).unwrap_or(u64::MAX);
-        wire::Figures { at, cpu: busy(), memory: taken(), tasks }
+        wire::Figures {
+            at,
+            cpu: CpuTimes::read().map(|times| times.busy),
+            memory: Memory::read().map(|memory| memory.used),
+            tasks,
+        }
     });
     looked.await.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()))
 }
@@ -57,41 +60,4 @@ fn used(seen: &Seen, measure: Measure) -> Figure {
         Measure::Requests | Measure::Unspecified => (None, "this agent does not support this metric: update it"),
     };
     value.map_or_else(|| Figure::Missing(missing.to_owned()), Figure::Value)
-}
-
-/// Busy time of all CPUs in nanoseconds, from proc_stat(5).
-fn busy() -> Option<u64> {
-    busy_in(&fs::read_to_string("/proc/stat").ok()?)
-}
-
-fn busy_in(stat: &str) -> Option<u64> {
-    let times = stat.lines().find_map(|line| line.strip_prefix("cpu "))?;
-    let times: Vec<u64> = times.split_whitespace().map_while(|time| time.parse().ok()).collect();
-    // Guest time is included in user time; the fourth and fifth fields (idle, iowait) are not busy.
-    let [user, nice, system, _, _, interrupts, soft_interrupts, ..] = times[..] else { return None };
-    let ticks = [user, nice, system, interrupts, soft_interrupts].into_iter().fold(0, u64::saturating_add);
-    Some(Units::of_host().micros(ticks).saturating_mul(1000))
-}
-
-/// Bytes of memory in use that cannot be reclaimed, from proc_meminfo(5).
-fn taken() -> Option<u64> {
-    let text = fs::read_to_string("/proc/meminfo").ok()?;
-    let number = |key: &str| -> Option<u64> {
-        text.lines().find_map(|line| line.strip_prefix(key))?.split_whitespace().next()?.parse().ok()
-    };
-    Some(number("MemTotal:")?.saturating_sub(number("MemAvailable:")?).saturating_mul(KIB))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn idle_time_is_not_busy() {
-        let ticks = Units::of_host().micros(1) * 1000;
-        let stat = "cpu  10 1 5 900 70 2 3 50 8 0\ncpu0 1 1 1 1 1 1 1 0 0 0\nctxt 5\n";
-        assert_eq!(busy_in(stat), Some(21 * ticks));
-        assert_eq!(busy_in("cpu  10 1\n"), None);
-        assert!(busy().is_some_and(|busy| busy > 0) && taken().is_some_and(|taken| taken > 0));
-    }
 }

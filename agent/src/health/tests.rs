@@ -26,7 +26,7 @@ async fn probed(taken_back: bool) -> (Arc<MemoryRuntime>, TaskId, mpsc::Receiver
     };
     let started = runtime.start(&assignment, &[]).await.unwrap().since_boot;
     let check = Check {
-        command: vec!["true".into()],
+        probe: Probe::Command(vec!["true".into()]),
         interval: if taken_back { DEADLINE * 10 } else { INTERVAL },
         timeout: DEADLINE,
         retries: 1,

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use roster_model::{
-    spec::{HealthTest, Healthcheck},
+    spec::{HealthTest, Healthcheck, NetworkProbe},
     task::Health,
 };
 use roster_shim::clock::BootTime;
@@ -18,7 +18,7 @@ pub const OUTPUT_LIMIT: usize = 4096;
 /// A healthcheck with all defaults applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check {
-    pub command: Vec<String>,
+    pub probe: Probe,
     pub interval: Duration,
     pub timeout: Duration,
     pub retries: u32,
@@ -26,24 +26,42 @@ pub struct Check {
     pub start_interval: Duration,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Probe {
+    Command(Vec<String>),
+    Network(NetworkProbe),
+}
+
+/// Applies the defaults of `x-readiness`. They are shorter than a healthcheck's, because traffic follows its result.
+pub fn resolve_readiness(spec: &Healthcheck) -> Option<Check> {
+    const INTERVAL: Duration = Duration::from_secs(5);
+    let defaults = Healthcheck {
+        interval: Some(INTERVAL),
+        timeout: Some(INTERVAL),
+        // Until the container is first ready.
+        start_period: Some(Duration::MAX),
+        start_interval: Some(spec.interval.unwrap_or(INTERVAL).min(Duration::from_secs(1))),
+        ..Healthcheck::default()
+    };
+    resolve(Some(spec), Some(&defaults))
+}
+
 /// Merges the healthcheck: the spec overrides the image, which overrides Docker's defaults. `None`: the container is
 /// not probed.
 ///
 /// As in Docker, zero means "unset".
 pub fn resolve(spec: Option<&Healthcheck>, image: Option<&Healthcheck>) -> Option<Check> {
-    let command = spec.and_then(|check| words(&check.test));
-    let command = match (spec.map(|check| &check.test), command) {
-        (Some(HealthTest::Disabled), _) => return None,
-        (_, Some(command)) => command,
-        (_, None) => image.and_then(|check| words(&check.test))?,
+    let probe = match spec.map(|check| &check.test) {
+        Some(HealthTest::Disabled) => return None,
+        own => own.and_then(probe).or_else(|| probe(&image?.test))?,
     };
     let pick = |field: fn(&Healthcheck) -> Option<Duration>, default: Duration| {
-        let output = |check: Option<&Healthcheck>| check.and_then(field).filter(|value| !value.is_zero());
-        output(spec).or_else(|| output(image)).unwrap_or(default)
+        let set = |check: Option<&Healthcheck>| check.and_then(field).filter(|value| !value.is_zero());
+        set(spec).or_else(|| set(image)).unwrap_or(default)
     };
     let retries = |check: Option<&Healthcheck>| check.and_then(|check| check.retries).filter(|count| *count > 0);
     Some(Check {
-        command,
+        probe,
         interval: pick(|check| check.interval, Duration::from_secs(30)),
         timeout: pick(|check| check.timeout, Duration::from_secs(30)),
         retries: retries(spec).or_else(|| retries(image)).unwrap_or(3),
@@ -52,12 +70,13 @@ pub fn resolve(spec: Option<&Healthcheck>, image: Option<&Healthcheck>) -> Optio
     })
 }
 
-fn words(test: &HealthTest) -> Option<Vec<String>> {
+fn probe(test: &HealthTest) -> Option<Probe> {
     match test {
         HealthTest::Inherit | HealthTest::Disabled => None,
         HealthTest::Command(words) if words.is_empty() => None,
-        HealthTest::Command(words) => Some(words.clone()),
-        HealthTest::Shell(line) => Some(vec!["/bin/sh".into(), "-c".into(), line.clone()]),
+        HealthTest::Command(words) => Some(Probe::Command(words.clone())),
+        HealthTest::Shell(line) => Some(Probe::Command(vec!["/bin/sh".into(), "-c".into(), line.clone()])),
+        HealthTest::Network(probe) => Some(Probe::Network(probe.clone())),
     }
 }
 
@@ -81,6 +100,11 @@ impl Verdict {
     /// The initial state of a container that started at `started` and has not been probed yet.
     pub fn new(started: BootTime) -> Self {
         Self { started, health: Health::Starting, failures: 0, output: String::new() }
+    }
+
+    /// The state of a container whose last probe passed.
+    pub fn healthy(started: BootTime) -> Self {
+        Self { health: Health::Healthy, ..Self::new(started) }
     }
 
     pub fn health(&self) -> Health {

@@ -51,7 +51,10 @@ fn what_was_written_is_read_again() {
 
     let (_, journal, remembered) = open(directory.path()).unwrap();
     assert_eq!(remembered.set, Some(set(4, &["a", "b"])));
-    assert_eq!(journal.record(&id("a")), Some(&Record { started: Some(Timestamp(5)), outcome: None }));
+    assert_eq!(
+        journal.record(&id("a")),
+        Some(&Record { started: Some(Timestamp(5)), outcome: None, ..Record::default() })
+    );
     assert_eq!(journal.record(&id("b")).unwrap().outcome, Some(outcome()));
     assert_eq!(journal.record(&id("gone")), None, "outside the set nothing is kept");
 }

@@ -3,11 +3,19 @@
 use roster_agent_containers::{Runtime, RuntimeError};
 
 use super::{local::Done, step::Step};
+use crate::hooks;
 
 pub(super) async fn execute<R: Runtime>(runtime: &R, step: &Step) -> Result<Done, RuntimeError> {
     match step {
         Step::Prepare { assignment } => runtime.prepare(&assignment.spec).await.map(Done::Prepared),
         Step::Start { assignment, endpoints } => runtime.start(assignment, endpoints).await.map(Done::Started),
+        Step::PostStart { assignment } => {
+            hooks::post_start(runtime, &assignment.task, &assignment.spec.post_start).await.map(|()| Done::Nothing)
+        }
+        Step::PreStop { task, hooks, grace, .. } => {
+            hooks::pre_stop(runtime, task, hooks, *grace).await;
+            Ok(Done::Nothing)
+        }
         Step::Publish { exposure, .. } => runtime.publish(exposure).await.map(|()| Done::Nothing),
         Step::Freeze { task } => runtime.freeze(task).await.map(|()| Done::Nothing),
         Step::Thaw { task } => runtime.thaw(task).await.map(|()| Done::Nothing),

@@ -1,7 +1,7 @@
 //! The agent's state for one task on this host, and its transitions. Pure.
 //!
-//! Two facts persist in the ledger's journal: that a task was started, and its outcome. They ensure that a task runs
-//! only once across restarts of the agent or the host. Everything else is rediscovered.
+//! The ledger's journal records that a task was started, that its `post_start` has run, its readiness and its outcome.
+//! So a task runs only once across restarts of the agent or the host. Everything else is rediscovered.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -9,8 +9,8 @@ use roster_agent_containers::{ATTACH_TIMEOUT, Ended, Exit, Phase, Prepared, Runt
 use roster_model::{
     assignment::Assignment,
     cause::{Cause, StopReason},
-    spec::STOP_GRACE_PERIOD,
-    task::{Health, TaskState, TaskStatus},
+    spec::{Hook, STOP_GRACE_PERIOD, TaskSpec},
+    task::{Health, Readiness, TaskState, TaskStatus},
     time::Timestamp,
 };
 use roster_shim::clock::BootTime;
@@ -19,7 +19,7 @@ use super::{
     backoff::Backoff,
     step::{Step, Verb, Why},
 };
-use crate::clock::Moment;
+use crate::{clock::Moment, health::readiness::ReadyState};
 
 /// Backoff between attempts of a failed step.
 pub const RETRY: Backoff = Backoff { base: Duration::from_millis(100), cap: Duration::from_secs(10) };
@@ -66,6 +66,9 @@ pub struct Facts {
     pub unhealthy: Option<Unhealthy>,
     /// The output of a probe that failed, until one passes.
     pub failed_probe: Option<String>,
+    /// Its `post_start` hooks have succeeded.
+    pub post_started: bool,
+    pub ready: ReadyState,
     pub stopping: Option<Stopping>,
     /// The task's final status. Never changes once set.
     pub outcome: Option<TaskStatus>,
@@ -73,6 +76,8 @@ pub struct Facts {
     pub acknowledged: bool,
     /// The stop grace period of the last assignment seen, used to stop a task that has left the set.
     pub grace: Duration,
+    /// The `pre_stop` hooks of the last assignment seen.
+    pub pre_stop: Vec<Hook>,
 }
 
 /// A failed step that may be retried.
@@ -94,6 +99,8 @@ pub struct Unhealthy {
 pub struct Stopping {
     pub why: Why,
     pub kill_at: Moment,
+    /// The stop began with hooks, and the stop signal has not been tried yet.
+    pub in_hooks: bool,
     /// The stop signal was delivered.
     pub signaled: bool,
     pub killed: Option<BootTime>,
@@ -127,10 +134,13 @@ impl Default for Facts {
             health: Health::None,
             unhealthy: None,
             failed_probe: None,
+            post_started: false,
+            ready: ReadyState::default(),
             stopping: None,
             outcome: None,
             acknowledged: false,
             grace: STOP_GRACE_PERIOD,
+            pre_stop: Vec::new(),
         }
     }
 }
@@ -142,9 +152,15 @@ impl Local {
         match step {
             Step::Prepare { .. } => _ = facts.preparing_since.get_or_insert(now),
             Step::Start { .. } => _ = facts.starting_since.get_or_insert(now),
-            Step::Stop { why, grace, .. } if facts.stopping.is_none() => {
+            Step::PreStop { why, grace, .. } => {
+                let kill_at = now.plus(grace.saturating_mul(2));
+                facts.stopping =
+                    Some(Stopping { why: why.clone(), kill_at, in_hooks: true, signaled: false, killed: None });
+            }
+            Step::Stop { why, grace, .. } if facts.stopping.as_ref().is_none_or(|stopping| stopping.in_hooks) => {
                 let kill_at = now.plus(*grace);
-                facts.stopping = Some(Stopping { why: why.clone(), kill_at, signaled: false, killed: None });
+                facts.stopping =
+                    Some(Stopping { why: why.clone(), kill_at, in_hooks: false, signaled: false, killed: None });
             }
             _ => {}
         }
@@ -180,6 +196,7 @@ impl Local {
                 facts.started = Some(started.at);
                 self.phase = Some(Phase::Running(started));
             }
+            (Verb::PostStart, Done::Nothing) => facts.post_started = true,
             (Verb::Freeze, Done::Nothing) => facts.frozen = true,
             (Verb::Thaw, Done::Nothing) => facts.frozen = false,
             (Verb::Stop, Done::Nothing) => {
@@ -237,8 +254,39 @@ impl Local {
 }
 
 impl Facts {
-    pub fn is_serving(&self) -> bool {
+    pub fn awaits_post_start(&self, spec: &TaskSpec) -> bool {
+        !spec.post_start.is_empty() && !self.post_started
+    }
+
+    /// The error of `post_start`, if retrying is pointless.
+    pub fn post_start_failure(&self) -> Option<&Trouble> {
+        self.troubles.get(&Verb::PostStart).filter(|problem| !problem.transient || problem.failures >= PREPARE_TRIES)
+    }
+
+    pub fn readiness(&self, spec: &TaskSpec) -> Readiness {
+        match spec.readiness {
+            _ if self.awaits_post_start(spec) => Readiness::NotReady,
+            Some(_) if self.ready.ready => Readiness::Ready,
+            Some(_) => Readiness::NotReady,
+            None => Readiness::None,
+        }
+    }
+
+    /// Why the container is not ready, if known.
+    fn not_ready_cause(&self, spec: &TaskSpec) -> Option<Cause> {
+        if let Some(failed) = self.troubles.get(&Verb::PostStart) {
+            return Some(failed.cause.clone());
+        }
+        let reason = match self.awaits_post_start(spec) {
+            true => "its post_start has not finished".to_owned(),
+            false => format!("its readiness probe failed: {}", self.ready.output.as_ref()?.trim()),
+        };
+        Some(Cause::NotReady { reason })
+    }
+
+    pub fn is_serving(&self, spec: &TaskSpec) -> bool {
         match self.health {
+            _ if self.readiness(spec) == Readiness::NotReady => false,
             Health::None | Health::Healthy => true,
             // An adopted container was serving before the agent restarted; only a failed check takes it out of
             // rotation.
@@ -281,11 +329,14 @@ fn running(assignment: &Assignment, facts: &Facts, started: &Started) -> TaskSta
     let waits = waits.then(|| Cause::AwaitsAttach { until: started.at.plus(ATTACH_TIMEOUT) });
     let cause = facts.stopping.as_ref().and_then(|stopping| match &stopping.why {
         Why::Told(reason) => Some(Cause::Stopping { reason: reason.clone(), kill_at: stopping.kill_at.wall }),
-        Why::Unhealthy | Why::Unwanted => None,
+        Why::Unhealthy | Why::PostStartFailed | Why::Unwanted => None,
     });
     let failed_probe = || facts.failed_probe.clone().map(|output| Cause::Unhealthy { failures: 0, output });
+    let cause = cause.or_else(|| facts.unhealthy.as_ref().map(Unhealthy::cause)).or(waits);
     TaskStatus {
-        cause: cause.or_else(|| facts.unhealthy.as_ref().map(Unhealthy::cause)).or(waits).or_else(failed_probe),
+        cause: cause.or_else(|| facts.not_ready_cause(&assignment.spec)).or_else(failed_probe),
+        readiness: facts.readiness(&assignment.spec),
+        flapping: facts.ready.flapping,
         health: facts.health,
         pid: Some(started.pid),
         address: started.address,
@@ -314,16 +365,20 @@ fn underway(assignment: &Assignment, facts: &Facts, now: BootTime) -> Option<Tas
 pub fn ended_status(desired_stop: Option<&StopReason>, facts: &Facts, ended: &Ended) -> TaskStatus {
     let reported = match &facts.stopping {
         Some(Stopping { why: Why::Told(reason), .. }) => Some(reason),
-        Some(Stopping { why: Why::Unhealthy, .. }) => None,
+        Some(Stopping { why: Why::Unhealthy | Why::PostStartFailed, .. }) => None,
         // An agent that restarted during a stop does not know that it sent the signal, but the set still has the
         // reason.
         Some(Stopping { why: Why::Unwanted, .. }) | None => desired_stop,
     };
-    let stopped_unwell = matches!(&facts.stopping, Some(Stopping { why: Why::Unhealthy, .. }));
-    let (state, cause) = match (reported, &facts.unhealthy) {
+    let failure = match facts.stopping.as_ref().map(|stopping| &stopping.why) {
+        Some(Why::Unhealthy) => facts.unhealthy.as_ref().map(Unhealthy::cause),
+        Some(Why::PostStartFailed) => facts.troubles.get(&Verb::PostStart).map(|failed| failed.cause.clone()),
+        _ => None,
+    };
+    let (state, cause) = match (reported, failure) {
         (Some(reason), _) => (TaskState::Shutdown, Cause::Stopped { reason: reason.clone() }),
-        (None, Some(unhealthy)) if stopped_unwell => (TaskState::Failed, unhealthy.cause()),
-        (None, _) => by_exit(ended.how),
+        (None, Some(failure)) => (TaskState::Failed, failure),
+        (None, None) => by_exit(ended.how),
     };
     last_status(state, cause, ended.at, facts)
 }

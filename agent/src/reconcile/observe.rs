@@ -9,7 +9,11 @@ use std::{
 };
 
 use roster_agent_containers::{Ended, Observed, Phase, Runtime, RuntimeError};
-use roster_model::{assignment::AssignmentSet, id::TaskId, task::Health};
+use roster_model::{
+    assignment::AssignmentSet,
+    id::TaskId,
+    task::{Health, Readiness, TaskStatus},
+};
 use roster_shim::clock::{self, BootTime};
 use roster_util::error::Chain;
 use tokio::task::JoinError;
@@ -20,7 +24,10 @@ use super::{
     local::{Done, RETRY, Unhealthy},
     step::{Step, Verb},
 };
-use crate::{health::Change, ledger::LedgerError};
+use crate::{
+    health::{Change, readiness::ReadinessChange},
+    ledger::LedgerError,
+};
 
 impl<R: Runtime> Reconciler<R> {
     pub(super) fn handle_event(&mut self, result: Result<Event, JoinError>) {
@@ -70,6 +77,11 @@ impl<R: Runtime> Reconciler<R> {
         }
         match result {
             Ok(Done::Started(started)) => self.journal_started(task, started.at),
+            Ok(_) if verb == Verb::PostStart => {
+                if let Err(error) = self.parts.journal.post_started(task) {
+                    error!("{}; the post_start of {task} runs again if the agent restarts", Chain(&error));
+                }
+            }
             Ok(_) => {}
             Err(error) => {
                 self.parts.metrics.step_failed(verb.as_str());
@@ -110,7 +122,9 @@ impl<R: Runtime> Reconciler<R> {
         let is_known = |task| set.tasks.get(task).is_some_and(|assignment| !assignment.addresses.is_empty());
         for (task, local) in &mut self.tasks {
             let reported = self.upkeep.get(task).and_then(|upkeep| upkeep.reported.as_ref());
-            if reported.is_some_and(|status| status.health != local.facts.health) {
+            let is_held_back =
+                |status: &TaskStatus| status.health != local.facts.health || status.readiness == Readiness::NotReady;
+            if reported.is_some_and(is_held_back) {
                 self.dirty.insert(task.clone());
             }
             if local.facts.exposed && !behind.contains(task) {
@@ -197,6 +211,20 @@ impl<R: Runtime> Reconciler<R> {
             local.facts.unhealthy = Some(Unhealthy { failures: change.failures, output: change.output });
         }
         self.dirty.insert(change.task);
+    }
+
+    pub(super) fn handle_readiness(&mut self, (task, state): ReadinessChange) {
+        let Some(local) = self.tasks.get_mut(&task) else { return };
+        if local.facts.ready.ready != state.ready {
+            if !state.flapping {
+                info!(%task, ready = state.ready, "readiness changed");
+            }
+            if let Err(error) = self.parts.journal.ready(&task, state.ready) {
+                error!("{}; the readiness of {task} may be wrong for a moment if the agent restarts", Chain(&error));
+            }
+        }
+        local.facts.ready = state;
+        self.dirty.insert(task);
     }
 
     pub(super) fn handle_confirmed(&mut self, confirmed: BTreeSet<TaskId>) {

@@ -18,12 +18,20 @@ pub(super) struct Permits {
     start: Arc<Semaphore>,
     end: Arc<Semaphore>,
     remove: Arc<Semaphore>,
+    /// Unlimited: a hook may run for minutes, and must not delay those of other containers.
+    hook: Arc<Semaphore>,
 }
 
 impl Default for Permits {
     fn default() -> Self {
         let of = |count| Arc::new(Semaphore::new(count));
-        Self { prepare: of(PREPARES), start: of(STARTS), end: of(ENDS), remove: of(REMOVALS) }
+        Self {
+            prepare: of(PREPARES),
+            start: of(STARTS),
+            end: of(ENDS),
+            remove: of(REMOVALS),
+            hook: of(Semaphore::MAX_PERMITS),
+        }
     }
 }
 
@@ -33,6 +41,7 @@ impl Permits {
             Verb::Prepare => &self.prepare,
             Verb::Start => &self.start,
             Verb::Remove | Verb::Keep => &self.remove,
+            Verb::PostStart | Verb::PreStop => &self.hook,
             _ => &self.end,
         }
         .clone()

@@ -6,7 +6,7 @@
 //!
 //! Guarantees:
 //! * A task that has an outcome, or was started before, is never started.
-//! * A container is removed from published ports and DNS before it is stopped or paused.
+//! * A container is removed from published ports and DNS before it is stopped or paused, and before `pre_stop`.
 //! * Containers outside the set are untouched until the controller has sent a set. The ledger may be older than what is
 //!   running, so it is trusted for what to start, not for what to destroy.
 //! * A singleton is started only while the node holds a lease.
@@ -153,6 +153,9 @@ pub fn next(task: &TaskId, wish: DesiredTask<'_>, context: PlanContext, local: &
             None => context.authoritative,
         };
         let over = over || matches!(local.phase, Some(Phase::Ended(_) | Phase::Broken));
+        let is_hook_over =
+            facts.unhealthy.is_some() || context.partner == Partner::Gone || wanted.is_some_and(|it| it.paused);
+        let over = over || verb == Verb::PostStart && is_hook_over;
         return while_busy(task, over, verb, since, now);
     }
     let step = match wanted {
@@ -182,9 +185,9 @@ const REST: Turn = Turn::Wait(None);
 /// Maximum wait for other hosts to confirm that they no longer route to a container.
 const REMOTE_UNPUBLISH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Plans for a task that has a step in progress. `over`: a preparation in progress is no longer needed.
+/// Plans for a task that has a step in progress. `over`: a preparation or `post_start` is no longer needed.
 fn while_busy(task: &TaskId, over: bool, verb: Verb, since: BootTime, now: Moment) -> Next {
-    if verb == Verb::Prepare && over {
+    if matches!(verb, Verb::Prepare | Verb::PostStart) && over {
         return Next { step: Some(Step::Abandon { task: task.clone() }), wake: None };
     }
     // Wake up to report the step if it is slow.
@@ -234,8 +237,19 @@ fn toward(assignment: &Assignment, networks: &Networks, context: PlanContext, lo
         (Some(Phase::Running(_)), None) if context.partner == Partner::Gone => {
             stop(task, Why::Told(StopReason::Severed), grace, facts, now)
         }
-        (Some(Phase::Running(_)), None) if assignment.paused != facts.frozen => pause(assignment, facts, now),
-        (Some(Phase::Running(_)), None) => look_up_healthcheck(assignment, facts),
+        (Some(Phase::Running(_)), None) => match facts.post_start_failure() {
+            // A hook also fails if the container has exited, which is then the cause to report.
+            Some(failure) if now.boot < failure.retry_at => Turn::Wait(Some(failure.retry_at)),
+            Some(_) => stop(task, Why::PostStartFailed, grace, facts, now),
+            None if assignment.paused != facts.frozen => pause(assignment, facts, now),
+            // The healthcheck first, so that it can end a hook that hangs.
+            None => match look_up_healthcheck(assignment, facts) {
+                Turn::Wait(_) if facts.awaits_post_start(&assignment.spec) && !facts.frozen => {
+                    Turn::Step(Step::PostStart { assignment: assignment.clone() })
+                }
+                turn => turn,
+            },
+        },
         (Some(Phase::Broken | Phase::Kept) | None, Some(reason)) => settle(task, stopped_status(reason, facts, now)),
         (Some(Phase::Kept), None) => settle(task, local::lost_status(facts, now)),
         (Some(Phase::Broken) | None, None) if facts.started.is_some() => settle(task, local::lost_status(facts, now)),
@@ -315,15 +329,19 @@ fn is_known_elsewhere(facts: &Facts, now: Moment) -> bool {
     forgotten_at(facts).is_some_and(|at| now.boot < at)
 }
 
-/// Stops a container: stop signal, grace period, SIGKILL. It is first removed from DNS and published ports, on other
-/// hosts too.
+/// Stops a container: `pre_stop`, stop signal, grace period, SIGKILL. It is first removed from DNS and published ports,
+/// on other hosts too.
 fn stop(task: TaskId, why: Why, grace: Duration, facts: &Facts, now: Moment) -> Turn {
     if facts.exposed {
         return REST;
     }
     match &facts.stopping {
         None if is_known_elsewhere(facts, now) => Turn::Wait(forgotten_at(facts)),
-        None => Turn::Step(Step::Stop { task, why, grace }),
+        None if facts.pre_stop.is_empty() || facts.frozen || grace.is_zero() => {
+            Turn::Step(Step::Stop { task, why, grace })
+        }
+        None => Turn::Step(Step::PreStop { task, why, grace, hooks: facts.pre_stop.clone() }),
+        Some(Stopping { in_hooks: true, why, .. }) => Turn::Step(Step::Stop { task, why: why.clone(), grace }),
         Some(stopping) if now.boot >= kill_due(stopping) => Turn::Step(Step::Kill { task }),
         Some(Stopping { signaled: true, .. }) => Turn::Wait(facts.stopping.as_ref().map(kill_due)),
         // The signal was not delivered. Retry with the original reason and deadline.

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fmt, time::Duration};
 
 use roster_agent_containers::Exposure;
 use roster_agent_network::NetworkEndpoint;
-use roster_model::{assignment::Assignment, cause::StopReason, id::TaskId, task::TaskStatus};
+use roster_model::{assignment::Assignment, cause::StopReason, id::TaskId, spec::Hook, task::TaskStatus};
 
 /// One idempotent action.
 #[derive(Clone, Debug, PartialEq)]
@@ -12,7 +12,7 @@ pub enum Step {
     Prepare {
         assignment: Assignment,
     },
-    /// Cancels a preparation in progress.
+    /// Cancels a preparation or `post_start` in progress.
     Abandon {
         task: TaskId,
     },
@@ -20,6 +20,9 @@ pub enum Step {
         assignment: Assignment,
         /// The container's endpoints on its networks.
         endpoints: Vec<NetworkEndpoint>,
+    },
+    PostStart {
+        assignment: Assignment,
     },
     Publish {
         exposure: Exposure,
@@ -32,6 +35,13 @@ pub enum Step {
     },
     Thaw {
         task: TaskId,
+    },
+    /// Begins a stop with the hooks, which get the grace period. `Stop` follows, with its own.
+    PreStop {
+        task: TaskId,
+        why: Why,
+        grace: Duration,
+        hooks: Vec<Hook>,
     },
     /// Also thaws.
     Stop {
@@ -65,9 +75,11 @@ pub enum Verb {
     Prepare,
     Abandon,
     Start,
+    PostStart,
     Publish,
     Freeze,
     Thaw,
+    PreStop,
     Stop,
     Kill,
     Settle,
@@ -81,6 +93,7 @@ pub enum Verb {
 pub enum Why {
     Told(StopReason),
     Unhealthy,
+    PostStartFailed,
     /// Its task has left the set.
     Unwanted,
 }
@@ -91,9 +104,11 @@ impl Step {
             Step::Prepare { .. } => Verb::Prepare,
             Step::Abandon { .. } => Verb::Abandon,
             Step::Start { .. } => Verb::Start,
+            Step::PostStart { .. } => Verb::PostStart,
             Step::Publish { .. } => Verb::Publish,
             Step::Freeze { .. } => Verb::Freeze,
             Step::Thaw { .. } => Verb::Thaw,
+            Step::PreStop { .. } => Verb::PreStop,
             Step::Stop { .. } => Verb::Stop,
             Step::Kill { .. } => Verb::Kill,
             Step::Settle { .. } => Verb::Settle,
@@ -106,11 +121,14 @@ impl Step {
     /// `None` for the one step that concerns the whole host.
     pub fn task(&self) -> Option<&TaskId> {
         match self {
-            Step::Prepare { assignment } | Step::Start { assignment, .. } => Some(&assignment.task),
+            Step::Prepare { assignment } | Step::Start { assignment, .. } | Step::PostStart { assignment } => {
+                Some(&assignment.task)
+            }
             Step::Publish { .. } => None,
             Step::Abandon { task }
             | Step::Freeze { task }
             | Step::Thaw { task }
+            | Step::PreStop { task, .. }
             | Step::Stop { task, .. }
             | Step::Kill { task }
             | Step::Settle { task, .. }
@@ -127,9 +145,11 @@ impl Verb {
             Verb::Prepare => "prepare",
             Verb::Abandon => "abandon",
             Verb::Start => "start",
+            Verb::PostStart => "post_start",
             Verb::Publish => "publish",
             Verb::Freeze => "freeze",
             Verb::Thaw => "thaw",
+            Verb::PreStop => "pre_stop",
             Verb::Stop => "stop",
             Verb::Kill => "kill",
             Verb::Settle => "settle",

@@ -1,5 +1,5 @@
-//! Background watchers for a running container: they wait for its exit, probe its health and, if a user must attach
-//! first, wait for its start.
+//! Background watchers for a running container: they wait for its exit, probe its health and readiness and, if a user
+//! must attach first, wait for its start.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use tokio::task::AbortHandle;
 use tracing::warn;
 
 use super::{Event, Reconciler, local::RETRY};
-use crate::health::{self, Subject};
+use crate::health::{self, Subject, readiness};
 
 impl<R: Runtime> Reconciler<R> {
     /// Ensures that running containers, and only those, are watched and probed.
@@ -28,9 +28,18 @@ impl<R: Runtime> Reconciler<R> {
         let wanted =
             assignment.desired == Desired::Run && moves && facts.stopping.is_none() && facts.unhealthy.is_none();
         let (Some(Phase::Running(started)), true) = (&local.phase, wanted) else {
-            upkeep.probes.take().inspect(AbortHandle::abort);
-            return;
+            return upkeep.stop_probes();
         };
+        if upkeep.readiness_probes.is_none()
+            && !facts.awaits_post_start(&assignment.spec)
+            && let Some(check) = assignment.spec.readiness.as_ref().and_then(health::resolve_readiness)
+        {
+            let subject =
+                Subject { task: task.clone(), check, started: started.since_boot, taken_back: facts.taken_back };
+            let (runtime, changes) = (self.parts.runtime.clone(), self.readiness_changes.0.clone());
+            let watch = readiness::watch(runtime, subject, facts.ready.clone(), changes, self.parts.metrics.clone());
+            upkeep.readiness_probes = Some(tokio::spawn(watch).abort_handle());
+        }
         let Some(prepared) = facts.prepared.as_ref().filter(|_| upkeep.probes.is_none()) else { return };
         let spec = assignment.spec.healthcheck.as_ref();
         let Some(check) = health::resolve(spec, prepared.healthcheck.as_ref()) else { return };

@@ -25,7 +25,7 @@ use roster_model::{
     cause::Cause,
     id::TaskId,
     report::{ImageInfo, LogLine, LogStream},
-    spec::{NetworkMode, TaskSpec},
+    spec::{Hook, NetworkMode, TaskSpec},
 };
 use roster_proto::wire::{
     self, container_answer::Answer, container_request, dispatch_client::DispatchClient, fault_order, live_input::Input,
@@ -263,6 +263,20 @@ impl Runtime for MemoryRuntime {
             None => Probed { code: Some(0), output: String::new() },
             Some(output) => Probed { code: Some(1), output: output.clone() },
         })
+    }
+
+    async fn connect(&self, _: &TaskId, _: u16) -> std::io::Result<tokio::net::TcpStream> {
+        Err(std::io::ErrorKind::ConnectionRefused.into())
+    }
+
+    /// The hook `false` fails, and `hang` never returns.
+    async fn run_hook(&self, task: &TaskId, hook: &Hook) -> Result<Probed, RuntimeError> {
+        let command = hook.command.join(" ");
+        self.enter("hook", &format!("{task} {command}")).await?;
+        if command == "hang" {
+            std::future::pending::<()>().await;
+        }
+        Ok(Probed { code: Some(i32::from(command == "false")), output: "its output\n".to_owned() })
     }
 
     async fn keep(&self, task: &TaskId) -> Result<bool, RuntimeError> {

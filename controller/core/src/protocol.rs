@@ -2,19 +2,29 @@
 
 use std::ops::RangeInclusive;
 
+use roster_model::feature::Feature;
+
 /// The controller protocol versions that this release supports.
 ///
 /// Raise the upper bound when a message or command that older controllers do not know, or interpret differently, would
 /// break a guarantee. Keep the previous version for one release, to allow rolling upgrades; until every controller in
 /// the state supports the new version, propose nothing that needs it.
-pub const PROTOCOLS: RangeInclusive<u32> = 1..=4;
+pub const PROTOCOLS: RangeInclusive<u32> = 1..=5;
 
-/// The version that added every [`roster_model::feature::Feature`] that specs use, `environment_unset`, and the stored
+/// The version that added most [`Feature`]s that specs use, `environment_unset`, and the stored
 /// history of updates.
 pub const FEATURES: u32 = 3;
 
 /// The version that added volume identities, pinned bind mounts, jobs, and the order in which services stop.
 pub const DATA: u32 = 4;
+
+/// The version that added network probes, readiness and hooks.
+pub const PROBES: u32 = 5;
+
+/// The version that a controller needs in order to store a spec with this feature.
+pub fn needed_for(feature: Feature) -> u32 {
+    if matches!(feature, Feature::Probes | Feature::Hooks) { PROBES } else { FEATURES }
+}
 
 /// Whether both sides support a common version. The peer's `oldest` is 0 if it supports only `newest`.
 pub fn speaks(own: &RangeInclusive<u32>, newest: u32, oldest: u32) -> bool {

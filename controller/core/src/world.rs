@@ -9,7 +9,7 @@ use roster_model::{
     node::{Availability, Capacity, NodeDescription, NodeState},
     report::ServiceView,
     spec::{FileSystem, RestartCondition, ServiceSpec, StackSpec, VolumeSpec},
-    task::{Desired, Health, Task, TaskReport, TaskState, TaskStatus},
+    task::{Desired, Health, Readiness, Task, TaskReport, TaskState, TaskStatus},
     time::Timestamp,
 };
 
@@ -173,7 +173,12 @@ impl World {
                 };
                 let checked = spec.is_some_and(|spec| spec.healthcheck.is_some());
                 let health = if checked { Health::Healthy } else { Health::None };
-                Some(TaskReport { task: task.id.clone(), status: TaskStatus { health, ..TaskStatus::new(state, now) } })
+                let readiness =
+                    if spec.is_some_and(|spec| spec.readiness.is_some()) { Readiness::Ready } else { Readiness::None };
+                Some(TaskReport {
+                    task: task.id.clone(),
+                    status: TaskStatus { health, readiness, ..TaskStatus::new(state, now) },
+                })
             };
             let reports: Vec<TaskReport> = self.state.tasks_on(&node).filter_map(reported).collect();
             moved |= self.apply(Command::Report { node, reports }) == Outcome::Applied;

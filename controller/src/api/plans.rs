@@ -34,7 +34,7 @@ impl Api {
         });
         let planned = planned.await.map_err(|error| Status::internal(format!("planning failed: {error}")))?;
         let (plan, choices) = planned.map_err(refused)?;
-        Ok(wire::PlanResponse { plan: Some(plan.into()), choices: to_wire(choices) })
+        Ok(wire::PlanResponse { plan: Some(plan.into()), choices: to_wire(choices), knows_probes: true })
     }
 }
 

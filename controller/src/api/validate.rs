@@ -9,13 +9,14 @@ use roster_controller_core::state::{MAX_REPLICAS, MAX_SERVICES};
 use roster_model::{
     id::{ServiceName, StackName},
     spec::{
-        HealthTest, Healthcheck, Mode, Mount, NetworkMode, NetworkSpec, Port, Resources, RestartCondition,
-        RestartPolicy, ServiceSpec, StackSpec, TaskSpec, UpdateOrder, order, sharing,
+        Mode, Mount, NetworkMode, NetworkSpec, Port, Resources, RestartCondition, RestartPolicy, ServiceSpec,
+        StackSpec, TaskSpec, UpdateOrder, order, sharing,
     },
 };
 
 mod container;
 mod files;
+mod health;
 mod networks;
 mod volumes;
 
@@ -201,9 +202,7 @@ impl Problems {
         self.ports(&at("ports"), &task.network, &task.ports);
         self.mounts(name, &task.mounts);
         self.file_mounts(&at("secrets and configs"), &task.files);
-        if let Some(check) = &task.healthcheck {
-            self.healthcheck(&at("healthcheck"), check);
-        }
+        self.probes_and_hooks(name.as_str(), task);
         self.resources(&at("deploy.resources"), &task.resources);
         self.controls(name.as_str(), &task.resources);
         self.rights(name.as_str(), &task.rights);
@@ -265,30 +264,6 @@ impl Problems {
             self.require(place.len() > 1, &at, || "nothing can be mounted over / itself".to_owned());
             self.require(seen.insert(place), &at, || format!("{target:?} is mounted twice"));
         }
-    }
-
-    fn healthcheck(&mut self, at: &str, check: &Healthcheck) {
-        match &check.test {
-            HealthTest::Command(command) => {
-                self.require(!command.is_empty(), &format!("{at}.test"), || "names no command".to_owned());
-                self.arguments(&format!("{at}.test"), command);
-            }
-            HealthTest::Shell(line) => self.arguments(&format!("{at}.test"), std::slice::from_ref(line)),
-            HealthTest::Inherit | HealthTest::Disabled => {}
-        }
-        let positive =
-            [("interval", check.interval), ("timeout", check.timeout), ("start_interval", check.start_interval)];
-        for (field, value) in positive {
-            let Some(value) = value else { continue };
-            self.duration(&format!("{at}.{field}"), value);
-            self.require(value >= Duration::from_millis(1), &format!("{at}.{field}"), || {
-                "must be at least 1ms".to_owned()
-            });
-        }
-        if let Some(value) = check.start_period {
-            self.duration(&format!("{at}.start_period"), value);
-        }
-        self.require(check.retries != Some(0), &format!("{at}.retries"), || "must be at least 1".to_owned());
     }
 
     fn resources(&mut self, at: &str, resources: &Resources) {

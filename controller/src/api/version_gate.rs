@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 pub(super) use roster_controller_core::protocol::FEATURES;
 use roster_controller_core::{
-    protocol::DATA,
+    protocol::{DATA, needed_for},
     state::{ClusterState, Service},
 };
 use roster_model::{
@@ -44,8 +44,8 @@ pub(super) fn known_to_all(state: &ClusterState, mut stack: StackSpec) -> Result
         do_without_default(&mut stack);
     }
     let secrets = (!stack.files.is_empty()).then_some(Feature::Secrets);
-    if let Some(feature) = stack.services.values().flat_map(ServiceSpec::features).chain(secrets).next() {
-        all_know(state, FEATURES, &format!("does not know {}", feature.name()))?;
+    for feature in stack.services.values().flat_map(ServiceSpec::features).chain(secrets) {
+        all_know(state, needed_for(feature), &format!("does not know {}", feature.name()))?;
     }
     if older {
         // Such a cluster ignores unset variables, as the earlier release did.

@@ -19,7 +19,7 @@ use roster_model::{
     network::NetworkSettings,
     node::NodeState,
     remote::{Host, Hosts, RemoteDiff, RemoteReplica, Standing},
-    task::{Desired, Health, Task, TaskState},
+    task::{Desired, Health, Readiness, Task, TaskState},
 };
 use roster_proto::wire;
 use tokio::sync::watch;
@@ -118,6 +118,13 @@ fn replica(state: &ClusterState, task: &Task, ready: &BTreeSet<NodeId>) -> Optio
     let runs = task.status.state == TaskState::Running && task.status.health != Health::Unhealthy;
     let standing = match (stays && runs, task.is_up()) {
         (false, _) => Standing::Hidden,
+        (true, _) if task.status.readiness == Readiness::NotReady => {
+            if ready.contains(&node) {
+                Standing::NotReady
+            } else {
+                Standing::Hidden
+            }
+        }
         (true, _) if !ready.contains(&node) => Standing::Silent,
         (true, false) => Standing::Starting,
         (true, true) => Standing::Ready,

@@ -13,12 +13,16 @@ FILE specifies the Compose file, the parameters to vary, the load, and the limit
     limit: {p99: 50ms, errors: 0.1%}
     from: role=load
 
+`vary` also takes `nodes: [1, 2, 3]` and variables of the Compose file. Instead of searching for the highest rate, `load` \
+can have `rate: [100, 200]`, closed-loop `users: 50` with `think: 1s`, or `stages` with ramps and spikes. `urls` mixes \
+several URLs by weight. The report names the bottleneck.
+
 Each run uses its own stack, which is removed afterwards. Ctrl-C stops the experiment and removes what it created; run \
 the same command again to resume.
 
 Set ROSTER_LOAD to the path of the load generator if it is not installed next to rctl.
 
-Exit codes: 3 if a `rate` did not meet the `limit`.
+Exit codes: 3 if a `rate`, `users` or `stages` did not meet the `limit`.
 
 Examples:
   rctl experiment run shop.experiment.yaml

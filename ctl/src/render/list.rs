@@ -8,7 +8,7 @@ use roster_model::{
     node::{Availability, Node, NodeState},
     report::{Event, ImageInfo, RolloutHold, RunState, ServiceView, Subject},
     spec::Mode,
-    task::{Health, Task, TaskState},
+    task::{Health, Readiness, Task, TaskState},
     time::Timestamp,
     units::{Bytes, Cpus, HumanDuration},
 };
@@ -65,7 +65,7 @@ pub fn state_style(task: &Task) -> Style {
     match (task.status.state, task.status.health) {
         _ if task.is_unknown() => BAD,
         (TaskState::Running, Health::Unhealthy) => BAD,
-        (TaskState::Running, _) if task.status.paused => BUSY,
+        (TaskState::Running, _) if task.status.paused || task.status.readiness == Readiness::NotReady => BUSY,
         (TaskState::Running, Health::Starting) => BUSY,
         (TaskState::Running | TaskState::Complete, _) => GOOD,
         (TaskState::Failed | TaskState::Rejected | TaskState::Orphaned, _) => BAD,
@@ -76,12 +76,18 @@ pub fn state_style(task: &Task) -> Style {
 
 /// `Running (healthy)`.
 pub fn state(task: &Task) -> String {
-    match (task.status.state, task.status.health) {
+    let status = &task.status;
+    let notes = [
+        status.paused.then(|| "paused".to_owned()),
+        (status.health != Health::None).then(|| status.health.to_string()),
+        (status.readiness != Readiness::None).then(|| status.readiness.to_string()),
+        status.flapping.then(|| "flapping".to_owned()),
+    ];
+    let notes: Vec<String> = notes.into_iter().flatten().collect();
+    match status.state {
         _ if task.is_unknown() => "Unknown".to_owned(),
-        (TaskState::Running, Health::None) if task.status.paused => "Running (paused)".to_owned(),
-        (TaskState::Running, health) if task.status.paused => format!("Running (paused, {health})"),
-        (TaskState::Running, health) if health != Health::None => format!("Running ({health})"),
-        (state, _) => state.to_string(),
+        TaskState::Running if !notes.is_empty() => format!("Running ({})", notes.join(", ")),
+        state => state.to_string(),
     }
 }
 

@@ -112,7 +112,7 @@ fn alike(tasks: &[Task]) -> Vec<Vec<&Task>> {
     for task in tasks {
         let same = |group: &&mut Vec<&Task>| {
             let first = group[0];
-            let of = |task: &Task| (task.status.state, task.status.health, task.status.paused, task.is_up());
+            let of = |task: &Task| (task.status.state, list::state(task), task.is_up());
             first.service == task.service && of(first) == of(task) && first.status.cause == task.status.cause
         };
         match groups.iter_mut().find(same) {

@@ -26,8 +26,20 @@ impl Wanted {
 pub async fn request_plan(client: &mut Client, wanted: &Wanted, prune: bool) -> Result<StackPlan, Error> {
     let (stack, earlier) = wanted.parts();
     let request = wire::PlanRequest { stack, prune, earlier, choices: false };
-    let plan = client.plan(request).await?.into_inner().plan.unwrap_or_default();
-    Ok(plan.try_into()?)
+    let response = client.plan(request).await?.into_inner();
+    if matches!(wanted, Wanted::File(stack) if has_probes(stack)) && !response.knows_probes {
+        let message = "the controller runs an earlier release, which does not know `x-http`, `x-tcp`, `x-grpc`, \
+                       `x-readiness`, `post_start` and `pre_stop`: upgrade the controllers first";
+        return Err(tonic::Status::failed_precondition(message).into());
+    }
+    Ok(response.plan.unwrap_or_default().try_into()?)
+}
+
+fn has_probes(stack: &wire::StackSpec) -> bool {
+    stack.services.values().filter_map(|service| service.task.as_ref()).any(|task| {
+        let has_network_probe = task.healthcheck.as_ref().is_some_and(|check| check.network.is_some());
+        has_network_probe || task.readiness.is_some() || !task.post_start.is_empty() || !task.pre_stop.is_empty()
+    })
 }
 
 /// Applies the stack as planned. Fails with `ABORTED` if the cluster has changed since; plan again then.

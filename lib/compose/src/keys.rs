@@ -72,21 +72,29 @@ pub(super) const BUILD: Section = Section {
 pub(super) const EXPERIMENT: Section = Section {
     name: "the experiment",
     path: "",
-    known: &["spec", "vary", "load", "faults", "repetitions", "warm_up", "step"],
+    known: &["spec", "vary", "load", "faults", "repetitions", "warm_up", "step", "fault_run"],
     later: &[],
 };
 
 pub(super) const LOAD: Section = Section {
     name: "`load`",
     path: "",
-    known: &["url", "limit", "rate", "from", "method", "headers", "body", "image", "command"],
+    known: &[
+        "url", "urls", "limit", "rate", "users", "think", "stages", "timeout", "from", "method", "headers", "body",
+        "image", "command",
+    ],
     later: &[],
 };
+
+pub(super) const WEIGHTED_URL: Section =
+    Section { name: "an item of `urls`", path: "", known: &["url", "weight"], later: &[] };
+
+pub(super) const STAGE: Section = Section { name: "a stage", path: "", known: &["rate", "ramp", "for"], later: &[] };
 
 pub(super) const FAULT: Section = Section {
     name: "a fault",
     path: "",
-    known: &["at", "for", "kill", "cut", "slow", "delay", "loss", "rate", "squeeze", "cpus", "freeze"],
+    known: &["at", "for", "kill", "cut", "slow", "delay", "loss", "rate", "squeeze", "cpus", "freeze", "drain"],
     later: &[],
 };
 
@@ -137,6 +145,8 @@ pub(super) const SERVICE: Section = Section {
         "stop_signal",
         "stop_grace_period",
         "healthcheck",
+        "post_start",
+        "pre_stop",
         "depends_on",
         "privileged",
         "group_add",
@@ -197,9 +207,7 @@ pub(super) const SERVICE: Section = Section {
         ignored("logging", "the nodes keep all logs, bounded in size, and `rctl logs` shows them"),
         plain("mac_address"),
         plain("models"),
-        plain("post_start"),
         plain("pre_start"),
-        plain("pre_stop"),
         plain("provider"),
         ignored("pull_refresh_after", "a node pulls an image that it does not have"),
         plain("use_api_socket"),
@@ -289,6 +297,22 @@ pub(super) const HEALTHCHECK: Section = Section {
     name: "`healthcheck`",
     path: "`healthcheck`",
     known: &["test", "interval", "timeout", "retries", "start_period", "start_interval", "disable"],
+    later: &[],
+};
+
+pub(super) const READINESS: Section = Section { name: "`x-readiness`", ..HEALTHCHECK };
+
+pub(super) const HTTP_PROBE: Section =
+    Section { name: "`x-http`", path: "", known: &["port", "path", "scheme", "headers", "status"], later: &[] };
+
+pub(super) const TCP_PROBE: Section = Section { name: "`x-tcp`", path: "", known: &["port"], later: &[] };
+
+pub(super) const GRPC_PROBE: Section = Section { name: "`x-grpc`", path: "", known: &["port", "service"], later: &[] };
+
+pub(super) const HOOK: Section = Section {
+    name: "a hook",
+    path: "",
+    known: &["command", "user", "privileged", "working_dir", "environment"],
     later: &[],
 };
 

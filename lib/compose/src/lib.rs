@@ -37,6 +37,7 @@ pub mod experiment;
 mod files;
 mod gpus;
 mod health;
+mod hooks;
 mod ignored_keys;
 mod interpolate;
 mod json;

@@ -50,7 +50,8 @@ fn rule(path: &[&str]) -> Rule {
 
 fn service_rule(path: &[&str]) -> Rule {
     match path {
-        ["command" | "entrypoint"] | ["healthcheck", "test"] | ["ulimits", _] => Rule::Replace,
+        ["command" | "entrypoint"] | ["ulimits", _] => Rule::Replace,
+        ["healthcheck" | "x-readiness", "test"] | ["healthcheck" | "x-readiness", "x-http", "status"] => Rule::Replace,
         ["environment" | "labels" | "annotations" | "sysctls"]
         | ["deploy", "labels"]
         | ["build", "args" | "labels" | "additional_contexts"] => Rule::Pairs,

@@ -7,24 +7,24 @@ use roster_model::spec::{
 use super::{
     MAX_REPLICAS, autoscale, build,
     context::{Context, Fields},
-    depends, deploy, environment, health, ignored_keys, json, kernel,
+    depends, deploy, environment, health, hooks, ignored_keys, json, kernel,
     keys::SERVICE,
     limits, mounts, networks, placement,
     ports::{self, Placed},
     problem::{Span, quoted},
     rights, schedule, secrets,
-    shell_words::{self, Unfinished},
     typos::nearest,
     words,
-    yaml::{Entry, Node, Value},
+    yaml::{Entry, Value},
 };
+use crate::words::{command, working_dir};
 
 /// Ensures that no two tasks of the service run at once, whatever happens to their nodes.
 const SINGLETON: &str = "x-singleton";
 const AFFINITY: &str = "x-affinity";
 const CANARY: &str = "x-canary";
 /// The extension keys that Roster itself reads.
-const OWN: [&str; 5] = [SINGLETON, AFFINITY, CANARY, autoscale::KEY, schedule::KEY];
+const OWN: [&str; 6] = [SINGLETON, health::READINESS_KEY, AFFINITY, CANARY, autoscale::KEY, schedule::KEY];
 
 pub(super) struct Service {
     pub(super) spec: ServiceSpec,
@@ -102,7 +102,10 @@ pub(super) fn read(context: &mut Context<'_>, entry: &Entry) -> Option<Service> 
             .get("stop_grace_period")
             .and_then(|node| context.duration(node, "stop_grace_period"))
             .unwrap_or(STOP_GRACE_PERIOD),
-        healthcheck: fields.get("healthcheck").and_then(|node| health::read(context, node)),
+        healthcheck: health::healthcheck(context, &fields),
+        readiness: health::readiness(context, &fields),
+        post_start: hooks::read(context, &fields, "post_start"),
+        pre_stop: hooks::read(context, &fields, "pre_stop"),
         resources,
         singleton: singleton.is_some(),
         outlasts_lease: singleton == Some(Lease::Outlasted),
@@ -239,44 +242,4 @@ fn image(context: &mut Context<'_>, service: &Entry, fields: &Fields<'_>) -> Opt
         context.error(service.key_span, message).help("add `image:` with the name of an image");
     }
     None
-}
-
-/// Reads `command` or `entrypoint`: a list is used as is, a string is split into words. An empty value clears the
-/// image's.
-fn command(context: &mut Context<'_>, node: &Node, key: &str) -> Option<Vec<String>> {
-    if let Value::Sequence(_) = node.value {
-        // `[""]` is Docker's way to clear the image's value; no program has an empty name.
-        return context.texts(node, key).map(|words| if words == [""] { Vec::new() } else { words });
-    }
-    let text = context.text_or_list(node, key)?;
-    match shell_words::split(text) {
-        Ok(split) => {
-            if let Some(operator) = split.operator {
-                context
-                    .warning(node.span, format!("`{key}` is not run by a shell: `{operator}` is passed on as text"))
-                    .help(format!("write `{key}: [\"sh\", \"-c\", \"...\"]` if a shell should run it"));
-            }
-            Some(split.words)
-        }
-        Err(unfinished) => {
-            let message = match unfinished {
-                Unfinished::Quote(quote) => format!("`{key}`: a quote ({quote}) is not closed"),
-                Unfinished::Escape => format!("`{key}` ends in a backslash"),
-            };
-            context
-                .error(node.span, message)
-                .help("close it, or write the words as a list: [\"program\", \"argument\"]");
-            None
-        }
-    }
-}
-
-fn working_dir(context: &mut Context<'_>, node: &Node) -> Option<String> {
-    let text = context.word(node, "working_dir")?;
-    if !text.starts_with('/') {
-        let message = format!("`working_dir` must be an absolute path, {} is not", quoted(text));
-        context.error(node.span, message).help("begin it with `/`");
-        return None;
-    }
-    Some(text.to_owned())
 }

@@ -13,6 +13,7 @@ use super::*;
 
 mod autoscale;
 mod builds;
+mod health;
 mod placement;
 mod printed;
 mod real_world;

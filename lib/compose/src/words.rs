@@ -4,6 +4,10 @@
 //! where necessary.
 
 use super::{context::Context, problem::quoted, typos::nearest, units, yaml::Node};
+use crate::{
+    shell_words::{self, Unfinished},
+    yaml::Value,
+};
 
 /// `HOST_NAME_MAX` of Linux, gethostname(2).
 const MAX_HOSTNAME: usize = 64;
@@ -161,4 +165,44 @@ fn is_real_time(name: &str) -> bool {
         _ => None,
     };
     offset.and_then(|offset| offset.parse::<u32>().ok()).is_some_and(|offset| offset <= REAL_TIME_SIGNALS)
+}
+
+/// Reads `command` or `entrypoint`: a list is used as is, a string is split into words. An empty value clears the
+/// image's.
+pub(super) fn command(context: &mut Context<'_>, node: &Node, key: &str) -> Option<Vec<String>> {
+    if let Value::Sequence(_) = node.value {
+        // `[""]` is Docker's way to clear the image's value; no program has an empty name.
+        return context.texts(node, key).map(|words| if words == [""] { Vec::new() } else { words });
+    }
+    let text = context.text_or_list(node, key)?;
+    match shell_words::split(text) {
+        Ok(split) => {
+            if let Some(operator) = split.operator {
+                context
+                    .warning(node.span, format!("`{key}` is not run by a shell: `{operator}` is passed on as text"))
+                    .help(format!("write `{key}: [\"sh\", \"-c\", \"...\"]` if a shell should run it"));
+            }
+            Some(split.words)
+        }
+        Err(unfinished) => {
+            let message = match unfinished {
+                Unfinished::Quote(quote) => format!("`{key}`: a quote ({quote}) is not closed"),
+                Unfinished::Escape => format!("`{key}` ends in a backslash"),
+            };
+            context
+                .error(node.span, message)
+                .help("close it, or write the words as a list: [\"program\", \"argument\"]");
+            None
+        }
+    }
+}
+
+pub(super) fn working_dir(context: &mut Context<'_>, node: &Node) -> Option<String> {
+    let text = context.word(node, "working_dir")?;
+    if !text.starts_with('/') {
+        let message = format!("`working_dir` must be an absolute path, {} is not", quoted(text));
+        context.error(node.span, message).help("begin it with `/`");
+        return None;
+    }
+    Some(text.to_owned())
 }

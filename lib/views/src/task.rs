@@ -32,6 +32,8 @@ pub struct TaskView {
     pub desired: String,
     pub state: String,
     pub health: Option<String>,
+    /// `None`: it has no readiness probe.
+    pub ready: Option<bool>,
     pub paused: bool,
     pub cause: Option<Why>,
     pub pid: Option<u32>,
@@ -64,6 +66,7 @@ impl From<&Task> for TaskView {
                 roster_model::task::Health::None => None,
                 other => Some(other.to_string()),
             },
+            ready: status.readiness.is_ready(),
             paused: status.paused,
             cause: status.cause.as_ref().map(Why::from),
             pid: status.pid,

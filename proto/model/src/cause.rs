@@ -111,6 +111,10 @@ pub enum Cause {
     AwaitsAttach {
         until: Timestamp,
     },
+    /// The task runs, but its readiness probe fails or its `post_start` hooks have not finished.
+    NotReady {
+        reason: String,
+    },
     /// Waiting for its processes to exit.
     Stopping {
         reason: StopReason,
@@ -380,6 +384,7 @@ impl fmt::Display for Cause {
                     output => write!(f, ": {output}"),
                 }
             }
+            Cause::NotReady { reason } => f.write_str(reason),
             Cause::Stopped { reason } => write!(f, "stopped: {reason}"),
             Cause::ImageUnavailable { image, reason } => write!(f, "cannot get image {image}: {reason}"),
             Cause::Impossible { what, reason } | Cause::NotRun { what, reason, .. } => {

@@ -6,7 +6,7 @@
 
 use std::net::IpAddr;
 
-use crate::spec::{FailureAction, Mount, Names, NetworkMode, Placement, ServiceSpec, TaskSpec};
+use crate::spec::{FailureAction, HealthTest, Mount, Names, NetworkMode, Placement, ServiceSpec, TaskSpec};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Feature {
@@ -25,6 +25,8 @@ pub enum Feature {
     Faults,
     /// Devices that CDI files describe.
     Gpus,
+    /// `post_start` and `pre_stop`.
+    Hooks,
     /// IPv6, which hosts also use to probe each other's reachability. No spec requires it.
     Ipv6,
     /// Publishing ports on a host's IPv6 address.
@@ -35,6 +37,8 @@ pub enum Feature {
     Overlay,
     /// Placement constraints and preferences. Agents need no support.
     Placement,
+    /// HTTP, TCP and gRPC probes, and readiness.
+    Probes,
     /// Failure actions of updates. Agents need no support.
     Rollback,
     /// Scheduled jobs. Agents need no support.
@@ -51,7 +55,7 @@ pub enum Feature {
 
 impl Feature {
     /// Sorted by name.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 21] = [
         Self::Autoscale,
         Self::AvailableSingletons,
         Self::Builds,
@@ -60,11 +64,13 @@ impl Feature {
         Self::DirectImages,
         Self::Faults,
         Self::Gpus,
+        Self::Hooks,
         Self::Ipv6,
         Self::Ipv6Ports,
         Self::Networks,
         Self::Overlay,
         Self::Placement,
+        Self::Probes,
         Self::Rollback,
         Self::Schedules,
         Self::Secrets,
@@ -84,11 +90,13 @@ impl Feature {
             Self::DirectImages => "direct_images",
             Self::Faults => "faults",
             Self::Gpus => "gpus",
+            Self::Hooks => "hooks",
             Self::Ipv6 => "ipv6",
             Self::Ipv6Ports => "ipv6_ports",
             Self::Networks => "networks",
             Self::Overlay => "overlay",
             Self::Placement => "placement",
+            Self::Probes => "probes",
             Self::Rollback => "rollback",
             Self::Schedules => "schedules",
             Self::Secrets => "secrets",
@@ -107,11 +115,14 @@ impl TaskSpec {
             || matches!(self.network, NetworkMode::Service(_));
         let volumes = self.mounts.iter().any(|mount| matches!(mount, Mount::Volume { .. }));
         let has_ipv6 = self.ports.iter().any(|port| matches!(port.host_ip, Some(IpAddr::V6(_))));
+        let has_network_probe = self.healthcheck.iter().any(|check| matches!(check.test, HealthTest::Network(_)));
         let needed = [
             (self.outlasts_lease, Feature::AvailableSingletons),
             (!self.rights.cdi.is_empty(), Feature::Gpus),
+            (!self.post_start.is_empty() || !self.pre_stop.is_empty(), Feature::Hooks),
             (has_ipv6, Feature::Ipv6Ports),
             (networks, Feature::Networks),
+            (has_network_probe || self.readiness.is_some(), Feature::Probes),
             (!self.files.is_empty(), Feature::Secrets),
             (volumes, Feature::Volumes),
         ];

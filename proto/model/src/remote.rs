@@ -87,6 +87,8 @@ pub enum Standing {
     Hidden,
     /// Its healthcheck has not passed yet: DNS names resolve to it only if no replica is ready.
     Starting,
+    /// It is not ready: out of load balancing, but its own DNS name and `tasks.SERVICE` resolve to it.
+    NotReady,
     /// Its node is not responding: names and ports route to it only if no replica is ready.
     Silent,
     Ready,

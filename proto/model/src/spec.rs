@@ -15,6 +15,7 @@ use crate::id::{NetworkName, ServiceName, StackName, VolumeName};
 
 mod autoscale;
 mod files;
+mod health;
 pub(crate) mod host_ip;
 mod kernel;
 pub mod naming;
@@ -31,6 +32,10 @@ mod volumes;
 pub use self::{
     autoscale::{Autoscale, DOWN_AFTER, MAX_DOWN_AFTER, MILLI, Measure, Thousandths},
     files::{Content, FileId, FileKind, FileMount, FileSource, MAX_FILE, Sealed},
+    health::{
+        HTTP_STATUSES, HealthTest, Healthcheck, Hook, HttpProbe, MAX_PROBE_ITEMS, MIN_NETWORK_PROBE_INTERVAL,
+        NetworkProbe, ProbeProtocol,
+    },
     kernel::{BlockIo, Controls, KernelSettings, MemorySwap, Ulimit},
     networks::{Connection, DEFAULT_NETWORK, EndpointMode, ExtraHost, HostAddress, Names, NetworkSpec},
     order::{Condition, Dependency},
@@ -138,6 +143,15 @@ pub struct TaskSpec {
     pub stop_signal: Option<String>,
     pub stop_grace_period: Duration,
     pub healthcheck: Option<Healthcheck>,
+    /// `x-readiness`: while this probe fails, the replica is out of load balancing. It takes nothing from the image.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub readiness: Option<Healthcheck>,
+    /// Run in order once the container has started. The replica is not ready before they have succeeded.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub post_start: Vec<Hook>,
+    /// Run in order after the replica has left load balancing, and before the stop signal.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub pre_stop: Vec<Hook>,
     pub resources: Resources,
     /// `x-singleton`: at most one instance runs at a time. The container is stopped when its node's lease expires.
     #[serde(default)]
@@ -166,7 +180,7 @@ pub struct TaskSpec {
     pub files: Vec<FileMount>,
 }
 
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
@@ -265,29 +279,6 @@ pub enum Propagation {
     Shared,
     Rslave,
     Slave,
-}
-
-/// A field that is `None` takes the image's value, then the default.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Healthcheck {
-    pub test: HealthTest,
-    pub interval: Option<Duration>,
-    pub timeout: Option<Duration>,
-    pub retries: Option<u32>,
-    pub start_period: Option<Duration>,
-    pub start_interval: Option<Duration>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum HealthTest {
-    /// The image's test.
-    #[default]
-    Inherit,
-    /// No test, even if the image has one.
-    Disabled,
-    Command(Vec<String>),
-    /// Run by `/bin/sh -c` in the container.
-    Shell(String),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -451,6 +442,9 @@ impl TaskSpec {
             stop_signal: None,
             stop_grace_period: STOP_GRACE_PERIOD,
             healthcheck: None,
+            readiness: None,
+            post_start: Vec::new(),
+            pre_stop: Vec::new(),
             resources: Resources::default(),
             singleton: false,
             outlasts_lease: false,

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     cause::{Cause, StopReason},
     id::{NetworkName, NodeId, ServiceId, Slot, TaskId, Version},
+    spec::is_default,
     time::Timestamp,
 };
 
@@ -61,6 +62,14 @@ pub struct TaskStatus {
     /// Its processes are paused.
     #[serde(default)]
     pub paused: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub readiness: Readiness,
+    /// It is not ready, but has been. The controllers derive this from the reports.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub was_ready: bool,
+    /// Its readiness changes so often that the changes are not logged.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub flapping: bool,
 }
 
 /// A task's state only moves forward, in the order of these variants.
@@ -98,11 +107,27 @@ pub enum Health {
     Unhealthy,
 }
 
+/// Whether a running task may receive traffic, apart from its health.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Readiness {
+    /// It has no readiness probe, and its `post_start` hooks, if any, have succeeded.
+    #[default]
+    None,
+    Ready,
+    NotReady,
+}
+
 /// An agent's report about one of its tasks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskReport {
     pub task: TaskId,
     pub status: TaskStatus,
+}
+
+impl Readiness {
+    pub fn is_ready(self) -> Option<bool> {
+        (self != Self::None).then_some(self == Self::Ready)
+    }
 }
 
 impl TaskState {
@@ -122,7 +147,7 @@ impl Task {
         format!("{}.{}", self.service.name, self.slot)
     }
 
-    /// Whether the task is running and is healthy or has no healthcheck.
+    /// Whether the task is running, and neither its health nor its readiness keeps it out of load balancing.
     pub fn is_up(&self) -> bool {
         self.status.is_up()
     }
@@ -140,11 +165,25 @@ impl TaskStatus {
             started: None,
             finished: None,
             paused: false,
+            readiness: Readiness::None,
+            was_ready: false,
+            flapping: false,
         }
     }
 
     pub fn is_up(&self) -> bool {
-        self.state == TaskState::Running && matches!(self.health, Health::None | Health::Healthy)
+        self.has_come_up() && self.readiness != Readiness::NotReady
+    }
+
+    /// Whether the task has finished starting: it is up, or has been and has only lost its readiness.
+    pub fn has_come_up(&self) -> bool {
+        let is_starting = self.readiness == Readiness::NotReady && !self.was_ready;
+        self.state == TaskState::Running && matches!(self.health, Health::None | Health::Healthy) && !is_starting
+    }
+
+    /// Whether the task is up and a probe has confirmed that it works.
+    pub fn is_confirmed(&self) -> bool {
+        self.is_up() && (self.health == Health::Healthy || self.readiness == Readiness::Ready)
     }
 }
 
@@ -173,6 +212,16 @@ impl fmt::Display for Health {
             Health::Starting => "starting",
             Health::Healthy => "healthy",
             Health::Unhealthy => "unhealthy",
+        })
+    }
+}
+
+impl fmt::Display for Readiness {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Readiness::None => "-",
+            Readiness::Ready => "ready",
+            Readiness::NotReady => "not ready",
         })
     }
 }

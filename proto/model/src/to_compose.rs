@@ -5,6 +5,7 @@
 //! it is mapped here.
 
 mod container;
+mod health;
 mod mapping;
 mod mounts;
 mod network;

@@ -53,7 +53,12 @@ impl From<Cause> for wire::Cause {
             Cause::Exited { code } => Kind::Exited(code),
             Cause::Signaled { signal } => Kind::Signaled(signal),
             Cause::OomKilled { limit } => Kind::OomKilled(w::OomKilled { limit }),
-            Cause::Unhealthy { failures, output } => Kind::Unhealthy(w::Unhealthy { failures, output }),
+            Cause::Unhealthy { failures, output } => {
+                Kind::Unhealthy(w::Unhealthy { failures, output, not_ready: false })
+            }
+            Cause::NotReady { reason } => {
+                Kind::Unhealthy(w::Unhealthy { failures: 0, output: reason, not_ready: true })
+            }
             Cause::Stopped { reason } => Kind::Stopped(wire::StopReason::from(reason).into()),
             Cause::ImageUnavailable { image, reason } => Kind::ImageUnavailable(w::ImageUnavailable { image, reason }),
             Cause::Impossible { what, reason } => Kind::Impossible(w::Impossible { what, reason }),
@@ -128,6 +133,7 @@ pub(crate) fn from_wire(cause: wire::Cause, depth: usize) -> Result<Cause, Conve
         Kind::Exited(code) => Cause::Exited { code },
         Kind::Signaled(signal) => Cause::Signaled { signal },
         Kind::OomKilled(w) => Cause::OomKilled { limit: w.limit },
+        Kind::Unhealthy(w) if w.not_ready => Cause::NotReady { reason: w.output },
         Kind::Unhealthy(w) => Cause::Unhealthy { failures: w.failures, output: w.output },
         Kind::Stopped(reason) => Cause::Stopped { reason: enumeration::<wire::StopReason, _>("stopped", reason)? },
         Kind::ImageUnavailable(w) => Cause::ImageUnavailable { image: w.image, reason: w.reason },

@@ -9,15 +9,32 @@ use roster_model::{
 };
 
 use super::{
-    ConvertError, address, enumeration, list, name,
+    ConvertError, address, list, name,
     networks::{addresses, texts, view},
-    port, twin_enum,
+    port,
 };
 use crate::wire;
 
-twin_enum!(wire::remote::Standing, Standing, "standing", {
-    Hidden <=> Hidden, Starting <=> Starting, Silent <=> Silent, Ready <=> Ready,
-});
+fn standing_to_wire(standing: Standing) -> wire::remote::Standing {
+    match standing {
+        Standing::Hidden => wire::remote::Standing::Hidden,
+        // Agents of earlier releases know no value for it.
+        Standing::Starting | Standing::NotReady => wire::remote::Standing::Starting,
+        Standing::Silent => wire::remote::Standing::Silent,
+        Standing::Ready => wire::remote::Standing::Ready,
+    }
+}
+
+fn standing_from_wire(standing: i32, not_ready: bool) -> Result<Standing, ConvertError> {
+    match wire::remote::Standing::try_from(standing) {
+        Ok(wire::remote::Standing::Hidden) => Ok(Standing::Hidden),
+        Ok(wire::remote::Standing::Starting) if not_ready => Ok(Standing::NotReady),
+        Ok(wire::remote::Standing::Starting) => Ok(Standing::Starting),
+        Ok(wire::remote::Standing::Silent) => Ok(Standing::Silent),
+        Ok(wire::remote::Standing::Ready) => Ok(Standing::Ready),
+        Ok(wire::remote::Standing::Unspecified) | Err(_) => Err(ConvertError::missing("replicas.standing")),
+    }
+}
 
 pub(super) fn tunnel_key_bytes(key: TunnelKey) -> bytes::Bytes {
     bytes::Bytes::copy_from_slice(&key.0)
@@ -52,7 +69,8 @@ impl From<RemoteDiff> for wire::Remote {
                 service: replica.service.into(),
                 name: replica.name.to_string(),
                 addresses: texts(replica.addresses),
-                standing: wire::remote::Standing::from(replica.standing).into(),
+                standing: standing_to_wire(replica.standing).into(),
+                not_ready: replica.standing == Standing::NotReady,
                 ports: replica.ports.into_iter().map(Into::into).collect(),
                 published_at: replica.published_at.map(|ip| ip.to_string()),
             }
@@ -96,7 +114,7 @@ impl TryFrom<wire::Remote> for RemoteDiff {
                 service: name("replicas.service", &replica.service)?,
                 name: replica.name.into(),
                 addresses: addresses("replicas.addresses", replica.addresses)?,
-                standing: enumeration::<wire::remote::Standing, _>("replicas.standing", replica.standing)?,
+                standing: standing_from_wire(replica.standing, replica.not_ready)?,
                 ports: list("replicas.ports", replica.ports)?,
                 published_at: replica.published_at.map(|ip| address("replicas.published_at", &ip)).transpose()?,
             };

@@ -5,9 +5,8 @@ use std::{path::PathBuf, time::Duration};
 use roster_model::{
     assignment::PublishedPort,
     spec::{
-        FailureAction, HealthTest, Healthcheck, Limits, Mode, Mount, Names, NetworkMode, Placement, Port, Protocol,
-        Reservations, Resources, RestartCondition, RestartPolicy, ServiceSpec, StackSpec, TaskSpec, TmpfsOptions,
-        UpdateOrder, UpdatePolicy,
+        FailureAction, Limits, Mode, Mount, Names, NetworkMode, Placement, Port, Protocol, Reservations, Resources,
+        RestartCondition, RestartPolicy, ServiceSpec, StackSpec, TaskSpec, TmpfsOptions, UpdateOrder, UpdatePolicy,
     },
 };
 
@@ -145,6 +144,9 @@ impl From<TaskSpec> for wire::TaskSpec {
             stop_signal: spec.stop_signal,
             stop_grace_period: micros(spec.stop_grace_period),
             healthcheck: spec.healthcheck.map(Into::into),
+            readiness: spec.readiness.map(Into::into),
+            post_start: spec.post_start.into_iter().map(Into::into).collect(),
+            pre_stop: spec.pre_stop.into_iter().map(Into::into).collect(),
             resources: Some(spec.resources.into()),
             singleton: spec.singleton,
             outlasts_lease: spec.outlasts_lease,
@@ -187,6 +189,9 @@ impl TryFrom<wire::TaskSpec> for TaskSpec {
             stop_signal: spec.stop_signal,
             stop_grace_period: Duration::from_micros(spec.stop_grace_period),
             healthcheck: optional("healthcheck", spec.healthcheck)?,
+            readiness: optional("readiness", spec.readiness)?,
+            post_start: spec.post_start.into_iter().map(Into::into).collect(),
+            pre_stop: spec.pre_stop.into_iter().map(Into::into).collect(),
             resources: nested("resources", spec.resources.unwrap_or_default())?,
             singleton: spec.singleton,
             outlasts_lease: spec.outlasts_lease,
@@ -337,45 +342,6 @@ impl TryFrom<wire::Mount> for Mount {
                 no_copy: volume.no_copy,
                 subpath: volume.subpath.map(Into::into),
             },
-        })
-    }
-}
-
-impl From<Healthcheck> for wire::Healthcheck {
-    fn from(check: Healthcheck) -> Self {
-        use wire::healthcheck::{Disabled, Inherit, Test};
-        Self {
-            test: Some(match check.test {
-                HealthTest::Inherit => Test::Inherit(Inherit {}),
-                HealthTest::Disabled => Test::Disabled(Disabled {}),
-                HealthTest::Command(values) => Test::Command(strings(values)),
-                HealthTest::Shell(line) => Test::Shell(line),
-            }),
-            interval: check.interval.map(micros),
-            timeout: check.timeout.map(micros),
-            retries: check.retries,
-            start_period: check.start_period.map(micros),
-            start_interval: check.start_interval.map(micros),
-        }
-    }
-}
-
-impl TryFrom<wire::Healthcheck> for Healthcheck {
-    type Error = ConvertError;
-    fn try_from(check: wire::Healthcheck) -> Result<Self, ConvertError> {
-        use wire::healthcheck::Test;
-        Ok(Self {
-            test: match check.test.ok_or_else(|| ConvertError::missing("test"))? {
-                Test::Inherit(_) => HealthTest::Inherit,
-                Test::Disabled(_) => HealthTest::Disabled,
-                Test::Command(list) => HealthTest::Command(list.values),
-                Test::Shell(line) => HealthTest::Shell(line),
-            },
-            interval: check.interval.map(Duration::from_micros),
-            timeout: check.timeout.map(Duration::from_micros),
-            retries: check.retries,
-            start_period: check.start_period.map(Duration::from_micros),
-            start_interval: check.start_interval.map(Duration::from_micros),
         })
     }
 }

@@ -3,7 +3,7 @@
 use roster_model::{
     cause::StopReason,
     id::{Slot, Version},
-    task::{Desired, Health, Task, TaskReport, TaskState, TaskStatus},
+    task::{Desired, Health, Readiness, Task, TaskReport, TaskState, TaskStatus},
     time::Timestamp,
 };
 
@@ -126,6 +126,9 @@ impl From<TaskStatus> for wire::TaskStatus {
             address: status.address.map(|ip| ip.to_string()),
             started: status.started.map(Into::into),
             finished: status.finished.map(Into::into),
+            ready: status.readiness.is_ready(),
+            was_ready: status.was_ready,
+            flapping: status.flapping,
             paused: status.paused,
         }
     }
@@ -143,6 +146,13 @@ impl TryFrom<wire::TaskStatus> for TaskStatus {
             address: status.address.map(|ip| address("address", &ip)).transpose()?,
             started: status.started.map(Timestamp),
             finished: status.finished.map(Timestamp),
+            readiness: match status.ready {
+                None => Readiness::None,
+                Some(true) => Readiness::Ready,
+                Some(false) => Readiness::NotReady,
+            },
+            was_ready: status.was_ready,
+            flapping: status.flapping,
             paused: status.paused,
         })
     }

@@ -16,6 +16,7 @@ pub mod generators;
 pub mod images;
 pub mod overlay;
 pub mod plans;
+pub mod probes;
 pub mod repair;
 pub mod report;
 pub mod rolling;

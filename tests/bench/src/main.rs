@@ -4,7 +4,7 @@ use std::{process::ExitCode, time::Duration};
 
 use clap::Parser;
 use roster_bench::{
-    clusters, etcd, generators, images,
+    clusters, etcd, generators, images, probes,
     report::{Aim, Better, Row, print},
     roster,
     runtimes::{self, Starts},
@@ -13,7 +13,7 @@ use roster_bench::{
 };
 use roster_tests::{cluster::Cluster, dockerd::Dockerd, drive::Rctl, processes::wait_for_count};
 
-const BENCHES: [&str; 22] = [
+const BENCHES: [&str; 23] = [
     "apply",
     "network",
     "scale",
@@ -36,6 +36,7 @@ const BENCHES: [&str; 22] = [
     "repair",
     "plan",
     "load",
+    "probes",
 ];
 /// This many benchmarks at the start of the list need only one host.
 const ON_ONE_HOST: usize = 7;
@@ -104,6 +105,7 @@ fn bench(arguments: &Arguments) -> Result<(), String> {
             "writes" => clusters::writes(effort)?,
             "agents" => clusters::agents()?,
             "load" => generators::measure(!arguments.no_peers, arguments.rounds.map(usize::from))?,
+            "probes" => probes::measure(arguments.rounds.map(usize::from))?,
             "overlay" => clusters::overlay(effort)?,
             "rolling" => clusters::rolling(effort, arguments.rarer)?,
             "spread" => clusters::spread(effort)?,

@@ -36,17 +36,28 @@ pub fn named(name: &str) -> Vec<u32> {
         .collect()
 }
 
-fn ticks(pid: u32) -> Option<u64> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-    Some(fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?)
+/// Seconds.
+#[derive(Clone, Copy, Debug)]
+pub struct CpuTime {
+    pub own: f64,
+    /// Of the descendants that have been waited for.
+    pub children: f64,
+}
+
+impl CpuTime {
+    pub fn of(pid: u32) -> Option<Self> {
+        const USER_HZ: f64 = 100.0;
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+        let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+        let seconds = |index: usize| Some(fields.get(index)?.parse::<f64>().ok()? / USER_HZ);
+        Some(Self { own: seconds(11)? + seconds(12)?, children: seconds(13)? + seconds(14)? })
+    }
 }
 
 /// CPU usage of these processes during `over`, in percent of one core.
 pub fn cpu_percent(pids: &[u32], over: Duration) -> f64 {
-    const USER_HZ: f64 = 100.0;
-    let total = || pids.iter().filter_map(|pid| ticks(*pid)).sum::<u64>();
+    let total = || pids.iter().filter_map(|pid| CpuTime::of(*pid)).map(|time| time.own).sum::<f64>();
     let (began, first) = (Instant::now(), total());
     std::thread::sleep(over);
-    (total() - first) as f64 / USER_HZ / began.elapsed().as_secs_f64() * 100.0
+    (total() - first) / began.elapsed().as_secs_f64() * 100.0
 }

@@ -2,6 +2,7 @@
 
 mod autoscale;
 mod chaos;
+mod experiments;
 mod failure;
 mod faults;
 mod guestbook;
@@ -14,6 +15,7 @@ mod membership;
 mod operations;
 mod order;
 mod overlay;
+mod readiness;
 mod rebalance;
 #[path = "../../released/records.rs"]
 mod records;

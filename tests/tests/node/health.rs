@@ -1,7 +1,10 @@
 //! Health-driven restarts, and a restart policy's backoff, as a user sees them.
 
+use std::{fs, net::TcpListener};
+
+use nix::sys::signal::Signal;
 use roster_tests::{
-    cluster::Cluster,
+    cluster::{Cluster, signal},
     drive::{Rctl, pid},
     wait,
 };
@@ -149,5 +152,75 @@ fn an_apply_that_times_out_says_how_the_previous_attempt_ended() {
     let applied = cluster.rctl(&["apply", "--timeout=1s", &spec.to_string_lossy()]);
     assert!(applied.stderr.contains("the previous attempt failed: exited with code 7"), "{applied:?}");
     cluster.ok(&["rm", "--volumes", "h"]);
+    cluster.down();
+}
+
+#[test]
+fn an_image_without_a_shell_is_probed_and_replaced_when_it_hangs() {
+    let cluster = Cluster::start();
+    cluster.build_limited_server();
+    cluster.apply(
+        "name: h\nservices:\n  web:\n    image: limited\n    command: ['100']\n    stop_grace_period: 0s\n    \
+         healthcheck: {x-http: {port: 8080, path: /healthz}, interval: 100ms, timeout: 2s, retries: 1, start_period: 1m, \
+         start_interval: 100ms}\n",
+    );
+    let old = pid(&cluster.until_tasks("it to be healthy", 1, |task| task["health"] == "healthy")[0]);
+    signal(old, Signal::SIGSTOP);
+    cluster.until_tasks("its replacement", 1, |task| task["health"] == "healthy" && task["pid"] != old);
+    let failed = cluster.all_tasks().into_iter().find(|task| task["state"] == "Failed").expect("it is kept");
+    assert_eq!(
+        failed["cause"]["message"],
+        "unhealthy: a probe failed: GET /healthz on port 8080: no response within 2s"
+    );
+    cluster.down();
+}
+
+#[test]
+fn a_probe_reaches_its_own_container_on_any_address_and_nothing_else() {
+    let cluster = Cluster::start();
+    let _on_the_host = cluster.netns.within(|| TcpListener::bind("0.0.0.0:7070")).expect("the port is free");
+    let service = |listen: &str, port: u16, more: &str| {
+        format!(
+            "{{image: roster-hello, init: true, command: [sh, -c, 'exec httpd -f -p {listen}:8080'], \
+             x-readiness: {{x-tcp: {{port: {port}}}, interval: 100ms}}, {more}}}"
+        )
+    };
+    let file = cluster.spec(&format!(
+        "name: p\nservices:\n  loopback: {}\n  own: {}\n  other: {}\n",
+        service("127.0.0.1", 8080, "network_mode: none"),
+        service("$$(hostname -i)", 8080, ""),
+        service("0.0.0.0", 7070, ""),
+    ));
+    cluster.ok(&["apply", "--detach", &file.to_string_lossy()]);
+    cluster.until_tasks("the probes to decide", 3, |task| match task["service"].as_str() {
+        Some("other") => task["cause"]["message"] == "its readiness probe failed: TCP port 7070: connection refused",
+        _ => task["ready"] == true,
+    });
+    cluster.down();
+}
+
+#[test]
+fn hooks_run_in_the_container_with_their_own_settings() {
+    let cluster = Cluster::start();
+    let shared = cluster.path("shared");
+    cluster.apply(&format!(
+        "name: h\nservices:\n  web:\n    image: roster-hello\n    init: true\n    user: www\n    command: sleep inf\n    \
+         volumes: ['{}:/shared']\n    \
+         post_start:\n      - command: [sh, -c, 'echo $$(id -un) $$PWD $$A > log; chmod 666 log']\n        \
+         user: root\n        working_dir: /shared\n        environment: {{A: b}}\n    \
+         pre_stop:\n      - command: [sh, -c, 'echo $$(id -un) $$(pidof sleep | wc -w) >> /shared/log']\n",
+        shared.display()
+    ));
+    let log = || fs::read_to_string(shared.join("log")).expect("apply waits for post_start");
+    assert_eq!(log(), "root /shared b\n");
+    cluster.ok(&["rm", "h"]);
+    assert_eq!(log(), "root /shared b\nwww 1\n", "pre_stop runs before the stop signal");
+
+    let file = cluster.spec(
+        "name: h\nservices:\n  web: {image: roster-hello, init: true, restart: 'no', post_start: [command: nope]}\n",
+    );
+    let failed = cluster.rctl(&["apply", "--timeout=60s", &file.to_string_lossy()]);
+    assert!(failed.code == 3 && failed.stderr.contains("run post_start: nope exited with code 127"), "{failed:?}");
+    assert_eq!(cluster.tasks()[0]["state"], "Failed");
     cluster.down();
 }

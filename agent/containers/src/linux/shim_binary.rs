@@ -172,7 +172,7 @@ fn reap_later(mut shim: Child) -> Result<(), RuntimeError> {
 
 /// The last [`OUTPUT_LIMIT`] bytes of a stream.
 #[derive(Default)]
-struct Tail(Vec<u8>);
+pub(super) struct Tail(Vec<u8>);
 
 impl Tail {
     async fn fill(&mut self, mut from: impl AsyncRead + Unpin) -> io::Result<()> {
@@ -182,13 +182,17 @@ impl Tail {
             if length == 0 {
                 return Ok(());
             }
-            self.0.extend_from_slice(&buffer[..length]);
-            let excess = self.0.len().saturating_sub(OUTPUT_LIMIT);
-            self.0.drain(..excess);
+            self.push(&buffer[..length]);
         }
     }
 
-    fn text(&self) -> String {
+    pub(super) fn push(&mut self, bytes: &[u8]) {
+        self.0.extend_from_slice(bytes);
+        let excess = self.0.len().saturating_sub(OUTPUT_LIMIT);
+        self.0.drain(..excess);
+    }
+
+    pub(super) fn text(&self) -> String {
         String::from_utf8_lossy(&self.0).into_owned()
     }
 }

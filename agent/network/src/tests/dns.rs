@@ -169,7 +169,14 @@ fn network_names_resolve_locally_and_others_are_forwarded() {
         for (last, node_is_down) in [(21, false), (22, true)] {
             let addresses = [(name("s_front"), [10, 201, 1, last].into())].into();
             let (service, name) = ("s/each".parse().unwrap(), format!("each.{last}").into());
-            stage.0.replicas.push(Arc::new(Replica { service, name, addresses, ready: false, node_is_down }));
+            stage.0.replicas.push(Arc::new(Replica {
+                service,
+                name,
+                addresses,
+                ready: false,
+                excluded: false,
+                node_is_down,
+            }));
         }
         network.apply_directory(&stage.0).await.unwrap();
         assert_eq!(asks_for(&client, "each.", RecordType::A), "10.201.1.13 10.201.1.14");

@@ -39,6 +39,7 @@ pub(super) fn replica(service: &str, address: [u8; 4]) -> Replica {
         name: format!("{}.1", service.split_once('/').unwrap().1).into(),
         addresses: [(name("front"), address.into())].into(),
         ready: true,
+        excluded: false,
         node_is_down: false,
     }
 }

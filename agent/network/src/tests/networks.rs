@@ -72,6 +72,7 @@ impl Stage {
             service,
             addresses: endpoints.into_iter().map(|endpoint| (endpoint.network, endpoint.address)).collect(),
             ready: true,
+            excluded: false,
             node_is_down: false,
         }));
         attachment.netns

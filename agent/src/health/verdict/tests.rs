@@ -4,7 +4,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 fn check(retries: u32, start_period: u64) -> Check {
     Check {
-        command: vec!["true".into()],
+        probe: Probe::Command(vec!["true".into()]),
         interval: SECOND,
         timeout: SECOND,
         retries,
@@ -77,10 +77,10 @@ fn the_spec_goes_over_the_image_and_both_over_the_defaults() {
     let of = |test| Healthcheck { test, retries: Some(2), interval: Some(Duration::ZERO), ..Healthcheck::default() };
 
     let inherited = resolve(Some(&of(HealthTest::Inherit)), Some(&image)).unwrap();
-    assert_eq!(inherited.command, ["image"]);
+    assert_eq!(inherited.probe, Probe::Command(["image"].map(String::from).into()));
     assert_eq!((inherited.interval, inherited.retries, inherited.timeout), (SECOND * 7, 2, SECOND * 30));
     let shell = resolve(Some(&of(HealthTest::Shell("exit 1".into()))), Some(&image)).unwrap();
-    assert_eq!(shell.command, ["/bin/sh", "-c", "exit 1"]);
+    assert_eq!(shell.probe, Probe::Command(["/bin/sh", "-c", "exit 1"].map(String::from).into()));
     assert_eq!(resolve(None, Some(&image)).unwrap().retries, 9);
     assert_eq!(resolve(Some(&of(HealthTest::Disabled)), Some(&image)), None);
     assert_eq!(resolve(Some(&of(HealthTest::Inherit)), None), None);

@@ -15,7 +15,7 @@ use roster_model::{
     network::{NetworkSettings, NetworkView},
     remote::{Remote, Standing},
     spec::{NetworkMode, Protocol},
-    task::{Desired, Health},
+    task::{Desired, Health, Readiness},
 };
 
 use super::Partner;
@@ -126,13 +126,14 @@ fn remote_hosts(
         if !addresses.is_empty() {
             let (service, name) = (replica.service.clone(), replica.name.clone());
             let (ready, node_is_down) = (replica.standing == Standing::Ready, replica.standing == Standing::Silent);
-            replicas.push(Arc::new(Replica { service, name, addresses, ready, node_is_down }));
+            let excluded = replica.standing == Standing::NotReady;
+            replicas.push(Arc::new(Replica { service, name, addresses, ready, excluded, node_is_down }));
         }
         if let Some(address) = replica.published_at.filter(|_| !replica.ports.is_empty()) {
             match replica.standing {
                 Standing::Ready => lead(&mut shared, replica.ports.iter().filter(|port| is_shared(port)), address),
                 Standing::Silent => lead(&mut silent, replica.ports.iter().filter(|port| is_shared(port)), address),
-                Standing::Hidden | Standing::Starting => {}
+                Standing::Hidden | Standing::Starting | Standing::NotReady => {}
             }
             remote_hosts.ways.insert(address, host);
             let on = replica.addresses.iter().filter(|(_, own)| **own == address).map(|(network, _)| network);
@@ -162,12 +163,14 @@ fn stays_up(assignment: &Assignment, local: &Local) -> bool {
     let facts = &local.facts;
     let moves = !assignment.paused && !facts.frozen;
     let wanted = assignment.desired == Desired::Run && facts.outcome.is_none() && facts.stopping.is_none();
-    matches!(local.phase, Some(Phase::Running(_))) && wanted && moves
+    matches!(local.phase, Some(Phase::Running(_))) && wanted && moves && facts.post_start_failure().is_none()
 }
 
 fn serving_address(assignment: &Assignment, local: &Local) -> Option<Ipv4Addr> {
     match &local.phase {
-        Some(Phase::Running(started)) if local.facts.is_serving() && assignment.spec.network == NetworkMode::Bridge => {
+        Some(Phase::Running(started))
+            if local.facts.is_serving(&assignment.spec) && assignment.spec.network == NetworkMode::Bridge =>
+        {
             started.address
         }
         _ => None,
@@ -186,7 +189,8 @@ fn replica(set: &AssignmentSet, assignment: &Assignment, local: &Local) -> Optio
         service: assignment.service.clone(),
         name: assignment.name().into(),
         addresses,
-        ready: local.facts.is_serving(),
+        ready: local.facts.is_serving(&assignment.spec),
+        excluded: local.facts.readiness(&assignment.spec) == Readiness::NotReady,
         node_is_down: false,
     })
 }

@@ -74,7 +74,7 @@ impl Clock {
         self.seen.observe(state, now, steady);
     }
 
-    /// How long ago the task last changed its state or whether it is up.
+    /// How long ago the task last changed its state or came up. Later changes of its readiness do not count.
     pub fn since_transition(&self, task: &Task) -> Duration {
         match self.seen.turn(task) {
             Some(turn) => self.steady.since(turn.at),
@@ -187,17 +187,17 @@ impl Observations {
 impl Transition {
     /// For a change from before this controller started: uses the stored timestamp, unless that is in the future.
     fn before(task: &Task, now: Timestamp) -> Self {
-        Self { state: task.status.state, up: task.is_up(), at: task.status.since.min(now), bound: None }
+        Self { state: task.status.state, up: task.status.has_come_up(), at: task.status.since.min(now), bound: None }
     }
 
     fn seen(task: &Task, before: Option<Self>, now: Timestamp) -> Self {
         let waited = before.is_none_or(|turn| turn.state <= TaskState::Pending);
         let bound = before.and_then(|turn| turn.bound).or((waited && task.node.is_some()).then_some(now));
-        Self { state: task.status.state, up: task.is_up(), at: now, bound }
+        Self { state: task.status.state, up: task.status.has_come_up(), at: now, bound }
     }
 
     fn is_of(&self, task: &Task) -> bool {
-        self.state == task.status.state && self.up == task.is_up()
+        self.state == task.status.state && self.up == task.status.has_come_up()
     }
 }
 

@@ -10,8 +10,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use roster_model::{
     cause::{Cause, Never, Unmet},
     id::{ServiceId, Slot},
-    spec::{Condition, HealthTest},
-    task::{Desired, Health, Task, TaskState},
+    spec::Condition,
+    task::{Desired, Task, TaskState},
 };
 
 use super::{
@@ -142,21 +142,20 @@ fn started(state: &ClusterState, other: &Service, slot: &Slot, again: bool, cloc
 }
 
 fn healthy(state: &ClusterState, other: &Service, slot: &Slot, again: bool, clock: &Clock) -> ConditionStatus {
-    let well = |task: &Task| task.status.health == Health::Healthy || again;
+    let well = |task: &Task| task.status.is_confirmed() || again;
     if let Some(standing) = serving(state, other, slot, again, |task| task.is_up() && well(task)) {
         return standing;
     }
-    let unchecked = |task: &&Arc<Task>| state.is_up(task) && !has_own_test(state, task);
+    // An optional dependency does not delay a start until a replica that has lost its readiness recovers.
+    if state.newest_task(&other.id, slot).is_some_and(|task| task.status.was_ready) {
+        return ConditionStatus::Lacking(None);
+    }
+    let unchecked =
+        |task: &&Arc<Task>| state.is_up(task) && !state.task_spec(task).is_some_and(|spec| spec.has_own_probe());
     match state.newest_task(&other.id, slot).filter(unchecked) {
         Some(_) => ConditionStatus::Lacking(Some(Never::NoHealthcheck)),
         None => successor(state, other, slot, clock),
     }
-}
-
-/// Whether the spec defines a healthcheck. Otherwise the task uses its image's, or has none.
-fn has_own_test(state: &ClusterState, task: &Task) -> bool {
-    let check = state.task_spec(task).and_then(|spec| spec.healthcheck.as_ref());
-    check.is_some_and(|check| matches!(check.test, HealthTest::Command(_) | HealthTest::Shell(_)))
 }
 
 fn completed(state: &ClusterState, other: &Service, slot: &Slot, clock: &Clock) -> ConditionStatus {

@@ -198,7 +198,7 @@ fn slots_in_transition(state: &ClusterState, service: &Service, wanted: &Desired
         let Some(task) = state.newest_task(&service.id, slot) else { return false };
         let before = task.replaces.as_ref().and_then(|before| state.tasks.get(before));
         let beside = |before: &Arc<Task>| before.desired == Desired::Run && !before.status.state.is_terminal();
-        let starts = !task.status.state.is_terminal() && !task.is_up();
+        let starts = !task.status.state.is_terminal() && !task.status.has_come_up();
         moves(task) || starts && before.is_some_and(|before| beside(before) || moves(before))
     };
     state.slots_of(&service.id).filter(|slot| wanted.contains(slot)).filter(moving).count()

@@ -15,7 +15,7 @@ use roster_model::{
     cause::StopReason,
     id::{NodeId, ServiceId},
     node::{Availability, Node, NodeState},
-    task::{Desired, Health, Task, TaskState},
+    task::{Desired, Task, TaskState},
     time::Timestamp,
 };
 
@@ -196,10 +196,9 @@ pub(super) fn could_stay(state: &ClusterState, task: &Task) -> bool {
 /// keep running.
 pub(super) fn proven(service: &Service, task: &Task, clock: &Clock) -> Result<(), Option<Duration>> {
     let left = service.update_policy().monitor.saturating_sub(clock.since_transition(task));
-    match task.status.health {
-        _ if !task.is_up() => Err(None),
-        Health::Healthy => Ok(()),
-        _ if left.is_zero() => Ok(()),
-        _ => Err(Some(left)),
+    match task.is_up() {
+        false => Err(None),
+        true if task.status.is_confirmed() || left.is_zero() => Ok(()),
+        true => Err(Some(left)),
     }
 }

@@ -10,7 +10,7 @@ use roster_model::{
     id::Slot,
     report::RolloutHold,
     spec::{FailureAction, UpdateOrder},
-    task::{Desired, Health, Task, TaskState},
+    task::{Desired, Task, TaskState},
 };
 
 use super::{
@@ -102,7 +102,7 @@ pub(super) fn order(state: &ClusterState, service: &Service, task: &Task) -> Upd
 /// Whether an updated task has proved to work. `Err` holds the remaining time if it only has to keep running.
 ///
 /// A slot that failed before must run for the monitor period. Any other is accepted as soon as it is up, unless the
-/// update has automatic rollback and no healthcheck confirms it.
+/// update has automatic rollback and no probe confirms it.
 pub(super) fn proven(
     state: &ClusterState,
     service: &Service,
@@ -113,7 +113,7 @@ pub(super) fn proven(
         return Err(None);
     }
     let left = service.update_policy().monitor.saturating_sub(clock.since_transition(task));
-    let believed = task.attempt == 0 && (!service.rollout.on_trial || task.status.health == Health::Healthy);
+    let believed = task.attempt == 0 && (!service.rollout.on_trial || task.status.is_confirmed());
     if believed || left.is_zero() { Ok(()) } else { Err(Some(left)) }
 }
 

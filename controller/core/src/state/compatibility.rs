@@ -2,10 +2,13 @@
 
 use std::{ops::RangeInclusive, sync::Arc};
 
-use roster_model::spec::ServiceSpec;
+use roster_model::{
+    cause::Cause,
+    spec::{ServiceSpec, TaskSpec},
+};
 
 use super::{ClusterState, Rollout, Service};
-use crate::protocol::{DATA, FEATURES};
+use crate::protocol::{DATA, FEATURES, PROBES, needed_for};
 
 impl ClusterState {
     /// The protocol versions in `own` that a new controller may join with.
@@ -23,7 +26,12 @@ impl ClusterState {
         let needs_data = self.tracks_data() && (!self.volumes.is_empty() || self.services.values().any(has_data));
         let needed = [(needs_features, FEATURES), (needs_data, DATA)];
         let oldest = needed.into_iter().filter_map(|(is_needed, protocol)| is_needed.then_some(protocol));
-        oldest.fold(*own.start(), u32::max)..=*own.end()
+        let earlier = self.services.values().filter_map(|service| service.rollout.earlier.as_ref());
+        let specs = self.services.values().flat_map(|service| service.specs.values()).map(|spec| &**spec);
+        let features = specs.chain(earlier.map(|earlier| &earlier.spec.task)).flat_map(TaskSpec::features);
+        let has_readiness = self.holds_cause(|cause| matches!(cause, Cause::NotReady { .. }));
+        oldest.chain(features.map(needed_for)).chain(has_readiness.then_some(PROBES)).fold(*own.start(), u32::max)
+            ..=*own.end()
     }
 
     /// The protocol versions in `own` that an existing member may use; a member downgraded below them is refused.

@@ -23,6 +23,7 @@ mod history;
 mod kept;
 mod networks;
 mod nodes;
+mod readiness;
 mod rollouts;
 
 fn id(name: &str) -> ServiceId {

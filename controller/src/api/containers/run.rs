@@ -87,6 +87,10 @@ fn once(of: &ServiceSpec, request: wire::RunRequest) -> Result<ServiceSpec, Stat
     let mut task = TaskSpec {
         ports: Vec::new(),
         healthcheck: Some(Healthcheck { test: HealthTest::Disabled, ..Healthcheck::default() }),
+        readiness: None,
+        // Hooks prepare the service's main process, which does not run.
+        post_start: Vec::new(),
+        pre_stop: Vec::new(),
         singleton: false,
         outlasts_lease: false,
         tty: request.tty,

@@ -1,6 +1,6 @@
 use roster_model::spec::{
-    Condition, Dependency, Device, IpcMode, Limits, MemorySwap, Propagation, Protocol, Reservations, Seccomp,
-    TmpfsOptions, Ulimit, VolumeSpec,
+    Condition, Dependency, Device, HealthTest, Healthcheck, IpcMode, Limits, MemorySwap, Propagation, Protocol,
+    Reservations, Seccomp, TmpfsOptions, Ulimit, VolumeSpec,
 };
 
 use super::*;

@@ -205,7 +205,7 @@ fn failure<'a>(state: &'a ClusterState, slot: &(ServiceId, Slot)) -> Option<(&'a
             TaskState::New | TaskState::Pending | TaskState::Assigned | TaskState::Preparing | TaskState::Starting => {
                 continue;
             }
-            TaskState::Running if status.health == Health::Starting => continue,
+            TaskState::Running if !status.has_come_up() => continue,
             TaskState::Running | TaskState::Complete | TaskState::Shutdown => None,
         };
         return Some((task, brief(cause?)));

@@ -2,7 +2,7 @@
 
 use roster_controller::config::Config;
 use roster_controller_core::protocol::PROTOCOLS;
-use roster_model::spec::RestartCondition;
+use roster_model::spec::{Hook, RestartCondition};
 use roster_proto::wire::{self, controller::Role};
 use tonic::Code;
 
@@ -100,6 +100,26 @@ async fn a_member_downgraded_below_what_the_state_needs_is_kept_out() {
     c3.until("c3 to follow again", |status| status.leader != 0).await;
     assert_eq!(c3.services().await.expect("listed").len(), 2);
     for member in [c1, c2, c3] {
+        member.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hooks_are_refused_beside_a_controller_that_would_drop_them() {
+    let c1 = Member::start("c1").await;
+    let founded = c1.init().await.expect("founded");
+    let old = Member::start_with("c2", speaks(1, 4)).await;
+    old.join(&founded.controller_token, false).await.expect("joined");
+    c1.until("its version to be known", |status| of(status, "c2").is_some_and(|one| one.protocol == 4)).await;
+
+    let mut shop = stack("shop", &[("web", 1)]);
+    for spec in shop.services.values_mut() {
+        spec.task.pre_stop = vec![Hook { command: vec!["flush".into()], ..Hook::default() }];
+    }
+    let request = wire::ApplyRequest { stack: Some(shop.into()), ..Default::default() };
+    let refused = c1.control().apply(request).await.expect_err("c2 is old");
+    assert!(refused.message().contains("which does not know hooks yet"), "{refused}");
+    for member in [c1, old] {
         member.stop().await;
     }
 }

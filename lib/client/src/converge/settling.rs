@@ -1,7 +1,7 @@
 //! Decides when a replica without a healthcheck has run long enough to count as up.
 //!
 //! Uptime is its only sign of health, so it must run for its service's `monitor` period, which Docker requires of every
-//! replica. A replica with a healthcheck counts as soon as that passes.
+//! replica. A replica with a health or readiness probe counts as soon as that passes.
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +11,7 @@ use std::{
 use roster_model::{
     id::{TaskId, Version},
     report::ServiceView,
-    task::{Health, Task},
+    task::Task,
     time::Timestamp,
 };
 
@@ -33,7 +33,7 @@ impl Settling {
     ) -> Instant {
         let before = std::mem::take(&mut self.running);
         let mut over = now.0;
-        for task in tasks.iter().filter(|task| task.is_up() && task.status.health == Health::None) {
+        for task in tasks.iter().filter(|task| task.is_up() && !task.status.is_confirmed()) {
             let Some(view) = services.iter().find(|view| view.id == task.service) else { continue };
             let began = before.get(&task.id).copied().unwrap_or_else(|| began(view, task, since, now));
             self.running.insert(task.id.clone(), began);

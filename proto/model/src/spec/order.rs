@@ -112,7 +112,7 @@ fn of_one(
         });
     };
     let check = spec.task.healthcheck.as_ref();
-    let unchecked = check.is_some_and(|check| check.test == HealthTest::Disabled);
+    let unchecked = check.is_some_and(|check| check.test == HealthTest::Disabled) && !spec.task.has_own_probe();
     (unchecked && dependency.condition == Condition::Healthy).then(|| {
         let what = format!("{name} waits for {other} to be healthy, whose healthcheck is disabled");
         RuleError::new(what, format_args!("give {other} a healthcheck, or wait for `service_started`"))

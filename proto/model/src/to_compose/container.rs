@@ -5,13 +5,14 @@ use std::{collections::BTreeMap, path::PathBuf};
 use serde_json::{Map, Value, json};
 
 use super::{
+    health,
     mapping::{Entry, Mapping},
     mounts, network,
 };
 use crate::{
     spec::{
-        BlockIo, Controls, Device, HealthTest, Healthcheck, IpcMode, KernelSettings, Limits, MemorySwap, PidMode,
-        Reservations, Resources, Rights, Seccomp, TaskSpec, Ulimit,
+        BlockIo, Controls, Device, IpcMode, KernelSettings, Limits, MemorySwap, PidMode, Reservations, Resources,
+        Rights, Seccomp, TaskSpec, Ulimit,
     },
     units::Cpus,
 };
@@ -37,6 +38,9 @@ pub(super) fn put(out: &mut Mapping, task: &TaskSpec, pins: &BTreeMap<PathBuf, b
         stop_signal,
         stop_grace_period,
         healthcheck,
+        readiness,
+        post_start,
+        pre_stop,
         resources,
         singleton,
         outlasts_lease,
@@ -75,28 +79,13 @@ pub(super) fn put(out: &mut Mapping, task: &TaskSpec, pins: &BTreeMap<PathBuf, b
     network::put_names(out, names);
     mounts::put_mounts(out, mounts, pins);
     mounts::put_files(out, files);
-    healthcheck.iter().for_each(|check| put_healthcheck(out, check));
+    healthcheck.iter().for_each(|check| health::put_check(out, "healthcheck", check));
+    readiness.iter().for_each(|check| health::put_check(out, "x-readiness", check));
+    health::put_hooks(out, "post_start", post_start);
+    health::put_hooks(out, "pre_stop", pre_stop);
     put_resources(out, resources);
     put_rights(out, rights);
     put_kernel(out, kernel);
-}
-
-fn put_healthcheck(out: &mut Mapping, check: &Healthcheck) {
-    let Healthcheck { test, interval, timeout, retries, start_period, start_interval } = check;
-    let test = match test {
-        HealthTest::Inherit => None,
-        HealthTest::Disabled => Some(Entry::new(["NONE"], "NONE")),
-        HealthTest::Command(words) => {
-            Some(Entry::new([&["CMD".to_owned()][..], words].concat(), Entry::command(words).text))
-        }
-        HealthTest::Shell(line) => Some(Entry::new(["CMD-SHELL", line], line)),
-    };
-    out.put("healthcheck.test", test);
-    out.put("healthcheck.interval", *interval);
-    out.put("healthcheck.timeout", *timeout);
-    out.put("healthcheck.retries", *retries);
-    out.put("healthcheck.start_period", *start_period);
-    out.put("healthcheck.start_interval", *start_interval);
 }
 
 fn put_resources(out: &mut Mapping, Resources { limits, reservations, controls }: &Resources) {

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, net::Ipv4Addr, time::Duration};
 use roster_model::{
     cause::{Cause, Never, RejectReason, Rejection, StopReason, Unmet},
     id::{NodeId, ServiceId, VolumeName},
-    spec::*,
+    spec::{Hook, HttpProbe, NetworkProbe, ProbeProtocol, *},
     time::Timestamp,
 };
 
@@ -127,6 +127,26 @@ pub(super) fn full_spec() -> ServiceSpec {
                 start_period: second,
                 start_interval: second,
             }),
+            readiness: Some(Healthcheck {
+                test: HealthTest::Network(NetworkProbe {
+                    port: 8443,
+                    protocol: ProbeProtocol::Http(HttpProbe {
+                        path: "/ready".into(),
+                        tls: true,
+                        headers: [("Host".into(), "shop".into())].into(),
+                        statuses: vec![204],
+                    }),
+                }),
+                ..Healthcheck::default()
+            }),
+            post_start: vec![Hook {
+                command: vec!["seed".into()],
+                user: Some("root".into()),
+                privileged: true,
+                working_dir: Some("/data".into()),
+                environment: [("A".into(), "1".into())].into(),
+            }],
+            pre_stop: vec![Hook { command: vec!["flush".into()], ..Hook::default() }],
             resources: Resources {
                 limits: Limits { nano_cpus: Some(5), memory: Some(6), pids: Some(7), disk: Some(8) },
                 reservations: Reservations { nano_cpus: Some(1), memory: Some(2) },

@@ -1,12 +1,25 @@
-//! Running additional processes in a container, and accessing its files.
+//! Running additional processes in a container, and accessing its ports and files.
 
-use std::{fs, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    fs, io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    os::fd::OwnedFd,
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
+use futures::{StreamExt, stream};
+use nix::sched::{CloneFlags, setns};
 use roster_archive::Root;
-use roster_model::id::TaskId;
-use roster_proto::wire;
+use roster_model::{id::TaskId, spec::Hook};
+use roster_proto::wire::{self, live_output::Output};
 use roster_runtime::{cgroup::CgroupDirs, sys};
 use roster_shim::{Call, record::BundleDir, report::cause};
+use tokio::{
+    net::{TcpSocket, TcpStream},
+    sync::mpsc,
+};
 
 use super::{Containers, kept, unknown};
 use crate::{
@@ -14,6 +27,7 @@ use crate::{
     linux::{
         failure::{blocking, failed},
         live::{self, LiveError, LiveInput, LiveOutput},
+        shim_binary::Tail,
     },
 };
 
@@ -31,6 +45,61 @@ impl Containers {
             command: command.iter().map(Into::into).collect(),
         };
         self.shim.exec(&call, timeout).await
+    }
+
+    /// Connects to the container's IPv4 loopback address, else to its own address, else to its IPv6 loopback address.
+    pub(in crate::linux) async fn connect(&self, task: &TaskId, port: u16) -> io::Result<TcpStream> {
+        let not_running = || io::Error::other("the container is not running");
+        let running = self.bundle(task).running()?.ok_or_else(not_running)?;
+        let init = running.init.pidfd()?.ok_or_else(not_running)?;
+        let connect = async |address: IpAddr| socket_in(&init, address)?.connect((address, port).into()).await;
+        let refused = match connect(Ipv4Addr::LOCALHOST.into()).await {
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => error,
+            other => return other,
+        };
+        for address in running.address.map(IpAddr::V4).into_iter().chain([Ipv6Addr::LOCALHOST.into()]) {
+            // The first error is the one to report: these addresses may not even exist.
+            if let Ok(stream) = connect(address).await {
+                return Ok(stream);
+            }
+        }
+        Err(refused)
+    }
+
+    pub(in crate::linux) async fn run_hook(
+        self: &Arc<Self>,
+        task: &TaskId,
+        hook: &Hook,
+    ) -> Result<Probed, RuntimeError> {
+        let program = wire::Program {
+            args: hook.command.clone(),
+            env: hook.environment.iter().map(|(name, value)| format!("{name}={value}")).collect(),
+            user: hook.user.clone(),
+            working_dir: hook.working_dir.clone(),
+            privileged: hook.privileged,
+            ..wire::Program::default()
+        };
+        let (output, mut messages) = mpsc::channel::<wire::LiveOutput>(1);
+        let collect = async {
+            let (mut tail, mut code) = (Tail::default(), None);
+            while let Some(message) = messages.recv().await {
+                match message.output {
+                    Some(Output::Stdout(bytes) | Output::Stderr(bytes)) => tail.push(&bytes),
+                    Some(Output::Exit(exit)) => {
+                        tail.push(exit.message.as_bytes());
+                        code = i32::try_from(exit.code).ok();
+                    }
+                    _ => {}
+                }
+            }
+            Probed { code, output: tail.text() }
+        };
+        let (ran, probed) = tokio::join!(self.run_program(task, &program, stream::pending().boxed(), output), collect);
+        ran.map(|()| probed).map_err(|error| RuntimeError {
+            // Such as an unknown user.
+            transient: !matches!(error, LiveError::Start(_) | LiveError::Foreign(_)),
+            ..failed("run a hook in the container".to_owned(), roster_util::error::chain(&error))
+        })
     }
 
     pub(in crate::linux) fn external_runtime_of(&self, task: &TaskId) -> Result<Option<String>, RuntimeError> {
@@ -101,6 +170,20 @@ impl Containers {
         }
         result
     }
+}
+
+/// Creates a socket in the network namespace of a process. A socket stays in the namespace in which it was created, so
+/// this thread enters it for one system call.
+fn socket_in(process: &OwnedFd, family: IpAddr) -> io::Result<TcpSocket> {
+    let own = fs::File::open("/proc/thread-self/ns/net")?;
+    setns(process, CloneFlags::CLONE_NEWNET)?;
+    let socket = if family.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
+    if let Err(error) = setns(own, CloneFlags::CLONE_NEWNET) {
+        // This thread would configure the container's network instead of the host's. Containers outlive the agent.
+        tracing::error!("cannot return to the host's network namespace: {error}");
+        std::process::abort();
+    }
+    socket
 }
 
 /// Fails for a container of an external runtime. Only that runtime can enter it, because its init process may be a

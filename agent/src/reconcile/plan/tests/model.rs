@@ -267,7 +267,7 @@ impl Host {
             }
             // The model's containers ignore the stop signal.
             Step::Stop { task, .. } => _ = self.frozen.remove(task),
-            Step::Abandon { .. } | Step::Forget { .. } => {}
+            Step::Abandon { .. } | Step::Forget { .. } | Step::PostStart { .. } | Step::PreStop { .. } => {}
         }
         Done::Nothing
     }
@@ -348,7 +348,9 @@ impl Host {
             }
         }
         let up = self.containers.iter().filter_map(|(task, phase)| match phase {
-            Phase::Running(started) if self.tasks[task].facts.is_serving() && !self.frozen.contains(task) => {
+            Phase::Running(started)
+                if self.tasks[task].facts.is_serving(&TaskSpec::of_image("")) && !self.frozen.contains(task) =>
+            {
                 started.address
             }
             _ => None,

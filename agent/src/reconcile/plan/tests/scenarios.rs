@@ -56,7 +56,7 @@ fn up(local: &mut Local) {
 
 fn begun(local: &mut Local, why: Why, kill_at: u64, signaled: bool) {
     up(local);
-    local.facts.stopping = Some(Stopping { why, kill_at: at(kill_at), signaled, killed: None });
+    local.facts.stopping = Some(Stopping { why, kill_at: at(kill_at), in_hooks: false, signaled, killed: None });
 }
 
 fn failed(local: &mut Local, step: &Step, times: u32, transient: bool, cause: Cause) {

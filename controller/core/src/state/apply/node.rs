@@ -7,7 +7,7 @@ use roster_model::{
     id::{NodeId, Version},
     node::{Availability, Node, NodeDescription, NodeState},
     spec::Placement,
-    task::{Desired, Health, Task, TaskReport, TaskState, TaskStatus},
+    task::{Desired, Health, Readiness, Task, TaskReport, TaskState, TaskStatus},
 };
 
 use super::Edit;
@@ -275,6 +275,27 @@ impl Edit<'_> {
         } else if before.health != next.status.health && next.status.health != Health::None {
             self.emit_task(&next, || format!("{} is {} on {node}", next.name(), next.status.health));
         }
+        if let Some(change) = readiness_change(&before, &next.status) {
+            self.emit_task(&next, || format!("{} {change} on {node}", next.name()));
+        }
+    }
+}
+
+/// The event for a change in a running task's readiness. A flapping task gets one when that begins and one when it ends.
+fn readiness_change(before: &TaskStatus, next: &TaskStatus) -> Option<&'static str> {
+    if next.state != TaskState::Running {
+        return None;
+    }
+    let is_ready = |status: &TaskStatus| status.readiness != Readiness::NotReady;
+    let has_changed = match before.state {
+        TaskState::Running => is_ready(before) != is_ready(next),
+        _ => next.readiness == Readiness::Ready,
+    };
+    match (before.flapping, next.flapping) {
+        (false, true) => Some("keeps changing between ready and not ready"),
+        (true, true) => None,
+        (false, false) if !has_changed => None,
+        (_, false) => Some(if is_ready(next) { "is ready" } else { "is not ready" }),
     }
 }
 
@@ -325,6 +346,8 @@ fn next_status(task: &Task, reported: &TaskStatus) -> Option<TaskStatus> {
         return None;
     }
     let mut next = reported.clone();
+    next.was_ready =
+        next.readiness == Readiness::NotReady && (before.was_ready || before.readiness == Readiness::Ready);
     let began = (next.state == TaskState::Running).then_some(next.since);
     next.started = reported.started.or(before.started).or(began);
     if next.state.is_terminal() {

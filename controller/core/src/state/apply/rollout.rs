@@ -6,7 +6,7 @@ use roster_model::{
     id::ServiceId,
     report::Paused,
     spec::{FailureAction, ServiceSpec},
-    task::{Health, Task},
+    task::Task,
 };
 
 use super::Edit;
@@ -64,9 +64,7 @@ impl Edit<'_> {
     fn has_passed(&self, service: &Service) -> bool {
         let passed = |task: &Arc<Task>| {
             let ran = task.status.started.is_some_and(|at| self.at.since(at) >= service.spec.update.monitor);
-            task.spec_version == service.spec_version
-                && self.state.is_up(task)
-                && (task.status.health == Health::Healthy || ran)
+            task.spec_version == service.spec_version && self.state.is_up(task) && (task.status.is_confirmed() || ran)
         };
         let current = |slot| self.state.current_task(&service.id, slot);
         let passes: Vec<bool> = self.state.slots_of(&service.id).filter_map(current).map(passed).collect();

@@ -1,0 +1,50 @@
+//! Readiness probes.
+
+use roster_model::task::{Readiness, TaskState};
+
+use super::*;
+
+fn task() -> Assignment {
+    with_port(run_task("a", TaskSpec { readiness: with_healthcheck().healthcheck, ..spec() }))
+}
+
+#[tokio::test]
+async fn a_replica_that_is_not_ready_is_unpublished_but_never_stopped() {
+    let bench = Bench::new();
+    let agent = bench.agent();
+    bench.controller.want(set(1, [task()]));
+    bench.controller.until_task(&id("a"), |status| status.readiness == Readiness::Ready).await;
+    assert_eq!(bench.runtime.published().len(), 1, "it is reported ready only once its port is published");
+
+    bench.runtime.set_sick(&id("a"), Some("overloaded\n"));
+    let status = bench.controller.until_task(&id("a"), |status| !status.is_up()).await;
+    assert_eq!(status.state, TaskState::Running);
+    assert_eq!(status.cause.unwrap().to_string(), "its readiness probe failed: overloaded");
+    controller::until("the port to close", || bench.runtime.published().is_empty().then_some(()).ok_or("open")).await;
+
+    bench.runtime.set_sick(&id("a"), None);
+    let status = bench.controller.until_task(&id("a"), |status| status.is_up()).await;
+    assert_eq!((status.cause, bench.runtime.published().len()), (None, 1));
+    assert_eq!((bench.calls("start").len(), bench.calls("stop").len()), (1, 0));
+    agent.stop().await;
+}
+
+#[tokio::test]
+async fn a_restart_of_the_agent_does_not_change_load_balancing() {
+    for sick in [None, Some("overloaded")] {
+        let bench = Bench::new();
+        let agent = bench.agent();
+        bench.controller.want(set(1, [task()]));
+        bench.controller.until_task(&id("a"), |status| status.is_up()).await;
+        bench.runtime.set_sick(&id("a"), sick);
+        bench.controller.until_task(&id("a"), |status| status.is_up() == sick.is_none()).await;
+        agent.crash().await;
+
+        let before = bench.calls("publish").len();
+        let agent = bench.agent();
+        controller::until("the ports", || (bench.calls("publish").len() > before).then_some(()).ok_or("not yet")).await;
+        let since = bench.calls("publish").split_off(before);
+        assert!(since.iter().all(|call| call.contains("8080") == sick.is_none()), "{sick:?}: {since:?}");
+        agent.stop().await;
+    }
+}
