@@ -7,13 +7,19 @@ use roster_experiment::{Experiment, ResultsDir, Run, compare, summary};
 
 #[path = "../tests/whole/sample.rs"]
 mod sample;
-use sample::{Sample, experiment, limit_of};
+use sample::{Sample, experiment, limit_of, with_usage};
 
 fn main() -> Result<(), Box<dyn Error>> {
     let dir = PathBuf::from(std::env::args_os().nth(1).ok_or("usage: reports DIR")?);
     let replicas = replicas(&mut Sample::new(10), 1.0);
     let better = self::replicas(&mut Sample::new(10), 1.15);
-    let all = [("replicas", &replicas), ("images", &images()), ("categories", &categories()), ("rates", &rates())];
+    let all = [
+        ("replicas", &replicas),
+        ("images", &images()),
+        ("categories", &categories()),
+        ("rates", &rates()),
+        ("stages", &stages()),
+    ];
     for (name, (experiment, runs)) in all {
         let (mut directory, before) = ResultsDir::open(&dir.join(name), experiment)?;
         for run in &runs[before.len()..] {
@@ -32,7 +38,8 @@ fn replicas(sample: &mut Sample, better: f64) -> (Experiment, Vec<Run>) {
     for repetition in 1..=6 {
         for replicas in &experiment.vary[0].values {
             let limit = limit_of(replicas.parse().expect("a number")) * better;
-            runs.push(sample.capacity(repetition, &[replicas], limit));
+            let (web, db) = if limit < 2000.0 { (0.97, limit / 2500.0) } else { (2000.0 / limit * 0.7, 0.98) };
+            runs.push(with_usage(sample.capacity(repetition, &[replicas], limit), &[("web", web), ("db", db)]));
         }
     }
     runs[5].doubts.push("the generator used 92 % of a CPU: it may have been the bottleneck".to_owned());
@@ -85,4 +92,9 @@ fn rates() -> (Experiment, Vec<Run>) {
         }
     }
     (experiment, runs)
+}
+
+fn stages() -> (Experiment, Vec<Run>) {
+    let mut sample = Sample::new(1);
+    (Experiment { limit: None, ..experiment(&[]) }, (1..=6).map(|repetition| sample.stages(repetition, &[])).collect())
 }

@@ -3,7 +3,8 @@
 use crate::{
     Experiment, Kind, Limit,
     grid::{CellRuns, Grid, Series},
-    number::{percent, rate, time, times},
+    number::{counted, listed, percent, rate, time, times},
+    reaction,
     run_stats::{RunStats, StepStats, percentiles},
     statistics::{Median, Ratio, Verdict, median},
 };
@@ -31,18 +32,21 @@ pub(crate) fn question(experiment: &Experiment, runs: &[RunStats]) -> String {
             format!("{of}: {}", varied.values.join(", "))
         })
         .collect();
-    let asked = match (&experiment.limit, runs.iter().any(|run| run.kind == Kind::Rates)) {
-        _ if experiment.url.is_empty() => "What does the experiment's own generator measure?".to_owned(),
-        (Some(kept), false) => {
-            format!("How many requests per second does {} sustain with {}?", experiment.url, limit(kept))
-        }
-        (Some(kept), true) => format!("Does {} meet {} at the requested rates?", experiment.url, limit(kept)),
-        (None, _) => format!("What is the latency of {} at the requested rates?", experiment.url),
+    let has = |kind| runs.iter().any(|run| run.kind == kind);
+    let url = &experiment.url;
+    let asked = match &experiment.limit {
+        _ if url.is_empty() => "What does the experiment's own generator measure?".to_owned(),
+        _ if has(Kind::Stages) => format!("How does {url} follow a changing load?"),
+        None if has(Kind::Users) => format!("What throughput and latency do the users of {url} get?"),
+        Some(kept) if has(Kind::Users) => format!("Does {url} meet {} with the requested users?", limit(kept)),
+        Some(kept) if has(Kind::Rates) => format!("Does {url} meet {} at the requested rates?", limit(kept)),
+        Some(kept) => format!("How many requests per second does {url} sustain with {}?", limit(kept)),
+        None => format!("What is the latency of {url} at the requested rates?"),
     };
     if varied.is_empty() { asked } else { format!("{asked} Varied: {}.", varied.join("; ")) }
 }
 
-/// The result in one to three sentences.
+/// The result in a few sentences.
 pub(crate) fn answer(experiment: &Experiment, runs: &[RunStats]) -> Vec<String> {
     if runs.is_empty() {
         return vec!["Nothing was measured yet.".to_owned()];
@@ -50,8 +54,10 @@ pub(crate) fn answer(experiment: &Experiment, runs: &[RunStats]) -> Vec<String> 
     let grid = Grid::new(experiment, runs);
     if runs.iter().any(|run| run.kind == Kind::Capacity) {
         capacity(experiment, &grid)
-    } else if runs.iter().any(|run| run.kind == Kind::Rates) {
+    } else if runs.iter().any(|run| matches!(run.kind, Kind::Rates | Kind::Users)) {
         rates(experiment, &grid)
+    } else if runs.iter().any(|run| run.kind == Kind::Stages) {
+        reaction::answer(experiment, &grid)
     } else if runs.iter().any(|run| run.kind == Kind::Own) {
         vec!["See the generator's output for the results.".to_owned()]
     } else {
@@ -88,18 +94,26 @@ fn capacity(experiment: &Experiment, grid: &Grid) -> Vec<String> {
     if most.value <= 0.0 {
         return vec![format!("Not even the lowest rate met {kept}.")];
     }
-    let carries = format!("{} requests per second{} with {kept}", rate(most.value), between(&most));
+    let carries =
+        format!("{} requests per second{} with {kept}", best.capacity_text().unwrap_or_default(), between(&most));
     let mut sentences =
         vec![format!("{} {carries}{}.", subject(grid, series, best), versus_baseline(grid, series, best))];
-    let mut more = series.places.iter().filter(|place| place.replicas > best.replicas && place.capacity().is_some());
-    if let (Some(replicas), Some(_)) = (best.replicas, more.next()) {
-        sentences.push(format!("Scaling beyond {replicas} did not increase throughput."));
+    if best.capacities().len() == 1 {
+        sentences.push("That is the result of a single run.".to_owned());
     }
+    let mut more =
+        series.places.iter().filter(|place| place.count > best.count && place.capacity().is_some()).peekable();
+    if let (Some(count), Some(_)) = (best.count, more.peek())
+        && more.all(|place| !place.is_lower_bound())
+    {
+        sentences.push(format!("Scaling beyond {count} did not increase throughput."));
+    }
+    sentences.extend(without_result(experiment, grid));
     // Compare only if there are exactly two series: among more, one would always look best by chance. The table lists
     // them all.
-    if let ([first, second], true) = (&grid.series[..], grid.service.is_some()) {
+    if let ([first, second], true) = (&grid.series[..], grid.axis.is_some()) {
         let other = if std::ptr::eq(first, series) { second } else { first };
-        if let Some(alike) = other.places.iter().find(|place| place.replicas == best.replicas)
+        if let Some(alike) = other.places.iter().find(|place| place.count == best.count)
             && let Some(ratio) = best.ratio(alike)
         {
             sentences.push(match ratio.verdict() {
@@ -111,12 +125,29 @@ fn capacity(experiment: &Experiment, grid: &Grid) -> Vec<String> {
     sentences
 }
 
+/// Names the counts on the axis that have no valid run, so that the best result is not taken for the best of all.
+fn without_result(experiment: &Experiment, grid: &Grid) -> Option<String> {
+    let axis = grid.axis?;
+    let has_result =
+        |count: u32| grid.places().any(|(_, place)| place.count == Some(count) && place.capacity().is_some());
+    let lacking: Vec<u32> = axis.counts(experiment).into_iter().filter(|count| !has_result(*count)).collect();
+    let mut names: Vec<String> = lacking.iter().map(u32::to_string).collect();
+    *names.last_mut()? = counted(*lacking.last()?, axis.unit());
+    Some(format!("There is no result for {}.", listed(&names)))
+}
+
 /// `4 replicas of web sustain`, `With shop:2, the stack sustains`
 fn subject(grid: &Grid, series: &Series, place: &CellRuns) -> String {
     let with = if series.name.is_empty() { String::new() } else { format!("With {}, ", series.name) };
-    match (grid.service, place.replicas) {
-        (Some(service), Some(1)) => format!("{with}1 replica of {service} sustains"),
-        (Some(service), Some(replicas)) => format!("{with}{replicas} replicas of {service} sustain"),
+    match (grid.axis, place.count) {
+        (Some(axis), Some(count)) => {
+            format!(
+                "{with}{}{} {}",
+                counted(count, axis.unit()),
+                axis.of(),
+                if count == 1 { "sustains" } else { "sustain" }
+            )
+        }
         _ if with.is_empty() => "The stack sustains".to_owned(),
         _ => format!("{with}the stack sustains"),
     }
@@ -124,9 +155,9 @@ fn subject(grid: &Grid, series: &Series, place: &CellRuns) -> String {
 
 /// A clause that compares the best cell with the lowest replica count, or with the only other series.
 fn versus_baseline(grid: &Grid, series: &Series, best: &CellRuns) -> String {
-    let other = match grid.service {
-        Some(_) => series.places.first().filter(|first| first.replicas != best.replicas).map(|first| {
-            let replicas = first.replicas.unwrap_or_default();
+    let other = match grid.axis {
+        Some(_) => series.places.first().filter(|first| first.count != best.count).map(|first| {
+            let replicas = first.count.unwrap_or_default();
             (first, format!("{replicas} {}", if replicas == 1 { "does" } else { "do" }))
         }),
         None => match &grid.series[..] {
@@ -160,12 +191,13 @@ fn rates(experiment: &Experiment, grid: &Grid) -> Vec<String> {
     let steps: Vec<CellStep> = grid
         .places()
         .flat_map(|(series, place)| place.runs.iter().map(move |run| (series, place, run)))
-        .filter(|(_, _, run)| run.kind == Kind::Rates && run.doubts.is_empty())
+        .filter(|(_, _, run)| matches!(run.kind, Kind::Rates | Kind::Users) && run.doubts.is_empty())
         .flat_map(|(series, place, run)| run.steps.iter().map(move |step| (series, place, step)))
         .collect();
     vec![match (&experiment.limit, steps.is_empty()) {
         (_, true) => "No run is valid: see the excluded runs in the report.".to_owned(),
         (Some(kept), _) => held(&limit(kept), grid, &steps),
+        (None, _) if steps[0].2.users.is_some() => most_users(experiment, grid, &steps),
         (None, _) => slowest(experiment, grid, &steps),
     }]
 }
@@ -173,12 +205,17 @@ fn rates(experiment: &Experiment, grid: &Grid) -> Vec<String> {
 fn held(limit: &str, grid: &Grid, steps: &[CellStep]) -> String {
     let all = steps.len();
     let missed: Vec<&CellStep> = steps.iter().filter(|(_, _, step)| step.held == Some(false)).collect();
-    match missed.iter().min_by(|a, b| a.2.rate.total_cmp(&b.2.rate)) {
+    let late = match missed.iter().filter(|(_, _, step)| step.inconclusive).count() {
+        0 => String::new(),
+        count => format!(" In {count} of them, the generator's lateness may be the cause."),
+    };
+    match missed.iter().min_by(|a, b| a.2.users.cmp(&b.2.users).then(a.2.rate.total_cmp(&b.2.rate))) {
         None => format!("Yes: all {all} steps met {limit}."),
         Some((series, place, step)) => format!(
-            "No: {} of {all} steps missed {limit}, the lowest at {} requests per second{}.",
+            "No: {} of {all} steps missed {limit}, the lowest at {}{}.{late}",
             missed.len(),
-            rate(step.rate),
+            step.users
+                .map_or_else(|| format!("{} requests per second", rate(step.rate)), |users| counted(users, "user")),
             grid.with(series, place)
         ),
     }
@@ -208,4 +245,21 @@ fn slowest(experiment: &Experiment, grid: &Grid, steps: &[CellStep]) -> String {
             time(*worst)
         ),
     }
+}
+
+/// Describes the best throughput with the most users.
+fn most_users(experiment: &Experiment, grid: &Grid, steps: &[CellStep]) -> String {
+    let users = steps.iter().filter_map(|(_, _, step)| step.users).max().unwrap_or_default();
+    let p50 = percentiles(experiment).iter().position(|percentile| *percentile == 50.0);
+    let results = grid.places().filter_map(|(series, place)| {
+        let same = || steps.iter().filter(move |(_, of, step)| std::ptr::eq(*of, place) && step.users == Some(users));
+        let throughput = median(&same().map(|(_, _, step)| step.rate).collect::<Vec<_>>())?;
+        let latencies: Vec<f64> = same().filter_map(|(_, _, step)| Some(step.requests.latency[p50?]? as f64)).collect();
+        Some((throughput.value, median(&latencies), grid.with(series, place)))
+    });
+    let (throughput, latency, with) = results.max_by(|a, b| a.0.total_cmp(&b.0)).unwrap_or_default();
+    let latency =
+        latency.map(|latency| format!(", at a median latency of {}", time(latency.value))).unwrap_or_default();
+    let get = if users == 1 { "gets" } else { "get" };
+    format!("{} {get} {} responses per second{with}{latency}.", counted(users, "user"), rate(throughput))
 }

@@ -30,6 +30,12 @@ impl From<&Histogram<u64>> for Latency {
     }
 }
 
+impl Default for Latency {
+    fn default() -> Self {
+        Histogram::new(3).expect("three digits are few enough").into()
+    }
+}
+
 impl From<Histogram<u64>> for Latency {
     fn from(histogram: Histogram<u64>) -> Self {
         Self::from(&histogram)

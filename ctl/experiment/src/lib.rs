@@ -1,6 +1,7 @@
 //! Scaling experiments: result records, statistics and reports.
 
 mod answer;
+mod bottleneck;
 mod grid;
 pub mod histogram;
 mod html;
@@ -8,7 +9,9 @@ mod latency;
 pub mod line;
 mod measured;
 mod number;
+mod outage;
 mod plot;
+mod reaction;
 mod record;
 mod report;
 mod results_dir;
@@ -20,9 +23,17 @@ pub mod statistics;
 pub use self::{
     latency::Latency,
     measured::merged,
-    record::{Bound, Cell, Event, Experiment, Kind, Limit, Output, Run, Second, Step, Varied},
+    record::{
+        Bound, Cell, Event, Experiment, Incident, InjectedFault, Kind, Limit, NodeUsage, Output, ReplicaUsage, Run,
+        Second, Stage, Step, Usage, Varied,
+    },
     report::{compare, summary},
     results_dir::{ResultsDir, ResultsDirError},
     schedule::{Pace, Planned, cells, runs},
     search::{Search, ramp_rates},
 };
+
+/// The most URLs that one load may have.
+pub const MAX_URLS: usize = 100;
+/// The most closed-loop users that a load may have.
+pub const MAX_USERS: u32 = 50_000;

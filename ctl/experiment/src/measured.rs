@@ -4,7 +4,11 @@ use std::collections::BTreeMap;
 
 use hdrhistogram::Histogram;
 
-use crate::{Limit, Second, statistics::percentile};
+use crate::{
+    Latency, Limit, Second,
+    line::{End, SATURATED_GENERATOR},
+    statistics::percentile,
+};
 
 /// Sums the generators' results second by second. Merges histograms, because percentiles cannot be combined.
 pub fn merged(generators: &[Vec<Second>]) -> Vec<Second> {
@@ -15,14 +19,16 @@ pub fn merged(generators: &[Vec<Second>]) -> Vec<Second> {
 
 fn sum<'s>(seconds: impl Iterator<Item = &'s Second>) -> Second {
     let (mut sent, mut errors, mut latency) = (0, BTreeMap::new(), empty());
+    let mut failing: Option<(u16, u16)> = None;
     for second in seconds {
+        failing = failing.into_iter().chain(second.failing).reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
         sent += second.sent;
         for (reason, count) in &second.errors {
             *errors.entry(reason.clone()).or_default() += count;
         }
         latency.add(second.latency.histogram()).expect("it grows as needed");
     }
-    Second { sent, errors, latency: latency.into() }
+    Second { sent, errors, latency: latency.into(), failing }
 }
 
 fn empty() -> Histogram<u64> {
@@ -32,13 +38,32 @@ fn empty() -> Histogram<u64> {
 impl Limit {
     /// Whether the requests of these seconds, taken together, meet the limit.
     pub fn is_kept(&self, seconds: &[Second]) -> bool {
+        self.is_kept_with(seconds, |_| 0)
+    }
+
+    /// Whether a generator's lateness may be the only reason why these seconds missed the limit.
+    ///
+    /// A generator that is late in sending is as late in reading responses, so each bound is relaxed by twice its delay.
+    /// That is the delay of the slower half of the requests above the bound's percentile: p75 for p50, p99.5 for p99.
+    pub fn may_be_missed_by(&self, seconds: &[Second], generator: &End) -> bool {
+        let delays = generator.delays.as_ref().map(Latency::histogram);
+        let delay = |percentile: f64| {
+            delays.as_ref().map_or(generator.late, |delays| delays.value_at_percentile(50.0 + percentile / 2.0))
+        };
+        generator.busy > SATURATED_GENERATOR || self.is_kept_with(seconds, |percentile| 2 * delay(percentile))
+    }
+
+    /// `slack` gives the microseconds to add to the bound of a percentile.
+    fn is_kept_with(&self, seconds: &[Second], slack: impl Fn(f64) -> u64) -> bool {
         let whole = sum(seconds.iter());
         let failed: u64 = whole.errors.values().sum();
         let latency = whole.latency.histogram();
         whole.sent > 0
             && failed as f64 <= self.errors * whole.sent as f64
             && !latency.is_empty()
-            && self.latency.iter().all(|bound| latency.value_at_percentile(bound.percentile) <= bound.micros)
+            && self.latency.iter().all(|bound| {
+                latency.value_at_percentile(bound.percentile) <= bound.micros.saturating_add(slack(bound.percentile))
+            })
     }
 
     /// The minimum number of requests needed to evaluate the limit.
@@ -56,7 +81,12 @@ mod tests {
         let mut latency = empty();
         latencies.iter().for_each(|micros| latency.record(*micros).unwrap());
         let errors: BTreeMap<String, u64> = errors.iter().map(|(reason, count)| ((*reason).into(), *count)).collect();
-        Second { sent: latencies.len() as u64 + errors.values().sum::<u64>(), errors, latency: latency.into() }
+        Second {
+            sent: latencies.len() as u64 + errors.values().sum::<u64>(),
+            errors,
+            latency: latency.into(),
+            failing: None,
+        }
     }
 
     #[test]
@@ -67,6 +97,22 @@ mod tests {
         assert_eq!(all[0].errors, [("refused".to_owned(), 1), ("timeout".to_owned(), 3)].into());
         assert_eq!((all[0].latency.histogram().len(), all[0].latency.histogram().max()), (3, 900));
         assert_eq!(merged(&[]), []);
+    }
+
+    #[test]
+    fn lateness_counts_only_if_it_could_have_decided_the_step() {
+        let limit = Limit { latency: vec![Bound { percentile: 50.0, micros: 1000 }], errors: 0.0 };
+        let generator = |delays: &[u64], busy| {
+            let delays = Some(second(delays, &[]).latency);
+            End { end: true, late: 0, delays, busy, completed: 0, connections: 1, limited: None }
+        };
+        let slow = [second(&[1500; 36], &[])];
+        let one_was_late = [[10; 35].as_slice(), &[10_100]].concat();
+        assert!(!limit.may_be_missed_by(&slow, &generator(&one_was_late, 0.01)));
+        assert!(limit.may_be_missed_by(&slow, &generator(&[300; 36], 0.01)));
+        assert!(limit.may_be_missed_by(&slow, &generator(&[10; 36], 0.9)), "its thread was saturated");
+        let failing = [second(&[1500], &[("refused", 1)])];
+        assert!(!limit.may_be_missed_by(&failing, &generator(&[300; 36], 0.01)), "lateness refuses no connection");
     }
 
     #[test]

@@ -47,6 +47,37 @@ pub(crate) fn percent(share: f64) -> String {
     trimmed(share * 100.0, 2)
 }
 
+/// `512 KiB`, `12.3 MiB`, `1.25 GiB`.
+pub(crate) fn bytes(value: f64) -> String {
+    let units = [(1024.0 * 1024.0 * 1024.0, "GiB"), (1024.0 * 1024.0, "MiB")];
+    let (size, unit) = units.into_iter().find(|(size, _)| value >= *size).unwrap_or((1024.0, "KiB"));
+    format!("{} {unit}", rate(value / size))
+}
+
+/// A fraction in whole percent: `98 %`.
+pub(crate) fn share(fraction: f64) -> String {
+    format!("{:.0} %", fraction * 100.0)
+}
+
+/// `1 node`, `4 nodes`
+pub(crate) fn counted(count: impl Into<u64>, noun: &str) -> String {
+    let count = count.into();
+    format!("{} {noun}{}", self::count(count), if count == 1 { "" } else { "s" })
+}
+
+pub(crate) fn capitalized(text: &str) -> String {
+    let mut letters = text.chars();
+    letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect()
+}
+
+/// `1`, `1 and 2`, `1, 2 and 4`
+pub(crate) fn listed(items: &[String]) -> String {
+    match items {
+        [others @ .., last] if !others.is_empty() => format!("{} and {last}", others.join(", ")),
+        _ => items.concat(),
+    }
+}
+
 fn trimmed(value: f64, digits: usize) -> String {
     let text = format!("{value:.digits$}");
     if digits == 0 { text } else { text.trim_end_matches('0').trim_end_matches('.').to_owned() }

@@ -8,6 +8,7 @@ mod shape;
 mod tests;
 
 pub(crate) use self::{draw::draw, scale::Scale};
+use crate::number::{rate, time};
 
 /// Index of a colour and marker shape. Marks with the same style belong to the same series.
 pub(crate) type Style = usize;
@@ -32,6 +33,20 @@ pub(crate) struct Axis {
     pub(crate) name: String,
     pub(crate) scale: Scale,
     pub(crate) ticks: Vec<(f64, String)>,
+}
+
+impl Axis {
+    /// A linear axis from zero.
+    pub(crate) fn counting(name: impl Into<String>, highest: f64) -> Self {
+        let (scale, ticks) = Scale::from_zero(highest);
+        Self { name: name.into(), scale, ticks: ticks.into_iter().map(|tick| (tick, rate(tick))).collect() }
+    }
+
+    /// A logarithmic axis for these microseconds.
+    pub(crate) fn latency(name: impl Into<String>, values: impl Iterator<Item = f64>) -> Self {
+        let (scale, ticks) = Scale::logarithmic(values);
+        Self { name: name.into(), scale, ticks: ticks.into_iter().map(|tick| (tick, time(tick))).collect() }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -59,7 +74,7 @@ pub(crate) enum Mark {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Point {
     Run,
-    /// A run that is excluded from all statistics.
-    Doubtful,
+    /// A value that is only a lower bound, drawn as an arrow.
+    AtLeast,
     Median(Option<(f64, f64)>),
 }

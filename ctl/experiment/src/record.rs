@@ -17,7 +17,7 @@ pub struct Experiment {
     pub file: String,
     pub spec: String,
     pub vary: Vec<Varied>,
-    /// The target URL. Empty if the user supplies a custom generator.
+    /// The target URLs, separated by commas. Empty if the user supplies a custom generator.
     pub url: String,
     pub limit: Option<Limit>,
     pub repetitions: u32,
@@ -35,6 +35,9 @@ pub struct Varied {
     pub name: String,
     /// Whether the values are replica counts of the service.
     pub is_replicas: bool,
+    /// Whether the values are the numbers of nodes that the stack may use.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_nodes: bool,
     pub values: Vec<String>,
 }
 
@@ -64,7 +67,11 @@ pub enum Kind {
     Capacity,
     /// The fixed rates listed in the experiment file.
     Rates,
-    /// A constant rate while faults were injected and removed.
+    /// The fixed numbers of closed-loop users listed in the experiment file.
+    Users,
+    /// A rate that changes over time.
+    Stages,
+    /// A constant load while faults were injected and removed.
     Faults,
     /// The user's custom generator, which reports its own results.
     Own,
@@ -86,6 +93,9 @@ pub struct Run {
     /// lowest did.
     pub capacity: Option<f64>,
     pub events: Vec<Event>,
+    /// Set only with [`Kind::Faults`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub faults: Vec<InjectedFault>,
     /// Set only with [`Kind::Own`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<Output>,
@@ -104,23 +114,106 @@ pub struct Output {
     pub text: String,
 }
 
-/// A measurement period at a constant rate.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InjectedFault {
+    pub at: Timestamp,
+    /// `kill web.1`
+    pub text: String,
+    /// The failures of replicas from this fault until the next.
+    pub incidents: Vec<Incident>,
+}
+
+/// A replica's recovery, as `rctl incidents` shows it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Incident {
+    pub replica: String,
+    /// Each phase's name and duration in microseconds, if that was observed.
+    pub phases: Vec<(String, Option<u64>)>,
+    pub total: Option<u64>,
+}
+
+/// One uninterrupted period of load.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Step {
-    /// Target requests per second, summed over all generators.
+    /// Requests per second, summed over all generators: the target, the highest of the stages, or the users' successful
+    /// responses.
     pub rate: f64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub users: Option<u32>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stages: Vec<Stage>,
     pub begun: Timestamp,
     pub seconds: Vec<Second>,
     /// Whether the limit was met; `None` if there is no limit.
     pub held: Option<bool>,
+    /// The limit was missed, but possibly only because a generator was late.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub inconclusive: bool,
     /// p99 of the send delay in microseconds, for the worst generator.
     pub late: u64,
     /// Fraction of one CPU used by the sending thread of the busiest generator.
     pub busy: f64,
+    /// Empty in the results of earlier releases.
+    #[serde(default)]
+    pub usage: Usage,
+    /// For each service, the number of replicas that were up in each second. Only in runs with stages or faults.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub replicas: BTreeMap<String, Vec<Option<u32>>>,
+}
+
+/// A period in which the rate changes linearly, or is constant. Rates are in requests per second.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Stage {
+    pub from: f64,
+    pub to: f64,
+    pub seconds: f64,
+}
+
+impl Stage {
+    pub fn peak(stages: &[Self]) -> f64 {
+        stages.iter().map(|stage| stage.from.max(stage.to)).fold(0.0, f64::max)
+    }
+}
+
+/// The resources used during a step.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Usage {
+    /// Without the generators.
+    pub replicas: Vec<ReplicaUsage>,
+    /// The nodes that ran a replica or a generator.
+    pub nodes: Vec<NodeUsage>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ReplicaUsage {
+    pub service: String,
+    /// `web.2`
+    pub name: String,
+    pub node: String,
+    /// The mean number of CPUs in use.
+    pub cpus: f64,
+    pub cpu_limit: Option<f64>,
+    /// The fraction of CFS periods in which it was throttled.
+    pub throttled: Option<f64>,
+    /// The peak, in bytes.
+    pub memory: Option<u64>,
+    pub memory_limit: Option<u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NodeUsage {
+    pub name: String,
+    /// The fraction of its CPU time that was unavailable: used by any process that is not niced, or by the hypervisor.
+    pub busy: f64,
+    /// The fraction of its CPU time that the stack and the generators used.
+    pub own: f64,
+    /// The peak, in bytes.
+    pub memory: u64,
+    pub memory_total: u64,
 }
 
 /// The results of one second, summed over all generators.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Second {
     /// Requests that were due in this second.
     pub sent: u64,
@@ -128,6 +221,10 @@ pub struct Second {
     pub errors: BTreeMap<String, u64>,
     /// Latency of the successful requests, in microseconds from their due time.
     pub latency: Latency,
+    /// When the first and the last of the failed requests were due, in milliseconds from the start of the second.
+    /// With closed-loop users, who send nothing while they wait, the last is when it failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failing: Option<(u16, u16)>,
 }
 
 /// A cluster event during a run: an injected fault, a failure or a replacement.

@@ -4,20 +4,28 @@ mod capacity;
 mod comparison;
 mod differences;
 mod environment;
+mod faults;
 mod latency;
 mod output;
 mod page;
+mod resources;
+mod stages;
 mod summary;
 mod timeline;
+mod users;
 
 use self::page::{Page, Table, number, words};
 pub use self::{comparison::compare, summary::summary};
 use crate::{
     Experiment, Run,
     answer::{answer, missing, question},
+    bottleneck,
     grid::Grid,
     run_stats::{RunStats, percentiles},
 };
+
+/// More sentences about bottlenecks than this appear only in their section.
+const MAX_HEADLINE_BOTTLENECKS: usize = 4;
 
 /// Renders the HTML report. `notes` are warnings that cannot be derived from the runs.
 pub(crate) fn report(experiment: &Experiment, runs: &[RunStats], notes: &[String]) -> String {
@@ -34,6 +42,10 @@ pub(crate) fn report(experiment: &Experiment, runs: &[RunStats], notes: &[String
     }
     page.special("quiet", &question(experiment, runs));
     page.special("answer", &answer(experiment, runs).join(" "));
+    let bottlenecks = bottleneck::sentences(&Grid::new(experiment, runs));
+    if (1..=MAX_HEADLINE_BOTTLENECKS).contains(&bottlenecks.len()) {
+        page.special("cause", &bottlenecks.join(" "));
+    }
     results(&mut page, experiment, runs, notes);
     page.heading(2, "How to reproduce");
     page.code(&experiment.command);
@@ -52,8 +64,11 @@ pub(crate) fn report(experiment: &Experiment, runs: &[RunStats], notes: &[String
 fn results(page: &mut Page, experiment: &Experiment, runs: &[RunStats], notes: &[String]) {
     let grid = Grid::new(experiment, runs);
     capacity::write(page, experiment, &grid, runs);
+    users::write(page, experiment, &grid);
+    resources::write(page, &grid);
     latency::write(page, experiment, &grid);
-    timeline::write(page, experiment, &grid);
+    stages::write(page, experiment, &grid);
+    faults::write(page, experiment, &grid);
     output::write(page, &grid);
     doubts(page, &grid, notes);
 }

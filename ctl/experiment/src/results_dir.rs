@@ -77,6 +77,8 @@ impl ResultsDir {
         self.write("runs.csv", |to| tables::runs(to, &self.experiment, &self.figures))?;
         self.write("steps.csv", |to| tables::steps(to, &self.experiment, &self.figures))?;
         self.write("seconds.csv", |to| tables::seconds(to, &self.experiment, &self.figures))?;
+        self.write("replicas.csv", |to| tables::replicas(to, &self.figures))?;
+        self.write("nodes.csv", |to| tables::nodes(to, &self.figures))?;
         self.write("events.json", |to| tables::events(to, &self.figures))?;
         self.write("latency.hlog", |to| hlog::write(to, &self.results, &self.figures))?;
         let report = report(&self.experiment, &self.figures, &self.notes());

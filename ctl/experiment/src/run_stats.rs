@@ -7,10 +7,13 @@ use hdrhistogram::Histogram;
 use jiff::Timestamp;
 
 use crate::{
-    Cell, Event, Experiment, Kind, Output, Run, Second, Step,
+    Cell, Event, Experiment, InjectedFault, Kind, Output, Run, Second, Stage, Step, Usage,
     number::{rate, time},
     statistics::{halves, percentile},
 };
+
+/// A capacity is only a lower bound if the next rate that certainly missed the limit is more than this many times as high.
+const MAX_GAP: f64 = 1.35;
 
 #[derive(Clone, Debug)]
 pub(crate) struct RunStats {
@@ -21,6 +24,7 @@ pub(crate) struct RunStats {
     pub(crate) begun: Timestamp,
     pub(crate) capacity: Option<f64>,
     pub(crate) events: Vec<Event>,
+    pub(crate) faults: Vec<InjectedFault>,
     pub(crate) output: Option<Output>,
     pub(crate) doubts: Vec<String>,
     pub(crate) remarks: Vec<String>,
@@ -31,7 +35,12 @@ pub(crate) struct RunStats {
 pub(crate) struct StepStats {
     pub(crate) rate: f64,
     pub(crate) begun: Timestamp,
+    pub(crate) users: Option<u32>,
+    pub(crate) stages: Vec<Stage>,
     pub(crate) held: Option<bool>,
+    pub(crate) inconclusive: bool,
+    pub(crate) usage: Usage,
+    pub(crate) replicas: BTreeMap<String, Vec<Option<u32>>>,
     pub(crate) late: u64,
     pub(crate) busy: f64,
     pub(crate) requests: Requests,
@@ -45,6 +54,8 @@ pub(crate) struct Requests {
     /// Latency in microseconds for each of [`percentiles`]; `None` if there were too few requests to estimate it.
     pub(crate) latency: Vec<Option<u64>>,
     pub(crate) slowest: Option<u64>,
+    /// For a single second, see [`Second::failing`].
+    pub(crate) failing: Option<(u16, u16)>,
 }
 
 /// The percentiles to report: the standard ones plus those named in the limit.
@@ -66,6 +77,7 @@ impl RunStats {
             begun: run.begun,
             capacity: run.capacity,
             events: run.events.clone(),
+            faults: run.faults.clone(),
             output: run.output.clone(),
             doubts: run.doubts.clone(),
             remarks: run.remarks.clone(),
@@ -73,6 +85,18 @@ impl RunStats {
         };
         figures.doubts.extend(unsteady(&figures, percentiles));
         figures
+    }
+
+    /// The lowest rate above the capacity that certainly missed the limit.
+    pub(crate) fn missed(&self) -> Option<f64> {
+        let is_above = |step: &&StepStats| step.rate > self.capacity.unwrap_or(0.0) && !step.inconclusive;
+        self.steps.iter().filter(is_above).map(|step| step.rate).min_by(f64::total_cmp)
+    }
+
+    /// Whether the true capacity may be much higher: no rate near it certainly missed the limit.
+    pub(crate) fn is_lower_bound(&self) -> bool {
+        let is_far = |missed: f64| self.capacity.is_some_and(|capacity| missed > capacity * MAX_GAP);
+        !self.steps.is_empty() && self.missed().is_none_or(is_far)
     }
 
     pub(crate) fn requests(&self) -> (u64, u64) {
@@ -98,7 +122,12 @@ impl StepStats {
         Self {
             rate: step.rate,
             begun: step.begun,
+            users: step.users,
+            stages: step.stages.clone(),
             held: step.held,
+            inconclusive: step.inconclusive,
+            usage: step.usage.clone(),
+            replicas: step.replicas.clone(),
             late: step.late,
             busy: step.busy,
             requests: Requests::new(sent, errors, &whole, percentiles),
@@ -109,7 +138,7 @@ impl StepStats {
 
 impl Requests {
     fn of_second(second: &Second, latency: &Histogram<u64>, percentiles: &[f64]) -> Self {
-        Self::new(second.sent, second.errors.clone(), latency, percentiles)
+        Self { failing: second.failing, ..Self::new(second.sent, second.errors.clone(), latency, percentiles) }
     }
 
     fn new(sent: u64, errors: BTreeMap<String, u64>, latency: &Histogram<u64>, percentiles: &[f64]) -> Self {
@@ -121,6 +150,7 @@ impl Requests {
             errors,
             latency: percentiles.iter().map(at).collect(),
             slowest: (!latency.is_empty()).then(|| latency.max()),
+            failing: None,
         }
     }
 
@@ -141,8 +171,9 @@ pub(crate) fn unsteady(run: &RunStats, percentiles: &[f64]) -> Option<String> {
     let typical = percentiles.iter().position(|percentile| *percentile == 50.0)?;
     let reported = |step: &&StepStats| match run.kind {
         Kind::Capacity => Some(step.rate) == run.capacity,
-        Kind::Rates => true,
-        Kind::Faults | Kind::Own => false,
+        // Above the limit, latency is expected to keep rising.
+        Kind::Rates | Kind::Users => step.held != Some(false),
+        Kind::Stages | Kind::Faults | Kind::Own => false,
     };
     run.steps.iter().filter(reported).find_map(|step| {
         let seconds: Vec<f64> =

@@ -8,6 +8,7 @@ use std::time::Duration;
 use rand::{SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 
 use super::{Cell, Kind, Run, Varied};
+use crate::run_stats::RunStats;
 
 /// A planned run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,16 +66,16 @@ impl Planned {
     /// Whether a valid result exists for this run. An excluded run does not count, so it is retried.
     pub fn is_done(&self, runs: &[Run]) -> bool {
         let is_it = |run: &&Run| run.repetition == self.repetition && run.cell == self.cell && run.kind == self.kind;
-        runs.iter().filter(is_it).any(|run| run.doubts.is_empty())
+        runs.iter().filter(is_it).any(|run| RunStats::new(run, &[50.0]).doubts.is_empty())
     }
 }
 
 impl Pace {
-    /// Estimated duration of one run. `rates` is the number of rates in a fixed-rate run.
-    pub fn of(&self, kind: Kind, rates: u32) -> Duration {
+    /// Estimated duration of one run. `listed` is that of the rates, users or stages in the experiment file.
+    pub fn of(&self, kind: Kind, listed: Duration) -> Duration {
         let measuring = match kind {
             Kind::Capacity => self.step * STEPS,
-            Kind::Rates => self.step * rates,
+            Kind::Rates | Kind::Users | Kind::Stages => listed,
             Kind::Faults => self.faulted + self.recovery,
             // The duration of a custom generator is unknown.
             Kind::Own => return STACK_OVERHEAD + self.faulted,
@@ -90,7 +91,12 @@ mod tests {
     use super::*;
 
     fn varied(name: &str, values: &[&str]) -> Varied {
-        Varied { name: name.into(), is_replicas: true, values: values.iter().map(ToString::to_string).collect() }
+        Varied {
+            name: name.into(),
+            is_replicas: true,
+            is_nodes: false,
+            values: values.iter().map(ToString::to_string).collect(),
+        }
     }
 
     #[test]

@@ -13,6 +13,7 @@ mod measuring;
 mod nodes;
 mod progress;
 mod report;
+mod usage;
 
 use std::{
     fs,
@@ -21,11 +22,12 @@ use std::{
 };
 
 use roster_client::{Client, ConnectOptions};
-use roster_compose::experiment::{self, Definition, Http, Load};
+use roster_compose::experiment::{self, Definition, Http, Load, Shape};
 use roster_experiment::{Cell, Experiment, Kind, Pace, Planned, ResultsDir, ResultsDirError, Run};
 use roster_model::{id::StackName, units::HumanDuration};
+use tokio::signal::unix::{SignalKind, signal};
 
-use self::{cells::Cells, driver::Driver, nodes::Nodes, progress::Progress};
+use self::{cells::Cells, driver::Driver, faults::Drained, nodes::Nodes, progress::Progress};
 use super::{build, warn};
 use crate::{
     cli::{self, RunExperiment},
@@ -89,10 +91,12 @@ impl Plan {
     }
 
     fn kind(&self) -> Kind {
-        match self.http() {
+        match self.http().map(|http| &http.shape) {
             None => Kind::Own,
-            Some(http) if http.rates.is_empty() => Kind::Capacity,
-            Some(_) => Kind::Rates,
+            Some(Shape::Search) => Kind::Capacity,
+            Some(Shape::Rates(_)) => Kind::Rates,
+            Some(Shape::Users { .. }) => Kind::Users,
+            Some(Shape::Stages(_)) => Kind::Stages,
         }
     }
 
@@ -106,7 +110,13 @@ impl Plan {
             file: self.definition.text.clone(),
             spec,
             vary: self.cells.vary.clone(),
-            url: self.http().map(|http| http.url.clone()).unwrap_or_default(),
+            url: self
+                .http()
+                .iter()
+                .flat_map(|http| &http.urls)
+                .map(|(url, _)| url.as_str())
+                .collect::<Vec<_>>()
+                .join(", "),
             limit: self.http().and_then(|http| http.limit.clone()),
             repetitions: self.pace.repetitions,
             quick: args.quick,
@@ -125,8 +135,14 @@ impl Plan {
 
     /// The estimated duration of a run.
     fn time_of(&self, run: &Planned) -> Duration {
-        let rates = self.http().map_or(0, |http| http.rates.len());
-        self.pace.of(run.kind, u32::try_from(rates).unwrap_or(u32::MAX))
+        let steps = |count: usize| self.pace.step.mul_f64(count as f64);
+        let listed = match self.http().map(|http| &http.shape) {
+            None | Some(Shape::Search) => Duration::ZERO,
+            Some(Shape::Rates(rates)) => steps(rates.len()),
+            Some(Shape::Users { counts, .. }) => steps(counts.len()),
+            Some(Shape::Stages(stages)) => Duration::from_secs_f64(stages.iter().map(|stage| stage.seconds).sum()),
+        };
+        self.pace.of(run.kind, listed)
     }
 }
 
@@ -144,7 +160,8 @@ fn pace(definition: &Definition, quick: bool) -> Pace {
         warm_up: definition.warm_up.unwrap_or(DEFAULT_PACE.warm_up),
         step: definition.step.unwrap_or(DEFAULT_PACE.step),
         repetitions: definition.repetitions.unwrap_or(DEFAULT_PACE.repetitions),
-        ..DEFAULT_PACE
+        faulted: definition.fault_run.unwrap_or(DEFAULT_PACE.faulted),
+        recovery: if definition.fault_run.is_some() { Duration::ZERO } else { DEFAULT_PACE.recovery },
     }
 }
 
@@ -159,6 +176,8 @@ async fn measure(args: &RunExperiment, connect_options: &ConnectOptions) -> Resu
     let mut plan = Plan::read(args)?;
     let mut client = roster_client::control(connect_options).await?;
     let nodes = Nodes::choose(&mut client, plan.definition.from.as_ref()).await?;
+    nodes.check(&plan.definition.faults)?;
+    plan.cells.confine(&nodes.services, &nodes.unusable())?;
     let experiment = plan.experiment(args, &nodes)?;
     let (mut directory, mut runs) = ResultsDir::open(&plan.directory, &experiment).map_err(refused)?;
     let planned = plan.runs(experiment.seed);
@@ -169,21 +188,29 @@ async fn measure(args: &RunExperiment, connect_options: &ConnectOptions) -> Resu
         provide(&mut plan, &mut client, &nodes, connect_options).await?;
     }
     let Definition { load, faults, .. } = &plan.definition;
-    let mut driver = Driver { client, connect_options, experiment: &experiment, load, faults, pace: plan.pace };
+    let mut driver = Driver {
+        client,
+        connect_options,
+        experiment: &experiment,
+        load,
+        faults,
+        pace: plan.pace,
+        drained: Drained::default(),
+    };
     if !left.is_empty() {
         // Remove any stack left by an rctl that was killed during the experiment.
         driver.clear(plan.stack.as_str()).await?;
     }
-    for next in left {
+    // Not `runs.len()`, which includes the excluded runs that are repeated.
+    for (done, next) in (planned.len() - left.len()..).zip(left) {
         let stack = plan.cells.stack(&next.cell);
         let Some(run) = interruptible(driver.run(next, &runs, stack, &progress)).await? else {
             progress.now("removing the stack");
             driver.clear(plan.stack.as_str()).await?;
             progress.erase();
             anstream::eprintln!(
-                "Stopped after {} of {} runs. Run the same command to resume.",
-                runs.len(),
-                planned.len()
+                "Stopped after {done} of {}. Run the same command to resume.",
+                runs_text(planned.len())
             );
             return Ok(Outcome::Detached);
         };
@@ -193,28 +220,29 @@ async fn measure(args: &RunExperiment, connect_options: &ConnectOptions) -> Resu
                 progress.erase();
                 // The original error matters more than a leftover stack, which the next run removes.
                 if let Err(left) = driver.clear(plan.stack.as_str()).await {
-                    anstream::eprintln!("the stack {} could not be removed: {left}", plan.stack);
+                    anstream::eprintln!("cannot clean up after the stack {}: {left}", plan.stack);
                 }
                 return Err(error);
             }
         };
         directory.add(&run).map_err(refused)?;
         directory.publish().map_err(refused)?;
-        let what = format!("run {} of {}  {}  {}", run.number, planned.len(), plan.cells.name(&run.cell), result(&run));
+        let what = format!("run {} of {}  {}  {}", done + 1, planned.len(), plan.cells.name(&run.cell), result(&run));
         progress.done(&what, &run.doubts, plan.time_of(next));
         runs.push(run);
     }
     report::tell(&experiment, &runs, &directory.publish().map_err(refused)?)
 }
 
-/// Returns `None` on Ctrl-C. The signal is polled first, so that a nested wait does not print its own message about it.
+/// Returns `None` on Ctrl-C or SIGTERM. Not on SIGHUP, which would undo nohup. The signals are polled first, so
+/// that a nested wait does not print its own message about them.
 async fn interruptible<T>(work: impl Future<Output = T>) -> Result<Option<T>, Error> {
+    let listen = |kind| signal(kind).map_err(|error| Error::io("cannot listen for signals", error));
+    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
     tokio::select! {
         biased;
-        interrupt = tokio::signal::ctrl_c() => match interrupt {
-            Ok(()) => Ok(None),
-            Err(error) => Err(Error::io("cannot listen for Ctrl-C", error)),
-        },
+        _ = interrupt.recv() => Ok(None),
+        _ = terminate.recv() => Ok(None),
         done = work => Ok(Some(done)),
     }
 }
@@ -248,12 +276,18 @@ fn announced(plan: &Plan, left: &[&Planned], all: usize, nodes: &Nodes) -> Strin
     };
     let directory = plan.directory.display();
     match (left.len(), all - left.len()) {
+        (0, 1) => format!("the run is done already; results in {directory}"),
         (0, _) => format!("all {all} runs are done already; results in {directory}"),
-        (left, 0) => format!("{left} runs, about {}; {from}; results in {directory}", HumanDuration(time)),
+        (left, 0) => format!("{}, about {}; {from}; results in {directory}", runs_text(left), HumanDuration(time)),
         (left, _) => {
-            format!("{left} of {all} runs are left, about {}; {from}; results in {directory}", HumanDuration(time))
+            let are = if left == 1 { "is" } else { "are" };
+            format!("{left} of {all} runs {are} left, about {}; {from}; results in {directory}", HumanDuration(time))
         }
     }
+}
+
+fn runs_text(count: usize) -> String {
+    if count == 1 { "1 run".to_owned() } else { format!("{count} runs") }
 }
 
 /// A short summary of a run's result.
@@ -262,9 +296,14 @@ fn result(run: &Run) -> String {
         (Kind::Capacity, Some(capacity)) => format!("{capacity:.0} requests per second"),
         (Kind::Capacity, None) => "the limit was missed at every rate".to_owned(),
         (Kind::Own, _) => run.output.as_ref().map(|output| output.ending.clone()).unwrap_or_default(),
-        (Kind::Rates | Kind::Faults, _) => match run.steps.iter().filter(|step| step.held == Some(false)).count() {
+        (Kind::Faults | Kind::Stages, _) => {
+            let seconds = || run.steps.iter().flat_map(|step| &step.seconds);
+            let failed: u64 = seconds().flat_map(|second| second.errors.values()).sum();
+            format!("{failed} of {} requests failed", seconds().map(|second| second.sent).sum::<u64>())
+        }
+        (Kind::Rates | Kind::Users, _) => match run.steps.iter().filter(|step| step.held == Some(false)).count() {
             0 => "measured".to_owned(),
-            missed => format!("{missed} of {} rates missed the limit", run.steps.len()),
+            missed => format!("{missed} of {} steps missed the limit", run.steps.len()),
         },
     }
 }

@@ -8,8 +8,9 @@ services:
     command: &serve [sh, -c, "echo well > /www/index.html; mkfifo /tmp/turn; exec 3<>/tmp/turn; echo >&3; exec httpd -f -p 8080 -h /www"]
     configs: [{source: page, target: /www/cgi-bin/page, mode: 0755}]
     healthcheck: &healthy
-      test: wget -q -O /dev/null http://127.0.0.1:8080/
+      x-http: {port: 8080}
       interval: 5s
+      start_period: 30s
       start_interval: 100ms
 
   db:

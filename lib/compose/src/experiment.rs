@@ -8,21 +8,25 @@ use std::{
     time::Duration,
 };
 
-use roster_experiment::{Bound, Limit};
+use roster_experiment::{Bound, Limit, MAX_URLS, MAX_USERS, Stage};
 use roster_model::fault;
 
 use super::{
     context::{Context, Fields, clean},
     files,
-    keys::{EXPERIMENT, FAULT, LOAD},
+    keys::{EXPERIMENT, FAULT, LOAD, STAGE, WEIGHTED_URL},
     problem::{Diagnostics, Problem, Problems, Span, quoted},
     sources::Sources,
-    yaml::{self, Node},
+    yaml::{self, Entry, Node},
 };
 
 /// Maximum requests per second; no generator can send more.
-const MAX_RATE: f64 = 10_000_000.0;
+pub const MAX_RATE: f64 = 10_000_000.0;
 const MAX_REPETITIONS: u64 = 1000;
+/// The most rates, numbers of users or stages.
+const MAX_STEPS: usize = 1000;
+const MAX_WEIGHT: u64 = 1_000_000;
+const MAX_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Definition {
@@ -39,6 +43,8 @@ pub struct Definition {
     pub repetitions: Option<u32>,
     pub warm_up: Option<Duration>,
     pub step: Option<Duration>,
+    /// How long a run with faults measures.
+    pub fault_run: Option<Duration>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -53,13 +59,29 @@ pub enum Load {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Http {
-    pub url: String,
+    /// Each with its weight.
+    pub urls: Vec<(String, u32)>,
     pub limit: Option<Limit>,
-    /// Requests per second. If empty, the experiment searches for the highest rate that meets the limit.
-    pub rates: Vec<f64>,
+    pub shape: Shape,
+    pub timeout: Option<Duration>,
     pub method: Option<String>,
     pub headers: Vec<(String, String)>,
     pub body: Option<String>,
+}
+
+/// How much load is sent.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Shape {
+    /// A search for the highest rate that meets the limit.
+    Search,
+    /// Requests per second, one step each.
+    Rates(Vec<f64>),
+    /// Numbers of closed-loop users, one step each.
+    Users {
+        counts: Vec<u32>,
+        think: Duration,
+    },
+    Stages(Vec<Stage>),
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -71,6 +93,9 @@ pub struct PlannedFault {
     pub what: Fault,
 }
 
+/// Begins the name of a node that is identified by a replica.
+pub const NODE_OF: &str = "node of ";
+
 /// A node may be identified by a replica that runs on it: `node of web.2`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Fault {
@@ -79,6 +104,7 @@ pub enum Fault {
     Slow { node: String, delay: Option<Duration>, loss: Option<u32>, rate: Option<u64> },
     Squeeze { replica: String, nano_cpus: u64 },
     Freeze(String),
+    Drain(String),
 }
 
 /// # Errors
@@ -111,15 +137,28 @@ fn definition(context: &mut Context<'_>, root: &Node, text: &str) -> Option<Defi
     )
     .and_then(|node| load(context, node));
     let faults = fields.get("faults").and_then(|node| context.list(node, "faults")).unwrap_or_default();
-    let faults = faults.iter().filter_map(|node| planned_fault(context, node)).collect();
+    let faults: Vec<PlannedFault> = faults.iter().filter_map(|node| planned_fault(context, node)).collect();
     let mut span = |key| fields.get(key).and_then(|node| positive(context, node, key));
-    let (warm_up, step) = (span("warm_up"), span("step"));
+    let (warm_up, step, fault_run) = (span("warm_up"), span("step"), span("fault_run"));
+    if let Some(entry) = fields.entry("fault_run") {
+        if fields.get("faults").is_none() {
+            report_misplaced(context, entry.key_span, "fault_run", "faults");
+        } else if fault_run.is_some_and(|run| faults.iter().any(|fault| fault.at + fault.lasts >= run)) {
+            context
+                .error(entry.value.span, "`fault_run` ends before the last fault does")
+                .help("make it longer, or remove it");
+        }
+    }
     let repetitions =
         fields.get("repetitions").and_then(|node| context.integer(node, "repetitions", 1..=MAX_REPETITIONS));
     let (load, from) = load?;
     if let (Load::Own { .. }, Some(entry)) = (&load, fields.entry("faults")) {
         let message = "`faults` cannot be used with a custom generator, because Roster does not control its load";
         context.error(entry.key_span, message).help("remove it, and inject the faults yourself: `rctl fault --help`");
+    }
+    if let (Load::Http(Http { shape: Shape::Stages(_), .. }), Some(entry)) = (&load, fields.entry("faults")) {
+        let message = "`faults` cannot be used with `stages`: a fault run has a constant load";
+        context.error(entry.key_span, message).help("use `rate` or `users`, or a second experiment for the faults");
     }
     Some(Definition {
         text: text.to_owned(),
@@ -131,6 +170,7 @@ fn definition(context: &mut Context<'_>, root: &Node, text: &str) -> Option<Defi
         repetitions: repetitions.and_then(|count| u32::try_from(count).ok()),
         warm_up,
         step,
+        fault_run,
     })
 }
 
@@ -176,7 +216,8 @@ fn load(context: &mut Context<'_>, node: &Node) -> Option<(Load, Option<(String,
     let fields = context.fields(node, &LOAD)?;
     let from = fields.get("from").and_then(|node| label(context, node));
     if let Some(image) = fields.get("image") {
-        for key in ["url", "limit", "rate", "method", "headers", "body"] {
+        for key in ["url", "urls", "limit", "rate", "users", "think", "stages", "timeout", "method", "headers", "body"]
+        {
             if let Some(entry) = fields.entry(key) {
                 let message = format!("`{key}` has no effect with `image`, whose program generates the load");
                 context.error(entry.key_span, message).help("remove it, or remove `image`");
@@ -197,26 +238,26 @@ fn load(context: &mut Context<'_>, node: &Node) -> Option<(Load, Option<(String,
             .error(entry.key_span, "`command` is for a custom generator, but `image` is missing")
             .help("add `image`, or remove it");
     }
-    let url = needed(context, &fields, node, "url", "write the URL as seen from a container: `url: http://web:8080/`")?;
-    let text = context.word(url, "url")?;
-    if text.parse::<http::Uri>().ok().filter(|url| url.scheme_str() == Some("http") && url.host().is_some()).is_none() {
-        let message = format!("`url`: {} is not a valid HTTP URL", quoted(text));
-        context.error(url.span, message).help("write one like http://web:8080/cart; only plain HTTP is supported");
-    }
+    let urls = urls(context, &fields, node)?;
     let limit = fields.get("limit").and_then(|node| limit(context, node));
-    let rates = fields.get("rate").map_or_else(Vec::new, |node| rates(context, node));
-    if fields.get("limit").is_none() && fields.get("rate").is_none() {
-        context
-            .error(node.span, "`load` has neither `limit` nor `rate`")
-            .help("`limit: {p99: 50ms}` finds the highest rate that meets it; `rate: [100, 200]` runs these rates");
-    }
+    let shape = shape(context, &fields, node);
+    let timeout = fields.get("timeout").and_then(|node| {
+        let timeout = positive(context, node, "timeout")?;
+        if timeout > MAX_TIMEOUT {
+            context
+                .error(node.span, "`timeout` is too long")
+                .help("write at most 60s, the longest latency that is measured");
+        }
+        Some(timeout)
+    });
     let headers = fields.get("headers").map_or_else(Vec::new, |node| context.pairs(node, "headers"));
     let mut text_of = |key| fields.get(key).and_then(|node| context.text(node, key)).map(str::to_owned);
     Some((
         Load::Http(Http {
-            url: text.to_owned(),
+            urls,
             limit,
-            rates,
+            shape: shape?,
+            timeout,
             method: text_of("method"),
             headers: headers.into_iter().map(|(name, value, _)| (name, value.unwrap_or_default().to_owned())).collect(),
             body: text_of("body"),
@@ -269,29 +310,135 @@ fn share(context: &mut Context<'_>, node: &Node, key: &str) -> Option<f64> {
     context.parsed(node.span, text, key, "percentage", share.ok_or_else(|| "write it in percent, like 0.1%".to_owned()))
 }
 
-/// Reads a single rate or a list of rates.
-fn rates(context: &mut Context<'_>, node: &Node) -> Vec<f64> {
-    let items = match &node.value {
-        yaml::Value::Sequence(items) => items.as_slice(),
-        _ => std::slice::from_ref(node),
+/// `url`, or `urls` with their weights.
+fn urls(context: &mut Context<'_>, fields: &Fields<'_>, load: &Node) -> Option<Vec<(String, u32)>> {
+    const HELP: &str = "write the URL as seen from a container: `url: http://web:8080/`";
+    let Some(node) = fields.get("urls") else {
+        let node = needed(context, fields, load, "url", HELP)?;
+        return Some(vec![(url(context, node)?, 1)]);
     };
-    let mut rates = Vec::new();
-    for item in items {
-        let Some(text) = context.item(item, "rate") else { continue };
-        let rate = text.trim().parse::<f64>().ok().filter(|rate| *rate > 0.0 && *rate <= MAX_RATE);
-        let rate = rate.ok_or_else(|| "write requests per second, like 500".to_owned());
-        rates.extend(context.parsed(item.span, text, "rate", "rate", rate));
+    if let Some(entry) = fields.entry("url") {
+        context.error(entry.key_span, "`url` cannot be used with `urls`").help("move it into the list");
     }
-    rates
+    let weighted = |item: &Node| {
+        let yaml::Value::Mapping(_) = item.value else { return Some((url(context, item)?, 1)) };
+        let fields = context.fields(item, &WEIGHTED_URL)?;
+        let weight = fields.get("weight").map_or(Some(1), |node| context.integer(node, "weight", 1..=MAX_WEIGHT));
+        let node = needed(context, &fields, item, "url", HELP)?;
+        Some((url(context, node)?, u32::try_from(weight?).ok()?))
+    };
+    let urls = items(node).iter().take(MAX_URLS).filter_map(weighted).collect();
+    check_length(context, node, "urls", MAX_URLS);
+    Some(urls)
+}
+
+fn url(context: &mut Context<'_>, node: &Node) -> Option<String> {
+    let text = context.word(node, "url")?;
+    let is_http = |url: http::Uri| matches!(url.scheme_str(), Some("http" | "https")) && url.host().is_some();
+    if !text.parse().is_ok_and(is_http) {
+        let message = format!("`url`: {} is not a valid HTTP URL", quoted(text));
+        context.error(node.span, message).help("write one like http://web:8080/cart or https://web/");
+    }
+    Some(text.to_owned())
+}
+
+/// A list, or a single value as a list of one.
+fn items(node: &Node) -> &[Node] {
+    match &node.value {
+        yaml::Value::Sequence(items) => items,
+        _ => std::slice::from_ref(node),
+    }
+}
+
+fn check_length(context: &mut Context<'_>, node: &Node, key: &str, max: usize) {
+    let length = items(node).len();
+    if !(1..=max).contains(&length) {
+        context.error(node.span, format!("`{key}` has {length} items")).help(format!("write 1 to {max}"));
+    }
+}
+
+fn shape(context: &mut Context<'_>, fields: &Fields<'_>, load: &Node) -> Option<Shape> {
+    let mut given =
+        ["rate", "users", "stages"].into_iter().filter_map(|key| fields.entry(key)).filter(|it| !it.value.is_null());
+    let first = given.next();
+    for other in given {
+        let message = format!("`{}` cannot be used with `{}`", other.key, first?.key);
+        context.error(other.key_span, message).help("each sets how much load is sent: remove one of them");
+    }
+    if let Some(think) = fields.entry("think").filter(|_| fields.get("users").is_none()) {
+        report_misplaced(context, think.key_span, "think", "users");
+    }
+    let Some(Entry { key, value, .. }) = first else {
+        if fields.get("limit").is_none() {
+            context
+                .error(load.span, "`load` has none of `limit`, `rate`, `users` and `stages`")
+                .help("`limit: {p99: 50ms}` finds the highest rate that meets it; `rate: [100, 200]` runs these rates");
+        }
+        return Some(Shape::Search);
+    };
+    if key == "rate" {
+        let rates: Vec<f64> = items(value).iter().filter_map(|item| rate(context, item, "rate", false)).collect();
+        return Some(if items(value).is_empty() && fields.get("limit").is_some() {
+            Shape::Search
+        } else {
+            check_length(context, value, key, MAX_STEPS);
+            Shape::Rates(rates)
+        });
+    }
+    check_length(context, value, key, MAX_STEPS);
+    if key == "stages" {
+        return stages(context, value).map(Shape::Stages);
+    }
+    let count = |item: &Node| u32::try_from(context.integer(item, "users", 1..=MAX_USERS.into())?).ok();
+    let counts = items(value).iter().filter_map(count).collect();
+    let think = fields.get("think").and_then(|node| context.duration(node, "think")).unwrap_or_default();
+    Some(Shape::Users { counts, think })
+}
+
+fn rate(context: &mut Context<'_>, node: &Node, key: &str, may_be_zero: bool) -> Option<f64> {
+    let text = context.item(node, key)?;
+    let is_valid = |rate: &f64| (0.0..=MAX_RATE).contains(rate) && (may_be_zero || *rate > 0.0);
+    let rate =
+        text.trim().parse().ok().filter(is_valid).ok_or_else(|| "write requests per second, like 500".to_owned());
+    context.parsed(node.span, text, key, "rate", rate)
+}
+
+/// `{rate: 50, for: 20s}` holds a rate, and `{ramp: 300, for: 1m}` moves to one from that of the stage before.
+fn stages(context: &mut Context<'_>, node: &Node) -> Option<Vec<Stage>> {
+    let items = context.list(node, "stages")?;
+    let mut stages: Vec<Stage> = Vec::new();
+    for item in items {
+        let Some(fields) = context.fields(item, &STAGE) else { continue };
+        let lasts = needed(context, &fields, item, "for", "give the stage's duration: `for: 30s`");
+        let lasts = lasts.and_then(|node| positive(context, node, "for"));
+        let rates = match (fields.get("rate"), fields.get("ramp")) {
+            (Some(node), None) => rate(context, node, "rate", true).map(|rate| (rate, rate)),
+            (None, Some(node)) => {
+                rate(context, node, "ramp", true).map(|to| (stages.last().map_or(0.0, |it| it.to), to))
+            }
+            _ => {
+                let help = "write `{rate: 50, for: 20s}` to hold a rate, or `{ramp: 300, for: 1m}` to move to one";
+                context.error(item.span, "a stage needs either `rate` or `ramp`").help(help);
+                None
+            }
+        };
+        stages.extend(rates.zip(lasts).map(|((from, to), lasts)| Stage { from, to, seconds: lasts.as_secs_f64() }));
+    }
+    if !items.is_empty() && stages.len() == items.len() && Stage::peak(&stages) == 0.0 {
+        context.error(node.span, "no stage sends a request").help("give at least one of them a rate above 0");
+    }
+    Some(stages)
 }
 
 fn planned_fault(context: &mut Context<'_>, node: &Node) -> Option<PlannedFault> {
-    const KINDS: &str = "write one of kill, cut, slow, squeeze and freeze, as in `{at: 20s, kill: web.1}`";
+    const KINDS: &str = "write one of kill, cut, slow, squeeze, freeze and drain, as in `{at: 20s, kill: web.1}`";
     let fields = context.fields(node, &FAULT)?;
     let at = needed(context, &fields, node, "at", "give the time since the start of the measurement: `at: 20s`")?;
     let at = context.duration(at, "at")?;
-    let kinds: Vec<&str> =
-        ["kill", "cut", "slow", "squeeze", "freeze"].into_iter().filter(|kind| fields.get(kind).is_some()).collect();
+    let kinds: Vec<&str> = ["kill", "cut", "slow", "squeeze", "freeze", "drain"]
+        .into_iter()
+        .filter(|kind| fields.get(kind).is_some())
+        .collect();
     let [kind] = kinds[..] else {
         let what = if kinds.is_empty() { "this fault has no type" } else { "this fault has more than one type" };
         context.error(node.span, what).help(KINDS);
@@ -302,6 +449,7 @@ fn planned_fault(context: &mut Context<'_>, node: &Node) -> Option<PlannedFault>
     let what = match kind {
         "kill" => Fault::Kill(target),
         "cut" => Fault::Cut(target),
+        "drain" => Fault::Drain(target),
         "freeze" => Fault::Freeze(target),
         "slow" => {
             let delay = fields.get("delay").and_then(|node| context.duration(node, "delay"));

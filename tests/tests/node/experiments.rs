@@ -1,11 +1,8 @@
 //! `rctl experiment` with the real load generator: measuring, resuming and cleaning up.
 
 use std::{
-    fs::{self, Permissions},
-    os::unix::fs::PermissionsExt,
-    path::PathBuf,
+    fs,
     process::{Command, Stdio},
-    sync::LazyLock,
 };
 
 use nix::{
@@ -13,37 +10,21 @@ use nix::{
     unistd::Pid,
 };
 use roster_tests::{
-    cluster::{Cluster, repository},
+    cluster::Cluster,
     drive::{Output, Rctl},
     wait,
 };
 
-static GENERATOR: LazyLock<Vec<u8>> = LazyLock::new(|| program("--bin=roster-load", "roster-load"));
-
-/// Builds a statically linked program, as `deploy/install` does, because its containers have no other file.
-fn program(target: &str, path: &str) -> Vec<u8> {
-    let mut cargo = Command::new(env!("CARGO"));
-    cargo.current_dir(repository()).args(["rustc", "--locked", "--quiet", "--package=roster-load", target]);
-    // Other tests run the dynamically linked program of the usual target directory.
-    cargo.arg("--target-dir=target/static");
-    let built = cargo.args(["--", "-C", "target-feature=+crt-static"]).status().expect("cargo starts");
-    assert!(built.success(), "{built}");
-    fs::read(repository().join("target/static/debug").join(path)).expect("it was built")
-}
-
 struct Lab {
     cluster: Cluster,
-    generator: PathBuf,
 }
 
 impl Lab {
     fn start() -> Self {
         let cluster = Cluster::start();
-        let generator = cluster.path("roster-load");
-        fs::write(&generator, &*GENERATOR).expect("ours");
         let shop = "services: {web: {image: roster-hello, init: true, stop_grace_period: 1s}}\n";
         fs::write(cluster.path("shop.yaml"), shop).expect("ours");
-        Self { cluster, generator }
+        Self { cluster }
     }
 
     /// A command that runs `shop.experiment.yaml` with this text and writes to `results`.
@@ -52,9 +33,7 @@ impl Lab {
         fs::write(&file, format!("spec: shop.yaml\n{experiment}")).expect("ours");
         let results = self.cluster.path("results");
         let [file, results] = [file, results].map(|path| path.to_string_lossy().into_owned());
-        let mut command = self.cluster.rctl_command(&["experiment", "run", &file, "-o", &results]);
-        command.env("ROSTER_LOAD", &self.generator);
-        command
+        self.cluster.rctl_command(&["experiment", "run", &file, "-o", &results])
     }
 
     fn run(&self, experiment: &str) -> Output {
@@ -120,7 +99,7 @@ fn an_experiment_that_was_stopped_goes_on() {
 
     let rest = lab.run(own);
     assert!(
-        rest.code == 0 && rest.stderr.contains("1 of 2 runs are left") && rest.stderr.contains("run 2 of 2"),
+        rest.code == 0 && rest.stderr.contains("1 of 2 runs is left") && rest.stderr.contains("run 2 of 2"),
         "{rest:?}"
     );
     let report = lab.result("report.html");
@@ -152,13 +131,7 @@ fn the_limit_of_a_server_is_found() {
     const LIMIT: f64 = 400.0;
     const REPLICAS: u32 = 2;
     let lab = Lab::start();
-    let image = lab.cluster.path("limited");
-    fs::create_dir(&image).expect("ours");
-    let server = image.join("limited");
-    fs::write(&server, program("--example=limited", "examples/limited")).expect("ours");
-    fs::set_permissions(&server, Permissions::from_mode(0o755)).expect("ours");
-    fs::write(image.join("Dockerfile"), "FROM scratch\nCOPY limited /\nENTRYPOINT [\"/limited\"]\n").expect("ours");
-    lab.cluster.ok(&["build", "--tag=limited", &image.to_string_lossy()]);
+    lab.cluster.build_limited_server();
     let spec = format!("services: {{web: {{image: limited, command: ['{LIMIT}'], stop_grace_period: 1s}}}}\n");
     fs::write(lab.cluster.path("shop.yaml"), spec).expect("ours");
 
@@ -166,19 +139,75 @@ fn the_limit_of_a_server_is_found() {
         "vary: {{web: [{REPLICAS}]}}\nload: {{url: 'http://web:8080/', limit: {{p99: 320ms}}}}\n\
          repetitions: 1\nwarm_up: 1s\nstep: 3s\n"
     );
-    // On a busy machine a run may be marked invalid. The same command then repeats it.
-    let mut runs = String::new();
-    let is_sure = (0..3).any(|_| {
-        let measured = lab.run(&experiment);
-        assert_eq!(measured.code, 0, "{measured:?}");
-        runs = lab.result("runs.csv");
-        column(&runs, "doubts").is_empty()
-    });
-    assert!(is_sure, "{runs}");
+    let measured = lab.run(&experiment);
+    assert_eq!(measured.code, 0, "{measured:?}");
+    let runs = lab.result("runs.csv");
+    assert_eq!(column(&runs, "doubts"), "", "{runs}");
     let found: f64 = column(&runs, "capacity").parse().expect("a number");
     let right = LIMIT * f64::from(REPLICAS);
     assert!((found / right - 1.0).abs() < 0.1, "{found} requests a second instead of {right}:\n{runs}");
     lab.has_nothing_left();
+    lab.cluster.down();
+}
+
+#[test]
+fn the_bottleneck_is_named() {
+    const WORK: &str = "i=0; while [ $$i -lt 3000 ]; do i=$$((i+1)); done";
+    const LOCK: &str = "exec 3<>/tmp/lock; read -r _ <&3; sleep 0.1; echo >&3";
+    let lab = Lab::start();
+    let server = |script: &str| {
+        format!(
+            "{{image: roster-hello, init: true, cpus: 0.3, stop_grace_period: 0s, x-readiness: {{x-tcp: {{port: 8080}}, interval: 1s}}, \
+             command: [sh, -c, 'mkfifo /tmp/lock; exec 3<>/tmp/lock; echo >&3; exec httpd -f -p 8080 -h /www'], \
+             configs: [{{source: {script}, target: /www/cgi-bin/page, mode: 0755}}]}}"
+        )
+    };
+    let script = |body: &str| {
+        format!("{{content: \"#!/bin/sh\\n{body}\\nprintf 'Content-Type: text/plain\\\\r\\\\n\\\\r\\\\nok'\\n\"}}")
+    };
+    for (web, db, expected) in [
+        (WORK, ":", "At the highest load, web uses "),
+        (":", WORK, "At the highest load, db uses "),
+        (":", LOCK, "At the highest load, nothing is saturated: the limit is not CPU or memory"),
+    ] {
+        let (web, db) = (script(&format!("{web}; wget -q -O /dev/null http://db:8080/cgi-bin/page")), script(db));
+        let spec = format!(
+            "services:\n  web: {}\n  db: {}\nconfigs:\n  web: {web}\n  db: {db}\n",
+            server("web"),
+            server("db")
+        );
+        fs::write(lab.cluster.path("shop.yaml"), spec).expect("ours");
+        let load = "load: {url: 'http://web:8080/cgi-bin/page', users: 8, limit: {p50: 10ms}}";
+        let measured = lab.run(&format!("{load}\nrepetitions: 1\nwarm_up: 500ms\nstep: 3s\n"));
+        let is_named = measured.stdout.contains(expected)
+            && measured.stdout.contains("of its CPU limit") == expected.ends_with("uses ");
+        assert!(
+            measured.code == 3 && is_named,
+            "{measured:?}\n{}{}",
+            lab.result("replicas.csv"),
+            lab.result("nodes.csv")
+        );
+        assert!(lab.result("report.html").contains(expected));
+        fs::remove_dir_all(lab.cluster.path("results")).expect("ours");
+    }
+    lab.cluster.down();
+}
+
+#[test]
+fn a_step_in_the_load_is_followed_by_autoscaling() {
+    let lab = Lab::start();
+    let shop = "services:\n  web:\n    image: roster-hello\n    init: true\n    stop_grace_period: 0s\n    \
+                x-readiness: {x-tcp: {port: 8080}, interval: 100ms}\n    \
+                x-autoscale: {max: 3, requests: 20}\n    deploy: {update_config: {monitor: 1s}}\n";
+    fs::write(lab.cluster.path("shop.yaml"), shop).expect("ours");
+    let stages = "stages: [{rate: 5, for: 3s}, {rate: 100, for: 12s}]";
+    let measured = lab.run(&format!("load: {{url: 'http://web:8080/', {stages}}}\nrepetitions: 1\nwarm_up: 500ms\n"));
+    for words in
+        ["web went from 1 to at most 3 replicas, beginning ", " s after the load rose. 0 of 1,215 requests failed."]
+    {
+        assert!(measured.code == 0 && measured.stdout.contains(words), "{measured:?}");
+    }
+    assert!(lab.result("report.html").contains("Replicas that are up"));
     lab.cluster.down();
 }
 

@@ -12,15 +12,17 @@ use crate::html::Text;
 /// Line height of the legend.
 const LINE: f64 = 18.0;
 
-/// Minimum width of the y-axis tick labels, so that stacked plots align.
+/// Minimum width of the y-axis tick labels, so that most figures of a page align.
 const MIN_Y_LABEL_WIDTH: f64 = 50.0;
 
 /// Draws the plot twice, for wide screens and for phones, with the same font size. The style sheet shows one of the
 /// two.
-pub(crate) fn draw(plot: &Plot) -> String {
+///
+/// `stacked` are all plots of its figure. They get the same margins, so that their horizontal axes align.
+pub(crate) fn draw(plot: &Plot, stacked: &[Plot]) -> String {
     let height = |tall: f64| if plot.low { tall * 0.58 } else { tall };
-    let wide = Canvas::new(plot, "wide", 760.0, height(370.0)).draw(plot);
-    let narrow = Canvas::new(plot, "narrow", 360.0, height(320.0)).draw(plot);
+    let wide = Canvas::new(plot, stacked, "wide", 760.0, height(370.0)).draw(plot);
+    let narrow = Canvas::new(plot, stacked, "narrow", 360.0, height(320.0)).draw(plot);
     format!("{wide}\n{narrow}\n")
 }
 
@@ -43,12 +45,14 @@ struct Canvas {
 }
 
 impl Canvas {
-    fn new(plot: &Plot, class: &'static str, width_all: f64, height: f64) -> Self {
+    fn new(plot: &Plot, stacked: &[Plot], class: &'static str, width_all: f64, height: f64) -> Self {
         let widest = |texts: &mut dyn Iterator<Item = &String>| texts.map(|text| width(text)).fold(0.0, f64::max);
-        let names = widest(&mut plot.names.iter().map(|name| &name.text));
+        let names = widest(&mut stacked.iter().flat_map(|plot| &plot.names).map(|name| &name.text));
         let beside = names <= width_all / 4.0 && plot.names.len() as f64 * LINE < height / 1.5;
         let above = if beside { 0.0 } else { plot.names.len() as f64 * LINE + 6.0 };
-        let left = widest(&mut plot.y.ticks.iter().map(|tick| &tick.1)).max(MIN_Y_LABEL_WIDTH) + 10.0;
+        let left = widest(&mut stacked.iter().flat_map(|plot| &plot.y.ticks).map(|tick| &tick.1))
+            .max(MIN_Y_LABEL_WIDTH)
+            + 10.0;
         let right = if beside && names > 0.0 { names + 18.0 } else { 14.0 };
         let moments = plot.marks.iter().any(|mark| matches!(mark, Mark::Moment { text, .. } if !text.is_empty()));
         Self {
@@ -172,7 +176,11 @@ impl Canvas {
                 let (x, y) = (self.across(*x) + aside, self.down(*y));
                 let (class, radius) = match kind {
                     Point::Run => ("run", 2.6),
-                    Point::Doubtful => ("doubtful", 2.6),
+                    Point::AtLeast => {
+                        let (left, style) = (x - 3.0, style % STYLES);
+                        let path = format!("M{left:.1} {y:.1}h6m-3 0v-11m-3 3l3 -3l3 3");
+                        return self.add(format_args!("<path class=\"bound s{style}\" d=\"{path}\"/>"));
+                    }
                     Point::Median(interval) => {
                         if let Some((low, high)) = interval {
                             let (low, high) = (self.down(*low), self.down(*high));

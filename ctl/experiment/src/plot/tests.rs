@@ -20,7 +20,7 @@ fn plot() -> Plot {
             Mark::Band { style: 0, points: vec![(1.0, 650.0, 750.0), (2.0, 1200.0, 1400.0)] },
             Mark::Line { style: 0, points: vec![Some((1.0, 700.0)), Some((2.0, 1300.0)), None, Some((0.5, 10.0))] },
             Mark::Point { style: 0, at: (1.0, 680.0), kind: Point::Run, aside: -9.0 },
-            Mark::Point { style: 1, at: (1.0, 500.0), kind: Point::Doubtful, aside: -9.0 },
+            Mark::Point { style: 1, at: (1.0, 500.0), kind: Point::AtLeast, aside: -9.0 },
             Mark::Point { style: 9, at: (2.0, 1300.0), kind: Point::Median(Some((1250.0, 1350.0))), aside: 0.0 },
             Mark::Level { y: 1000.0, text: "limit".to_owned() },
             Mark::Moment { x: 0.5, text: "1".to_owned() },
@@ -34,7 +34,7 @@ fn plot() -> Plot {
 
 #[test]
 fn everything_that_can_be_drawn() {
-    insta::assert_snapshot!(draw(&plot()));
+    insta::assert_snapshot!(draw(&plot(), &[plot()]));
 }
 
 #[test]
@@ -44,5 +44,5 @@ fn long_names_stand_above_and_categories_are_cut() {
     plot.x.scale = Scale::Slots(2);
     plot.x.ticks = vec![(0.0, "registry.example/a/very/long/name/of/an/image:1".to_owned()), (1.0, "b".to_owned())];
     plot.names[0].text = "registry.example/a/very/long/name/of/an/image:1".to_owned();
-    insta::assert_snapshot!(draw(&plot));
+    insta::assert_snapshot!(draw(&plot, std::slice::from_ref(&plot)));
 }

@@ -57,11 +57,11 @@ fn verdict(joined: &Experiment, runs: &[RunStats]) -> Option<String> {
     let last = grid.pairs().map(|(at, ..)| at).max()?;
     let sentences = grid.pairs().filter(|(at, ..)| *at == last).filter_map(|(_, other, first)| {
         let (place, ratio) = other.places.iter().rev().find_map(|place| {
-            let base = first.places.iter().find(|base| base.replicas == place.replicas)?;
+            let base = first.places.iter().find(|base| base.count == place.count)?;
             Some((place, place.ratio(base)?))
         })?;
-        let with = match (grid.service, place.replicas) {
-            (Some(service), Some(count)) => format!("With {service} × {count}, "),
+        let with = match (grid.axis, place.count) {
+            (Some(axis), Some(count)) => format!("With {}, ", axis.short(count)),
             _ => String::new(),
         };
         let (other, first, within) = (&other.name, &first.name, within(&ratio));
@@ -108,7 +108,7 @@ fn joined(experiments: &[(Experiment, Vec<Run>)], names: &[String]) -> Option<Ex
         let mut seen = BTreeSet::new();
         varied.values.retain(|value| seen.insert(value.clone()));
     }
-    vary.push(Varied { name: "experiment".to_owned(), is_replicas: false, values: names.to_vec() });
+    vary.push(Varied { name: "experiment".to_owned(), is_replicas: false, is_nodes: false, values: names.to_vec() });
     joined.vary = vary;
     Some(joined)
 }

@@ -3,6 +3,7 @@
 use serde_json::{Map, Value};
 
 use super::page::{Page, Table, words};
+use crate::number::{bytes, capitalized, rate};
 
 pub(super) fn write(page: &mut Page, environment: &Value) {
     let Value::Object(all) = environment else {
@@ -16,7 +17,7 @@ pub(super) fn write(page: &mut Page, environment: &Value) {
         page.table(&pairs("Environment", simple.into_iter()));
     }
     for (name, value) in nested {
-        page.heading(3, name);
+        page.heading(3, &capitalized(name));
         match value {
             Value::Object(fields) => page.table(&pairs(name, fields.iter())),
             Value::Array(items) => match items.iter().map(Value::as_object).collect::<Option<Vec<_>>>() {
@@ -52,18 +53,35 @@ fn alike(caption: &str, items: &[&Map<String, Value>]) -> Table {
     // The name column comes first.
     fields.sort_by_key(|field| *field != "name");
     let row = |item: &&Map<String, Value>| {
-        fields.iter().map(|field| item.get(*field).map(text).unwrap_or_default()).collect()
+        fields.iter().map(|field| item.get(*field).map(|value| field_text(field, value)).unwrap_or_default()).collect()
     };
     Table {
         caption: caption.to_owned(),
-        columns: fields.iter().map(|field| words(field.as_str())).collect(),
+        columns: fields.iter().map(|field| words(label(field))).collect(),
         rows: items.iter().map(row).collect(),
+    }
+}
+
+fn label(field: &str) -> String {
+    match field {
+        "makes_load" => "Generates load".to_owned(),
+        "cpus" => "CPUs".to_owned(),
+        other => capitalized(other),
+    }
+}
+
+fn field_text(field: &str, value: &Value) -> String {
+    match (field, value.as_f64()) {
+        ("memory", Some(size)) => bytes(size),
+        ("cpus", Some(count)) => rate(count),
+        _ => text(value),
     }
 }
 
 fn text(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
+        Value::Bool(yes) => if *yes { "yes" } else { "no" }.to_owned(),
         Value::Array(items) if !is_nested(value) => items.iter().map(text).collect::<Vec<_>>().join(", "),
         _ => value.to_string(),
     }

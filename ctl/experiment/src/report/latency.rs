@@ -7,7 +7,7 @@ use crate::{
     Experiment, Kind,
     grid::{CellRuns, Grid},
     number::{rate, time},
-    plot::{Axis, Mark, Name, Plot, Point, Scale},
+    plot::{Axis, Mark, Name, Plot, Point},
     run_stats::{StepStats, percentiles},
     statistics::median,
 };
@@ -28,7 +28,7 @@ pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid) {
         "The median of the runs' p{reported}, measured from the time at which each request should have been sent. A point is \
          missing where there were too few requests to estimate it."
     );
-    if grid.service.is_none() {
+    if grid.axis.is_none() {
         // No replica count varies, so all lines fit into one plot.
         let curves: Vec<Curve> =
             grid.places().map(|(series, place)| Curve { name: series.name.clone(), place }).collect();
@@ -39,7 +39,7 @@ pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid) {
         if !series.name.is_empty() {
             page.heading(3, &format!("With {}", series.name));
         }
-        let count = |place: &CellRuns| place.replicas.map(|count| format!("× {count}")).unwrap_or_default();
+        let count = |place: &CellRuns| place.count.map(|count| format!("× {count}")).unwrap_or_default();
         let curves: Vec<Curve> = series.places.iter().map(|place| Curve { name: count(place), place }).collect();
         page.figure(&[plot(experiment, &curves, &series.name)], &caption);
     }
@@ -59,9 +59,13 @@ pub(super) fn index(experiment: &Experiment, percentile: f64) -> usize {
         .expect("every percentile of the limit is computed")
 }
 
-/// The steps of the cell's valid runs, except fault runs.
+/// The steps of the cell's valid runs at constant rates.
 fn steps<'a>(place: &'a CellRuns<'a>) -> impl Iterator<Item = &'a StepStats> {
-    place.runs.iter().filter(|run| run.kind != Kind::Faults && run.doubts.is_empty()).flat_map(|run| &run.steps)
+    place
+        .runs
+        .iter()
+        .filter(|run| matches!(run.kind, Kind::Capacity | Kind::Rates) && run.doubts.is_empty())
+        .flat_map(|run| &run.steps)
 }
 
 /// The steps of all runs, grouped by ascending rate.
@@ -74,7 +78,7 @@ fn by_rate<'a>(place: &'a CellRuns<'a>) -> Vec<(f64, Vec<&'a StepStats>)> {
     all.into_iter().map(|(rate, steps)| (f64::from_bits(rate), steps)).collect()
 }
 
-fn typical(steps: &[&StepStats], percentile: usize) -> Option<f64> {
+pub(super) fn typical(steps: &[&StepStats], percentile: usize) -> Option<f64> {
     let times: Vec<f64> =
         steps.iter().filter_map(|step| step.requests.latency[percentile]).map(|at| at as f64).collect();
     Some(median(&times)?.value)
@@ -101,21 +105,11 @@ fn plot(experiment: &Experiment, curves: &[Curve], whose: &str) -> Plot {
         }
     }
     marks.extend(limit.map(|y| Mark::Level { y, text: format!("limit {}", time(y)) }));
-    let (x, x_ticks) = Scale::from_zero(fastest);
-    let (y, y_ticks) = Scale::logarithmic(heights.into_iter());
     let with = if whose.is_empty() { String::new() } else { format!(" with {whose}") };
     Plot {
         title: format!("p{percentile} latency by rate{with}; the table below has the values"),
-        x: Axis {
-            name: "Requests per second".to_owned(),
-            scale: x,
-            ticks: x_ticks.into_iter().map(|tick| (tick, rate(tick))).collect(),
-        },
-        y: Axis {
-            name: format!("p{percentile} latency"),
-            scale: y,
-            ticks: y_ticks.into_iter().map(|tick| (tick, time(tick))).collect(),
-        },
+        x: Axis::counting("Requests per second", fastest),
+        y: Axis::latency(format!("p{percentile} latency"), heights.into_iter()),
         marks,
         names,
         low: false,

@@ -57,7 +57,7 @@ impl Page {
         self.add(format_args!("<p>{}</p>", Text(text)))
     }
 
-    /// A paragraph with the CSS class `answer`, `note` or `quiet`.
+    /// A paragraph with the CSS class `answer`, `cause`, `note` or `quiet`.
     pub(super) fn special(&mut self, class: &str, text: &str) -> &mut Self {
         self.add(format_args!("<p class=\"{class}\">{}</p>", Text(text)))
     }
@@ -68,7 +68,7 @@ impl Page {
 
     /// One or more plots with a shared caption.
     pub(super) fn figure(&mut self, plots: &[Plot], caption: &str) -> &mut Self {
-        let drawn: String = plots.iter().map(draw).collect();
+        let drawn: String = plots.iter().map(|plot| draw(plot, plots)).collect();
         self.add(format_args!("<figure>\n{drawn}<figcaption>{}</figcaption>\n</figure>", Text(caption)))
     }
 

@@ -1,4 +1,4 @@
-//! Report section with a per-second timeline of each fault run.
+//! A run's timeline: its requests, latency and replicas in each second, with the cluster's events.
 
 use jiff::Timestamp;
 
@@ -11,27 +11,22 @@ use crate::{
     grid::Grid,
     number::{count, rate, time},
     plot::{Axis, Mark, Name, Plot, Scale},
-    run_stats::{Requests, RunStats, percentiles},
+    reaction,
+    run_stats::{Requests, RunStats, StepStats, percentiles},
 };
 
 /// Fraction of the seconds that may have too few requests for a percentile before a lower percentile is shown instead.
 const MAX_MISSING_FRACTION: f64 = 0.2;
 
-pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid) {
-    let faulted = || {
-        let places = grid.places();
-        places.flat_map(|(series, place)| place.runs.iter().map(move |run| (series, place, *run)))
-    };
-    let mut runs: Vec<_> = faulted().filter(|(_, _, run)| run.kind == Kind::Faults).collect();
-    if runs.is_empty() {
-        return;
+/// The runs of this kind in execution order, each with its heading.
+pub(super) fn runs_of<'a>(grid: &Grid<'a>, kind: Kind) -> Vec<(String, &'a RunStats)> {
+    let mut runs = Vec::new();
+    for (series, place) in grid.places() {
+        let of_kind = place.runs.iter().filter(|run| run.kind == kind);
+        runs.extend(of_kind.map(|run| (format!("Run {}: {}", run.number, grid.name(series, place)), *run)));
     }
-    runs.sort_by_key(|(_, _, run)| run.number);
-    page.heading(2, "Fault runs");
-    for (series, place, run) in runs {
-        page.heading(3, &format!("Run {}: {}", run.number, grid.name(series, place)));
-        one(page, experiment, run);
-    }
+    runs.sort_by_key(|(_, run)| run.number);
+    runs
 }
 
 /// The run's seconds, each with its offset from the start of the measurement.
@@ -48,7 +43,7 @@ fn since(beginning: Timestamp, at: Timestamp) -> f64 {
     at.duration_since(beginning).as_secs_f64()
 }
 
-fn one(page: &mut Page, experiment: &Experiment, run: &RunStats) {
+pub(super) fn write(page: &mut Page, experiment: &Experiment, run: &RunStats) {
     let seconds = seconds(run);
     let (Some(first), Some((last, _))) = (run.steps.first(), seconds.last()) else {
         page.text("Nothing was measured.");
@@ -70,13 +65,19 @@ fn one(page: &mut Page, experiment: &Experiment, run: &RunStats) {
         numbered.map(|(at, (x, _))| Mark::Moment { x: *x, text: text(at) }).collect()
     };
     let percentile = percentile(experiment, &seconds);
-    page.figure(
-        &[
-            requests(&seconds, axis(false), moments(true), run.number),
-            latencies(experiment, percentile, &seconds, axis(true), moments(false), run.number),
-        ],
-        "The dashed lines mark the numbered events below.",
-    );
+    let replicas = replicas(first, axis(true), moments(false), run.number);
+    let plots = [
+        requests(&seconds, axis(false), moments(true), run.number),
+        latencies(experiment, percentile, &seconds, axis(replicas.is_none()), moments(false), run.number),
+    ];
+    let wanted = latency::reported(experiment);
+    let caption = [
+        (!events.is_empty()).then(|| "The dashed lines mark the numbered events below.".to_owned()),
+        (percentiles(experiment)[percentile] != wanted)
+            .then(|| format!("One second has too few requests to estimate p{wanted}.")),
+    ];
+    let caption = &caption.into_iter().flatten().collect::<Vec<_>>().join(" ");
+    page.figure(&plots.into_iter().chain(replicas).collect::<Vec<_>>(), caption);
     if !events.is_empty() {
         let rows = events.iter().enumerate();
         let rows = rows.map(|(at, (x, text))| vec![(at + 1).to_string(), format!("{x:.1}"), (*text).to_owned()]);
@@ -85,7 +86,7 @@ fn one(page: &mut Page, experiment: &Experiment, run: &RunStats) {
     }
     let caption = format!("Run {}, second by second", run.number);
     page.folded(&caption, |page| {
-        page.table(&table(experiment, percentile, &seconds, caption.clone()));
+        page.table(&table(experiment, first, percentile, &seconds, caption.clone()));
     });
 }
 
@@ -111,15 +112,10 @@ fn requests(seconds: &[(f64, &Requests)], x: Axis, mut marks: Vec<Mark>, run: u3
         names.extend(points.last().map(|at| Name { style, text: text.to_owned(), at: *at }));
         marks.push(Mark::Line { style, points: points.into_iter().map(Some).collect() });
     }
-    let (scale, ticks) = Scale::from_zero(most);
     Plot {
         title: format!("Successful and failed requests in each second of run {run}; the table below has the values"),
         x,
-        y: Axis {
-            name: "Requests per second".to_owned(),
-            scale,
-            ticks: ticks.into_iter().map(|tick| (tick, rate(tick))).collect(),
-        },
+        y: Axis::counting("Requests per second", most),
         marks,
         names,
         low: true,
@@ -137,30 +133,56 @@ fn latencies(
     let points: Vec<Option<(f64, f64)>> =
         seconds.iter().map(|(at, second)| Some((at + 0.5, second.latency[percentile]? as f64))).collect();
     let name = format!("p{}", percentiles(experiment)[percentile]);
-    let (scale, ticks) = Scale::logarithmic(points.iter().flatten().map(|at| at.1));
+    let y = Axis::latency(format!("{name} latency"), points.iter().flatten().map(|at| at.1));
     let end = points.iter().flatten().next_back().copied();
     marks.push(Mark::Line { style: 3, points });
     Plot {
         title: format!("{name} latency in each second of run {run}; the table below has the values"),
         x,
-        y: Axis {
-            name: format!("{name} latency"),
-            scale,
-            ticks: ticks.into_iter().map(|tick| (tick, time(tick))).collect(),
-        },
+        y,
         marks,
-        // Pad the label to about the width of those in the plot above, so that the time axes align.
-        names: end.map(|at| Name { style: 3, text: format!("{name:<8}"), at }).into_iter().collect(),
+        names: end.map(|at| Name { style: 3, text: name, at }).into_iter().collect(),
         low: true,
     }
 }
 
-fn table(experiment: &Experiment, percentile: usize, seconds: &[(f64, &Requests)], caption: String) -> Table {
+/// `None` if no service changed its number of replicas.
+fn replicas(step: &StepStats, x: Axis, mut marks: Vec<Mark>, run: u32) -> Option<Plot> {
+    let (mut names, mut most) = (Vec::new(), None);
+    for (style, (service, counts)) in (4..).zip(reaction::scaled(step)) {
+        // A count holds for its whole second.
+        let edges = |(second, count): (usize, &Option<u32>)| {
+            [0.0, 1.0].map(|edge| count.map(|count| (second as f64 + edge, f64::from(count))))
+        };
+        let points: Vec<Option<(f64, f64)>> = counts.iter().enumerate().flat_map(edges).collect();
+        names.extend(points.iter().flatten().next_back().map(|at| Name { style, text: service.clone(), at: *at }));
+        marks.push(Mark::Line { style, points });
+        most = most.max(counts.iter().flatten().max().copied());
+    }
+    let mut y = Axis::counting("Replicas that are up", f64::from(most?));
+    y.ticks.retain(|(tick, _)| tick.fract() == 0.0);
+    let title = format!("Replicas in each second of run {run}; the table below has the values");
+    Some(Plot { title, x, y, marks, names, low: true })
+}
+
+fn table(
+    experiment: &Experiment,
+    step: &StepStats,
+    percentile: usize,
+    seconds: &[(f64, &Requests)],
+    caption: String,
+) -> Table {
     let name = format!("p{}", percentiles(experiment)[percentile]);
-    let columns = vec![number("Second"), number("Sent"), number("Failed"), number(name), words("Why they failed")];
+    let mut columns = vec![number("Second"), number("Sent"), number("Failed"), number(name)];
+    columns.extend(reaction::scaled(step).map(|(service, _)| number(format!("Replicas of {service}"))));
+    columns.push(words("Why they failed"));
     let row = |(at, second): &(f64, &Requests)| {
         let latency = second.latency[percentile].map_or_else(|| "–".to_owned(), |micros| time(micros as f64));
-        vec![format!("{at:.0}"), count(second.sent), count(second.failed()), latency, second.reasons()]
+        let mut row = vec![format!("{at:.0}"), count(second.sent), count(second.failed()), latency];
+        let replicas = reaction::scaled(step).map(|(_, counts)| counts.get(*at as usize).copied().flatten());
+        row.extend(replicas.map(|count| count.map_or_else(|| "–".to_owned(), |count| count.to_string())));
+        row.push(second.reasons());
+        row
     };
     Table { caption, columns, rows: seconds.iter().map(row).collect() }
 }

@@ -1,4 +1,4 @@
-//! Exports the results as `runs.csv`, `steps.csv`, `seconds.csv` and `events.json`.
+//! Exports the results as `runs.csv`, `steps.csv`, `seconds.csv`, `replicas.csv`, `nodes.csv` and `events.json`.
 
 use std::io::{self, Write};
 
@@ -21,7 +21,7 @@ pub(super) fn runs(to: &mut dyn Write, experiment: &Experiment, runs: &[RunStats
         let mut row = Row::new(to);
         row.value(run.number)?.value(run.repetition)?.value(kind(run.kind))?;
         cell(&mut row, run)?;
-        row.value(run.begun)?.option(run.capacity)?.value(run.steps.len())?.value(sent)?.value(errors)?;
+        row.value(run.begun)?.option(run.capacity.map(rounded))?.value(run.steps.len())?.value(sent)?.value(errors)?;
         row.text(&run.doubts.join("; "))?.end()?;
     }
     Ok(())
@@ -32,15 +32,15 @@ pub(super) fn steps(to: &mut dyn Write, experiment: &Experiment, runs: &[RunStat
     row.value("run,step")?;
     varied(&mut row, experiment)?;
     row.value("rate,begun,seconds,limit_kept,late_ms,busy")?;
-    requests_header(&mut row, experiment)?.end()?;
+    requests_header(&mut row, experiment)?.value("users,inconclusive")?.end()?;
     for run in runs {
         for (index, step) in run.steps.iter().enumerate() {
             let mut row = Row::new(to);
             row.value(run.number)?.value(index + 1)?;
             cell(&mut row, run)?;
-            row.value(step.rate)?.value(step.begun)?.value(step.seconds.len())?.option(step.held)?;
+            row.value(rounded(step.rate))?.value(step.begun)?.value(step.seconds.len())?.option(step.held)?;
             row.value(millis(step.late))?.value(step.busy)?;
-            requests(&mut row, &step.requests)?.end()?;
+            requests(&mut row, &step.requests)?.option(step.users)?.value(step.inconclusive)?.end()?;
         }
     }
     Ok(())
@@ -55,8 +55,37 @@ pub(super) fn seconds(to: &mut dyn Write, experiment: &Experiment, runs: &[RunSt
             for (second, figures) in step.seconds.iter().enumerate() {
                 let mut row = Row::new(to);
                 row.value(run.number)?.value(index + 1)?.value(second + 1)?;
-                row.value(after(step.begun, second))?.value(step.rate)?;
+                row.value(after(step.begun, second))?.value(rounded(step.rate))?;
                 requests(&mut row, figures)?.end()?;
+            }
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn replicas(to: &mut dyn Write, runs: &[RunStats]) -> io::Result<()> {
+    Row::new(to).value("run,step,service,replica,node,cpus,cpu_limit,throttled,memory,memory_limit")?.end()?;
+    for run in runs {
+        for (index, step) in run.steps.iter().enumerate() {
+            for it in &step.usage.replicas {
+                let mut row = Row::new(to);
+                row.value(run.number)?.value(index + 1)?.text(&it.service)?.text(&it.name)?.text(&it.node)?;
+                row.value(it.cpus)?.option(it.cpu_limit)?.option(it.throttled)?;
+                row.option(it.memory)?.option(it.memory_limit)?.end()?;
+            }
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn nodes(to: &mut dyn Write, runs: &[RunStats]) -> io::Result<()> {
+    Row::new(to).value("run,step,node,cpu_busy,cpu_by_experiment,memory,memory_total")?.end()?;
+    for run in runs {
+        for (index, step) in run.steps.iter().enumerate() {
+            for it in &step.usage.nodes {
+                let mut row = Row::new(to);
+                row.value(run.number)?.value(index + 1)?.text(&it.name)?;
+                row.value(it.busy)?.value(it.own)?.value(it.memory)?.value(it.memory_total)?.end()?;
             }
         }
     }
@@ -88,6 +117,8 @@ fn kind(kind: Kind) -> &'static str {
     match kind {
         Kind::Capacity => "capacity",
         Kind::Rates => "rates",
+        Kind::Users => "users",
+        Kind::Stages => "stages",
         Kind::Faults => "faults",
         Kind::Own => "own",
     }
@@ -126,4 +157,8 @@ fn requests<'a, 'b>(row: &'a mut Row<'b>, requests: &Requests) -> io::Result<&'a
 
 fn millis(micros: u64) -> f64 {
     micros as f64 / 1000.0
+}
+
+fn rounded(rate: f64) -> f64 {
+    (rate * 1000.0).round() / 1000.0
 }

@@ -5,7 +5,7 @@ use roster_experiment::{Experiment, ResultsDir, Run, compare, summary};
 use crate::sample::{Sample, experiment, limit_of};
 
 /// Capacity runs that have only a result and no steps.
-fn found(experiment: &Experiment, of: impl Fn(&[String], u32) -> f64) -> Vec<Run> {
+pub(crate) fn found(experiment: &Experiment, of: impl Fn(&[String], u32) -> f64) -> Vec<Run> {
     let mut cells = vec![Vec::new()];
     for varied in &experiment.vary {
         let with = |cell: &Vec<String>| -> Vec<Vec<String>> {
@@ -31,7 +31,7 @@ fn replicas(cell: &[String]) -> f64 {
     cell[0].parse().unwrap()
 }
 
-fn page(experiment: &Experiment, runs: &[Run]) -> String {
+pub(crate) fn page(experiment: &Experiment, runs: &[Run]) -> String {
     let dir = tempfile::tempdir().unwrap();
     let (mut directory, _) = ResultsDir::open(dir.path(), experiment).unwrap();
     for run in runs {

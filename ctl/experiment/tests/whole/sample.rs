@@ -6,7 +6,10 @@ use std::collections::BTreeMap;
 use hdrhistogram::Histogram;
 use jiff::{SignedDuration, Timestamp};
 use rand::{Rng, SeedableRng, rngs::StdRng};
-use roster_experiment::{Bound, Event, Experiment, Kind, Latency, Limit, Run, Second, Step, Varied};
+use roster_experiment::{
+    Bound, Event, Experiment, Incident, InjectedFault, Kind, Latency, Limit, NodeUsage, ReplicaUsage, Run, Second,
+    Stage, Step, Usage, Varied,
+};
 use serde_json::json;
 
 const FIRST_RATE: f64 = 200.0;
@@ -15,7 +18,8 @@ const RISE: f64 = 1.15;
 pub(crate) fn experiment(vary: &[(&str, &[&str])]) -> Experiment {
     let vary = vary.iter().map(|(name, values)| Varied {
         name: (*name).to_owned(),
-        is_replicas: name.chars().all(char::is_lowercase),
+        is_replicas: *name != "nodes" && name.chars().all(char::is_lowercase),
+        is_nodes: *name == "nodes",
         values: values.iter().map(|value| (*value).to_owned()).collect(),
     });
     Experiment {
@@ -44,6 +48,27 @@ pub(crate) fn experiment(vary: &[(&str, &[&str])]) -> Experiment {
 /// The requests per second that this many replicas sustain.
 pub(crate) fn limit_of(replicas: f64) -> f64 {
     700.0 * replicas / (1.0 + 0.05 * (replicas - 1.0) + 0.002 * replicas * (replicas - 1.0))
+}
+
+/// Gives each step the usage of one replica per service, each with a limit of one CPU, at this load relative to the step
+/// with the highest rate.
+pub(crate) fn with_usage(mut run: Run, services: &[(&str, f64)]) -> Run {
+    let highest = run.steps.iter().map(|step| step.rate).fold(0.0, f64::max);
+    for step in &mut run.steps {
+        let replica = |(service, cpus): &(&str, f64)| ReplicaUsage {
+            service: (*service).to_owned(),
+            name: format!("{service}.1"),
+            node: "vm1".to_owned(),
+            cpus: cpus * step.rate / highest,
+            cpu_limit: Some(1.0),
+            throttled: Some((cpus - 0.8).max(0.0)),
+            memory: Some(48 << 20),
+            memory_limit: None,
+        };
+        let node = NodeUsage { name: "vm1".to_owned(), busy: 0.4, own: 0.3, memory: 2 << 30, memory_total: 16 << 30 };
+        step.usage = Usage { replicas: services.iter().map(replica).collect(), nodes: vec![node] };
+    }
+    run
 }
 
 pub(crate) struct Sample {
@@ -88,6 +113,33 @@ impl Sample {
         run
     }
 
+    /// The load steps up after 10 seconds and down after 30. The replicas follow after 4 seconds, and overshoot by one.
+    pub(crate) fn stages(&mut self, repetition: u32, cell: &[&str]) -> Run {
+        let mut run = self.run(repetition, cell, Kind::Stages);
+        let stages = [(100.0, 10.0), (400.0, 20.0), (100.0, 10.0)].map(|(rate, seconds)| Stage {
+            from: rate,
+            to: rate,
+            seconds,
+        });
+        let second = |at: usize| match at {
+            10..14 => (400.0, 90_000.0, 0.1),
+            14..30 => (400.0, 3000.0, 0.0),
+            _ => (100.0, 2500.0, 0.0),
+        };
+        let seconds = (0..40).map(second).map(|(rate, typical, failing)| self.second(rate, typical, failing)).collect();
+        let counts = [[1; 14].as_slice(), &[5; 6], &[4; 17], &[1; 3]].concat().into_iter().map(Some).collect();
+        let replicas = [("db".to_owned(), vec![Some(1); 40]), ("web".to_owned(), counts)].into();
+        run.steps.push(Step {
+            rate: 400.0,
+            stages: stages.into(),
+            begun: self.clock,
+            seconds,
+            replicas,
+            ..Step::default()
+        });
+        run
+    }
+
     /// A fault run: a replica is killed after 20 seconds, and a host is partitioned from second 30 to 40.
     pub(crate) fn faults(&mut self, repetition: u32, cell: &[&str], limit: f64) -> Run {
         let mut run = self.run(repetition, cell, Kind::Faults);
@@ -108,6 +160,11 @@ impl Sample {
             event(30_000, "cut vm1 for 10 s"),
             event(40_000, "vm1 is connected again"),
         ];
+        let phases = [("detect", Some(120_000)), ("pull", None), ("ready", Some(1_780_000))];
+        let phases = phases.map(|(name, micros)| (name.to_owned(), micros)).into();
+        let incident = Incident { replica: "web.1".to_owned(), phases, total: Some(1_900_000) };
+        let fault = |event: &Event, incidents| InjectedFault { at: event.at, text: event.text.clone(), incidents };
+        run.faults = vec![fault(&run.events[0], vec![incident]), fault(&run.events[3], Vec::new())];
         run
     }
 
@@ -123,6 +180,7 @@ impl Sample {
             steps: Vec::new(),
             capacity: None,
             events: Vec::new(),
+            faults: Vec::new(),
             output: None,
             doubts: Vec::new(),
             remarks: Vec::new(),
@@ -144,7 +202,7 @@ impl Sample {
             .collect();
         self.clock += SignedDuration::from_secs(seconds.len() as i64);
         let held = Some(rate <= limit);
-        Step { rate, begun, seconds, held, late: 180, busy: 0.1 + rate / 20_000.0 }
+        Step { rate, begun, seconds, held, late: 180, busy: 0.1 + rate / 20_000.0, ..Step::default() }
     }
 
     fn second(&mut self, rate: f64, typical: f64, failing: f64) -> Second {
@@ -157,6 +215,6 @@ impl Sample {
             latency.saturating_record((typical * (0.6 + 0.3 * slow + 0.12 * slow.powi(2))) as u64);
         }
         let errors = if failed == 0 { BTreeMap::new() } else { [("refused".to_owned(), failed)].into() };
-        Second { sent, errors, latency: Latency::from(latency) }
+        Second { sent, errors, latency: Latency::from(latency), failing: (failed > 0).then_some((250, 750)) }
     }
 }

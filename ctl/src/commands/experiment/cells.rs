@@ -18,6 +18,9 @@ pub(super) const LABEL: &str = "roster.experiment";
 /// The name of the load generator service.
 pub(super) const GENERATORS: &str = "roster-load";
 
+/// The key of `vary` for the number of nodes.
+const NODES: &str = "nodes";
+
 #[derive(Debug)]
 pub(super) struct Cells {
     pub(super) vary: Vec<Varied>,
@@ -36,14 +39,29 @@ impl Cells {
             };
             roster_compose::load(&[&definition.spec], &options)
         };
-        let firsts = definition.vary.iter().map(|(name, values)| (name.clone(), values[0].clone())).collect();
-        let first = read(firsts)?;
+        let firsts: BTreeMap<_, _> =
+            definition.vary.iter().map(|(name, values)| (name.clone(), values[0].clone())).collect();
+        let first = read(firsts.clone())?;
         crate::commands::warn(&first.warnings);
         let is_service = |name: &str| first.stack.services.keys().any(|service| service.as_str() == name);
+        // A service or a variable of that name takes precedence, as in earlier releases.
+        let is_nodes = |name: &str, values: &[String]| {
+            let is_same = |value: &String| {
+                let variables = firsts.clone().into_iter().chain([(NODES.to_owned(), value.clone())]);
+                read(variables.collect())
+                    .is_ok_and(|other| (&other.stack, &other.builds) == (&first.stack, &first.builds))
+            };
+            name == NODES && !is_service(name) && values.iter().take(MAX_CELLS).all(is_same) && is_same(&"0".to_owned())
+        };
         let vary: Vec<Varied> = definition
             .vary
             .iter()
-            .map(|(name, values)| Varied { name: name.clone(), is_replicas: is_service(name), values: values.clone() })
+            .map(|(name, values)| Varied {
+                name: name.clone(),
+                is_replicas: is_service(name),
+                is_nodes: is_nodes(name, values),
+                values: values.clone(),
+            })
             .collect();
         let count = vary.iter().map(|varied| varied.values.len()).try_fold(1usize, usize::checked_mul);
         if count.is_none_or(|count| count > MAX_CELLS) {
@@ -70,7 +88,7 @@ impl Cells {
 
     /// Finds a variable that has no effect. A mistyped name would vary nothing and waste hours.
     fn without_effect(&self, file: &Path) -> Option<String> {
-        let mut variables = self.vary.iter().enumerate().filter(|(_, varied)| !varied.is_replicas);
+        let mut variables = self.vary.iter().enumerate().filter(|(_, varied)| !varied.is_replicas && !varied.is_nodes);
         let idle = variables.find(|(at, varied)| {
             let others = |cell: &Cell| {
                 let mut others = cell.clone();
@@ -91,6 +109,30 @@ impl Cells {
                 file = file.display(),
             )
         })
+    }
+
+    /// Confines each stack to the first of `nodes`, if their number varies. `unusable` nodes may become usable later.
+    pub(super) fn confine(&mut self, nodes: &[String], unusable: &[String]) -> Result<(), Error> {
+        let Some(at) = self.vary.iter().position(|varied| varied.is_nodes) else { return Ok(()) };
+        for (cell, stack, _) in &mut self.stacks {
+            let Some(count) = cell[at].parse().ok().filter(|count| (1..=nodes.len()).contains(count)) else {
+                return Err(Error::Usage(format!(
+                    "`vary`: {:?} is not a possible number of nodes: write 1 to {}; the services can run on {}",
+                    cell[at],
+                    nodes.len(),
+                    nodes.join(", ")
+                )));
+            };
+            let unused = nodes[count..].iter().chain(unusable).map(|node| Constraint {
+                attribute: Attribute::Id,
+                equal: false,
+                value: node.clone(),
+            });
+            for service in stack.services.values_mut() {
+                service.placement.constraints.extend(unused.clone());
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn stack(&self, cell: &Cell) -> &StackSpec {

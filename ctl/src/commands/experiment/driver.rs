@@ -1,11 +1,14 @@
 //! One run of an experiment: deploys a fresh stack, applies the load, and cleans up.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use jiff::Timestamp;
 use roster_client::{Client, ConnectOptions, all, apply::Wanted, converge::Goal, lookup};
-use roster_compose::experiment::{Load, PlannedFault};
-use roster_experiment::{Event, Experiment, Kind, Output, Pace, Planned, Run};
+use roster_compose::experiment::{Load, PlannedFault, Shape};
+use roster_experiment::{Event, Experiment, InjectedFault, Kind, Output, Pace, Planned, Run};
 use roster_model::{
     id::{ServiceName, Version},
     report::{self, LogLine, ServiceView},
@@ -17,10 +20,12 @@ use roster_proto::wire;
 
 use super::{
     cells::{GENERATORS, LABEL},
-    generators::Generators,
+    faults::{self, Drained, Injector},
+    generators::{Generators, Level},
     imbalance,
     measuring::{Findings, Measuring},
     progress::Progress,
+    usage::Sampler,
 };
 use crate::{
     cli::Waiting,
@@ -45,6 +50,7 @@ pub(super) struct Driver<'a> {
     pub(super) load: &'a Load,
     pub(super) faults: &'a [PlannedFault],
     pub(super) pace: Pace,
+    pub(super) drained: Drained,
 }
 
 impl Driver<'_> {
@@ -59,22 +65,36 @@ impl Driver<'_> {
         let number = u32::try_from(before.len()).unwrap_or(u32::MAX) + 1;
         let name = stack.name.as_str();
         progress.now("starting the stack");
+        let mut faults = Vec::new();
         let (begun, found, output) = match self.load {
             Load::Http(http) => {
                 self.deploy(stack).await?;
-                let generators = Generators::find(&self.client, self.connect_options, name, http).await?;
-                let begun = Timestamp::now();
-                let (experiment, pace) = (self.experiment, self.pace);
-                let mut measuring = Measuring { generators, experiment, pace, number, progress };
-                let found = match planned.kind {
-                    Kind::Faults => {
-                        let rate = super::faults::rate(&planned.cell, before);
-                        measuring.with_faults(rate, self.faults, name, self.connect_options).await?
-                    }
-                    _ if http.rates.is_empty() => measuring.capacity().await?,
-                    _ => measuring.rates(&http.rates).await?,
+                let mut measuring = Measuring {
+                    generators: Generators::find(&self.client, self.connect_options, name, http).await?,
+                    sampler: Sampler::new(self.connect_options, stack).await?,
+                    experiment: self.experiment,
+                    pace: self.pace,
+                    number,
+                    progress,
+                    found: Findings::default(),
                 };
-                (begun, found, None)
+                let begun = Timestamp::now();
+                match &http.shape {
+                    shape if planned.kind == Kind::Faults => match faults::level(&planned.cell, before, shape) {
+                        Some(level) => faults = self.with_faults(&mut measuring, &level, name).await?,
+                        None => measuring.found.doubts.push("its throughput without faults is not known".to_owned()),
+                    },
+                    Shape::Search => measuring.capacity().await?,
+                    Shape::Rates(rates) => {
+                        measuring.levels(&rates.iter().copied().map(Level::Rate).collect::<Vec<_>>()).await?
+                    }
+                    Shape::Users { counts, think } => {
+                        let levels = counts.iter().map(|count| Level::Users { count: *count, think: *think });
+                        measuring.levels(&levels.collect::<Vec<_>>()).await?;
+                    }
+                    Shape::Stages(stages) => measuring.stages(stages).await?,
+                }
+                (begun, measuring.found, None)
             }
             Load::Own { .. } => {
                 // The generator starts only once the other services are up.
@@ -86,12 +106,13 @@ impl Driver<'_> {
                 (begun, Findings::default(), Some(self.run_own(stack).await?))
             }
         };
-        let remarks = match planned.kind {
-            // Restarted replicas have done less work, which says nothing about load balancing.
-            Kind::Faults => Vec::new(),
-            _ => imbalance::remarks(self.connect_options, name).await?,
-        };
-        let mut events = [found.events, self.events(name, begun).await?].concat();
+        let mut remarks = found.remarks;
+        // Replicas that started late have done less work, which says nothing about load balancing.
+        if !matches!(planned.kind, Kind::Faults | Kind::Stages) {
+            remarks.extend(imbalance::remarks(self.connect_options, name).await?);
+        }
+        let mut events = self.events(name, begun).await?;
+        events.extend(faults.iter().map(|fault| Event { at: fault.at, text: fault.text.clone() }));
         events.sort_by_key(|event| event.at);
         progress.now("removing the stack");
         self.clear(name).await?;
@@ -104,10 +125,33 @@ impl Driver<'_> {
             steps: found.steps,
             capacity: found.capacity,
             events,
+            faults,
             output,
             doubts: found.doubts,
             remarks,
         })
+    }
+
+    /// Measures at one level until all faults have ended, plus the recovery time.
+    async fn with_faults(
+        &self,
+        measuring: &mut Measuring<'_>,
+        level: &Level,
+        stack: &str,
+    ) -> Result<Vec<InjectedFault>, Error> {
+        measuring.warm_up(level, Instant::now()).await?;
+        let last = self.faults.iter().map(|fault| fault.at + fault.lasts).max().unwrap_or_default();
+        let length = last.max(self.pace.faulted) + self.pace.recovery;
+        let injector = Injector { client: &self.client, options: self.connect_options, stack, drained: &self.drained };
+        let ((), mut faults) = tokio::try_join!(measuring.timeline(level, length), injector.inject(self.faults))?;
+        // With faults, the limit may be missed.
+        for step in &mut measuring.found.steps {
+            (step.held, step.inconclusive) = (None, false);
+        }
+        if let Err(error) = injector.add_incidents(&mut faults).await {
+            measuring.found.remarks.push(format!("the phases of the recoveries are not known: {error}"));
+        }
+        Ok(faults)
     }
 
     async fn apply(&mut self, stack: &StackSpec) -> Result<(Version, report::StackPlan), Error> {
@@ -156,8 +200,15 @@ impl Driver<'_> {
         Ok(Output { ending, text: String::from_utf8_lossy(&text).into_owned() })
     }
 
-    /// Removes the stack and its volumes, if it exists.
+    /// Undoes what a run has done to the cluster.
     pub(super) async fn clear(&mut self, stack: &str) -> Result<(), Error> {
+        let activated = self.drained.activate_all(&self.client).await;
+        let removed = self.remove(stack).await;
+        activated.and(removed)
+    }
+
+    /// Removes the stack and its volumes, if it exists.
+    async fn remove(&mut self, stack: &str) -> Result<(), Error> {
         let filter = lookup::by_stack(Some(stack.to_owned()));
         let services =
             match roster_client::services(&self.client, wire::ListServicesRequest { filter: Some(filter) }).await {

@@ -1,13 +1,13 @@
 //! The load generators: one on each node that is reserved for them.
 
-use std::time::Duration;
+use std::{fmt, time::Duration};
 
 use futures::future::try_join_all;
 use jiff::Timestamp;
 use roster_client::{Client, ConnectOptions, Transport, all, lookup};
 use roster_compose::experiment::Http;
 use roster_experiment::{
-    Second,
+    Second, Stage,
     line::{End, Line},
     merged,
 };
@@ -20,23 +20,62 @@ use crate::{commands::live, error::Error};
 /// The program's path in the image that rctl builds.
 pub(super) const PROGRAM: &str = "/roster-load";
 
+/// That of `roster-load`.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+const MIN_CONNECTIONS: f64 = 1000.0;
+const MAX_CONNECTIONS: f64 = 20_000.0;
+/// No step is this long.
+const MAX_SECONDS: usize = 10_000_000;
+
 pub(super) struct Generators {
     client: LiveClient<Transport>,
     tasks: Vec<Task>,
     /// The arguments common to all steps.
     arguments: Vec<String>,
+    /// The longest latency that can meet the limit.
+    bound: Duration,
 }
 
-/// The measurements of one period at one rate, merged over all generators.
+/// How much load a step sends, summed over all generators.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Level {
+    /// Requests per second.
+    Rate(f64),
+    Users {
+        count: u32,
+        think: Duration,
+    },
+    Stages(Vec<Stage>),
+}
+
+impl fmt::Display for Level {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Rate(rate) => write!(f, "{rate:.0} requests per second"),
+            Self::Users { count: 1, .. } => write!(f, "1 user"),
+            Self::Users { count, .. } => write!(f, "{count} users"),
+            Self::Stages(stages) => write!(f, "up to {:.0} requests per second", Stage::peak(stages)),
+        }
+    }
+}
+
+/// The measurements of one period, merged over all generators.
 #[derive(Debug)]
 pub(super) struct Measured {
-    pub(super) rate: f64,
     pub(super) begun: Timestamp,
     pub(super) seconds: Vec<Second>,
-    pub(super) late: u64,
-    pub(super) busy: f64,
+    /// Each generator's node and final line.
+    pub(super) ends: Vec<(String, End)>,
+}
+
+impl Measured {
     /// Why a generator, not the service, may have been the bottleneck.
-    pub(super) limited: Option<String>,
+    pub(super) fn warning(&self) -> Option<String> {
+        let of = |(node, end): &(String, End)| {
+            Some(format!("the generator on {node} may have been the bottleneck: {}", end.limited.as_ref()?))
+        };
+        self.ends.iter().find_map(of)
+    }
 }
 
 impl Generators {
@@ -55,47 +94,71 @@ impl Generators {
                 "no generator is running: `rctl node ls` shows whether its nodes are Ready".to_owned(),
             ));
         }
-        Ok(Self { client: roster_client::live(options).await?, tasks, arguments: arguments(http) })
+        let bound = http.limit.iter().flat_map(|limit| &limit.latency).map(|bound| bound.micros).max();
+        let bound = bound.map(Duration::from_micros).or(http.timeout).unwrap_or(DEFAULT_TIMEOUT);
+        Ok(Self { client: roster_client::live(options).await?, tasks, arguments: arguments(http), bound })
     }
 
-    /// Runs all generators concurrently, each with an equal share of the rate.
-    pub(super) async fn send(&self, rate: f64, length: Duration, seed: u64) -> Result<Measured, Error> {
+    pub(super) fn count(&self) -> usize {
+        self.tasks.len()
+    }
+
+    /// Runs all generators concurrently, each with an equal share of the load.
+    pub(super) async fn send(&self, level: &Level, length: Duration, seed: u64) -> Result<Measured, Error> {
         let begun = Timestamp::now();
-        let part = rate / self.tasks.len() as f64;
-        let sending = self.tasks.iter().zip(seed..).map(|(task, seed)| {
-            let fixed = [format!("--rate={part}"), format!("--for={}ms", length.as_millis()), format!("--seed={seed}")];
-            let words = [self.arguments.clone(), fixed.to_vec()].concat();
-            live::output(self.client.clone(), task.id.to_string(), words)
+        let sending = self.tasks.iter().enumerate().filter_map(|(index, task)| {
+            let seed = format!("--seed={}", seed.wrapping_add(index as u64));
+            let words = [self.arguments.clone(), self.share(level, length, index)?, vec![seed]].concat();
+            let output = live::output(self.client.clone(), task.id.to_string(), words);
+            Some(async move { output.await.map(|output| (output, task)) })
         });
-        let answers = try_join_all(sending).await?;
-        let mut seconds = Vec::new();
-        let mut ends = Vec::new();
-        for (answer, task) in answers.iter().zip(&self.tasks) {
+        let (mut seconds, mut ends) = (Vec::new(), Vec::new());
+        for (output, task) in try_join_all(sending).await? {
             // A generator also fails if no request got a response, but that is still a valid measurement.
-            let (its, end) = parse(&answer.stdout).ok_or_else(|| {
+            let (its, end) = parse(&output.stdout).ok_or_else(|| {
                 let unreadable = || format!("cannot read what {} measured", task.name());
-                Error::Refused(answer.failure.clone().unwrap_or_else(unreadable))
+                Error::Refused(output.failure.clone().unwrap_or_else(unreadable))
             })?;
             seconds.push(its);
-            ends.push((end, task));
+            ends.push((task.node.as_ref().map(ToString::to_string).unwrap_or_default(), end));
         }
-        let limited = ends.iter().find_map(|(end, task)| {
-            let node = task.node.as_ref().map(ToString::to_string).unwrap_or_default();
-            Some(format!("the generator on {node} was the bottleneck: {}", end.limited.as_ref()?))
-        });
-        Ok(Measured {
-            rate,
-            begun,
-            seconds: merged(&seconds),
-            late: ends.iter().map(|(end, _)| end.late).max().unwrap_or_default(),
-            busy: ends.iter().map(|(end, _)| end.busy).fold(0.0, f64::max),
-            limited,
+        let mut seconds = merged(&seconds);
+        // The last seconds may have had no request.
+        seconds.resize_with(seconds.len().max(length.as_secs() as usize), Second::default);
+        Ok(Measured { begun, seconds, ends })
+    }
+
+    /// The arguments for one generator's share. `None`: it has no user.
+    fn share(&self, level: &Level, length: Duration, index: usize) -> Option<Vec<String>> {
+        let generators = self.tasks.len() as f64;
+        let length = format!("--for={}ms", length.as_millis());
+        // Enough that only a service that misses the limit anyway can occupy them all.
+        let connections = |rate: f64| {
+            let needed = 2.0 * rate / generators * self.bound.as_secs_f64();
+            format!("--connections={:.0}", needed.clamp(MIN_CONNECTIONS, MAX_CONNECTIONS))
+        };
+        Some(match level {
+            Level::Rate(rate) => vec![format!("--rate={}", rate / generators), length, connections(*rate)],
+            Level::Users { count, think } => {
+                let users = (index..*count as usize).step_by(self.tasks.len()).len();
+                (users > 0)
+                    .then(|| vec![format!("--users={users}"), format!("--think={}ms", think.as_millis()), length])?
+            }
+            Level::Stages(stages) => {
+                let stage = |Stage { from, to, seconds }: &Stage| {
+                    format!("--stage={}-{}:{:.0}ms", from / generators, to / generators, (seconds * 1000.0).max(1.0))
+                };
+                stages.iter().map(stage).chain([connections(Stage::peak(stages))]).collect()
+            }
         })
     }
 }
 
 fn arguments(http: &Http) -> Vec<String> {
-    let mut words = vec![PROGRAM.to_owned(), http.url.clone(), "--json".to_owned()];
+    let mut words = vec![PROGRAM.to_owned(), "--json".to_owned()];
+    words.extend(http.urls.iter().map(|(url, _)| url.clone()));
+    words.extend(http.urls.iter().map(|(_, weight)| format!("--weights={weight}")));
+    words.extend(http.timeout.iter().map(|timeout| format!("--timeout={}ms", timeout.as_millis().max(1))));
     words.extend(http.method.iter().map(|method| format!("--method={method}")));
     words.extend(http.headers.iter().map(|(name, value)| format!("--header={name}: {value}")));
     words.extend(http.body.iter().map(|body| format!("--body={body}")));
@@ -106,7 +169,12 @@ fn parse(answer: &[u8]) -> Option<(Vec<Second>, End)> {
     let mut seconds = Vec::new();
     for line in answer.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
         match serde_json::from_slice(line).ok()? {
-            Line::Second { figures, .. } => seconds.push(figures),
+            Line::Second { second, figures } => {
+                // A second without requests has no line.
+                seconds
+                    .resize_with(usize::try_from(second).ok().filter(|second| *second < MAX_SECONDS)?, Second::default);
+                seconds.push(figures);
+            }
             Line::End(end) => return Some((seconds, end)),
         }
     }
@@ -116,6 +184,14 @@ fn parse(answer: &[u8]) -> Option<(Vec<Second>, End)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn seconds_without_requests_keep_their_place() {
+        let line = Line::Second { second: 2, figures: Second { sent: 5, ..Second::default() } };
+        let end = r#"{"end":true,"late":80,"busy":0.4,"connections":12,"limited":null}"#;
+        let (seconds, _) = parse(format!("{}\n{end}\n", serde_json::to_string(&line).unwrap()).as_bytes()).unwrap();
+        assert_eq!(seconds.iter().map(|second| second.sent).collect::<Vec<_>>(), [0, 0, 5]);
+    }
 
     #[test]
     fn output_without_an_end_line_is_rejected() {

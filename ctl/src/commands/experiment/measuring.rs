@@ -2,14 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use roster_client::ConnectOptions;
-use roster_compose::experiment::PlannedFault;
-use roster_experiment::{Event, Experiment, Limit, Pace, Search, Step, ramp_rates};
+use roster_compose::experiment::MAX_RATE;
+use roster_experiment::{Experiment, Pace, Search, Stage, Step, line::SATURATED_GENERATOR, ramp_rates};
 
 use super::{
-    faults,
-    generators::{Generators, Measured},
+    generators::{Generators, Level},
     progress::Progress,
+    usage::Sampler,
 };
 use crate::error::Error;
 
@@ -22,110 +21,156 @@ const SEARCH_START_FACTOR: f64 = 0.9;
 const WARM_UP_FACTOR: f64 = 0.7;
 /// A step is extended by up to this factor to get enough requests for the limit's percentile.
 const MAX_STEP_FACTOR: u32 = 6;
+/// How often a step is tried while the generator's lateness may have decided it.
+const TRIES: u32 = 3;
 
 pub(super) struct Measuring<'a> {
     pub(super) generators: Generators,
+    pub(super) sampler: Sampler<'a>,
     pub(super) experiment: &'a Experiment,
     pub(super) pace: Pace,
     /// The run's number.
     pub(super) number: u32,
     pub(super) progress: &'a Progress,
+    pub(super) found: Findings,
 }
 
 #[derive(Default)]
 pub(super) struct Findings {
     pub(super) steps: Vec<Step>,
     pub(super) capacity: Option<f64>,
-    pub(super) events: Vec<Event>,
     pub(super) doubts: Vec<String>,
-}
-
-impl Findings {
-    /// Records a step. Returns false if the limit was missed.
-    fn add(&mut self, measured: Measured, limit: Option<&Limit>) -> bool {
-        let Measured { rate, begun, seconds, late, busy, limited } = measured;
-        let held = limit.map(|limit| limit.is_kept(&seconds));
-        self.steps.push(Step { rate, begun, seconds, held, late, busy });
-        if self.doubts.is_empty() {
-            self.doubts.extend(limited);
-        }
-        held.unwrap_or(true)
-    }
+    pub(super) remarks: Vec<String>,
 }
 
 impl Measuring<'_> {
     /// Finds the highest rate that meets the limit. The warm-up is discarded, but determines the starting rate.
-    pub(super) async fn capacity(&mut self) -> Result<Findings, Error> {
-        let Some(limit) = &self.experiment.limit else { return Ok(Findings::default()) };
+    pub(super) async fn capacity(&mut self) -> Result<(), Error> {
+        let Some(limit) = &self.experiment.limit else { return Ok(()) };
         let begun = Instant::now();
         let mut near = FIRST_RATE;
         for rate in ramp_rates(FIRST_RATE) {
             self.progress.now(&format!("warming up: {rate:.0} requests per second"));
-            let measured = self.generators.send(rate, PROBE_DURATION, self.seed(0)).await?;
-            if measured.limited.is_some() || !limit.is_kept(&measured.seconds) {
+            let measured = self.generators.send(&Level::Rate(rate), PROBE_DURATION, self.seed(0)).await?;
+            let is_saturated = measured.ends.iter().any(|(_, end)| end.busy > SATURATED_GENERATOR);
+            if is_saturated || !limit.is_kept(&measured.seconds) {
                 break;
             }
             near = rate;
         }
-        self.warm_up(near * WARM_UP_FACTOR, begun).await?;
-        let mut found = Findings::default();
+        self.warm_up(&Level::Rate(near * WARM_UP_FACTOR), begun).await?;
         let mut search = Search::from(near * SEARCH_START_FACTOR);
-        while let Some(rate) = search.rate().filter(|_| found.doubts.is_empty()) {
+        while let Some(rate) = search.rate().filter(|rate| *rate <= MAX_RATE) {
             let needed = Duration::from_secs_f64(limit.needed() as f64 / rate);
             let length = needed.clamp(self.pace.step, self.pace.step * MAX_STEP_FACTOR);
-            let measured = self.step(rate, length, found.steps.len()).await?;
-            search.measured(found.add(measured, Some(limit)));
+            let step = self.conclusive_step(&Level::Rate(rate), length).await?;
+            search.measured(step.held == Some(true));
+            // The search asks again after a miss, but an inconclusive step has been repeated already.
+            if step.inconclusive && search.rate() == Some(rate) {
+                search.measured(false);
+            }
+            self.found.steps.push(step);
         }
-        found.capacity = search.found();
-        Ok(found)
+        self.found.capacity = search.found();
+        if self.found.capacity.is_none() && self.found.steps.last().is_some_and(|step| step.inconclusive) {
+            self.found.doubts.push("no rate met the limit, possibly because of the generator's lateness".to_owned());
+        }
+        Ok(())
     }
 
-    /// Measures at the rates given in the experiment file.
-    pub(super) async fn rates(&mut self, rates: &[f64]) -> Result<Findings, Error> {
-        let mut found = Findings::default();
-        self.warm_up(rates.first().copied().unwrap_or(FIRST_RATE), Instant::now()).await?;
-        for (index, rate) in rates.iter().enumerate() {
-            let measured = self.step(*rate, self.pace.step, index).await?;
-            found.add(measured, self.experiment.limit.as_ref());
+    /// Measures at the rates or with the users given in the experiment file.
+    pub(super) async fn levels(&mut self, levels: &[Level]) -> Result<(), Error> {
+        if let Some(first) = levels.first() {
+            self.warm_up(first, Instant::now()).await?;
         }
-        Ok(found)
+        for level in levels {
+            let step = self.conclusive_step(level, self.pace.step).await?;
+            self.found.steps.push(step);
+        }
+        Ok(())
     }
 
-    /// Measures at one rate until all faults have ended, plus the recovery time.
-    pub(super) async fn with_faults(
-        &mut self,
-        rate: Option<f64>,
-        planned: &[PlannedFault],
-        stack: &str,
-        options: &ConnectOptions,
-    ) -> Result<Findings, Error> {
-        let mut found = Findings::default();
-        let Some(rate) = rate else {
-            found.doubts.push("its throughput without faults is not known".to_owned());
-            return Ok(found);
+    pub(super) async fn stages(&mut self, stages: &[Stage]) -> Result<(), Error> {
+        if let Some(rate) = stages.first().map(|stage| stage.from).filter(|rate| *rate > 0.0) {
+            self.warm_up(&Level::Rate(rate), Instant::now()).await?;
+        }
+        let length = Duration::from_secs_f64(stages.iter().map(|stage| stage.seconds).sum());
+        self.timeline(&Level::Stages(stages.to_vec()), length).await
+    }
+
+    /// Measures one step during which the replicas are counted. It cannot be repeated: it has changed the stack.
+    pub(super) async fn timeline(&mut self, level: &Level, length: Duration) -> Result<(), Error> {
+        let (measured, replicas) = tokio::join!(self.step(level, length, 0), self.sampler.replicas(length));
+        let (step, remarks) = measured?;
+        self.found.steps.push(Step { replicas, ..step });
+        self.note(remarks);
+        Ok(())
+    }
+
+    /// Measures a step, again if the generator's lateness may have made it miss the limit. Returns the last try.
+    async fn conclusive_step(&mut self, level: &Level, length: Duration) -> Result<Step, Error> {
+        let mut tries = 1;
+        loop {
+            let (step, remarks) = self.step(level, length, tries).await?;
+            if !step.inconclusive || tries == TRIES {
+                self.note(remarks);
+                return Ok(step);
+            }
+            tries += 1;
+        }
+    }
+
+    /// Also returns the remarks on the step.
+    async fn step(&self, level: &Level, length: Duration, attempt: u32) -> Result<(Step, Vec<String>), Error> {
+        let number = self.found.steps.len() + 1;
+        let again = if attempt > 1 { ", again because the generator was late" } else { "" };
+        self.progress.now(&format!("step {number}: {level}{again}"));
+        let sending = self.generators.send(level, length, self.seed(number));
+        let sampling = async { Ok(self.sampler.usage(length).await) };
+        let (measured, usage) = tokio::try_join!(sending, sampling)?;
+
+        let limit = self.experiment.limit.as_ref();
+        // Users who think for long may send nothing.
+        let is_empty = measured.seconds.iter().all(|second| second.sent == 0);
+        let held = limit.filter(|_| !is_empty).map(|limit| limit.is_kept(&measured.seconds));
+        let ends = || measured.ends.iter().map(|(_, end)| end);
+        let inconclusive = held == Some(false)
+            && limit.is_some_and(|limit| ends().any(|end| limit.may_be_missed_by(&measured.seconds, end)));
+        // Latency includes lateness, so a step that met its limit needs no warning.
+        let warning = measured
+            .warning()
+            .filter(|_| inconclusive || held.is_none())
+            .map(|warning| format!("at {level}, {warning}"));
+        let unread = usage.as_ref().err().map(|error| format!("the resource usage of a step is not known: {error}"));
+        let completed: u64 = ends().map(|end| end.completed).sum();
+        let (rate, users, stages) = match level {
+            Level::Rate(rate) => (*rate, None, Vec::new()),
+            Level::Users { count, .. } => (completed as f64 / length.as_secs_f64(), Some(*count), Vec::new()),
+            Level::Stages(stages) => (Stage::peak(stages), None, stages.clone()),
         };
-        self.warm_up(rate, Instant::now()).await?;
-        let last = planned.iter().map(|fault| fault.at + fault.lasts).max().unwrap_or_default();
-        let length = last.max(self.pace.faulted) + self.pace.recovery;
-        let inflicted = faults::inject(planned, stack, options);
-        let (measured, events) = tokio::try_join!(self.step(rate, length, 0), inflicted)?;
-        // With faults, the limit may be missed.
-        found.add(measured, None);
-        found.events = events;
-        Ok(found)
+        let (late, busy) = ends().fold((0, 0.0), |(late, busy), end| (end.late.max(late), end.busy.max(busy)));
+        let (begun, seconds, usage) = (measured.begun, measured.seconds, usage.unwrap_or_default());
+        let step =
+            Step { rate, users, stages, begun, seconds, held, inconclusive, late, busy, usage, ..Step::default() };
+        Ok((step, warning.into_iter().chain(unread).collect()))
     }
 
-    async fn step(&self, rate: f64, length: Duration, index: usize) -> Result<Measured, Error> {
-        self.progress.now(&format!("step {}: {rate:.0} requests per second", index + 1));
-        self.generators.send(rate, length, self.seed(index + 1)).await
+    fn note(&mut self, remarks: Vec<String>) {
+        for remark in remarks {
+            if !self.found.remarks.contains(&remark) {
+                self.found.remarks.push(remark);
+            }
+        }
     }
 
     /// Runs the rest of the warm-up that started at `begun`.
-    async fn warm_up(&self, rate: f64, begun: Instant) -> Result<(), Error> {
+    pub(super) async fn warm_up(&self, level: &Level, begun: Instant) -> Result<(), Error> {
         let left = self.pace.warm_up.saturating_sub(begun.elapsed());
-        if left > PROBE_DURATION {
-            self.progress.now(&format!("warming up: {rate:.0} requests per second"));
-            self.generators.send(rate, left, self.seed(0)).await?;
+        let sends_any =
+            !matches!(level, Level::Rate(rate) if rate * left.as_secs_f64() < self.generators.count() as f64);
+        if left > PROBE_DURATION && sends_any {
+            self.progress.now(&format!("warming up: {level}"));
+            self.generators.send(level, left, self.seed(0)).await?;
         }
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! The nodes of an experiment: which ones generate the load, and their description for the report.
 
 use roster_client::Client;
+use roster_compose::experiment::{Fault, NODE_OF, PlannedFault};
 use roster_model::node::{Availability, Node, NodeState};
 use serde_json::{Value, json};
 
@@ -10,6 +11,8 @@ pub(super) struct Nodes {
     all: Vec<Node>,
     /// The nodes on which the generators may run.
     pub(super) generators: Vec<String>,
+    /// The nodes on which the services may run, sorted by name.
+    pub(super) services: Vec<String>,
     /// The generators have dedicated nodes: no other containers of the experiment run there.
     pub(super) are_apart: bool,
 }
@@ -25,18 +28,42 @@ impl Nodes {
         };
         let generators: Vec<String> =
             all.iter().filter(usable).filter(is_meant).map(|node| node.id.to_string()).collect();
-        let others = all.iter().filter(usable).count() - generators.len();
+        let others = all.iter().filter(usable).filter(|node| from.is_none() || !is_meant(node));
+        let mut services: Vec<String> = others.map(|node| node.id.to_string()).collect();
+        services.sort();
         match from {
             Some((label, value)) if generators.is_empty() => Err(Error::Refused(format!(
                 "no node that is Ready has the label {label}={value}, which selects the load generators' nodes: \
                  `rctl node label NODE {label}={value}`"
             ))),
-            Some((label, value)) if others == 0 => Err(Error::Refused(format!(
+            Some((label, value)) if services.is_empty() => Err(Error::Refused(format!(
                 "all nodes have the label {label}={value}, and none is left for the services: `rctl node label NODE {label}-`"
             ))),
             None if generators.is_empty() => Err(Error::Refused("no node is Ready: see `rctl node ls`".to_owned())),
-            _ => Ok(Self { all, generators, are_apart: from.is_some() }),
+            _ => Ok(Self { all, generators, services, are_apart: from.is_some() }),
         }
+    }
+
+    /// The nodes that are Down, drained or paused.
+    pub(super) fn unusable(&self) -> Vec<String> {
+        let names = self.all.iter().map(|node| node.id.to_string());
+        names.filter(|name| !self.services.contains(name) && !self.generators.contains(name)).collect()
+    }
+
+    /// Rejects faults that cannot be injected, which would otherwise fail in the experiment's last runs.
+    pub(super) fn check(&self, faults: &[PlannedFault]) -> Result<(), Error> {
+        for fault in faults {
+            let (Fault::Cut(node) | Fault::Slow { node, .. } | Fault::Drain(node)) = &fault.what else { continue };
+            let is_drain = matches!(fault.what, Fault::Drain(_));
+            let is_named = !node.starts_with(NODE_OF);
+            if is_drain && (!self.are_apart || self.generators.contains(node)) {
+                let advice = "set `load.from` to other nodes";
+                return Err(Error::Refused(format!("`drain: {node}` could stop a load generator: {advice}")));
+            } else if is_named && !self.services.contains(node) && !self.generators.contains(node) {
+                return Err(Error::Refused(format!("`faults`: {node} is not an active node: see `rctl node ls`")));
+            }
+        }
+        Ok(())
     }
 
     /// A description of the hosts that changes only when the hosts do.

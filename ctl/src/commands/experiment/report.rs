@@ -31,7 +31,15 @@ pub(super) fn run(args: &ReportExperiments) -> Result<Outcome, Error> {
 /// Prints the summary and the report's path.
 pub(super) fn tell(experiment: &Experiment, runs: &[Run], report: &Path) -> Result<Outcome, Error> {
     write_out(&summary_text(experiment, runs, report))?;
-    let steps = || runs.iter().filter(|run| run.kind == Kind::Rates).flat_map(|run| &run.steps);
+    // An excluded run no longer counts once it has been repeated.
+    let is_repeated = |run: &Run| {
+        runs.iter().any(|later| {
+            later.number > run.number
+                && (&later.cell, later.repetition, later.kind) == (&run.cell, run.repetition, run.kind)
+        })
+    };
+    let is_test = |run: &&Run| matches!(run.kind, Kind::Rates | Kind::Users | Kind::Stages) && !is_repeated(run);
+    let steps = || runs.iter().filter(is_test).flat_map(|run| &run.steps);
     match steps().filter(|step| step.held == Some(false)).count() {
         0 => Ok(Outcome::Done),
         missed => Err(Error::Missed(format!("the limit was missed {missed} of {} times", steps().count()))),

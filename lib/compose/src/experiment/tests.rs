@@ -44,7 +44,9 @@ fn a_whole_file_is_read_however_it_was_saved() {
 #[test]
 fn a_short_file_is_enough() {
     let definition = read_text("{spec: shop.yaml, load: {url: 'http://web/', rate: 500}}").unwrap();
-    assert!(matches!(definition.load, Load::Http(Http { rates, limit: None, .. }) if rates == [500.0]));
+    assert!(
+        matches!(definition.load, Load::Http(Http { shape, limit: None, .. }) if shape == Shape::Rates(vec![500.0]))
+    );
     let own = read_text("{spec: shop.yaml, load: {image: k6, command: run 'a b.js'}}").unwrap();
     let command = Some(vec!["run".to_owned(), "a b.js".to_owned()]);
     assert_eq!(own.load, Load::Own { image: "k6".to_owned(), command });
@@ -75,6 +77,44 @@ repetitions: 0
 step: 0
 ";
     insta::assert_snapshot!(read_text(wrong).unwrap_err());
-    insta::assert_snapshot!(read_text("spec: a.yaml\nload: {url: 'https://web/'}\n").unwrap_err());
+    insta::assert_snapshot!(read_text("spec: a.yaml\nload: {url: 'ftp://web/'}\n").unwrap_err());
     insta::assert_snapshot!(read_text("spec: a.yaml\nload: {image: k6, rate: 5}\n").unwrap_err());
+}
+
+fn http(load: &str) -> Http {
+    match read_text(&format!("spec: a.yaml\nload: {{{load}}}")).unwrap().load {
+        Load::Http(http) => http,
+        own => panic!("{own:?}"),
+    }
+}
+
+#[test]
+fn load_has_weighted_urls_users_or_stages() {
+    let users =
+        http("urls: ['https://web/', {url: 'http://api/a', weight: 9}], users: [5, 50], think: 2s, timeout: 3s");
+    assert_eq!(users.urls, [("https://web/".to_owned(), 1), ("http://api/a".to_owned(), 9)]);
+    assert_eq!(users.shape, Shape::Users { counts: vec![5, 50], think: Duration::from_secs(2) });
+    assert_eq!(users.timeout, Some(Duration::from_secs(3)));
+
+    let staged = http("url: 'http://web/', stages: [{ramp: 50, for: 1m}, {rate: 900, for: 5s}, {ramp: 0, for: 500ms}]");
+    let stages = [(0.0, 50.0, 60.0), (900.0, 900.0, 5.0), (900.0, 0.0, 0.5)];
+    assert_eq!(staged.shape, Shape::Stages(stages.map(|(from, to, seconds)| Stage { from, to, seconds }).into()));
+}
+
+#[test]
+fn contradictory_load_is_refused_with_its_line() {
+    let wrong = "\
+spec: a.yaml
+load:
+  url: http://web/
+  urls: [{url: 'http://a/', weight: 0}, {weigth: 2}]
+  stages:
+    - {rate: 5, ramp: 6, for: 1s}
+    - {ramp: -1}
+  think: 1s
+  timeout: 2m
+faults: [{at: 1s, drain: vm1}]
+";
+    insta::assert_snapshot!(read_text(wrong).unwrap_err());
+    insta::assert_snapshot!(read_text("spec: a.yaml\nload:\n  url: http://web/\n  rate: 5\n  users: 5\n").unwrap_err());
 }

@@ -73,3 +73,18 @@ fn stack_names_end_in_experiment() {
     }
     assert!(stack_name(&"a".repeat(100)).as_str().len() <= 63);
 }
+
+#[test]
+fn nodes_confine_every_service_to_the_first_ones() {
+    let mut cells = cells("{nodes: [1, 3]}").unwrap();
+    let nodes = ["vm1", "vm2", "vm3"].map(String::from);
+    assert!(cells.confine(&nodes[..2], &[]).unwrap_err().to_string().contains("write 1 to 2"));
+    let mut cells = self::cells("{nodes: [1, 3]}").unwrap();
+    cells.confine(&nodes, &[]).unwrap();
+    let constraints = |index: usize| -> Vec<String> {
+        let services = cells.stacks[index].1.services.values();
+        services.flat_map(|service| &service.placement.constraints).map(|it| it.value.clone()).collect()
+    };
+    assert_eq!(constraints(0), ["vm2", "vm3"].repeat(3));
+    assert!(constraints(1).is_empty());
+}

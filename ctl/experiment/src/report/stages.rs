@@ -1,0 +1,60 @@
+//! Report section on the runs whose load changes: each stage's requests, how the replicas followed, and the timeline.
+
+use super::{
+    page::{Page, Table, number, words},
+    timeline,
+};
+use crate::{
+    Experiment, Kind, Stage,
+    grid::Grid,
+    number::{count, rate},
+    reaction,
+    run_stats::{Requests, RunStats},
+};
+
+pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid) {
+    let runs = timeline::runs_of(grid, Kind::Stages);
+    if !runs.is_empty() {
+        page.heading(2, "Load over time");
+    }
+    let mut shown = Vec::new();
+    for (title, run) in runs {
+        let fill = |page: &mut Page| {
+            summary(page, run);
+            timeline::write(page, experiment, run);
+        };
+        // Repetitions mostly look alike.
+        if shown.contains(&&run.cell) {
+            page.folded(&title, fill);
+        } else {
+            shown.push(&run.cell);
+            fill(page.heading(3, &title));
+        }
+    }
+}
+
+fn summary(page: &mut Page, run: &RunStats) {
+    let Some(step) = run.steps.first() else { return };
+    let mut columns = vec![number("Seconds"), number("Requests per second"), number("Failed")];
+    for (service, _) in reaction::scaled(step) {
+        columns.extend([words(format!("Replicas of {service}")), number("Time to react"), number("Overshoot")]);
+    }
+    let row = |(index, (Stage { from, to, .. }, seconds)): (usize, (&Stage, std::ops::Range<usize>))| {
+        let range = |from: String, to: String| if from == to { to } else { format!("{from} to {to}") };
+        let failed = step.seconds[seconds.clone()].iter().map(Requests::failed).sum();
+        let mut row =
+            vec![format!("{} to {}", seconds.start, seconds.end), range(rate(*from), rate(*to)), count(failed)];
+        for (_, replicas) in reaction::scaled(step) {
+            let found = reaction::of(step, replicas, index);
+            let cells = [
+                found.as_ref().map(|it| range(it.first.to_string(), it.last.to_string())),
+                found.as_ref().and_then(|it| it.delay).map(|seconds| format!("{seconds} s")),
+                found.map(|it| it.overshoot.to_string()),
+            ];
+            row.extend(cells.map(|cell| cell.unwrap_or_else(|| "–".to_owned())));
+        }
+        row
+    };
+    let rows = step.stages.iter().zip(reaction::spans(step)).enumerate().map(row).collect();
+    page.table(&Table { caption: format!("Stages of run {}", run.number), columns, rows });
+}

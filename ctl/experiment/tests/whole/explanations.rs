@@ -1,0 +1,129 @@
+//! What a report says about its results, and what it leaves out for lack of data.
+
+use roster_experiment::{Kind, Run, summary};
+
+use crate::{
+    report::{found, page},
+    sample::{Sample, experiment, limit_of, with_usage},
+};
+
+#[track_caller]
+fn has(text: &str, words: &str) {
+    assert!(text.contains(words), "{words:?} is missing in:\n{text}");
+}
+
+#[test]
+fn the_bottleneck_is_named_for_each_range_of_replicas() {
+    let experiment = experiment(&[("web", &["1", "2", "4", "8"])]);
+    let mut sample = Sample::new(1);
+    let usage = [("1", 0.97, 0.3), ("2", 0.99, 0.6), ("4", 0.6, 0.98), ("8", 0.3, 0.98)];
+    let runs =
+        usage.map(|(count, web, db)| with_usage(sample.capacity(1, &[count], 700.0), &[("web", web), ("db", db)]));
+    let text = summary(&experiment, &runs);
+    has(&text, "With 1 and 2 replicas, web uses 97 to 99 % of its CPU limit.\n");
+    has(&text, "From 4 replicas on, db uses 98 % of its CPU limit.\n");
+    has(&page(&experiment, &runs), "Usage by service");
+}
+
+#[test]
+fn other_resources_are_named_or_that_nothing_is_saturated() {
+    let experiment = experiment(&[]);
+    let idle = with_usage(Sample::new(1).capacity(1, &[], 700.0), &[("web", 0.2)]);
+    let says = |change: fn(&mut roster_experiment::Step), words: &str| {
+        let mut run = idle.clone();
+        run.steps.iter_mut().for_each(change);
+        has(&summary(&experiment, &[run]), &format!("At the highest load, {words}"));
+    };
+    says(|_| {}, "nothing is saturated: the limit is not CPU or memory");
+    says(
+        |step| step.usage.replicas[0].throttled = Some(0.4),
+        "web is throttled by its CPU limit in 40 % of its CFS periods",
+    );
+    says(|step| step.usage.replicas[0].memory_limit = Some(49 << 20), "web uses 98 % of its memory limit");
+    says(
+        |step| (step.usage.replicas[0].cpus, step.usage.replicas[0].cpu_limit) = (0.99, None),
+        "web uses 99 % of one CPU",
+    );
+    says(
+        |step| (step.usage.nodes[0].busy, step.usage.nodes[0].own) = (0.96, 0.9),
+        "the CPUs of node vm1 are 96 % busy",
+    );
+    says(
+        |step| step.usage.nodes[0].busy = 1.0,
+        "the CPUs of node vm1 are 100 % busy, mostly with processes other than",
+    );
+    says(|step| step.busy = 0.95, "the load generator uses 95 % of a CPU");
+    let unrecorded = Sample::new(1).capacity(1, &[], 700.0);
+    assert!(!page(&experiment, &[unrecorded]).contains("Bottleneck"));
+}
+
+#[test]
+fn with_most_runs_missing_nothing_is_drawn_or_explained_that_the_data_lacks() {
+    let experiment = experiment(&[("web", &["1", "2", "4", "8"])]);
+    let mut runs = found(&experiment, |cell, _| limit_of(cell[0].parse().unwrap()));
+    runs.truncate(4);
+    has(&page(&experiment, &runs), "The line is the Universal Scalability Law");
+    runs[3].doubts.push("the search was cut short".to_owned());
+    let page = page(&experiment, &runs);
+    has(&page, "That is the result of a single run. There is no result for 8 replicas.");
+    for absent in ["Universal Scalability Law", "onfidence", "class=\"line"] {
+        assert!(!page.contains(absent), "{absent}");
+    }
+}
+
+#[test]
+fn a_search_that_lateness_may_have_ended_is_a_lower_bound() {
+    let experiment = experiment(&[("web", &["1", "2"])]);
+    let mut sample = Sample::new(1);
+    let mut runs = [sample.capacity(1, &["1"], 700.0), sample.capacity(1, &["2"], 500.0)];
+    runs[1].steps.iter_mut().for_each(|step| step.inconclusive = step.held == Some(false));
+    let text = summary(&experiment, &runs);
+    has(&text, "web × 2  at least ");
+    assert!(!text.contains("did not increase"), "{text}");
+    has(&page(&experiment, &runs), "An arrow is a lower bound");
+}
+
+#[test]
+fn nodes_are_the_axis_if_no_replicas_vary() {
+    let experiment = experiment(&[("nodes", &["1", "2"])]);
+    let runs = found(&experiment, |cell, _| limit_of(cell[0].parse().unwrap()));
+    has(&summary(&experiment, &runs), "2 nodes sustain 1,328 requests per second");
+    has(&page(&experiment, &runs), "Capacity per node");
+}
+
+#[test]
+fn each_fault_has_its_failed_requests_its_outage_and_its_phases() {
+    let experiment = experiment(&[]);
+    let run = Sample::new(1).faults(1, &[], 1000.0);
+    let failed = |seconds: std::ops::Range<usize>| {
+        run.steps[0].seconds[seconds].iter().flat_map(|it| it.errors.values()).sum::<u64>()
+    };
+    let text = summary(&experiment, std::slice::from_ref(&run));
+    has(&text, &format!("kill web.1: {} requests failed within 2.5 s\n", failed(20..23)));
+    has(&text, &format!("cut vm1 for 10 s: {} requests failed within 1.5 s\n", failed(30..32)));
+    has(&page(&experiment, &[run]), "<td>web.1</td><td class=\"number\">120 ms</td><td class=\"number\">–</td>");
+}
+
+#[test]
+fn stages_show_the_time_to_react_and_the_overshoot() {
+    let experiment = experiment(&[]);
+    let runs = [Sample::new(1).stages(1, &[])];
+    has(&summary(&experiment, &runs), "web went from 1 to at most 5 replicas, beginning 4 s after the load rose.");
+    let page = page(&experiment, &runs);
+    has(&page, "<td>1 to 4</td><td class=\"number\">4 s</td><td class=\"number\">1</td>");
+    has(&page, "<td>4 to 1</td><td class=\"number\">7 s</td><td class=\"number\">0</td>");
+    assert!(!page.contains("Replicas of db"));
+}
+
+#[test]
+fn users_get_a_throughput() {
+    let mut experiment = experiment(&[]);
+    experiment.limit = None;
+    let mut run = Run { kind: Kind::Users, ..Sample::new(2).rates(1, &[], 1000.0, &[90.0, 600.0]) };
+    (run.steps[0].users, run.steps[1].users) = (Some(10), Some(100));
+    has(
+        &summary(&experiment, std::slice::from_ref(&run)),
+        "100 users get 600 responses per second, at a median latency of",
+    );
+    has(&page(&experiment, &[run]), "Throughput and latency by users");
+}
