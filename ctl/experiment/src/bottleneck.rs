@@ -138,6 +138,10 @@ impl Finding {
         let medians = values.iter().filter_map(|(resource, values)| Some((resource.clone(), median(values)?.value)));
         let saturated: Vec<(Resource, f64)> =
             medians.filter(|(resource, value)| resource.is_saturated(*value)).collect();
+        // Hosts on one machine are equally busy, and naming another one for each cell would suggest a difference.
+        if let Some(shared @ (Resource::SharedNodeCpu { .. }, _)) = saturated.first() {
+            return Some(Self(Some(shared.clone())));
+        }
         let kind = saturated.first().map(|(resource, _)| std::mem::discriminant(resource));
         let of_kind = saturated.into_iter().filter(|(resource, _)| Some(std::mem::discriminant(resource)) == kind);
         (!values.is_empty()).then(|| Self(of_kind.max_by(|a, b| a.1.total_cmp(&b.1))))
