@@ -148,7 +148,7 @@ impl Canvas {
         for (at, _) in &moments {
             self.add(format_args!("<path class=\"moment\" d=\"M{at:.1} {top:.1}V{bottom:.1}\"/>"));
         }
-        for group in moments.chunk_by(|a, b| b.0 - a.0 < 22.0) {
+        for group in moments.chunk_by(|a, b| b.0 - a.0 < 44.0) {
             let ((first, from), (last, to)) = (group[0], group[group.len() - 1]);
             let text = if group.len() == 1 { from.to_owned() } else { format!("{from}–{to}") };
             let at = (first + last) / 2.0;
