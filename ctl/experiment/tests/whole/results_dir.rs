@@ -157,3 +157,17 @@ fn other_tools_read_the_tables_and_the_histograms() {
     assert_eq!(last.tag().unwrap().as_str(), "run3.step1");
     assert_eq!(last.encoded_histogram(), runs[2].steps[0].seconds[0].latency.as_str());
 }
+
+#[test]
+fn a_directory_of_the_last_release_opens() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("results.jsonl"), include_str!("../../../../tests/released/89596bf/results.jsonl"))
+        .unwrap();
+    let (experiment, runs) = ResultsDir::read(dir.path()).unwrap();
+    assert_eq!(runs.iter().map(|run| run.doubts.len()).collect::<Vec<_>>(), [1, 1, 1, 0, 1, 1]);
+    let (directory, before) = ResultsDir::open(dir.path(), &experiment).unwrap();
+    assert_eq!(before, runs);
+    directory.publish().unwrap();
+    let table = fs::read_to_string(dir.path().join("runs.csv")).unwrap();
+    assert!(table.contains("\n5,1,faults,1,2026-12-26T21:15:18.564114424Z,,1,1500,7,"), "{table}");
+}
