@@ -13,6 +13,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "files",
         "faults",
         "scheduler",
+        "inventory",
         "dispatch",
         "cluster",
     ]
@@ -21,8 +22,15 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     // gRPC reflection serves this file.
     std::fs::write(out.join("descriptors.bin"), prost::Message::encode_to_vec(&descriptors))?;
-    // Much larger than the other variants of the response.
-    let boxed = "roster.v1.ContainerAnswer.answer.usage";
+    // Much larger than the other variants of their messages.
+    let boxed = [
+        "ContainerAnswer.answer.usage",
+        "ContainerRequest.request.prepare",
+        "InventoryChange.change.service",
+        "InventoryChange.change.task",
+        "InventoryChange.change.node",
+        "InventoryChange.change.network",
+    ];
     // These messages hold secrets, which must not be logged: `convert::files` implements a redacted `Debug` for them.
     let secret = [
         "StackFile",
@@ -34,11 +42,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "RegistryLogin",
     ]
     .map(|message| format!("roster.v1.{message}"));
-    tonic_prost_build::configure()
-        .btree_map(".")
-        .bytes(".")
-        .boxed(boxed)
-        .skip_debug(secret)
+    let builder = tonic_prost_build::configure().btree_map(".").bytes(".").skip_debug(secret);
+    boxed
+        .iter()
+        .fold(builder, |builder, field| builder.boxed(format!("roster.v1.{field}")))
         .compile_fds(descriptors)?;
     println!("cargo::rerun-if-changed=proto");
     Ok(())

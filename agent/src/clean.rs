@@ -13,7 +13,7 @@ use futures::{StreamExt, stream};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use roster_agent_containers::{
     Runtime,
-    linux::{disk, trash},
+    linux::{containers::plain, disk, trash},
     secrets,
 };
 use roster_util::error::Chain;
@@ -22,8 +22,20 @@ use tracing::info;
 /// Number of containers removed concurrently.
 const MAX_CONCURRENT_REMOVALS: usize = 16;
 /// The entries that the agent owns in its data directory (`RUN`: in its run directory). Nothing else there is deleted.
-const DATA: [&str; 11] =
-    ["images", "builds", "containers", "disks", "kept", "logs", "base", "trash", "ledger", "identity", "sources"];
+const DATA: [&str; 12] = [
+    "images",
+    "builds",
+    "containers",
+    "plain",
+    "disks",
+    "kept",
+    "logs",
+    "base",
+    "trash",
+    "ledger",
+    "identity",
+    "sources",
+];
 const RUN: [&str; 9] =
     ["tasks", "builds", "trash", "netns", "volumes", "files", "lease", "lock", roster_agent_network::KEY_FILE];
 /// Attempts per deletion, because another thread of this process may be deleting in the same directory.
@@ -52,6 +64,7 @@ pub async fn containers<R: Runtime>(runtime: &Arc<R>, left: &mut Leftovers) -> u
 
 /// Removes the agent's files from its run directory and, with `purge`, from its data directory.
 pub fn directories(run_dir: &Path, data_dir: &Path, purge: bool, left: &mut Leftovers) {
+    left.note("unmount the disks of plain containers", plain::unmount_disks(data_dir));
     if purge {
         let volumes = data_dir.join("volumes");
         for volume in fs::read_dir(&volumes).into_iter().flatten().flatten().map(|entry| entry.path()) {

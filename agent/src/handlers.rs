@@ -36,7 +36,8 @@ use roster_agent_image::{
 };
 use roster_archive::TreeError;
 use roster_model::{
-    id::{NodeId, TaskId},
+    assignment::Assignment,
+    id::{NodeId, ServiceId, TaskId},
     report::{ImageInfo, LogLine},
     time::Timestamp,
 };
@@ -132,6 +133,21 @@ impl Handlers for HostHandlers {
             container_request::Request::Export(task) => files::export(&self.runtime, task, answers).await,
             container_request::Request::Commit(asked) => {
                 commit::commit(&self.runtime, &self.images, asked, answers).await
+            }
+            container_request::Request::Prepare(assignment) => {
+                let assignment =
+                    Assignment::try_from(*assignment).map_err(|error| Failure::Invalid(error.to_string()))?;
+                self.runtime
+                    .prepare_stopped(&assignment)
+                    .await
+                    .map_err(|error| Failure::Precondition(error.to_string()))
+            }
+            container_request::Request::Delete(wire::DeleteContainer { service, volumes }) => {
+                let service = service.parse::<ServiceId>().map_err(|error| Failure::Invalid(error.to_string()))?;
+                self.runtime.delete_plain(&service, volumes).await.map_err(|error| {
+                    tracing::warn!(%service, "cannot delete a removed container: {error}");
+                    Failure::Unavailable(error.to_string())
+                })
             }
             container_request::Request::Kept(task) => kept::tell(&self.runtime, task, answers).await,
             container_request::Request::Measure(asked) => stats::measure(&self.runtime, asked.tasks, answers).await,

@@ -1,7 +1,7 @@
 //! Health probes: one loop for each running container that has a healthcheck.
 //!
-//! [`verdict`] evaluates the results; this module runs the probes, one at a time and exactly when due. The loop exits
-//! when the container becomes unhealthy; otherwise its owner cancels it. [`readiness`] has the same loop for
+//! [`verdict`] evaluates the results; this module runs the probes, one at a time and exactly when due. The loop runs
+//! until its owner cancels it. [`readiness`] has the same loop for
 //! `x-readiness`, and `network` the probes that need no program in the image.
 
 mod network;
@@ -47,8 +47,8 @@ pub struct Subject {
     pub taken_back: bool,
 }
 
-/// Probes until the container is unhealthy or the receiver is dropped.
-pub async fn probe_until_unhealthy<R: Runtime>(
+/// Probes until the receiver is dropped, and sends each change.
+pub async fn watch<R: Runtime>(
     runtime: Arc<R>,
     subject: Subject,
     changes: mpsc::Sender<Change>,
@@ -77,7 +77,7 @@ pub async fn probe_until_unhealthy<R: Runtime>(
             let health = verdict.health();
             let output = verdict.output().to_owned();
             let change = Change { task: task.clone(), health, since, passed, failures: verdict.failures(), output };
-            if changes.send(change).await.is_err() || health == Health::Unhealthy {
+            if changes.send(change).await.is_err() {
                 return;
             }
         }

@@ -4,6 +4,7 @@
 //! * [`reconcile`] compares the set with the kernel's state and applies the difference.
 //! * [`health`] runs probes, and [`status`] queues task statuses until the controller acknowledges them.
 //! * [`handlers`] serves users' requests for this node, such as logs, exec and images.
+//! * [`docker_api`] serves the Docker Engine API to the containers that mount its socket.
 //! * [`membership`] holds the node's certificate and its cluster's addresses.
 //! * [`shutdown`] stops all containers in dependency order, and [`clean`] removes everything that an agent created.
 //!
@@ -17,6 +18,7 @@ pub mod capacity;
 pub mod clean;
 pub mod clock;
 pub mod config;
+pub mod docker_api;
 pub mod handlers;
 pub mod health;
 mod hooks;

@@ -20,6 +20,7 @@ use nix::{
 use roster_agent::{
     clean::{self, Leftovers},
     config::{Cli, Command, Flags},
+    docker_api::Servers,
     handlers::{HostHandlers, faults::Faults},
     ledger,
     membership::Membership,
@@ -139,6 +140,12 @@ async fn serve(flags: &Flags) -> Result<(), Failure> {
             port => images.serve(port, membership.clone()).await,
         }
     };
+    let docker_api = Servers {
+        runtime: host.runtime.clone(),
+        membership: membership.clone(),
+        data_dir: flags.data_dir.clone(),
+        controller: config.controller.clone(),
+    };
     let services = HostHandlers {
         node: config.node.clone(),
         runtime: host.runtime.clone(),
@@ -153,6 +160,7 @@ async fn serve(flags: &Flags) -> Result<(), Failure> {
         result = roster_agent::run(config, host.runtime, Arc::new(services), shutdown) => Ok(result?),
         never = host.network.keep() => match never {},
         never = serve => match never {},
+        never = docker_api.run() => match never {},
     }
 }
 

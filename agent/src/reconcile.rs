@@ -351,8 +351,7 @@ impl<R: Runtime> Reconciler<R> {
         let partner = Partner::of(wanted, &self.tasks);
         let Some(local) = self.tasks.get_mut(task) else { return };
         if let Some(assignment) = wanted {
-            local.facts.grace = assignment.spec.stop_grace_period;
-            local.facts.pre_stop.clone_from(&assignment.spec.pre_stop);
+            local.facts.remember(&assignment.spec, Moment::now());
         }
         let context = PlanContext {
             authoritative: self.current.authoritative,

@@ -15,6 +15,7 @@ pub mod filter;
 mod history;
 pub(crate) mod images;
 mod incidents;
+mod inventory;
 mod kept;
 mod library;
 pub(crate) mod live;
@@ -22,7 +23,9 @@ mod logs;
 mod networks;
 mod pages;
 mod placement;
+pub(crate) mod plain;
 mod plans;
+mod put_service;
 mod rollouts;
 pub mod validate;
 pub(crate) mod version_gate;
@@ -158,6 +161,10 @@ impl Control for Api {
         Ok(Response::new(wire::ApplyResponse { version: changed.version.0, plan: plan?.plan }))
     }
 
+    async fn put_service(&self, request: Request<wire::PutServiceRequest>) -> Reply<wire::ChangeResponse> {
+        put_service::put(self, request).await
+    }
+
     async fn revisions(&self, request: Request<wire::RevisionsRequest>) -> Reply<wire::RevisionsResponse> {
         let state = read(&self.cluster, &request).await?;
         history::list(state, request.into_inner().stack).await
@@ -204,10 +211,11 @@ impl Control for Api {
 
     async fn list_services(&self, request: Request<wire::ListServicesRequest>) -> Reply<Self::ListServicesStream> {
         let state = read(&self.cluster, &request).await?;
-        let selection = selected(&state, request.into_inner().filter)?;
+        let wire::ListServicesRequest { filter, containers } = request.into_inner();
+        let selection = selected(&state, filter)?;
         let (version, clock) = (state.version.0, self.cluster.clock(&state));
         Ok(self.stream(async move |replies| {
-            let pages = Pages::of(watch::services(&state, &selection, &clock));
+            let pages = Pages::of(watch::services(&state, &selection, &clock, containers));
             let answers = pages.map(|services| wire::ListServicesResponse { services, version });
             pages::send(answers, replies).await
         }))
@@ -434,7 +442,8 @@ fn load(state: &ClusterState, node: &NodeId) -> wire::NodeLoad {
 
 fn checked_stack(stack: Option<wire::StackSpec>) -> Result<StackSpec, Status> {
     let stack = stack.ok_or_else(|| Status::invalid_argument("field stack: is missing"))?;
-    let stack = StackSpec::try_from(stack).map_err(malformed)?;
+    let mut stack = StackSpec::try_from(stack).map_err(malformed)?;
+    stack.services.values_mut().for_each(|service| service.task.plain = None);
     Ok(validate::validated(stack)?)
 }
 

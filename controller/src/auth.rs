@@ -10,6 +10,7 @@
 mod accept;
 mod concurrency_limit;
 mod connections;
+mod containers;
 mod policy;
 mod stream;
 
@@ -38,9 +39,12 @@ use tower::{Layer, Service};
 pub(crate) use self::{
     accept::{local_connections, plain_connections, reject_connections, tls_connections},
     connections::Connections,
+    containers::access_of,
 };
 use self::{
-    concurrency_limit::{ConcurrencyLimit, MAX_ANONYMOUS_CALLS, MAX_USER_CALLS, Permit, until_sent},
+    concurrency_limit::{
+        ConcurrencyLimit, MAX_ANONYMOUS_CALLS, MAX_CONTAINER_CALLS, MAX_USER_CALLS, Permit, until_sent,
+    },
     policy::{Access, access, action, article},
 };
 use crate::{
@@ -118,6 +122,9 @@ impl AuthLayer {
 
     /// Authorises the call and returns on whose behalf it is made.
     fn admit(&self, caller: &Caller, path: &str, headers: &HeaderMap) -> Result<Origin, Status> {
+        if let Some(origin) = self.container(caller, headers)? {
+            return containers::authorize(origin, path);
+        }
         let access = access(path);
         let here = |caller: &str| Origin { caller: caller.to_owned(), forwarded: false };
         let (role, origin) = match &caller.who {
@@ -138,6 +145,28 @@ impl AuthLayer {
             Access::Roles(roles) if roles.contains(&role) => Ok(origin),
             Access::Roles(_) | Access::Local => Err(not_permitted(&origin.caller, path, access)),
         }
+    }
+
+    /// The origin of a call that is made, or forwarded, on behalf of a container.
+    fn container(&self, caller: &Caller, headers: &HeaderMap) -> Result<Option<Origin>, Status> {
+        let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
+        let member = match &caller.who {
+            Principal::Member(certificate) => Some(certificate),
+            Principal::Local | Principal::Loopback => None,
+            Principal::Stranger => return Ok(None),
+        };
+        let is_controller = member.is_some_and(|member| member.subject.role == Role::Controller);
+        let origin = match (text(call::FORWARDED_FOR).filter(|_| is_controller), text(call::TASK)) {
+            (Some(caller), _) if containers::is_container(caller) => {
+                Ok(Origin { caller: caller.to_owned(), forwarded: true })
+            }
+            (None, Some(task)) => containers::origin(&self.state.borrow(), member.map(|member| &member.subject), task),
+            _ => return Ok(None),
+        };
+        if let Some(certificate) = member {
+            self.refuse(certificate, SystemTime::now().into())?;
+        }
+        origin.map(Some)
     }
 
     /// The role and origin of a member's call: its own, or for a call that a controller forwarded, the original
@@ -169,6 +198,7 @@ impl AuthLayer {
     fn turn(&self, caller: &Caller, origin: &Origin) -> Result<Option<Permit>, Status> {
         let person = || origin.caller.split_once('/').is_some_and(|(role, _)| is_person(role));
         let (who, bound) = match &caller.who {
+            _ if containers::is_container(&origin.caller) => (origin.caller.clone(), MAX_CONTAINER_CALLS),
             Principal::Stranger => (caller.to_string(), MAX_ANONYMOUS_CALLS),
             Principal::Member(_) if origin.caller != ROOT && person() => (origin.caller.clone(), MAX_USER_CALLS),
             Principal::Local | Principal::Loopback | Principal::Member(_) => return Ok(None),

@@ -333,6 +333,7 @@ async fn serve(
     };
     let faults = Faults::new(cluster.clone(), broker.clone());
     let data = leader::data::Data::new(cluster.clone(), broker.clone());
+    let deletions = leader::containers::run(cluster.clone(), broker.clone());
     let images = Images::new(cluster.clone(), broker.clone(), config.image_care);
     let usage: Arc<UsageStore> = Arc::default();
     let dispatcher = Dispatcher {
@@ -378,6 +379,7 @@ async fn serve(
     servers.spawn(until_stopped(Box::pin(vault.keep())));
     servers.spawn(until_stopped(Box::pin(faults.run())));
     servers.spawn(until_stopped(Box::pin(data.run())));
+    servers.spawn(until_stopped(Box::pin(deletions)));
     servers.spawn(until_stopped(Box::pin(images.run())));
     servers.spawn(until_stopped(Box::pin(Autoscaler::new(cluster.clone(), usage.clone()).run())));
     servers.spawn(until_stopped(Box::pin(NodeLoad::new(cluster.clone(), usage).run())));

@@ -5,9 +5,9 @@ use std::{sync::Arc, time::Duration};
 use roster_proto::wire::{
     self, builds_server::BuildsServer, cluster_server::ClusterServer, containers_server::ContainersServer,
     control_server::ControlServer, dispatch_server::DispatchServer, enroll_server::EnrollServer,
-    faults_server::FaultsServer, files_server::FilesServer, library_server::LibraryServer, live_server::LiveServer,
-    local_server::LocalServer, networks_server::NetworksServer, raft_server::RaftServer,
-    scheduler_server::SchedulerServer, volumes_server::VolumesServer,
+    faults_server::FaultsServer, files_server::FilesServer, inventory_server::InventoryServer,
+    library_server::LibraryServer, live_server::LiveServer, local_server::LocalServer, networks_server::NetworksServer,
+    raft_server::RaftServer, scheduler_server::SchedulerServer, volumes_server::VolumesServer,
 };
 use tokio_util::sync::CancellationToken;
 use tonic::{
@@ -98,6 +98,7 @@ impl Services {
         let faults = FaultsServer::new(api.clone()).max_decoding_message_size(MAX_MESSAGE);
         let scheduler = SchedulerServer::new(api.clone()).max_decoding_message_size(MAX_MESSAGE);
         let library = LibraryServer::new(api.clone()).max_decoding_message_size(MAX_MESSAGE);
+        let inventory = InventoryServer::new(api.clone());
         let control = ControlServer::new(api).max_decoding_message_size(MAX_MESSAGE);
         let dispatch = DispatchServer::new(dispatcher).max_decoding_message_size(MAX_MESSAGE);
         let (health, health_service) = tonic_health::server::health_reporter();
@@ -111,7 +112,12 @@ impl Services {
         let mut routes = Routes::builder();
         routes.add_service(control).add_service(dispatch).add_service(health_service).add_service(reflection);
         routes.add_service(containers).add_service(live).add_service(networks).add_service(volumes).add_service(files);
-        routes.add_service(builds).add_service(library).add_service(faults).add_service(scheduler);
+        routes
+            .add_service(builds)
+            .add_service(library)
+            .add_service(faults)
+            .add_service(scheduler)
+            .add_service(inventory);
         routes.add_service(ClusterServer::new(cluster));
         routes.add_service(EnrollServer::new(enroll).max_decoding_message_size(MAX_ENROLMENT));
         routes.add_service(LocalServer::new(local).max_decoding_message_size(MAX_MESSAGE));

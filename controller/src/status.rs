@@ -44,7 +44,7 @@ pub fn refused(refusal: Refusal) -> Status {
     let code = match refusal {
         Refusal::Stale { .. } => Code::Aborted,
         Refusal::NoSuchStack(_) | Refusal::NoSuchService(_) | Refusal::NoSuchNode(_) => Code::NotFound,
-        Refusal::NoSuchLabel { .. } | Refusal::NoSuchTask(_) => Code::NotFound,
+        Refusal::NoSuchLabel { .. } | Refusal::NoSuchTask(_) | Refusal::NoSuchContainer(_) => Code::NotFound,
         Refusal::NoSuchNetwork(_) | Refusal::NoSuchVolume(_) | Refusal::NoSuchFile(_) => Code::NotFound,
         Refusal::NoSuchController(_) | Refusal::NoSuchToken(_) | Refusal::NoSuchUser(_) => Code::NotFound,
         Refusal::GlobalService(_)
@@ -53,6 +53,12 @@ pub fn refused(refusal: Refusal) -> Status {
         | Refusal::Singleton(..)
         | Refusal::BeingRemoved(_)
         | Refusal::OneOff(_)
+        | Refusal::Stopped(_)
+        | Refusal::ContainerRuns(_)
+        | Refusal::PlainContainer(_)
+        | Refusal::ContainerNode { .. }
+        | Refusal::PortAllocated { .. }
+        | Refusal::ReservedStack(_)
         | Refusal::Held(_)
         | Refusal::NothingToUndo(_)
         | Refusal::CannotUndo { .. }
@@ -83,6 +89,7 @@ pub fn refused(refusal: Refusal) -> Status {
         | Refusal::TokenExists(_)
         | Refusal::NameTaken(_)
         | Refusal::NetworkExists(_)
+        | Refusal::ContainerExists(_)
         | Refusal::ServiceExists(_) => Code::AlreadyExists,
         Refusal::InvalidLabel { .. }
         | Refusal::OutOfRange { .. }

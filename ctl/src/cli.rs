@@ -14,9 +14,11 @@ mod live;
 mod network;
 mod node;
 mod placement;
+mod plain;
 mod registry;
 mod rollout;
 mod secret;
+mod settings;
 mod show;
 mod spec;
 mod timeline;
@@ -40,13 +42,15 @@ pub use self::fault::{Cut, Daemon, EndFaults, Fault, FaultDuration, KillFault, S
 pub use self::grammar::{command, parse};
 pub use self::history::{History, Rollback, Why};
 pub use self::image::{Image, Nodes};
-pub use self::live::{Attach, Cp, Exec, Inside, Place, Run};
+pub use self::live::{Attach, Cp, DetachOptions, Exec, Inside, Place, Process, Run};
 pub use self::network::{CreateNetwork, Network};
 pub use self::node::{Drain, Label, LabelChange, Maintain, Node, Nodes as NamedNodes, RemoveNodes};
 pub use self::placement::{Rebalance, Simulate};
+pub use self::plain::{Container, Create, DockerApi, Force, Rename, Start, Stop, System, Wait};
 pub use self::registry::{Login, Logout, Push, Search};
 pub use self::rollout::{ChangeRollout, Rollout, RolloutStatus, RolloutTarget};
 pub use self::secret::{CreateKept, Kept};
+pub use self::settings::Settings;
 pub use self::show::{Inspect, Kind, Listing, Logs, Output, Ps, Services, Shape};
 pub use self::spec::{ComposeOptions, Config, Document, Files, SpecFile};
 pub use self::timeline::{Events, Incidents};
@@ -72,6 +76,7 @@ Examples:
   rctl ps                        every replica, and why it is not running
   rctl logs -f web               follow the logs of all replicas of web
   rctl exec -it web.2 sh         a shell in one of them
+  rctl run -p 8080:80 nginx      a single container, as with Docker
   rctl run --rm web ./migrate    another command with the same image and settings
   rctl cp web.2:/var/log .       copy files out of a container
   rctl scale web=5               run five replicas
@@ -135,6 +140,7 @@ impl Connection {
             stale,
             request_timeout,
             on_notice: Some(crate::render::notice::print),
+            task: None,
         }
     }
 }
@@ -250,9 +256,27 @@ Examples:
   rctl logs k3f9x2 --since 2026-01-31T12:00:00Z")]
     Logs(Logs),
 
-    /// Run another command with a service's image and settings
+    /// Run an image in a new container, or another command with a service's settings
     #[command(after_help = live::RUN)]
-    Run(Run),
+    Run(Box<Run>),
+    /// Create a container from an image, without starting it
+    Create(Box<Create>),
+    /// Start stopped containers, services or stacks
+    Start(Start),
+    /// Stop containers, services or stacks until they are started again
+    Stop(Stop),
+    /// Wait until containers have exited, and print their exit codes
+    Wait(Wait),
+    /// Rename a container
+    Rename(Rename),
+    /// Remove containers that `run` or `create` made
+    #[command(subcommand, arg_required_else_help = true)]
+    Container(Container),
+    /// Show disk usage, or remove what is unused
+    #[command(subcommand, arg_required_else_help = true)]
+    System(System),
+    /// Serve the Docker Engine API, for Docker's own tools
+    DockerApi(DockerApi),
 
     /// Run a program in a running container
     #[command(after_help = live::EXEC)]
@@ -266,7 +290,7 @@ Examples:
     #[command(after_help = debug::HELP)]
     Debug(Debug),
 
-    /// Copy files to or from running containers
+    /// Copy files to or from containers
     #[command(after_help = live::CP)]
     Cp(Cp),
 
@@ -303,21 +327,23 @@ Examples:
     /// Resume paused containers
     Unpause(Unpause),
 
-    /// Replace replicas with new ones of the same spec
+    /// Restart containers, or replace replicas with new ones of the same spec
     Restart(Restart),
 
     /// Spread replicas evenly over the nodes
     #[command(after_help = placement::REBALANCE)]
     Rebalance(Rebalance),
 
-    /// Remove stacks or services, with their containers
+    /// Remove stacks, services or containers
     #[command(after_help = "\
 Volumes are kept, and a later apply reuses their data.
 
 Examples:
   rctl rm hello          the whole stack
   rctl rm -v hello       with its volumes and all data in them
-  rctl rm hello/web      one service")]
+  rctl rm hello/web      one service
+  rctl rm -f db          a container, even if it is running
+  rctl rm $(rctl ps -aq -f status=exited)")]
     Rm(Rm),
 
     /// Manage the hosts that run containers
@@ -469,13 +495,13 @@ pub struct Scale {
 
 #[derive(Debug, Args)]
 pub struct Rm {
-    /// Stacks or services
-    #[arg(required = true, add = ArgValueCompleter::new(complete::stacks_and_services))]
+    /// Stacks, services, or containers by name or ID
+    #[arg(required = true, add = ArgValueCompleter::new(complete::removable))]
     pub targets: Vec<String>,
-    /// Also remove the stacks' volumes, with all their data
+    /// Also remove the stacks' volumes and the containers' anonymous volumes, with all their data
     #[arg(short, long, conflicts_with = "detach")]
     pub volumes: bool,
-    /// Has no effect: rctl rm never asks for confirmation
+    /// Kill containers that are running. Stacks and services are always stopped first
     #[arg(short, long)]
     pub force: bool,
     #[command(flatten)]

@@ -10,10 +10,13 @@ mod context;
 mod converge;
 mod data;
 mod distribution;
+mod docker_api;
+mod environment;
 mod events;
 mod experiment;
 mod fault;
 mod file;
+mod follow;
 mod history;
 mod image;
 mod incidents;
@@ -26,11 +29,14 @@ mod network;
 mod node;
 mod node_list;
 mod placement;
+mod plain;
 mod registry;
 mod remove;
 mod rollout;
 mod scale;
 mod secret;
+mod start_stop;
+mod system;
 mod tags;
 mod token;
 mod upload;
@@ -84,7 +90,15 @@ pub async fn run(cli: Cli) -> Result<Outcome, Error> {
         Command::Debug(args) => live::debug(args, roster_client::live(&options).await?).await,
         Command::Attach(args) => live::attach(args, roster_client::live(&options).await?).await,
         Command::Cp(args) => live::copy(args, roster_client::live(&options).await?).await,
-        Command::Run(args) => live::run(args, &options).await,
+        Command::Run(args) => live::run(*args, &options).await,
+        Command::Create(args) => plain::create_only(*args, &options).await,
+        Command::Start(args) => start_stop::start(args, &options).await,
+        Command::Stop(args) => start_stop::stop(args, &options).await,
+        Command::Wait(args) => plain::wait(args, &mut connect().await?).await,
+        Command::Rename(args) => plain::rename(args, &options).await,
+        Command::Container(args) => plain::run(args, &options).await,
+        Command::System(args) => system::run(args, &options).await,
+        Command::DockerApi(args) => docker_api::run(args, options).await,
         Command::Exec(args) => live::exec(args, roster_client::live(&options).await?).await,
         Command::Scale(args) => scale::run(args, &mut connect().await?).await,
         Command::Rebalance(args) => placement::rebalance(args, &options).await,
@@ -103,7 +117,7 @@ pub async fn run(cli: Cli) -> Result<Outcome, Error> {
         Command::Kill(args) => containers::kill(args, &options).await,
         Command::Pause(args) => containers::set_paused(args.targets, true, &options).await,
         Command::Unpause(args) => containers::set_paused(args.targets, false, &options).await,
-        Command::Restart(args) => containers::restart(args, &options).await,
+        Command::Restart(args) => start_stop::restart(args, &options).await,
         Command::Rm(args) => remove::run(args, &options).await,
         Command::Fault(args) => fault::run(args, &options).await,
         Command::Events(args) => events::run(args, &mut connect().await?).await,
@@ -218,5 +232,22 @@ fn print_shaped(shape: &Shape, documents: &[serde_json::Value]) -> Result<(), Er
 pub(crate) fn note_if_empty<T>(listing: &Listing, entries: &[T], why: &str) {
     if entries.is_empty() && listing.is_for_people() {
         anstream::eprintln!("{why}");
+    }
+}
+
+/// Collects the failures of a command with several targets, which goes on after each, as in Docker.
+#[derive(Default)]
+struct Failures(Option<Error>);
+
+impl Failures {
+    fn note<T>(&mut self, result: Result<T, Error>) -> Option<T> {
+        // `main` prints the last error.
+        let earlier =
+            |error| self.0.replace(error).inspect(|earlier| anstream::eprintln!("{}", render::error(earlier)));
+        result.map_err(earlier).ok()
+    }
+
+    fn finish(self) -> Result<Outcome, Error> {
+        self.0.map_or(Ok(Outcome::Done), Err)
     }
 }

@@ -59,6 +59,7 @@ fn connect_options() -> ConnectOptions {
         })
     };
     ConnectOptions {
+        task: None,
         endpoints: option("--endpoint").map(|all| all.split(',').map(str::to_owned).collect()).unwrap_or_default(),
         context: option("--context"),
         credentials: option("--credentials").map(Into::into),
@@ -141,15 +142,30 @@ pub fn stacks_and_services(current: &OsStr) -> Vec<CompletionCandidate> {
     matching(current, stacks_of(&whole).chain(short(&whole, current)))
 }
 
-/// Stacks, services and, once something is typed, replicas.
+pub fn removable(current: &OsStr) -> Vec<CompletionCandidate> {
+    stacks_and_services(current).into_iter().chain(containers(current)).collect()
+}
+
+pub fn containers(current: &OsStr) -> Vec<CompletionCandidate> {
+    matching(current, query_cluster(async |transport| container_names(&roster_client::control_over(transport)).await))
+}
+
+async fn container_names(client: &Client) -> Result<Vec<String>, Status> {
+    let answer = roster_client::services(client, wire::ListServicesRequest { filter: None, containers: true }).await?;
+    Ok(answer.services.into_iter().filter_map(|service| Some(service.container?.name)).collect())
+}
+
+/// Stacks, services, plain containers and, once something is typed, replicas.
 fn all_targets(current: &OsStr) -> Vec<String> {
     query_cluster(async |transport| {
         let client = roster_client::control_over(transport);
         let whole = whole_services(&client).await?;
         let mut names: Vec<String> = stacks_of(&whole).chain(short(&whole, current)).collect();
+        names.extend(container_names(&client).await?);
         if !current.is_empty() {
             let tasks = roster_client::tasks(&client, wire::ListTasksRequest::default()).await?.tasks;
-            let tasks = tasks.into_iter().filter_map(|task| Task::try_from(task).ok());
+            let tasks =
+                tasks.into_iter().filter_map(|task| Task::try_from(task).ok()).filter(|task| task.container.is_none());
             let replicas: Vec<String> = tasks.map(|task| format!("{}/{}", task.service.stack, task.name())).collect();
             names.extend(short(&replicas, current));
         }

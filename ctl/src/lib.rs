@@ -15,7 +15,6 @@ pub mod build;
 pub mod cli;
 pub mod commands;
 pub mod complete;
-pub mod detach_keys;
 pub mod error;
 mod registry;
 pub mod render;

@@ -27,6 +27,10 @@ pub const RETRY_SAME_ID: &str = "same-id";
 
 /// With NOT_FOUND: a similar name exists, and the message suggests it.
 pub const SIMILAR_NAME: &str = "roster-similar-name";
+/// Marks the `NOT_FOUND` for a new container whose image no node has.
+pub const NO_IMAGE: &str = "roster-no-image";
+/// The task on whose behalf a node makes the call, with the rights that the task's `x-docker-api` grants.
+pub const TASK: &str = "roster-task";
 /// With UNAUTHENTICATED: the certificate's holder was removed from the cluster.
 pub const REMOVED: &str = "roster-removed";
 /// On an error: a registry is overloaded, and may be retried after this many seconds.

@@ -7,6 +7,7 @@
 mod autoscale;
 mod cause;
 mod choice;
+mod container;
 pub mod fault;
 pub mod files;
 mod health;

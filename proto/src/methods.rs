@@ -1,6 +1,6 @@
 //! The one table of gRPC methods: which controller serves each, whether it may be retried, and who may call it.
 
-use self::Callers::{Admins, Agents, Anyone, Controllers, LocalRoot, Members, Operators, Viewers};
+use self::Callers::{Admins, Agents, Anyone, Controllers, Discoverers, LocalRoot, Members, Operators, Viewers};
 
 /// Who may call a method, besides root on the controller's own host, who may call all of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -9,6 +9,8 @@ pub enum Callers {
     Anyone,
     /// Every user, agent and controller of the cluster.
     Members,
+    /// Like `Viewers`, and containers with `x-docker-api: discover`.
+    Discoverers,
     /// Viewers, operators and admins.
     Viewers,
     /// Operators and admins.
@@ -69,12 +71,18 @@ const METHODS: &[Method] = &[
     row("Containers/Diff", Kind::Agents, Viewers, "see changed files"),
     // Files may contain secrets.
     row("Containers/Export", Kind::Agents, Operators, "export a container's files"),
-    row("Containers/Stats", Kind::Agents, Viewers, "see containers' resource usage"),
+    row("Containers/Stats", Kind::Agents, Discoverers, "see containers' resource usage"),
     row("Containers/Run", Kind::Change, Operators, "run a command in a container of its own"),
     row("Containers/Commit", Kind::Agents, Operators, "make an image of a container"),
     row("Containers/Kept", Kind::Agents, Viewers, "see failed containers"),
+    row("Containers/Create", Kind::Change, Operators, "create containers"),
+    row("Containers/Start", Kind::Change, Operators, "start containers"),
+    row("Containers/Stop", Kind::Change, Operators, "stop containers"),
+    row("Containers/Update", Kind::Change, Operators, "change containers"),
+    row("Containers/Remove", Kind::Change, Operators, "remove containers"),
     row("Control/Plan", Kind::Read, Viewers, "plan a stack"),
     row("Control/Apply", Kind::Change, Operators, "apply a stack"),
+    row("Control/PutService", Kind::Change, Operators, "change services"),
     row("Control/Revisions", Kind::Read, Viewers, "see the revision history"),
     row("Control/CompareRevisions", Kind::Read, Viewers, "see the revision history"),
     row("Control/RemoveStack", Kind::Change, Operators, "remove stacks"),
@@ -100,7 +108,7 @@ const METHODS: &[Method] = &[
     row("Control/ImportImage", Kind::Agents, Operators, "load images"),
     row("Control/PullImage", Kind::Agents, Operators, "pull images"),
     row("Control/ResolveImages", Kind::Agents, Viewers, "see images"),
-    row("Control/ListImages", Kind::Agents, Viewers, "see images"),
+    row("Control/ListImages", Kind::Agents, Discoverers, "see images"),
     row("Control/RemoveImage", Kind::Agents, Operators, "remove images"),
     row("Control/Version", Kind::Own, Viewers, "see the cluster's release"),
     row("Dispatch/*", Kind::Own, Agents, "act as a node"),
@@ -109,12 +117,14 @@ const METHODS: &[Method] = &[
     row("Faults/Begin", Kind::Change, Operators, "start faults"),
     row("Faults/End", Kind::Agents, Operators, "stop faults"),
     row("Faults/List", Kind::Read, Viewers, "see faults"),
-    row("Files/List", Kind::Read, Viewers, "see the names of secrets and configs"),
+    row("Files/List", Kind::Read, Discoverers, "see the names of secrets and configs"),
     // A user who may apply can read a secret inside a container anyway.
     row("Files/Create", Kind::Change, Operators, "create secrets and configs"),
     row("Files/Remove", Kind::Change, Operators, "remove secrets and configs"),
+    row("Inventory/Version", Kind::Read, Discoverers, "see services and tasks"),
+    row("Inventory/Follow", Kind::Read, Discoverers, "see services and tasks"),
     row("Library/Tag", Kind::Agents, Operators, "change images"),
-    row("Library/Inspect", Kind::Agents, Viewers, "see images"),
+    row("Library/Inspect", Kind::Agents, Discoverers, "see images"),
     row("Library/Save", Kind::Agents, Operators, "save images"),
     row("Library/Push", Kind::Agents, Operators, "push images"),
     row("Library/Verify", Kind::Agents, Operators, "push images"),

@@ -12,6 +12,7 @@
 
 pub mod clients;
 pub mod cluster;
+pub mod docker_api;
 pub mod dockerd;
 pub mod drive;
 pub mod lab;

@@ -17,7 +17,8 @@ const LAYERS: &[(&str, &str)] = &[
     ("compose", "model dockerfile experiment"),
     ("views", "model proto"),
     ("client", "model proto tls compose"),
-    ("rctl", "model proto tls archive dockerfile experiment compose views client"),
+    ("docker-api", "model proto archive compose client"),
+    ("rctl", "model proto tls archive dockerfile experiment compose views client docker-api"),
     ("load", "model experiment tls"),
     ("controller-core", "model"),
     ("controller-raft", "model"),
@@ -41,7 +42,7 @@ const FORBIDDEN: &[(&str, &str)] = &[
     // No I/O.
     ("model controller-core", "tokio tonic nix tracing"),
     // No terminal, so that other front ends can use them.
-    ("compose views client", "clap anstream anstyle terminal_size"),
+    ("compose views client docker-api", "clap anstream anstyle terminal_size"),
 ];
 
 struct Package {

@@ -21,6 +21,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io::{self, Read, Write},
     net::Ipv4Addr,
+    os::fd::OwnedFd,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -28,11 +29,12 @@ use std::{
 
 use roster_agent_image::{Image, ImageError, ImageStore};
 use roster_agent_network::{Attachment, Network, NetworkEndpoint, NetworkError};
+use roster_archive::Root;
 use roster_model::{
     assignment::{Assignment, VolumeIdentity},
     cause::Cause,
     fault::Squeeze,
-    id::{NodeId, TaskId, VolumeName},
+    id::{NodeId, ServiceId, TaskId, VolumeName},
     report::NodeVolume,
     spec::{Hook, NetworkMode, Protocol, TaskSpec},
 };
@@ -51,6 +53,7 @@ use self::{
         Containers, ContainersConfig, OpenError, RootImage,
         create::{not_ready, severed},
         kept::KeptRecord,
+        plain::Opened,
     },
     failure::{blocking, failed},
     live::{LiveError, LiveInput, LiveOutput},
@@ -187,10 +190,50 @@ impl LinuxRuntime {
                 self.containers.refuse_frozen(task)?;
                 live::attach(self.containers.clone(), task, &bundle.0, wanted, input, output).await
             }
-            Work::CopyOut(wanted) => live::copy_out(self.containers.root(task)?, wanted, output).await,
+            Work::CopyOut(wanted) => {
+                let (root, _opened) = self.root(task).await?;
+                live::copy_out(root, wanted, output).await
+            }
             Work::CopyIn(_) if self.containers.is_kept(task) => Err(LiveError::OnlyKept(task.to_string())),
-            Work::CopyIn(wanted) => live::copy_in(self.containers.root(task)?, wanted, input, output).await,
+            Work::CopyIn(wanted) => {
+                let (root, _opened) = self.root(task).await?;
+                live::copy_in(root, wanted, input, output).await
+            }
         }
+    }
+
+    /// The root directory of a task's container or of a plain container.
+    async fn root(&self, id: &TaskId) -> Result<(Root, Option<Opened>), LiveError> {
+        Ok(match self.containers.open_stopped(id).await? {
+            Some((root, opened)) => (root, Some(opened)),
+            None => (self.containers.root(&self.containers.task_of(id))?, None),
+        })
+    }
+
+    /// Makes the files of a stopped plain container accessible under the assignment's task ID.
+    pub async fn prepare_stopped(&self, assignment: &Assignment) -> Result<(), RuntimeError> {
+        let image = self.image(&assignment.spec).await?;
+        self.containers.prepare_stopped(assignment, RootImage { config: &image.config, layers: &image.layers }).await
+    }
+
+    /// Deletes a plain container's files and log and, with `volumes`, its anonymous volumes.
+    pub async fn delete_plain(&self, service: &ServiceId, volumes: bool) -> Result<(), RuntimeError> {
+        self.containers.delete_plain(service, volumes).await
+    }
+
+    /// The running containers that have a socket for the Docker API.
+    pub fn api_sockets(&self) -> io::Result<Vec<TaskId>> {
+        self.containers.api_sockets()
+    }
+
+    /// Resolves when [`Self::api_sockets`] has a new entry.
+    pub async fn new_api_socket(&self) {
+        self.containers.new_api_socket.notified().await;
+    }
+
+    /// The listening end of a container's socket for the Docker API.
+    pub fn api_listener(&self, task: &TaskId) -> io::Result<OwnedFd> {
+        self.containers.api_listener(task)
     }
 
     /// Lists the named volumes on this node, or all if `names` is empty. `measure` adds their sizes.
@@ -338,7 +381,7 @@ impl Runtime for LinuxRuntime {
     }
 
     async fn ended(&self, task: &TaskId) -> Result<Ended, RuntimeError> {
-        self.containers.ended(task).await
+        self.containers.ended(&self.containers.task_of(task)).await
     }
 
     async fn freeze(&self, task: &TaskId) -> Result<(), RuntimeError> {

@@ -18,6 +18,7 @@
 //! without an agent, a singleton stops when its lease expires (`fencing`), and a [`throttle`] fault expires on time.
 //! Deliberately absent: restarting.
 
+pub mod api_socket;
 pub mod attach;
 mod call;
 pub mod clock;

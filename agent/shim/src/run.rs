@@ -23,6 +23,7 @@ use roster_runtime::{
 };
 
 use crate::{
+    api_socket,
     attach::{Last, Watchers},
     clock,
     create::{Begun, CreateArgs, Streams},
@@ -50,6 +51,7 @@ pub(crate) fn run(
     detach_from_agent()?;
     let mut guard = lease.map(LeaseGuard::begin).transpose()?;
     let mut watchers = Watchers::listen(bundle).step(|| "listen on the attach socket".to_owned())?;
+    let _api_socket = api_socket::listen(bundle).step(|| "create the socket for the Docker API".to_owned())?;
     let (child, pidfd, mut streams, mut log) =
         if making.foreign { external_container::start(making)? } else { fork_container(making)? };
     let mut squeezer = Throttler::listen(bundle, cgroup).step(|| "listen for faults".to_owned())?;

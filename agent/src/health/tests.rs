@@ -35,7 +35,7 @@ async fn probed(taken_back: bool) -> (Arc<MemoryRuntime>, TaskId, mpsc::Receiver
     };
     let (changes, received) = mpsc::channel(4);
     let subject = Subject { task: task.clone(), check, started, taken_back };
-    tokio::spawn(probe_until_unhealthy(runtime.clone(), subject, changes, Arc::default()));
+    tokio::spawn(watch(runtime.clone(), subject, changes, Arc::default()));
     (runtime, task, received)
 }
 
@@ -53,7 +53,9 @@ async fn a_failing_check_is_reported_after_one_interval() {
     assert_eq!((change.health, change.failures, change.output.as_str()), (Health::Unhealthy, 1, "503"));
     // The clock is paused, so only the pauses between probes count.
     assert!(began.elapsed() < INTERVAL * 2, "{:?}", began.elapsed());
-    assert_eq!(next(&mut changes).await, None, "nothing is probed any more");
+    // A plain container is not replaced, and may recover.
+    runtime.set_sick(&task, None);
+    assert_eq!(next(&mut changes).await.unwrap().health, Health::Healthy);
 }
 
 #[tokio::test(start_paused = true)]

@@ -78,6 +78,8 @@ pub struct Facts {
     pub grace: Duration,
     /// The `pre_stop` hooks of the last assignment seen.
     pub pre_stop: Vec<Hook>,
+    /// It is a plain container: its health is only reported, and its exit code matters even if it was told to stop.
+    pub is_plain: bool,
 }
 
 /// A failed step that may be retried.
@@ -141,6 +143,7 @@ impl Default for Facts {
             acknowledged: false,
             grace: STOP_GRACE_PERIOD,
             pre_stop: Vec::new(),
+            is_plain: false,
         }
     }
 }
@@ -254,6 +257,20 @@ impl Local {
 }
 
 impl Facts {
+    /// Records what is needed of the assignment after it has left the set. A grace period that was shortened also
+    /// applies to a stop in progress, so that `rm --force` need not wait for an earlier `stop`.
+    pub fn remember(&mut self, spec: &TaskSpec, now: Moment) {
+        let kill_at = now.plus(spec.stop_grace_period);
+        if let Some(stopping) =
+            self.stopping.as_mut().filter(|it| spec.plain.is_some() && kill_at.boot < it.kill_at.boot)
+        {
+            stopping.kill_at = kill_at;
+        }
+        self.grace = spec.stop_grace_period;
+        self.pre_stop.clone_from(&spec.pre_stop);
+        self.is_plain = spec.plain.is_some();
+    }
+
     pub fn awaits_post_start(&self, spec: &TaskSpec) -> bool {
         !spec.post_start.is_empty() && !self.post_started
     }
@@ -286,6 +303,7 @@ impl Facts {
 
     pub fn is_serving(&self, spec: &TaskSpec) -> bool {
         match self.health {
+            _ if spec.plain.is_some() => true,
             _ if self.readiness(spec) == Readiness::NotReady => false,
             Health::None | Health::Healthy => true,
             // An adopted container was serving before the agent restarted; only a failed check takes it out of
@@ -295,10 +313,10 @@ impl Facts {
         }
     }
 
-    /// Whether the task ran and then failed.
+    /// Whether the task ran and then failed, and has files that would otherwise be lost.
     pub fn has_failed(&self) -> bool {
         let failed = |outcome: &TaskStatus| outcome.state == TaskState::Failed && outcome.started.is_some();
-        self.outcome.as_ref().is_some_and(failed)
+        self.outcome.as_ref().is_some_and(failed) && !self.is_plain
     }
 
     /// The error that fails the task, if retrying is pointless.
@@ -376,6 +394,7 @@ pub fn ended_status(desired_stop: Option<&StopReason>, facts: &Facts, ended: &En
         _ => None,
     };
     let (state, cause) = match (reported, failure) {
+        (Some(_), _) if facts.is_plain => (TaskState::Shutdown, by_exit(ended.how).1),
         (Some(reason), _) => (TaskState::Shutdown, Cause::Stopped { reason: reason.clone() }),
         (None, Some(failure)) => (TaskState::Failed, failure),
         (None, None) => by_exit(ended.how),

@@ -16,7 +16,7 @@ use roster_model::{
 };
 use roster_shim::clock::{self, BootTime};
 use roster_util::error::Chain;
-use tokio::task::JoinError;
+use tokio::task::{AbortHandle, JoinError};
 use tracing::{debug, error, info, warn};
 
 use super::{
@@ -195,8 +195,10 @@ impl<R: Runtime> Reconciler<R> {
     pub(super) fn handle_health(&mut self, change: Change) {
         let Some(local) = self.tasks.get_mut(&change.task) else { return };
         let paused = |set: &Arc<AssignmentSet>| set.tasks.get(&change.task).is_some_and(|assignment| assignment.paused);
-        // Ignore a probe that was in flight when its container was paused.
-        if !matches!(local.phase, Some(Phase::Running(_))) || self.current.set.as_ref().is_some_and(paused) {
+        // Ignore a probe that was in flight when its container was paused or found unhealthy.
+        let is_final = local.facts.unhealthy.is_some();
+        if is_final || !matches!(local.phase, Some(Phase::Running(_))) || self.current.set.as_ref().is_some_and(paused)
+        {
             return;
         }
         if local.facts.health != change.health {
@@ -204,9 +206,10 @@ impl<R: Runtime> Reconciler<R> {
         }
         local.facts.health = change.health;
         local.facts.failed_probe = (!change.passed).then(|| change.output.clone());
-        if change.health == Health::Unhealthy {
+        if change.health == Health::Unhealthy && !local.facts.is_plain {
             if let Some(upkeep) = self.upkeep.get_mut(&change.task) {
                 upkeep.pace.unwell = Some(change.since);
+                upkeep.probes.iter().for_each(AbortHandle::abort);
             }
             local.facts.unhealthy = Some(Unhealthy { failures: change.failures, output: change.output });
         }

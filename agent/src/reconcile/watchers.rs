@@ -52,8 +52,7 @@ impl<R: Runtime> Reconciler<R> {
         let subject = Subject { task: task.clone(), check, started: started.since_boot, taken_back };
         let (runtime, changes, metrics) =
             (self.parts.runtime.clone(), self.changes.0.clone(), self.parts.metrics.clone());
-        upkeep.probes =
-            Some(tokio::spawn(health::probe_until_unhealthy(runtime, subject, changes, metrics)).abort_handle());
+        upkeep.probes = Some(tokio::spawn(health::watch(runtime, subject, changes, metrics)).abort_handle());
     }
 
     pub(super) fn watch_end(&mut self, task: &TaskId) {

@@ -21,6 +21,7 @@ mod check;
 mod choices;
 mod clock;
 mod colocation;
+mod container;
 mod cron;
 mod depends_on;
 mod desired_slots;
@@ -66,6 +67,7 @@ pub use self::{
     check::{Violation, check, check_plan},
     choices::{choice_of_slots, choices},
     clock::Clock,
+    container::node_for,
     moves::{Rebalancing, ReplicaMove, moves, rebalanced},
     preview::{dry_run, preview},
     reap::LINGER,

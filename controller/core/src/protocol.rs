@@ -21,9 +21,16 @@ pub const DATA: u32 = 4;
 /// The version that added network probes, readiness and hooks.
 pub const PROBES: u32 = 5;
 
+/// The version that added plain containers, stopped services, `expose`, and the labels of secrets and configs.
+pub const PLAIN: u32 = 5;
+
 /// The version that a controller needs in order to store a spec with this feature.
 pub fn needed_for(feature: Feature) -> u32 {
-    if matches!(feature, Feature::Probes | Feature::Hooks) { PROBES } else { FEATURES }
+    match feature {
+        Feature::Probes | Feature::Hooks => PROBES,
+        Feature::PlainContainers => PLAIN,
+        _ => FEATURES,
+    }
 }
 
 /// Whether both sides support a common version. The peer's `oldest` is 0 if it supports only `newest`.

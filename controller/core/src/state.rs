@@ -14,6 +14,7 @@ mod brake;
 mod codec;
 pub mod command;
 mod compatibility;
+mod containers;
 pub mod controllers;
 mod directories;
 mod files;
@@ -42,6 +43,7 @@ use std::{
 use imbl::{OrdMap, Vector};
 use roster_model::{
     assignment::PublishedPort,
+    container::Container,
     fault::Fault,
     feature::Feature,
     id::{FaultId, NetworkName, NodeId, PeerId, ServiceId, ServiceName, Slot, StackName, TaskId, Version, VolumeName},
@@ -63,10 +65,10 @@ pub use self::{
     history::{History, Record, Revision},
     index::Tasks,
     limits::{
-        EVENT_PACKS_KEPT, EVENTS_KEPT, INCIDENTS_KEPT, MAX_AUTHORITIES, MAX_CONTROLLERS, MAX_FAULTS, MAX_FILES,
-        MAX_FILES_BYTES, MAX_LABEL_NAME, MAX_LABEL_VALUE, MAX_MISSED, MAX_NODE_LABELS, MAX_NODES, MAX_REPLICAS,
-        MAX_REVISIONS, MAX_REVISIONS_BYTES, MAX_REVOKED, MAX_SERVICES, MAX_TOKENS, MAX_TOTAL_REPLICAS, MAX_USERS,
-        MAX_VOLUMES,
+        EVENT_PACKS_KEPT, EVENTS_KEPT, INCIDENTS_KEPT, MAX_AUTHORITIES, MAX_CONTAINERS, MAX_CONTROLLERS, MAX_FAULTS,
+        MAX_FILES, MAX_FILES_BYTES, MAX_LABEL_NAME, MAX_LABEL_VALUE, MAX_MISSED, MAX_NODE_LABELS, MAX_NODES,
+        MAX_REPLICAS, MAX_REVISIONS, MAX_REVISIONS_BYTES, MAX_REVOKED, MAX_SERVICES, MAX_TOKENS, MAX_TOTAL_REPLICAS,
+        MAX_USERS, MAX_VOLUMES,
     },
     networks::Network,
     ports::AUTOMATIC_PORTS,
@@ -171,6 +173,12 @@ pub struct Service {
     /// The service is being removed, but stays reachable by name until the services that depend on it have stopped.
     #[serde(default, skip_serializing_if = "is_default")]
     pub stops_last: bool,
+    /// A user has stopped it. It keeps its slots, which get no new task until it is started.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub stopped: bool,
+    /// Set for a plain container.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub container: Option<Container>,
 }
 
 /// A job's position in its schedule.
@@ -196,6 +204,45 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 impl Service {
+    /// A new record, whose ports and addresses are not allocated yet.
+    pub(crate) fn new(id: ServiceId, spec: ServiceSpec, version: Version, at: Timestamp) -> Self {
+        Self {
+            id,
+            version,
+            spec_version: version,
+            specs: BTreeMap::from([(version, Arc::new(spec.task.clone()))]),
+            spec,
+            ports: Vec::new(),
+            published: BTreeMap::new(),
+            removing: false,
+            created: at,
+            updated_at: at,
+            one_off: None,
+            addresses: BTreeMap::new(),
+            begun: None,
+            rollout: Rollout::default(),
+            rebalance: None,
+            scaled: None,
+            unmeasured: None,
+            runs: None,
+            directories: BTreeMap::new(),
+            has_image_volumes: false,
+            stops_last: false,
+            stopped: false,
+            container: None,
+        }
+    }
+
+    /// How messages name it: `shop/web`, or `container db`.
+    pub fn title(&self) -> String {
+        self.container.as_ref().map_or_else(|| self.id.to_string(), |container| format!("container {}", container.name))
+    }
+
+    /// Whether a Compose file describes it: it is neither a one-off nor a plain container.
+    pub fn is_applied(&self) -> bool {
+        self.one_off.is_none() && self.container.is_none()
+    }
+
     /// The task spec that new tasks run.
     pub fn task_spec(&self) -> &TaskSpec {
         &self.spec.task

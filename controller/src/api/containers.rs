@@ -11,17 +11,20 @@ mod stats;
 pub(super) mod targets;
 mod top;
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use roster_controller_core::state::command::Command;
-use roster_model::id::TaskId;
+use roster_controller_core::state::command::{Command, ContainerChange};
+use roster_model::{
+    id::{ServiceId, TaskId},
+    task::Task,
+};
 use roster_proto::wire::{self, containers_server::Containers};
-use tonic::{Request, Response};
+use tonic::{Request, Response, Status};
 
 use super::{
     Api, Reply, ReplyStream, change,
     images::share::Shared,
-    kept, read,
+    kept, plain, read,
     version_gate::{CONTAINERS, all_know},
 };
 use crate::forward::request_id;
@@ -35,6 +38,11 @@ impl Containers for Api {
     async fn kill(&self, request: Request<wire::KillRequest>) -> Reply<wire::KillResponse> {
         let wire::KillRequest { targets, signal } = request.into_inner();
         let tasks = targets::running(&self.cluster.read(), &targets)?;
+        // As in Docker, a plain container that a user kills is not restarted.
+        for task in tasks.iter().filter(|task| task.container.is_some() && kill::is_sigkill(&signal)) {
+            let (service, change) = (task.service.clone(), ContainerChange::KeepStopped);
+            self.cluster.change(Command::ChangeContainer { service, change }).await?;
+        }
         Ok(Response::new(kill::kill(&self.broker, &tasks, signal).await?))
     }
 
@@ -52,21 +60,20 @@ impl Containers for Api {
 
     async fn diff(&self, request: Request<wire::DiffRequest>) -> Reply<Self::DiffStream> {
         let wire::DiffRequest { target, failed } = request.into_inner();
-        let task = targets::one_or_kept(&self.cluster.read(), &target, failed)?;
+        let task = self.with_files(&target, failed).await?;
         let broker = self.broker.clone();
         Ok(self.stream(|replies| files::diff(broker, task, replies)))
     }
 
     async fn export(&self, request: Request<wire::ExportRequest>) -> Reply<Self::ExportStream> {
         let wire::ExportRequest { target, failed } = request.into_inner();
-        let task = targets::one_or_kept(&self.cluster.read(), &target, failed)?;
+        let task = self.with_files(&target, failed).await?;
         let broker = self.broker.clone();
         Ok(self.stream(|replies| files::export(broker, task, replies)))
     }
 
     async fn commit(&self, request: Request<wire::CommitRequest>) -> Reply<wire::CommitResponse> {
-        let Shared { images, problems } =
-            commit::commit(&self.cluster.read(), &self.broker, request.into_inner()).await?;
+        let Shared { images, problems } = commit::commit(self, request.into_inner()).await?;
         Ok(Response::new(wire::CommitResponse { images, problems }))
     }
 
@@ -95,12 +102,72 @@ impl Containers for Api {
         Ok(Response::new(kept::tell(&self.broker, &task).await?))
     }
 
+    async fn create(&self, request: Request<wire::CreateContainerRequest>) -> Reply<wire::CreateContainerResponse> {
+        let id = request_id(&request)?;
+        plain::all_know_plain(&self.cluster.read())?;
+        let (container, command) = plain::creation(self, request.into_inner(), id.as_deref()).await?;
+        let changed = change(&self.cluster, id, command).await?;
+        // For a repeated request, the scheduler may have chosen another node this time.
+        let stored = self.cluster.read().services.get(&container.id.service()).and_then(|it| it.container.clone());
+        let container = Some(stored.unwrap_or(container).into());
+        Ok(Response::new(wire::CreateContainerResponse { version: changed.version.0, container }))
+    }
+
+    async fn start(&self, request: Request<wire::StartRequest>) -> Reply<wire::RestartResponse> {
+        let id = request_id(&request)?;
+        let wire::StartRequest { targets, attended, restart, grace } = request.into_inner();
+        let grace = grace.map(Duration::from_micros);
+        self.switch(id, &targets, |services| Command::Start { services, attended, restart, grace }).await
+    }
+
+    async fn stop(&self, request: Request<wire::StopRequest>) -> Reply<wire::RestartResponse> {
+        let id = request_id(&request)?;
+        let wire::StopRequest { targets, grace } = request.into_inner();
+        self.switch(id, &targets, |services| Command::Stop { services, grace: grace.map(Duration::from_micros) }).await
+    }
+
+    async fn update(&self, request: Request<wire::UpdateContainerRequest>) -> Reply<wire::ChangeResponse> {
+        let id = request_id(&request)?;
+        let command = plain::update(&self.cluster.read(), request.into_inner())?;
+        self.change(id, command).await
+    }
+
+    async fn remove(&self, request: Request<wire::RemoveContainerRequest>) -> Reply<wire::ChangeResponse> {
+        let id = request_id(&request)?;
+        let wire::RemoveContainerRequest { container, force, volumes } = request.into_inner();
+        let service = plain::find(&self.cluster.read(), &container)?.id.clone();
+        self.change(id, Command::ChangeContainer { service, change: ContainerChange::Remove { force, volumes } }).await
+    }
+
     async fn restart(&self, request: Request<wire::RestartRequest>) -> Reply<wire::RestartResponse> {
         let id = request_id(&request)?;
         let state = self.cluster.read();
         all_know(&state, CONTAINERS, "cannot do this")?;
         let (command, services) = restart::command(&state, &request.into_inner().targets)?;
         let changed = change(&self.cluster, id, command).await?;
+        Ok(Response::new(wire::RestartResponse { version: changed.version.0, services }))
+    }
+}
+
+impl Api {
+    /// The task whose files the name refers to: a running one, a stopped plain container, or a kept failed one.
+    async fn with_files(&self, target: &str, failed: bool) -> Result<Arc<Task>, Status> {
+        let state = self.cluster.read();
+        plain::stopped(self, &state, target).await?.map_or_else(|| targets::one_or_kept(&state, target, failed), Ok)
+    }
+
+    /// Starts or stops the targets.
+    async fn switch(
+        &self,
+        id: Option<String>,
+        targets: &[String],
+        command: impl FnOnce(BTreeSet<ServiceId>) -> Command,
+    ) -> Reply<wire::RestartResponse> {
+        let state = self.cluster.read();
+        plain::all_know_plain(&state)?;
+        let ids = plain::switched(&state, targets)?;
+        let services = ids.iter().map(ToString::to_string).collect();
+        let changed = change(&self.cluster, id, command(ids)).await?;
         Ok(Response::new(wire::RestartResponse { version: changed.version.0, services }))
     }
 }

@@ -1,6 +1,6 @@
 //! Secrets and configs that users create manually.
 
-use roster_controller_core::state::command::Command;
+use roster_controller_core::{protocol::PLAIN, state::command::Command};
 use roster_model::spec::{FileSource, MAX_FILE, StackSpec};
 use roster_proto::{
     convert::files,
@@ -17,6 +17,9 @@ use crate::{
     status::malformed,
 };
 
+/// The total size of one file's labels.
+const MAX_LABEL_BYTES: usize = 4096;
+
 const UNKNOWN: &str = "does not know secrets and configs";
 
 #[tonic::async_trait]
@@ -30,13 +33,21 @@ impl Files for Api {
 
     async fn create(&self, request: Request<wire::CreateFileRequest>) -> Reply<wire::ChangeResponse> {
         let id = request_id(&request)?;
-        let (file, content, replace) = files::created(request.into_inner()).map_err(malformed)?;
+        let mut request = request.into_inner();
+        let labels = std::mem::take(&mut request.labels);
+        if !labels.is_empty() {
+            all_know(&self.cluster.read(), PLAIN, "does not know labels of secrets and configs")?;
+        }
+        if labels.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() > MAX_LABEL_BYTES {
+            return Err(Status::invalid_argument(format!("the labels are larger than {MAX_LABEL_BYTES} bytes")));
+        }
+        let (file, content, replace) = files::created(request).map_err(malformed)?;
         if content.0.len() > MAX_FILE {
             return Err(Status::invalid_argument(format!("{file} is larger than {} MiB", MAX_FILE >> 20)));
         }
         all_know(&self.cluster.read(), FEATURES, UNKNOWN)?;
         let sealed = self.vault.seal_one(&file, &content).await?;
-        self.change(id, Command::CreateFile { file, sealed, replace }).await
+        self.change(id, Command::CreateFile { file, sealed, replace, labels }).await
     }
 
     async fn remove(&self, request: Request<wire::RemoveFilesRequest>) -> Reply<wire::ChangeResponse> {

@@ -5,7 +5,7 @@
 
 mod gone;
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use roster_controller_core::state::{ClusterState, Service};
 use roster_model::{
@@ -58,11 +58,13 @@ impl Selection {
             selection.stack = Some(resolve_stack(state, name)?);
         }
         if let Some(name) = &filter.service {
-            let service = resolve_service(state, selection.stack.as_ref(), name)?;
+            let service = resolve_service(state, selection.stack.as_ref(), name);
+            let service = service.or_else(|error| or_container(state, name, error))?;
             selection.service = Some(service);
         }
         if let Some(name) = &filter.task {
-            selection.task = Some(resolve_task(state, &selection, name)?);
+            let slot = |error| or_container(state, name, error).map(|id| TaskSelection::Slot(id, Slot::Replica(1)));
+            selection.task = Some(resolve_task(state, &selection, name).or_else(slot)?);
         }
         if let Some(name) = &filter.node {
             selection.node = Some(resolve_node(state, name)?);
@@ -133,6 +135,19 @@ impl Selection {
         }
     }
 
+    /// The one service or plain container that is selected by name, if any.
+    pub fn single_service(&self) -> Option<&ServiceId> {
+        match &self.task {
+            Some(TaskSelection::Slot(service, _) | TaskSelection::Task(_, service)) => Some(service),
+            None => self.service.as_ref(),
+        }
+    }
+
+    /// The plain container that is selected by name, if any.
+    pub fn container<'a>(&self, state: &'a ClusterState) -> Option<&'a Arc<Service>> {
+        state.services.get(self.single_service()?).filter(|service| service.container.is_some())
+    }
+
     /// Whether the selection is narrower than whole services.
     pub fn narrows_tasks(&self) -> bool {
         self.task.is_some() || self.node.is_some()
@@ -169,12 +184,34 @@ pub fn resolve_node(state: &ClusterState, name: &str) -> Result<NodeId, FilterEr
     Err(not_found("node", name, state.nodes.keys().map(ToString::to_string)))
 }
 
+/// The plain container with this name or ID prefix, if the name means nothing else.
+fn or_container(state: &ClusterState, name: &str, error: FilterError) -> Result<ServiceId, FilterError> {
+    if matches!(error, FilterError::Ambiguous { .. } | FilterError::Contradiction { .. }) {
+        return Err(error);
+    }
+    if let Some(service) = state.container_named(name) {
+        return Ok(service.id.clone());
+    }
+    let found: Vec<_> =
+        state.containers().filter(|(service, it)| !service.removing && it.id.has_prefix(name)).collect();
+    match found[..] {
+        [] => Err(error),
+        [(service, _)] => Ok(service.id.clone()),
+        _ => Err(ambiguous("container", name, found.iter().map(|(_, it)| format!("{} ({})", it.id.short(), it.name)))),
+    }
+}
+
+/// The services that Compose files and `rctl run SERVICE` created.
+fn services(state: &ClusterState) -> impl Iterator<Item = &ServiceId> {
+    state.services.values().filter(|service| service.container.is_none()).map(|service| &service.id)
+}
+
 fn resolve_stack(state: &ClusterState, name: &str) -> Result<StackName, FilterError> {
     let stack = StackName::new(name)?;
-    if state.services.keys().any(|service| service.stack == stack) {
+    if services(state).any(|service| service.stack == stack) {
         return Ok(stack);
     }
-    let stacks: BTreeSet<&StackName> = state.services.keys().map(|service| &service.stack).collect();
+    let stacks: BTreeSet<&StackName> = services(state).map(|service| &service.stack).collect();
     Err(not_found("stack", name, stacks.into_iter().map(ToString::to_string)))
 }
 
@@ -188,11 +225,11 @@ fn resolve_service(state: &ClusterState, stack: Option<&StackName>, name: &str) 
         if state.services.contains_key(&id) {
             return Ok(id);
         }
-        return Err(not_found("service", name, state.services.keys().filter(within).map(ToString::to_string)));
+        return Err(not_found("service", name, services(state).filter(within).map(ToString::to_string)));
     }
     let wanted = ServiceName::new(name);
     let named = |id: &&ServiceId| wanted.as_ref().is_ok_and(|wanted| id.name == *wanted);
-    let mut found = state.services.keys().filter(within).filter(named);
+    let mut found = services(state).filter(within).filter(named);
     match (found.next(), found.next()) {
         (Some(id), None) => Ok(id.clone()),
         (Some(_), Some(_)) => {
@@ -205,7 +242,7 @@ fn resolve_service(state: &ClusterState, stack: Option<&StackName>, name: &str) 
                 (Some(service), None) => Ok(service.id.clone()),
                 _ => {
                     wanted?;
-                    Err(not_found("service", name, state.services.keys().filter(within).map(short_name)))
+                    Err(not_found("service", name, services(state).filter(within).map(short_name)))
                 }
             }
         }
@@ -214,7 +251,8 @@ fn resolve_service(state: &ClusterState, stack: Option<&StackName>, name: &str) 
 
 /// Whether `name` is the service's `container_name` or another of its network aliases.
 fn is_called(service: &Service, name: &str) -> bool {
-    service.task_spec().networks.iter().any(|connection| connection.aliases.contains(name))
+    service.container.is_none()
+        && service.task_spec().networks.iter().any(|connection| connection.aliases.contains(name))
 }
 
 fn resolve_task(state: &ClusterState, within: &Selection, name: &str) -> Result<TaskSelection, FilterError> {
@@ -277,7 +315,7 @@ fn resolve_task_id(state: &ClusterState, within: &Selection, prefix: &str) -> Re
         (Some(_), Some(_)) => {
             Err(ambiguous("task", prefix, fitting().map(|(id, task)| format!("{id} ({})", task.name()))))
         }
-        (None, _) if state.services.keys().any(|id| id.name.as_str() == prefix) => {
+        (None, _) if services(state).any(|id| id.name.as_str() == prefix) => {
             let hint = format!(": it is a service; its tasks are {prefix}.1, {prefix}.2, ...");
             Err(FilterError::NotFound { what: "task", given: prefix.to_owned(), hint })
         }

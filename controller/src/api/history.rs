@@ -162,6 +162,7 @@ fn changes(before: Option<&StackSpec>, after: &StackSpec) -> Vec<ServicePlan> {
         scaling: None,
         directories: Vec::new(),
         warnings: Vec::new(),
+        docker_api: None,
     };
     let gone = earlier.keys().filter(|name| !after.services.contains_key(*name));
     let gone = gone.map(|name| plan(name, ServiceAction::Remove, Vec::new()));

@@ -1,7 +1,7 @@
 //! Image library API: tag, inspect, save, push, search and prune the nodes' images.
 
 use futures::future::join_all;
-use roster_model::id::NodeId;
+use roster_model::{id::NodeId, spec::docker_api::Access};
 use roster_proto::wire::{self, failure::Kind, library_server::Library, request::Request as AgentRequest};
 use tonic::{Request, Response, Status};
 
@@ -13,7 +13,10 @@ use super::{
     },
     validate::image_reference_allowed,
 };
-use crate::dispatch::broker::{AskError, AskErrors, Part};
+use crate::{
+    auth::access_of,
+    dispatch::broker::{AskError, AskErrors, Part},
+};
 
 #[tonic::async_trait]
 impl Library for Api {
@@ -55,8 +58,12 @@ impl Library for Api {
     }
 
     async fn inspect(&self, request: Request<wire::InspectImageRequest>) -> Reply<wire::ImageDetails> {
+        let access = access_of(request.extensions());
         let wire::InspectImageRequest { reference, node } = request.into_inner();
-        let (_, details) = self.found(&reference, &node).await?;
+        let (_, mut details) = self.found(&reference, &node).await?;
+        if access == Access::Discover {
+            details.config = super::inventory::discover::image_config(&details.config).into();
+        }
         Ok(Response::new(details))
     }
 
@@ -143,7 +150,7 @@ impl Library for Api {
 
 impl Api {
     /// The first node that has the image, and the details that it reports.
-    async fn found(&self, reference: &str, node: &str) -> Result<(NodeId, wire::ImageDetails), Status> {
+    pub(super) async fn found(&self, reference: &str, node: &str) -> Result<(NodeId, wire::ImageDetails), Status> {
         let named: Vec<String> = Some(node.to_owned()).filter(|node| !node.is_empty()).into_iter().collect();
         let nodes = images::nodes(&self.cluster.read(), &named)?;
         let mut errors = Vec::new();

@@ -49,7 +49,12 @@ impl Live for Api {
         };
         let work = checked(begin.work)?;
         let state = self.cluster.read();
-        let Found { task, others } = found(&state, &begin.target, begin.failed, &work)?;
+        let is_copy = matches!(work, Work::CopyIn(_) | Work::CopyOut(_));
+        let stopped = if is_copy { super::plain::stopped(self, &state, &begin.target).await? } else { None };
+        let Found { task, others } = match stopped {
+            Some(task) => Found { task, others: 0 },
+            None => found(&state, &begin.target, begin.failed, &work)?,
+        };
         let failure = if task.status.state.is_terminal() { kept::failure(&task) } else { String::new() };
         let Some(node) = &task.node else {
             return Err(Status::internal(format!("task {} has no node", task.id)));

@@ -16,7 +16,7 @@ use std::{
 use futures::future::join_all;
 use roster_controller_core::state::ClusterState;
 use roster_model::{
-    id::TaskId,
+    id::{ServiceId, TaskId},
     task::{Task, TaskState},
     time::Timestamp,
 };
@@ -133,8 +133,8 @@ impl Logs {
             push_head(&mut heads, &mut errors, index, next);
         }
         let absent = |error: &AskError| matches!(error, AskError::Failed { kind: wire::failure::Kind::NotFound, .. });
-        // The log of an old task may have been removed with its container.
-        if tasks.len() > 1 {
+        // The log of an old task may have been removed with its container, and a plain container may have none yet.
+        if tasks.len() > 1 || tasks.iter().any(|task| task.container.is_some()) {
             errors.retain(|error| !absent(error));
         }
         if errors.is_empty() { Ok(()) } else { Err(AskErrors(errors).into()) }
@@ -151,7 +151,7 @@ impl Logs {
             let over = self.is_over();
             let state = states.borrow_and_update().clone();
             for task in self.started(&state)? {
-                if joined.insert(task.id.clone()) {
+                if joined.insert(log_of(&task)) {
                     let tail = match shares.get(&task.id) {
                         Some(tail) => *tail,
                         None if there.contains(&task.id) => continue,
@@ -164,7 +164,9 @@ impl Logs {
                         .spawn(Follower { logs: self.clone(), task, query, position, lines: lines.clone() }.run());
                 }
             }
-            joined.retain(|id| state.tasks.contains_key(id));
+            joined.retain(|id| {
+                state.tasks.contains_key(id) || state.containers().any(|(_, it)| it.id.short() == id.as_str())
+            });
             if route_acks.is_empty() && (over || self.nothing_will_come(&state)) {
                 return Ok(());
             }
@@ -217,9 +219,13 @@ impl Logs {
             task.node.is_some() && (task.status.started.is_some() || task.status.state == TaskState::Running)
         };
         let services = state.services.keys().filter(|id| self.selection.has_service(id));
-        let tasks = services.flat_map(|id| state.tasks_of(id));
-        let tasks: Vec<_> =
-            tasks.filter(|task| self.selection.has_task(task) && has_log(task)).take(MAX_TASKS + 1).cloned().collect();
+        // All runs of a plain container write one log, which its last task stands for.
+        let of_service = |id: &ServiceId| {
+            let last = state.tasks_of(id).filter(|task| task.container.is_some() && task.node.is_some()).last();
+            state.tasks_of(id).filter(move |task| last.map_or_else(|| has_log(task), |last| last.id == task.id))
+        };
+        let tasks = services.flat_map(of_service);
+        let tasks: Vec<_> = tasks.filter(|task| self.selection.has_task(task)).take(MAX_TASKS + 1).cloned().collect();
         if tasks.len() > MAX_TASKS {
             return Err(Status::resource_exhausted(format!(
                 "more than {MAX_TASKS} tasks match: name a service or a task"
@@ -230,10 +236,17 @@ impl Logs {
 
     fn nothing_will_come(&self, state: &ClusterState) -> bool {
         match self.selection.single_task() {
+            // As in Docker, following a plain container ends with its current run.
+            _ if self.selection.container(state).is_some() => true,
             Some(id) => state.tasks.get(id).is_none_or(|task| task.status.state.is_terminal()),
             None => self.selection.names_services() && !state.services.keys().any(|id| self.selection.has_service(id)),
         }
     }
+}
+
+/// The ID under which the task's node has its log.
+fn log_of(task: &Task) -> TaskId {
+    if task.container.is_some() { TaskId::of_container(&task.service) } else { task.id.clone() }
 }
 
 /// One task's log lines, read in batches.
@@ -253,7 +266,7 @@ impl Source {
         skip: Option<Position>,
     ) -> Result<Self, AskError> {
         let node = task.node.as_ref().expect("a task that has started is bound to a node");
-        let logs = wire::TaskLogs { task: task.id.to_string(), query: Some(query) };
+        let logs = wire::TaskLogs { task: log_of(task).to_string(), query: Some(query) };
         let answer = broker.ask(node, wire::request::Request::Logs(logs)).await?;
         Ok(Self { task: task.clone(), answer, lines: VecDeque::new(), skip })
     }

@@ -94,7 +94,7 @@ impl Api {
 /// The named services, or all if none is named. One-off services are never moved.
 fn services(state: &ClusterState, names: &[String]) -> Result<BTreeSet<ServiceId>, Status> {
     let lasts =
-        |id: &&ServiceId| state.services.get(*id).is_some_and(|service| service.one_off.is_none() && !service.removing);
+        |id: &&ServiceId| state.services.get(*id).is_some_and(|service| service.is_applied() && !service.removing);
     if names.is_empty() {
         return Ok(state.services.keys().filter(lasts).cloned().collect());
     }

@@ -53,7 +53,7 @@ fn services(state: &ClusterState, target: &str) -> Result<BTreeSet<ServiceId>, S
     if services.len() > 1 {
         let updates = |id: &ServiceId| {
             let service = state.services.get(id);
-            service.is_some_and(|service| service.one_off.is_none() && !service.removing)
+            service.is_some_and(|service| service.is_applied() && !service.removing)
         };
         services.retain(updates);
     }

@@ -55,6 +55,15 @@ impl fmt::Display for InvalidSpec {
     }
 }
 
+impl InvalidSpec {
+    /// The error for a plain container, which was validated as the only service of a stack.
+    pub(super) fn of_container(self, service: &ServiceName) -> tonic::Status {
+        let prefix = format!("services.{service}.");
+        let problems: Vec<&str> = self.problems.iter().map(|problem| problem.trim_start_matches(&prefix)).collect();
+        tonic::Status::invalid_argument(format!("the container's settings are invalid: {}", problems.join("; ")))
+    }
+}
+
 /// Returns the spec if it is valid.
 pub fn validated(stack: StackSpec) -> Result<StackSpec, InvalidSpec> {
     let mut problems = Problems::default();
@@ -129,6 +138,7 @@ impl Problems {
             self.duration(&at("deploy.rollback_config.monitor"), policy.monitor);
         }
         self.pairs(&at("deploy.labels"), &service.labels);
+        self.count(&at("expose"), service.expose.len());
         self.pairs(&at("x-*"), &service.extensions);
         self.count(&at("depends_on"), service.depends_on.len());
         self.task(name, &service.task);

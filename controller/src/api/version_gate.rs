@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 pub(super) use roster_controller_core::protocol::FEATURES;
 use roster_controller_core::{
-    protocol::{DATA, needed_for},
+    protocol::{DATA, PLAIN, needed_for},
     state::{ClusterState, Service},
 };
 use roster_model::{
@@ -54,6 +54,10 @@ pub(super) fn known_to_all(state: &ClusterState, mut stack: StackSpec) -> Result
     for (name, spec) in &mut stack.services {
         if !spec.pins.is_empty() || spec.task.hostname.as_deref().is_some_and(placeholders::has_any) {
             all_know(state, DATA, "does not know `x-pin` and placeholders in `hostname`")?;
+        }
+        // Earlier releases accepted `expose` without storing it.
+        if state.controllers.values().any(|controller| controller.protocol < PLAIN) {
+            spec.expose.clear();
         }
         // Earlier releases did not store that a service is a job. That alone does not count as a change.
         let stored = state.services.get(&ServiceId::new(stack.name.clone(), name.clone()));

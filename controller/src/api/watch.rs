@@ -40,7 +40,7 @@ pub(super) async fn follow(
             continue;
         }
         let seen = (
-            services(&state, &selection, &cluster.clock(&state)).collect::<Vec<_>>(),
+            services(&state, &selection, &cluster.clock(&state), false).collect::<Vec<_>>(),
             current_tasks(&state, &selection).collect::<Vec<_>>(),
         );
         if last.as_ref() != Some(&seen) {
@@ -90,12 +90,18 @@ fn store_stopped() -> Status {
 /// A lazy iterator: responses are built from it while they are sent.
 type Items<'a, T> = Box<dyn Iterator<Item = T> + Send + 'a>;
 
+/// Plain containers are included if `containers` is set, or if the selection names one.
 pub(super) fn services<'a>(
     state: &'a ClusterState,
     selection: &'a Selection,
     clock: &'a Clock,
+    containers: bool,
 ) -> Items<'a, wire::ServiceView> {
-    let selected = state.services.keys().filter(|id| selection.has_service(id));
+    let is_listed = move |service: &&Arc<Service>| {
+        service.container.is_none() || selection.single_service().is_some() || containers && !service.removing
+    };
+    let selected =
+        state.services.values().filter(is_listed).map(|service| &service.id).filter(|id| selection.has_service(id));
     Box::new(selected.filter_map(move |id| service_view(state, id, clock)).map(Into::into))
 }
 
@@ -105,7 +111,12 @@ pub(super) fn current_tasks<'a>(state: &'a ClusterState, selection: &'a Selectio
     if selection.single_task().is_some() {
         return all_tasks(state, selection);
     }
-    let services = state.services.keys().filter(|id| selection.has_service(id));
+    // As in Docker, a plain container that has stopped is listed only on request.
+    let is_listed = |service: &&Arc<Service>| {
+        let is_hidden = service.container.is_some() && state.is_stopped(service) && !state.has_live_task(&service.id);
+        selection.has_service(&service.id) && (!is_hidden || selection.single_service().is_some())
+    };
+    let services = state.services.values().filter(is_listed).map(|service| &service.id);
     let slots = services.flat_map(|id| state.slots_of(id).map(move |slot| (id, slot)));
     let tasks = slots.flat_map(|(id, slot)| {
         let current = state.current_task(id, slot).map(|task| &task.id);
@@ -115,11 +126,19 @@ pub(super) fn current_tasks<'a>(state: &'a ClusterState, selection: &'a Selectio
     Box::new(tasks.filter(|task| selection.has_task(task)).map(|task| task.as_ref().clone().into()))
 }
 
-/// All selected tasks, including terminated ones that are still in the state.
+/// All selected tasks, including terminated ones that are still in the state. A plain container has one entry, even if
+/// it has never run, unless the selection names it.
 pub(super) fn all_tasks<'a>(state: &'a ClusterState, selection: &'a Selection) -> Items<'a, wire::Task> {
-    let services = state.services.keys().filter(|id| selection.has_service(id));
-    let tasks = services.flat_map(|id| state.tasks_of(id));
-    Box::new(tasks.filter(|task| selection.has_task(task)).map(|task| task.as_ref().clone().into()))
+    let services = state.services.values().filter(|service| selection.has_service(&service.id));
+    let tasks = services.flat_map(move |service| {
+        let last = state.last_run(&service.id).filter(|_| service.container.is_some());
+        let is_listed = move |task: &&Arc<Task>| {
+            selection.single_service().is_some() || last.is_none_or(|last| last.id == task.id && !service.removing)
+        };
+        let created = state.placeholder_task(service).filter(|_| last.is_none() && !service.removing);
+        state.tasks_of(&service.id).filter(is_listed).map(|task| Task::clone(task)).chain(created)
+    });
+    Box::new(tasks.filter(|task| selection.has_task(task)).map(Into::into))
 }
 
 #[cfg(test)]

@@ -20,6 +20,9 @@ pub(super) const MAX_ANONYMOUS_CALLS: usize = 4;
 /// Limit per user, whether a person or a program: far more streams than anyone follows at once.
 pub(super) const MAX_USER_CALLS: usize = 256;
 
+/// Limit per container that uses the Docker API. A log collector follows every container of its node.
+pub(super) const MAX_CONTAINER_CALLS: usize = 1_024;
+
 /// Counts the calls in progress per caller. Clones share the counts.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ConcurrencyLimit {

@@ -20,7 +20,7 @@ pub(super) fn access(path: &str) -> Access {
     match Method::of(path).map_or(Callers::LocalRoot, |method| method.callers) {
         Callers::Anyone => Access::Everybody,
         Callers::Members => Access::Roles(&Role::ALL),
-        Callers::Viewers => Access::Roles(&[Role::Viewer, Role::Operator, Role::Admin]),
+        Callers::Discoverers | Callers::Viewers => Access::Roles(&[Role::Viewer, Role::Operator, Role::Admin]),
         Callers::Operators => Access::Roles(&[Role::Operator, Role::Admin]),
         Callers::Admins => Access::Roles(&[Role::Admin]),
         Callers::Agents => Access::Roles(&[Role::Agent]),

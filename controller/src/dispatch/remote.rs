@@ -115,7 +115,8 @@ fn replica(state: &ClusterState, task: &Task, ready: &BTreeSet<NodeId>) -> Optio
         return None;
     }
     let stays = task.desired == Desired::Run && !task.paused && !task.status.paused;
-    let runs = task.status.state == TaskState::Running && task.status.health != Health::Unhealthy;
+    let runs = task.status.state == TaskState::Running
+        && (task.status.health != Health::Unhealthy || task.container.is_some());
     let standing = match (stays && runs, task.is_up()) {
         (false, _) => Standing::Hidden,
         (true, _) if task.status.readiness == Readiness::NotReady => {

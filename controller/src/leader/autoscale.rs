@@ -70,7 +70,7 @@ impl Autoscaler {
             ticks.tick().await;
             let clock = self.cluster.clock(&state);
             watched.retain(|id, _| state.services.contains_key(id));
-            for service in state.services.values().filter(|service| !service.removing) {
+            for service in state.services.values().filter(|service| !service.removing && !service.stopped) {
                 let Some(autoscale) = &service.spec.autoscale else { continue };
                 let watched = watched.entry(service.id.clone()).or_insert_with(|| Watched::new(*autoscale));
                 if watched.autoscale != *autoscale {

@@ -145,7 +145,7 @@ impl Data {
     /// Only a node that has run an image knows its `VOLUME`s.
     async fn anonymous(&self, state: &ClusterState, seen: &mut BTreeMap<ServiceId, Version>) -> BTreeSet<ServiceId> {
         seen.retain(|id, version| state.services.get(id).is_some_and(|service| service.spec_version == *version));
-        let unknown = |it: &&Arc<Service>| !it.has_image_volumes && it.one_off.is_none() && !seen.contains_key(&it.id);
+        let unknown = |it: &&Arc<Service>| !it.has_image_volumes && it.is_applied() && !seen.contains_key(&it.id);
         let mut of_nodes: BTreeMap<&NodeId, Vec<_>> = BTreeMap::new();
         for service in state.services.values().filter(unknown) {
             let ran = state
@@ -177,7 +177,7 @@ impl Data {
 impl Question {
     fn of(state: &ClusterState) -> Self {
         let mut sources = Sources::new();
-        let counts = |it: &&Arc<Service>| !it.removing && it.one_off.is_none() && it.spec.is_single();
+        let counts = |it: &&Arc<Service>| !it.removing && it.is_applied() && it.spec.is_single();
         for service in state.services.values().filter(counts) {
             for source in service.spec.pinned_sources() {
                 sources.insert((service.id.clone(), source.to_owned()), state.last_user_of(service, source).cloned());

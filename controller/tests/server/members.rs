@@ -194,7 +194,7 @@ impl Member {
     }
 
     async fn services(&self) -> Result<Vec<String>, Status> {
-        let request = wire::ListServicesRequest { filter: None };
+        let request = wire::ListServicesRequest { filter: None, containers: false };
         let control = self.control();
         let listed = paging::listing(async || control.clone().list_services(request.clone()).await).await?;
         Ok(listed.services.into_iter().map(|service| service.id).collect())

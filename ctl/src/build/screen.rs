@@ -2,6 +2,8 @@
 
 use std::io::{self, IsTerminal, Write};
 
+use tokio::sync::mpsc::UnboundedSender;
+
 use crate::render::{style::FAINT, table::cut};
 
 #[derive(Debug)]
@@ -11,12 +13,19 @@ pub struct Screen {
     width: Option<usize>,
     /// Number of transient lines on the screen.
     drawn: usize,
+    /// Receives the lines in place of stderr.
+    channel: Option<UnboundedSender<String>>,
 }
 
 impl Screen {
     pub fn new(is_quiet: bool) -> Self {
         let width = || terminal_size::terminal_size_of(io::stderr()).map_or(80, |(width, _)| width.0.into());
-        Self { is_quiet, width: (!is_quiet && io::stderr().is_terminal()).then(width), drawn: 0 }
+        Self { is_quiet, width: (!is_quiet && io::stderr().is_terminal()).then(width), drawn: 0, channel: None }
+    }
+
+    /// Sends the permanent lines to the channel, without colours.
+    pub fn forwarding(channel: UnboundedSender<String>) -> Self {
+        Self { is_quiet: true, width: None, drawn: 0, channel: Some(channel) }
     }
 
     /// Whether transient progress lines are shown.
@@ -25,6 +34,10 @@ impl Screen {
     }
 
     pub(super) fn say(&mut self, text: &str) {
+        if let Some(channel) = self.channel.as_ref().filter(|_| !text.is_empty()) {
+            // If the receiver is gone, the build is about to be cancelled.
+            _ = channel.send(anstream::adapter::strip_str(text).to_string());
+        }
         if !self.is_quiet && !text.is_empty() {
             self.erase();
             anstream::eprint!("{text}");

@@ -4,8 +4,10 @@ use std::path::PathBuf;
 
 use clap::Args;
 use clap_complete::ArgValueCompleter;
+use roster_client::detach_keys::DetachKeys;
 
-use crate::{complete, detach_keys::DetachKeys};
+use super::settings::Settings;
+use crate::complete;
 
 /// Options for running a program in a container.
 #[derive(Debug, Args)]
@@ -74,11 +76,15 @@ pub struct Exec {
 }
 
 pub(super) const RUN: &str = "\
-Starts a one-off task with the service's image, environment, volumes, network mode, limits and privileges. COMMAND \
-replaces the service's `command`. To run an image that no service has, write a Compose file and `rctl apply` it.
+With an IMAGE, creates a container and starts it, as `docker run` does. The image is pulled if no node has it. The \
+container stays on one node, and keeps its files and its log until `rctl rm`.
 
-The task publishes no ports, has no healthcheck and runs once: it is neither restarted nor moved to another node. An \
-apply ignores it; `rctl rm STACK` removes it. Its name in `rctl ps`, `logs`, `exec` and `rm` is SERVICE-run-XXXXXXXX.
+With a SERVICE, starts a one-off task with the service's image, environment, volumes, network mode, limits and \
+privileges. It publishes no ports, has no healthcheck, and is neither restarted nor moved. An apply ignores it; `rctl rm \
+STACK` removes it. Its name in `rctl ps`, `logs`, `exec` and `rm` is SERVICE-run-XXXXXXXX.
+
+A name that a service has means that service, and one that is a typo away from it is refused. With a tag, as in \
+nginx:latest, it is always an image.
 
 The program starts once rctl is connected, so no output is missed; with -d it starts immediately. Ctrl-C before the \
 start cancels it. Later, signals are forwarded to the program. If rctl exits, the program keeps running without \
@@ -88,6 +94,8 @@ Exit codes: the program's own; 128 plus the number of the signal that killed it;
 when it cannot be run; 130 when Ctrl-C cancelled it; 1 for an error of rctl itself, which is printed.
 
 Examples:
+  rctl run --rm busybox echo hi
+  rctl run -d --name site -p 8080:80 -v ./html:/usr/share/nginx/html:ro nginx
   rctl run --rm web ./manage migrate
   rctl run --rm -it web sh
   rctl run --rm -i -e PGUSER=app db psql < dump.sql
@@ -95,7 +103,24 @@ Examples:
 
 #[derive(Debug, Args)]
 pub struct Run {
-    /// Remove the task when it exits, even if rctl is no longer connected
+    /// An image; or a service, as STACK/SERVICE if several stacks have one of this name
+    #[arg(value_name = "IMAGE|SERVICE", add = ArgValueCompleter::new(complete::services))]
+    pub service: String,
+    /// Print the container's ID or the task's name, and return once it is running
+    #[arg(short, long)]
+    pub detach: bool,
+    #[command(flatten)]
+    pub process: Process,
+    #[command(flatten)]
+    pub leaving: DetachOptions,
+    #[command(flatten)]
+    pub settings: Settings,
+}
+
+/// What `run` and `create` can set both for an image and for a service.
+#[derive(Debug, Args)]
+pub struct Process {
+    /// Remove it when it exits, even if rctl is no longer connected
     #[arg(long)]
     pub rm: bool,
     /// Pass standard input to the program
@@ -104,30 +129,22 @@ pub struct Run {
     /// Allocate a pseudo-terminal
     #[arg(short, long)]
     pub tty: bool,
-    /// Print the task's name and return once it is running; with -i and -t, `rctl attach` can send it input
-    #[arg(short, long)]
-    pub detach: bool,
     /// Set an environment variable; without a value, take it from rctl's environment. Can be repeated
     #[arg(short, long, value_name = "NAME[=VALUE]")]
     pub env: Vec<String>,
-    /// Run as this user (and group), by name or number, instead of the service's
+    /// Run as this user (and group), by name or number
     #[arg(short, long, value_name = "USER[:GROUP]")]
     pub user: Option<String>,
     /// Run in this directory of the container
     #[arg(short, long, value_name = "DIR")]
     pub workdir: Option<String>,
-    /// Replace the service's entrypoint and command; words are split as in a shell, and "" means no entrypoint
+    /// Replace the entrypoint and the default command; words are split as in a shell, and "" means no entrypoint
     #[arg(long, value_name = "WORDS")]
     pub entrypoint: Option<String>,
-    /// The task's name [default: SERVICE-run-XXXXXXXX]
+    /// Its name [default: IMAGE-XXXXXX or SERVICE-run-XXXXXXXX]
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
-    #[command(flatten)]
-    pub leaving: DetachOptions,
-    /// A service, or STACK/SERVICE if several stacks have one of this name
-    #[arg(add = ArgValueCompleter::new(complete::services))]
-    pub service: String,
-    /// The program and its arguments [default: the service's]
+    /// The program and its arguments [default: the image's or the service's]
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     pub command: Vec<String>,
 }
@@ -238,7 +255,7 @@ mod tests {
 
     fn run(words: &[&str]) -> Result<Run, clap::Error> {
         Cli::try_parse_from([&["rctl", "run"], words].concat()).map(|cli| match cli.command {
-            Command::Run(run) => run,
+            Command::Run(run) => *run,
             other => panic!("{other:?}"),
         })
     }
@@ -246,14 +263,14 @@ mod tests {
     #[test]
     fn run_defaults_to_the_command_of_the_service() {
         let reported = run(&["--rm", "-it", "web", "sh", "-c", "x -- y", "--rm"]).expect("it is right");
-        assert!(reported.rm && reported.interactive && reported.tty && !reported.detach);
+        assert!(reported.process.rm && reported.process.interactive && reported.process.tty && !reported.detach);
         assert_eq!(
-            (reported.service.as_str(), reported.command),
+            (reported.service.as_str(), reported.process.command),
             ("web", ["sh", "-c", "x -- y", "--rm"].map(str::to_owned).to_vec())
         );
-        assert_eq!(run(&["web"]).expect("it is right").command, Vec::<String>::new());
-        assert_eq!(run(&["-e", "A=1", "web", "--", "-odd"]).expect("it is right").command, ["-odd"]);
-        assert!(run(&["-dit", "web"]).is_ok_and(|run| run.detach && run.tty) && run(&[]).is_err());
+        assert_eq!(run(&["web"]).expect("it is right").process.command, Vec::<String>::new());
+        assert_eq!(run(&["-e", "A=1", "web", "--", "-odd"]).expect("it is right").process.command, ["-odd"]);
+        assert!(run(&["-dit", "web"]).is_ok_and(|run| run.detach && run.process.tty) && run(&[]).is_err());
     }
 
     fn exec(words: &[&str]) -> (bool, String, Vec<String>) {

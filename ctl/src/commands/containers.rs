@@ -6,15 +6,12 @@ pub(super) mod kept;
 pub(super) mod stats;
 pub(super) mod top;
 
-use std::collections::BTreeSet;
-
-use roster_client::{ConnectOptions, converge::Goal};
-use roster_model::id::{ServiceId, Version};
+use roster_client::ConnectOptions;
 use roster_proto::wire;
 
-use super::{converge, write_out};
+use super::write_out;
 use crate::{
-    cli::{Kill, Restart},
+    cli::Kill,
     error::{Error, Outcome},
     render::usage::escaped_lines,
 };
@@ -42,21 +39,4 @@ fn print_results(tasks: &[wire::TaskName], failures: &[String]) -> Result<Outcom
         [] => Ok(Outcome::Done),
         failures => Err(Error::Refused(escaped_lines(failures))),
     }
-}
-
-pub(super) async fn restart(args: Restart, options: &ConnectOptions) -> Result<Outcome, Error> {
-    let (mut containers, mut control) = roster_client::containers(options).await?;
-    let answer = containers.restart(wire::RestartRequest { targets: args.targets }).await?.into_inner();
-    let version = Version(answer.version);
-    if args.waiting.detach {
-        converge::print_detached(version);
-        return Ok(Outcome::Done);
-    }
-    let service = |name: &String| {
-        name.parse::<ServiceId>()
-            .map_err(|error| Error::Refused(format!("invalid response from the controller: {error}")))
-    };
-    let services = answer.services.iter().map(service).collect::<Result<_, _>>()?;
-    let goal = Goal { version, services, gone: BTreeSet::new() };
-    converge::wait(&mut control, goal, args.waiting, false).await
 }

@@ -1,6 +1,6 @@
 //! `image load|import|pull|ls|rm`.
 
-mod library;
+pub(super) mod library;
 
 use std::path::Path;
 
@@ -10,6 +10,7 @@ use roster_proto::wire::{self, load_image_request::Part};
 use roster_views::image::ImageView;
 
 use super::{
+    Failures,
     containers::commit::changes,
     distribution::report_distribution,
     print_listing, unknown,
@@ -20,7 +21,7 @@ use crate::{
     cli::{Image, Shape},
     error::{Error, Outcome},
     registry::for_image,
-    render::{self, list},
+    render::list,
 };
 
 pub(super) async fn run(args: Image, client: &mut Client, options: &ConnectOptions) -> Result<Outcome, Error> {
@@ -59,31 +60,21 @@ pub(super) async fn run(args: Image, client: &mut Client, options: &ConnectOptio
                 |images, wide| list::images(images, wide, now()),
             )?;
         }
-        Image::Rm { references, nodes } => remove(references, &nodes.nodes, client).await?,
+        Image::Rm { references, nodes } => return remove(references, &nodes.nodes, client).await,
     }
     Ok(Outcome::Done)
 }
 
-/// As in Docker, a failure to remove one image does not stop the others from being removed.
-async fn remove(references: Vec<String>, nodes: &[String], client: &mut Client) -> Result<(), Error> {
-    let mut failure = None;
+async fn remove(references: Vec<String>, nodes: &[String], client: &mut Client) -> Result<Outcome, Error> {
+    let mut failures = Failures::default();
     for reference in references {
         let request = wire::RemoveImageRequest { reference: reference.clone(), nodes: nodes.to_vec() };
-        match client.remove_image(request).await {
-            Ok(removed) => {
-                for node in removed.into_inner().nodes {
-                    write_out(&format!("removed {reference} from {node}\n"))?;
-                }
-            }
-            // `main` prints the last error.
-            Err(status) => {
-                if let Some(earlier) = failure.replace(Error::from(status)) {
-                    anstream::eprintln!("{}", render::error(&earlier));
-                }
-            }
+        let removed = failures.note(client.remove_image(request).await.map_err(Error::from));
+        for node in removed.into_iter().flat_map(|removed| removed.into_inner().nodes) {
+            write_out(&format!("removed {reference} from {node}\n"))?;
         }
     }
-    failure.map_or(Ok(()), Err)
+    failures.finish()
 }
 
 /// Uploads an image archive, or with `import` a filesystem archive.

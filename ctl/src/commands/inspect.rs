@@ -141,7 +141,7 @@ fn if_found<T>(answer: Result<T, tonic::Status>) -> Result<Option<T>, Error> {
 }
 
 async fn service(client: &mut Client, name: &str) -> Result<Option<Found>, Error> {
-    let request = wire::ListServicesRequest { filter: Some(lookup::by_service(name)) };
+    let request = wire::ListServicesRequest { filter: Some(lookup::by_service(name)), containers: false };
     let services: Vec<ServiceView> = all(if_found(roster_client::services(client, request).await)?
         .map(|answer| answer.services)
         .unwrap_or_default())?;
@@ -149,7 +149,8 @@ async fn service(client: &mut Client, name: &str) -> Result<Option<Found>, Error
 }
 
 async fn services_of(client: &mut Client, stack: &str) -> Result<Option<Vec<ServiceView>>, Error> {
-    let request = wire::ListServicesRequest { filter: Some(lookup::by_stack(Some(stack.to_owned()))) };
+    let request =
+        wire::ListServicesRequest { filter: Some(lookup::by_stack(Some(stack.to_owned()))), containers: false };
     Ok(if_found(roster_client::services(client, request).await)?.map(|answer| all(answer.services)).transpose()?)
 }
 

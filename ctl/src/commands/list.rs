@@ -51,7 +51,7 @@ pub(super) async fn tasks(mut args: Ps, client: &mut Client) -> Result<Outcome, 
 }
 
 pub(super) async fn services(args: Services, client: &mut Client) -> Result<Outcome, Error> {
-    let request = wire::ListServicesRequest { filter: Some(lookup::by_stack(args.stack)) };
+    let request = wire::ListServicesRequest { filter: Some(lookup::by_stack(args.stack)), containers: false };
     let services: Vec<ServiceView> = all(roster_client::services(client, request).await?.services)?;
     note_if_empty(&args.listing, &services, "no services; `rctl apply` creates some");
     print_listing(

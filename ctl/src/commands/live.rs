@@ -1,6 +1,7 @@
 //! Interactive sessions with containers: `exec`, `run`, `attach`, `debug` and `cp`.
 
 mod attach;
+mod attend;
 mod copy;
 mod debug;
 mod exec;
@@ -9,5 +10,11 @@ mod run;
 mod session;
 
 pub(super) use self::{
-    attach::run as attach, copy::run as copy, debug::run as debug, exec::run as exec, output::output, run::run,
+    attach::run as attach,
+    attend::{Attachment, Ending, attend},
+    copy::run as copy,
+    debug::run as debug,
+    exec::{must_be_at_terminal, run as exec},
+    output::output,
+    run::run,
 };

@@ -25,14 +25,18 @@ use crate::{
     render::style,
 };
 
-/// Explains empty output: a service without replicas has no logs, and those of earlier replicas are not kept.
-async fn note_if_no_replicas(client: &Client, target: &str, filter: &wire::Filter) -> Result<(), Error> {
-    let request = wire::ListServicesRequest { filter: Some(filter.clone()) };
+/// Whether the filter selects one task or one plain container, whose lines need no prefix. Otherwise explains empty
+/// output: a service without replicas has no logs, and those of earlier replicas are not kept.
+async fn is_one_container(client: &Client, target: &str, filter: &wire::Filter) -> Result<bool, Error> {
+    if filter.task.is_some() {
+        return Ok(true);
+    }
+    let request = wire::ListServicesRequest { filter: Some(filter.clone()), containers: false };
     let services: Vec<ServiceView> = all(roster_client::services(client, request).await?.services)?;
-    if services.iter().all(|view| view.wanted == 0 && view.up == 0) {
+    if services.iter().all(|view| view.wanted == 0 && view.up == 0 && !view.stopped) {
         anstream::eprintln!("{target} has no replicas, so there is no output; `rctl scale` starts some");
     }
-    Ok(())
+    Ok(services.iter().any(|view| view.container.is_some()))
 }
 
 pub(super) async fn run(args: Logs, client: &mut Client) -> Result<Outcome, Error> {
@@ -43,7 +47,7 @@ pub(super) async fn run(args: Logs, client: &mut Client) -> Result<Outcome, Erro
     if query.since.zip(query.until).is_some_and(|(since, until)| since > until) {
         return Err(Error::Usage("--until is before --since: there can be no line between them".to_owned()));
     }
-    let mut logs = Vec::new();
+    let (mut logs, mut prefixed) = (Vec::new(), args.targets.len() > 1);
     for target in &args.targets {
         let (filter, answer) = lookup::first_that_exists(lookup::readings(target), |filter| {
             let mut client = client.clone();
@@ -52,14 +56,10 @@ pub(super) async fn run(args: Logs, client: &mut Client) -> Result<Outcome, Erro
             }
         })
         .await?;
-        if filter.task.is_none() {
-            note_if_no_replicas(client, target, &filter).await?;
-        }
+        prefixed |= !is_one_container(client, target, &filter).await?;
         let request = wire::LogsRequest { filter: Some(filter), query: Some(query), ..Default::default() };
         logs.push((request, answer.into_inner()));
     }
-    let one = |request: &wire::LogsRequest| request.filter.as_ref().is_some_and(|filter| filter.task.is_some());
-    let prefixed = logs.len() > 1 || !logs.iter().all(|(request, _)| one(request));
     let printer = Mutex::new(Printer {
         prefixed,
         timestamps: args.timestamps,

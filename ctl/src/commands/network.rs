@@ -48,7 +48,7 @@ pub(super) async fn run(args: Network, options: &ConnectOptions) -> Result<Outco
             return show(how, &document, || networks::one(&network, &tasks, &behind, now()));
         }
         Network::Why { service, name, output } => {
-            let request = wire::ListServicesRequest { filter: Some(lookup::by_service(&service)) };
+            let request = wire::ListServicesRequest { filter: Some(lookup::by_service(&service)), containers: false };
             let asker: Option<ServiceView> = all(roster_client::services(&control, request).await?.services)?.pop();
             let asker =
                 asker.ok_or_else(|| Error::NotFound(format!("there is no service {service}: see `rctl services`")))?;

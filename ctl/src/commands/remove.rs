@@ -1,12 +1,12 @@
-//! `rm`: stacks and services.
+//! `rm`: stacks, services and plain containers.
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
-use roster_client::{ConnectOptions, all, converge::Goal};
-use roster_model::{id::Version, report::ServiceView};
+use roster_client::{Client, ConnectOptions, all, converge::Goal, lookup};
+use roster_model::{id::Version, report::ServiceView, task::Task};
 use roster_proto::wire;
 
-use super::{converge, volume, write_out};
+use super::{Failures, converge, plain, volume, write_out};
 use crate::{
     cli::Rm,
     error::{Error, Outcome},
@@ -18,16 +18,45 @@ enum ToRemove {
 }
 
 pub(super) async fn run(args: Rm, options: &ConnectOptions) -> Result<Outcome, Error> {
-    let client = &mut roster_client::control(options).await?;
-    let services: Vec<ServiceView> =
-        all(roster_client::services(client, wire::ListServicesRequest::default()).await?.services)?;
+    let transport = roster_client::connected(options).await?;
+    let client = &mut roster_client::control_over(transport.clone());
+    let (containers, services): (Vec<_>, Vec<_>) =
+        plain::listed(client, true).await?.into_iter().partition(|view| view.container.is_some());
     // Resolve all names before anything is removed.
-    let mut to_remove =
-        args.targets.iter().map(|target| resolve_target(target, &services)).collect::<Result<Vec<_>, _>>()?;
+    let (mut to_remove, mut of_containers) = (Vec::new(), Vec::new());
+    for target in &args.targets {
+        match (resolve_target(target, &services), plain::among(&containers, target)?) {
+            (Err(Error::NotFound(_)), Some(container)) => of_containers.push((target, container)),
+            (Err(missing @ Error::NotFound(_)), None) => {
+                let task = task(client, target).await?.ok_or(missing)?;
+                match containers.iter().find(|view| view.id == task.service) {
+                    Some(container) => of_containers.push((target, container)),
+                    None => to_remove.extend(of_task(target, &task, &services)?),
+                }
+            }
+            (_, Some(container)) => {
+                return Err(Error::Usage(format!(
+                    "{target} is a container, and also a stack or a service: `rctl container rm {}` removes the container, \
+                     `rctl rm STACK/SERVICE` a service",
+                    container.id.name
+                )));
+            }
+            (found, None) => to_remove.push(found?),
+        }
+    }
     let stacks: Vec<String> = to_remove.iter().filter_map(ToRemove::stack).map(str::to_owned).collect();
     if args.volumes && stacks.len() < to_remove.len() {
         let text = "--volumes works only with whole stacks: use `rctl volume rm` for other volumes";
         return Err(Error::Usage(text.to_owned()));
+    }
+    let mut failures = Failures::default();
+    for (target, container) in of_containers {
+        let removed = failures.note(plain::remove(&transport, &container.id, args.force, args.volumes).await);
+        removed.map_or(Ok(()), |()| write_out(&format!("{target}\n")))?;
+    }
+    failures.finish()?;
+    if to_remove.is_empty() {
+        return Ok(Outcome::Done);
     }
     // Remove dependents first, because a service waits only for dependents that are already being removed.
     to_remove.sort_by_cached_key(|target| match target {
@@ -68,8 +97,33 @@ pub(super) async fn run(args: Rm, options: &ConnectOptions) -> Result<Outcome, E
     Ok(ending)
 }
 
+/// The task with this whole ID. A prefix does not count, because it may be a mistyped name.
+async fn task(client: &Client, id: &str) -> Result<Option<Task>, Error> {
+    let request = wire::ListTasksRequest { filter: Some(lookup::by_task(id)), all: true };
+    match roster_client::tasks(client, request).await {
+        Ok(found) => Ok(all::<_, Task>(found.tasks)?.into_iter().find(|task| task.id.as_str() == id)),
+        Err(status) if matches!(status.code(), tonic::Code::NotFound | tonic::Code::InvalidArgument) => Ok(None),
+        Err(status) => Err(status.into()),
+    }
+}
+
+/// What to remove for an ID that `rctl ps -a -q` has printed.
+fn of_task(id: &str, task: &Task, services: &[ServiceView]) -> Result<Option<ToRemove>, Error> {
+    let service = &task.service;
+    if services.iter().any(|view| view.id == *service && view.one_off.is_some()) {
+        return Ok(Some(ToRemove::Service(service.to_string())));
+    }
+    if !task.status.state.is_terminal() {
+        return Err(Error::Usage(format!(
+            "{id} is a replica of {service}: `rctl restart {id}` replaces it, `rctl rm {service}` removes the service"
+        )));
+    }
+    anstream::eprintln!("skipped {id}: the exited replicas of {service} are removed automatically");
+    Ok(None)
+}
+
 /// The number of the service's transitive dependencies, which is always greater than that of any of them.
-fn dependencies(service: &str, services: &[ServiceView]) -> usize {
+pub(super) fn dependencies(service: &str, services: &[ServiceView]) -> usize {
     let (mut found, mut next) = (BTreeSet::new(), vec![service.to_owned()]);
     while let Some(name) = next.pop() {
         if let Some(view) =
@@ -106,9 +160,9 @@ fn resolve_target(target: &str, services: &[ServiceView]) -> Result<ToRemove, Er
         (true, [one]) if lasting == 1 && one.id.stack.as_str() == target => Ok(ToRemove::Stack(target.to_owned())),
         (true, []) => Ok(ToRemove::Stack(target.to_owned())),
         (false, [one]) => Ok(ToRemove::Service(one.id.to_string())),
-        (false, []) => {
-            Err(Error::NotFound(format!("there is no stack or service {target}: `rctl services` lists them")))
-        }
+        (false, []) => Err(Error::NotFound(format!(
+            "there is no stack or service {target}, and no such container: `rctl services` and `rctl ps -a` list them"
+        ))),
         // Ambiguous: an error is better than removing too much.
         (true, [..]) => {
             let names =
@@ -135,6 +189,9 @@ mod tests {
 
     fn services(names: &[&str]) -> Vec<ServiceView> {
         let view = |name: &&str| ServiceView {
+            addresses: Default::default(),
+            container: None,
+            stopped: false,
             id: name.parse().expect("a service's name"),
             spec: ServiceSpec::of_image("hello", 1),
             version: Version(1),

@@ -97,7 +97,10 @@ async fn target_services(client: &mut Client, name: &str) -> Result<(Version, Ve
     };
     let (_, answer) = lookup::first_that_exists(readings, |filter| {
         let client = client.clone();
-        async move { roster_client::services(&client, wire::ListServicesRequest { filter: Some(filter) }).await }
+        async move {
+            roster_client::services(&client, wire::ListServicesRequest { filter: Some(filter), containers: false })
+                .await
+        }
     })
     .await?;
     let mut views: Vec<ServiceView> = all(answer.services)?;

@@ -38,7 +38,7 @@ pub(super) async fn run(args: Scale, client: &mut Client) -> Result<Outcome, Err
 
 /// Resolves a service name, which may lack its stack, to the full name.
 pub(super) async fn resolve(client: &mut Client, name: &str) -> Result<ServiceId, Error> {
-    let request = wire::ListServicesRequest { filter: Some(lookup::by_service(name)) };
+    let request = wire::ListServicesRequest { filter: Some(lookup::by_service(name)), containers: false };
     let services: Vec<ServiceView> = all(roster_client::services(client, request).await?.services)?;
     match services.into_iter().next() {
         Some(view) => Ok(view.id),

@@ -31,7 +31,8 @@ pub(super) async fn run(kind: FileKind, args: Kept, options: &ConnectOptions) ->
         }
         Kept::Create(CreateKept { name, file, replace }) => {
             let content = content(kind, &file)?.into();
-            let request = wire::CreateFileRequest { kind: wire_kind, name: name.clone(), content, replace };
+            let request =
+                wire::CreateFileRequest { kind: wire_kind, name: name.clone(), content, replace, ..Default::default() };
             roster_client::files(options).await?.create(request).await?;
             write_out(&format!("{name}\n"))?;
         }

@@ -68,7 +68,7 @@ where
     let mut known = Known { tasks: all(listed.tasks)?, ..Known::default() };
     // For a single replica, leave out its service.
     if filter.task.is_none() {
-        let request = wire::ListServicesRequest { filter: Some(filter.clone()) };
+        let request = wire::ListServicesRequest { filter: Some(filter.clone()), containers: false };
         known.services = all(roster_client::services(client, request).await?.services)?;
     } else if let [task] = known.tasks.as_slice() {
         known.earlier = earlier(client, task).await?;

@@ -42,7 +42,7 @@ const TASK_STATES: [(&str, &[&str]); 16] = [
     ("shutdown", &[]),
     ("orphaned", &[]),
     ("unknown", &[]),
-    ("created", &["assigned", "preparing", "starting"]),
+    ("created", &["new", "assigned", "preparing", "starting"]),
     ("restarting", &["pending"]),
     ("exited", &["complete", "failed", "shutdown"]),
     ("dead", &["rejected", "orphaned"]),

@@ -1,6 +1,7 @@
 //! The detailed text view of one service, task or node.
 
 use roster_model::{
+    container::Container,
     node::Node,
     report::ServiceView,
     spec::TaskSpec,
@@ -21,7 +22,17 @@ fn optional(out: &mut String, key: &str, value: Option<impl std::fmt::Display>) 
 pub fn service(view: &ServiceView, tasks: &[Task], now: Timestamp) -> String {
     let mut out = String::new();
     let (state, _) = list::service_state_at(view, now);
-    line(&mut out, "Service", &view.id);
+    match &view.container {
+        Some(Container { id, name, node, image, .. }) => {
+            line(&mut out, "Container", format!("{name} ({id})"));
+            line(&mut out, "Node", node);
+            line(&mut out, "Created from", image);
+            for (network, address) in tasks.iter().filter(|task| task.is_up()).flat_map(|task| &task.addresses) {
+                line(&mut out, "Address", format!("{address} on {network}"));
+            }
+        }
+        None => line(&mut out, "Service", &view.id),
+    }
     line(&mut out, "State", state);
     optional(&mut out, "To undo", view.waits.as_ref().map(|_| format!("rctl rollout undo {}", view.id)));
     if let Some(back) = &view.rolled_back {
@@ -33,11 +44,8 @@ pub fn service(view: &ServiceView, tasks: &[Task], now: Timestamp) -> String {
         "Rolled back",
         view.undone.as_ref().map(|it| format!("{} ago by {}", time::ago(now, it.at), it.by)),
     );
-    line(
-        &mut out,
-        "Replicas",
-        format!("{} up of {} wanted, {} on the latest spec", view.up, view.wanted, view.updated),
-    );
+    let replicas = format!("{} up of {} wanted, {} on the latest spec", view.up, view.wanted, view.updated);
+    optional(&mut out, "Replicas", view.container.is_none().then_some(replicas));
     optional(&mut out, "Autoscale", view.spec.autoscale.as_ref());
     for (key, text) in why::scaling(view, now) {
         line(&mut out, key, text);
@@ -95,7 +103,8 @@ pub fn task(task: &Task, history: &[Task], now: Timestamp) -> String {
     optional(&mut out, "Finished", status.finished);
     line(&mut out, "Restarts", format!("{} since the last healthy window", task.attempt));
     line(&mut out, "Spec", task.spec_version);
-    let failed = |one: &&Task| one.status.state == TaskState::Failed && one.status.started.is_some();
+    let failed =
+        |one: &&Task| one.status.state == TaskState::Failed && one.status.started.is_some() && one.container.is_none();
     // Selects the retained failed container by the same rule as the controller.
     if let Some(kept) = std::iter::once(task).chain(history).find(failed) {
         let how = format!("its files, as {} left them: rctl debug --failed {}", kept.id, kept.name());

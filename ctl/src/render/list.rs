@@ -86,6 +86,7 @@ pub fn state(task: &Task) -> String {
     let notes: Vec<String> = notes.into_iter().flatten().collect();
     match status.state {
         _ if task.is_unknown() => "Unknown".to_owned(),
+        TaskState::New if task.container.is_some() => "Created".to_owned(),
         TaskState::Running if !notes.is_empty() => format!("Running ({})", notes.join(", ")),
         state => state.to_string(),
     }
@@ -101,9 +102,9 @@ pub fn tasks(tasks: &[Task], wide: bool, now: Timestamp) -> Table {
         let reason = task.status.cause.as_ref().map(|known| cause(known, now)).unwrap_or_default();
         let or_dash = |text: Option<String>| Cell::from(text.unwrap_or_else(|| "-".to_owned()));
         let mut cells = vec![
-            task.service.stack.to_string().into(),
+            or_dash(task.container.is_none().then(|| task.service.stack.to_string())),
             task.name().into(),
-            task.id.to_string().into(),
+            task.shown_id().into(),
             or_dash(task.node.as_ref().map(ToString::to_string)),
             Cell::styled(state(task), state_style(task)),
             ago(now, task.status.since).into(),
@@ -127,6 +128,9 @@ pub fn service_state(view: &ServiceView) -> (String, Style) {
     }
     if let Some(node) = view.waits_for_node.as_ref().filter(|_| view.waits.is_none()) {
         return (format!("waits for node {node}"), BAD);
+    }
+    if view.stopped {
+        return if view.converged { ("stopped".to_owned(), FAINT) } else { ("stopping".to_owned(), BUSY) };
     }
     if view.one_off.is_some() {
         return match (view.converged, view.finished > 0) {
@@ -159,7 +163,9 @@ pub fn service_state(view: &ServiceView) -> (String, Style) {
 
 /// Like `service_state`, but for a scheduled job shows its last and next run.
 pub fn service_state_at(view: &ServiceView, now: Timestamp) -> (String, Style) {
-    let Some(runs) = view.runs.filter(|_| !view.removing && view.waits.is_none()) else { return service_state(view) };
+    let Some(runs) = view.runs.filter(|_| !view.removing && !view.stopped && view.waits.is_none()) else {
+        return service_state(view);
+    };
     let (last, style) = match runs.last {
         None => (None, FAINT),
         Some(last) => {

@@ -6,6 +6,7 @@ use anstyle::Style;
 use roster_model::{
     id::{NodeId, Slot},
     report::{FieldChange, ServiceAction, ServicePlan, SlotAction, SlotPlan, StackPlan, VolumePin},
+    spec::docker_api::Access,
     time::Timestamp,
 };
 
@@ -49,6 +50,14 @@ pub fn plan(plan: &StackPlan, now: Timestamp) -> String {
         fields(&mut out, service.action, &service.fields);
         if let Some(hold) = &service.hold {
             let _ = writeln!(out, "    {}", rollout::hold(&service.service.to_string(), hold, now));
+        }
+        if let Some(access) = service.docker_api {
+            let (style, rights) = match access {
+                Access::Discover => (FAINT, "names, labels, addresses, ports and states"),
+                Access::View => (BUSY, "also environments, commands and logs"),
+                Access::Operate => (BAD, "root on every node, and every secret"),
+            };
+            let _ = writeln!(out, "    {style}Docker API: {access}{style:#} ({rights})");
         }
         pins(&mut out, service);
         if let Some(scaling) = &service.scaling {

@@ -35,6 +35,7 @@ fn web() -> ServiceId {
 
 fn task(slot: u32, id: &str, state: TaskState, cause: Option<Cause>) -> Task {
     Task {
+        container: None,
         id: id.parse().unwrap(),
         service: web(),
         slot: Slot::Replica(slot),
@@ -104,6 +105,9 @@ fn service() -> ServiceView {
     spec.task.environment.insert("MODE".into(), "test".into());
     spec.task.resources.limits.memory = Some(64 << 20);
     ServiceView {
+        addresses: Default::default(),
+        container: None,
+        stopped: false,
         id: web(),
         spec,
         version: Version(9),
@@ -244,6 +248,7 @@ fn one_thing_in_full() {
 fn replicas_with_a_gap_between_their_numbers_get_separate_lines() {
     let slot = |number| SlotPlan { slot: Slot::Replica(number), action: SlotAction::Keep, node: None, cause: None };
     let service = ServicePlan {
+        docker_api: None,
         service: web(),
         action: ServiceAction::Update,
         fields: Vec::new(),
@@ -286,6 +291,7 @@ fn a_plan_tells_fields_and_slots() {
         }],
         services: vec![
             ServicePlan {
+                docker_api: None,
                 service: id("web"),
                 action: ServiceAction::Update,
                 fields: vec![
@@ -309,6 +315,7 @@ fn a_plan_tells_fields_and_slots() {
                 warnings: Vec::new(),
             },
             ServicePlan {
+                docker_api: None,
                 service: id("db"),
                 action: ServiceAction::Create,
                 fields: vec![],
@@ -325,6 +332,7 @@ fn a_plan_tells_fields_and_slots() {
                 warnings: Vec::new(),
             },
             ServicePlan {
+                docker_api: None,
                 service: id("old"),
                 action: ServiceAction::Remove,
                 fields: vec![],
@@ -336,6 +344,7 @@ fn a_plan_tells_fields_and_slots() {
                 warnings: Vec::new(),
             },
             ServicePlan {
+                docker_api: None,
                 service: id("extra"),
                 action: ServiceAction::NotInFile,
                 fields: vec![],

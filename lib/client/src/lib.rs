@@ -12,6 +12,7 @@ pub mod apply;
 mod clock;
 pub mod context;
 pub mod converge;
+pub mod detach_keys;
 mod endpoint;
 mod error;
 pub mod lookup;
@@ -52,7 +53,7 @@ const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 pub type Client = ControlClient<Transport>;
 
-async fn connected(options: &ConnectOptions) -> Result<Transport, Error> {
+pub async fn connected(options: &ConnectOptions) -> Result<Transport, Error> {
     let target = options.target()?;
     if let Some(warning) = &target.warning {
         target.report(Notice::ContextOverridden(warning.clone()));

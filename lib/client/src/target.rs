@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use roster_model::id::TaskId;
 use roster_tls::Identity;
 use roster_util::error::chain;
 use rustls::ClientConfig;
@@ -32,6 +33,8 @@ pub struct ConnectOptions {
     pub request_timeout: Duration,
     /// Receives what the user should know while a call is under way.
     pub on_notice: Option<fn(Notice)>,
+    /// For a node's credentials: the task on whose behalf the calls are made.
+    pub task: Option<TaskId>,
 }
 
 /// ROSTER_ENDPOINT, ROSTER_CONTEXT and ROSTER_CREDENTIALS.
@@ -50,6 +53,7 @@ pub struct Target {
     pub stale: bool,
     pub request_timeout: Duration,
     pub on_notice: Option<fn(Notice)>,
+    pub task: Option<TaskId>,
     /// A warning for the user that this may not be the intended cluster.
     pub warning: Option<String>,
 }
@@ -203,6 +207,7 @@ impl ConnectOptions {
             stale: self.stale,
             request_timeout: self.request_timeout,
             on_notice: self.on_notice,
+            task: self.task.clone(),
             warning: None,
         })
     }

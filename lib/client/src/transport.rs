@@ -87,8 +87,7 @@ impl fmt::Debug for Transport {
 impl Transport {
     /// Retries transient failures for up to `max_wait`.
     pub(super) async fn connect(target: Target, max_wait: Duration) -> Result<Self, Error> {
-        let transport =
-            Self(Arc::new(Shared { target, connection: Mutex::default(), said_age: AtomicBool::default() }));
+        let transport = target.connect_lazily();
         let begun = Instant::now();
         let (mut pause, mut output) = (*BACKOFF.start(), false);
         loop {
@@ -194,6 +193,9 @@ impl Shared {
         // Also for calls to agents: without a leader, the controller that receives the call forwards it immediately.
         if self.target.stale && matches!(kind, Kind::Read | Kind::Overview | Kind::Agents | Kind::Once) {
             parts.headers.insert(call::CONSISTENCY, HeaderValue::from_static(call::STALE));
+        }
+        if let Some(task) = &self.target.task {
+            parts.headers.insert(call::TASK, HeaderValue::from_str(task.as_str()).expect("an ID is visible ASCII"));
         }
         let replay = Replay::new(body);
         let deadline = Instant::now() + self.target.request_timeout;
@@ -347,6 +349,11 @@ impl Target {
     pub async fn connect(self) -> Result<Transport, Error> {
         let max_wait = self.request_timeout;
         Transport::connect(self, max_wait).await
+    }
+
+    /// The first call connects. For servers, which must start while no controller is available.
+    pub fn connect_lazily(self) -> Transport {
+        Transport(Arc::new(Shared { target: self, connection: Mutex::default(), said_age: AtomicBool::default() }))
     }
 
     pub async fn connect_at_once(self) -> Result<Transport, Error> {

@@ -30,6 +30,7 @@ pub mod build_spec;
 mod context;
 mod depends;
 mod deploy;
+mod docker_api;
 mod env_file;
 mod environment;
 mod expand;
@@ -55,7 +56,6 @@ mod print;
 mod problem;
 mod profiles;
 mod project;
-mod proxies;
 mod resolve;
 mod rights;
 mod schedule;
@@ -163,6 +163,23 @@ pub fn load(files: &[impl AsRef<Path>], options: &Options) -> Result<Loaded, Pro
     });
     let (((stack, Images { builds, settled }), directory), warnings) = diagnostics.finish(read)?;
     Ok(Loaded { stack, builds, settled, directory, warnings })
+}
+
+/// Loads a Compose file that a program has generated. Paths are relative to `directory`, whose `.env` is not read.
+///
+/// # Errors
+/// The same errors as [`load`].
+pub fn load_text(stack: &StackName, text: &str, directory: PathBuf) -> Result<(StackSpec, Vec<Problem>), Problems> {
+    let mut diagnostics = Diagnostics::default();
+    let options = Options {
+        project_name: Some(stack.to_string()),
+        env_files: vec!["/dev/null".into()],
+        environment: Options::process_environment(),
+        ..Options::default()
+    };
+    let given = Given { files: vec![(Source::new(stack.as_str(), text), None)], directory, variables: BTreeMap::new() };
+    let read = read(given, &options, &mut diagnostics);
+    diagnostics.finish(read).map(|((stack, _), warnings)| (stack, warnings))
 }
 
 /// Splits a command line into a program and its arguments, by shell quoting rules.
@@ -357,10 +374,6 @@ fn services(
         }
     }
     ports::check_published(context, &published);
-    let specs = entries.iter().filter_map(|entry| {
-        Some((entry.key.as_str(), entry.key_span, services.get(&ServiceName::new(entry.key.as_str()).ok()?)?))
-    });
-    proxies::warn(context, specs);
     let is_named = |name: &ServiceName| entries.iter().any(|entry| entry.key == name.as_str());
     for (name, unfit) in sharing::problems(&services, is_named) {
         if let Some(span) = spans.get(&name) {

@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use roster_model::spec::{Mount, Propagation, TmpfsOptions, is_socket_name};
+use roster_model::spec::{Mount, Propagation, TmpfsOptions, docker_api, is_socket_name};
 
 use super::{
     context::{Context, Fields, clean},
@@ -191,10 +191,9 @@ fn short(context: &mut Context<'_>, text: &str, span: Span) -> Option<Mount> {
 }
 
 fn warn_of_missing_file(context: &mut Context<'_>, source: &Path, target: &Path, span: Span) {
-    if source.file_name().is_some_and(|name| name == "docker.sock") {
-        let message = "the service uses Docker's socket, and Roster runs without Docker";
-        let help = "it works only on a node that runs Docker too, and shows only Docker's own containers";
-        context.warning(span, message).help(help);
+    if source.file_name().is_some_and(|name| name == "docker.sock") && !docker_api::is_socket(source) {
+        let message = format!("Roster does not serve the Docker API at {}", source.display());
+        context.warning(span, message).help("mount /var/run/docker.sock, unless another daemon listens there");
     } else if source.starts_with("/var/lib/docker") {
         let message = "the service reads Docker's files, and Roster runs without Docker";
         context

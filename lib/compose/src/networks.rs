@@ -51,6 +51,7 @@ pub(super) fn resolve(
         let Value::Mapping(entries) = &entry.value.value else { continue };
         let fields = Fields::of(entries);
         service.endpoint_mode = endpoint_mode(context, &fields);
+        service.expose = names::expose(context, &fields);
         service.task.names = names::read(context, &fields, &service.task.network, &names);
         service.task.networks = connections(context, &fields, service, &declared);
         warn_of_internal_ports(context, &fields, service, &declared);

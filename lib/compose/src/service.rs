@@ -7,7 +7,7 @@ use roster_model::spec::{
 use super::{
     MAX_REPLICAS, autoscale, build,
     context::{Context, Fields},
-    depends, deploy, environment, health, hooks, ignored_keys, json, kernel,
+    depends, deploy, docker_api, environment, health, hooks, ignored_keys, json, kernel,
     keys::SERVICE,
     limits, mounts, networks, placement,
     ports::{self, Placed},
@@ -23,6 +23,7 @@ use crate::words::{command, working_dir};
 const SINGLETON: &str = "x-singleton";
 const AFFINITY: &str = "x-affinity";
 const CANARY: &str = "x-canary";
+const DOCKER_API: &str = roster_model::spec::docker_api::KEY;
 /// The extension keys that Roster itself reads.
 const OWN: [&str; 6] = [SINGLETON, health::READINESS_KEY, AFFINITY, CANARY, autoscale::KEY, schedule::KEY];
 
@@ -97,6 +98,7 @@ pub(super) fn read(context: &mut Context<'_>, entry: &Entry) -> Option<Service> 
         tty: boolean(context, &fields, "tty"),
         stdin_open: boolean(context, &fields, "stdin_open"),
         attended: false,
+        plain: None,
         stop_signal: fields.filled("stop_signal").and_then(|node| words::stop_signal(context, node)),
         stop_grace_period: fields
             .get("stop_grace_period")
@@ -127,6 +129,7 @@ pub(super) fn read(context: &mut Context<'_>, entry: &Entry) -> Option<Service> 
         autoscale: autoscale::read(context, &fields),
         job: deploy.job,
         pins,
+        expose: Default::default(),
         mode,
         restart: deploy.restart,
         update: deploy.update,
@@ -136,6 +139,7 @@ pub(super) fn read(context: &mut Context<'_>, entry: &Entry) -> Option<Service> 
         task,
     };
     autoscale::check(context, &fields, &spec);
+    docker_api::check(context, &fields, &spec);
     Some(Service { spec, ports, shares: rights::sharing_span(&fields), waits: depends.spans, build, keeps_image })
 }
 
@@ -185,7 +189,7 @@ fn canary(context: &mut Context<'_>, fields: &Fields<'_>, mode: &Mode) -> u32 {
 /// `x-singleton`: never two tasks at once. Also reports settings that conflict with it.
 fn singleton(context: &mut Context<'_>, fields: &Fields<'_>, mode: &Mode, order: UpdateOrder) -> Option<Lease> {
     for entry in fields.extensions().filter(|entry| !OWN.contains(&entry.key.as_str())) {
-        if let Some(near) = nearest(&entry.key, OWN) {
+        if let Some(near) = nearest(&entry.key, OWN.into_iter().chain([DOCKER_API])).filter(|near| *near != entry.key) {
             let message = format!("`{}` is ignored by Roster", entry.key);
             context.warning(entry.key_span, message).help(format!("did you mean `{near}`?"));
         }

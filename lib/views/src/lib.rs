@@ -23,6 +23,7 @@ pub mod rollout;
 pub mod service;
 pub mod task;
 pub mod time;
+pub mod usage;
 pub mod version;
 pub mod volume;
 pub mod why;

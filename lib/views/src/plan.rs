@@ -1,6 +1,9 @@
 //! Plans.
 
-use roster_model::report::{FilePlan, NetworkPlan, ServiceAction, ServicePlan, SlotAction, StackPlan};
+use roster_model::{
+    report::{FilePlan, NetworkPlan, ServiceAction, ServicePlan, SlotAction, StackPlan},
+    spec::docker_api::Access,
+};
 use serde::Serialize;
 
 use crate::{rollout::HoldInfo, task::Why};
@@ -31,6 +34,9 @@ pub struct ServicePlanView {
     pub directories: Vec<roster_model::report::DirectoryPin>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// What its containers may do with the Docker API.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub docker_api: Option<Access>,
 }
 
 #[derive(Debug, Serialize)]
@@ -65,6 +71,7 @@ impl From<&ServicePlan> for ServicePlanView {
             scaling: plan.scaling.clone(),
             directories: plan.directories.clone(),
             warnings: plan.warnings.clone(),
+            docker_api: plan.docker_api,
             slots: plan
                 .slots
                 .iter()

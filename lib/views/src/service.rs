@@ -2,7 +2,7 @@
 
 use roster_model::{
     report::{LastRun, RunState, Runs, ServiceView},
-    spec::{Mode, Protocol, before_port},
+    spec::{Mode, before_port},
     to_compose,
 };
 use serde::Serialize;
@@ -22,6 +22,7 @@ pub struct ServiceInfo {
     pub finished: u32,
     pub converged: bool,
     pub removing: bool,
+    pub stopped: bool,
     pub waits: Option<String>,
     pub hold: Option<HoldInfo>,
     pub ports: Vec<String>,
@@ -53,7 +54,7 @@ pub struct AutoscaleInfo {
 impl ServiceInfo {
     pub fn new(view: &ServiceView, with_spec: bool) -> Self {
         Self {
-            name: view.id.to_string(),
+            name: view.name(),
             stack: view.id.stack.to_string(),
             service: view.id.name.to_string(),
             mode: match view.spec.mode {
@@ -67,6 +68,7 @@ impl ServiceInfo {
             finished: view.finished,
             converged: view.converged,
             removing: view.removing,
+            stopped: view.stopped,
             waits: view.waits.clone(),
             hold: view.hold.as_ref().map(HoldInfo::from),
             ports: ports(view),
@@ -113,10 +115,7 @@ pub fn ports(view: &ServiceView) -> Vec<String> {
     view.ports
         .iter()
         .map(|port| {
-            let protocol = match port.protocol {
-                Protocol::Tcp => "tcp",
-                Protocol::Udp => "udp",
-            };
+            let protocol = port.protocol.as_str();
             let address = port.host_ip.map(before_port).unwrap_or_default();
             format!("{address}{}->{}/{protocol}", port.published, port.target)
         })

@@ -24,6 +24,7 @@ impl From<&Cause> for Why {
 #[derive(Debug, Serialize)]
 pub struct TaskView {
     pub name: String,
+    /// For a plain container its short ID, which stays the same when it is started again.
     pub id: String,
     pub stack: String,
     pub service: String,
@@ -45,6 +46,8 @@ pub struct TaskView {
     pub started: Option<String>,
     pub finished: Option<String>,
     pub replaces: Option<String>,
+    /// Whether it is a plain container.
+    pub container: bool,
 }
 
 impl From<&Task> for TaskView {
@@ -52,7 +55,7 @@ impl From<&Task> for TaskView {
         let status = &task.status;
         Self {
             name: task.name(),
-            id: task.id.to_string(),
+            id: task.shown_id().to_owned(),
             stack: task.service.stack.to_string(),
             service: task.service.name.to_string(),
             slot: task.slot.to_string(),
@@ -78,6 +81,7 @@ impl From<&Task> for TaskView {
             started: status.started.map(moment),
             finished: status.finished.map(moment),
             replaces: task.replaces.as_ref().map(ToString::to_string),
+            container: task.container.is_some(),
         }
     }
 }

@@ -273,6 +273,19 @@ pub enum RejectReason {
 }
 
 impl Cause {
+    /// The exit code of a task that ended like this, as Docker would report it.
+    pub fn exit_code(&self) -> i32 {
+        match self {
+            Cause::Exited { code } | Cause::NotRun { code, .. } => *code,
+            Cause::Signaled { signal } => signal.saturating_add(128),
+            Cause::GaveUp { last, .. } | Cause::Backoff { last, .. } => last.exit_code(),
+            Cause::OomKilled { .. } | Cause::Unhealthy { .. } | Cause::LeaseLost | Cause::Unattended => 137,
+            Cause::Stopped { .. } => 0,
+            Cause::ImageUnavailable { .. } | Cause::Impossible { .. } | Cause::StartFailed { .. } => 128,
+            _ => 255,
+        }
+    }
+
     /// Returns the task's node if it is unreachable, in which case the task's last status may be stale.
     pub fn silent_node(&self) -> Option<&NodeId> {
         match self {
@@ -535,6 +548,8 @@ pub enum StopReason {
     Restarted,
     /// The container whose namespaces it shares has stopped, or is about to.
     Severed,
+    /// A user stopped its service or its plain container.
+    Requested,
 }
 
 impl fmt::Display for StopReason {
@@ -546,6 +561,7 @@ impl fmt::Display for StopReason {
             StopReason::Moved => "the slot moved to another node",
             StopReason::Restarted => "restarted on request",
             StopReason::Severed => "the container whose namespaces it shares ended",
+            StopReason::Requested => "stopped on request",
         })
     }
 }

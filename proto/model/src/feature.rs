@@ -37,6 +37,8 @@ pub enum Feature {
     Overlay,
     /// Placement constraints and preferences. Agents need no support.
     Placement,
+    /// Containers that keep their files while they are stopped.
+    PlainContainers,
     /// HTTP, TCP and gRPC probes, and readiness.
     Probes,
     /// Failure actions of updates. Agents need no support.
@@ -55,7 +57,7 @@ pub enum Feature {
 
 impl Feature {
     /// Sorted by name.
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 22] = [
         Self::Autoscale,
         Self::AvailableSingletons,
         Self::Builds,
@@ -70,6 +72,7 @@ impl Feature {
         Self::Networks,
         Self::Overlay,
         Self::Placement,
+        Self::PlainContainers,
         Self::Probes,
         Self::Rollback,
         Self::Schedules,
@@ -96,6 +99,7 @@ impl Feature {
             Self::Networks => "networks",
             Self::Overlay => "overlay",
             Self::Placement => "placement",
+            Self::PlainContainers => "plain_containers",
             Self::Probes => "probes",
             Self::Rollback => "rollback",
             Self::Schedules => "schedules",
@@ -122,6 +126,7 @@ impl TaskSpec {
             (!self.post_start.is_empty() || !self.pre_stop.is_empty(), Feature::Hooks),
             (has_ipv6, Feature::Ipv6Ports),
             (networks, Feature::Networks),
+            (self.plain.is_some(), Feature::PlainContainers),
             (has_network_probe || self.readiness.is_some(), Feature::Probes),
             (!self.files.is_empty(), Feature::Secrets),
             (volumes, Feature::Volumes),

@@ -46,6 +46,12 @@ fn is_volume(value: &str) -> bool {
         && value.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'))
 }
 
+const CONTAINER_RULE: &str = "it is 64 lower-case hexadecimal digits";
+
+fn is_container(value: &str) -> bool {
+    value.len() == 64 && value.bytes().all(|c| matches!(c, b'a'..=b'f' | b'0'..=b'9'))
+}
+
 /// Base 32: 80 random bits.
 fn is_cluster(value: &str) -> bool {
     value.len() == 16 && value.bytes().all(|c| matches!(c, b'a'..=b'z' | b'2'..=b'7'))
@@ -200,6 +206,47 @@ name!(
     /// A cluster. The ID is generated at random when the cluster is created, and is in every member's certificate.
     ClusterId, "cluster id", is_cluster, CLUSTER_RULE
 );
+
+name!(
+    /// A plain container's name, which users choose and may change.
+    ContainerName, "container name", is_network, NETWORK_RULE
+);
+
+name!(
+    /// A plain container. Generated at random and never reused.
+    ContainerId, "container id", is_container, CONTAINER_RULE
+);
+
+impl ContainerId {
+    /// The first twelve digits, as Docker shows them.
+    pub fn short(&self) -> &str {
+        &self.0[..12]
+    }
+
+    /// Whether the text abbreviates this ID. A shorter prefix could be a word, such as `db`, and match by accident.
+    pub fn has_prefix(&self, text: &str) -> bool {
+        text.len() >= 4 && self.0.starts_with(text)
+    }
+
+    /// The service record that stores the container.
+    pub fn service(&self) -> ServiceId {
+        ServiceId::new(StackName::of_containers(), ServiceName(self.short().into()))
+    }
+}
+
+impl StackName {
+    /// The stack that holds the records of plain containers.
+    pub fn of_containers() -> Self {
+        Self("roster-containers".into())
+    }
+}
+
+impl TaskId {
+    /// Names a plain container's files and log, which outlive its tasks. The IDs of real tasks are shorter.
+    pub fn of_container(service: &ServiceId) -> Self {
+        Self(service.name.0.clone())
+    }
+}
 
 /// A service of the cluster: `stack/service`.
 ///

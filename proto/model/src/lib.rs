@@ -16,6 +16,7 @@
 pub mod assignment;
 pub mod cause;
 pub mod choice;
+pub mod container;
 pub mod fault;
 pub mod feature;
 pub mod id;

@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 use crate::{
     assignment::PublishedPort,
     cause::Cause,
+    container::Container,
     id::{ControllerName, NetworkName, NodeId, ServiceId, ServiceName, Slot, StackName, TaskId, Version, VolumeName},
-    spec::{FileId, NetworkSpec, ServiceSpec, VolumeSpec},
+    spec::{FileId, NetworkSpec, ServiceSpec, VolumeSpec, docker_api::Access},
     subnet::Subnet,
     time::Timestamp,
 };
@@ -66,9 +67,23 @@ pub struct ServiceView {
     /// An unreachable node that a replica is waiting for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits_for_node: Option<NodeId>,
+    /// Its virtual IP address on each network.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub addresses: BTreeMap<NetworkName, Ipv4Addr>,
+    /// It gets no new task until a user starts it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stopped: bool,
+    /// Set for a plain container.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub container: Option<Container>,
 }
 
 impl ServiceView {
+    /// What users call it: `shop/web`, or a plain container's name.
+    pub fn name(&self) -> String {
+        self.container.as_ref().map_or_else(|| self.id.to_string(), |container| container.name.to_string())
+    }
+
     /// Whether a replica failed and will not be restarted: every slot is up or finished, but the service has not converged.
     pub fn has_failed_permanently(&self) -> bool {
         !self.converged && !self.removing && self.finished > 0 && self.up + self.finished >= self.wanted
@@ -194,6 +209,7 @@ pub struct FileView {
     /// When its content last changed.
     pub updated: Timestamp,
     pub services: Vec<ServiceId>,
+    pub labels: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -224,6 +240,9 @@ pub struct ServicePlan {
     /// Ways in which it may lose data or leave it behind.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// What its containers may do with the Docker API, if they mount its socket.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub docker_api: Option<Access>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

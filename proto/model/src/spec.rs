@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::id::{NetworkName, ServiceName, StackName, VolumeName};
 
 mod autoscale;
+pub mod docker_api;
 mod files;
 mod health;
 pub(crate) mod host_ip;
@@ -98,6 +99,9 @@ pub struct ServiceSpec {
     /// `x-pin` of its bind mounts, by source.
     #[serde(default, skip_serializing_if = "is_default")]
     pub pins: BTreeMap<PathBuf, bool>,
+    /// Ports that it listens on without publishing them. Only reported, to proxies that use the Docker API.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub expose: BTreeSet<ExposedPort>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -178,6 +182,16 @@ pub struct TaskSpec {
     /// Secrets and configs.
     #[serde(default, skip_serializing_if = "is_default")]
     pub files: Vec<FileMount>,
+    /// Set for a [plain container](crate::container): its files and its log outlive the task, and its health is only
+    /// reported.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub plain: Option<Plain>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Plain {
+    /// The container is removed when it has exited, so its files need not survive a crash of the host.
+    pub auto_remove: bool,
 }
 
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -214,6 +228,43 @@ pub struct Port {
     /// Compose's `mode: host`: published only on the hosts that run a replica, each forwarding to its local replicas.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub host_mode: bool,
+}
+
+/// A port of a container, written `80/tcp`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ExposedPort {
+    pub port: u16,
+    pub protocol: Protocol,
+}
+
+impl Protocol {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Tcp => "tcp",
+            Self::Udp => "udp",
+        }
+    }
+
+    pub fn parse(text: &str) -> Option<Self> {
+        [Self::Tcp, Self::Udp].into_iter().find(|protocol| protocol.as_str().eq_ignore_ascii_case(text))
+    }
+}
+
+impl ExposedPort {
+    /// Parses `80`, `53/udp` or a range such as `8000-8010/tcp`.
+    pub fn parse(text: &str) -> Option<impl Iterator<Item = Self> + use<>> {
+        let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
+        let (first, last) = ports.split_once('-').unwrap_or((ports, ports));
+        let (first, last, protocol): (u16, u16, _) =
+            (first.parse().ok()?, last.parse().ok()?, Protocol::parse(protocol)?);
+        (1..=last).contains(&first).then(|| (first..=last).map(move |port| Self { port, protocol }))
+    }
+}
+
+impl std::fmt::Display for ExposedPort {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}/{}", self.port, self.protocol.as_str())
+    }
 }
 
 /// Formats a host address as the prefix of a port: `192.0.2.1:`, `[2001:db8::1]:`.
@@ -455,6 +506,7 @@ impl TaskSpec {
             networks: Vec::new(),
             names: Names::default(),
             files: Vec::new(),
+            plain: None,
         }
     }
 }
@@ -485,7 +537,24 @@ impl ServiceSpec {
             autoscale: None,
             job: false,
             pins: BTreeMap::new(),
+            expose: BTreeSet::new(),
         }
+    }
+
+    /// Takes the grant from a label named `x-docker-api`, for clients that cannot send extensions.
+    pub fn grant_by_label(&mut self) -> Result<(), &'static str> {
+        if let Some(text) = self.labels.get(docker_api::KEY).or_else(|| self.task.labels.get(docker_api::KEY)) {
+            let access = docker_api::Access::parse(text).ok_or("x-docker-api is discover, view or operate")?;
+            self.extensions.insert(docker_api::KEY.to_owned(), format!("\"{access}\""));
+        }
+        Ok(())
+    }
+
+    /// What its containers may do with the Docker API. `None`: they do not mount its socket.
+    pub fn docker_api(&self) -> Option<docker_api::Grant> {
+        self.task.sources().find(|source| docker_api::is_socket(source))?;
+        // Earlier releases stored any value of an extension without checking it.
+        Some(self.extensions.get(docker_api::KEY).and_then(|json| docker_api::Grant::parse(json)).unwrap_or_default())
     }
 }
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     cause::{Cause, StopReason},
-    id::{NetworkName, NodeId, ServiceId, Slot, TaskId, Version},
+    id::{ContainerName, NetworkName, NodeId, ServiceId, Slot, TaskId, Version},
     spec::is_default,
     time::Timestamp,
 };
@@ -38,6 +38,9 @@ pub struct Task {
     /// Its IP address on each of its networks, from its assignment until it terminates.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub addresses: BTreeMap<NetworkName, Ipv4Addr>,
+    /// The name of the plain container that it is a run of.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub container: Option<ContainerName>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -142,14 +145,19 @@ impl Task {
         !self.status.state.is_terminal() && self.status.cause.as_ref().and_then(Cause::silent_node).is_some()
     }
 
-    /// `web.2`: the replica's name within its stack.
+    /// `web.2`: the replica's name within its stack. Or the name of its plain container.
     pub fn name(&self) -> String {
-        format!("{}.{}", self.service.name, self.slot)
+        self.container.as_ref().map_or_else(|| format!("{}.{}", self.service.name, self.slot), ToString::to_string)
+    }
+
+    /// The ID that lists show: a plain container's short ID, or else the task's.
+    pub fn shown_id(&self) -> &str {
+        if self.container.is_some() { self.service.name.as_str() } else { self.id.as_str() }
     }
 
     /// Whether the task is running, and neither its health nor its readiness keeps it out of load balancing.
     pub fn is_up(&self) -> bool {
-        self.status.is_up()
+        self.status.is_up() || self.container.is_some() && self.status.state == TaskState::Running
     }
 }
 

@@ -122,6 +122,7 @@ impl From<FileView> for wire::FileView {
             created: view.created.into(),
             updated: view.updated.into(),
             services: view.services.into_iter().map(Into::into).collect(),
+            labels: view.labels,
         }
     }
 }
@@ -136,6 +137,7 @@ impl TryFrom<wire::FileView> for FileView {
             created: Timestamp(view.created),
             updated: Timestamp(view.updated),
             services: view.services.iter().map(|service| name("services", service)).collect::<Result<_, _>>()?,
+            labels: view.labels,
         })
     }
 }
@@ -166,7 +168,7 @@ mod tests {
         let content = Bytes::from_static(b"geheim");
         let file = wire::StackFile { kind: 2, name: "password".into(), content: Some(content.clone()) };
         let stack = wire::StackSpec { files: vec![file], ..Default::default() };
-        let create = wire::CreateFileRequest { kind: 2, name: "password".into(), content, replace: false };
+        let create = wire::CreateFileRequest { kind: 2, name: "password".into(), content, ..Default::default() };
         for shown in [
             format!("{stack:?}"),
             format!("{create:?}"),

@@ -6,10 +6,15 @@ use roster_model::{
         Event, FieldChange, ImageInfo, LogLine, LogStream, Paused, Revision, RolledBack, RolloutHold, ServiceAction,
         ServicePlan, ServiceView, SlotAction, SlotPlan, StackPlan, Subject, Undone,
     },
+    spec::docker_api::Access,
     time::Timestamp,
 };
 
-use super::{ConvertError, enumeration, list, name, optional, required, twin_enum};
+use super::{
+    ConvertError, enumeration, list, name,
+    networks::{addresses, texts},
+    optional, required, twin_enum,
+};
 use crate::wire;
 
 twin_enum!(wire::service_plan::Action, ServiceAction, "action", {
@@ -46,6 +51,9 @@ impl From<ServiceView> for wire::ServiceView {
             unmeasured: view.unmeasured,
             local_data: view.local_data,
             waits_for_node: view.waits_for_node.map(Into::into),
+            stopped: view.stopped,
+            container: view.container.map(Into::into),
+            addresses: texts(view.addresses),
         }
     }
 }
@@ -77,6 +85,9 @@ impl TryFrom<wire::ServiceView> for ServiceView {
             unmeasured: view.unmeasured,
             local_data: view.local_data,
             waits_for_node: view.waits_for_node.map(|node| name("waits_for_node", &node)).transpose()?,
+            stopped: view.stopped,
+            container: optional("container", view.container)?,
+            addresses: addresses("addresses", view.addresses)?,
         })
     }
 }
@@ -211,6 +222,7 @@ impl From<ServicePlan> for wire::ServicePlan {
             scaling: plan.scaling,
             directories: plan.directories.into_iter().map(Into::into).collect(),
             warnings: plan.warnings,
+            docker_api: plan.docker_api.map(|access| access.to_string()),
         }
     }
 }
@@ -232,6 +244,7 @@ impl TryFrom<wire::ServicePlan> for ServicePlan {
             scaling: plan.scaling,
             directories: list("directories", plan.directories)?,
             warnings: plan.warnings,
+            docker_api: plan.docker_api.as_deref().and_then(Access::parse),
         })
     }
 }

@@ -5,8 +5,9 @@ use std::{path::PathBuf, time::Duration};
 use roster_model::{
     assignment::PublishedPort,
     spec::{
-        FailureAction, Limits, Mode, Mount, Names, NetworkMode, Placement, Port, Protocol, Reservations, Resources,
-        RestartCondition, RestartPolicy, ServiceSpec, StackSpec, TaskSpec, TmpfsOptions, UpdateOrder, UpdatePolicy,
+        ExposedPort, FailureAction, Limits, Mode, Mount, Names, NetworkMode, Placement, Plain, Port, Protocol,
+        Reservations, Resources, RestartCondition, RestartPolicy, ServiceSpec, StackSpec, TaskSpec, TmpfsOptions,
+        UpdateOrder, UpdatePolicy,
     },
 };
 
@@ -82,6 +83,7 @@ impl From<ServiceSpec> for wire::ServiceSpec {
             autoscale: spec.autoscale.map(Into::into),
             job: spec.job,
             pins: spec.pins.into_iter().map(|(source, pin)| (source.display().to_string(), pin)).collect(),
+            expose: spec.expose.iter().map(ToString::to_string).collect(),
         }
     }
 }
@@ -110,6 +112,7 @@ impl TryFrom<wire::ServiceSpec> for ServiceSpec {
             autoscale: optional("autoscale", spec.autoscale)?,
             job: spec.job,
             pins: spec.pins.into_iter().map(|(source, pin)| (source.into(), pin)).collect(),
+            expose: spec.expose.iter().map(|port| exposed(port)).collect::<Result<_, _>>()?,
         })
     }
 }
@@ -156,6 +159,7 @@ impl From<TaskSpec> for wire::TaskSpec {
             kernel: Some(spec.kernel.into()),
             runtime: spec.runtime,
             attended: spec.attended,
+            plain: spec.plain.map(|Plain { auto_remove }| wire::Plain { auto_remove }),
             networks: spec.networks.into_iter().map(Into::into).collect(),
             names: (spec.names != Names::default()).then(|| spec.names.into()),
             network_of,
@@ -201,6 +205,7 @@ impl TryFrom<wire::TaskSpec> for TaskSpec {
             kernel: spec.kernel.unwrap_or_default().into(),
             runtime: spec.runtime,
             attended: spec.attended,
+            plain: spec.plain.map(|wire::Plain { auto_remove }| Plain { auto_remove }),
             networks: list("networks", spec.networks)?,
             names: optional("names", spec.names)?.unwrap_or_default(),
             files: list("files", spec.files)?,
@@ -434,4 +439,9 @@ impl TryFrom<wire::UpdatePolicy> for UpdatePolicy {
             max_failure_ratio: policy.max_failure_ratio,
         })
     }
+}
+
+fn exposed(text: &str) -> Result<ExposedPort, ConvertError> {
+    let port = ExposedPort::parse(text).and_then(|mut ports| ports.next()).filter(|port| port.to_string() == text);
+    port.ok_or_else(|| ConvertError::new("expose", format!("{text:?} is not PORT/PROTOCOL")))
 }

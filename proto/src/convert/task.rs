@@ -16,7 +16,7 @@ use crate::wire;
 
 twin_enum!(wire::StopReason, StopReason, "reason", {
     ScaledDown <=> ScaledDown, Updated <=> Updated, Removed <=> Removed, Moved <=> Moved,
-    Restarted <=> Restarted, Severed <=> Severed,
+    Restarted <=> Restarted, Severed <=> Severed, Requested <=> Requested,
 });
 twin_enum!(wire::TaskState, TaskState, "state", {
     New <=> New, Pending <=> Pending, Assigned <=> Assigned, Preparing <=> Preparing, Starting <=> Starting,
@@ -88,6 +88,7 @@ impl From<Task> for wire::Task {
             replaces: task.replaces.map(Into::into),
             paused: task.paused,
             shares_with: task.shares_with.map(Into::into),
+            container: task.container.map(Into::into),
             addresses: texts(task.addresses),
         }
     }
@@ -110,6 +111,7 @@ impl TryFrom<wire::Task> for Task {
             replaces: task.replaces.map(|id| name("replaces", &id)).transpose()?,
             paused: task.paused,
             shares_with: task.shares_with.map(|id| name("shares_with", &id)).transpose()?,
+            container: task.container.map(|it| name("container", &it)).transpose()?,
             addresses: addresses("addresses", task.addresses)?,
         })
     }

@@ -96,6 +96,7 @@ fn every_task_state_survives() {
             (TaskState::Orphaned, Health::None),
         ] {
             let task = Task {
+                container: None,
                 id: "k3x9".parse().unwrap(),
                 service: service(),
                 slot: slot.clone(),

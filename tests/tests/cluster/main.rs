@@ -15,6 +15,7 @@ mod membership;
 mod operations;
 mod order;
 mod overlay;
+mod plain;
 mod readiness;
 mod rebalance;
 #[path = "../../released/records.rs"]

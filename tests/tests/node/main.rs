@@ -4,6 +4,7 @@ mod acknowledged;
 mod chaos;
 mod containers;
 mod debug;
+mod docker_api;
 mod experiments;
 mod full_disk;
 mod gpus;
@@ -16,6 +17,7 @@ mod limits;
 mod live;
 mod networks;
 mod nodes;
+mod plain;
 #[path = "../../released/records.rs"]
 mod records;
 mod released_json;

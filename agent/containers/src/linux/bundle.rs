@@ -5,7 +5,7 @@
 //!
 //! * A mount with the destination `/` is the root file system itself, of type `overlay`, with one `lowerdir=` option
 //!   for each layer, topmost first. So the root is mounted in the container's own mount namespace, and is never
-//!   visible or left behind on the host.
+//!   visible or left behind on the host. Its option `durable` makes fsync(2) effective.
 //! * `process.user.username` holds the user as it was written (`www-data:adm`), followed by comma-separated
 //!   supplementary groups (`www-data:,audio,44`). Resolving them to ids needs the container's own passwd and group
 //!   files, which the shim sees.
@@ -314,6 +314,7 @@ fn mounts(contents: &Contents<'_>) -> Result<Vec<OciMount>, OciSpecError> {
     root.push("nodev".to_owned());
     // Keep every change complete and under its own name in the upper directory, where `crate::layers` reads it.
     root.extend(["redirect_dir=off", "metacopy=off"].map(str::to_owned));
+    root.extend(contents.assignment.spec.plain.filter(|plain| !plain.auto_remove).map(|_| "durable".to_owned()));
     let rights = &contents.assignment.spec.rights;
     let mut mounts = vec![
         mount("/", "overlay", Some(Path::new("overlay")), root)?,

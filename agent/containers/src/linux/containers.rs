@@ -8,6 +8,7 @@
 //! DATA/logs/TASK/        its log; outlives it
 //! DATA/volumes/          see [`super::volumes`]
 //! DATA/kept/TASK/        a failed container, kept for inspection: see [`kept`]
+//! DATA/plain/ID/         the files and log of a plain container: see [`plain`]
 //! CGROUP/PARENT/TASK     in each hierarchy
 //! ```
 //!
@@ -15,10 +16,12 @@
 //! lock per task, so that creation and removal never overlap. Operations block on the kernel only briefly, and run on
 //! tokio's blocking threads.
 
+mod api_socket;
 pub(super) mod create;
 mod inside;
 pub mod kept;
 mod lifecycle;
+pub mod plain;
 mod removal;
 mod throttle;
 
@@ -47,7 +50,7 @@ use roster_shim::{
     record::{BundleDir, Running},
     report::cause,
 };
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 
 use super::{
     bundle::ANNOTATION_STOP_SIGNAL,
@@ -124,6 +127,8 @@ pub struct Containers {
     busy: Mutex<HashMap<TaskId, Arc<tokio::sync::Mutex<()>>>>,
     /// Kept containers that have an active `rctl debug` session.
     inspected: watch::Sender<BTreeSet<TaskId>>,
+    /// Notified when a container with a socket for the Docker API has started.
+    pub(super) new_api_socket: Notify,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -178,15 +183,16 @@ impl Containers {
             removals: AtomicU64::new(0),
             busy: Mutex::default(),
             inspected: watch::Sender::default(),
+            new_api_socket: Notify::new(),
         };
         let readied = containers.recover_kept().and_then(|()| containers.evict_kept());
         readied.map_err(|error| OpenError::new("prepare the kept containers".to_owned(), error))?;
         Ok(containers)
     }
 
-    /// The directory of a task's log, whether or not the task still exists.
+    /// The directory of a task's or a plain container's log, whether or not the task still exists.
     pub fn log_dir(&self, task: &TaskId) -> PathBuf {
-        self.config.data_dir.join("logs").join(task.as_str())
+        self.plain(task).map_or_else(|| self.config.data_dir.join("logs").join(task.as_str()), |dir| dir.join("logs"))
     }
 
     fn bundle(&self, task: &TaskId) -> BundleDir {

@@ -10,7 +10,7 @@
 //! DATA/containers/TASK   where it is mounted
 //! ```
 //!
-//! The file system does not outlive the container, so it has no journal. The loop device detaches automatically on
+//! The file system of a replica does not outlive its container, so it has no journal. The loop device detaches automatically on
 //! unmount.
 
 use std::{
@@ -81,17 +81,10 @@ impl Disks {
 
     /// Mounts a new, empty file system of that size at `at`, an empty directory.
     pub(super) fn make(&self, task: &TaskId, size: u64, at: &Path) -> Result<(), RuntimeError> {
-        if let Some(reason) = unsupported_reason() {
-            let what = format!("limiting its files to {}", Bytes(size));
-            let reason = format!("{reason}, or remove `storage_opt` (the agent's --container-disk)");
-            return Err(RuntimeError { cause: Cause::Impossible { what, reason }, transient: false });
-        }
+        refuse_unsupported(size)?;
         let path = self.file(task);
         let made = || -> io::Result<()> {
-            let file = File::options().create_new(true).read(true).write(true).mode(0o600).open(&path)?;
-            file.set_len(size)?;
-            format(&path)?;
-            mount_file(&file, at)?;
+            mount_file(&create(&path, size, &[])?, at)?;
             fs::set_permissions(at, fs::Permissions::from_mode(0o700))
         };
         made().map_err(|error| failed("create a file system for its files".to_owned(), error))
@@ -101,6 +94,35 @@ impl Disks {
     pub(super) fn of(&self, task: &TaskId) -> PathBuf {
         self.file(task)
     }
+}
+
+/// Creates a file system image with a journal, for files that must survive a crash. It is complete or absent.
+pub(super) fn make_durable(path: &Path, size: u64) -> Result<(), RuntimeError> {
+    refuse_unsupported(size)?;
+    let unfinished = path.with_extension("new");
+    let made = || {
+        if unfinished.exists() {
+            fs::remove_file(&unfinished)?;
+        }
+        create(&unfinished, size, &["-O", "has_journal"])?.sync_all()?;
+        fs::rename(&unfinished, path)
+    };
+    made().map_err(|error| failed("create a file system for its files".to_owned(), error))
+}
+
+fn refuse_unsupported(size: u64) -> Result<(), RuntimeError> {
+    let Some(reason) = unsupported_reason() else { return Ok(()) };
+    let what = format!("limiting its files to {}", Bytes(size));
+    let reason = format!("{reason}, or remove `storage_opt` (the agent's --container-disk)");
+    Err(RuntimeError { cause: Cause::Impossible { what, reason }, transient: false })
+}
+
+/// `options` override [`OPTIONS`].
+fn create(path: &Path, size: u64, options: &[&str]) -> io::Result<File> {
+    let file = File::options().create_new(true).read(true).write(true).mode(0o600).open(path)?;
+    file.set_len(size)?;
+    format(path, options)?;
+    Ok(file)
 }
 
 /// Mounts a file system image unless it is already mounted there. Two concurrent mounts would corrupt it.
@@ -149,9 +171,9 @@ pub fn unmount(at: &Path) -> io::Result<()> {
     }
 }
 
-fn format(path: &Path) -> io::Result<()> {
+fn format(path: &Path, options: &[&str]) -> io::Result<()> {
     let mut command = Command::new(MKFS);
-    command.args(OPTIONS).arg(path).env_clear().env("PATH", PATH).current_dir("/");
+    command.args(OPTIONS).args(options).arg(path).env_clear().env("PATH", PATH).current_dir("/");
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
     let mut output = Vec::new();
     if let Some(stderr) = child.stderr.take() {

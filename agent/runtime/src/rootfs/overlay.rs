@@ -43,6 +43,9 @@ struct Overlay {
     work: File,
 }
 
+/// The option for files that must survive a crash of the host. The kernel does not know it.
+const DURABLE: &str = "durable";
+
 const LAYERS: [&str; 3] = ["lowerdir=", "upperdir=", "workdir="];
 
 impl Overlay {
@@ -60,17 +63,20 @@ impl Overlay {
         Ok(Self { lower: all(lower)?, upper: one(upper)?, work: one(work)? })
     }
 
-    /// `volatile`: a container's data need not survive a host crash, so unmounting does not have to sync the disk.
+    /// The mount is `volatile`, so that unmounting does not have to sync the disk, unless it is [`DURABLE`].
     fn data(&self, options: &MountOptions<'_>, label: Option<&str>) -> String {
         let path = |file: &File| format!("/proc/self/fd/{}", file.as_raw_fd());
         let lower: Vec<_> = self.lower.iter().map(path).collect();
         let mut data = format!(
-            "volatile,lowerdir={},upperdir={},workdir={}",
+            "{}lowerdir={},upperdir={},workdir={}",
+            if options.words.contains(&DURABLE) { "" } else { "volatile," },
             lower.join(":"),
             path(&self.upper),
             path(&self.work)
         );
-        for word in options.words.iter().filter(|word| LAYERS.iter().all(|layer| !word.starts_with(layer))) {
+        for word in
+            options.words.iter().filter(|word| **word != DURABLE && LAYERS.iter().all(|layer| !word.starts_with(layer)))
+        {
             data.push(',');
             data.push_str(word);
         }

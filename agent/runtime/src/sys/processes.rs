@@ -79,6 +79,12 @@ pub fn pidfd_open(pid: u32) -> io::Result<OwnedFd> {
     descriptor(unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) })
 }
 
+/// A duplicate of another process's file descriptor: pidfd_getfd(2).
+pub fn pidfd_getfd(pidfd: impl AsFd, number: i32) -> io::Result<OwnedFd> {
+    // SAFETY: plain integers; the pidfd is borrowed for the call.
+    descriptor(unsafe { libc::syscall(libc::SYS_pidfd_getfd, pidfd.as_fd().as_raw_fd(), number, 0) })
+}
+
 /// The process's pid in the pid namespace of `/proc`: proc_pid_fdinfo(5).
 pub fn pid_of(pidfd: impl AsFd) -> io::Result<u32> {
     let text = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", pidfd.as_fd().as_raw_fd()))?;

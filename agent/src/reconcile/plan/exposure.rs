@@ -179,7 +179,7 @@ fn serving_address(assignment: &Assignment, local: &Local) -> Option<Ipv4Addr> {
 
 /// The task's addresses on the networks where its service has a DNS name.
 fn replica(set: &AssignmentSet, assignment: &Assignment, local: &Local) -> Option<Replica> {
-    if local.facts.health == Health::Unhealthy {
+    if local.facts.health == Health::Unhealthy && assignment.spec.plain.is_none() {
         return None;
     }
     let knows = |network| set.networks.get(network).is_some_and(|view| view.services.contains_key(&assignment.service));

@@ -136,7 +136,10 @@ fn unschedulable(state: &ClusterState) -> BTreeSet<&NodeId> {
 
 /// Whether exactly the desired slots have one live task each, which is up with the latest spec on a schedulable node.
 fn runs_as_wanted(state: &ClusterState, service: &Service, unfit: &BTreeSet<&NodeId>) -> bool {
-    let is_updated = service.rollout.on_trial || service.rollout.is_held();
+    if service.container.is_some() && state.is_stopped(service) {
+        return !state.has_live_task(&service.id);
+    }
+    let is_updated = service.stopped || service.rollout.on_trial || service.rollout.is_held();
     if service.removing || service.one_off.is_some() || service.runs.is_some() || is_updated || partner::shares(service)
     {
         return false;
@@ -176,6 +179,6 @@ fn has_short_history(state: &ClusterState, service: &Service) -> bool {
     state.tasks_now(&service.id).slots().all(|(slot, tasks)| {
         let is_kept = |first: &Arc<Task>| state.kept_task(&service.id, slot).is_some_and(|kept| kept.id == first.id);
         let is_short = tasks.len() <= 1 + HISTORY || tasks.len() == 2 + HISTORY && tasks.first().is_some_and(is_kept);
-        is_short && tasks.iter().any(lives)
+        is_short && (service.container.is_some() || tasks.iter().any(lives))
     })
 }

@@ -58,7 +58,7 @@ fn connected<'a>(state: &'a ClusterState, service: &'a Service) -> Vec<&'a Servi
         volumes.map(|volume| Link::Volume(&volume.name)).chain(directories.map(Link::Directory)).collect()
     };
     let counts = |other: &&Arc<Service>| {
-        other.id != service.id && !other.removing && other.one_off.is_none() && other.spec.mode != Mode::Global
+        other.id != service.id && !other.removing && other.is_applied() && other.spec.mode != Mode::Global
     };
     let mut rest: Vec<_> = state.services.values().filter(counts).map(|other| (&**other, links(other))).collect();
     let (mut joined, mut members) = (links(service), Vec::new());

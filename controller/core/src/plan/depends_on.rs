@@ -74,7 +74,7 @@ pub(super) fn unmet(state: &ClusterState, service: &Service, clock: &Clock) -> V
     let mut unmet = Vec::new();
     for (name, dependency) in &service.spec.depends_on {
         // Do not wait for a service that is being removed, is a one-off or runs on a schedule.
-        let wanted = |other: &&Arc<Service>| !other.removing && other.one_off.is_none() && other.runs.is_none();
+        let wanted = |other: &&Arc<Service>| !other.removing && other.is_applied() && other.runs.is_none();
         let Some(other) = state.services.get(&sibling(service, name)).filter(wanted) else { continue };
         let condition = dependency.condition;
         let never = match standing(state, other, condition, again, clock) {

@@ -90,5 +90,5 @@ fn of_stack<'a>(state: &'a ClusterState, service: &'a Service) -> impl Iterator<
     let before = state.services.range(..service.id.clone()).rev().map(|(_, other)| other).take_while(is_of_stack);
     let first = before.last().map_or(&service.id, |first| &first.id);
     let others = state.services.range(first.clone()..).map(|(_, other)| other).take_while(is_of_stack);
-    others.filter(|other| !other.removing && other.one_off.is_none() && other.spec.mode != Mode::Global)
+    others.filter(|other| !other.removing && other.is_applied() && other.spec.mode != Mode::Global)
 }

@@ -40,7 +40,7 @@ pub(super) fn fixed(state: &ClusterState, service: &Service) -> Option<&'static 
     let slot = Slot::Replica(1);
     if service.spec.mode == Mode::Global {
         Some("runs on every node")
-    } else if service.one_off.is_some() || ends {
+    } else if !service.is_applied() || ends {
         Some("runs to completion, and a move would start it again")
     } else if spec.singleton {
         Some("is a singleton")

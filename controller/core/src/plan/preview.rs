@@ -9,7 +9,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use roster_model::{
     cause::Cause,
     id::{ServiceId, Slot, StackName, Version},
-    report::{ServiceAction, ServicePlan, SlotAction, SlotPlan, StackPlan},
+    report::{FieldChange, ServiceAction, ServicePlan, SlotAction, SlotPlan, StackPlan},
     spec::StackSpec,
     task::{Desired, Health, Task, TaskReport, TaskState, TaskStatus},
     time::Timestamp,
@@ -46,7 +46,7 @@ pub fn dry_run(
     }
     let asked = after.clone();
     settle(&mut after, Some(&stack.name), now);
-    let listed = |service: &&Arc<Service>| service.id.stack == stack.name && service.one_off.is_none();
+    let listed = |service: &&Arc<Service>| service.id.stack == stack.name && service.is_applied();
     let ids: BTreeSet<&ServiceId> =
         state.services.values().chain(asked.services.values()).filter(listed).map(|service| &service.id).collect();
     let comparison = Comparison { before: state, asked: &asked, after: &after, stack, now };
@@ -82,10 +82,14 @@ impl Comparison<'_> {
             (Some(before), Some(asked)) if before.version == asked.version => ServiceAction::Unchanged,
             (Some(_), Some(_)) => ServiceAction::Update,
         };
-        let fields = match action {
+        let mut fields = match action {
             ServiceAction::Remove => Vec::new(),
             _ => to_compose::service_changes(before.map(|s| &s.spec), asked.map(|s| &s.spec)),
         };
+        if before.zip(asked).is_some_and(|(before, asked)| before.stopped && !asked.stopped) {
+            let (before, after) = (Some("stopped".to_owned()), Some("running".to_owned()));
+            fields.push(FieldChange { path: "state".to_owned(), before, after });
+        }
         let settled = asked.and_then(|_| self.after.services.get(id));
         let pins = settled.map(|service| data::pins([self.before, self.asked, self.after], service));
         let (volumes, directories) = pins.unwrap_or_default();
@@ -97,6 +101,7 @@ impl Comparison<'_> {
             volumes,
             directories,
             warnings: asked.map(|service| data::warnings(self.asked, service)).unwrap_or_default(),
+            docker_api: asked.and_then(|asked| asked.spec.docker_api()).map(|grant| grant.access),
             hold: asked.and_then(|asked| asked.hold()),
             scaling: asked.and_then(|service| scaling(service)),
         }

@@ -20,10 +20,12 @@ pub(super) fn reconcile(draft: &mut Draft) {
         draft.state.services.values().filter(|service| !draft.is_steady(&service.id)).cloned().collect();
     for service in services {
         let wanted = DesiredSlots::of(&draft.state, &service, &draft.clock);
+        // A removed container keeps its last task, for its exit code, until `ForgetContainers`.
+        let is_container = service.container.is_some();
         let slots: Vec<&Slot> = draft.state.slots_of(&service.id).collect();
         let done: Vec<TaskId> = slots
             .into_iter()
-            .flat_map(|slot| superfluous(&draft.state, &service, slot, wanted.contains(slot)))
+            .flat_map(|slot| superfluous(&draft.state, &service, slot, is_container || wanted.contains(slot)))
             .collect();
         for task in done {
             if draft.full() {
@@ -31,7 +33,7 @@ pub(super) fn reconcile(draft: &mut Draft) {
             }
             draft.push(Change::RemoveTask { task });
         }
-        if service.removing && draft.state.tasks_of(&service.id).next().is_none() && !draft.full() {
+        if service.removing && !is_container && draft.state.tasks_of(&service.id).next().is_none() && !draft.full() {
             draft.push(Change::ForgetService { service: service.id.clone() });
         }
     }

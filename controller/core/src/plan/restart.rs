@@ -84,10 +84,10 @@ pub(super) fn decide(state: &ClusterState, service: &Service, last: &Task, clock
     Restart::After { left, attempt: failures, cause: Cause::Backoff { until, failures, last: Box::new(why) } }
 }
 
-/// Whether the task must not be replaced: it is a one-off, a job's run with a superseded spec, or has `restart: "no"`.
+/// Whether the task must not be replaced: it is a one-off or a plain container, a job's run with a superseded spec, or has `restart: "no"`.
 pub(super) fn runs_once(service: &Service, task: &Task) -> bool {
     let never = service.spec.restart.condition == RestartCondition::Never;
-    service.one_off.is_some() || service.awaits_run() || never && task.spec_version == service.spec_version
+    !service.is_applied() || service.awaits_run() || never && task.spec_version == service.spec_version
 }
 
 /// Whether a task with `restart: "no"` was interrupted after it may have started its work.

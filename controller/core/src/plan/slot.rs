@@ -34,6 +34,9 @@ pub(super) fn reconcile_service(draft: &mut Draft, service: &Arc<Service>) {
     if removal::waits_for(&draft.state, service).is_some() {
         return stop_unstarted(draft, service);
     }
+    if draft.state.is_stopped(service) && !service.removing {
+        return await_stop(draft, service);
+    }
     let service = &rollback::reconcile(draft, service);
     let service = &cron::reconcile(draft, service);
     let wanted = DesiredSlots::of(&draft.state, service, &draft.clock);
@@ -58,6 +61,16 @@ pub(super) fn reconcile_service(draft: &mut Draft, service: &Arc<Service>) {
         }
     }
     rollout::reconcile(draft, service, &wanted);
+}
+
+/// The command that stopped the service has stopped its tasks too. Those on a lost node will never report their exit.
+fn await_stop(draft: &mut Draft, service: &Service) {
+    let stopping = draft.state.tasks_of(&service.id).filter(|task| !task.status.state.is_terminal());
+    for task in stopping.map(|task| task.id.clone()).collect::<Vec<_>>() {
+        if !draft.full() {
+            orphan_if_lost(draft, &task);
+        }
+    }
 }
 
 /// A task without a node has no clients, and need not wait for the dependents of a service that is being removed.
@@ -211,7 +224,7 @@ fn correct_backoff(draft: &mut Draft, task: &Task, left: Duration) {
 /// Creates the next task, as the restart policy allows, for a slot with no live task or whose start-first replacement
 /// terminated before taking over.
 pub(super) fn refill(draft: &mut Draft, service: &Arc<Service>, slot: &Slot) {
-    if service.awaits_run() {
+    if service.awaits_run() || draft.state.is_stopped(service) {
         return;
     }
     let last = draft.state.newest_task(&service.id, slot).cloned();
@@ -241,7 +254,8 @@ pub(super) fn refill(draft: &mut Draft, service: &Arc<Service>, slot: &Slot) {
 ///
 /// A task that runs only once is not replaced: it is orphaned with its node.
 fn move_away(draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>, node: NodeId) {
-    if restart::runs_once(service, task) {
+    // A plain container may well be running, and cannot start elsewhere.
+    if restart::runs_once(service, task) && service.container.is_none() {
         draft.push(Change::OrphanTask { task: task.id.clone(), cause: Cause::NodeLost { node } });
         return;
     }

@@ -46,7 +46,15 @@ pub fn service_view(state: &ClusterState, id: &ServiceId, clock: &Clock) -> Opti
         unmeasured: service.unmeasured.clone(),
         local_data: state.local_data(service),
         waits_for_node: None,
+        addresses: service.addresses.clone(),
+        stopped: state.is_stopped(service),
+        container: service.container.clone(),
     };
+    if view.stopped && !service.removing {
+        view.up = u32::try_from(state.tasks_of(id).filter(|task| state.is_up(task)).count()).unwrap_or(u32::MAX);
+        (view.wanted, view.waits, view.converged) = (0, None, !state.has_live_task(id));
+        return Some(view);
+    }
     for slot in wanted.slots() {
         count_slot(state, service, &slot, &mut view);
     }

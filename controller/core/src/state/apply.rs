@@ -9,6 +9,7 @@
 mod autoscale;
 mod brake;
 mod change;
+mod containers;
 mod controllers;
 mod faults;
 mod files;
@@ -28,6 +29,7 @@ mod rollout;
 mod runs;
 mod security;
 mod stack;
+mod stop;
 mod upgrade;
 mod volumes;
 
@@ -140,6 +142,15 @@ impl ClusterState {
             Command::ApplyPlan { .. } | Command::Autoscale { .. } => self.plan_base = version,
             // Users' plans stay valid here too, because each apply queries the nodes again.
             Command::NoteFindings { .. } => self.plan_base = version,
+            // And here, because no stack contains a plain container.
+            Command::CreateContainer { .. } | Command::ChangeContainer { .. } | Command::ForgetContainers { .. } => {
+                self.plan_base = version;
+            }
+            Command::Start { services, .. } | Command::Stop { services, .. }
+                if services.iter().all(|id| self.services.get(id).is_some_and(|it| it.container.is_some())) =>
+            {
+                self.plan_base = version;
+            }
             Command::PutStack { .. }
             | Command::RemoveStack { .. }
             | Command::RemoveService { .. }
@@ -149,6 +160,8 @@ impl ClusterState {
             | Command::Rebalance { .. }
             | Command::SetPaused { .. }
             | Command::RunOnce { .. }
+            | Command::Start { .. }
+            | Command::Stop { .. }
             | Command::CreateNetwork { .. }
             | Command::RemoveNetwork { .. }
             | Command::RegisterNode { .. }
@@ -217,6 +230,16 @@ impl<'a> Edit<'a> {
             Command::CreateNetwork { name, spec } => self.create_network(name, spec),
             Command::RemoveNetwork { name } => self.remove_network(name),
             Command::RunOnce { service, one_off, spec } => self.run_once(service, one_off, spec),
+            Command::CreateContainer { container, spec, volumes } => self.create_container(container, spec, volumes),
+            Command::ChangeContainer { service, change } => self.change_container(service, change),
+            Command::ForgetContainers { services } => {
+                services.iter().for_each(|id| self.forget_container(id));
+                Ok(())
+            }
+            Command::Start { services, attended, restart, grace } => {
+                services.iter().try_for_each(|id| self.start(id, *attended, *restart, *grace))
+            }
+            Command::Stop { services, grace } => services.iter().try_for_each(|id| self.stop(id, *grace)),
             Command::SetPaused { tasks, paused } => self.set_paused(tasks, *paused),
             Command::RegisterNode { node, description } => self.register_node(node, description),
             Command::SetNodesDown { nodes } => {
@@ -269,7 +292,7 @@ impl<'a> Edit<'a> {
                 self.keep_incidents(incidents);
                 Ok(())
             }
-            Command::CreateFile { file, sealed, replace } => self.create_file(file, sealed, *replace),
+            Command::CreateFile { file, sealed, replace, labels } => self.create_file(file, sealed, *replace, labels),
             Command::RemoveFiles { files } => self.remove_files(files),
             Command::UseFilesKey { id } => {
                 self.use_files_key(id);
@@ -343,6 +366,9 @@ impl<'a> Edit<'a> {
         keepers.iter().for_each(|node| self.raise_generation(node));
         self.state.tasks.insert(task.id.clone(), Arc::clone(&task));
         self.note_volumes(&task);
+        if task.container.is_some() && task.status.state.is_terminal() {
+            self.remove_if_exited(&task.service);
+        }
     }
 
     /// Removes a terminated task.

@@ -4,13 +4,14 @@ use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 use roster_model::{
     assignment::{Assignment, AssignmentSet},
+    container::Container,
     id::{NodeId, ServiceName, Version},
     node::Node,
     spec::{
         Mount, TaskSpec,
         placeholders::{self, Values},
     },
-    task::Task,
+    task::{Desired, Task},
 };
 
 use super::{ClusterState, Service, Volume};
@@ -26,7 +27,7 @@ impl ClusterState {
         AssignmentSet { generation, tasks, kept, networks: self.views_of(id) }
     }
 
-    fn assignment(&self, node: &Node, task: &Task) -> Option<Assignment> {
+    pub(super) fn assignment(&self, node: &Node, task: &Task) -> Option<Assignment> {
         let (service, spec) = (self.services.get(&task.service)?, self.task_spec(task)?);
         let values = Values {
             service: &service.id,
@@ -37,6 +38,10 @@ impl ClusterState {
             task: task.id.as_str(),
             slot: &task.slot,
         };
+        let spec = match &service.container {
+            Some(container) => of_run(container, task, Arc::clone(spec)),
+            None => placeholders::expand(spec, &values).map_or_else(|| Arc::clone(spec), Arc::new),
+        };
         let mounted = |volume: &Arc<Volume>| Some((volume.name.clone(), volume.spec.file_system.clone()?));
         let identity = |volume: &Arc<Volume>| Some((volume.name.clone(), self.identity(volume, &node.id)?));
         Some(Assignment {
@@ -44,20 +49,28 @@ impl ClusterState {
             service: task.service.clone(),
             slot: task.slot.clone(),
             desired: task.desired.clone(),
-            spec: requiring_data(
-                service,
-                &node.id,
-                placeholders::expand(spec, &values).map_or_else(|| Arc::clone(spec), Arc::new),
-            ),
+            spec: requiring_data(service, &node.id, Arc::clone(&spec)),
             ports: self.ports_of(task),
             paused: task.paused,
             shares_with: task.shares_with.clone(),
-            volumes: self.volumes_of(spec).filter_map(mounted).collect(),
+            volumes: self.volumes_of(&spec).filter_map(mounted).collect(),
             addresses: task.addresses.clone(),
-            identities: self.volumes_of(spec).filter_map(identity).collect(),
+            identities: self.volumes_of(&spec).filter_map(identity).collect(),
             depends_on: if self.tracks_data() { service.stops_before().cloned().collect() } else { BTreeSet::new() },
         })
     }
+}
+
+/// The spec for one run of a plain container.
+fn of_run(container: &Container, task: &Task, mut spec: Arc<TaskSpec>) -> Arc<TaskSpec> {
+    // No client waits for a restart by the policy.
+    if spec.attended && task.attempt > 0 {
+        Arc::make_mut(&mut spec).attended = false;
+    }
+    if let Some(grace) = container.stop_grace.filter(|_| task.desired != Desired::Run) {
+        Arc::make_mut(&mut spec).stop_grace_period = grace;
+    }
+    spec
 }
 
 /// Disables `create_source` for bind mounts in which the service has data on the node, so that it does not start

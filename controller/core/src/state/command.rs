@@ -5,18 +5,20 @@ mod refusal;
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
+    time::Duration,
 };
 
 use roster_model::{
     cause::{Cause, StopReason},
+    container::Container,
     fault::Fault,
     id::{
-        ClusterId, ControllerName, FaultId, NetworkName, NodeId, PeerId, ServiceId, Slot, StackName, TaskId, Version,
-        VolumeName,
+        ClusterId, ContainerName, ControllerName, FaultId, NetworkName, NodeId, PeerId, ServiceId, Slot, StackName,
+        TaskId, Version, VolumeName,
     },
     incident::Incident,
     node::{Availability, NodeDescription},
-    spec::{FileId, NetworkSpec, Sealed, ServiceSpec, StackSpec, VolumeSpec},
+    spec::{Connection, FileId, NetworkSpec, Sealed, ServiceSpec, StackSpec, VolumeSpec},
     task::TaskReport,
     time::Timestamp,
 };
@@ -109,6 +111,36 @@ pub enum Command {
         service: ServiceId,
         one_off: OneOff,
         spec: Box<ServiceSpec>,
+    },
+    /// Stores a plain container, which is stopped at first.
+    CreateContainer {
+        container: Container,
+        spec: Box<ServiceSpec>,
+        /// Its named volumes. Those that exist are not changed.
+        volumes: BTreeMap<VolumeName, VolumeSpec>,
+    },
+    ChangeContainer {
+        service: ServiceId,
+        change: ContainerChange,
+    },
+    /// Removes the records of removed containers whose files have been deleted.
+    ForgetContainers {
+        services: BTreeSet<ServiceId>,
+    },
+    /// Starts all of the services and plain containers, or none. Those that are not stopped are skipped.
+    Start {
+        services: BTreeSet<ServiceId>,
+        /// A container's program waits for a client to attach.
+        attended: bool,
+        /// Stop and start the containers that run.
+        restart: bool,
+        grace: Option<Duration>,
+    },
+    /// Stops all of the services and plain containers, or none.
+    Stop {
+        services: BTreeSet<ServiceId>,
+        /// For containers: replaces the spec's grace period.
+        grace: Option<Duration>,
     },
     /// Pauses or unpauses running tasks. All or none; terminated tasks are skipped.
     SetPaused {
@@ -214,6 +246,9 @@ pub enum Command {
         sealed: Sealed,
         /// Replace the content if the file already exists.
         replace: bool,
+        /// For a new file.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        labels: BTreeMap<String, String>,
     },
     /// Removes all of the secrets and configs, or none.
     RemoveFiles {
@@ -320,6 +355,23 @@ impl Findings {
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ContainerChange {
+    Rename(ContainerName),
+    /// Replaces any connection to the same network. Refused while the container runs.
+    Connect(Connection),
+    /// Refused while the container runs.
+    Disconnect(NetworkName),
+    /// Its restart policy does not apply to the current run, because a user is about to kill it.
+    KeepStopped,
+    Remove {
+        /// Kill it if it runs.
+        force: bool,
+        /// Also remove its anonymous volumes.
+        volumes: bool,
+    },
 }
 
 /// A user's action on a rollout.

@@ -3,12 +3,13 @@
 use std::{ops::RangeInclusive, sync::Arc};
 
 use roster_model::{
-    cause::Cause,
+    cause::{Cause, StopReason},
     spec::{ServiceSpec, TaskSpec},
+    task::Desired,
 };
 
 use super::{ClusterState, Rollout, Service};
-use crate::protocol::{DATA, FEATURES, PROBES, needed_for};
+use crate::protocol::{DATA, FEATURES, PLAIN, PROBES, needed_for};
 
 impl ClusterState {
     /// The protocol versions in `own` that a new controller may join with.
@@ -24,7 +25,13 @@ impl ClusterState {
         let has_data =
             |it: &Arc<Service>| it.spec.job || it.has_image_volumes || it.spec.task.sources().next().is_some();
         let needs_data = self.tracks_data() && (!self.volumes.is_empty() || self.services.values().any(has_data));
-        let needed = [(needs_features, FEATURES), (needs_data, DATA)];
+        let needs_plain = self.services.values().any(|service| service.stopped || !service.spec.expose.is_empty())
+            || self.files.values().any(|file| !file.labels.is_empty())
+            || self.tasks.values().any(|task| task.desired == Desired::Stop(StopReason::Requested))
+            || self.holds_cause(|cause| {
+                matches!(cause, Cause::Stopped { reason } | Cause::Stopping { reason, .. } if *reason == StopReason::Requested)
+            });
+        let needed = [(needs_features, FEATURES), (needs_data, DATA), (needs_plain, PLAIN)];
         let oldest = needed.into_iter().filter_map(|(is_needed, protocol)| is_needed.then_some(protocol));
         let earlier = self.services.values().filter_map(|service| service.rollout.earlier.as_ref());
         let specs = self.services.values().flat_map(|service| service.specs.values()).map(|spec| &**spec);

@@ -28,6 +28,8 @@ pub struct StoredFile {
     pub created: Timestamp,
     /// When its content last changed.
     pub updated: Timestamp,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
 }
 
 impl StoredFile {
@@ -74,6 +76,7 @@ impl ClusterState {
             size: file.sealed().map_or(0, |sealed| sealed.size),
             created: file.created,
             updated: file.updated,
+            labels: file.labels.clone(),
             services: self.users_of_file(&file.id).cloned().collect(),
         }
     }

@@ -45,9 +45,13 @@ pub(super) fn offer(task: &Task) -> Option<(&NodeId, &Desired, bool)> {
     Some((node, &task.desired, task.paused))
 }
 
-/// Whether the task started and then failed, so that there is a container to inspect.
+/// Whether the task started and then failed, so that there is a container to inspect. A plain container keeps its
+/// files anyway.
 fn failed(task: &Task) -> bool {
-    task.status.state == TaskState::Failed && task.node.is_some() && task.status.started.is_some()
+    task.status.state == TaskState::Failed
+        && task.node.is_some()
+        && task.status.started.is_some()
+        && task.container.is_none()
 }
 
 impl Index {

@@ -16,6 +16,9 @@ pub const INCIDENTS_KEPT: usize = 2_000;
 
 pub const MAX_SERVICES: usize = 1_000;
 
+/// Plain containers, running or stopped.
+pub const MAX_CONTAINERS: usize = 5_000;
+
 /// Replicas of one service.
 pub const MAX_REPLICAS: u32 = 10_000;
 

@@ -137,6 +137,10 @@ impl Addresses {
     /// Reserves the static addresses in the service's spec. On a conflict, returns the address and the service that
     /// holds it.
     pub(super) fn fix(&mut self, service: &Service) -> Option<(Ipv4Addr, ServiceId)> {
+        // Compose creates a container's successor, with the same address, before it removes the container.
+        if service.container.is_some() {
+            return None;
+        }
         for connection in &service.task_spec().networks {
             let Some(address) = connection.address else { continue };
             let holder = self.fixed.entry((connection.network.clone(), address)).or_insert_with(|| service.id.clone());
@@ -185,12 +189,14 @@ pub(super) fn free_subnet(state: &ClusterState) -> Option<Subnet> {
 
 /// The service's endpoint on each network of its latest spec, as announced to the network's other members.
 pub(super) fn endpoints(service: &Service) -> BTreeMap<&NetworkName, Endpoint> {
-    if service.removing && !service.stops_last || service.one_off.is_some() {
+    let is_stopped = service.stopped && service.container.is_some();
+    if service.removing && !service.stops_last || service.one_off.is_some() || is_stopped {
         return BTreeMap::new();
     }
+    let name = service.container.as_ref().map(|container| container.name.as_str().to_ascii_lowercase());
     let endpoint = |connection: &Connection| Endpoint {
         address: service.addresses.get(&connection.network).copied(),
-        aliases: connection.aliases.clone(),
+        aliases: connection.aliases.iter().cloned().chain(name.clone()).collect(),
         affinity: service.spec.affinity,
     };
     service.task_spec().networks.iter().map(|connection| (&connection.network, endpoint(connection))).collect()

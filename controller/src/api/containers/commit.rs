@@ -1,37 +1,36 @@
 //! Commits a container to an image: its node exports the contents, and the image is stored there and on one more node,
 //! or on all nodes.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use futures::{Stream, StreamExt, future::ready, stream};
-use roster_controller_core::state::ClusterState;
 use roster_proto::wire::{self, container_answer::Answer as Said, container_request};
 use tonic::Status;
 
 use super::targets::{self, ask};
 use crate::{
     api::{
+        Api,
         images::{
             self,
             share::{self, Reach, Shared, Sharing},
         },
+        plain,
         validate::image_reference_allowed,
     },
-    dispatch::broker::{Answer, AskErrors, Broker},
+    dispatch::broker::{Answer, AskErrors},
 };
 
 /// Maximum size of the message or the author, in bytes.
 const MAX_TEXT_BYTES: usize = 4096;
 const MAX_CHANGES: usize = 1_000;
 
-pub(super) async fn commit(
-    state: &ClusterState,
-    broker: &Arc<Broker>,
-    request: wire::CommitRequest,
-) -> Result<Shared, Status> {
+pub(super) async fn commit(api: &Api, request: wire::CommitRequest) -> Result<Shared, Status> {
+    let (state, broker) = (&*api.cluster.read(), &api.broker);
     let mut commit = checked(request.commit.unwrap_or_default())?;
-    let task = targets::one(state, &request.target)?;
+    let stopped = plain::stopped(api, state, &request.target).await?;
+    // There are no processes to pause.
+    commit.running |= stopped.is_some();
+    let task = stopped.map_or_else(|| targets::one(state, &request.target), Ok)?;
     let node = task.node.as_ref().ok_or_else(|| Status::failed_precondition("the task has no node"))?;
     commit.task = task.id.to_string();
     commit.base = state.task_spec(&task).map(|spec| spec.image.clone()).unwrap_or_default();

@@ -13,6 +13,10 @@ const KILL: &str = "SIGKILL";
 /// Longer than any signal name.
 const MAX_SIGNAL: usize = 32;
 
+pub(super) fn is_sigkill(signal: &str) -> bool {
+    ["", KILL, "KILL", "9"].iter().any(|name| name.eq_ignore_ascii_case(signal))
+}
+
 /// Signals every reachable container, even if others fail. Returns an error only if no node responded.
 pub(super) async fn kill(
     broker: &Arc<Broker>,

@@ -118,6 +118,7 @@ fn once(of: &ServiceSpec, request: wire::RunRequest) -> Result<ServiceSpec, Stat
     task.user = request.user.or(task.user);
     task.working_dir = request.working_dir.or(task.working_dir);
     Ok(ServiceSpec {
+        expose: Default::default(),
         mode: Mode::Replicated { replicas: 1 },
         restart: RestartPolicy { condition: RestartCondition::Never, ..RestartPolicy::default() },
         update: UpdatePolicy::default(),

@@ -128,7 +128,7 @@ pub(super) async fn ask_all(
     futures::future::join_all(answers).await
 }
 
-pub(super) async fn ask(
+pub(in crate::api) async fn ask(
     broker: &Arc<Broker>,
     node: &NodeId,
     request: container_request::Request,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use roster_controller_core::state::{ClusterState, Volume};
 use roster_model::{
-    id::{ServiceId, VolumeName},
+    id::{ServiceId, Slot, VolumeName},
     report::{NodeVolume, VolumeView},
     spec::VolumeSpec,
     time::Timestamp,
@@ -53,19 +53,27 @@ fn recorded_view(state: &ClusterState, volume: &Volume) -> VolumeView {
     }
 }
 
-/// Maps the name prefix of anonymous volumes to their service. Only the nodes know which volumes an image declares.
-struct Owners(BTreeMap<String, ServiceId>);
+/// Finds the service that uses an anonymous volume. Only the nodes know which volumes an image declares, so this goes by
+/// the name's prefix.
+struct Owners<'a> {
+    state: &'a ClusterState,
+    by_prefix: BTreeMap<String, &'a ServiceId>,
+}
 
-impl Owners {
-    fn of(state: &ClusterState) -> Self {
+impl<'a> Owners<'a> {
+    fn of(state: &'a ClusterState) -> Self {
         let services = state.services.values().filter(|service| !service.removing);
-        let slots = services.flat_map(|service| state.slots_of(&service.id).map(|slot| (&service.id, slot)));
-        Self(slots.map(|(id, slot)| (VolumeName::prefix_of_replica(id, slot), id.clone())).collect())
+        let slots = services.flat_map(|service| {
+            // A plain container has its volumes before it has a task.
+            let only = service.container.as_ref().map(|_| &Slot::Replica(1));
+            state.slots_of(&service.id).chain(only).map(|slot| (&service.id, slot))
+        });
+        Self { state, by_prefix: slots.map(|(id, slot)| (VolumeName::prefix_of_replica(id, slot), id)).collect() }
     }
 
-    fn get(&self, name: &VolumeName) -> Option<&ServiceId> {
+    fn get<'b>(&'b self, name: &'b VolumeName) -> Option<&'b ServiceId> {
         let (prefix, _) = name.as_str().rsplit_once('_')?;
-        self.0.get(&format!("{prefix}_"))
+        self.by_prefix.get(&format!("{prefix}_")).copied().or_else(|| self.state.users_of(name).next())
     }
 }
 

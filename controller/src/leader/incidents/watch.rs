@@ -93,8 +93,7 @@ impl Watch {
         first: bool,
     ) -> Option<Incident> {
         let state = look.state;
-        let is_kept =
-            |service: &Arc<roster_controller_core::state::Service>| !service.removing && service.one_off.is_none();
+        let is_kept = |service: &Arc<roster_controller_core::state::Service>| !service.removing && service.is_applied();
         let is_wanted = state.services.get(&slot.0).is_some_and(is_kept);
         if !is_wanted || state.tasks_in(&slot.0, &slot.1).next().is_none() {
             // The replica is no longer wanted.

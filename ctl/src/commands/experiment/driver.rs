@@ -210,12 +210,16 @@ impl Driver<'_> {
     /// Removes the stack and its volumes, if it exists.
     async fn remove(&mut self, stack: &str) -> Result<(), Error> {
         let filter = lookup::by_stack(Some(stack.to_owned()));
-        let services =
-            match roster_client::services(&self.client, wire::ListServicesRequest { filter: Some(filter) }).await {
-                Ok(answer) => all::<_, ServiceView>(answer.services)?,
-                Err(status) if status.code() == tonic::Code::NotFound => return Ok(()),
-                Err(status) => return Err(status.into()),
-            };
+        let services = match roster_client::services(
+            &self.client,
+            wire::ListServicesRequest { filter: Some(filter), containers: false },
+        )
+        .await
+        {
+            Ok(answer) => all::<_, ServiceView>(answer.services)?,
+            Err(status) if status.code() == tonic::Code::NotFound => return Ok(()),
+            Err(status) => return Err(status.into()),
+        };
         if let Some(foreign) = services.iter().find(|view| !view.spec.labels.contains_key(LABEL)) {
             return Err(Error::Refused(format!(
                 "there is a stack {stack} already, with a service {} that no experiment created: rename the experiment file, \

@@ -116,7 +116,11 @@ pub(super) async fn save(
     files::save(archive, |piece| piece.data, output).await
 }
 
-pub(super) async fn prune(all_images: bool, nodes: Vec<String>, options: &ConnectOptions) -> Result<(), Error> {
+pub(in crate::commands) async fn prune(
+    all_images: bool,
+    nodes: Vec<String>,
+    options: &ConnectOptions,
+) -> Result<(), Error> {
     let request = wire::PruneImagesRequest { nodes, all: all_images };
     let answer = roster_client::library(options).await?.prune(request).await?.into_inner();
     for wire::PrunedImages { node, images, bytes: freed } in answer.nodes {

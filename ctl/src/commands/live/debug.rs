@@ -11,6 +11,7 @@ use super::{
 };
 use crate::{
     cli::Debug,
+    commands::environment::environment,
     error::{Error, Outcome},
     terminal,
 };
@@ -28,7 +29,7 @@ pub(in crate::commands) async fn run(args: Debug, client: LiveClient<Transport>)
     let args = if command.is_empty() { vec![SHELL.to_owned()] } else { command };
     let program = wire::Program {
         args,
-        env: exec::environment(&inside.env)?,
+        env: environment(&inside.env)?,
         user: inside.user,
         working_dir: inside.workdir,
         input,

@@ -1,9 +1,6 @@
 //! `exec`: runs another program in a running container.
 
-use std::{
-    env,
-    io::{self, IsTerminal},
-};
+use std::io::{self, IsTerminal};
 
 use roster_client::Transport;
 use roster_proto::wire::{self, live_client::LiveClient, live_work::Work};
@@ -11,6 +8,7 @@ use roster_proto::wire::{self, live_client::LiveClient, live_work::Work};
 use super::session::{Session, SessionResult};
 use crate::{
     cli::Exec,
+    commands::environment::environment,
     error::{Error, Outcome},
     terminal,
 };
@@ -54,7 +52,7 @@ pub(in crate::commands) async fn run(args: Exec, client: LiveClient<Transport>) 
 }
 
 /// `-it` requires that rctl's own stdin is a terminal.
-pub(super) fn must_be_at_terminal(tty: bool, interactive: bool) -> Result<(), Error> {
+pub(in crate::commands) fn must_be_at_terminal(tty: bool, interactive: bool) -> Result<(), Error> {
     if tty && interactive && !io::stdin().is_terminal() {
         return Err(Error::Usage(
             "-t with -i: standard input is not a terminal; omit -t to pass data through unchanged".to_owned(),
@@ -63,29 +61,10 @@ pub(super) fn must_be_at_terminal(tty: bool, interactive: bool) -> Result<(), Er
     Ok(())
 }
 
-/// A name without a value takes it from rctl's environment, if it is set there.
-pub(super) fn environment(wanted: &[String]) -> Result<Vec<String>, Error> {
-    let mut found = Vec::with_capacity(wanted.len());
-    for variable in wanted {
-        if variable.split('=').next().is_none_or(str::is_empty) {
-            return Err(Error::Usage(format!(
-                "-e {variable:?}: write NAME=VALUE, or NAME to use the value from rctl's environment"
-            )));
-        }
-        if variable.contains('=') {
-            found.push(variable.clone());
-        } else if let Some(value) = env::var_os(variable) {
-            let value = value
-                .into_string()
-                .map_err(|_| Error::Usage(format!("-e {variable}: its value is not valid UTF-8")))?;
-            found.push(format!("{variable}={value}"));
-        }
-    }
-    Ok(found)
-}
-
 #[cfg(test)]
 mod tests {
+    use std::env;
+
     use super::*;
 
     #[test]

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use roster_client::Transport;
+use roster_client::{Transport, detach_keys::DetachKeys};
 use roster_model::live::INPUT_WINDOW;
 use roster_proto::wire::{
     self, live_client::LiveClient, live_input::Input, live_output::Output, live_request, live_response, live_work::Work,
@@ -24,7 +24,6 @@ use tokio::{
 use tonic::Streaming;
 
 use crate::{
-    detach_keys::DetachKeys,
     error::{Error, Outcome},
     terminal::{self, Raw},
 };

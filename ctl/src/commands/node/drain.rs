@@ -14,7 +14,7 @@ use roster_model::{
     node::Availability as Wanted,
     report::ServiceView,
     spec::RestartCondition,
-    task::{Desired, Task},
+    task::{Desired, Task, TaskState},
     units::HumanDuration,
 };
 use roster_proto::wire::{self, node::Availability};
@@ -113,10 +113,7 @@ impl DrainTracker {
             self.away.extend(gone.map(|task| ((task.service.clone(), task.slot.clone()), task)));
             self.follow(client).await?;
             let over = timeout > Duration::ZERO && began.elapsed() >= timeout;
-            if over
-                || self.away.is_empty()
-                    && left.iter().all(|task| matches!(kept_by(task), Some(RejectReason::VolumeElsewhere { .. })))
-            {
+            if over || self.away.is_empty() && left.iter().all(is_pinned) {
                 return Ok(left);
             }
             sleep(POLL_INTERVAL).await;
@@ -164,20 +161,28 @@ async fn left_on(client: &Client, nodes: &BTreeSet<String>) -> Result<Vec<Task>,
         // A task that already has a replacement no longer holds its slot, but may still run here.
         let request = wire::ListTasksRequest { filter: Some(filter), all: true };
         let tasks: Vec<Task> = all(roster_client::tasks(client, request).await?.tasks)?;
-        left.extend(tasks.into_iter().filter(|task| !task.status.state.is_terminal()));
+        // A plain container that was never started is listed as New.
+        left.extend(
+            tasks.into_iter().filter(|task| !task.status.state.is_terminal() && task.status.state != TaskState::New),
+        );
     }
     Ok(left)
 }
 
 /// Includes the stack, because several stacks may have a `db.1`.
 fn full_name(task: &Task) -> String {
-    format!("{}/{}", task.service.stack, task.name())
+    task.container.as_ref().map_or_else(|| format!("{}/{}", task.service.stack, task.name()), ToString::to_string)
 }
 
 fn left_behind(services: &[ServiceView], gone: &Task) -> String {
     let view = services.iter().find(|view| view.id == gone.service).filter(|view| !view.local_data.is_empty());
     let output = |(view, node): (&ServiceView, _)| format!(", and left on {node}: {}", view.local_data.join(", "));
     view.zip(gone.node.as_ref()).map(output).unwrap_or_default()
+}
+
+fn is_pinned(task: &Task) -> bool {
+    matches!(kept_by(task), Some(RejectReason::VolumeElsewhere { .. }))
+        || task.container.is_some() && task.desired == Desired::Run
 }
 
 /// The reason, if every other node rejects the task because it lacks the task's data.
@@ -217,6 +222,9 @@ fn why(task: &Task, services: &[ServiceView]) -> String {
     let job = |view: &&ServiceView| view.id == task.service && view.runs.is_some();
     let changed = services.iter().find(job).is_some_and(|view| view.spec_version != task.spec_version);
     let never = |view: &ServiceView| view.id == task.service && view.spec.restart.condition == RestartCondition::Never;
+    if let Some(name) = task.container.as_ref().filter(|_| task.desired == Desired::Run) {
+        return format!("a plain container is never moved, because its files are there; `rctl stop {name}` stops it");
+    }
     match kept_by(task) {
         Some(RejectReason::VolumeElsewhere { volume, .. }) => {
             return format!(

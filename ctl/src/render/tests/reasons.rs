@@ -131,6 +131,7 @@ fn why_a_file_would_fit_or_not() {
         ],
     };
     let service = |name: &str, action, slots| ServicePlan {
+        docker_api: None,
         service: name.parse().unwrap(),
         action,
         fields: Vec::new(),

@@ -33,6 +33,7 @@ fn every_hold_says_who_and_what_to_type() {
 #[test]
 fn revisions_differ_service_by_service() {
     let change = |name: &str, action, fields| ServicePlan {
+        docker_api: None,
         service: name.parse().unwrap(),
         action,
         fields,

@@ -13,6 +13,9 @@ const NOW: Timestamp = Timestamp(1_000_000_000);
 
 fn view(name: &str, up: u32, finished: u32) -> ServiceView {
     ServiceView {
+        addresses: Default::default(),
+        container: None,
+        stopped: false,
         id: name.parse().unwrap(),
         spec: ServiceSpec::of_image("hello", 2),
         version: Version(4),
@@ -41,6 +44,7 @@ fn view(name: &str, up: u32, finished: u32) -> ServiceView {
 
 fn task(service: &str, slot: u32, state: TaskState, cause: Option<Cause>) -> Task {
     Task {
+        container: None,
         id: format!("task{slot}").parse().unwrap(),
         service: service.parse().unwrap(),
         slot: Slot::Replica(slot),

@@ -7,7 +7,7 @@ use std::{
 
 use roster_model::{
     id::ServiceName,
-    spec::{ExtraHost, HostAddress, Names, NetworkMode, naming},
+    spec::{ExposedPort, ExtraHost, HostAddress, Names, NetworkMode, naming},
 };
 
 use crate::{
@@ -15,6 +15,9 @@ use crate::{
     problem::{Span, quoted},
     yaml::{Node, Value},
 };
+
+/// The controller's limit for the entries of a list.
+const MAX_EXPOSED: usize = 4096;
 
 /// Keys that a container cannot set if it shares another container's network namespace.
 const OF_NETWORK: [&str; 7] = ["hostname", "domainname", "extra_hosts", "dns", "dns_search", "dns_opt", "links"];
@@ -25,9 +28,6 @@ pub(super) fn read(
     network: &NetworkMode,
     services: &BTreeSet<ServiceName>,
 ) -> Names {
-    if let Some(node) = fields.get("expose") {
-        expose(context, node);
-    }
     if let NetworkMode::Service(other) = network {
         for entry in OF_NETWORK.iter().filter_map(|key| fields.entry(key)).filter(|entry| !entry.value.is_null()) {
             let message = format!("`{}` cannot be used with `network_mode: service:{other}`", entry.key);
@@ -144,14 +144,18 @@ fn links(context: &mut Context<'_>, node: &Node, services: &BTreeSet<ServiceName
     links
 }
 
-/// `expose` has no effect, because all ports are open within a network. Invalid ports are still reported.
-fn expose(context: &mut Context<'_>, node: &Node) {
-    for (text, span) in one_or_more(context, node, "expose") {
+/// All ports are open within a network, so `expose` only tells proxies which port to use. Ports of other protocols than
+/// TCP and UDP, and those beyond the limit, are left out.
+pub(super) fn expose(context: &mut Context<'_>, fields: &Fields<'_>) -> BTreeSet<ExposedPort> {
+    let mut exposed = BTreeSet::new();
+    for (text, span) in fields.get("expose").map(|node| one_or_more(context, node, "expose")).unwrap_or_default() {
         let ports = text.split_once('/').map_or(text.as_str(), |(ports, _)| ports);
         let is_port = |port: &str| port.parse::<u16>().is_ok_and(|port| port != 0);
         if !ports.splitn(2, '-').all(is_port) {
             let message = format!("`expose`: {} is not a port", quoted(&text));
             context.error(span, message).help("write a number from 1 to 65535, or a range like 3000-3005");
         }
+        exposed.extend(ExposedPort::parse(&text).into_iter().flatten().take(MAX_EXPOSED - exposed.len()));
     }
+    exposed
 }

@@ -151,20 +151,6 @@ fn a_no_break_space_is_named_as_the_cause() {
 }
 
 #[test]
-fn labels_for_a_proxy_that_reads_docker_get_one_warning() {
-    let warnings = output(
-        "services:
-  off: {image: a, labels: [traefik.enable=false, caddyshack=1, traefik]}
-  web: {image: a, deploy: {labels: {traefik.enable: true, traefik.http.routers.web.rule: a}}}
-  api: {image: a, labels: {caddy_0.reverse_proxy: a}}
-",
-    );
-    let expected = "the labels for Traefik on the service \"web\" and 1 more have no effect";
-    assert!(warnings.len() == 1 && warnings[0].starts_with(expected), "{warnings:?}");
-    assert!(output("services: {web: {image: a, labels: {caddy: example.org}}}")[0].contains("for Caddy"));
-}
-
-#[test]
 fn days_that_crontab_reads_differently_get_a_warning() {
     let warnings = |cron: &str| {
         let text = format!("services: {{job: {{image: a, x-schedule: '{cron}'}}}}");

@@ -74,9 +74,25 @@ volumes:
 }
 
 #[test]
-fn mounting_the_docker_socket_warns() {
-    let text = "services: {web: {image: nginx, volumes: ['/var/run/docker.sock:/var/run/docker.sock:ro']}}\n";
-    assert_eq!(output(text), ["the service uses Docker's socket, and Roster runs without Docker"]);
+fn the_docker_socket_and_its_grant_are_checked() {
+    let with =
+        |socket: &str, keys: &str| output(&format!("services: {{web: {{image: a, volumes: ['{socket}'], {keys}}}}}"));
+    let (socket, read_only) = ("/var/run/docker.sock:/s", "/run/docker.sock:/s:ro");
+    assert_eq!(with(read_only, "labels: [traefik.enable=true]"), [""; 0]);
+    assert_eq!(with(socket, "x-docker-api: operate"), [""; 0]);
+    assert_eq!(with(socket, "x-docker-api: {access: view, containers: node}"), [""; 0]);
+    for (socket, keys, expected) in [
+        (socket, "x-docker-api: admin", "`x-docker-api` has an unknown value"),
+        (socket, "x-docker-api: {acces: view}", "`x-docker-api` has an unknown value"),
+        (socket, "x-dockerapi: view", "`x-dockerapi` is ignored"),
+        (socket, "x-docker-api: operate, deploy: {mode: global}", "gives root on any node"),
+        (read_only, "x-docker-api: operate", "although its socket is read-only"),
+        ("/tmp:/s", "x-docker-api: view", "has no effect without Docker's socket"),
+        ("/run/user/1/docker.sock:/s", "", "does not serve the Docker API at /run/user/1/docker.sock"),
+    ] {
+        let found = with(socket, keys);
+        assert!(found.len() == 1 && found[0].contains(expected), "{keys}: {found:?}");
+    }
 }
 
 #[test]

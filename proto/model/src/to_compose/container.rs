@@ -49,6 +49,7 @@ pub(super) fn put(out: &mut Mapping, task: &TaskSpec, pins: &BTreeMap<PathBuf, b
         runtime,
         // Only `rctl run` sets it; it has no Compose key.
         attended: _,
+        plain: _,
         networks,
         names,
         files,

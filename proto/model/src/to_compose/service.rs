@@ -29,9 +29,11 @@ pub(super) fn map(spec: &ServiceSpec) -> Mapping {
         autoscale,
         job,
         pins,
+        expose,
     } = spec;
     let mut out = Mapping::default();
     container::put(&mut out, task, pins);
+    out.put("expose", Entry::strings(expose));
     put_mode(&mut out, *mode, *job);
     put_restart(&mut out, restart);
     put_update(&mut out, "deploy.update_config", update);

@@ -60,6 +60,7 @@ fn full_names() -> Names {
 pub(super) fn full_spec() -> ServiceSpec {
     let second = Some(Duration::from_secs(1));
     ServiceSpec {
+        expose: Default::default(),
         mode: Mode::Replicated { replicas: 3 },
         restart: RestartPolicy {
             condition: RestartCondition::OnFailure,

@@ -147,7 +147,7 @@ impl Client {
 async fn read(controller: &ControlClient<Channel>, key: &str, stale: bool) -> Result<What, Status> {
     let filter = wire::Filter { stack: Some(key.to_owned()), ..wire::Filter::default() };
     let asked = paging::listing(async || {
-        let mut request = Request::new(wire::ListServicesRequest { filter: Some(filter.clone()) });
+        let mut request = Request::new(wire::ListServicesRequest { filter: Some(filter.clone()), containers: false });
         if stale {
             request.metadata_mut().insert(call::CONSISTENCY, MetadataValue::from_static(call::STALE));
         }

@@ -9,7 +9,7 @@ use roster_model::{
 };
 use roster_shim::{Call, LeaseTerms, Partner, external_runtime::ExternalRuntime, lease::LeaseFile, report::cause};
 
-use super::{Containers, RootImage, stop_signal};
+use super::{Containers, RootImage, plain, stop_signal};
 use crate::{
     Phase, RuntimeError, Started,
     linux::{
@@ -32,13 +32,19 @@ impl Containers {
         image: RootImage<'_>,
         network: Network<'_>,
     ) -> Result<Started, RuntimeError> {
-        let assignment = &*without_absent_sockets(assignment);
         let assignment = &*with_declared(assignment, image.config);
         let lock = self.lock(&assignment.task);
         let _guard = lock.lock().await;
+        let _plain_guard = match plain::container_of(assignment) {
+            Some(id) => Some(self.lock(&id).lock_owned().await),
+            None => None,
+        };
         // Temporary volume mounts must stay until the container has its own. Mount before taking a permit, so that an
         // unresponsive file server does not delay other starts.
-        let volumes = self.volumes.ready(assignment, self.layers_of(&image)).await?;
+        let existing = super::api_socket::without(assignment);
+        let volumes = self.volumes.ready(&without_absent_sockets(&existing), self.layers_of(&image)).await?;
+        let assignment = &*self.with_api_socket(assignment);
+        let assignment = &*without_absent_sockets(assignment);
         let _permit = self.starts.acquire().await.expect("the semaphore is never closed");
         let kept = self.files.ready(&assignment.spec.files).map_err(not_ready)?;
         let spec = self.spec(assignment, image, &network, &volumes, &kept)?;
@@ -52,6 +58,9 @@ impl Containers {
                 this.tear_down(&assignment.task)?;
             }
             let result = this.make(&assignment, &spec, &files, address);
+            if result.is_ok() && this.has_api_socket(&assignment) {
+                this.new_api_socket.notify_one();
+            }
             if result.is_err() {
                 // Report the original error. Whatever cleanup fails to remove is listed as broken and removed later.
                 let _ = this.tear_down(&assignment.task);
@@ -64,7 +73,7 @@ impl Containers {
     }
 
     /// The image's layers and the base layer, topmost first.
-    fn layers_of(&self, image: &RootImage<'_>) -> Vec<PathBuf> {
+    pub(super) fn layers_of(&self, image: &RootImage<'_>) -> Vec<PathBuf> {
         image.layers.iter().rev().chain([&self.base]).cloned().collect()
     }
 
@@ -85,8 +94,8 @@ impl Containers {
             node: &self.config.node,
             image: image.config,
             lower: self.layers_of(&image),
-            upper: dir.join("upper"),
-            work: dir.join("work"),
+            upper: self.writable_dir(assignment).join("upper"),
+            work: self.writable_dir(assignment).join("work"),
             files: &dir,
             network: *network,
             cgroup: self.group(&assignment.task),
@@ -113,17 +122,25 @@ impl Containers {
         let (bundle, dir) = (self.bundle(task), self.layer_dir(task));
         let foreign = self.foreign(assignment)?;
         private_dir(&dir).map_err(|error| failed(format!("create the directory {}", dir.display()), error))?;
-        if let Some(size) = assignment.spec.resources.limits.disk.or(self.config.disk) {
-            self.disks.make(task, size, &dir)?;
+        let plain = plain::container_of(assignment);
+        match (&plain, assignment.spec.resources.limits.disk.or(self.config.disk)) {
+            (Some(id), _) => self.begin_plain_run(id, assignment)?,
+            (None, Some(size)) => self.disks.make(task, size, &dir)?,
+            (None, None) => {}
         }
         let made = || -> io::Result<()> {
-            // The upper directory's mode becomes that of `/` in the container.
-            fs::create_dir(dir.join("upper"))?;
-            fs::set_permissions(dir.join("upper"), fs::Permissions::from_mode(etc::ENTERABLE))?;
-            fs::create_dir(dir.join("work"))?;
+            if plain.is_none() {
+                // The upper directory's mode becomes that of `/` in the container.
+                fs::create_dir(dir.join("upper"))?;
+                fs::set_permissions(dir.join("upper"), fs::Permissions::from_mode(etc::ENTERABLE))?;
+                fs::create_dir(dir.join("work"))?;
+            }
             private_dir(&bundle.rootfs())?;
             files.write(&dir)?;
             fs::write(bundle.config(), serde_json::to_vec(spec)?)?;
+            if self.has_api_socket(assignment) {
+                roster_shim::api_socket::request(&bundle)?;
+            }
             if assignment.spec.attended {
                 fs::write(bundle.held(), [])?;
             }
@@ -143,7 +160,7 @@ impl Containers {
             }),
             false => None,
         };
-        let (logs, foreign) = (self.log_dir(task), foreign.is_some());
+        let (logs, foreign) = (self.log_dir(plain.as_ref().unwrap_or(task)), foreign.is_some());
         let (stdin, host_pid) = (assignment.spec.stdin_open, assignment.spec.rights.pid == PidMode::Host);
         let partner = self.partner(assignment)?;
         let attended = assignment.spec.attended;

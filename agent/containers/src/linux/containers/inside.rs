@@ -110,6 +110,9 @@ impl Containers {
 
     /// The container's layers, topmost first, from its `config.json`.
     pub fn layers(&self, task: &TaskId) -> Result<Vec<PathBuf>, RuntimeError> {
+        if let Some(dir) = self.plain(task) {
+            return Self::stopped_layers(&dir);
+        }
         let bundle = self.kept_bundle(task).unwrap_or_else(|| self.bundle(task));
         if !bundle.config().exists() {
             return Err(unknown(task));

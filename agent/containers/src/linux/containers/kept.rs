@@ -296,7 +296,8 @@ impl Containers {
         let inspection = self.inspect(task).await.ok_or(LiveError::Inspected)?;
         drop(guard);
         let cannot = |source| LiveError::Io { doing: "prepare the kept container's files", source };
-        renew_work(&bundle).map_err(cannot)?;
+        let files = if bundle.file(DISK).exists() { bundle.file(FILES) } else { bundle.0.clone() };
+        renew_work(&files.join("work")).map_err(cannot)?;
         let spec = bundle.spec().map_err(LiveError::Start)?;
         let resources = spec.linux().as_ref().and_then(|linux| linux.resources().clone()).unwrap_or_default();
         let cgroup = self.hierarchies.create(&self.group(task), &resources, true).map_err(LiveError::Start)?;
@@ -336,9 +337,8 @@ impl Drop for Cleared {
 }
 
 /// Recreates the work directory, because a `volatile` overlay leaves one that a later mount refuses.
-fn renew_work(bundle: &BundleDir) -> io::Result<()> {
-    let work = if bundle.file(DISK).exists() { bundle.file(FILES).join("work") } else { bundle.file("work") };
-    match fs::remove_dir_all(&work) {
+pub(super) fn renew_work(work: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(work) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
@@ -353,12 +353,22 @@ fn mount_disk(bundle: &BundleDir) -> io::Result<()> {
 /// Mounts the layers (topmost first) as a private overlay and returns its root. It is writable if an upper and a work
 /// directory are given. `place` is a temporary mount point.
 pub fn merged(layers: &[PathBuf], writes: Option<(&Path, &Path)>, place: &Path) -> io::Result<fs::File> {
-    // A separate thread can leave the agent's mount namespace, and the descriptor that it opens outlives the thread.
-    let mounted = std::thread::scope(|scope| scope.spawn(|| mounted_alone(layers, writes, place)).join());
-    mounted.unwrap_or_else(|_| Err(io::Error::other("the thread that mounts it panicked")))
+    on_own_thread(|| {
+        mount_privately(layers, writes, place)?;
+        let root = fs::File::open(place)?;
+        umount2(place, MntFlags::MNT_DETACH)?;
+        Ok(root)
+    })
 }
 
-fn mounted_alone(layers: &[PathBuf], writes: Option<(&Path, &Path)>, place: &Path) -> io::Result<fs::File> {
+/// A separate thread can leave the agent's mount namespace, and the descriptors that it opens outlive the thread.
+pub(super) fn on_own_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    let result = std::thread::scope(|scope| scope.spawn(work).join());
+    result.unwrap_or_else(|_| Err(io::Error::other("the thread that mounts it panicked")))
+}
+
+/// Moves this thread to a new mount namespace, and mounts the overlay there.
+pub(super) fn mount_privately(layers: &[PathBuf], writes: Option<(&Path, &Path)>, place: &Path) -> io::Result<()> {
     unshare(CloneFlags::CLONE_FS | CloneFlags::CLONE_NEWNS)?;
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
     let open: Vec<fs::File> = layers.iter().map(fs::File::open).collect::<io::Result<_>>()?;
@@ -377,10 +387,7 @@ fn mounted_alone(layers: &[PathBuf], writes: Option<(&Path, &Path)>, place: &Pat
         }
         None => flags |= MsFlags::MS_RDONLY,
     }
-    mount(Some("overlay"), place, Some("overlay"), flags, Some(data.as_str()))?;
-    let root = fs::File::open(place)?;
-    umount2(place, MntFlags::MNT_DETACH)?;
-    Ok(root)
+    Ok(mount(Some("overlay"), place, Some("overlay"), flags, Some(data.as_str()))?)
 }
 
 /// The layers of a root file system, the writable one first.

@@ -103,6 +103,7 @@ impl Edit<'_> {
             paused: false,
             shares_with: None,
             addresses: BTreeMap::new(),
+            container: self.state.services.get(service).and_then(|it| Some(it.container.as_ref()?.name.clone())),
         };
         if task.status.cause.is_some() {
             self.emit_task(&task, || format!("{} waits", task.name()));
@@ -241,5 +242,6 @@ fn logged(reason: &StopReason) -> &'static str {
         StopReason::Moved => "the slot moved to another node",
         StopReason::Restarted => "it was to be restarted",
         StopReason::Severed => "the container whose namespaces it shares ended",
+        StopReason::Requested => "stopped on request",
     }
 }

@@ -12,6 +12,8 @@ use roster_model::{
 use super::Edit;
 use crate::state::{MAX_FILES, MAX_FILES_BYTES, StoredFile, command::Refusal};
 
+type Labels = BTreeMap<String, String>;
+
 impl Edit<'_> {
     /// Stores the secrets and configs that a stack's Compose file declares.
     pub(super) fn put_files(&mut self, stack: &StackSpec) -> Result<(), Refusal> {
@@ -33,7 +35,7 @@ impl Edit<'_> {
                 (FileSource::Sealed(_), Some(known)) => {
                     return Err(Refusal::FileOfAnother { file: id.clone(), stack: known.stack.clone() });
                 }
-                (FileSource::Sealed(sealed), None) => self.add_file(id, sealed, Some(&stack.name))?,
+                (FileSource::Sealed(sealed), None) => self.add_file(id, sealed, Some(&stack.name), &Labels::new())?,
             }
         }
         Ok(())
@@ -57,9 +59,15 @@ impl Edit<'_> {
     }
 
     /// Creates a secret or config that belongs to no stack.
-    pub(super) fn create_file(&mut self, id: &FileId, sealed: &Sealed, replace: bool) -> Result<(), Refusal> {
+    pub(super) fn create_file(
+        &mut self,
+        id: &FileId,
+        sealed: &Sealed,
+        replace: bool,
+        labels: &Labels,
+    ) -> Result<(), Refusal> {
         match self.state.files.get(id).cloned() {
-            None => self.add_file(id, sealed, None),
+            None => self.add_file(id, sealed, None, labels),
             Some(known) if known.stack.is_some() => {
                 Err(Refusal::FileOfAnother { file: id.clone(), stack: known.stack.clone() })
             }
@@ -125,7 +133,13 @@ impl Edit<'_> {
         }
     }
 
-    fn add_file(&mut self, id: &FileId, sealed: &Sealed, stack: Option<&StackName>) -> Result<(), Refusal> {
+    fn add_file(
+        &mut self,
+        id: &FileId,
+        sealed: &Sealed,
+        stack: Option<&StackName>,
+        labels: &Labels,
+    ) -> Result<(), Refusal> {
         if self.state.files.len() >= MAX_FILES {
             let text = format!("{id} cannot be kept, {MAX_FILES} secrets and configs are allowed: remove some first");
             return Err(Refusal::Limit(text));
@@ -139,6 +153,7 @@ impl Edit<'_> {
             contents: BTreeMap::from([(sealed.revision.clone(), Arc::new(sealed.clone()))]),
             created: self.at,
             updated: self.at,
+            labels: labels.clone(),
         };
         self.state.files.insert(id.clone(), Arc::new(file));
         self.emit_file(stack, || format!("{id} is created"));

@@ -38,7 +38,7 @@ impl Edit<'_> {
         self.put_network(name, spec, None)
     }
 
-    fn put_network(
+    pub(super) fn put_network(
         &mut self,
         name: &NetworkName,
         spec: &NetworkSpec,

@@ -308,7 +308,8 @@ fn only_copies(state: &ClusterState, node: &NodeId) -> Vec<String> {
             service.directories.iter().filter(|(_, it)| it.presence >= Presence::Files && it.nodes.iter().eq([node]));
         only.map(|(source, _)| format!("{} of service {}", source.display(), service.id))
     });
-    volumes.chain(directories).collect()
+    let containers = state.containers().filter(|(service, container)| !service.removing && container.node == *node);
+    volumes.chain(directories).chain(containers.map(|(service, _)| service.title())).collect()
 }
 
 fn some_of(data: &[String]) -> String {

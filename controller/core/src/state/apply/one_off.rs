@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use roster_model::{id::ServiceId, spec::ServiceSpec};
 
 use super::Edit;
-use crate::state::{OneOff, Rollout, Service, command::Refusal};
+use crate::state::{OneOff, Service, command::Refusal};
 
 impl Edit<'_> {
     pub(super) fn run_once(&mut self, id: &ServiceId, one_off: &OneOff, spec: &ServiceSpec) -> Result<(), Refusal> {
@@ -19,39 +19,19 @@ impl Edit<'_> {
             return Err(Refusal::ServiceExists(id.clone()));
         }
         let spec = self.with_contents(id, spec)?;
-        let version = self.version;
-        self.put_service(Service {
-            id: id.clone(),
-            spec: spec.clone().into_owned(),
-            version,
-            spec_version: version,
-            specs: BTreeMap::from([(version, Arc::new(spec.task.clone()))]),
-            ports: Vec::new(),
-            published: BTreeMap::from([(version, Vec::new())]),
-            removing: false,
-            created: self.at,
-            updated_at: self.at,
-            one_off: Some(one_off.clone()),
-            addresses: BTreeMap::new(),
-            begun: None,
-            rollout: Rollout::default(),
-            runs: None,
-            scaled: None,
-            unmeasured: None,
-            rebalance: None,
-            directories: BTreeMap::new(),
-            has_image_volumes: false,
-            stops_last: false,
-        });
+        let service = Service::new(id.clone(), spec.into_owned(), self.version, self.at);
+        let published = BTreeMap::from([(self.version, Vec::new())]);
+        self.put_service(Service { one_off: Some(one_off.clone()), published, ..service });
         self.refuse_beyond_limits()?;
         self.emit_service(id, || format!("{id} is to run once, for {of}"));
         Ok(())
     }
 
-    /// Refuses if the service is a one-off, which is never changed or restarted.
+    /// Refuses if the service is a one-off or a plain container, whose spec is never changed.
     pub(super) fn refuse_one_off(&self, id: &ServiceId) -> Result<(), Refusal> {
-        match self.state.services.get(id) {
-            Some(service) if service.one_off.is_some() => Err(Refusal::OneOff(id.clone())),
+        match self.state.services.get(id).map(Arc::as_ref) {
+            Some(Service { one_off: Some(_), .. }) => Err(Refusal::OneOff(id.clone())),
+            Some(Service { container: Some(container), .. }) => Err(Refusal::PlainContainer(container.name.clone())),
             _ => Ok(()),
         }
     }

@@ -19,10 +19,14 @@ impl Edit<'_> {
     }
 
     fn restart_service(&mut self, id: &ServiceId) -> Result<(), Refusal> {
+        if self.state.services.get(id).is_some_and(|service| service.container.is_some()) {
+            return self.start(id, false, true, None);
+        }
         // The restart would wait for the user, like the held update.
         if self.service_to_restart(id)?.rollout.is_held() {
             return Err(Refusal::Held(id.clone()));
         }
+        self.set_stopped(id, false);
         self.bump_spec_version(id);
         Ok(())
     }
@@ -45,8 +49,11 @@ impl Edit<'_> {
     /// refilled regardless of the restart policy.
     fn restart_task(&mut self, id: &TaskId) -> Result<(), Refusal> {
         let task = self.state.tasks.get(id).cloned().ok_or_else(|| Refusal::NoSuchTask(id.clone()))?;
-        if self.service_to_restart(&task.service)?.awaits_run() {
+        if task.container.is_some() || self.service_to_restart(&task.service)?.awaits_run() {
             return self.restart_service(&task.service);
+        }
+        if self.service_to_restart(&task.service)?.stopped {
+            return Err(Refusal::Stopped(task.service.clone()));
         }
         if !task.status.state.is_terminal() {
             self.stop_task(id, &StopReason::Restarted);

@@ -12,7 +12,11 @@ use roster_model::{
 };
 
 use super::Edit;
-use crate::state::{MAX_REPLICAS, MAX_SERVICES, MAX_TOTAL_REPLICAS, Rollout, Service, command::Refusal, ports::Taken};
+use crate::state::{
+    MAX_REPLICAS, MAX_SERVICES, MAX_TOTAL_REPLICAS, Rollout, Service,
+    command::{ContainerChange, Refusal},
+    ports::Taken,
+};
 
 impl Edit<'_> {
     pub(super) fn put_stack(&mut self, stack: &StackSpec, prune: bool, base: Option<Version>) -> Result<(), Refusal> {
@@ -21,6 +25,7 @@ impl Edit<'_> {
         if let Some(base) = base.filter(|base| *base < self.state.intent_base || *base > self.state.version) {
             return Err(Refusal::Stale { base, now: self.state.plan_base });
         }
+        self.refuse_stack_of_containers(&stack.name)?;
         if prune {
             let named = |id: &ServiceId| stack.services.contains_key(&id.name);
             for id in self.services_of(&stack.name).into_iter().filter(|id| !named(id)) {
@@ -72,6 +77,7 @@ impl Edit<'_> {
     }
 
     pub(super) fn remove_stack(&mut self, stack: &StackName) -> Result<(), Refusal> {
+        self.refuse_stack_of_containers(stack)?;
         let services = self.services_of(stack);
         if services.is_empty() {
             return Err(Refusal::NoSuchStack(stack.clone()));
@@ -83,9 +89,15 @@ impl Edit<'_> {
         Ok(())
     }
 
+    fn refuse_stack_of_containers(&self, stack: &StackName) -> Result<(), Refusal> {
+        let has_containers = self.state.containers().next().is_some_and(|(service, _)| service.id.stack == *stack);
+        if has_containers { Err(Refusal::ReservedStack(stack.clone())) } else { Ok(()) }
+    }
+
     pub(super) fn remove_service(&mut self, id: &ServiceId) -> Result<(), Refusal> {
-        if !self.state.services.contains_key(id) {
-            return Err(Refusal::NoSuchService(id.clone()));
+        let service = self.state.services.get(id).ok_or_else(|| Refusal::NoSuchService(id.clone()))?;
+        if service.container.is_some() {
+            return self.change_container(id, &ContainerChange::Remove { force: false, volumes: false });
         }
         self.begin_removal(id);
         Ok(())
@@ -119,6 +131,7 @@ impl Edit<'_> {
                 self.put_service(next);
                 self.emit_service(id, || format!("{id} is scaled from {before} to {wanted}"));
             }
+            self.set_stopped(id, false);
         }
         self.refuse_beyond_limits()
     }
@@ -146,36 +159,15 @@ impl Edit<'_> {
     /// yet.
     fn next_service(&self, id: &ServiceId, spec: &ServiceSpec) -> Option<(Service, String)> {
         let Some(before) = self.state.services.get(id) else {
-            let service = Service {
-                id: id.clone(),
-                spec: spec.clone(),
-                version: self.version,
-                spec_version: self.version,
-                specs: BTreeMap::from([(self.version, Arc::new(spec.task.clone()))]),
-                ports: Vec::new(),
-                published: BTreeMap::new(),
-                removing: false,
-                created: self.at,
-                updated_at: self.at,
-                one_off: None,
-                addresses: BTreeMap::new(),
-                begun: None,
-                rollout: Rollout::default(),
-                runs: self.runs_of(None, spec),
-                scaled: None,
-                unmeasured: None,
-                rebalance: None,
-                directories: BTreeMap::new(),
-                has_image_volumes: false,
-                stops_last: false,
-            };
+            let service = Service::new(id.clone(), spec.clone(), self.version, self.at);
+            let service = Service { runs: self.runs_of(None, spec), ..service };
             return Some((service, format!("{id} is created")));
         };
-        if before.spec == *spec && !before.removing {
+        if before.spec == *spec && !before.removing && !before.stopped {
             return None;
         }
         let mut next = Service::clone(before);
-        (next.removing, next.stops_last) = (false, false);
+        (next.removing, next.stops_last, next.stopped) = (false, false, false);
         next.version = self.version;
         next.updated_at = self.at;
         if before.spec.task != spec.task {
@@ -200,14 +192,15 @@ impl Edit<'_> {
     pub(super) fn decide_ports(&mut self, touched: &BTreeSet<ServiceId>) -> Result<(), Refusal> {
         let mut taken = Taken::default();
         for service in self.state.services.values() {
-            if !service.removing && !touched.contains(&service.id) {
+            let is_released = service.removing || service.container.is_some() && self.state.is_stopped(service);
+            if !is_released && !touched.contains(&service.id) {
                 service.ports.iter().try_for_each(|port| taken.hold(&service.id, port))?;
             }
         }
         let services: Vec<Arc<Service>> =
             touched.iter().filter_map(|id| self.state.services.get(id).cloned()).collect();
         for service in &services {
-            taken.hold_named(&service.id, service.task_spec())?;
+            taken.hold_named(&service.id, service.task_spec()).map_err(|refusal| self.naming_containers(refusal))?;
         }
         for service in &services {
             let ports = taken.decide(&service.id, service.task_spec(), &service.ports)?;
@@ -225,8 +218,19 @@ impl Edit<'_> {
         Ok(())
     }
 
+    /// A port conflict names services by their IDs, which do not tell users which containers are meant.
+    fn naming_containers(&self, refusal: Refusal) -> Refusal {
+        let Refusal::PortTaken { service, port, holder } = &refusal else { return refusal };
+        match (self.state.services.get(service), self.state.services.get(holder)) {
+            (Some(service), Some(holder)) if service.container.is_some() || holder.container.is_some() => {
+                Refusal::PortAllocated { by: service.title(), port: port.clone(), holder: holder.title() }
+            }
+            _ => refusal,
+        }
+    }
+
     pub(super) fn refuse_beyond_limits(&self) -> Result<(), Refusal> {
-        let count = self.state.services.len();
+        let count = self.state.services.len() - self.state.containers().count();
         if count > MAX_SERVICES {
             let text =
                 format!("the cluster would have {count} services, {MAX_SERVICES} are allowed: remove some first");

@@ -7,7 +7,10 @@
 use std::net::Ipv4Addr;
 
 use roster_model::{
-    id::{ClusterId, ControllerName, NetworkName, NodeId, PeerId, ServiceId, StackName, TaskId, Version, VolumeName},
+    id::{
+        ClusterId, ContainerName, ControllerName, NetworkName, NodeId, PeerId, ServiceId, StackName, TaskId, Version,
+        VolumeName,
+    },
     spec::FileId,
     subnet::Subnet,
     time::Timestamp,
@@ -165,6 +168,22 @@ pub enum Refusal {
     NameTaken(Holder),
     #[error("there is no user {0}: `rctl user ls` lists all users")]
     NoSuchUser(String),
+    #[error("{0} is stopped: `rctl start {0}` starts it")]
+    Stopped(ServiceId),
+    #[error("there is no container {0}: `rctl ps -a` lists them")]
+    NoSuchContainer(String),
+    #[error("the container name {0} is already in use: choose another, or remove that one with `rctl rm {0}`")]
+    ContainerExists(ContainerName),
+    #[error("the container {0} is running: stop it first (`rctl stop {0}`)")]
+    ContainerRuns(ContainerName),
+    #[error("{0} is a plain container: it can be started, stopped and removed, but not scaled or updated")]
+    PlainContainer(ContainerName),
+    #[error("the container {container} cannot start: its files are on node {node}, which {state}")]
+    ContainerNode { container: ContainerName, node: NodeId, state: String },
+    #[error("{by} cannot publish port {port}: the port is already allocated to {holder}; choose another")]
+    PortAllocated { by: String, port: String, holder: String },
+    #[error("plain containers and services cannot share the stack {0}: give the services' stack another name")]
+    ReservedStack(StackName),
     #[error("{0}")]
     Limit(String),
 }

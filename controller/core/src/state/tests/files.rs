@@ -102,7 +102,12 @@ fn another_content_is_another_spec_and_the_old_one_goes_with_its_last_task() {
 #[test]
 fn a_manually_created_secret_is_kept_and_no_stack_can_change_it() {
     let mut state = ClusterState::default();
-    let create = |content, replace| Command::CreateFile { file: file("a"), sealed: sealed(content), replace };
+    let create = |content, replace| Command::CreateFile {
+        labels: Default::default(),
+        file: file("a"),
+        sealed: sealed(content),
+        replace,
+    };
     let external = bringing(&[("web", reading(&["a"]))], &[("a", FileSource::External)]);
     let missing = refused(&mut state, external.clone());
     assert_eq!(missing, "there is no secret a: `rctl secret create a FILE` creates it");
@@ -130,7 +135,8 @@ fn a_manually_created_secret_is_kept_and_no_stack_can_change_it() {
 fn all_contents_together_are_bounded() {
     let mut state = ClusterState::default();
     let large = Sealed { size: crate::state::MAX_FILES_BYTES, ..sealed("large") };
-    let create = |name, sealed| Command::CreateFile { file: file(name), sealed, replace: false };
+    let create =
+        |name, sealed| Command::CreateFile { labels: Default::default(), file: file(name), sealed, replace: false };
     assert_eq!(apply(&mut state, create("a", large)), Outcome::Applied);
     let full = refused(&mut state, create("b", sealed("b")));
     assert_eq!(full, "secret b cannot be kept: all secrets and configs together may have 64 MiB; remove some first");

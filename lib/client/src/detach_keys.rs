@@ -36,7 +36,7 @@ impl DetachKeys {
     }
 
     /// Returns the input to forward, and whether the sequence was completed. A partial match is held back.
-    pub(crate) fn filter(&mut self, typed: &[u8]) -> (Bytes, bool) {
+    pub fn filter(&mut self, typed: &[u8]) -> (Bytes, bool) {
         let mut passed = BytesMut::with_capacity(typed.len() + self.typed);
         for byte in typed {
             if *byte == self.keys[self.typed] {

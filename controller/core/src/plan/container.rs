@@ -1,0 +1,22 @@
+//! Chooses the node of a new plain container.
+
+use std::sync::Arc;
+
+use roster_model::{
+    cause::Cause,
+    id::{NodeId, ServiceId, Slot},
+    spec::ServiceSpec,
+};
+
+use super::scheduler::{Hosts, Requirements};
+use crate::state::{ClusterState, Service};
+
+/// The node on which the scheduler would start a replica with this spec now, or why there is none.
+pub fn node_for(state: &ClusterState, id: &ServiceId, spec: &ServiceSpec) -> Result<NodeId, Cause> {
+    let service = Arc::new(Service::new(id.clone(), spec.clone(), state.version, Default::default()));
+    let (slot, mut hosts) = (Slot::Replica(1), Hosts::of(state));
+    let Some(ask) = Requirements::of(state, &service, &slot, state.version) else {
+        return Err(Cause::NoNode { rejections: Vec::new() });
+    };
+    hosts.take(state, &ask).ok_or_else(|| Cause::NoNode { rejections: hosts.explain(&ask) })
+}

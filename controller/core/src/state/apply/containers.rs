@@ -1,0 +1,172 @@
+//! Creates, changes and removes plain containers.
+//!
+//! A removed container gives up its name, ports and networks at once. Its record stays until its node has deleted its
+//! files, so that a node never has to infer from a missing record that it may delete data.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use roster_model::{
+    cause::StopReason,
+    container::Container,
+    id::{ContainerName, NetworkName, ServiceId, VolumeName},
+    spec::{Connection, DEFAULT_NETWORK, NetworkMode, NetworkSpec, ServiceSpec, VolumeSpec},
+    task::Task,
+};
+
+use super::Edit;
+use crate::state::{
+    MAX_CONTAINERS, Service,
+    command::{ContainerChange, Refusal},
+};
+
+impl Edit<'_> {
+    pub(super) fn create_container(
+        &mut self,
+        container: &Container,
+        spec: &ServiceSpec,
+        volumes: &BTreeMap<VolumeName, VolumeSpec>,
+    ) -> Result<(), Refusal> {
+        let id = container.id.service();
+        if self.state.stack_of_containers().any(|service| service.container.is_none()) {
+            return Err(Refusal::ReservedStack(id.stack));
+        }
+        if self.state.services.contains_key(&id) {
+            return Err(Refusal::ServiceExists(id));
+        }
+        if !self.state.nodes.contains_key(&container.node) {
+            return Err(Refusal::NoSuchNode(container.node.clone()));
+        }
+        self.refuse_name_in_use(&container.name)?;
+        if self.state.containers().count() >= MAX_CONTAINERS {
+            let text =
+                format!("{MAX_CONTAINERS} containers are allowed: `rctl container prune` removes the stopped ones");
+            return Err(Refusal::Limit(text));
+        }
+        for (name, spec) in volumes {
+            match self.state.volumes.get(name) {
+                Some(volume) if volume.removing => return Err(Refusal::VolumeBeingRemoved(name.clone())),
+                Some(_) => {}
+                None => self.create_volume(name, spec)?,
+            }
+        }
+        let service = Service::new(id.clone(), spec.clone(), self.version, self.at);
+        self.put_service(Service { stopped: true, container: Some(container.clone()), ..service });
+        self.connect_container(&id, &spec.task.networks)?;
+        self.emit_service(&id, || format!("container {} is created on {}", container.name, container.node));
+        Ok(())
+    }
+
+    pub(super) fn change_container(&mut self, id: &ServiceId, change: &ContainerChange) -> Result<(), Refusal> {
+        let missing = || Refusal::NoSuchContainer(id.name.to_string());
+        let service = self.state.services.get(id).filter(|service| !service.removing).cloned().ok_or_else(missing)?;
+        let container = service.container.as_ref().ok_or_else(missing)?;
+        let runs = !self.state.is_stopped(&service) || self.state.has_live_task(id);
+        match change {
+            ContainerChange::Rename(name) => self.rename_container(&service, container, name)?,
+            ContainerChange::KeepStopped => self.set_stopped(id, true),
+            ContainerChange::Connect(_)
+            | ContainerChange::Disconnect(_)
+            | ContainerChange::Remove { force: false, .. }
+                if runs =>
+            {
+                return Err(Refusal::ContainerRuns(container.name.clone()));
+            }
+            ContainerChange::Connect(connection) => self.reconnect(&service, &connection.network, Some(connection))?,
+            ContainerChange::Disconnect(network) => self.reconnect(&service, network, None)?,
+            ContainerChange::Remove { volumes, .. } => {
+                self.set_stop_grace(id, Some(Duration::ZERO));
+                self.remove_container(id, *volumes);
+                self.stop_tasks(id, &StopReason::Removed);
+            }
+        }
+        Ok(())
+    }
+
+    fn rename_container(
+        &mut self,
+        service: &Service,
+        container: &Container,
+        name: &ContainerName,
+    ) -> Result<(), Refusal> {
+        self.refuse_name_in_use(name)?;
+        let renamed = Container { name: name.clone(), ..container.clone() };
+        self.put_service(Service { container: Some(renamed), version: self.version, ..service.clone() });
+        for task in self.state.tasks_of(&service.id).cloned().collect::<Vec<_>>() {
+            self.put_task(Task { container: Some(name.clone()), ..Task::clone(&task) });
+        }
+        self.emit_service(&service.id, || format!("container {} is renamed to {name}", container.name));
+        Ok(())
+    }
+
+    /// Changes the networks of a stopped container, for its next run.
+    fn reconnect(&mut self, service: &Service, network: &NetworkName, to: Option<&Connection>) -> Result<(), Refusal> {
+        let mut next = Service { stopped: true, version: self.version, spec_version: self.version, ..service.clone() };
+        let task = &mut next.spec.task;
+        if task.network != NetworkMode::Bridge || to.is_none() && !task.networks.iter().any(|it| it.network == *network)
+        {
+            let rule =
+                "a container can only leave its own networks, and join others if it is in bridge mode".to_owned();
+            return Err(Refusal::OutOfRange { what: format!("the network {network} of {}", service.title()), rule });
+        }
+        task.networks.retain(|connection| connection.network != *network);
+        task.networks.extend(to.cloned());
+        task.networks.sort_by(|a, b| a.network.cmp(&b.network));
+        let networks = task.networks.clone();
+        next.specs.insert(self.version, Arc::new(next.spec.task.clone()));
+        self.put_service(next);
+        self.connect_container(&service.id, &networks)?;
+        self.drop_unused_specs(&service.id);
+        self.drop_unused_networks();
+        Ok(())
+    }
+
+    /// Checks the container's networks, and creates the default network of plain containers if it is on it.
+    fn connect_container(&mut self, id: &ServiceId, networks: &[Connection]) -> Result<(), Refusal> {
+        for Connection { network, .. } in networks {
+            if network.is_of_stack(&id.stack, DEFAULT_NETWORK) && !self.state.networks.contains_key(network) {
+                self.put_network(network, &NetworkSpec::default(), Some(&id.stack))?;
+            }
+            if !self.state.networks.contains_key(network) {
+                return Err(Refusal::NoSuchNetwork(network.clone()));
+            }
+        }
+        self.connect(&BTreeSet::from([id.clone()]))
+    }
+
+    fn refuse_name_in_use(&self, name: &ContainerName) -> Result<(), Refusal> {
+        self.state.container_named(name.as_str()).map_or(Ok(()), |_| Err(Refusal::ContainerExists(name.clone())))
+    }
+
+    /// Removes a container that was created with `--rm`, once it has exited.
+    pub(super) fn remove_if_exited(&mut self, id: &ServiceId) {
+        let Some(service) = self.state.services.get(id).filter(|service| !service.removing) else { return };
+        let is_over = self.state.is_stopped(service) && !self.state.has_live_task(id);
+        if is_over && service.spec.task.plain.is_some_and(|plain| plain.auto_remove) {
+            self.remove_container(id, true);
+        }
+    }
+
+    fn remove_container(&mut self, id: &ServiceId, volumes: bool) {
+        let Some(mut next) = self.state.services.get(id).map(|service| Service::clone(service)) else { return };
+        let auto_remove = next.spec.task.plain.is_some_and(|plain| plain.auto_remove);
+        next.container.iter_mut().for_each(|container| container.remove_volumes = volumes || auto_remove);
+        (next.removing, next.stopped, next.version, next.updated_at) = (true, true, self.version, self.at);
+        self.emit_service(id, || format!("{} is removed", next.title()));
+        self.put_service(next);
+    }
+
+    pub(super) fn forget_container(&mut self, id: &ServiceId) {
+        let is_removed = |service: &Arc<Service>| service.removing && service.container.is_some();
+        if self.state.services.get(id).is_some_and(is_removed) && !self.state.has_live_task(id) {
+            let tasks: Vec<_> = self.state.tasks_of(id).map(|task| task.id.clone()).collect();
+            tasks.iter().for_each(|task| self.drop_task(task));
+            self.state.services.remove(id);
+            self.changed = true;
+            self.drop_unused_networks();
+        }
+    }
+}

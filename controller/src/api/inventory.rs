@@ -1,0 +1,137 @@
+//! Streams the services, tasks, nodes and networks, and then their changes. The cost of an update depends on what has
+//! changed, not on the size of the cluster.
+
+pub(super) mod discover;
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use imbl::{OrdMap, ordmap::DiffItem};
+use roster_controller_core::{
+    plan::{Clock, service_view},
+    state::ClusterState,
+};
+use roster_model::{id::ServiceId, node::Node, spec::docker_api::Access, task::Task};
+use roster_proto::wire::{self, inventory_change::Change, inventory_server::Inventory};
+use tokio::sync::mpsc;
+use tonic::{Request, Response, Status};
+
+use super::{
+    Api, Reply, ReplyStream,
+    pages::{self, Pages},
+    read,
+};
+use crate::{
+    auth::access_of,
+    cluster::Cluster,
+    status::{not_read, retry_safe},
+};
+
+/// How often a stream confirms that its controller is not cut off from the leader.
+const CONFIRM_INTERVAL: Duration = Duration::from_secs(5);
+
+type Replies = mpsc::Sender<Result<wire::InventoryChanges, Status>>;
+
+#[tonic::async_trait]
+impl Inventory for Api {
+    type FollowStream = ReplyStream<wire::InventoryChanges>;
+
+    async fn version(&self, request: Request<wire::InventoryVersionRequest>) -> Reply<wire::InventoryVersion> {
+        let state = read(&self.cluster, &request).await?;
+        Ok(Response::new(wire::InventoryVersion {
+            version: state.version.0,
+            access: access_of(request.extensions()).to_string(),
+            cluster: state.security.cluster.as_ref().map(ToString::to_string).unwrap_or_default(),
+        }))
+    }
+
+    async fn follow(&self, request: Request<wire::FollowInventoryRequest>) -> Reply<Self::FollowStream> {
+        read(&self.cluster, &request).await?;
+        let (cluster, access) = (self.cluster.clone(), access_of(request.extensions()));
+        Ok(self.stream(async move |replies| {
+            tokio::select! {
+                ended = send_changes(&cluster, access, replies) => ended,
+                status = cut_off(&cluster) => Err(status),
+            }
+        }))
+    }
+}
+
+async fn cut_off(cluster: &Cluster) -> Status {
+    loop {
+        tokio::time::sleep(CONFIRM_INTERVAL).await;
+        if let Err(error) = cluster.read_linearizable().await {
+            return not_read(error);
+        }
+    }
+}
+
+async fn send_changes(cluster: &Cluster, access: Access, replies: Replies) -> Result<(), Status> {
+    let (mut states, mut sent) = (cluster.watch(), Arc::new(ClusterState::default()));
+    loop {
+        let state = states.borrow_and_update().clone();
+        let clock = cluster.clock(&state);
+        let message = |changes, more| wire::InventoryChanges { version: state.version.0, changes, more };
+        let changes =
+            changes(&sent, &state, &clock, access).map(|change| wire::InventoryChange { change: Some(change) });
+        let mut parts = Pages::of(changes).peekable();
+        let messages = std::iter::from_fn(|| Some(message(parts.next()?, parts.peek().is_some())));
+        pages::send(messages, replies.clone()).await?;
+        drop(parts);
+        sent = state;
+        states.changed().await.map_err(|_| retry_safe("the controller's store stopped: try again"))?;
+    }
+}
+
+fn changes<'a>(
+    before: &'a ClusterState,
+    after: &'a ClusterState,
+    clock: &'a Clock,
+    access: Access,
+) -> impl Iterator<Item = Change> + Send + 'a {
+    let tasks = changed(&before.tasks, &after.tasks);
+    let nodes = changed(&before.nodes, &after.nodes);
+    // A node's record also changes with its assignments, which are of no interest here.
+    let is_same = |old: &Arc<Node>, new: &Arc<Node>| **old == Node { generation: old.generation, ..Node::clone(new) };
+    let nodes: Vec<_> = nodes
+        .into_iter()
+        .filter(|id| !before.nodes.get(*id).zip(after.nodes.get(*id)).is_some_and(|(old, new)| is_same(old, new)))
+        .collect();
+    // A service's view counts its tasks, and for a global service the nodes.
+    let of_tasks = tasks.iter().filter_map(|id| after.tasks.get(*id).or_else(|| before.tasks.get(*id)));
+    let services: BTreeSet<&ServiceId> =
+        changed(&before.services, &after.services).into_iter().chain(of_tasks.map(|task| &task.service)).collect();
+    let managers = (!nodes.is_empty() || !before.controllers.ptr_eq(&after.controllers)).then(|| {
+        let managers = after.nodes.values().filter(|node| after.has_controller(node));
+        Change::Managers(wire::StringList { values: managers.map(|node| node.id.to_string()).collect() })
+    });
+
+    let is_full = access > Access::Discover;
+    let services = services.into_iter().map(move |id| match service_view(after, id, clock) {
+        Some(view) => Change::Service(Box::new(if is_full { view } else { discover::service(view) }.into())),
+        None => Change::RemovedService(id.to_string()),
+    });
+    let tasks = tasks.into_iter().map(move |id| match after.tasks.get(id).map(|task| Task::clone(task)) {
+        Some(task) => Change::Task(Box::new(if is_full { task } else { discover::task(task) }.into())),
+        None => Change::RemovedTask(id.to_string()),
+    });
+    let nodes = nodes.into_iter().map(move |id| match after.nodes.get(id) {
+        Some(node) => Change::Node(Box::new(Node::clone(node).into())),
+        None => Change::RemovedNode(id.to_string()),
+    });
+    let networks = changed(&before.networks, &after.networks).into_iter().map(|name| match after.networks.get(name) {
+        Some(network) => {
+            let network = wire::Network::from(after.network_info(network));
+            Change::Network(Box::new(wire::Network { services: Default::default(), taken: 0, ..network }))
+        }
+        None => Change::RemovedNetwork(name.to_string()),
+    });
+    services.chain(tasks).chain(nodes).chain(networks).chain(managers)
+}
+
+/// The keys that were added, removed or changed.
+fn changed<'a, K: Ord, V: PartialEq>(before: &'a OrdMap<K, V>, after: &'a OrdMap<K, V>) -> Vec<&'a K> {
+    let key = |item| match item {
+        DiffItem::Add(key, _) | DiffItem::Remove(key, _) | DiffItem::Update { new: (key, _), .. } => key,
+    };
+    before.diff(after).map(key).collect()
+}

@@ -1,0 +1,65 @@
+//! The rights of containers that use the Docker API.
+//!
+//! A node makes such a call with its own credentials and names the task. The task must be one of that node, must not
+//! have terminated, and gets what its service's `x-docker-api` grants now. No grant includes an admin's rights.
+
+use roster_controller_core::state::ClusterState;
+use roster_model::{id::TaskId, spec::docker_api::Access};
+use roster_proto::methods::{Callers, Method};
+use roster_tls::{Role, Subject};
+use tonic::{Extensions, Status};
+
+use super::policy::action;
+use crate::forward::Origin;
+
+/// Begins a container's name in an [`Origin`]. No user's name has a colon.
+const PREFIX: &str = "container:";
+
+/// The role by which an [`Origin`] names each level of access.
+const ROLES: [(&str, Access); 3] =
+    [("discoverer", Access::Discover), ("viewer", Access::View), ("operator", Access::Operate)];
+
+/// `member` is `None` for root on the controller's host.
+pub(super) fn origin(state: &ClusterState, member: Option<&Subject>, task: &str) -> Result<Origin, Status> {
+    let task = TaskId::new(task).ok().and_then(|id| state.tasks.get(&id));
+    let found = task.filter(|task| !task.status.state.is_terminal()).and_then(|task| {
+        let node = task.node.as_ref()?;
+        member.is_none_or(|member| member.role == Role::Agent && member.name == node.as_str()).then_some(())?;
+        Some((task, state.services.get(&task.service)?.spec.docker_api()?))
+    });
+    let refused = || Status::permission_denied("this is not a running container of the node that has Docker's socket");
+    let (task, grant) = found.ok_or_else(refused)?;
+    let role = ROLES.iter().find(|(_, access)| *access == grant.access).map_or("", |(role, _)| role);
+    Ok(Origin { caller: format!("{role}/{PREFIX}{}:{}", task.service, task.id), forwarded: false })
+}
+
+pub(super) fn is_container(caller: &str) -> bool {
+    caller.split_once('/').is_some_and(|(_, name)| name.starts_with(PREFIX))
+}
+
+pub(super) fn authorize(origin: Origin, path: &str) -> Result<Origin, Status> {
+    let needed = match Method::of(path).map(|method| method.callers) {
+        Some(Callers::Discoverers) => Some(Access::Discover),
+        Some(Callers::Viewers) => Some(Access::View),
+        Some(Callers::Operators) => Some(Access::Operate),
+        _ => None,
+    };
+    let remedy = match needed {
+        Some(needed) if access(&origin.caller) >= needed => return Ok(origin),
+        Some(needed) => format!("that takes `x-docker-api: {needed}` in its service"),
+        None => "no container may".to_owned(),
+    };
+    Err(Status::permission_denied(format!("this container may not {}; {remedy}", action(path))))
+}
+
+/// What the caller of an admitted request may do. Users have at least `View`.
+pub(crate) fn access_of(extensions: &Extensions) -> Access {
+    extensions.get::<Origin>().map_or(Access::Discover, |origin| access(&origin.caller))
+}
+
+fn access(caller: &str) -> Access {
+    match caller.split_once('/').map_or(caller, |(role, _)| role) {
+        "admin" => Access::Operate,
+        role => ROLES.iter().find(|(name, _)| *name == role).map_or(Access::Discover, |(_, access)| *access),
+    }
+}

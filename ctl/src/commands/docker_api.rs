@@ -1,0 +1,113 @@
+//! `docker-api`: serves the Docker Engine API on a unix socket.
+
+use std::{
+    env, fs, io,
+    os::{
+        fd::AsFd,
+        unix::{
+            fs::FileTypeExt,
+            net::{UnixListener, UnixStream},
+        },
+    },
+    path::{self, Path, PathBuf},
+};
+
+use futures::{FutureExt, future::BoxFuture};
+use nix::sys::stat::{Mode, umask};
+use roster_client::{ConnectOptions, Transport};
+use roster_compose::{build_spec::BuildSpec, quoted_word};
+use roster_docker_api::Options;
+use roster_model::id::NodeId;
+use roster_proto::wire::builds_client::BuildsClient;
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    sync::mpsc,
+};
+
+use super::{node_list, write_out};
+use crate::{
+    build::{self, Screen},
+    cli::DockerApi,
+    error::{Error, Outcome},
+};
+
+const SOCKET: &str = "roster-docker.sock";
+
+pub(super) async fn run(args: DockerApi, mut connect_options: ConnectOptions) -> Result<Outcome, Error> {
+    if args.task.is_some() {
+        connect_options.task.clone_from(&args.task);
+        let listener =
+            io::stdin().as_fd().try_clone_to_owned().map_err(|error| Error::io("cannot use the socket", error))?;
+        let options = Options { node: None, task: args.task, builder };
+        return serve(listener.into(), connect_options.target()?.connect_lazily(), options).await;
+    }
+    let transport = roster_client::connected(&connect_options).await?;
+    let node = match &args.node {
+        Some(name) => Some(node(&transport, name).await?),
+        None => None,
+    };
+    let temporary = tempfile::tempdir().map_err(|error| Error::io("cannot create a temporary directory", error))?;
+    let directory = env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from).filter(|directory| directory.is_dir());
+    let path = args.socket.unwrap_or_else(|| directory.as_deref().unwrap_or(temporary.path()).join(SOCKET));
+    let path = path::absolute(&path).map_err(|error| Error::io(format!("cannot resolve {}", path.display()), error))?;
+
+    let listen = |kind| signal(kind).map_err(|error| Error::io("cannot listen for signals", error));
+    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    let listener = bind(&path)?;
+    write_out(&format!(
+        "export DOCKER_HOST={} DOCKER_BUILDKIT=0\n",
+        quoted_word(&format!("unix://{}", path.display()))
+    ))?;
+    let outcome = tokio::select! {
+        failed = serve(listener, transport, Options { node, task: None, builder }) => failed,
+        _ = interrupt.recv() => Ok(Outcome::Done),
+        _ = terminate.recv() => Ok(Outcome::Done),
+    };
+    let removed = fs::remove_file(&path).map_err(|error| Error::io(format!("cannot remove {}", path.display()), error));
+    outcome.and_then(|outcome| removed.map(|()| outcome))
+}
+
+async fn node(transport: &Transport, name: &str) -> Result<NodeId, Error> {
+    let nodes = node_list::listed(&mut roster_client::control_over(transport.clone())).await?.nodes;
+    nodes.into_iter().map(|node| node.id).find(|id| id.as_str() == name).ok_or_else(|| node_list::no_such(name))
+}
+
+/// Replaces only a socket on which nothing listens.
+fn bind(path: &Path) -> Result<UnixListener, Error> {
+    let cannot =
+        |error| Error::io(format!("cannot listen on {} (--socket chooses another path)", path.display()), error);
+    let is_socket = fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket());
+    if is_socket && UnixStream::connect(path).is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
+        fs::remove_file(path).map_err(cannot)?;
+    }
+    // Changing the mode afterwards would leave a moment in which others can connect.
+    let before = umask(Mode::from_bits_truncate(0o177));
+    let listener = UnixListener::bind(path);
+    umask(before);
+    listener.map_err(cannot)
+}
+
+async fn serve(listener: UnixListener, transport: Transport, options: Options) -> Result<Outcome, Error> {
+    let served = async {
+        listener.set_nonblocking(true)?;
+        roster_docker_api::serve(listener.try_into()?, transport, options).await
+    };
+    let Err(error) = served.await;
+    Err(Error::io("cannot accept connections", error))
+}
+
+fn builder(
+    transport: Transport,
+    recipe: BuildSpec,
+    node: String,
+    output: mpsc::UnboundedSender<String>,
+) -> BoxFuture<'static, Result<String, String>> {
+    let built = async move {
+        let project = recipe.names.first().cloned().unwrap_or_default();
+        let built =
+            build::build(&mut BuildsClient::new(transport), &recipe, &node, &project, &mut Screen::forwarding(output))
+                .await;
+        built.map(|built| built.image).map_err(|error| anstream::adapter::strip_str(&error.to_string()).to_string())
+    };
+    built.boxed()
+}

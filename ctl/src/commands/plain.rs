@@ -1,0 +1,186 @@
+//! Plain containers: `create`, `wait`, `rename` and their removal.
+
+mod spec;
+
+use roster_client::{Client, ConnectOptions, Containers, Transport, all};
+use roster_model::{cause::Cause, container::Container, id::ServiceId, report::ServiceView, task::Task};
+use roster_proto::{
+    call,
+    wire::{self, update_container_request::Change},
+};
+
+use super::{Failures, confirm, follow, registry, unknown, write_out};
+use crate::{
+    cli::{self, Confirm, Create, Process, Rename, Settings, Wait},
+    error::{Error, Outcome},
+    registry::for_image,
+    render::style::BUSY,
+};
+
+pub(super) async fn run(args: cli::Container, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let transport = roster_client::connected(options).await?;
+    let client = roster_client::control_over(transport.clone());
+    match args {
+        cli::Container::Rm { force, volumes, containers } => {
+            let mut failures = Failures::default();
+            for name in containers {
+                let removed = async { remove(&transport, &find(&client, &name).await?.id, force, volumes).await };
+                failures.note(removed.await).map_or(Ok(()), |()| write_out(&format!("{name}\n")))?;
+            }
+            failures.finish()
+        }
+        cli::Container::Prune(sure) => {
+            let stopped = stopped(&client).await?;
+            if stopped.is_empty() {
+                return write_out("no stopped containers\n").map(|()| Outcome::Done);
+            }
+            confirm(&Confirm { yes: sure.yes }, &format!("This removes {} with all files and logs.", names(&stopped)))?;
+            prune(&transport, &stopped).await
+        }
+    }
+}
+
+pub(super) async fn create_only(args: Create, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let container =
+        create(&roster_client::connected(options).await?, &args.image, &args.process, &args.settings).await?;
+    write_out(&format!("{}\n", container.id)).map(|()| Outcome::Done)
+}
+
+/// Pulls the image if no node has it.
+pub(super) async fn create(
+    transport: &Transport,
+    image: &str,
+    process: &Process,
+    settings: &Settings,
+) -> Result<Container, Error> {
+    let (mut containers, client) = (Containers::new(transport.clone()), roster_client::control_over(transport.clone()));
+    let (mut service, volumes) = spec::read(image, process, settings)?;
+    for link in &settings.link {
+        let (name, alias) = link.split_once(':').unwrap_or((link, link));
+        let other = find(&client, name).await?;
+        if !other.spec.task.networks.iter().any(|it| service.task.networks.iter().any(|own| own.network == it.network))
+        {
+            return Err(Error::Usage(format!(
+                "--link {link}: {name} is on none of this container's networks; add --network"
+            )));
+        }
+        service.task.names.links.insert(alias.to_ascii_lowercase(), other.id.name);
+    }
+    let request = wire::CreateContainerRequest {
+        name: process.name.clone(),
+        spec: Some(service.into()),
+        volumes: volumes.into_iter().map(|(name, spec)| (name.into(), spec.into())).collect(),
+        node: settings.node.clone(),
+        auto_remove: process.rm,
+        publish_all: settings.publish_all,
+        ..Default::default()
+    };
+    let created = match containers.create(request.clone()).await {
+        Err(status) if status.metadata().contains_key(call::NO_IMAGE) => {
+            anstream::eprintln!("No node has the image {image}; pulling it.");
+            let nodes = settings.node.iter().cloned().collect();
+            registry::pull(
+                &client,
+                wire::PullImageRequest { reference: image.to_owned(), nodes, credentials: for_image(image)? },
+            )
+            .await?;
+            containers.create(request).await
+        }
+        created => created,
+    };
+    let created = created.map_err(|status| unknown(status, "run plain containers"))?.into_inner();
+    let container = Container::try_from(created.container.unwrap_or_default())?;
+    if process.name.is_some() {
+        warn_if_shadowed(&client, &container).await?;
+    }
+    Ok(container)
+}
+
+async fn warn_if_shadowed(client: &Client, Container { id, name, .. }: &Container) -> Result<(), Error> {
+    let services = listed(client, false).await?;
+    if services.iter().any(|view| [view.id.name.as_str(), view.id.stack.as_str()].contains(&name.as_str())) {
+        anstream::eprintln!(
+            "{BUSY}warning:{BUSY:#} a service or stack is also named {name}; call this container {}",
+            id.short()
+        );
+    }
+    Ok(())
+}
+
+/// All services, with or without the plain containers.
+pub(super) async fn listed(client: &Client, containers: bool) -> Result<Vec<ServiceView>, Error> {
+    Ok(all(roster_client::services(client, wire::ListServicesRequest { filter: None, containers }).await?.services)?)
+}
+
+/// Finds a plain container by its name or a prefix of its ID, even if a service has that name.
+pub(super) async fn find(client: &Client, name: &str) -> Result<ServiceView, Error> {
+    among(&listed(client, true).await?, name)?.cloned().ok_or_else(|| {
+        Error::NotFound(format!("there is no container {name}: `rctl ps -a` lists them, without a stack"))
+    })
+}
+
+pub(super) fn among<'a>(services: &'a [ServiceView], name: &str) -> Result<Option<&'a ServiceView>, Error> {
+    let matching = |test: &dyn Fn(&Container) -> bool| -> Vec<&'a ServiceView> {
+        services.iter().filter(|view| view.container.as_ref().is_some_and(test)).collect()
+    };
+    match (&matching(&|it| it.name.as_str() == name)[..], &matching(&|it| it.id.has_prefix(name))[..]) {
+        ([one], _) | ([], [one]) => Ok(Some(one)),
+        (_, []) => Ok(None),
+        _ => Err(Error::Usage(format!("the IDs of several containers begin with {name}: write more of it"))),
+    }
+}
+
+/// Returns when the container has exited.
+pub(super) async fn remove(transport: &Transport, id: &ServiceId, force: bool, volumes: bool) -> Result<(), Error> {
+    let request = wire::RemoveContainerRequest { container: id.to_string(), force, volumes };
+    let version = Containers::new(transport.clone()).remove(request).await?.into_inner().version;
+    if force {
+        follow::stopped(&mut roster_client::control_over(transport.clone()), id, version).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn stopped(client: &Client) -> Result<Vec<Container>, Error> {
+    let services = listed(client, true).await?;
+    Ok(services.into_iter().filter(|view| view.stopped && view.converged).filter_map(|view| view.container).collect())
+}
+
+pub(super) fn names(containers: &[Container]) -> String {
+    containers.iter().map(|container| container.name.as_str()).collect::<Vec<_>>().join(", ")
+}
+
+pub(super) async fn prune(transport: &Transport, stopped: &[Container]) -> Result<Outcome, Error> {
+    let mut failures = Failures::default();
+    for Container { id, name, .. } in stopped {
+        let removed = failures.note(remove(transport, &id.service(), false, false).await);
+        removed.map_or(Ok(()), |()| write_out(&format!("removed container {name}\n")))?;
+    }
+    failures.finish()
+}
+
+/// Waits until the controller knows that the run that began at `version` has ended.
+pub(super) async fn exited(client: &mut Client, id: &ServiceId, version: u64) -> Result<(), Error> {
+    let has_ended = |task: &Task| task.status.state.is_terminal() || task.attempt > 0 || task.spec_version.0 > version;
+    follow::until(client, id, version, |_, tasks| tasks.iter().all(has_ended).then_some(())).await.map(drop)
+}
+
+pub(super) async fn wait(args: Wait, client: &mut Client) -> Result<Outcome, Error> {
+    let (mut failures, services) = (Failures::default(), listed(client, true).await?);
+    // All at once, because a container with --rm is soon gone.
+    let code = async |name: &String| {
+        let view = among(&services, name)?.ok_or_else(|| Error::NotFound(format!("there is no container {name}")))?;
+        let last = follow::stopped(&mut client.clone(), &view.id, 0).await?.pop();
+        Ok(last.and_then(|task| task.status.cause).as_ref().map_or(0, Cause::exit_code))
+    };
+    for code in futures::future::join_all(args.containers.iter().map(code)).await {
+        failures.note(code).map_or(Ok(()), |code| write_out(&format!("{code}\n")))?;
+    }
+    failures.finish()
+}
+
+pub(super) async fn rename(args: Rename, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let (mut containers, _) = roster_client::containers(options).await?;
+    let request = wire::UpdateContainerRequest { container: args.container, change: Some(Change::Name(args.name)) };
+    containers.update(request).await.map_err(|status| unknown(status, "run plain containers"))?;
+    Ok(Outcome::Done)
+}

@@ -1,0 +1,170 @@
+//! Turns Docker's options into a spec, by way of a Compose file, so that both accept the same values.
+
+use std::{collections::BTreeMap, env};
+
+use roster_compose::{Problem, Severity};
+use roster_model::{
+    id::{StackName, VolumeName},
+    spec::{ServiceSpec, VolumeSpec},
+};
+use serde_json::{Map, Value, json};
+
+use crate::{
+    cli::{Process, Settings},
+    commands::environment::environment,
+    error::Error,
+    render::style::BUSY,
+};
+
+/// An option, its Compose key, and its value. Absent options have an empty value.
+type Key = (&'static str, &'static str, Value);
+
+pub(super) fn read(
+    image: &str,
+    process: &Process,
+    settings: &Settings,
+) -> Result<(ServiceSpec, BTreeMap<VolumeName, VolumeSpec>), Error> {
+    let mounts: Vec<Value> = settings.mount.iter().map(|text| mount(text)).collect::<Result<_, _>>()?;
+    let short_sources = settings.volume.iter().filter_map(|text| Some(text.split_once(':')?.0));
+    let sources =
+        short_sources.chain(mounts.iter().filter(|it| it["type"] == "volume").filter_map(|it| it["source"].as_str()));
+    let volumes = sources.filter(|name| !name.starts_with(['/', '.', '~']) && !name.is_empty());
+    let volumes: Map<_, _> = volumes.map(|name| (name.to_owned(), json!({"name": name}))).collect();
+    let (network, networks) = network(settings)?;
+    let mounts = settings.volume.iter().map(|text| json!(text)).chain(mounts).collect();
+
+    let mut keys = vec![("the image", "image", json!(image)), ("--volume or --mount", "volumes", mounts), network];
+    keys.extend(of_process(process)?);
+    keys.extend(of_settings(settings));
+    keys.retain(|(_, _, value)| !(value.is_null() || *value == false || *value == json!([])));
+
+    // With one key on each line, a problem's line tells its option.
+    let lines: String = keys.iter().map(|(_, key, value)| format!("\"{key}\": {value},\n")).collect();
+    let (volumes, networks) = (Value::from(volumes), Value::from(networks));
+    let text = format!(
+        "{{\"services\": {{\"container\": {{\n{lines}}}}},\n\"volumes\": {volumes}, \"networks\": {networks}}}"
+    );
+    let described = |problem: &Problem| {
+        let option = problem.location.as_ref().filter(|at| at.file == StackName::of_containers().as_str());
+        let place = match (option, &problem.location) {
+            (Some(at), _) => {
+                at.line.checked_sub(2).and_then(|line| keys.get(line)).map(|(option, ..)| format!("{option}: "))
+            }
+            (None, at) => at.as_ref().map(|at| format!("{}:{}: ", at.file, at.line)),
+        };
+        let help = problem.help.as_ref().map(|help| format!("; {help}"));
+        format!("{}{}{}", place.unwrap_or_default(), problem.message, help.unwrap_or_default())
+    };
+    let directory = env::current_dir().map_err(|error| Error::io("cannot determine the working directory", error))?;
+    let (mut stack, warnings) = roster_compose::load_text(&StackName::of_containers(), &literal(&text), directory)
+        .map_err(|problems| {
+            let errors = problems.found.iter().filter(|problem| problem.severity == Severity::Error);
+            Error::Usage(errors.map(described).collect::<Vec<_>>().join("\n"))
+        })?;
+    warnings.iter().for_each(|warning| anstream::eprintln!("{BUSY}warning:{BUSY:#} {}", described(warning)));
+    let (_, mut service) = stack.services.pop_first().expect("the file has one service");
+    service.grant_by_label().map_err(|error| Error::Usage(format!("--label: {error}")))?;
+    Ok((service, stack.volumes))
+}
+
+/// Escapes what JSON leaves and YAML or Compose would interpret. The shell has already expanded variables.
+fn literal(json: &str) -> String {
+    let escaped = |c: char| match c {
+        '$' => "$$".to_owned(),
+        '\u{7f}'..='\u{a0}' | '\u{2028}' | '\u{2029}' | '\u{feff}' => format!("\\u{:04x}", u32::from(c)),
+        other => other.to_string(),
+    };
+    json.chars().map(escaped).collect()
+}
+
+fn of_process(process: &Process) -> Result<[Key; 7], Error> {
+    Ok([
+        ("the command", "command", json!(process.command)),
+        ("--entrypoint", "entrypoint", json!(process.entrypoint)),
+        ("--env", "environment", pairs(&environment(&process.env)?)),
+        ("--user", "user", json!(process.user)),
+        ("--workdir", "working_dir", json!(process.workdir)),
+        ("--tty", "tty", json!(process.tty)),
+        ("--interactive", "stdin_open", json!(process.interactive)),
+    ])
+}
+
+fn of_settings(settings: &Settings) -> Vec<Key> {
+    let env_files = settings.env_file.iter().map(|path| json!({"path": path, "format": "raw"}));
+    vec![
+        ("--publish", "ports", json!(settings.publish)),
+        ("--expose", "expose", json!(settings.expose)),
+        ("--env-file", "env_file", env_files.collect()),
+        ("--tmpfs", "tmpfs", json!(settings.tmpfs)),
+        ("--hostname", "hostname", json!(settings.hostname)),
+        ("--add-host", "extra_hosts", json!(settings.add_host)),
+        ("--dns", "dns", json!(settings.dns)),
+        ("--restart", "restart", json!(settings.restart.as_deref().unwrap_or("no"))),
+        ("--cpus", "cpus", json!(settings.cpus)),
+        ("--memory", "mem_limit", json!(settings.memory)),
+        ("--shm-size", "shm_size", json!(settings.shm_size)),
+        ("--cap-add", "cap_add", json!(settings.cap_add)),
+        ("--cap-drop", "cap_drop", json!(settings.cap_drop)),
+        ("--security-opt", "security_opt", json!(settings.security_opt)),
+        ("--device", "devices", json!(settings.device)),
+        ("--privileged", "privileged", json!(settings.privileged)),
+        ("--read-only", "read_only", json!(settings.read_only)),
+        ("--init", "init", json!(settings.init)),
+        ("--label", "labels", pairs(&settings.label)),
+    ]
+}
+
+/// As in Docker, the last value for a name wins.
+fn pairs(given: &[String]) -> Value {
+    given.iter().map(|pair| pair.split_once('=').unwrap_or((pair, ""))).collect()
+}
+
+/// The service's key, and the file's `networks`.
+fn network(settings: &Settings) -> Result<(Key, Map<String, Value>), Error> {
+    let names: Vec<&str> = settings.network.iter().map(String::as_str).collect();
+    match names[..] {
+        [mode @ ("host" | "none")] => return Ok((("--network", "network_mode", json!(mode)), Map::new())),
+        _ if names.iter().any(|name| name.contains(':') || ["host", "none"].contains(name)) => {
+            let text =
+                "--network takes host, none, or networks; to share a container's, use `network_mode` in a Compose file";
+            return Err(Error::Usage(text.to_owned()));
+        }
+        _ => {}
+    }
+    let names = names.iter().map(|name| if *name == "bridge" { "default" } else { name });
+    let names: Vec<&str> = names.chain(settings.network.is_empty().then_some("default")).collect();
+    let joined = names.iter().map(|name| (*name, json!({"aliases": settings.network_alias}))).collect();
+    let declared =
+        names.iter().filter(|name| **name != "default").map(|name| ((*name).to_owned(), json!({"external": true})));
+    Ok((("--network", "networks", joined), declared.collect()))
+}
+
+/// Compose's long form for the value of `--mount`.
+fn mount(text: &str) -> Result<Value, Error> {
+    let mut mount = json!({"type": "volume"});
+    for field in text.split(',') {
+        let (key, value) = field.split_once('=').unwrap_or((field, "true"));
+        let flag = json!(!["false", "0"].contains(&value));
+        match key {
+            "type" => mount["type"] = json!(value),
+            "source" | "src" => mount["source"] = json!(value),
+            "target" | "destination" | "dst" => mount["target"] = json!(value),
+            "readonly" | "ro" => mount["read_only"] = flag,
+            "bind-propagation" => mount["bind"]["propagation"] = json!(value),
+            "volume-nocopy" => mount["volume"]["nocopy"] = flag,
+            "volume-subpath" => mount["volume"]["subpath"] = json!(value),
+            "tmpfs-size" => mount["tmpfs"]["size"] = json!(value),
+            "tmpfs-mode" => mount["tmpfs"]["mode"] = json!(format!("0{value}")),
+            _ => {
+                return Err(Error::Usage(format!(
+                    "--mount: unknown field {key:?}; use type, source, target, readonly, bind-propagation, volume-nocopy, \
+                     volume-subpath, tmpfs-size or tmpfs-mode"
+                )));
+            }
+        }
+    }
+    Ok(mount)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,109 @@
+//! Copies files into and out of containers.
+
+use std::path::Path;
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use http::{HeaderValue, StatusCode};
+use http_body_util::BodyExt;
+use roster_model::time::Timestamp;
+use roster_proto::wire::{self, live_input::Input, live_output::Output, live_work::Work};
+use serde_json::{Value, json};
+use tar::EntryType;
+
+use crate::{
+    error::{Error, Result},
+    live,
+    objects::Container,
+    request::Request,
+    response::{self, Response, TAR},
+    show,
+};
+
+/// An entry's headers are far smaller, even with the longest path.
+const MAX_HEADERS: usize = 1 << 20;
+
+/// The bits of Go's `os.FileMode`.
+const GO_DIRECTORY: u32 = 1 << 31;
+const GO_SYMLINK: u32 = 1 << 27;
+
+/// A relative path starts at the container's root.
+fn path(request: &Request) -> Result<String> {
+    let path = request.query.require("path")?;
+    Ok(if path.starts_with('/') { path.to_owned() } else { format!("/{path}") })
+}
+
+/// Without `with_body`, only the header that describes the file is sent.
+pub(crate) async fn get(container: Container, with_body: bool, request: Request) -> Result<Response> {
+    let path = path(&request)?;
+    let missing =
+        |error: Error| error.if_not_found(format!("Could not find the file {path} in container {}", container.name()));
+    let work = Work::CopyOut(wire::CopyOut { path: path.clone(), follow: path.ends_with('/') || path.ends_with("/.") });
+    let (sender, mut receiver) = live::open(&request.api.transport, container.target(), work).await?;
+    let mut start = Vec::new();
+    let stat = loop {
+        match receiver.next().await.map_err(missing)? {
+            Output::Stdout(data) if start.len() < MAX_HEADERS => start.extend_from_slice(&data),
+            _ => return Err(Error::invalid(format!("{path} is not a file, a directory or a symbolic link"))),
+        }
+        if let Some(stat) = stat(&start, Path::new(&path)) {
+            break stat;
+        }
+    };
+    let mut response = match with_body {
+        false => response::bytes(StatusCode::OK, TAR, ""),
+        true => response::written(TAR, async move |body| {
+            body.write(Bytes::from(start)).await;
+            while let Output::Stdout(data) = receiver.next().await? {
+                body.write(data).await;
+            }
+            drop(sender);
+            Ok(())
+        })?,
+    };
+    let stat = HeaderValue::try_from(STANDARD.encode(stat.to_string())).map_err(Error::internal)?;
+    response.headers_mut().insert("x-docker-container-path-stat", stat);
+    Ok(response)
+}
+
+/// Describes the first entry of an archive. `None` if its headers are incomplete.
+fn stat(archive: &[u8], path: &Path) -> Option<Value> {
+    let mut archive = tar::Archive::new(archive);
+    let entry = archive.entries().ok()?.next()?.ok()?;
+    let header = entry.header();
+    let (kind, link) = match header.entry_type() {
+        EntryType::Directory => (GO_DIRECTORY, None),
+        EntryType::Symlink => {
+            (GO_SYMLINK, entry.link_name().ok()?.map(|link| path.parent().unwrap_or(path).join(link)))
+        }
+        _ => (0, None),
+    };
+    Some(json!({
+        "name": path.file_name().map_or("/".into(), |name| name.to_string_lossy()),
+        "size": entry.size(),
+        "mode": kind | header.mode().ok()? & 0o777,
+        "mtime": show::time(Timestamp(header.mtime().ok()?.saturating_mul(1_000_000))),
+        "linkTarget": link.map(|link| link.to_string_lossy().into_owned()).unwrap_or_default(),
+    }))
+}
+
+pub(crate) async fn put(container: Container, mut request: Request) -> Result<Response> {
+    let (path, mut body) = (path(&request)?, request.take_body()?);
+    let work = Work::CopyIn(wire::CopyIn { path: path.clone(), archive: true, contents: false });
+    let (sender, mut receiver) = live::open(&request.api.transport, container.target(), work).await?;
+    let upload = async {
+        while let Some(frame) = body.frame().await {
+            sender.write(frame.map_err(Error::invalid)?.into_data().unwrap_or_default()).await;
+        }
+        sender.send(Input::End(wire::LiveEnd {})).await;
+        std::future::pending().await
+    };
+    let done = tokio::select! {
+        broken = upload => broken,
+        done = receiver.next() => done,
+    };
+    done.map_err(|error| {
+        error.if_not_found(format!("Could not find the file {path} in container {}", container.name()))
+    })?;
+    response::empty(StatusCode::OK)
+}

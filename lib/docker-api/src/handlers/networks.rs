@@ -1,0 +1,187 @@
+//! Networks. Each spans the cluster, whichever driver the client asks for.
+
+use std::collections::BTreeMap;
+
+use http::StatusCode;
+use roster_model::{
+    id::NetworkName,
+    report::NetworkInfo,
+    spec::{NetworkSpec, TaskSpec},
+    subnet6::Subnet6,
+    time::Timestamp,
+};
+use roster_proto::wire::{self, update_container_request::Change};
+use serde_json::{Map, Value, json};
+
+use super::lifecycle::removed_services;
+use crate::{
+    error::{Error, Result},
+    inventory::{Snapshot, digest},
+    objects::network_id,
+    parse::{Fields, container},
+    request::Request,
+    response::{self, Response},
+    show::swarm,
+};
+
+/// The network modes that Docker lists as networks, with their drivers.
+const BUILTIN: [(&str, &str); 3] = [("bridge", "bridge"), ("host", "host"), ("none", "null")];
+
+fn builtin() -> impl Iterator<Item = Value> {
+    BUILTIN.into_iter().map(|(name, driver)| swarm::builtin_network(name, &digest(name), driver, Timestamp(0)))
+}
+
+fn is_on(spec: &TaskSpec, network: &NetworkName) -> bool {
+    spec.networks.iter().any(|connection| connection.network == *network)
+}
+
+fn is_used(snapshot: &Snapshot, network: &NetworkInfo) -> bool {
+    snapshot.services.values().any(|service| !service.view.removing && is_on(&service.view.spec.task, &network.name))
+}
+
+pub(crate) fn list(request: &Request) -> Result<Response> {
+    let filters = request.query.filters(&["dangling", "driver", "id", "label", "name", "scope", "type"])?;
+    let is_named = filters.pattern("name")?;
+    let own =
+        request.snapshot.networks.values().map(|it| (swarm::network(it), "custom", !is_used(&request.snapshot, it)));
+    let is_wanted = |(network, kind, is_unused): &(Value, &str, bool)| {
+        let text = |key: &str| network[key].as_str().unwrap_or_default();
+        is_named(text("Name"))
+            && filters.prefix("id", text("Id"))
+            && filters.equal("driver", text("Driver"))
+            && filters.equal("scope", text("Scope"))
+            && filters.equal("type", kind)
+            && filters.flag("dangling", *is_unused)
+            && filters.labels(&serde_json::from_value(network["Labels"].clone()).unwrap_or_default())
+    };
+    let all = own.chain(builtin().map(|network| (network, "builtin", false)));
+    response::json(all.filter(is_wanted).map(|(network, ..)| network).collect::<Vec<_>>())
+}
+
+pub(crate) fn inspect(name: &str, request: &Request) -> Result<Response> {
+    let network = match request.snapshot.network(name) {
+        Ok(network) => network,
+        Err(error) => {
+            return builtin().find(|it| it["Name"] == name || it["Id"] == name).map_or(Err(error), response::json);
+        }
+    };
+    let members = request.containers().filter(|container| container.state().is_running()).filter_map(|container| {
+        let address = container.task()?.addresses.get(&network.name)?;
+        let member = json!({
+            "Name": container.name(), "EndpointID": digest(&format!("{} {}", container.id(), network.name)), "MacAddress": "",
+            "IPv4Address": format!("{address}/{}", network.subnet.prefix()), "IPv6Address": "",
+        });
+        Some((container.id().to_owned(), member))
+    });
+    let mut shown = swarm::network(network);
+    shown["Containers"] = members.collect::<Map<_, _>>().into();
+    response::json(shown)
+}
+
+pub(crate) async fn create(mut request: Request) -> Result<Response> {
+    let (name, spec) = Fields::new(request.json().await?)?.read(spec)?;
+    if BUILTIN.iter().any(|(builtin, _)| *builtin == name) {
+        return Err(Error::new(
+            StatusCode::FORBIDDEN,
+            format!("{name} is a pre-defined network and cannot be created"),
+        ));
+    }
+    let create = wire::CreateNetworkRequest { name: name.clone(), spec: Some(spec.into()) };
+    let created = request.api.networks().create(create).await.map_err(|status| match status.code() {
+        tonic::Code::AlreadyExists => Error::conflict(format!("network with name {name} already exists")),
+        _ => status.into(),
+    })?;
+    let snapshot = request.api.inventory.at(created.into_inner().version).await?;
+    response::created(&json!({"Id": network_id(snapshot.network(&name)?), "Warning": ""}))
+}
+
+fn spec(fields: &mut Fields) -> Result<(String, NetworkSpec)> {
+    fn parsed<T: std::str::FromStr<Err: std::fmt::Display>>(fields: &mut Fields, key: &str) -> Result<Option<T>> {
+        fields.set::<String>(key)?.map(|text| text.parse().map_err(|error| fields.wrong(key, error))).transpose()
+    }
+    let name: String = fields.get("Name")?;
+    let mut spec =
+        NetworkSpec { internal: fields.get("Internal")?, labels: fields.get("Labels")?, ..NetworkSpec::default() };
+    spec.ipv6 = fields.get::<bool>("EnableIPv6")?.then(|| Subnet6::named(&name));
+    fields.allow("Driver", &["bridge", "overlay"])?;
+    fields.ignore(&["CheckDuplicate", "Scope", "Attachable", "EnableIPv4"]);
+    spec.mtu = fields.object("Options", |options| {
+        // Encryption is a setting of the whole cluster, and on by default.
+        options.ignore(&["encrypted"]);
+        parsed(options, "com.docker.network.driver.mtu")
+    })?;
+    fields.object("IPAM", |ipam| {
+        ipam.allow("Driver", &["default"])?;
+        ipam.list("Config", |config| {
+            match config.get::<String>("Subnet")? {
+                subnet if subnet.contains(':') => {
+                    spec.ipv6 = Some(subnet.parse().map_err(|error| config.wrong("Subnet", error))?)
+                }
+                subnet => {
+                    spec.subnet = (!subnet.is_empty())
+                        .then(|| subnet.parse())
+                        .transpose()
+                        .map_err(|error| config.wrong("Subnet", error))?;
+                    (spec.gateway, spec.ip_range) = (parsed(config, "Gateway")?, parsed(config, "IPRange")?);
+                    spec.reserved = config.get::<BTreeMap<_, _>>("AuxiliaryAddresses")?;
+                }
+            }
+            Ok(())
+        })
+    })?;
+    Ok((name, spec))
+}
+
+pub(crate) async fn remove(name: &str, request: Request) -> Result<Response> {
+    let network = request.snapshot.network(name)?;
+    removed_services(&request.api, |spec| is_on(spec, &network.name)).await;
+    // A network that a Compose file declares is removed with its last service.
+    if network.stack.is_none() || is_used(&request.snapshot, network) {
+        request.api.networks().remove(wire::RemoveNetworkRequest { name: network.name.to_string() }).await?;
+    }
+    response::no_content()
+}
+
+pub(crate) async fn prune(request: Request) -> Result<Response> {
+    let filters = request.query.filters(&["label", "label!"])?;
+    let mut deleted = Vec::new();
+    for network in request.snapshot.networks.values() {
+        if network.stack.is_none() && !is_used(&request.snapshot, network) && filters.labels(&network.spec.labels) {
+            match request.api.networks().remove(wire::RemoveNetworkRequest { name: network.name.to_string() }).await {
+                Ok(_) => deleted.push(&network.name),
+                // It is in use after all, or already gone.
+                Err(status) if matches!(status.code(), tonic::Code::FailedPrecondition | tonic::Code::NotFound) => {}
+                Err(status) => return Err(status.into()),
+            }
+        }
+    }
+    response::json(json!({"NetworksDeleted": deleted}))
+}
+
+pub(crate) async fn connect(name: &str, mut request: Request) -> Result<Response> {
+    let (body, network) = (request.json().await?, request.snapshot.network(name)?.name.clone());
+    let read = |it: &mut Fields| {
+        Ok((it.get::<String>("Container")?, it.object("EndpointConfig", |it| container::endpoint(network, it))?))
+    };
+    let (container, connection) = Fields::new(body)?.read(read)?;
+    change(&request, &container, Change::Connect(connection.into())).await
+}
+
+pub(crate) async fn disconnect(name: &str, mut request: Request) -> Result<Response> {
+    let (container, _) = Fields::new(request.json().await?)?
+        .read(|it| Ok((it.get::<String>("Container")?, it.get::<bool>("Force")?)))?;
+    change(&request, &container, Change::Disconnect(request.snapshot.network(name)?.name.to_string())).await
+}
+
+async fn change(request: &Request, container: &str, change: Change) -> Result<Response> {
+    let container = request.snapshot.container(container)?;
+    if container.state().is_running() {
+        return Err(Error::unsupported("changing the networks of a running container", "stop it first"));
+    }
+    request
+        .api
+        .containers()
+        .update(wire::UpdateContainerRequest { container: container.target(), change: Some(change) })
+        .await?;
+    response::empty(StatusCode::OK)
+}

@@ -1,0 +1,316 @@
+//! Docker's objects in a snapshot: their IDs, names and states.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use roster_model::{
+    cause::Cause,
+    id::{NodeId, ServiceId, ServiceName, Slot, StackName, TaskId},
+    report::{NetworkInfo, ServiceView},
+    spec::{
+        Mode,
+        docker_api::{self, Grant, Scope},
+    },
+    task::{Task, TaskState},
+    time::Timestamp,
+};
+
+use crate::{
+    error::{Error, Result},
+    inventory::{Run, Service, Snapshot, digest},
+};
+
+/// The label by which Docker's tools group the objects of a stack.
+pub(crate) const NAMESPACE: &str = "com.docker.stack.namespace";
+
+/// The label that names a container's node.
+const NODE_LABEL: &str = "roster.node";
+
+/// The stack of services that were created without one.
+const NO_STACK: &str = "docker-services";
+
+/// An ID of the length that Swarm uses. `created` distinguishes an object from an earlier one of the same name.
+pub(crate) fn swarm_id(kind: &str, name: impl std::fmt::Display, created: Timestamp) -> String {
+    digest(&format!("{kind} {name} {}", created.0))[..25].to_owned()
+}
+
+pub(crate) fn service_id(view: &ServiceView) -> String {
+    swarm_id("service", &view.id, view.created)
+}
+
+pub(crate) fn node_id(node: &NodeId) -> String {
+    swarm_id("node", node, Timestamp(0))
+}
+
+pub(crate) fn network_id(network: &NetworkInfo) -> String {
+    swarm_id("network", &network.name, network.created)
+}
+
+pub(crate) fn task_id(run: &Run) -> &str {
+    // Not the beginning, which is the ID of its container.
+    &run.digest[39..]
+}
+
+/// `shop_web` for `shop/web`.
+pub(crate) fn service_name(id: &ServiceId) -> String {
+    if id.stack.as_str() == NO_STACK { id.name.to_string() } else { format!("{}_{}", id.stack, id.name) }
+}
+
+/// The reverse of [`service_name`], for a service with this stack label.
+pub(crate) fn service_named(name: &str, namespace: Option<&String>) -> Result<ServiceId> {
+    let in_stack = namespace.and_then(|stack| Some((stack.as_str(), name.strip_prefix(stack)?.strip_prefix('_')?)));
+    let (stack, name) = in_stack.unwrap_or((NO_STACK, name));
+    Ok(ServiceId::new(StackName::new(stack)?, ServiceName::new(name)?))
+}
+
+/// The labels, plus that of the stack.
+pub(crate) fn with_namespace(labels: &BTreeMap<String, String>, stack: Option<&StackName>) -> BTreeMap<String, String> {
+    let namespace = stack.filter(|stack| stack.as_str() != NO_STACK && **stack != StackName::of_containers());
+    namespace.map(|stack| (NAMESPACE.to_owned(), stack.to_string())).into_iter().chain(labels.clone()).collect()
+}
+
+/// Finds an object by its full ID, its name, or a unique prefix of its ID, in that order. `key` gives ID and name.
+pub(crate) fn find<T>(
+    kind: &str,
+    given: &str,
+    all: impl Iterator<Item = T>,
+    key: impl Fn(&T) -> (String, String),
+) -> Result<T> {
+    let (mut named, mut by_prefix) = (None, Vec::new());
+    for object in all {
+        match key(&object) {
+            (id, _) if id == given => return Ok(object),
+            (_, name) if name == given => named = Some(object),
+            (id, _) if !given.is_empty() && id.starts_with(given) => by_prefix.push(object),
+            _ => {}
+        }
+    }
+    match (named, by_prefix.len()) {
+        (Some(object), _) => Ok(object),
+        (None, 2..) => Err(Error::invalid(format!("multiple IDs found with provided prefix: {given}"))),
+        (None, _) if kind == "container" => {
+            by_prefix.pop().ok_or_else(|| Error::not_found(format!("No such container: {given}")))
+        }
+        (None, _) => by_prefix.pop().ok_or_else(|| Error::not_found(format!("{kind} {given} not found"))),
+    }
+}
+
+/// A plain container, or the container of a service's task.
+#[derive(Clone, Debug)]
+pub(crate) struct Container {
+    pub(crate) service: Arc<ServiceView>,
+    /// Its task. For a plain container the newest, if it was ever started.
+    pub(crate) run: Option<Arc<Run>>,
+    /// The newest task whose program has run.
+    pub(crate) ran: Option<Arc<Run>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum State {
+    Created,
+    Running,
+    Paused,
+    Restarting,
+    Removing,
+    Exited,
+}
+
+impl State {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Created => "created",
+            Self::Running => "running",
+            Self::Paused => "paused",
+            Self::Restarting => "restarting",
+            Self::Removing => "removing",
+            Self::Exited => "exited",
+        }
+    }
+
+    pub(crate) fn is_running(self) -> bool {
+        matches!(self, Self::Running | Self::Paused | Self::Restarting)
+    }
+}
+
+impl Service {
+    /// Its containers. Includes a plain container that is removed but still recorded.
+    pub(crate) fn containers(&self) -> Vec<Container> {
+        let has_run = |run: &&Arc<Run>| run.task.status.started.is_some();
+        let container = |run: Option<&Arc<Run>>, ran: Option<&Arc<Run>>| Container {
+            service: self.view.clone(),
+            run: run.cloned(),
+            ran: ran.cloned(),
+        };
+        if self.view.container.is_some() {
+            let created = |run: &&Arc<Run>| run.task.created;
+            return vec![container(
+                self.tasks.values().max_by_key(created),
+                self.tasks.values().filter(has_run).max_by_key(created),
+            )];
+        }
+        let exists = |run: &&Arc<Run>| has_run(run) || run.task.node.is_some() && !run.task.status.state.is_terminal();
+        self.tasks.values().filter(exists).map(|run| container(Some(run), Some(run).filter(has_run))).collect()
+    }
+}
+
+impl Container {
+    pub(crate) fn is_plain(&self) -> bool {
+        self.service.container.is_some()
+    }
+
+    pub(crate) fn task(&self) -> Option<&Task> {
+        self.run.as_ref().map(|run| &run.task)
+    }
+
+    pub(crate) fn id(&self) -> &str {
+        match (&self.service.container, &self.run) {
+            (Some(container), _) => container.id.as_str(),
+            (None, run) => run.as_ref().map_or("", |run| &run.digest),
+        }
+    }
+
+    /// `shop_web.2.TASK` for a replica.
+    pub(crate) fn name(&self) -> String {
+        match (&self.service.container, &self.run) {
+            (Some(container), _) => container.name.to_string(),
+            (None, run) => {
+                run.as_ref().map(|run| format!("{}.{}", slot_name(&run.task), task_id(run))).unwrap_or_default()
+            }
+        }
+    }
+
+    /// The image as the user named it.
+    pub(crate) fn image(&self) -> &str {
+        self.service.container.as_ref().map_or(&self.service.spec.task.image, |container| &container.image)
+    }
+
+    pub(crate) fn node(&self) -> Option<&NodeId> {
+        self.service.container.as_ref().map(|container| &container.node).or_else(|| self.task()?.node.as_ref())
+    }
+
+    pub(crate) fn created(&self) -> Timestamp {
+        self.task().filter(|_| !self.is_plain()).map_or(self.service.created, |task| task.created)
+    }
+
+    /// How gRPC calls name it.
+    pub(crate) fn target(&self) -> String {
+        self.task().filter(|_| !self.is_plain()).map_or_else(|| self.service.id.to_string(), |task| task.id.to_string())
+    }
+
+    /// Whether it is a plain container that no longer exists for Docker's clients.
+    pub(crate) fn is_removed(&self) -> bool {
+        self.is_plain() && self.service.removing && !self.is_live()
+    }
+
+    /// Whether it has a task that has not terminated.
+    pub(crate) fn is_live(&self) -> bool {
+        self.task().is_some_and(|task| !task.status.state.is_terminal())
+    }
+
+    pub(crate) fn state(&self) -> State {
+        let Some(task) = self.task() else { return State::Created };
+        let is_retry = if task.status.state.is_terminal() {
+            task.spec_version == self.service.spec_version
+        } else {
+            task.attempt > 0
+        };
+        match task.status.state {
+            // Proxies must stop routing to it.
+            _ if task.is_unknown() => State::Exited,
+            TaskState::Running if self.is_plain() && self.service.removing => State::Removing,
+            TaskState::Running if task.status.paused => State::Paused,
+            TaskState::Running => State::Running,
+            _ if self.is_plain() && !self.service.stopped && is_retry => State::Restarting,
+            _ if self.ran.is_some() => State::Exited,
+            _ => State::Created,
+        }
+    }
+
+    /// Why its last run ended, or why nothing is known about it.
+    pub(crate) fn end(&self) -> Option<&Cause> {
+        let is_over = |run: &&Arc<Run>| run.task.status.state.is_terminal() || run.task.is_unknown();
+        let is_cancelled =
+            |run: &&Arc<Run>| run.task.status.started.is_none() && run.task.status.state == TaskState::Shutdown;
+        let last = self.run.iter().chain(&self.ran).filter(is_over).find(|run| !is_cancelled(run))?;
+        last.task.status.cause.as_ref()
+    }
+
+    pub(crate) fn exit_code(&self) -> i32 {
+        self.end().map_or(0, Cause::exit_code)
+    }
+
+    /// The spec's labels, plus those that Swarm adds. Without the image's.
+    pub(crate) fn labels(&self) -> BTreeMap<String, String> {
+        let service = &self.service;
+        let mut labels = with_namespace(&service.spec.task.labels, Some(&service.id.stack));
+        if let Some(run) = self.run.as_ref().filter(|_| !self.is_plain()) {
+            let node = self.node().map(ToString::to_string).unwrap_or_default();
+            let of_swarm = [
+                ("service.id", service_id(service)),
+                ("service.name", service_name(&service.id)),
+                ("node.id", self.node().map(node_id).unwrap_or_default()),
+                ("task", String::new()),
+                ("task.id", task_id(run).to_owned()),
+                ("task.name", self.name()),
+            ];
+            labels.extend(of_swarm.map(|(key, value)| (format!("com.docker.swarm.{key}"), value)));
+            labels.insert(NODE_LABEL.to_owned(), node);
+        }
+        labels
+    }
+}
+
+/// `shop_web.2`.
+pub(crate) fn slot_name(task: &Task) -> String {
+    match &task.slot {
+        Slot::Replica(number) => format!("{}.{number}", service_name(&task.service)),
+        Slot::Node(node) => format!("{}.{}", service_name(&task.service), node_id(node)),
+    }
+}
+
+impl Snapshot {
+    pub(crate) fn containers(&self) -> impl Iterator<Item = Container> {
+        self.services.values().flat_map(Service::containers).filter(|container| !container.is_removed())
+    }
+
+    /// Also finds a replica's current container by `shop_web.2`.
+    pub(crate) fn container(&self, given: &str) -> Result<Container> {
+        let given = given.strip_prefix('/').unwrap_or(given);
+        find("container", given, self.containers(), |container| (container.id().to_owned(), container.name())).or_else(
+            |error| {
+                let in_slot = self
+                    .containers()
+                    .filter(|it| !it.is_plain() && it.task().is_some_and(|task| slot_name(task) == given));
+                in_slot.max_by_key(|container| (container.state().is_running(), container.created())).ok_or(error)
+            },
+        )
+    }
+
+    /// A container's state in this snapshot, even if it is removed. `None` once its record is gone.
+    pub(crate) fn again(&self, known: &Container) -> Option<Container> {
+        self.services.get(&known.service.id)?.containers().into_iter().find(|container| container.id() == known.id())
+    }
+
+    /// The services, without plain containers and one-off tasks.
+    pub(crate) fn swarm_services(&self) -> impl Iterator<Item = &Service> {
+        self.services
+            .values()
+            .filter(|it| it.view.container.is_none() && it.view.one_off.is_none() && !it.view.removing)
+    }
+
+    pub(crate) fn service(&self, given: &str) -> Result<&Service> {
+        find("service", given, self.swarm_services(), |it| (service_id(&it.view), service_name(&it.view.id)))
+    }
+
+    pub(crate) fn network(&self, given: &str) -> Result<&Arc<NetworkInfo>> {
+        find("network", given, self.networks.values(), |network| (network_id(network), network.name.to_string()))
+    }
+
+    /// The one node whose containers this task is to see, if it is not to see the whole cluster's. Otherwise each
+    /// replica of a global log collector would collect every log.
+    pub(crate) fn scope(&self, caller: Option<&TaskId>) -> Option<NodeId> {
+        let (service, run) = self.task(caller?)?;
+        let spec = &service.view.spec;
+        let chosen = spec.extensions.get(docker_api::KEY).and_then(|json| Grant::parse(json)?.containers);
+        run.task.node.clone().filter(|_| chosen.map_or(spec.mode == Mode::Global, |scope| scope == Scope::Node))
+    }
+}

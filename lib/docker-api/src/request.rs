@@ -1,0 +1,184 @@
+//! One request, with the state of the cluster at its time.
+
+use std::{str::FromStr, sync::Arc, time::Duration};
+
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use http::{HeaderMap, StatusCode};
+use http_body_util::{BodyExt, Limited};
+use hyper::{body::Incoming, upgrade::OnUpgrade};
+use roster_model::{
+    id::NodeId,
+    node::{Availability, NodeState},
+    spec::docker_api::Access,
+    time::Timestamp,
+};
+use roster_proto::wire;
+use serde_json::Value;
+use tokio::time::timeout;
+
+use crate::{
+    api::Api,
+    error::{Error, Result},
+    filters::{Filters, is_true},
+    inventory::{Caller, Snapshot},
+    objects::Container,
+    sessions::Connection,
+};
+
+/// Maximum size of a JSON body: a secret of the maximum size in base64, with room to spare.
+const MAX_JSON: usize = 2 << 20;
+
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(crate) struct Request {
+    pub(crate) api: Arc<Api>,
+    pub(crate) snapshot: Snapshot,
+    pub(crate) caller: Caller,
+    pub(crate) query: Query,
+    pub(crate) headers: HeaderMap,
+    /// `None` once it was taken.
+    pub(crate) body: Option<Incoming>,
+    /// Set if the client asks to take the connection over.
+    pub(crate) upgrade: Option<(OnUpgrade, Connection)>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Query(Vec<(String, String)>);
+
+impl Query {
+    pub(crate) fn parse(query: &str) -> Self {
+        Self(form_urlencoded::parse(query.as_bytes()).into_owned().collect())
+    }
+
+    pub(crate) fn all(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.0.iter().filter(move |(key, value)| key == name && !value.is_empty()).map(|(_, value)| value.as_str())
+    }
+
+    /// An empty value counts as absent.
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
+        self.all(name).next()
+    }
+
+    pub(crate) fn require(&self, name: &str) -> Result<&str> {
+        self.get(name).ok_or_else(|| Error::invalid(format!("the parameter {name} is missing")))
+    }
+
+    pub(crate) fn flag(&self, name: &str) -> bool {
+        self.get(name).is_some_and(is_true)
+    }
+
+    pub(crate) fn number<T: FromStr>(&self, name: &str) -> Result<Option<T>> {
+        let parse =
+            |text: &str| text.parse().map_err(|_| Error::invalid(format!("{name}: {text:?} is not a valid number")));
+        self.get(name).map(parse).transpose()
+    }
+
+    pub(crate) fn time(&self, name: &str) -> Result<Option<Timestamp>> {
+        Ok(self.get(name).map(time).transpose()?.filter(|time| time.0 > 0))
+    }
+
+    pub(crate) fn filters(&self, known: &[&str]) -> Result<Filters> {
+        Filters::parse(self.get("filters").unwrap_or_default(), known)
+    }
+}
+
+/// Parses seconds since the epoch with an optional fraction, RFC 3339, or a duration before now.
+pub(crate) fn time(text: &str) -> Result<Timestamp> {
+    let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
+    let of_epoch =
+        || seconds.parse::<u64>().ok()?.checked_mul(1_000_000)?.checked_add(format!("{fraction:0<6.6}").parse().ok()?);
+    let of_date = || u64::try_from(text.parse::<jiff::Timestamp>().ok()?.as_microsecond()).ok();
+    let ago = || {
+        let micros = u64::try_from(roster_model::units::duration(text).ok()?.as_micros()).ok()?;
+        Some(roster_client::now().0.saturating_sub(micros))
+    };
+    of_epoch()
+        .or_else(of_date)
+        .or_else(ago)
+        .map(Timestamp)
+        .ok_or_else(|| Error::invalid(format!("{text:?} is not a valid time")))
+}
+
+impl Request {
+    pub(crate) fn take_body(&mut self) -> Result<Incoming> {
+        self.body.take().ok_or_else(|| Error::internal("the body was read twice"))
+    }
+
+    /// The body as JSON. An empty body is `null`.
+    pub(crate) async fn json(&mut self) -> Result<Value> {
+        let collected = timeout(BODY_TIMEOUT, Limited::new(self.take_body()?, MAX_JSON).collect()).await;
+        let collected =
+            collected.map_err(|_| Error::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time"))?;
+        let bytes = collected.map_err(|error| {
+            let message = format!("cannot read the body, which may have {} MiB: {error}", MAX_JSON >> 20);
+            Error::new(StatusCode::PAYLOAD_TOO_LARGE, message)
+        })?;
+        match bytes.to_bytes() {
+            bytes if bytes.is_empty() => Ok(Value::Null),
+            bytes => serde_json::from_slice(&bytes).map_err(|error| Error::invalid(format!("invalid JSON: {error}"))),
+        }
+    }
+
+    /// Refuses before work that the controller would refuse afterwards, or that it never sees.
+    pub(crate) fn require(&self, needed: Access, action: &str) -> Result<()> {
+        let remedy = match self.api.options.task {
+            _ if self.caller.access >= needed => return Ok(()),
+            Some(_) => format!("this container may not {action}; that takes `x-docker-api: {needed}` in its service"),
+            None => format!("a viewer may not {action}; that takes an operator or admin"),
+        };
+        Err(Error::new(StatusCode::FORBIDDEN, remedy))
+    }
+
+    /// The containers that the caller's lists include.
+    pub(crate) fn containers(&self) -> impl Iterator<Item = Container> {
+        let scope = self.snapshot.scope(self.api.options.task.as_ref());
+        self.snapshot.containers().filter(move |container| scope.is_none() || container.node() == scope.as_ref())
+    }
+
+    /// The node that stands for "the Docker host". All containers are created there, so that their bind mounts, volumes
+    /// and published ports mean what the client expects.
+    pub(crate) fn node(&self) -> Result<NodeId> {
+        let (options, snapshot) = (&self.api.options, &self.snapshot);
+        let of_caller = || snapshot.task(options.task.as_ref()?)?.1.task.node.clone();
+        if let Some(node) = options.node.clone().or_else(of_caller).or_else(|| self.api.node.get().cloned()) {
+            return Ok(node);
+        }
+        let hostname = nix::unistd::gethostname().unwrap_or_default();
+        let here = snapshot.nodes.values().find(|node| hostname == *node.description.hostname).map(|node| &node.id);
+        let plain = snapshot.services.values().filter(|service| !service.view.removing);
+        let used = plain
+            .filter_map(|it| Some((it.view.created, &it.view.container.as_ref()?.node)))
+            .max()
+            .map(|(_, node)| node);
+        let mut active = snapshot
+            .nodes
+            .values()
+            .filter(|it| it.state == NodeState::Ready && it.availability == Availability::Active);
+        let node = here.or(used).or_else(|| active.next().map(|node| &node.id));
+        let node = node.ok_or_else(|| Error::unavailable("no node is Ready"))?;
+        Ok(self.api.node.get_or_init(|| node.clone()).clone())
+    }
+
+    /// The registry login in the header `X-Registry-Auth`, if it has one.
+    pub(crate) fn registry_login(&self) -> Option<wire::RegistryLogin> {
+        let encoded = self
+            .headers
+            .get("x-registry-auth")?
+            .to_str()
+            .ok()?
+            .trim_end_matches('=')
+            .replace('+', "-")
+            .replace('/', "_");
+        login(&serde_json::from_slice(&URL_SAFE_NO_PAD.decode(encoded).ok()?).ok()?)
+    }
+}
+
+pub(crate) fn login(auth: &Value) -> Option<wire::RegistryLogin> {
+    let text = |key: &str| {
+        let field = auth.as_object()?.iter().find(|(name, _)| name.eq_ignore_ascii_case(key));
+        field?.1.as_str().map(str::to_owned)
+    };
+    let [user, password, identity_token] =
+        ["username", "password", "identitytoken"].map(|key| text(key).unwrap_or_default());
+    (!user.is_empty() || !identity_token.is_empty()).then_some(wire::RegistryLogin { user, password, identity_token })
+}

@@ -1,0 +1,81 @@
+//! What one request leaves for a later one: exec instances, and clients that have attached before the start.
+
+use std::{
+    collections::{HashMap, VecDeque},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use roster_proto::wire;
+use tokio::sync::{OwnedSemaphorePermit, watch};
+
+use crate::error::{Error, Result};
+
+/// Beyond this number, the oldest exec instances that are not running are forgotten.
+const MAX_EXECS: usize = 1_024;
+
+/// Counts toward the limit of connections for as long as a clone exists, also after the connection was taken over.
+#[derive(Clone)]
+pub(crate) struct Connection(#[expect(dead_code, reason = "held for its drop")] pub(crate) Arc<OwnedSemaphorePermit>);
+
+pub(crate) type Size = watch::Sender<Option<wire::TerminalSize>>;
+
+#[derive(Clone)]
+pub(crate) struct Exec {
+    pub(crate) id: String,
+    pub(crate) container: String,
+    pub(crate) program: wire::Program,
+    /// Whether the client wants stdout and stderr.
+    pub(crate) outputs: [bool; 2],
+    pub(crate) detach_keys: Option<String>,
+    pub(crate) state: ExecState,
+    pub(crate) size: Size,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ExecState {
+    Created,
+    Running,
+    /// The client has left, so the exit code will never be known.
+    Detached,
+    Exited(u32),
+}
+
+#[derive(Default)]
+pub(crate) struct Sessions {
+    execs: Mutex<VecDeque<Exec>>,
+    /// By container ID. Each attached client holds a receiver.
+    attached: Mutex<HashMap<String, Size>>,
+}
+
+impl Sessions {
+    pub(crate) fn add_exec(&self, exec: Exec) {
+        let mut execs = lock(&self.execs);
+        if execs.len() >= MAX_EXECS {
+            let oldest = execs.iter().position(|exec| exec.state != ExecState::Running);
+            execs.remove(oldest.unwrap_or_default());
+        }
+        execs.push_back(exec);
+    }
+
+    pub(crate) fn with_exec<T>(&self, id: &str, work: impl FnOnce(&mut Exec) -> T) -> Result<T> {
+        let mut execs = lock(&self.execs);
+        let exec = execs.iter_mut().rfind(|exec| exec.id == id);
+        exec.map(work).ok_or_else(|| Error::not_found(format!("No such exec instance: {id}")))
+    }
+
+    /// Registers a client of the container until the receiver is dropped. It gets the sizes for the terminal.
+    pub(crate) fn attach(&self, container: &str) -> watch::Receiver<Option<wire::TerminalSize>> {
+        let mut attached = lock(&self.attached);
+        attached.retain(|_, size| !size.is_closed());
+        attached.entry(container.to_owned()).or_default().subscribe()
+    }
+
+    /// The terminal size of the container's clients, if it has any.
+    pub(crate) fn attached(&self, container: &str) -> Option<Size> {
+        lock(&self.attached).get(container).filter(|size| !size.is_closed()).cloned()
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

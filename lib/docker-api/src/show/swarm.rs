@@ -1,0 +1,371 @@
+//! Services, tasks, nodes and networks.
+
+use std::{collections::BTreeMap, path::Path};
+
+use roster_model::{
+    assignment::PublishedPort,
+    cause::Cause,
+    id::Slot,
+    node::{Availability, Node, NodeState},
+    report::{FileView, NetworkInfo, ServiceView},
+    spec::{
+        EndpointMode, FailureAction, FileKind, HostAddress, Mode, Mount, NetworkMode, Protocol, RestartCondition,
+        Seccomp, ServiceSpec, TaskSpec, UpdateOrder, UpdatePolicy, WHOLE,
+    },
+    task::{Desired, Task, TaskState},
+    time::Timestamp,
+};
+use serde_json::{Value, json};
+
+use super::{container::healthcheck, duration, time};
+use crate::{
+    inventory::{Run, Service, Snapshot},
+    objects::{network_id, node_id, service_id, service_name, swarm_id, task_id, with_namespace},
+    parse::service::FORCE_UPDATE,
+};
+
+pub(crate) fn file_id(file: &FileView) -> String {
+    swarm_id(file.file.kind.as_str(), &file.file.name, file.created)
+}
+
+/// `files`: the secrets and configs, for their IDs.
+pub(crate) fn service(snapshot: &Snapshot, service: &Service, files: &[FileView]) -> Value {
+    let view = &service.view;
+    let spec = service_spec(snapshot, view, files);
+    let virtual_ips = view.addresses.iter().filter_map(|(name, address)| {
+        let network = snapshot.networks.get(name)?;
+        Some(json!({"NetworkID": network_id(network), "Addr": format!("{address}/{}", network.subnet.prefix())}))
+    });
+    let mut shown = json!({
+        "ID": service_id(view),
+        "Version": {"Index": view.version.0},
+        "CreatedAt": time(view.created),
+        "UpdatedAt": time(view.updated_at),
+        "Endpoint": {"Spec": spec["EndpointSpec"], "Ports": published(&view.ports), "VirtualIPs": virtual_ips.collect::<Vec<_>>()},
+        "Spec": spec,
+    });
+    if view.spec.is_job() {
+        shown["JobStatus"] =
+            json!({"JobIteration": {"Index": view.spec_version.0}, "LastExecution": time(view.updated_at)});
+    }
+    let update = match (&view.rolled_back, view.updated < view.wanted) {
+        _ if view.version == view.spec_version && view.created == view.updated_at => None,
+        (Some(_), true) => Some("rollback_started"),
+        (Some(_), false) => Some("rollback_completed"),
+        (None, true) if view.hold.is_some() => Some("paused"),
+        (None, true) => Some("updating"),
+        (None, false) => Some("completed"),
+    };
+    if let Some(state) = update {
+        let message = view.waits.clone().unwrap_or_else(|| format!("update {state}"));
+        shown["UpdateStatus"] = json!({"State": state, "StartedAt": time(view.updated_at), "Message": message});
+    }
+    shown
+}
+
+/// `ServiceStatus`, which lists include on request.
+pub(crate) fn service_status(view: &ServiceView) -> Value {
+    let desired = view.wanted.saturating_sub(if view.spec.is_job() { view.finished } else { 0 });
+    json!({"RunningTasks": view.up, "DesiredTasks": desired, "CompletedTasks": view.finished})
+}
+
+pub(crate) fn service_spec(snapshot: &Snapshot, view: &ServiceView, files: &[FileView]) -> Value {
+    let spec = &view.spec;
+    let mode = match (spec.mode, spec.is_job()) {
+        (Mode::Global, false) => json!({"Global": {}}),
+        (Mode::Global, true) => json!({"GlobalJob": {}}),
+        (Mode::Replicated { .. }, false) => json!({"Replicated": {"Replicas": view.wanted}}),
+        (Mode::Replicated { replicas }, true) => {
+            json!({"ReplicatedJob": {"MaxConcurrent": replicas, "TotalCompletions": replicas}})
+        }
+    };
+    let ports = spec.task.ports.iter().map(|it| port(it.protocol, it.target, it.published, it.host_mode));
+    let mut shown = json!({
+        "Name": service_name(&view.id),
+        "Labels": with_namespace(&spec.labels, Some(&view.id.stack)),
+        "TaskTemplate": template(snapshot, spec, files),
+        "Mode": mode,
+        "UpdateConfig": update_policy(&spec.update),
+        "EndpointSpec": {
+            "Mode": if spec.endpoint_mode == EndpointMode::Virtual { "vip" } else { "dnsrr" },
+            "Ports": ports.collect::<Vec<_>>(),
+        },
+    });
+    if let Some(policy) = &spec.rollback {
+        shown["RollbackConfig"] = update_policy(policy);
+    }
+    shown
+}
+
+fn port(protocol: Protocol, target: u16, published: Option<u16>, host_mode: bool) -> Value {
+    let mode = if host_mode { "host" } else { "ingress" };
+    without_nulls(
+        json!({"Protocol": protocol.as_str(), "TargetPort": target, "PublishedPort": published, "PublishMode": mode}),
+    )
+}
+
+fn published<'a>(ports: impl IntoIterator<Item = &'a PublishedPort>) -> Vec<Value> {
+    ports.into_iter().map(|it| port(it.protocol, it.target, Some(it.published), it.host_mode)).collect()
+}
+
+fn update_policy(policy: &UpdatePolicy) -> Value {
+    json!({
+        "Parallelism": policy.parallelism,
+        "Delay": duration(policy.delay),
+        "FailureAction": match policy.failure_action {
+            FailureAction::Pause => "pause",
+            FailureAction::Continue => "continue",
+            FailureAction::Rollback => "rollback",
+        },
+        "Monitor": duration(policy.monitor),
+        "MaxFailureRatio": f64::from(policy.max_failure_ratio) / f64::from(WHOLE),
+        "Order": if policy.order == UpdateOrder::StopFirst { "stop-first" } else { "start-first" },
+    })
+}
+
+fn template(snapshot: &Snapshot, spec: &ServiceSpec, files: &[FileView]) -> Value {
+    let (task, restart, placement) = (&spec.task, &spec.restart, &spec.placement);
+    let (limits, reservations) = (&task.resources.limits, &task.resources.reservations);
+    let networks = task.networks.iter().filter_map(|connection| {
+        Some(json!({"Target": network_id(snapshot.networks.get(&connection.network)?), "Aliases": connection.aliases}))
+    });
+    let host = (task.network == NetworkMode::Host).then(|| json!({"Target": "host"}));
+    let spread = |attribute| json!({"Spread": {"SpreadDescriptor": ToString::to_string(attribute)}});
+    without_nulls(json!({
+        "ContainerSpec": container_spec(task, files),
+        "Resources": {
+            "Limits": {"NanoCPUs": limits.nano_cpus, "MemoryBytes": limits.memory, "Pids": limits.pids},
+            "Reservations": {"NanoCPUs": reservations.nano_cpus, "MemoryBytes": reservations.memory},
+        },
+        "RestartPolicy": {
+            "Condition": match restart.condition {
+                RestartCondition::Never => "none",
+                RestartCondition::OnFailure => "on-failure",
+                RestartCondition::Always => "any",
+            },
+            "Delay": restart.delay.map(duration),
+            "MaxAttempts": restart.max_attempts.unwrap_or_default(),
+            "Window": restart.window.map(duration),
+        },
+        "Placement": {
+            "Constraints": placement.constraints.iter().map(ToString::to_string).collect::<Vec<_>>(),
+            "Preferences": placement.spread.iter().map(spread).collect::<Vec<_>>(),
+            "MaxReplicas": placement.max_replicas_per_node,
+        },
+        "Networks": networks.chain(host).collect::<Vec<_>>(),
+        "ForceUpdate": spec.extensions.get(FORCE_UPDATE).and_then(|count| count.parse::<u64>().ok()).unwrap_or_default(),
+        "Runtime": "container",
+    }))
+}
+
+fn container_spec(task: &TaskSpec, files: &[FileView]) -> Value {
+    let (names, rights) = (&task.names, &task.rights);
+    let mounted = |kind, prefix: &str, directory: &str| {
+        let mounts = task.files.iter().filter(|mount| mount.file.kind == kind).map(|mount| {
+            let id = files.iter().find(|file| file.file == mount.file).map(file_id).unwrap_or_default();
+            let name = mount
+                .target
+                .strip_prefix(directory)
+                .ok()
+                .filter(|_| kind == FileKind::Secret)
+                .unwrap_or(Path::new(&mount.target));
+            let file =
+                json!({"Name": name, "UID": mount.uid.to_string(), "GID": mount.gid.to_string(), "Mode": mount.mode});
+            json!({"File": file, format!("{prefix}ID"): id, format!("{prefix}Name"): mount.file.name})
+        });
+        mounts.collect::<Vec<_>>()
+    };
+    let hosts = names.extra_hosts.iter().map(|host| match host.address {
+        HostAddress::Gateway => format!("host-gateway {}", host.name),
+        HostAddress::Ip(address) => format!("{address} {}", host.name),
+    });
+    let limit = |limit: Option<u64>| limit.map_or(json!(-1), Value::from);
+    let ulimits = task
+        .kernel
+        .ulimits
+        .iter()
+        .map(|(name, it)| json!({"Name": name, "Soft": limit(it.soft), "Hard": limit(it.hard)}));
+    let environment =
+        task.environment.iter().map(|(name, value)| format!("{name}={value}")).chain(task.environment_unset.clone());
+    json!({
+        "Image": task.image, "Labels": task.labels, "Command": task.entrypoint, "Args": task.command,
+        "Hostname": task.hostname, "Env": environment.collect::<Vec<_>>(), "Dir": task.working_dir, "User": task.user,
+        "Groups": rights.group_add, "Init": task.init, "TTY": task.tty, "OpenStdin": task.stdin_open,
+        "ReadOnly": task.read_only, "StopSignal": task.stop_signal, "StopGracePeriod": duration(task.stop_grace_period),
+        "Privileges": {
+            "NoNewPrivileges": rights.no_new_privileges.unwrap_or(!rights.privileged),
+            "Seccomp": (rights.seccomp == Seccomp::Unconfined).then(|| json!({"Mode": "unconfined"})),
+        },
+        "Mounts": task.mounts.iter().map(mount).collect::<Vec<_>>(),
+        "Healthcheck": task.healthcheck.as_ref().map(healthcheck),
+        "Hosts": hosts.collect::<Vec<_>>(),
+        "DNSConfig": {"Nameservers": names.dns, "Search": names.dns_search, "Options": names.dns_options},
+        "Secrets": mounted(FileKind::Secret, "Secret", "/run/secrets"),
+        "Configs": mounted(FileKind::Config, "Config", "/"),
+        "Isolation": "default", "Sysctls": task.kernel.sysctls, "Ulimits": ulimits.collect::<Vec<_>>(),
+        "CapabilityAdd": rights.cap_add, "CapabilityDrop": rights.cap_drop, "OomScoreAdj": task.kernel.oom_score_adj,
+    })
+}
+
+fn mount(mount: &Mount) -> Value {
+    match mount {
+        Mount::Bind { source, target, read_only, create_source, propagation } => json!({
+            "Type": "bind", "Source": source, "Target": target, "ReadOnly": read_only,
+            "BindOptions": {"Propagation": propagation.as_str(), "CreateMountpoint": create_source},
+        }),
+        Mount::Volume { name, target, read_only, no_copy, subpath } => json!({
+            "Type": "volume", "Source": name, "Target": target, "ReadOnly": read_only,
+            "VolumeOptions": {"NoCopy": no_copy, "Subpath": subpath},
+        }),
+        Mount::Tmpfs { target, size, mode, read_only, options: _ } => json!({
+            "Type": "tmpfs", "Target": target, "ReadOnly": read_only, "TmpfsOptions": {"SizeBytes": size, "Mode": mode},
+        }),
+    }
+}
+
+/// Swarm omits what is not set.
+fn without_nulls(value: Value) -> Value {
+    match value {
+        Value::Object(fields) => {
+            fields.into_iter().filter(|(_, it)| !it.is_null()).map(|(key, it)| (key, without_nulls(it))).collect()
+        }
+        Value::Array(items) => items.into_iter().map(without_nulls).collect(),
+        other => other,
+    }
+}
+
+pub(crate) fn desired_state(task: &Task, is_job: bool) -> &'static str {
+    match (&task.desired, task.status.state) {
+        (Desired::Run, TaskState::Complete) if is_job => "complete",
+        (Desired::Run, state) if !state.is_terminal() && !task.is_unknown() => "running",
+        _ => "shutdown",
+    }
+}
+
+pub(crate) fn task(snapshot: &Snapshot, view: &ServiceView, run: &Run, files: &[FileView]) -> Value {
+    let (task, status) = (&run.task, &run.task.status);
+    let state = match status.state {
+        // Traefik routes to every task that is `running`.
+        TaskState::Running if !task.is_up() || status.paused => "starting".to_owned(),
+        state => state.to_string().to_ascii_lowercase(),
+    };
+    let attachments = task.addresses.iter().filter(|_| !status.state.is_terminal()).filter_map(|(name, address)| {
+        let network = snapshot.networks.get(name)?;
+        Some(
+            json!({"Network": swarm_network(network), "Addresses": [format!("{address}/{}", network.subnet.prefix())]}),
+        )
+    });
+    let is_problem =
+        |cause: &&Cause| !matches!(cause, Cause::Exited { code: 0 } | Cause::Stopped { .. } | Cause::Stopping { .. });
+    let exit_code = status.cause.as_ref().filter(|_| status.state.is_terminal()).map_or(0, Cause::exit_code);
+    let container = json!({"ContainerID": run.digest, "PID": status.pid.unwrap_or_default(), "ExitCode": exit_code});
+    without_nulls(json!({
+        "ID": task_id(run),
+        "Version": {"Index": task.spec_version.0},
+        "CreatedAt": time(task.created),
+        "UpdatedAt": time(status.since),
+        "Labels": {},
+        "Spec": template(snapshot, &view.spec, files),
+        "ServiceID": service_id(view),
+        "Slot": if let Slot::Replica(number) = task.slot { Some(number) } else { None },
+        "NodeID": task.node.as_ref().map(node_id),
+        "Status": {
+            "Timestamp": time(status.since),
+            "Message": if state == "running" { "started" } else { &state },
+            "State": state,
+            "Err": status.cause.as_ref().filter(is_problem).map(ToString::to_string),
+            "ContainerStatus": status.started.map(|_| container),
+            "PortStatus": {"Ports": published(view.ports.iter().filter(|port| port.host_mode))},
+        },
+        "DesiredState": desired_state(task, view.spec.is_job()),
+        "JobIteration": view.spec.is_job().then(|| json!({"Index": task.spec_version.0})),
+        "NetworksAttachments": attachments.collect::<Vec<_>>(),
+        "Volumes": [],
+    }))
+}
+
+fn network_labels(network: &NetworkInfo) -> BTreeMap<String, String> {
+    with_namespace(&network.spec.labels, network.stack.as_ref())
+}
+
+/// A network as tasks refer to it.
+fn swarm_network(network: &NetworkInfo) -> Value {
+    let ipam = json!({"Driver": {"Name": "default"}, "Configs": [{"Subnet": network.subnet.to_string(), "Gateway": network.gateway}]});
+    json!({
+        "ID": network_id(network), "Version": {"Index": 1}, "CreatedAt": time(network.created), "UpdatedAt": time(network.created),
+        "Spec": {
+            "Name": network.name, "Labels": network_labels(network), "DriverConfiguration": {"Name": "overlay"},
+            "Attachable": true, "Scope": "swarm", "IPAMOptions": ipam,
+        },
+        "DriverState": {"Name": "overlay", "Options": {}},
+        "IPAMOptions": ipam,
+    })
+}
+
+pub(crate) fn network(network: &NetworkInfo) -> Value {
+    let spec = &network.spec;
+    let v4 = without_nulls(json!({
+        "Subnet": network.subnet.to_string(), "Gateway": network.gateway, "IPRange": spec.ip_range.map(|range| range.to_string()),
+    }));
+    let v6 = spec.ipv6.map(|subnet| json!({"Subnet": subnet.to_string()}));
+    let mut shown = builtin_network(network.name.as_str(), &network_id(network), "overlay", network.created);
+    shown["IPAM"]["Config"] = [v4].into_iter().chain(v6).collect();
+    shown["Options"] = spec.mtu.map_or(json!({}), |mtu| json!({"com.docker.network.driver.mtu": mtu.to_string()}));
+    (shown["Scope"], shown["Attachable"], shown["Labels"]) =
+        (json!("swarm"), json!(true), json!(network_labels(network)));
+    (shown["Internal"], shown["EnableIPv6"]) = (json!(spec.internal), json!(spec.ipv6.is_some()));
+    shown
+}
+
+/// `bridge`, `host` or `none`.
+pub(crate) fn builtin_network(name: &str, id: &str, driver: &str, created: Timestamp) -> Value {
+    json!({
+        "Name": name, "Id": id, "Created": time(created), "Scope": "local", "Driver": driver, "EnableIPv6": false,
+        "IPAM": {"Driver": "default", "Options": null, "Config": []},
+        "Internal": false, "Attachable": false, "Ingress": false, "ConfigFrom": {"Network": ""}, "ConfigOnly": false,
+        "Containers": {}, "Options": {}, "Labels": {},
+    })
+}
+
+pub(crate) fn availability(node: &Node) -> &'static str {
+    match node.current_availability() {
+        Availability::Active => "active",
+        Availability::Pause => "pause",
+        Availability::Drain => "drain",
+    }
+}
+
+pub(crate) fn role(snapshot: &Snapshot, node: &Node) -> &'static str {
+    if snapshot.managers.contains(node.id.as_str()) { "manager" } else { "worker" }
+}
+
+pub(crate) fn node_address(node: &Node) -> String {
+    let host = &node.description;
+    host.tunnel
+        .map(|address| address.to_string())
+        .or_else(|| host.addresses.first().cloned())
+        .unwrap_or_else(|| "127.0.0.1".to_owned())
+}
+
+pub(crate) fn node(snapshot: &Snapshot, node: &Node) -> Value {
+    let (host, is_ready) = (&node.description, node.state == NodeState::Ready);
+    let manager =
+        json!({"Reachability": if is_ready { "reachable" } else { "unreachable" }, "Addr": node_address(node)});
+    without_nulls(json!({
+        "ID": node_id(&node.id),
+        "Version": {"Index": 1},
+        "CreatedAt": time(node.joined),
+        "UpdatedAt": time(node.since),
+        "Spec": {"Labels": node.labels, "Role": role(snapshot, node), "Availability": availability(node)},
+        "Description": {
+            // Users name a node by this, so it is the name that rctl knows.
+            "Hostname": node.id,
+            "Platform": {"Architecture": host.architecture, "OS": "linux"},
+            "Resources": {"NanoCPUs": host.capacity.nano_cpus, "MemoryBytes": host.capacity.memory},
+            "Engine": {"EngineVersion": host.agent_version, "Labels": host.labels, "Plugins": []},
+            "TLSInfo": {},
+        },
+        "Status": {"State": if is_ready { "ready" } else { "down" }, "Addr": node_address(node)},
+        "ManagerStatus": (role(snapshot, node) == "manager").then_some(manager),
+    }))
+}

@@ -1,0 +1,127 @@
+//! Plain containers and the Docker API on several hosts.
+
+use std::{collections::BTreeSet, fs, path::PathBuf};
+
+use nix::sys::signal::Signal;
+use roster_tests::{
+    cluster::repository,
+    docker_api::{client, get},
+    drive::{Output, Rctl, is_running, pid},
+    lab::{Daemon, cluster::TestCluster},
+    wait,
+};
+
+#[test]
+fn a_container_stays_on_its_node_through_a_drain_and_a_reboot() {
+    let cluster = TestCluster::up(2, 1);
+    let count = "echo run >> /runs; sync; wc -l < /runs; exec sleep inf";
+    for (name, restart) in [("always", "always"), ("once", "no")] {
+        let options = ["--init", "--node", "h2", "--name", name, "--restart", restart];
+        cluster.ok(&[&["run", "-d"], &options[..], &["roster-hello", "sh", "-c", count]].concat());
+    }
+    let logged = |name: &str, expected: &str| {
+        wait::until("its log", || {
+            let output = cluster.rctl(&["logs", name]);
+            if output.stdout == expected { Ok(()) } else { Err(output) }
+        });
+    };
+    logged("always", "1\n");
+    logged("once", "1\n");
+
+    let drained = cluster.rctl(&["node", "drain", "h2"]);
+    assert!(drained.code == 3 && drained.stderr.contains("`rctl stop once`"), "{drained:?}");
+    cluster.ok(&["node", "activate", "h2"]);
+
+    cluster.kill("h2");
+    cluster.until_nodes("Down", &["h2"]);
+    let removed = cluster.rctl(&["node", "rm", "h2"]);
+    assert!(removed.code == 1 && removed.stderr.contains("container once"), "{removed:?}");
+    cluster.start("h2");
+    logged("always", "1\n2\n");
+    assert_eq!(cluster.ok(&["wait", "once"]), "255\n");
+    cluster.ok(&["start", "once"]);
+    logged("once", "1\n2\n");
+    assert!(cluster.until_running(2).iter().all(|task| task["node"] == "h2"));
+    cluster.down();
+}
+
+#[test]
+fn the_replicas_of_a_global_service_see_each_container_once() {
+    let cluster = TestCluster::up(2, 1);
+    cluster.apply(
+        "name: a
+services:
+  web: {image: roster-hello, init: true, deploy: {replicas: 3}}
+  reader:
+    image: roster-hello
+    init: true
+    volumes: ['/run/roster/docker.sock:/docker.sock']
+    deploy: {mode: global}
+",
+    );
+    let mut seen = Vec::new();
+    for task in cluster.tasks().iter().filter(|task| task["service"] == "reader" && is_running(task)) {
+        let socket = PathBuf::from(format!("/proc/{}/root/docker.sock", pid(task)));
+        assert_eq!(get(&socket, "/tasks").as_array().unwrap().len(), 5);
+        for container in get(&socket, "/containers/json").as_array().unwrap() {
+            assert_eq!(container["Labels"]["roster.node"], task["node"]);
+            seen.push(container["Id"].clone());
+        }
+    }
+    assert_eq!(seen.len(), 5);
+    cluster.down();
+}
+
+#[test]
+fn traefik_routes_to_the_replicas_on_all_hosts() {
+    let Some(traefik) = client("traefik") else { return };
+    let cluster = TestCluster::up(2, 1);
+    let example = fs::read_to_string(repository().join("deploy/examples/traefik.yaml")).unwrap();
+    // The program and its linker come from this host. It runs on the worker, and also has its Docker provider.
+    let program =
+        "image: roster-hello\n    entrypoint: [/traefik, --providers.docker, --providers.docker.exposedByDefault=false]
+    deploy: {placement: {constraints: [node.id == h2]}}";
+    let spec = example.replace("image: traefik:v3.7", program);
+    let spec = spec.replace(
+        "volumes: [",
+        &format!("volumes: ['{}:/traefik:ro', '/lib:/lib:ro', '/lib64:/lib64:ro', ", traefik.display()),
+    );
+    cluster.apply(&format!(
+        "{spec}  wiki:
+    image: roster-hello
+    init: true
+    expose: [8080]
+    labels: [traefik.enable=true, 'traefik.http.routers.wiki.rule=Host(`wiki.test`)', traefik.http.services.wiki.loadbalancer.server.scheme=http]
+    deploy: {{replicas: 2}}
+"
+    ));
+    let (operator, address) = (cluster.lab.operator().unwrap(), cluster.host("h1").address);
+    let until_all_respond = |service: &str, replicas: usize| {
+        let mut seen = BTreeSet::new();
+        wait::until("every replica to respond", || {
+            let mut curl = operator.command("curl");
+            curl.args([
+                "-fsk",
+                "-m",
+                "5",
+                "--resolve",
+                &format!("{service}.test:8443:{address}"),
+                &format!("https://{service}.test:8443/"),
+            ]);
+            let page = Output::from(curl.output().unwrap()).stdout;
+            assert!(page.is_empty() || page.starts_with(service), "{page}");
+            seen.extend(page.lines().map(str::to_owned));
+            if seen.len() == replicas { Ok(()) } else { Err(seen.clone()) }
+        });
+    };
+    for (service, replicas) in [("shop", 3), ("blog", 2), ("wiki", 2)] {
+        until_all_respond(service, replicas);
+    }
+    cluster.signal("h2", Daemon::Agent, Signal::SIGKILL);
+    until_all_respond("shop", 3);
+    cluster.start_daemon("h2", Daemon::Agent);
+    cluster.ok(&["scale", "blog=3", "wiki=3", "--settle=0s"]);
+    until_all_respond("blog", 3);
+    until_all_respond("wiki", 3);
+    cluster.down();
+}

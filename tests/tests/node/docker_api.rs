@@ -1,0 +1,261 @@
+//! The Docker Engine API, with Docker's CLI and from inside containers.
+
+use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf};
+
+use roster_tests::{
+    cluster::Cluster,
+    docker_api::{DockerApi, client, get, request},
+    drive::{Rctl, pid},
+    wait,
+};
+
+/// Each row is a script, its exit code, and a part of what it prints.
+fn check(api: &DockerApi, rows: &[(&str, i32, &str)]) {
+    let failure = |(script, code, text): &(&str, i32, &str)| {
+        let output = api.shell(script);
+        let fits = output.code == *code && (output.stdout.contains(text) || output.stderr.contains(text));
+        (!fits).then(|| format!("{script}\n  expected {code} and {text:?}, got {output:?}\n"))
+    };
+    let failures: String = rows.iter().filter_map(failure).collect();
+    assert!(failures.is_empty(), "{failures}");
+}
+
+#[test]
+fn the_docker_cli_manages_containers() {
+    let cluster = Cluster::start();
+    let api = DockerApi::start(&cluster);
+    assert_eq!(fs::metadata(api.socket()).unwrap().permissions().mode() & 0o777, 0o600);
+    check(
+        &api,
+        &[
+            ("docker version; docker info; docker tag roster-hello app; docker images", 0, "app"),
+            (
+                "for i in $(seq 20); do docker run --rm app sh -c \"echo $i; exit $i\" || echo $?; done | uniq -d | wc -l",
+                0,
+                "20\n",
+            ),
+            ("docker run --rm app absent", 127, "absent"),
+            ("echo piped | docker run --rm -i app cat", 0, "piped\n"),
+            ("docker run --rm app sh -c 'echo error >&2' 2>&1 > /dev/null", 0, "error\n"),
+            (
+                "docker run -d --init --name web -p 8000:8080 -l a=b app; docker ps -f label=a=b",
+                0,
+                "0.0.0.0:8000->8080/tcp",
+            ),
+            ("docker run --name web app", 125, "is already in use"),
+            ("echo x | docker exec -i web cat; docker exec web sh -c 'exit 3'", 3, "x\n"),
+            ("docker logs web; docker top web; docker stats --no-stream web", 0, "serves on port 8080"),
+            ("docker pause web; docker inspect -f '{{.State.Status}}' web; docker unpause web", 0, "paused\n"),
+            (
+                "docker stop web; echo in > f; docker cp f web:/tmp; docker start web; docker cp web:/tmp/f g; cat g",
+                0,
+                "in\n",
+            ),
+            ("docker restart web; docker diff web", 0, "A /tmp/f"),
+            ("docker rm web", 1, "container is running"),
+            ("docker kill web; docker wait web; docker rename web old; docker ps -a", 0, "Exited (137)"),
+            ("docker events --since 10m --until 0s -f container=old --format '{{.Action}}'", 0, "die\n"),
+            ("docker commit old saved; docker rm old; docker run --rm saved cat /tmp/f; docker rmi saved", 0, "in\n"),
+            (
+                "docker network create n; docker run -d --init --name a --net n app; docker run --rm --net n app wget -SO- a:8080",
+                0,
+                "200 OK",
+            ),
+            ("docker rm -f a; docker network rm n; docker ps -aq | wc -l", 0, "n\n0\n"),
+            ("docker run --rm -v vol:/v app touch /v/f; docker volume ls -q; docker volume rm vol", 0, "vol\nvol\n"),
+            (
+                "mkdir c; printf 'FROM app\\nRUN echo built > /b' > c/Dockerfile; docker build -t b c; docker run --rm b cat /b",
+                0,
+                "built\n",
+            ),
+            ("docker run --volumes-from x app", 125, "HostConfig.VolumesFrom: Roster does not support"),
+            ("docker swarm leave", 1, "rctl cluster"),
+        ],
+    );
+    cluster.down();
+}
+
+#[test]
+fn the_docker_cli_deploys_stacks() {
+    let cluster = Cluster::start();
+    let api = DockerApi::start(&cluster);
+    let stack = "version: '3.8'
+services:
+  web: {image: roster-hello, init: true, secrets: [key], ports: ['8000:8080'], deploy: {replicas: 2}}
+secrets: {key: {file: ./key}}
+";
+    fs::write(api.directory().join("stack.yaml"), stack).unwrap();
+    let deploy = "echo secret > key; docker stack deploy --resolve-image never -c stack.yaml shop";
+    api.ok(deploy);
+    let ids = |tasks: Vec<serde_json::Value>| tasks.iter().map(|task| task["id"].clone()).collect::<Vec<_>>();
+    let before = ids(cluster.until_running(2));
+    wait::until("the published port", || cluster.netns.get("http://127.0.0.1:8000/"));
+    api.ok(deploy);
+    assert_eq!(ids(cluster.all_tasks()), before);
+    check(
+        &api,
+        &[
+            ("docker stack ls; docker stack ps shop; docker node ls; docker service ls", 0, "2/2"),
+            ("docker service logs shop_web", 0, "shop_web.2."),
+            ("docker exec shop_web.1 cat /run/secrets/key", 0, "secret\n"),
+            (
+                "docker stack rm shop; docker service ls -q; docker secret ls -q; docker network ls -q -f name=shop; echo end",
+                0,
+                "shop_default\nend\n",
+            ),
+        ],
+    );
+
+    // What Swarm cannot express survives an update.
+    cluster.apply("name: a\nservices:\n  web: {image: roster-hello, init: true, x-affinity: client, cpu_shares: 99}\n");
+    let before = cluster.ok(&["inspect", "--compose", "a"]);
+    let service = get(&api.socket(), "/services/a_web");
+    api.ok("docker service scale -d a_web=2");
+    assert_eq!(cluster.ok(&["inspect", "--compose", "a"]), before.replace("replicas: 1", "replicas: 2"));
+    let stale = format!("/services/a_web/update?version={}", service["Version"]["Index"]);
+    assert_eq!(request(&api.socket(), "POST", &stale, &service["Spec"].to_string()).0, 409);
+    cluster.down();
+}
+
+#[test]
+fn docker_compose_replaces_a_container_and_keeps_its_data() {
+    let Some(compose) = client("docker-compose") else { return };
+    let cluster = Cluster::start();
+    let api = DockerApi::start(&cluster);
+    let file = "name: shop
+services:
+  web:
+    image: roster-hello
+    init: true
+    ports: ['8000:8080']
+    environment: {A: '${A:-1}'}
+    volumes: ['data:/data', /own]
+    healthcheck: {test: 'true', interval: 200ms}
+  client: {image: roster-hello, init: true, command: sleep inf, depends_on: {web: {condition: service_healthy}}}
+volumes: {data: {}}
+";
+    fs::write(api.directory().join("compose.yaml"), file).unwrap();
+    std::os::unix::fs::symlink(compose, api.directory().join("compose")).unwrap();
+    check(
+        &api,
+        &[
+            ("./compose up -d; ./compose exec -T client wget -SO- web:8080", 0, "200 OK"),
+            (
+                "./compose exec -T web touch /data/a /own/b; A=2 ./compose up -d; ./compose ps",
+                0,
+                "0.0.0.0:8000->8080/tcp",
+            ),
+            ("./compose exec -T web sh -c 'echo $A /data/* /own/*'", 0, "2 /data/a /own/b\n"),
+            ("docker volume prune -f; ./compose exec -T web ls /own; ./compose logs web", 0, "b\nweb-1 "),
+            (
+                "./compose down -v; docker volume prune -f > /dev/null; echo $(docker ps -aq; docker volume ls -q) end",
+                0,
+                "end\n",
+            ),
+        ],
+    );
+    assert_eq!(cluster.ok(&["ps", "-aq"]) + &cluster.ok(&["volume", "ls", "-q"]), "");
+    cluster.down();
+}
+
+fn granted(access: &str) -> String {
+    format!(
+        "name: a
+services:
+  db:
+    image: roster-hello
+    init: true
+    environment: {{KEY: hunter2}}
+    command: [sh, -c, 'echo hunter2; exec sleep inf']
+    healthcheck: {{test: echo hunter2, interval: 200ms}}
+    volumes: ['hunter2:/hunter2']
+    expose: [5432]
+    x-note: hunter2
+  proxy:
+    image: roster-hello
+    init: true
+    volumes: ['/run/roster/docker.sock:/docker.sock:ro']
+    x-docker-api: {access}
+volumes: {{hunter2: {{}}}}
+"
+    )
+}
+
+fn socket_of_proxy(cluster: &Cluster) -> PathBuf {
+    let tasks = cluster.tasks();
+    format!("/proc/{}/root/docker.sock", pid(tasks.iter().find(|task| task["service"] == "proxy").unwrap())).into()
+}
+
+#[test]
+fn a_container_may_do_what_it_was_granted() {
+    let cluster = Cluster::start();
+    let plan = cluster.rctl(&["plan", &cluster.spec(&granted("discover")).to_string_lossy()]);
+    assert!(plan.stdout.contains("Docker API: discover"), "{plan:?}");
+    // Each request, and the number of the first grant that allows it.
+    let requests = [
+        ("GET /containers/json?all=1", "", 0),
+        ("GET /containers/a_db.1/json", "", 0),
+        ("GET /containers/a_db.1/stats?stream=0&one-shot=1", "", 0),
+        ("GET /events?since=1&until=0s", "", 0),
+        ("GET /services", "", 0),
+        ("GET /tasks", "", 0),
+        ("GET /nodes", "", 0),
+        ("GET /networks", "", 0),
+        ("GET /images/roster-hello/json", "", 0),
+        ("GET /secrets", "", 0),
+        ("GET /info", "", 0),
+        ("GET /containers/a_db.1/logs?stdout=1", "", 1),
+        ("GET /containers/a_db.1/top", "", 1),
+        ("GET /volumes", "", 1),
+        ("GET /containers/a_db.1/archive?path=/etc/passwd", "", 2),
+        ("POST /containers/a_db.1/exec", r#"{"Cmd": ["true"]}"#, 2),
+        ("POST /containers/a_db.1/kill?signal=CONT", "", 2),
+        ("POST /containers/create", r#"{"Image": "roster-hello"}"#, 2),
+        ("POST /networks/create", r#"{"Name": "n"}"#, 2),
+        ("POST /secrets/create", r#"{"Name": "s", "Data": "eA=="}"#, 2),
+    ];
+    let mut sockets = Vec::new();
+    for (level, access) in ["discover", "view", "operate"].into_iter().enumerate() {
+        cluster.apply(&granted(access));
+        let socket = socket_of_proxy(&cluster);
+        for (line, body, needed) in requests {
+            let (method, path) = line.split_once(' ').unwrap();
+            let (status, body) = request(&socket, method, path, body);
+            assert!(
+                if level < needed { status == 403 } else { (200..300).contains(&status) },
+                "{access}, {line}: {status} {body}"
+            );
+            assert!(level > 0 || !body.contains("hunter2"), "{line}: {body}");
+        }
+        let db = get(&socket, "/containers/a_db.1/json");
+        assert_eq!(db["Config"]["Env"].to_string().contains("hunter2"), level > 0);
+        assert!(db["Config"]["ExposedPorts"]["5432/tcp"].is_object(), "{db}");
+        sockets.push(socket);
+    }
+    assert!(sockets.iter().all(|socket| *socket == sockets[0]), "a new grant replaces no task");
+    cluster.ok(&["rm", "-v", "a"]);
+    cluster.down();
+}
+
+#[test]
+fn a_containers_socket_outlives_the_daemons() {
+    let mut cluster = Cluster::start();
+    cluster.apply(&granted("discover"));
+    let socket = socket_of_proxy(&cluster);
+    let until_listed = || {
+        wait::until("both containers", || match request(&socket, "GET", "/containers/json", "") {
+            (200, body) if body.contains("a_db.1") && body.contains("a_proxy.1") => Ok(()),
+            other => Err(other),
+        });
+    };
+    until_listed();
+    cluster.kill_agent();
+    cluster.start_agent();
+    until_listed();
+    cluster.kill_controller();
+    assert_eq!(request(&socket, "GET", "/containers/json", "").0, 503);
+    cluster.start_controller();
+    until_listed();
+    cluster.ok(&["rm", "-v", "a"]);
+    cluster.down();
+}
