@@ -3,6 +3,7 @@
 mod aliases;
 mod build;
 mod cluster;
+mod command_start;
 mod containers;
 mod debug;
 mod experiment;

@@ -10,6 +10,7 @@ use clap::{
 use super::{
     Cli,
     aliases::{self, Answer},
+    command_start,
 };
 
 /// The command groups in `--help`. Every command is in exactly one.
@@ -115,6 +116,11 @@ fn quiet(command: Command, globals: &[Arg]) -> Command {
 
 /// Like [`clap::Parser::try_parse_from`], but also handles other tools' commands.
 pub fn parse(mut words: Vec<OsString>) -> Result<Cli, Error> {
+    if words.iter().any(|word| word == "run" || word == "create") {
+        let grammar = Cli::command();
+        let at = command_begins(&grammar, &words);
+        command_start::mark(&grammar, &mut words, at);
+    }
     // Fast path: building the help of all commands takes longer than most commands take to run.
     if let Ok(cli) = Cli::try_parse_from(&words) {
         return Ok(cli);
@@ -141,6 +147,7 @@ pub fn parse(mut words: Vec<OsString>) -> Result<Cli, Error> {
         match aliases::answer(&words[at..]) {
             Some((count, Answer::Same(ours))) => {
                 words.splice(at..at + count, ours.split(' ').map(OsString::from));
+                command_start::mark(&grammar, &mut words, at);
             }
             Some((count, Answer::Say(text))) => {
                 return Err(Error::raw(ErrorKind::InvalidSubcommand, aliases::say(text, &words[at..], count) + "\n"));

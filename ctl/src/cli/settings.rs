@@ -5,9 +5,11 @@ use clap_complete::ArgValueCompleter;
 
 use crate::complete;
 
+pub(super) const HEADING: &str = "Options for an image";
+
 /// Docker's options for a new container. Values are checked as the Compose keys of the same meaning.
 #[derive(Debug, Default, PartialEq, Args)]
-#[command(next_help_heading = "Options for an image")]
+#[command(next_help_heading = HEADING)]
 pub struct Settings {
     /// Publish a port on every node; without HOST, on a free port
     #[arg(short, long, value_name = "[[IP:]HOST:]PORT[/udp]")]
@@ -48,7 +50,7 @@ pub struct Settings {
     /// Use this DNS server
     #[arg(long, value_name = "ADDRESS")]
     pub dns: Vec<String>,
-    /// no, always, unless-stopped or on-failure[:RETRIES] [default: no]
+    /// no, always, unless-stopped, on-failure or on-failure:RETRIES [default: no]
     #[arg(long, value_name = "POLICY")]
     pub restart: Option<String>,
     /// Limit the number of CPUs, such as 0.5

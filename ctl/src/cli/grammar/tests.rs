@@ -234,3 +234,26 @@ fn understands(grammar: &Command, line: &str, places: &mut std::collections::BTr
     }
     true
 }
+
+#[test]
+fn what_follows_the_image_belongs_to_the_program() {
+    for (line, tty, expected) in [
+        ("run python -m http.server", false, "-m http.server"),
+        ("run -t -p80 --net a -e A=1 curl -v -t", true, "-v -t"),
+        ("--context a container run --name=b redis:7 -t --rm", false, "-t --rm"),
+        ("create -it app -t", true, "-t"),
+        ("run app:1 --help", false, "--help"),
+        ("run app:1 -- -t", false, "-t"),
+        // A service may be followed by the options that apply to it.
+        ("run web -it -- sh", true, "sh"),
+        ("run web -t -u 1 --context a -l", true, "-l"),
+        ("run --entrypoint ls web -lt", false, "-lt"),
+    ] {
+        let process = match parse(words(line)).unwrap_or_else(|error| panic!("{line}: {error}")).command {
+            crate::cli::Command::Run(run) => run.process,
+            crate::cli::Command::Create(create) => create.process,
+            other => panic!("{other:?}"),
+        };
+        assert_eq!((process.tty, process.command.join(" ").as_str()), (tty, expected), "{line}");
+    }
+}
