@@ -10,7 +10,7 @@ use roster_model::{
     cause::Cause,
     id::{ServiceId, Slot, StackName, Version},
     report::{FieldChange, ServiceAction, ServicePlan, SlotAction, SlotPlan, StackPlan},
-    spec::StackSpec,
+    spec::{ServiceSpec, StackSpec},
     task::{Desired, Health, Task, TaskReport, TaskState, TaskStatus},
     time::Timestamp,
     to_compose,
@@ -70,6 +70,12 @@ struct Comparison<'a> {
     now: Timestamp,
 }
 
+/// Earlier releases accepted `expose` without storing it, so an unchanged file adds it. It affects no container.
+fn only_adds_expose(before: &Service, asked: &Service) -> bool {
+    let filled = ServiceSpec { expose: asked.spec.expose.clone(), ..before.spec.clone() };
+    before.spec.expose.is_empty() && !asked.spec.expose.is_empty() && !before.stopped && filled == asked.spec
+}
+
 impl Comparison<'_> {
     fn of_service(&self, id: &ServiceId) -> ServicePlan {
         let before = self.before.services.get(id).filter(|service| !service.removing);
@@ -80,6 +86,7 @@ impl Comparison<'_> {
             (_, None) => ServiceAction::Remove,
             (Some(_), Some(_)) if !in_file => ServiceAction::NotInFile,
             (Some(before), Some(asked)) if before.version == asked.version => ServiceAction::Unchanged,
+            (Some(before), Some(asked)) if only_adds_expose(before, asked) => ServiceAction::Unchanged,
             (Some(_), Some(_)) => ServiceAction::Update,
         };
         let mut fields = match action {
