@@ -33,13 +33,17 @@ use super::{
 };
 use crate::reconcile::Wanted;
 
-/// Maximum number of concurrent requests, such as followed logs and image transfers.
+/// Maximum number of concurrent requests other than for logs, such as exec sessions and image transfers.
 const REQUESTS: usize = 256;
+/// Logs have a limit of their own, because a log collector follows every container and must not block other requests.
+const LOG_REQUESTS: usize = 1_024;
+
 pub(super) struct Requests<S> {
     client: DispatchClient<Channel>,
     services: Arc<S>,
     wanted: watch::Receiver<Wanted>,
-    running: HashMap<String, AbortHandle>,
+    /// By request ID, each with whether it is for a log.
+    running: HashMap<String, (bool, AbortHandle)>,
     tasks: JoinSet<String>,
 }
 
@@ -50,8 +54,10 @@ impl<S: Handlers> Requests<S> {
 
     pub(super) fn begin(&mut self, request: wire::Request) {
         let wire::Request { id, request } = request;
-        let full = self.running.len() >= REQUESTS;
-        if full && self.tasks.len() >= 2 * REQUESTS {
+        let is_log = matches!(request, Some(request::Request::Logs(_)));
+        let (limit, kind) = if is_log { (LOG_REQUESTS, "log requests") } else { (REQUESTS, "requests") };
+        let full = self.running.values().filter(|(other, _)| *other == is_log).count() >= limit;
+        if full && self.tasks.len() >= 2 * (REQUESTS + LOG_REQUESTS) {
             warn!("too many requests even to reject; dropping this one without a response");
             return;
         }
@@ -62,7 +68,7 @@ impl<S: Handlers> Requests<S> {
             let output = async {
                 let uploads = client.clone();
                 let result = match request {
-                    _ if full => Err(Failure::Precondition(format!("{REQUESTS} requests are already in progress"))),
+                    _ if full => Err(Failure::Precondition(format!("{limit} {kind} are already in progress"))),
                     Some(request) => produce(&*services, uploads, &wanted, &id, request, &answer).await,
                     None => Err(unknown_request()),
                 };
@@ -85,11 +91,11 @@ impl<S: Handlers> Requests<S> {
             }
             id
         });
-        self.running.insert(key, handle);
+        self.running.insert(key, (is_log, handle));
     }
 
     pub(super) fn cancel(&mut self, id: &str) {
-        self.running.remove(id).inspect(AbortHandle::abort);
+        self.running.remove(id).inspect(|(_, handle)| handle.abort());
     }
 
     /// Cleans up a completed request. For use in `select!`: never resolves while there is none.
