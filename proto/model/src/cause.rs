@@ -561,7 +561,7 @@ impl fmt::Display for StopReason {
             StopReason::Moved => "the slot moved to another node",
             StopReason::Restarted => "restarted on request",
             StopReason::Severed => "the container whose namespaces it shares ended",
-            StopReason::Requested => "stopped on request",
+            StopReason::Requested => "requested by a user",
         })
     }
 }

@@ -14,6 +14,8 @@
 //! busy NODE QUARTERS                     the node's measured load
 //! rebalance SERVICE... | rebalancing on|off     rebalances now; or sets automatic rebalancing
 //! once NAME SERVICE [rm]                 runs a one-off of the service's spec; rm removes it on exit
+//! create NAME NODE [KEY=VALUE]...        creates a plain container; other steps accept its name as a service's
+//! start SERVICE | stop SERVICE
 //! plan                                  plans once and applies the plan
 //! run                                   plans and lets the agents obey until nothing moves
 //! obey                                  lets the agents obey, without a plan
@@ -35,9 +37,10 @@ use std::{collections::BTreeMap, fmt::Write as _, sync::Arc};
 
 use roster_model::{
     cause::{Cause, StopReason},
+    container::Container,
     id::{PeerId, ServiceId, TaskId},
     node::{Availability, NodeState},
-    spec::ServiceSpec,
+    spec::{Plain, ServiceSpec},
     task::{Desired, Task, TaskState},
 };
 
@@ -115,9 +118,13 @@ impl Stage {
                 let outcome = self.world.once(name, of, rm == ["rm"]);
                 self.tell(outcome);
             }
-            ("remove", [name]) => {
-                self.command(Command::RemoveService { service: service_id(name) });
+            ("create", [name, node, options @ ..]) => self.create(name, node, options),
+            ("start", [name]) => {
+                let services = [self.service(name)].into();
+                self.command(Command::Start { services, attended: false, restart: false, grace: None });
             }
+            ("stop", [name]) => self.command(Command::Stop { services: [self.service(name)].into(), grace: None }),
+            ("remove", [name]) => self.command(Command::RemoveService { service: self.service(name) }),
             ("scale", [pair]) => self.scale(pair),
             ("restart", names) => self.restart(names),
             ("rollout", [action, names @ ..]) => {
@@ -230,6 +237,26 @@ impl Stage {
         self.tell(outcome);
     }
 
+    fn create(&mut self, name: &str, node: &str, options: &[&str]) {
+        let mut spec = ServiceSpec::of_image("app:1", 1);
+        spec.task.plain = Some(Plain::default());
+        change_spec(&mut spec, &[&["restart=none", &format!("constraint=node.id=={node}")], options].concat());
+        let container = Container {
+            id: format!("{:a<64}", self.world.state.containers().count()).parse().expect("an ID"),
+            name: name.parse().expect("a name"),
+            node: node_id(node),
+            image: spec.task.image.clone(),
+            request: String::new(),
+            stop_grace: None,
+            remove_volumes: false,
+        };
+        self.command(Command::CreateContainer { container, spec: Box::new(spec), volumes: BTreeMap::new() });
+    }
+
+    fn service(&self, name: &str) -> ServiceId {
+        self.world.state.container_named(name).map_or_else(|| service_id(name), |container| container.id.clone())
+    }
+
     fn survey(&mut self, name: &str, answers: &[&str]) {
         let answer = |text: &&str| match text.split_once(':').expect("NODE:PRESENCE") {
             (node, "empty") => (node_id(node), Presence::Empty),
@@ -286,7 +313,8 @@ impl Stage {
     fn print(&mut self, changes: &[Change]) {
         for change in changes {
             if let Change::CreateTask { task, service, slot, .. } = change {
-                let name = format!("{}.{slot}", service.name);
+                let container = self.world.state.services.get(service).and_then(|it| it.container.as_ref());
+                let name = container.map_or_else(|| format!("{}.{slot}", service.name), |it| it.name.to_string());
                 let count = self.counts.entry(name.clone()).or_default();
                 *count += 1;
                 self.names.insert(task.clone(), format!("{name}#{count}"));

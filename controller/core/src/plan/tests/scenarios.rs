@@ -34,6 +34,8 @@ scenarios! {
     clock_set
     clock_set_in_rollout
     clock_set_under_brake
+    container
+    container_loses_its_node
     create_and_scale
     devices
     directory_pins
@@ -155,6 +157,7 @@ scenarios! {
     sharing_global
     sharing_when_draining
     spread
+    stop_and_start
     two_writers
     update_stays_even
     volume_abandoned
