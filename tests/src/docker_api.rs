@@ -70,10 +70,17 @@ impl Drop for DockerApi {
 pub fn client(name: &str) -> Option<PathBuf> {
     let path = repository().join("target/tools/clients/bin").join(name);
     if !path.exists() {
-        roster_util::testing::skip("needs Traefik and Docker Compose from conda-forge");
+        roster_util::testing::skip("needs clients of the Docker API from conda-forge");
         return None;
     }
     Some(path)
+}
+
+/// The path of a program of Debian's `prometheus` package, which `tests/run` has unpacked.
+pub fn prometheus(program: &str) -> PathBuf {
+    let path = repository().join("target/tools/prometheus/usr/bin").join(program);
+    assert!(path.exists(), "{} is missing: tests/run unpacks it", path.display());
+    path
 }
 
 /// Makes one request. Returns the status, which is 0 without a response, and the body.

@@ -2,7 +2,7 @@
 
 use std::{
     fs::File,
-    path::Path,
+    path::{Path, PathBuf},
     process::{Child, Command, Stdio},
 };
 
@@ -14,6 +14,7 @@ use nix::{
 use tempfile::TempDir;
 
 use crate::{
+    cluster::repository,
     leftovers,
     netns::Netns,
     processes::{run, wait_for},
@@ -34,7 +35,16 @@ pub fn is_installed() -> bool {
 }
 
 impl Dockerd {
+    /// Starts a daemon whose containers have no default network.
     pub fn start() -> Result<Self, String> {
+        Self::start_with(&["--bridge=none"])
+    }
+
+    pub fn start_with_bridge() -> Result<Self, String> {
+        Self::start_with(&[])
+    }
+
+    fn start_with(options: &[&str]) -> Result<Self, String> {
         let root = TempDir::with_prefix("roster-bench-docker-").map_err(|error| format!("a folder: {error}"))?;
         let netns = Netns::new().map_err(|error| format!("a network namespace: {error}"))?;
         let cgroup_parent = format!("roster-bench-docker-{}", std::process::id());
@@ -42,7 +52,8 @@ impl Dockerd {
         let log = File::create(root.path().join("dockerd.log")).map_err(|error| format!("a log: {error}"))?;
         let daemon = netns
             .command("dockerd")
-            .args(["--bridge=none", "--iptables=false", "--storage-driver=overlay2"])
+            .args(options)
+            .args(["--iptables=false", "--storage-driver=overlay2"])
             .arg(format!("--data-root={}", path("data")))
             .arg(format!("--exec-root={}", path("exec")))
             .arg(format!("--pidfile={}", path("pid")))
@@ -61,6 +72,17 @@ impl Dockerd {
         self.root.as_ref().map_or(Path::new(""), TempDir::path)
     }
 
+    pub fn socket(&self) -> PathBuf {
+        self.path().join("docker.sock")
+    }
+
+    /// Loads the image `roster-hello`.
+    pub fn load_hello(&self) -> Result<(), String> {
+        let archive = self.path().join("hello.tar").display().to_string();
+        run(Command::new(repository().join("deploy/hello/build")).arg(&archive))?;
+        self.call(&["load", "--input", &archive]).map(drop)
+    }
+
     pub fn pid(&self) -> u32 {
         self.daemon.id()
     }
@@ -72,7 +94,7 @@ impl Dockerd {
     /// A command for a client program that connects to this daemon.
     pub fn command(&self, client: &str) -> Command {
         let mut command = self.netns.command(client);
-        command.env("DOCKER_HOST", format!("unix://{}", self.path().join("docker.sock").display()));
+        command.env("DOCKER_HOST", format!("unix://{}", self.socket().display()));
         command
     }
 }

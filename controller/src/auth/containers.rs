@@ -63,3 +63,48 @@ fn access(caller: &str) -> Access {
         role => ROLES.iter().find(|(name, _)| *name == role).map_or(Access::Discover, |(_, access)| *access),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use roster_controller_core::world::World;
+    use roster_model::{
+        cause::Cause,
+        node::Capacity,
+        spec::{Mount, ServiceSpec, docker_api::OWN_SOCKET},
+        task::TaskState,
+    };
+
+    use super::*;
+
+    #[test]
+    fn a_node_may_call_only_for_its_own_running_tasks_that_have_the_socket() {
+        let mut world = World::default();
+        world.register("a", Capacity { nano_cpus: 4_000_000_000, memory: 1 << 30 });
+        let mut spec = ServiceSpec::of_image("app:1", 1);
+        let (source, target) = (OWN_SOCKET.into(), "/docker.sock".into());
+        spec.task.mounts.push(Mount::Bind {
+            source,
+            target,
+            read_only: true,
+            create_source: true,
+            propagation: Default::default(),
+        });
+        world.put(&[("proxy", spec), ("web", ServiceSpec::of_image("app:1", 1))], false);
+        world.plan();
+        world.simulate_agents();
+        let task =
+            |name: &str| world.state.tasks.values().find(|task| task.service.name.as_str() == name).cloned().unwrap();
+        let (proxy, web) = (task("proxy"), task("web"));
+        let granted = |world: &World, role, name: &str, task: &TaskId| {
+            let member = Subject { cluster: String::new(), role, name: name.to_owned() };
+            origin(&world.state, Some(&member), task.as_str()).ok().map(|origin| access(&origin.caller))
+        };
+
+        assert_eq!(granted(&world, Role::Agent, "a", &proxy.id), Some(Access::Discover));
+        assert_eq!(granted(&world, Role::Agent, "b", &proxy.id), None);
+        assert_eq!(granted(&world, Role::Viewer, "a", &proxy.id), None);
+        assert_eq!(granted(&world, Role::Agent, "a", &web.id), None);
+        world.report(&proxy, TaskState::Failed, Some(Cause::Exited { code: 1 }));
+        assert_eq!(granted(&world, Role::Agent, "a", &proxy.id), None);
+    }
+}

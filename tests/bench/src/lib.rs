@@ -10,6 +10,7 @@
 pub mod agents;
 pub mod bare;
 pub mod clusters;
+pub mod docker_cli;
 pub mod etcd;
 pub mod failover;
 pub mod generators;

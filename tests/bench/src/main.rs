@@ -4,7 +4,7 @@ use std::{process::ExitCode, time::Duration};
 
 use clap::Parser;
 use roster_bench::{
-    clusters, etcd, generators, images, probes,
+    clusters, docker_cli, etcd, generators, images, probes,
     report::{Aim, Better, Row, print},
     roster,
     runtimes::{self, Starts},
@@ -13,7 +13,7 @@ use roster_bench::{
 };
 use roster_tests::{cluster::Cluster, dockerd::Dockerd, drive::Rctl, processes::wait_for_count};
 
-const BENCHES: [&str; 23] = [
+const BENCHES: [&str; 24] = [
     "apply",
     "network",
     "scale",
@@ -37,6 +37,7 @@ const BENCHES: [&str; 23] = [
     "plan",
     "load",
     "probes",
+    "docker",
 ];
 /// This many benchmarks at the start of the list need only one host.
 const ON_ONE_HOST: usize = 7;
@@ -106,6 +107,8 @@ fn bench(arguments: &Arguments) -> Result<(), String> {
             "agents" => clusters::agents()?,
             "load" => generators::measure(!arguments.no_peers, arguments.rounds.map(usize::from))?,
             "probes" => probes::measure(arguments.rounds.map(usize::from))?,
+            "docker" if arguments.no_peers || !swarm::is_installed() => Vec::new(),
+            "docker" => docker_cli::measure(arguments.rounds.map(usize::from))?,
             "overlay" => clusters::overlay(effort)?,
             "rolling" => clusters::rolling(effort, arguments.rarer)?,
             "spread" => clusters::spread(effort)?,

@@ -1,12 +1,11 @@
 //! The system for comparison: Docker Swarm on a private dockerd.
 
-use std::{process::Command, time::Instant};
+use std::time::Instant;
 
 pub use roster_tests::dockerd::is_installed;
 use roster_tests::{
-    cluster::repository,
     dockerd::Dockerd,
-    processes::{ProcessCounter, run, wait_for, wait_for_count},
+    processes::{ProcessCounter, wait_for, wait_for_count},
 };
 
 use super::{kill_to_replacement, median, roster::sick_to_replaced};
@@ -26,9 +25,7 @@ impl Swarm {
     pub fn start() -> Result<Self, String> {
         let mut swarm = Self { docker: Dockerd::start()?, image: String::new() };
         swarm.docker(&["swarm", "init", "--advertise-addr=127.0.0.1", "--listen-addr=127.0.0.1:2377"])?;
-        let archive = swarm.docker.path().join("hello.tar").display().to_string();
-        run(Command::new(repository().join("deploy/hello/build")).arg(&archive))?;
-        swarm.docker(&["load", "--input", &archive])?;
+        swarm.docker.load_hello()?;
         let id = swarm.docker(&["image", "inspect", "--format={{.Id}}", "roster-hello"])?;
         swarm.image = id.trim().to_owned();
         Ok(swarm)

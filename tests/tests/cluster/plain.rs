@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fs, path::PathBuf};
 use nix::sys::signal::Signal;
 use roster_tests::{
     cluster::repository,
-    docker_api::{client, get},
+    docker_api::{client, get, request},
     drive::{Output, Rctl, is_running, pid},
     lab::{Daemon, cluster::TestCluster},
     wait,
@@ -95,6 +95,7 @@ fn traefik_routes_to_the_replicas_on_all_hosts() {
     deploy: {{replicas: 2}}
 "
     ));
+    let proxy = pid(cluster.tasks().iter().find(|task| task["service"] == "proxy").unwrap());
     let (operator, address) = (cluster.lab.operator().unwrap(), cluster.host("h1").address);
     let until_all_respond = |service: &str, replicas: usize| {
         let mut seen = BTreeSet::new();
@@ -109,7 +110,7 @@ fn traefik_routes_to_the_replicas_on_all_hosts() {
                 &format!("https://{service}.test:8443/"),
             ]);
             let page = Output::from(curl.output().unwrap()).stdout;
-            assert!(page.is_empty() || page.starts_with(service), "{page}");
+            assert!(page.is_empty() || page.starts_with(service) && !page.starts_with("slow.3"), "{page}");
             seen.extend(page.lines().map(str::to_owned));
             if seen.len() == replicas { Ok(()) } else { Err(seen.clone()) }
         });
@@ -123,5 +124,28 @@ fn traefik_routes_to_the_replicas_on_all_hosts() {
     cluster.ok(&["scale", "blog=3", "wiki=3", "--settle=0s"]);
     until_all_respond("blog", 3);
     until_all_respond("wiki", 3);
+
+    // A third replica of `slow` responds, but never becomes healthy.
+    let (check, rule) = ("test $$(hostname) != slow-3", "traefik.http.routers.slow.rule=Host(`slow.test`)");
+    let slow = cluster.spec(&format!(
+        "name: slow
+services:
+  slow:
+    image: roster-hello
+    init: true
+    networks: [front]
+    healthcheck: {{test: '{check}', start_period: 1h, start_interval: 200ms}}
+    deploy: {{replicas: 3, labels: [traefik.enable=true, '{rule}', traefik.http.services.slow.loadbalancer.server.port=8080]}}
+networks: {{front: {{external: true, name: edge_default}}}}
+"
+    ));
+    cluster.ok(&["apply", "--detach", &slow.to_string_lossy()]);
+    until_all_respond("slow", 2);
+
+    cluster.signal("h1", Daemon::Controller, Signal::SIGKILL);
+    let socket = format!("/proc/{proxy}/root/var/run/docker.sock");
+    assert_eq!(request(socket.as_ref(), "GET", "/services", "").0, 503);
+    until_all_respond("shop", 3);
+    cluster.start_daemon("h1", Daemon::Controller);
     cluster.down();
 }

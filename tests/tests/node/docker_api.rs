@@ -4,7 +4,7 @@ use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf};
 
 use roster_tests::{
     cluster::Cluster,
-    docker_api::{DockerApi, client, get, request},
+    docker_api::{DockerApi, client, get, prometheus, request},
     drive::{Rctl, pid},
     wait,
 };
@@ -54,7 +54,7 @@ fn the_docker_cli_manages_containers() {
             ("docker restart web; docker diff web", 0, "A /tmp/f"),
             ("docker rm web", 1, "container is running"),
             ("docker kill web; docker wait web; docker rename web old; docker ps -a", 0, "Exited (137)"),
-            ("docker events --since 10m --until 0s -f container=old --format '{{.Action}}'", 0, "die\n"),
+            ("docker events --since 10m --until $(date +%s.%N) -f container=old --format '{{.Action}}'", 0, "die\n"),
             ("docker commit old saved; docker rm old; docker run --rm saved cat /tmp/f; docker rmi saved", 0, "in\n"),
             (
                 "docker network create n; docker run -d --init --name a --net n app; docker run --rm --net n app wget -SO- a:8080",
@@ -155,6 +155,84 @@ volumes: {data: {}}
         ],
     );
     assert_eq!(cluster.ok(&["ps", "-aq"]) + &cluster.ok(&["volume", "ls", "-q"]), "");
+    cluster.down();
+}
+
+#[test]
+fn no_output_or_exit_code_is_lost() {
+    let cluster = Cluster::start();
+    let api = DockerApi::start(&cluster);
+    let run = r#"out=$(docker run --rm roster-hello sh -c "echo $0; exit $0"); echo $out $?"#;
+    let lines = api.ok(&format!("seq 200 | xargs -n1 -P4 sh -c '{run}' | sort -n"));
+    assert_eq!(lines, (1..=200).map(|number| format!("{number} {number}\n")).collect::<String>());
+    cluster.down();
+}
+
+#[test]
+fn docker_py_follows_three_hundred_logs_at_once() {
+    let cluster = Cluster::start();
+    let api = DockerApi::start(&cluster);
+    let script = "
+import docker
+client = docker.from_env(max_pool_size=300)
+print(client.containers.run('roster-hello', 'echo once', remove=True).decode(), end='')
+containers = [client.containers.run('roster-hello', 'sleep inf', detach=True) for _ in range(10)]
+logs = [container.logs(stream=True, follow=True) for container in containers for _ in range(30)]
+for container in containers:
+    assert container.exec_run(['sh', '-c', 'echo line > /proc/1/fd/1; exit 3']).exit_code == 3
+    container.stop(timeout=0)
+print(sum(b''.join(log) == b'line\\n' for log in logs), len(client.containers.prune()['ContainersDeleted']))
+";
+    fs::write(api.directory().join("script.py"), script).unwrap();
+    assert_eq!(api.ok("/usr/bin/python3 script.py"), "once\n300 10\n");
+    cluster.down();
+}
+
+#[test]
+fn buildx_is_told_what_to_use_instead() {
+    let Some(buildx) = client("docker-buildx") else { return };
+    let cluster = Cluster::start();
+    let api = DockerApi::start(&cluster);
+    std::os::unix::fs::symlink(buildx, api.directory().join("docker-buildx")).unwrap();
+    let build = "mkdir c; echo FROM roster-hello > c/Dockerfile; DOCKER_BUILDKIT=1 ./docker-buildx build c";
+    check(&api, &[(build, 1, "rctl build")]);
+    assert_eq!(api.ok("docker ps -aq"), "");
+    cluster.down();
+}
+
+#[test]
+fn prometheus_discovers_containers_tasks_services_and_nodes() {
+    let cluster = Cluster::start();
+    cluster.apply("name: a\nservices:\n  web: {image: roster-hello, init: true, ports: ['8000:8080']}\n");
+    let api = DockerApi::start(&cluster);
+    let host = format!("host: 'unix://{}'", api.socket().display());
+    let swarm = |role| format!("{{job_name: {role}, dockerswarm_sd_configs: [{{{host}, role: {role}}}]}}");
+    let [tasks, services, nodes] = ["tasks", "services", "nodes"].map(swarm);
+    let jobs = format!(
+        "scrape_configs: [{{job_name: docker, docker_sd_configs: [{{{host}}}]}}, {tasks}, {services}, {nodes}]"
+    );
+    fs::write(api.directory().join("prometheus.yml"), jobs).unwrap();
+    let address = |object: &serde_json::Value| object.as_str().unwrap().split('/').next().unwrap().to_owned();
+    let replica = address(&get(&api.socket(), "/tasks")[0]["NetworksAttachments"][0]["Addresses"][0]);
+    let service = address(&get(&api.socket(), "/services")[0]["Endpoint"]["VirtualIPs"][0]["Addr"]);
+    let node = address(&get(&api.socket(), "/nodes")[0]["Status"]["Addr"]);
+    for (job, target, label, value) in [
+        ("docker", format!("{replica}:8080"), "__meta_docker_container_label_com_docker_stack_namespace", "a"),
+        ("tasks", format!("{replica}:8000"), "__meta_dockerswarm_task_state", "running"),
+        ("services", format!("{service}:8000"), "__meta_dockerswarm_service_name", "a_web"),
+        ("nodes", format!("{node}:80"), "__meta_dockerswarm_node_status", "ready"),
+    ] {
+        let promtool = prometheus("promtool");
+        let check = format!("{} check service-discovery --timeout=2s prometheus.yml {job}", promtool.display());
+        wait::until(&format!("the target of {job}"), || {
+            let found: serde_json::Value = serde_json::from_str(&api.ok(&check)).unwrap();
+            let is_expected = |it: &serde_json::Value| it["__address__"] == target && it[label] == value;
+            match found.as_array().map(Vec::as_slice) {
+                Some([only]) if is_expected(&only["discoveredLabels"]) => Ok(()),
+                _ => Err(found),
+            }
+        });
+    }
     cluster.down();
 }
 

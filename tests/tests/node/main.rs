@@ -5,6 +5,7 @@ mod chaos;
 mod containers;
 mod debug;
 mod docker_api;
+mod docker_fields;
 mod experiments;
 mod full_disk;
 mod gpus;
