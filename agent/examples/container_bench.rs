@@ -127,6 +127,8 @@ impl Bench {
             paused: false,
             shares_with: None,
             identities: [].into(),
+            log_limits: Default::default(),
+            restarts: 0,
             depends_on: [].into(),
             volumes: Default::default(),
             addresses: [].into(),

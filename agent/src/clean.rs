@@ -164,6 +164,8 @@ mod tests {
                 paused: false,
                 shares_with: None,
                 identities: [].into(),
+                log_limits: Default::default(),
+                restarts: 0,
                 depends_on: [].into(),
                 volumes: Default::default(),
                 addresses: [].into(),

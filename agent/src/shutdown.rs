@@ -93,6 +93,8 @@ mod tests {
                 volumes: [].into(),
                 addresses: [].into(),
                 identities: [].into(),
+                log_limits: Default::default(),
+                restarts: 0,
                 depends_on: depends_on.iter().map(|name| name.parse().unwrap()).collect(),
             };
             runtime.start(&assignment, &[]).await.unwrap();

@@ -253,6 +253,8 @@ impl Builder {
             paused: false,
             shares_with: None,
             identities: [].into(),
+            log_limits: Default::default(),
+            restarts: 0,
             depends_on: [].into(),
             volumes: BTreeMap::new(),
             addresses: BTreeMap::new(),

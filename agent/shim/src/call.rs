@@ -2,6 +2,8 @@
 
 use std::{ffi::OsString, net::Ipv4Addr, path::PathBuf, time::Duration};
 
+use roster_model::spec::LogLimits;
+
 use crate::{fencing::LeaseTerms, lease::LeaseFile, shared_namespaces::Partner};
 
 /// An invocation of `roster-shim`. Only the agent writes it, so parsing is strict and it is not a user interface.
@@ -10,6 +12,7 @@ pub enum Call {
     Run {
         bundle: PathBuf,
         logs: PathBuf,
+        log_limits: LogLimits,
         cgroup: Vec<PathBuf>,
         address: Option<Ipv4Addr>,
         /// Keep standard input open.
@@ -49,9 +52,25 @@ impl Call {
         let mut args: Vec<OsString> = Vec::new();
         let mut option = |name: &str, value: OsString| args.extend([name.into(), value]);
         match self {
-            Call::Run { bundle, logs, cgroup, address, stdin, host_pid, partner, foreign, attended, lease } => {
+            Call::Run {
+                bundle,
+                logs,
+                log_limits,
+                cgroup,
+                address,
+                stdin,
+                host_pid,
+                partner,
+                foreign,
+                attended,
+                lease,
+            } => {
                 option("run", bundle.into());
                 option("--logs", logs.into());
+                if *log_limits != LogLimits::default() {
+                    option("--log-size", log_limits.max_size.to_string().into());
+                    option("--log-files", log_limits.max_files.to_string().into());
+                }
                 cgroup.iter().for_each(|dir| option("--cgroup", dir.into()));
                 address.iter().for_each(|address| option("--address", address.to_string().into()));
                 if *stdin {
@@ -101,7 +120,7 @@ impl Call {
         let bundle = PathBuf::from(args.next()?);
         let (mut logs, mut address, mut timeout, mut cgroup) = (None, None, None, Vec::new());
         let (mut lease, mut signal, mut grace, mut group) = (None, None, None, None);
-        let mut partner = None;
+        let (mut partner, mut log_limits) = (None, LogLimits::default());
         let (mut stdin, mut host_pid, mut foreign, mut attended) = (false, false, false, false);
         while let Some(option) = args.next() {
             if option == "--" {
@@ -110,6 +129,8 @@ impl Call {
             let value = args.next()?;
             match option.to_str()? {
                 "--logs" => logs = Some(PathBuf::from(value)),
+                "--log-size" => log_limits.max_size = value.to_str()?.parse().ok()?,
+                "--log-files" => log_limits.max_files = value.to_str()?.parse().ok()?,
                 "--cgroup" => cgroup.push(PathBuf::from(value)),
                 "--address" => address = Some(value.to_str()?.parse().ok()?),
                 "--group" => group = Some(value.into_string().ok()?),
@@ -132,7 +153,19 @@ impl Call {
                     None => None,
                 };
                 let logs = logs?;
-                Some(Call::Run { bundle, logs, cgroup, address, stdin, host_pid, partner, foreign, attended, lease })
+                Some(Call::Run {
+                    bundle,
+                    logs,
+                    log_limits,
+                    cgroup,
+                    address,
+                    stdin,
+                    host_pid,
+                    partner,
+                    foreign,
+                    attended,
+                    lease,
+                })
             }
             "live" => Some(Call::Live { bundle, cgroup, group: group? }),
             "kept" => Some(Call::Kept { bundle, cgroup }),
@@ -156,6 +189,7 @@ mod tests {
             let run = Call::Run {
                 bundle: "/run/t".into(),
                 logs: "/log/t".into(),
+                log_limits: LogLimits { max_size: 4096, max_files: 2 },
                 cgroup: vec!["/c/1".into(), "/c/2".into()],
                 address: Some(Ipv4Addr::new(10, 0, 0, 2)),
                 stdin: lease.is_some(),

@@ -2,7 +2,7 @@
 
 use std::{os::fd::OwnedFd, path::Path};
 
-use roster_model::report::LogStream;
+use roster_model::{report::LogStream, spec::LogLimits};
 use roster_runtime::cgroup::CgroupDirs;
 
 use crate::{log_file::LogFile, record::BundleDir, shared_namespaces::Partner};
@@ -24,6 +24,7 @@ pub(crate) type Begun = (u32, OwnedFd, Streams, LogFile);
 pub(crate) struct CreateArgs<'a> {
     pub(crate) bundle: &'a BundleDir,
     pub(crate) logs: &'a Path,
+    pub(crate) log_limits: LogLimits,
     pub(crate) cgroup: &'a CgroupDirs,
     pub(crate) stdin: bool,
     pub(crate) host_pid: bool,

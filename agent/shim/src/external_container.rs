@@ -77,7 +77,8 @@ fn begin(making: &CreateArgs<'_>, runtime: &ExternalRuntime, places: &Places) ->
     let text = serde_json::to_vec(&standard(spec, &root, &ids, &home)?).step(|| "write the bundle".to_owned())?;
     fs::write(places.bundle.join("config.json"), text).step(|| "write the bundle".to_owned())?;
 
-    let log = LogFile::open(making.logs).step(|| format!("open the log in {}", making.logs.display()))?;
+    let log =
+        LogFile::open(making.logs, making.log_limits).step(|| format!("open the log in {}", making.logs.display()))?;
     let (outputs, input) = create(making, runtime, places, has_terminal)?;
     let pid = fs::read_to_string(&places.pid_file).step(|| "read the container's process id".to_owned())?;
     let pid = pid.trim().parse().map_err(io::Error::other).step(|| "read the container's process id".to_owned())?;

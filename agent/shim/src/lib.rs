@@ -64,10 +64,10 @@ pub fn main() -> u8 {
         return 2;
     };
     let result = match call {
-        Call::Run { bundle, logs, cgroup, address, stdin, host_pid, partner, foreign, attended, lease } => {
+        Call::Run { bundle, logs, log_limits, cgroup, address, stdin, host_pid, partner, foreign, attended, lease } => {
             let (bundle, cgroup) = (BundleDir(bundle), CgroupDirs(cgroup));
             let (bundle, logs, cgroup) = (&bundle, &*logs, &cgroup);
-            let making = CreateArgs { bundle, logs, cgroup, stdin, host_pid, partner, foreign, attended };
+            let making = CreateArgs { bundle, logs, log_limits, cgroup, stdin, host_pid, partner, foreign, attended };
             run::run(&making, address, lease).inspect_err(|error| {
                 report(&StartReport::Failed(error.clone()));
             })

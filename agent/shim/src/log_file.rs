@@ -10,11 +10,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use roster_model::report::LogStream;
+use roster_model::{report::LogStream, spec::LogLimits};
 
 use crate::{
     clock,
-    log_format::{Entry, LOG_FILE_SIZE, LOG_FILES, file_name},
+    log_format::{Entry, file_name},
 };
 
 /// Maximum bytes per entry; longer lines are split, as in the Container Runtime Interface (CRI).
@@ -27,8 +27,7 @@ pub struct LogFile {
     dir: PathBuf,
     file: File,
     size: u64,
-    /// The file size at which the log is rotated.
-    capacity: u64,
+    limits: LogLimits,
     /// The incomplete last line of each stream.
     unfinished: [Vec<u8>; 2],
     /// Entries that are not written to the file yet.
@@ -38,17 +37,12 @@ pub struct LogFile {
 }
 
 impl LogFile {
-    pub fn open(dir: &Path) -> io::Result<Self> {
-        Self::with_capacity(dir, LOG_FILE_SIZE)
-    }
-
-    /// Rotates the file after `capacity` bytes.
-    pub fn with_capacity(dir: &Path, capacity: u64) -> io::Result<Self> {
+    pub fn open(dir: &Path, limits: LogLimits) -> io::Result<Self> {
         fs::create_dir_all(dir)?;
         let file = append_to(dir, &file_name(0))?;
         let size = file.metadata()?.len();
         let unfinished = [Vec::new(), Vec::new()];
-        Ok(Self { dir: dir.to_owned(), file, size, capacity, unfinished, pending: Vec::new(), lost: 0 })
+        Ok(Self { dir: dir.to_owned(), file, size, limits, unfinished, pending: Vec::new(), lost: 0 })
     }
 
     /// Logs output that the container wrote at `nanos`. It need not consist of whole lines.
@@ -120,7 +114,7 @@ impl LogFile {
     }
 
     fn append(&mut self) -> io::Result<()> {
-        if self.size > 0 && self.size + self.pending.len() as u64 > self.capacity {
+        if self.size > 0 && self.size + self.pending.len() as u64 > self.limits.max_size {
             self.rotate()?;
         }
         self.file.write_all(&self.pending)
@@ -129,7 +123,7 @@ impl LogFile {
     /// Creates the new file first, so that nothing has been renamed if that fails.
     fn rotate(&mut self) -> io::Result<()> {
         let fresh = append_to(&self.dir, NEXT_FILE)?;
-        for number in (1..LOG_FILES).rev() {
+        for number in (1..self.limits.max_files).rev() {
             match fs::rename(self.dir.join(file_name(number - 1)), self.dir.join(file_name(number))) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
@@ -150,6 +144,8 @@ fn append_to(dir: &Path, name: &str) -> io::Result<File> {
 mod tests {
     use super::*;
 
+    const SMALL: LogLimits = LogLimits { max_size: 100, max_files: 3 };
+
     fn lines(dir: &Path, number: u32) -> Vec<(bool, Vec<u8>)> {
         let bytes = fs::read(dir.join(file_name(number))).expect("log file");
         bytes
@@ -162,7 +158,7 @@ mod tests {
     #[test]
     fn lines_are_put_together_and_long_ones_split() {
         let dir = tempfile::tempdir().expect("tempdir");
-        let mut log = LogFile::open(dir.path()).expect("log");
+        let mut log = LogFile::open(dir.path(), LogLimits::default()).expect("log");
         log.write(LogStream::Stdout, b"one\ntw", 1);
         log.write(LogStream::Stderr, b"other\n", 2);
         log.write(LogStream::Stdout, b"o\n", 3);
@@ -181,14 +177,14 @@ mod tests {
     #[test]
     fn a_full_file_is_rotated_and_the_oldest_goes() {
         let dir = tempfile::tempdir().expect("tempdir");
-        let mut log = LogFile::with_capacity(dir.path(), 100).expect("log");
+        let mut log = LogFile::open(dir.path(), SMALL).expect("log");
         for number in 0..20 {
             log.write(LogStream::Stdout, format!("line {number:02}\n").as_bytes(), number);
         }
-        let files: Vec<_> = (0..LOG_FILES).map(|number| lines(dir.path(), number)).collect();
+        let files: Vec<_> = (0..SMALL.max_files).map(|number| lines(dir.path(), number)).collect();
         assert_eq!(files[0].last().map(|(_, line)| line.clone()), Some(b"line 19".to_vec()));
         assert!(files.iter().all(|lines| !lines.is_empty() && lines.len() <= 2));
-        assert_eq!(fs::read_dir(dir.path()).expect("dir").count(), LOG_FILES as usize);
+        assert_eq!(fs::read_dir(dir.path()).expect("dir").count(), SMALL.max_files as usize);
     }
 
     /// Mounts a private tmpfs for the calling thread, which must exit with the test.
@@ -206,7 +202,7 @@ mod tests {
         // Three inodes: the directory itself, 0.log, and the file that fills the disk.
         tiny_disk(dir.path(), "size=64k,nr_inodes=3");
         let (logs, filler) = (dir.path(), dir.path().join("filler"));
-        let mut log = LogFile::with_capacity(logs, 100).expect("log");
+        let mut log = LogFile::open(logs, SMALL).expect("log");
         fs::write(&filler, "").expect("the last inode");
         // Rotation cannot create a file, so no further line can be written either.
         (0..20).for_each(|number| log.write(LogStream::Stdout, format!("first {number:02}\n").as_bytes(), number));

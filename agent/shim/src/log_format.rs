@@ -5,11 +5,6 @@
 
 use roster_model::report::LogStream;
 
-/// Number of log files per container, including the current one.
-pub const LOG_FILES: u32 = 3;
-/// Maximum size of one file in bytes.
-pub const LOG_FILE_SIZE: u64 = 10 << 20;
-
 /// `0.log` is the newest.
 pub fn file_name(number: u32) -> String {
     format!("{number}.log")

@@ -142,7 +142,7 @@ fn fork_container(making: &CreateArgs<'_>) -> Result<Begun, StartError> {
         sys::Forked::Parent { child, pidfd } => {
             drop((out_write, err_write, ended_write, process, input, cgroup_handles, start));
             // Runs in parallel with the child's setup. On failure this process exits, and the child dies with it.
-            let log = LogFile::open(logs).step(|| format!("open the log in {}", logs.display()))?;
+            let log = LogFile::open(logs, making.log_limits).step(|| format!("open the log in {}", logs.display()))?;
             match handshake(&channel, bundle, child) {
                 Ok(terminal) => {
                     let outputs = match terminal {

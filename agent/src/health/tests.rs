@@ -20,6 +20,8 @@ async fn probed(taken_back: bool) -> (Arc<MemoryRuntime>, TaskId, mpsc::Receiver
         paused: false,
         shares_with: None,
         identities: [].into(),
+        log_limits: Default::default(),
+        restarts: 0,
         depends_on: [].into(),
         volumes: Default::default(),
         addresses: [].into(),

@@ -25,6 +25,8 @@ fn set(generation: u64, tasks: &[&str]) -> AssignmentSet {
         paused: false,
         shares_with: None,
         identities: [].into(),
+        log_limits: Default::default(),
+        restarts: 0,
         depends_on: [].into(),
         volumes: Default::default(),
         addresses: [].into(),

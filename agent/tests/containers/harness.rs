@@ -205,6 +205,8 @@ pub(crate) fn assignment(name: &str, spec: TaskSpec) -> Assignment {
         paused: false,
         shares_with: None,
         identities: [].into(),
+        log_limits: Default::default(),
+        restarts: 0,
         depends_on: [].into(),
         volumes: Default::default(),
         addresses: [].into(),

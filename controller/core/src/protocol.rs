@@ -21,7 +21,8 @@ pub const DATA: u32 = 4;
 /// The version that added network probes, readiness and hooks.
 pub const PROBES: u32 = 5;
 
-/// The version that added plain containers, stopped services, `expose`, and the labels of secrets and configs.
+/// The version that added plain containers, stopped services, `expose`, log limits, and the labels of secrets and
+/// configs.
 pub const PLAIN: u32 = 5;
 
 /// The version that a controller needs in order to store a spec with this feature.

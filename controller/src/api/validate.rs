@@ -9,8 +9,8 @@ use roster_controller_core::state::{MAX_REPLICAS, MAX_SERVICES};
 use roster_model::{
     id::{ServiceName, StackName},
     spec::{
-        Mode, Mount, NetworkMode, NetworkSpec, Port, Resources, RestartCondition, RestartPolicy, ServiceSpec,
-        StackSpec, TaskSpec, UpdateOrder, order, sharing,
+        LogLimits, Mode, Mount, NetworkMode, NetworkSpec, Port, Resources, RestartCondition, RestartPolicy,
+        ServiceSpec, StackSpec, TaskSpec, UpdateOrder, order, sharing,
     },
 };
 
@@ -139,6 +139,9 @@ impl Problems {
         }
         self.pairs(&at("deploy.labels"), &service.labels);
         self.count(&at("expose"), service.expose.len());
+        let LogLimits { max_size, max_files } = service.log_limits;
+        let are_allowed = LogLimits::SIZES.contains(&max_size) && LogLimits::FILES.contains(&max_files);
+        self.require(are_allowed, &at("logging.options"), || "allows 1 to 100 files of 1 KiB to 1 TiB".to_owned());
         self.pairs(&at("x-*"), &service.extensions);
         self.count(&at("depends_on"), service.depends_on.len());
         self.task(name, &service.task);

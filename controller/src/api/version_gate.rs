@@ -55,9 +55,10 @@ pub(super) fn known_to_all(state: &ClusterState, mut stack: StackSpec) -> Result
         if !spec.pins.is_empty() || spec.task.hostname.as_deref().is_some_and(placeholders::has_any) {
             all_know(state, DATA, "does not know `x-pin` and placeholders in `hostname`")?;
         }
-        // Earlier releases accepted `expose` without storing it.
+        // Earlier releases accepted `expose` and `logging` without storing them.
         if state.controllers.values().any(|controller| controller.protocol < PLAIN) {
             spec.expose.clear();
+            spec.log_limits = Default::default();
         }
         // Earlier releases did not store that a service is a job. That alone does not count as a change.
         let stored = state.services.get(&ServiceId::new(stack.name.clone(), name.clone()));

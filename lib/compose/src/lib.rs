@@ -46,6 +46,7 @@ mod kernel;
 mod keys;
 mod limits;
 mod locate;
+mod logging;
 mod merge;
 mod mounts;
 mod names;
@@ -180,6 +181,20 @@ pub fn load_text(stack: &StackName, text: &str, directory: PathBuf) -> Result<(S
     let given = Given { files: vec![(Source::new(stack.as_str(), text), None)], directory, variables: BTreeMap::new() };
     let read = read(given, &options, &mut diagnostics);
     diagnostics.finish(read).map(|((stack, _), warnings)| (stack, warnings))
+}
+
+/// Loads a Compose file as if it had been read from standard input.
+///
+/// # Errors
+/// The same errors as [`load`].
+pub fn load_input(name: &str, text: String, directory: PathBuf, options: &Options) -> Result<Loaded, Problems> {
+    let mut diagnostics = Diagnostics::default();
+    let read = files::source(name.to_owned(), Ok(text.into_bytes()), &mut diagnostics).and_then(|source| {
+        let given = Given { files: vec![(source, None)], directory: directory.clone(), variables: BTreeMap::new() };
+        read(given, options, &mut diagnostics)
+    });
+    let ((stack, Images { builds, settled }), warnings) = diagnostics.finish(read)?;
+    Ok(Loaded { stack, builds, settled, directory, warnings })
 }
 
 /// Splits a command line into a program and its arguments, by shell quoting rules.

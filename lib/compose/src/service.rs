@@ -130,6 +130,7 @@ pub(super) fn read(context: &mut Context<'_>, entry: &Entry) -> Option<Service> 
         job: deploy.job,
         pins,
         expose: Default::default(),
+        log_limits: super::logging::limits(context, &fields),
         mode,
         restart: deploy.restart,
         update: deploy.update,

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     id::{NetworkName, ServiceId, ServiceName, Slot, TaskId, Version, VolumeName},
     network::{NetworkDiff, NetworkView},
-    spec::{FileId, FileSystem, Protocol, TaskSpec},
+    spec::{FileId, FileSystem, LogLimits, Protocol, TaskSpec, is_default},
     task::Desired,
 };
 
@@ -46,6 +46,11 @@ pub struct Assignment {
     /// The services of its stack that stop after it when the host shuts down.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub depends_on: BTreeSet<ServiceName>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub log_limits: LogLimits,
+    /// Restarts of the replica since it last ran without failing. Only for metrics.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub restarts: u32,
 }
 
 /// Distinguishes a volume's data from another directory of the same name.

@@ -19,6 +19,7 @@ mod files;
 mod health;
 pub(crate) mod host_ip;
 mod kernel;
+mod logging;
 pub mod naming;
 mod networks;
 pub mod order;
@@ -30,6 +31,7 @@ pub mod schedule;
 pub mod sharing;
 mod volumes;
 
+pub use self::logging::LogLimits;
 pub use self::{
     autoscale::{Autoscale, DOWN_AFTER, MAX_DOWN_AFTER, MILLI, Measure, Thousandths},
     files::{Content, FileId, FileKind, FileMount, FileSource, MAX_FILE, Sealed},
@@ -102,6 +104,10 @@ pub struct ServiceSpec {
     /// Ports that it listens on without publishing them. Only reported, to proxies that use the Docker API.
     #[serde(default, skip_serializing_if = "is_default")]
     pub expose: BTreeSet<ExposedPort>,
+    /// Applies to containers that start afterwards. It is not part of the task spec, because earlier releases ignored
+    /// the key, and an unchanged file must not replace their containers.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub log_limits: LogLimits,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -538,6 +544,7 @@ impl ServiceSpec {
             job: false,
             pins: BTreeMap::new(),
             expose: BTreeSet::new(),
+            log_limits: LogLimits::default(),
         }
     }
 

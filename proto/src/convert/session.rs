@@ -30,6 +30,8 @@ impl From<Assignment> for wire::Assignment {
             addresses: texts(assignment.addresses),
             identities: volumes::to_wire(assignment.identities),
             depends_on: assignment.depends_on.into_iter().map(Into::into).collect(),
+            log_limits: super::spec::log_limits(assignment.log_limits),
+            restarts: assignment.restarts,
         }
     }
 }
@@ -49,6 +51,8 @@ impl TryFrom<wire::Assignment> for Assignment {
             volumes: volumes::from_wire(assignment.volumes)?,
             addresses: addresses("addresses", assignment.addresses)?,
             identities: volumes::from_wire(assignment.identities)?,
+            log_limits: assignment.log_limits.map(Into::into).unwrap_or_default(),
+            restarts: assignment.restarts,
             depends_on: assignment.depends_on.iter().map(|it| name("depends_on", it)).collect::<Result<_, _>>()?,
         })
     }

@@ -5,9 +5,9 @@ use std::{path::PathBuf, time::Duration};
 use roster_model::{
     assignment::PublishedPort,
     spec::{
-        ExposedPort, FailureAction, Limits, Mode, Mount, Names, NetworkMode, Placement, Plain, Port, Protocol,
-        Reservations, Resources, RestartCondition, RestartPolicy, ServiceSpec, StackSpec, TaskSpec, TmpfsOptions,
-        UpdateOrder, UpdatePolicy,
+        ExposedPort, FailureAction, Limits, LogLimits, Mode, Mount, Names, NetworkMode, Placement, Plain, Port,
+        Protocol, Reservations, Resources, RestartCondition, RestartPolicy, ServiceSpec, StackSpec, TaskSpec,
+        TmpfsOptions, UpdateOrder, UpdatePolicy,
     },
 };
 
@@ -83,6 +83,7 @@ impl From<ServiceSpec> for wire::ServiceSpec {
             autoscale: spec.autoscale.map(Into::into),
             job: spec.job,
             pins: spec.pins.into_iter().map(|(source, pin)| (source.display().to_string(), pin)).collect(),
+            log_limits: log_limits(spec.log_limits),
             expose: spec.expose.iter().map(ToString::to_string).collect(),
         }
     }
@@ -112,6 +113,7 @@ impl TryFrom<wire::ServiceSpec> for ServiceSpec {
             autoscale: optional("autoscale", spec.autoscale)?,
             job: spec.job,
             pins: spec.pins.into_iter().map(|(source, pin)| (source.into(), pin)).collect(),
+            log_limits: spec.log_limits.map(Into::into).unwrap_or_default(),
             expose: spec.expose.iter().map(|port| exposed(port)).collect::<Result<_, _>>()?,
         })
     }
@@ -438,6 +440,17 @@ impl TryFrom<wire::UpdatePolicy> for UpdatePolicy {
             },
             max_failure_ratio: policy.max_failure_ratio,
         })
+    }
+}
+
+pub(super) fn log_limits(limits: LogLimits) -> Option<wire::LogLimits> {
+    let LogLimits { max_size, max_files } = limits;
+    (limits != LogLimits::default()).then_some(wire::LogLimits { max_size, max_files })
+}
+
+impl From<wire::LogLimits> for LogLimits {
+    fn from(wire::LogLimits { max_size, max_files }: wire::LogLimits) -> Self {
+        Self { max_size, max_files }
     }
 }
 

@@ -60,7 +60,7 @@ fn joined(lines: Vec<LogLine>) -> Vec<LogLine> {
 }
 
 fn written(directory: &Path, pieces: &[(bool, &[u8], u8)], long: Option<(u8, u16)>) {
-    let mut file = LogFile::open(directory).expect("a log");
+    let mut file = LogFile::open(directory, Default::default()).expect("a log");
     let long = long.map_or(Vec::new(), |(byte, times)| vec![byte; usize::from(times)]);
     let mut expected = [Vec::new(), Vec::new()];
     let mut nanos = 0;

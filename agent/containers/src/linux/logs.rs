@@ -12,7 +12,7 @@ use std::{
     time::SystemTime,
 };
 
-pub use roster_shim::log_format::{Entry, LOG_FILE_SIZE, LOG_FILES, file_name};
+pub use roster_shim::log_format::{Entry, file_name};
 
 pub use self::read::{LogError, LogQuery, LogSource, read_logs};
 

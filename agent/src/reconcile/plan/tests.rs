@@ -50,6 +50,8 @@ fn assignment(name: &str, desired: Desired) -> Assignment {
         paused: false,
         shares_with: None,
         identities: [].into(),
+        log_limits: Default::default(),
+        restarts: 0,
         depends_on: [].into(),
         volumes: Default::default(),
         addresses: [].into(),

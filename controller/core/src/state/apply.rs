@@ -327,7 +327,7 @@ impl<'a> Edit<'a> {
                 self.renamed.extend(is.keys().map(|name| (*name).clone()));
             }
             let is_same = before.stops_before().eq(service.stops_before()) && before.directories == service.directories;
-            if self.state.tracks_data() && !is_same {
+            if self.state.tracks_data() && !is_same || before.spec.log_limits != service.spec.log_limits {
                 let live = self.state.tasks_of(&service.id).filter(|task| !task.status.state.is_terminal());
                 let nodes: BTreeSet<NodeId> = live.filter_map(|task| task.node.clone()).collect();
                 nodes.iter().for_each(|node| self.raise_generation(node));

@@ -57,6 +57,8 @@ impl ClusterState {
             addresses: task.addresses.clone(),
             identities: self.volumes_of(&spec).filter_map(identity).collect(),
             depends_on: if self.tracks_data() { service.stops_before().cloned().collect() } else { BTreeSet::new() },
+            log_limits: service.spec.log_limits,
+            restarts: task.attempt,
         })
     }
 }

@@ -26,6 +26,7 @@ impl ClusterState {
             |it: &Arc<Service>| it.spec.job || it.has_image_volumes || it.spec.task.sources().next().is_some();
         let needs_data = self.tracks_data() && (!self.volumes.is_empty() || self.services.values().any(has_data));
         let needs_plain = self.services.values().any(|service| service.stopped || !service.spec.expose.is_empty())
+            || self.services.values().any(|service| service.spec.log_limits != Default::default())
             || self.files.values().any(|file| !file.labels.is_empty())
             || self.tasks.values().any(|task| task.desired == Desired::Stop(StopReason::Requested))
             || self.holds_cause(|cause| {

@@ -119,6 +119,7 @@ fn once(of: &ServiceSpec, request: wire::RunRequest) -> Result<ServiceSpec, Stat
     task.working_dir = request.working_dir.or(task.working_dir);
     Ok(ServiceSpec {
         expose: Default::default(),
+        log_limits: of.log_limits,
         mode: Mode::Replicated { replicas: 1 },
         restart: RestartPolicy { condition: RestartCondition::Never, ..RestartPolicy::default() },
         update: UpdatePolicy::default(),

@@ -91,13 +91,15 @@ fn differences_from_compose_are_reported() {
 /// Keys that have no effect in Roster cause a warning, unless their value requests nothing.
 #[test]
 fn keys_without_a_meaning_here_are_warned_of() {
-    let text = "version: '3'\nservices:\n  a:\n    image: x\n    container_name: a\n    logging: {driver: json-file}\n    \
+    let text = "version: '3'\nservices:\n  a:\n    image: x\n    container_name: a\n    logging: {driver: syslog, options: {max-size: -1, tag: a}}\n    \
                 platform: linux\n    pull_policy: always\n    isolation: default\n    develop: {watch: []}\n    \
                 deploy: {placement: {}, rollback_config: {order: stop-first}, update_config: {failure_action: rollback}}\n    \
                 cgroup: private\n    depends_on: []\n    links: null\n";
     insta::assert_snapshot!(output(text).join("\n"), @r#"
     `version` is obsolete and ignored
-    `logging` has no effect: the nodes keep all logs, bounded in size, and `rctl logs` shows them
+    the log driver "syslog" has no effect: the nodes keep all logs
+    the log option "max-size: -1" has no effect
+    the log option "tag: a" has no effect
     `isolation` has no effect: it is for Windows containers
     `develop` has no effect: Roster does not watch source files
     "#);

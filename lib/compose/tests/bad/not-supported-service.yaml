@@ -2,7 +2,7 @@ services:
   web:
     image: nginx
     build: .
-    logging: {driver: json-file}
+    logging: {driver: syslog}
     volumes_from: [db]
     cgroup_parent: /mine
     pid: container:db

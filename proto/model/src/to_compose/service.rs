@@ -7,8 +7,8 @@ use super::{
     mapping::{Entry, Mapping, is_empty, object},
 };
 use crate::spec::{
-    Autoscale, Dependency, EndpointMode, FailureAction, Mode, Overlap, Placement, RestartCondition, RestartPolicy,
-    Schedule, ServiceSpec, Thousandths, UpdateOrder, UpdatePolicy, WHOLE,
+    Autoscale, Dependency, EndpointMode, FailureAction, LogLimits, Mode, Overlap, Placement, RestartCondition,
+    RestartPolicy, Schedule, ServiceSpec, Thousandths, UpdateOrder, UpdatePolicy, WHOLE,
 };
 
 pub(super) fn map(spec: &ServiceSpec) -> Mapping {
@@ -30,10 +30,15 @@ pub(super) fn map(spec: &ServiceSpec) -> Mapping {
         job,
         pins,
         expose,
+        log_limits,
     } = spec;
     let mut out = Mapping::default();
     container::put(&mut out, task, pins);
     out.put("expose", Entry::strings(expose));
+    if *log_limits != LogLimits::default() {
+        out.put("logging.options.max-size", Entry::size(log_limits.max_size));
+        out.put("logging.options.max-file", log_limits.max_files);
+    }
     put_mode(&mut out, *mode, *job);
     put_restart(&mut out, restart);
     put_update(&mut out, "deploy.update_config", update);

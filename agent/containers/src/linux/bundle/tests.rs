@@ -33,6 +33,8 @@ fn assignment(spec: TaskSpec) -> Assignment {
         paused: false,
         shares_with: None,
         identities: [].into(),
+        log_limits: Default::default(),
+        restarts: 0,
         depends_on: [].into(),
         volumes: Default::default(),
         addresses: [].into(),

@@ -163,9 +163,10 @@ impl Containers {
         let (logs, foreign) = (self.log_dir(plain.as_ref().unwrap_or(task)), foreign.is_some());
         let (stdin, host_pid) = (assignment.spec.stdin_open, assignment.spec.rights.pid == PidMode::Host);
         let partner = self.partner(assignment)?;
-        let attended = assignment.spec.attended;
+        let (attended, log_limits) = (assignment.spec.attended, assignment.log_limits);
         let (bundle, cgroup) = (bundle.0, cgroup.0);
-        let call = Call::Run { bundle, logs, cgroup, address, stdin, host_pid, partner, foreign, attended, lease };
+        let call =
+            Call::Run { bundle, logs, log_limits, cgroup, address, stdin, host_pid, partner, foreign, attended, lease };
         let begun = self.shim.run(&call).map(Started::from);
         match partner {
             Some(partner) if begun.is_err() && partner.is_gone() => Err(severed()),

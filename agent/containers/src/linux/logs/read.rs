@@ -28,7 +28,7 @@ use tokio::{
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tokio_util::sync::CancellationToken;
 
-use super::{Entry, LOG_FILES, file_name, join::Joiner, tail::start_of_last};
+use super::{Entry, file_name, join::Joiner, tail::start_of_last};
 use crate::linux::readiness::register;
 
 /// Number of batches read ahead of the consumer.
@@ -332,11 +332,12 @@ fn identity(file: &File) -> io::Result<(u64, u64)> {
 /// They are opened newest first, so that a concurrent rotation can show a file twice, which is detected, but never hide
 /// one.
 fn open_files(source: &LogSource) -> io::Result<VecDeque<File>> {
-    // Distinguish a missing log from one whose first file does not exist yet.
-    source.dir.metadata()?;
+    // Fails for a missing log, but not for one whose first file does not exist yet.
+    let count = source.dir.read_dir()?.count() as u32;
     let mut files: VecDeque<File> = VecDeque::new();
     let mut seen = Vec::new();
-    for number in 0..LOG_FILES {
+    // During a rotation, one number is unused and one more file may appear.
+    for number in 0..count + 2 {
         match File::open(source.dir.join(file_name(number))) {
             Ok(file) => {
                 let identity = identity(&file)?;
