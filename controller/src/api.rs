@@ -32,7 +32,7 @@ pub(crate) mod version_gate;
 mod volumes;
 mod watch;
 
-use std::{collections::BTreeMap, future::Future, ops::RangeInclusive, sync::Arc, time::Duration};
+use std::{future::Future, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use roster_controller_core::state::{ClusterState, MAX_NODE_LABELS, command::Command};
 use roster_model::{
@@ -196,17 +196,12 @@ impl Control for Api {
 
     async fn scale(&self, request: Request<wire::ScaleRequest>) -> Reply<wire::ChangeResponse> {
         let id = request_id(&request)?;
-        let mut replicas = BTreeMap::new();
-        for (name, wanted) in request.into_inner().replicas {
-            let service: ServiceId = name.parse().map_err(invalid_id)?;
-            validate::replicas_allowed(wanted)
-                .map_err(|problem| Status::invalid_argument(format!("service {service}: {problem}")))?;
-            replicas.insert(service, wanted);
-        }
-        if replicas.is_empty() {
-            return Err(Status::invalid_argument("name at least one service to scale"));
-        }
-        self.change(id, Command::Scale { replicas }).await
+        self.change(id, Command::Scale { replicas: plans::replicas(request.into_inner())? }).await
+    }
+
+    async fn preview(&self, request: Request<wire::PreviewRequest>) -> Reply<wire::PreviewResponse> {
+        let state = read(&self.cluster, &request).await?;
+        Ok(Response::new(self.preview_of(state, request.into_inner()).await?))
     }
 
     async fn list_services(&self, request: Request<wire::ListServicesRequest>) -> Reply<Self::ListServicesStream> {

@@ -89,6 +89,7 @@ const METHODS: &[Method] = &[
     row("Control/RemoveService", Kind::Change, Operators, "remove services"),
     row("Control/Scale", Kind::Change, Operators, "scale services"),
     row("Control/ChangeRollout", Kind::Change, Operators, "pause, resume or roll back updates"),
+    row("Control/Preview", Kind::Read, Viewers, "plan a change"),
     row("Control/ListServices", Kind::Read, Viewers, "see services and tasks"),
     row("Control/ListTasks", Kind::Read, Viewers, "see services and tasks"),
     row("Control/ListNodes", Kind::Read, Viewers, "see nodes"),

@@ -69,7 +69,7 @@ pub use self::{
     clock::Clock,
     container::node_for,
     moves::{Rebalancing, ReplicaMove, moves, rebalanced},
-    preview::{dry_run, preview},
+    preview::{dry_run, effects, preview},
     reap::LINGER,
     rebalance::settling,
     restart::{DEFAULT_WINDOW, MAX_CONFIGURED_DELAY, MAX_DEFAULT_DELAY},

@@ -1,20 +1,27 @@
-//! Dry runs of an apply, and explanations of task placement.
+//! Dry runs of an apply and of other changes, and explanations of task placement.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use roster_controller_core::{
-    plan::{choice_of_slots, choices, dry_run},
+    plan::{choice_of_slots, choices, dry_run, effects},
     state::{
         ClusterState,
-        command::{Findings, Refusal},
+        command::{Command, Findings, Refusal},
     },
 };
-use roster_model::{choice::Choice, spec::StackSpec};
-use roster_proto::wire;
+use roster_model::{
+    choice::Choice,
+    id::{NodeId, ServiceId},
+    spec::StackSpec,
+};
+use roster_proto::wire::{self, preview_request::Change};
 use tonic::Status;
 
-use super::{Api, filter::Selection};
-use crate::status::refused;
+use super::{Api, filter::Selection, rollouts, validate};
+use crate::status::{invalid_id, malformed, refused};
 
 impl Api {
     /// Runs on a blocking thread: planning a large stack takes many rounds.
@@ -36,6 +43,55 @@ impl Api {
         let (plan, choices) = planned.map_err(refused)?;
         Ok(wire::PlanResponse { plan: Some(plan.into()), choices: to_wire(choices), knows_probes: true })
     }
+
+    pub(super) async fn preview_of(
+        &self,
+        state: Arc<ClusterState>,
+        request: wire::PreviewRequest,
+    ) -> Result<wire::PreviewResponse, Status> {
+        let change = request.change.ok_or_else(|| Status::invalid_argument("field change: is missing"))?;
+        let ((command, services), now) = (command(&state, change)?, self.cluster.now());
+        let planned = tokio::task::spawn_blocking(move || effects(&state, command, &services, now));
+        let planned = planned.await.map_err(|error| Status::internal(format!("planning failed: {error}")))?;
+        Ok(wire::PreviewResponse { services: planned.map_err(refused)?.into_iter().map(Into::into).collect() })
+    }
+}
+
+/// The command for a change, and the services that it affects.
+fn command(state: &ClusterState, change: Change) -> Result<(Command, BTreeSet<ServiceId>), Status> {
+    Ok(match change {
+        Change::Scale(request) => {
+            let replicas = replicas(request)?;
+            let services = replicas.keys().cloned().collect();
+            (Command::Scale { replicas }, services)
+        }
+        Change::Restart(service) => {
+            let services = BTreeSet::from([service.parse().map_err(invalid_id)?]);
+            (Command::Restart { services: services.clone(), tasks: BTreeSet::new() }, services)
+        }
+        Change::Rollout(request) => rollouts::command(state, &request, String::new())?,
+        Change::Availability(request) => {
+            let availability = request.availability().try_into().map_err(malformed)?;
+            let node = NodeId::new(request.node).map_err(invalid_id)?;
+            let live = state.tasks_on(&node).filter(|task| !task.status.state.is_terminal());
+            let services = live.map(|task| task.service.clone()).collect();
+            (Command::SetAvailability { node, availability }, services)
+        }
+    })
+}
+
+pub(super) fn replicas(request: wire::ScaleRequest) -> Result<BTreeMap<ServiceId, u32>, Status> {
+    let mut replicas = BTreeMap::new();
+    for (name, wanted) in request.replicas {
+        let service: ServiceId = name.parse().map_err(invalid_id)?;
+        validate::replicas_allowed(wanted)
+            .map_err(|problem| Status::invalid_argument(format!("service {service}: {problem}")))?;
+        replicas.insert(service, wanted);
+    }
+    if replicas.is_empty() {
+        return Err(Status::invalid_argument("name at least one service to scale"));
+    }
+    Ok(replicas)
 }
 
 /// Runs on a blocking thread: each task is scored against every node.

@@ -26,19 +26,27 @@ pub(super) async fn change_rollout(
 ) -> Reply<wire::ChangeRolloutResponse> {
     let id = request_id(&request)?;
     let by = request.extensions().get::<Origin>().map_or_else(String::new, |origin| origin.caller.clone());
-    let request = request.into_inner();
+    let (command, services) = command(&cluster.read(), request.get_ref(), by)?;
+    let changed = change(cluster, id, command).await?;
+    let services = services.iter().map(ToString::to_string).collect();
+    Ok(Response::new(wire::ChangeRolloutResponse { version: changed.version.0, services }))
+}
+
+/// The command for a request, and the services that it affects.
+pub(super) fn command(
+    state: &ClusterState,
+    request: &wire::ChangeRolloutRequest,
+    by: String,
+) -> Result<(Command, BTreeSet<ServiceId>), Status> {
     let action = match request.action() {
         Action::Pause => RolloutAction::Pause,
         Action::Resume => RolloutAction::Resume,
         Action::Undo => RolloutAction::Undo,
         Action::Unspecified => return Err(Status::invalid_argument("field action: is missing")),
     };
-    let state = cluster.read();
-    all_know(&state, FEATURES, "cannot do this")?;
-    let services = services(&state, &request.target)?;
-    let answer = services.iter().map(ToString::to_string).collect();
-    let changed = change(cluster, id, Command::ChangeRollout { services, action, by }).await?;
-    Ok(Response::new(wire::ChangeRolloutResponse { version: changed.version.0, services: answer }))
+    all_know(state, FEATURES, "cannot do this")?;
+    let services = services(state, &request.target)?;
+    Ok((Command::ChangeRollout { services: services.clone(), action, by }, services))
 }
 
 /// The named service, or for a stack, its services that can be updated.

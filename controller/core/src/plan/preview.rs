@@ -49,7 +49,7 @@ pub fn dry_run(
     let listed = |service: &&Arc<Service>| service.id.stack == stack.name && service.is_applied();
     let ids: BTreeSet<&ServiceId> =
         state.services.values().chain(asked.services.values()).filter(listed).map(|service| &service.id).collect();
-    let comparison = Comparison { before: state, asked: &asked, after: &after, stack, now };
+    let comparison = Comparison { before: state, asked: &asked, after: &after, stack: Some(stack), now };
     let plan = StackPlan {
         networks: spec_diff::networks(state, &asked, &stack.name),
         files: spec_diff::files(state, &asked, &stack.name),
@@ -60,13 +60,31 @@ pub fn dry_run(
     Ok((plan, after))
 }
 
+/// What a command other than an apply would do to these services. Returns the same refusal as the real command.
+pub fn effects(
+    state: &ClusterState,
+    command: Command,
+    services: &BTreeSet<ServiceId>,
+    now: Timestamp,
+) -> Result<Vec<ServicePlan>, Refusal> {
+    let mut after = state.clone();
+    if let Outcome::Refused(refusal) = apply(&mut after, now, command) {
+        return Err(refusal);
+    }
+    let asked = after.clone();
+    settle(&mut after, None, now);
+    let comparison = Comparison { before: state, asked: &asked, after: &after, stack: None, now };
+    Ok(services.iter().map(|id| comparison.of_service(id)).collect())
+}
+
 struct Comparison<'a> {
     before: &'a ClusterState,
-    /// The state after `PutStack`, before any planning.
+    /// The state after the command, before any planning.
     asked: &'a ClusterState,
     /// The converged state.
     after: &'a ClusterState,
-    stack: &'a StackSpec,
+    /// The file, if one is being applied.
+    stack: Option<&'a StackSpec>,
     now: Timestamp,
 }
 
@@ -80,7 +98,7 @@ impl Comparison<'_> {
     fn of_service(&self, id: &ServiceId) -> ServicePlan {
         let before = self.before.services.get(id).filter(|service| !service.removing);
         let asked = self.asked.services.get(id).filter(|service| !service.removing);
-        let in_file = self.stack.services.contains_key(&id.name);
+        let in_file = self.stack.is_none_or(|stack| stack.services.contains_key(&id.name));
         let action = match (before, asked) {
             (None, Some(_)) => ServiceAction::Create,
             (_, None) => ServiceAction::Remove,
@@ -100,14 +118,20 @@ impl Comparison<'_> {
         let settled = asked.and_then(|_| self.after.services.get(id));
         let pins = settled.map(|service| data::pins([self.before, self.asked, self.after], service));
         let (volumes, directories) = pins.unwrap_or_default();
+        let slots = self.slots(id);
+        let mut warnings = asked.map(|service| data::warnings(self.asked, service)).unwrap_or_default();
+        let has_new_limits = before.zip(asked).is_some_and(|(old, new)| old.spec.log_limits != new.spec.log_limits);
+        if has_new_limits && slots.iter().any(|slot| slot.action == SlotAction::Keep) {
+            warnings.push(format!("running replicas keep their log limits until `rctl restart {id}`"));
+        }
         ServicePlan {
             service: id.clone(),
             action,
             fields,
-            slots: self.slots(id),
+            slots,
             volumes,
             directories,
-            warnings: asked.map(|service| data::warnings(self.asked, service)).unwrap_or_default(),
+            warnings,
             docker_api: asked.and_then(|asked| asked.spec.docker_api()).map(|grant| grant.access),
             hold: asked.and_then(|asked| asked.hold()),
             scaling: asked.and_then(|service| scaling(service)),
