@@ -26,6 +26,7 @@ pub mod ledger;
 pub mod membership;
 pub mod metrics;
 pub mod reconcile;
+pub mod scrape;
 pub mod session;
 pub mod shutdown;
 pub mod status;
@@ -49,8 +50,9 @@ use crate::{
     config::Config,
     ledger::LedgerError,
     membership::Membership,
-    metrics::{Metrics, MetricsError},
+    metrics::Metrics,
     reconcile::{Parts, Reconciler, Settled, Wanted},
+    scrape::MetricsError,
     session::{Handlers, Sessions},
     status::StatusQueue,
 };
@@ -84,7 +86,7 @@ pub async fn run<R: Runtime, S: Handlers>(
         .map_err(|source| RunError::Controller { controller: config.controller.clone(), source })?;
     let metrics = Arc::new(Metrics::default());
     let listener = match config.metrics {
-        Some(address) => Some(metrics::listen(address).await?),
+        Some(address) => Some(scrape::listen(address).await?),
         None => None,
     };
     let ledger = config.data_dir.join("ledger");
@@ -99,6 +101,7 @@ pub async fn run<R: Runtime, S: Handlers>(
     let (lease, lease_here) = watch::channel(None);
     let (settled_here, settled) = watch::channel(Settled::default());
     let (applied_here, applied) = watch::channel(Version(0));
+    let source = scrape::Source { node: config.node.clone(), wanted: wanted_here.clone(), handlers: services.clone() };
     let reconciler = Reconciler::new(Parts {
         runtime,
         statuses: statuses.clone(),
@@ -140,7 +143,7 @@ pub async fn run<R: Runtime, S: Handlers>(
     };
     let scrapes = async {
         match listener {
-            Some(listener) => metrics::serve(listener, metrics, shutdown.clone()).await,
+            Some(listener) => scrape::serve(listener, metrics, source, shutdown.clone()).await,
             None => Ok(()),
         }
     };

@@ -1,10 +1,13 @@
-//! The agent's Prometheus metrics, served on a loopback port.
+//! The agent's own metrics, recorded as they occur. [`crate::scrape`] exposes them.
 
-use std::{fmt, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
-use axum::{Router, http::header, routing::get};
 use prometheus_client::{
-    encoding::text::encode,
     metrics::{
         counter::Counter,
         family::Family,
@@ -13,17 +16,18 @@ use prometheus_client::{
     },
     registry::{Registry, Unit},
 };
-use roster_model::task::TaskState;
-use tokio::net::TcpListener;
-use tokio_util::sync::CancellationToken;
-
-const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+use roster_model::{
+    id::TaskId,
+    task::{TaskState, TaskStatus},
+};
 
 type Label = [(&'static str, &'static str); 1];
 
 pub struct Metrics {
     registry: Registry,
     tasks: Family<Label, Gauge>,
+    /// The last reported status of each task.
+    statuses: Mutex<BTreeMap<TaskId, TaskStatus>>,
     starts: Family<Label, Counter>,
     start_duration: Histogram,
     exposure_duration: Histogram,
@@ -34,18 +38,12 @@ pub struct Metrics {
     generation: Gauge,
 }
 
-#[derive(Debug, thiserror::Error)]
-#[error("cannot serve metrics on {address}: {source}; choose another address with --metrics, or none")]
-pub struct MetricsError {
-    address: SocketAddr,
-    source: std::io::Error,
-}
-
 impl Default for Metrics {
     fn default() -> Self {
         let mut metrics = Self {
             registry: Registry::with_prefix("roster_agent"),
             tasks: Family::default(),
+            statuses: Mutex::default(),
             starts: Family::default(),
             start_duration: Histogram::new(exponential_buckets(0.001, 2.0, 14)),
             exposure_duration: Histogram::new(exponential_buckets(0.001, 2.0, 14)),
@@ -80,14 +78,21 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// A task's reported state changed; `None`: it was not, or is no longer, reported.
-    pub fn task_moved(&self, from: Option<TaskState>, to: Option<TaskState>) {
-        if let Some(state) = from {
-            self.tasks.get_or_create(&[("state", state_label(state))]).dec();
-        }
-        if let Some(state) = to {
-            self.tasks.get_or_create(&[("state", state_label(state))]).inc();
-        }
+    /// `None`: the task is no longer reported.
+    pub fn task_reported(&self, task: &TaskId, status: Option<&TaskStatus>) {
+        let count = |status: &TaskStatus, change| {
+            self.tasks.get_or_create(&[("state", state_label(status.state))]).inc_by(change);
+        };
+        let before = match status {
+            Some(status) => self.statuses().insert(task.clone(), status.clone()),
+            None => self.statuses().remove(task),
+        };
+        before.inspect(|before| count(before, -1));
+        status.inspect(|status| count(status, 1));
+    }
+
+    pub(crate) fn statuses(&self) -> MutexGuard<'_, BTreeMap<TaskId, TaskStatus>> {
+        self.statuses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn start_ended(&self, took: Duration, succeeded: bool) {
@@ -122,10 +127,8 @@ impl Metrics {
         self.generation.set(i64::try_from(generation).unwrap_or(i64::MAX));
     }
 
-    pub fn text(&self) -> String {
-        let mut text = String::new();
-        encode(&mut text, &self.registry).expect("writing to a string cannot fail");
-        text
+    pub(crate) fn registry(&self) -> &Registry {
+        &self.registry
     }
 }
 
@@ -151,20 +154,6 @@ fn state_label(state: TaskState) -> &'static str {
     }
 }
 
-pub async fn listen(address: SocketAddr) -> Result<TcpListener, MetricsError> {
-    TcpListener::bind(address).await.map_err(|source| MetricsError { address, source })
-}
-
-/// Serves `GET /metrics` until shutdown.
-pub async fn serve(listener: TcpListener, metrics: Arc<Metrics>, shutdown: CancellationToken) -> std::io::Result<()> {
-    let answer = move || {
-        let text = metrics.text();
-        async move { ([(header::CONTENT_TYPE, CONTENT_TYPE)], text) }
-    };
-    let router = Router::new().route("/metrics", get(answer));
-    axum::serve(listener, router).with_graceful_shutdown(shutdown.cancelled_owned()).await
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -172,12 +161,15 @@ mod tests {
     #[test]
     fn recorded_metrics_are_exported() {
         let metrics = Metrics::default();
-        metrics.task_moved(None, Some(TaskState::Starting));
-        metrics.task_moved(Some(TaskState::Starting), Some(TaskState::Running));
+        for state in [TaskState::Starting, TaskState::Running] {
+            let status = TaskStatus::new(state, roster_model::time::Timestamp(1));
+            metrics.task_reported(&"task".parse().unwrap(), Some(&status));
+        }
         metrics.start_ended(Duration::from_millis(3), true);
         metrics.probed("failed");
         metrics.session_opened();
-        let text = metrics.text();
+        let mut text = String::new();
+        prometheus_client::encoding::text::encode(&mut text, metrics.registry()).unwrap();
         for line in [
             "roster_agent_tasks{state=\"running\"} 1",
             "roster_agent_tasks{state=\"starting\"} 0",

@@ -425,7 +425,7 @@ impl<R: Runtime> Reconciler<R> {
             upkeep.stop_probes();
             upkeep.end_watch.inspect(AbortHandle::abort);
             upkeep.begin_watch.inspect(AbortHandle::abort);
-            self.parts.metrics.task_moved(upkeep.reported.map(|status| status.state), None);
+            self.parts.metrics.task_reported(task, None);
         }
         self.parts.statuses.forget(task);
     }
@@ -455,7 +455,7 @@ impl<R: Runtime> Reconciler<R> {
         if upkeep.reported.as_ref() == Some(&status) {
             return;
         }
-        self.parts.metrics.task_moved(upkeep.reported.as_ref().map(|status| status.state), Some(status.state));
+        self.parts.metrics.task_reported(&assignment.task, Some(&status));
         upkeep.reported = Some(status.clone());
         let times = upkeep.pace.times(&status, BootTime::now());
         self.parts.statuses.report(&assignment.task, status, times);

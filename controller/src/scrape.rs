@@ -1,23 +1,30 @@
-//! The Prometheus endpoint, in the OpenMetrics text format.
+//! The Prometheus endpoint.
 //!
 //! Latencies are recorded as they occur ([`crate::metrics`]). Metrics derived from the state are computed per scrape,
 //! so they cost nothing without scrapes.
 
+mod leader;
+
 use std::{collections::BTreeMap, fmt, future::IntoFuture, net::SocketAddr, sync::Arc};
 
-use axum::{Router, extract::State, http::header, response::IntoResponse, routing::get};
+use axum::{
+    Router,
+    extract::State,
+    http::{HeaderMap, HeaderValue, header},
+    response::IntoResponse,
+    routing::get,
+};
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric, text::encode},
     metrics::gauge::ConstGauge,
     registry::Registry,
 };
+use roster_util::metrics::negotiate;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
 use crate::{cluster::Cluster, dispatch::Sessions, listen::ACCEPT_PAUSE, metrics::Metrics};
-
-const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// The metrics that are computed at every scrape.
 #[derive(Debug)]
@@ -32,6 +39,9 @@ impl Collector for Observed {
         let leadership = *self.cluster.leadership().borrow();
         gauge(&mut encoder, "raft_term", "The current term", leadership.term)?;
         gauge(&mut encoder, "raft_leader", "1 when this controller leads", u64::from(leadership.is_self))?;
+        if leadership.is_self {
+            leader::encode(&state, &self.cluster.clock(&state), &mut encoder)?;
+        }
         gauge(&mut encoder, "raft_applied", "Log position of the last command applied", state.version.0)?;
         gauge(&mut encoder, "sessions", "Agents connected now", self.sessions.count() as u64)?;
         gauge(&mut encoder, "services", "Services", state.services.len() as u64)?;
@@ -110,8 +120,9 @@ pub(crate) async fn serve(
     }
 }
 
-async fn scrape(State(registry): State<Arc<Registry>>) -> impl IntoResponse {
+async fn scrape(State(registry): State<Arc<Registry>>, headers: HeaderMap) -> impl IntoResponse {
     let mut text = String::new();
     encode(&mut text, &registry).expect("a String takes whatever is written");
-    ([(header::CONTENT_TYPE, CONTENT_TYPE)], text)
+    let (content_type, text) = negotiate(headers.get(header::ACCEPT).map(HeaderValue::as_bytes), text);
+    ([(header::CONTENT_TYPE, content_type)], text)
 }

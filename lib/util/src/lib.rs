@@ -3,4 +3,5 @@
 pub mod atomic;
 pub mod disk_space;
 pub mod error;
+pub mod metrics;
 pub mod testing;

@@ -1,0 +1,73 @@
+//! The metrics of services and nodes. Only the leader exports them, so that a sum counts each once.
+
+use std::{collections::BTreeMap, fmt, time::Duration};
+
+use prometheus_client::{
+    encoding::{DescriptorEncoder, EncodeMetric},
+    metrics::{MetricType, gauge::ConstGauge},
+};
+use roster_controller_core::{
+    plan::{Clock, service_view},
+    state::ClusterState,
+};
+use roster_model::{
+    id::ServiceId,
+    incident::Incident,
+    node::{Node, NodeState},
+    report::{RunState, ServiceView},
+};
+
+type Labels = Vec<(&'static str, String)>;
+
+pub(super) fn encode(state: &ClusterState, clock: &Clock, encoder: &mut DescriptorEncoder) -> fmt::Result {
+    let mut gauges = |name: &str, help: &str, series: Vec<(Labels, f64)>| {
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        series.iter().try_for_each(|(labels, value)| ConstGauge::new(*value).encode(family.encode_family(labels)?))
+    };
+
+    let applied = state.services.values().filter(|service| service.is_applied() && !service.removing);
+    let views = applied.filter_map(|service| service_view(state, &service.id, clock));
+    let (jobs, services): (Vec<_>, Vec<_>) = views.partition(|view| view.spec.job || view.runs.is_some());
+    let each = |views: &[ServiceView], value: fn(&ServiceView) -> u32| {
+        views.iter().map(|view| (labels(&view.id, None), value(view).into())).collect()
+    };
+    gauges("service_desired_replicas", "Replicas that should be running", each(&services, desired))?;
+    gauges("service_ready_replicas", "Replicas that are running, healthy and ready", each(&services, |it| it.up))?;
+    gauges("job_failed", "1 if the job's last run failed", each(&jobs, |job| has_failed(job).into()))?;
+
+    let is_known = |incident: &&Incident| state.services.get(&incident.service).is_some_and(|it| it.is_applied());
+    let incidents = state.incidents.iter().map(|incident| &**incident).filter(is_known);
+    let latest: BTreeMap<_, _> = incidents.filter(|it| it.sum.is_some()).map(|it| (&it.service, it)).collect();
+    let phases = latest.into_iter().flat_map(|(service, incident)| {
+        incident.steps.named().into_iter().chain([("sum", incident.sum)]).filter_map(|(phase, micros)| {
+            Some((labels(service, Some(phase)), Duration::from_micros(micros?).as_secs_f64()))
+        })
+    });
+    gauges("service_last_recovery_seconds", "Duration of the latest recovery from a failure", phases.collect())?;
+
+    let nodes = |series: fn(&Node) -> (Labels, f64)| state.nodes.values().map(|node| series(node)).collect();
+    let ready = |node: &Node| (vec![("node", node.id.to_string())], f64::from(node.state == NodeState::Ready));
+    gauges("node_ready", "1 if the node's agent responds", nodes(ready))?;
+    let availability = |node: &Node| {
+        let availability = node.maintenance.map_or_else(|| node.availability.to_string(), |_| "Maintenance".to_owned());
+        (vec![("node", node.id.to_string()), ("availability", availability)], 1.0)
+    };
+    gauges("node_availability", "1 for the node's current availability", nodes(availability))
+}
+
+fn labels(service: &ServiceId, phase: Option<&str>) -> Labels {
+    let names = [("stack", service.stack.to_string()), ("service", service.name.to_string())];
+    names.into_iter().chain(phase.map(|phase| ("phase", phase.to_owned()))).collect()
+}
+
+/// Without the replicas that have completed as intended, such as a migration with `restart: no`.
+fn desired(view: &ServiceView) -> u32 {
+    if view.converged { view.wanted.saturating_sub(view.finished) } else { view.wanted }
+}
+
+fn has_failed(job: &ServiceView) -> bool {
+    match job.runs {
+        Some(runs) => runs.last.is_some_and(|last| last.state == RunState::Failed),
+        None => job.has_failed_permanently(),
+    }
+}

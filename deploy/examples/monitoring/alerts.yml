@@ -1,0 +1,27 @@
+# The rules aggregate, so that an alert continues when another controller becomes the leader.
+groups:
+  - name: roster
+    rules:
+      - alert: ServiceBelowCount
+        expr: max by (stack, service) (roster_service_desired_replicas - roster_service_ready_replicas) > 0
+        for: 1m
+        annotations:
+          summary: "{{ $labels.stack }}/{{ $labels.service }} lacks {{ $value }} replicas"
+          description: "Run `rctl why {{ $labels.stack }}/{{ $labels.service }}`."
+      - alert: NodeDown
+        expr: min by (node) (roster_node_ready) == 0 unless on (node) roster_node_availability{availability="Maintenance"}
+        for: 30s
+        annotations:
+          summary: "Node {{ $labels.node }} is down"
+          description: "Run `rctl why {{ $labels.node }}`."
+      - alert: JobFailed
+        expr: max by (stack, service) (roster_job_failed) == 1
+        annotations:
+          summary: "The last run of {{ $labels.stack }}/{{ $labels.service }} failed"
+          description: "Run `rctl logs {{ $labels.stack }}/{{ $labels.service }}`."
+      - alert: QuorumLost
+        expr: absent(roster_raft_leader == 1)
+        for: 30s
+        annotations:
+          summary: No controller is the leader
+          description: "Containers keep running, but none is replaced. Run `rctl cluster status`."
