@@ -181,7 +181,7 @@ impl LinuxRuntime {
         aside(move || Ok(containers.squeezed().into_iter().map(|(_, squeezed)| squeezed.id).collect())).await
     }
 
-    /// Runs an exec, attach or copy session in a container until it finishes.
+    /// Runs an exec, attach, copy or port forwarding session in a container until it finishes.
     pub async fn live(&self, task: &TaskId, work: Work, input: LiveInput, output: LiveOutput) -> Result<(), LiveError> {
         match work {
             Work::Program(program) => self.containers.run_program(task, &program, input, output).await,
@@ -189,6 +189,10 @@ impl LinuxRuntime {
                 let bundle = self.containers.running_bundle(task)?;
                 self.containers.refuse_frozen(task)?;
                 live::attach(self.containers.clone(), task, &bundle.0, wanted, input, output).await
+            }
+            Work::Forward(wanted) => {
+                let port = u16::try_from(wanted.port).map_err(|error| LiveError::Wrong(error.to_string()))?;
+                live::forward(self.containers.connect(task, port).await, input, output).await
             }
             Work::CopyOut(wanted) => {
                 let (root, _opened) = self.root(task).await?;

@@ -90,7 +90,7 @@ fn found(state: &ClusterState, name: &str, failed: bool, work: &Work) -> Result<
     let suits = match work {
         Work::Program(program) => program.tools,
         Work::CopyOut(_) => true,
-        Work::CopyIn(_) | Work::Attach(_) => false,
+        Work::CopyIn(_) | Work::Attach(_) | Work::Forward(_) => false,
     };
     let running = target::find(state, name).map_err(Status::from);
     if failed && !suits {
@@ -169,7 +169,8 @@ async fn feed(
 fn checked(work: Option<wire::LiveWork>) -> Result<Work, Status> {
     let work = work.and_then(|work| work.work).ok_or_else(|| Status::invalid_argument("field work: is missing"))?;
     match &work {
-        Work::Attach(_) => {}
+        Work::Attach(_) | Work::Forward(wire::Forward { port: 1..=65_535 }) => {}
+        Work::Forward(_) => return Err(Status::invalid_argument("field port: must be from 1 to 65535")),
         Work::Program(program) => check_program(program).map_err(Status::invalid_argument)?,
         Work::CopyOut(wire::CopyOut { path, .. }) | Work::CopyIn(wire::CopyIn { path, .. }) => {
             if path.is_empty() || path.contains('\0') || path.len() > MAX_PATH {
@@ -219,5 +220,6 @@ fn what(work: &Work) -> &str {
         Work::CopyOut(_) => "(copy out)",
         Work::CopyIn(_) => "(copy in)",
         Work::Attach(_) => "(attach)",
+        Work::Forward(_) => "(port forward)",
     }
 }

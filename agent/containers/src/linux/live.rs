@@ -1,4 +1,4 @@
-//! The agent's side of interactive sessions in a container: exec, attach and copy.
+//! The agent's side of interactive sessions in a container: exec, attach, copy and port forwarding.
 //!
 //! Guarantees: all output that a program wrote before it exited is sent before its exit status; a slow reader slows
 //! down only that program; at most [`INPUT_WINDOW`] bytes are queued for a program that does not read; if the future is
@@ -8,6 +8,7 @@
 mod attach;
 mod control;
 mod copy;
+mod forward;
 mod stream;
 
 use std::{collections::VecDeque, io, os::fd::OwnedFd, sync::Arc};
@@ -28,6 +29,7 @@ use tokio::sync::{mpsc, watch};
 pub(super) use self::{
     attach::attach,
     copy::{copy_in, copy_out},
+    forward::forward,
 };
 use self::{
     control::{Control, Signals},
