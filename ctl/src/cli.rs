@@ -19,6 +19,7 @@ mod plain;
 mod registry;
 mod rollout;
 mod secret;
+mod serve;
 mod settings;
 mod show;
 mod spec;
@@ -51,6 +52,7 @@ pub use self::plain::{Container, Create, DockerApi, Force, Rename, Start, Stop, 
 pub use self::registry::{Login, Logout, Push, Search};
 pub use self::rollout::{ChangeRollout, Rollout, RolloutStatus, RolloutTarget};
 pub use self::secret::{CreateKept, Kept};
+pub use self::serve::{PortForward, Ui};
 pub use self::settings::Settings;
 pub use self::show::{Inspect, Kind, Listing, Logs, Output, Ps, Services, Shape};
 pub use self::spec::{ComposeOptions, Config, Document, Files, SpecFile};
@@ -278,6 +280,10 @@ Examples:
     System(System),
     /// Serve the Docker Engine API, for Docker's own tools
     DockerApi(DockerApi),
+    /// Show the cluster in a browser
+    Ui(Ui),
+    /// Forward local ports to a container
+    PortForward(PortForward),
 
     /// Run a program in a running container
     #[command(after_help = live::EXEC)]

@@ -30,6 +30,7 @@ mod node;
 mod node_list;
 mod placement;
 mod plain;
+mod port_forward;
 mod registry;
 mod remove;
 mod rollout;
@@ -39,6 +40,7 @@ mod start_stop;
 mod system;
 mod tags;
 mod token;
+mod ui;
 mod upload;
 mod user;
 mod version;
@@ -99,6 +101,8 @@ pub async fn run(cli: Cli) -> Result<Outcome, Error> {
         Command::Container(args) => plain::run(args, &options).await,
         Command::System(args) => system::run(args, &options).await,
         Command::DockerApi(args) => docker_api::run(args, options).await,
+        Command::Ui(args) => ui::run(args, &options).await,
+        Command::PortForward(args) => port_forward::run(args, &options).await,
         Command::Exec(args) => live::exec(args, roster_client::live(&options).await?).await,
         Command::Scale(args) => scale::run(args, &mut connect().await?).await,
         Command::Rebalance(args) => placement::rebalance(args, &options).await,

@@ -49,7 +49,10 @@ impl Part for wire::ListNetworksResponse {
 }
 
 /// Collects the full listing that `ask` requests, and requests it again if the stream is interrupted.
-pub async fn listing<T: Part>(ask: impl AsyncFn() -> Result<Response<Streaming<T>>, Status>) -> Result<T, Status> {
+pub async fn listing<T: Part, F>(ask: impl Fn() -> F) -> Result<T, Status>
+where
+    F: Future<Output = Result<Response<Streaming<T>>, Status>>,
+{
     let mut broken = Status::internal("a listing that was never asked for");
     for _ in 0..MAX_ATTEMPTS {
         match to_the_end(ask().await?.into_inner()).await {

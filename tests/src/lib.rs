@@ -21,4 +21,5 @@ pub mod names;
 pub mod netns;
 pub mod processes;
 pub mod rng;
+pub mod ui;
 pub mod wait;

@@ -18,7 +18,8 @@ const LAYERS: &[(&str, &str)] = &[
     ("views", "model proto"),
     ("client", "model proto tls compose"),
     ("docker-api", "model proto archive compose client"),
-    ("rctl", "model proto tls archive dockerfile experiment compose views client docker-api"),
+    ("ui", "model proto compose views client"),
+    ("rctl", "model proto tls archive dockerfile experiment compose views client docker-api ui"),
     ("load", "model experiment tls"),
     ("controller-core", "model"),
     ("controller-raft", "model"),
@@ -42,7 +43,7 @@ const FORBIDDEN: &[(&str, &str)] = &[
     // No I/O.
     ("model controller-core", "tokio tonic nix tracing"),
     // No terminal, so that other front ends can use them.
-    ("compose views client docker-api", "clap anstream anstyle terminal_size"),
+    ("compose views client docker-api ui", "clap anstream anstyle terminal_size"),
 ];
 
 struct Package {

@@ -136,7 +136,6 @@ pub(super) const WORDS: &[(&str, Answer)] = &[
     ("sh", Say("use `rctl exec -it {NAME} sh`")),
     ("bash", Say("use `rctl exec -it {NAME} bash`")),
     ("ssh", Say("use `rctl exec -it {NAME} sh`")),
-    ("port-forward", Say("publish the port with `ports` in the Compose file; `rctl services` shows published ports")),
     ("port", Say("`rctl inspect {NAME}` and `rctl services` show published ports")),
     // `docker compose` commands that need an entry of their own.
     (

@@ -49,6 +49,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "attach",
             "debug",
             "cp",
+            "port-forward",
             "top",
             "stats",
             "diff",
@@ -64,7 +65,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
         "Images, networks, volumes, secrets",
         &["build", "push", "search", "image", "commit", "network", "volume", "secret"],
     ),
-    ("Cluster", &["node", "events", "incidents", "cluster", "token", "system", "docker-api"]),
+    ("Cluster", &["ui", "node", "events", "incidents", "cluster", "token", "system", "docker-api"]),
     ("Users", &["user", "context", "login", "logout"]),
     ("This program", &["version", "completion", "man"]),
 ];

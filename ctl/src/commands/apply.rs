@@ -106,7 +106,7 @@ pub(super) async fn plan_and_apply(
         if !quiet {
             write_out(&render::plan::plan(&plan, now()))?;
         }
-        match apply_plan(client, wanted, prune, &plan).await.map_err(Error::from) {
+        match apply_plan(client, wanted, prune, plan.base).await.map_err(Error::from) {
             Ok(version) => return Ok((version, plan)),
             Err(Error::Stale(_)) if tries < MAX_PLANS => {
                 anstream::eprintln!("The cluster changed meanwhile; planning again.");

@@ -10,7 +10,7 @@ use std::{
 
 use anstream::{AutoStream, ColorChoice};
 use anstyle::Style;
-use roster_client::{Client, all, lookup, reconnect::Reconnect};
+use roster_client::{Client, all, logs::follow, lookup};
 use roster_model::{
     report::{LogLine, LogStream, ServiceView},
     time::Timestamp,
@@ -66,62 +66,17 @@ pub(super) async fn run(args: Logs, client: &mut Client) -> Result<Outcome, Erro
         colours: BTreeMap::new(),
         unfinished: Unfinished::default(),
     });
-    let followed = logs.into_iter().map(|(request, stream)| follow(client.clone(), request, stream, &printer));
+    let print = |line| {
+        let printed = printer.lock().expect("nobody panics while printing").print(&line);
+        printed.map_err(|error| roster_client::Error::io("cannot print", error))
+    };
+    let followed = logs.into_iter().map(|(request, stream)| follow(client.clone(), request, stream, print));
     tokio::select! {
-        ended = futures::future::try_join_all(followed) => ended.map(|_| Outcome::Done),
+        ended = futures::future::try_join_all(followed) => Ok(ended.map(|_| Outcome::Done)?),
         interrupt = tokio::signal::ctrl_c() => {
             interrupt.map_err(|error| Error::io("cannot listen for Ctrl-C", error))?;
             Ok(Outcome::Detached)
         }
-    }
-}
-
-/// Prints until the stream finishes. After a broken connection, resumes each task after its last printed line.
-async fn follow(
-    mut client: Client,
-    mut request: wire::LogsRequest,
-    mut stream: tonic::Streaming<wire::LogLine>,
-    printer: &Mutex<Printer>,
-) -> Result<(), Error> {
-    let mut timeout = Reconnect::default();
-    loop {
-        let mut broken = match stream.message().await {
-            Ok(Some(line)) => {
-                timeout.renew();
-                note(&mut request.seen, &line);
-                let mut printer = printer.lock().expect("nobody panics while printing");
-                printer.print(&LogLine::try_from(line)?).map_err(|error| Error::io("cannot print", error))?;
-                continue;
-            }
-            Ok(None) => return Ok(()),
-            Err(status) => status,
-        };
-        stream = loop {
-            timeout.broke(broken).await?;
-            match client.logs(request.clone()).await {
-                Ok(answer) => break answer.into_inner(),
-                // The target was removed in the meantime.
-                Err(status) if status.code() == tonic::Code::NotFound => return Ok(()),
-                Err(status) => broken = status,
-            }
-        };
-    }
-}
-
-/// The number of tasks whose log position is remembered for resuming, which is the controller's limit. Lines of older
-/// tasks may be repeated.
-const SEEN_TASKS: usize = 2_000;
-
-fn note(seen: &mut BTreeMap<String, wire::LogPosition>, line: &wire::LogLine) {
-    if !seen.contains_key(&line.task) && seen.len() >= SEEN_TASKS {
-        let oldest = seen.iter().min_by_key(|(_, position)| position.nanos).map(|(task, _)| task.clone());
-        oldest.and_then(|task| seen.remove(&task));
-    }
-    let position = seen.entry(line.task.clone()).or_default();
-    if position.nanos == line.nanos {
-        position.lines = position.lines.saturating_add(1);
-    } else {
-        *position = wire::LogPosition { nanos: line.nanos, lines: 1 };
     }
 }
 

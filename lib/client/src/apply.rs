@@ -42,9 +42,10 @@ fn has_probes(stack: &wire::StackSpec) -> bool {
     })
 }
 
-/// Applies the stack as planned. Fails with `ABORTED` if the cluster has changed since; plan again then.
-pub async fn apply_plan(client: &mut Client, wanted: &Wanted, prune: bool, plan: &StackPlan) -> Result<Version, Error> {
+/// Applies the stack as planned. Fails with `ABORTED` if the cluster has changed since the plan's `base`; plan again
+/// then.
+pub async fn apply_plan(client: &mut Client, wanted: &Wanted, prune: bool, base: Version) -> Result<Version, Error> {
     let (stack, earlier) = wanted.parts();
-    let request = wire::ApplyRequest { stack, prune, base: Some(plan.base.into()), earlier };
+    let request = wire::ApplyRequest { stack, prune, base: Some(base.into()), earlier };
     Ok(Version(client.apply(request).await?.into_inner().version))
 }

@@ -3,6 +3,7 @@
 //! * [`ConnectOptions`] and the stored [`context`]s select the controllers and the credentials.
 //! * The generated gRPC clients run over a [`Transport`], which fails over to any controller that responds.
 //! * [`lookup`] turns a name that a user typed into a filter.
+//! * [`logs`] follows logs across reconnections, and [`live`](mod@live) opens a session in a container.
 //! * [`apply`] plans and applies a stack, and [`converge`] waits until the cluster matches it.
 //!
 //! Guarantees: a change has the same request ID in every attempt, and a call is retried only where that cannot apply it
@@ -15,6 +16,8 @@ pub mod converge;
 pub mod detach_keys;
 mod endpoint;
 mod error;
+pub mod live;
+pub mod logs;
 pub mod lookup;
 mod notice;
 pub mod reconnect;
@@ -155,19 +158,19 @@ pub async fn services(
     client: &Client,
     request: wire::ListServicesRequest,
 ) -> Result<wire::ListServicesResponse, tonic::Status> {
-    paging::listing(async || client.clone().list_services(request.clone()).await).await
+    paging::listing(|| async { client.clone().list_services(request.clone()).await }).await
 }
 
 pub async fn tasks(client: &Client, request: wire::ListTasksRequest) -> Result<wire::ListTasksResponse, tonic::Status> {
-    paging::listing(async || client.clone().list_tasks(request.clone()).await).await
+    paging::listing(|| async { client.clone().list_tasks(request.clone()).await }).await
 }
 
 pub async fn nodes(client: &Client) -> Result<wire::ListNodesResponse, tonic::Status> {
-    paging::listing(async || client.clone().list_nodes(wire::ListNodesRequest {}).await).await
+    paging::listing(|| async { client.clone().list_nodes(wire::ListNodesRequest {}).await }).await
 }
 
 pub async fn all_networks(client: &Networks) -> Result<wire::ListNetworksResponse, tonic::Status> {
-    paging::listing(async || client.clone().list(wire::ListNetworksRequest {}).await).await
+    paging::listing(|| async { client.clone().list(wire::ListNetworksRequest {}).await }).await
 }
 
 /// Whether a stream that failed with this status can be resumed with another controller.

@@ -1,6 +1,6 @@
-//! Sessions in a container (`Live/Open`), and their connection to a client's streams.
+//! Connects a session in a container to a client's streams.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt, future::BoxFuture};
@@ -10,20 +10,18 @@ use http::{
 };
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use roster_client::{Transport, detach_keys::DetachKeys};
-use roster_model::live::INPUT_WINDOW;
-use roster_proto::wire::{
-    self, live_client::LiveClient, live_input::Input, live_output::Output, live_request, live_response, live_work::Work,
+use roster_client::{
+    detach_keys::DetachKeys,
+    live::{PIECE, Receiver, Sender},
 };
+use roster_proto::wire::{self, live_input::Input, live_output::Output};
 use tokio::{
     io::{AsyncWriteExt, Interest},
     net::UnixStream,
-    sync::{Semaphore, mpsc, watch},
+    sync::watch,
     time::sleep,
 };
-use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::io::ReaderStream;
-use tonic::Streaming;
 
 use crate::{
     error::{Error, Result},
@@ -31,68 +29,8 @@ use crate::{
     sessions::Connection,
 };
 
-/// Input is sent in pieces of at most this size.
-const PIECE: usize = 32 << 10;
-
 /// How often to check whether a client that has closed its sending side is gone altogether.
 const HANGUP_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The sending side of a session.
-pub(crate) struct Sender {
-    requests: mpsc::Sender<wire::LiveRequest>,
-    window: Arc<Semaphore>,
-}
-
-/// The receiving side of a session. It must be read for the sender to make progress.
-pub(crate) struct Receiver {
-    responses: Streaming<wire::LiveResponse>,
-    window: Arc<Semaphore>,
-}
-
-pub(crate) async fn open(transport: &Transport, target: String, work: Work) -> Result<(Sender, Receiver)> {
-    let (requests, queue) = mpsc::channel(4);
-    let begin = wire::LiveBegin { target, work: Some(wire::LiveWork { work: Some(work) }), failed: false };
-    let begin = futures::stream::iter([wire::LiveRequest { part: Some(live_request::Part::Begin(begin)) }]);
-    let responses =
-        LiveClient::new(transport.clone()).open(begin.chain(ReceiverStream::new(queue))).await?.into_inner();
-    let window = Arc::new(Semaphore::new(INPUT_WINDOW as usize));
-    Ok((Sender { requests, window: window.clone() }, Receiver { responses, window }))
-}
-
-impl Sender {
-    pub(crate) async fn send(&self, input: Input) {
-        let part = live_request::Part::Input(wire::LiveInput { input: Some(input) });
-        // If the session is over, the receiver learns why.
-        _ = self.requests.send(wire::LiveRequest { part: Some(part) }).await;
-    }
-
-    pub(crate) async fn write(&self, mut data: Bytes) {
-        while !data.is_empty() {
-            let piece = data.split_to(data.len().min(PIECE));
-            if let Ok(permits) = self.window.acquire_many(piece.len() as u32).await {
-                permits.forget();
-            }
-            self.send(Input::Data(piece)).await;
-        }
-    }
-}
-
-impl Receiver {
-    /// The next output. `Exit` and `Detached` are the last.
-    pub(crate) async fn next(&mut self) -> Result<Output> {
-        loop {
-            let response =
-                self.responses.message().await?.ok_or_else(|| Error::unavailable("the session was cut off"))?;
-            match response.part {
-                Some(live_response::Part::Output(wire::LiveOutput { output: Some(Output::Taken(taken)) })) => {
-                    self.window.add_permits(taken.bytes.min(INPUT_WINDOW) as usize);
-                }
-                Some(live_response::Part::Output(wire::LiveOutput { output: Some(output) })) => return Ok(output),
-                _ => {}
-            }
-        }
-    }
-}
 
 /// How a client wants to be connected to a program.
 pub(crate) struct Streams {

@@ -258,7 +258,7 @@ pub fn measure(cluster: &TestCluster) -> Result<Figures, String> {
 }
 
 /// Polls `done` while the agents keep working. An agent that fails aborts the benchmark.
-async fn until(
+pub(super) async fn until(
     what: &str,
     every: Duration,
     agents: &mut JoinSet<Result<(), String>>,

@@ -16,6 +16,7 @@ pub mod failover;
 pub mod generators;
 pub mod images;
 pub mod overlay;
+pub mod page;
 pub mod plans;
 pub mod probes;
 pub mod repair;

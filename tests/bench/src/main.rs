@@ -4,7 +4,7 @@ use std::{process::ExitCode, time::Duration};
 
 use clap::Parser;
 use roster_bench::{
-    clusters, docker_cli, etcd, generators, images, probes,
+    clusters, docker_cli, etcd, generators, images, page, probes,
     report::{Aim, Better, Row, print},
     roster,
     runtimes::{self, Starts},
@@ -13,7 +13,7 @@ use roster_bench::{
 };
 use roster_tests::{cluster::Cluster, dockerd::Dockerd, drive::Rctl, processes::wait_for_count};
 
-const BENCHES: [&str; 24] = [
+const BENCHES: [&str; 25] = [
     "apply",
     "network",
     "scale",
@@ -38,6 +38,7 @@ const BENCHES: [&str; 24] = [
     "load",
     "probes",
     "docker",
+    "ui",
 ];
 /// This many benchmarks at the start of the list need only one host.
 const ON_ONE_HOST: usize = 7;
@@ -109,6 +110,7 @@ fn bench(arguments: &Arguments) -> Result<(), String> {
             "probes" => probes::measure(arguments.rounds.map(usize::from))?,
             "docker" if arguments.no_peers || !swarm::is_installed() => Vec::new(),
             "docker" => docker_cli::measure(arguments.rounds.map(usize::from))?,
+            "ui" => page::measure()?,
             "overlay" => clusters::overlay(effort)?,
             "rolling" => clusters::rolling(effort, arguments.rarer)?,
             "spread" => clusters::spread(effort)?,

@@ -24,6 +24,7 @@ mod released_data;
 mod rollouts;
 mod secrets;
 mod troubleshooting;
+mod ui;
 mod upkeep;
 mod volumes;
 

@@ -18,6 +18,7 @@ mod limits;
 mod live;
 mod networks;
 mod nodes;
+mod observing;
 mod plain;
 #[path = "../../released/records.rs"]
 mod records;

@@ -13,7 +13,6 @@ use tar::EntryType;
 
 use crate::{
     error::{Error, Result},
-    live,
     objects::Container,
     request::Request,
     response::{self, Response, TAR},
@@ -39,10 +38,10 @@ pub(crate) async fn get(container: Container, with_body: bool, request: Request)
     let missing =
         |error: Error| error.if_not_found(format!("Could not find the file {path} in container {}", container.name()));
     let work = Work::CopyOut(wire::CopyOut { path: path.clone(), follow: path.ends_with('/') || path.ends_with("/.") });
-    let (sender, mut receiver) = live::open(&request.api.transport, container.target(), work).await?;
+    let (sender, mut receiver) = roster_client::live::open(&request.api.transport, container.target(), work).await?;
     let mut start = Vec::new();
     let stat = loop {
-        match receiver.next().await.map_err(missing)? {
+        match receiver.next().await.map_err(|status| missing(status.into()))? {
             Output::Stdout(data) if start.len() < MAX_HEADERS => start.extend_from_slice(&data),
             _ => return Err(Error::invalid(format!("{path} is not a file, a directory or a symbolic link"))),
         }
@@ -90,7 +89,7 @@ fn stat(archive: &[u8], path: &Path) -> Option<Value> {
 pub(crate) async fn put(container: Container, mut request: Request) -> Result<Response> {
     let (path, mut body) = (path(&request)?, request.take_body()?);
     let work = Work::CopyIn(wire::CopyIn { path: path.clone(), archive: true, contents: false });
-    let (sender, mut receiver) = live::open(&request.api.transport, container.target(), work).await?;
+    let (sender, mut receiver) = roster_client::live::open(&request.api.transport, container.target(), work).await?;
     let upload = async {
         while let Some(frame) = body.frame().await {
             sender.write(frame.map_err(Error::invalid)?.into_data().unwrap_or_default()).await;
@@ -100,7 +99,7 @@ pub(crate) async fn put(container: Container, mut request: Request) -> Result<Re
     };
     let done = tokio::select! {
         broken = upload => broken,
-        done = receiver.next() => done,
+        done = receiver.next() => done.map_err(Error::from),
     };
     done.map_err(|error| {
         error.if_not_found(format!("Could not find the file {path} in container {}", container.name()))

@@ -71,7 +71,8 @@ async fn serve(
     };
     let Some(task) = task else { return Ok(()) };
     let work = Work::Attach(wire::Attach { input: streams.stdin, terminal: *streams.sizes.borrow() });
-    let relayed = async { client.relay(live::open(&api.transport, task.to_string(), work).await?, streams).await };
+    let relayed =
+        async { client.relay(roster_client::live::open(&api.transport, task.to_string(), work).await?, streams).await };
     match relayed.await {
         // It has exited in the meantime.
         Err(error) if matches!(error.status, StatusCode::NOT_FOUND | StatusCode::CONFLICT) => Ok(()),
@@ -103,7 +104,7 @@ pub(crate) async fn resize(container: Container, request: Request) -> Result<Res
     }
     refuse_stopped(&container)?;
     let work = Work::Attach(wire::Attach { input: false, terminal: Some(size) });
-    let (sender, mut receiver) = live::open(&request.api.transport, container.target(), work).await?;
+    let (sender, mut receiver) = roster_client::live::open(&request.api.transport, container.target(), work).await?;
     sender.send(Input::Detach(wire::LiveDetach {})).await;
     while !matches!(receiver.next().await?, Output::Detached(_) | Output::Exit(_)) {}
     response::empty(StatusCode::OK)

@@ -88,7 +88,8 @@ pub(crate) async fn start(id: &str, mut request: Request) -> Result<Response> {
         detach_keys,
         sizes: exec.size.subscribe(),
     };
-    let mut session = live::open(&api.transport, container.target(), Work::Program(exec.program)).await?;
+    let mut session =
+        roster_client::live::open(&api.transport, container.target(), Work::Program(exec.program)).await?;
     api.sessions.with_exec(&id, |exec| exec.state = ExecState::Running)?;
     // An instance that was forgotten meanwhile needs no state.
     let finish = move |code: Option<u32>| {

@@ -1,0 +1,134 @@
+//! Plans and makes changes. The page shows an action's plan, and runs the action once the user has confirmed it.
+
+mod action;
+mod compose;
+
+use axum::{Json, extract::State};
+use roster_client::{
+    all,
+    apply::{Wanted, apply_plan, request_plan},
+};
+use roster_model::report::{FilePlan, NetworkPlan, ServicePlan};
+use roster_proto::wire::{
+    self, begin_fault_request::Fault, change_rollout_request, node::Availability, preview_request::Change,
+};
+use roster_views::plan::{PlanView, ServicePlanView};
+use serde::{Deserialize, Serialize};
+
+use self::action::Action;
+use crate::{
+    app::{App, Shared},
+    error::{Error, Result},
+};
+
+#[derive(Default, Serialize)]
+pub(crate) struct Plan {
+    /// The `rctl` command that does the same.
+    command: String,
+    services: Vec<ServicePlanView>,
+    networks: Vec<NetworkPlan>,
+    files: Vec<FilePlan>,
+    warnings: Vec<String>,
+    /// For an apply or a rollback, the version of the cluster that the plan is valid for.
+    base: Option<u64>,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Confirmed {
+    action: Action,
+    base: Option<u64>,
+}
+
+/// The call to the controller that an action stands for.
+enum Call {
+    Apply { wanted: Wanted, prune: bool, warnings: Vec<String> },
+    Change(Change),
+    Kill(String),
+    BeginFault(Fault, u32),
+    EndFault(String),
+}
+
+async fn call(app: &App, action: Action) -> Result<Call> {
+    let rollout = |target, action: change_rollout_request::Action| {
+        Call::Change(Change::Rollout(wire::ChangeRolloutRequest { target, action: action.into() }))
+    };
+    let availability = |node, availability: Availability| {
+        Call::Change(Change::Availability(wire::SetAvailabilityRequest { node, availability: availability.into() }))
+    };
+    Ok(match action {
+        Action::Apply { text, stack, prune } => {
+            let (stack, warnings) = compose::load(app, text, stack).await?;
+            Call::Apply { wanted: Wanted::File(stack.into()), prune, warnings }
+        }
+        Action::Rollback { stack, revision } => {
+            let wanted = Wanted::Earlier(wire::EarlierStack { stack, revision });
+            Call::Apply { wanted, prune: false, warnings: Vec::new() }
+        }
+        Action::Scale { service, replicas } => {
+            Call::Change(Change::Scale(wire::ScaleRequest { replicas: [(service, replicas)].into() }))
+        }
+        Action::Restart { service } => Call::Change(Change::Restart(service)),
+        Action::Resume { service } => rollout(service, change_rollout_request::Action::Resume),
+        Action::Undo { service } => rollout(service, change_rollout_request::Action::Undo),
+        Action::Drain { node } => availability(node, Availability::Drain),
+        Action::Activate { node } => availability(node, Availability::Active),
+        Action::Kill { replica } => Call::Kill(replica),
+        Action::Freeze { replica, seconds } => Call::BeginFault(
+            Fault::Squeeze(wire::SqueezeFault { target: replica, nano_cpus: 0, freeze: true }),
+            seconds,
+        ),
+        Action::Cut { node, seconds } => Call::BeginFault(Fault::Cut(wire::CutFault { node, from: None }), seconds),
+        Action::Loss { node, percent, seconds } => {
+            let loss = u32::from(percent) * 10_000;
+            Call::BeginFault(Fault::Slow(wire::SlowFault { node, loss, ..Default::default() }), seconds)
+        }
+        Action::EndFault { id } => Call::EndFault(id),
+    })
+}
+
+pub(crate) async fn plan(State(app): Shared, Json(action): Json<Action>) -> Result<Json<Plan>> {
+    let command = action.command(app.options.context.as_deref());
+    Ok(Json(match call(&app, action).await? {
+        Call::Apply { wanted, prune, warnings } => {
+            let plan = request_plan(&mut app.control(), &wanted, prune).await?;
+            let PlanView { base, services, networks, files, .. } = PlanView::from(&plan);
+            Plan { command, services, networks, files, warnings, base: Some(base) }
+        }
+        Call::Change(change) => {
+            let response = app.control().preview(wire::PreviewRequest { change: Some(change) }).await?;
+            let services: Vec<ServicePlan> = all(response.into_inner().services)?;
+            Plan { command, services: services.iter().map(ServicePlanView::from).collect(), ..Plan::default() }
+        }
+        Call::Kill(_) | Call::BeginFault(..) | Call::EndFault(_) => Plan { command, ..Plan::default() },
+    }))
+}
+
+/// Returns once the controller has accepted the change. The page shows its progress.
+pub(crate) async fn run(State(app): Shared, Json(Confirmed { action, base }): Json<Confirmed>) -> Result<Json<()>> {
+    let (mut control, mut faults) = (app.control(), roster_client::faults_over(app.transport.clone()));
+    let mut failures = Vec::new();
+    match call(&app, action).await? {
+        Call::Apply { wanted, prune, .. } => {
+            let base = base.ok_or_else(|| Error::invalid("an apply needs the `base` of its plan"))?;
+            apply_plan(&mut control, &wanted, prune, roster_model::id::Version(base)).await?;
+        }
+        Call::Change(Change::Scale(request)) => _ = control.scale(request).await?,
+        Call::Change(Change::Rollout(request)) => _ = control.change_rollout(request).await?,
+        Call::Change(Change::Availability(request)) => _ = control.set_availability(request).await?,
+        Call::Change(Change::Restart(service)) => {
+            app.containers().restart(wire::RestartRequest { targets: vec![service] }).await?;
+        }
+        Call::Kill(replica) => {
+            let request = wire::KillRequest { targets: vec![replica], signal: "SIGKILL".to_owned() };
+            failures = app.containers().kill(request).await?.into_inner().failures;
+        }
+        Call::BeginFault(fault, seconds) => {
+            let lasts = u64::from(seconds) * 1_000_000;
+            faults.begin(wire::BeginFaultRequest { fault: Some(fault), lasts, long: false }).await?;
+        }
+        Call::EndFault(id) => {
+            failures = faults.end(wire::EndFaultsRequest { ids: vec![id] }).await?.into_inner().failures
+        }
+    }
+    if failures.is_empty() { Ok(Json(())) } else { Err(Error::invalid(failures.join("\n"))) }
+}

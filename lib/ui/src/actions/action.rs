@@ -1,0 +1,51 @@
+//! What the page can do, and the `rctl` command for each.
+
+use roster_compose::quoted_word;
+use serde::Deserialize;
+
+#[derive(Debug, Deserialize)]
+#[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
+pub(crate) enum Action {
+    Apply { text: String, stack: Option<String>, prune: bool },
+    Rollback { stack: String, revision: u32 },
+    Scale { service: String, replicas: u32 },
+    Restart { service: String },
+    Resume { service: String },
+    Undo { service: String },
+    Drain { node: String },
+    Activate { node: String },
+    Kill { replica: String },
+    Freeze { replica: String, seconds: u32 },
+    Cut { node: String, seconds: u32 },
+    Loss { node: String, percent: u8, seconds: u32 },
+    EndFault { id: String },
+}
+
+impl Action {
+    pub(super) fn command(&self, context: Option<&str>) -> String {
+        let option = |name: &str, value: Option<&str>| value.map(|value| format!(" {name} {}", quoted_word(value)));
+        let arguments = match self {
+            Self::Apply { stack, prune, .. } => {
+                let stack = option("-p", stack.as_deref()).unwrap_or_default();
+                format!("apply{stack}{} compose.yaml", if *prune { " --prune" } else { "" })
+            }
+            Self::Rollback { stack, revision } => format!("rollback {} {revision}", quoted_word(stack)),
+            Self::Scale { service, replicas } => format!("scale {}={replicas}", quoted_word(service)),
+            Self::Restart { service } => format!("restart {}", quoted_word(service)),
+            Self::Resume { service } => format!("rollout resume {}", quoted_word(service)),
+            Self::Undo { service } => format!("rollout undo {}", quoted_word(service)),
+            Self::Drain { node } => format!("node drain {}", quoted_word(node)),
+            Self::Activate { node } => format!("node activate {}", quoted_word(node)),
+            Self::Kill { replica } => format!("fault kill {}", quoted_word(replica)),
+            Self::Freeze { replica, seconds } => {
+                format!("fault squeeze {} --freeze --for {seconds}s", quoted_word(replica))
+            }
+            Self::Cut { node, seconds } => format!("fault cut {} --for {seconds}s", quoted_word(node)),
+            Self::Loss { node, percent, seconds } => {
+                format!("fault slow {} --loss {percent}% --for {seconds}s", quoted_word(node))
+            }
+            Self::EndFault { id } => format!("fault end {}", quoted_word(id)),
+        };
+        format!("rctl{} {arguments}", option("--context", context).unwrap_or_default())
+    }
+}

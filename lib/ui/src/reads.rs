@@ -1,0 +1,133 @@
+//! The documents for the page's views, in the shapes of `rctl -o json`.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use axum::{
+    Json,
+    extract::{Query, State},
+};
+use roster_client::{all, now};
+use roster_model::{
+    choice::Choice,
+    fault::Fault,
+    incident::Incident,
+    node::{Node, NodeState},
+    report::{Event, ImageInfo, NetworkInfo, Revision, ServiceView, VolumeView},
+    to_compose,
+};
+use roster_proto::wire;
+use roster_views::{
+    cluster::ClusterView,
+    container::UsageView,
+    event::EventView,
+    fault::FaultView,
+    history::RevisionInfo,
+    image::ImageView,
+    incident::IncidentsView,
+    network::NetworkView,
+    node::{Load, NodeView},
+    volume::VolumeDocument,
+    why::ChoiceView,
+};
+use serde_json::{Value, json};
+
+use crate::{
+    app::{Filter, Shared},
+    error::{Error, Result},
+};
+
+/// The number of recent events and incidents that a view gets.
+const RECENT: usize = 300;
+
+fn views<T, V: for<'a> From<&'a T>>(items: &[T]) -> Json<Vec<V>> {
+    Json(items.iter().map(V::from).collect())
+}
+
+pub(crate) async fn session(State(app): Shared) -> Json<Value> {
+    let options = &app.options;
+    Json(json!({"write": options.write, "experiments": options.experiments, "context": options.context}))
+}
+
+/// A service's spec as Compose YAML.
+pub(crate) async fn spec(State(app): Shared, Query(filter): Query<Filter>) -> Result<Json<String>> {
+    let request = wire::ListServicesRequest { filter: filter.into(), containers: false };
+    let services: Vec<ServiceView> = all(roster_client::services(&app.control(), request).await?.services)?;
+    let service = services.first().ok_or_else(|| Error::not_found("there is no such service".to_owned()))?;
+    serde_saphyr::to_string(&to_compose::service(&service.spec)).map(Json).map_err(Error::internal)
+}
+
+/// Why tasks are on their nodes, by task ID.
+pub(crate) async fn choices(
+    State(app): Shared,
+    Query(filter): Query<Filter>,
+) -> Result<Json<BTreeMap<String, ChoiceView>>> {
+    let choices = app.control().choices(wire::ChoicesRequest { filter: filter.into() }).await?.into_inner().choices;
+    let view = |(task, choice)| Ok((task, ChoiceView::from(&Choice::try_from(choice)?)));
+    choices.into_iter().map(view).collect::<Result<_>>().map(Json)
+}
+
+pub(crate) async fn revisions(State(app): Shared, Query(filter): Query<Filter>) -> Result<Json<Vec<RevisionInfo>>> {
+    let request = wire::RevisionsRequest { stack: filter.stack.unwrap_or_default() };
+    Ok(views::<Revision, _>(&all(app.control().revisions(request).await?.into_inner().revisions)?))
+}
+
+pub(crate) async fn events(State(app): Shared, Query(filter): Query<Filter>) -> Result<Json<VecDeque<EventView>>> {
+    let request = wire::EventsRequest { filter: filter.into(), ..Default::default() };
+    let (mut stream, mut newest_first) = (app.control().events(request).await?.into_inner(), VecDeque::new());
+    while let Some(event) = stream.message().await? {
+        newest_first.push_front(EventView::from(&Event::try_from(event)?));
+        newest_first.truncate(RECENT);
+    }
+    Ok(Json(newest_first))
+}
+
+pub(crate) async fn incidents(State(app): Shared, Query(filter): Query<Filter>) -> Result<Json<IncidentsView>> {
+    let request = wire::IncidentsRequest { filter: filter.into(), since: 0 };
+    let incidents: Vec<Incident> = all(app.control().incidents(request).await?.into_inner().incidents)?;
+    Ok(Json(IncidentsView::from(&incidents[incidents.len().saturating_sub(RECENT)..])))
+}
+
+/// One sample of each container's counters, with its time in microseconds. The page computes the rates.
+pub(crate) async fn stats(State(app): Shared, Query(filter): Query<Filter>) -> Result<Json<Value>> {
+    let targets = filter.task.or(filter.service).into_iter().collect();
+    let response = app.containers().stats(wire::StatsRequest { targets }).await?.into_inner();
+    let sample = |task: &wire::TaskUsage| json!({"at": task.usage.map(|usage| usage.at), "usage": UsageView::new(task, &BTreeMap::new())});
+    Ok(Json(response.tasks.iter().map(sample).collect()))
+}
+
+/// The nodes with their reservations, and the active faults.
+pub(crate) async fn nodes(State(app): Shared) -> Result<Json<Value>> {
+    let response = roster_client::nodes(&app.control()).await?;
+    let (nodes, faults): (Vec<Node>, Vec<Fault>) = (all(response.nodes)?, all(response.faults)?);
+    let view = |node: &Node| {
+        let load = response.load.get(node.id.as_str()).copied().unwrap_or_default();
+        NodeView::new(node, Load { tasks: load.tasks, nano_cpus: load.nano_cpus, memory: load.memory })
+    };
+    let is_silent = |fault: &Fault| nodes.iter().any(|it| it.id == *fault.what.node() && it.state == NodeState::Down);
+    Ok(Json(json!({
+        "nodes": nodes.iter().map(view).collect::<Vec<_>>(),
+        "faults": faults.iter().map(|fault| FaultView::new(fault, is_silent(fault))).collect::<Vec<_>>(),
+        "braked": response.brake.is_some(),
+    })))
+}
+
+pub(crate) async fn cluster(State(app): Shared) -> Result<Json<ClusterView>> {
+    let status = roster_client::cluster_over(app.transport.clone()).status(wire::ClusterStatusRequest {}).await?;
+    Ok(Json(ClusterView::new(status.get_ref(), now())))
+}
+
+pub(crate) async fn volumes(State(app): Shared) -> Result<Json<Vec<VolumeDocument>>> {
+    let request = wire::ListVolumesRequest { spares_data: true, ..Default::default() };
+    let response = roster_client::volumes_over(app.transport.clone()).list(request).await?;
+    Ok(views::<VolumeView, _>(&all(response.into_inner().volumes)?))
+}
+
+pub(crate) async fn networks(State(app): Shared) -> Result<Json<Vec<NetworkView>>> {
+    let response = roster_client::all_networks(&roster_client::networks_over(app.transport.clone())).await?;
+    Ok(views::<NetworkInfo, _>(&all(response.networks)?))
+}
+
+pub(crate) async fn images(State(app): Shared) -> Result<Json<Vec<ImageView>>> {
+    let response = app.control().list_images(wire::ListImagesRequest::default()).await?;
+    Ok(views::<ImageInfo, _>(&all(response.into_inner().images)?))
+}

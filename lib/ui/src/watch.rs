@@ -1,0 +1,111 @@
+//! Streams the services, tasks and nodes to the page, and then only what changes.
+
+use axum::{
+    extract::{State, WebSocketUpgrade},
+    response::Response,
+};
+use roster_model::{node::Node, report::ServiceView, task::Task};
+use roster_proto::wire::{self, inventory_change, inventory_client::InventoryClient};
+use roster_views::{
+    node::{Load, NodeView},
+    rollout::{self, RolloutState},
+    service::ServiceInfo,
+    task::TaskView,
+    time::moment,
+};
+use serde::Serialize;
+use serde_json::json;
+
+use crate::{
+    app::{App, Shared},
+    error::Result,
+    socket::{self, Outgoing},
+};
+
+/// An object by its key. `None`: it was removed.
+#[derive(Serialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+enum Change {
+    Services { key: String, value: Option<Box<Service>> },
+    Tasks { key: String, value: Option<Box<Replica>> },
+    Nodes { key: String, value: Option<Box<NodeView>> },
+}
+
+#[derive(Serialize)]
+struct Service {
+    #[serde(flatten)]
+    info: ServiceInfo,
+    rollout: RolloutState,
+    /// A service of a Compose file, as opposed to a one-off task or a plain container.
+    applied: bool,
+    job: bool,
+}
+
+#[derive(Serialize)]
+struct Replica {
+    #[serde(flatten)]
+    view: TaskView,
+    up: bool,
+    /// The time of the next attempt, during a backoff.
+    not_before: Option<String>,
+}
+
+/// The socket closes after an error. The page then keeps its data, says how old that is, and reconnects.
+pub(crate) async fn open(State(app): Shared, upgrade: WebSocketUpgrade) -> Response {
+    socket::stream(upgrade, async move |mut page| {
+        if let Err(error) = relay(&app, &mut page).await {
+            page.json(json!({"error": error.1})).await;
+        }
+    })
+}
+
+async fn relay(app: &App, page: &mut Outgoing) -> Result<()> {
+    let mut client = InventoryClient::new(app.transport.clone());
+    let access = client.version(wire::InventoryVersionRequest {}).await?.into_inner().access;
+    let mut stream = client.follow(wire::FollowInventoryRequest {}).await?.into_inner();
+    while let Some(wire::InventoryChanges { changes, more, .. }) = stream.message().await? {
+        let changes = changes.into_iter().filter_map(|change| convert(change.change?).transpose());
+        page.json(Update { changes: changes.collect::<Result<_>>()?, more, access: &access }).await;
+    }
+    Ok(())
+}
+
+#[derive(Serialize)]
+struct Update<'a> {
+    changes: Vec<Change>,
+    /// More messages of this version follow.
+    more: bool,
+    access: &'a str,
+}
+
+fn convert(change: inventory_change::Change) -> Result<Option<Change>> {
+    use inventory_change::Change as Wire;
+
+    Ok(Some(match change {
+        Wire::Service(view) => {
+            let view = ServiceView::try_from(*view)?;
+            let service = Service {
+                info: ServiceInfo::new(&view, false),
+                rollout: rollout::state(&view),
+                applied: view.one_off.is_none() && view.container.is_none(),
+                job: view.spec.job || view.runs.is_some(),
+            };
+            Change::Services { key: view.id.to_string(), value: Some(service.into()) }
+        }
+        Wire::Task(task) => {
+            let task = Task::try_from(*task)?;
+            // The view of a plain container's task has the container's ID, which is the same for all its runs.
+            let view = TaskView { id: task.id.to_string(), ..TaskView::from(&task) };
+            let replica = Replica { view, up: task.is_up(), not_before: task.not_before.map(moment) };
+            Change::Tasks { key: task.id.into(), value: Some(replica.into()) }
+        }
+        Wire::Node(node) => {
+            let node = Node::try_from(*node)?;
+            Change::Nodes { key: node.id.to_string(), value: Some(NodeView::new(&node, Load::default()).into()) }
+        }
+        Wire::RemovedService(key) => Change::Services { key, value: None },
+        Wire::RemovedTask(key) => Change::Tasks { key, value: None },
+        Wire::RemovedNode(key) => Change::Nodes { key, value: None },
+        Wire::Network(_) | Wire::RemovedNetwork(_) | Wire::Managers(_) => return Ok(None),
+    }))
+}

@@ -1,0 +1,136 @@
+// The dialog that shows an action's plan and its rctl command, and runs it once the user confirms.
+
+import { html, nothing } from "./vendor/lit-html.js";
+import { Stale, call, messageOf } from "./api.js";
+import { differences, failure, note } from "./components.js";
+import { why } from "./format.js";
+import { changed, mayWrite } from "./store.js";
+
+/** The number of replicas that a plan lists for each service. */
+const MAX_SLOTS = 50;
+const MAX_PLANS = 5;
+
+/**
+ * @typedef {object} Proposal
+ * @property {string} title Also the label of the button that confirms it.
+ * @property {Record<string, unknown>} action
+ * @property {string} [effect] What happens, if the plan does not say it.
+ * @property {Record<string, string>} [numbers] The labels of the action's numbers that the user may edit.
+ * @property {() => void} [done]
+ */
+
+/** @type {(Proposal & {plan?: Plan, error?: string, isRunning?: boolean}) | null} */
+let open = null;
+
+const element = () => /** @type {HTMLDialogElement} */ (document.querySelector("dialog"));
+
+/** @param {Proposal} proposal @param {string} [error] */
+export async function propose(proposal, error) {
+  const shown = (open = /** @type {NonNullable<typeof open>} */ ({ ...proposal, plan: undefined, isRunning: false, error }));
+  changed();
+  if (!element().open) requestAnimationFrame(() => element().showModal());
+  try {
+    shown.plan = await call("plan", proposal.action);
+  } catch (error) {
+    shown.error = messageOf(error);
+  }
+  changed();
+}
+
+/**
+ * Any change of the cluster makes a plan stale. If planning again gives the same plan, the confirmation still holds.
+ * @param {unknown} action @param {Plan} plan @param {number} attempts @returns {Promise<void>}
+ */
+async function run(action, plan, attempts) {
+  try {
+    await call("run", { action, base: plan.base });
+  } catch (error) {
+    if (!(error instanceof Stale) || attempts === 1) throw error;
+    const fresh = await call("plan", action);
+    if (JSON.stringify({ ...fresh, base: plan.base }) !== JSON.stringify(plan)) throw error;
+    await run(action, fresh, attempts - 1);
+  }
+}
+
+/** @param {Event} event */
+async function confirm(event) {
+  event.preventDefault();
+  const shown = open;
+  if (!shown?.plan || shown.isRunning) return;
+  shown.isRunning = true;
+  changed();
+  try {
+    await run(shown.action, shown.plan, MAX_PLANS);
+    element().close();
+    shown.done?.();
+  } catch (error) {
+    // The plan may be stale, so the user has to confirm a new one.
+    if (open === shown) await propose(shown, messageOf(error));
+  }
+}
+
+/** A button, if the user may write. @param {string} label @param {Proposal} proposal */
+export const actionButton = (label, proposal) =>
+  mayWrite() ? html`<button @click=${() => propose(proposal)}>${label}</button>` : nothing;
+
+/** @param {ServicePlan} plan @param {unknown} drained The node that is being drained. */
+function servicePlan(plan, drained) {
+  const name = plan.service.split("/")[1];
+  const stays = (/** @type {ServicePlan["slots"][0]} */ slot) => slot.action === "keep" && slot.node === drained;
+  const slots = plan.slots.filter((slot) => slot.action !== "keep" || slot.cause || stays(slot));
+  const rest = plan.slots.length - Math.min(slots.length, MAX_SLOTS);
+  const warnings = [...(plan.warnings ?? []), plan.docker_api && `Docker API: ${plan.docker_api}`, plan.scaling];
+  return html`
+    <h3>${plan.service} <small>${plan.action === "unchanged" && slots.length ? "" : plan.action.replaceAll("_", " ")}</small></h3>
+    ${differences(plan.fields)}
+    <ul class="slots">
+      ${slots.slice(0, MAX_SLOTS).map((slot) => html`
+        <li><b class=${slot.action}>${slot.action}</b> ${name}.${slot.slot}${slot.node ? ` on ${slot.node}` : ""}
+          ${slot.cause ? `(${why(slot.cause)})` : stays(slot) ? "(it cannot move)" : ""}</li>`)}
+      ${rest && slots.length ? html`<li class="note">${rest} more ${slots.length > MAX_SLOTS ? "" : "unchanged"}</li>` : nothing}
+    </ul>
+    ${warnings.filter(Boolean).map((warning) => html`<pre class="warning">${warning}</pre>`)}`;
+}
+
+/** @param {Plan} plan @param {unknown} drained */
+const planView = (plan, drained) => html`
+  ${plan.warnings.map((warning) => html`<pre class="warning">${warning}</pre>`)}
+  ${plan.networks.map(({ network, action }) => html`<h3>network ${network} <small>${action}</small></h3>`)}
+  ${plan.files.map(({ name, action }) => html`<h3>secret or config ${name} <small>${action}</small></h3>`)}
+  ${plan.services.map((service) => servicePlan(service, drained))}
+  <p class="note">The same with rctl:</p>
+  <code class="command">${plan.command}</code>`;
+
+/** @param {NonNullable<typeof open>} shown */
+function form(shown) {
+  const edit = (/** @type {string} */ name, /** @type {HTMLInputElement} */ input) => {
+    if (input.validity.valid) return propose({ ...shown, action: { ...shown.action, [name]: input.valueAsNumber } });
+    open = { ...shown, plan: undefined, error: input.validationMessage };
+    changed();
+  };
+  return html`
+    <form @submit=${confirm}>
+      <h2 id="dialog-title">${shown.title}</h2>
+      <div class="plan" role="group" aria-label="Plan" tabindex="0">
+        ${Object.entries(shown.numbers ?? {}).map(([name, label]) => html`
+          <label>${label}
+            <input type="number" min="0" required autofocus value=${shown.action[name]} @input=${(/** @type {any} */ event) => edit(name, event.target)} />
+          </label>`)}
+        ${shown.effect ? html`<p>${shown.effect}</p>` : nothing}
+        ${shown.error ? failure(shown.error) : nothing}
+        ${shown.plan ? planView(shown.plan, shown.action.kind === "drain" && shown.action.node) : shown.error ? nothing : note("Planning…")}
+      </div>
+      <div class="buttons">
+        <button type="button" @click=${() => element().close()}>Cancel</button>
+        <button class="primary" ?disabled=${!shown.plan || shown.isRunning}>${shown.title}</button>
+      </div>
+    </form>`;
+}
+
+export function dialog() {
+  const close = () => {
+    open = null;
+    changed();
+  };
+  return html`<dialog aria-labelledby="dialog-title" @close=${close}>${open ? form(open) : nothing}</dialog>`;
+}

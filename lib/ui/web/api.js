@@ -1,0 +1,44 @@
+// Requests to `rctl ui`.
+
+const KEY = "roster-session";
+
+/** The browser is not signed in, or `rctl ui` was restarted. */
+export class SignedOut extends Error {}
+
+/** The cluster has changed since the plan was made. */
+export class Stale extends Error {}
+
+const session = () => localStorage.getItem(KEY) ?? "";
+
+/** @param {unknown} error */
+export const messageOf = (error) => (error instanceof Error ? error.message : String(error));
+
+/** @param {Query} query */
+export const search = (query) => new URLSearchParams(Object.entries(query).map(([name, value]) => [name, `${value}`]));
+
+/** @param {string} path @param {string} token @param {unknown} [body] */
+async function request(path, token, body) {
+  const headers = { authorization: `Bearer ${token}`, "content-type": "application/json" };
+  const options = body === undefined ? { headers } : { headers, method: "POST", body: JSON.stringify(body) };
+  const response = await fetch(path, options).catch(() => {
+    throw new Error("`rctl ui` does not respond");
+  });
+  if (response.ok) return response;
+  if (response.status === 409) throw new Stale("The cluster has changed, and the plan with it. Check it again.");
+  throw new (response.status === 401 ? SignedOut : Error)(await response.text());
+}
+
+/** Exchanges the token in the address for a session. @param {string} token */
+export async function signIn(token) {
+  localStorage.setItem(KEY, await (await request("/login", token, {})).text());
+}
+
+/** A GET, or with a body a POST. @param {string} path @param {unknown} [body] @returns {Promise<any>} */
+export async function call(path, body) {
+  return (await request(`/api/${path}`, session(), body)).json();
+}
+
+/** @param {string} path @param {Query} [query] */
+export function socket(path, query = {}) {
+  return new WebSocket(`ws://${location.host}/api/${path}?${search(query)}`, ["roster", session()]);
+}

@@ -1,0 +1,80 @@
+// Numbers, times and states as text.
+
+/** @param {number} value */
+const short = (value) => `${Number(value.toPrecision(value < 100 ? 2 : 4).replace(/^(\d{3,})\..*/, "$1"))}`;
+
+/** @param {number} count */
+export function bytes(count) {
+  const power = Math.min(4, Math.max(0, Math.floor(Math.log2(count || 1) / 10)));
+  return `${short(count / 1024 ** power)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
+}
+
+/** @param {number} value */
+export const percent = (value) => `${short(value)} %`;
+
+/** @param {number} milliseconds */
+export const duration = (milliseconds) =>
+  milliseconds < 1000 ? `${short(milliseconds)} ms` : `${short(milliseconds / 1000)} s`;
+
+/** @param {number} milliseconds */
+export function span(milliseconds) {
+  const seconds = Math.round(Math.abs(milliseconds) / 1000);
+  if (seconds < 120) return `${seconds} s`;
+  if (seconds < 2 * 3600) return `${Math.floor(seconds / 60)} min`;
+  return seconds < 2 * 86400 ? `${Math.floor(seconds / 3600)} h` : `${Math.floor(seconds / 86400)} days`;
+}
+
+/** @param {string} time */
+export function relative(time) {
+  const ahead = Date.parse(time) - Date.now();
+  return ahead > 500 ? `in ${span(ahead)}` : `${span(ahead)} ago`;
+}
+
+const CLOCK = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
+
+/** The local time of day. @param {string} time */
+export const clock = (time) => CLOCK.format(Date.parse(time));
+
+/** @param {number} count @param {string} noun */
+export const plural = (count, noun) => `${count.toLocaleString("en")} ${noun}${count === 1 ? "" : "s"}`;
+
+/** A cause, with the times in it as local times. @param {Cause | null} cause */
+export const why = (cause) => cause?.message.replace(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, clock) ?? "";
+
+/** An image's name without its digest. @param {string} image */
+export const imageName = (image) => image.replace(/@sha256:.*|(?<=^sha256:.{12}).*/, "");
+
+/** @param {Task} task @returns {[Tone, string]} */
+export function taskState(task) {
+  if (["Failed", "Rejected", "Orphaned", "Unknown"].includes(task.state)) return ["bad", task.state];
+  if (["Complete", "Shutdown"].includes(task.state)) return ["off", task.state];
+  if (task.desired === "stop") return ["off", "Stopping"];
+  if (task.paused) return ["off", "Paused"];
+  if (task.health === "unhealthy") return ["bad", "Unhealthy"];
+  if (task.up) return ["good", task.health ? "Healthy" : "Running"];
+  if (task.cause?.kind === "backoff") return ["bad", "Backoff"];
+  if (task.state !== "Running") return [task.cause?.kind === "no_node" ? "bad" : "busy", task.state];
+  return ["busy", task.ready === false ? "Not ready" : "Starting"];
+}
+
+/** @param {Service} service @returns {[Tone, string]} */
+export function serviceState(service) {
+  if (service.removing) return ["off", "Removing"];
+  if (service.stopped) return ["off", "Stopped"];
+  if (service.rollout === "failed" || service.runs?.last?.state === "failed") return ["bad", "Failed"];
+  if (service.rollout === "rolled_back") return ["bad", "Rolled back"];
+  if (service.rollout === "canary") return ["busy", "Canary"];
+  if (service.rollout === "paused") return ["busy", "Update paused"];
+  if (service.runs && service.up === 0) return ["off", "Scheduled"];
+  if (service.converged && service.up === 0) return ["off", service.finished ? "Complete" : "No replicas"];
+  if (service.converged) return ["good", "Running"];
+  if (service.up === 0) return ["bad", "Down"];
+  return ["busy", service.updated < service.wanted ? "Updating" : "Degraded"];
+}
+
+/** @param {Host} node @returns {[Tone, string]} */
+export function nodeState(node) {
+  if (node.maintenance_until) return ["busy", "Maintenance"];
+  if (node.state === "Down") return ["bad", "Down"];
+  return node.availability === "Active" ? ["good", "Ready"] : ["off", node.availability === "Drain" ? "Drained" : "Paused"];
+}

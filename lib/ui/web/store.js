@@ -1,0 +1,188 @@
+// The page's state. Views are functions of it, and are rendered again after every change.
+
+import { SignedOut, call, messageOf, search, socket } from "./api.js";
+
+const RECONNECT_MS = 1000;
+/** A document is fetched at most this often, however quickly the cluster changes. */
+const REFETCH_MS = 1000;
+
+const empty = () => ({
+  /** By `STACK/SERVICE`. @type {Map<string, Service>} */
+  services: new Map(),
+  /** @type {Map<string, Task>} */
+  tasks: new Map(),
+  /** @type {Map<string, Host>} */
+  nodes: new Map(),
+});
+
+export const state = {
+  ...empty(),
+  /** Counts the updates; 0 until the first has arrived. */
+  version: 0,
+  access: "view",
+  session: { write: false, experiments: /** @type {string | null} */ (null), context: /** @type {string | null} */ (null) },
+  /** Since when the data has not been updated, and why. @type {{since: number, why: string} | null} */
+  outage: null,
+  /** Why the browser is not signed in. */
+  signedOut: "",
+  /** The text of the search field. */
+  search: "",
+};
+
+export const mayWrite = () => state.session.write && state.access === "operate";
+
+/** @param {...(string | null)} texts */
+export const matches = (...texts) => texts.some((text) => text?.toLowerCase().includes(state.search.toLowerCase()));
+
+let render = () => {};
+let isScheduled = false;
+
+/** @param {() => void} listener */
+export function onChange(listener) {
+  render = listener;
+}
+
+/** Renders once before the next frame. */
+export function changed() {
+  if (isScheduled) return;
+  isScheduled = true;
+  requestAnimationFrame(() => {
+    isScheduled = false;
+    render();
+    sweep();
+  });
+}
+
+/** Keeps the services, tasks and nodes current, and reconnects for as long as the session is valid. */
+function watch() {
+  const updates = socket("watch");
+  // The old data stays on display until the new copy is complete.
+  const next = empty();
+  let why = "`rctl ui` does not respond";
+  updates.onmessage = (message) => {
+    const update = JSON.parse(message.data);
+    if (update.error) {
+      why = update.error;
+      return;
+    }
+    for (const { kind, key, value } of update.changes) {
+      const objects = next[/** @type {keyof typeof next} */ (kind)];
+      if (value) objects.set(key, value);
+      else objects.delete(key);
+    }
+    if (update.more) return;
+    Object.assign(state, next, { version: state.version + 1, access: update.access, outage: null });
+    changed();
+  };
+  updates.onclose = () => {
+    state.outage = { since: state.outage?.since ?? Date.now(), why };
+    changed();
+    setTimeout(connect, RECONNECT_MS);
+  };
+}
+
+export async function connect() {
+  try {
+    state.session = await call("session");
+  } catch (error) {
+    if (error instanceof SignedOut) {
+      state.signedOut = error.message;
+      return changed();
+    }
+    // The WebSocket fails for the same reason, reports that, and retries.
+  }
+  state.signedOut = "";
+  watch();
+}
+
+/** @type {Map<string, {used: boolean, value: {close(): void}}>} */
+const retained = new Map();
+
+/**
+ * Creates a value at its first use, and closes it after the first render that does not use it.
+ * @template {{close(): void}} T
+ * @param {string} key @param {() => T} create @returns {T}
+ */
+export function retain(key, create) {
+  const entry = retained.get(key) ?? { used: true, value: create() };
+  entry.used = true;
+  retained.set(key, entry);
+  return /** @type {T} */ (entry.value);
+}
+
+function sweep() {
+  for (const [key, entry] of retained) {
+    if (!entry.used) {
+      entry.value.close();
+      retained.delete(key);
+    }
+    entry.used = false;
+  }
+}
+
+/** A document from the server, which is fetched again when the cluster has changed. */
+class Resource {
+  /** @type {any} */
+  data = undefined;
+  error = "";
+  version = -1;
+  fetchedAt = 0;
+  isBusy = false;
+
+  /** @param {string} path @param {number} maxAge */
+  async refresh(path, maxAge) {
+    const age = Date.now() - this.fetchedAt;
+    const isOutdated = age > maxAge || (maxAge === Infinity && (this.version !== state.version || this.error));
+    if (this.isBusy || !isOutdated || age < REFETCH_MS) return;
+    [this.isBusy, this.version] = [true, state.version];
+    try {
+      [this.data, this.error] = [await call(path), ""];
+    } catch (error) {
+      this.error = messageOf(error);
+    }
+    [this.isBusy, this.fetchedAt] = [false, Date.now()];
+    changed();
+  }
+
+  close() {}
+}
+
+/**
+ * With `maxAge` in milliseconds, for what changes without a change of the cluster's state.
+ * @param {string} name @param {Query} [query] @param {number} [maxAge] @returns {{data: any, error: string}}
+ */
+export function resource(name, query = {}, maxAge = Infinity) {
+  const path = `${name}?${search(query)}`;
+  const found = retain(path, () => new Resource());
+  found.refresh(path, maxAge);
+  return found;
+}
+
+/** @param {Task} task */
+export const serviceOf = (task) => `${task.stack}/${task.service}`;
+
+/** `STACK/SERVICE.SLOT`, which stays the same when the replica gets a new task. @param {Task} task */
+export const replicaOf = (task) => `${serviceOf(task)}.${task.slot}`;
+
+/** @param {Task} task */
+export const hasEnded = (task) => ["Complete", "Failed", "Rejected", "Shutdown", "Orphaned"].includes(task.state);
+
+export const byName = new Intl.Collator("en", { numeric: true }).compare;
+
+/** @type {{version: number, tasks: Task[]}} */
+let current = { version: -1, tasks: [] };
+
+/** The newest task of each replica, and older ones that still run, in the order of their names. */
+export function currentTasks() {
+  if (current.version !== state.version) {
+    const all = [...state.tasks.values()];
+    const replaced = new Set(all.map((task) => task.replaces));
+    const isCurrent = (/** @type {Task} */ task) => !hasEnded(task) || (task.desired === "run" && !replaced.has(task.id));
+    const order = (/** @type {Task} */ a, /** @type {Task} */ b) =>
+      a.stack === b.stack && a.service === b.service
+        ? Number(a.slot) - Number(b.slot) || byName(a.slot, b.slot)
+        : serviceOf(a) < serviceOf(b) ? -1 : 1;
+    current = { version: state.version, tasks: all.filter(isCurrent).sort(order) };
+  }
+  return current.tasks;
+}

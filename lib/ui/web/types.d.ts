@@ -1,0 +1,67 @@
+// The documents that the server sends, as far as the page uses them. Times are RFC 3339.
+
+type Template = import("lit-html").TemplateResult;
+type Tone = "good" | "busy" | "bad" | "off";
+type Query = Record<string, string | number | boolean>;
+
+interface Cause { kind: string; message: string }
+
+interface Service {
+  name: string; stack: string; service: string; mode: string; image: string; ports: string[];
+  wanted: number; up: number; updated: number; finished: number; spec_version: number;
+  converged: boolean; removing: boolean; stopped: boolean; applied: boolean; job: boolean;
+  waits: string | null; updated_at: string;
+  rollout: "done" | "updating" | "paused" | "canary" | "rolled_back" | "undone" | "failed";
+  autoscale?: { min: number; max: number };
+  runs?: { next: string | null; last: { state: string } | null };
+}
+
+interface Task {
+  id: string; name: string; stack: string; service: string; slot: string; node: string | null;
+  desired: "run" | "stop"; state: string; health: string | null; ready: boolean | null; paused: boolean; up: boolean;
+  cause: Cause | null; address: string | null; restarts: number; spec_version: number; container: boolean;
+  created: string; since: string; started: string | null; not_before: string | null; replaces: string | null;
+}
+
+interface Host {
+  name: string; state: string; availability: string; maintenance_until?: string; since: string; addresses: string[];
+  tasks: number; cpus: number; reserved_cpus: number; memory: number; reserved_memory: number;
+  labels: Record<string, string>; agent_version: string; kernel: string; architecture: string; warnings: string[];
+}
+
+interface Fault { id: string; what: string; node: string; by: string; until: string }
+interface Hosts { nodes: Host[]; faults: Fault[]; braked: boolean }
+
+interface Cluster {
+  cluster: string | null; leader: string | null; encrypted: boolean;
+  controllers: { name: string; address: string; role: string; leader: boolean; reachable: boolean; lag: number | null; release: string }[];
+}
+
+interface ClusterEvent { at: string; message: string; cause: Cause | null; task?: string; service?: string; node?: string }
+
+interface Incident {
+  at: string; name: string; service: string; slot: string; node: string | null; cause: Cause;
+  successor: { node: string | null } | null; milliseconds: Record<string, number | null>;
+}
+
+interface FieldChange { path: string; before: string | null; after: string | null }
+interface Change { service: string; action: string; fields: FieldChange[] }
+interface Revision { revision: number; at: string; by: string; again: number | null; rolled_back: boolean; changes: Change[] }
+
+interface ServicePlan extends Change {
+  slots: { slot: string; action: string; node: string | null; cause: Cause | null }[];
+  warnings?: string[]; docker_api?: string; scaling: string | null;
+}
+
+interface Plan {
+  command: string; base: number | null; warnings: string[]; services: ServicePlan[];
+  networks: { network: string; action: string }[]; files: { name: string; action: string }[];
+}
+
+interface Usage { id: string; cpu_nanoseconds: number | null; memory: number | null; network_received: number | null; network_sent: number | null }
+interface Sample { at: number; usage: Usage }
+interface LogLine { at: string; replica: string; text: string }
+
+interface Volume { name: string; nodes: string[]; unknown_on: string[]; services: string[]; created: string | null }
+interface Network { name: string; subnet: string; internal: boolean; used: number; addresses: number; services: Record<string, unknown> }
+interface StoredImage { id: string; names: string[]; node: string; size: number }

@@ -1,0 +1,30 @@
+// The reports of experiments.
+
+import { html } from "../vendor/lit-html.js";
+import { age, heading, loaded, note, table } from "../components.js";
+import { matches, resource, state } from "../store.js";
+
+const MAX_AGE_MS = 10_000;
+
+/** @param {{name: string, written: string}[]} reports */
+const reportTable = (reports) =>
+  table("reports", reports.filter((report) => matches(report.name)), {
+    Report: ({ name }) => html`<a href="#/experiments/${encodeURIComponent(name)}">${name}</a>`,
+    Written: (report) => age(report.written),
+  });
+
+/** @param {string[]} path */
+export function experiments([encoded]) {
+  if (encoded) {
+    const name = new URLSearchParams(`name=${encoded}`).get("name") ?? "";
+    // The empty `sandbox` keeps the report from running scripts or reading the page.
+    const frame = (/** @type {string} */ report) => html`<iframe class="report" title="Report" sandbox="" srcdoc=${report}></iframe>`;
+    return [heading(name, "experiment report DIRECTORY"), loaded(resource("report", { name }, MAX_AGE_MS), frame)];
+  }
+  return [
+    heading("Experiments", "experiment run FILE"),
+    state.session.experiments
+      ? loaded(resource("experiments", {}, MAX_AGE_MS), reportTable)
+      : note("To see reports here, start the page with `rctl ui --experiments DIRECTORY`."),
+  ];
+}

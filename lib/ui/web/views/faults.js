@@ -1,0 +1,25 @@
+// The active faults.
+
+import { actionButton } from "../actions.js";
+import { age, heading, hostLink, loaded, note, prose, table } from "../components.js";
+import { matches, mayWrite, resource } from "../store.js";
+
+/** @param {Fault} fault */
+const endButton = ({ id, what }) =>
+  actionButton("End", { title: "End the fault", action: { kind: "end_fault", id }, effect: `This ends now, instead of when it expires: ${what}.` });
+
+/** @param {Hosts} hosts */
+const faultTable = ({ faults }) =>
+  table("active faults", faults.filter((fault) => matches(fault.what, fault.node)), {
+    Fault: (fault) => prose(fault.what),
+    Host: (fault) => hostLink(fault.node),
+    By: (fault) => fault.by,
+    Ends: (fault) => age(fault.until),
+    ...(mayWrite() ? { Action: endButton } : {}),
+  });
+
+export const faults = () => [
+  heading("Faults", "fault ls"),
+  loaded(resource("nodes"), faultTable),
+  note(mayWrite() ? "To inject a fault, open a host or a replica." : "Faults are injected with `rctl fault`, or here with `rctl ui --write`."),
+];

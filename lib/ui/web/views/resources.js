@@ -1,0 +1,43 @@
+// Volumes, networks and images.
+
+import { html } from "../vendor/lit-html.js";
+import { age, commas, heading, hostLink, loaded, meter, prose, serviceLink, table } from "../components.js";
+import { bytes, imageName } from "../format.js";
+import { byName, matches, resource } from "../store.js";
+
+/** Listing volumes or images asks every host. */
+const MAX_AGE_MS = 10_000;
+
+/** @param {Volume[]} volumes */
+const volumeTable = (volumes) =>
+  table("volumes", volumes.filter((volume) => matches(volume.name, ...volume.services, ...volume.nodes)), {
+    Volume: (volume) => volume.name,
+    "Data on": (volume) => prose(commas([...volume.nodes.map(hostLink), ...volume.unknown_on.map((node) => `${node} (not recorded)`)])),
+    "Used by": (volume) => prose(commas(volume.services.map(serviceLink))),
+    Created: (volume) => (volume.created ? age(volume.created) : "–"),
+  });
+
+/** @param {Network[]} networks */
+const networkTable = (networks) =>
+  table("networks", networks.filter((network) => matches(network.name, network.subnet)), {
+    Network: (network) => `${network.name}${network.internal ? " (internal)" : ""}`,
+    Subnet: (network) => network.subnet,
+    Addresses: ({ used, addresses }) => meter(used, addresses, `${used} of ${addresses}`),
+    Services: (network) => prose(commas(Object.keys(network.services).map(serviceLink))),
+  });
+
+/** @param {StoredImage[]} copies One for each image and host. */
+function imageTable(copies) {
+  const names = (/** @type {StoredImage[]} */ same) => [...new Set(same.flatMap((image) => image.names.map(imageName)))].join(", ");
+  const images = [...Map.groupBy(copies, (image) => image.id).values()].filter((same) => matches(names(same), same[0].id));
+  return table("images", images.sort((a, b) => byName(names(a), names(b))), {
+    Image: (same) => prose(names(same) || "(no name)"),
+    ID: ([image]) => html`<code>${image.id.slice(7, 19)}</code>`,
+    Size: ([image]) => bytes(image.size),
+    Hosts: (same) => prose(commas(same.map((image) => hostLink(image.node)))),
+  });
+}
+
+export const volumes = () => [heading("Volumes", "volume ls"), loaded(resource("volumes", {}, MAX_AGE_MS), volumeTable)];
+export const networks = () => [heading("Networks", "network ls"), loaded(resource("networks"), networkTable)];
+export const images = () => [heading("Images", "image ls"), loaded(resource("images", {}, MAX_AGE_MS), imageTable)];

@@ -1,0 +1,60 @@
+//! Commands of `rctl` that serve until they are stopped, and the scripts that drive a browser.
+
+use std::{
+    io::{BufRead, BufReader, Write},
+    process::{Child, ChildStdout, Command, Stdio},
+};
+
+use serde_json::Value;
+
+use crate::{cluster::repository, netns::Netns};
+
+/// A running `rctl ui` or `rctl port-forward`, which is stopped on drop.
+#[derive(Debug)]
+pub struct Server {
+    process: Child,
+    output: BufReader<ChildStdout>,
+}
+
+impl Server {
+    pub fn start(command: &mut Command) -> Self {
+        let mut process = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().expect("rctl starts");
+        let output = BufReader::new(process.stdout.take().expect("it is piped"));
+        Self { process, output }
+    }
+
+    /// The next line that it prints.
+    #[track_caller]
+    pub fn line(&mut self) -> String {
+        let mut line = String::new();
+        assert_ne!(self.output.read_line(&mut line).expect("text"), 0, "rctl has exited");
+        line.trim_end().to_owned()
+    }
+
+    pub fn pid(&self) -> u32 {
+        self.process.id()
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        if let Err(error) = self.process.kill().and_then(|()| self.process.wait()) {
+            eprintln!("cannot stop rctl: {error}");
+        }
+    }
+}
+
+/// Runs a script of `lib/ui/tests`, and answers its requests. Returns whether it succeeded.
+pub fn browse(netns: &Netns, script: &[&str], mut answer: impl FnMut(&[Value]) -> Value) -> bool {
+    let directory = repository().join("lib/ui");
+    assert!(directory.join("node_modules").exists(), "run `npm ci` in lib/ui, as tests/run does");
+    let mut node = netns.command("node");
+    node.args(script).current_dir(directory.join("tests")).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut node = node.spawn().expect("node starts");
+    let mut replies = node.stdin.take().expect("it is piped");
+    for request in BufReader::new(node.stdout.take().expect("it is piped")).lines() {
+        let words: Vec<Value> = serde_json::from_str(&request.expect("text")).expect("a list of words");
+        writeln!(replies, "{}", answer(&words)).expect("the script waits for the reply");
+    }
+    node.wait().expect("node exits").success()
+}
