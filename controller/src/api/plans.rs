@@ -8,14 +8,14 @@ use std::{
 use roster_controller_core::{
     plan::{choice_of_slots, choices, dry_run, effects},
     state::{
-        ClusterState,
+        ClusterState, Service,
         command::{Command, Findings, Refusal},
     },
 };
 use roster_model::{
     choice::Choice,
     id::{NodeId, ServiceId},
-    spec::StackSpec,
+    spec::{Mode, StackSpec},
 };
 use roster_proto::wire::{self, preview_request::Change};
 use tonic::Status;
@@ -74,7 +74,9 @@ fn command(state: &ClusterState, change: Change) -> Result<(Command, BTreeSet<Se
             let availability = request.availability().try_into().map_err(malformed)?;
             let node = NodeId::new(request.node).map_err(invalid_id)?;
             let live = state.tasks_on(&node).filter(|task| !task.status.state.is_terminal());
-            let services = live.map(|task| task.service.clone()).collect();
+            let is_global = |service: &&Arc<Service>| service.spec.mode == Mode::Global;
+            let global = state.services.values().filter(is_global).map(|service| &service.id);
+            let services = live.map(|task| &task.service).chain(global).cloned().collect();
             (Command::SetAvailability { node, availability }, services)
         }
     })

@@ -1,8 +1,8 @@
 //! `port-forward`: relays local TCP connections to a container.
 
-use std::{convert::Infallible, net::SocketAddr};
+use std::{net::SocketAddr, time::Duration};
 
-use futures::{StreamExt, future::try_join_all};
+use futures::{StreamExt, future::join_all};
 use roster_client::{ConnectOptions, Transport, live, lookup};
 use roster_proto::wire::{self, live_input::Input, live_output::Output, live_work::Work};
 use tokio::{
@@ -17,6 +17,9 @@ use crate::{
     error::{Error, Outcome},
     render::table::clean,
 };
+
+/// After a failed accept, other connections need time to release their file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(500);
 
 pub(super) async fn run(args: PortForward, options: &ConnectOptions) -> Result<Outcome, Error> {
     let transport = roster_client::connected(options).await?;
@@ -36,16 +39,21 @@ pub(super) async fn run(args: PortForward, options: &ConnectOptions) -> Result<O
         servers.push(serve(listener, &transport, &args.target, port.remote));
     }
     tokio::select! {
-        Err(error) = try_join_all(servers) => Err(error),
+        _ = join_all(servers) => Ok(Outcome::Done),
         interrupt = tokio::signal::ctrl_c() => {
             interrupt.map(|()| Outcome::Done).map_err(|error| Error::io("cannot listen for Ctrl-C", error))
         }
     }
 }
 
-async fn serve(listener: TcpListener, transport: &Transport, target: &str, port: u16) -> Result<Infallible, Error> {
+async fn serve(listener: TcpListener, transport: &Transport, target: &str, port: u16) {
     loop {
-        let (stream, _) = listener.accept().await.map_err(|error| Error::io("cannot accept connections", error))?;
+        let accepted = listener.accept().await;
+        let Ok((stream, _)) = accepted.inspect_err(|error| anstream::eprintln!("cannot accept a connection: {error}"))
+        else {
+            tokio::time::sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
         let (transport, target) = (transport.clone(), target.to_owned());
         tokio::spawn(async move {
             if let Err(status) = relay(stream, &transport, &target, port).await {

@@ -23,5 +23,5 @@ groups:
         expr: absent(roster_raft_leader == 1)
         for: 30s
         annotations:
-          summary: No controller is the leader
+          summary: No controller is the leader, or the leader's host has no collector
           description: "Containers keep running, but none is replaced. Run `rctl cluster status`."

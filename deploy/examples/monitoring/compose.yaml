@@ -9,7 +9,7 @@ services:
       - --config.file=/config/prometheus.yml
       - --storage.tsdb.path=/prometheus
       - --web.enable-remote-write-receiver
-      # A host that dies cannot say that its series have ended, so they must expire quickly.
+      # A failed host sends no staleness markers, so its series must expire quickly.
       - --query.lookback-delta=30s
     configs:
       - {source: prometheus, target: /config/prometheus.yml}

@@ -4,16 +4,21 @@ mod action;
 mod compose;
 
 use axum::{Json, extract::State};
+use prost::Message;
 use roster_client::{
     all,
     apply::{Wanted, apply_plan, request_plan},
 };
-use roster_model::report::{FilePlan, NetworkPlan, ServicePlan};
+use roster_model::{
+    id::Version,
+    report::{FilePlan, NetworkPlan, ServicePlan},
+};
 use roster_proto::wire::{
     self, begin_fault_request::Fault, change_rollout_request, node::Availability, preview_request::Change,
 };
 use roster_views::plan::{PlanView, ServicePlanView};
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
 use self::action::Action;
 use crate::{
@@ -29,14 +34,30 @@ pub(crate) struct Plan {
     networks: Vec<NetworkPlan>,
     files: Vec<FilePlan>,
     warnings: Vec<String>,
-    /// For an apply or a rollback, the version of the cluster that the plan is valid for.
-    base: Option<u64>,
+    /// Only for an apply or a rollback.
+    base: Option<Base>,
+}
+
+/// What a plan is valid for.
+#[derive(Deserialize, Serialize)]
+struct Base {
+    version: u64,
+    /// The same text gives another spec once a tag has moved, or a file that it names has changed.
+    spec: String,
+}
+
+fn digest(wanted: &Wanted) -> String {
+    let spec = match wanted {
+        Wanted::File(stack) => stack.encode_to_vec(),
+        Wanted::Earlier(earlier) => earlier.encode_to_vec(),
+    };
+    hex::encode(Sha256::digest(spec))
 }
 
 #[derive(Deserialize)]
 pub(crate) struct Confirmed {
     action: Action,
-    base: Option<u64>,
+    base: Option<Base>,
 }
 
 /// The call to the controller that an action stands for.
@@ -92,7 +113,14 @@ pub(crate) async fn plan(State(app): Shared, Json(action): Json<Action>) -> Resu
         Call::Apply { wanted, prune, warnings } => {
             let plan = request_plan(&mut app.control(), &wanted, prune).await?;
             let PlanView { base, services, networks, files, .. } = PlanView::from(&plan);
-            Plan { command, services, networks, files, warnings, base: Some(base) }
+            Plan {
+                command,
+                services,
+                networks,
+                files,
+                warnings,
+                base: Some(Base { version: base, spec: digest(&wanted) }),
+            }
         }
         Call::Change(change) => {
             let response = app.control().preview(wire::PreviewRequest { change: Some(change) }).await?;
@@ -110,7 +138,10 @@ pub(crate) async fn run(State(app): Shared, Json(Confirmed { action, base }): Js
     match call(&app, action).await? {
         Call::Apply { wanted, prune, .. } => {
             let base = base.ok_or_else(|| Error::invalid("an apply needs the `base` of its plan"))?;
-            apply_plan(&mut control, &wanted, prune, roster_model::id::Version(base)).await?;
+            if base.spec != digest(&wanted) {
+                return Err(tonic::Status::aborted("an image or a file has changed since the plan").into());
+            }
+            apply_plan(&mut control, &wanted, prune, Version(base.version)).await?;
         }
         Call::Change(Change::Scale(request)) => _ = control.scale(request).await?,
         Call::Change(Change::Rollout(request)) => _ = control.change_rollout(request).await?,

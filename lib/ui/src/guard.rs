@@ -23,6 +23,8 @@ use crate::{
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; connect-src 'self'; \
                       img-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
+const USED: &str = "this address was already used (if not by you, restart `rctl ui` now), or is wrong";
+
 pub(crate) struct Tokens {
     /// Works once, because it is visible in the browser's command line.
     pub(crate) login: watch::Sender<String>,
@@ -68,7 +70,7 @@ pub(crate) async fn login(State(tokens): State<Arc<Tokens>>, headers: HeaderMap)
         }
         is_valid
     });
-    if is_valid { Ok(tokens.session.clone()) } else { Err(unauthorized("this address was already used, or is wrong")) }
+    if is_valid { Ok(tokens.session.clone()) } else { Err(unauthorized(USED)) }
 }
 
 pub(crate) async fn require_session(

@@ -78,11 +78,13 @@ pub(crate) async fn open(State(app): Shared, Query(filter): Query<Filter>, upgra
         let (batch, has_lines) = (Mutex::<Batch>::default(), Notify::new());
         let lock = || batch.lock().unwrap_or_else(PoisonError::into_inner);
         let take = || std::mem::take(&mut *lock());
+        let opened = roster_client::now().to_string();
         let collect = read(&app, request(filter, TAIL, true), |line| {
             let mut batch = lock();
             if batch.lines.len() == BATCH_LINES {
-                batch.lines.pop_front();
-                batch.skipped += 1;
+                // Earlier lines that do not fit only shorten the history.
+                let is_new = batch.lines.pop_front().is_some_and(|line| line.at > opened);
+                batch.skipped += u64::from(is_new);
             }
             batch.lines.push_back(line);
             has_lines.notify_one();

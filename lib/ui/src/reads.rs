@@ -92,7 +92,7 @@ pub(crate) async fn stats(State(app): Shared, Query(filter): Query<Filter>) -> R
     let targets = filter.task.or(filter.service).into_iter().collect();
     let response = app.containers().stats(wire::StatsRequest { targets }).await?.into_inner();
     let sample = |task: &wire::TaskUsage| json!({"at": task.usage.map(|usage| usage.at), "usage": UsageView::new(task, &BTreeMap::new())});
-    Ok(Json(response.tasks.iter().map(sample).collect()))
+    Ok(Json(json!({"samples": response.tasks.iter().map(sample).collect::<Value>(), "failures": response.failures})))
 }
 
 /// The nodes with their reservations, and the active faults.
@@ -103,11 +103,12 @@ pub(crate) async fn nodes(State(app): Shared) -> Result<Json<Value>> {
         let load = response.load.get(node.id.as_str()).copied().unwrap_or_default();
         NodeView::new(node, Load { tasks: load.tasks, nano_cpus: load.nano_cpus, memory: load.memory })
     };
-    let is_silent = |fault: &Fault| nodes.iter().any(|it| it.id == *fault.what.node() && it.state == NodeState::Down);
+    let is_node_down =
+        |fault: &Fault| nodes.iter().any(|it| it.id == *fault.what.node() && it.state == NodeState::Down);
     Ok(Json(json!({
         "nodes": nodes.iter().map(view).collect::<Vec<_>>(),
-        "faults": faults.iter().map(|fault| FaultView::new(fault, is_silent(fault))).collect::<Vec<_>>(),
-        "braked": response.brake.is_some(),
+        "faults": faults.iter().map(|fault| FaultView::new(fault, is_node_down(fault))).collect::<Vec<_>>(),
+        "rescheduling_paused": response.brake.is_some(),
     })))
 }
 

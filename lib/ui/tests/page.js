@@ -204,7 +204,7 @@ async function hostsAndFaults() {
   await go("hosts/h2");
   await click("Drain");
   await confirm(/keep db\.1 on h2\s+\(it cannot move\)/, "rctl node drain h2");
-  await see("Drained");
+  await see(/Draining, \d+ left/);
   await click("Activate");
   await confirm("rctl node activate h2");
   await see("Ready", ".heading");
@@ -253,7 +253,7 @@ async function rights() {
     assert.match(await run(), refusal);
     await page.close();
     page = await open(address);
-    await see("Not signed in");
+    await see("this address was already used");
   }
   assert.doesNotMatch(await ask("rctl", "ps", "api"), /api\.9/);
 }

@@ -3,8 +3,8 @@
 import { html, nothing } from "./vendor/lit-html.js";
 import { Stale, call, messageOf } from "./api.js";
 import { differences, failure, note } from "./components.js";
-import { why } from "./format.js";
-import { changed, mayWrite } from "./store.js";
+import { plural, why } from "./format.js";
+import { changed, mayWrite, state } from "./store.js";
 
 /** The number of replicas that a plan lists for each service. */
 const MAX_SLOTS = 50;
@@ -19,14 +19,17 @@ const MAX_PLANS = 5;
  * @property {() => void} [done]
  */
 
-/** @type {(Proposal & {plan?: Plan, error?: string, isRunning?: boolean}) | null} */
+/** @type {(Proposal & {plan?: Plan, error?: string, isRunning?: boolean, specVersion?: number}) | null} */
 let open = null;
 
 const element = () => /** @type {HTMLDialogElement} */ (document.querySelector("dialog"));
 
+/** @param {Proposal} proposal */
+const specVersion = ({ action }) => state.services.get(`${action.service}`)?.spec_version;
+
 /** @param {Proposal} proposal @param {string} [error] */
 export async function propose(proposal, error) {
-  const shown = (open = /** @type {NonNullable<typeof open>} */ ({ ...proposal, plan: undefined, isRunning: false, error }));
+  const shown = (open = /** @type {NonNullable<typeof open>} */ ({ ...proposal, plan: undefined, isRunning: false, error, specVersion: specVersion(proposal) }));
   changed();
   if (!element().open) requestAnimationFrame(() => element().showModal());
   try {
@@ -57,15 +60,17 @@ async function confirm(event) {
   event.preventDefault();
   const shown = open;
   if (!shown?.plan || shown.isRunning) return;
+  // Otherwise "Resume" could roll out a version that the user has not seen.
+  if (shown.specVersion !== specVersion(shown)) return propose(shown, "The service was updated meanwhile. Check the plan again.");
   shown.isRunning = true;
   changed();
   try {
     await run(shown.action, shown.plan, MAX_PLANS);
-    element().close();
+    if (open === shown) element().close();
     shown.done?.();
   } catch (error) {
     // The plan may be stale, so the user has to confirm a new one.
-    if (open === shown) await propose(shown, messageOf(error));
+    await propose(shown, messageOf(error));
   }
 }
 
@@ -80,6 +85,12 @@ function servicePlan(plan, drained) {
   const slots = plan.slots.filter((slot) => slot.action !== "keep" || slot.cause || stays(slot));
   const rest = plan.slots.length - Math.min(slots.length, MAX_SLOTS);
   const warnings = [...(plan.warnings ?? []), plan.docker_api && `Docker API: ${plan.docker_api}`, plan.scaling];
+  const remarks = [
+    ...(plan.volumes ?? []).map(({ volume, nodes, is_new }) => `The ${is_new ? "new, empty " : ""}volume ${volume} keeps it on ${nodes.join(", ")}.`),
+    ...(plan.directories ?? []).map(({ source, nodes }) => `The directory ${source} keeps it on ${nodes.join(", ")}.`),
+    plan.hold?.kind === "canary" ? `The update stops after ${plural(plan.hold.replicas ?? 0, "replica")}, until it is resumed.` : "",
+    plan.hold?.kind === "paused" ? "The update is paused, until it is resumed." : "",
+  ];
   return html`
     <h3>${plan.service} <small>${plan.action === "unchanged" && slots.length ? "" : plan.action.replaceAll("_", " ")}</small></h3>
     ${differences(plan.fields)}
@@ -89,6 +100,7 @@ function servicePlan(plan, drained) {
           ${slot.cause ? `(${why(slot.cause)})` : stays(slot) ? "(it cannot move)" : ""}</li>`)}
       ${rest && slots.length ? html`<li class="note">${rest} more ${slots.length > MAX_SLOTS ? "" : "unchanged"}</li>` : nothing}
     </ul>
+    ${remarks.filter(Boolean).map(note)}
     ${warnings.filter(Boolean).map((warning) => html`<pre class="warning">${warning}</pre>`)}`;
 }
 
@@ -98,7 +110,7 @@ const planView = (plan, drained) => html`
   ${plan.networks.map(({ network, action }) => html`<h3>network ${network} <small>${action}</small></h3>`)}
   ${plan.files.map(({ name, action }) => html`<h3>secret or config ${name} <small>${action}</small></h3>`)}
   ${plan.services.map((service) => servicePlan(service, drained))}
-  <p class="note">The same with rctl:</p>
+  <p class="note">Equivalent command:</p>
   <code class="command">${plan.command}</code>`;
 
 /** @param {NonNullable<typeof open>} shown */
@@ -114,14 +126,14 @@ function form(shown) {
       <div class="plan" role="group" aria-label="Plan" tabindex="0">
         ${Object.entries(shown.numbers ?? {}).map(([name, label]) => html`
           <label>${label}
-            <input type="number" min="0" required autofocus value=${shown.action[name]} @input=${(/** @type {any} */ event) => edit(name, event.target)} />
+            <input type="number" min="0" required autofocus ?readonly=${shown.isRunning} value=${shown.action[name]} @input=${(/** @type {any} */ event) => edit(name, event.target)} />
           </label>`)}
         ${shown.effect ? html`<p>${shown.effect}</p>` : nothing}
         ${shown.error ? failure(shown.error) : nothing}
         ${shown.plan ? planView(shown.plan, shown.action.kind === "drain" && shown.action.node) : shown.error ? nothing : note("Planning…")}
       </div>
       <div class="buttons">
-        <button type="button" @click=${() => element().close()}>Cancel</button>
+        <button type="button" ?disabled=${shown.isRunning} @click=${() => element().close()}>Cancel</button>
         <button class="primary" ?disabled=${!shown.plan || shown.isRunning}>${shown.title}</button>
       </div>
     </form>`;
@@ -132,5 +144,6 @@ export function dialog() {
     open = null;
     changed();
   };
-  return html`<dialog aria-labelledby="dialog-title" @close=${close}>${open ? form(open) : nothing}</dialog>`;
+  const cancel = (/** @type {Event} */ event) => open?.isRunning && event.preventDefault();
+  return html`<dialog aria-labelledby="dialog-title" @close=${close} @cancel=${cancel}>${open ? form(open) : nothing}</dialog>`;
 }

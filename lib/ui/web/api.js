@@ -24,7 +24,7 @@ async function request(path, token, body) {
     throw new Error("`rctl ui` does not respond");
   });
   if (response.ok) return response;
-  if (response.status === 409) throw new Stale("The cluster has changed, and the plan with it. Check it again.");
+  if (response.status === 409) throw new Stale("The plan has changed since it was shown. Check it again.");
   throw new (response.status === 401 ? SignedOut : Error)(await response.text());
 }
 

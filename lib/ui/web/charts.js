@@ -25,8 +25,11 @@ class History {
   async run(query) {
     while (!this.isClosed) {
       try {
-        if (!document.hidden) this.add(await call(`stats?${search(query)}`));
-        this.error = "";
+        if (!document.hidden) {
+          const { samples, failures } = await call(`stats?${search(query)}`);
+          this.add(samples);
+          this.error = failures.slice(0, 3).join("; ");
+        }
       } catch (error) {
         this.error = messageOf(error);
       }
@@ -83,10 +86,10 @@ export function usage(query) {
     return history;
   });
   const rate = (/** @type {number} */ value) => `${bytes(value)}/s`;
-  if (history.error && !history.points.length) return note(`No resource usage: ${history.error}`);
   return html`
     <div class="charts">
       ${chart("CPU", history.points, "cpu", percent, 10)} ${chart("Memory", history.points, "memory", bytes, 1 << 20)}
       ${chart("Received", history.points, "received", rate, 1024)} ${chart("Sent", history.points, "sent", rate, 1024)}
-    </div>`;
+    </div>
+    ${history.error ? note(`These figures are incomplete or out of date: ${history.error}`) : ""}`;
 }

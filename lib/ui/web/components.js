@@ -37,7 +37,7 @@ export const failure = (text) => html`<pre class="failure" role="alert">${text}<
 
 /** @param {string} title @param {string} command The rctl command that shows the same. @param {unknown} [rest] */
 export const heading = (title, command, rest) => html`
-  <div class="heading"><h1>${title}</h1>${rest}<code class="command">rctl ${command}</code></div>`;
+  <div class="heading"><h1>${title}</h1>${rest}<code class="command">rctl ${state.session.context ? `--context ${state.session.context} ` : ""}${command}</code></div>`;
 
 /** @param {string} title @param {unknown} content */
 export const section = (title, content) => html`<section><h2>${title}</h2>${content}</section>`;

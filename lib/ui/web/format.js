@@ -1,5 +1,7 @@
 // Numbers, times and states as text.
 
+import { currentTasks, hasEnded } from "./store.js";
+
 /** @param {number} value */
 const short = (value) => `${Number(value.toPrecision(value < 100 ? 2 : 4).replace(/^(\d{3,})\..*/, "$1"))}`;
 
@@ -76,5 +78,7 @@ export function serviceState(service) {
 export function nodeState(node) {
   if (node.maintenance_until) return ["busy", "Maintenance"];
   if (node.state === "Down") return ["bad", "Down"];
-  return node.availability === "Active" ? ["good", "Ready"] : ["off", node.availability === "Drain" ? "Drained" : "Paused"];
+  if (node.availability !== "Drain") return node.availability === "Active" ? ["good", "Ready"] : ["off", "Paused"];
+  const left = currentTasks().filter((task) => task.node === node.name && !hasEnded(task)).length;
+  return left ? ["busy", `Draining, ${left} left`] : ["off", "Drained"];
 }

@@ -4,7 +4,7 @@ import { html, nothing } from "./vendor/lit-html.js";
 import { search, socket } from "./api.js";
 import { note } from "./components.js";
 import { clock, plural } from "./format.js";
-import { changed, matches, retain } from "./store.js";
+import { changed, matches, retain, state } from "./store.js";
 
 /** Older lines are dropped, so that a flood does not grow the page. */
 const MAX_LINES = 1000;
@@ -24,6 +24,8 @@ class Log {
   /** @type {LogLine[]} */
   shown = [];
   isClosed = false;
+  /** When the log ended, by the state's version. Only a change of the cluster can add to it. */
+  endedAt = 0;
 
   /** @param {Query} query */
   constructor(query) {
@@ -35,8 +37,10 @@ class Log {
     const stream = socket("logs", this.query);
     // A new connection sends the earlier lines again.
     let isFirst = true;
+    [this.skipped, this.endedAt] = [0, 0];
     stream.onmessage = (message) => {
-      const { lines = [], skipped = 0, error = "" } = JSON.parse(message.data);
+      const { lines = [], skipped = 0, error = "", ended } = JSON.parse(message.data);
+      if (ended) this.endedAt = state.version;
       if (lines.length) {
         const all = isFirst ? lines : this.lines.concat(lines);
         this.lines = all.sort((/** @type {LogLine} */ a, /** @type {LogLine} */ b) => (a.at < b.at ? -1 : +(a.at > b.at))).slice(-MAX_LINES);
@@ -45,7 +49,11 @@ class Log {
       [this.skipped, this.status] = [this.skipped + skipped, error];
       changed();
     };
-    stream.onclose = () => setTimeout(() => this.isClosed || (this.socket = this.connect()), RECONNECT_MS);
+    const reconnect = () => {
+      if (this.endedAt === state.version && !this.isClosed) setTimeout(reconnect, RECONNECT_MS);
+      else if (!this.isClosed) this.socket = this.connect();
+    };
+    stream.onclose = () => setTimeout(reconnect, RECONNECT_MS);
     return stream;
   }
 

@@ -2,7 +2,7 @@
 
 import { html, nothing, render } from "./vendor/lit-html.js";
 import { dialog } from "./actions.js";
-import { SignedOut, signIn } from "./api.js";
+import { messageOf, signIn } from "./api.js";
 import { note } from "./components.js";
 import { span } from "./format.js";
 import { changed, connect, mayWrite, onChange, state } from "./store.js";
@@ -76,18 +76,16 @@ onChange(() => {
   document.title = `${document.querySelector("h1")?.textContent} · Roster`;
 });
 
-/** Returns whether the address had a token. */
 async function useToken() {
   const token = location.hash.match(/^#token=(\w+)/)?.[1];
-  if (!token) return false;
+  if (!token) return;
   history.replaceState(null, "", "#/overview");
-  // A used token does no harm if this browser is signed in already. Otherwise `connect` reports it.
-  await signIn(token).catch((error) => error instanceof SignedOut || Promise.reject(error));
-  return true;
+  // `connect` clears the error if this browser is signed in already.
+  await signIn(token).catch((error) => (state.signedOut = messageOf(error)));
 }
 
-addEventListener("hashchange", async () => {
-  if (await useToken()) return location.reload();
+addEventListener("hashchange", () => {
+  if (location.hash.startsWith("#token=")) return location.reload();
   state.search = searchField().value = "";
   if (!document.activeElement?.closest(".tabs")) document.querySelector("main")?.focus({ preventScroll: true });
   scrollTo(0, 0);

@@ -86,7 +86,7 @@ export async function connect() {
     state.session = await call("session");
   } catch (error) {
     if (error instanceof SignedOut) {
-      state.signedOut = error.message;
+      state.signedOut ||= error.message;
       return changed();
     }
     // The WebSocket fails for the same reason, reports that, and retries.

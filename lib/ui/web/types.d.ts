@@ -30,7 +30,7 @@ interface Host {
 }
 
 interface Fault { id: string; what: string; node: string; by: string; until: string }
-interface Hosts { nodes: Host[]; faults: Fault[]; braked: boolean }
+interface Hosts { nodes: Host[]; faults: Fault[]; rescheduling_paused: boolean }
 
 interface Cluster {
   cluster: string | null; leader: string | null; encrypted: boolean;
@@ -50,11 +50,12 @@ interface Revision { revision: number; at: string; by: string; again: number | n
 
 interface ServicePlan extends Change {
   slots: { slot: string; action: string; node: string | null; cause: Cause | null }[];
-  warnings?: string[]; docker_api?: string; scaling: string | null;
+  warnings?: string[]; docker_api?: string; scaling: string | null; hold?: { kind: string; replicas: number | null };
+  volumes?: { volume: string; nodes: string[]; is_new: boolean }[]; directories?: { source: string; nodes: string[] }[];
 }
 
 interface Plan {
-  command: string; base: number | null; warnings: string[]; services: ServicePlan[];
+  command: string; base: unknown; warnings: string[]; services: ServicePlan[];
   networks: { network: string; action: string }[]; files: { name: string; action: string }[];
 }
 

@@ -41,17 +41,21 @@ function serviceProblem(id, service, tasks, withLog) {
 function problems() {
   /** @type {Hosts | undefined} */
   const hosts = resource("nodes").data;
+  /** @type {Cluster | undefined} */
+  const cluster = resource("cluster", {}, 5000).data;
+  const unreachable = cluster?.controllers.filter((controller) => !controller.reachable) ?? [];
   const tasks = Map.groupBy(currentTasks(), serviceOf);
   const rank = (/** @type {Service} */ service) => ["bad", "busy"].indexOf(serviceState(service)[0]);
   const services = [...state.services].filter(([, service]) => rank(service) >= 0).sort(([, a], [, b]) => rank(a) - rank(b));
   const nodes = [...state.nodes.values()];
   const all = [
-    ...(hosts?.braked ? [problem(["bad", "Paused"], "Rescheduling", "too many hosts are down; `rctl cluster release` resumes it")] : []),
+    ...(hosts?.rescheduling_paused ? [problem(["bad", "Paused"], "Rescheduling", "too many hosts are down; `rctl cluster release` resumes it")] : []),
+    ...unreachable.map(({ name }) => problem(["bad", "Unreachable"], html`<a href="#/hosts">controller ${name}</a>`, "")),
     ...nodes.filter((node) => nodeState(node)[0] === "bad").map((node) => problem(nodeState(node), hostLink(node.name), html`its agent stopped responding ${age(node.since)}`)),
     ...services.map(([id, service], index) => serviceProblem(id, service, tasks.get(id) ?? [], index < MAX_LOGS)),
     ...(hosts?.faults ?? []).map((fault) => problem(["busy", "Fault"], html`<a href="#/faults">${fault.what}</a>`, `by ${fault.by}, ends ${relative(fault.until)}`)),
   ];
-  if (!all.length) return html`<p class="calm">${badge(["good", "Nothing is wrong."])}</p>`;
+  if (!all.length) return html`<p class="no-problems">${badge(["good", "Nothing is wrong."])}</p>`;
   return section("Needs attention", [
     html`<ul class="problems">${all.slice(0, MAX_PROBLEMS)}</ul>`,
     all.length > MAX_PROBLEMS ? note(`${all.length - MAX_PROBLEMS} more are under Services and Hosts.`) : nothing,
