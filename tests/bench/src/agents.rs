@@ -217,7 +217,7 @@ pub fn measure(cluster: &TestCluster) -> Result<Figures, String> {
         "name: bench\nservices:\n  s: &s {{image: roster-hello, network_mode: none, deploy: {{replicas: {}}}}}\n  t: *s\n",
         TASKS / 2
     ));
-    let apply = || cluster.rctl(&["apply", "--detach", "--quiet", &spec.to_string_lossy()]);
+    let mut apply = cluster.rctl_command(&["apply", "--detach", "--quiet", &spec.to_string_lossy()]);
     let operator = cluster.lab.operator().map_err(text)?;
     connect::inside(&operator, async || {
         let running = Running::default();
@@ -236,10 +236,8 @@ pub fn measure(cluster: &TestCluster) -> Result<Figures, String> {
             .await?;
 
         let began = Instant::now();
-        let applied = apply();
-        if applied.code != 0 {
-            return Err(format!("rctl apply: {}", applied.stderr));
-        }
+        // On another thread, because rctl waits for the agents to describe the image, which they cannot.
+        agents.spawn_blocking(move || roster_tests::processes::run(&mut apply).map(drop));
         until("all tasks to run", POLL_INTERVAL, &mut agents, || running.load(Ordering::Relaxed) == TASKS).await?;
         let placed = began.elapsed().as_secs_f64();
 
