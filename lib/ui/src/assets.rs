@@ -24,6 +24,7 @@ const FILES: &[(&str, &str)] = files! {
     "logs.js"
     "main.js"
     "shell.js"
+    "start.js"
     "store.js"
     "style.css"
     "vendor/addon-fit.js"

@@ -32,13 +32,11 @@ export function relative(time) {
   return ahead > 500 ? `in ${span(ahead)}` : `${span(ahead)} ago`;
 }
 
-const CLOCK = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
-
 /** The local time of day. @param {string} time */
-export const clock = (time) => CLOCK.format(Date.parse(time));
+export const clock = (time) => new Date(time).toTimeString().slice(0, 8);
 
 /** @param {number} count @param {string} noun */
-export const plural = (count, noun) => `${count.toLocaleString("en")} ${noun}${count === 1 ? "" : "s"}`;
+export const plural = (count, noun) => `${String(count).replace(/\B(?=(\d{3})+$)/g, ",")} ${noun}${count === 1 ? "" : "s"}`;
 
 /** A cause, with the times in it as local times. @param {Cause | null} cause */
 export const why = (cause) => cause?.message.replace(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, clock) ?? "";

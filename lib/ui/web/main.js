@@ -2,35 +2,51 @@
 
 import { html, nothing, render } from "./vendor/lit-html.js";
 import { dialog } from "./actions.js";
-import { messageOf, signIn } from "./api.js";
 import { note } from "./components.js";
 import { span } from "./format.js";
-import { changed, connect, mayWrite, onChange, state } from "./store.js";
-import { apply } from "./views/apply.js";
-import { experiments } from "./views/experiments.js";
-import { faults } from "./views/faults.js";
-import { host, hosts } from "./views/hosts.js";
+import { changed, mayWrite, onChange, state } from "./store.js";
 import { overview } from "./views/overview.js";
-import { replica } from "./views/replica.js";
-import { images, networks, volumes } from "./views/resources.js";
-import { service } from "./views/service.js";
-import { services } from "./views/services.js";
-import { timeline } from "./views/timeline.js";
 
-/** By the first part of the path; a view gets the others. @type {Record<string, (path: string[]) => unknown>} */
+/** @typedef {(path: string[]) => unknown} View */
+
+/** By the first part of the path; a view gets the others. Each is loaded at its first use. @type {Record<string, () => Promise<View>>} */
 const VIEWS = {
-  overview,
-  services: ([stack, name, tab = ""]) => (name ? service(`${stack}/${name}`, tab) : services()),
-  replicas: ([stack, name, tab = ""]) => replica(`${stack}/${name}`, tab),
-  hosts: ([name]) => (name ? host(name) : hosts()),
-  timeline,
-  volumes,
-  networks,
-  images,
-  faults,
-  experiments,
-  apply,
+  async services() {
+    const [{ service }, { services }] = await Promise.all([import("./views/service.js"), import("./views/services.js")]);
+    return ([stack, name, tab = ""]) => (name ? service(`${stack}/${name}`, tab) : services());
+  },
+  async replicas() {
+    const { replica } = await import("./views/replica.js");
+    return ([stack, name, tab = ""]) => replica(`${stack}/${name}`, tab);
+  },
+  async hosts() {
+    const { host, hosts } = await import("./views/hosts.js");
+    return ([name]) => (name ? host(name) : hosts());
+  },
+  timeline: async () => (await import("./views/timeline.js")).timeline,
+  volumes: async () => (await import("./views/resources.js")).volumes,
+  networks: async () => (await import("./views/resources.js")).networks,
+  images: async () => (await import("./views/resources.js")).images,
+  faults: async () => (await import("./views/faults.js")).faults,
+  experiments: async () => (await import("./views/experiments.js")).experiments,
+  apply: async () => (await import("./views/apply.js")).apply,
 };
+
+/** @type {Map<string, View>} */
+const loadedViews = new Map([["overview", overview]]);
+
+/** @param {string} name @returns {View} */
+function view(name) {
+  const message = (/** @type {string} */ title, /** @type {string} */ text) => () => html`<h1>${title}</h1>${note(text)}`;
+  if (!loadedViews.has(name) && Object.hasOwn(VIEWS, name)) {
+    loadedViews.set(name, message("Loading…", ""));
+    VIEWS[name]()
+      .catch(() => message("Not loaded", "`rctl ui` did not send this view. Reload the page."))
+      .then((view) => loadedViews.set(name, view))
+      .then(changed);
+  }
+  return loadedViews.get(name) ?? message("Not found", "There is no such view.");
+}
 
 const MENU = ["Overview", "Services", "Hosts", "Timeline", "Volumes", "Networks", "Images", "Faults", "Experiments"];
 
@@ -38,7 +54,7 @@ const MENU = ["Overview", "Services", "Hosts", "Timeline", "Volumes", "Networks"
 function content(name, path) {
   if (state.signedOut) return html`<h1>Not signed in</h1>${note(state.signedOut)}`;
   if (!state.version) return html`<h1>Roster</h1>${note("Connecting…")}`;
-  return Object.hasOwn(VIEWS, name) ? VIEWS[name](path) : html`<h1>Not found</h1>${note("There is no such view.")}`;
+  return view(name)(path);
 }
 
 function outage() {
@@ -76,14 +92,6 @@ onChange(() => {
   document.title = `${document.querySelector("h1")?.textContent} · Roster`;
 });
 
-async function useToken() {
-  const token = location.hash.match(/^#token=(\w+)/)?.[1];
-  if (!token) return;
-  history.replaceState(null, "", "#/overview");
-  // `connect` clears the error if this browser is signed in already.
-  await signIn(token).catch((error) => (state.signedOut = messageOf(error)));
-}
-
 addEventListener("hashchange", () => {
   if (location.hash.startsWith("#token=")) return location.reload();
   state.search = searchField().value = "";
@@ -100,6 +108,4 @@ addEventListener("keydown", (event) => {
 
 // Ages are relative to the current time.
 setInterval(changed, 1000);
-changed();
-await useToken();
-await connect();
+if (state.version || state.signedOut) changed();

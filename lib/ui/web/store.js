@@ -77,22 +77,19 @@ function watch() {
   updates.onclose = () => {
     state.outage = { since: state.outage?.since ?? Date.now(), why };
     changed();
-    setTimeout(connect, RECONNECT_MS);
+    setTimeout(() => state.signedOut || connect(), RECONNECT_MS);
   };
 }
 
 export async function connect() {
-  try {
-    state.session = await call("session");
-  } catch (error) {
-    if (error instanceof SignedOut) {
-      state.signedOut ||= error.message;
-      return changed();
-    }
-    // The WebSocket fails for the same reason, reports that, and retries.
-  }
-  state.signedOut = "";
   watch();
+  try {
+    [state.session, state.signedOut] = [await call("session"), ""];
+  } catch (error) {
+    // After any other error the WebSocket fails too, reports that, and reconnects.
+    if (error instanceof SignedOut) state.signedOut ||= error.message;
+  }
+  if (state.version || state.signedOut) changed();
 }
 
 /** @type {Map<string, {used: boolean, value: {close(): void}}>} */
@@ -167,7 +164,11 @@ export const replicaOf = (task) => `${serviceOf(task)}.${task.slot}`;
 /** @param {Task} task */
 export const hasEnded = (task) => ["Complete", "Failed", "Rejected", "Shutdown", "Orphaned"].includes(task.state);
 
-export const byName = new Intl.Collator("en", { numeric: true }).compare;
+/** Sorts `h2` before `h10`. `Intl.Collator` does too, but loading it delays the first view. @param {string} a @param {string} b */
+export function byName(a, b) {
+  const [first, second] = [a, b].map((name) => name.replace(/\d+/g, (digits) => digits.padStart(10, "0")));
+  return first < second ? -1 : Number(first > second);
+}
 
 /** @type {{version: number, tasks: Task[]}} */
 let current = { version: -1, tasks: [] };

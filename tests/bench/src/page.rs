@@ -47,13 +47,15 @@ fn with_replicas(bench: &'static str, replicas: usize) -> Result<Vec<Row>, Strin
         )
     };
     let spec = cluster.spec(&format!("name: bench\nservices:\n{}", (0..SERVICES).map(service).collect::<String>()));
+    let mut apply = cluster.rctl_command(&["apply", "--detach", "--quiet", &spec.to_string_lossy()]);
     let rows = connect::inside(&operator, async || {
         let (running, mut agents, channel) = (Running::default(), JoinSet::new(), connect::unix(&socket).await?);
         for node in (0..HOSTS).map(|number| format!("sim{number}")) {
             agents.spawn(Agent::live(channel.clone(), node.clone(), agents::description(&node), running.clone()));
         }
         agents::until("the agents", POLL_INTERVAL, &mut agents, || cluster.nodes("Ready").len() == HOSTS).await?;
-        cluster.ok(&["apply", "--detach", "--quiet", &spec.to_string_lossy()]);
+        // On another thread, because rctl waits for the agents to describe the image, which they cannot.
+        agents.spawn_blocking(move || run(&mut apply).map(drop));
         agents::until("the tasks", POLL_INTERVAL, &mut agents, || running.load(Ordering::Relaxed) == replicas).await?;
         let (seen, times) = mpsc::unbounded_channel();
         agents.spawn(report_new_replicas(channel, seen));

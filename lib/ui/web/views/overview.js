@@ -12,7 +12,8 @@ const MAX_LOGS = 4;
 const RECENT_MS = 10 * 60_000;
 /** Above this number in the whole cluster, a host's box has a count for each service instead of each replica. */
 const MAX_NAMED = 150;
-const MAX_CHIPS = 24;
+/** A host's box then shows this many of those, the ones that are not up first. */
+const MAX_GROUPS = 6;
 
 /** @param {Task} task */
 function lastLines(task) {
@@ -85,7 +86,9 @@ function chips(tasks, named) {
     const [path, text] = others.length ? [`services/${serviceOf(task)}`, `${task.service} × ${others.length + 1}`] : [`replicas/${replicaOf(task)}`, task.name];
     return html`<a class="chip ${tone}" href="#/${path}" title="${task.stack}: ${word}"><i class="mark ${tone}" role="img" aria-label=${word}></i>${text}</a>`;
   };
-  return html`<div class="chips">${groups.slice(0, MAX_CHIPS).map(chip)}${groups.length > MAX_CHIPS ? note(`${groups.length - MAX_CHIPS} more`) : nothing}</div>`;
+  const shown = named ? groups : groups.slice(0, MAX_GROUPS);
+  const rest = tasks.length - shown.flat().length;
+  return html`<div class="chips">${shown.map(chip)}${rest ? html`<a class="chip off" href="#/hosts/${tasks[0].node ?? ""}">${rest} more</a>` : nothing}</div>`;
 }
 
 export function overview() {
