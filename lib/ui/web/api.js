@@ -38,7 +38,7 @@ export async function call(path, body) {
   return (await request(`/api/${path}`, session(), body)).json();
 }
 
-/** @param {string} path @param {Query} [query] */
+/** Without a session, the server refuses the connection; an empty protocol name would throw. @param {string} path @param {Query} [query] */
 export function socket(path, query = {}) {
-  return new WebSocket(`ws://${location.host}/api/${path}?${search(query)}`, ["roster", session()]);
+  return new WebSocket(`ws://${location.host}/api/${path}?${search(query)}`, ["roster", session() || "none"]);
 }
