@@ -207,7 +207,11 @@ fn a_build_shows_progress_and_leaves_only_its_final_lines() {
     terminal.until("built slow");
     // The progress line was removed: cursor up one line, then erase.
     let shown = terminal.shown();
-    let (before, after) = shown.rsplit_once("\x1b[1A\x1b[J").expect("erased");
-    assert!(before.contains("RUN sleep 2: 1 s") && after.starts_with("[stage-0 1/1] RUN sleep 2: 2."), "{shown}");
+    // Only the step's final line has a fraction. Another progress line may follow it, and is removed too.
+    let is_final = |part: &&str| part.starts_with("[stage-0 1/1] RUN sleep 2: ") && part.contains('.');
+    let parts: Vec<&str> = shown.split("\x1b[1A\x1b[J").collect();
+    let step = parts.iter().position(is_final).unwrap_or_else(|| panic!("{shown}"));
+    assert!(parts[..step].concat().contains("RUN sleep 2: 1 s"), "{shown}");
+    assert!(parts.last().is_some_and(|last| last.contains("built slow") && !last.contains("distributing")), "{shown}");
     cluster.down();
 }
