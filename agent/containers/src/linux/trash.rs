@@ -75,6 +75,8 @@ impl Trash {
                 Ok(())
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            // The user has mounted a disk on a directory in between, such as `volumes`.
+            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => delete_in_place(path),
             Err(error) => Err(error),
         }
     }
@@ -84,6 +86,15 @@ impl Trash {
             Ok(()) | Err(TrySendError::Full(())) => {}
             Err(TrySendError::Disconnected(())) => tracing::error!("the background deletion thread has died"),
         }
+    }
+}
+
+fn delete_in_place(dir: &Path) -> io::Result<()> {
+    match is_mount_point(dir) {
+        Ok(false) => empty(dir).and_then(|()| fs::remove_dir(dir)),
+        Ok(true) => Err(mount_point_error()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
     }
 }
 
