@@ -14,6 +14,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "faults",
         "scheduler",
         "inventory",
+        "checks",
         "dispatch",
         "cluster",
     ]

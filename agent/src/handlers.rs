@@ -2,6 +2,7 @@
 //! through the session.
 
 mod commit;
+pub mod examine;
 pub mod faults;
 mod files;
 mod host;
@@ -52,7 +53,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::{io::StreamReader, sync::CancellationToken};
 use tonic::transport::Channel;
 
-use self::faults::Faults;
+use self::{examine::Examiner, faults::Faults};
 use crate::{
     clock,
     membership::Membership,
@@ -66,6 +67,7 @@ pub struct HostHandlers {
     pub images: Arc<ImageStore>,
     pub builder: Arc<Builder>,
     pub faults: Faults,
+    pub examiner: Examiner,
     pub membership: Arc<Membership>,
     /// Whether this node can get images directly from other nodes.
     pub reach: Arc<PeerReachability>,
@@ -178,6 +180,14 @@ impl Handlers for HostHandlers {
         events: mpsc::Sender<wire::BuildEvent>,
     ) -> Result<(), Failure> {
         Ok(self.builder.build(order, input, events).await?)
+    }
+
+    async fn examine(&self) -> Result<wire::HostState, Failure> {
+        self.examiner.examine().await
+    }
+
+    async fn make_probe_image(&self, name: String) -> Result<Vec<ImageInfo>, Failure> {
+        Ok(self.reported(&[examine::make_probe_image(&self.images, name).await?]))
     }
 
     async fn faults(&self, order: fault_order::Order) -> Result<wire::FaultAnswer, Failure> {

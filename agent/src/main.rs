@@ -21,7 +21,7 @@ use roster_agent::{
     clean::{self, Leftovers},
     config::{Cli, Command, Flags},
     docker_api::Servers,
-    handlers::{HostHandlers, faults::Faults},
+    handlers::{HostHandlers, examine::Examiner, faults::Faults},
     ledger,
     membership::Membership,
     shutdown, telemetry,
@@ -152,6 +152,11 @@ async fn serve(flags: &Flags) -> Result<(), Failure> {
         images: host.images,
         builder: host.builder,
         faults: Faults::new(host.network.clone(), host.runtime.clone()),
+        examiner: Examiner {
+            network: host.network.clone(),
+            data_dir: flags.data_dir.clone(),
+            image_port: flags.image_port,
+        },
         membership: membership.clone(),
         reach: Arc::new(PeerReachability::default()),
     };

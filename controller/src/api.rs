@@ -5,6 +5,7 @@
 //! which the listener does, and scheduling decisions.
 
 mod builds;
+pub(crate) mod checks;
 pub(crate) mod cluster;
 mod containers;
 pub(crate) mod enroll;

@@ -24,6 +24,7 @@ pub mod config;
 mod data_dir;
 pub mod dispatch;
 mod errors;
+mod examine;
 pub mod forward;
 mod identity;
 pub mod leader;
@@ -49,7 +50,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use self::{
-    api::{Api, cluster::ClusterApi, enroll::EnrollApi},
+    api::{Api, checks::ChecksApi, cluster::ClusterApi, enroll::EnrollApi},
     auth::{AuthLayer, Connections},
     cluster::Cluster,
     config::Config,
@@ -65,7 +66,7 @@ use self::{
     local::{Local, LocalRole, RestartSignal},
     metrics::Metrics,
     peers::{LocalPeer, Peers},
-    serve::{Middleware, ServeError, Services},
+    serve::{Apis, Middleware, ServeError, Services},
     vault::{Vault, key::KeyFiles},
 };
 pub use self::{data_dir::Step, listen::Listeners};
@@ -336,6 +337,13 @@ async fn serve(
     let deletions = leader::containers::run(cluster.clone(), broker.clone());
     let images = Images::new(cluster.clone(), broker.clone(), config.image_care);
     let usage: Arc<UsageStore> = Arc::default();
+    let data_dir = config.home().dir().to_owned();
+    let checks = ChecksApi {
+        cluster: cluster.clone(),
+        broker: broker.clone(),
+        peers: peers.clone(),
+        data_dir: data_dir.clone(),
+    };
     let dispatcher = Dispatcher {
         cluster: cluster.clone(),
         sessions: sessions.clone(),
@@ -359,12 +367,13 @@ async fn serve(
     };
     let protocols = config.protocols.clone();
     let enroll = EnrollApi { cluster: cluster.clone(), sessions: sessions.clone(), protocols };
-    let raft = peers.as_ref().map(|peers| peers.service(keys));
+    let raft = peers.as_ref().map(|peers| peers.service(keys, data_dir));
     let ways_in = Middleware {
         auth: AuthLayer::new(cluster.watch()),
         forward: peers.clone().map(|peers| Forward::new(cluster.leadership(), Arc::new(peers))),
     };
-    let services = Services::new(api, dispatcher, of_cluster, enroll, raft, local, ways_in).await?;
+    let services =
+        Services::new(Apis { api, dispatcher, cluster: of_cluster, checks, enroll, raft, local }, ways_in).await?;
 
     let mut servers = JoinSet::new();
     let until_stopped = |work: futures::future::BoxFuture<'static, ()>| {

@@ -125,8 +125,8 @@ impl Peers {
         assert!(self.0.store.set(store).is_ok(), "the store is attached once");
     }
 
-    pub(crate) fn service(&self, keys: KeyFiles) -> RaftService {
-        RaftService::new(self.clone(), keys)
+    pub(crate) fn service(&self, keys: KeyFiles, data_dir: PathBuf) -> RaftService {
+        RaftService::new(self.clone(), keys, data_dir)
     }
 
     pub fn me(&self) -> &LocalPeer {

@@ -3,11 +3,12 @@
 use std::{sync::Arc, time::Duration};
 
 use roster_proto::wire::{
-    self, builds_server::BuildsServer, cluster_server::ClusterServer, containers_server::ContainersServer,
-    control_server::ControlServer, dispatch_server::DispatchServer, enroll_server::EnrollServer,
-    faults_server::FaultsServer, files_server::FilesServer, inventory_server::InventoryServer,
-    library_server::LibraryServer, live_server::LiveServer, local_server::LocalServer, networks_server::NetworksServer,
-    raft_server::RaftServer, scheduler_server::SchedulerServer, volumes_server::VolumesServer,
+    self, builds_server::BuildsServer, checks_server::ChecksServer, cluster_server::ClusterServer,
+    containers_server::ContainersServer, control_server::ControlServer, dispatch_server::DispatchServer,
+    enroll_server::EnrollServer, faults_server::FaultsServer, files_server::FilesServer,
+    inventory_server::InventoryServer, library_server::LibraryServer, live_server::LiveServer,
+    local_server::LocalServer, networks_server::NetworksServer, raft_server::RaftServer,
+    scheduler_server::SchedulerServer, volumes_server::VolumesServer,
 };
 use tokio_util::sync::CancellationToken;
 use tonic::{
@@ -20,7 +21,7 @@ use tower::{
 };
 
 use crate::{
-    api::{Api, cluster::ClusterApi, enroll::EnrollApi},
+    api::{Api, checks::ChecksApi, cluster::ClusterApi, enroll::EnrollApi},
     auth::{self, AuthLayer, AuthStack, Connections},
     dispatch::Dispatcher,
     forward::Forward,
@@ -61,6 +62,17 @@ pub(crate) struct Services {
     ways_in: Middleware,
 }
 
+/// The implementations of the services.
+pub(crate) struct Apis {
+    pub(crate) api: Api,
+    pub(crate) dispatcher: Dispatcher,
+    pub(crate) cluster: ClusterApi,
+    pub(crate) checks: ChecksApi,
+    pub(crate) enroll: EnrollApi,
+    pub(crate) raft: Option<RaftService>,
+    pub(crate) local: Local,
+}
+
 /// The layers that every call passes through, in this order.
 #[derive(Clone, Debug)]
 pub(crate) struct Middleware {
@@ -80,15 +92,8 @@ pub enum ServeError {
 }
 
 impl Services {
-    pub(crate) async fn new(
-        api: Api,
-        dispatcher: Dispatcher,
-        cluster: ClusterApi,
-        enroll: EnrollApi,
-        raft: Option<RaftService>,
-        local: Local,
-        ways_in: Middleware,
-    ) -> Result<Self, ServeError> {
+    pub(crate) async fn new(apis: Apis, ways_in: Middleware) -> Result<Self, ServeError> {
+        let Apis { api, dispatcher, cluster, checks, enroll, raft, local } = apis;
         let containers = ContainersServer::new(api.clone()).max_decoding_message_size(MAX_MESSAGE);
         let live = LiveServer::new(api.clone()).max_decoding_message_size(MAX_MESSAGE);
         let files = FilesServer::new(api.clone()).max_decoding_message_size(MAX_MESSAGE);
@@ -118,7 +123,7 @@ impl Services {
             .add_service(faults)
             .add_service(scheduler)
             .add_service(inventory);
-        routes.add_service(ClusterServer::new(cluster));
+        routes.add_service(ClusterServer::new(cluster)).add_service(ChecksServer::new(checks));
         routes.add_service(EnrollServer::new(enroll).max_decoding_message_size(MAX_ENROLMENT));
         routes.add_service(LocalServer::new(local).max_decoding_message_size(MAX_MESSAGE));
         if let Some(raft) = raft {

@@ -79,7 +79,7 @@ pub use self::{
     ipv6_addresses::has_ipv6,
     listening::{listener, listening, listening_ports},
     nft::NftError,
-    repair::Warnings,
+    repair::{FirewallWarning, Warnings},
     resolv_conf::ResolvConf,
     rules::Publication,
     subnet::{InvalidSubnet, Subnet},

@@ -13,7 +13,7 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use super::{Network, NetworkError, subnet};
+use super::{Network, NetworkError, host_firewall::DropChain, subnet};
 
 /// Interval between checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,6 +26,13 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Warnings about host settings that interfere with container networking, each with its remedy.
 pub type Warnings = watch::Receiver<Vec<String>>;
+
+/// Container traffic that the host's firewall drops, and the command that allows it.
+#[derive(Debug)]
+pub struct FirewallWarning {
+    pub cause: String,
+    pub remedy: String,
+}
 
 impl Network {
     /// Restores missing network state and logs each repair. Never returns.
@@ -88,6 +95,20 @@ impl Network {
         self.warnings.subscribe()
     }
 
+    /// Reads the host's firewall now, whereas [`Self::warnings`] can be half a minute old.
+    pub async fn firewall_warnings(&self) -> Result<Vec<FirewallWarning>, NetworkError> {
+        Ok(self.relevant(self.firewall.others().await?.barriers).await)
+    }
+
+    async fn relevant(&self, barriers: Vec<DropChain>) -> Vec<FirewallWarning> {
+        let has_ipv6 = self.router.has_ipv6_networks().await;
+        let warning = |barrier: DropChain| FirewallWarning {
+            cause: format!("the firewall of this host drops {} ({})", barrier.drops, barrier.chain),
+            remedy: barrier.remedy,
+        };
+        barriers.into_iter().filter(|barrier| has_ipv6 || !barrier.v6).map(warning).collect()
+    }
+
     /// Adopts the network that an earlier agent set up for containers that are still running.
     async fn adopt(&self) -> Result<(), NetworkError> {
         if !self.attached().await?.is_empty() {
@@ -101,13 +122,8 @@ impl Network {
     pub(super) async fn search(&self, silent: Option<String>) -> Result<(), NetworkError> {
         let mut found: Vec<String> = silent.into_iter().collect();
         let others = self.firewall.others().await?;
-        let has_ipv6 = self.router.has_ipv6_networks().await;
-        for barrier in others.barriers.into_iter().filter(|barrier| has_ipv6 || !barrier.v6) {
-            found.push(format!(
-                "the firewall of this host drops {} ({}); to allow it: {}",
-                barrier.drops, barrier.chain, barrier.remedy
-            ));
-        }
+        let barriers = self.relevant(others.barriers).await.into_iter();
+        found.extend(barriers.map(|FirewallWarning { cause, remedy }| format!("{cause}; to allow it: {remedy}")));
         let (subnet, claims) = (self.config.subnet, self.bridge.claims().await?);
         for claim in subnet::surroundings(subnet, &claims) {
             let interface = self.bridge.interface(claim).await?;

@@ -96,6 +96,12 @@ pub trait Handlers: Send + Sync + 'static {
         reported: oneshot::Sender<wire::ImageOffered>,
     ) -> impl Future<Output = Result<(), Failure>> + Send;
 
+    /// Measures the host for `rctl cluster check`.
+    fn examine(&self) -> impl Future<Output = Result<wire::HostState, Failure>> + Send;
+
+    /// Makes the image for the containers of `rctl cluster check`.
+    fn make_probe_image(&self, name: String) -> impl Future<Output = Result<Vec<ImageInfo>, Failure>> + Send;
+
     /// Starts or stops a fault and returns the active faults. Neither depends on this agent afterwards.
     fn faults(&self, order: fault_order::Order) -> impl Future<Output = Result<wire::FaultAnswer, Failure>> + Send;
 

@@ -128,6 +128,11 @@ async fn produce<S: Handlers>(
             _ = answer.send(part(answer_part::Part::Faults(reported))).await;
             return Ok(());
         }
+        request::Request::Examine(_) => {
+            _ = answer.send(part(answer_part::Part::Host(services.examine().await?))).await;
+            return Ok(());
+        }
+        request::Request::ProbeImage(name) => services.make_probe_image(name).await?,
         request::Request::ImageSave(save) => return produce_archive(services, save, answer).await,
         request::Request::ImageOffer(offer) => return produce_offer(services, offer, answer).await,
         request::Request::ImageTag(tag) => services.tag(&tag.reference, &tag.name).await?,

@@ -425,6 +425,14 @@ impl Handlers for MemoryServices {
         Err(Failure::Precondition("this node builds nothing".to_owned()))
     }
 
+    async fn examine(&self) -> Result<wire::HostState, Failure> {
+        Err(Failure::Precondition("this node has no host".to_owned()))
+    }
+
+    async fn make_probe_image(&self, _: String) -> Result<Vec<ImageInfo>, Failure> {
+        Err(Failure::Precondition("this node has no host".to_owned()))
+    }
+
     async fn faults(&self, _: fault_order::Order) -> Result<wire::FaultAnswer, Failure> {
         Err(Failure::Precondition("this node does not support fault injection".to_owned()))
     }

@@ -290,6 +290,7 @@ impl Source {
                     | Part::Live(_)
                     | Part::Volume(_)
                     | Part::Faults(_)
+                    | Part::Host(_)
                     | Part::Build(_)
                     | Part::Archive(_)
                     | Part::ImagesSeen(_)

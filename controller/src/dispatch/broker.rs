@@ -72,6 +72,7 @@ pub enum Part {
     ImagesKept(Vec<wire::ImageKept>),
     Found(wire::SearchImagesResponse),
     Faults(wire::FaultAnswer),
+    Host(wire::HostState),
 }
 
 #[derive(Debug)]

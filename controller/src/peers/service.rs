@@ -1,6 +1,6 @@
 //! The service that other controllers call: the receiving end of their streams.
 
-use std::sync::Arc;
+use std::{path::PathBuf, sync::Arc};
 
 use bytes::Bytes;
 use roster_controller_core::{
@@ -16,18 +16,19 @@ use super::{
     Announced, Peers, RESPONSE_TIMEOUT, Shared,
     incoming::{IncomingError, Partial},
 };
-use crate::{status::not_stepped, vault::key::KeyFiles};
+use crate::{examine::examine, status::not_stepped, vault::key::KeyFiles};
 
 /// The gRPC service.
 #[derive(Clone, Debug)]
 pub struct RaftService {
     peers: Peers,
     keys: KeyFiles,
+    data_dir: PathBuf,
 }
 
 impl RaftService {
-    pub(super) fn new(peers: Peers, keys: KeyFiles) -> Self {
-        Self { peers, keys }
+    pub(super) fn new(peers: Peers, keys: KeyFiles, data_dir: PathBuf) -> Self {
+        Self { peers, keys, data_dir }
     }
 
     fn shared(&self) -> &Arc<Shared> {
@@ -137,6 +138,10 @@ impl Raft for RaftService {
         self.store()?.receive_snapshot(&message, data).await.map_err(not_stepped)?;
         tracing::info!(index = id.index, bytes = id.length, "received a snapshot");
         Ok(Response::new(wire::SnapshotAck {}))
+    }
+
+    async fn examine(&self, _: Request<wire::ExamineRequest>) -> Result<Response<wire::HostState>, Status> {
+        examine(self.data_dir.clone()).await.map(Response::new)
     }
 
     async fn files_key(

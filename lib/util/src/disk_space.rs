@@ -16,9 +16,21 @@ const FULL_THRESHOLD: u64 = 1 << 20;
 /// Disk usage thresholds in percent: above the upper one, old images are removed until usage falls to the lower one.
 const FILLING: std::ops::Range<u64> = 80..85;
 
+/// In bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct Room {
+    pub free: u64,
+    /// What should stay free.
+    pub reserve: u64,
+}
+
+pub fn room(dir: &Path) -> io::Result<Room> {
+    let (used, free) = usage(dir)?;
+    Ok(Room { free, reserve: kept_free(used + free) })
+}
+
 pub fn has_room(dir: &Path) -> io::Result<bool> {
-    let (used, available) = usage(dir)?;
-    Ok(available >= kept_free(used + available))
+    room(dir).map(|room| room.free >= room.reserve)
 }
 
 /// Whether to start removing long-unused data or, with `removing`, whether to continue.

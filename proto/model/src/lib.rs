@@ -25,6 +25,7 @@ pub mod live;
 pub mod machine;
 pub mod network;
 pub mod node;
+pub mod probe;
 pub mod remote;
 pub mod report;
 pub mod seccomp;
