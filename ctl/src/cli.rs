@@ -21,6 +21,7 @@ mod rollout;
 mod secret;
 mod serve;
 mod settings;
+mod setup;
 mod show;
 mod spec;
 mod timeline;
@@ -54,6 +55,7 @@ pub use self::rollout::{ChangeRollout, Rollout, RolloutStatus, RolloutTarget};
 pub use self::secret::{CreateKept, Kept};
 pub use self::serve::{PortForward, Ui};
 pub use self::settings::Settings;
+pub use self::setup::{AddNodes, CheckCluster, Remote, Skip, Up, Upgrade};
 pub use self::show::{Inspect, Kind, Listing, Logs, Output, Ps, Services, Shape};
 pub use self::spec::{ComposeOptions, Config, Document, Files, SpecFile};
 pub use self::timeline::{Events, Incidents};
@@ -88,8 +90,8 @@ Examples:
 Exit codes:
   0    success
   1    an error, which is printed
-  2    `plan` only: there are changes to apply
-  3    applied, but did not converge in time; the cause is printed
+  2    `plan`, or --dry-run of a command that uses SSH: there are changes to apply
+  3    applied, but did not converge in time, or `cluster check` failed; the cause is printed
   130  Ctrl-C stopped the wait, not the change
 `exec` and `run` exit with the code of the program they ran; see their --help.";
 

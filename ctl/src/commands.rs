@@ -21,6 +21,7 @@ mod history;
 mod image;
 mod incidents;
 mod inspect;
+mod interrupt;
 mod list;
 mod live;
 mod logs;
@@ -76,7 +77,7 @@ pub async fn run(cli: Cli) -> Result<Outcome, Error> {
         Command::Why(args) => why::run(args, connect).await,
         Command::Ps(args) => list::tasks(args, &mut connect().await?).await,
         Command::Services(args) => list::services(args, &mut connect().await?).await,
-        Command::Node(args) => node::run(args, &mut connect().await?).await,
+        Command::Node(args) => node::run(args, &options).await,
         Command::Network(args) => network::run(args, &options).await,
         Command::Inspect(args) if args.compose => inspect::compose_file(&args.target, &options).await,
         Command::Inspect(args) => inspect::run(args, &mut connect().await?).await,

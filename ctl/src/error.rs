@@ -34,7 +34,7 @@ pub enum Error {
     /// The update was rolled back or undone.
     #[error("{0}")]
     RolledBack(String),
-    /// A service missed an experiment's limit.
+    /// A service missed an experiment's limit, or the cluster failed its check.
     #[error("{0}")]
     Missed(String),
 }

@@ -16,6 +16,7 @@ pub mod cli;
 pub mod commands;
 pub mod complete;
 pub mod error;
+mod prompt;
 mod registry;
 pub mod render;
 pub mod terminal;

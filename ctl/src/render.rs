@@ -1,5 +1,6 @@
 //! Formats domain values as text. Pure: the current time and the terminal width are arguments.
 
+pub mod check;
 pub mod cluster;
 pub mod fault;
 pub mod files;

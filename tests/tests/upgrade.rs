@@ -162,3 +162,22 @@ fn a_stateful_stack_keeps_its_containers_and_data() {
     cluster.until_no_traces();
     cluster.down();
 }
+
+#[test]
+fn the_check_names_the_host_that_is_not_upgraded_yet() {
+    let cluster = TestCluster::up_of(3, 1, &released());
+    for (host, daemon) in [("h1", Daemon::Controller), ("h1", Daemon::Agent), ("h2", Daemon::Agent)] {
+        upgrade(&cluster, host, daemon);
+    }
+    wait::until("only h3 to fail the check", || {
+        let mut rctl = cluster.done(cluster.host("h1").command(programs().join("rctl")));
+        let output = rctl.args(["cluster", "check", "-o=json", "--skip=encryption,disk-sync"]).output().unwrap();
+        let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+        let failed = report["findings"].as_array().into_iter().flatten().filter(|it| it["status"] == "failed");
+        let failed: Vec<_> =
+            failed.map(|it| ["check", "host", "fix"].map(|field| it[field].as_str().unwrap())).collect();
+        let expected = ["daemons", "versions"].map(|check| [check, "h3", "rctl cluster upgrade"]);
+        if failed == expected { Ok(()) } else { Err(output) }
+    });
+    cluster.down();
+}

@@ -7,7 +7,7 @@ use clap_complete::ArgValueCompleter;
 use roster_client::context;
 use roster_tls::Token as JoinToken;
 
-use super::{Listing, Output, duration};
+use super::{CheckCluster, Listing, Output, Up, Upgrade, duration};
 use crate::complete;
 
 /// The data directory of the packaged agent.
@@ -15,6 +15,44 @@ const AGENT_DATA: &str = "/var/lib/roster/agent";
 
 #[derive(Debug, Subcommand)]
 pub enum Cluster {
+    /// Install Roster on hosts over SSH, join them into a cluster, and check it
+    #[command(after_help = "\
+The hosts need Debian or Ubuntu, and a user who may use sudo. rctl uses your ssh with its configuration, checks all \
+hosts before it changes any, and saves the new cluster as the current context. Run it again to continue after an \
+interruption; a host that is set up already, or belongs to another cluster, is not changed.
+
+Examples:
+  rctl cluster up lab@vm1 lab@vm2 lab@vm3 lab@vm4      three controllers, an agent on each host
+  rctl cluster up --dry-run lab@vm1 lab@vm2
+  rctl cluster up --name lab --package roster_0.2.0_amd64.deb root@10.0.0.1")]
+    Up(Up),
+
+    /// Verify the cluster from end to end, with short-lived containers
+    #[command(after_help = "\
+Checks containers, limits, DNS, volumes and configs on every host; packets, published ports, the image port and \
+encryption between hosts; and clocks, disks, versions and firewalls. Each failure names the host, the cause and the \
+fix. Services are not disturbed, and everything is removed afterwards, also after Ctrl-C.
+
+Exit codes: 0 passed, 3 a check has failed, 1 an error.
+
+Examples:
+  rctl cluster check
+  rctl cluster check -o wide          with the measurements
+  rctl cluster check -o json | jq '.findings[] | select(.status == \"failed\")'
+  rctl cluster check --skip published-ports")]
+    Check(CheckCluster),
+
+    /// Install a new package on the cluster's hosts over SSH, one after another
+    #[command(after_help = "\
+Takes a backup, then upgrades each host under maintenance: the controllers first, and of them the leader last. \
+Containers keep running. It stops at the first failure, and ends with `rctl cluster check`. Run it again to continue.
+
+Examples:
+  rctl cluster upgrade
+  rctl cluster upgrade --dry-run --package roster_0.2.0_amd64.deb
+  rctl cluster upgrade lab@vm1 lab@vm2 lab@vm3      a cluster that was set up manually")]
+    Upgrade(Upgrade),
+
     /// Initialize a cluster with this host's controller, so that others can join
     #[command(after_help = "\
 Run it as root on a controller's host. Running workloads are not interrupted. The agent on this host also joins, \
@@ -37,7 +75,8 @@ Examples:
   rctl cluster join roster-join-v1... --controller
   rctl cluster join roster-join-v1... --controller --spare --advertise 10.0.0.4:7640
   rctl cluster join roster-join-v1... --agent
-  rctl cluster join roster-join-v1... --agent --node lab7")]
+  rctl cluster join roster-join-v1... --agent --node lab7
+  rctl cluster join --token-file token.txt --agent")]
     Join(Join),
 
     /// Remove this host's controller from its cluster, and delete its data
@@ -218,8 +257,11 @@ pub struct What {
 #[derive(Debug, Args)]
 pub struct Join {
     /// The token from `rctl cluster init` or `rctl token create`
-    #[arg(value_name = "TOKEN")]
-    pub token: JoinToken,
+    #[arg(value_name = "TOKEN", required_unless_present = "token_file")]
+    pub token: Option<JoinToken>,
+    /// Read the token from this file, so that it is in no process list; - reads standard input
+    #[arg(long, value_name = "FILE", conflicts_with = "token", value_hint = ValueHint::FilePath)]
+    pub token_file: Option<PathBuf>,
     #[command(flatten)]
     pub what: What,
     /// Join as a non-voting spare that replaces a permanently lost controller

@@ -5,7 +5,7 @@ use std::{str::FromStr, time::Duration};
 use clap::{Args, Subcommand};
 use clap_complete::ArgValueCompleter;
 
-use super::{Listing, Output, Shape, duration};
+use super::{AddNodes, Listing, Output, Shape, duration};
 use crate::complete;
 
 #[derive(Debug, Subcommand)]
@@ -21,6 +21,15 @@ Examples:
   rctl node ls -o wide          with capacity and reservations
   rctl node ls -o json | jq -r '.[] | select(.state == \"Down\") | .name'")]
     Ls(Listing),
+
+    /// Install Roster on hosts over SSH, and join them to the cluster
+    #[command(after_help = "\
+It works like `rctl cluster up`, and needs an admin's context.
+
+Examples:
+  rctl node add lab@vm5
+  rctl node add --controller lab@vm2 lab@vm3")]
+    Add(AddNodes),
 
     /// Show details of a node and its tasks
     #[command(after_help = "Examples:\n  rctl node inspect vm1\n  rctl node inspect vm1 -o yaml")]

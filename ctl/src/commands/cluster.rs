@@ -1,7 +1,9 @@
 //! `cluster`: commands for the controllers as a whole. Those that only this host's controller accepts are in [`host`].
 
 mod backup;
+mod check;
 mod host;
+pub(super) mod setup;
 
 use std::time::Duration;
 
@@ -19,6 +21,9 @@ use crate::{
 pub(super) async fn run(args: Cluster, options: &ConnectOptions) -> Result<Outcome, Error> {
     let request = |controller: String| wire::ControllerRequest { controller };
     match args {
+        Cluster::Up(args) => setup::up(args, options).await,
+        Cluster::Check(args) => check::run(args.output.output, &args.skip.checks, options).await,
+        Cluster::Upgrade(args) => setup::upgrade(args, options).await,
         Cluster::Init(args) => host::init(args, options).await,
         Cluster::Join(args) => host::join(args, options).await,
         Cluster::Leave { force, sure } => host::leave(force, sure, options).await,

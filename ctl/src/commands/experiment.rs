@@ -25,10 +25,9 @@ use roster_client::{Client, ConnectOptions};
 use roster_compose::experiment::{self, Definition, Http, Load, Shape};
 use roster_experiment::{Cell, Experiment, Kind, Pace, Planned, ResultsDir, ResultsDirError, Run};
 use roster_model::{id::StackName, units::HumanDuration};
-use tokio::signal::unix::{SignalKind, signal};
 
 use self::{cells::Cells, driver::Driver, faults::Drained, nodes::Nodes, progress::Progress};
-use super::{build, warn};
+use super::{build, interrupt::Interrupt, warn};
 use crate::{
     cli::{self, RunExperiment},
     error::{Error, Outcome},
@@ -204,7 +203,7 @@ async fn measure(args: &RunExperiment, connect_options: &ConnectOptions) -> Resu
     // Not `runs.len()`, which includes the excluded runs that are repeated.
     for (done, next) in (planned.len() - left.len()..).zip(left) {
         let stack = plan.cells.stack(&next.cell);
-        let Some(run) = interruptible(driver.run(next, &runs, stack, &progress)).await? else {
+        let Some(run) = Interrupt::listen()?.or(driver.run(next, &runs, stack, &progress)).await else {
             progress.now("removing the stack");
             driver.clear(plan.stack.as_str()).await?;
             progress.erase();
@@ -232,19 +231,6 @@ async fn measure(args: &RunExperiment, connect_options: &ConnectOptions) -> Resu
         runs.push(run);
     }
     report::tell(&experiment, &runs, &directory.publish().map_err(refused)?)
-}
-
-/// Returns `None` on Ctrl-C or SIGTERM. Not on SIGHUP, which would undo nohup. The signals are polled first, so
-/// that a nested wait does not print its own message about them.
-async fn interruptible<T>(work: impl Future<Output = T>) -> Result<Option<T>, Error> {
-    let listen = |kind| signal(kind).map_err(|error| Error::io("cannot listen for signals", error));
-    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
-    tokio::select! {
-        biased;
-        _ = interrupt.recv() => Ok(None),
-        _ = terminate.recv() => Ok(None),
-        done = work => Ok(Some(done)),
-    }
 }
 
 /// Builds the services' images, and adds the load generators to each stack.

@@ -4,7 +4,7 @@ mod drain;
 
 use std::collections::BTreeMap;
 
-use roster_client::Client;
+use roster_client::{Client, ConnectOptions};
 use roster_model::{node::Node, time::Timestamp, units::HumanDuration};
 use roster_proto::wire::{self, node::Availability};
 use roster_views::{cluster::brake_warning, node::NodeView};
@@ -22,26 +22,30 @@ use crate::{
     render::{Format, cluster, list as lists, style::BUSY, table::clean},
 };
 
-pub(super) async fn run(args: cli::Node, client: &mut Client) -> Result<Outcome, Error> {
+pub(super) async fn run(args: cli::Node, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let connect = async || roster_client::control(options).await;
     match args {
-        cli::Node::Ls(listing) => ls(&listing, client).await,
+        cli::Node::Ls(listing) => ls(&listing, &mut connect().await?).await,
+        cli::Node::Add(args) => super::cluster::setup::add(args, options).await,
         cli::Node::Inspect { node, output, shape } => {
-            super::inspect::one_node(client, &node, OutputOptions { format: output.output, shape: &shape }).await
+            let output = OutputOptions { format: output.output, shape: &shape };
+            super::inspect::one_node(&mut connect().await?, &node, output).await
         }
-        cli::Node::Drain(args) => drain::drain(args, client).await,
+        cli::Node::Drain(args) => drain::drain(args, &mut connect().await?).await,
         cli::Node::Activate(args) => {
-            let words = "accepts tasks again";
+            let (client, words) = (&mut connect().await?, "accepts tasks again");
             set_each(client, &args.nodes, Availability::Active, |node| format!("{node} {words}\n")).await?;
             print_settling(&listed(client).await?.settling, Some(&args.nodes));
             Ok(Outcome::Done)
         }
         cli::Node::Pause(args) => {
-            let words = "accepts no new tasks; running tasks stay";
+            let (client, words) = (&mut connect().await?, "accepts no new tasks; running tasks stay");
             set_each(client, &args.nodes, Availability::Pause, |node| format!("{node} {words}\n")).await
         }
-        cli::Node::Maintenance(args) => maintain(args, client).await,
-        cli::Node::Label(args) => label(args, client).await,
+        cli::Node::Maintenance(args) => maintain(args, &mut connect().await?).await,
+        cli::Node::Label(args) => label(args, &mut connect().await?).await,
         cli::Node::Fence(args) => {
+            let client = &mut connect().await?;
             check_names(client, &args.nodes).await?;
             for node in args.nodes {
                 client.fence_node(wire::FenceNodeRequest { node: node.clone() }).await?;
@@ -49,7 +53,7 @@ pub(super) async fn run(args: cli::Node, client: &mut Client) -> Result<Outcome,
             }
             Ok(Outcome::Done)
         }
-        cli::Node::Rm(args) => remove(args, client).await,
+        cli::Node::Rm(args) => remove(args, &mut connect().await?).await,
     }
 }
 

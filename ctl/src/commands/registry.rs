@@ -1,11 +1,10 @@
 //! `login`, `logout`, `pull`, `push`, `search`.
 
 use std::{
-    io::{self, BufRead, IsTerminal, Read, Write},
+    io::{self, IsTerminal, Read},
     time::Duration,
 };
 
-use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 use roster_client::{Client, ConnectOptions};
 use roster_proto::{
     call,
@@ -18,6 +17,7 @@ use super::{print_listing, unknown, write_out};
 use crate::{
     cli::{Login, Logout, Push, Search},
     error::{Error, Outcome},
+    prompt,
     registry::{Logins, for_image},
     render::{
         list::{self, bytes},
@@ -27,13 +27,14 @@ use crate::{
 
 pub(super) async fn login(args: Login, options: &ConnectOptions) -> Result<Outcome, Error> {
     let registry = args.registry.trim_start_matches("https://").trim_end_matches('/').to_owned();
+    let no_prompt = |error| Error::io("cannot prompt on this terminal", error);
     let user = match args.username {
         Some(user) => user,
-        None if io::stdin().is_terminal() => ask("User: ")?,
+        None if io::stdin().is_terminal() => prompt::line("User: ").await.map_err(no_prompt)?,
         None => return Err(Error::Usage("specify the user with --username".to_owned())),
     };
     let password = match (args.password_stdin, io::stdin().is_terminal()) {
-        (false, true) => hidden("Password: ")?,
+        (false, true) => prompt::password("Password: ").await.map_err(no_prompt)?,
         (false, false) => {
             return Err(Error::Usage("there is no terminal to ask for the password: use --password-stdin".to_owned()));
         }
@@ -119,25 +120,4 @@ pub(super) async fn search(args: Search, options: &ConnectOptions) -> Result<Out
     let found = found.map_err(|status| unknown(status, "search registries"))?.into_inner().images;
     print_listing(&listing, found, |image| FoundView::from(image), list::found)?;
     Ok(Outcome::Done)
-}
-
-fn ask(question: &str) -> Result<String, Error> {
-    let failed = |error| Error::io("cannot prompt on this terminal", error);
-    let mut text = String::new();
-    io::stderr().write_all(question.as_bytes()).map_err(failed)?;
-    io::stdin().lock().read_line(&mut text).map_err(failed)?;
-    Ok(text.trim_end_matches(['\r', '\n']).to_owned())
-}
-
-/// Prompts with echo turned off.
-fn hidden(question: &str) -> Result<String, Error> {
-    let failed = |errno: nix::errno::Errno| Error::io("cannot prompt on this terminal", errno.into());
-    let before = tcgetattr(io::stdin()).map_err(failed)?;
-    let mut silent = before.clone();
-    silent.local_flags.remove(LocalFlags::ECHO);
-    tcsetattr(io::stdin(), SetArg::TCSAFLUSH, &silent).map_err(failed)?;
-    let answer = ask(question);
-    tcsetattr(io::stdin(), SetArg::TCSAFLUSH, &before).map_err(failed)?;
-    anstream::eprintln!();
-    answer
 }

@@ -97,21 +97,26 @@ impl Config {
         Ok(())
     }
 
-    /// Removes a context and the credentials that [`Self::keep`] saved. Other credential files belong to the user and
-    /// are left alone.
+    /// Removes a context, its hosts file and the credentials that [`Self::keep`] saved. Other credential files belong
+    /// to the user and are left alone.
     pub fn forget(&mut self, name: &str) -> Result<(), Error> {
         self.get(name)?;
         self.contexts.remove(name);
         if self.current.as_deref() == Some(name) {
             self.current = None;
         }
-        let file = Self::directory()?.join(format!("{name}.json"));
-        match fs::remove_file(&file) {
+        let remove = |file: PathBuf| match fs::remove_file(&file) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 Err(Error::io(format!("cannot remove {}", file.display()), error))
             }
             _ => Ok(()),
-        }
+        };
+        remove(Self::directory()?.join(format!("{name}.json"))).and(remove(Self::hosts_file(name)?))
+    }
+
+    /// Where `rctl cluster up` remembers the hosts of a context's cluster.
+    pub fn hosts_file(name: &str) -> Result<PathBuf, Error> {
+        Ok(Self::directory()?.join(format!("{name}.hosts")))
     }
 
     /// The context, with the absolute path of its credentials.
@@ -144,7 +149,7 @@ pub fn valid_name(text: &str) -> Result<String, String> {
 }
 
 /// Writes a file atomically, readable only by its owner.
-fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
     fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     atomic::write(path, bytes, 0o600, Durability::PowerCut)

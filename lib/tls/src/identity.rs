@@ -136,7 +136,6 @@ impl Identity {
     /// Reads a file written by [`Identity::write`]; `None` if it does not exist.
     pub fn read(path: &Path) -> Result<Option<Self>, IdentityError> {
         let failed = |source| IdentityError::File { verb: "read", path: path.to_owned(), source };
-        let damaged = |why: String| IdentityError::Damaged { path: path.to_owned(), why };
         let file = match fs::File::open(path) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -144,10 +143,16 @@ impl Identity {
         };
         let mut text = Zeroizing::new(String::new());
         io::Read::read_to_string(&mut io::Read::take(file, MAX_FILE), &mut text).map_err(failed)?;
-        let written: IdentityFile = serde_json::from_str(&text).map_err(|error| damaged(error.to_string()))?;
+        Self::parse(text.as_bytes(), path).map(Some)
+    }
+
+    /// The content of an identity file. `path` is for errors.
+    pub fn parse(data: &[u8], path: &Path) -> Result<Self, IdentityError> {
+        let damaged = |why: String| IdentityError::Damaged { path: path.to_owned(), why };
+        let written: IdentityFile = serde_json::from_slice(data).map_err(|error| damaged(error.to_string()))?;
         let identity = written.identity().map_err(|error| damaged(error.to_string()))?;
         identity.check().map_err(|error| damaged(error.to_string()))?;
-        Ok(Some(identity))
+        Ok(identity)
     }
 
     /// Replaces the file atomically and durably, readable only by its owner. Creates its directory if needed.

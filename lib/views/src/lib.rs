@@ -7,6 +7,7 @@
 //! `tests/tests/node/released_json.rs` compares them with the record of every release.
 
 pub mod access;
+pub mod check;
 pub mod cluster;
 pub mod container;
 pub mod event;

@@ -2,6 +2,7 @@
 
 mod autoscale;
 mod chaos;
+mod check;
 mod experiments;
 mod failure;
 mod faults;

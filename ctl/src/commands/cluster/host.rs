@@ -3,7 +3,10 @@
 
 use std::{
     fmt::Write,
+    fs::File,
+    io::{self, Read},
     net::{SocketAddr, UdpSocket},
+    path::Path,
     time::Duration,
 };
 
@@ -23,6 +26,7 @@ use crate::{
 
 /// How long to wait for the controller, which restarts after `init`.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_TOKEN_FILE: u64 = 64 << 10;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) async fn init(args: Init, options: &ConnectOptions) -> Result<Outcome, Error> {
@@ -109,34 +113,49 @@ async fn adopt_agent(token: &str, agent: &AgentDir, controller: &Transport) -> R
 }
 
 pub(super) async fn join(args: Join, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let token = match &args.token {
+        Some(token) => token.clone(),
+        None => read_token(args.token_file.as_deref().expect("clap requires one of them"))?,
+    };
     let (wanted, flag) = if args.what.agent { (Role::Agent, "--agent") } else { (Role::Controller, "--controller") };
-    if args.token.role != wanted {
+    if token.role != wanted {
         return Err(Error::Usage(format!(
             "this token is for a{} {role}: use it with --{role}, or create another with `rctl token create --role \
              {wanted}` and use that with {flag}",
-            if args.token.role == Role::Agent { "n" } else { "" },
-            role = args.token.role,
+            if token.role == Role::Agent { "n" } else { "" },
+            role = token.role,
         )));
     }
-    if args.what.agent { join_agent(args, options).await } else { join_controller(args, options).await }
+    if args.what.agent { join_agent(args, &token, options).await } else { join_controller(args, &token, options).await }
 }
 
-async fn join_agent(args: Join, options: &ConnectOptions) -> Result<Outcome, Error> {
-    let candidate = Candidate::new(&args.token, &args.agent)?;
+fn read_token(file: &Path) -> Result<Token, Error> {
+    let unreadable = |error| Error::io(format!("cannot read the token from {}", file.display()), error);
+    let source: Box<dyn Read> =
+        if file == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(file).map_err(unreadable)?) };
+    let mut data = Vec::new();
+    source.take(MAX_TOKEN_FILE).read_to_end(&mut data).map_err(unreadable)?;
+    // A token is printable ASCII. The rest is line ends, a byte order mark, or the other half of UTF-16.
+    let text: String = data.into_iter().filter(u8::is_ascii_graphic).map(char::from).collect();
+    text.parse().map_err(|error| Error::Usage(format!("{}: {error}", file.display())))
+}
+
+async fn join_agent(args: Join, token: &Token, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let candidate = Candidate::new(token, &args.agent)?;
     let identity = match candidate.ask(candidate.key()?).await {
         Err(EnrollError::Refused(status)) if status.code() == Code::AlreadyExists => {
             // The name may be taken by this same agent, which connected to its own host's controller without a
             // certificate.
             candidate.ask_own(candidate.key()?, options).await.ok_or(status)?
         }
-        Err(error @ EnrollError::Connect(_)) => return Err(with_address_hint(refused(error), &args.token)),
+        Err(error @ EnrollError::Connect(_)) => return Err(with_address_hint(refused(error), token)),
         ended => ended.map_err(refused)?,
     };
     candidate.take(&identity)?;
     write_out(&format!(
         "Node {} may join cluster {}. Its agent joins within a second or two if it is running (`systemctl start \
          roster-agent` if not); `rctl node ls` on a controller shows when it is Ready.\n",
-        candidate.node, args.token.cluster
+        candidate.node, token.cluster
     ))?;
     Ok(Outcome::Done)
 }
@@ -202,16 +221,16 @@ fn refused(error: EnrollError) -> Error {
     }
 }
 
-async fn join_controller(args: Join, options: &ConnectOptions) -> Result<Outcome, Error> {
+async fn join_controller(args: Join, token: &Token, options: &ConnectOptions) -> Result<Outcome, Error> {
     let mut client = roster_client::local(options).await?;
     let request = wire::JoinRequest {
-        token: args.token.to_string(),
+        token: token.to_string(),
         name: args.name.unwrap_or_default(),
         address: args.advertise.unwrap_or_default(),
         spare: args.spare,
     };
     let wire::JoinResponse { cluster, peer, address } = match client.join(request).await {
-        Err(status) if status.code() == Code::Unavailable => return Err(with_address_hint(status.into(), &args.token)),
+        Err(status) if status.code() == Code::Unavailable => return Err(with_address_hint(status.into(), token)),
         response => response?.into_inner(),
     };
     let next = match args.spare {
@@ -275,4 +294,25 @@ fn node_name(agent: &AgentDir) -> Result<NodeId, Error> {
     }
     let host = nix::unistd::gethostname().map_err(|error| Error::io("cannot read the host's name", error.into()))?;
     Ok(NodeId::of_host(&host.to_string_lossy()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_file_may_have_any_encoding_and_line_ending() {
+        let token = Token::mint("abcdefghijklmnop", Role::Agent, [7; 32], vec!["10.0.0.1:7640".to_owned()]).to_string();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let read = |data: &[u8]| {
+            std::fs::write(&file, data).unwrap();
+            read_token(file.path()).map(|token| token.to_string()).map_err(|error| error.to_string())
+        };
+        let windows = format!("\u{feff}{token}\r\n");
+        let utf16: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for data in [token.as_bytes(), windows.as_bytes(), &utf16] {
+            assert_eq!(read(data).as_ref(), Ok(&token));
+        }
+        assert!(read(b"TOKEN").unwrap_err().starts_with(&*file.path().to_string_lossy()));
+    }
 }

@@ -1,0 +1,71 @@
+//! `cluster check`: verifies a running cluster from end to end.
+//!
+//! [`hosts`] judges what the daemons report. A temporary [`stack`] runs `roster-probe` on the nodes, and [`containers`]
+//! has it make the probes, between the [`pairs`] of hosts too.
+
+mod containers;
+mod hosts;
+mod pairs;
+mod stack;
+
+use std::time::Duration;
+
+use roster_client::{ConnectOptions, Transport, all};
+use roster_model::node::Node;
+use roster_proto::wire::{self, checks_client::ChecksClient};
+use roster_views::check::{Check, Report};
+
+use self::{hosts::Reports, stack::Stack};
+use crate::{
+    commands::{interrupt::Interrupt, unknown, write_out},
+    error::{Error, Outcome},
+    render::{self, Format},
+};
+
+/// For the containers to start. A failure is reported sooner, so this only limits the wait for a host that hangs.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub(super) async fn run(format: Format, skip: &[Check], options: &ConnectOptions) -> Result<Outcome, Error> {
+    let transport = roster_client::connected(options).await?;
+    let mut interrupt = Interrupt::listen()?;
+    let Some(reports) = interrupt.or(reports(&transport)).await.transpose()? else { return Ok(Outcome::Detached) };
+    let mut findings = reports.findings();
+
+    // Only the waits can be interrupted: a change that is under way could otherwise take effect after the removal.
+    let stack = Stack::new(transport.clone());
+    let probed = async {
+        let (hosts, failures) = stack.create(reports.usable()).await?;
+        findings.extend(failures);
+        let probe = async {
+            let tasks = stack.started(&hosts, START_TIMEOUT).await?;
+            Ok::<_, Error>(containers::probe(&transport, &hosts, &tasks, reports.overlay_port()).await)
+        };
+        interrupt.or(probe).await.transpose()
+    };
+    let probed = probed.await;
+    let removed = interrupt.or(stack.remove()).await.unwrap_or_else(|| Err(Error::Usage("interrupted".to_owned())));
+    if let Err(error) = &removed {
+        anstream::eprintln!("{}", render::problem(&format!("warning: {}", stack.not_removed(error))));
+    }
+    let Some(probed) = probed? else { return Ok(Outcome::Detached) };
+
+    findings.extend(probed);
+    findings.retain(|finding| !skip.contains(&finding.check));
+    let report = Report::new(findings);
+    write_out(&format.document(&report).unwrap_or_else(|| render::check::report(&report, format == Format::Wide)))?;
+    match report.passed {
+        true => removed.map(|()| Outcome::Done),
+        false => Err(Error::Missed("the cluster has failed the check".to_owned())),
+    }
+}
+
+async fn reports(transport: &Transport) -> Result<Reports, Error> {
+    let examined = ChecksClient::new(transport.clone()).examine(wire::ExamineRequest {}).await;
+    let examined = examined.map_err(|status| unknown(status, "check the cluster"))?.into_inner();
+    let status = roster_client::cluster_over(transport.clone()).status(wire::ClusterStatusRequest {}).await?;
+    let nodes: Vec<Node> = all(roster_client::nodes(&roster_client::control_over(transport.clone())).await?.nodes)?;
+    if nodes.is_empty() {
+        return Err(Error::Missed("the cluster has no node: `rctl node add USER@HOST` adds one".to_owned()));
+    }
+    Ok(Reports { status: status.into_inner(), nodes, examined })
+}

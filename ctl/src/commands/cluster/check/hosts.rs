@@ -1,0 +1,247 @@
+//! The checks that need no container. Does no I/O.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use roster_model::{
+    node::{Availability, Node, NodeState},
+    units::{Bytes, HumanDuration},
+};
+use roster_proto::wire::{self, examination};
+use roster_views::check::{Check, Finding};
+
+/// Logs and events of different hosts are merged by their times, and certificates are checked against them.
+const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(1);
+/// Every change waits for such a write. A leader that waits for several in a row can lose an election.
+const MAX_SYNC_LATENCY: Duration = Duration::from_millis(100);
+
+pub(super) struct Reports {
+    pub(super) status: wire::ClusterStatus,
+    pub(super) nodes: Vec<Node>,
+    pub(super) examined: wire::ExamineResponse,
+}
+
+/// A node on which containers can be started.
+#[derive(Clone, Copy)]
+pub(super) struct Host<'a> {
+    pub(super) node: &'a Node,
+    pub(super) state: &'a wire::HostState,
+}
+
+impl<'a> Host<'a> {
+    pub(super) fn name(self) -> &'a str {
+        self.node.id.as_str()
+    }
+}
+
+impl Reports {
+    pub(super) fn findings(&self) -> Vec<Finding> {
+        let mut findings = [self.daemons(), self.versions(), self.clocks(), self.encryption()].concat();
+        for (host, examination) in &self.examined.controllers {
+            let Some(state) = state(examination) else { continue };
+            findings.push(disk_space(host, state, "free space there"));
+            findings.push(disk_sync(host, state));
+        }
+        for Host { node, state } in self.responding() {
+            let host = node.id.as_str();
+            findings.push(disk_space(host, state, &format!("free space there, or: rctl image prune -a --node {host}")));
+            let warning = |it: &wire::FirewallWarning| Check::Firewall.failed(host, &it.cause, on(host, &it.remedy));
+            findings.extend(state.firewall.iter().map(warning));
+            findings.extend(state.firewall.is_empty().then(|| Check::Firewall.passed(host, "")));
+            if node.current_availability() != Availability::Active {
+                let reason = format!("it accepts no containers; `rctl node activate {host}` changes that");
+                findings.push(Check::Container.skipped(host, reason));
+            }
+        }
+        findings
+    }
+
+    pub(super) fn usable(&self) -> Vec<Host<'_>> {
+        self.responding().filter(|host| host.node.current_availability() == Availability::Active).collect()
+    }
+
+    pub(super) fn overlay_port(&self) -> u32 {
+        self.status.settings.unwrap_or_default().overlay_port
+    }
+
+    fn responding(&self) -> impl Iterator<Item = Host<'_>> {
+        let ready = self.nodes.iter().filter(|node| node.state == NodeState::Ready);
+        ready.filter_map(|node| Some(Host { node, state: state(self.examined.nodes.get(node.id.as_str())?)? }))
+    }
+
+    fn daemons(&self) -> Vec<Finding> {
+        let finding = |host: &str, daemon: &str, examination: Option<&wire::Examination>| {
+            let why = match examination.and_then(|it| it.result.as_ref()) {
+                Some(examination::Result::State(_)) => return Check::Daemons.passed(host, ""),
+                Some(examination::Result::Failure(why)) => why,
+                None => "the node is Down",
+            };
+            let fix = match self.releases().any(|(its, release)| its == host && release != self.newest_release()) {
+                true => "rctl cluster upgrade".to_owned(),
+                false => on(host, &format!("systemctl restart roster-{daemon}; journalctl -e -u roster-{daemon}")),
+            };
+            Check::Daemons.failed(host, format!("the {daemon} does not report: {why}"), fix)
+        };
+        let controllers = self.examined.controllers.iter().map(|(host, it)| finding(host, "controller", Some(it)));
+        let nodes = self.nodes.iter().map(|node| node.id.as_str());
+        controllers.chain(nodes.map(|host| finding(host, "agent", self.examined.nodes.get(host)))).collect()
+    }
+
+    /// Each daemon's host and release.
+    fn releases(&self) -> impl Iterator<Item = (&str, &str)> {
+        let controllers = self.status.controllers.iter().map(|it| (it.name.as_str(), it.release.as_str()));
+        controllers.chain(self.nodes.iter().map(|it| (it.id.as_str(), it.description.agent_version.as_str())))
+    }
+
+    fn newest_release(&self) -> &str {
+        self.releases().map(|(_, release)| release).max_by_key(|release| numbers(release)).unwrap_or_default()
+    }
+
+    fn versions(&self) -> Vec<Finding> {
+        let (newest, mut oldest) = (self.newest_release(), BTreeMap::new());
+        for (host, release) in self.releases() {
+            let known = oldest.entry(host).or_insert(release);
+            *known = std::cmp::min_by_key(*known, release, |release| numbers(release));
+        }
+        let finding = |(host, release): (&str, &str)| match release == newest {
+            true => Check::Versions.passed(host, release),
+            false => {
+                Check::Versions.failed(host, format!("it runs {release}, others run {newest}"), "rctl cluster upgrade")
+            }
+        };
+        oldest.into_iter().map(finding).collect()
+    }
+
+    /// Compares with the median instead of the leader, whose clock may be the wrong one.
+    fn clocks(&self) -> Vec<Finding> {
+        let all = self.examined.controllers.iter().chain(&self.examined.nodes);
+        let clocks: BTreeMap<&String, Clock> = all.filter_map(|(host, it)| Some((host, Clock::of(it)?))).collect();
+        let mut offsets: Vec<i128> = clocks.values().map(|clock| clock.offset).collect();
+        offsets.sort_unstable();
+        let middle = offsets.iter().skip(offsets.len().saturating_sub(1) / 2).take(2 - offsets.len() % 2);
+        let median = middle.min_by_key(|offset| offset.abs()).copied().unwrap_or_default();
+        let finding = |(host, clock): (&String, Clock)| {
+            let offset = clock.offset - median;
+            let direction = if offset < 0 { "behind" } else { "ahead of" };
+            let amount = HumanDuration(Duration::from_micros(u64::try_from(offset.abs()).unwrap_or(u64::MAX)));
+            let detail = format!("its clock is {amount} {direction} the median of all hosts");
+            match offset.abs() - clock.uncertainty > MAX_CLOCK_OFFSET.as_micros().cast_signed() {
+                true => Check::Clock.failed(host, detail, on(host, "apt install chrony, or timedatectl set-ntp true")),
+                false => Check::Clock.passed(host, detail),
+            }
+        };
+        clocks.into_iter().map(finding).collect()
+    }
+
+    fn encryption(&self) -> Vec<Finding> {
+        let wire::ClusterStatus { settings, overlay_encrypted, without_encryption, .. } = &self.status;
+        let finding = |node: &Node| match node.id.as_str() {
+            host if self.nodes.len() == 1 => Check::Encryption.skipped(host, "there is no other host"),
+            host if settings.is_some_and(|it| it.overlay_encryption == Some(false)) => {
+                Check::Encryption.skipped(host, "it is off; `rctl cluster set overlay-encryption=on` changes that")
+            }
+            host if *overlay_encrypted => Check::Encryption.passed(host, "WireGuard"),
+            host if without_encryption.iter().any(|it| it == host) => Check::Encryption.failed(
+                host,
+                "the kernel lacks WireGuard or IPv6, so no traffic between containers is encrypted",
+                "install the distribution's kernel and boot it without ipv6.disable=1, or accept this with: rctl \
+                 cluster set overlay-encryption=off",
+            ),
+            host => Check::Encryption.skipped(host, "other hosts cannot encrypt"),
+        };
+        self.nodes.iter().map(finding).collect()
+    }
+}
+
+/// A host's clock relative to the leader's, computed as in NTP. Microseconds.
+#[derive(Clone, Copy)]
+struct Clock {
+    offset: i128,
+    uncertainty: i128,
+}
+
+impl Clock {
+    fn of(examination: &wire::Examination) -> Option<Self> {
+        let state = state(examination)?;
+        let there = i128::from(state.began) - i128::from(examination.sent);
+        let back = i128::from(examination.received) - i128::from(state.ended);
+        Some(Self { offset: (there - back) / 2, uncertainty: (there + back).abs() / 2 })
+    }
+}
+
+fn state(examination: &wire::Examination) -> Option<&wire::HostState> {
+    match examination.result.as_ref()? {
+        examination::Result::State(state) => Some(state),
+        examination::Result::Failure(_) => None,
+    }
+}
+
+fn numbers(release: &str) -> Vec<u64> {
+    release.split('.').map_while(|part| part.parse().ok()).collect()
+}
+
+/// A fix that is a command for root on the host.
+pub(super) fn on(host: &str, command: &str) -> String {
+    format!("on {host}: {command}")
+}
+
+fn disk_space(host: &str, state: &wire::HostState, fix: &str) -> Finding {
+    let detail = format!("{} free for {}", Bytes(state.disk_free), state.data_dir);
+    match state.disk_free >= state.disk_reserve {
+        true => Check::DiskSpace.passed(host, detail),
+        false => {
+            let cause = format!("only {detail}; at least {} should be", Bytes(state.disk_reserve));
+            Check::DiskSpace.failed(host, cause, on(host, &format!("df -h {}; {fix}", state.data_dir)))
+        }
+    }
+}
+
+fn disk_sync(host: &str, state: &wire::HostState) -> Finding {
+    let Some(latency) = state.sync_latency.map(Duration::from_micros) else {
+        return Check::DiskSync.skipped(host, "the disk is nearly full");
+    };
+    let detail = format!("a synced write to {} takes {:.1} ms", state.data_dir, latency.as_secs_f64() * 1000.0);
+    match latency <= MAX_SYNC_LATENCY {
+        true => Check::DiskSync.passed(host, detail),
+        false => Check::DiskSync.failed(
+            host,
+            format!("{detail}; more than {} slows changes and causes elections", HumanDuration(MAX_SYNC_LATENCY)),
+            format!("move that directory to a faster disk, or: rctl cluster demote {host}"),
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use roster_views::check::Status;
+
+    use super::*;
+
+    /// The hosts whose clock fails, given each one's offset from the leader and its round trip, in seconds.
+    fn blamed(clocks: &[(i64, u64)]) -> Vec<String> {
+        let examination = |(offset, round_trip): (i64, u64)| {
+            let (sent, received) = (1 << 50, (1 << 50) + round_trip * 1_000_000);
+            let began = received.saturating_add_signed(offset * 1_000_000);
+            let state = wire::HostState { began, ended: began, ..Default::default() };
+            wire::Examination { result: Some(examination::Result::State(state)), sent, received }
+        };
+        let nodes =
+            clocks.iter().enumerate().map(|(index, clock)| (format!("h{index}"), examination(*clock))).collect();
+        let examined = wire::ExamineResponse { nodes, ..Default::default() };
+        let findings = Reports { status: Default::default(), nodes: Vec::new(), examined }.clocks();
+        findings.into_iter().filter(|it| it.status == Status::Failed).map(|it| it.host).collect()
+    }
+
+    #[test]
+    fn the_clock_that_differs_from_most_is_blamed() {
+        assert_eq!(blamed(&[(0, 0), (0, 0), (-5, 0)]), ["h2"]);
+        assert_eq!(blamed(&[(0, 0), (60, 0), (60, 0)]), ["h0"]);
+        assert_eq!(blamed(&[(0, 0), (-60, 0)]), ["h1"]);
+        assert_eq!(blamed(&[(0, 0), (60, 0)]), ["h1"]);
+        assert_eq!(blamed(&[]), [""; 0]);
+    }
+
+    #[test]
+    fn a_slow_response_is_no_clock_offset() {
+        assert_eq!(blamed(&[(0, 0), (0, 0), (0, 8)]), [""; 0]);
+    }
+}

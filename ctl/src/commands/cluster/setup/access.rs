@@ -1,0 +1,168 @@
+//! This machine's access to the cluster's API: its context, and tunnels if the controllers are reachable only by SSH.
+
+use std::{path::Path, time::Duration};
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use roster_client::{
+    Client, ConnectOptions, Transport, Variables, all,
+    context::{Config, LOCAL},
+};
+use roster_model::node::Node;
+use roster_proto::wire::{self, cluster_client::ClusterClient};
+use roster_tls::{Identity, Role};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{
+    inventory::Inventory,
+    ssh::{Ssh, log_in_all},
+};
+use crate::error::Error;
+
+/// A firewall that drops packets must not hold up the fallback to SSH for long.
+const DIRECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Calls must outlast the restart of a cluster's only controller.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// For a daemon that has just started to join the cluster.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+pub(super) struct Access {
+    pub(super) options: ConnectOptions,
+    transport: Transport,
+    /// Empty if the controllers are reached directly.
+    pub(super) tunnels: Vec<Ssh>,
+}
+
+impl Access {
+    pub(super) async fn open(options: &ConnectOptions, inventory: &Inventory) -> Result<Self, Error> {
+        let mut options =
+            ConnectOptions { request_timeout: options.request_timeout.max(REQUEST_TIMEOUT), ..options.clone() };
+        let controllers: Vec<_> = inventory.hosts.iter().filter_map(|it| Some((it, it.controller_port?))).collect();
+        let quiet = ConnectOptions { on_notice: None, ..options.clone() };
+        let is_direct = async { matches!(timeout(DIRECT_TIMEOUT, roster_client::connected(&quiet)).await, Ok(Ok(_))) };
+        let mut tunnels = Vec::new();
+        if !controllers.is_empty() && options.endpoints.is_empty() && !is_direct.await {
+            let destinations: Vec<String> = controllers.iter().map(|(host, _)| host.destination.clone()).collect();
+            // One controller is enough. Without any, connecting directly below reports the error.
+            for (login, (_, port)) in
+                log_in_all(&destinations, inventory.ssh_config.as_deref()).await.into_iter().zip(controllers)
+            {
+                if let Ok((ssh, _)) = login
+                    && let Ok(address) = ssh.forward(port).await
+                {
+                    options.endpoints.push(address.to_string());
+                    tunnels.push(ssh);
+                }
+            }
+        }
+        Ok(Self { transport: roster_client::connected(&options).await?, options, tunnels })
+    }
+
+    pub(super) fn cluster(&self) -> ClusterClient<Transport> {
+        roster_client::cluster_over(self.transport.clone())
+    }
+
+    pub(super) fn control(&self) -> Client {
+        roster_client::control_over(self.transport.clone())
+    }
+
+    pub(super) async fn status(&self) -> Result<wire::ClusterStatus, Error> {
+        Ok(self.cluster().status(wire::ClusterStatusRequest {}).await?.into_inner())
+    }
+
+    pub(super) async fn nodes(&self) -> Result<Vec<Node>, Error> {
+        Ok(all(roster_client::nodes(&self.control()).await?.nodes)?)
+    }
+}
+
+/// Polls until `check` succeeds, and fails with its last error.
+pub(super) async fn until<T>(check: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    loop {
+        let result = timeout(WAIT_TIMEOUT, check()).await;
+        match result.unwrap_or_else(|_| Err(Error::Refused("the cluster does not respond".to_owned()))) {
+            Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+            result => return result,
+        }
+    }
+}
+
+/// The context that the options select, unless they name controllers or credentials themselves.
+pub(super) fn selected_context(options: &ConnectOptions) -> Result<Option<String>, Error> {
+    let Variables { endpoints, context, credentials } = &options.variables;
+    let is_overridden = !options.endpoints.is_empty()
+        || options.credentials.is_some()
+        || !endpoints.is_empty()
+        || credentials.is_some();
+    let implied = context.clone().or(Config::load()?.current).filter(|_| !is_overridden);
+    Ok(options.context.clone().or(implied).filter(|name| name != LOCAL))
+}
+
+pub(super) fn with_context(options: &ConnectOptions, name: &str) -> ConnectOptions {
+    ConnectOptions { context: Some(name.to_owned()), endpoints: Vec::new(), credentials: None, ..options.clone() }
+}
+
+/// A context with an admin's credentials for the hosts' cluster; the current one if it qualifies. `requested`: the one
+/// that the user has named, which must not be passed over for another.
+pub(super) fn context_of(cluster: Option<&str>, requested: Option<&str>) -> Result<Option<String>, Error> {
+    let Some(cluster) = cluster else { return Ok(None) };
+    let config = Config::load()?;
+    let qualifies = |name: &&str| {
+        // A context whose credentials are unusable is of no use here, and `rctl context ls` reports it.
+        identity(&config, name)
+            .is_some_and(|it| it.cluster == cluster && it.subject().is_ok_and(|it| it.role == Role::Admin))
+    };
+    let stored = config.current.iter().chain(config.contexts.keys()).map(String::as_str);
+    match (requested.into_iter().chain(stored).find(qualifies), requested) {
+        (Some(found), Some(requested)) if found != requested => Err(Error::Usage(format!(
+            "the hosts belong to the cluster of context {found}, not {requested}: check their names"
+        ))),
+        (found, _) => Ok(found.map(str::to_owned)),
+    }
+}
+
+fn identity(config: &Config, context: &str) -> Option<Identity> {
+    Identity::read(&config.resolved(context).ok()?.credentials?).ok()?
+}
+
+/// A name for a new context. An existing one is never replaced, because it may have the only credentials for another cluster.
+pub(super) fn new_context_name(given: Option<&str>, host: &str) -> Result<String, Error> {
+    let config = Config::load()?;
+    let is_free = |name: &str| name != LOCAL && !config.contexts.contains_key(name);
+    match given {
+        Some(name) if is_free(name) => Ok(name.to_owned()),
+        Some(name) => Err(Error::Usage(format!(
+            "the context {name} is for another cluster: choose another name, or delete it with `rctl context rm {name}`"
+        ))),
+        None => {
+            let mut names = std::iter::once(host.to_owned()).chain((2..).map(|number| format!("{host}-{number}")));
+            Ok(names.find(|name| is_free(name)).expect("only finitely many are taken"))
+        }
+    }
+}
+
+/// Adds an admin through a controller's host, and saves the credentials as the current context.
+pub(super) async fn create_context(name: &str, ssh: &Ssh) -> Result<(), Error> {
+    let failed = |why: &dyn std::fmt::Display| Error::Refused(format!("{}: cannot add a user: {why}", ssh.destination));
+    // Adding a user again would revoke the credentials on another machine.
+    let user = format!("admin-{:06x}", rand::random::<u32>() >> 8);
+    let results =
+        ssh.run(include_str!("scripts/credentials.sh"), &[("user", &user)]).await.map_err(|it| failed(&it))?;
+    let data = STANDARD.decode(results.get("credentials").unwrap_or_default()).map_err(|it| failed(&it))?;
+    let identity = Identity::parse(&data, Path::new("the response")).map_err(|it| failed(&it))?;
+    let mut config = Config::load()?;
+    config.keep(name, &identity)?;
+    config.current = Some(name.to_owned());
+    Ok(config.store()?)
+}
+
+/// Lets the context know all controllers, so that it outlasts the first.
+pub(super) fn update_context(name: &str, status: &wire::ClusterStatus) -> Result<(), Error> {
+    let mut config = Config::load()?;
+    let controllers: Vec<String> = status.controllers.iter().map(|it| it.address.clone()).collect();
+    if let Some(identity) = identity(&config, name).filter(|it| it.controllers != controllers) {
+        config.keep(name, &Identity { controllers, ..identity })?;
+        config.store()?;
+    }
+    Ok(())
+}

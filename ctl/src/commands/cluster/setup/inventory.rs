@@ -1,0 +1,74 @@
+//! How this machine reaches a cluster's hosts over SSH: a file beside the context's credentials.
+
+use std::{fs, io, path::PathBuf};
+
+use roster_client::context::{self, Config};
+use serde::{Deserialize, Serialize};
+
+use super::survey::Survey;
+use crate::error::Error;
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Inventory {
+    /// `None`: the cluster was not selected by a context, so nothing is remembered.
+    #[serde(skip)]
+    path: Option<PathBuf>,
+    pub(super) ssh_config: Option<PathBuf>,
+    pub(super) hosts: Vec<KnownHost>,
+    /// The host whose upgrade has begun and not succeeded.
+    pub(super) upgrading: Option<String>,
+    /// The upgrade has put that host under maintenance, and must end it.
+    pub(super) ends_maintenance: bool,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct KnownHost {
+    pub(super) name: String,
+    pub(super) destination: String,
+    pub(super) machine_id: String,
+    /// `None`: it has no controller.
+    pub(super) controller_port: Option<u16>,
+}
+
+impl Inventory {
+    pub(super) fn load(context: Option<&str>) -> Result<Self, Error> {
+        let Some(path) = context.map(Config::hosts_file).transpose()? else { return Ok(Self::default()) };
+        let stored = match fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Self::default(),
+            Err(error) => return Err(Error::io(format!("cannot read {}", path.display()), error)),
+            Ok(data) => serde_json::from_slice(&data).map_err(|error| {
+                Error::Usage(format!("{} is damaged ({error}): delete it, and name the hosts again", path.display()))
+            })?,
+        };
+        Ok(Self { path: Some(path), ..stored })
+    }
+
+    pub(super) fn store(&self) -> Result<(), Error> {
+        let Some(path) = &self.path else { return Ok(()) };
+        let data = serde_json::to_vec_pretty(self).map_err(io::Error::other);
+        let written = data.and_then(|data| context::write_private(path, &data));
+        written.map_err(|error| Error::io(format!("cannot write {}", path.display()), error))
+    }
+
+    /// Replaces the remembered file of `--ssh-config`, if one is given.
+    pub(super) fn use_ssh_config(&mut self, given: Option<&PathBuf>) -> Result<(), Error> {
+        if let Some(given) = given {
+            let path = given.canonicalize();
+            self.ssh_config = Some(path.map_err(|error| Error::io(format!("cannot find {}", given.display()), error))?);
+        }
+        Ok(())
+    }
+
+    pub(super) fn remember(&mut self, host: &Survey, gets_controller: bool) {
+        let known = KnownHost {
+            name: host.name.clone(),
+            destination: host.destination.clone(),
+            machine_id: host.machine_id.clone(),
+            controller_port: (gets_controller || host.controller.is_some()).then_some(host.controller_port),
+        };
+        match self.hosts.iter_mut().find(|it| it.name == known.name) {
+            Some(earlier) => *earlier = known,
+            None => self.hosts.push(known),
+        }
+    }
+}

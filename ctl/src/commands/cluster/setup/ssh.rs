@@ -1,0 +1,268 @@
+//! Runs scripts on hosts with the system's `ssh`, and as root with `sudo`.
+//!
+//! Guarantees: a host is logged in to once, and all commands share that connection. Scripts, their inputs and the sudo
+//! password go through standard input, so they are in no process list and not in sudo's log.
+
+use std::{
+    collections::BTreeMap,
+    io::{self, IsTerminal},
+    net::{Ipv4Addr, SocketAddr, TcpListener},
+    path::{Path, PathBuf},
+    process::{self, Stdio},
+    time::Duration,
+};
+
+use futures::{StreamExt, stream};
+use tempfile::TempDir;
+use tokio::{io::AsyncWriteExt, process::Command};
+
+use crate::prompt;
+
+/// Hosts that are worked on at once. It stays below the 10 unauthenticated connections that a jump host's sshd accepts.
+const PARALLEL: usize = 8;
+/// Longer than apt waits for its lock.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(20 * 60);
+/// The exit code for a failure of ssh itself.
+const SSH_FAILED: i32 = 255;
+/// Held on a host while it is being changed.
+const LOCK: &str = "/run/roster-setup.lock";
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SshError {
+    #[error("cannot run ssh: {0}; is an OpenSSH client installed?")]
+    Start(#[from] io::Error),
+    #[error("ssh failed: {said}\n`ssh {destination}` must log in from this machine")]
+    Connection { destination: String, said: String },
+    #[error("{0}")]
+    Command(String),
+    #[error("no result after {} minutes", COMMAND_TIMEOUT.as_secs() / 60)]
+    Timeout,
+    #[error("sudo is not installed: install it and allow this user to use it, or log in as root")]
+    NoSudo,
+    #[error(
+        "this user cannot use sudo without a password: run rctl on a terminal to enter it, add `USER ALL=(ALL) NOPASSWD: \
+         ALL` with visudo, or log in as root"
+    )]
+    NeedsPassword,
+    #[error("sudo refuses the password, or this user: {0}")]
+    SudoRefused(String),
+}
+
+/// The `KEY=VALUE` lines of a script's output. Other lines may come from the user's shell.
+#[derive(Debug, Default)]
+pub(super) struct Results(BTreeMap<String, String>);
+
+impl Results {
+    pub(super) fn parse(output: &str) -> Self {
+        let pairs = output.lines().filter_map(|line| line.split_once('='));
+        Self(pairs.map(|(key, value)| (key.to_owned(), value.trim().to_owned())).collect())
+    }
+
+    /// An empty value counts as absent.
+    pub(super) fn get(&self, key: &str) -> Option<&str> {
+        self.0.get(key).map(String::as_str).filter(|value| !value.is_empty())
+    }
+}
+
+enum Privilege {
+    /// Commands run as the user who has logged in.
+    Login,
+    Sudo,
+    SudoWithPassword(String),
+}
+
+/// A connection to one host, which is closed on drop.
+pub(super) struct Ssh {
+    pub(super) destination: String,
+    /// The host's address at which the connection arrived.
+    pub(super) server_address: Option<Ipv4Addr>,
+    config: Option<PathBuf>,
+    /// Has the control socket.
+    directory: TempDir,
+    privilege: Privilege,
+}
+
+/// Does the work for several hosts at once, and returns the results in their order.
+pub(super) async fn parallel<T>(work: impl IntoIterator<Item = impl Future<Output = T>>) -> Vec<T> {
+    stream::iter(work).buffered(PARALLEL).collect().await
+}
+
+/// On a terminal, the hosts that need a password or have an unknown host key ask for it, one after another.
+pub(super) async fn log_in_all(
+    destinations: &[String],
+    config: Option<&Path>,
+) -> Vec<Result<(Ssh, Results), SshError>> {
+    let mut logins = parallel(destinations.iter().map(|it| Ssh::log_in(it, config, false))).await;
+    for (login, destination) in logins.iter_mut().zip(destinations) {
+        if matches!(login, Err(SshError::Connection { .. })) && io::stdin().is_terminal() {
+            *login = Ssh::log_in(destination, config, true).await;
+        }
+    }
+    logins
+}
+
+/// Logs in to the hosts and becomes root.
+pub(super) async fn connect_all(destinations: &[String], config: Option<&Path>) -> Vec<Result<Ssh, SshError>> {
+    let (mut connected, mut password) = (Vec::new(), None);
+    for login in log_in_all(destinations, config).await {
+        connected.push(match login {
+            Ok((ssh, results)) => ssh.elevate(&results, &mut password).await,
+            Err(error) => Err(error),
+        });
+    }
+    connected
+}
+
+impl Ssh {
+    async fn log_in(destination: &str, config: Option<&Path>, may_ask: bool) -> Result<(Self, Results), SshError> {
+        let mut ssh = Self {
+            destination: destination.to_owned(),
+            server_address: None,
+            config: config.map(Path::to_owned),
+            directory: TempDir::with_prefix("rctl-")?,
+            privilege: Privilege::Login,
+        };
+        let script = script(include_str!("scripts/login.sh"), &[]);
+        let results = Results::parse(&ssh.execute(ssh.command(&[], may_ask).arg("sh"), &[script.as_bytes()]).await?);
+        ssh.server_address = results.get("server_address").and_then(|address| address.parse().ok());
+        Ok((ssh, results))
+    }
+
+    /// `password`: the last one that was entered, which is tried first.
+    async fn elevate(mut self, login: &Results, password: &mut Option<String>) -> Result<Self, SshError> {
+        self.privilege = match login.get("privilege") {
+            Some("root") => Privilege::Login,
+            Some("sudo") => Privilege::Sudo,
+            Some("password") if io::stdin().is_terminal() => {
+                if let Some(known) = password.clone()
+                    && self.try_password(known).await.is_ok()
+                {
+                    return Ok(self);
+                }
+                let entered = prompt::password(&format!("sudo password for {}: ", self.destination)).await?;
+                return self.try_password(password.insert(entered).clone()).await.map(|()| self);
+            }
+            Some("password") => return Err(SshError::NeedsPassword),
+            _ => return Err(SshError::NoSudo),
+        };
+        Ok(self)
+    }
+
+    async fn try_password(&mut self, password: String) -> Result<(), SshError> {
+        self.privilege = Privilege::SudoWithPassword(password);
+        match self.as_root("true", &[]).await {
+            Err(SshError::Command(said)) => Err(SshError::SudoRefused(said)),
+            result => result.map(drop),
+        }
+    }
+
+    /// Runs a script as root, with the inputs as variables.
+    pub(super) async fn run(&self, text: &str, inputs: &[(&str, &str)]) -> Result<Results, SshError> {
+        Ok(Results::parse(&self.as_root("sh", script(text, inputs).as_bytes()).await?))
+    }
+
+    /// `path` must need no quotes.
+    pub(super) async fn upload(&self, path: &'static str, data: &[u8]) -> Result<(), SshError> {
+        self.as_root(&format!("flock {LOCK} install -m 644 /dev/stdin {path}"), data).await.map(drop)
+    }
+
+    /// Returns a local address that leads to a port on the host's loopback interface.
+    pub(super) async fn forward(&self, port: u16) -> Result<SocketAddr, SshError> {
+        let local = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
+        let options = ["-O", "forward", "-L", &format!("{local}:127.0.0.1:{port}")];
+        self.execute(&mut self.command(&options, false), &[]).await.map(|_| local)
+    }
+
+    async fn as_root(&self, command: &str, input: &[u8]) -> Result<String, SshError> {
+        let (sudo, password) = match &self.privilege {
+            Privilege::Login => ("", String::new()),
+            Privilege::Sudo => ("sudo -n", String::new()),
+            // With -k, sudo always reads the password, which would otherwise reach the command.
+            Privilege::SudoWithPassword(password) => ("sudo -k -S -p ''", format!("{password}\n")),
+        };
+        self.execute(self.command(&[], false).arg(format!("{sudo} {command}")), &[password.as_bytes(), input]).await
+    }
+
+    fn command(&self, options: &[&str], may_ask: bool) -> Command {
+        let mut command = Command::new("ssh");
+        if let Some(config) = &self.config {
+            command.arg("-F").arg(config);
+        }
+        command.arg("-S").arg(self.directory.path().join("socket")).arg("-T");
+        command.args([
+            "-oControlMaster=auto",
+            "-oControlPersist=30m",
+            "-oConnectTimeout=20",
+            "-oServerAliveInterval=15",
+        ]);
+        command.arg("-oRemoteCommand=none");
+        if !may_ask {
+            command.arg("-oBatchMode=yes");
+            // Without a terminal, the ssh for a jump host cannot prompt either. Nor does Ctrl-C reach it: rctl decides
+            // which commands may be interrupted.
+            // SAFETY: setsid(2) is async-signal-safe and allocates nothing.
+            unsafe { command.pre_exec(|| Ok(nix::unistd::setsid().map(drop)?)) };
+        }
+        command.args(options).arg("--").arg(&self.destination);
+        command
+    }
+
+    async fn execute(&self, command: &mut Command, input: &[&[u8]]) -> Result<String, SshError> {
+        let mut child =
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
+        let mut stdin = child.stdin.take().expect("it is piped");
+        let write = async move {
+            for part in input {
+                stdin.write_all(part).await?;
+            }
+            io::Result::Ok(())
+        };
+        let done = tokio::time::timeout(COMMAND_TIMEOUT, async { tokio::join!(write, child.wait_with_output()) });
+        let (written, output) = done.await.map_err(|_| SshError::Timeout)?;
+        let output = output?;
+        let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+        match output.status.code() {
+            Some(0) => Ok(written.map(|()| String::from_utf8_lossy(&output.stdout).into_owned())?),
+            Some(SSH_FAILED) => Err(SshError::Connection { destination: self.destination.clone(), said }),
+            _ if said.is_empty() => Err(SshError::Command(output.status.to_string())),
+            _ => Err(SshError::Command(said)),
+        }
+    }
+}
+
+impl Drop for Ssh {
+    fn drop(&mut self) {
+        let mut exit: process::Command = self.command(&["-O", "exit"], false).into_std();
+        // It fails if there never was a connection. One that remains closes by itself after `ControlPersist`.
+        _ = exit.stdin(Stdio::null()).output();
+    }
+}
+
+/// The braces make the shell read the whole script before it runs any of it, so that half a script does nothing.
+fn script(text: &str, inputs: &[(&str, &str)]) -> String {
+    let inputs = inputs.iter().chain(&[("lock", LOCK)]);
+    let inputs: String = inputs.map(|(name, value)| format!("{name}='{}'\n", value.replace('\'', r"'\''"))).collect();
+    format!("{{\n{inputs}{}{text}}} < /dev/null\n", include_str!("scripts/common.sh"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn run(script: &str) -> String {
+        String::from_utf8(process::Command::new("sh").args(["-c", script]).output().unwrap().stdout).unwrap()
+    }
+
+    #[test]
+    fn inputs_stay_text() {
+        let value = "it's $(echo x) `echo y` \\ \"; }\nexit";
+        assert_eq!(run(&script("printf %s \"$name\"\n", &[("name", value)])), value);
+    }
+
+    #[test]
+    fn a_script_that_is_cut_off_does_nothing() {
+        let whole = script("echo first\necho second\n", &[]);
+        assert_eq!(run(&whole), "first\nsecond\n");
+        assert_eq!(run(whole.split("echo second").next().unwrap()), "");
+    }
+}

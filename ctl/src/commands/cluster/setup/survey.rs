@@ -1,0 +1,176 @@
+//! Finds out the state of the hosts, without changing them.
+
+use std::{net::Ipv4Addr, path::Path};
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use roster_model::id::NodeId;
+use roster_tls::Certificate;
+
+use super::{
+    package::Package,
+    ssh::{self, Results, Ssh, SshError, parallel},
+};
+use crate::{error::Error, render::table::clean};
+
+/// What VirtualBox and QEMU give every VM on its NAT interface, where no other VM reaches it.
+const VM_NAT_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 15);
+const CONTROLLER_PORT: u16 = 7640;
+
+/// What `scripts/survey.sh` reports.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Survey {
+    pub(super) destination: String,
+    /// The name of its node and its controller.
+    pub(super) name: String,
+    pub(super) system: String,
+    /// It has apt and systemd. Otherwise nothing below is known.
+    pub(super) is_supported: bool,
+    pub(super) machine_id: String,
+    pub(super) architecture: String,
+    /// The best first: usually the one at which ssh arrived.
+    pub(super) addresses: Vec<Ipv4Addr>,
+    /// `ROSTER_CONTROLLER_ADVERTISE`.
+    pub(super) advertise: Option<String>,
+    pub(super) controller_port: u16,
+    /// Ports that Roster needs and another program has.
+    pub(super) busy_ports: Option<String>,
+    /// Roster was installed or started from a checkout.
+    pub(super) is_unpackaged: bool,
+    /// Its controller has services, but belongs to no cluster.
+    pub(super) is_standalone: bool,
+    pub(super) installed: Option<Build>,
+    /// A daemon has been running since before the installed package.
+    pub(super) is_outdated: bool,
+    pub(super) controller: Option<Member>,
+    pub(super) agent_cluster: Option<String>,
+    pub(super) package: Option<Offered>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Build {
+    pub(super) version: String,
+    /// Of all its files, because packages of different commits can have the same version.
+    pub(super) digest: String,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Member {
+    pub(super) cluster: String,
+    pub(super) id: u64,
+}
+
+/// The package, as this host sees it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Offered {
+    pub(super) name: String,
+    pub(super) architecture: String,
+    pub(super) build: Build,
+    pub(super) is_downgrade: bool,
+    /// The version of libc that it needs, if the host's is older.
+    pub(super) needs_libc: Option<String>,
+}
+
+impl Survey {
+    fn new(ssh: &Ssh, results: &Results) -> Self {
+        let get = |key| results.get(key).map(clean);
+        let (text, is) = (|key| get(key).unwrap_or_default(), |key| results.get(key).is_some());
+        let build = |version, digest| Some(Build { version: get(version)?, digest: text(digest) });
+        let mut addresses: Vec<Ipv4Addr> = text("addresses").split(' ').filter_map(|it| it.parse().ok()).collect();
+        addresses.sort_by_key(|address| (*address == VM_NAT_ADDRESS, Some(*address) != ssh.server_address));
+        let port = get("listen").and_then(|listen| listen.rsplit_once(':')?.1.parse().ok());
+        // An agent that has joined keeps its name when the host's changes.
+        let certificate = get("agent_certificate").and_then(|text| STANDARD.decode(text).ok());
+        let certified = certificate.and_then(|der| Certificate::read(&der).ok()).map(|it| it.subject.name);
+        let id = text("controller_id").parse().unwrap_or_default();
+        Self {
+            destination: ssh.destination.clone(),
+            name: certified.or(get("node")).unwrap_or_else(|| NodeId::of_host(&text("hostname")).to_string()),
+            system: get("system").unwrap_or_else(|| "an unknown system".to_owned()),
+            is_supported: is("supported"),
+            machine_id: text("machine_id"),
+            architecture: text("architecture"),
+            addresses,
+            advertise: get("advertise"),
+            controller_port: port.unwrap_or(CONTROLLER_PORT),
+            busy_ports: get("busy_ports"),
+            is_unpackaged: is("unpackaged"),
+            is_standalone: is("standalone"),
+            installed: build("version", "build"),
+            is_outdated: is("outdated"),
+            controller: get("controller_cluster").map(|cluster| Member { cluster, id }),
+            agent_cluster: get("agent_cluster"),
+            package: build("package_version", "package_build").map(|build| Offered {
+                name: text("package_name"),
+                architecture: text("package_architecture"),
+                build,
+
+                is_downgrade: is("package_downgrades"),
+                needs_libc: get("package_needs_libc"),
+            }),
+        }
+    }
+
+    /// The clusters that its daemons belong to.
+    pub(super) fn clusters(&self) -> impl Iterator<Item = &str> {
+        self.controller.iter().map(|member| member.cluster.as_str()).chain(self.agent_cluster.as_deref())
+    }
+
+    pub(super) fn is_too_old(&self) -> bool {
+        self.installed.as_ref().is_some_and(|build| is_too_old(&build.version))
+    }
+
+    /// Whether the package differs from what the host runs.
+    pub(super) fn differs_from_package(&self) -> bool {
+        self.package.as_ref().is_some_and(|package| self.is_outdated || self.installed.as_ref() != Some(&package.build))
+    }
+}
+
+/// Whether the version can neither read a token from standard input nor check a cluster.
+pub(super) fn is_too_old(version: &str) -> bool {
+    version.starts_with("0.1.")
+}
+
+/// Logs in to all hosts and surveys them. The error names every host that has failed.
+pub(super) async fn survey_all(
+    destinations: &[String],
+    ssh_config: Option<&Path>,
+    package: Option<&Package>,
+) -> Result<(Vec<Ssh>, Vec<Survey>), Error> {
+    anstream::eprintln!("Checking {}", destinations.join(", "));
+    let head = package.map(Package::head).unwrap_or_default();
+    let survey = async |connected: Result<Ssh, SshError>| {
+        let ssh = connected?;
+        let results = ssh.run(include_str!("scripts/survey.sh"), &[("package_head", &head)]).await?;
+        let survey = Survey::new(&ssh, &results);
+        Ok((ssh, survey))
+    };
+    let results = parallel(ssh::connect_all(destinations, ssh_config).await.into_iter().map(survey)).await;
+    Ok(all_or_errors(destinations.iter().zip(results), UNCHANGED)?.into_iter().unzip())
+}
+
+pub(super) const UNCHANGED: &str = "no host was changed, because of these problems";
+
+/// Each result comes with the name of its host.
+pub(super) fn all_or_errors<'a, T>(
+    results: impl IntoIterator<Item = (&'a String, Result<T, SshError>)>,
+    heading: &str,
+) -> Result<Vec<T>, Error> {
+    let (mut values, mut problems) = (Vec::new(), Vec::new());
+    for (host, result) in results {
+        match result {
+            Ok(value) => values.push(value),
+            Err(error) => problems.push(format!("{host}: {error}")),
+        }
+    }
+    refuse(&problems, heading).map(|()| values)
+}
+
+/// Fails if there are problems.
+pub(super) fn refuse(problems: &[String], heading: &str) -> Result<(), Error> {
+    if problems.is_empty() { Ok(()) } else { Err(refusal(problems, heading)) }
+}
+
+pub(super) fn refusal(problems: &[String], heading: &str) -> Error {
+    let indented = |problem: &String| format!("\n  {}", problem.lines().map(clean).collect::<Vec<_>>().join("\n    "));
+    Error::Refused(format!("{heading}:{}", problems.iter().map(indented).collect::<String>()))
+}

@@ -1,0 +1,302 @@
+//! `cluster up` and `node add`: install the package on hosts and join them to a new or an existing cluster.
+
+use std::{collections::BTreeSet, fmt::Write, ops::ControlFlow};
+
+use roster_client::ConnectOptions;
+use roster_model::node::NodeState;
+use roster_proto::wire::{self, controller::Role};
+
+use super::{
+    access::{self, Access, until},
+    inventory::Inventory,
+    package::Package,
+    plan::{self, Existing, Steps},
+    ssh::{Ssh, SshError, parallel},
+    survey::{Survey, UNCHANGED, all_or_errors, is_too_old, refusal, refuse, survey_all},
+};
+use crate::{
+    cli::{AddNodes, Remote, Up},
+    commands::{cluster::check, interrupt::Interrupt, write_out},
+    error::{Error, Outcome},
+    render::{Format, problem, table::Table},
+};
+
+const STOPPED: &str = "the setup has stopped; the same command continues it after these problems are fixed";
+/// Microseconds. The tokens are revoked after use, so this only matters after an interruption.
+const TOKEN_LIFETIME: u64 = 30 * 60 * 1_000_000;
+
+struct Setup {
+    package: Option<Package>,
+    connections: Vec<Ssh>,
+    hosts: Vec<Survey>,
+    context: Option<String>,
+    inventory: Inventory,
+    options: ConnectOptions,
+    /// `None`: the first host starts the cluster.
+    access: Option<Access>,
+    /// How many the cluster should have.
+    controllers: Controllers,
+}
+
+enum Controllers {
+    Total(usize),
+    OnEveryHost,
+}
+
+pub(in crate::commands) async fn up(args: Up, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let controllers = args.controllers.map_or(if args.hosts.len() < 3 { 1 } else { 3 }, usize::from);
+    if controllers > args.hosts.len() {
+        return Err(Error::Usage(format!("--controllers {controllers} needs at least as many hosts")));
+    }
+    let prepare = async {
+        let package = Package::find(args.remote.package.clone())?;
+        let (connections, hosts) = survey_all(&args.hosts, args.remote.ssh_config.as_deref(), package.as_ref()).await?;
+        let first = &hosts[0];
+        let requested = args.name.as_deref().or(options.context.as_deref());
+        let known = access::context_of(first.clusters().next(), requested)?;
+        let context = known.clone().map_or_else(|| access::new_context_name(args.name.as_deref(), &first.name), Ok)?;
+        let (options, mut inventory) = (access::with_context(options, &context), Inventory::load(Some(&context))?);
+        inventory.use_ssh_config(args.remote.ssh_config.as_ref())?;
+        let access = if known.is_some() { Some(Access::open(&options, &inventory).await?) } else { None };
+        let (context, controllers) = (Some(context), Controllers::Total(controllers));
+        Ok(Setup { package, connections, hosts, context, inventory, options, access, controllers })
+    };
+    run(prepare, &args.remote).await
+}
+
+pub(in crate::commands) async fn add(args: AddNodes, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let prepare = async {
+        let package = Package::find(args.remote.package.clone())?;
+        let context = access::selected_context(options)?;
+        let options = context.as_ref().map_or_else(|| options.clone(), |name| access::with_context(options, name));
+        let mut inventory = Inventory::load(context.as_deref())?;
+        inventory.use_ssh_config(args.remote.ssh_config.as_ref())?;
+        let access = Some(Access::open(&options, &inventory).await?);
+        let (connections, hosts) = survey_all(&args.hosts, inventory.ssh_config.as_deref(), package.as_ref()).await?;
+        let controllers = if args.controller { Controllers::OnEveryHost } else { Controllers::Total(0) };
+        Ok(Setup { package, connections, hosts, context, inventory, options, access, controllers })
+    };
+    run(prepare, &args.remote).await
+}
+
+async fn run(prepare: impl Future<Output = Result<Setup, Error>>, remote: &Remote) -> Result<Outcome, Error> {
+    let work = async {
+        let mut setup = prepare.await?;
+        let (steps, addresses) = setup.plan().await?;
+        let is_complete = steps.iter().all(|steps| *steps == Steps::default());
+        write_out(&setup.describe(&steps, &addresses))?;
+        match remote.dry_run {
+            true => Ok(ControlFlow::Break(if is_complete { Outcome::Done } else { Outcome::Changes })),
+            false => setup.execute(&steps, &addresses).await.map(ControlFlow::Continue),
+        }
+    };
+    match Interrupt::listen()?.or(work).await.transpose()? {
+        Some(ControlFlow::Continue(access)) => {
+            write_out("\n")?;
+            check::run(Format::Table, &remote.skip.checks, &access.options).await
+        }
+        Some(ControlFlow::Break(planned)) => Ok(planned),
+        None => {
+            anstream::eprintln!("Interrupted. The same command continues from here.");
+            Ok(Outcome::Detached)
+        }
+    }
+}
+
+impl Setup {
+    /// Returns each host's steps, and the address of each new controller.
+    async fn plan(&mut self) -> Result<(Vec<Steps>, Vec<Option<String>>), Error> {
+        let cluster = self.existing().await?;
+        let controllers = match self.controllers {
+            Controllers::Total(total) => total,
+            Controllers::OnEveryHost => usize::MAX,
+        };
+        let steps = plan::steps(&self.hosts, &cluster, controllers);
+        refuse(&plan::problems(&self.hosts, &steps, &cluster), UNCHANGED)?;
+
+        let new = self.hosts.iter().zip(&steps).filter(|(_, steps)| steps.controller);
+        let candidates = new.flat_map(|(host, _)| plan::candidates(host, &self.hosts));
+        let targets: Vec<String> = candidates.chain(cluster.addresses.clone()).collect();
+        let reach = async |(ssh, host): (&Ssh, &Survey)| {
+            let results = ssh.run(include_str!("scripts/reach.sh"), &[("targets", &targets.join(" "))]).await?;
+            let is_reached = |target: &&String| plan::is_reached(host, target, results.get(target), &cluster);
+            Ok(targets.iter().filter(is_reached).cloned().collect::<BTreeSet<_>>())
+        };
+        let reached = parallel(self.connections.iter().zip(&self.hosts).map(reach)).await;
+        let reached = all_or_errors(self.hosts.iter().map(|host| &host.destination).zip(reached), UNCHANGED)?;
+        let addresses = plan::addresses(&self.hosts, &steps, &cluster, &reached);
+        Ok((steps, addresses.map_err(|problems| refusal(&problems, UNCHANGED))?))
+    }
+
+    async fn existing(&mut self) -> Result<Existing, Error> {
+        let Some(access) = &self.access else {
+            // The hosts are remembered before the cluster starts and the context after it, so this tells a cluster
+            // whose start was interrupted from somebody else's.
+            let (first, begun) = (&self.hosts[0], std::mem::take(&mut self.inventory.hosts));
+            let is_ours = begun.first().is_some_and(|it| it.machine_id == first.machine_id);
+            let id = first.controller.as_ref().filter(|_| is_ours).map(|it| it.cluster.clone());
+            return Ok(Existing { id, ..Default::default() });
+        };
+        // Fails now for a user who is no admin, instead of after the installation.
+        access.cluster().list_tokens(wire::ListTokensRequest {}).await?;
+        let status = access.status().await?;
+        if status.cluster.is_empty() {
+            return Err(Error::Refused(
+                "this controller is standalone: run `rctl cluster init` on its host".to_owned(),
+            ));
+        }
+        if let Some(old) = status.controllers.iter().find(|it| is_too_old(&it.release)) {
+            let text =
+                format!("controller {} runs version {}: run `rctl cluster upgrade` first", old.name, old.release);
+            return Err(Error::Refused(text));
+        }
+        let nodes: Vec<String> = access.nodes().await?.into_iter().map(|node| node.id.to_string()).collect();
+        Ok(Existing {
+            id: Some(status.cluster),
+            controllers: status.controllers.iter().map(|it| it.name.clone()).collect(),
+            peers: status.controllers.iter().map(|it| it.id).collect(),
+            addresses: status.controllers.into_iter().filter(|it| it.reachable).map(|it| it.address).collect(),
+            known: self.inventory.hosts.iter().filter(|host| nodes.contains(&host.name)).cloned().collect(),
+            nodes,
+        })
+    }
+
+    fn describe(&self, steps: &[Steps], addresses: &[Option<String>]) -> String {
+        let mut table = Table::new(["HOST", "NAME", "SYSTEM", "PLAN"]);
+        for (index, ((host, steps), address)) in self.hosts.iter().zip(steps).zip(addresses).enumerate() {
+            let verb = if index == 0 && self.access.is_none() { "start the cluster" } else { "join a controller" };
+            let install =
+                host.package.as_ref().filter(|_| steps.install).map(|it| format!("install {}", it.build.version));
+            let controller = address.as_ref().map(|address| format!("{verb} at {address}"));
+            let words: Vec<String> =
+                [install, controller, steps.agent.then(|| "join the agent".to_owned())].into_iter().flatten().collect();
+            let words = if words.is_empty() { "nothing to do".to_owned() } else { words.join(", ") };
+            table.row([&host.destination, &host.name, &host.system, &words].map(Into::into));
+        }
+        let mut text = table.render();
+        if let (Some(context), Some(_)) = (&self.context, &self.access) {
+            let _ = writeln!(text, "The cluster is that of context {context}.");
+        }
+        if let Some(package) = &self.package {
+            let is_other = |(host, steps): (&Survey, &Steps)| !steps.install && host.differs_from_package();
+            if steps.iter().any(|steps| steps.install) {
+                let _ = writeln!(text, "The package is {}.", package.path.display());
+            }
+            if self.hosts.iter().zip(steps).any(is_other) {
+                let _ = writeln!(
+                    text,
+                    "Some hosts run another build than the package: `rctl cluster upgrade` installs it."
+                );
+            }
+        }
+        text
+    }
+
+    async fn execute(mut self, steps: &[Steps], addresses: &[Option<String>]) -> Result<Access, Error> {
+        self.hosts.iter().zip(steps).for_each(|(host, steps)| self.inventory.remember(host, steps.controller));
+        self.inventory.store()?;
+        let with = |step: fn(&Steps) -> bool| (0..steps.len()).filter(move |index| step(&steps[*index]));
+
+        if let Some(package) = &self.package {
+            let install = async |index: usize| package.install(&self.connections[index]).await;
+            self.on_hosts(with(|it| it.install), ["installing the package", "installed"], install).await?;
+        }
+        let is_new = self.access.is_none();
+        let access = match self.access.take() {
+            Some(access) => access,
+            None => self.start_cluster(addresses[0].as_deref().unwrap_or_default()).await?,
+        };
+        // Agents first, because the agent of a host with a controller would otherwise connect without a certificate.
+        self.join(&access, with(|it| it.agent).collect(), None).await?;
+        for index in with(|it| it.controller).skip(is_new.into()) {
+            self.join(&access, vec![index], addresses[index].as_deref()).await?;
+        }
+        until(async || self.all_joined(&access).await).await?;
+        self.finish(&access).await.map(|()| access)
+    }
+
+    async fn start_cluster(&self, address: &str) -> Result<Access, Error> {
+        let inputs = [("name", self.hosts[0].name.as_str()), ("address", address)];
+        let init =
+            async |index: usize| self.connections[index].run(include_str!("scripts/init.sh"), &inputs).await.map(drop);
+        self.on_hosts([0], ["starting the cluster", "started the cluster"], init).await?;
+        access::create_context(self.context.as_deref().expect("`up` names one"), &self.connections[0]).await?;
+        let access = Access::open(&self.options, &self.inventory).await?;
+        // Nobody has seen the tokens that a new cluster comes with.
+        for token in access.cluster().list_tokens(wire::ListTokensRequest {}).await?.into_inner().tokens {
+            access.cluster().revoke_token(wire::RevokeTokenRequest { id: token.id }).await?;
+        }
+        Ok(access)
+    }
+
+    /// Joins the hosts' agents or, with an address, the controller of one host.
+    async fn join(&self, access: &Access, indices: Vec<usize>, address: Option<&str>) -> Result<(), Error> {
+        if indices.is_empty() {
+            return Ok(());
+        }
+        let role = if address.is_some() { "controller" } else { "agent" };
+        // With a use to spare, the token still exists when it is revoked.
+        let uses = u32::try_from(indices.len() + 1).unwrap_or(u32::MAX);
+        let request = wire::CreateTokenRequest { role: role.to_owned(), lifetime: TOKEN_LIFETIME, uses };
+        let wire::CreateTokenResponse { token, view } = access.cluster().create_token(request).await?.into_inner();
+        let controllers = access.status().await?.controllers;
+        let join = async |index: usize| {
+            let name = &self.hosts[index].name;
+            let has_controller =
+                self.hosts[index].controller.is_some() || controllers.iter().any(|it| it.name == *name);
+            let has_controller = if has_controller { "yes" } else { "" };
+            let address = address.unwrap_or_default();
+            let inputs =
+                [("name", &**name), ("address", address), ("token", &token), ("has_controller", has_controller)];
+            self.connections[index].run(include_str!("scripts/join.sh"), &inputs).await.map(drop)
+        };
+        let joined =
+            self.on_hosts(indices, [&format!("joining the {role}"), &format!("joined the {role}")], join).await;
+        let revoked = access.cluster().revoke_token(wire::RevokeTokenRequest { id: view.unwrap_or_default().id }).await;
+        joined.and(revoked.map(drop).map_err(Error::from))
+    }
+
+    /// Does the work on the hosts in parallel, and reports when each begins and ends.
+    async fn on_hosts(
+        &self,
+        indices: impl IntoIterator<Item = usize>,
+        [doing, done]: [&str; 2],
+        work: impl AsyncFn(usize) -> Result<(), SshError>,
+    ) -> Result<(), Error> {
+        let reported = async |index: usize| {
+            let name = &self.hosts[index].name;
+            anstream::eprintln!("{name}: {doing}");
+            let result = work(index).await;
+            anstream::eprintln!("{name}: {}", if result.is_ok() { done } else { "failed" });
+            (name, result)
+        };
+        all_or_errors(parallel(indices.into_iter().map(reported)).await, STOPPED).map(drop)
+    }
+
+    async fn all_joined(&self, access: &Access) -> Result<(), Error> {
+        let (controllers, nodes) = (access.status().await?.controllers, access.nodes().await?);
+        let late = |Survey { name, .. }: &Survey| {
+            let is_ready = nodes.iter().any(|node| node.id.as_str() == name && node.state == NodeState::Ready);
+            let is_learner = controllers.iter().any(|it| it.name == *name && it.role() == Role::Learner);
+            let daemon = (!is_ready).then_some("agent").or(is_learner.then_some("controller"))?;
+            Some(format!("{name}: its {daemon} is not ready; `journalctl -u roster-{daemon}` there shows why"))
+        };
+        refuse(&self.hosts.iter().filter_map(late).collect::<Vec<_>>(), STOPPED)
+    }
+
+    async fn finish(&self, access: &Access) -> Result<(), Error> {
+        let Some(context) = &self.context else { return Ok(()) };
+        let status = access.status().await?;
+        access::update_context(context, &status)?;
+        if let Some(Ssh { destination, .. }) = access.tunnels.first() {
+            let config =
+                self.inventory.ssh_config.as_ref().map(|it| format!(" -F {}", it.display())).unwrap_or_default();
+            let warning = format!(
+                "warning: this machine reaches the controllers only over SSH. For other commands, open TCP port 7640, or \
+                 run:\n    ssh{config} -f -N -L 7640:127.0.0.1:7640 {destination}\n    rctl context set {context} --at 127.0.0.1:7640"
+            );
+            anstream::eprintln!("{}", problem(&warning));
+        }
+        write_out(&format!("Cluster {} is up. Its context is {context}.\n", status.cluster))
+    }
+}

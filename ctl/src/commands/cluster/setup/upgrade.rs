@@ -1,0 +1,291 @@
+//! `cluster upgrade`: installs the package on one host after another, while their containers keep running.
+
+use std::{path::PathBuf, time::Duration};
+
+use roster_client::{ConnectOptions, all, context::Config, now};
+use roster_model::{
+    node::{Availability, Node, NodeState},
+    report::ServiceView,
+};
+use roster_proto::wire::{self, controller::Role};
+
+use super::{
+    access::{self, Access, until},
+    inventory::Inventory,
+    package::Package,
+    plan,
+    ssh::{Ssh, SshError},
+    survey::{Survey, UNCHANGED, refusal, refuse, survey_all},
+};
+use crate::{
+    cli::Upgrade,
+    commands::{
+        cluster::{backup, check},
+        interrupt::Interrupt,
+        write_out,
+    },
+    error::{Error, Outcome},
+    render::{Format, problem, table::Table},
+};
+
+/// After a failure, the user has this long to repair the host before its containers are started elsewhere.
+const MAINTENANCE: Duration = Duration::from_secs(60 * 60);
+/// The least that the controllers accept.
+const SHORTEST_MAINTENANCE: Duration = Duration::from_secs(1);
+
+struct Rollout {
+    package: Package,
+    connections: Vec<Ssh>,
+    hosts: Vec<Survey>,
+    context: String,
+    inventory: Inventory,
+    /// `None`: the cluster was set up manually, and this machine has no context for it yet.
+    access: Option<Access>,
+}
+
+pub(in crate::commands) async fn run(args: Upgrade, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let mut interrupt = Interrupt::listen()?;
+    let Some(mut rollout) = interrupt.or(Rollout::prepare(&args, options)).await.transpose()? else {
+        return Ok(Outcome::Detached);
+    };
+    write_out(&rollout.describe())?;
+    let has_work = rollout.hosts.iter().any(|host| rollout.is_due(host));
+    if args.remote.dry_run {
+        if let Some(access) = rollout.access.as_ref().filter(|_| has_work) {
+            rollout.check_cluster(access).await?;
+        }
+        return Ok(if has_work { Outcome::Changes } else { Outcome::Done });
+    }
+    let access = rollout.connect(options).await?;
+    if has_work {
+        rollout.check_cluster(&access).await?;
+        backup::backup(&args.backup.map_or_else(|| rollout.backup_file(), Ok)?, &mut access.cluster()).await?;
+    }
+    let (hosts, connections) = (rollout.hosts.clone(), std::mem::take(&mut rollout.connections));
+    let (mut hosts, mut connections): (Vec<_>, Vec<_>) =
+        hosts.iter().zip(&connections).filter(|(host, _)| rollout.is_due(host)).unzip();
+    // A host is never left halfway, so Ctrl-C takes effect between hosts.
+    while let Some(status) = interrupt.or(until(async || rollout.healthy_status(&access).await)).await.transpose()? {
+        let Some(next) = plan::next_to_upgrade(&hosts, status.leader, rollout.inventory.upgrading.as_deref()) else {
+            write_out("\n")?;
+            return check::run(Format::Table, &args.remote.skip.checks, &access.options).await;
+        };
+        let (host, ssh) = (hosts.remove(next), connections.remove(next));
+        rollout.upgrade(host, ssh, &access, &status).await.map_err(|error| rollout.stopped(host, &error))?;
+    }
+    anstream::eprintln!("Interrupted. The same command continues with the remaining hosts.");
+    Ok(Outcome::Detached)
+}
+
+impl Rollout {
+    async fn prepare(args: &Upgrade, options: &ConnectOptions) -> Result<Self, Error> {
+        let missing =
+            || Error::Usage("there is no package: build one with deploy/deb, or name one with --package".to_owned());
+        let package = Package::find(args.remote.package.clone())?.ok_or_else(missing)?;
+        let open = |context: &str| {
+            let mut inventory = Inventory::load(Some(context))?;
+            inventory.use_ssh_config(args.remote.ssh_config.as_ref())?;
+            Ok::<_, Error>(inventory)
+        };
+        let rollout = if args.hosts.is_empty() {
+            let unknown = || {
+                Error::Usage(
+                    "the hosts are not known here: name them, as in `rctl cluster upgrade lab@vm1 lab@vm2`".to_owned(),
+                )
+            };
+            let context = access::selected_context(options)?.ok_or_else(unknown)?;
+            let mut inventory = Some(open(&context)?).filter(|it| !it.hosts.is_empty()).ok_or_else(unknown)?;
+            let access = Access::open(&access::with_context(options, &context), &inventory).await?;
+            let (status, nodes) = (access.status().await?, access.nodes().await?);
+            inventory.hosts.retain(|host| {
+                nodes.iter().any(|it| it.id.as_str() == host.name)
+                    || status.controllers.iter().any(|it| it.name == host.name)
+            });
+            let destinations: Vec<String> = inventory.hosts.iter().map(|host| host.destination.clone()).collect();
+            let (connections, hosts) =
+                survey_all(&destinations, inventory.ssh_config.as_deref(), Some(&package)).await?;
+            refuse(&problems(&hosts, Some(&status.cluster)), UNCHANGED)?;
+            Self { package, connections, hosts, context, inventory, access: Some(access) }
+        } else {
+            let (connections, hosts) =
+                survey_all(&args.hosts, args.remote.ssh_config.as_deref(), Some(&package)).await?;
+            let cluster = hosts.iter().flat_map(Survey::clusters).next();
+            refuse(&problems(&hosts, cluster), UNCHANGED)?;
+            let known = access::context_of(cluster, options.context.as_deref())?;
+            let context = known
+                .clone()
+                .map_or_else(|| access::new_context_name(options.context.as_deref(), &hosts[0].name), Ok)?;
+            let mut inventory = open(&context)?;
+            hosts.iter().for_each(|host| inventory.remember(host, false));
+            let options = access::with_context(options, &context);
+            let access = if known.is_some() { Some(Access::open(&options, &inventory).await?) } else { None };
+            Self { package, connections, hosts, context, inventory, access }
+        };
+        Ok(rollout)
+    }
+
+    /// A host whose upgrade was interrupted may have the package, but has not been seen to work with it.
+    fn is_due(&self, host: &Survey) -> bool {
+        host.differs_from_package() || self.inventory.upgrading.as_ref() == Some(&host.name)
+    }
+
+    fn describe(&self) -> String {
+        let mut table = Table::new(["HOST", "NAME", "VERSION", "PLAN"]);
+        for host in &self.hosts {
+            let version = host.installed.as_ref().map_or("incomplete", |build| &build.version);
+            let plan = match host.package.as_ref().filter(|_| self.is_due(host)) {
+                Some(package) if package.build.version == version => format!("install another build of {version}"),
+                Some(package) => format!("upgrade to {}", package.build.version),
+                None => "nothing to do".to_owned(),
+            };
+            table.row([&*host.destination, &host.name, version, &plan].map(Into::into));
+        }
+        format!("{}The package is {}, and the context {}.\n", table.render(), self.package.path.display(), self.context)
+    }
+
+    async fn connect(&mut self, options: &ConnectOptions) -> Result<Access, Error> {
+        self.inventory.store()?;
+        if let Some(access) = self.access.take() {
+            return Ok(access);
+        }
+        let controller = self.hosts.iter().position(|host| host.controller.is_some());
+        let controller =
+            controller.ok_or_else(|| Error::Usage("name the hosts with the controllers too".to_owned()))?;
+        access::create_context(&self.context, &self.connections[controller]).await?;
+        write_out(&format!("Saved an admin's credentials as the current context, {}.\n", self.context))?;
+        Access::open(&access::with_context(options, &self.context), &self.inventory).await
+    }
+
+    /// Restarting a controller while another one is down could lose the quorum.
+    async fn healthy_status(&self, access: &Access) -> Result<wire::ClusterStatus, Error> {
+        let status = access.status().await?;
+        let unfinished = self.hosts.iter().find(|host| self.inventory.upgrading.as_ref() == Some(&host.name));
+        let unfinished = unfinished.and_then(|host| host.controller.as_ref()).map(|member| member.id);
+        let silent = status.controllers.iter().filter(|it| !it.reachable && Some(it.id) != unfinished);
+        let problem = |wire::Controller { name, .. }: &wire::Controller| {
+            format!("controller {name} does not respond: start it, or `rctl cluster remove {name}`")
+        };
+        refuse(&silent.map(problem).collect::<Vec<_>>(), "the upgrade cannot go on").map(|()| status)
+    }
+
+    /// Refuses an upgrade that could lose the quorum, or make an agent newer than a controller.
+    async fn check_cluster(&self, access: &Access) -> Result<(), Error> {
+        let is_named = |id: u64| self.hosts.iter().flat_map(|host| &host.controller).any(|member| member.id == id);
+        let omitted = self.healthy_status(access).await?.controllers.into_iter().filter(|it| !is_named(it.id));
+        let problem_of = |it: wire::Controller| format!("controller {} is not among the hosts: name it too", it.name);
+        refuse(&omitted.map(problem_of).collect::<Vec<_>>(), UNCHANGED)?;
+
+        let warn = |text: String| anstream::eprintln!("{}", problem(&format!("warning: {text}")));
+        for Node { id, .. } in access.nodes().await? {
+            if self.hosts.iter().all(|host| host.name != id.as_str()) {
+                warn(format!("node {id} is not among the hosts, and is not upgraded: name it too"));
+            }
+        }
+        let services = roster_client::services(&access.control(), wire::ListServicesRequest::default()).await?.services;
+        for ServiceView { id, spec, .. } in all(services)? {
+            if spec.task.singleton && !spec.task.outlasts_lease {
+                warn(format!("{id} has `x-singleton: true`, and restarts if a daemon takes more than 3 s to restart"));
+            }
+        }
+        Ok(())
+    }
+
+    fn backup_file(&self) -> Result<PathBuf, Error> {
+        let time = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ");
+        Ok(Config::directory()?.join(format!("{}-{time}.backup", self.context)))
+    }
+
+    async fn upgrade(
+        &mut self,
+        host: &Survey,
+        ssh: &Ssh,
+        access: &Access,
+        status: &wire::ClusterStatus,
+    ) -> Result<(), Error> {
+        let name = &host.name;
+        let progress = |text: &str| anstream::eprintln!("{name}: {text}");
+        let node = async || Ok::<_, Error>(access.nodes().await?.into_iter().find(|node| node.id.as_str() == name));
+        let before = node().await?;
+        // A maintenance that the user has begun is theirs to end.
+        let is_resumed = self.inventory.upgrading.replace(name.clone()).as_ref() == Some(name);
+        self.inventory.ends_maintenance =
+            is_resumed && self.inventory.ends_maintenance || before.as_ref().is_some_and(|it| it.maintenance.is_none());
+        self.inventory.store()?;
+        if before.as_ref().is_some_and(|node| node.maintenance.is_none_or(|it| it.until < now().plus(MAINTENANCE))) {
+            maintain(access, name, MAINTENANCE).await?;
+        }
+        let is_successor = |it: &&wire::Controller| it.id != status.leader && it.role() == Role::Voter && it.reachable;
+        if host.controller.as_ref().is_some_and(|it| it.id == status.leader)
+            && let Some(successor) = status.controllers.iter().find(is_successor)
+        {
+            progress(&format!("making {} the leader", successor.name));
+            let controller = roster_views::cluster::peer(successor.id);
+            access.cluster().transfer_leadership(wire::ControllerRequest { controller }).await?;
+        }
+
+        progress("installing the package");
+        let install = async {
+            self.package.install(ssh).await?;
+            if host.controller.is_some() {
+                ssh.run(include_str!("scripts/caught_up.sh"), &[]).await?;
+            }
+            Ok::<_, SshError>(())
+        };
+        install.await.map_err(|error| Error::Refused(error.to_string()))?;
+        if before.is_some() {
+            let responds = async || {
+                // The node may not be Down yet, but only the new agent can respond to a request.
+                access.control().list_images(wire::ListImagesRequest { nodes: vec![name.clone()] }).await?;
+                let is_ready = node().await?.is_some_and(|node| node.state == NodeState::Ready);
+                is_ready.then_some(()).ok_or_else(|| Error::Refused("its node is Down".to_owned()))
+            };
+            until(responds).await?;
+        }
+        if let Some(node) = node().await?.filter(|_| self.inventory.ends_maintenance) {
+            end_maintenance(access, &node).await?;
+        }
+        (self.inventory.upgrading, self.inventory.ends_maintenance) = (None, false);
+        self.inventory.store()?;
+        progress("upgraded");
+        Ok(())
+    }
+
+    fn stopped(&self, Survey { name, .. }: &Survey, error: &Error) -> Error {
+        let mut problems = vec![error.to_string(), "`journalctl -u 'roster-*'` there has the daemons' logs".to_owned()];
+        if self.inventory.ends_maintenance {
+            problems.push(format!("it stays under maintenance for an hour, or until `rctl node activate {name}`"));
+        }
+        let heading = format!("the upgrade has stopped at {name}; the same command continues it");
+        refusal(&problems, &heading)
+    }
+}
+
+fn problems(hosts: &[Survey], cluster: Option<&str>) -> Vec<String> {
+    let problem = |host: &Survey| {
+        let is_outside = host.clusters().next().is_none();
+        let problem = plan::membership_problem(host, cluster)
+            .or_else(|| is_outside.then(|| "it belongs to no cluster: `rctl node add` joins it to one".to_owned()))
+            .or_else(|| plan::package_problem(host))?;
+        Some(format!("{}: {problem}", host.destination))
+    };
+    hosts.iter().filter_map(problem).collect()
+}
+
+async fn maintain(access: &Access, node: &str, duration: Duration) -> Result<(), Error> {
+    let duration = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
+    access.control().begin_maintenance(wire::BeginMaintenanceRequest { node: node.to_owned(), duration }).await?;
+    Ok(())
+}
+
+/// Keeps the node's availability.
+async fn end_maintenance(access: &Access, node: &Node) -> Result<(), Error> {
+    let availability = match node.availability {
+        Availability::Active => wire::node::Availability::Active,
+        Availability::Drain => wire::node::Availability::Drain,
+        // Pausing a node does not end its maintenance.
+        Availability::Pause => return maintain(access, node.id.as_str(), SHORTEST_MAINTENANCE).await,
+    };
+    let request = wire::SetAvailabilityRequest { node: node.id.to_string(), availability: availability.into() };
+    access.control().set_availability(request).await?;
+    Ok(())
+}

@@ -1,0 +1,31 @@
+//! Asks the user for a line of text on the terminal.
+
+use std::io::{self, Write};
+
+use nix::sys::termios::{LocalFlags, SetArg, Termios, tcgetattr, tcsetattr};
+
+pub(crate) async fn line(question: &str) -> io::Result<String> {
+    io::stderr().write_all(question.as_bytes())?;
+    // On another thread, so that a command that handles Ctrl-C can still do so.
+    let read = tokio::task::spawn_blocking(|| io::stdin().lines().next().transpose());
+    Ok(read.await??.unwrap_or_default())
+}
+
+/// With echo turned off.
+pub(crate) async fn password(question: &str) -> io::Result<String> {
+    let before = Restore(tcgetattr(io::stdin())?);
+    let mut silent = before.0.clone();
+    silent.local_flags.remove(LocalFlags::ECHO);
+    tcsetattr(io::stdin(), SetArg::TCSAFLUSH, &silent)?;
+    line(question).await
+}
+
+struct Restore(Termios);
+
+impl Drop for Restore {
+    fn drop(&mut self) {
+        // An error means that the terminal is gone.
+        _ = tcsetattr(io::stdin(), SetArg::TCSAFLUSH, &self.0);
+        anstream::eprintln!();
+    }
+}
