@@ -38,6 +38,25 @@ cargo_as_caller() {
     fi
 }
 
+# cargo build with these words. On a terminal, one line shows the progress instead of a line for each crate; elsewhere
+# only warnings and errors are printed.
+build_with_progress() {
+    local line count=0 began=$SECONDS
+    CARGO_TERM_COLOR=never cargo_as_caller build "$@" 2>&1 | {
+        while IFS= read -r line; do
+            [ ! -t 2 ] || printf '\r\033[K' >&2
+            if [[ $line =~ ^\ +(Compiling|Download(ing|ed)|Updating|Finished)\ ([^ ]*) ]]; then
+                [ "${BASH_REMATCH[1]}" != Compiling ] || count=$((count + 1))
+                [ ! -t 2 ] || printf '  %d s, %d crates: %s %s' $((SECONDS - began)) "$count" "${BASH_REMATCH[1],}" "${BASH_REMATCH[3]}" >&2
+            else
+                printf '%s\n' "$line" >&2
+            fi
+        done
+        [ ! -t 2 ] || printf '\r\033[K' >&2
+    }
+    return "${PIPESTATUS[0]}"
+}
+
 # need PROGRAM PACKAGE: remembers the package where the program is missing, for install_missing.
 missing=()
 need() { command -v "$1" > /dev/null || missing+=("$2"); }

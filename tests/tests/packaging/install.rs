@@ -13,7 +13,7 @@ use roster_tests::{
     lab::run,
 };
 
-const PROGRAMS: [&str; 4] = ["roster-controller", "roster-agent", "roster-shim", "rctl"];
+const PROGRAMS: [&str; 5] = ["roster-controller", "roster-agent", "roster-shim", "roster-probe", "rctl"];
 /// These are set by the systemd units, or manually for experiments, so they are in no configuration file.
 const NOT_CONFIGURED: [&str; 4] =
     ["ROSTER_CGROUP_PARENT", "ROSTER_SHIM", "ROSTER_CONTROLLER", "ROSTER_CONTROLLER_WAIT"];
@@ -54,7 +54,7 @@ fn everything_is_put_in_its_place_and_taken_away_again() {
     for program in PROGRAMS {
         assert_eq!(installed.get(&format!("usr/local/bin/{program}")), Some(&0o755), "{installed:#?}");
     }
-    for unit in ["roster-controller", "roster-agent", "roster-containers"] {
+    for unit in ["roster-controller", "roster-agent", "roster-containers", "roster-join"] {
         assert_eq!(installed.get(&format!("etc/systemd/system/{unit}.service")), Some(&0o644), "{installed:#?}");
     }
     assert_eq!(installed.get("etc/roster/roster.env"), Some(&0o644));

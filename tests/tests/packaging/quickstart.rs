@@ -154,3 +154,18 @@ fn a_daemon_that_does_not_start_says_why() {
     assert_eq!(output.status.code(), Some(1));
     assert!(printed.contains("roster-controller does not start: ") && printed.contains("192.0.2.1:1"), "{printed}");
 }
+
+#[test]
+fn a_build_shows_one_line_of_progress_and_keeps_its_errors() {
+    let cargo =
+        r#"cargo() { for n in 1 2 3; do echo "   Compiling crate$n v1"; done; echo "error: no linker"; return 101; }"#;
+    let build = format!("set -euo pipefail; . deploy/common.sh; unset SUDO_USER; {cargo}; build_with_progress");
+    let piped = Command::new("bash").args(["-c", &build]).current_dir(repository()).output().unwrap();
+    assert_eq!((piped.status.code(), &*String::from_utf8_lossy(&piped.stderr)), (Some(101), "error: no linker\n"));
+
+    let mut script = Command::new("script");
+    let terminal =
+        script.args(["-qc", &build, "/dev/null"]).env("SHELL", "/bin/bash").current_dir(repository()).output();
+    let shown = String::from_utf8(terminal.unwrap().stdout).unwrap();
+    assert!(shown.contains("3 crates: compiling crate3") && shown.matches('\n').count() == 1, "{shown:?}");
+}
