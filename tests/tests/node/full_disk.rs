@@ -92,7 +92,8 @@ fn a_controller_whose_disk_is_full_loses_nothing_and_comes_back_by_itself() {
     let filler = cluster.fill();
     // Send changes until none is acknowledged any more. Those that were acknowledged must survive.
     let (mut acknowledged, mut deaths, mut number) = (0, 0, 0);
-    wait::until("the controller to need more room", || {
+    // The journal is preallocated, so this takes over a hundred changes, which is slow on a busy machine.
+    wait::within(Duration::from_secs(300), "the controller to need more room", || {
         number += 1;
         let big = format!(
             "name: big\nservices:\n  big: {{image: roster-hello, scale: 0, environment: {{NUMBER: 'number-{number}-', BIG: '{}'}}}}\n",
