@@ -221,7 +221,7 @@ fn the_units_are_right() {
     install(dir.path(), &[]);
     let units = dir.path().join("etc/systemd/system");
     let paths: Vec<PathBuf> = fs::read_dir(&units).expect("units").flatten().map(|entry| entry.path()).collect();
-    assert_eq!(paths.len(), 3);
+    assert_eq!(paths.len(), 4);
     for path in &paths {
         let text = fs::read_to_string(path).expect("a unit");
         assert!(!text.contains('@'), "a place was not filled in:\n{text}");
