@@ -233,7 +233,7 @@ impl Ssh {
 impl Drop for Ssh {
     fn drop(&mut self) {
         let mut exit: process::Command = self.command(&["-O", "exit"], false).into_std();
-        // It fails if there never was a connection. One that remains closes by itself after `ControlPersist`.
+        // This fails if there is no connection. A remaining one closes automatically after `ControlPersist`.
         _ = exit.stdin(Stdio::null()).output();
     }
 }

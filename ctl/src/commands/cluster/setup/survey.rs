@@ -49,7 +49,7 @@ pub(super) struct Survey {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Build {
     pub(super) version: String,
-    /// Of all its files, because packages of different commits can have the same version.
+    /// A hash of all files, because packages of different commits can have the same version.
     pub(super) digest: String,
 }
 
