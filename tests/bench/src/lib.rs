@@ -24,6 +24,7 @@ pub mod report;
 pub mod rolling;
 pub mod roster;
 pub mod runtimes;
+pub mod service;
 pub mod spread;
 pub mod swarm;
 pub mod swarms;
@@ -32,26 +33,58 @@ pub mod weight;
 pub mod wire;
 pub mod writes;
 
-use std::time::{Duration, Instant};
+use std::{
+    path::Path,
+    time::{Duration, Instant},
+};
 
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use roster_tests::processes::{ProcessCounter, TIMEOUT, wait_for};
+use roster_tests::processes::{ProcessCounter, TIMEOUT, wait_for, wait_for_count};
 
-/// Time from the SIGKILL of one container's process until its replacement exists.
-pub fn kill_to_replacement(marker: &str) -> Result<Duration, String> {
-    let census = ProcessCounter::new(marker);
-    let before = census.count();
+/// Longer than the default `restart_policy.window`, after which a failure causes no backoff.
+pub const RESTART_WINDOW: Duration = Duration::from_secs(11);
+
+/// The process that replaced a killed one.
+#[derive(Clone, Copy, Debug)]
+pub struct Replacement {
+    pub pid: u32,
+    /// From the SIGKILL until the process ran.
+    pub seconds: f64,
+}
+
+/// Kills one container's process, and waits until its replacement runs.
+pub fn kill_to_replacement(marker: &str) -> Result<Replacement, String> {
+    let counter = ProcessCounter::new(marker);
+    let before = counter.count();
     let victim = *before.first().ok_or("no container runs")?;
     let began = Instant::now();
     kill(Pid::from_raw(victim.cast_signed()), Signal::SIGKILL).map_err(|error| format!("kill {victim}: {error}"))?;
-    wait_for(|| {
-        let now = census.count();
-        (now.len() == before.len() && !now.contains(&victim)).then(|| began.elapsed())
-    })
-    .ok_or_else(|| format!("no replacement of process {victim} after {TIMEOUT:?}"))
+    let pid = wait_for(|| counter.count().difference(&before).next().copied())
+        .ok_or_else(|| format!("no replacement of process {victim} after {TIMEOUT:?}"))?;
+    Ok(Replacement { pid, seconds: began.elapsed().as_secs_f64() })
+}
+
+/// Seconds from creating the file that fails the only container's healthcheck until its replacement runs. The file is
+/// removed as soon as the unhealthy container is gone, so that the replacement is healthy.
+pub fn sick_to_replacement(marker: &str, flag: &Path, is_healthy: impl Fn() -> bool) -> Result<f64, String> {
+    let io = |error: std::io::Error| format!("{}: {error}", flag.display());
+    let before = wait_for_count(marker, 1)?;
+    wait_for(|| is_healthy().then_some(())).ok_or("the container never became healthy")?;
+    let counter = ProcessCounter::new(marker);
+    let began = Instant::now();
+    std::fs::write(flag, "").map_err(io)?;
+    wait_for(|| counter.count().is_disjoint(&before).then_some(())).ok_or("it was never stopped")?;
+    std::fs::remove_file(flag).map_err(io)?;
+    wait_for(|| (!counter.count().is_empty()).then_some(())).ok_or("it was never replaced")?;
+    Ok(began.elapsed().as_secs_f64())
+}
+
+/// The median of `rounds` measurements.
+pub fn median_of(rounds: usize, mut measure: impl FnMut() -> Result<f64, String>) -> Result<f64, String> {
+    median((0..rounds).map(|_| measure()).collect::<Result<_, _>>()?).ok_or_else(|| "no rounds".to_owned())
 }
 
 pub fn median(mut values: Vec<f64>) -> Option<f64> {

@@ -1,17 +1,17 @@
 //! `deploy/bench`: runs the benchmarks and prints the results next to their targets.
 
-use std::{process::ExitCode, time::Duration};
+use std::process::ExitCode;
 
 use clap::Parser;
 use roster_bench::{
-    clusters, docker_cli, etcd, generators, images, page, probes,
+    clusters, docker_cli, etcd, generators, images, median, median_of, page, probes,
     report::{Aim, Better, Row, print},
     roster,
     runtimes::{self, Starts},
     swarm::{self, Swarm},
-    weight,
+    weight::IdleUsage,
 };
-use roster_tests::{cluster::Cluster, dockerd::Dockerd, drive::Rctl, processes::wait_for_count};
+use roster_tests::{cluster::Cluster, dockerd::Dockerd};
 
 const BENCHES: [&str; 25] = [
     "apply",
@@ -44,8 +44,9 @@ const BENCHES: [&str; 25] = [
 const ON_ONE_HOST: usize = 7;
 /// Rounds for Roster. The peer gets only one round where it takes seconds.
 const ROUNDS: usize = 5;
-const ONE_ROUNDS: usize = 7;
-const RESTARTS: usize = 20;
+/// Rounds of the measurements with one replica.
+const ONE_ROUNDS: usize = 15;
+const PEER_ONE_ROUNDS: usize = 5;
 
 /// Roster's benchmarks, compared with Docker Swarm if dockerd is installed
 #[derive(Debug, Parser)]
@@ -187,7 +188,7 @@ fn on_host(names: &[&str], arguments: &Arguments) -> Result<(), String> {
 fn one(name: &str, cluster: &Cluster, peer: Option<&Swarm>) -> Result<Vec<Row>, String> {
     match name {
         "apply" => apply(cluster, peer),
-        "network" => network(cluster, peer),
+        "network" => network(cluster),
         "scale" => scale(cluster, peer),
         "update" => update(cluster, peer),
         "restart" => restart(cluster, peer),
@@ -203,37 +204,43 @@ fn beside(
     peer.map(|swarm| Ok(("swarm", measure(swarm)?))).transpose()
 }
 
-fn apply(cluster: &Cluster, peer: Option<&Swarm>) -> Result<Vec<Row>, String> {
-    [
-        ("1 replica to running", 1, ONE_ROUNDS, ONE_ROUNDS),
-        ("100 replicas to running", 100, ROUNDS, 1),
-        ("200 replicas to running", 200, ROUNDS, 1),
-    ]
-    .into_iter()
-    .map(|(metric, replicas, rounds, peer_rounds)| {
-        let ours = roster::apply_to_running(cluster, "770001", replicas, roster::ALONE, rounds)?;
-        let theirs = beside(peer, |swarm| swarm.create_to_running("770002", replicas, swarm::HOST, peer_rounds))?;
-        Ok(Row::new("apply", metric, (ours, "s"), theirs, Aim::Times(10.0)))
-    })
-    .collect()
+/// Measures with and without a network in alternating rounds, in milliseconds.
+fn alternate(
+    networked: impl Fn() -> Result<f64, String>,
+    without_network: impl Fn() -> Result<f64, String>,
+) -> Result<(Vec<f64>, Vec<f64>), String> {
+    (0..ONE_ROUNDS).map(|_| Ok((networked()? * 1000.0, without_network()? * 1000.0))).collect()
 }
 
-/// Benchmarks on a network with DNS names.
-fn network(cluster: &Cluster, peer: Option<&Swarm>) -> Result<Vec<Row>, String> {
-    let ours = roster::apply_to_running(cluster, "770012", 100, roster::NETWORKED, ROUNDS)?;
-    let theirs = beside(peer, |swarm| swarm.create_to_running("770013", 100, swarm.overlay()?, 1))?;
-    let (alone, beside_others) = roster::one_more(cluster, "770014", 500, ONE_ROUNDS)?;
-    let alone = Some(("1 alone", alone * 1000.0));
+fn apply(cluster: &Cluster, peer: Option<&Swarm>) -> Result<Vec<Row>, String> {
+    // `apply` is the first of `BENCHES`, so the agent has not started a container yet.
+    let first = roster::apply(cluster, "770001", 1)? * 1000.0;
+    let (ours, none) =
+        alternate(|| roster::apply(cluster, "770001", 1), || roster::apply_without_network(cluster, "770001"))?;
+    let theirs =
+        beside(peer, |swarm| Ok(median_of(PEER_ONE_ROUNDS, || swarm.create_to_running("770002", 1))? * 1000.0))?;
+    let many = median_of(ROUNDS, || roster::apply(cluster, "770001", 100))?;
+    let their_many = beside(peer, |swarm| swarm.create_to_running("770002", 100))?;
+    let metric = "1 replica on an idle host, until it answers";
     Ok(vec![
-        Row::new("network", "100 replicas on a network to running", (ours, "s"), theirs, Aim::Times(10.0)),
-        Row::new("network", "1 more beside 500 services", (beside_others * 1000.0, "ms"), alone, Aim::Times(0.91)),
+        Row::new("apply", "first replica of a new agent, once", (first, "ms"), None, Aim::Stated),
+        Row::in_turns("apply", metric, (&ours, "ms"), ("no net", &none), Better::Less, 1.0 / 2.5),
+        Row::new("apply", metric, (median(ours).ok_or("no rounds")?, "ms"), theirs, Aim::Times(10.0)),
+        Row::new("apply", "100 replicas, until all answer", (many, "s"), their_many, Aim::Times(30.0)),
     ])
+}
+
+/// Whether the time to start a service depends on the number of other networked services.
+fn network(cluster: &Cluster) -> Result<Vec<Row>, String> {
+    let (alone, beside_others) = roster::one_more(cluster, "770014", 500, ONE_ROUNDS)?;
+    let (ours, alone) = ((beside_others * 1000.0, "ms"), Some(("1 alone", alone * 1000.0)));
+    Ok(vec![Row::new("network", "1 more beside 500 services", ours, alone, Aim::Times(0.91))])
 }
 
 fn scale(cluster: &Cluster, peer: Option<&Swarm>) -> Result<Vec<Row>, String> {
     let ours = roster::scale(cluster, "770003", 10, 100, ROUNDS)?;
-    let theirs = beside(peer, |swarm| swarm.scale("770004", 10, 100, 1))?;
-    Ok(vec![Row::new("scale", "10 to 100 replicas", (ours, "s"), theirs, Aim::Times(10.0))])
+    let theirs = beside(peer, |swarm| swarm.scale("770004", 10, 100))?;
+    Ok(vec![Row::new("scale", "10 to 100 replicas, until all answer", (ours, "s"), theirs, Aim::Times(10.0))])
 }
 
 /// Rolling updates, with the same settings for both systems.
@@ -252,12 +259,15 @@ fn update(cluster: &Cluster, peer: Option<&Swarm>) -> Result<Vec<Row>, String> {
 }
 
 fn restart(cluster: &Cluster, peer: Option<&Swarm>) -> Result<Vec<Row>, String> {
-    let ours = roster::restart(cluster, "770005", RESTARTS)? * 1000.0;
-    let theirs = beside(peer, |swarm| Ok(swarm.restart("770006", 5)? * 1000.0))?;
-    let first = roster::first_restart(cluster, "770007")? * 1000.0;
+    let (ours, none) =
+        alternate(|| roster::restart(cluster, "770005"), || roster::restart_without_network(cluster, "770005"))?;
+    let theirs = beside(peer, |swarm| Ok(swarm.restart("770006", PEER_ONE_ROUNDS)? * 1000.0))?;
+    let defaults = roster::restart_with_defaults(cluster, "770007")? * 1000.0;
+    let metric = "only replica's SIGKILL to answer, delay 0";
     Ok(vec![
-        Row::new("restart", "SIGKILL to replacement, delay 0", (ours, "ms"), theirs, Aim::AtMost(30.0)),
-        Row::new("restart", "the same with all defaults, once", (first, "ms"), None, Aim::AtMost(30.0)),
+        Row::in_turns("restart", metric, (&ours, "ms"), ("no net", &none), Better::Less, 1.0 / 1.5),
+        Row::new("restart", metric, (median(ours).ok_or("no rounds")?, "ms"), theirs, Aim::Times(20.0)),
+        Row::new("restart", "the same with all defaults, once", (defaults, "ms"), None, Aim::AtMost(30.0)),
     ])
 }
 
@@ -266,42 +276,26 @@ fn health(cluster: &Cluster, peer: Option<&Swarm>) -> Result<Vec<Row>, String> {
     let flag = directory.path().join("sick");
     let ours = roster::health(cluster, "770008", &flag, 5)?;
     let theirs = beside(peer, |swarm| swarm.health("770009", &flag, 3))?;
-    Ok(vec![Row::new("health", "sick to replacement, interval 1 s", (ours, "s"), theirs, Aim::AtMost(1.2))])
+    Ok(vec![Row::new("health", "failing check to answer, interval 1 s", (ours, "s"), theirs, Aim::AtMost(1.2))])
 }
 
 fn weigh(cluster: &Cluster, peer: Option<&Swarm>) -> Result<Vec<Row>, String> {
     const REPLICAS: usize = 100;
-    let file = cluster.spec(
-        "name: bench\nservices:\n  s: {image: roster-hello, network_mode: none, command: [sleep, '770010'], \
-         stop_grace_period: 0s, deploy: {replicas: 100}}\n",
-    );
-    cluster.ok(&["apply", "--quiet", &file.to_string_lossy()]);
-    wait_for_count("770010", REPLICAS)?;
-    let daemons: Vec<u32> = cluster.controller_pid().into_iter().chain(cluster.agent_pid()).collect();
-    // Let the activity from the apply settle before measuring idle usage.
-    std::thread::sleep(Duration::from_secs(3));
-    let rss = weight::rss(&daemons);
-    let cpu = weight::cpu_percent(&daemons, Duration::from_secs(20));
-    let shim = weight::pss_each(&weight::named("roster-shim")).ok_or("no shim runs")?;
-    cluster.ok(&["rm", "bench"]);
-
-    let theirs = peer
-        .map(|swarm| {
-            swarm.with_running("770011", REPLICAS, |swarm| {
-                let daemons = swarm.daemons();
-                std::thread::sleep(Duration::from_secs(3));
-                (
-                    weight::rss(&daemons),
-                    weight::cpu_percent(&daemons, Duration::from_secs(20)),
-                    weight::pss_each(&weight::named("containerd-shim")).unwrap_or(f64::NAN),
-                )
-            })
-        })
-        .transpose()?;
-    let with = |pick: fn(&(f64, f64, f64)) -> f64, name| theirs.as_ref().map(|figures| (name, pick(figures)));
+    let ours = roster::with_running(cluster, "770010", REPLICAS, |_| {
+        IdleUsage::measure(&roster::daemons(cluster)?, "roster-shim")
+    })?;
+    let of_swarm = |swarm: &Swarm| {
+        swarm.with_running("770011", REPLICAS, || IdleUsage::measure(&swarm.daemons(), "containerd-shim"))
+    };
+    let theirs = peer.map(of_swarm).transpose()?;
+    let row = |metric, pick: fn(IdleUsage) -> f64, unit, aim| {
+        Row::new("weight", metric, (pick(ours), unit), theirs.map(|usage| ("docker", pick(usage))), aim)
+    };
     Ok(vec![
-        Row::new("weight", "daemons' RSS with 100 tasks", (rss, "MiB"), with(|f| f.0, "docker"), Aim::AtMost(60.0)),
-        Row::new("weight", "daemons' idle CPU with 100 tasks", (cpu, "%"), with(|f| f.1, "docker"), Aim::AtMost(0.5)),
-        Row::new("weight", "PSS of each shim", (shim, "MiB"), with(|f| f.2, "docker"), Aim::AtMost(1.0)),
+        row("RSS of daemons and DNS server, 100 tasks", |usage| usage.rss, "MiB", Aim::AtMost(60.0)),
+        row("their PSS", |usage| usage.pss, "MiB", Aim::Stated),
+        row("their anonymous memory", |usage| usage.anonymous, "MiB", Aim::Stated),
+        row("their idle CPU usage", |usage| usage.cpu_percent, "%", Aim::AtMost(0.5)),
+        row("PSS of each shim", |usage| usage.pss_per_shim, "MiB", Aim::AtMost(1.0)),
     ])
 }

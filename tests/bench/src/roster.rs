@@ -1,113 +1,144 @@
-//! Roster's side of each benchmark: a test cluster that runs the binaries in this program's directory.
+//! Roster's side of the benchmarks on one host: a test cluster that runs the binaries in this program's directory.
+//!
+//! Times are in seconds. Unless stated otherwise, they end when every new replica has answered at the published port.
 
-use std::time::{Duration, Instant};
+use std::{
+    fs::File,
+    net::Ipv4Addr,
+    path::Path,
+    thread::sleep,
+    time::{Duration, Instant},
+};
 
+use nix::{
+    fcntl::{FcntlArg, fcntl},
+    libc::{F_UNLCK, F_WRLCK, SEEK_SET, flock},
+};
 use roster_tests::{
     cluster::Cluster,
     drive::Rctl,
     processes::{ProcessCounter, run, wait_for, wait_for_count},
 };
 
-use super::{kill_to_replacement, median};
+use super::{
+    RESTART_WINDOW, kill_to_replacement, median_of,
+    service::{self, Client, NO_NETWORK, PUBLISHED},
+    sick_to_replacement,
+};
 
-/// Without a network.
-pub const ALONE: &str = "    network_mode: none\n";
-/// On the stack's network, with DNS names.
-pub const NETWORKED: &str = "";
+/// The pause before a measurement, in which the daemons finish the work of the previous step.
+const SETTLE: Duration = Duration::from_millis(200);
 
-fn spec(marker: &str, replicas: usize, extra: &str) -> String {
-    format!(
-        "name: bench\nservices:\n  s:\n    image: roster-hello\n    \
-         command: [sleep, '{marker}']\n    stop_grace_period: 0s\n{extra}    \
-         deploy: {{replicas: {replicas}, restart_policy: {{delay: 0s}}}}\n"
-    )
+fn client(cluster: &Cluster) -> Client {
+    Client::new(&cluster.netns, Ipv4Addr::LOCALHOST)
 }
 
-fn apply(cluster: &Cluster, marker: &str, replicas: usize, extra: &str) -> Result<(), String> {
-    let file = cluster.spec(&spec(marker, replicas, extra));
-    run(&mut cluster.rctl_command(&["apply", "--detach", "--quiet", &file.to_string_lossy()])).map(drop)
+/// The restart delay is 0, so that repeated failures cause no backoff.
+fn deploy(replicas: usize, settings: &str) -> String {
+    format!("{settings}, deploy: {{replicas: {replicas}, restart_policy: {{delay: 0s}}}}")
 }
 
-fn remove(cluster: &Cluster, marker: &str) -> Result<(), String> {
+/// Time from the start of `rctl` until `replicas` processes run.
+fn until_running(cluster: &Cluster, arguments: &[&str], marker: &str, replicas: usize) -> Result<f64, String> {
+    sleep(SETTLE);
+    let counter = ProcessCounter::new(marker);
+    let began = Instant::now();
+    run(&mut cluster.rctl_command(arguments))?;
+    counter.wait_for(replicas)?;
+    Ok(began.elapsed().as_secs_f64())
+}
+
+/// Applies the service, and returns the time until its processes run.
+fn start(cluster: &Cluster, marker: &str, replicas: usize, settings: &str) -> Result<f64, String> {
+    let file = cluster.spec(&service::spec(marker, settings));
+    until_running(cluster, &["apply", "--detach", "--quiet", &file.to_string_lossy()], marker, replicas)
+}
+
+/// Removes the service. `others` containers of other stacks remain.
+fn remove(cluster: &Cluster, marker: &str, others: usize) -> Result<(), String> {
     run(&mut cluster.rctl_command(&["rm", "bench"]))?;
     wait_for_count(marker, 0)?;
-    wait_for_quiet(cluster, 0)
+    wait_for_quiet(cluster, others)
 }
 
-/// Seconds from the start of the command until `replicas` containers run.
-pub fn apply_to_running(
+/// Waits until the previous round's containers are cleaned up, as Swarm's rounds do, so that no round pays for another.
+fn wait_for_quiet(cluster: &Cluster, containers: usize) -> Result<(), String> {
+    let entries = |directory: &str| std::fs::read_dir(cluster.path(directory)).map_or(0, Iterator::count);
+    wait_for(|| (entries("agent/containers") == containers && entries("agent/trash") == 0).then_some(()))
+        .ok_or_else(|| "removed containers are not cleared away".to_owned())
+}
+
+/// Calls `measure` while `replicas` containers run and are served, with the time that they took to get there.
+pub fn with_running<T>(
     cluster: &Cluster,
     marker: &str,
     replicas: usize,
-    network: &str,
-    rounds: usize,
-) -> Result<f64, String> {
-    let mut times = Vec::new();
-    for _ in 0..rounds {
-        let census = ProcessCounter::new(marker);
-        let began = Instant::now();
-        apply(cluster, marker, replicas, network)?;
-        census.wait_for(replicas)?;
-        times.push(began.elapsed().as_secs_f64());
-        remove(cluster, marker)?;
-    }
-    median(times).ok_or_else(|| "no rounds".to_owned())
+    measure: impl FnOnce(f64) -> Result<T, String>,
+) -> Result<T, String> {
+    let running = start(cluster, marker, replicas, &deploy(replicas, PUBLISHED))?;
+    let measured = measure(running + client(cluster).wait_for_new(replicas)?)?;
+    remove(cluster, marker, 0)?;
+    Ok(measured)
+}
+
+/// One apply to a host without containers.
+pub fn apply(cluster: &Cluster, marker: &str, replicas: usize) -> Result<f64, String> {
+    with_running(cluster, marker, replicas, Ok)
+}
+
+/// One apply of one replica without a network, until its process runs.
+pub fn apply_without_network(cluster: &Cluster, marker: &str) -> Result<f64, String> {
+    let running = start(cluster, marker, 1, &deploy(1, NO_NETWORK))?;
+    remove(cluster, marker, 0)?;
+    Ok(running)
 }
 
 pub fn scale(cluster: &Cluster, marker: &str, from: usize, to: usize, rounds: usize) -> Result<f64, String> {
-    let mut times = Vec::new();
-    apply(cluster, marker, from, ALONE)?;
-    for _ in 0..rounds {
-        wait_for_count(marker, from)?;
-        wait_for_quiet(cluster, from)?;
-        let census = ProcessCounter::new(marker);
-        let began = Instant::now();
-        run(&mut cluster.rctl_command(&["scale", "--detach", &format!("s={to}")]))?;
-        census.wait_for(to)?;
-        times.push(began.elapsed().as_secs_f64());
-        run(&mut cluster.rctl_command(&["scale", &format!("s={from}")]))?;
-    }
-    remove(cluster, marker)?;
-    median(times).ok_or_else(|| "no rounds".to_owned())
+    with_running(cluster, marker, from, |_| {
+        let mut client = client(cluster);
+        client.wait_for_new(from)?;
+        median_of(rounds, || {
+            let running = until_running(cluster, &["scale", "--detach", &format!("s={to}")], marker, to)?;
+            let took = running + client.wait_for_new(to - from)?;
+            run(&mut cluster.rctl_command(&["scale", &format!("s={from}")]))?;
+            wait_for_count(marker, from)?;
+            wait_for_quiet(cluster, from)?;
+            Ok(took)
+        })
+    })
 }
 
-/// Time from applying a new command until all replicas run it and none runs the old one.
+/// Time from applying a new command until all replicas run it and answer, and none runs the old one.
 pub fn update(
     cluster: &Cluster,
-    markers: [&str; 2],
+    [mut old, mut new]: [&str; 2],
     (replicas, parallelism, order): (usize, usize, &str),
     rounds: usize,
 ) -> Result<f64, String> {
-    let put = |marker: &str| {
-        let file = cluster.spec(&format!(
-            "name: bench\nservices:\n  s:\n    image: roster-hello\n    command: [sleep, '{marker}']\n    \
-             stop_grace_period: 0s\n{ALONE}    \
-             deploy: {{replicas: {replicas}, update_config: {{parallelism: {parallelism}, order: {order}}}}}\n"
-        ));
-        run(&mut cluster.rctl_command(&["apply", "--detach", "--quiet", &file.to_string_lossy()])).map(drop)
-    };
-    let [mut old, mut new] = markers;
-    put(old)?;
-    wait_for_count(old, replicas)?;
-    let mut times = Vec::new();
-    for _ in 0..rounds {
+    let settings = format!(
+        "{PUBLISHED}, deploy: {{replicas: {replicas}, update_config: {{parallelism: {parallelism}, order: {order}}}}}"
+    );
+    let mut client = client(cluster);
+    start(cluster, old, replicas, &settings)?;
+    client.wait_for_new(replicas)?;
+    let took = median_of(rounds, || {
         wait_for_quiet(cluster, replicas)?;
-        let census = ProcessCounter::new(new);
-        let began = Instant::now();
-        put(new)?;
-        census.wait_for(replicas)?;
-        wait_for_count(old, 0)?;
-        times.push(began.elapsed().as_secs_f64());
+        let previous = ProcessCounter::new(old);
+        let running = start(cluster, new, replicas, &settings)?;
+        let since_running = Instant::now();
+        previous.wait_for(0)?;
+        client.wait_for_new(replicas)?;
         (old, new) = (new, old);
-    }
-    remove(cluster, old)?;
-    median(times).ok_or_else(|| "no rounds".to_owned())
+        Ok(running + since_running.elapsed().as_secs_f64())
+    })?;
+    remove(cluster, old, 0)?;
+    Ok(took)
 }
 
 /// Time to start one more service, alone and alongside `others` services that each have one replica on the same
 /// network.
 pub fn one_more(cluster: &Cluster, marker: &str, others: usize, rounds: usize) -> Result<(f64, f64), String> {
-    let alone = apply_to_running(cluster, marker, 1, NETWORKED, rounds)?;
+    let alone = median_of(rounds, || apply(cluster, marker, 1))?;
     let services: String = (0..others)
         .map(|number| {
             format!(
@@ -118,89 +149,70 @@ pub fn one_more(cluster: &Cluster, marker: &str, others: usize, rounds: usize) -
         .collect();
     let file = cluster.spec(&format!("name: others\nservices:\n{services}"));
     run(&mut cluster.rctl_command(&["apply", "--quiet", &file.to_string_lossy()]))?;
-    let mut times = Vec::new();
-    for _ in 0..rounds {
-        let census = ProcessCounter::new(marker);
-        let began = Instant::now();
-        apply(cluster, marker, 1, NETWORKED)?;
-        census.wait_for(1)?;
-        times.push(began.elapsed().as_secs_f64());
-        run(&mut cluster.rctl_command(&["rm", "bench"]))?;
-        wait_for_count(marker, 0)?;
-        wait_for_quiet(cluster, others)?;
-    }
+    let beside_others = median_of(rounds, || {
+        let took = start(cluster, marker, 1, &deploy(1, PUBLISHED))? + client(cluster).wait_for_new(1)?;
+        remove(cluster, marker, others)?;
+        Ok(took)
+    })?;
     run(&mut cluster.rctl_command(&["rm", "others"]))?;
     wait_for_quiet(cluster, 0)?;
-    Ok((alone, median(times).ok_or("no rounds")?))
+    Ok((alone, beside_others))
 }
 
-/// Waits until the previous round's containers are cleaned up, as Swarm's rounds do, so that no round pays for another.
-fn wait_for_quiet(cluster: &Cluster, containers: usize) -> Result<(), String> {
-    let entries = |directory: &str| std::fs::read_dir(cluster.path(directory)).map_or(0, Iterator::count);
-    wait_for(|| (entries("agent/containers") == containers && entries("agent/trash") == 0).then_some(()))
-        .ok_or_else(|| "removed containers are not cleared away".to_owned())
+/// One SIGKILL of the host's only container, with a restart delay of 0.
+pub fn restart(cluster: &Cluster, marker: &str) -> Result<f64, String> {
+    restart_after(cluster, marker, &deploy(1, PUBLISHED), SETTLE)
 }
 
-pub fn restart(cluster: &Cluster, marker: &str, rounds: usize) -> Result<f64, String> {
-    apply(cluster, marker, 3, ALONE)?;
-    wait_for_count(marker, 3)?;
-    let mut times = Vec::new();
-    for _ in 0..rounds {
-        times.push(kill_to_replacement(marker)?.as_secs_f64());
-    }
-    remove(cluster, marker)?;
-    median(times).ok_or_else(|| "no rounds".to_owned())
+/// The same with the default restart policy, after the task has run for the policy's whole window.
+pub fn restart_with_defaults(cluster: &Cluster, marker: &str) -> Result<f64, String> {
+    restart_after(cluster, marker, PUBLISHED, RESTART_WINDOW)
 }
 
-/// The first failure of a service with default settings, whose task has run for a full healthy window.
-pub fn first_restart(cluster: &Cluster, marker: &str) -> Result<f64, String> {
-    let file = cluster.spec(&format!(
-        "name: bench\nservices:\n  s: {{image: roster-hello, network_mode: none, command: [sleep, '{marker}'], \
-         stop_grace_period: 0s}}\n"
-    ));
-    run(&mut cluster.rctl_command(&["apply", "--quiet", &file.to_string_lossy()]))?;
-    wait_for_count(marker, 1)?;
-    std::thread::sleep(Duration::from_secs(11));
-    let took = kill_to_replacement(marker)?.as_secs_f64();
-    remove(cluster, marker)?;
+fn restart_after(cluster: &Cluster, marker: &str, settings: &str, uptime: Duration) -> Result<f64, String> {
+    let mut client = client(cluster);
+    start(cluster, marker, 1, settings)?;
+    client.wait_for_new(1)?;
+    sleep(uptime);
+    let took = kill_to_replacement(marker)?.seconds + client.wait_for_new(1)?;
+    remove(cluster, marker, 0)?;
     Ok(took)
 }
 
-/// Time from when the probe starts to fail until the replacement runs.
-pub fn health(cluster: &Cluster, marker: &str, flag: &std::path::Path, rounds: usize) -> Result<f64, String> {
-    let directory = flag.parent().ok_or("the flag lies in a folder")?;
-    let extra = format!(
-        "{ALONE}    volumes: ['{}:/flags:ro']\n    \
-         healthcheck: {{test: [CMD, test, '!', -e, /flags/sick], interval: 1s, retries: 1}}\n",
-        directory.display()
-    );
-    apply(cluster, marker, 1, &extra)?;
-    let took = sick_to_replaced(marker, flag, rounds, || {
-        run(&mut cluster.rctl_command(&["ps"])).is_ok_and(|text| text.contains("(healthy)"))
-    });
-    remove(cluster, marker)?;
-    took
+/// Like [`restart`] without a network, until the replacement's process runs.
+pub fn restart_without_network(cluster: &Cluster, marker: &str) -> Result<f64, String> {
+    start(cluster, marker, 1, &deploy(1, NO_NETWORK))?;
+    sleep(SETTLE);
+    let took = kill_to_replacement(marker)?.seconds;
+    remove(cluster, marker, 0)?;
+    Ok(took)
 }
 
-/// Removes the flag as soon as the unhealthy container is gone, so that its replacement is healthy.
-pub fn sick_to_replaced(
-    marker: &str,
-    flag: &std::path::Path,
-    rounds: usize,
-    mut healthy: impl FnMut() -> bool,
-) -> Result<f64, String> {
-    let io = |error: std::io::Error| format!("{}: {error}", flag.display());
-    let mut times = Vec::new();
-    for _ in 0..rounds {
-        let before = wait_for_count(marker, 1)?;
-        wait_for(|| healthy().then_some(())).ok_or("the container never became healthy")?;
-        let census = ProcessCounter::new(marker);
-        let began = Instant::now();
-        std::fs::write(flag, "").map_err(io)?;
-        wait_for(|| census.count().is_disjoint(&before).then_some(())).ok_or("it was never stopped")?;
-        std::fs::remove_file(flag).map_err(io)?;
-        wait_for(|| (!census.count().is_empty()).then_some(())).ok_or("it was never replaced")?;
-        times.push(began.elapsed().as_secs_f64());
+/// Time from when the probe starts to fail until the replacement answers.
+pub fn health(cluster: &Cluster, marker: &str, flag: &Path, rounds: usize) -> Result<f64, String> {
+    let directory = flag.parent().ok_or("the flag lies in a folder")?;
+    let settings = format!(
+        "{PUBLISHED}, volumes: ['{}:/flags:ro'], \
+         healthcheck: {{test: [CMD, test, '!', -e, /flags/sick], interval: 1s, retries: 1}}",
+        directory.display()
+    );
+    let mut client = client(cluster);
+    start(cluster, marker, 1, &deploy(1, &settings))?;
+    client.wait_for_new(1)?;
+    let is_healthy = || run(&mut cluster.rctl_command(&["ps"])).is_ok_and(|text| text.contains("(healthy)"));
+    let took = median_of(rounds, || Ok(sick_to_replacement(marker, flag, is_healthy)? + client.wait_for_new(1)?))?;
+    remove(cluster, marker, 0)?;
+    Ok(took)
+}
+
+/// The PIDs of the controller, the agent, and the DNS server, which holds the lock in the router's directory.
+pub fn daemons(cluster: &Cluster) -> Result<Vec<u32>, String> {
+    let path = cluster.path("agent-run").join("router/lock");
+    let file = File::open(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+    let mut lock = flock { l_type: F_WRLCK as i16, l_whence: SEEK_SET as i16, l_start: 0, l_len: 0, l_pid: 0 };
+    fcntl(&file, FcntlArg::F_GETLK(&mut lock)).map_err(|error| format!("{}: {error}", path.display()))?;
+    if i32::from(lock.l_type) == F_UNLCK {
+        return Err("the DNS server does not run".to_owned());
     }
-    median(times).ok_or_else(|| "no rounds".to_owned())
+    Ok(cluster.controller_pid().into_iter().chain(cluster.agent_pid()).chain([lock.l_pid.unsigned_abs()]).collect())
 }

@@ -1,6 +1,8 @@
 //! The system for comparison: Docker Swarm on a private dockerd.
+//!
+//! Services are on an overlay network. Times end when the processes run, because Swarm's published ports need IPVS.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 pub use roster_tests::dockerd::is_installed;
 use roster_tests::{
@@ -8,10 +10,8 @@ use roster_tests::{
     processes::{ProcessCounter, wait_for, wait_for_count},
 };
 
-use super::{kill_to_replacement, median, roster::sick_to_replaced};
+use super::{kill_to_replacement, median_of, service::script, sick_to_replacement};
 
-/// Swarm's fastest network mode.
-pub const HOST: &str = "host";
 const OVERLAY: &str = "bench";
 
 #[derive(Debug)]
@@ -25,6 +25,7 @@ impl Swarm {
     pub fn start() -> Result<Self, String> {
         let mut swarm = Self { docker: Dockerd::start()?, image: String::new() };
         swarm.docker(&["swarm", "init", "--advertise-addr=127.0.0.1", "--listen-addr=127.0.0.1:2377"])?;
+        swarm.docker(&["network", "create", "--driver=overlay", "--subnet=10.201.0.0/16", OVERLAY])?;
         swarm.docker.load_hello()?;
         let id = swarm.docker(&["image", "inspect", "--format={{.Id}}", "roster-hello"])?;
         swarm.image = id.trim().to_owned();
@@ -35,9 +36,9 @@ impl Swarm {
         self.docker.call(arguments)
     }
 
-    fn create(&self, marker: &str, replicas: usize, network: &str, extra: &[&str]) -> Result<(), String> {
+    fn create(&self, marker: &str, replicas: usize, extra: &[&str]) -> Result<(), String> {
         let replicas = format!("--replicas={replicas}");
-        let network = format!("--network={network}");
+        let network = format!("--network={OVERLAY}");
         let fixed = [
             "service",
             "create",
@@ -49,7 +50,7 @@ impl Swarm {
             "--stop-grace-period=0s",
             &replicas,
         ];
-        self.docker(&[&fixed, extra, &[self.image.as_str(), "sleep", marker]].concat()).map(drop)
+        self.docker(&[&fixed, extra, &[self.image.as_str(), "sh", "-c", &script(marker)]].concat()).map(drop)
     }
 
     fn remove(&self, marker: &str) -> Result<(), String> {
@@ -60,28 +61,14 @@ impl Swarm {
             .ok_or_else(|| "containers are left over".to_owned())
     }
 
-    /// Creates a Swarm overlay network, which has DNS names.
-    pub fn overlay(&self) -> Result<&'static str, String> {
-        self.docker(&["network", "create", "--driver=overlay", "--subnet=10.201.0.0/16", OVERLAY]).map(|_| OVERLAY)
-    }
-
-    pub fn create_to_running(
-        &self,
-        marker: &str,
-        replicas: usize,
-        network: &str,
-        rounds: usize,
-    ) -> Result<f64, String> {
-        let mut times = Vec::new();
-        for _ in 0..rounds {
-            let census = ProcessCounter::new(marker);
-            let began = Instant::now();
-            self.create(marker, replicas, network, &[])?;
-            census.wait_for(replicas)?;
-            times.push(began.elapsed().as_secs_f64());
-            self.remove(marker)?;
-        }
-        median(times).ok_or_else(|| "no rounds".to_owned())
+    pub fn create_to_running(&self, marker: &str, replicas: usize) -> Result<f64, String> {
+        let counter = ProcessCounter::new(marker);
+        let began = Instant::now();
+        self.create(marker, replicas, &[])?;
+        counter.wait_for(replicas)?;
+        let took = began.elapsed().as_secs_f64();
+        self.remove(marker)?;
+        Ok(took)
     }
 
     /// Swarm's counterpart of [`roster::update`](super::roster::update).
@@ -91,11 +78,12 @@ impl Swarm {
         (replicas, parallelism, order): (usize, usize, &str),
     ) -> Result<f64, String> {
         let settings = [format!("--update-parallelism={parallelism}"), format!("--update-order={order}")];
-        self.create(old, replicas, HOST, &settings.each_ref().map(String::as_str))?;
+        self.create(old, replicas, &settings.each_ref().map(String::as_str))?;
         wait_for_count(old, replicas)?;
         let census = ProcessCounter::new(new);
         let began = Instant::now();
-        self.docker(&["service", "update", "--detach", "--no-resolve-image", &format!("--args=sleep {new}"), "s"])?;
+        let arguments = format!("--args=sh -c '{}'", script(new));
+        self.docker(&["service", "update", "--detach", "--no-resolve-image", &arguments, "s"])?;
         census.wait_for(replicas)?;
         wait_for_count(old, 0)?;
         let took = began.elapsed().as_secs_f64();
@@ -103,42 +91,33 @@ impl Swarm {
         Ok(took)
     }
 
-    pub fn scale(&self, marker: &str, from: usize, to: usize, rounds: usize) -> Result<f64, String> {
-        let mut times = Vec::new();
-        self.create(marker, from, HOST, &[])?;
-        for _ in 0..rounds {
-            wait_for_count(marker, from)?;
-            let census = ProcessCounter::new(marker);
+    pub fn scale(&self, marker: &str, from: usize, to: usize) -> Result<f64, String> {
+        self.with_running(marker, from, || {
+            let counter = ProcessCounter::new(marker);
             let began = Instant::now();
             self.docker(&["service", "scale", "--detach", &format!("s={to}")])?;
-            census.wait_for(to)?;
-            times.push(began.elapsed().as_secs_f64());
-            self.docker(&["service", "scale", "--detach", &format!("s={from}")])?;
-        }
-        wait_for_count(marker, from)?;
-        self.remove(marker)?;
-        median(times).ok_or_else(|| "no rounds".to_owned())
+            counter.wait_for(to)?;
+            Ok(began.elapsed().as_secs_f64())
+        })
     }
 
     pub fn restart(&self, marker: &str, rounds: usize) -> Result<f64, String> {
-        self.create(marker, 3, HOST, &[])?;
-        wait_for_count(marker, 3)?;
-        let mut times = Vec::new();
-        for _ in 0..rounds {
-            times.push(kill_to_replacement(marker)?.as_secs_f64());
-        }
-        self.remove(marker)?;
-        median(times).ok_or_else(|| "no rounds".to_owned())
+        self.with_running(marker, 1, || {
+            median_of(rounds, || {
+                // A process runs before Swarm has finished starting its task, which must not count as recovery time.
+                std::thread::sleep(Duration::from_secs(1));
+                Ok(kill_to_replacement(marker)?.seconds)
+            })
+        })
     }
 
     pub fn health(&self, marker: &str, flag: &std::path::Path, rounds: usize) -> Result<f64, String> {
         let directory = flag.parent().ok_or("the flag lies in a folder")?;
         let mount = format!("--mount=type=bind,source={},target=/flags,readonly", directory.display());
         let check = [&mount, "--health-cmd=test ! -e /flags/sick", "--health-interval=1s", "--health-retries=1"];
-        self.create(marker, 1, HOST, &check)?;
-        let took = sick_to_replaced(marker, flag, rounds, || {
-            self.docker(&["ps"]).is_ok_and(|text| text.contains("(healthy)"))
-        });
+        self.create(marker, 1, &check)?;
+        let is_healthy = || self.docker(&["ps"]).is_ok_and(|text| text.contains("(healthy)"));
+        let took = median_of(rounds, || sick_to_replacement(marker, flag, is_healthy));
         self.remove(marker)?;
         took
     }
@@ -154,11 +133,11 @@ impl Swarm {
         &self,
         marker: &str,
         replicas: usize,
-        measure: impl FnOnce(&Self) -> T,
+        measure: impl FnOnce() -> Result<T, String>,
     ) -> Result<T, String> {
-        self.create(marker, replicas, HOST, &[])?;
+        self.create(marker, replicas, &[])?;
         wait_for_count(marker, replicas)?;
-        let measured = measure(self);
+        let measured = measure()?;
         self.remove(marker)?;
         Ok(measured)
     }
