@@ -11,6 +11,7 @@ pub mod agents;
 pub mod bare;
 pub mod clusters;
 pub mod docker_cli;
+pub mod environment;
 pub mod etcd;
 pub mod failover;
 pub mod generators;

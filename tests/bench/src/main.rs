@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use roster_bench::{
-    clusters, docker_cli, etcd, generators, images, median, median_of, page, probes,
+    clusters, docker_cli, environment, etcd, generators, images, median, median_of, page, probes,
     report::{Aim, Better, Row, print},
     roster,
     runtimes::{self, Starts},
@@ -80,6 +80,7 @@ fn main() -> ExitCode {
 }
 
 fn bench(arguments: &Arguments) -> Result<(), String> {
+    environment::print(!arguments.no_peers)?;
     if !arguments.no_peers {
         for (name, is_there) in [("dockerd", swarm::is_installed()), ("etcd", etcd::is_installed())] {
             if !is_there {
