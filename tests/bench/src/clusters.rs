@@ -6,7 +6,7 @@ use super::{
     agents,
     etcd::{self, Etcd},
     failover::{self, Rounds},
-    overlay, plans,
+    overlay, plans, recovery,
     repair::{self, Event, Repairs},
     report::{Aim, Better, Row},
     rolling, spread, swarm,
@@ -83,6 +83,12 @@ pub fn cut(effort: Effort) -> Result<Vec<Row>, String> {
         rows = vec![rows[0].beside("swarm", theirs.median()?), rows[1].beside("swarm", theirs.most())];
     }
     Ok(rows)
+}
+
+/// From SIGKILL of the only replica until its replacement answers through another host.
+pub fn recovery(effort: Effort) -> Result<Vec<Row>, String> {
+    const ROUNDS: usize = 9;
+    in_lab(HOSTS, TestCluster::up, |cluster| recovery::measure(cluster, ROUNDS.min(effort.kills)))
 }
 
 /// Write throughput and latency, with clients that do nothing else.

@@ -20,6 +20,7 @@ pub mod overlay;
 pub mod page;
 pub mod plans;
 pub mod probes;
+pub mod recovery;
 pub mod repair;
 pub mod report;
 pub mod rolling;

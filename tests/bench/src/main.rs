@@ -13,7 +13,7 @@ use roster_bench::{
 };
 use roster_tests::{cluster::Cluster, dockerd::Dockerd};
 
-const BENCHES: [&str; 25] = [
+const BENCHES: [&str; 26] = [
     "apply",
     "network",
     "scale",
@@ -26,6 +26,7 @@ const BENCHES: [&str; 25] = [
     "unpack",
     "failover",
     "cut",
+    "recovery",
     "writes",
     "agents",
     "overlay",
@@ -106,6 +107,7 @@ fn bench(arguments: &Arguments) -> Result<(), String> {
             "unpack" => images::unpack(dockerd(arguments)?.as_ref(), arguments.rounds.map(usize::from))?,
             "failover" => clusters::failover(effort)?,
             "cut" => clusters::cut(effort)?,
+            "recovery" => clusters::recovery(effort)?,
             "writes" => clusters::writes(effort)?,
             "agents" => clusters::agents()?,
             "load" => generators::measure(!arguments.no_peers, arguments.rounds.map(usize::from))?,
