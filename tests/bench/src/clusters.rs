@@ -1,18 +1,18 @@
 //! Benchmarks of whole clusters. Each system runs in its own lab, one after the other, on the same disk.
 
-use roster_tests::lab::cluster::TestCluster;
+use roster_tests::{drive::Rctl, lab::cluster::TestCluster};
 
 use super::{
     agents,
     etcd::{self, Etcd},
     failover::{self, Rounds},
-    overlay, plans, recovery,
+    median, overlay, plans, recovery,
     repair::{self, Event, Repairs},
     report::{Aim, Better, Row},
     rolling, spread, swarm,
     swarms::{self, Swarms},
     wire::Load,
-    writes,
+    wireguard, writes,
 };
 
 /// Number of rounds for each measurement.
@@ -40,6 +40,8 @@ impl Effort {
 const CONTROLLERS: u8 = 3;
 const HOSTS: u8 = 5;
 const REPLICAS: usize = 20;
+/// Rounds of the throughput benchmarks.
+const TURNS: usize = 15;
 
 /// From SIGKILL of the leader to the next acknowledged change.
 pub fn failover(effort: Effort) -> Result<Vec<Row>, String> {
@@ -135,7 +137,6 @@ pub fn agents() -> Result<Vec<Row>, String> {
 
 /// The overlay network, without encryption. The measurements of all paths are interleaved.
 pub fn overlay(effort: Effort) -> Result<Vec<Row>, String> {
-    const TURNS: usize = 15;
     // Indexes of the network paths.
     const VETH: usize = 0;
     const INSIDE: usize = 1;
@@ -149,6 +150,8 @@ pub fn overlay(effort: Effort) -> Result<Vec<Row>, String> {
     let peers: Vec<_> = kinds.map(|iptables| (TestCluster::hosts(2, 1), iptables)).collect();
     let swarms = peers.iter().map(|(peer, iptables)| Swarms::with_iptables(peer, *iptables));
     let swarms = swarms.collect::<Result<Vec<_>, _>>()?;
+    // Swarm does not encrypt by default.
+    cluster.ok(&["cluster", "set", "overlay-encryption=off"]);
     let [inside, by_service, through] = overlay::roster(&cluster)?;
     let mut ways = vec![overlay::plain()?, inside, by_service, through];
     for swarm in &swarms {
@@ -192,6 +195,36 @@ pub fn overlay(effort: Effort) -> Result<Vec<Row>, String> {
         }
     }
     Ok(rows)
+}
+
+/// TCP throughput of the overlay network with its default encryption, alternating with plain WireGuard between the same
+/// two hosts.
+pub fn encrypted(effort: Effort) -> Result<Vec<Row>, String> {
+    in_lab_of(2, 1, TestCluster::up, |cluster| {
+        if cluster.status().ok_or("rctl cluster status fails")?["encrypted"] != true {
+            eprintln!(
+                "bench: this kernel lacks WireGuard or IPv6, so encryption is not measured (tests/vm bench encrypted)"
+            );
+            return Ok(Vec::new());
+        }
+        let [between_containers, ..] = overlay::roster(cluster)?;
+        let mut paths = vec![between_containers];
+        if effort.with_peers && wireguard::is_installed() {
+            paths.push(wireguard::connect([&cluster.lab.hosts[0], &cluster.lab.hosts[1]])?);
+        }
+        let mut megabits = [Vec::new(), Vec::new()];
+        for _ in 0..TURNS.min(effort.kills) {
+            for (path, rates) in paths.iter().zip(&mut megabits) {
+                rates.push(path.data(overlay::CUBIC)? * 1000.0);
+            }
+        }
+        let (metric, aim, [ours, theirs]) = ("TCP between containers of two hosts", 0.85, megabits);
+        Ok(vec![if theirs.is_empty() {
+            Row::more("encrypted", metric, (median(ours).ok_or("no rounds")?, "Mb"), None, aim)
+        } else {
+            Row::in_turns("encrypted", metric, (&ours, "Mb"), ("wg", &theirs), Better::More, aim)
+        }])
+    })
 }
 
 /// Counts the requests that fail while all replicas are replaced.

@@ -33,6 +33,7 @@ pub mod swarms;
 pub mod web_server;
 pub mod weight;
 pub mod wire;
+pub mod wireguard;
 pub mod writes;
 
 use std::{

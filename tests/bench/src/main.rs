@@ -10,10 +10,11 @@ use roster_bench::{
     runtimes::{self, Starts},
     swarm::{self, Swarm},
     weight::IdleUsage,
+    wireguard,
 };
 use roster_tests::{cluster::Cluster, dockerd::Dockerd};
 
-const BENCHES: [&str; 26] = [
+const BENCHES: [&str; 27] = [
     "apply",
     "network",
     "scale",
@@ -30,6 +31,7 @@ const BENCHES: [&str; 26] = [
     "writes",
     "agents",
     "overlay",
+    "encrypted",
     "rolling",
     "spread",
     "names",
@@ -83,7 +85,9 @@ fn main() -> ExitCode {
 fn bench(arguments: &Arguments) -> Result<(), String> {
     environment::print(!arguments.no_peers)?;
     if !arguments.no_peers {
-        for (name, is_there) in [("dockerd", swarm::is_installed()), ("etcd", etcd::is_installed())] {
+        for (name, is_there) in
+            [("dockerd", swarm::is_installed()), ("etcd", etcd::is_installed()), ("wg", wireguard::is_installed())]
+        {
             if !is_there {
                 eprintln!("bench: {name} is not installed, so it is not compared with (deploy/bench --peers)");
             }
@@ -116,6 +120,7 @@ fn bench(arguments: &Arguments) -> Result<(), String> {
             "docker" => docker_cli::measure(arguments.rounds.map(usize::from))?,
             "ui" => page::measure()?,
             "overlay" => clusters::overlay(effort)?,
+            "encrypted" => clusters::encrypted(effort)?,
             "rolling" => clusters::rolling(effort, arguments.rarer)?,
             "spread" => clusters::spread(effort)?,
             "names" => clusters::names(effort)?,

@@ -49,9 +49,9 @@ pub const BBR: &str = "bbr";
 /// A network path from one namespace to another, through the given address.
 #[derive(Debug)]
 pub struct NetworkPath {
-    from: Netns,
-    to: Netns,
-    address: SocketAddr,
+    pub from: Netns,
+    pub to: Netns,
+    pub address: SocketAddr,
 }
 
 pub fn is_available(algorithm: &str) -> bool {
@@ -92,7 +92,7 @@ impl NetworkPath {
 
     /// Opens connections, serves them at the other end, and returns the client sockets.
     fn connect(&self, count: usize, algorithm: &str) -> io::Result<Vec<TcpStream>> {
-        let listener = self.to.within(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)))?;
+        let listener = self.to.within(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, self.address.port())))?;
         // Set before connecting, because a connection that started with BBR keeps pacing.
         setsockopt(&listener, TcpCongestion, &algorithm.into())?;
         let one = |_| {
@@ -150,8 +150,6 @@ pub fn plain() -> Result<NetworkPath, String> {
 /// Three paths: between containers on two hosts by the container's address, the same by the service's address, and from
 /// outside through the host that has no replica.
 pub fn roster(cluster: &TestCluster) -> Result<[NetworkPath; 3], String> {
-    // Swarm does not encrypt by default.
-    cluster.ok(&["cluster", "set", "overlay-encryption=off"]);
     cluster.apply(
         "name: bench\nservices:\n  client: &s {image: roster-hello, command: [sleep, inf], stop_grace_period: 0s, \
          deploy: {placement: {constraints: [node.role == manager]}}}\n  server:\n    <<: *s\n    ports: ['9000:9000']\n    \

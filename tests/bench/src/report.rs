@@ -119,13 +119,13 @@ pub fn print(rows: &[Row], json: bool) {
         return;
     }
     println!(
-        "{:<8} {:<44} {:>10} {:<3} {:>7} {:>10} {:>7}  {:<10} MET",
+        "{:<9} {:<44} {:>10} {:<3} {:>7} {:>10} {:>7}  {:<10} MET",
         "BENCH", "METRIC", "VALUE", "", "PEER", "VALUE", "RATIO", "AIM"
     );
     for row in rows {
         let number = |value: Option<f64>| value.map_or_else(|| "-".to_owned(), |value| format!("{value:.2}"));
         println!(
-            "{:<8} {:<44} {:>10.2} {:<3} {:>7} {:>10} {:>7}  {:<10} {}",
+            "{:<9} {:<44} {:>10.2} {:<3} {:>7} {:>10} {:>7}  {:<10} {}",
             row.bench,
             row.metric,
             row.value,
