@@ -284,7 +284,8 @@ fn health(cluster: &Cluster, peer: Option<&Swarm>) -> Result<Vec<Row>, String> {
     let flag = directory.path().join("sick");
     let ours = roster::health(cluster, "770008", &flag, 5)?;
     let theirs = beside(peer, |swarm| swarm.health("770009", &flag, 3))?;
-    Ok(vec![Row::new("health", "failing check to answer, interval 1 s", (ours, "s"), theirs, Aim::AtMost(1.2))])
+    // One interval passes until the check fails, and another until the replacement's first check admits it to the port.
+    Ok(vec![Row::new("health", "failing check to answer, interval 1 s", (ours, "s"), theirs, Aim::AtMost(2.2))])
 }
 
 fn weigh(cluster: &Cluster, peer: Option<&Swarm>) -> Result<Vec<Row>, String> {
