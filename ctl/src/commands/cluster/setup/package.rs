@@ -1,5 +1,7 @@
 //! The Debian package to install.
 
+mod archive;
+
 use std::{
     env, fs,
     path::{Path, PathBuf},
@@ -32,7 +34,7 @@ impl Package {
         let metadata = fs::metadata(&path).map_err(unreadable)?;
         let is_plausible = metadata.is_file() && metadata.len() <= MAX_BYTES;
         let data = if is_plausible { fs::read(&path).map_err(unreadable)? } else { Vec::new() };
-        match head_length(&data) {
+        match archive::head_length(&data) {
             Some(head) => Ok(Self { path, data, head }),
             None => {
                 Err(Error::Usage(format!("{} is not a complete Debian package: deploy/deb builds one", path.display())))
@@ -59,37 +61,4 @@ fn built() -> Option<PathBuf> {
     let is_package = |name: &str| name.starts_with("roster_") && name.ends_with(".deb");
     let packages = files.filter(|file| is_package(&file.file_name().to_string_lossy()));
     packages.max_by_key(|file| file.metadata().and_then(|it| it.modified()).ok()).map(|file| file.path())
-}
-
-/// A package is an ar archive of three members: its format, its description and its files. `None` if it is not whole.
-fn head_length(data: &[u8]) -> Option<usize> {
-    const MAGIC: &[u8] = b"!<arch>\n";
-    const HEADER: usize = 60;
-    const SIZE: std::ops::Range<usize> = 48..58;
-    let end = |start: usize| {
-        let header = data.get(start..start.checked_add(HEADER)?)?;
-        let size: usize = str::from_utf8(&header[SIZE]).ok()?.trim_end().parse().ok()?;
-        (start + HEADER).checked_add(size.next_multiple_of(2)).filter(|end| *end <= data.len())
-    };
-    data.strip_prefix(MAGIC)?.starts_with(b"debian-binary").then_some(())?;
-    let head = end(end(MAGIC.len())?)?;
-    end(head).map(|_| head)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_whole_package_is_accepted() {
-        let member =
-            |name: &str, data: &str| format!("{name:48}{:<10}`\n{data}{}", data.len(), "\n".repeat(data.len() % 2));
-        let head = format!("!<arch>\n{}{}", member("debian-binary", "2.0\n"), member("control.tar.xz", "odd"));
-        let package = head.clone() + &member("data.tar.xz", "data");
-        assert_eq!(head_length(package.as_bytes()), Some(head.len()));
-        for length in 0..package.len() {
-            assert_eq!(head_length(&package.as_bytes()[..length]), None, "{length}");
-        }
-        assert_eq!(head_length(package.replace("debian-binary", "library.o    ").as_bytes()), None);
-    }
 }
