@@ -282,10 +282,13 @@ fn restart(cluster: &Cluster, peer: Option<&Swarm>) -> Result<Vec<Row>, String> 
 fn health(cluster: &Cluster, peer: Option<&Swarm>) -> Result<Vec<Row>, String> {
     let directory = tempfile::tempdir().map_err(|error| format!("a folder: {error}"))?;
     let flag = directory.path().join("sick");
-    let ours = roster::health(cluster, "770008", &flag, 5)?;
+    let (running, answering) = roster::health(cluster, "770008", &flag, 5)?;
     let theirs = beside(peer, |swarm| swarm.health("770009", &flag, 3))?;
-    // One interval passes until the check fails, and another until the replacement's first check admits it to the port.
-    Ok(vec![Row::new("health", "failing check to answer, interval 1 s", (ours, "s"), theirs, Aim::AtMost(2.2))])
+    Ok(vec![
+        Row::new("health", "failing check to process, interval 1 s", (running, "s"), theirs, Aim::AtMost(1.2)),
+        // The port forwards to the replacement after its first check, one interval later.
+        Row::new("health", "the same until it answers", (answering, "s"), None, Aim::AtMost(2.2)),
+    ])
 }
 
 fn weigh(cluster: &Cluster, peer: Option<&Swarm>) -> Result<Vec<Row>, String> {

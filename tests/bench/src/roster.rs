@@ -21,7 +21,7 @@ use roster_tests::{
 };
 
 use super::{
-    RESTART_WINDOW, kill_to_replacement, median_of,
+    RESTART_WINDOW, kill_to_replacement, median, median_of,
     service::{self, Client, NO_NETWORK, PUBLISHED},
     sick_to_replacement,
 };
@@ -188,8 +188,8 @@ pub fn restart_without_network(cluster: &Cluster, marker: &str) -> Result<f64, S
     Ok(took)
 }
 
-/// Time from when the probe starts to fail until the replacement answers.
-pub fn health(cluster: &Cluster, marker: &str, flag: &Path, rounds: usize) -> Result<f64, String> {
+/// Times from when the probe starts to fail until the replacement runs, and until it answers.
+pub fn health(cluster: &Cluster, marker: &str, flag: &Path, rounds: usize) -> Result<(f64, f64), String> {
     let directory = flag.parent().ok_or("the flag lies in a folder")?;
     let settings = format!(
         "{PUBLISHED}, volumes: ['{}:/flags:ro'], \
@@ -200,9 +200,14 @@ pub fn health(cluster: &Cluster, marker: &str, flag: &Path, rounds: usize) -> Re
     start(cluster, marker, 1, &deploy(1, &settings))?;
     client.wait_for_new(1)?;
     let is_healthy = || run(&mut cluster.rctl_command(&["ps"])).is_ok_and(|text| text.contains("(healthy)"));
-    let took = median_of(rounds, || Ok(sick_to_replacement(marker, flag, is_healthy)? + client.wait_for_new(1)?))?;
+    let mut answering = Vec::new();
+    let running = median_of(rounds, || {
+        let running = sick_to_replacement(marker, flag, is_healthy)?;
+        answering.push(running + client.wait_for_new(1)?);
+        Ok(running)
+    })?;
     remove(cluster, marker, 0)?;
-    Ok(took)
+    Ok((running, median(answering).ok_or("no rounds")?))
 }
 
 /// The PIDs of the controller, the agent, and the DNS server, which holds the lock in the router's directory.
