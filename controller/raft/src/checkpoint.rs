@@ -1,5 +1,5 @@
-//! Checkpoints the journal (the write-ahead log) into sled in the background: merges many batches into one, flushes it,
-//! then updates the witness file.
+//! Checkpoints the journal (the write-ahead log) into sled in the background: merges many batches, writes and flushes
+//! the result, then updates the witness file.
 //!
 //! Most records are deleted soon after they are logged, once a snapshot covers them, so sled is written as late as
 //! possible. When the current journal segment is half full, sled gets the live records of the other segment, which is
@@ -26,6 +26,11 @@ use super::{
     record::Key,
     witness::Witness,
 };
+
+/// The maximum number of records in one sled batch. sled copies a page for every record that it changes, and frees
+/// none of the copies or its write buffers before the batch ends, so one batch for a whole checkpoint takes up to
+/// 100 MiB.
+const RECORDS_PER_SLED_BATCH: usize = 128;
 
 /// The latest pending operation per key: `Some` to put a record, `None` to remove it.
 pub(super) type Writes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
@@ -247,7 +252,7 @@ impl Shared {
 
     fn run(&self, target: &Target, idle: Duration) {
         while let Some(Generation { writes, witness }) = self.next(idle) {
-            let written = target.write(batch(writes), &witness);
+            let written = target.write(writes, &witness);
             let mut progress = self.lock();
             progress.writing = false;
             match written {
@@ -291,8 +296,17 @@ pub(super) fn overlay(writes: &mut Writes, batch: Batch) {
     writes.extend(batch.puts.into_iter().map(|(key, record)| (key, Some(record))));
 }
 
+/// Splits the writes into the contents of sled batches. The head comes last: until sled has it, opening the store
+/// replays all of these writes from the journal, which completes an interrupted checkpoint.
+fn split(mut writes: Writes) -> impl Iterator<Item = Writes> {
+    let head = writes.remove_entry(&Key::Head.to_bytes());
+    let mut rest = writes.into_iter().chain(head);
+    std::iter::repeat_with(move || rest.by_ref().take(RECORDS_PER_SLED_BATCH).collect())
+        .take_while(|part: &Writes| !part.is_empty())
+}
+
 /// Converts the writes into one atomic sled batch.
-pub(super) fn batch(writes: Writes) -> sled::Batch {
+fn batch(writes: Writes) -> sled::Batch {
     let mut batch = sled::Batch::default();
     for (key, record) in writes {
         match record {
@@ -304,21 +318,42 @@ pub(super) fn batch(writes: Writes) -> sled::Batch {
 }
 
 impl Target {
-    fn write(&self, batch: sled::Batch, witness: &Witness) -> Result<(), DiskError> {
-        self.write_db(batch)?;
+    fn write(&self, writes: Writes, witness: &Witness) -> Result<(), DiskError> {
+        self.write_db(writes)?;
         self.witness_file
             .write_all_at(&witness.to_bytes(), witness.offset())
             .and_then(|()| self.witness_file.sync_data())
             .map_err(DiskError::failed_to("write", &self.witness_path))
     }
 
-    /// Writes the batch to sled and flushes it.
-    pub(super) fn write_db(&self, batch: sled::Batch) -> Result<(), DiskError> {
-        self.db.apply_batch(batch).map_err(DiskError::failed_to("write to", &self.db_path))?;
+    /// Applies the writes to sled and flushes them.
+    pub(super) fn write_db(&self, writes: Writes) -> Result<(), DiskError> {
+        for part in split(writes) {
+            self.db.apply_batch(batch(part)).map_err(DiskError::failed_to("write to", &self.db_path))?;
+        }
         self.db.flush().map_err(DiskError::failed_to("flush", &self.db_path))?;
         if self.synchronous {
             return Ok(());
         }
         self.db_file.sync_data().map_err(DiskError::failed_to("flush", &self.db_path))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sled_gets_every_write_in_small_batches_and_the_head_last() {
+        let head = Key::Head.to_bytes();
+        for count in [0, 1, RECORDS_PER_SLED_BATCH - 1, RECORDS_PER_SLED_BATCH, 1_000] {
+            // The keys sort on both sides of the head.
+            let write = |n: usize| (format!("{}{n}", ["e", "p"][n % 2]).into_bytes(), (n % 3 > 0).then(|| vec![1]));
+            let writes: Writes = (0..count).map(write).chain([(head.clone(), Some(vec![2]))]).collect();
+            let parts: Vec<Writes> = split(writes.clone()).collect();
+            assert!(parts.iter().all(|part| part.len() <= RECORDS_PER_SLED_BATCH));
+            assert_eq!(parts.iter().position(|part| part.contains_key(&head)), Some(parts.len() - 1));
+            assert_eq!(parts.into_iter().flatten().collect::<Writes>(), writes);
+        }
     }
 }

@@ -35,7 +35,7 @@ use std::{
 use nix::fcntl::{Flock, FlockArg};
 
 use super::{
-    checkpoint::{Checkpointer, Target, Writes, batch, overlay},
+    checkpoint::{Checkpointer, Target, Writes, overlay},
     disk::{Batch, Disk, ReadError},
     error::{Damage, DiskError, OpenError},
     journal::{Found, Journal},
@@ -166,7 +166,7 @@ fn replay_journal(target: &Target, Found { mut entries, beyond }: Found) -> Resu
     }
     let mut writes = Writes::new();
     entries.into_iter().for_each(|entry| overlay(&mut writes, entry.batch));
-    target.write_db(batch(writes))?;
+    target.write_db(writes)?;
     Ok(last)
 }
 

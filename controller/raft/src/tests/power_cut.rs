@@ -360,3 +360,30 @@ fn a_journal_segment_is_checkpointed_without_superseded_records() {
     assert_eq!(disk.keys().unwrap(), before);
     assert_eq!(before.len(), 1 + 19 + 3);
 }
+
+/// A checkpoint is several sled batches, so a crash can leave sled with some of its writes and the previous head.
+#[test]
+fn an_interrupted_checkpoint_is_completed_from_the_journal() {
+    let dir = TempDir::new().unwrap();
+    let mut disk = SledDisk::open(dir.path(), 7, PACE).unwrap();
+    let key = |index| Key::Entry { index, part: 0 };
+    for sequence in 1..=2 {
+        disk.catch_up().unwrap();
+        let mut batch = Batch::default();
+        (0..300).for_each(|index| batch.remove(key((sequence - 1) * 1_000 + index)));
+        (0..300).for_each(|index| batch.put(key(sequence * 1_000 + index), &[7]));
+        batch.put(Key::Head, &Head { store: 7, sequence, ..Head::default() }.to_bytes());
+        disk.write(batch, Witness { store: 7, sequence, ..Witness::default() }).now().unwrap();
+    }
+    let crashed = restore(&image(dir.path()));
+    let db = sled::Config::new().path(crashed.path().join("log")).flush_every_ms(None).open().unwrap();
+    for index in 0..100 {
+        assert!(db.remove(key(1_000 + index).to_bytes()).unwrap().is_some());
+        db.insert(key(2_000 + index).to_bytes(), disk.get(key(2_000 + index)).unwrap().unwrap()).unwrap();
+    }
+    db.flush().unwrap();
+    drop(db);
+    let reopened = SledDisk::open(crashed.path(), 7, PACE).unwrap();
+    assert_eq!(reopened.keys().unwrap(), disk.keys().unwrap());
+    assert_eq!(reopened.get(Key::Head).unwrap(), disk.get(Key::Head).unwrap());
+}
