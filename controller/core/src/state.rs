@@ -28,6 +28,7 @@ mod requests;
 mod rollout;
 mod security;
 pub mod settings;
+mod subnets;
 #[cfg(test)]
 mod tests;
 mod timeline;

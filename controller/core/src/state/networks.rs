@@ -26,10 +26,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Service};
 
-/// The pool from which the controller allocates subnets: 1,024 subnets of 4,094 addresses each.
-const POOL: (Ipv4Addr, u8) = (Ipv4Addr::new(10, 192, 0, 0), 10);
-const SUBNET_PREFIX: u8 = 20;
-
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Network {
     pub name: NetworkName,
@@ -170,21 +166,6 @@ impl Addresses {
     fn count(&self, network: &NetworkName) -> u32 {
         self.given.get(network).map_or(0, |given| u32::try_from(given.len()).unwrap_or(u32::MAX))
     }
-}
-
-/// A subnet that neither another network nor a host uses. One that shadows part of a wider host route is chosen only as
-/// a last resort.
-pub(super) fn free_subnet(state: &ClusterState) -> Option<Subnet> {
-    let piece =
-        |n: u32| Subnet::new(Ipv4Addr::from(u32::from(POOL.0) + (n << (32 - SUBNET_PREFIX))), SUBNET_PREFIX).ok();
-    let claims = || state.nodes.values().flat_map(|node| &node.description.claims);
-    let others = |subnet: &Subnet| {
-        state.networks.values().all(|other| !subnet.overlaps(other.subnet.network(), other.subnet.prefix()))
-    };
-    let untouched = |subnet: &Subnet| !claims().any(|claim| subnet.overlaps(claim.address, claim.prefix));
-    let usable = |subnet: &Subnet| !claims().any(|claim| claim.takes_from(*subnet));
-    let pieces = || (0..1 << (SUBNET_PREFIX - POOL.1)).filter_map(piece).filter(others);
-    pieces().find(untouched).or_else(|| pieces().find(usable))
 }
 
 /// The service's endpoint on each network of its latest spec, as announced to the network's other members.

@@ -25,6 +25,7 @@ mod networks;
 mod nodes;
 mod readiness;
 mod rollouts;
+mod subnets;
 
 fn id(name: &str) -> ServiceId {
     format!("s/{name}").parse().expect("a service id")

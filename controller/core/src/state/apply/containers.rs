@@ -21,6 +21,7 @@ use super::Edit;
 use crate::state::{
     MAX_CONTAINERS, Service,
     command::{ContainerChange, Refusal},
+    subnets::SubnetSearch,
 };
 
 impl Edit<'_> {
@@ -128,7 +129,7 @@ impl Edit<'_> {
     fn connect_container(&mut self, id: &ServiceId, networks: &[Connection]) -> Result<(), Refusal> {
         for Connection { network, .. } in networks {
             if network.is_of_stack(&id.stack, DEFAULT_NETWORK) && !self.state.networks.contains_key(network) {
-                self.put_network(network, &NetworkSpec::default(), Some(&id.stack))?;
+                self.put_network(network, &NetworkSpec::default(), Some(&id.stack), &mut SubnetSearch::default())?;
             }
             if !self.state.networks.contains_key(network) {
                 return Err(Refusal::NoSuchNetwork(network.clone()));

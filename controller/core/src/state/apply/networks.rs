@@ -14,19 +14,16 @@ use roster_model::{
 };
 
 use super::Edit;
-use crate::state::{
-    Service,
-    command::Refusal,
-    networks::{self, Network},
-};
+use crate::state::{Service, command::Refusal, networks::Network, subnets::SubnetSearch};
 
 impl Edit<'_> {
     /// Stores the networks that the stack's services use; the Compose file may declare more.
     pub(super) fn put_networks(&mut self, stack: &StackSpec) -> Result<(), Refusal> {
         let connections = stack.services.values().flat_map(|service| &service.task.networks);
         let used: BTreeSet<&NetworkName> = connections.map(|connection| &connection.network).collect();
+        let mut search = SubnetSearch::default();
         for (name, spec) in stack.networks.iter().filter(|(name, _)| used.contains(name)) {
-            self.put_network(name, spec, Some(&stack.name))?;
+            self.put_network(name, spec, Some(&stack.name), &mut search)?;
         }
         Ok(())
     }
@@ -35,7 +32,7 @@ impl Edit<'_> {
         if self.state.networks.contains_key(name) {
             return Err(Refusal::NetworkExists(name.clone()));
         }
-        self.put_network(name, spec, None)
+        self.put_network(name, spec, None, &mut SubnetSearch::default())
     }
 
     pub(super) fn put_network(
@@ -43,6 +40,7 @@ impl Edit<'_> {
         name: &NetworkName,
         spec: &NetworkSpec,
         stack: Option<&StackName>,
+        search: &mut SubnetSearch,
     ) -> Result<(), Refusal> {
         let before = self.state.networks.get(name).cloned();
         if let Some(before) = before.as_ref().filter(|before| before.stack.as_ref() != stack) {
@@ -55,7 +53,7 @@ impl Edit<'_> {
         let subnet = match (spec.subnet, kept) {
             (Some(subnet), _) => subnet,
             (None, Some(before)) => before.subnet,
-            (None, None) => networks::free_subnet(self.state).ok_or_else(|| Refusal::NoFreeSubnet(name.clone()))?,
+            (None, None) => search.next(self.state).ok_or_else(|| Refusal::NoFreeSubnet(name.clone()))?,
         };
         let created = before.as_ref().map_or(self.at, |before| before.created);
         let next = Network { name: name.clone(), spec: spec.clone(), stack: stack.cloned(), subnet, created };
@@ -65,7 +63,11 @@ impl Edit<'_> {
         {
             return Err(Refusal::NetworkInUse { network: name.clone(), service: user.id.clone() });
         }
-        self.refuse_taken_subnet(name, subnet)?;
+        // The search returns only free subnets, and knows about no other change.
+        if spec.subnet.is_some() || before.is_some() {
+            self.refuse_taken_subnet(name, subnet)?;
+            search.reset();
+        }
         if let Some(ipv6) = spec.ipv6 {
             self.refuse_taken_subnet6(name, ipv6)?;
         }

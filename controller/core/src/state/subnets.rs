@@ -1,0 +1,43 @@
+//! Allocates subnets for networks whose spec has none.
+
+use std::{collections::BTreeSet, net::Ipv4Addr};
+
+use roster_model::subnet::{Claim, Subnet};
+
+use super::ClusterState;
+
+/// The pool from which the controller allocates subnets: 1,024 subnets of 4,094 addresses each.
+const POOL: (Ipv4Addr, u8) = (Ipv4Addr::new(10, 192, 0, 0), 10);
+const SUBNET_PREFIX: u8 = 20;
+
+/// A search for free subnets that continues where it stopped, so that one command scans the pool once for all of its
+/// networks. It must be reset when the networks change in any other way than by adding the subnets that it returned.
+#[derive(Default)]
+pub(super) struct SubnetSearch(Option<Box<dyn Iterator<Item = Subnet>>>);
+
+impl SubnetSearch {
+    /// The next subnet that neither a network nor a host uses.
+    pub(super) fn next(&mut self, state: &ClusterState) -> Option<Subnet> {
+        self.0.get_or_insert_with(|| Box::new(free_subnets(state))).next()
+    }
+
+    pub(super) fn reset(&mut self) {
+        self.0 = None;
+    }
+}
+
+/// The free subnets in ascending order, except that those that shadow part of a wider host route come last.
+fn free_subnets(state: &ClusterState) -> impl Iterator<Item = Subnet> + use<> {
+    let number = |address: Ipv4Addr| u32::from(address) >> (32 - SUBNET_PREFIX);
+    let pool = number(POOL.0)..number(POOL.0) + (1 << (SUBNET_PREFIX - POOL.1));
+    let covered = |subnet: Subnet| number(subnet.network()).max(pool.start)..(number(subnet.last()) + 1).min(pool.end);
+    let used: BTreeSet<u32> = state.networks.values().flat_map(|network| covered(network.subnet)).collect();
+    let claims: Vec<Claim> = state.nodes.values().flat_map(|node| &node.description.claims).cloned().collect();
+    let candidates = [false, true].into_iter().flat_map(move |shadows| pool.clone().map(move |it| (shadows, it)));
+    candidates.filter(move |(_, number)| !used.contains(number)).filter_map(move |(shadows, number)| {
+        let subnet = Subnet::new(Ipv4Addr::from(number << (32 - SUBNET_PREFIX)), SUBNET_PREFIX).ok()?;
+        let is_free = claims.iter().any(|claim| subnet.overlaps(claim.address, claim.prefix)) == shadows
+            && !claims.iter().any(|claim| claim.takes_from(subnet));
+        is_free.then_some(subnet)
+    })
+}
