@@ -5,12 +5,12 @@
 //! once). The clock and the random seed are arguments. A [`PlanCache`] of earlier passes speeds it up without changing the
 //! result.
 //!
-//! A pass visits every service that is not steady ([`cache`]), in dependency order ([`depends_on`]). [`cron`] starts jobs
-//! that are due. [`slot`] stops surplus tasks, refills empty slots and assigns pending tasks ([`restart`] decides when,
-//! [`scheduler`] decides where). [`rollout`] replaces outdated tasks, unless the update waits for the user ([`hold`]) or
-//! has failed and is rolled back ([`rollback`]). Then tasks leave nodes that are drained or no longer allowed
-//! ([`drain`]), replicas move for a more even spread ([`rebalance`]), tasks without a node get a cause, and [`reap`]
-//! removes records that are no longer needed.
+//! A pass visits every service that is not steady ([`cache`]), in dependency order ([`depends_on`]), and skips its
+//! steady slots. [`cron`] starts jobs that are due. [`slot`] stops surplus tasks, refills empty slots and assigns
+//! pending tasks ([`restart`] decides when, [`scheduler`] decides where). [`rollout`] replaces outdated tasks, unless
+//! the update waits for the user ([`hold`]) or has failed and is rolled back ([`rollback`]). Then tasks leave nodes
+//! that are drained or no longer allowed ([`drain`]), replicas move for a more even spread ([`rebalance`]), tasks
+//! without a node get a cause, and [`reap`] removes records that are no longer needed.
 //!
 //! Guarantees, asserted on every plan in debug builds by [`check()`]: a slot has at most one task that is meant to run,
 //! or two during a start-first handover; reservations never exceed capacity and host ports are never assigned twice; no
@@ -53,13 +53,9 @@ mod tests;
 mod view;
 mod volumes;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use roster_model::{
-    id::{ServiceId, Version},
-    node::Node,
-    time::Timestamp,
-};
+use roster_model::{id::Version, node::Node, time::Timestamp};
 
 use self::draft::Draft;
 pub use self::{
@@ -77,6 +73,7 @@ pub use self::{
     spec_diff::network_differences,
     view::{current_tasks, service_view},
 };
+pub use crate::state::HISTORY;
 use crate::state::{ClusterState, command::Change};
 
 /// A plan is truncated at this weight. A change weighs one, or more if it carries a long cause. This many changes take
@@ -136,8 +133,7 @@ impl PlanCache {
     /// Gives the same result as [`plan`], but faster, because it skips services that have not changed.
     pub fn plan(&mut self, state: &ClusterState, clock: &Clock, seed: u64) -> Plan {
         self.observe(state);
-        let (plan, helpless) = pass(state, clock, seed, self);
-        self.remember_unbalanceable(helpless);
+        let plan = pass(state, clock, seed, self);
         #[cfg(debug_assertions)]
         {
             let violations = check_plan(state, &plan, clock);
@@ -147,10 +143,10 @@ impl PlanCache {
     }
 }
 
-/// Runs one pass, skipping the services cached as steady. Also returns the services that could not be rebalanced.
-fn pass(state: &ClusterState, clock: &Clock, seed: u64, memory: &PlanCache) -> (Plan, BTreeSet<ServiceId>) {
+/// Runs one pass, skipping the services cached as steady. Stores what later passes can reuse in the cache.
+fn pass(state: &ClusterState, clock: &Clock, seed: u64, memory: &mut PlanCache) -> Plan {
     if let Some(plan) = end_of_brake(state, clock).or_else(|| end_of_maintenance(state, clock)) {
-        return (plan, BTreeSet::new());
+        return plan;
     }
     let mut draft = Draft::new(state, clock, seed, memory.clone());
     reconcile_brake(&mut draft);
@@ -168,17 +164,17 @@ fn pass(state: &ClusterState, clock: &Clock, seed: u64, memory: &PlanCache) -> (
     draft.create_unplaced();
     sharing::reconcile(&mut draft);
     reap::reconcile(&mut draft);
-    (draft.finish(), helpless)
+    let (plan, hosts) = draft.finish();
+    memory.remember_unbalanceable(helpless);
+    hosts.into_iter().for_each(|hosts| memory.hosts = Arc::new(hosts));
+    plan
 }
 
-/// Plans without the cache, visiting every service.
+/// Plans without the cache, visiting every service and slot.
 #[cfg(any(test, feature = "test-support"))]
 pub(crate) fn whole(state: &ClusterState, clock: &Clock, seed: u64) -> Plan {
     let mut memory = PlanCache::default();
     memory.observe(state);
     memory.is_thorough = true;
-    pass(state, clock, seed, &memory).0
+    pass(state, clock, seed, &mut memory)
 }
-
-/// Terminated tasks kept per slot, in addition to its current task and its last failed one, whose container is kept.
-pub const HISTORY: usize = 4;

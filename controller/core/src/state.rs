@@ -28,6 +28,7 @@ mod requests;
 mod rollout;
 mod security;
 pub mod settings;
+mod slots;
 mod subnets;
 #[cfg(test)]
 mod tests;
@@ -57,6 +58,7 @@ use roster_model::{
 };
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::slots::{has_short_history, sticky_node};
 pub use self::{
     apply::Applied,
     brake::{Brake, WINDOW as BRAKE_WINDOW},
@@ -64,18 +66,18 @@ pub use self::{
     directories::{Directory, Presence},
     files::StoredFile,
     history::{History, Record, Revision},
-    index::Tasks,
     limits::{
-        EVENT_PACKS_KEPT, EVENTS_KEPT, INCIDENTS_KEPT, MAX_AUTHORITIES, MAX_CONTAINERS, MAX_CONTROLLERS, MAX_FAULTS,
-        MAX_FILES, MAX_FILES_BYTES, MAX_LABEL_NAME, MAX_LABEL_VALUE, MAX_MISSED, MAX_NODE_LABELS, MAX_NODES,
-        MAX_REPLICAS, MAX_REVISIONS, MAX_REVISIONS_BYTES, MAX_REVOKED, MAX_SERVICES, MAX_TOKENS, MAX_TOTAL_REPLICAS,
-        MAX_USERS, MAX_VOLUMES,
+        EVENT_PACKS_KEPT, EVENTS_KEPT, HISTORY, INCIDENTS_KEPT, MAX_AUTHORITIES, MAX_CONTAINERS, MAX_CONTROLLERS,
+        MAX_FAULTS, MAX_FILES, MAX_FILES_BYTES, MAX_LABEL_NAME, MAX_LABEL_VALUE, MAX_MISSED, MAX_NODE_LABELS,
+        MAX_NODES, MAX_REPLICAS, MAX_REVISIONS, MAX_REVISIONS_BYTES, MAX_REVOKED, MAX_SERVICES, MAX_TOKENS,
+        MAX_TOTAL_REPLICAS, MAX_USERS, MAX_VOLUMES,
     },
     networks::Network,
     ports::AUTOMATIC_PORTS,
     requests::{MAX_REQUEST_ID, REQUESTS_KEPT},
     rollout::{Earlier, Rollout},
     security::{AuthorityRecord, Grant, Holder, Secret, Security, TokenRecord, TokenRole, UserRecord, UserRole},
+    slots::Tasks,
     timeline::{Forgotten, Pack},
     volumes::{Abandoned, Hold, Volume},
 };
@@ -303,7 +305,7 @@ impl ClusterState {
     }
 
     /// The slots of the service that have tasks, in order.
-    pub fn slots_of<'a>(&'a self, service: &ServiceId) -> impl Iterator<Item = &'a Slot> + use<'a> {
+    pub fn slots_of<'a>(&'a self, service: &ServiceId) -> impl DoubleEndedIterator<Item = &'a Slot> + use<'a> {
         self.index.slots(service).map(|(slot, _)| slot)
     }
 
@@ -314,6 +316,11 @@ impl ClusterState {
         slot: &Slot,
     ) -> impl DoubleEndedIterator<Item = &'a Arc<Task>> + use<'a> {
         self.index.slot(service, slot).iter()
+    }
+
+    /// The tasks of one slot, oldest first.
+    pub(crate) fn slot(&self, service: &ServiceId, slot: &Slot) -> &[Arc<Task>] {
+        self.index.slot(service, slot)
     }
 
     /// A slot's current task: the newest that has not terminated, else the newest.

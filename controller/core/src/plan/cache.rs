@@ -15,10 +15,11 @@ use roster_model::{
 };
 
 use super::{
-    HISTORY, movable, partner,
-    placement::{self, is_schedulable},
+    movable, partner,
+    placement::{self, ServiceSlots, is_schedulable, on_unschedulable_nodes},
+    scheduler::Hosts,
 };
-use crate::state::{ClusterState, Service, Tasks, controllers::ControllerInfo};
+use crate::state::{ClusterState, Service, Tasks, controllers::ControllerInfo, has_short_history};
 
 /// Results cached from earlier passes. Clones are cheap.
 #[derive(Clone, Debug, Default)]
@@ -28,6 +29,8 @@ pub struct PlanCache {
     controllers: OrdMap<PeerId, Arc<ControllerInfo>>,
     services: OrdMap<ServiceId, SteadyService>,
     helpless: Unbalanceable,
+    /// The hosts of the last pass that needed them.
+    pub(super) hosts: Arc<Hosts>,
     /// Disables skipping, so that tests can compare cached and uncached plans.
     #[cfg(any(test, feature = "test-support"))]
     pub(super) is_thorough: bool,
@@ -52,9 +55,10 @@ struct Unbalanceable {
 impl PlanCache {
     /// Updates the cache with what changed since the last call.
     pub(super) fn observe(&mut self, state: &ClusterState) {
-        if !self.controllers.ptr_eq(&state.controllers) || !are_alike(&self.nodes, &state.nodes) {
+        if !self.controllers.ptr_eq(&state.controllers) {
             self.services.clear();
         }
+        self.observe_nodes(state);
         (self.nodes, self.controllers) = (state.nodes.clone(), state.controllers.clone());
         // A node's record changes whenever its assignments do.
         if self.helpless.base != state.plan_base || !self.helpless.nodes.ptr_eq(&state.nodes) {
@@ -64,12 +68,12 @@ impl PlanCache {
         let gone: Vec<ServiceId> =
             self.services.keys().filter(|id| !state.services.contains_key(*id)).cloned().collect();
         gone.iter().for_each(|id| _ = self.services.remove(id));
-        let unfit = LazyCell::new(|| unschedulable(state));
+        let unfit = LazyCell::new(|| on_unschedulable_nodes(state));
         for (id, service) in &state.services {
             if self.known(state, service).is_some() {
                 continue;
             }
-            if runs_as_wanted(state, service, &unfit) && has_short_history(state, service) {
+            if runs_as_wanted(state, service, &unfit) && has_no_garbage(state, service) {
                 let is_uneven = movable::is_uneven(state, service);
                 let rest = SteadyService { service: Arc::clone(service), tasks: state.tasks_now(id), is_uneven };
                 self.services.insert(id.clone(), rest);
@@ -77,6 +81,29 @@ impl PlanCache {
                 self.services.remove(id);
             }
         }
+    }
+
+    /// Removes the entries that changes to the nodes may have invalidated.
+    fn observe_nodes(&mut self, state: &ClusterState) {
+        let mut lost = Vec::new();
+        for change in self.nodes.diff(&state.nodes) {
+            let DiffItem::Update { old: (_, old), new: (id, new) } = change else { return self.services.clear() };
+            let has_same_status =
+                (old.state, old.availability, old.maintenance) == (new.state, new.availability, new.maintenance);
+            if old.labels != new.labels || old.description != new.description || !has_same_status && is_schedulable(new)
+            {
+                return self.services.clear();
+            }
+            lost.extend((!has_same_status).then_some(id));
+        }
+        if lost.is_empty() {
+            return;
+        }
+        // A node that takes no more tasks cannot make an even service uneven, but it can make an uneven one even.
+        let on_lost: BTreeSet<&ServiceId> =
+            lost.into_iter().flat_map(|node| state.tasks_on(node)).map(|task| &task.service).collect();
+        let is_unaffected = |(id, steady): &(ServiceId, SteadyService)| !steady.is_uneven && !on_lost.contains(id);
+        self.services = std::mem::take(&mut self.services).into_iter().filter(is_unaffected).collect();
     }
 
     /// The cache entry for the service, if it is still valid.
@@ -96,12 +123,12 @@ impl PlanCache {
     }
 
     pub(super) fn runs_as_wanted(&self, state: &ClusterState, service: &Arc<Service>) -> bool {
-        self.known(state, service).is_some() || runs_as_wanted(state, service, &unschedulable(state))
+        self.known(state, service).is_some() || runs_as_wanted(state, service, &on_unschedulable_nodes(state))
     }
 
     /// Candidates for rebalancing: services that are in their desired state but unevenly spread.
     pub(super) fn uneven(&self, state: &ClusterState) -> Vec<Arc<Service>> {
-        let unfit = LazyCell::new(|| unschedulable(state));
+        let unfit = LazyCell::new(|| on_unschedulable_nodes(state));
         let is_uneven = |service: &&Arc<Service>| match self.known(state, service) {
             Some(rest) => rest.is_uneven && !self.helpless.services.contains(&service.id),
             None => runs_as_wanted(state, service, &unfit) && movable::is_uneven(state, service),
@@ -117,25 +144,8 @@ impl PlanCache {
     }
 }
 
-/// Whether services that were steady with the nodes `before` are still steady with the nodes `after`.
-fn are_alike(before: &OrdMap<NodeId, Arc<Node>>, after: &OrdMap<NodeId, Arc<Node>>) -> bool {
-    before.ptr_eq(after)
-        || before.diff(after).all(|change| match change {
-            DiffItem::Add(..) | DiffItem::Remove(..) => false,
-            DiffItem::Update { old: (_, old), new: (_, new) } => {
-                (old.state, old.availability, old.maintenance) == (new.state, new.availability, new.maintenance)
-                    && old.labels == new.labels
-                    && old.description == new.description
-            }
-        })
-}
-
-fn unschedulable(state: &ClusterState) -> BTreeSet<&NodeId> {
-    state.nodes.values().filter(|node| !is_schedulable(node)).map(|node| &node.id).collect()
-}
-
 /// Whether exactly the desired slots have one live task each, which is up with the latest spec on a schedulable node.
-fn runs_as_wanted(state: &ClusterState, service: &Service, unfit: &BTreeSet<&NodeId>) -> bool {
+fn runs_as_wanted(state: &ClusterState, service: &Service, unfit: &ServiceSlots) -> bool {
     if service.container.is_some() && state.is_stopped(service) {
         return !state.has_live_task(&service.id);
     }
@@ -153,10 +163,15 @@ fn runs_as_wanted(state: &ClusterState, service: &Service, unfit: &BTreeSet<&Nod
     };
     let tasks = state.tasks_now(&service.id);
     // If enough other slots are live, a slot with only terminated tasks is surplus and just needs garbage collection.
-    let mut running = tasks.slots().filter(|(_, tasks)| tasks.iter().any(lives));
-    let is_calm = |(slot, tasks): (&Slot, &[Arc<Task>])| is_slot_steady(service, slot, tasks, unfit);
-    running.clone().count() == wanted
-        && running.all(is_calm)
+    let idle = tasks.unsteady().filter(|(_, tasks)| !tasks.iter().any(lives)).count();
+    let running = || tasks.slots().filter(|(_, tasks)| tasks.iter().any(lives));
+    let fits_mode = |(slot, _): (&Slot, _)| matches!(slot, Slot::Node(_)) == (service.spec.mode == Mode::Global);
+    tasks.slot_count() - idle == wanted
+        && tasks.all_run(service.spec_version)
+        && !unfit.contains_key(&service.id)
+        && tasks.unsteady().all(|(_, tasks)| is_idle_or_up(tasks))
+        // Slots are sorted by kind.
+        && running().take(1).chain(running().next_back()).all(fits_mode)
         && (!placement::is_limited(service) || placement::misplaced(state, service).is_empty())
 }
 
@@ -164,21 +179,15 @@ fn lives(task: &Arc<Task>) -> bool {
     !task.status.state.is_terminal()
 }
 
-fn is_slot_steady(service: &Service, slot: &Slot, tasks: &[Arc<Task>], unfit: &BTreeSet<&NodeId>) -> bool {
+/// Whether the slot has no live task, or one that is up and meant to run.
+fn is_idle_or_up(tasks: &[Arc<Task>]) -> bool {
     let mut live = tasks.iter().filter(|task| lives(task));
-    let (Some(task), None) = (live.next(), live.next()) else { return false };
-    matches!(slot, Slot::Node(_)) == (service.spec.mode == Mode::Global)
-        && task.is_up()
-        && task.desired == Desired::Run
-        && task.spec_version == service.spec_version
-        && task.node.as_ref().is_some_and(|node| unfit.is_empty() || !unfit.contains(node))
+    live.next().is_none_or(|task| task.is_up() && task.desired == Desired::Run && task.node.is_some())
+        && live.next().is_none()
 }
 
-/// Whether no slot or old task needs garbage collection. The last failed task is kept beyond the history limit.
-fn has_short_history(state: &ClusterState, service: &Service) -> bool {
-    state.tasks_now(&service.id).slots().all(|(slot, tasks)| {
-        let is_kept = |first: &Arc<Task>| state.kept_task(&service.id, slot).is_some_and(|kept| kept.id == first.id);
-        let is_short = tasks.len() <= 1 + HISTORY || tasks.len() == 2 + HISTORY && tasks.first().is_some_and(is_kept);
-        is_short && (service.container.is_some() || tasks.iter().any(lives))
-    })
+/// Whether no slot or old task needs garbage collection.
+fn has_no_garbage(state: &ClusterState, service: &Service) -> bool {
+    let is_kept = |tasks: &[Arc<Task>]| service.container.is_some() || tasks.iter().any(lives);
+    state.tasks_now(&service.id).unsteady().all(|(_, tasks)| has_short_history(tasks) && is_kept(tasks))
 }

@@ -13,7 +13,7 @@ use roster_model::{
 };
 
 use super::{clock::Clock, placement, restart};
-use crate::state::{ClusterState, Service};
+use crate::state::{ClusterState, Service, Tasks};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum DesiredSlots {
@@ -66,6 +66,17 @@ impl DesiredSlots {
         }
     }
 
+    /// Whether exactly these slots have tasks.
+    pub(super) fn are_filled(&self, tasks: &Tasks) -> bool {
+        let is_desired = |(slot, _)| self.contains(slot);
+        tasks.slot_count() == self.count() as usize
+            && match self {
+                // Slots are sorted, so the first and the last decide for a range.
+                DesiredSlots::First(_) => tasks.slots().take(1).chain(tasks.slots().next_back()).all(is_desired),
+                DesiredSlots::Replicas(_) | DesiredSlots::Nodes(_) => tasks.slots().all(is_desired),
+            }
+    }
+
     pub(super) fn count(&self) -> u32 {
         match self {
             DesiredSlots::First(count) => *count,
@@ -98,7 +109,7 @@ fn chosen(
     partner: Option<&DesiredSlots>,
     clock: &Clock,
 ) -> DesiredSlots {
-    let highest = state.slots_of(&service.id).filter_map(number).last();
+    let highest = state.slots_of(&service.id).rev().find_map(number);
     let of_partner = match partner {
         Some(DesiredSlots::Replicas(numbers)) => Some(numbers),
         _ => None,

@@ -1,6 +1,11 @@
 //! A plan under construction: the changes so far, and the state and free node capacity after them.
 
-use std::{cell::OnceCell, collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    cell::OnceCell,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use roster_model::{
     cause::Cause,
@@ -14,8 +19,10 @@ use super::{
     cache::PlanCache,
     clock::Clock,
     colocation, depends_on,
+    desired_slots::DesiredSlots,
     lost::{Reachability, reachability},
     partner::{self, Partner},
+    placement::{self, ServiceSlots},
     scheduler::{Hosts, Requirements},
 };
 use crate::state::{ClusterState, Service, command::Change};
@@ -40,6 +47,7 @@ pub(super) struct Draft {
     refused: Option<(ServiceId, Version)>,
     /// Cache, per service, of the unmet dependencies that block its tasks from being assigned in this pass.
     waiting: BTreeMap<ServiceId, Option<Cause>>,
+    on_unschedulable_nodes: OnceCell<ServiceSlots>,
 }
 
 /// The nodes' free capacity after the assignments so far. Only shrinks during a pass.
@@ -48,12 +56,14 @@ pub(super) struct Draft {
 pub(super) struct FreeCapacity {
     /// The state at the start of the pass.
     state: ClusterState,
+    /// The hosts of the last pass that needed them.
+    earlier: Arc<Hosts>,
     hosts: OnceCell<Hosts>,
 }
 
 impl FreeCapacity {
     pub(super) fn hosts(&self) -> &Hosts {
-        self.hosts.get_or_init(|| Hosts::of(&self.state))
+        self.hosts.get_or_init(|| self.earlier.updated(&self.state))
     }
 
     fn take(&mut self, state: &ClusterState, ask: &Requirements<'_>) -> Option<NodeId> {
@@ -87,7 +97,7 @@ impl Draft {
     pub(super) fn new(state: &ClusterState, clock: &Clock, seed: u64, memory: PlanCache) -> Self {
         Self {
             state: state.clone(),
-            room: FreeCapacity { state: state.clone(), hosts: OnceCell::new() },
+            room: FreeCapacity { state: state.clone(), earlier: Arc::clone(&memory.hosts), hosts: OnceCell::new() },
             clock: clock.clone(),
             memory,
             base: state.plan_base,
@@ -98,12 +108,31 @@ impl Draft {
             unplaced: Vec::new(),
             refused: None,
             waiting: BTreeMap::new(),
+            on_unschedulable_nodes: OnceCell::new(),
         }
     }
 
     /// Whether the service is steady: it needs no change, except perhaps rebalancing.
     pub(super) fn is_steady(&self, service: &ServiceId) -> bool {
         self.memory.is_steady(&self.state, service)
+    }
+
+    /// The slots that may need a change, in order, if the service has only its desired slots and all of them, and no
+    /// outdated task. `None` if every slot must be visited.
+    pub(super) fn unsteady_slots(&self, service: &Service, wanted: &DesiredSlots) -> Option<Vec<Slot>> {
+        #[cfg(any(test, feature = "test-support"))]
+        if self.memory.is_thorough {
+            return None;
+        }
+        let tasks = self.state.tasks_now(&service.id);
+        if !tasks.all_run(service.spec_version) || !wanted.are_filled(&tasks) {
+            return None;
+        }
+        let at_risk = self.on_unschedulable_nodes.get_or_init(|| placement::on_unschedulable_nodes(&self.state));
+        // Visiting the last slot requests another pass if an earlier slot has filled the plan.
+        let slots = tasks.unsteady().chain(tasks.slots().next_back()).map(|(slot, _)| slot);
+        let slots: BTreeSet<&Slot> = slots.chain(at_risk.get(&service.id).into_iter().flatten()).collect();
+        Some(slots.into_iter().cloned().collect())
     }
 
     pub(super) fn runs_as_wanted(&self, service: &Arc<Service>) -> bool {
@@ -327,8 +356,10 @@ impl Draft {
         self.state.addresses_for(&service.id, spec, &any, lost).err()
     }
 
-    pub(super) fn finish(self) -> Plan {
-        Plan { base: self.base, at: self.clock.now, changes: self.changes, next_wake: self.wake }
+    /// The plan, and the hosts if the pass needed them.
+    pub(super) fn finish(self) -> (Plan, Option<Hosts>) {
+        let plan = Plan { base: self.base, at: self.clock.now, changes: self.changes, next_wake: self.wake };
+        (plan, self.room.hosts.into_inner())
     }
 }
 

@@ -7,7 +7,7 @@ use std::{
 
 use roster_model::{
     cause::StopReason,
-    id::{NodeId, Slot},
+    id::{NodeId, ServiceId, Slot},
     node::{Availability, Node, NodeState},
     spec::{Constraint, Placement},
     task::{Desired, Task},
@@ -76,6 +76,18 @@ pub(super) fn misplaced<'a>(state: &'a ClusterState, service: &Service) -> Vec<&
         }
     }
     misplaced
+}
+
+/// Slots by service.
+pub(super) type ServiceSlots = BTreeMap<ServiceId, Vec<Slot>>;
+
+/// The slots that have a live task on a node that is not schedulable.
+pub(super) fn on_unschedulable_nodes(state: &ClusterState) -> ServiceSlots {
+    let mut slots = ServiceSlots::new();
+    for task in state.nodes.values().filter(|node| !is_schedulable(node)).flat_map(|node| state.tasks_on(&node.id)) {
+        slots.entry(task.service.clone()).or_default().push(task.slot.clone());
+    }
+    slots
 }
 
 /// Whether the node is schedulable: Ready and active.

@@ -22,9 +22,10 @@ pub(super) fn reconcile(draft: &mut Draft) {
         let wanted = DesiredSlots::of(&draft.state, &service, &draft.clock);
         // A removed container keeps its last task, for its exit code, until `ForgetContainers`.
         let is_container = service.container.is_some();
-        let slots: Vec<&Slot> = draft.state.slots_of(&service.id).collect();
+        let all = || draft.state.slots_of(&service.id).cloned().collect();
+        let slots = draft.unsteady_slots(&service, &wanted).unwrap_or_else(all);
         let done: Vec<TaskId> = slots
-            .into_iter()
+            .iter()
             .flat_map(|slot| superfluous(&draft.state, &service, slot, is_container || wanted.contains(slot)))
             .collect();
         for task in done {

@@ -15,6 +15,7 @@ use std::{
     sync::Arc,
 };
 
+use imbl::OrdMap;
 use roster_model::{
     assignment::PublishedPort,
     feature::Feature,
@@ -50,17 +51,21 @@ pub(super) struct Requirements<'a> {
 }
 
 /// The nodes, with the resources reserved on each.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Hosts {
     /// Sorted by node name.
     hosts: Vec<Host>,
     ranking: Option<Ranking>,
+    /// The services whose specs the reservations were computed from.
+    services: OrdMap<ServiceId, Arc<Service>>,
 }
 
 #[derive(Clone, Debug)]
 struct Host {
     node: Arc<Node>,
     has_controller: bool,
+    /// Whether a pass has changed the reservations, so that they are no longer those of the node's tasks.
+    is_modified: bool,
     nano_cpus: u64,
     memory: u64,
     tasks: u32,
@@ -127,8 +132,19 @@ impl<'a> Requirements<'a> {
 
 impl Hosts {
     pub(super) fn of(state: &ClusterState) -> Self {
-        let host = |node: &Arc<Node>| {
-            let mut host = Host::new(node, state.has_controller(node));
+        Self::default().updated(state)
+    }
+
+    /// The hosts of a later state. Reuses those whose node record is the same, because that record changes whenever the
+    /// node's assignments do.
+    pub(super) fn updated(&self, state: &ClusterState) -> Self {
+        let reusable = if self.services.ptr_eq(&state.services) { self.hosts.as_slice() } else { &[] };
+        let host = |(place, node): (usize, &Arc<Node>)| {
+            let has_controller = state.has_controller(node);
+            if let Some(host) = reusable.get(place).filter(|host| !host.is_modified && Arc::ptr_eq(&host.node, node)) {
+                return Host { has_controller, ..host.clone() };
+            }
+            let mut host = Host::new(node, has_controller);
             for task in state.tasks_on(&node.id) {
                 let service = state.services.get(&task.service);
                 if let Some(ask) =
@@ -137,9 +153,10 @@ impl Hosts {
                     host.promise(&ask);
                 }
             }
-            host
+            Host { is_modified: false, ..host }
         };
-        Self { hosts: state.nodes.values().map(host).collect(), ranking: None }
+        let hosts = state.nodes.values().enumerate().map(host).collect();
+        Self { hosts, ranking: None, services: state.services.clone() }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -215,14 +232,18 @@ impl Hosts {
 
     /// For each host, how many of the service's slots have it as their sticky node.
     fn homes(&self, state: &ClusterState, ask: &Requirements<'_>) -> Vec<u32> {
-        let mut replicas = vec![0; self.hosts.len()];
-        for slot in state.slots_of(ask.service) {
-            let place = home(state, ask.service, slot).and_then(|node| self.place(node));
-            if let Some(count) = place.and_then(|place| replicas.get_mut(place)) {
-                *count += 1;
+        let tasks = state.tasks_now(ask.service);
+        // Both are sorted by node name. A sticky node may have been removed from the cluster.
+        let mut counts = tasks.sticky_nodes().peekable();
+        let count = |host: &Host| {
+            while let Some((node, count)) = counts.next_if(|(node, _)| **node <= host.node.id) {
+                if *node == host.node.id {
+                    return *count;
+                }
             }
-        }
-        replicas
+            0
+        };
+        self.hosts.iter().map(count).collect()
     }
 
     fn candidates<'a>(&'a self, ask: &'a Requirements<'_>) -> &'a [Host] {
@@ -246,6 +267,7 @@ impl Host {
         Self {
             node: Arc::clone(node),
             has_controller,
+            is_modified: false,
             nano_cpus: 0,
             memory: 0,
             tasks: 0,
@@ -259,6 +281,7 @@ impl Host {
         self.nano_cpus = self.nano_cpus.saturating_add(reserved.nano_cpus.unwrap_or(0));
         self.memory = self.memory.saturating_add(reserved.memory.unwrap_or(0));
         self.tasks += 1;
+        self.is_modified = true;
         if ask.placement.max_replicas_per_node > 0 {
             self.replicas.entry(ask.service.clone()).or_default().insert(ask.slot.clone());
         }
@@ -277,6 +300,7 @@ impl Host {
         self.nano_cpus = self.nano_cpus.saturating_sub(reserved.nano_cpus.unwrap_or(0));
         self.memory = self.memory.saturating_sub(reserved.memory.unwrap_or(0));
         self.tasks = self.tasks.saturating_sub(1);
+        self.is_modified = true;
         if let Some(slots) = self.replicas.get_mut(ask.service) {
             slots.remove(ask.slot);
         }

@@ -40,6 +40,13 @@ pub(super) fn reconcile_service(draft: &mut Draft, service: &Arc<Service>) {
     let service = &rollback::reconcile(draft, service);
     let service = &cron::reconcile(draft, service);
     let wanted = DesiredSlots::of(&draft.state, service, &draft.clock);
+    // A held rollout may start tasks of an earlier spec, which `rollout` must then see.
+    if !service.rollout.is_held()
+        && let Some(slots) = draft.unsteady_slots(service, &wanted)
+    {
+        reconcile_slots(draft, service, &slots);
+        return;
+    }
     let mut surplus: Vec<Slot> =
         draft.state.slots_of(&service.id).filter(|slot| !wanted.contains(slot)).cloned().collect();
     surplus.reverse();
@@ -50,17 +57,24 @@ pub(super) fn reconcile_service(draft: &mut Draft, service: &Arc<Service>) {
         stop_surplus(draft, service, slot);
     }
     hold::reconcile(draft, service, &wanted);
-    for slot in wanted.slots() {
+    if reconcile_slots(draft, service, &wanted.slots()) {
+        rollout::reconcile(draft, service, &wanted);
+    }
+}
+
+/// Reconciles the slots in order; false if the plan became full first.
+fn reconcile_slots(draft: &mut Draft, service: &Arc<Service>, slots: &[Slot]) -> bool {
+    for slot in slots {
         for _ in 0..MAX_SLOT_ROUNDS {
             if draft.full() {
-                return;
+                return false;
             }
-            if !reconcile(draft, service, &slot) {
+            if !reconcile(draft, service, slot) {
                 break;
             }
         }
     }
-    rollout::reconcile(draft, service, &wanted);
+    true
 }
 
 /// The command that stopped the service has stopped its tasks too. Those on a lost node will never report their exit.

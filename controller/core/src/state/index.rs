@@ -5,34 +5,16 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use roster_model::{
     id::{NodeId, ServiceId, Slot, TaskId},
-    task::{Desired, Task, TaskState},
+    task::{Desired, Task},
 };
 
-/// The tasks of one slot.
-type Attempts = Arc<Vec<Arc<Task>>>;
-
-/// A snapshot of all tasks of one service. Clones are cheap.
-#[derive(Clone, Debug, Default)]
-pub struct Tasks(OrdMap<Slot, Attempts>);
-
-impl Tasks {
-    /// Whether no task changed between the two snapshots. Compares pointers, so false negatives are possible.
-    pub fn is_same(&self, other: &Self) -> bool {
-        self.0.ptr_eq(&other.0) || self.0.is_empty() && other.0.is_empty()
-    }
-
-    /// The tasks of each slot, oldest first.
-    pub fn slots(&self) -> impl Iterator<Item = (&Slot, &[Arc<Task>])> + Clone {
-        self.0.iter().map(|(slot, tasks)| (slot, tasks.as_slice()))
-    }
-}
+use super::slots::{Tasks, last_failed};
 
 /// Holds the tasks themselves instead of ids: a plan visits every task several times, and lookups by id would dominate
 /// its cost.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Index {
-    /// Oldest first. `created` is strictly increasing within a slot, so that a rebuilt index has the same order.
-    slots: OrdMap<ServiceId, OrdMap<Slot, Attempts>>,
+    services: OrdMap<ServiceId, Tasks>,
     /// The assigned tasks that have not terminated, by node.
     nodes: OrdMap<NodeId, OrdMap<TaskId, Arc<Task>>>,
     /// The last failed task of each slot, by the node that keeps its container for inspection.
@@ -43,15 +25,6 @@ pub(super) struct Index {
 pub(super) fn offer(task: &Task) -> Option<(&NodeId, &Desired, bool)> {
     let node = task.node.as_ref().filter(|_| !task.status.state.is_terminal())?;
     Some((node, &task.desired, task.paused))
-}
-
-/// Whether the task started and then failed, so that there is a container to inspect. A plain container keeps its
-/// files anyway.
-fn failed(task: &Task) -> bool {
-    task.status.state == TaskState::Failed
-        && task.node.is_some()
-        && task.status.started.is_some()
-        && task.container.is_none()
 }
 
 impl Index {
@@ -68,16 +41,16 @@ impl Index {
     pub(super) fn slots<'a>(
         &'a self,
         service: &ServiceId,
-    ) -> impl Iterator<Item = (&'a Slot, &'a [Arc<Task>])> + use<'a> {
-        self.slots.get(service).into_iter().flat_map(OrdMap::iter).map(|(slot, tasks)| (slot, tasks.as_slice()))
+    ) -> impl DoubleEndedIterator<Item = (&'a Slot, &'a [Arc<Task>])> + use<'a> {
+        self.services.get(service).into_iter().flat_map(Tasks::slots)
     }
 
     pub(super) fn service(&self, service: &ServiceId) -> Tasks {
-        Tasks(self.slots.get(service).cloned().unwrap_or_default())
+        self.services.get(service).cloned().unwrap_or_default()
     }
 
     pub(super) fn slot(&self, service: &ServiceId, slot: &Slot) -> &[Arc<Task>] {
-        self.slots.get(service).and_then(|slots| slots.get(slot)).map_or(&[], |tasks| tasks.as_slice())
+        self.services.get(service).map_or(&[], |tasks| tasks.slot(slot))
     }
 
     pub(super) fn node<'a>(&'a self, node: &NodeId) -> impl Iterator<Item = &'a Arc<Task>> + use<'a> {
@@ -86,7 +59,7 @@ impl Index {
 
     /// The slot's last failed task.
     pub(super) fn kept(&self, service: &ServiceId, slot: &Slot) -> Option<&Arc<Task>> {
-        self.slot(service, slot).iter().rfind(|task| failed(task))
+        last_failed(self.slot(service, slot))
     }
 
     pub(super) fn kept_on<'a>(&'a self, node: &NodeId) -> impl Iterator<Item = &'a TaskId> + use<'a> {
@@ -121,12 +94,7 @@ impl Index {
     }
 
     fn put_in_place(&mut self, task: &Arc<Task>) {
-        let slots = self.slots.entry(task.service.clone()).or_default();
-        let tasks = Arc::make_mut(slots.entry(task.slot.clone()).or_default());
-        match tasks.iter_mut().rfind(|known| known.id == task.id) {
-            Some(known) => *known = Arc::clone(task),
-            None => tasks.push(Arc::clone(task)),
-        }
+        self.services.entry(task.service.clone()).or_default().put(task);
         if let Some((node, ..)) = offer(task) {
             self.nodes.entry(node.clone()).or_default().insert(task.id.clone(), Arc::clone(task));
         }
@@ -140,15 +108,10 @@ impl Index {
     }
 
     fn remove_from_slot(&mut self, task: &Task) {
-        let Some(slots) = self.slots.get_mut(&task.service) else { return };
-        if let Some(tasks) = slots.get_mut(&task.slot) {
-            Arc::make_mut(tasks).retain(|known| known.id != task.id);
-            if tasks.is_empty() {
-                slots.remove(&task.slot);
-            }
-        }
-        if slots.is_empty() {
-            self.slots.remove(&task.service);
+        let Some(tasks) = self.services.get_mut(&task.service) else { return };
+        tasks.remove(task);
+        if tasks.slot_count() == 0 {
+            self.services.remove(&task.service);
         }
     }
 

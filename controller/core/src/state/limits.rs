@@ -14,6 +14,9 @@ pub const EVENT_PACKS_KEPT: usize = 100;
 /// Failures kept for `rctl incidents`; older ones are discarded.
 pub const INCIDENTS_KEPT: usize = 2_000;
 
+/// Terminated tasks kept per slot, in addition to its current task and its last failed one, whose container is kept.
+pub const HISTORY: usize = 4;
+
 pub const MAX_SERVICES: usize = 1_000;
 
 /// Plain containers, running or stopped.
