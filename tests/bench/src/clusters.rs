@@ -320,7 +320,7 @@ pub fn plan() -> Result<Vec<Row>, String> {
     for (name, (nodes, tasks_each)) in NAMES.into_iter().zip(plans::SIZES) {
         let measured = plans::measure(nodes, tasks_each)?;
         took.push((nodes, measured.node_lost));
-        let aim = if nodes == 1_000 { Aim::AtMost(100.0) } else { Aim::Stated };
+        let aim = if nodes == 1_000 { Aim::AtMost(15.0) } else { Aim::Stated };
         rows.push(Row::new("plan", name, (measured.node_lost, "ms"), None, aim));
         if nodes == 1_000 {
             rows.push(Row::new(
@@ -337,7 +337,7 @@ pub fn plan() -> Result<Vec<Row>, String> {
         }
     }
     let progress = plans::growth(took[1], took[4]);
-    rows.push(Row::new("plan", "growth from 100 to 2,500: nodes to the power", (progress, ""), None, Aim::Stated));
+    rows.push(Row::new("plan", "growth from 100 to 2,500: nodes to the power", (progress, ""), None, Aim::AtMost(1.0)));
     Ok(rows)
 }
 

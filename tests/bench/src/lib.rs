@@ -10,6 +10,7 @@
 pub mod agents;
 pub mod bare;
 pub mod clusters;
+pub mod crash_loop;
 pub mod docker_cli;
 pub mod environment;
 pub mod etcd;
@@ -28,6 +29,7 @@ pub mod roster;
 pub mod runtimes;
 pub mod service;
 pub mod spread;
+pub mod subnets;
 pub mod swarm;
 pub mod swarms;
 pub mod web_server;

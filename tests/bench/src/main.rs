@@ -4,17 +4,18 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use roster_bench::{
-    clusters, docker_cli, environment, etcd, generators, images, median, median_of, page, probes,
+    clusters, crash_loop, docker_cli, environment, etcd, generators, images, median, median_of, page, probes,
     report::{Aim, Better, Row, print},
     roster,
     runtimes::{self, Starts},
+    subnets,
     swarm::{self, Swarm},
     weight::IdleUsage,
     wireguard,
 };
 use roster_tests::{cluster::Cluster, dockerd::Dockerd};
 
-const BENCHES: [&str; 27] = [
+const BENCHES: [&str; 29] = [
     "apply",
     "network",
     "scale",
@@ -38,6 +39,8 @@ const BENCHES: [&str; 27] = [
     "routes",
     "repair",
     "plan",
+    "subnets",
+    "crashes",
     "load",
     "probes",
     "docker",
@@ -126,6 +129,8 @@ fn bench(arguments: &Arguments) -> Result<(), String> {
             "names" => clusters::names(effort)?,
             "routes" => clusters::routes()?,
             "repair" => clusters::repair(effort)?,
+            "subnets" => subnets::measure()?,
+            "crashes" => crash_loop::measure()?,
             _ => clusters::plan()?,
         };
         print(&rows, arguments.json);
