@@ -1,20 +1,23 @@
 //! Keeps the host's nftables rules up to date: which ports forward to which containers over IPv4 and IPv6, and which
 //! hosts may send to the tunnel. [`super::rules`] generates the rules.
 
-use std::{net::IpAddr, path::PathBuf};
+mod loaded;
+
+use std::{io, net::IpAddr, path::PathBuf, sync::OnceLock};
 
 use roster_model::spec::Protocol;
 use tokio::sync::{Mutex, watch};
 use tracing::warn;
 
+use self::loaded::{Found, Loaded};
 use super::{
     NetworkConfig, NetworkError, RemoteHosts, Subnet, conntrack, delete_flows,
     host_firewall::{self, HostFirewall},
     netfilter::{IPV4, IPV6, Netfilter},
     netlink::Netlink,
-    nft::{self, Found, NftError},
+    nft::{self, NftError},
     relay,
-    rules::{self, Scope, TunnelPeers},
+    rules::{self, Ruleset, Scope, TunnelPeers},
 };
 use crate::{ipv6_addresses, rules::Publication};
 
@@ -25,17 +28,19 @@ pub(crate) struct Firewall {
     /// Where the IPv6 relay announces its port.
     router_directory: PathBuf,
     rules: Mutex<Rules>,
+    /// Used only while `rules` is locked. Opened on first use, so that the agent starts on a kernel without netfilter.
+    netfilter: OnceLock<Netfilter>,
     /// Cached analysis of other programs' rules, with the number of foreign ruleset changes at the time it was read.
     others: Mutex<Option<(u32, HostFirewall)>>,
     /// The subnets behind the router, which sets them. A copy, because the router calls the firewall under its own lock.
     routed: watch::Sender<Vec<Subnet>>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Rules {
-    loaded: nft::Loaded,
+    loaded: Loaded,
     /// The IPv6 rules; `None` if there are none.
-    loaded6: Option<nft::Loaded>,
+    loaded6: Option<Loaded>,
     /// The port of [`relay`] that the IPv6 rules use.
     relay: Option<u16>,
     /// The ports published last. `None`: this process has not published any yet.
@@ -53,12 +58,12 @@ impl Firewall {
                 config.table
             );
         }
-        let loaded = nft::Loaded::new(IPV4, &config.table);
         Self {
             scope: Scope { table: config.table.clone(), bridge: config.bridge.clone(), subnet: config.subnet },
             netlink,
             router_directory: config.router_directory(),
-            rules: Mutex::new(Rules { loaded, loaded6: None, relay: None, ports: None, hosts: None }),
+            rules: Mutex::default(),
+            netfilter: OnceLock::new(),
             others: Mutex::default(),
             routed: watch::Sender::default(),
         }
@@ -77,8 +82,8 @@ impl Firewall {
     pub(crate) async fn publish(&self, ports: &[Publication]) -> Result<(), NetworkError> {
         let mut rules = self.rules.lock().await;
         let former = rules.ports.replace(ports.to_vec());
-        let text = self.scope.full(ports, rules.hosts.as_ref());
-        let found = rules.loaded.ensure(&text).await.map_err(|source| self.rules_error(source))?;
+        let wanted = self.scope.full(ports, rules.hosts.as_ref());
+        let found = self.ensure(&mut rules.loaded, wanted).await?;
         self.publish_ipv6(&mut rules, ports).await?;
         let has_udp = |ports: &[Publication]| ports.iter().any(|port| port.protocol == Protocol::Udp);
         if found != Found::Whole && (has_udp(ports) || former.as_deref().is_none_or(has_udp)) {
@@ -90,26 +95,24 @@ impl Firewall {
     /// Loads the IPv6 rules that the host needs before it routes IPv6 to the router.
     pub(crate) async fn load_ipv6_rules(&self) -> Result<(), NetworkError> {
         let mut rules = self.rules.lock().await;
-        let text = self.scope.v6(rules.ports.as_deref().unwrap_or_default(), rules.relay);
-        let loaded = rules.loaded6.get_or_insert_with(|| nft::Loaded::new(IPV6, &self.scope.table));
-        loaded.ensure(&text).await.map(drop).map_err(|source| self.rules_error(source))
+        let wanted = self.scope.v6(rules.ports.as_deref().unwrap_or_default(), rules.relay);
+        self.ensure(rules.loaded6.get_or_insert_default(), wanted).await.map(drop)
     }
 
     /// Updates the IPv6 rules. They are loaded when first needed and maintained until the agent exits.
     async fn publish_ipv6(&self, rules: &mut Rules, ports: &[Publication]) -> Result<(), NetworkError> {
-        let failed = |source| self.rules_error(source);
         if !ipv6_addresses::has_ipv6() {
             return Ok(());
         }
         rules.relay = relay::port(&self.router_directory);
         if rules.loaded6.is_none() {
-            let is_left = || nft::has_table(&Netfilter::open()?, IPV6, &self.scope.table);
+            let is_left = || nft::has_table(self.netfilter()?, IPV6, &self.scope.table);
             let is_needed = ports.iter().any(|port| rules::needs_ipv6_rules(port, rules.relay))
-                || is_left().map_err(|error| failed(NftError::Kernel(error)))?;
-            rules.loaded6 = is_needed.then(|| nft::Loaded::new(IPV6, &self.scope.table));
+                || is_left().map_err(|error| self.kernel_error(error))?;
+            rules.loaded6 = is_needed.then(Loaded::default);
         }
         match &mut rules.loaded6 {
-            Some(loaded) => loaded.ensure(&self.scope.v6(ports, rules.relay)).await.map(drop).map_err(failed),
+            Some(loaded) => self.ensure(loaded, self.scope.v6(ports, rules.relay)).await.map(drop),
             None => Ok(()),
         }
     }
@@ -125,8 +128,8 @@ impl Firewall {
         rules.hosts = Some(hosts);
         // Do not wipe the ports that an earlier agent published. This agent's first `publish` loads the hosts too.
         let Some(ports) = rules.ports.clone() else { return Ok(()) };
-        let text = self.scope.full(&ports, rules.hosts.as_ref());
-        rules.loaded.ensure(&text).await.map(drop).map_err(|source| self.rules_error(source))
+        let wanted = self.scope.full(&ports, rules.hosts.as_ref());
+        self.ensure(&mut rules.loaded, wanted).await.map(drop)
     }
 
     /// The other program, if any, that publishes this port with firewall rules, on this address or on all addresses.
@@ -174,14 +177,13 @@ impl Firewall {
         {
             self.publish_ipv6(&mut rules, &ports).await?;
         }
-        let wanted = rules.loaded.rules().map_or_else(|| self.scope.base(), str::to_owned);
-        let found = rules.loaded.ensure(&wanted).await.map_err(|source| self.rules_error(source))?;
+        let wanted = rules.loaded.rules().cloned().unwrap_or_else(|| self.scope.base());
+        let found = self.ensure(&mut rules.loaded, wanted).await?;
         let table = &self.scope.table;
         let found6 = match &mut rules.loaded6 {
             Some(loaded) => {
-                let wanted = loaded.rules().map(str::to_owned);
-                let wanted = wanted.unwrap_or_else(|| self.scope.v6(&[], None));
-                loaded.ensure(&wanted).await.map_err(|source| self.rules_error(source))?
+                let wanted = loaded.rules().cloned().unwrap_or_else(|| self.scope.v6(&[], None));
+                self.ensure(loaded, wanted).await?
             }
             None => Found::Whole,
         };
@@ -209,8 +211,8 @@ impl Firewall {
         let mut known = self.others.lock().await;
         let changes = {
             let rules = self.rules.lock().await;
-            let own = [Some(&rules.loaded), rules.loaded6.as_ref()].into_iter().flatten().map(nft::Loaded::own);
-            let generation = nft::own_generation().map_err(|error| self.rules_error(nft::NftError::Kernel(error)))?;
+            let own = [Some(&rules.loaded), rules.loaded6.as_ref()].into_iter().flatten().map(Loaded::own);
+            let generation = self.netfilter().and_then(nft::generation).map_err(|error| self.kernel_error(error))?;
             own.fold(generation, u32::wrapping_sub)
         };
         if let Some((at, others)) = &*known
@@ -232,12 +234,28 @@ impl Firewall {
         rules.loaded6 = None;
         rules.ports = None;
         rules.hosts = None;
-        let has_ipv6 = Netfilter::open().and_then(|socket| nft::has_table(&socket, IPV6, &self.scope.table));
+        let has_ipv6 = self.netfilter().and_then(|socket| nft::has_table(socket, IPV6, &self.scope.table));
         let removed = match has_ipv6 {
             Ok(has_ipv6) => nft::load(&self.scope.removal(has_ipv6)).await,
             Err(error) => Err(NftError::Kernel(error)),
         };
         removed.map_err(|source| self.rules_error(source))
+    }
+
+    async fn ensure(&self, loaded: &mut Loaded, wanted: Ruleset) -> Result<Found, NetworkError> {
+        let netfilter = self.netfilter().map_err(|error| self.kernel_error(error))?;
+        loaded.ensure(netfilter, wanted).await.map_err(|source| self.rules_error(source))
+    }
+
+    fn netfilter(&self) -> io::Result<&Netfilter> {
+        match self.netfilter.get() {
+            Some(open) => Ok(open),
+            None => Netfilter::open().map(|opened| self.netfilter.get_or_init(|| opened)),
+        }
+    }
+
+    fn kernel_error(&self, error: io::Error) -> NetworkError {
+        self.rules_error(NftError::Kernel(error))
     }
 
     fn rules_error(&self, source: NftError) -> NetworkError {

@@ -257,7 +257,7 @@ impl Network {
         let links = self.bridge.links().await?;
         tasks.extend(links.iter().filter_map(|link| self.bridge.task_of(link)));
         // A task's DNS settings are written before its namespace exists and deleted after it. An agent that exits in
-        // between leaves only these settings, which would keep the router alive forever.
+        // between leaves only these settings, which would keep its networks routed forever.
         tasks.extend(self.router.connected()?.into_keys());
         tasks.sort_unstable();
         tasks.dedup();

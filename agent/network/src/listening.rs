@@ -1,6 +1,6 @@
 //! Detects whether a process on the host listens on a port.
 //!
-//! Reads `/proc/net/{tcp,tcp6,udp,udp6}` (proc(5)) of the calling thread's network namespace.
+//! Reads sock_diag(7) and `/proc/net/{tcp,tcp6,udp,udp6}` (proc(5)) of the calling thread's network namespace.
 
 use std::{
     cell::RefCell,
@@ -10,15 +10,24 @@ use std::{
     path::PathBuf,
 };
 
+use nix::libc::{AF_INET, AF_INET6, IPPROTO_TCP};
 use roster_model::spec::Protocol;
+use rtnetlink::{packet_core::NLM_F_DUMP, sys::protocols::NETLINK_SOCK_DIAG};
 
-/// The state of a TCP socket that listens, in hexadecimal (TCP_LISTEN of linux/net/tcp_states.h).
+use crate::netlink::synchronous::{Socket, request};
+
+/// The state of a TCP socket that listens (linux/net/tcp_states.h), as a number and as `/proc` prints it.
+const TCP_LISTEN: u32 = 10;
 const LISTEN: &str = "0A";
+
+// linux/sock_diag.h and inet_diag.h.
+const SOCK_DIAG_BY_FAMILY: u16 = 20;
+const SOCKET_ID_SIZE: usize = 48;
 
 /// Whether a socket listens on the port, on any of the host's addresses. Publishing the port would take its traffic
 /// away from that process. For UDP, any socket bound to the port counts.
 pub fn listening(port: u16, protocol: Protocol) -> io::Result<bool> {
-    any_socket(protocol, |local| local.ends_with(&format!(":{port:04X}")))
+    Ok(listening_ports(protocol)?.contains(&port))
 }
 
 /// The process that listens on the port, such as `nginx (process 812)`. `None`: there is no listener, or it is the
@@ -50,6 +59,33 @@ pub fn listener(port: u16, protocol: Protocol) -> io::Result<Option<String>> {
 
 /// All ports that have a listener, as defined by [`listening`].
 pub fn listening_ports(protocol: Protocol) -> io::Result<BTreeSet<u16>> {
+    match protocol {
+        // The kernel may lack the module tcp_diag.
+        Protocol::Tcp => tcp_ports_by_netlink().or_else(|_| ports_in_proc(protocol)),
+        Protocol::Udp => ports_in_proc(protocol),
+    }
+}
+
+/// Asks for listeners only. For `/proc`, the kernel scans the table of all connections, which takes milliseconds.
+fn tcp_ports_by_netlink() -> io::Result<BTreeSet<u16>> {
+    let socket = Socket::open(NETLINK_SOCK_DIAG)?;
+    let mut ports = BTreeSet::new();
+    for family in [AF_INET, AF_INET6] {
+        // struct inet_diag_req_v2.
+        let (header, states) = ([family as u8, IPPROTO_TCP as u8, 0, 0], 1u32 << TCP_LISTEN);
+        let filter = [&header[..], &states.to_ne_bytes(), &[0; SOCKET_ID_SIZE]].concat();
+        socket.send(&request(SOCK_DIAG_BY_FAMILY, NLM_F_DUMP, &filter))?;
+        socket.receive(true, |listener| {
+            // struct inet_diag_msg.
+            if let [_family, _state, _timer, _retransmits, high, low, ..] = *listener {
+                ports.insert(u16::from_be_bytes([high, low]));
+            }
+        })?;
+    }
+    Ok(ports)
+}
+
+fn ports_in_proc(protocol: Protocol) -> io::Result<BTreeSet<u16>> {
     let ports = RefCell::new(BTreeSet::new());
     any_socket(protocol, |local| {
         let port = local.rsplit_once(':').and_then(|(_, port)| u16::from_str_radix(port, 16).ok());
@@ -103,6 +139,7 @@ mod tests {
     use std::net::{TcpListener, TcpStream, UdpSocket};
 
     use super::*;
+    use crate::tests::host::on_a_host;
 
     #[test]
     fn listeners_are_seen_and_connections_are_not() {
@@ -117,6 +154,17 @@ mod tests {
         assert!(!listening(client.local_addr().unwrap().port(), Protocol::Tcp).unwrap());
         let socket = UdpSocket::bind("[::1]:0").or_else(|_| UdpSocket::bind("127.0.0.1:0")).unwrap();
         assert!(listening(socket.local_addr().unwrap().port(), Protocol::Udp).unwrap());
+    }
+
+    #[test]
+    fn netlink_and_proc_list_the_same_tcp_listeners() {
+        on_a_host(async |_| {
+            let listeners = ["127.0.0.1:80", "0.0.0.0:443", "[::]:8080"].map(|at| TcpListener::bind(at).unwrap());
+            let _client = TcpStream::connect(listeners[0].local_addr().unwrap()).unwrap();
+            let _udp = UdpSocket::bind("0.0.0.0:53").unwrap();
+            assert_eq!(tcp_ports_by_netlink().unwrap(), [80, 443, 8080].into());
+            assert_eq!(ports_in_proc(Protocol::Tcp).unwrap(), [80, 443, 8080].into());
+        });
     }
 
     #[test]

@@ -1,18 +1,13 @@
 //! Requests to nftables and conntrack: netlink(7), family NETLINK_NETFILTER.
-//!
-//! Operates in the calling thread's network namespace. The kernel responds synchronously, so nothing waits here, but a
-//! large dump still takes time.
 
 use std::io;
 
-use nix::libc::MSG_DONTWAIT;
 use rtnetlink::{
-    packet_core::{
-        DefaultNla, Emitable, NLA_F_NESTED, NLM_F_ACK, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST, NLMSG_DONE,
-        NLMSG_ERROR, NlasIterator,
-    },
-    sys::{Socket, SocketAddr, protocols::NETLINK_NETFILTER},
+    packet_core::{DefaultNla, Emitable, NLA_F_NESTED, NLM_F_ACK, NLM_F_DUMP, NlasIterator},
+    sys::protocols::NETLINK_NETFILTER,
 };
+
+use crate::netlink::synchronous::{Socket, request};
 
 /// NFPROTO_IPV4 and NFPROTO_IPV6 (linux/netfilter.h).
 pub(super) const IPV4: u8 = 2;
@@ -22,13 +17,8 @@ pub(super) const IPV6: u8 = 10;
 const BATCH_BEGIN: u16 = 16;
 const BATCH_END: u16 = 17;
 
-/// Buffer size for discarding a non-dump response. Longer responses are truncated.
-const MAX_RESPONSE_SIZE: usize = 256;
-
-/// struct nlmsghdr.
-const HEADER: usize = 16;
-/// struct nlmsghdr plus struct nfgenmsg.
-const HEADERS: usize = HEADER + 4;
+/// The size of struct nfgenmsg.
+const HEADER: usize = 4;
 
 /// A message type of one of the netfilter subsystems (linux/netfilter/nfnetlink.h).
 #[derive(Clone, Copy, Debug)]
@@ -37,12 +27,13 @@ pub(super) struct Kind {
     pub(super) message: u16,
 }
 
+/// Closing this socket soon after any deletion of rules blocks for an RCU grace period, so frequent users keep it open.
 #[derive(Debug)]
 pub(super) struct Netfilter(Socket);
 
 impl Netfilter {
     pub(super) fn open() -> io::Result<Self> {
-        Ok(Self(Socket::new(NETLINK_NETFILTER)?))
+        Socket::open(NETLINK_NETFILTER).map(Self)
     }
 
     /// Sends a request and returns the attributes of its single response; empty if the request is only acknowledged.
@@ -70,12 +61,9 @@ impl Netfilter {
         before.iter().for_each(|change| batch.extend(change.encoded(0)));
         batch.extend(last.encoded(NLM_F_ACK));
         batch.extend(border(BATCH_END, subsystem));
-        self.0.send_to(&batch, &SocketAddr::new(0, 0), 0)?;
+        self.0.send(&batch)?;
         // The error for any message arrives before the acknowledgement of the last one.
-        let heard = self.recv_response(false, |_| {});
-        // Drain further errors, which are all queued by now, so that they are not taken for the next response.
-        while heard.is_err() && self.0.recv(&mut Vec::with_capacity(MAX_RESPONSE_SIZE), MSG_DONTWAIT).is_ok() {}
-        heard
+        self.0.receive(false, |_| {})
     }
 
     fn send_and_recv(
@@ -84,36 +72,11 @@ impl Netfilter {
         flags: u16,
         family: u8,
         attributes: &[DefaultNla],
-        each: impl FnMut(&[u8]),
+        mut each: impl FnMut(&[u8]),
     ) -> io::Result<()> {
         let kind = kind.subsystem << 8 | kind.message;
-        self.0.send_to(&encoded(kind, flags, [family, 0, 0, 0], attributes), &SocketAddr::new(0, 0), 0)?;
-        self.recv_response(flags & NLM_F_DUMP == NLM_F_DUMP, each)
-    }
-
-    /// Receives a response. Its flags do not show whether more follows: conntrack sets NLM_F_MULTI even on a single
-    /// entry.
-    fn recv_response(&self, is_dump: bool, mut each: impl FnMut(&[u8])) -> io::Result<()> {
-        loop {
-            let (reply, _) = self.0.recv_from_full()?;
-            let mut rest = &reply[..];
-            while !rest.is_empty() {
-                let message =
-                    Answer::first_of(rest).ok_or_else(|| io::Error::other("the netlink response is truncated"))?;
-                if message.flags & NLM_F_DUMP_INTR != 0 {
-                    return Err(io::ErrorKind::Interrupted.into());
-                }
-                match message.kind {
-                    // Both start with an errno, which is zero on success.
-                    NLMSG_DONE | NLMSG_ERROR => return message.outcome(),
-                    _ => each(message.body.get(HEADERS - HEADER..).unwrap_or_default()),
-                }
-                if !is_dump {
-                    return Ok(());
-                }
-                rest = rest.get(message.length.next_multiple_of(4)..).unwrap_or_default();
-            }
-        }
+        self.0.send(&encoded(kind, flags, [family, 0, 0, 0], attributes))?;
+        self.0.receive(flags & NLM_F_DUMP == NLM_F_DUMP, |payload| each(payload.get(HEADER..).unwrap_or_default()))
     }
 }
 
@@ -140,36 +103,11 @@ fn border(kind: u16, subsystem: u16) -> Vec<u8> {
 }
 
 /// `header` is struct nfgenmsg.
-fn encoded(kind: u16, flags: u16, header: [u8; HEADERS - HEADER], attributes: &[DefaultNla]) -> Vec<u8> {
-    let mut request = vec![0; HEADERS + attributes.buffer_len()];
-    let length = request.len() as u32;
-    request[..4].copy_from_slice(&length.to_ne_bytes());
-    request[4..6].copy_from_slice(&kind.to_ne_bytes());
-    request[6..8].copy_from_slice(&(NLM_F_REQUEST | flags).to_ne_bytes());
-    request[HEADER..HEADERS].copy_from_slice(&header);
-    attributes.emit(&mut request[HEADERS..]);
-    request
-}
-
-struct Answer<'a> {
-    length: usize,
-    kind: u16,
-    flags: u16,
-    body: &'a [u8],
-}
-
-impl<'a> Answer<'a> {
-    fn first_of(bytes: &'a [u8]) -> Option<Self> {
-        let length = u32::from_ne_bytes(bytes.get(..4)?.try_into().ok()?) as usize;
-        let kind = u16::from_ne_bytes(bytes.get(4..6)?.try_into().ok()?);
-        let flags = u16::from_ne_bytes(bytes.get(6..8)?.try_into().ok()?);
-        Some(Self { length, kind, flags, body: bytes.get(HEADER..length)? })
-    }
-
-    fn outcome(&self) -> io::Result<()> {
-        let code = self.body.get(..4).and_then(|code| code.try_into().ok()).map_or(0, i32::from_ne_bytes);
-        if code == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(-code)) }
-    }
+fn encoded(kind: u16, flags: u16, header: [u8; HEADER], attributes: &[DefaultNla]) -> Vec<u8> {
+    let mut payload = vec![0; HEADER + attributes.buffer_len()];
+    payload[..HEADER].copy_from_slice(&header);
+    attributes.emit(&mut payload[HEADER..]);
+    request(kind, flags, &payload)
 }
 
 /// The value of the first attribute of this kind.

@@ -6,6 +6,7 @@
 mod fdb;
 mod filters;
 mod removals;
+pub(crate) mod synchronous;
 mod tunnel;
 
 use std::{

@@ -1,9 +1,9 @@
-//! Loads rules with nft(8) and detects whether they have changed since.
+//! Reads and changes nftables rules, with nft(8) or over netlink.
 //!
 //! The kernel increments a generation counter on every ruleset change by any process (`NFT_MSG_GETGEN`,
-//! linux/netfilter/nf_tables.h). While the generation is the one that our own load produced, our table is untouched.
-//! Reading it takes microseconds, whereas running nft takes milliseconds. When it differs, a digest of our table shows
-//! whether that table changed.
+//! linux/netfilter/nf_tables.h). Reading it takes microseconds, whereas running nft takes milliseconds.
+
+pub(crate) mod batch;
 
 use std::{
     fs::File,
@@ -24,7 +24,7 @@ use tokio::{
 };
 
 use super::{
-    netfilter::{Kind, Message, Netfilter, attribute},
+    netfilter::{Kind, Message, Netfilter, attribute, nested},
     netns,
 };
 
@@ -48,99 +48,6 @@ pub enum NftError {
     Unreadable,
     #[error("cannot query the kernel's nftables rules: {0}")]
     Kernel(#[source] io::Error),
-}
-
-/// The current state of the rules that were loaded last.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Found {
-    Whole,
-    /// This process has loaded nothing, or another program changed rules during the load.
-    Unknown,
-    /// The table exists, but its rules differ.
-    Changed,
-    /// The whole table is gone.
-    Gone,
-}
-
-/// The rules of one table, as they were loaded last.
-#[derive(Debug)]
-pub(super) struct Loaded {
-    family: u8,
-    table: String,
-    rules: Option<String>,
-    seen: Option<Seen>,
-    /// The number of ruleset generations that this process created.
-    own: u32,
-}
-
-#[derive(Debug)]
-struct Seen {
-    generation: u32,
-    state: u64,
-}
-
-impl Loaded {
-    pub(super) fn new(family: u8, table: &str) -> Self {
-        Self { family, table: table.to_owned(), rules: None, seen: None, own: 0 }
-    }
-
-    /// Loads these rules unless the kernel still has them. Returns the state found before.
-    pub(super) async fn ensure(&mut self, rules: &str) -> Result<Found, NftError> {
-        let found = match self.rules.as_deref() == Some(rules) {
-            true => self.look()?,
-            false => Found::Unknown,
-        };
-        if found != Found::Whole {
-            self.load(rules).await?;
-        }
-        Ok(found)
-    }
-
-    /// Checks whether the kernel still has the rules that were loaded last.
-    pub(super) fn look(&mut self) -> Result<Found, NftError> {
-        let Some(seen) = &mut self.seen else { return Ok(Found::Unknown) };
-        let now = own_generation().map_err(NftError::Kernel)?;
-        if now == seen.generation {
-            return Ok(Found::Whole);
-        }
-        match state(self.family, &self.table).map_err(NftError::Kernel)? {
-            Some(state) if state == seen.state => {
-                seen.generation = now;
-                Ok(Found::Whole)
-            }
-            Some(_) => Ok(Found::Changed),
-            None => Ok(Found::Gone),
-        }
-    }
-
-    async fn load(&mut self, rules: &str) -> Result<(), NftError> {
-        self.seen = None;
-        self.rules = Some(rules.to_owned());
-        let before = own_generation().map_err(NftError::Kernel)?;
-        load(rules).await?;
-        let generation = own_generation().map_err(NftError::Kernel)?;
-        // Any other generation means that another program changed rules concurrently, possibly ours.
-        if generation == before.wrapping_add(1) {
-            self.own = self.own.wrapping_add(1);
-            let state = state(self.family, &self.table).map_err(NftError::Kernel)?;
-            self.seen = state.map(|state| Seen { generation, state });
-        }
-        Ok(())
-    }
-
-    /// The number of ruleset generations that loading this table has created.
-    pub(super) fn own(&self) -> u32 {
-        self.own
-    }
-
-    pub(super) fn rules(&self) -> Option<&str> {
-        self.rules.as_deref()
-    }
-
-    pub(super) fn forget(&mut self) {
-        self.rules = None;
-        self.seen = None;
-    }
 }
 
 /// Runs one batch atomically.
@@ -221,18 +128,19 @@ const NFT_MSG_GETCHAIN: u16 = 4;
 const NFT_MSG_DELCHAIN: u16 = 5;
 const NFT_MSG_GETRULE: u16 = 7;
 const NFT_MSG_GETGEN: u16 = 16;
+const NFT_MSG_GETOBJ: u16 = 19;
 const NFTA_GEN_ID: u16 = 1;
 const NFTA_TABLE_NAME: u16 = 1;
 const NFTA_CHAIN_TABLE: u16 = 1;
 const NFTA_CHAIN_NAME: u16 = 3;
 const NFTA_RULE_TABLE: u16 = 1;
+const NFTA_OBJ_TABLE: u16 = 1;
+const NFTA_OBJ_NAME: u16 = 2;
+const NFTA_OBJ_DATA: u16 = 4;
+const NFTA_COUNTER_PACKETS: u16 = 2;
 
 pub(super) fn kind(message: u16) -> Kind {
     Kind { subsystem: SUBSYSTEM, message }
-}
-
-pub(super) fn own_generation() -> io::Result<u32> {
-    generation(&Netfilter::open()?)
 }
 
 /// The ruleset generation of the socket's namespace, which every change by any process increments.
@@ -254,6 +162,18 @@ pub(super) fn has_table(netfilter: &Netfilter, family: u8, table: &str) -> io::R
     }
 }
 
+/// The name and the packet count of each named counter of a table.
+pub(super) fn counters(netfilter: &Netfilter, family: u8, table: &str) -> io::Result<Vec<(String, u64)>> {
+    let mut counters = Vec::new();
+    let table = DefaultNla::new(NFTA_OBJ_TABLE, [table.as_bytes(), &[0]].concat());
+    netfilter.dump(kind(NFT_MSG_GETOBJ), family, &[table], |counter| {
+        let name = attribute(counter, NFTA_OBJ_NAME).and_then(|name| std::str::from_utf8(name).ok());
+        let packets = nested(counter, &[NFTA_OBJ_DATA, NFTA_COUNTER_PACKETS]).and_then(|it| it.try_into().ok());
+        counters.extend(name.map(|name| name.trim_end_matches('\0').to_owned()).zip(packets.map(u64::from_be_bytes)));
+    })?;
+    Ok(counters)
+}
+
 /// Deletes a chain with its rules, if it exists.
 pub(super) fn delete_chain(family: u8, table: &str, chain: &str) -> io::Result<()> {
     let netfilter = Netfilter::open()?;
@@ -269,20 +189,19 @@ pub(super) fn delete_chain(family: u8, table: &str, chain: &str) -> io::Result<(
 
 /// A digest of the table and its rules, including their kernel handles, so that a recreated table differs even if its
 /// text is the same. `None`: the table does not exist.
-fn state(family: u8, table: &str) -> io::Result<Option<u64>> {
+pub(super) fn digest(socket: &Netfilter, family: u8, table: &str) -> io::Result<Option<u64>> {
     // Retry, because another program may be changing rules right now.
-    let mut result = read_state(family, table);
+    let mut result = read_digest(socket, family, table);
     for _ in 0..READ_RETRIES {
         match &result {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => result = read_state(family, table),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => result = read_digest(socket, family, table),
             _ => break,
         }
     }
     result
 }
 
-fn read_state(family: u8, table: &str) -> io::Result<Option<u64>> {
-    let socket = Netfilter::open()?;
+fn read_digest(socket: &Netfilter, family: u8, table: &str) -> io::Result<Option<u64>> {
     let name = |kind| DefaultNla::new(kind, [table.as_bytes(), &[0]].concat());
     let mut digest = DefaultHasher::new();
     match socket.ask(kind(NFT_MSG_GETTABLE), 0, family, &[name(NFTA_TABLE_NAME)]) {

@@ -10,11 +10,13 @@
 //! Programs on the host also do not see an interface per container.
 //!
 //! Guarantees: a network's subnet is routed before its first container starts; a container's network exists as long as
-//! the container, even if the latest directory omits it. The router is removed with the last container that needs it.
+//! the container, even if the latest directory omits it. The router is created for the first network, and then
+//! stays like the bridge, because creating it takes several times as long as starting a container.
 
 mod fast_path;
 mod half_closed;
 mod join;
+mod load;
 mod probe;
 mod requests;
 pub(super) mod rules;
@@ -47,12 +49,11 @@ use self::{
 use super::{
     Keyring, NetworkConfig, NetworkError, blocking,
     bridge::Bridge,
-    conntrack, delete_flows,
     directory::{Directory, RemoteHosts},
     dns::{Zone, files::Files, process},
     firewall::Firewall,
     ifname, ipv6,
-    netfilter::{IPV6, Netfilter},
+    netfilter::Netfilter,
     netlink::{Link, Netlink},
     netns::{self, Netns, Settings},
     nft,
@@ -133,6 +134,8 @@ struct OpenRouter {
     address: Ipv4Addr,
     /// The loaded rules, with their nftables generation.
     loaded: Option<(u32, Rules)>,
+    /// Whether there may be UDP flows from before the last full reload, which reset their counter.
+    has_uncounted_flows: bool,
     subnets: BTreeSet<Subnet>,
     /// The routed IPv6 subnets. `None`: the router has no IPv6 connection.
     v6: Option<BTreeSet<Subnet6>>,
@@ -176,8 +179,8 @@ impl Router {
         routing.has_directory.send_replace(true);
         self.keyring.use_next_key(&directory.remote_hosts).await?;
         self.firewall.allow_tunnel_hosts(&directory.remote_hosts).await?;
-        if directory.is_empty() {
-            return self.close_unused(&mut routing).await;
+        if directory.is_empty() && !self.config.router_directory().exists() {
+            return Ok(());
         }
         let unrouted = self.reconcile(&mut routing).await?;
         let own: BTreeSet<_> = directory.networks.values().flat_map(|view| &view.settings.subnets).collect();
@@ -187,14 +190,6 @@ impl Router {
         }
         routing.unrouted = others.into_iter().map(|(subnet, _)| subnet).collect();
         NetworkError::all(own.into_iter().map(|(_, error)| error).collect())
-    }
-
-    /// Removes the router once no container is on a network.
-    async fn close_unused(&self, routing: &mut Routing) -> Result<(), NetworkError> {
-        if !routing.directory.is_empty() || !routing.joined.is_empty() || !self.connected()?.is_empty() {
-            return Ok(());
-        }
-        self.close_router(routing).await
     }
 
     async fn close_router(&self, routing: &mut Routing) -> Result<(), NetworkError> {
@@ -251,7 +246,7 @@ impl Router {
         let unrouted = self.route_networks(router, &networks).await?;
         let rules =
             Rules::new(router.uplink, networks.values(), &routing.directory.targets(), &routing.directory.remote_hosts);
-        self.load(router, rules).await?;
+        router.load(rules).await?;
         if let Err(error) = self.prune_tunnel(router, &routing.directory.remote_hosts, &ways).await {
             warn!("{}; the next change tries again", Chain(&error));
         }
@@ -298,41 +293,6 @@ impl Router {
         // The controller sends the other hosts once this host reports that it can reach them.
         routing.tunnel_error = None;
         self.is_cut_off.send_replace(false);
-        Ok(())
-    }
-
-    async fn load(&self, router: &mut OpenRouter, rules: Rules) -> Result<(), NetworkError> {
-        let failed = |source| NetworkError::RouterRules { source };
-        let generation = || nft::generation(&router.netfilter).map_err(|error| failed(nft::NftError::Kernel(error)));
-        let known = match router.loaded.take() {
-            Some((at, known)) if at == generation()? => Some(known),
-            _ => None,
-        };
-        if known.as_ref() != Some(&rules) {
-            let edits = known.as_ref().and_then(|known| known.edits(&rules));
-            let applied = edits.map_or(Ok(false), |edits| rules::apply(&router.netfilter, &edits));
-            if let Err(error) = &applied {
-                tracing::debug!(%error, "the kernel rejected a change of the router's rules: retrying with nft for details");
-            }
-            if !applied.unwrap_or(false) {
-                let text = match &known {
-                    Some(known) => known.to(&rules),
-                    None => {
-                        // An earlier agent may have had networks with IPv6.
-                        let has_ipv6 = nft::has_table(&router.netfilter, IPV6, rules::TABLE);
-                        rules.full(has_ipv6.map_err(|error| failed(nft::NftError::Kernel(error)))?)
-                    }
-                };
-                nft::load_within(&router.netns.file, &text).await.map_err(failed)?;
-            }
-            // Scan conntrack only if necessary: that is slow on a host with a large table.
-            if known.is_none_or(|known| known.makes_flows_stale(&rules)) {
-                let (netfilter, rules) = (router.netfilter.clone(), rules.clone());
-                let has_ipv6 = router.v6.is_some();
-                delete_flows(move || conntrack::end(&netfilter, has_ipv6, |flow| rules.is_stale_flow(flow))).await;
-            }
-        }
-        router.loaded = Some((generation()?, rules));
         Ok(())
     }
 
@@ -395,6 +355,7 @@ impl Router {
             uplink,
             address,
             loaded: None,
+            has_uncounted_flows: true,
             subnets: self.routed_by(bridge).await?,
             v6: None,
             zones: BTreeMap::new(),
@@ -407,7 +368,7 @@ impl Router {
                 self.unroute(&router, subnet).await?;
             }
             // Load rules first, so that no traffic passes unfiltered.
-            self.load(&mut router, Rules::none(uplink)).await?;
+            router.load(Rules::none(uplink)).await?;
             let liberal = netns::within(&router.netns.file, || fs::write(LIBERAL, "1")).and_then(|written| written);
             liberal.map_err(NetworkError::file("turn on", LIBERAL))?;
             routing.has_directory.send_replace(true);

@@ -1,4 +1,4 @@
-//! Generates the host's nftables rules, as text for `nft -f -`.
+//! Generates the host's nftables rules.
 //!
 //! Pure. One table of family `ip`, loaded as one atomic batch (nft(8)):
 //!
@@ -29,19 +29,23 @@
 //! A drop in another table cannot be overridden here. If the host's firewall drops forwarded packets (Docker sets the
 //! policy of iptables' FORWARD chain to DROP), it must be configured to accept the bridge's traffic in both directions.
 
+mod ruleset;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt::{self, Write},
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
 use roster_model::spec::Protocol;
 
-use super::{conntrack::Service, ipv6, subnet::Subnet};
-use crate::ipv6_addresses::stand_in;
-
-/// A fixed hash seed, so that all hosts send a client to the same container.
-pub(super) const AFFINITY_SEED: u32 = 0x726f_7374;
+pub(super) use self::ruleset::Ruleset;
+use self::ruleset::{Action, Port, PortRule};
+use super::{
+    conntrack::Service,
+    ipv6,
+    netfilter::{IPV4, IPV6},
+    subnet::Subnet,
+};
 
 /// The name of `tunnel_output` in commit 89596bf. It is a keyword in nft 1.1.7, so only netlink can refer to that
 /// chain.
@@ -67,37 +71,32 @@ pub(super) struct TunnelPeers {
 
 impl Scope {
     /// All rules except the published ports and the known hosts, which are left unchanged. Idempotent.
-    pub(super) fn base(&self) -> String {
+    pub(super) fn base(&self) -> Ruleset {
         let chains = ["guard", "forward", "prerouting", "output", "postrouting"];
         let flush = chains.iter().map(|chain| format!("flush chain ip {} {chain}\n", self.table)).collect::<String>();
-        format!("{}{flush}{}", self.declarations(), self.fixed_rules())
+        let fixed = format!("{}{flush}{}", self.declarations(), self.fixed_rules());
+        Ruleset { family: IPV4, table: self.table.clone(), fixed, ports: Vec::new() }
     }
 
     /// The whole table, with exactly these ports and these hosts that may send to the tunnel. `None` leaves the hosts
     /// unchanged.
-    pub(super) fn full(&self, ports: &[Publication], hosts: Option<&TunnelPeers>) -> String {
-        let table = &self.table;
-        let mut text = format!("{}flush chain ip {table} published\n", self.base());
-        if let Some(hosts) = hosts {
-            text.push_str(&self.strangers(hosts));
+    pub(super) fn full(&self, ports: &[Publication], hosts: Option<&TunnelPeers>) -> Ruleset {
+        let mut rules = self.base();
+        rules.fixed += &format!("flush chain ip {} published\n", self.table);
+        rules.fixed.extend(hosts.map(|hosts| self.strangers(hosts)));
+        for (port, backends) in canonical(ports).into_iter().filter(|(_, backends)| !backends.is_empty()) {
+            rules.ports.push(PortRule { chain: "published", port, action: Action::dnat(&backends) });
         }
-        for (port, backends) in canonical(ports) {
-            let backends: Vec<Backend> = backends.into_iter().map(|(address, port)| (address.into(), port)).collect();
-            if !backends.is_empty() {
-                writeln!(text, "add rule ip {table} published {}", Rule { port, backends: &backends })
-                    .expect("a String takes every write");
-            }
-        }
-        text
+        rules
     }
 
     /// The whole IPv6 table. `relay` is the port of the userspace relay, which takes traffic for IPv4-only containers,
     /// and traffic from the host's loopback, which the kernel does not route elsewhere.
-    pub(super) fn v6(&self, ports: &[Publication], relay: Option<u16>) -> String {
+    pub(super) fn v6(&self, ports: &[Publication], relay: Option<u16>) -> Ruleset {
         let Self { table, bridge, subnet } = self;
         let uplink = ipv6::UPLINK;
         let gateway = uplink.of(subnet.gateway());
-        let mut text = format!(
+        let fixed = format!(
             "\
 add table ip6 {table}
 delete table ip6 {table}
@@ -125,28 +124,25 @@ table ip6 {table} {{
 }}
 "
         );
-        let mut by_six: Vec<(Port, &Publication)> = ports.iter().map(|port| (Port::of(port), port)).collect();
+        let mut by_six: Vec<(Port, &Publication)> = ports.iter().map(|port| (port.key(), port)).collect();
         by_six.retain(|(port, _)| !port.host_ip.is_some_and(|address| address.is_ipv4()));
         by_six.sort_by_key(|(port, _)| *port);
-        let mut add = |chain: &str, rule: &dyn fmt::Display| {
-            writeln!(text, "add rule ip6 {table} {chain} {rule}").expect("a String takes every write");
-        };
+        let mut rules = Vec::new();
         for (port, publication) in by_six {
-            let relayed = relay.filter(|_| is_relayed(publication)).map(|relay| format!("{port} redirect to :{relay}"));
-            let backends: Vec<Backend> =
-                publication.backends6.iter().map(|(address, port)| ((*address).into(), *port)).collect();
+            let mut add = |chain, action| rules.push(PortRule { chain, port, action });
+            let relay = relay.filter(|_| is_relayed(publication));
             let is_loopback = port.host_ip.is_some_and(|address| address.is_loopback());
-            match &relayed {
+            match relay {
                 _ if is_loopback => {}
-                _ if !backends.is_empty() => add("published", &Rule { port, backends: &backends }),
-                Some(relayed) => add("published", relayed),
+                _ if !publication.backends6.is_empty() => add("published", Action::dnat(&publication.backends6)),
+                Some(relay) => add("published", Action::Redirect(relay)),
                 None => {}
             }
-            if let Some(relayed) = relayed.filter(|_| is_loopback || port.host_ip.is_none()) {
-                add("loopback", &relayed);
+            if let Some(relay) = relay.filter(|_| is_loopback || port.host_ip.is_none()) {
+                add("loopback", Action::Redirect(relay));
             }
         }
-        text
+        Ruleset { family: IPV6, table: table.clone(), fixed, ports: rules }
     }
 
     fn strangers(&self, TunnelPeers { port, hosts }: &TunnelPeers) -> String {
@@ -210,8 +206,6 @@ add rule ip {table} postrouting oifname != \"{bridge}\" ip saddr {subnet} masque
     }
 }
 
-type Backend = (IpAddr, u16);
-
 fn is_relayed(port: &Publication) -> bool {
     !port.backends.is_empty() && !matches!(port.host_ip, Some(IpAddr::V4(_)))
 }
@@ -221,49 +215,11 @@ pub(super) fn needs_ipv6_rules(port: &Publication, relay: Option<u16>) -> bool {
     !port.backends6.is_empty() || (relay.is_some() && is_relayed(port))
 }
 
-/// The key of a published port. A port bound to one address sorts, and therefore matches, before a wildcard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Port {
-    /// Inverted for sorting: `false` if the port is bound to an address.
-    any_address: bool,
-    host_ip: Option<IpAddr>,
-    udp: bool,
-    port: u16,
-    affinity: bool,
-}
-
-impl Port {
-    fn of(publication: &Publication) -> Self {
-        let host_ip = publication.host_ip.filter(|address| !address.is_unspecified());
-        let Publication { port, affinity, .. } = *publication;
-        Self { any_address: host_ip.is_none(), host_ip, udp: publication.protocol == Protocol::Udp, port, affinity }
-    }
-
-    /// The port as it appears in the IPv4 rules.
-    fn by_four(self) -> Self {
-        match self.host_ip {
-            Some(IpAddr::V6(address)) => Self { host_ip: Some(stand_in(address).into()), ..self },
-            _ => self,
-        }
-    }
-}
-
-impl fmt::Display for Port {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.host_ip {
-            Some(IpAddr::V4(address)) => write!(f, "ip daddr {address} ")?,
-            Some(IpAddr::V6(address)) => write!(f, "ip6 daddr {address} ")?,
-            None => {}
-        }
-        write!(f, "{} dport {}", if self.udp { "udp" } else { "tcp" }, self.port)
-    }
-}
-
 /// Sorts the ports and merges the backends of equal ones, so that equivalent input renders as the same text.
 fn canonical(ports: &[Publication]) -> BTreeMap<Port, Vec<(Ipv4Addr, u16)>> {
     let mut all: BTreeMap<Port, Vec<_>> = BTreeMap::new();
     for publication in ports {
-        let port = Port::of(publication).by_four();
+        let port = publication.key().by_four();
         all.entry(port).or_default().extend(publication.backends.iter().copied());
     }
     for backends in all.values_mut() {
@@ -279,31 +235,6 @@ pub(super) fn udp_services(ports: &[Publication]) -> Vec<Service> {
     udp.map(|(port, backends)| Service { address: port.host_ip, port: port.port, backends }).collect()
 }
 
-struct Rule<'a> {
-    port: Port,
-    /// All of the same IP version.
-    backends: &'a [Backend],
-}
-
-impl fmt::Display for Rule<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} dnat to ", self.port)?;
-        if let [(address, port)] = self.backends {
-            return write!(f, "{}", SocketAddr::new(*address, *port));
-        }
-        let count = self.backends.len();
-        let ip = if self.backends.iter().any(|(address, _)| address.is_ipv6()) { "ip6" } else { "ip" };
-        match self.port.affinity {
-            true => write!(f, "jhash {ip} saddr mod {count} seed {AFFINITY_SEED:#x} map {{ ")?,
-            false => write!(f, "numgen inc mod {count} map {{ ")?,
-        }
-        for (turn, (address, port)) in self.backends.iter().enumerate() {
-            write!(f, "{}{turn} : {address} . {port}", if turn == 0 { "" } else { ", " })?;
-        }
-        f.write_str(" }")
-    }
-}
-
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Publication {
     pub host_ip: Option<IpAddr>,
@@ -315,6 +246,14 @@ pub struct Publication {
     pub backends6: Vec<(Ipv6Addr, u16)>,
     /// Session affinity: a client is always sent to the same backend.
     pub affinity: bool,
+}
+
+impl Publication {
+    fn key(&self) -> Port {
+        let host_ip = self.host_ip.filter(|address| !address.is_unspecified());
+        let Self { port, affinity, .. } = *self;
+        Port { any_address: host_ip.is_none(), host_ip, udp: self.protocol == Protocol::Udp, port, affinity }
+    }
 }
 
 #[cfg(test)]

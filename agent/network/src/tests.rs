@@ -41,6 +41,18 @@ fn traces(run_dir: &Path) -> String {
     format!("links {links:?} tables {:?} names {names:?}", run("nft list tables"))
 }
 
+/// Asserts that the router is still there for the next container, but has nothing left of any network.
+fn assert_router_is_idle(dir: &Path) {
+    let router = dir.join("run/router");
+    assert!(crate::dns::process::holder(&router).unwrap().is_some());
+    let inside = within(&router.join("netns"), || run("ip route") + &run("nft list ruleset"));
+    let routes = run("ip route") + &inside;
+    assert!(!routes.contains("10.201."), "{routes}");
+    for records in ["networks", "containers"] {
+        assert_eq!(fs::read_dir(router.join(records)).unwrap().count(), 0, "{records}");
+    }
+}
+
 const NOTHING: &str = r#"links ["lo", "uplink0"] tables "" names []"#;
 
 #[test]

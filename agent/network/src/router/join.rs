@@ -131,8 +131,13 @@ impl Router {
     pub(crate) async fn leave(&self, task: &TaskId) -> Result<(), NetworkError> {
         self.disconnect(task).await?;
         let mut routing = self.routing.lock().await;
-        routing.joined.remove(task);
-        self.close_unused(&mut routing).await
+        let networks = routing.joined.remove(task).unwrap_or_default();
+        let is_listed = |(name, _): &(NetworkName, _)| routing.directory.networks.contains_key(name);
+        if routing.router.is_none() || !*routing.has_directory.borrow() || networks.iter().all(is_listed) {
+            return Ok(());
+        }
+        // The task may have been its network's last user. Subnet conflicts have already been reported.
+        self.reconcile(&mut routing).await.map(drop)
     }
 
     async fn disconnect(&self, task: &TaskId) -> Result<(), NetworkError> {

@@ -13,12 +13,10 @@ use std::{
 };
 
 use roster_model::id::TaskId;
-use rtnetlink::packet_core::DefaultNla;
 
 use super::{OpenRouter, Router};
 use crate::{
     NetworkError, ifname,
-    netfilter::{Kind, attribute, nested},
     nft::{self, NftError},
 };
 
@@ -27,12 +25,6 @@ const TABLE: &str = "roster_requests";
 
 /// linux/netfilter.h
 const NFPROTO_INET: u8 = 1;
-// linux/netfilter/nfnetlink.h and nf_tables.h.
-const GET_OBJECTS: Kind = Kind { subsystem: 10, message: 19 };
-const NFTA_OBJ_TABLE: u16 = 1;
-const NFTA_OBJ_NAME: u16 = 2;
-const NFTA_OBJ_DATA: u16 = 4;
-const NFTA_COUNTER_PACKETS: u16 = 2;
 
 /// The interfaces on which requests are counted.
 pub(super) type Counted = BTreeSet<String>;
@@ -52,16 +44,9 @@ impl Router {
         if by_interface.is_empty() {
             return Ok(BTreeMap::new());
         }
-        let mut counts = BTreeMap::new();
-        let table = DefaultNla::new(NFTA_OBJ_TABLE, [TABLE.as_bytes(), &[0]].concat());
-        let read = router.netfilter.dump(GET_OBJECTS, NFPROTO_INET, &[table], |counter| {
-            let name = attribute(counter, NFTA_OBJ_NAME).and_then(|name| std::str::from_utf8(name).ok());
-            let task = name.and_then(|name| by_interface.get(name.trim_end_matches('\0')));
-            let packets = nested(counter, &[NFTA_OBJ_DATA, NFTA_COUNTER_PACKETS]).and_then(|it| it.try_into().ok());
-            counts.extend(task.cloned().zip(packets.map(u64::from_be_bytes)));
-        });
-        read.map_err(|error| failed(NftError::Kernel(error)))?;
-        Ok(counts)
+        let counters = nft::counters(&router.netfilter, NFPROTO_INET, TABLE);
+        let counters = counters.map_err(|error| failed(NftError::Kernel(error)))?.into_iter();
+        Ok(counters.filter_map(|(name, packets)| Some((by_interface.get(&name)?.clone(), packets))).collect())
     }
 }
 

@@ -5,7 +5,8 @@
 //! - `guard`: drops packets with a spoofed source address. For IPv4 the kernel does that itself (`rp_filter`).
 //! - `choose`: load-balances a service's virtual address across its containers, round robin or by client affinity, for
 //!   all ports and protocols. A network's gateway is DNATed to the host; for the host itself it is the DNS server. As
-//!   in Docker, the containers' default gateway is DNATed to the host too.
+//!   in Docker, the containers' default gateway is DNATed to the host too. `udp_flows` counts the UDP flows to
+//!   addresses on networks; without any, a change of backends needs no scan of conntrack.
 //! - `refuse`: immediately rejects traffic to a virtual address that has no backends.
 //! - `zones`: a client may connect to two hosts from the same port, and both may forward to the same container.
 //!   Conntrack zones distinguish these connections by the host that they came through, and the second gets another
@@ -29,12 +30,12 @@ mod text;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
     net::{IpAddr, Ipv4Addr},
 };
 
-use roster_model::{network::NetworkSettings, subnet6::Subnet6};
+use roster_model::network::NetworkSettings;
 
+use self::family::Range;
 pub(crate) use self::{
     edit::{Edit, apply},
     family::TABLE,
@@ -60,12 +61,6 @@ pub(crate) struct Rules {
     v4: Table,
     /// `None`: no network has IPv6.
     v6: Option<Table>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Range {
-    Four(Subnet),
-    Six(Subnet6),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -147,8 +142,7 @@ impl Rules {
         self.v4.full() + &v6
     }
 
-    /// A batch that turns these rules into `next`: incremental if only containers and hosts differ, otherwise a full
-    /// reload.
+    /// A batch that turns these rules into `next`: incremental if possible, otherwise a full reload.
     pub(crate) fn to(&self, next: &Self) -> String {
         let v6 = match (&self.v6, &next.v6) {
             (Some(table), Some(next)) => table.to(next),
@@ -218,15 +212,6 @@ impl Table {
         let hosts = remote_hosts.hosts.keys().copied().collect();
         let (together, internal, targets) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
         Self { spelling, host, uplink, together, internal, gateways: BTreeSet::new(), targets, own, hosts }
-    }
-}
-
-impl fmt::Display for Range {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Four(subnet) => subnet.fmt(f),
-            Self::Six(subnet) => subnet.fmt(f),
-        }
     }
 }
 

@@ -1,4 +1,10 @@
 use super::*;
+use crate::{
+    ipv6_addresses::stand_in,
+    netfilter::Netfilter,
+    nft,
+    tests::host::{on_a_host, run},
+};
 
 fn scope() -> Scope {
     Scope { table: "roster".into(), bridge: "roster0".into(), subnet: "10.42.0.0/16".parse().unwrap() }
@@ -57,7 +63,7 @@ add rule ip roster published udp dport 53 dnat to 10.42.0.5:80
 "#;
     let hosts = [Ipv4Addr::new(10, 0, 0, 2), Ipv4Addr::new(10, 0, 0, 3)].into();
     let hosts = TunnelPeers { port: 7640, hosts };
-    assert_eq!(scope().full(&ports, Some(&hosts)), expected);
+    assert_eq!(scope().full(&ports, Some(&hosts)).to_string(), expected);
 }
 
 #[test]
@@ -82,7 +88,7 @@ fn containers_without_ipv6_are_behind_the_relay() {
         v6(Some("::1"), 83, Protocol::Tcp, false),
         v6(Some("2001:db8::1"), 81, Protocol::Tcp, false),
     ];
-    let text = scope().v6(&ports, Some(4000));
+    let text = scope().v6(&ports, Some(4000)).to_string();
     let rules: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("add rule ip6 roster ")).collect();
     let expected = [
         "loopback ip6 daddr ::1 tcp dport 83 redirect to :4000",
@@ -97,14 +103,52 @@ fn containers_without_ipv6_are_behind_the_relay() {
     assert_eq!(rules, expected);
     // After the relay has switched to IPv4, the original destination address is still known.
     let stand_in = stand_in("::1".parse().unwrap());
-    let v4 = scope().full(&ports, None);
+    let v4 = scope().full(&ports, None).to_string();
     assert!(v4.contains(&format!("published ip daddr {stand_in} tcp dport 83 dnat to 10.42.0.2:80\n")), "{v4}");
-    assert!(!scope().v6(&ports, None).contains("redirect"));
+    assert!(!scope().v6(&ports, None).to_string().contains("redirect"));
+}
+
+#[test]
+fn a_change_of_ports_is_applied_as_nft_would_apply_it() {
+    let with_ipv6 = |mut port: Publication| {
+        let twin = |(address, port): &(Ipv4Addr, u16)| (ipv6::UPLINK.of(*address), *port);
+        port.backends6 = port.backends.iter().map(twin).collect();
+        port
+    };
+    let on_ipv6 = |port| Publication { host_ip: Some("2001:db8::1".parse().unwrap()), ..port };
+    let stages = [
+        vec![publication(None, 80, Protocol::Tcp, &[2])],
+        vec![
+            with_ipv6(publication(None, 80, Protocol::Tcp, &[2, 3, 4])),
+            with_ipv6(publication(None, 53, Protocol::Udp, &[5])),
+            publication(Some([192, 0, 2, 1]), 80, Protocol::Tcp, &[6]),
+            on_ipv6(publication(None, 81, Protocol::Udp, &[7, 8])),
+            Publication { affinity: true, ..with_ipv6(publication(None, 443, Protocol::Tcp, &[2, 3])) },
+        ],
+        // More than the default send buffer holds.
+        (1..=600).map(|port| publication(None, port, Protocol::Tcp, &[2, 3])).collect(),
+        vec![],
+    ];
+    on_a_host(async move |_| {
+        let netfilter = Netfilter::open().unwrap();
+        for render in [|ports| scope().full(ports, None), |ports| scope().v6(ports, Some(4000))] {
+            let mut before: Ruleset = render(&[]);
+            nft::load(&before.to_string()).await.unwrap();
+            for ports in &stages {
+                let after = render(ports);
+                before.change(&after).unwrap().commit(&netfilter).unwrap();
+                let changed = run("nft list ruleset");
+                nft::load(&after.to_string()).await.unwrap();
+                assert_eq!(changed, run("nft list ruleset"));
+                before = after;
+            }
+        }
+    });
 }
 
 #[test]
 fn the_base_leaves_published_ports_alone() {
-    let base = scope().base();
+    let base = scope().base().to_string();
     assert!(
         !base.contains("flush table")
             && !base.contains("flush set")

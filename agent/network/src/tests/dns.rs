@@ -249,7 +249,7 @@ fn host_network_containers_resolve_the_names_of_their_stack() {
         for stack in ["a", "b"] {
             network.detach(&task(stack)).await.unwrap();
         }
-        assert!(!dir.join("run/router").exists());
+        assert_router_is_idle(&dir);
     });
 }
 

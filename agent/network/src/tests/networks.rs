@@ -276,9 +276,9 @@ fn another_agent_changes_nothing_and_what_is_taken_away_comes_back() {
 
         second.detach(&task("s-web-1")).await.unwrap();
         second.detach(&task("s-web-2")).await.unwrap();
-        assert!(router.exists(), "the directory still has its network");
+        assert!(run("ip route").contains("10.201.1.0/24"), "the directory still has its network");
         second.apply_directory(&Directory::default()).await.unwrap();
-        assert!(!dir.join("run/router").exists());
+        assert_router_is_idle(&dir);
         stage.join(&second, "s/web.1", &[("front", 11)]).await;
         second.remove().await.unwrap();
         assert_eq!(traces(&dir), NOTHING);
@@ -306,7 +306,7 @@ fn a_hundred_join_at_once() {
         let start = Instant::now();
         futures::future::try_join_all(tasks.iter().map(|task| network.detach(task))).await.unwrap();
         println!("detach, 100 at once: {:?}", start.elapsed());
-        assert!(!dir.join("run/router").exists());
+        assert_router_is_idle(&dir);
     });
 }
 
@@ -346,7 +346,7 @@ fn a_task_of_which_only_its_dns_settings_are_left_is_found_and_removed() {
         assert_eq!(network.attached().await.unwrap(), [task("s-web-1")]);
         network.apply_directory(&Directory::default()).await.unwrap();
         network.detach(&task("s-web-1")).await.unwrap();
-        assert!(!dir.join("run/router").exists());
+        assert_router_is_idle(&dir);
     });
 }
 
@@ -383,7 +383,60 @@ fn a_router_leaves_no_neighbour_entries() {
         let entries = || run("ip neighbour show nud permanent").lines().count();
         network.apply_directory(&Stage::of(vec![("front", front)]).0).await.unwrap();
         assert_eq!(entries(), 2);
-        network.apply_directory(&Directory::default()).await.unwrap();
+        network.router.remove().await.unwrap();
         assert_eq!(entries(), 0);
+    });
+}
+
+#[test]
+fn a_new_stack_and_a_replaced_container_cause_no_reload_of_the_rules() {
+    on_a_host(|dir| async move {
+        let network = Network::open(config(&dir)).await.unwrap();
+        let start = async |stage: &mut Stage, replica: &str, on: &str, address: [u8; 4]| {
+            serve(&stage.join(&network, replica, &[(on, address[3])]).await, 80, "web");
+            network.apply_directory(&stage.0).await.unwrap();
+            network.publish(&[tcp(8080, &[(address.into(), 80)])]).await.unwrap();
+            assert_eq!(ask(HOST, 8080).unwrap().0, "web");
+        };
+        let mut first = Stage::of(vec![("front", view(1, &[("s/web", Some(200))]))]);
+        start(&mut first, "s/web.1", "front", [10, 201, 1, 11]).await;
+        network.publish(&[]).await.unwrap();
+        network.detach(&task("s-web-1")).await.unwrap();
+        network.apply_directory(&Directory::default()).await.unwrap();
+        assert_router_is_idle(&dir);
+
+        // A reload gives the rules, or their table, new handles.
+        let router = dir.join("run/router");
+        let identity = || {
+            let on_host = run("nft -a list chain ip roster guard") + &run("nft -a list tables");
+            let in_router = within(&router.join("netns"), || run("nft -a list table ip roster"));
+            (on_host, in_router.lines().next().unwrap().to_owned(), crate::dns::process::holder(&router).unwrap())
+        };
+        let before = identity();
+        let mut second = Stage::of(vec![("back", view(2, &[("t/web", Some(200))]))]);
+        start(&mut second, "t/web.1", "back", [10, 201, 2, 11]).await;
+        start(&mut second, "t/web.2", "back", [10, 201, 2, 12]).await;
+        assert_eq!(identity(), before);
+    });
+}
+
+#[test]
+fn a_udp_client_follows_its_service_also_after_the_rules_were_reloaded() {
+    on_a_host(|dir| async move {
+        let network = Network::open(config(&dir)).await.unwrap();
+        let mut stage = Stage::of(vec![("front", view(1, &[("s/web", Some(200))])), ("back", view(2, &[]))]);
+        let client = stage.join(&network, "s/client.1", &[("front", 10)]).await;
+        let client = within(&client, || UdpSocket::bind("0.0.0.0:0").unwrap());
+        for (replica, last) in [("s/web.1", 11), ("s/web.2", 12), ("s/web.3", 13)] {
+            stage.0.replicas.clear();
+            serve(&stage.join(&network, replica, &[("front", last)]).await, 80, replica);
+            network.apply_directory(&stage.0).await.unwrap();
+            assert_eq!(ask_udp(&client, [10, 201, 1, 200], 80).unwrap(), replica);
+            if last == 12 {
+                // The reload resets the counter of UDP flows, and the client starts no new one.
+                stage.0.networks.remove(&name("back"));
+                network.apply_directory(&stage.0).await.unwrap();
+            }
+        }
     });
 }

@@ -1,6 +1,5 @@
-//! Incremental rule changes for replicas that start and stop, as data. They can be rendered as text for nft(8) or sent
-//! to the kernel as netlink messages (linux/netfilter/nf_tables.h). There may be many per second, and running nft takes
-//! about 5 ms, or three times that until its socket is closed.
+//! Incremental rule changes for replicas, networks and hosts, as data. They can be rendered as text for nft(8) or sent
+//! to the kernel as a [`Batch`].
 
 use std::{
     fmt::{self, Write},
@@ -8,18 +7,14 @@ use std::{
     net::{IpAddr, Ipv4Addr},
 };
 
-use rtnetlink::packet_core::{DefaultNla, NLM_F_APPEND, NLM_F_CREATE};
+use rtnetlink::packet_core::DefaultNla;
 
-use super::family::{IpFamily, TABLE};
+use super::family::{IpFamily, Range, TABLE};
 use crate::{
     ifname,
-    netfilter::{Message, Netfilter, nest},
-    nft::{self, kind},
-    rules::AFFINITY_SEED,
+    netfilter::Netfilter,
+    nft::batch::{self, AFFINITY_SEED, Batch, bytes},
 };
-
-/// Larger changes are left to nft: they are slow anyway and would not fit in the socket buffer.
-const MAX_ELEMENTS: usize = 500;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Edit {
@@ -45,24 +40,32 @@ pub(super) enum Element {
     One(IpAddr),
     /// An address concatenated with itself, to match hairpin traffic.
     Twice(IpAddr),
+    Subnets(Range, Range),
     To(IpAddr, IpAddr),
     Goto(IpAddr, String),
     /// Maps the MAC address that a host has in the tunnel to its mark.
     Mark(Ipv4Addr),
 }
 
-/// Applies the edits over netlink and returns whether it did. If not, nft can apply them or explain the error.
-pub(crate) fn apply(netfilter: &Netfilter, edits: &[Edit]) -> io::Result<bool> {
-    let sizes = edits.iter().map(|edit| match &edit.what {
-        What::Add(_, elements) | What::Delete(_, elements) => elements.len(),
-        What::Spread { containers, .. } => containers.len(),
-        What::DeleteChain(_) => 1,
-    });
-    if sizes.sum::<usize>() > MAX_ELEMENTS {
-        return Ok(false);
+/// Applies the edits atomically.
+pub(crate) fn apply(netfilter: &Netfilter, edits: &[Edit]) -> io::Result<()> {
+    let mut batch = Batch::default();
+    for Edit { spelling, what } in edits {
+        let mut table = batch.table(spelling.family, TABLE);
+        match what {
+            What::Add(set, all) => table.add_elements(set, &all.iter().map(Element::encoded).collect::<Vec<_>>()),
+            What::Delete(set, all) => {
+                table.delete_elements(set, &all.iter().map(|it| batch::element(it.key())).collect::<Vec<_>>());
+            }
+            What::DeleteChain(chain) => table.delete_chain(chain),
+            What::Spread { chain, containers, affinity } => {
+                table.add_chain(chain);
+                let rule = table.balance(&containers.iter().map(|it| (*it, None)).collect::<Vec<_>>(), *affinity);
+                table.add_rule(chain, rule);
+            }
+        }
     }
-    let messages = edits.iter().zip(1..).flat_map(|(edit, number)| edit.messages(number)).collect::<Vec<_>>();
-    netfilter.change(nft::SUBSYSTEM, &messages).map(|()| true)
+    batch.commit(netfilter)
 }
 
 impl fmt::Display for Edit {
@@ -97,6 +100,7 @@ impl fmt::Display for Element {
         match self {
             Self::One(address) => write!(f, "{address}"),
             Self::Twice(address) => write!(f, "{address} . {address}"),
+            Self::Subnets(from, to) => write!(f, "{from} . {to}"),
             Self::To(address, container) => write!(f, "{address} : {container}"),
             Self::Goto(address, chain) => write!(f, "{address} : goto {chain}"),
             Self::Mark(host) => {
@@ -107,164 +111,23 @@ impl fmt::Display for Element {
     }
 }
 
-// Message types.
-const NEWCHAIN: u16 = 3;
-const DELCHAIN: u16 = 5;
-const NEWRULE: u16 = 6;
-const DELRULE: u16 = 8;
-const NEWSET: u16 = 9;
-const NEWSETELEM: u16 = 12;
-const DELSETELEM: u16 = 14;
-/// Attribute 1 is the table name in most messages, and an element in most lists.
-const TABLE_NAME: u16 = 1;
-const LIST_ELEMENT: u16 = 1;
-
-/// The name template of an anonymous map in the same batch.
-const MAP: &str = "__map%d";
-const ANONYMOUS_CONSTANT_MAP: u32 = 1 | 2 | 8;
-/// nft's data type IDs, which it uses when listing rules.
-const TYPE_INTEGER: u32 = 4;
-const TYPE_IPV4: u32 = 7;
-const TYPE_IPV6: u32 = 8;
-/// Byte orders in nft's user data: the map's keys are in host byte order, its values in network byte order.
-const ORDER_HOST: u32 = 1;
-const ORDER_NETWORK: u32 = 2;
-
-const REGISTER: u32 = 1;
-const NETWORK_HEADER: u32 = 1;
-const GOTO: i32 = -4;
-
-impl Edit {
-    /// `number` identifies this edit's anonymous map within the batch.
-    fn messages(&self, number: u32) -> Vec<Message> {
-        let message = |message, flags, mut attributes: Vec<DefaultNla>| {
-            attributes.insert(0, text(TABLE_NAME, TABLE));
-            Message { kind: kind(message), flags, family: self.spelling.family, attributes }
-        };
-        let elements = |verb, set: &str, elements: Vec<DefaultNla>, further: Option<DefaultNla>| {
-            let attributes = [text(2, set), nest(3, elements)].into_iter().chain(further).collect();
-            message(verb, NLM_F_CREATE, attributes)
-        };
-        match &self.what {
-            What::Add(set, all) => {
-                vec![elements(NEWSETELEM, set, all.iter().map(|element| element.encoded(true)).collect(), None)]
-            }
-            What::Delete(set, all) => {
-                vec![elements(DELSETELEM, set, all.iter().map(|element| element.encoded(false)).collect(), None)]
-            }
-            What::DeleteChain(chain) => {
-                vec![message(DELRULE, 0, vec![text(2, chain)]), message(DELCHAIN, 0, vec![text(3, chain)])]
-            }
-            What::Spread { chain, containers, affinity } => {
-                let (address, length) = if self.spelling.is_four() { (TYPE_IPV4, 4) } else { (TYPE_IPV6, 16) };
-                let note = |kind: u8, value: u32| [&[kind, 4], &value.to_ne_bytes()[..]].concat();
-                let map = vec![
-                    text(2, MAP),
-                    number_of(3, ANONYMOUS_CONSTANT_MAP),
-                    number_of(4, TYPE_INTEGER),
-                    number_of(5, 4),
-                    number_of(6, address),
-                    number_of(7, length),
-                    nest(9, vec![number_of(1, containers.len() as u32)]),
-                    number_of(10, number),
-                    DefaultNla::new(13, [note(0, ORDER_HOST), note(1, ORDER_NETWORK)].concat()),
-                ];
-                let turn = |(turn, container): (u32, &IpAddr)| {
-                    element(turn.to_ne_bytes().to_vec(), Some(value(bytes(*container))))
-                };
-                let turns = (0..).zip(containers).map(turn).collect();
-                vec![
-                    message(NEWCHAIN, NLM_F_CREATE, vec![text(3, chain)]),
-                    message(NEWSET, NLM_F_CREATE, map),
-                    elements(NEWSETELEM, MAP, turns, Some(number_of(4, number))),
-                    message(
-                        NEWRULE,
-                        NLM_F_CREATE | NLM_F_APPEND,
-                        vec![text(2, chain), nest(4, self.spread(containers.len() as u32, *affinity, number))],
-                    ),
-                ]
-            }
+impl Element {
+    fn key(&self) -> Vec<u8> {
+        match self {
+            Self::One(address) | Self::To(address, _) | Self::Goto(address, _) => bytes(*address),
+            Self::Twice(address) => bytes(*address).repeat(2),
+            Self::Subnets(from, to) => [bytes(from.first()), bytes(to.first())].concat(),
+            Self::Mark(host) => ifname::tunnel_mac(*host).to_vec(),
         }
     }
 
-    /// The rule's expressions.
-    fn spread(&self, count: u32, affinity: bool, map: u32) -> Vec<DefaultNla> {
-        let (source, length) = if self.spelling.is_four() { (12, 4) } else { (8, 16) };
-        let turn = match affinity {
-            true => vec![
-                expression(
-                    "payload",
-                    [number_of(1, REGISTER), number_of(2, NETWORK_HEADER), number_of(3, source), number_of(4, length)],
-                ),
-                expression(
-                    "hash",
-                    [
-                        number_of(1, REGISTER),
-                        number_of(2, REGISTER),
-                        number_of(3, length),
-                        number_of(4, count),
-                        number_of(5, AFFINITY_SEED),
-                        // Jenkins hash.
-                        number_of(7, 0),
-                    ],
-                ),
-            ],
-            false => {
-                vec![expression(
-                    "numgen",
-                    [number_of(1, REGISTER), number_of(2, count), number_of(3, 0), number_of(4, 0)],
-                )]
-            }
-        };
-        let lookup = [text(1, MAP), number_of(2, REGISTER), number_of(3, REGISTER), number_of(4, map)];
-        // Destination NAT.
-        let nat = [number_of(1, 1), number_of(2, self.spelling.family.into()), number_of(3, REGISTER)];
-        turn.into_iter().chain([expression("lookup", lookup), expression("nat", nat)]).collect()
-    }
-}
-
-impl Element {
-    fn encoded(&self, with_value: bool) -> DefaultNla {
-        let (key, data) = match self {
-            Self::One(address) => (bytes(*address), None),
-            Self::Twice(address) => (bytes(*address).repeat(2), None),
-            Self::To(address, container) => (bytes(*address), Some(value(bytes(*container)))),
-            Self::Goto(address, chain) => {
-                let verdict = vec![DefaultNla::new(1, GOTO.to_be_bytes().to_vec()), text(2, chain)];
-                (bytes(*address), Some(nest(2, verdict)))
-            }
-            Self::Mark(host) => {
-                (ifname::tunnel_mac(*host).to_vec(), Some(value(ifname::mark(*host).to_ne_bytes().to_vec())))
-            }
-        };
-        element(key, data.filter(|_| with_value))
-    }
-}
-
-fn element(key: Vec<u8>, data: Option<DefaultNla>) -> DefaultNla {
-    let data = data.map(|data| nest(2, vec![data]));
-    nest(LIST_ELEMENT, [nest(1, vec![value(key)])].into_iter().chain(data).collect::<Vec<_>>())
-}
-
-fn value(bytes: Vec<u8>) -> DefaultNla {
-    DefaultNla::new(1, bytes)
-}
-
-fn expression<const N: usize>(name: &str, data: [DefaultNla; N]) -> DefaultNla {
-    nest(LIST_ELEMENT, vec![text(1, name), nest(2, data)])
-}
-
-fn text(kind: u16, text: &str) -> DefaultNla {
-    DefaultNla::new(kind, [text.as_bytes(), &[0]].concat())
-}
-
-fn number_of(kind: u16, number: u32) -> DefaultNla {
-    DefaultNla::new(kind, number.to_be_bytes().to_vec())
-}
-
-fn bytes(address: IpAddr) -> Vec<u8> {
-    match address {
-        IpAddr::V4(address) => address.octets().to_vec(),
-        IpAddr::V6(address) => address.octets().to_vec(),
+    fn encoded(&self) -> DefaultNla {
+        match self {
+            Self::One(_) | Self::Twice(_) => batch::element(self.key()),
+            Self::Subnets(from, to) => batch::interval(self.key(), [bytes(from.last()), bytes(to.last())].concat()),
+            Self::To(_, container) => batch::mapping(self.key(), bytes(*container)),
+            Self::Goto(_, chain) => batch::goto(self.key(), chain),
+            Self::Mark(host) => batch::mapping(self.key(), ifname::mark(*host).to_ne_bytes().to_vec()),
+        }
     }
 }

@@ -1,6 +1,16 @@
-//! The names and numbers that differ between the IPv4 and the IPv6 table.
+//! What differs between the IPv4 and the IPv6 table.
 
-use crate::netfilter::{IPV4, IPV6};
+use std::{
+    fmt,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+};
+
+use roster_model::subnet6::Subnet6;
+
+use crate::{
+    netfilter::{IPV4, IPV6},
+    subnet::Subnet,
+};
 
 pub(crate) const TABLE: &str = "roster";
 
@@ -23,8 +33,34 @@ pub(super) static FOUR: IpFamily =
 pub(super) static SIX: IpFamily =
     IpFamily { ip: "ip6", family: IPV6, address: "ipv6_addr", icmp: "icmpv6", icmp_protocol: 58 };
 
-impl IpFamily {
-    pub(super) fn is_four(&self) -> bool {
-        self.family == IPV4
+/// A subnet of either IP version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Range {
+    Four(Subnet),
+    Six(Subnet6),
+}
+
+impl Range {
+    pub(super) fn first(self) -> IpAddr {
+        match self {
+            Self::Four(subnet) => subnet.network().into(),
+            Self::Six(subnet) => subnet.network().into(),
+        }
+    }
+
+    pub(super) fn last(self) -> IpAddr {
+        match self {
+            Self::Four(subnet) => (subnet.network() | Ipv4Addr::from(u32::MAX >> subnet.prefix())).into(),
+            Self::Six(subnet) => (subnet.network() | Ipv6Addr::from(u128::MAX >> subnet.prefix())).into(),
+        }
+    }
+}
+
+impl fmt::Display for Range {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Four(subnet) => subnet.fmt(f),
+            Self::Six(subnet) => subnet.fmt(f),
+        }
     }
 }

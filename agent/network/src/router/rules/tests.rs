@@ -71,7 +71,7 @@ fn the_kernel_takes_a_change_as_nft_would_have_made_it() {
         ];
         nft::load(&stages[0].full(false)).await.unwrap();
         for (before, after) in stages.iter().zip(&stages[1..]) {
-            assert!(apply(&netfilter, &before.edits(after).unwrap()).unwrap());
+            apply(&netfilter, &before.edits(after).unwrap()).unwrap();
             let changed = run("nft list ruleset");
             // Applying the same edits again must fail and change nothing.
             let again = apply(&netfilter, &before.edits(after).unwrap());
@@ -83,10 +83,37 @@ fn the_kernel_takes_a_change_as_nft_would_have_made_it() {
 }
 
 #[test]
-fn adding_a_network_reloads_everything() {
+fn networks_and_large_services_are_added_as_nft_would_add_them() {
+    on_a_host(async |_| {
+        let with_ipv6 = |v4, v6: &str| NetworkSettings { ipv6: Some(v6.parse().unwrap()), ..settings(v4, false) };
+        let mut networks = [with_ipv6("10.1.0.0/16", "fd12::/64"), with_ipv6("10.2.0.0/24", "fd13::/64")];
+        networks[1].subnets.push("10.3.0.0/22".parse().unwrap());
+        let containers = (0..5_000).map(|number| Ipv4Addr::from(0x0a01_0100 + number)).collect();
+        let targets = [(ip(200), directory::Target { containers, affinity: false })].into();
+        let before = Rules::new(uplink(), &networks[..1], &Targets::new(), &RemoteHosts::default());
+        let after = Rules::new(uplink(), &networks, &targets, &RemoteHosts::default());
+        nft::load(&before.full(false)).await.unwrap();
+        apply(&Netfilter::open().unwrap(), &before.edits(&after).unwrap()).unwrap();
+        // nft lists concatenations in the order of the kernel's hash table.
+        let words = || {
+            let mut words: Vec<String> =
+                run("nft list ruleset").split([' ', ',', '\n', '\t']).map(Into::into).collect();
+            words.sort();
+            words
+        };
+        let changed = words();
+        assert!(run("nft list set ip roster together").contains("10.2.0.0/24 . 10.3.0.0/22"));
+        nft::load(&after.full(true)).await.unwrap();
+        assert!(changed == words());
+        assert_eq!(after.edits(&before), None, "removing a network reloads everything");
+    });
+}
+
+#[test]
+fn adding_an_internal_network_reloads_everything() {
     let text = Rules::none(uplink()).to(&rules(&[]));
     assert!(text.starts_with("add table ip roster\ndelete table ip roster\n"), "{text}");
-    assert!(text.contains("elements = { 10.1.0.0/24 . 10.1.0.0/24, 10.2.0.0/24 . 10.2.0.0/24 }"), "{text}");
+    assert!(text.contains("together { 10.1.0.0/24 . 10.1.0.0/24, 10.2.0.0/24 . 10.2.0.0/24 }"), "{text}");
     // The gateway is DNATed to the host, except on internal networks.
     assert!(
         text.ends_with("add element ip roster single { 10.1.0.1 : 10.209.0.1, 169.254.1.1 : 10.209.0.1 }\n"),

@@ -1,9 +1,6 @@
 //! Renders the rules of one IP version for nft(8).
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
-};
+use std::{collections::BTreeSet, net::IpAddr};
 
 use super::{
     Range, Table, Target,
@@ -11,6 +8,7 @@ use super::{
     family::{IpFamily, TABLE},
 };
 use crate::{
+    directory::RemoteHosts,
     dns,
     ifname::CONTAINER_INTERFACE as UPLINK,
     router::{
@@ -27,7 +25,6 @@ impl Table {
     pub(super) fn full(&self) -> String {
         let IpFamily { ip, address, icmp, icmp_protocol, .. } = self.spelling;
         let (host, uplink) = (self.host, self.uplink);
-        let together = elements(self.together.iter().map(|(a, b)| format!("{a} . {b}")));
         let internal = elements(self.internal.iter().map(Range::to_string));
         let own_ports = match self.uplink {
             Range::Four(_) => format!(
@@ -52,13 +49,11 @@ impl Table {
             ),
             Range::Six(_) => String::new(),
         };
-        let gateways = self.gateways.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-        let guests = match gateways.is_empty() {
-            true => String::new(),
-            false => format!(
-                "  iifname {UPLINK} ip saddr {host} ip daddr {{ {gateways} }} {DNS_QUERY} dnat to {}\n",
-                dns::ADDRESS
-            ),
+        let guests = match self.uplink {
+            Range::Four(_) => {
+                format!("  iifname {UPLINK} ip saddr {host} ip daddr @gateways {DNS_QUERY} dnat to {}\n", dns::ADDRESS)
+            }
+            Range::Six(_) => String::new(),
         };
         let own =
             self.own.map_or_else(String::new, |own| format!("  oifname {TUNNEL} {ip} saddr {uplink} snat to {own}\n"));
@@ -67,13 +62,15 @@ impl Table {
 add table {ip} {TABLE}
 delete table {ip} {TABLE}
 table {ip} {TABLE} {{
- set together {{ type {address} . {address}; flags interval; {together} }}
+ set together {{ type {address} . {address}; flags interval; }}
+ set gateways {{ type {address}; }}
  set internal {{ type {address}; flags interval; {internal} }}
  set virtual {{ type {address}; }}
  set self {{ type {address} . {address}; }}
  map single {{ type {address} : {address}; }}
  map several {{ type {address} : verdict; }}
  map host_marks {{ type ether_addr : mark; }}
+ counter udp_flows {{ }}
 {guard} chain zones {{ type filter hook prerouting priority -300;
   iifname {TUNNEL} ct original zone set @ll,80,16
  }}
@@ -83,7 +80,8 @@ table {ip} {TABLE} {{
   iifname != {TUNNEL} ct direction reply ct mark != 0 meta mark set ct mark
  }}
  chain choose {{ type nat hook prerouting priority -100;
-{guests}  dnat to {ip} daddr map @single
+{guests}  meta l4proto udp {ip} daddr . {ip} daddr @together counter name udp_flows
+  dnat to {ip} daddr map @single
   {ip} daddr vmap @several
  }}
  chain refuse {{ type filter hook prerouting priority -90;
@@ -116,27 +114,29 @@ table {ip} {TABLE} {{
 }}
 "
         );
-        let nothing = Self { targets: BTreeMap::new(), hosts: BTreeSet::new(), ..self.clone() };
+        let nothing = Self::of(self.spelling, host, uplink, self.own, &RemoteHosts::default());
         text.push_str(&nothing.change(self));
         text
     }
 
-    /// A batch that turns this table into `next`: incremental if only containers and hosts differ, otherwise a full
-    /// reload.
+    /// A batch that turns this table into `next`: incremental if possible, otherwise a full reload.
     pub(super) fn to(&self, next: &Self) -> String {
         if self.differs_by_elements(next) { self.change(next) } else { next.full() }
     }
 
+    /// Whether [`edits`](Self::edits) can make the change. They never delete intervals, which several kernel versions
+    /// do incorrectly; the isolation of networks depends on those sets.
     pub(super) fn differs_by_elements(&self, next: &Self) -> bool {
-        (&self.together, &self.internal, &self.gateways, self.own)
-            == (&next.together, &next.internal, &next.gateways, next.own)
+        self.together.is_subset(&next.together)
+            && self.gateways.is_subset(&next.gateways)
+            && (&self.internal, self.own) == (&next.internal, next.own)
     }
 
     fn change(&self, next: &Self) -> String {
         self.edits(next).iter().map(Edit::to_string).collect()
     }
 
-    /// The edits that turn this table into `next`, if only containers and hosts differ.
+    /// The edits that turn this table into `next`, if it [differs by elements](Self::differs_by_elements).
     pub(super) fn edits(&self, next: &Self) -> Vec<Edit> {
         let mut edits = Vec::new();
         let mut edit = |what: What| {
@@ -144,6 +144,10 @@ table {ip} {TABLE} {{
                 edits.push(Edit { spelling: self.spelling, what });
             }
         };
+        let together = next.together.difference(&self.together);
+        edit(What::Add("together", together.map(|(from, to)| Element::Subnets(*from, *to)).collect()));
+        let gateways = next.gateways.difference(&self.gateways);
+        edit(What::Add("gateways", gateways.map(|gateway| Element::One((*gateway).into())).collect()));
         edit(What::Delete("host_marks", self.hosts.difference(&next.hosts).copied().map(Element::Mark).collect()));
         edit(What::Add("host_marks", next.hosts.difference(&self.hosts).copied().map(Element::Mark).collect()));
         let (old, new) = (self.sharing_one(), next.sharing_one());
