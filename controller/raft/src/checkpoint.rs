@@ -348,7 +348,8 @@ mod tests {
         let head = Key::Head.to_bytes();
         for count in [0, 1, RECORDS_PER_SLED_BATCH - 1, RECORDS_PER_SLED_BATCH, 1_000] {
             // The keys sort on both sides of the head.
-            let write = |n: usize| (format!("{}{n}", ["e", "p"][n % 2]).into_bytes(), (n % 3 > 0).then(|| vec![1]));
+            let write =
+                |n: usize| (format!("{}{n}", ["e", "p"][n % 2]).into_bytes(), (!n.is_multiple_of(3)).then(|| vec![1]));
             let writes: Writes = (0..count).map(write).chain([(head.clone(), Some(vec![2]))]).collect();
             let parts: Vec<Writes> = split(writes.clone()).collect();
             assert!(parts.iter().all(|part| part.len() <= RECORDS_PER_SLED_BATCH));
