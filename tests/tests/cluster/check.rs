@@ -125,6 +125,25 @@ fn a_healthy_cluster_passes_and_nothing_is_left_even_after_an_interruption() {
 }
 
 #[test]
+fn an_election_during_a_check_does_not_change_the_diagnosis() {
+    let cluster = cluster(3, 3);
+    // The probes that this rule drops run until their timeout, so the election interrupts them.
+    let rules = firewall(cluster.host("h3"), "input", "udp dport 7640 drop");
+    let leader = cluster.leader();
+    std::thread::scope(|scope| {
+        scope.spawn(|| expect(&cluster, &["small-packets"], "UDP port 7640", "ufw allow 7640/udp"));
+        // The last argument of a probe is a JSON array.
+        let is_probing = |pid: u32| fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.ends_with(b"]\0"));
+        let has_probes = || cluster.host("h3").processes().unwrap().iter().any(|it| is_probing(it.pid));
+        wait::until("a probe on h3", || has_probes().then_some(()).ok_or(()));
+        cluster.signal(&leader, Daemon::Controller, Signal::SIGKILL);
+    });
+    drop(rules);
+    cluster.start_daemon(&leader, Daemon::Controller);
+    cluster.down();
+}
+
+#[test]
 fn faults_between_hosts_are_diagnosed() {
     let cluster = TestCluster::up(3, 1);
     let findings = check(&cluster, false);

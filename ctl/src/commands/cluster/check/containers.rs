@@ -29,6 +29,9 @@ const SMALL: usize = 16;
 const LARGE: usize = 32 << 10;
 /// The probes give up sooner, so this only limits the wait for a host that hangs.
 const RUN_TIMEOUT: Duration = Duration::from_secs(30);
+/// An election ends every probe in progress, and the agents then need a moment to connect to the new leader.
+const RETRIES: u32 = 5;
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const AGENT_LOG: &str = "journalctl -e -u roster-agent";
 
 struct Prober<'a> {
@@ -248,7 +251,16 @@ impl Prober<'_> {
     /// Returns a verdict for each probe, or why they could not be made.
     async fn run(&self, task: &Task, probes: Vec<Probe>) -> Result<Vec<Verdict>, String> {
         let words = [PROGRAM, RUN, &serde_json::to_string(&probes).expect("probes are plain data")].map(str::to_owned);
-        let output = live::output(LiveClient::new(self.transport.clone()), task.id.to_string(), words.into());
+        let attempt = || live::output(LiveClient::new(self.transport.clone()), task.id.to_string(), words.to_vec());
+        let output = async {
+            for _ in 0..RETRIES {
+                match attempt().await {
+                    Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
+                    output => return output,
+                }
+            }
+            attempt().await
+        };
         let output = tokio::time::timeout(RUN_TIMEOUT, output).await.map_err(|_| "it hangs")?;
         let output = output.map_err(|error| error.to_string())?;
         let verdicts = serde_json::from_slice::<Vec<Verdict>>(&output.stdout).ok();
