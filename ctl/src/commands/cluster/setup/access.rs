@@ -14,9 +14,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     inventory::Inventory,
-    ssh::{Ssh, log_in_all},
+    ssh::{Ssh, SshError, log_in_all},
 };
-use crate::error::Error;
+use crate::{error::Error, render::problem};
 
 /// A firewall that drops packets must not hold up the fallback to SSH for long.
 const DIRECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,16 +43,24 @@ impl Access {
         let mut tunnels = Vec::new();
         if !controllers.is_empty() && options.endpoints.is_empty() && !is_direct.await {
             let destinations: Vec<String> = controllers.iter().map(|(host, _)| host.destination.clone()).collect();
-            // One controller is enough. Without any, connecting directly below reports the error.
-            for (login, (_, port)) in
-                log_in_all(&destinations, inventory.ssh_config.as_deref()).await.into_iter().zip(controllers)
-            {
-                if let Ok((ssh, _)) = login
-                    && let Ok(address) = ssh.forward(port).await
-                {
-                    options.endpoints.push(address.to_string());
-                    tunnels.push(ssh);
+            let logins = log_in_all(&destinations, inventory.ssh_config.as_deref()).await;
+            let mut failures = Vec::new();
+            for (login, (host, port)) in logins.into_iter().zip(controllers) {
+                let tunnel = async {
+                    let (ssh, _) = login?;
+                    Ok::<_, SshError>((ssh.forward(port).await?, ssh))
+                };
+                match tunnel.await {
+                    Ok((address, ssh)) => {
+                        options.endpoints.push(address.to_string());
+                        tunnels.push(ssh);
+                    }
+                    Err(error) => failures.push(format!("warning: no SSH tunnel to {}: {error}", host.destination)),
                 }
+            }
+            // One controller is enough. Without any, connecting directly below reports its own error.
+            for failure in failures.iter().filter(|_| tunnels.is_empty()) {
+                anstream::eprintln!("{}", problem(failure));
             }
         }
         Ok(Self { transport: roster_client::connected(&options).await?, options, tunnels })

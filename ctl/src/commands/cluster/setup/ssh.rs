@@ -31,6 +31,8 @@ const LOCK: &str = "/run/roster-setup.lock";
 pub(super) enum SshError {
     #[error("cannot run ssh: {0}; is an OpenSSH client installed?")]
     Start(#[from] io::Error),
+    #[error("cannot listen on 127.0.0.1: {0}")]
+    LocalPort(io::Error),
     #[error("ssh failed: {said}\n`ssh {destination}` must log in from this machine")]
     Connection { destination: String, said: String },
     #[error("{0}")]
@@ -168,7 +170,8 @@ impl Ssh {
 
     /// Returns a local address that leads to a port on the host's loopback interface.
     pub(super) async fn forward(&self, port: u16) -> Result<SocketAddr, SshError> {
-        let local = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
+        let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|listener| listener.local_addr());
+        let local = free.map_err(SshError::LocalPort)?;
         let options = ["-O", "forward", "-L", &format!("{local}:127.0.0.1:{port}")];
         self.execute(&mut self.command(&options, false), &[]).await.map(|_| local)
     }
