@@ -109,7 +109,7 @@ fn containers_without_ipv6_are_behind_the_relay() {
 }
 
 #[test]
-fn a_change_of_ports_is_applied_as_nft_would_apply_it() {
+fn the_kernel_takes_a_change_of_ports_as_nft_would_have_made_it() {
     let with_ipv6 = |mut port: Publication| {
         let twin = |(address, port): &(Ipv4Addr, u16)| (ipv6::UPLINK.of(*address), *port);
         port.backends6 = port.backends.iter().map(twin).collect();

@@ -83,7 +83,7 @@ fn the_kernel_takes_a_change_as_nft_would_have_made_it() {
 }
 
 #[test]
-fn networks_and_large_services_are_added_as_nft_would_add_them() {
+fn the_kernel_takes_new_networks_and_large_services() {
     on_a_host(async |_| {
         let with_ipv6 = |v4, v6: &str| NetworkSettings { ipv6: Some(v6.parse().unwrap()), ..settings(v4, false) };
         let mut networks = [with_ipv6("10.1.0.0/16", "fd12::/64"), with_ipv6("10.2.0.0/24", "fd13::/64")];
