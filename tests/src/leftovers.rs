@@ -16,15 +16,20 @@ pub fn of(name: &str, root: &Path, netns: &Netns) -> Vec<String> {
     found
 }
 
-/// Leftovers of removed containers while the agent still runs. The agent's own directories and bridge may remain.
+/// Leftovers of removed containers while the agent still runs. The agent's own directories, bridge and router may
+/// remain.
 pub fn of_containers(name: &str, agent_data: &Path, agent_run: &Path, netns: &Netns) -> Vec<String> {
     let mut found: Vec<String> =
         processes(name, agent_run).into_iter().filter(|process| !process.contains("roster-agent ")).collect();
-    found.extend(mounts(agent_run));
-    found.extend(links(netns).into_iter().filter(|link| link.contains("veth")));
+    found.extend(mounts(agent_run).into_iter().filter(|mount| !mount.contains("/router/netns ")));
+    let router = Netns::open(&agent_run.join("router/netns")).expect("the router's namespace can be opened");
+    let is_of_container = |link: &String| link.contains(": veth") && !link.contains("alias roster router");
+    found.extend([netns].into_iter().chain(&router).flat_map(links).filter(is_of_container));
     found.extend(mounts(&agent_data.join("containers")));
     let directories = ["containers", "disks", "trash"].map(|name| agent_data.join(name));
-    let directories = directories.into_iter().chain(["tasks", "netns", "trash"].map(|name| agent_run.join(name)));
+    let directories = directories
+        .into_iter()
+        .chain(["tasks", "netns", "trash", "router/containers"].map(|name| agent_run.join(name)));
     for directory in directories.chain(hierarchies().map(|hierarchy| hierarchy.join(name))) {
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             let path = entry.path();
@@ -117,8 +122,5 @@ fn hierarchies() -> impl Iterator<Item = PathBuf> {
 pub fn links(netns: &Netns) -> Vec<String> {
     let output = netns.command("ip").args(["-o", "link", "show"]).output();
     let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
-    text.lines()
-        .filter(|line| !line.contains(": lo:"))
-        .map(|line| format!("link {}", line.split('\\').next().unwrap_or(line)))
-        .collect()
+    text.lines().filter(|line| !line.contains(": lo:")).map(|line| format!("link {line}")).collect()
 }
