@@ -252,6 +252,8 @@ impl Router {
         }
         for subnet in router.subnets.difference(&subnets).copied().collect::<Vec<_>>() {
             self.unroute(router, subnet).await?;
+            let removed = self.names().remove_host_network_client(subnet);
+            removed.map_err(NetworkError::file("remove DNS settings from", self.config.router_directory()))?;
             router.subnets.remove(&subnet);
         }
         self.write_zones(router, routing.directory.zones()).map(|()| unrouted)
@@ -308,7 +310,8 @@ impl Router {
             for (network, zone) in zones.iter().filter(|(network, zone)| router.zones.get(*network) != Some(*zone)) {
                 files.write_zone(network, zone)?;
             }
-            if !router.zones.keys().eq(zones.keys()) {
+            // An adopted router may have the zones of any networks.
+            if router.zones.is_empty() || !router.zones.keys().eq(zones.keys()) {
                 files.keep_zones(&zones.keys().collect())?;
             }
             Ok(())
@@ -388,7 +391,12 @@ impl Router {
         let name = ifname::router(&self.config.bridge);
         let address = match self.bridge.existing_pair(&name, bridge, netns).await? {
             Some(address) => address,
-            None => self.bridge.add_pair(&name, bridge, netns).await?,
+            None => {
+                // After a change of the bridge's name, the router is still attached to the former bridge.
+                let deleted = netns.netlink.delete_link(ifname::CONTAINER_INTERFACE).await;
+                deleted.map_err(NetworkError::netlink("disconnect the containers' router from another bridge"))?;
+                self.bridge.add_pair(&name, bridge, netns).await?
+            }
         };
         self.bridge.set_port(&name, ifname::ROUTER_ALIAS).await?;
         self.bridge.configure(&netns.netlink, address, "the router").await?;

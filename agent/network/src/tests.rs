@@ -48,7 +48,7 @@ fn assert_router_is_idle(dir: &Path) {
     let inside = within(&router.join("netns"), || run("ip route") + &run("nft list ruleset"));
     let routes = run("ip route") + &inside;
     assert!(!routes.contains("10.201."), "{routes}");
-    for records in ["networks", "containers"] {
+    for records in ["networks", "containers", "addresses"] {
         assert_eq!(fs::read_dir(router.join(records)).unwrap().count(), 0, "{records}");
     }
 }

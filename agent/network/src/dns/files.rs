@@ -14,6 +14,7 @@ use roster_util::atomic::{self, Durability};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{DnsClient, Zone, lookup::View};
+use crate::subnet::Subnet;
 
 const NETWORKS: &str = "networks";
 const CONTAINERS: &str = "containers";
@@ -74,6 +75,13 @@ impl Files {
 
     pub(crate) fn write_host_network_client(&self, gateway: Ipv4Addr, client: &DnsClient) -> io::Result<()> {
         replace(&self.0.join(ADDRESSES), &gateway.to_string(), client)
+    }
+
+    /// Removes the DNS settings for the gateway in a subnet that no container uses any more.
+    pub(crate) fn remove_host_network_client(&self, subnet: Subnet) -> io::Result<()> {
+        let directory = self.0.join(ADDRESSES);
+        let is_inside = |name: &&String| name.parse().is_ok_and(|address| subnet.contains(address));
+        names(&directory)?.iter().filter(is_inside).try_for_each(|name| remove(&directory.join(name)))
     }
 
     /// Removes a container's DNS settings and returns them; `None` if it had none.

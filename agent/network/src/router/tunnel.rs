@@ -113,7 +113,7 @@ impl Router {
         Ok(if is_behind_nat { Ipv4Addr::UNSPECIFIED } else { own })
     }
 
-    /// Adopts the existing tunnel device, or creates one.
+    /// Adopts the existing tunnel device if it has the right address, port and MTU, or creates one.
     pub(super) async fn open_tunnel(
         &self,
         router: &OpenRouter,
@@ -123,15 +123,16 @@ impl Router {
     ) -> Result<Tunnel, NetworkError> {
         let inside = &router.netns.netlink;
         let failed = || NetworkError::netlink("create the tunnel to other hosts");
-        let known = inside.link(DEVICE).await.map_err(failed())?;
+        let uplink_mtu = self.bridge.mtu().await?;
+        let mtu = if encrypted { wireguard::mtu_within(uplink_mtu) } else { uplink_mtu.saturating_sub(OVERHEAD) };
+        let known = inside.link(DEVICE).await.map_err(failed())?.filter(|link| link.mtu == Some(mtu));
         let was_encrypted = inside.link(wireguard::DEVICE).await.map_err(failed())?.is_some();
         if known.as_ref().is_none_or(|link| !is_of(link, own, port)) || was_encrypted != encrypted {
             cut_off(inside).await?;
         }
-        let mtu = self.bridge.mtu().await?;
         let key = self.keyring.key().filter(|_| encrypted);
         let wireguard = match &key {
-            Some(key) => Some(Wireguard::open(&self.netlink, &router.netns, own, port, key, mtu).await?),
+            Some(key) => Some(Wireguard::open(&self.netlink, &router.netns, own, port, key, uplink_mtu).await?),
             None => None,
         };
         let (own_key, keys) = (key.map(|key| key.public), BTreeMap::new());
@@ -161,11 +162,9 @@ impl Router {
         }
         // The device lives in the router, but its packets are routed in the namespace whose socket creates it: the
         // host's or, with encryption, the router's, which passes them to WireGuard.
-        let (maker, end, mtu) = match &wireguard {
-            Some(_) => (inside, wireguard::end(own), wireguard::mtu_within(mtu)),
-            None => {
-                (&self.netlink, self.source_address(own).await.map_err(failed())?.into(), mtu.saturating_sub(OVERHEAD))
-            }
+        let (maker, end) = match &wireguard {
+            Some(_) => (inside, wireguard::end(own)),
+            None => (&self.netlink, self.source_address(own).await.map_err(failed())?.into()),
         };
         let made = maker.add_tunnel(DEVICE, (own, end), port, mtu, router.netns.file.as_fd()).await;
         made.map_err(|source| match netlink::errno(&source) {

@@ -440,3 +440,32 @@ fn a_udp_client_follows_its_service_also_after_the_rules_were_reloaded() {
         }
     });
 }
+
+#[test]
+fn an_idle_router_follows_new_settings_when_the_agent_restarts() {
+    on_a_host(|dir| async move {
+        neighbour(&dir).await;
+        run(&format!("ip route replace default via {NEIGHBOUR}"));
+        let mut stage = Stage::of(vec![("front", view(1, &[]))]);
+        stage.0.remote_hosts = hosts::stage(WIRE, NEIGHBOUR, &[]).0.remote_hosts;
+        let first = Network::open(config(&dir)).await.unwrap();
+        first.apply_directory(&stage.0).await.unwrap();
+        drop(first);
+        // An idle host has no route to a network. The zone remains, as if the agent had exited before removing it.
+        run("ip route delete 10.201.1.0/24");
+
+        let uplink = run("ip route show default").split(' ').nth(4).unwrap().trim().to_owned();
+        run(&format!("ip link set {uplink} mtu 1400"));
+        let moved = NetworkConfig { bridge: "other0".into(), subnet: "10.43.0.0/24".parse().unwrap(), ..config(&dir) };
+        let second = Network::open(moved).await.unwrap();
+        let idle = Directory { remote_hosts: stage.0.remote_hosts.clone(), ..Directory::default() };
+        second.apply_directory(&idle).await.unwrap();
+        let router = dir.join("run/router");
+        assert_eq!(fs::read_dir(router.join("networks")).unwrap().count(), 0);
+        let tunnel = within(&router.join("netns"), || run("ip link show rst0"));
+        assert!(tunnel.contains("mtu 1350"), "{tunnel}");
+
+        serve(&stage.join(&second, "s/web.1", &[("front", 11)]).await, 80, "web");
+        assert_eq!(ask([10, 201, 1, 11], 80).unwrap().0, "web");
+    });
+}
