@@ -195,6 +195,12 @@ fn on_host(names: &[&str], arguments: &Arguments) -> Result<(), String> {
     // Print the results first, because the teardown may fail.
     print(&rows, arguments.json);
     cluster.down();
+    if names.len() > 1 && names.contains(&"weight") {
+        eprintln!("bench: weight, of newly started daemons");
+        let cluster = Cluster::start();
+        print(&weigh(&cluster, None)?, arguments.json);
+        cluster.down();
+    }
     Ok(())
 }
 
