@@ -5,9 +5,12 @@
 //! Guarantees: nothing outside a [`Root`] is read or created, whatever the archive contains and even if the tree
 //! changes concurrently. Paths are resolved as if the root were `/`, or without following any symlink (on Linux with
 //! openat2(2), as containers require; elsewhere, where only rctl copies, component by component). Existing files are
-//! replaced, never written to. Only regular files are opened. Deliberately absent: devices and sockets, extended
-//! attributes, and preserving hard links when packing.
+//! replaced, never written to. Only regular files are opened. Deliberately absent from copies: devices and sockets,
+//! holes, extended attributes, and preserving hard links when packing. For volumes, the Linux-only module `exact`
+//! preserves all of these except sockets.
 
+#[cfg(target_os = "linux")]
+pub mod exact;
 #[cfg(target_os = "linux")]
 pub mod links;
 pub mod pack;

@@ -1,16 +1,21 @@
 //! Reads a tar stream entry by entry: ustar, GNU long names, pax extended headers.
 //!
 //! Guarantees: memory is bounded for any input (extended headers have a size limit), the stream is never rewound, every
-//! header checksum is verified, and a stream that ends within an entry is an error. Deliberately absent: sparse files
-//! (no image builder writes them) and global extended headers (skipped, as Docker does).
+//! header checksum is verified, and a stream that ends within an entry is an error. Sparse files are refused unless the
+//! caller asks for them, because no image builder writes them. Deliberately absent: global extended headers (skipped,
+//! as Docker does).
 //!
 //! Formats: tar(5); pax extended headers: POSIX.1-2017, pax, "pax Extended Header".
+
+mod sparse;
 
 use std::io::{self, Read};
 
 use tar::{EntryType, Header};
 
-const BLOCK: usize = 512;
+pub use self::sparse::{MAX_EXTENTS, Sparse};
+
+pub(crate) const BLOCK: usize = 512;
 
 /// Whether a stream may end without the two zero blocks that POSIX requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +31,7 @@ pub struct TarReader<R> {
     input: R,
     trailer: Trailer,
     bounds: Bounds,
+    accepts_sparse: bool,
     /// Unread bytes of the current entry, and its padding to a whole block.
     body: u64,
     padding: u64,
@@ -66,6 +72,8 @@ pub struct Entry {
     pub mtime: (i64, u32),
     pub device: (u32, u32),
     pub xattrs: Vec<(Vec<u8>, Vec<u8>)>,
+    /// Where the content belongs in the file, if that has holes. See [`TarReader::with_sparse_files`].
+    pub sparse: Option<Sparse>,
 }
 
 /// Values from extended headers for the entry that follows them.
@@ -78,11 +86,17 @@ struct Extensions {
     gid: Option<u64>,
     mtime: Option<(i64, u32)>,
     xattrs: Vec<(Vec<u8>, Vec<u8>)>,
+    sparse: Option<sparse::Records>,
 }
 
 impl<R: Read> TarReader<R> {
     pub fn new(input: R, trailer: Trailer, bounds: Bounds) -> Self {
-        Self { input, trailer, bounds, body: 0, padding: 0, entries: 0 }
+        Self { input, trailer, bounds, accepts_sparse: false, body: 0, padding: 0, entries: 0 }
+    }
+
+    /// Accepts sparse files. The caller must then honour [`Entry::sparse`].
+    pub fn with_sparse_files(self) -> Self {
+        Self { accepts_sparse: true, ..self }
     }
 
     /// Returns the next entry, skipping any unread content of the previous one.
@@ -102,6 +116,9 @@ impl<R: Read> TarReader<R> {
                 EntryType::XHeader => {
                     let text = self.extension(size)?;
                     parse_pax(&text, &mut extensions).map_err(|what| self.bad(what))?;
+                    if extensions.sparse.is_some() && !self.accepts_sparse {
+                        return Err(self.bad("sparse files are not supported"));
+                    }
                 }
                 EntryType::GNULongName => extensions.path = Some(until_nul(self.extension(size)?)),
                 EntryType::GNULongLink => extensions.link = Some(until_nul(self.extension(size)?)),
@@ -125,9 +142,16 @@ impl<R: Read> TarReader<R> {
         kind: EntryType,
         header: &Header,
         size: u64,
-        extensions: Extensions,
+        mut extensions: Extensions,
     ) -> Result<Entry, TarError> {
-        let path = extensions.path.unwrap_or_else(|| header.path_bytes().into_owned());
+        let kind = if kind == EntryType::GNUSparse && self.accepts_sparse {
+            extensions.sparse = Some(self.gnu_sparse_records(header)?);
+            EntryType::Regular
+        } else {
+            kind
+        };
+        let real_path = extensions.sparse.as_mut().and_then(|records| records.path.take());
+        let path = real_path.or(extensions.path).unwrap_or_else(|| header.path_bytes().into_owned());
         let link =
             extensions.link.unwrap_or_else(|| header.link_name_bytes().map(|l| l.into_owned()).unwrap_or_default());
         // Before POSIX, a directory was a file whose name ends in a slash.
@@ -135,6 +159,7 @@ impl<R: Read> TarReader<R> {
         let has_content = matches!(kind, EntryType::Regular | EntryType::Continuous);
         let size = if has_content { extensions.size.unwrap_or(size) } else { 0 };
         self.begin_body(size)?;
+        let sparse = extensions.sparse.map(|records| self.sparse_map(records)).transpose()?;
 
         let bad = |error: io::Error| self.bad(format!("{}: {error}", printable(&path)));
         let id = |what: &str, from_pax: Option<u64>, from_header: io::Result<u64>| {
@@ -148,7 +173,7 @@ impl<R: Read> TarReader<R> {
         let device = (header.device_major().ok().flatten(), header.device_minor().ok().flatten());
         Ok(Entry {
             kind,
-            size,
+            size: self.body,
             mode: header.mode().map_err(bad)? & 0o7777,
             uid: id("user", extensions.uid, header.uid())?,
             gid: id("group", extensions.gid, header.gid())?,
@@ -158,6 +183,7 @@ impl<R: Read> TarReader<R> {
             },
             device: (device.0.unwrap_or(0), device.1.unwrap_or(0)),
             xattrs: extensions.xattrs,
+            sparse,
             path,
             link,
         })
@@ -284,7 +310,9 @@ fn parse_pax(mut text: &[u8], extensions: &mut Extensions) -> Result<(), String>
             b"uid" => extensions.uid = Some(number()?),
             b"gid" => extensions.gid = Some(number()?),
             b"mtime" => extensions.mtime = Some(parse_time(value).ok_or(WRONG)?),
-            _ if key.starts_with(b"GNU.sparse.") => return Err("sparse files are not supported".to_owned()),
+            _ if key.starts_with(b"GNU.sparse.") => {
+                extensions.sparse.get_or_insert_default().add(key, value).ok_or(WRONG)?;
+            }
             _ => {
                 if let Some(name) = key.strip_prefix(b"SCHILY.xattr.") {
                     extensions.xattrs.push((name.to_vec(), value.to_vec()));

@@ -1,6 +1,6 @@
 //! Extracts a tar archive.
 
-mod name;
+pub(crate) mod name;
 
 use std::{
     ffi::{OsStr, OsString},
@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// Maximum number of entries in one archive.
-const MAX_ENTRIES: u64 = 50_000_000;
+pub(crate) const MAX_ENTRIES: u64 = 50_000_000;
 /// Maximum size of one extended header: enough for a kernel path and a few numbers.
 const EXTENSION_BYTES: u64 = 64 * 1024;
 
@@ -103,7 +103,7 @@ fn is_directory(root: &Root, path: &Path) -> Result<bool, TreeError> {
     }
 }
 
-fn cannot(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> TreeError {
+pub(crate) fn cannot(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> TreeError {
     let path = path.to_owned();
     move |source| TreeError::Io { action, path, source }
 }
@@ -498,7 +498,7 @@ fn set_owner_and_mode(made: &OwnedFd, entry: &Entry) -> nix::Result<()> {
 }
 
 /// Ignores EPERM from chown for a non-root user, who then owns the extracted files, as with tar(1).
-fn ignore_eperm(given: nix::Result<()>) -> nix::Result<()> {
+pub(crate) fn ignore_eperm(given: nix::Result<()>) -> nix::Result<()> {
     match given {
         Err(Errno::EPERM) if !nix::unistd::geteuid().is_root() => Ok(()),
         given => given,
@@ -509,6 +509,6 @@ fn mode(entry: &Entry) -> Mode {
     Mode::from_bits_truncate(entry.mode as libc::mode_t)
 }
 
-fn time((seconds, nanoseconds): (i64, u32)) -> TimeSpec {
+pub(crate) fn time((seconds, nanoseconds): (i64, u32)) -> TimeSpec {
     TimeSpec::new(seconds, nanoseconds.into())
 }

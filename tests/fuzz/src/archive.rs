@@ -84,6 +84,11 @@ enum Key {
     User,
     Trusted,
     SparseMap,
+    SparseMajor,
+    SparseName,
+    SparseSize,
+    SparseOffset,
+    SparseLength,
     Other(Vec<u8>),
 }
 
@@ -130,7 +135,12 @@ impl Entry {
     }
 
     fn header(&self, kind: u8, path: &[u8], link: &[u8], size: u64) -> Vec<u8> {
-        let mut header = tar::Header::new_ustar();
+        let mut header = if kind == b'S' { tar::Header::new_gnu() } else { tar::Header::new_ustar() };
+        if let Some(gnu) = header.as_gnu_mut() {
+            gnu.set_real_size(self.owner.into());
+            gnu.sparse[0].set_offset(self.mode.into());
+            gnu.sparse[0].set_length(size);
+        }
         header.set_entry_type(tar::EntryType::new(kind));
         header.set_mode(self.mode.into());
         header.set_uid(self.owner.into());
@@ -196,6 +206,11 @@ impl Key {
             Key::User => b"SCHILY.xattr.user.a",
             Key::Trusted => b"SCHILY.xattr.trusted.overlay.opaque",
             Key::SparseMap => b"GNU.sparse.map",
+            Key::SparseMajor => b"GNU.sparse.major",
+            Key::SparseName => b"GNU.sparse.name",
+            Key::SparseSize => b"GNU.sparse.realsize",
+            Key::SparseOffset => b"GNU.sparse.offset",
+            Key::SparseLength => b"GNU.sparse.numbytes",
             Key::Other(bytes) => bytes,
         };
         key.to_vec()

@@ -1,4 +1,4 @@
-//! Unpacks an archive from `rctl cp` into a directory that already has conflicting entries.
+//! Unpacks an archive from `rctl cp` or `rctl volume import` into a directory that already has conflicting entries.
 
 #![no_main]
 
@@ -9,7 +9,7 @@ use libfuzzer_sys::{
     fuzz_target,
 };
 use roster_fuzz::{Place, archive::Archive};
-use roster_archive::{Root, Target, unpack};
+use roster_archive::{Root, Target, exact::Staged, unpack};
 
 static PLACE: LazyLock<Place> = LazyLock::new(Place::new);
 
@@ -18,6 +18,8 @@ struct Copying {
     archive: Archive,
     /// Whether symlinks are not followed at all, instead of being resolved within the root.
     strict: bool,
+    /// Imports the archive as into a volume.
+    imports: bool,
     within: bool,
     contents: bool,
     /// Selects the target path.
@@ -37,7 +39,21 @@ fuzz_target!(|copying: Copying| {
         true => Target::Within(path),
         false => Target::Copy { path, contents: copying.contents },
     };
-    let unpacked = unpack(&root, &target, &copying.archive.bytes()[..]);
+    let archive = copying.archive.bytes();
+    let unpacked = match copying.imports {
+        true => {
+            fs::create_dir(directory.join("staged")).expect("made");
+            let files = File::open(directory.join("staged")).expect("opened");
+            let staged = Staged::new(files, File::create_new(directory.join("directories")).expect("made"));
+            let volume = Root::strict(File::open(directory.join("a")).expect("opened"));
+            let imported = staged.unpack(&archive[..]).and_then(|()| staged.check(&volume));
+            let imported = imported.and_then(|()| staged.merge(&volume));
+            // A volume may contain devices, which the check would report.
+            PLACE.empty();
+            imported
+        }
+        false => unpack(&root, &target, &archive[..]),
+    };
     PLACE.check();
     if let Err(error) = unpacked {
         assert!(!error.to_string().is_empty());

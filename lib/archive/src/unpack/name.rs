@@ -13,10 +13,10 @@ const MAX_PATH: usize = 4096;
 
 /// An entry's path, split into plain components. `x`, `./x` and `/x` are the same; `..` removes the previous component.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Name(pub(super) Vec<OsString>);
+pub(crate) struct Name(pub(crate) Vec<OsString>);
 
 impl Name {
-    pub(super) fn parse(bytes: &[u8]) -> Result<Self, TreeError> {
+    pub(crate) fn parse(bytes: &[u8]) -> Result<Self, TreeError> {
         let wrong = |what: &str| Err(TreeError::Archive(format!("the path {} {what}", printable(bytes))));
         if bytes.is_empty() || bytes.len() > MAX_PATH || bytes.contains(&0) {
             return wrong("is not a valid path");
@@ -39,7 +39,7 @@ impl Name {
         Ok(Self(parts))
     }
 
-    pub(super) fn path(&self) -> PathBuf {
+    pub(crate) fn path(&self) -> PathBuf {
         self.0.iter().collect()
     }
 }
