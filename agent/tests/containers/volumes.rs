@@ -1,16 +1,20 @@
 //! Volumes: in directories of the node and on other file systems.
 
 use std::{
-    fs,
-    os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink},
+    fs::{self, File},
+    io::Cursor,
+    os::unix::fs::{FileExt, MetadataExt, PermissionsExt, chown, symlink},
     path::Path,
+    sync::Arc,
 };
 
 use oci_spec::image::ConfigBuilder;
 use roster_agent_containers::{
     Exit,
-    linux::{bundle::Network, containers::RootImage},
+    linux::{LinuxConfig, LinuxRuntime, WantedVolume, bundle::Network, containers::RootImage},
 };
+use roster_agent_image::ImageStore;
+use roster_agent_network::NetworkConfig;
 use roster_model::{
     assignment::Assignment,
     spec::{FileSystem, Mount, TaskSpec},
@@ -35,6 +39,10 @@ fn mounted(host: &Host) -> Vec<String> {
     places.filter(|place| place.starts_with(own) && place.contains("volumes")).map(str::to_owned).collect()
 }
 
+fn wanted(name: &str, file_system: Option<FileSystem>) -> WantedVolume {
+    WantedVolume { name: name.parse().expect("a name"), file_system, identity: None }
+}
+
 impl Host {
     /// Runs a container whose volumes are first mounted from the given file systems.
     async fn run_on(&self, name: &str, spec: TaskSpec, volumes: &[(&str, FileSystem)]) -> Result<String, String> {
@@ -44,6 +52,44 @@ impl Host {
         self.containers.start(&assignment, image, Network::None).await.map_err(|error| error.to_string())?;
         self.ended(name).await;
         Ok(self.log(name).await)
+    }
+
+    /// The runtime of an agent on this host, which exports and imports volumes. Its network is never created.
+    async fn runtime(&self) -> LinuxRuntime {
+        let config = self.config.clone();
+        let network = roster_agent_network::Network::open(NetworkConfig {
+            bridge: "roster-unused".to_owned(),
+            subnet: "198.18.255.0/24".parse().expect("a subnet"),
+            run_dir: config.run_dir.clone(),
+            table: "roster_unused".to_owned(),
+            dns: Vec::new(),
+            advertise: None,
+            fast_path: false,
+            name_server: Vec::new(),
+        });
+        let network = network.await.expect("a network");
+        let images = ImageStore::open(&self.dir.path().join("images")).expect("an image store");
+        let config = LinuxConfig {
+            data_dir: config.data_dir,
+            run_dir: config.run_dir,
+            cgroup_parent: config.cgroup_parent,
+            node: config.node,
+            shim: config.shim,
+            runtimes: config.runtimes,
+            cdi: config.cdi,
+            disk: config.disk,
+            keep_failed: config.keep_failed,
+        };
+        LinuxRuntime::open(config, Arc::new(images), Arc::new(network)).expect("a runtime")
+    }
+
+    /// Exports the local volume `source`, after `populate` has created its files.
+    async fn exported(&self, runtime: &LinuxRuntime, populate: impl FnOnce(&Path)) -> Vec<u8> {
+        let (data, archive) = (self.config.data_dir.join("volumes/source/data"), self.dir.path().join("data.tar"));
+        fs::create_dir_all(&data).expect("made");
+        populate(&data);
+        runtime.export_volume(&wanted("source", None), File::create(&archive).expect("made")).await.expect("exported");
+        fs::read(archive).expect("read")
     }
 }
 
@@ -200,4 +246,76 @@ async fn other_file_systems_are_mounted_for_containers_alone() {
     );
     assert_eq!(fs::read_dir(host.config.run_dir.join("volumes")).expect("listed").count(), 0);
     assert_eq!(fs::metadata(&directory).expect("there").uid(), 0);
+}
+
+#[tokio::test]
+async fn a_running_container_sees_imported_files_with_their_metadata() {
+    let host = Host::new();
+    let runtime = host.runtime().await;
+    let populate = |data: &Path| {
+        fs::create_dir(data.join("inner")).expect("made");
+        let file = File::create(data.join("inner/sparse")).expect("made");
+        file.write_all_at(b"end", (1 << 40) - 3).expect("written");
+        file.set_modified(std::time::UNIX_EPOCH + std::time::Duration::new(1000, 5)).expect("dated");
+        fs::hard_link(data.join("inner/sparse"), data.join("second")).expect("linked");
+        fs::write(data.join("inner/text"), "imported\n").expect("written");
+        chown(data, Some(7), Some(8)).expect("owned");
+        fs::set_permissions(data, fs::Permissions::from_mode(0o1777)).expect("mode");
+    };
+    let archive = host.exported(&runtime, populate).await;
+    assert!(archive.len() < 1 << 20, "{}", archive.len());
+
+    // The container's working directory must not be replaced either.
+    let script = "mkdir /v/inner; cd /v/inner; echo kept > own; mknod imported p; echo ready; cat imported; \
+                  cat own text; stat -c '%a %u:%g' /v; stat -c '%h %s' sparse";
+    host.start("t1", with(vec![volume(Some("target"), "/v")], script)).await.expect("started");
+    host.output("t1", "ready").await;
+    runtime.import_volume(&wanted("target", None), Cursor::new(archive)).await.expect("imported");
+    let data = host.config.data_dir.join("volumes/target/data");
+    fs::write(data.join("inner/imported"), "").expect("the container waits on this pipe");
+    host.ended("t1").await;
+    assert_eq!(host.log("t1").await, "ready\nkept\nimported\n1777 7:8\n2 1099511627776\n");
+    let stat = fs::metadata(data.join("second")).expect("there");
+    assert_eq!((stat.mtime(), stat.mtime_nsec()), (1000, 5));
+    assert!(stat.blocks() < 1024, "{}", stat.blocks());
+}
+
+#[tokio::test]
+async fn an_import_that_fills_the_file_system_changes_nothing() {
+    let host = Host::new();
+    let runtime = host.runtime().await;
+    let memory = FileSystem { kind: "tmpfs".to_owned(), options: "size=64k".to_owned(), device: "tmpfs".to_owned() };
+    let (target, data) = (wanted("m", Some(memory)), host.config.data_dir.join("volumes/m/data"));
+    let small = host.exported(&runtime, |data| fs::write(data.join("a"), "old").expect("written")).await;
+    runtime.import_volume(&target, Cursor::new(small)).await.expect("imported");
+
+    let populate = |data: &Path| {
+        fs::write(data.join("a"), "new").expect("written");
+        fs::write(data.join("b"), vec![b'x'; 256 << 10]).expect("written");
+    };
+    let large = host.exported(&runtime, populate).await;
+    let error = runtime.import_volume(&target, Cursor::new(large)).await.expect_err("too large");
+    assert!(error.to_string().contains("cannot write b"), "{error}");
+    assert_eq!(fs::read_to_string(data.join("a")).expect("there"), "old");
+    assert_eq!(fs::read_dir(&data).expect("listed").count(), 1);
+}
+
+#[tokio::test]
+async fn an_import_that_a_crash_interrupted_is_completed_before_a_container_starts() {
+    let mut host = Host::new();
+    let home = host.config.data_dir.join("volumes/shop_data");
+    for (record, want) in [("directories", "old\n"), ("committed", "new\n")] {
+        for (directory, text) in [("data", "old\n"), ("import/files", "new\n")] {
+            fs::create_dir_all(home.join(directory)).expect("made");
+            fs::write(home.join(directory).join("file"), text).expect("written");
+        }
+        // An archive without entries: no directory's metadata is to be set.
+        fs::write(home.join("import").join(record), [0u8; 1024]).expect("written");
+        if record == "committed" {
+            host.restart();
+        }
+        let (_, log) = host.script(record, with(vec![volume(Some("shop_data"), "/v")], "cat /v/file")).await;
+        assert_eq!(log, want);
+        assert!(!home.join("import").exists(), "{record}");
+    }
 }

@@ -3,7 +3,7 @@
 //! ```text
 //! DATA/volumes/NAME/data     its files
 //! DATA/volumes/NAME/mark     its identity: see [`mark`]
-//! DATA/volumes/NAME/...      staging for the copy of the image's files: see [`fill`]
+//! DATA/volumes/NAME/...      staging for the image's files and for archives: see [`fill`] and [`import`]
 //! RUN/volumes/N              temporary mounts, while a container is created or a volume's files are read
 //! ```
 //!
@@ -14,7 +14,9 @@
 mod archive;
 mod declared;
 mod fill;
+mod import;
 mod kept;
+mod locks;
 mod mark;
 mod mounting;
 mod sources;
@@ -22,7 +24,7 @@ mod sources;
 mod tests;
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::BTreeMap,
     ffi::OsStr,
     fs::{self, File},
     io::{self, Read, Write},
@@ -48,6 +50,7 @@ use roster_model::{
     spec::{FileSystem, Mount},
 };
 
+use self::import::Imports;
 pub use self::sources::Source;
 pub(super) use self::{declared::with_declared, sources::without_absent_sockets};
 use super::disk::{self, private_dir};
@@ -104,8 +107,7 @@ pub(super) struct Volumes {
     places: PathBuf,
     node: NodeId,
     next: AtomicU64,
-    /// Per-volume locks, held while the image's files are copied into a volume.
-    filling: Mutex<HashMap<VolumeName, Arc<Mutex<()>>>>,
+    imports: Arc<Imports>,
     /// Held while a mark is compared or written.
     marking: Mutex<()>,
 }
@@ -156,8 +158,8 @@ impl Volumes {
             drop(TempMount(place?.path()));
         }
         let (dir, sources) = (data_dir.join("volumes"), data_dir.join("sources"));
-        let (filling, marking) = Default::default();
-        Ok(Self { dir, sources, places, node, next: AtomicU64::new(0), filling, marking })
+        let imports = Imports::open(dir.clone(), &node)?;
+        Ok(Self { dir, sources, places, node, next: AtomicU64::new(0), imports, marking: Mutex::default() })
     }
 
     /// Prepares the task's volumes and bind mount sources on this node. `layers` are the image's, topmost first.
@@ -207,10 +209,14 @@ impl Volumes {
         let data = self.home(name).join("data");
         let claim = || {
             let (this, name, identity) = (Arc::clone(self), name.clone(), *identity);
-            blocking(move || this.claim(&name, identity))
+            blocking(move || this.claim(&name, identity).and_then(|()| this.imports.settle(&name)))
         };
         match file_system {
             None => {
+                if self.is_importing(name) && !data.exists() {
+                    let found = format!("its import on node {} has not finished", self.node);
+                    return Err(VolumeError::Missing { volume: name.clone(), found });
+                }
                 claim().await?;
                 Ok(Volume { path: data, home: Some(self.home(name)), mounted: None })
             }
@@ -246,14 +252,52 @@ impl Volumes {
         wanted: &Wanted,
         from: impl Read + Send + 'static,
     ) -> Result<(), VolumeError> {
-        let (this, name, home) = (Arc::clone(self), wanted.name.clone(), self.home(&wanted.name));
-        if let Some(identity) = wanted.identity
-            && blocking(move || this.reserve(&name, identity)).await?
-        {
-            return blocking(move || archive::create(&home, from)).await;
+        let running = self.imports.running.of(&wanted.name);
+        let other = if wanted.file_system.is_some() { Some(self.mount(wanted).await?) } else { None };
+        let (this, name, identity) = (Arc::clone(self), wanted.name.clone(), wanted.identity);
+        // The thread owns the lock and the mount, because it continues if this future is dropped.
+        blocking(move || {
+            let _guard = running.lock().unwrap_or_else(PoisonError::into_inner);
+            match &other {
+                Some(volume) => this.imports.import_inside(&name, &volume.path, from),
+                None => this.import_local(&name, identity, from),
+            }
+        })
+        .await
+    }
+
+    fn import_local(
+        &self,
+        name: &VolumeName,
+        identity: Option<VolumeIdentity>,
+        from: impl Read,
+    ) -> Result<(), VolumeError> {
+        let data = self.home(name).join("data");
+        let is_new = match identity {
+            Some(identity) => self.reserve(name, identity)?,
+            None => !data.exists(),
+        };
+        if !is_new {
+            self.claim(name, identity)?;
+            if import::is_elsewhere(&data).map_err(failed(format!("inspect {}", data.display())))? {
+                return self.imports.import_inside(name, &data, from);
+            }
+            self.settle(name)?;
         }
-        let volume = self.mount(wanted).await?;
-        blocking(move || Ok(archive::read(&volume.path, from)?)).await
+        self.imports.import_beside(name, from)
+    }
+
+    /// Whether an import into the volume is waiting or running. A cancelled one counts until its thread has ended.
+    pub(super) fn is_importing(&self, name: &VolumeName) -> bool {
+        self.imports.running.is_in_use(name)
+    }
+
+    /// Completes an import or a copy of the image's files that was interrupted after its commit. Blocks on disk I/O.
+    pub(super) fn settle(&self, name: &VolumeName) -> Result<(), VolumeError> {
+        let home = self.home(name);
+        let filled = self.imports.changing.with(name, || fill::complete(&home, &home.join("data")));
+        filled.map_err(failed(format!("complete the copy of the image's files to volume {name}")))?;
+        self.imports.settle(name)
     }
 
     fn place(&self, directory: bool) -> Result<TempMount, VolumeError> {
@@ -281,11 +325,7 @@ impl Volumes {
 
     /// Populates an empty volume with the image's files at the mount point.
     fn fill(&self, name: &VolumeName, volume: &Volume, layers: &[PathBuf], at: &Path) -> Result<(), VolumeError> {
-        let lock = {
-            let mut filling = self.filling.lock().unwrap_or_else(PoisonError::into_inner);
-            filling.retain(|_, lock| Arc::strong_count(lock) > 1);
-            filling.entry(name.clone()).or_default().clone()
-        };
+        let lock = self.imports.changing.of(name);
         let _guard = lock.lock().unwrap_or_else(PoisonError::into_inner);
         let wanted = fill::is_wanted(volume.home.as_deref(), &volume.path);
         if !wanted.map_err(failed(format!("read volume {name}")))? {

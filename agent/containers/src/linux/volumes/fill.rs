@@ -117,6 +117,15 @@ pub(super) fn copy_staged(from: &OwnedFd, home: &Path, data: &Path) -> io::Resul
         }
         fs::rename(&begun, &whole)?;
     }
+    complete(home, data)
+}
+
+/// Moves the files of a complete copy into the volume, if there is one.
+pub(super) fn complete(home: &Path, data: &Path) -> io::Result<()> {
+    let whole = home.join(WHOLE);
+    if !whole.exists() {
+        return Ok(());
+    }
     for entry in fs::read_dir(&whole)? {
         let entry = entry?;
         let place = data.join(entry.file_name());

@@ -96,6 +96,110 @@ async fn an_import_that_breaks_off_leaves_the_data_missing() {
     assert_eq!(fs::read(volumes.home(&name).join("data/table")).unwrap().len(), 4096);
 }
 
+/// An archive with one file, which belongs to the current user.
+fn archive_with(file: &str, text: &str) -> Vec<u8> {
+    let (dir, mut bytes) = (tempfile::tempdir().unwrap(), Vec::new());
+    fs::write(dir.path().join(file), text).unwrap();
+    archive::write(dir.path(), &mut bytes).unwrap();
+    bytes
+}
+
+fn names_in(dir: &Path) -> Vec<String> {
+    let names = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let mut names: Vec<String> = names.collect();
+    names.sort();
+    names
+}
+
+#[tokio::test]
+async fn an_import_into_existing_data_is_complete_or_absent() {
+    for is_on_another_disk in [false, true] {
+        let (_root, volumes, name) = open();
+        let (home, disk) = (volumes.home(&name), tempfile::tempdir_in("/dev/shm").unwrap());
+        let data = home.join("data");
+        fs::create_dir_all(&home).unwrap();
+        if is_on_another_disk {
+            std::os::unix::fs::symlink(disk.path(), &data).unwrap();
+        }
+        fs::create_dir_all(data.join("directory")).unwrap();
+        fs::write(data.join("file"), "old").unwrap();
+        let wanted = Wanted { name, file_system: None, identity: None };
+        let whole = archive_with("file", "new");
+        let truncated = whole[..whole.len() - 1024].to_vec();
+        for (bytes, text) in [(truncated, "old"), (archive_with("directory", ""), "old"), (whole, "new")] {
+            let imported = volumes.import(&wanted, io::Cursor::new(bytes)).await;
+            assert_eq!(imported.is_ok(), text == "new", "{imported:?}");
+            assert_eq!(fs::read_to_string(data.join("file")).unwrap(), text);
+            assert_eq!(names_in(&data), ["directory", "file"]);
+            assert_eq!(names_in(&home), ["data"]);
+        }
+    }
+}
+
+#[tokio::test]
+async fn after_a_crash_an_import_is_completed_only_if_it_was_committed() {
+    for (record, files) in [("directories", vec![]), ("committed", vec!["file"])] {
+        let (_root, volumes, name) = open();
+        let home = volumes.home(&name);
+        volumes.claim(&name, None).unwrap();
+        fs::create_dir_all(home.join("import/files")).unwrap();
+        let staged = roster_archive::exact::Staged::new(
+            File::open(home.join("import/files")).unwrap(),
+            File::create_new(home.join("import").join(record)).unwrap(),
+        );
+        staged.unpack(&archive_with("file", "new")[..]).unwrap();
+
+        volumes.export(&Wanted { name, file_system: None, identity: None }, io::sink()).await.unwrap();
+        assert_eq!(names_in(&home.join("data")), files);
+        assert_eq!(names_in(&home), ["data"]);
+    }
+}
+
+#[test]
+fn settling_completes_a_copy_of_the_image_s_files() {
+    let (_root, volumes, name) = open();
+    let home = volumes.home(&name);
+    volumes.settle(&name).unwrap();
+    volumes.claim(&name, None).unwrap();
+    fs::create_dir_all(home.join("whole/inner")).unwrap();
+    volumes.settle(&name).unwrap();
+    assert_eq!(names_in(&home.join("data")), ["inner"]);
+}
+
+/// Reports that it is being read, and is empty once its second channel is closed.
+struct Stalled(Option<tokio::sync::oneshot::Sender<()>>, std::sync::mpsc::Receiver<()>);
+
+impl Read for Stalled {
+    fn read(&mut self, _buffer: &mut [u8]) -> io::Result<usize> {
+        if let Some(reading) = self.0.take() {
+            reading.send(()).unwrap();
+        }
+        _ = self.1.recv();
+        Ok(0)
+    }
+}
+
+#[tokio::test]
+async fn a_new_volume_cannot_be_mounted_until_the_thread_of_its_import_has_ended() {
+    let (_root, volumes, name) = open();
+    let wanted = Wanted { name: name.clone(), file_system: None, identity: None };
+    let (reading, is_reading) = tokio::sync::oneshot::channel();
+    let (release, released) = std::sync::mpsc::channel();
+    // This cancels the import as soon as it reads.
+    tokio::select! {
+        ended = volumes.import(&wanted, Stalled(Some(reading), released)) => panic!("{ended:?}"),
+        _ = is_reading => {}
+    }
+    assert!(volumes.is_importing(&name));
+    assert!(matches!(volumes.mount(&wanted).await, Err(VolumeError::Missing { .. })));
+    volumes.settle(&name).unwrap();
+    assert_eq!(names_in(&volumes.home(&name)), ["import"]);
+
+    drop(release);
+    volumes.import(&wanted, io::Cursor::new(archive_with("file", ""))).await.unwrap();
+    assert_eq!(names_in(&volumes.home(&name).join("data")), ["file"]);
+}
+
 #[test]
 fn the_agent_knows_which_sources_it_has_created() {
     let (root, volumes, _) = open();

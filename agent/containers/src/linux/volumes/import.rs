@@ -1,0 +1,189 @@
+//! Imports an archive through a staging directory, so that a failure leaves the volume unchanged.
+//!
+//! ```text
+//! NAME/import/files          the extracted archive
+//! NAME/import/directories    the metadata of its directories
+//! NAME/import/committed      the same file, renamed once everything is synced
+//! ```
+//!
+//! `files` becomes a new volume's `data` by one rename. Existing `data` may be mounted in a container, so the files are
+//! moved into it one by one; after a crash, `committed` says that this has to be completed.
+//!
+//! Files cannot be renamed to another file system, so there the staging directory is inside the volume. A crash while
+//! its files are moved is not recovered from: containers could forge a commit there, and other nodes would not see one
+//! here.
+
+use std::{
+    fs::{self, File},
+    io::{self, Read},
+    os::fd::AsFd,
+    path::{Path, PathBuf},
+    sync::Arc,
+    thread,
+};
+
+use nix::{
+    fcntl::{OFlag, openat},
+    sys::stat::{Mode, mkdirat},
+    unistd::syncfs,
+};
+use roster_archive::exact::{STAGING_PREFIX, Staged};
+use roster_model::id::{NodeId, VolumeName};
+use roster_util::error::Chain;
+
+use super::{VolumeError, archive, failed, locks::Locks};
+use crate::linux::{
+    disk::{self, private_dir},
+    trash,
+};
+
+const STAGING: &str = "import";
+const FILES: &str = "files";
+const DIRECTORIES: &str = "directories";
+const COMMITTED: &str = "committed";
+
+#[derive(Debug)]
+pub(super) struct Imports {
+    /// The directory of all volumes.
+    dir: PathBuf,
+    /// The name of a staging directory inside a volume. Other nodes may be importing into the same file server.
+    inner: String,
+    /// Held for the whole of an import.
+    pub(super) running: Locks,
+    /// Held while staged files, of an archive or an image, are moved into a volume or removed.
+    pub(super) changing: Locks,
+}
+
+impl Imports {
+    /// Settles what an earlier agent left, because running containers use their volumes without mounting them again.
+    pub(super) fn open(dir: PathBuf, node: &NodeId) -> io::Result<Arc<Self>> {
+        let entries = fs::read_dir(&dir).into_iter().flatten().flatten();
+        let names: Vec<VolumeName> =
+            entries.filter_map(|entry| VolumeName::new(entry.file_name().into_string().ok()?).ok()).collect();
+        let inner = format!("{STAGING_PREFIX}{node}");
+        let imports = Arc::new(Self { dir, inner, running: Locks::default(), changing: Locks::default() });
+        if !names.is_empty() {
+            let imports = Arc::clone(&imports);
+            // Deleting many files must not delay the agent's start.
+            thread::Builder::new().name("imports".to_owned()).spawn(move || {
+                for name in names {
+                    if let Err(error) = imports.settle(&name) {
+                        tracing::warn!(volume = %name, error = %Chain(&error), "cannot complete an import");
+                    }
+                }
+            })?;
+        }
+        Ok(imports)
+    }
+
+    /// Completes a committed import, and removes the staging directories unless an import is using them.
+    pub(super) fn settle(&self, name: &VolumeName) -> Result<(), VolumeError> {
+        let home = self.dir.join(name.as_str());
+        self.changing.with(name, || {
+            complete(&home)?;
+            if !self.running.is_in_use(name) {
+                discard(&home.join(STAGING));
+                discard(&home.join("data").join(&self.inner));
+            }
+            Ok(())
+        })
+    }
+
+    /// Imports into a volume on the node's own disk, and creates it if necessary. The caller holds `running`.
+    pub(super) fn import_beside(&self, name: &VolumeName, from: impl Read) -> Result<(), VolumeError> {
+        let home = self.dir.join(name.as_str());
+        let finish = || self.changing.with(name, || complete(&home).map(|()| discard(&home.join(STAGING))));
+        finish()?;
+        let committed = stage_and_commit(&home, from);
+        let finished = finish();
+        committed.and(finished)
+    }
+
+    /// Imports into another file system, whose root is `volume`. The caller holds `running`.
+    pub(super) fn import_inside(&self, name: &VolumeName, volume: &Path, from: impl Read) -> Result<(), VolumeError> {
+        let step = || failed(format!("import into volume {name}"));
+        let staging = volume.join(&self.inner);
+        self.changing.with(name, || discard(&staging));
+        let top = File::open(volume).map_err(step())?;
+        let import = || -> Result<_, VolumeError> {
+            let files = create_staging(&top, &self.inner).map_err(step())?;
+            let directories = private_dir(&self.dir).and_then(|()| tempfile::tempfile_in(&self.dir));
+            let (staged, root) = (Staged::new(files, directories.map_err(step())?), archive::top(volume)?);
+            archive::read(&staged, from)?;
+            // A file server may report a full disk only now.
+            sync(&top).map_err(step())?;
+            self.changing.with(name, || staged.check(&root).and_then(|()| staged.merge(&root)))?;
+            top.metadata().and_then(|stat| stat.modified()).map_err(step())
+        };
+        let imported = import();
+        discard(&staging);
+        // Removing the staging directory has changed the root's time.
+        top.set_modified(imported?).and_then(|()| sync(&top)).map_err(step())
+    }
+}
+
+/// Whether files cannot be renamed into `data` from its parent directory.
+pub(super) fn is_elsewhere(data: &Path) -> io::Result<bool> {
+    Ok(data.is_symlink() || disk::is_mounted(data)? || trash::is_mount_point(data)?)
+}
+
+fn stage_and_commit(home: &Path, from: impl Read) -> Result<(), VolumeError> {
+    let step = || failed(format!("import into {}", home.display()));
+    let (staging, data) = (home.join(STAGING), home.join("data"));
+    let top = private_dir(home).and_then(|()| File::open(home)).map_err(step())?;
+    let files = create_staging(&top, STAGING).map_err(step())?;
+    let staged = Staged::new(files, File::create_new(staging.join(DIRECTORIES)).map_err(step())?);
+    archive::read(&staged, from)?;
+    // Sync first, or the rename could reach the disk before the files' data.
+    sync(&top).map_err(step())?;
+    if !data.exists() {
+        return fs::rename(staging.join(FILES), &data).and_then(|()| top.sync_all()).map_err(step());
+    }
+    staged.check(&archive::top(&data)?)?;
+    fs::rename(staging.join(DIRECTORIES), staging.join(COMMITTED)).map_err(step())
+}
+
+/// Moves the files of a committed import into the volume, if there is one.
+fn complete(home: &Path) -> Result<(), VolumeError> {
+    let staging = home.join(STAGING);
+    let step = || failed(format!("complete an import (delete {} to keep the volume as it is)", staging.display()));
+    let directories = match File::open(staging.join(COMMITTED)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        opened => opened.map_err(step())?,
+    };
+    let work = || -> io::Result<()> {
+        // The commit has to be durable before the volume changes.
+        let parent = File::open(&staging)?;
+        parent.sync_all()?;
+        let staged = Staged::new(File::open(staging.join(FILES))?, directories);
+        let merged = archive::top(&home.join("data")).and_then(|root| staged.merge(&root));
+        merged.map_err(|error| io::Error::other(Chain(&error).to_string()))?;
+        sync(&parent)?;
+        fs::remove_file(staging.join(COMMITTED))?;
+        parent.sync_all()
+    };
+    work().map_err(step())
+}
+
+/// Creates a private staging directory and returns its `files`. A container may put a symlink in place of either.
+fn create_staging(parent: &File, name: &str) -> io::Result<File> {
+    let create = |parent: &File, name: &str, mode: Mode| -> io::Result<File> {
+        mkdirat(parent, name, mode)?;
+        let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
+        Ok(File::from(openat(parent, name, flags, Mode::empty())?))
+    };
+    create(&create(parent, name, Mode::S_IRWXU)?, FILES, Mode::from_bits_truncate(0o755))
+}
+
+/// Removes a staging directory. A failure only wastes space, so it must not keep the volume from being used.
+fn discard(staging: &Path) {
+    if fs::symlink_metadata(staging).is_ok()
+        && let Err(error) = trash::empty(staging).and_then(|()| fs::remove_dir(staging))
+    {
+        tracing::warn!(path = %staging.display(), %error, "cannot remove the staging directory of an import");
+    }
+}
+
+fn sync(file_system: impl AsFd) -> io::Result<()> {
+    Ok(syncfs(file_system)?)
+}
