@@ -1,6 +1,9 @@
 //! Exports a volume's files from a node and imports them to one.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, PoisonError},
+};
 
 use bytes::Bytes;
 use roster_controller_core::state::{
@@ -15,7 +18,7 @@ use roster_model::{
 use roster_proto::wire::{
     self, import_volume_request::Part as Sent, volume_answer::Answer, volume_request::Request as Asked,
 };
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tonic::{Status, Streaming};
 
 use super::on_nodes;
@@ -36,6 +39,8 @@ use crate::{
 
 /// Maximum chunk size when forwarding an archive.
 const CHUNK: usize = 256 * 1024;
+/// A tar archive without entries.
+const EMPTY_ARCHIVE: &[u8] = &[0; 1024];
 
 /// The information that a node needs about the volume.
 pub(super) fn place(state: &ClusterState, name: &VolumeName, node: &NodeId) -> wire::VolumePlace {
@@ -110,19 +115,112 @@ pub(super) async fn import(
         return Err(Status::invalid_argument("the first message must name the volume"));
     };
     let name = VolumeName::new(header.name).map_err(invalid_id)?;
+    let lock = import_lock(&name).lock_owned().await;
     let state = cluster.read();
     let node = target(&state, broker, &name, header.node.as_deref()).await?;
+    let is_first = is_first_data(&state, broker, &name, &node).await?;
+    let creates = !state.volumes.contains_key(&name);
+    let (succeeded, outcome) = oneshot::channel::<()>();
+    // A separate task, because this future is dropped if the caller aborts.
+    let cleanup = tokio::spawn({
+        let (cluster, broker, name, node) = (cluster.clone(), Arc::clone(broker), name.clone(), node.clone());
+        async move {
+            if outcome.await.is_err()
+                && is_first
+                && let Err(error) = undo(&cluster, &broker, &name, &node, creates).await
+            {
+                tracing::warn!(volume = %name, error = error.message(), "cannot undo a failed import");
+            }
+            drop(lock);
+        }
+    });
+    let imported = record_and_send(cluster, broker, &name, &node, archive).await;
+    match &imported {
+        Ok(()) => _ = succeeded.send(()),
+        Err(_) => drop(succeeded),
+    }
+    _ = cleanup.await;
+    imported.map(|()| node)
+}
+
+/// Serialises the imports into a volume, so that undoing one cannot remove the data of the next.
+fn import_lock(name: &VolumeName) -> Arc<tokio::sync::Mutex<()>> {
+    static LOCKS: Mutex<BTreeMap<VolumeName, Arc<tokio::sync::Mutex<()>>>> = Mutex::new(BTreeMap::new());
+    let mut locks = LOCKS.lock().unwrap_or_else(PoisonError::into_inner);
+    locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+    Arc::clone(locks.entry(name.clone()).or_default())
+}
+
+/// Whether the volume has had no data so far, neither in the state nor on the node's disk.
+async fn is_first_data(
+    state: &ClusterState,
+    broker: &Arc<Broker>,
+    name: &VolumeName,
+    node: &NodeId,
+) -> Result<bool, Status> {
+    let is_used = state
+        .volumes
+        .get(name)
+        .is_some_and(|volume| !volume.spec.is_local() || volume.has_data() || volume.per_node.contains(node));
+    if is_used || name.is_of_replica() {
+        return Ok(false);
+    }
+    let answers = survey::ask(broker, node, survey::listing([name], false)).await?;
+    Ok(survey::listed(node, answers).is_empty())
+}
+
+/// Keeps replicas from waiting for the data of a failed first import. Removes the volume if the import `created` it and
+/// no service uses it. Otherwise the node gets an empty volume, because the record of its data cannot be withdrawn.
+async fn undo(
+    cluster: &Cluster,
+    broker: &Arc<Broker>,
+    name: &VolumeName,
+    node: &NodeId,
+    created: bool,
+) -> Result<(), Status> {
+    let state = cluster.read_linearizable().await.map_err(|error| Status::unavailable(error.to_string()))?;
+    if state.volumes.get(name).is_none_or(|volume| volume.removing || !volume.nodes.contains_key(node)) {
+        return Ok(());
+    }
+    let volumes = BTreeSet::from([name.clone()]);
+    if created && cluster.change(Command::BeginRemovingVolumes { volumes: volumes.clone(), force: false }).await.is_ok()
+    {
+        // A node that does not respond is told later that its directory is abandoned.
+        let remove = Asked::Remove(wire::VolumeNames { names: vec![name.to_string()] });
+        _ = survey::ask_briefly(broker, node, remove).await;
+        cluster.change(Command::ForgetVolumes { volumes }).await?;
+        return Ok(());
+    }
+    let (mut answer, upload) = broker.ask_with_upload(node, request(Asked::Import(place(&state, name, node)))).await?;
+    // If the node refuses the data, its response gives the reason.
+    _ = upload.send(Bytes::from_static(EMPTY_ARCHIVE)).await;
+    _ = upload.finish().await;
+    while let Some(part) = answer.next().await {
+        part?;
+    }
+    Ok(())
+}
+
+async fn record_and_send(
+    cluster: &Cluster,
+    broker: &Arc<Broker>,
+    name: &VolumeName,
+    node: &NodeId,
+    mut archive: Streaming<wire::ImportVolumeRequest>,
+) -> Result<(), Status> {
     if !name.is_of_replica() {
-        if !state.volumes.contains_key(&name) {
+        let state = cluster.read();
+        if !state.volumes.contains_key(name) {
             let spec = VolumeSpec::default();
-            validated_volume(&name, &spec).map_err(Status::invalid_argument)?;
+            validated_volume(name, &spec).map_err(Status::invalid_argument)?;
             all_know(&state, FEATURES, "does not know volumes")?;
             cluster.change(Command::CreateVolume { volume: name.clone(), spec }).await?;
         }
+        // Before the data is sent, so that replicas wait for it on this node instead of starting empty on another.
         cluster.change(Command::FillVolume { volume: name.clone(), node: node.clone() }).await?;
     }
-    let asked = request(Asked::Import(place(&cluster.read(), &name, &node)));
-    let (mut answer, upload) = broker.ask_with_upload(&node, asked).await?;
+    let asked = request(Asked::Import(place(&cluster.read(), name, node)));
+    let (mut answer, upload) = broker.ask_with_upload(node, asked).await?;
     let sent = async {
         while let Some(message) = archive.message().await? {
             let Some(Sent::Data(mut data)) = message.part else {
@@ -148,7 +246,7 @@ pub(super) async fn import(
     };
     // If the caller aborts, both futures are cancelled; dropping them notifies the agent.
     futures::try_join!(sent, answered)?;
-    Ok(node)
+    Ok(())
 }
 
 /// The node to import the volume to.
