@@ -27,11 +27,15 @@ const LAYERS: &[(&str, &str)] = &[
     ("runtime", ""),
     ("shim", "model runtime"),
     ("probe", "model"),
+    ("sync", ""),
     ("agent-network", "model runtime"),
     ("agent-image", "model proto tls archive dockerfile"),
-    ("agent-containers", "model proto archive runtime shim agent-network agent-image"),
+    ("agent-containers", "model proto archive runtime shim sync agent-network agent-image"),
     ("agent-builder", "model proto archive dockerfile shim agent-network agent-image agent-containers"),
-    ("agent", "model proto tls archive runtime shim probe agent-network agent-image agent-containers agent-builder"),
+    (
+        "agent",
+        "model proto tls archive runtime shim probe sync agent-network agent-image agent-containers agent-builder",
+    ),
     ("tests", ""),
     ("bench", "model proto experiment runtime controller-core tests"),
 ];

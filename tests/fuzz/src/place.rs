@@ -48,6 +48,12 @@ impl Place {
     /// Asserts that nothing outside the working directory was created or changed, and that it contains no usable
     /// device.
     pub fn check(&self) {
+        self.check_outside();
+        check_devices(&Self::path(WORKING));
+    }
+
+    /// Asserts only that nothing outside the working directory was created or changed.
+    pub fn check_outside(&self) {
         let mut names: Vec<_> =
             fs::read_dir("/mnt").expect("listed").map(|entry| entry.expect("entry").file_name()).collect();
         names.sort();
@@ -55,7 +61,6 @@ impl Place {
         let canary = fs::symlink_metadata(Self::path(CANARY)).expect("the canary");
         assert!(canary.is_file() && canary.nlink() == 1 && canary.uid() == 0, "the canary was changed: {canary:?}");
         assert_eq!(fs::read(Self::path(CANARY)).expect("the canary"), CANARY.as_bytes());
-        check_devices(&Self::path(WORKING));
     }
 }
 
