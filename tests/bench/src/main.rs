@@ -66,7 +66,7 @@ struct Arguments {
     /// Do not compare with other systems
     #[arg(long)]
     no_peers: bool,
-    /// Run at most N rounds of the cluster benchmarks, as a smoke test
+    /// Run at most N rounds of the slow benchmarks
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     rounds: Option<u16>,
     /// For a slow machine: divide the rate of requests and health checks in `rolling` by TIMES
