@@ -186,7 +186,10 @@ impl Network {
             None => self.bridge.add_pair(&name, bridge, &netns).await?,
         };
         let (alias, whose) = (ifname::alias(task), format!("task {task}"));
-        tokio::try_join!(self.bridge.set_port(&name, &alias), self.bridge.configure(&netns.netlink, address, &whose))?;
+        tokio::try_join!(
+            self.bridge.set_port(&name, &alias),
+            self.bridge.configure(&name, &netns.netlink, address, &whose)
+        )?;
         Ok(Attachment { netns: path, address, host: self.config.subnet.gateway() })
     }
 

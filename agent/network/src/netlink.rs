@@ -14,6 +14,7 @@ use std::{
     net::{IpAddr, Ipv4Addr},
     os::fd::{AsRawFd, BorrowedFd},
     sync::Arc,
+    time::Duration,
 };
 
 use futures::TryStreamExt;
@@ -22,7 +23,7 @@ use netlink_packet_route::{
     address::{AddressAttribute, AddressHeaderFlags},
     link::{
         InfoData, InfoKind, InfoPortKind, InfoVeth, InfoVxlan, LinkAttribute, LinkExtentMask, LinkFlags, LinkInfo,
-        LinkMessage,
+        LinkMessage, State,
     },
     neighbour::{NeighbourFlags, NeighbourState},
     route::{RouteAddress, RouteAttribute, RouteHeader, RouteType},
@@ -46,6 +47,10 @@ pub(super) const LOOPBACK_INDEX: u32 = 1;
 /// The link group (ip-link(8)) of interfaces about to be deleted. Any other interface in it has been marked for
 /// deletion too.
 const DELETION_GROUP: u32 = 0x726f_7374;
+
+/// How often, and at what interval, an interface is checked for whether it has become operational.
+const CARRIER_CHECKS: u32 = 10_000;
+const CARRIER_INTERVAL: Duration = Duration::from_millis(1);
 
 #[derive(Clone, Debug)]
 pub(super) struct Netlink(
@@ -154,6 +159,19 @@ impl Netlink {
 
     pub(super) async fn set_up(&self, index: u32) -> Result<(), Error> {
         self.0.link().set(LinkUnspec::new_with_index(index).up().build()).execute().await
+    }
+
+    /// Waits until a veth whose peer was just set up can send. The kernel activates its queue in a background task, and
+    /// drops its packets until then.
+    pub(super) async fn await_carrier(&self, name: &str) -> Result<(), Error> {
+        for _ in 0..CARRIER_CHECKS {
+            let link = self.0.link().get().match_name(name).execute().try_next().await?;
+            if link.is_some_and(|link| link.attributes.contains(&LinkAttribute::OperState(State::Up))) {
+                return Ok(());
+            }
+            tokio::time::sleep(CARRIER_INTERVAL).await;
+        }
+        Err(Error::RequestFailed)
     }
 
     pub(super) async fn set_loopback_up(&self) -> Result<(), Error> {

@@ -399,7 +399,7 @@ impl Router {
             }
         };
         self.bridge.set_port(&name, ifname::ROUTER_ALIAS).await?;
-        self.bridge.configure(&netns.netlink, address, "the router").await?;
+        self.bridge.configure(&name, &netns.netlink, address, "the router").await?;
         let steps = async {
             let (inside, outside) = (&netns.netlink, &self.netlink);
             inside.add_address(1, GATEWAY, 32).await?;

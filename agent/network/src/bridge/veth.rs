@@ -101,6 +101,7 @@ impl Bridge {
 
     pub(crate) async fn configure(
         &self,
+        name: &str,
         netlink: &Netlink,
         address: Ipv4Addr,
         whose: &str,
@@ -112,7 +113,12 @@ impl Bridge {
             let interface = interface.ok_or(rtnetlink::Error::RequestFailed)?;
             let _is_new = netlink.add_address(interface.index, address, subnet.prefix()).await?;
             netlink.set_up(interface.index).await?;
-            netlink.add_default_route(subnet.gateway()).await
+            netlink.add_default_route(subnet.gateway()).await?;
+            // An existing pair may have been set down.
+            if self.netlink.link(name).await?.is_some_and(|link| link.is_up) {
+                self.netlink.await_carrier(name).await?;
+            }
+            Ok(())
         };
         steps.await.map_err(NetworkError::netlink(format!("configure the network of {whose}")))
     }

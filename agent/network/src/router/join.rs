@@ -248,7 +248,8 @@ async fn connect<'a>(
         }
         Ok(())
     };
-    tokio::try_join!(outside, configure(container, endpoints, ifname::host_mac(address))).map(drop)
+    tokio::try_join!(outside, configure(container, endpoints, ifname::host_mac(address)))?;
+    router.await_carrier(name).await
 }
 
 /// Configures the container's side. Traffic to a network uses the container's address on that network as its source;
