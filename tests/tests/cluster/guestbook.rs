@@ -1,7 +1,5 @@
 //! The example application: four services that find each other by name, with data, a secret and a startup order.
 
-use std::process::Command;
-
 use nix::{
     errno::Errno,
     sys::signal::{Signal, kill},
@@ -14,21 +12,9 @@ use roster_tests::{
     wait,
 };
 
+use crate::stand_in_images;
+
 const URL: &str = "http://127.0.0.1:8080";
-
-fn example(file: &str) -> String {
-    repository().join("deploy/examples/guestbook").join(file).to_string_lossy().into_owned()
-}
-
-/// Loads substitutes for the official images, which are built from Debian's packages once per checkout.
-fn load_images(cluster: &TestCluster) {
-    let directory = repository().join("target/guestbook");
-    let made = Command::new(example("images")).arg(&directory).status().expect("a shell");
-    assert!(made.success(), "the images cannot be made: {made}");
-    for name in ["nginx", "python", "postgres", "redis"] {
-        cluster.ok(&["image", "load", &directory.join(format!("{name}.tar")).to_string_lossy()]);
-    }
-}
 
 /// Runs curl on the host and returns its output.
 fn curl(cluster: &TestCluster, arguments: &[&str]) -> String {
@@ -52,8 +38,8 @@ fn sign(cluster: &TestCluster, message: &str) {
 #[test]
 fn what_people_wrote_outlives_database_agent_and_host() {
     let cluster = TestCluster::up(1, 1);
-    load_images(&cluster);
-    let spec = example("compose.yaml");
+    stand_in_images::load(&cluster, &["nginx", "python", "postgres", "redis"]);
+    let spec = repository().join("deploy/examples/guestbook/compose.yaml").to_string_lossy().into_owned();
     cluster.ok(&["apply", "--timeout=120s", &spec]);
     sign(&cluster, "first <b>");
     until_read(&cluster, "the first start", &["first <b>"]);

@@ -24,6 +24,7 @@ mod records;
 mod released_data;
 mod rollouts;
 mod secrets;
+mod stand_in_images;
 mod troubleshooting;
 mod ui;
 mod upkeep;

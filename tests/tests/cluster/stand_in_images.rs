@@ -1,0 +1,29 @@
+//! Stand-ins for Docker Hub's official images, built from Debian's packages so that the tests need no registry.
+
+use std::{
+    fs::{self, File},
+    process::Command,
+};
+
+use roster_tests::{cluster::repository, drive::Rctl, lab::cluster::TestCluster};
+
+/// Loads the named images, which are built once per checkout: `nginx` (`nginx:1`), `python` (`python:3`), `redis`
+/// (`redis:7`) and `postgres` (`postgres:15`).
+///
+/// `postgres:15` has a shell and PostgreSQL's client programs. It initializes `/var/lib/postgresql/data` if that is
+/// empty, which requires `POSTGRES_PASSWORD_FILE`. `POSTGRES_USER` and `POSTGRES_DB` are optional.
+#[track_caller]
+pub(crate) fn load(cluster: &TestCluster, names: &[&str]) {
+    let directory = repository().join("target/guestbook");
+    fs::create_dir_all(&directory).expect("the target directory is writable");
+    // Tests run in parallel processes, which must not write the same archive at the same time.
+    let lock = File::open(&directory).expect("the directory exists");
+    lock.lock().expect("the directory can be locked");
+    let script = repository().join("deploy/examples/guestbook/images");
+    let built = Command::new(script).arg(&directory).args(names).status().expect("the script starts");
+    assert!(built.success(), "cannot build the images {names:?}: {built}");
+    drop(lock);
+    for name in names {
+        cluster.ok(&["image", "load", &directory.join(format!("{name}.tar")).to_string_lossy()]);
+    }
+}
