@@ -1,6 +1,7 @@
 //! Whole clusters of several controllers and many hosts, with the real binaries, in a lab.
 
 mod autoscale;
+mod backup_example;
 mod chaos;
 mod check;
 mod experiments;

@@ -1,0 +1,109 @@
+//! `deploy/examples/backup`, with real PostgreSQL and restic.
+
+use std::fs;
+
+use roster_tests::{cluster::repository, drive::Rctl, lab::cluster::TestCluster};
+use serde_json::json;
+use tempfile::TempDir;
+
+use crate::stand_in_images;
+
+/// The image that the example's Dockerfile copies restic from.
+const RESTIC_IMAGE: &str = "restic/restic:0.18.1";
+const DB_PASSWORD: &str = "db-password";
+const RESTIC_PASSWORD: &str = "restic-password";
+
+/// The files that outlive a cluster: the restic repository, and the inputs for deploying the example.
+struct Deployment(TempDir);
+
+impl Deployment {
+    fn new() -> Self {
+        let deployment = Self(TempDir::with_prefix("roster-test-backup-").unwrap());
+        fs::create_dir(deployment.path("repository")).unwrap();
+        // A local directory replaces the example's NFS server.
+        let options = json!({"type": "none", "o": "bind", "device": deployment.path("repository")});
+        let overrides = json!({"volumes": {"repository": {"driver_opts": options}}});
+        fs::write(deployment.path("override.yaml"), overrides.to_string()).unwrap();
+
+        fs::create_dir(deployment.path("restic")).unwrap();
+        fs::copy("/usr/bin/restic", deployment.path("restic/restic")).expect("apt-get install restic");
+        fs::copy("/etc/ssl/certs/ca-certificates.crt", deployment.path("restic/ca-certificates.crt")).unwrap();
+        let dockerfile = "FROM scratch\nCOPY restic /usr/bin/\nCOPY ca-certificates.crt /etc/ssl/certs/\n";
+        fs::write(deployment.path("restic/Dockerfile"), dockerfile).unwrap();
+        deployment
+    }
+
+    fn path(&self, name: &str) -> String {
+        self.0.path().join(name).to_string_lossy().into_owned()
+    }
+
+    /// Starts a new cluster that runs the example with an empty database.
+    fn start_cluster(&self) -> TestCluster {
+        let cluster = TestCluster::up(1, 1);
+        stand_in_images::load(&cluster, &["postgres"]);
+        cluster.ok(&["build", "--tag", RESTIC_IMAGE, &self.path("restic")]);
+        self.apply(&cluster, DB_PASSWORD, RESTIC_PASSWORD);
+        cluster
+    }
+
+    #[track_caller]
+    fn apply(&self, cluster: &TestCluster, db_password: &str, restic_password: &str) {
+        let (env, overrides) = (self.path(".env"), self.path("override.yaml"));
+        fs::write(&env, format!("DB_PASSWORD={db_password}\nRESTIC_PASSWORD={restic_password}\n")).unwrap();
+        let example = repository().join("deploy/examples/backup/compose.yaml");
+        cluster.ok(&["apply", "--timeout=60s", "--env-file", &env, "-f", &example.to_string_lossy(), "-f", &overrides]);
+    }
+
+    /// restic stores each snapshot as one file.
+    fn snapshot_count(&self) -> usize {
+        fs::read_dir(self.path("repository/snapshots")).unwrap().count()
+    }
+
+    #[track_caller]
+    fn assert_backup_fails(&self, cluster: &TestCluster, error: &str) {
+        let before = self.snapshot_count();
+        let run = cluster.rctl(&["restart", "backup"]);
+        assert_eq!(run.code, 3, "{run:?}");
+        let logs = cluster.ok(&["logs", "backup"]);
+        assert!(logs.contains(error), "{logs}");
+        assert_eq!(self.snapshot_count(), before, "the failed run saved a snapshot");
+    }
+}
+
+#[track_caller]
+fn sql(cluster: &TestCluster, statement: &str) -> String {
+    cluster.ok(&["exec", "db", "psql", "-U", "shop", "-At", "-c", statement]).trim().to_owned()
+}
+
+#[test]
+fn a_backup_restores_into_a_new_cluster_and_failed_runs_save_no_snapshot() {
+    let deployment = Deployment::new();
+    let cluster = deployment.start_cluster();
+    sql(&cluster, "CREATE TABLE orders AS SELECT generate_series(1, 1000) AS id");
+    cluster.ok(&["run", "--rm", "backup", "restic", "init"]);
+    cluster.ok(&["restart", "backup"]);
+    assert_eq!(deployment.snapshot_count(), 1);
+
+    deployment.apply(&cluster, DB_PASSWORD, "wrong");
+    deployment.assert_backup_fails(&cluster, "wrong password or no key found");
+    // PostgreSQL keeps the password that it was initialized with.
+    deployment.apply(&cluster, "wrong", RESTIC_PASSWORD);
+    deployment.assert_backup_fails(&cluster, "password authentication failed");
+    cluster.ok(&["scale", "db=0"]);
+    deployment.assert_backup_fails(&cluster, "Connection refused");
+    cluster.ok(&["rm", "--volumes", "shop"]);
+    cluster.down();
+
+    let cluster = deployment.start_cluster();
+    assert_eq!(sql(&cluster, "SELECT to_regclass('orders') IS NULL"), "t");
+    let restore = || {
+        cluster.ok(&["run", "--rm", "backup", "restore"]);
+        assert_eq!(sql(&cluster, "SELECT count(*), sum(id) FROM orders"), "1000|500500");
+    };
+    restore();
+    // A restore also replaces tables that exist.
+    sql(&cluster, "DELETE FROM orders WHERE id > 10");
+    restore();
+    cluster.ok(&["rm", "--volumes", "shop"]);
+    cluster.down();
+}
