@@ -133,7 +133,7 @@ impl Bench {
             volumes: Default::default(),
             addresses: [].into(),
         };
-        let image = RootImage { config: &self.image, layers: &self.layers };
+        let image = RootImage { config: &self.image, layers: &self.layers, sent_layers: &[] };
         Ok(self.containers.start(&assignment, image, Network::None).await?.pid)
     }
 

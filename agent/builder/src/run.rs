@@ -187,7 +187,7 @@ impl Builder {
                 resolv_conf: &resolv_conf,
             },
         };
-        let image = RootImage { config: &ImageConfiguration::default(), layers };
+        let image = RootImage { config: &ImageConfiguration::default(), layers, sent_layers: &[] };
         let started = self.containers.start(assignment, image, network).await;
         started.map(drop).map_err(|error| error.cause.to_string())
     }

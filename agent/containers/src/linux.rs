@@ -217,7 +217,9 @@ impl LinuxRuntime {
     /// Makes the files of a stopped plain container accessible under the assignment's task ID.
     pub async fn prepare_stopped(&self, assignment: &Assignment) -> Result<(), RuntimeError> {
         let image = self.image(&assignment.spec).await?;
-        self.containers.prepare_stopped(assignment, RootImage { config: &image.config, layers: &image.layers }).await
+        self.containers
+            .prepare_stopped(assignment, RootImage { config: &image.config, layers: &image.layers, sent_layers: &[] })
+            .await
     }
 
     /// Deletes a plain container's files and log and, with `volumes`, its anonymous volumes.
@@ -285,6 +287,27 @@ impl LinuxRuntime {
         self.images.ensure(&spec.image).await.map_err(|error| no_image(&spec.image, &error))
     }
 
+    /// Fetches the images of the spec's sent files, and returns the layer of each.
+    async fn sent_layers(&self, spec: &TaskSpec) -> Result<Vec<PathBuf>, RuntimeError> {
+        let mut layers = Vec::new();
+        for (target, id) in spec.sent_files() {
+            let unavailable = |reason, transient| RuntimeError {
+                cause: Cause::ImageUnavailable { image: id.to_owned(), reason },
+                transient,
+            };
+            // Transient, because a node with the image may return, and sending it again does not change the spec.
+            let image = self.images.ensure(id).await.map_err(|error| {
+                let (target, error) = (target.display(), error.describe());
+                unavailable(format!("it holds the files for {target}, which `rctl apply` sends again: {error}"), true)
+            })?;
+            let [layer] = &*image.layers else {
+                return Err(unavailable("it is not an image of sent files, which has one layer".to_owned(), false));
+            };
+            layers.push(layer.clone());
+        }
+        Ok(layers)
+    }
+
     /// Detaches the network after the processes are gone, because a namespace exists as long as a process is in it.
     async fn detach_after<T>(&self, task: &TaskId, ended: Result<T, RuntimeError>) -> Result<T, RuntimeError> {
         let detached = self.network.detach(task).await.map_err(|error| no_network("remove its network", &error));
@@ -341,6 +364,7 @@ impl Runtime for LinuxRuntime {
 
     async fn prepare(&self, spec: &TaskSpec) -> Result<Prepared, RuntimeError> {
         let prepared = Prepared { healthcheck: self.image(spec).await?.healthcheck };
+        self.sent_layers(spec).await?;
         let files = &self.containers.files;
         // Files that arrive after the timeout are found on the next retry.
         _ = tokio::time::timeout(SECRETS_TIMEOUT, files.arrived(&spec.files)).await;
@@ -350,6 +374,7 @@ impl Runtime for LinuxRuntime {
 
     async fn start(&self, assignment: &Assignment, endpoints: &[NetworkEndpoint]) -> Result<Started, RuntimeError> {
         let image = self.image(&assignment.spec).await?;
+        let sent_layers = self.sent_layers(&assignment.spec).await?;
         self.ports_are_free(assignment).await?;
         let attachment = self.attach(assignment, endpoints).await?;
         let servers = self.network.resolv_conf().map_err(|error| no_network("find DNS servers", &error))?;
@@ -376,7 +401,7 @@ impl Runtime for LinuxRuntime {
                 bundle::Network::Shared { hostname, files }
             }
         };
-        let image = RootImage { config: &image.config, layers: &image.layers };
+        let image = RootImage { config: &image.config, layers: &image.layers, sent_layers: &sent_layers };
         self.containers.start(assignment, image, network).await
     }
 

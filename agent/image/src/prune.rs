@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use nix::sys::statvfs::statvfs;
+use roster_model::spec::sent_files;
 
 use super::{
     Image, ImageStore, blocking,
@@ -28,7 +29,9 @@ impl ImageStore {
     /// kept. Returns the removed images and the number of bytes freed.
     pub async fn prune(&self, all: bool, in_use: HashSet<String>) -> Result<(Vec<Image>, u64), ImageError> {
         let unwanted = |image: &Image| {
-            let is_tagged = image.names.iter().any(|name| !name.contains('@'));
+            // Every version of sent files has a generated tag, which does not show that a user wants the image.
+            let is_tagged =
+                image.names.iter().any(|name| !name.contains('@') && !name.starts_with(sent_files::NAME_PREFIX));
             (all || !is_tagged) && !in_use.contains(&image.id)
         };
         let gone: Vec<Image> = self.list().await?.into_iter().filter(unwanted).collect();

@@ -234,7 +234,8 @@ fn images_in_use(wanted: &Wanted) -> BTreeSet<String> {
     let tasks = wanted.set.iter().flat_map(|set| set.tasks.values());
     tasks
         .filter(|assignment| assignment.desired == Desired::Run)
-        .map(|assignment| assignment.spec.image.clone())
+        .flat_map(|assignment| assignment.spec.images())
+        .map(str::to_owned)
         .collect()
 }
 

@@ -38,7 +38,7 @@ async fn life_of_an_agent() {
     let starts = (0..STARTS).map(|number| {
         let spec = TaskSpec { init: number % 2 == 0, ..sh("sleep 1000 & sleep 1000") };
         let assignment = harness::assignment(&format!("t{number}"), spec);
-        let (containers, root) = (&containers, RootImage { config: &image, layers: &layers });
+        let (containers, root) = (&containers, RootImage { config: &image, layers: &layers, sent_layers: &[] });
         async move { containers.start(&assignment, root, Network::None).await.expect("starts") }
     });
     futures::future::join_all(starts).await;

@@ -65,7 +65,7 @@ impl Host {
     }
 
     pub(crate) async fn start(&self, name: &str, spec: TaskSpec) -> Result<Started, RuntimeError> {
-        let image = RootImage { config: &self.image, layers: &self.layers };
+        let image = RootImage { config: &self.image, layers: &self.layers, sent_layers: &[] };
         let network =
             if spec.network == NetworkMode::Host { Network::Host { name_server: None } } else { Network::None };
         self.containers.start(&assignment(name, spec), image, network).await
@@ -78,7 +78,7 @@ impl Host {
         name: &str,
         spec: TaskSpec,
     ) -> Result<Started, RuntimeError> {
-        let image = RootImage { config: &self.image, layers: &self.layers };
+        let image = RootImage { config: &self.image, layers: &self.layers, sent_layers: &[] };
         let assignment = Assignment { shares_with: Some(task(partner)), ..assignment(name, spec) };
         self.containers.start(&assignment, image, Network::None).await
     }

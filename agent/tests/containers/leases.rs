@@ -126,7 +126,7 @@ async fn life_of_an_agent_with_a_singleton() {
     let containers = Containers::open(harness::config(&dir, variable(CGROUP_PARENT)));
     let (containers, image) = (Arc::new(containers.expect("opens")), harness::image());
     let layers = [dir.join("layer")];
-    let root = RootImage { config: &image, layers: &layers };
+    let root = RootImage { config: &image, layers: &layers, sent_layers: &[] };
     let assignment = harness::assignment("one", TaskSpec { init: true, ..singleton("sleep 1000") });
     with_lease(&containers, async {
         containers.start(&assignment, root, Network::None).await.expect("starts");

@@ -48,7 +48,7 @@ impl Host {
     async fn run_on(&self, name: &str, spec: TaskSpec, volumes: &[(&str, FileSystem)]) -> Result<String, String> {
         let volumes = volumes.iter().map(|(name, mounted)| (name.parse().expect("a name"), mounted.clone())).collect();
         let assignment = Assignment { volumes, ..assignment(name, spec) };
-        let image = RootImage { config: &self.image, layers: &self.layers };
+        let image = RootImage { config: &self.image, layers: &self.layers, sent_layers: &[] };
         self.containers.start(&assignment, image, Network::None).await.map_err(|error| error.to_string())?;
         self.ended(name).await;
         Ok(self.log(name).await)

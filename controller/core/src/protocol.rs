@@ -25,11 +25,15 @@ pub const PROBES: u32 = 5;
 /// configs.
 pub const PLAIN: u32 = 5;
 
+/// The version that added mounts of sent files.
+pub const SENT_FILES: u32 = 5;
+
 /// The version that a controller needs in order to store a spec with this feature.
 pub fn needed_for(feature: Feature) -> u32 {
     match feature {
         Feature::Probes | Feature::Hooks => PROBES,
         Feature::PlainContainers => PLAIN,
+        Feature::SentFiles => SENT_FILES,
         _ => FEATURES,
     }
 }

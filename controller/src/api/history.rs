@@ -98,11 +98,11 @@ fn file_differences(mut was: BTreeMap<FileId, FileSource>, is: &BTreeMap<FileId,
 /// The images needed to roll stacks back by one revision and services by one update.
 pub(super) fn previous_images(state: &ClusterState) -> Result<Vec<String>, Status> {
     let earlier = state.services.values().filter_map(|service| service.rollout.earlier.as_ref());
-    let mut images: Vec<String> = earlier.map(|earlier| earlier.spec.task.image.clone()).collect();
+    let mut images: Vec<String> = earlier.flat_map(|earlier| earlier.spec.task.images()).map(str::to_owned).collect();
     for history in state.history.values() {
         if let [.., before, _] = history.revisions.as_slice() {
             let stack = before.stack().map_err(unreadable)?;
-            images.extend(stack.services.into_values().map(|service| service.task.image));
+            images.extend(stack.services.values().flat_map(|service| service.task.images()).map(str::to_owned));
         }
     }
     Ok(images)

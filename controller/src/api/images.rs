@@ -195,7 +195,7 @@ pub(crate) fn in_use(state: &ClusterState) -> Result<BTreeSet<String>, Status> {
     let is_gone =
         |service: &Service| service.removing && service.container.is_some() && !state.has_live_task(&service.id);
     let specs = state.services.values().filter(|service| !is_gone(service)).flat_map(|service| service.specs.values());
-    let mut in_use: BTreeSet<String> = specs.map(|spec| spec.image.clone()).collect();
+    let mut in_use: BTreeSet<String> = specs.flat_map(|spec| spec.images()).map(str::to_owned).collect();
     in_use.extend(previous_images(state)?);
     Ok(in_use)
 }

@@ -10,7 +10,7 @@ use roster_model::{
     id::{ServiceName, StackName},
     spec::{
         LogLimits, Mode, Mount, NetworkMode, NetworkSpec, Port, Resources, RestartCondition, RestartPolicy,
-        ServiceSpec, StackSpec, TaskSpec, UpdateOrder, order, sharing,
+        ServiceSpec, StackSpec, TaskSpec, UpdateOrder, order, sent_files, sharing,
     },
 };
 
@@ -264,6 +264,10 @@ impl Problems {
                     self.require(mode.is_none_or(|mode| mode <= 0o7777), &at, || {
                         format!("mode {:o} is not a permission: use up to 7777", mode.unwrap_or_default())
                     });
+                    target
+                }
+                Mount::Sent { image, target, .. } => {
+                    self.check(&at, sent_files::check_id(image).map_err(str::to_owned));
                     target
                 }
                 Mount::Volume { target, subpath, .. } => {

@@ -86,15 +86,14 @@ pub(super) fn find(
     let node: NodeId = request.node.parse().map_err(invalid_id)?;
     check_origin(origin, &node)?;
     let state = dispatcher.cluster.read();
-    let needs = |image: &str| {
-        let mut specs = state.tasks_on(&node).filter_map(|task| state.task_spec(task));
-        specs.any(|spec| spec.image == image)
-    };
-    if !needs(&request.reference) && !dispatcher.broker.needs_image(&node, &request.reference) {
+    let specs = || state.tasks_on(&node).filter_map(|task| state.task_spec(task));
+    let is_needed = specs().any(|spec| spec.needs_image(&request.reference));
+    let any_architecture = specs().flat_map(|spec| spec.sent_files()).any(|(_, image)| image == request.reference);
+    if !is_needed && !dispatcher.broker.needs_image(&node, &request.reference) {
         return Err(Status::permission_denied(format!("no task of node {node} needs the image {}", request.reference)));
     }
     let (replies, answers) = mpsc::channel(PIECES);
-    let search = Search { dispatcher: dispatcher.clone(), node, request };
+    let search = Search { dispatcher: dispatcher.clone(), node, request, any_architecture };
     tokio::spawn(async move {
         tokio::select! {
             () = search.serve(&replies) => {}
@@ -108,6 +107,8 @@ struct Search {
     dispatcher: Dispatcher,
     node: NodeId,
     request: wire::ImageRequest,
+    /// The image holds sent files, which a node of any architecture can provide.
+    any_architecture: bool,
 }
 
 impl Search {
@@ -178,10 +179,10 @@ impl Search {
         let state = self.dispatcher.cluster.read();
         let reference = &self.request.reference;
         let uses =
-            state.services.values().filter(|service| service.specs.values().any(|spec| spec.image == *reference));
+            state.services.values().filter(|service| service.specs.values().any(|spec| spec.needs_image(reference)));
         let running = uses.flat_map(|service| state.tasks_of(&service.id)).filter(|task| {
             let runs = task.status.state == TaskState::Running;
-            runs && state.task_spec(task).is_some_and(|spec| spec.image == *reference)
+            runs && state.task_spec(task).is_some_and(|spec| spec.needs_image(reference))
         });
         let likely: BTreeSet<&NodeId> = running.filter_map(|task| task.node.as_ref()).chain(known).collect();
         likely.into_iter().filter(|node| self.is_able(&state, node)).cloned().collect()
@@ -198,7 +199,7 @@ impl Search {
         *node != self.node
             && state.node_is_ready(node)
             && state.node_knows(node, Feature::Builds)
-            && architecture(state, node) == architecture(state, &self.node)
+            && (self.any_architecture || architecture(state, node) == architecture(state, &self.node))
     }
 
     async fn has_it(&self, node: &NodeId) -> Option<(NodeId, wire::ImageInfo)> {

@@ -18,7 +18,9 @@ pub struct DiskUsage {
 impl DiskUsage {
     /// `services` includes the plain containers.
     pub fn of(images: &[ImageInfo], services: &[ServiceView], volumes: &[VolumeView]) -> [Self; 3] {
-        let is_used = |image: &ImageInfo| services.iter().any(|service| refers_to(&service.spec.task.image, image));
+        let is_used = |image: &ImageInfo| {
+            services.iter().flat_map(|service| service.spec.task.images()).any(|used| refers_to(used, image))
+        };
         let copies = volumes.iter().flat_map(|volume| {
             volume.here.iter().map(|here| (!volume.services.is_empty(), here.bytes.unwrap_or_default()))
         });

@@ -47,6 +47,8 @@ pub enum Feature {
     Schedules,
     /// Secrets and configs.
     Secrets,
+    /// [`Mount::Sent`]
+    SentFiles,
     /// Fetching images from other nodes, and updating the images that their names refer to. No spec requires it.
     SharedImages,
     /// Markers that distinguish a volume's data from another directory of the same name. No spec requires it.
@@ -57,7 +59,7 @@ pub enum Feature {
 
 impl Feature {
     /// Sorted by name.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 23] = [
         Self::Autoscale,
         Self::AvailableSingletons,
         Self::Builds,
@@ -77,6 +79,7 @@ impl Feature {
         Self::Rollback,
         Self::Schedules,
         Self::Secrets,
+        Self::SentFiles,
         Self::SharedImages,
         Self::VolumeIdentity,
         Self::Volumes,
@@ -104,6 +107,7 @@ impl Feature {
             Self::Rollback => "rollback",
             Self::Schedules => "schedules",
             Self::Secrets => "secrets",
+            Self::SentFiles => "sent_files",
             Self::SharedImages => "shared_images",
             Self::VolumeIdentity => "volume_identity",
             Self::Volumes => "volumes",
@@ -129,6 +133,7 @@ impl TaskSpec {
             (self.plain.is_some(), Feature::PlainContainers),
             (has_network_probe || self.readiness.is_some(), Feature::Probes),
             (!self.files.is_empty(), Feature::Secrets),
+            (self.sent_files().next().is_some(), Feature::SentFiles),
             (volumes, Feature::Volumes),
         ];
         needed.into_iter().filter_map(|(is_needed, feature)| is_needed.then_some(feature)).collect()

@@ -28,6 +28,7 @@ pub(crate) mod placement;
 mod rights;
 pub mod rules;
 pub mod schedule;
+pub mod sent_files;
 pub mod sharing;
 mod volumes;
 
@@ -311,6 +312,13 @@ pub enum Mount {
         no_copy: bool,
         /// Mount only this subdirectory of the volume, which must exist.
         subpath: Option<PathBuf>,
+    },
+    /// The container's own copy of a file or directory that rctl sent. See [`sent_files`].
+    Sent {
+        /// The ID of the image that holds the files.
+        image: String,
+        target: PathBuf,
+        read_only: bool,
     },
 }
 

@@ -6,8 +6,8 @@ use roster_model::{
     assignment::PublishedPort,
     spec::{
         ExposedPort, FailureAction, Limits, LogLimits, Mode, Mount, Names, NetworkMode, Placement, Plain, Port,
-        Protocol, Reservations, Resources, RestartCondition, RestartPolicy, ServiceSpec, StackSpec, TaskSpec,
-        TmpfsOptions, UpdateOrder, UpdatePolicy,
+        Propagation, Protocol, Reservations, Resources, RestartCondition, RestartPolicy, ServiceSpec, StackSpec,
+        TaskSpec, TmpfsOptions, UpdateOrder, UpdatePolicy,
     },
 };
 
@@ -293,6 +293,16 @@ impl From<Mount> for wire::Mount {
                 read_only,
                 create_source,
                 propagation: propagation.as_str().to_owned(),
+                sent: false,
+            }),
+            Mount::Sent { image, target, read_only } => Kind::Bind(Bind {
+                source: image,
+                target: path_text(target),
+                read_only,
+                create_source: false,
+                // Earlier clients require a valid value.
+                propagation: Propagation::default().as_str().to_owned(),
+                sent: true,
             }),
             Mount::Tmpfs { target, size, mode, read_only, options } => Kind::Tmpfs(Tmpfs {
                 target: path_text(target),
@@ -322,6 +332,9 @@ impl TryFrom<wire::Mount> for Mount {
     fn try_from(mount: wire::Mount) -> Result<Self, ConvertError> {
         use wire::mount::Kind;
         Ok(match mount.kind.ok_or_else(|| ConvertError::missing("kind"))? {
+            Kind::Bind(bind) if bind.sent => {
+                Mount::Sent { image: bind.source, target: bind.target.into(), read_only: bind.read_only }
+            }
             Kind::Bind(bind) => Mount::Bind {
                 source: bind.source.into(),
                 target: bind.target.into(),

@@ -75,7 +75,7 @@ pub struct Contents<'a> {
     pub devices: &'a HostDevices,
     /// Further container edits from CDI specs.
     pub cdi: &'a Edits,
-    /// The host path of each volume, by its mount point in the container.
+    /// The host path of each volume and each copy of sent files, by its mount point in the container.
     pub volumes: &'a BTreeMap<PathBuf, PathBuf>,
     /// Secrets and configs: their paths on this node, and in the container.
     pub kept: &'a [(PathBuf, PathBuf)],
@@ -384,7 +384,7 @@ fn of_task(wanted: &Mount, rights: &Rights, volumes: &BTreeMap<PathBuf, PathBuf>
         mount(&target.to_string_lossy(), "bind", source, options)
     };
     match wanted {
-        Mount::Volume { target, read_only, .. } => {
+        Mount::Volume { target, read_only, .. } | Mount::Sent { target, read_only, .. } => {
             bind(volumes.get(target).map(PathBuf::as_path), target, *read_only, "rprivate")
         }
         Mount::Bind { source, target, read_only, create_source: _, propagation } => {
@@ -440,7 +440,7 @@ fn annotations(contents: &Contents<'_>) -> HashMap<String, String> {
         .iter()
         .filter_map(|mount| match mount {
             Mount::Bind { source, create_source: true, .. } => Some(source.to_string_lossy().into_owned()),
-            Mount::Bind { .. } | Mount::Tmpfs { .. } | Mount::Volume { .. } => None,
+            Mount::Bind { .. } | Mount::Tmpfs { .. } | Mount::Volume { .. } | Mount::Sent { .. } => None,
         })
         .collect();
     if !create.is_empty() {

@@ -23,6 +23,7 @@ pub mod kept;
 mod lifecycle;
 pub mod plain;
 mod removal;
+mod sent_files;
 mod throttle;
 
 use std::{
@@ -90,12 +91,14 @@ pub struct ContainersConfig {
     pub keep_failed: usize,
 }
 
-/// The parts of an image that a container needs.
+/// The parts of its images that a container needs.
 #[derive(Clone, Copy, Debug)]
 pub struct RootImage<'a> {
     pub config: &'a ImageConfiguration,
     /// Unpacked layers, lowest first.
     pub layers: &'a [PathBuf],
+    /// The unpacked layer of each of the spec's sent files, in the spec's order.
+    pub sent_layers: &'a [PathBuf],
 }
 
 /// A running container's kernel-level handles: its init process, cgroup and disk.

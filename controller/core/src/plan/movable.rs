@@ -32,7 +32,7 @@ pub(super) fn fixed(state: &ClusterState, service: &Service) -> Option<&'static 
     };
     let keeps_data = |mount: &Mount| match mount {
         Mount::Bind { .. } | Mount::Volume { name: None, .. } => true,
-        Mount::Volume { .. } | Mount::Tmpfs { .. } => false,
+        Mount::Volume { .. } | Mount::Tmpfs { .. } | Mount::Sent { .. } => false,
     };
     let ends = service.spec.restart.condition != RestartCondition::Always
         || service.runs.is_some()

@@ -83,8 +83,8 @@ pub(in crate::api) async fn remove(
 fn users(state: &ClusterState) -> Users {
     let mut users = Users::new();
     for service in state.services.values() {
-        for spec in service.specs.values() {
-            users.entry(spec.image.clone()).or_default().insert(service.id.to_string());
+        for image in service.specs.values().flat_map(|spec| spec.images()) {
+            users.entry(image.to_owned()).or_default().insert(service.id.to_string());
         }
     }
     users

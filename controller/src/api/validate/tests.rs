@@ -73,6 +73,14 @@ fn paths_are_absolute_and_do_not_climb() {
 }
 
 #[test]
+fn sent_files_are_named_by_an_image_id() {
+    for image in ["", "nginx:1", "sha256:abc"] {
+        let sent = Mount::Sent { image: image.to_owned(), target: "/www".into(), read_only: true };
+        refused(|s| s.task.mounts = vec![sent.clone()], "sent files must be named by an image ID");
+    }
+}
+
+#[test]
 fn volumes_are_declared_and_subpaths_stay_inside() {
     let volume = |name: &str, subpath: Option<&str>| Mount::Volume {
         name: Some(name.parse().expect("a name")),

@@ -6,7 +6,7 @@ use roster_controller_core::state::{
 };
 use roster_model::{
     id::{ControllerName, PeerId, ServiceName, StackName, Version},
-    spec::{Connection, EndpointMode, ServiceSpec},
+    spec::{Connection, EndpointMode, Mount, ServiceSpec},
     time::Timestamp,
 };
 
@@ -118,4 +118,18 @@ fn a_stack_of_the_first_release_moves_to_its_network_only_when_it_changes() {
     let mut state = cluster(FEATURES);
     put(&mut state, 2, on_the_bridge, true);
     assert!(moves(&state, file(|_| {})), "`network_mode: bridge` was removed from the file");
+}
+
+#[test]
+fn sent_files_need_controllers_that_store_them() {
+    let mut service = ServiceSpec::of_image("hello:1", 1);
+    let image = format!("sha256:{}", "5".repeat(64));
+    service.task.mounts.push(Mount::Sent { image, target: "/www".into(), read_only: true });
+    assert_eq!(service.task.features(), [Feature::SentFiles]);
+    let services = [(ServiceName::new("web").expect("a name"), service)].into();
+    let stack = StackSpec::of_services(StackName::new("shop").expect("a name"), services);
+    let protocol = needed_for(Feature::SentFiles);
+    let refused = known_to_all(&cluster(FEATURES), stack.clone()).expect_err("an earlier controller");
+    assert!(refused.message().contains("does not know sent_files"), "{refused}");
+    known_to_all(&cluster(protocol), stack).expect("accepted");
 }

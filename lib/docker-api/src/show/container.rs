@@ -305,6 +305,10 @@ impl Shown<'_> {
                 "Type": "bind", "Source": source, "Destination": target, "Mode": if *read_only { "ro" } else { "rw" },
                 "RW": !read_only, "Propagation": propagation.as_str(),
             }),
+            Mount::Sent { image, target, read_only } => json!({
+                "Type": "image", "Name": image, "Source": "", "Destination": target, "Mode": "", "RW": !read_only,
+                "Propagation": "",
+            }),
             Mount::Tmpfs { target, read_only, .. } => {
                 json!({"Type": "tmpfs", "Source": "", "Destination": target, "Mode": "", "RW": !read_only, "Propagation": ""})
             }

@@ -213,6 +213,10 @@ fn mount(mount: &Mount) -> Value {
             "Type": "bind", "Source": source, "Target": target, "ReadOnly": read_only,
             "BindOptions": {"Propagation": propagation.as_str(), "CreateMountpoint": create_source},
         }),
+        // Clients send the mount back with every update of the service, and type `image` would be rejected.
+        Mount::Sent { image, target, read_only } => {
+            json!({"Type": "bind", "Source": image, "Target": target, "ReadOnly": read_only})
+        }
         Mount::Volume { name, target, read_only, no_copy, subpath } => json!({
             "Type": "volume", "Source": name, "Target": target, "ReadOnly": read_only,
             "VolumeOptions": {"NoCopy": no_copy, "Subpath": subpath},

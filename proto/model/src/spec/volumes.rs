@@ -71,7 +71,10 @@ impl Mount {
     /// The mount point in the container.
     pub fn target(&self) -> &Path {
         match self {
-            Mount::Bind { target, .. } | Mount::Tmpfs { target, .. } | Mount::Volume { target, .. } => target,
+            Mount::Bind { target, .. }
+            | Mount::Tmpfs { target, .. }
+            | Mount::Volume { target, .. }
+            | Mount::Sent { target, .. } => target,
         }
     }
 }
@@ -81,7 +84,7 @@ impl TaskSpec {
     pub fn volumes(&self) -> impl Iterator<Item = &VolumeName> {
         self.mounts.iter().filter_map(|mount| match mount {
             Mount::Volume { name, .. } => name.as_ref(),
-            Mount::Bind { .. } | Mount::Tmpfs { .. } => None,
+            Mount::Bind { .. } | Mount::Tmpfs { .. } | Mount::Sent { .. } => None,
         })
     }
 
@@ -89,7 +92,7 @@ impl TaskSpec {
     pub fn sources(&self) -> impl Iterator<Item = &Path> {
         self.mounts.iter().filter_map(|mount| match mount {
             Mount::Bind { source, .. } => Some(source.as_path()),
-            Mount::Volume { .. } | Mount::Tmpfs { .. } => None,
+            Mount::Volume { .. } | Mount::Tmpfs { .. } | Mount::Sent { .. } => None,
         })
     }
 
@@ -97,7 +100,7 @@ impl TaskSpec {
     pub fn writable_sources(&self) -> impl Iterator<Item = &Path> {
         self.mounts.iter().filter_map(|mount| match mount {
             Mount::Bind { source, read_only: false, .. } if !is_system_path(source) => Some(source.as_path()),
-            Mount::Bind { .. } | Mount::Volume { .. } | Mount::Tmpfs { .. } => None,
+            Mount::Bind { .. } | Mount::Volume { .. } | Mount::Tmpfs { .. } | Mount::Sent { .. } => None,
         })
     }
 
@@ -105,7 +108,7 @@ impl TaskSpec {
     pub fn writable_volumes(&self) -> impl Iterator<Item = &VolumeName> {
         self.mounts.iter().filter_map(|mount| match mount {
             Mount::Volume { name, read_only: false, .. } => name.as_ref(),
-            Mount::Bind { .. } | Mount::Volume { .. } | Mount::Tmpfs { .. } => None,
+            Mount::Bind { .. } | Mount::Volume { .. } | Mount::Tmpfs { .. } | Mount::Sent { .. } => None,
         })
     }
 

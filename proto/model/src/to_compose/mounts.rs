@@ -9,7 +9,7 @@ use std::{
 use serde_json::{Value, json};
 
 use super::mapping::{Entry, Mapping, object};
-use crate::spec::{FileKind, FileMount, Mount, TmpfsOptions};
+use crate::spec::{FileKind, FileMount, Mount, TmpfsOptions, sent_files};
 
 pub(super) fn put_mounts(out: &mut Mapping, mounts: &[Mount], pins: &BTreeMap<PathBuf, bool>) {
     let (mut volumes, mut short_tmpfs) = (Vec::new(), Vec::new());
@@ -42,6 +42,13 @@ fn mount_entry<'a>(mount: &'a Mount, pins: &BTreeMap<PathBuf, bool>) -> (&'a Pat
         }
         Mount::Tmpfs { target, size, mode, read_only, options } => {
             (target, tmpfs_entry(target, *size, *mode, *read_only, options))
+        }
+        Mount::Sent { image, target, read_only } => {
+            let json = json!({
+                "type": "image", "source": image, "target": target, "read_only": read_only, sent_files::KEY: true,
+            });
+            let text = format!("sent files {} ({})", sent_files::short_id(image), access(*read_only));
+            (target, Entry::new(json, text))
         }
         Mount::Volume { name, target, read_only, no_copy, subpath } => {
             let json = object([

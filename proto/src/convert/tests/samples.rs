@@ -114,6 +114,7 @@ pub(super) fn full_spec() -> ServiceSpec {
                     no_copy: true,
                     subpath: Some("a/b".into()),
                 },
+                Mount::Sent { image: format!("sha256:{}", "5".repeat(64)), target: "/www".into(), read_only: true },
             ],
             read_only: true,
             init: true,

@@ -9,7 +9,7 @@ use roster_model::{
 };
 use roster_shim::{Call, LeaseTerms, Partner, external_runtime::ExternalRuntime, lease::LeaseFile, report::cause};
 
-use super::{Containers, RootImage, plain, stop_signal};
+use super::{Containers, RootImage, plain, sent_files::SentFiles, stop_signal};
 use crate::{
     Phase, RuntimeError, Started,
     linux::{
@@ -42,7 +42,9 @@ impl Containers {
         // Temporary volume mounts must stay until the container has its own. Mount before taking a permit, so that an
         // unresponsive file server does not delay other starts.
         let existing = super::api_socket::without(assignment);
-        let volumes = self.volumes.ready(&without_absent_sockets(&existing), self.layers_of(&image)).await?;
+        let mut volumes = self.volumes.ready(&without_absent_sockets(&existing), self.layers_of(&image)).await?;
+        let sent = SentFiles::new(&assignment.spec, image.sent_layers, &self.layer_dir(&assignment.task));
+        volumes.sources.extend(sent.sources());
         let assignment = &*self.with_api_socket(assignment);
         let assignment = &*without_absent_sockets(assignment);
         let _permit = self.starts.acquire().await.expect("the semaphore is never closed");
@@ -57,7 +59,7 @@ impl Containers {
             if this.has_traces(&assignment.task) {
                 this.tear_down(&assignment.task)?;
             }
-            let result = this.make(&assignment, &spec, &files, address);
+            let result = this.make(&assignment, &spec, &files, &sent, address);
             if result.is_ok() && this.has_api_socket(&assignment) {
                 this.new_api_socket.notify_one();
             }
@@ -116,6 +118,7 @@ impl Containers {
         assignment: &Assignment,
         spec: &oci_spec::runtime::Spec,
         files: &etc::Files,
+        sent: &SentFiles,
         address: Option<std::net::Ipv4Addr>,
     ) -> Result<Started, RuntimeError> {
         let task = &assignment.task;
@@ -147,6 +150,7 @@ impl Containers {
             foreign.map_or(Ok(()), |runtime| bundle.write_foreign(runtime))
         };
         made().map_err(|error| failed("write the bundle".to_owned(), error))?;
+        sent.copy()?;
         let resources = spec.linux().as_ref().and_then(|linux| linux.resources().clone()).unwrap_or_default();
         let cgroup = self.hierarchies.create(&self.group(task), &resources, true).map_err(|error| {
             let what = format!("limiting {}", assignment.name());

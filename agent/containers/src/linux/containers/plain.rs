@@ -180,7 +180,7 @@ impl Containers {
             Mount::Volume { target, read_only, .. } => {
                 Some((volumes.sources.get(target)?.clone(), target.clone(), *read_only))
             }
-            Mount::Tmpfs { .. } => None,
+            Mount::Tmpfs { .. } | Mount::Sent { .. } => None,
         };
         let mut mounts: Vec<_> = assignment.spec.mounts.iter().filter_map(source).collect();
         mounts.sort_by_key(|(_, target, _)| target.components().count());
