@@ -47,6 +47,10 @@ pub struct SpecFile {
     /// Also remove the stack's services that are not in the file
     #[arg(long)]
     pub prune: bool,
+
+    /// Send the files of relative bind mounts to the nodes, as `x-send: true` does
+    #[arg(long)]
+    pub send_files: bool,
 }
 
 #[derive(Debug, Args)]
@@ -99,6 +103,7 @@ impl ComposeOptions {
             project_name: self.project_name.clone(),
             environment: Options::process_environment(),
             env_files: self.env_files.clone(),
+            send_files: false,
         }
     }
 }

@@ -7,6 +7,7 @@ use roster_client::{
     apply::{Wanted, apply_plan, request_plan},
     converge::Goal,
 };
+use roster_compose::{Loaded, Options};
 use roster_model::{
     id::Version,
     report::{ServiceAction, StackPlan},
@@ -16,10 +17,12 @@ use roster_views::plan::PlanView;
 use super::{
     bind_check,
     build::{self, Choices},
-    converge, data, now, tags, write_out,
+    converge, data, now,
+    sent_files::SentFiles,
+    tags, write_out,
 };
 use crate::{
-    cli::{Apply, Files, Plan, Waiting},
+    cli::{Apply, Plan, SpecFile, Waiting},
     error::{Error, Outcome},
     render,
 };
@@ -27,10 +30,14 @@ use crate::{
 /// Maximum number of plans before rctl reports that the cluster keeps changing.
 const MAX_PLANS: usize = 5;
 
-fn load(args: &Files) -> Result<roster_compose::Loaded, Error> {
-    let loaded = roster_compose::load(&args.paths(), &args.options())?;
+fn load(args: &SpecFile, quiet: bool) -> Result<(Loaded, SentFiles), Error> {
+    let options = Options { send_files: args.send_files, ..args.files.options() };
+    let mut loaded = roster_compose::load(&args.files.paths(), &options)?;
     super::warn(&loaded.warnings);
-    Ok(loaded)
+    let mut sent = SentFiles::default();
+    sent.pack(&mut loaded)?;
+    sent.report(&loaded, quiet);
+    Ok((loaded, sent))
 }
 
 pub(super) async fn plan<F>(args: Plan, connect: impl FnOnce() -> F, options: &ConnectOptions) -> Result<Outcome, Error>
@@ -38,7 +45,7 @@ where
     F: Future<Output = Result<Client, Error>>,
 {
     // Load the file first, so that its errors are reported without a controller.
-    let mut loaded = load(&args.spec.files)?;
+    let (mut loaded, _) = load(&args.spec, false)?;
     let choices = Choices { unnamed: true, ..Choices::default() };
     build::services(&mut loaded.stack, &loaded.builds, &choices, false, options).await?;
     let mut client = connect().await?;
@@ -62,10 +69,11 @@ pub(super) async fn apply<F>(
 where
     F: Future<Output = Result<Client, Error>>,
 {
-    let mut loaded = load(&args.spec.files)?;
+    let (mut loaded, sent) = load(&args.spec, args.quiet)?;
     let mut client = connect().await?;
     build::services(&mut loaded.stack, &loaded.builds, &Choices::default(), args.quiet, options).await?;
     tags::look_up(&mut loaded, true, &mut client).await?;
+    sent.upload(&mut client, options).await?;
     let wanted = Wanted::File(loaded.stack.clone().into());
     let (mut reported, mut unchecked) = (false, BTreeSet::new());
     let carried = plan_and_apply(&mut client, &wanted, args.spec.prune, args.quiet, async |plan| {

@@ -70,7 +70,7 @@ fn format_warnings(mounted: &Mounted, missing: &BTreeMap<String, wire::PathList>
         let services: BTreeSet<&str> = services.map(String::as_str).collect();
         let services: Vec<&str> = services.into_iter().collect();
         format!(
-            "{path} is on this machine, but not on {}, where {} would not find it\n = help: make it one of the `configs`, which go with the service, or copy it there first",
+            "{path} is on this machine, but not on {}, where {} would not find it\n = help: send it with `x-send: true` or `rctl apply --send-files`; for data, use a named volume",
             nodes.join(", "),
             services.join(", ")
         )
@@ -91,7 +91,7 @@ mod tests {
         let missing = ["vm2", "vm3"].map(|node| (node.to_owned(), list(&["/home/me/shop/web.conf"]))).into();
         insta::assert_snapshot!(format_warnings(&mounted, &missing).join("\n"), @"
         /home/me/shop/web.conf is on this machine, but not on vm2, vm3, where api, web would not find it
-         = help: make it one of the `configs`, which go with the service, or copy it there first
+         = help: send it with `x-send: true` or `rctl apply --send-files`; for data, use a named volume
         ");
         assert!(format_warnings(&mounted, &BTreeMap::from([("vm2".to_owned(), list(&[]))])).is_empty());
     }

@@ -233,7 +233,7 @@ async fn measure(args: &RunExperiment, connect_options: &ConnectOptions) -> Resu
     report::tell(&experiment, &runs, &directory.publish().map_err(refused)?)
 }
 
-/// Builds the services' images, and adds the load generators to each stack.
+/// Builds the services' images, sends their files, and adds the load generators to each stack.
 async fn provide(
     plan: &mut Plan,
     client: &mut Client,
@@ -245,6 +245,7 @@ async fn provide(
         Load::Http(_) => cells::generators(&image::provide(client, &nodes.generators).await?, from),
         Load::Own { image, command } => cells::own_generator(image, command.as_ref()),
     };
+    plan.cells.sent.upload(client, connect_options).await?;
     for (_, stack, builds) in &mut plan.cells.stacks {
         build::services(stack, builds, &build::Choices::default(), true, connect_options).await?;
         cells::add(stack, generators.clone(), from)?;

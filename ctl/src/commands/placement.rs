@@ -40,8 +40,9 @@ pub(super) async fn rebalance(args: Rebalance, options: &ConnectOptions) -> Resu
 
 pub(super) async fn simulate(args: Simulate, options: &ConnectOptions) -> Result<Outcome, Error> {
     // Load the file first, so that its errors are reported without a controller.
-    let loaded = roster_compose::load(&args.files.paths(), &args.files.options())?;
+    let mut loaded = roster_compose::load(&args.files.paths(), &args.files.options())?;
     super::warn(&loaded.warnings);
+    super::sent_files::SentFiles::default().pack(&mut loaded)?;
     let nodes = simulated_nodes(&args);
     let (mut scheduler, _) = roster_client::scheduler(options).await?;
     let stack = Some(loaded.stack.into());

@@ -10,7 +10,7 @@ use tokio_util::io::ReaderStream;
 use crate::error::Error;
 
 /// Well below gRPC's 4 MiB message limit, and large enough that the overhead is negligible.
-const CHUNK: usize = 256 << 10;
+pub(super) const CHUNK: usize = 256 << 10;
 
 pub(super) async fn open(file: &Path) -> Result<Box<dyn AsyncRead + Send + Unpin>, Error> {
     if file == Path::new("-") {

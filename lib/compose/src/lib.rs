@@ -8,7 +8,7 @@
 //! unknown; only `x-` fields are unchecked, and those of a service are preserved). All errors are reported in one pass
 //! as [`Problems`], each with its location and a hint. The result is within the limits defined here. Time and
 //! memory are bounded on hostile input. The only I/O is reading files: the Compose files and those that they name, such
-//! as includes, env files, secrets and configs, and `.env`.
+//! as includes, env files, secrets and configs, and `.env`, and checking the sources of mounts that are to be sent.
 //!
 //! Deliberately absent: checks that images, users or host paths exist, which only the nodes can do.
 
@@ -61,6 +61,7 @@ mod resolve;
 mod rights;
 mod schedule;
 mod secrets;
+mod send;
 mod service;
 mod shell_words;
 mod sources;
@@ -85,6 +86,7 @@ use self::{
 pub use locate::is_here;
 pub use networks::host_address;
 pub use problem::{Excerpt, Location, Problem, Problems, Severity};
+pub use send::{SentMount, is_never_sent};
 
 /// Maximum replicas per service. The store and the planner have been benchmarked up to this number.
 pub const MAX_REPLICAS: u32 = 10_000;
@@ -100,6 +102,8 @@ pub struct Options {
     pub environment: BTreeMap<String, String>,
     /// `--env-file` or `COMPOSE_ENV_FILES`: files read instead of the `.env` next to the Compose file. They must exist.
     pub env_files: Vec<PathBuf>,
+    /// `--send-files`: the same as `x-send: true` at the top of the file.
+    pub send_files: bool,
 }
 
 impl Options {
@@ -121,6 +125,8 @@ pub struct Loaded {
     /// Services that keep their current image, if they have one, instead of updating to a newer one
     /// (`pull_policy: missing`).
     pub settled: BTreeSet<ServiceName>,
+    /// The bind mounts whose files must be sent first. They are still bind mounts in `stack`.
+    pub sent: Vec<SentMount>,
     /// The project directory: the base of relative paths.
     pub directory: PathBuf,
     pub warnings: Vec<Problem>,
@@ -143,11 +149,11 @@ pub fn resolve(files: &[impl AsRef<Path>], options: &Options) -> Result<Resolved
     let mut diagnostics = Diagnostics::default();
     let read = given(files, options, &mut diagnostics)
         .and_then(|given| model(given, options, &mut diagnostics))
-        .and_then(|model| Some((stack(&model, &mut diagnostics)?, model)));
-    let (((stack, _), model), warnings) = diagnostics.finish(read)?;
+        .and_then(|model| Some((stack(&model, options, &mut diagnostics)?, model)));
+    let (((stack, images), model), warnings) = diagnostics.finish(read)?;
     // All problems have been reported already, so discard these diagnostics.
     let mut context = Context { source: &model.sources, diagnostics: &mut Diagnostics::default() };
-    let document = print::document(&mut context, stack.name.as_str(), &model.root);
+    let document = print::document(&mut context, stack.name.as_str(), &model.root, &images.sent);
     Ok(Resolved { document, stack, warnings })
 }
 
@@ -162,8 +168,8 @@ pub fn load(files: &[impl AsRef<Path>], options: &Options) -> Result<Loaded, Pro
         let directory = given.directory.clone();
         Some((read(given, options, &mut diagnostics)?, directory))
     });
-    let (((stack, Images { builds, settled }), directory), warnings) = diagnostics.finish(read)?;
-    Ok(Loaded { stack, builds, settled, directory, warnings })
+    let (((stack, Images { builds, settled, sent }), directory), warnings) = diagnostics.finish(read)?;
+    Ok(Loaded { stack, builds, settled, sent, directory, warnings })
 }
 
 /// Loads a Compose file that a program has generated. Paths are relative to `directory`, whose `.env` is not read.
@@ -193,8 +199,8 @@ pub fn load_input(name: &str, text: String, directory: PathBuf, options: &Option
         let given = Given { files: vec![(source, None)], directory: directory.clone(), variables: BTreeMap::new() };
         read(given, options, &mut diagnostics)
     });
-    let ((stack, Images { builds, settled }), warnings) = diagnostics.finish(read)?;
-    Ok(Loaded { stack, builds, settled, directory, warnings })
+    let ((stack, Images { builds, settled, sent }), warnings) = diagnostics.finish(read)?;
+    Ok(Loaded { stack, builds, settled, sent, directory, warnings })
 }
 
 /// Splits a command line into a program and its arguments, by shell quoting rules.
@@ -269,6 +275,7 @@ struct Model {
     root: Node,
     left_out: LeftOut,
     sources: Sources,
+    directory: PathBuf,
 }
 
 /// How the services obtain their images. This is not part of the stack spec.
@@ -276,15 +283,16 @@ struct Model {
 struct Images {
     builds: Builds,
     settled: BTreeSet<ServiceName>,
+    sent: Vec<SentMount>,
 }
 
 fn read(given: Given, options: &Options, diagnostics: &mut Diagnostics) -> Option<(StackSpec, Images)> {
-    stack(&model(given, options, diagnostics)?, diagnostics)
+    stack(&model(given, options, diagnostics)?, options, diagnostics)
 }
 
-fn stack(model: &Model, diagnostics: &mut Diagnostics) -> Option<(StackSpec, Images)> {
+fn stack(model: &Model, options: &Options, diagnostics: &mut Diagnostics) -> Option<(StackSpec, Images)> {
     let mut context = Context { source: &model.sources, diagnostics };
-    let (mut services, mut images) = services(&mut context, model)?;
+    let (mut services, mut images) = services(&mut context, model, options)?;
     let name = model.name.clone()?;
     for (service, recipe) in &mut images.builds {
         let Some(spec) = services.get_mut(service) else { continue };
@@ -335,12 +343,13 @@ fn model(given: Given, options: &Options, diagnostics: &mut Diagnostics) -> Opti
     let left_out =
         profiles::select(&mut resolver.context(), &mut root, &profiles::active(&options.profiles, &variables));
     names::normalize(&mut resolver.context(), &mut root);
-    Some(Model { name, root, left_out, sources: resolver.sources })
+    Some(Model { name, root, left_out, sources: resolver.sources, directory })
 }
 
 fn services(
     context: &mut Context<'_>,
-    Model { root, left_out, .. }: &Model,
+    Model { root, left_out, directory, .. }: &Model,
+    options: &Options,
 ) -> Option<(BTreeMap<ServiceName, roster_model::spec::ServiceSpec>, Images)> {
     let fields = context.fields(root, &keys::ROOT)?;
     if let Some(entry) = fields.entry("version") {
@@ -372,6 +381,7 @@ fn services(
     let mut spans = BTreeMap::new();
     let mut waits = BTreeMap::new();
     let mut images = Images::default();
+    let mut binds = Vec::new();
     for entry in entries {
         let name = ServiceName::new(entry.key.as_str()).map_err(|invalid| {
             let message = format!("the service name {} is not allowed", quoted(&entry.key));
@@ -384,11 +394,13 @@ fn services(
                 waits.insert(name.clone(), service.waits);
                 images.builds.extend(service.build.map(|recipe| (name.clone(), recipe)));
                 images.settled.extend(service.keeps_image.then(|| name.clone()));
+                binds.extend(service.binds.into_iter().map(|bind| (name.clone(), bind)));
                 services.insert(name, service.spec);
             }
         }
     }
     ports::check_published(context, &published);
+    images.sent = send::select(context, &fields, options.send_files, directory, &binds);
     let is_named = |name: &ServiceName| entries.iter().any(|entry| entry.key == name.as_str());
     for (name, unfit) in sharing::problems(&services, is_named) {
         if let Some(span) = spans.get(&name) {

@@ -8,12 +8,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use roster_model::spec::{Mount, Propagation, TmpfsOptions, docker_api, is_socket_name};
+use roster_model::spec::{Mount, Propagation, TmpfsOptions, docker_api, is_socket_name, sent_files};
 
 use super::{
     context::{Context, Fields, clean},
     keys::{BIND, TMPFS, VOLUME, VOLUME_OPTIONS},
     problem::{Span, quoted},
+    send,
     typos::nearest,
     units, volumes,
     yaml::{Node, Value},
@@ -37,17 +38,24 @@ const TMPFS_OPTIONS: [&str; 11] =
 /// Whether a replica is pinned to the node that has the data in a bind mount's source.
 const PIN: &str = "x-pin";
 
-/// Returns the mounts, and the `x-pin` value for each source.
-pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> (Vec<Mount>, BTreeMap<PathBuf, bool>) {
-    let (mut mounts, mut pins) = (Vec::new(), BTreeMap::new());
+/// Returns the mounts, the `x-pin` value for each source, and the bind mounts whose files could be sent.
+pub(super) fn read(
+    context: &mut Context<'_>,
+    fields: &Fields<'_>,
+) -> (Vec<Mount>, BTreeMap<PathBuf, bool>, Vec<send::Bind>) {
+    let (mut mounts, mut pins, mut binds) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
     if let Some(node) = fields.get("volumes") {
-        for item in context.list(node, "volumes").unwrap_or_default() {
+        for (index, item) in context.list(node, "volumes").unwrap_or_default().iter().enumerate() {
             let mount = match &item.value {
                 Value::Mapping(_) => long(context, item),
                 _ => context.item(item, "volumes").and_then(|text| short(context, text, item.span)),
             };
-            pins.extend(mount.as_ref().and_then(|mount| pin(context, item, mount)));
-            mounts.extend(mount.map(|mount| (mount, item.span)));
+            let Some(mount) = mount else { continue };
+            let pin = pin(context, item, &mount);
+            // The last mount at a target wins.
+            binds.insert(mount.target().to_owned(), send::read(context, item, index, &mount, pin.is_some()));
+            pins.extend(pin);
+            mounts.push((mount, item.span));
         }
     }
     if let Some(node) = fields.get("tmpfs") {
@@ -57,10 +65,12 @@ pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> (Vec<Mount
         };
         for item in items {
             let mount = context.text_or_list(item, "tmpfs").and_then(|text| tmpfs(context, text, item.span));
-            mounts.extend(mount.map(|mount| (mount, item.span)));
+            let Some(mount) = mount else { continue };
+            binds.remove(mount.target());
+            mounts.push((mount, item.span));
         }
     }
-    (unique(context, mounts), pins)
+    (unique(context, mounts), pins, binds.into_values().flatten().collect())
 }
 
 fn pin(context: &mut Context<'_>, item: &Node, mount: &Mount) -> Option<(PathBuf, bool)> {
@@ -243,6 +253,7 @@ fn long(context: &mut Context<'_>, node: &Node) -> Option<Mount> {
         "bind" => long_bind(context, node.span, &fields, to, read_only),
         "tmpfs" => long_tmpfs(context, &fields, to, read_only),
         "volume" => long_volume(context, &fields, to, read_only),
+        "image" if fields.get(sent_files::KEY).is_some() => long_sent(context, node.span, &fields, to, read_only),
         name @ ("image" | "npipe" | "cluster") => {
             context.not_supported(kind.span, &format!("a volume of type {name}"), "use `type: volume` or `type: bind`");
             None
@@ -326,6 +337,25 @@ fn long_bind(
         warn_of_missing_file(context, &source, &to, span);
     }
     Some(Mount::Bind { source, target: to, read_only, create_source, propagation: propagation.unwrap_or_default() })
+}
+
+/// Files that were sent earlier, as `rctl inspect --compose` prints them.
+fn long_sent(
+    context: &mut Context<'_>,
+    span: Span,
+    fields: &Fields<'_>,
+    to: Option<PathBuf>,
+    read_only: bool,
+) -> Option<Mount> {
+    for key in ["bind", "tmpfs", "volume"] {
+        misplaced(context, fields, key, "image");
+    }
+    let image = fields.get("source").and_then(|node| context.text(node, "source")).unwrap_or_default();
+    if let Err(problem) = sent_files::check_id(image) {
+        context.error(span, problem).help("to send a path, write `type: bind`");
+        return None;
+    }
+    Some(Mount::Sent { image: image.to_owned(), target: to?, read_only })
 }
 
 fn long_tmpfs(context: &mut Context<'_>, fields: &Fields<'_>, to: Option<PathBuf>, read_only: bool) -> Option<Mount> {

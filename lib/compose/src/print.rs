@@ -2,7 +2,7 @@
 //! absolute, variables are interpolated, and env files and label files are inlined. Loading it again gives the same
 //! stack.
 
-use roster_model::to_compose;
+use roster_model::{spec::sent_files, to_compose};
 use serde_json::{Map, Value as Json, json};
 
 use super::{
@@ -11,6 +11,7 @@ use super::{
     deploy, environment,
     keys::SERVICE,
     problem::Span,
+    send::SentMount,
     yaml::{Entry, Node, Value},
 };
 
@@ -43,7 +44,7 @@ const STRINGS: [&str; 22] = [
 const LISTS_OF_NUMBERS: [&str; 3] = ["expose", "group_add", "ports"];
 
 /// Converts the tree of a project that was loaded without errors.
-pub(super) fn document(context: &mut Context<'_>, name: &str, root: &Node) -> Json {
+pub(super) fn document(context: &mut Context<'_>, name: &str, root: &Node, sent: &[SentMount]) -> Json {
     let mut out = Map::from_iter([("name".to_owned(), name.into())]);
     for entry in entries(root) {
         let value = match entry.key.as_str() {
@@ -56,6 +57,15 @@ pub(super) fn document(context: &mut Context<'_>, name: &str, root: &Node) -> Js
         out.insert(entry.key.clone(), value);
     }
     let mut out = Json::Object(out);
+    // The top-level `x-send` does not apply to absolute paths, so each mount gets its own.
+    for SentMount { service, source, target, read_only, index } in sent {
+        let Some(mount) = out.pointer_mut(&format!("/services/{service}/volumes/{index}")) else { continue };
+        if mount.is_string() {
+            let (source, target) = (source.to_string_lossy(), target.to_string_lossy());
+            *mount = json!({"type": "bind", "source": source, "target": target, "read_only": read_only});
+        }
+        mount[sent_files::KEY] = true.into();
+    }
     to_compose::escape(&mut out);
     out
 }

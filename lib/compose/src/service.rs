@@ -38,6 +38,7 @@ pub(super) struct Service {
     pub(super) build: Option<super::build_spec::BuildSpec>,
     /// Whether the service keeps its current image even if the tag moves to a newer one.
     pub(super) keeps_image: bool,
+    pub(super) binds: Vec<super::send::Bind>,
 }
 
 pub(super) fn read(context: &mut Context<'_>, entry: &Entry) -> Option<Service> {
@@ -76,7 +77,7 @@ pub(super) fn read(context: &mut Context<'_>, entry: &Entry) -> Option<Service> 
     let environment = environment::read(context, &fields);
     let kernel = kernel::read(context, &fields, &network, &rights.ipc);
     let singleton = singleton(context, &fields, &mode, deploy.update.order);
-    let (mounts, pins) = mounts::read(context, &fields);
+    let (mounts, pins, binds) = mounts::read(context, &fields);
     let task = TaskSpec {
         networks: Vec::new(),
         names: Names::default(),
@@ -141,7 +142,15 @@ pub(super) fn read(context: &mut Context<'_>, entry: &Entry) -> Option<Service> 
     };
     autoscale::check(context, &fields, &spec);
     docker_api::check(context, &fields, &spec);
-    Some(Service { spec, ports, shares: rights::sharing_span(&fields), waits: depends.spans, build, keeps_image })
+    Some(Service {
+        spec,
+        ports,
+        shares: rights::sharing_span(&fields),
+        waits: depends.spans,
+        build,
+        keeps_image,
+        binds,
+    })
 }
 
 /// Preserves an extension field that Roster does not read, for tools that do.

@@ -19,6 +19,7 @@ mod printed;
 mod real_world;
 mod rights;
 mod secrets;
+mod send;
 mod several_files;
 #[cfg(test)]
 mod spellings;

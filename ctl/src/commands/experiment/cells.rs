@@ -9,7 +9,7 @@ use roster_model::{
     spec::{Attribute, Connection, Constraint, Mode, NetworkMode, RestartCondition, ServiceSpec, StackSpec},
 };
 
-use crate::error::Error;
+use crate::{commands::sent_files::SentFiles, error::Error};
 
 /// More combinations would take unreasonably long.
 const MAX_CELLS: usize = 500;
@@ -25,6 +25,7 @@ const NODES: &str = "nodes";
 pub(super) struct Cells {
     pub(super) vary: Vec<Varied>,
     pub(super) stacks: Vec<(Cell, StackSpec, Builds)>,
+    pub(super) sent: SentFiles,
 }
 
 impl Cells {
@@ -69,7 +70,7 @@ impl Cells {
                 format!("`vary` has more than {MAX_CELLS} combinations of values; split it into several experiments");
             return Err(Error::Usage(text));
         }
-        let mut stacks = Vec::new();
+        let (mut stacks, mut sent) = (Vec::new(), SentFiles::default());
         for cell in cells(&vary) {
             let values = || vary.iter().zip(&cell);
             let variables = values().filter(|(varied, _)| !varied.is_replicas);
@@ -77,9 +78,10 @@ impl Cells {
             for (varied, value) in values().filter(|(varied, _)| varied.is_replicas) {
                 scale(&mut loaded.stack, &varied.name, value)?;
             }
+            sent.pack(&mut loaded)?;
             stacks.push((cell, loaded.stack, loaded.builds));
         }
-        let this = Self { vary, stacks };
+        let this = Self { vary, stacks, sent };
         match this.without_effect(&definition.spec) {
             Some(text) => Err(Error::Usage(text)),
             None => Ok(this),

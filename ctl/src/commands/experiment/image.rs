@@ -5,15 +5,15 @@ use std::{env, fs, path::PathBuf};
 use bytes::Bytes;
 use roster_client::{Client, all};
 use roster_model::report::ImageInfo;
-use roster_proto::wire::{self, load_image_request::Part};
+use roster_proto::wire;
 use serde_json::json;
-use sha2::{Digest, Sha256};
 
 use super::generators::PROGRAM;
-use crate::error::Error;
+use crate::{
+    commands::image_archive::{self, hex},
+    error::Error,
+};
 
-/// Well below gRPC's 4 MiB message limit.
-const CHUNK: usize = 256 << 10;
 /// Environment variable with the generator's path, if it is not next to rctl.
 const VARIABLE: &str = "ROSTER_LOAD";
 
@@ -32,13 +32,8 @@ pub(super) async fn provide(client: &mut Client, nodes: &[String]) -> Result<Str
     if !lacking.is_empty() {
         let archive =
             archive(&name, &program).map_err(|error| Error::io("cannot build the generator's image", error))?;
-        let message = |part| wire::LoadImageRequest { part: Some(part) };
-        let mut parts =
-            vec![message(Part::Header(wire::LoadImageHeader { nodes: lacking, on_demand: false, import: None }))];
-        let archive = Bytes::from(archive);
-        let pieces = (0..archive.len()).step_by(CHUNK);
-        parts.extend(pieces.map(|at| message(Part::Data(archive.slice(at..archive.len().min(at + CHUNK))))));
-        client.load_image(futures::stream::iter(parts)).await?;
+        let header = wire::LoadImageHeader { nodes: lacking, on_demand: false, import: None };
+        image_archive::load(client, header, archive).await?;
     }
     Ok(name)
 }
@@ -59,35 +54,10 @@ fn program() -> Result<PathBuf, Error> {
     }
 }
 
-/// An image archive in the format of `docker save`.
-fn archive(name: &str, program: &[u8]) -> std::io::Result<Vec<u8>> {
-    let layer = tar(&[(PROGRAM.trim_start_matches('/'), program, 0o755)])?;
-    let config = json!({
-        "architecture": architecture(program),
-        "os": "linux",
-        "config": {"Entrypoint": [PROGRAM]},
-        "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{}", hex(&layer))]},
-    });
-    let manifest = json!([{"Config": "config.json", "RepoTags": [name], "Layers": ["layer.tar"]}]);
-    tar(&[
-        ("manifest.json", manifest.to_string().as_bytes(), 0o644),
-        ("config.json", config.to_string().as_bytes(), 0o644),
-        ("layer.tar", &layer, 0o644),
-    ])
-}
-
-fn tar(files: &[(&str, &[u8], u32)]) -> std::io::Result<Vec<u8>> {
-    let mut archive = tar::Builder::new(Vec::new());
-    for (path, data, mode) in files {
-        let mut header = tar::Header::new_gnu();
-        header.set_size(data.len() as u64);
-        header.set_mode(*mode);
-        header.set_uid(0);
-        header.set_gid(0);
-        header.set_mtime(0);
-        archive.append_data(&mut header, path, *data)?;
-    }
-    archive.into_inner()
+fn archive(name: &str, program: &[u8]) -> std::io::Result<Bytes> {
+    let layer = image_archive::tar(&[(PROGRAM.trim_start_matches('/'), program, 0o755)])?;
+    let config = json!({"architecture": architecture(program), "os": "linux", "config": {"Entrypoint": [PROGRAM]}});
+    image_archive::archive(name, &image_archive::config(config, &layer), &layer)
 }
 
 /// The OCI architecture name, from the ELF header's `e_machine`, because the program may be built for other machines.
@@ -97,8 +67,4 @@ fn architecture(program: &[u8]) -> &'static str {
         Some([0xf3, 0]) => "riscv64",
         _ => "amd64",
     }
-}
-
-fn hex(data: &[u8]) -> String {
-    hex::encode(Sha256::digest(data))
 }

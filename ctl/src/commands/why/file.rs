@@ -8,7 +8,7 @@ use roster_views::why::{FileWhy, PlannedPlacement};
 use super::chosen;
 use crate::{
     cli::Why,
-    commands::{now, warn, write_out},
+    commands::{now, sent_files::SentFiles, warn, write_out},
     error::{Error, Outcome},
     render::why::file,
 };
@@ -18,8 +18,10 @@ where
     F: Future<Output = Result<Client, Error>>,
 {
     // Load the file first, so that its errors are reported without a controller.
-    let loaded = roster_compose::load(&args.files, &args.reading.options())?;
+    let mut loaded = roster_compose::load(&args.files, &args.reading.options())?;
     warn(&loaded.warnings);
+    // Unlike bind mounts, sent files do not pin a replica to a node.
+    SentFiles::default().pack(&mut loaded)?;
     // Where a replica can run does not depend on its image, so none is built.
     let stack = Some(loaded.stack.into());
     let request = wire::PlanRequest { stack, choices: true, ..Default::default() };

@@ -1,4 +1,4 @@
-//! Reads a pasted Compose file as `rctl apply -` does, but without builds and registry logins.
+//! Reads a pasted Compose file as `rctl apply -` does, but without builds, sent files and registry logins.
 
 use roster_compose::Options;
 use roster_model::spec::StackSpec;
@@ -20,6 +20,9 @@ pub(super) async fn load(app: &App, text: String, project_name: Option<String>) 
     let mut loaded = loaded.await.map_err(Error::internal)??;
     if let Some(service) = loaded.builds.keys().next() {
         return Err(Error::invalid(format!("service {service} has `build`, which needs `rctl apply`")));
+    }
+    if let Some(mount) = loaded.sent.first() {
+        return Err(Error::invalid(format!("service {} has `x-send`, which needs `rctl apply`", mount.service)));
     }
     let services = &mut loaded.stack.services;
     let request = wire::ResolveImagesRequest {

@@ -1,0 +1,63 @@
+//! Creates images of one layer in memory, and loads them into the cluster.
+
+use std::io;
+
+use bytes::Bytes;
+use roster_client::Client;
+use roster_proto::wire::{self, load_image_request::Part};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+use super::upload::CHUNK;
+use crate::error::Error;
+
+/// The image configuration with these fields and this layer. Its digest is the image's ID.
+pub(super) fn config(mut fields: Value, layer: &[u8]) -> String {
+    // The keys are sorted, so that the ID does not depend on whether serde_json preserves their order.
+    fields["rootfs"] = json!({"diff_ids": [format!("sha256:{}", hex(layer))], "type": "layers"});
+    fields.to_string()
+}
+
+/// An image archive in the format of `docker save`.
+pub(super) fn archive(name: &str, config: &str, layer: &[u8]) -> io::Result<Bytes> {
+    let manifest = json!([{"Config": "config.json", "RepoTags": [name], "Layers": ["layer.tar"]}]);
+    let archive = tar(&[
+        ("manifest.json", manifest.to_string().as_bytes(), 0o644),
+        ("config.json", config.as_bytes(), 0o644),
+        ("layer.tar", layer, 0o644),
+    ])?;
+    Ok(archive.into())
+}
+
+/// Each file is its path, content and mode.
+pub(super) fn tar(files: &[(&str, &[u8], u32)]) -> io::Result<Vec<u8>> {
+    let mut archive = tar::Builder::new(Vec::new());
+    for (path, data, mode) in files {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(data.len() as u64);
+        header.set_mode(*mode);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_mtime(0);
+        archive.append_data(&mut header, path, *data)?;
+    }
+    archive.into_inner()
+}
+
+/// The SHA-256 digest in hexadecimal.
+pub(super) fn hex(data: &[u8]) -> String {
+    hex::encode(Sha256::digest(data))
+}
+
+/// Returns the problems of nodes that did not get the image.
+pub(super) async fn load(
+    client: &mut Client,
+    header: wire::LoadImageHeader,
+    archive: Bytes,
+) -> Result<Vec<String>, Error> {
+    let chunks =
+        (0..archive.len()).step_by(CHUNK).map(|at| Part::Data(archive.slice(at..archive.len().min(at + CHUNK))));
+    let parts = std::iter::once(Part::Header(header)).chain(chunks);
+    let messages: Vec<_> = parts.map(|part| wire::LoadImageRequest { part: Some(part) }).collect();
+    Ok(client.load_image(futures::stream::iter(messages)).await?.into_inner().problems)
+}

@@ -1,0 +1,171 @@
+//! Packs a file or directory into an image layer.
+//!
+//! Guarantees: the same names, contents, owners and modes give the same bytes, whatever the source's path and the
+//! files' times. A source that is too large is refused before any content is read. Only a symlink at the source itself
+//! is followed. Devices, sockets and named pipes are skipped.
+
+use std::{
+    fs::{self, Metadata},
+    io,
+    os::unix::{ffi::OsStrExt, fs::MetadataExt},
+    path::{Path, PathBuf},
+};
+
+use roster_compose::is_never_sent;
+use roster_model::spec::sent_files::ENTRY;
+use tar::{Builder, EntryType, Header};
+
+use crate::error::Error;
+
+/// The limit for one source, because rctl holds it in memory and each container gets a copy.
+const MAX_MIB: u64 = 100;
+/// The size of a tar header. It counts towards the limit, which thus also bounds the number of files.
+const HEADER_SIZE: u64 = 512;
+
+struct File {
+    path: PathBuf,
+    /// The path in the layer.
+    name: PathBuf,
+    metadata: Metadata,
+}
+
+/// Returns the layer, and the total size of its files.
+pub(super) fn pack(source: &Path) -> Result<(Vec<u8>, u64), Error> {
+    let files = list(source)?;
+    let mut layer = Builder::new(Vec::new());
+    for file in &files {
+        append(&mut layer, file).map_err(unreadable(&file.path))?;
+    }
+    Ok((layer.into_inner().map_err(unreadable(source))?, files.iter().map(File::size).sum()))
+}
+
+impl File {
+    fn size(&self) -> u64 {
+        if self.metadata.is_file() { self.metadata.len() } else { 0 }
+    }
+}
+
+fn unreadable(path: &Path) -> impl Fn(io::Error) -> Error {
+    move |error| Error::io(format!("cannot read {} to send it", path.display()), error)
+}
+
+/// Lists the files sorted by name, each directory before its contents.
+fn list(source: &Path) -> Result<Vec<File>, Error> {
+    let metadata = fs::metadata(source).map_err(unreadable(source))?;
+    let mut pending = vec![File { path: source.to_owned(), name: ENTRY.into(), metadata }];
+    let (mut files, mut total) = (Vec::new(), 0_u64);
+    while let Some(file) = pending.pop() {
+        total = total.saturating_add(HEADER_SIZE + file.size());
+        if total > MAX_MIB << 20 {
+            return Err(Error::Refused(format!(
+                "{} is larger than {MAX_MIB} MiB, the limit for sent files: copy it into the image with `build`, use a \
+                 named volume, or write `x-send: false` on the mount",
+                source.display()
+            )));
+        }
+        if file.metadata.is_dir() {
+            pending.extend(children(&file)?);
+        }
+        files.push(file);
+    }
+    files.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+    Ok(files)
+}
+
+fn children(directory: &File) -> Result<Vec<File>, Error> {
+    let mut children = Vec::new();
+    for entry in fs::read_dir(&directory.path).map_err(unreadable(&directory.path))? {
+        let entry = entry.map_err(unreadable(&directory.path))?;
+        let (path, name) = (entry.path(), entry.file_name());
+        if name.as_bytes().starts_with(b".wh.") {
+            return Err(Error::Refused(format!(
+                "{} cannot be sent, because images reserve names that begin with `.wh.`: rename it",
+                path.display()
+            )));
+        }
+        let metadata = entry.metadata().map_err(unreadable(&path))?;
+        if !is_never_sent(&name) && (metadata.is_file() || metadata.is_dir() || metadata.is_symlink()) {
+            children.push(File { path, name: directory.name.join(name), metadata });
+        }
+    }
+    Ok(children)
+}
+
+fn append(layer: &mut Builder<Vec<u8>>, File { path, name, metadata }: &File) -> io::Result<()> {
+    let content = if metadata.is_file() { fs::read(path)? } else { Vec::new() };
+    let mut header = Header::new_gnu();
+    header.set_size(content.len() as u64);
+    header.set_mode(metadata.mode() & 0o7777);
+    header.set_uid(metadata.uid().into());
+    header.set_gid(metadata.gid().into());
+    header.set_mtime(0);
+    if metadata.is_symlink() {
+        header.set_entry_type(EntryType::Symlink);
+        return layer.append_link(&mut header, name, fs::read_link(path)?);
+    }
+    header.set_entry_type(if metadata.is_dir() { EntryType::Directory } else { EntryType::Regular });
+    layer.append_data(&mut header, name, content.as_slice())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        os::unix::{
+            fs::{PermissionsExt, symlink},
+            net::UnixListener,
+        },
+        time::SystemTime,
+    };
+
+    use tempfile::TempDir;
+
+    use super::*;
+
+    fn directory(files: &[&str]) -> TempDir {
+        let directory = tempfile::tempdir().unwrap();
+        for name in files {
+            let path = directory.path().join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, name).unwrap();
+        }
+        directory
+    }
+
+    fn names(source: &Path) -> Vec<String> {
+        let (layer, _) = pack(source).unwrap();
+        let mut archive = tar::Archive::new(layer.as_slice());
+        archive.entries().unwrap().map(|entry| entry.unwrap().path().unwrap().display().to_string()).collect()
+    }
+
+    #[test]
+    fn contents_and_modes_change_the_layer_but_paths_and_times_do_not() {
+        let (one, other) = (directory(&["a", "b/c", "d"]), directory(&["d", "b/c", "a"]));
+        let is_same = || pack(one.path()).unwrap() == pack(other.path()).unwrap();
+        let file = other.path().join("a");
+        fs::File::open(&file).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        assert!(is_same());
+        fs::write(&file, "b").unwrap();
+        assert!(!is_same());
+        fs::write(&file, "a").unwrap();
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o755)).unwrap();
+        assert!(!is_same());
+    }
+
+    #[test]
+    fn credentials_and_sockets_are_skipped_and_only_the_source_is_followed() {
+        let source = directory(&[".env", ".git/config", "app/.env", "app/main"]);
+        let _socket = UnixListener::bind(source.path().join("socket")).unwrap();
+        symlink("app", source.path().join("link")).unwrap();
+        assert_eq!(names(source.path()), ["content", "content/app", "content/app/main", "content/link"]);
+        assert_eq!(names(&source.path().join("link")), ["content", "content/main"]);
+        assert_eq!(names(&source.path().join("app/main")), ["content"]);
+    }
+
+    #[test]
+    fn large_sources_and_whiteout_names_are_refused() {
+        let source = directory(&["a"]);
+        fs::File::create(source.path().join("sparse")).unwrap().set_len(MAX_MIB << 20).unwrap();
+        assert!(pack(source.path()).unwrap_err().to_string().contains("is larger than 100 MiB"));
+        assert!(pack(directory(&[".wh.a"]).path()).unwrap_err().to_string().contains("rename it"));
+    }
+}

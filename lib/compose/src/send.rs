@@ -1,0 +1,184 @@
+//! `x-send`: selects the bind mounts whose files are sent to the nodes. The caller packs and sends them.
+//!
+//! What a container writes to sent files is lost, so a source that looks like data is never selected.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ffi::OsStr,
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use roster_model::{
+    id::ServiceName,
+    spec::{Mount, sent_files::KEY},
+};
+
+use super::{
+    context::{Context, Fields},
+    problem::{Span, quoted},
+    yaml::{Node, Value},
+};
+
+/// Files that only keep an otherwise empty directory in a repository.
+const PLACEHOLDERS: [&str; 3] = [".gitignore", ".gitkeep", ".keep"];
+
+/// A bind mount whose files are to be sent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SentMount {
+    pub service: ServiceName,
+    /// Absolute, on this machine.
+    pub source: PathBuf,
+    pub target: PathBuf,
+    pub read_only: bool,
+    /// Its position in the service's `volumes`.
+    pub(super) index: usize,
+}
+
+/// Whether a file or directory of this name is excluded, because it usually contains credentials.
+pub fn is_never_sent(name: &OsStr) -> bool {
+    name == ".git" || name == ".env"
+}
+
+/// A bind mount as it is written.
+pub(super) struct Bind {
+    source: PathBuf,
+    target: PathBuf,
+    read_only: bool,
+    index: usize,
+    span: Span,
+    /// The source before it was made absolute.
+    written: String,
+    /// The mount's own `x-send`.
+    send: Option<bool>,
+}
+
+/// Why a source is not sent.
+#[derive(Debug, thiserror::Error)]
+enum Unsendable {
+    #[error("it does not exist")]
+    Missing,
+    #[error("it is empty")]
+    Empty,
+    #[error("several services write to it ({0})")]
+    Shared(String),
+    #[error("it is not a regular file or a directory")]
+    Special,
+    #[error("`.git` and `.env` are never sent")]
+    Excluded,
+    #[error("it is outside the project directory")]
+    Outside,
+    #[error("it cannot be read: {0}")]
+    Unreadable(#[from] io::Error),
+}
+
+impl Unsendable {
+    fn help(&self) -> &'static str {
+        match self {
+            Self::Missing | Self::Empty => "if it holds data, use a named volume; otherwise add the files",
+            Self::Shared(_) => "if it holds data, use a named volume; otherwise mount it read-only",
+            Self::Special => "write `x-send: false` on the mount to use the path on the node",
+            Self::Excluded => "pass variables with `env_file`, and credentials with `secrets`",
+            Self::Outside => {
+                "write `x-send: true` on the mount to send it, or `x-send: false` to use the path on the node"
+            }
+            Self::Unreadable(_) => "check its permissions",
+        }
+    }
+}
+
+/// Reads `x-send` of the item at `index` in a service's `volumes`. Returns `None` if it is not a bind mount.
+pub(super) fn read(context: &mut Context<'_>, item: &Node, index: usize, mount: &Mount, has_pin: bool) -> Option<Bind> {
+    let entry = item.entry(KEY);
+    let Mount::Bind { source, target, read_only, .. } = mount.clone() else {
+        if let Some(entry) = entry.filter(|_| !matches!(mount, Mount::Sent { .. })) {
+            context.error(entry.key_span, format!("`{KEY}` is only for bind mounts")).help("remove it");
+        }
+        return None;
+    };
+    let send = entry.and_then(|entry| context.boolean(&entry.value, KEY));
+    if let Some(entry) = entry.filter(|_| has_pin && send == Some(true)) {
+        let help = "remove one of them: sent files are available on every node";
+        context.error(entry.key_span, format!("`{KEY}` cannot be used with `x-pin`")).help(help);
+    }
+    let written = match (&item.value, item.entry("source").map(|entry| &entry.value.value)) {
+        (Value::Scalar { text, .. }, _) => text.split_once(':')?.0,
+        (_, Some(Value::Scalar { text, .. })) => text.as_str(),
+        _ => return None,
+    };
+    // `x-pin` says that the source holds data on the nodes.
+    let send = send.or(has_pin.then_some(false));
+    Some(Bind { source, target, read_only, index, span: item.span, written: written.to_owned(), send })
+}
+
+/// Selects among the bind mounts of all services. `send_files` has the effect of `x-send: true` in `root`.
+pub(super) fn select(
+    context: &mut Context<'_>,
+    root: &Fields<'_>,
+    send_files: bool,
+    directory: &Path,
+    binds: &[(ServiceName, Bind)],
+) -> Vec<SentMount> {
+    let send_all = root.get(KEY).and_then(|node| context.boolean(node, KEY)).unwrap_or(false) || send_files;
+    let mut writers: BTreeMap<&Path, BTreeSet<&str>> = BTreeMap::new();
+    for (service, bind) in binds.iter().filter(|(_, bind)| !bind.read_only) {
+        writers.entry(&bind.source).or_default().insert(service.as_str());
+    }
+    let mut sent = Vec::new();
+    for (service, bind) in binds {
+        let is_relative = !bind.written.starts_with(['/', '~']);
+        if !bind.send.unwrap_or(send_all && is_relative) {
+            continue;
+        }
+        let (is_explicit, path) = (bind.send.is_some(), quoted(&bind.written));
+        match check(&bind.source, (!is_explicit).then_some(directory), writers.get(bind.source.as_path())) {
+            Ok(()) => sent.push(SentMount {
+                service: service.clone(),
+                source: bind.source.clone(),
+                target: bind.target.clone(),
+                read_only: bind.read_only,
+                index: bind.index,
+            }),
+            Err(reason) if is_explicit => {
+                context.error(bind.span, format!("{path} cannot be sent: {reason}")).help(reason.help());
+            }
+            Err(reason) => {
+                let message = format!("{path} is not sent and stays a bind mount: {reason}");
+                context.warning(bind.span, message).help(reason.help());
+            }
+        }
+    }
+    sent
+}
+
+/// With `within`, the source must be in that directory, after symlinks are resolved.
+fn check(source: &Path, within: Option<&Path>, writers: Option<&BTreeSet<&str>>) -> Result<(), Unsendable> {
+    if source.file_name().is_some_and(is_never_sent) {
+        return Err(Unsendable::Excluded);
+    }
+    if !source.try_exists()? {
+        return Err(Unsendable::Missing);
+    }
+    if let Some(directory) = within
+        && !fs::canonicalize(source)?.starts_with(fs::canonicalize(directory)?)
+    {
+        return Err(Unsendable::Outside);
+    }
+    if let Some(writers) = writers.filter(|writers| writers.len() > 1) {
+        return Err(Unsendable::Shared(Vec::from_iter(writers.iter().copied()).join(", ")));
+    }
+    match fs::metadata(source)? {
+        file if file.is_file() && file.len() > 0 => Ok(()),
+        file if file.is_file() => Err(Unsendable::Empty),
+        other if !other.is_dir() => Err(Unsendable::Special),
+        _ => {
+            for entry in fs::read_dir(source)? {
+                let name = entry?.file_name();
+                if !is_never_sent(&name) && !PLACEHOLDERS.iter().any(|placeholder| name == *placeholder) {
+                    return Ok(());
+                }
+            }
+            Err(Unsendable::Empty)
+        }
+    }
+}
