@@ -25,6 +25,7 @@ mod records;
 mod released_data;
 mod rollouts;
 mod secrets;
+mod sent_files;
 mod stand_in_images;
 mod troubleshooting;
 mod ui;
