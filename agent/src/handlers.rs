@@ -14,6 +14,7 @@ mod signal;
 mod stats;
 mod top;
 mod usage;
+mod volume_moves;
 mod volumes;
 
 use std::{
@@ -170,7 +171,7 @@ impl Handlers for HostHandlers {
         archive: Archive,
         answers: mpsc::Sender<wire::VolumeAnswer>,
     ) -> Result<(), Failure> {
-        volumes::answer(&self.runtime, request, archive, answers).await
+        volumes::answer(self, request, archive, answers).await
     }
 
     async fn build(

@@ -77,6 +77,7 @@ pub struct Api {
     pub(crate) vault: Vault,
     pub(crate) route_acks: Arc<RouteAcks>,
     pub(crate) incidents: Arc<Incidents>,
+    pub(crate) volume_moves: Arc<crate::leader::volume_moves::VolumeMoves>,
     pub(crate) shutdown: CancellationToken,
 }
 

@@ -36,7 +36,12 @@ use self::{
     broker::{Broker, Part, Piece, Reply},
     session::SessionTask,
 };
-pub(crate) use self::{images::SearchLocks, leader::Rounds, remote::Overviews, route_acks::RouteAcks};
+pub(crate) use self::{
+    images::{SearchLocks, direct::addresses as peer_addresses},
+    leader::Rounds,
+    remote::Overviews,
+    route_acks::RouteAcks,
+};
 use crate::{
     cluster::Cluster,
     forward::Origin,

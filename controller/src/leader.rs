@@ -14,6 +14,8 @@ pub mod liveness;
 pub mod membership;
 pub mod node_load;
 pub mod usage;
+pub mod volume_copies;
+pub mod volume_moves;
 
 use std::{
     sync::Arc,

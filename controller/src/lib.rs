@@ -324,7 +324,10 @@ async fn serve(
     let vault = Vault::new(keys.clone(), cluster.clone(), peers.clone());
     let route_acks: Arc<RouteAcks> = Arc::default();
     let incidents = Arc::new(Incidents::new(cluster.clone(), liveness.clone()));
+    let volume_moves = Arc::new(leader::volume_moves::VolumeMoves::new(cluster.clone(), broker.clone()));
+    let volume_copies = leader::volume_copies::run(cluster.clone(), broker.clone());
     let api = Api {
+        volume_moves: volume_moves.clone(),
         cluster: cluster.clone(),
         broker: broker.clone(),
         vault: vault.clone(),
@@ -388,6 +391,8 @@ async fn serve(
     servers.spawn(until_stopped(Box::pin(vault.keep())));
     servers.spawn(until_stopped(Box::pin(faults.run())));
     servers.spawn(until_stopped(Box::pin(data.run())));
+    servers.spawn(until_stopped(Box::pin(volume_moves.run())));
+    servers.spawn(until_stopped(Box::pin(volume_copies)));
     servers.spawn(until_stopped(Box::pin(deletions)));
     servers.spawn(until_stopped(Box::pin(images.run())));
     servers.spawn(until_stopped(Box::pin(Autoscaler::new(cluster.clone(), usage.clone()).run())));

@@ -77,6 +77,10 @@ pub fn refused(refusal: Refusal) -> Status {
         | Refusal::OtherVolume(_)
         | Refusal::VolumeBeingRemoved(_)
         | Refusal::VolumeInUse { .. }
+        | Refusal::VolumeMoving(_)
+        | Refusal::CannotMove { .. }
+        | Refusal::MoveStepTooLate
+        | Refusal::IsCopy { .. }
         | Refusal::UnknownFile { .. }
         | Refusal::FileOfAnother { .. }
         | Refusal::FileInUse { .. }

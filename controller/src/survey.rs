@@ -53,6 +53,15 @@ pub(crate) fn ready(state: &ClusterState) -> Vec<NodeId> {
     state.nodes.keys().filter(can).cloned().collect()
 }
 
+/// The information that a node needs about the volume.
+pub(crate) fn place(state: &ClusterState, name: &VolumeName, node: &NodeId) -> wire::VolumePlace {
+    let volume = state.volumes.get(name);
+    // Data under this name on other nodes is not the volume, and can be exported whatever its identity marker says.
+    let identity = volume.filter(|volume| volume.all_nodes().contains(node)).and_then(|it| state.identity(it, node));
+    let spec = volume.map(|volume| volume.spec.clone().into());
+    wire::VolumePlace { name: name.to_string(), spec, identity: identity.map(Into::into) }
+}
+
 /// The request for the named volumes, or for all if there are no names.
 pub(crate) fn listing<'a>(names: impl IntoIterator<Item = &'a VolumeName>, measure: bool) -> Asked {
     Asked::List(wire::VolumesHere { names: names.into_iter().map(ToString::to_string).collect(), measure })
@@ -99,10 +108,15 @@ async fn unrecorded(broker: &Arc<Broker>, state: &ClusterState, stack: &StackSpe
     if names.is_empty() {
         return found;
     }
-    let asked = listing(names, false);
+    // A template stands for names that only the nodes know.
+    let asked =
+        if names.iter().any(|name| name.is_template()) { listing([], false) } else { listing(names.clone(), false) };
     let of_node = async |node: NodeId| Some(listed(&node, ask_briefly(broker, &node, asked.clone()).await?));
     for here in join_all(ready(state).into_iter().map(of_node)).await.into_iter().flatten().flatten() {
-        if !state.abandoned.contains_key(&(here.node.clone(), here.name.clone())) {
+        let is_wanted = names.iter().any(|name| name.matches(&here.name))
+            && state.volumes.get(&here.name).is_none_or(|volume| volume.all_nodes().is_empty());
+        let has_moved = state.copies_of(&here.name).any(|copy| copy.node == here.node && !copy.is_renamed);
+        if is_wanted && !has_moved && !state.abandoned.contains_key(&(here.node.clone(), here.name.clone())) {
             found.volumes.entry(here.name).or_default().insert(here.node, here.epoch);
         }
     }
@@ -144,7 +158,7 @@ fn presences(answers: Vec<Answer>) -> BTreeMap<PathBuf, Presence> {
             Answer::Missing(list) => (list, Presence::Nothing),
             Answer::Empty(list) => (list, Presence::Empty),
             Answer::Created(list) => (list, Presence::Created),
-            Answer::List(_) | Answer::Data(_) => continue,
+            Answer::List(_) | Answer::Data(_) | Answer::Port(_) | Answer::Progress(_) => continue,
         };
         for path in list.paths {
             // In two lists: created, and still empty.

@@ -61,7 +61,7 @@ pub use self::spec::{ComposeOptions, Config, Document, Files, SpecFile};
 pub use self::timeline::{Events, Incidents};
 pub use self::values::{Moment, Revisions, Since, Tail};
 use self::values::{duration, replicas};
-pub use self::volume::{CreateVolume, ExportVolume, ImportVolume, RemoveVolumes, Volume};
+pub use self::volume::{CreateVolume, ExportVolume, ImportVolume, MoveLimits, MoveVolume, RemoveVolumes, Volume};
 use crate::complete;
 
 const EXAMPLES: &str = "\

@@ -20,6 +20,7 @@ pub mod style;
 pub mod table;
 pub mod template;
 pub mod usage;
+pub mod volume_moves;
 pub mod volumes;
 pub mod why;
 

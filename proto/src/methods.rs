@@ -150,6 +150,9 @@ const METHODS: &[Method] = &[
     row("Volumes/List", Kind::Agents, Viewers, "see volumes"),
     row("Volumes/Create", Kind::Change, Operators, "create volumes"),
     row("Volumes/Remove", Kind::Agents, Operators, "remove volumes"),
+    row("Volumes/Move", Kind::Change, Operators, "move volumes"),
+    row("Volumes/ListMoves", Kind::Agents, Viewers, "see volumes"),
+    row("Volumes/CancelMove", Kind::Change, Operators, "move volumes"),
     row("Volumes/Export", Kind::Agents, Operators, "read volumes"),
     row("Volumes/Import", Kind::Agents, Operators, "write to volumes"),
     // The names of a host's paths may be confidential.

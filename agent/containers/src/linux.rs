@@ -46,7 +46,7 @@ use tokio::{net::TcpStream, sync::Mutex};
 
 pub use self::{
     containers::Seen,
-    volumes::{Source, VolumeError, Wanted as WantedVolume},
+    volumes::{Source, VolumeError, VolumeMoves, Wanted as WantedVolume},
 };
 use self::{
     containers::{
@@ -258,6 +258,10 @@ impl LinuxRuntime {
     pub async fn identify_volume(&self, name: VolumeName, identity: VolumeIdentity) -> Result<(), VolumeError> {
         let containers = self.containers.clone();
         volumes::blocking(move || containers.volumes().identify(&name, identity)).await
+    }
+
+    pub fn volume_moves(&self) -> VolumeMoves {
+        VolumeMoves::new(Arc::clone(self.containers.volumes()))
     }
 
     /// Inspects the source of a bind mount. Blocks for as long as its file server is unresponsive.

@@ -81,8 +81,7 @@ pub use self::{built::Building, compression::decompress, digest::Digest, layer::
 pub use self::{
     commit::{Staged, Wanted},
     error::{ErrorKind, ImageError},
-    p2p::IdentitySource,
-    p2p::Offered,
+    p2p::{ExpectedPeer, IdentitySource, Offered, PeerChannel},
     peers::{PeerReachability, PeerSource},
     push::Pushed,
     registry::{Credentials, Found, Mirror, Registry, RegistryCaError, RegistryConfig},

@@ -4,7 +4,10 @@
 //! fetching it. The two use mutual TLS with their cluster certificates. Guarantees: a ticket is valid only for the node
 //! and the image that it was issued for; received data is verified like a registry's; a node that sends nothing for
 //! [`RECEIVE_TIMEOUT`] times out. Not supported: fetching layers from several nodes at once.
+//!
+//! Volume moves use the same port and the same kind of ticket, through a [`PeerChannel`].
 
+mod channel;
 mod fetch;
 mod serve;
 
@@ -19,7 +22,10 @@ use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
 #[cfg(test)]
 pub(super) use self::fetch::Partial;
-pub use self::serve::Offered;
+pub use self::{
+    channel::{ExpectedPeer, PeerChannel},
+    serve::Offered,
+};
 pub(super) use self::{fetch::fetch, serve::Offers};
 use super::error::ImageError;
 use crate::progress::KEEPALIVE_INTERVAL;

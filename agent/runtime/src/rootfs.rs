@@ -51,7 +51,7 @@ pub use self::{
     host_mount::{HostMount, Prepared},
     mounts::cgroup::Hierarchy,
     options::MOUNT_OPTIONS,
-    pivot_root::mount_points,
+    pivot_root::{mount_points, mountinfo_path},
     root::Root,
     sources::Sources,
 };

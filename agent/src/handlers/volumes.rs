@@ -19,7 +19,7 @@ use tokio::{
     sync::{Semaphore, mpsc},
 };
 
-use super::files::PART;
+use super::{HostHandlers, files::PART, volume_moves};
 use crate::session::Failure;
 
 /// Number of volumes per part of a response.
@@ -29,15 +29,19 @@ const VOLUMES_PER_PART: usize = 1000;
 /// thread after another.
 static LOOKUPS: Semaphore = Semaphore::const_new(16);
 
-type Answers = mpsc::Sender<wire::VolumeAnswer>;
+pub(super) type Answers = mpsc::Sender<wire::VolumeAnswer>;
 
 pub(super) async fn answer(
-    runtime: &Arc<LinuxRuntime>,
+    host: &HostHandlers,
     request: Request,
     archive: Archive,
     answers: Answers,
 ) -> Result<(), Failure> {
+    let runtime = &host.runtime;
     match request {
+        Request::Receive(order) => volume_moves::receive(host, order, answers).await,
+        Request::Send(order) => volume_moves::send(host, order, archive, answers).await,
+        Request::Rename(order) => volume_moves::rename(host, order).await,
         Request::List(wire::VolumesHere { names, measure }) => {
             let found = runtime.volumes(parsed(names)?, measure).await?;
             for volumes in found.chunks(VOLUMES_PER_PART) {
@@ -96,19 +100,19 @@ fn inspect(runtime: &LinuxRuntime, paths: Vec<String>) -> [Answer; 3] {
     ]
 }
 
-fn output(answer: Answer) -> wire::VolumeAnswer {
+pub(super) fn output(answer: Answer) -> wire::VolumeAnswer {
     wire::VolumeAnswer { answer: Some(answer) }
 }
 
-fn parse(name: String) -> Result<VolumeName, Failure> {
+pub(super) fn parse(name: String) -> Result<VolumeName, Failure> {
     VolumeName::new(name).map_err(|error| Failure::Invalid(error.to_string()))
 }
 
-fn parsed(names: Vec<String>) -> Result<Vec<VolumeName>, Failure> {
+pub(super) fn parsed(names: Vec<String>) -> Result<Vec<VolumeName>, Failure> {
     names.into_iter().map(parse).collect()
 }
 
-fn wanted(wire::VolumePlace { name, spec, identity }: wire::VolumePlace) -> Result<WantedVolume, Failure> {
+pub(super) fn wanted(wire::VolumePlace { name, spec, identity }: wire::VolumePlace) -> Result<WantedVolume, Failure> {
     let file_system = VolumeSpec::from(spec.unwrap_or_default()).file_system;
     Ok(WantedVolume { name: parse(name)?, file_system, identity: identity.map(Into::into) })
 }

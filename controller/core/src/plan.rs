@@ -51,6 +51,7 @@ mod spec_version;
 #[cfg(test)]
 mod tests;
 mod view;
+mod volume_group;
 mod volumes;
 
 use std::{sync::Arc, time::Duration};
@@ -72,6 +73,7 @@ pub use self::{
     simulate::{Loss, SimulatedNode, lose, simulate, unplaced},
     spec_diff::network_differences,
     view::{current_tasks, service_view},
+    volume_group::VolumeGroup,
 };
 pub use crate::state::HISTORY;
 use crate::state::{ClusterState, command::Change};

@@ -28,12 +28,16 @@ pub const PLAIN: u32 = 5;
 /// The version that added mounts of sent files.
 pub const SENT_FILES: u32 = 5;
 
+/// The version that added volume moves, and a volume for each replica.
+pub const MOVES: u32 = 5;
+
 /// The version that a controller needs in order to store a spec with this feature.
 pub fn needed_for(feature: Feature) -> u32 {
     match feature {
         Feature::Probes | Feature::Hooks => PROBES,
         Feature::PlainContainers => PLAIN,
         Feature::SentFiles => SENT_FILES,
+        Feature::ReplicaVolumes => MOVES,
         _ => FEATURES,
     }
 }

@@ -33,6 +33,7 @@ mod subnets;
 #[cfg(test)]
 mod tests;
 mod timeline;
+mod volume_moves;
 mod volumes;
 
 use std::{
@@ -52,7 +53,7 @@ use roster_model::{
     incident::Incident,
     node::{Node, NodeState},
     report::Scaled,
-    spec::{Autoscale, FileId, Mode, ServiceSpec, TaskSpec, UpdatePolicy},
+    spec::{Autoscale, FileId, Mode, ServiceSpec, TaskSpec, UpdatePolicy, VolumeSpec},
     task::Task,
     time::Timestamp,
 };
@@ -79,6 +80,7 @@ pub use self::{
     security::{AuthorityRecord, Grant, Holder, Secret, Security, TokenRecord, TokenRole, UserRecord, UserRole},
     slots::Tasks,
     timeline::{Forgotten, Pack},
+    volume_moves::{MoveOptions, MovePhase, MoveStep, MovedVolume, VolumeCopy, VolumeMove},
     volumes::{Abandoned, Hold, Volume},
 };
 use self::{
@@ -102,6 +104,9 @@ pub struct ClusterState {
     pub nodes: OrdMap<NodeId, Arc<Node>>,
     pub volumes: OrdMap<VolumeName, Arc<Volume>>,
     pub abandoned: Abandoned,
+    /// The moves in progress, and the most recent ones that have ended.
+    pub volume_moves: OrdMap<Version, Arc<VolumeMove>>,
+    pub volume_copies: OrdMap<VolumeName, Arc<VolumeCopy>>,
     /// Secrets and configs.
     pub files: OrdMap<FileId, Arc<StoredFile>>,
     /// The applied revisions of each stack.
@@ -182,6 +187,9 @@ pub struct Service {
     /// Set for a plain container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub container: Option<Container>,
+    /// The specs for the volumes that are created for each replica, by template.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub volume_templates: BTreeMap<VolumeName, VolumeSpec>,
 }
 
 /// A job's position in its schedule.
@@ -233,6 +241,7 @@ impl Service {
             stops_last: false,
             stopped: false,
             container: None,
+            volume_templates: BTreeMap::new(),
         }
     }
 

@@ -239,7 +239,8 @@ pub(super) async fn stopped(api: &Api, state: &ClusterState, name: &str) -> Resu
     let node = &container.node;
     let gone = || Status::failed_precondition(format!("the files of {name} are on node {node}, which was removed"));
     let assignment = state.placeholder_assignment(&task).ok_or_else(gone)?;
-    let volumes: Vec<_> = state.volumes_of(service.task_spec()).filter(|volume| volume.spec.is_local()).collect();
+    let volumes: Vec<_> =
+        state.volumes_of(service.task_spec(), &task.slot).filter(|volume| volume.spec.is_local()).collect();
     if let Some(volume) = volumes.iter().find(|volume| !volume.is_on(node)) {
         let words = format!("{name} is on node {node}, but the data of its volume {} is on another", volume.name);
         return Err(Status::failed_precondition(words));

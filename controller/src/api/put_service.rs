@@ -67,7 +67,11 @@ fn whole_stack(
             let spec = match state.volumes.get(name) {
                 Some(volume) if volume.stack.as_ref() == owner => volume.spec.clone(),
                 Some(_) => VolumeSpec { external: true, ..VolumeSpec::default() },
-                None => new_volumes.get(name).cloned().unwrap_or_default(),
+                None => {
+                    let mut services = state.services.values().filter(|it| it.id.stack == id.stack);
+                    let template = services.find_map(|service| service.volume_templates.get(name));
+                    new_volumes.get(name).or(template).cloned().unwrap_or_default()
+                }
             };
             (name.clone(), spec)
         }));

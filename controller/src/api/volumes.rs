@@ -1,6 +1,7 @@
 //! The volume API. Volume records are in the state; the data is on the agents.
 
 mod files;
+mod moves;
 mod view;
 
 use std::{
@@ -27,6 +28,7 @@ use super::{
 use crate::{
     dispatch::broker::{AskError, AskErrors, Broker},
     forward::request_id,
+    leader::volume_copies,
     status::invalid_id,
     survey::{self, ask},
 };
@@ -64,9 +66,10 @@ impl Volumes for Api {
 
     async fn remove(&self, request: Request<wire::RemoveVolumesRequest>) -> Reply<wire::RemoveVolumesResponse> {
         let wire::RemoveVolumesRequest { names, force } = request.into_inner();
-        let names = parsed(names)?;
         let state = self.cluster.read();
         all_know(&state, FEATURES, "does not know volumes")?;
+        let (copies, names): (Vec<_>, Vec<_>) =
+            parsed(names)?.into_iter().partition(|it| state.volume_copies.contains_key(it));
         let here = if names.is_empty() { Vec::new() } else { on_nodes(&self.broker, &state, &names, false).await };
         let is_unrecorded = |name: &VolumeName| {
             name.is_of_replica() || !state.volumes.contains_key(name) && here.iter().any(|here| here.name == *name)
@@ -82,6 +85,10 @@ impl Volumes for Api {
             true => state.version,
             false => change(&self.cluster, None, to_remove).await?.version,
         };
+        if !copies.is_empty() {
+            let discard = Command::DiscardCopies { copies: copies.into_iter().collect(), expired: false };
+            version = change(&self.cluster, None, discard).await?.version;
+        }
         let state = self.cluster.read();
         // Volumes that are still in use were given up only on the nodes where they are lost.
         let gone: BTreeSet<VolumeName> =
@@ -106,7 +113,26 @@ impl Volumes for Api {
         if !gone.is_empty() {
             version = change(&self.cluster, None, Command::ForgetVolumes { volumes: gone }).await?.version;
         }
+        volume_copies::settle(&self.cluster, &self.broker, |_| true).await;
         Ok(Response::new(wire::RemoveVolumesResponse { version: version.0 }))
+    }
+
+    async fn r#move(&self, request: Request<wire::MoveVolumeRequest>) -> Reply<wire::VolumeMove> {
+        let id = request_id(&request)?;
+        Ok(Response::new(moves::begin(self, id, request.into_inner()).await?))
+    }
+
+    async fn list_moves(&self, _: Request<wire::ListVolumeMovesRequest>) -> Reply<wire::ListVolumeMovesResponse> {
+        let state = self.cluster.read();
+        let moves = state.volume_moves.values().map(|moved| moves::view(self, &state, moved)).collect();
+        Ok(Response::new(wire::ListVolumeMovesResponse { moves }))
+    }
+
+    async fn cancel_move(&self, request: Request<wire::CancelVolumeMoveRequest>) -> Reply<wire::ChangeResponse> {
+        let id = request_id(&request)?;
+        let name = VolumeName::new(request.into_inner().name).map_err(invalid_id)?;
+        let command = moves::cancellation(&self.cluster.read(), &name)?;
+        self.change(id, command).await
     }
 
     async fn export(&self, request: Request<wire::ExportVolumeRequest>) -> Reply<Self::ExportStream> {
@@ -114,7 +140,7 @@ impl Volumes for Api {
         let name = VolumeName::new(name).map_err(invalid_id)?;
         let state = self.cluster.read();
         let node = files::source(&state, &self.broker, &name, node.as_deref()).await?;
-        let (place, broker) = (files::place(&state, &name, &node), Arc::clone(&self.broker));
+        let (place, broker) = (survey::place(&state, &name, &node), Arc::clone(&self.broker));
         Ok(self.stream(async move |replies| files::export(&broker, &node, place, replies).await))
     }
 

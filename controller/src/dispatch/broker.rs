@@ -131,7 +131,7 @@ struct Open {
 #[derive(Debug)]
 enum Needs {
     Nothing,
-    Image(String),
+    Images(Vec<String>),
     /// A build: its base images become known only while it runs.
     AnyImage,
 }
@@ -140,7 +140,10 @@ impl Needs {
     fn of(request: &wire::request::Request) -> Self {
         match request {
             wire::request::Request::Build(_) => Self::AnyImage,
-            wire::request::Request::ImagePull(pull) if !pull.image.is_empty() => Self::Image(pull.image.clone()),
+            wire::request::Request::ImagePull(pull) if !pull.image.is_empty() => Self::Images(vec![pull.image.clone()]),
+            wire::request::Request::Volume(wire::VolumeRequest {
+                request: Some(wire::volume_request::Request::Receive(order)),
+            }) => Self::Images(order.images.clone()),
             _ => Self::Nothing,
         }
     }
@@ -249,7 +252,7 @@ impl Broker {
     pub(super) fn needs_image(&self, node: &NodeId, reference: &str) -> bool {
         self.lock().values().filter(|open| open.node == *node).any(|open| match &open.needs {
             Needs::Nothing => false,
-            Needs::Image(image) => image == reference,
+            Needs::Images(images) => images.iter().any(|image| image == reference),
             Needs::AnyImage => true,
         })
     }

@@ -5,7 +5,7 @@
 //! no source is found, the node is told to pull, as if there were no other nodes. Deliberately absent: a persistent
 //! record of which node has which image; the nodes are queried instead.
 
-mod direct;
+pub(super) mod direct;
 mod sources;
 
 use std::{

@@ -109,6 +109,9 @@ pub struct Run {
     /// Print the container's ID or the task's name, and return once it is running
     #[arg(short, long)]
     pub detach: bool,
+    /// For a service with a volume for each replica: the replica whose volumes to mount
+    #[arg(long, value_name = "N")]
+    pub replica: Option<u32>,
     #[command(flatten)]
     pub process: Process,
     #[command(flatten)]

@@ -5,7 +5,7 @@ use std::{str::FromStr, time::Duration};
 use clap::{Args, Subcommand};
 use clap_complete::ArgValueCompleter;
 
-use super::{AddNodes, Listing, Output, Shape, duration};
+use super::{AddNodes, Listing, MoveLimits, Output, Shape, duration};
 use crate::complete;
 
 #[derive(Debug, Subcommand)]
@@ -51,12 +51,13 @@ that fits on no other node stays, and shows the reason. Waits until the nodes ar
 moved. If tasks remain after --timeout, rctl lists them with the reasons and exits with code 3; the nodes stay \
 drained, and the tasks move as soon as they can. Ctrl-C only stops the wait.
 
-Data does not move. A replica with a named volume stays, and so does a single replica with a writable bind mount whose \
-files no other node has. Anonymous volumes are left behind. A container with `restart: \"no\"` runs to completion.
+A replica with a named volume stays, unless --volumes moves the volumes too, one after another as `rctl volume move` \
+does. A single replica with a writable bind mount stays if no other node has its files. Anonymous volumes are left behind. A container with `restart: \"no\"` runs to completion.
 
 Examples:
   rctl node drain vm1
   rctl node drain vm1 vm2 --timeout 15m
+  rctl node drain vm1 --volumes
   rctl node drain vm1 && ssh vm1 reboot; rctl node activate vm1")]
     Drain(Drain),
 
@@ -123,6 +124,7 @@ pub struct Nodes {
 }
 
 #[derive(Debug, Args)]
+#[command(mut_group("MoveLimits", |limits| limits.requires("volumes")))]
 pub struct Drain {
     #[command(flatten)]
     pub nodes: Nodes,
@@ -132,6 +134,11 @@ pub struct Drain {
     /// How long to wait until the nodes are empty, such as 90s or 5m; 0 waits forever
     #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = duration)]
     pub timeout: Duration,
+    /// Also move the nodes' named volumes, used or not. Copying does not count towards --timeout
+    #[arg(long, conflicts_with = "detach")]
+    pub volumes: bool,
+    #[command(flatten)]
+    pub limits: MoveLimits,
 }
 
 #[derive(Debug, Args)]

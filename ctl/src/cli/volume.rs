@@ -1,11 +1,11 @@
 //! Arguments of `volume`.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand};
 use clap_complete::ArgValueCompleter;
 
-use super::{Confirm, Listing, Output, Shape};
+use super::{Confirm, Listing, Output, Shape, duration};
 use crate::complete;
 
 #[derive(Debug, Subcommand)]
@@ -13,7 +13,8 @@ pub enum Volume {
     /// List the volumes, and where their data is
     #[command(after_help = "\
 A volume whose name begins with _ is an anonymous volume of one replica, as in `volumes: [/data]`. \"vm2 (unknown)\" \
-is data on that node's disk that the cluster has no record of.
+is data on that node's disk that the cluster has no record of. NAME.copy-N is a copy that a move is writing or has \
+left behind.
 
 Examples:
   rctl volume ls
@@ -71,6 +72,36 @@ Examples:
         sure: Confirm,
     },
 
+    /// Move a volume, and the replicas that use it, to another node
+    #[command(after_help = "\
+The data is copied while the replicas run. They stop only for the last changes, and then start on the new node. Volumes \
+that are used together move together. If anything fails before the switch, the replicas return to the old node. The old \
+copy is kept until they have been up for --keep-old; `rctl volume revert` returns to it. Ctrl-C only stops the wait, and \
+the same command resumes it.
+
+Examples:
+  rctl volume move shop_data
+  rctl volume move shop_data --to vm2 --dry-run
+  rctl volume move shop_data --rate 50mbit --detach
+  rctl volume move --cancel shop_data")]
+    Move(MoveVolume),
+
+    /// Return a volume to the copy that a move left on its old node
+    #[command(after_help = "\
+What was written since that move is not in the copy. The present data is kept as another copy until you remove it. If \
+the present node is Down, confirm with `rctl node fence` that it is off.
+
+Examples:
+  rctl volume revert shop_data
+  rctl volume revert shop_data.copy-42 --yes")]
+    Revert {
+        /// The volume, for its newest copy; or a copy
+        #[arg(value_name = "VOLUME", add = ArgValueCompleter::new(complete::volumes))]
+        name: String,
+        #[command(flatten)]
+        sure: Confirm,
+    },
+
     /// Export a volume's files as a tar archive
     #[command(after_help = "\
 The export is not a consistent snapshot if files change: stop the service first, or have its database write a dump.
@@ -113,6 +144,46 @@ pub struct RemoveVolumes {
     /// Abandon data that is missing, or on unresponsive nodes
     #[arg(short, long)]
     pub force: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct MoveVolume {
+    /// The volume
+    #[arg(value_name = "VOLUME", add = ArgValueCompleter::new(complete::volumes))]
+    pub name: String,
+    /// The new node [default: the one that suits its services best]
+    #[arg(long, value_name = "NODE", add = ArgValueCompleter::new(complete::nodes))]
+    pub to: Option<String>,
+    /// Only show what would stop, and how much would be copied
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Return once the move has begun
+    #[arg(short, long, conflicts_with = "dry_run")]
+    pub detach: bool,
+    /// Cancel the volume's move
+    #[arg(long, conflicts_with_all = ["to", "dry_run", "detach", "MoveLimits"])]
+    pub cancel: bool,
+    /// How long to wait for the replicas to be up on the new node; 0 waits forever
+    #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = duration)]
+    pub timeout: Duration,
+    #[command(flatten)]
+    pub limits: MoveLimits,
+}
+
+#[derive(Debug, Args)]
+pub struct MoveLimits {
+    /// Abort a move if its replicas are stopped for longer [default: 1m]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub max_stop: Option<Duration>,
+    /// Limit the bandwidth while the replicas run, such as to 50mbit per second
+    #[arg(long, value_name = "RATE", value_parser = roster_model::fault::rate)]
+    pub rate: Option<u64>,
+    /// Read every file in the last pass, instead of trusting its timestamps
+    #[arg(long)]
+    pub verify: bool,
+    /// Delete the old copy once the replicas have been up for this long [default: 1h]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub keep_old: Option<Duration>,
 }
 
 #[derive(Debug, Args)]

@@ -110,7 +110,8 @@ pub(super) async fn compose_file(name: &str, options: &ConnectOptions) -> Result
     // Omit the one-off tasks of `rctl run`, which exit on their own.
     let kept = services.iter().filter(|view| view.one_off.is_none());
     let kept: Vec<_> = kept.map(|view| (view.id.name.as_str(), &view.spec)).collect();
-    let used = kept.iter().flat_map(|(_, spec)| spec.task.volumes()).map(ToString::to_string).collect::<Vec<_>>();
+    let used = kept.iter().flat_map(|(_, spec)| spec.task.volumes_in(&roster_model::id::Slot::Replica(1)));
+    let used: Vec<String> = used.map(Into::into).collect();
     // Ask for volumes and networks only if they are used, because older controllers support neither.
     let volumes = match used.is_empty() {
         true => Vec::new(),

@@ -1,6 +1,7 @@
 //! `node`: lists nodes and changes their availability and labels.
 
 mod drain;
+mod drain_volumes;
 
 use std::collections::BTreeMap;
 
@@ -31,7 +32,7 @@ pub(super) async fn run(args: cli::Node, options: &ConnectOptions) -> Result<Out
             let output = OutputOptions { format: output.output, shape: &shape };
             super::inspect::one_node(&mut connect().await?, &node, output).await
         }
-        cli::Node::Drain(args) => drain::drain(args, &mut connect().await?).await,
+        cli::Node::Drain(args) => drain::drain(args, options).await,
         cli::Node::Activate(args) => {
             let (client, words) = (&mut connect().await?, "accepts tasks again");
             set_each(client, &args.nodes, Availability::Active, |node| format!("{node} {words}\n")).await?;

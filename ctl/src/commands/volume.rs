@@ -1,4 +1,6 @@
-//! `volume ls|inspect|create|rm|prune|export|import`.
+//! `volume ls|inspect|create|rm|prune|move|revert|export|import`.
+
+pub(super) mod moves;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,6 +75,8 @@ pub(super) async fn run(args: Volume, connect_options: &ConnectOptions) -> Resul
             let stream = client.export(wire::ExportVolumeRequest { name, node }).await?.into_inner();
             files::save(stream, |piece| piece.data, output).await?;
         }
+        Volume::Move(args) => return moves::run(args, &mut client).await,
+        Volume::Revert { name, sure } => return moves::revert(name, &sure, &mut client).await,
         Volume::Import(args) => import(args, &mut client).await?,
     }
     Ok(Outcome::Done)

@@ -11,7 +11,12 @@ fn place(view: &VolumeView) -> String {
         Some(mounted) if !view.spec.is_local() => format!("{} {}", mounted.kind, exported(mounted)),
         _ => {
             let unknown = view.unknown().map(|here| format!("{} (unknown)", here.node));
-            joined(&view.nodes.iter().map(ToString::to_string).chain(unknown).collect::<Vec<_>>())
+            let nodes = joined(&view.nodes.iter().map(ToString::to_string).chain(unknown).collect::<Vec<_>>());
+            match (&view.moving_to, &view.copy) {
+                (Some(node), _) => format!("{nodes} (moving to {node})"),
+                (None, Some(copy)) => format!("{nodes} ({} copy)", copy.role.name()),
+                (None, None) => nodes,
+            }
         }
     }
 }
@@ -40,7 +45,7 @@ pub fn details(view: &VolumeView, now: Timestamp) -> String {
     }
     line(&mut out, "Used by", joined(&view.services));
     line(&mut out, "Stack", view.stack.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string));
-    line(&mut out, "Created", since(now, view.created));
+    line(&mut out, "Created", since(now, view.copy.as_ref().map_or(view.created, |copy| copy.since)));
     if let Some(mounted) = &view.spec.file_system {
         line(
             &mut out,
@@ -60,7 +65,8 @@ pub fn table(volumes: &[VolumeView], wide: bool, now: Timestamp) -> Table {
         false => Table::new(["VOLUME", "DATA ON", "USED BY", "AGE"]),
     };
     for volume in volumes {
-        let age = if volume.created.0 == 0 { "-".to_owned() } else { ago(now, volume.created) };
+        let created = volume.copy.as_ref().map_or(volume.created, |copy| copy.since);
+        let age = if created.0 == 0 { "-".to_owned() } else { ago(now, created) };
         let mut cells =
             vec![volume.name.to_string().into(), place(volume).into(), joined(&volume.services).into(), age.into()];
         if wide {

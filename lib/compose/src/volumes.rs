@@ -1,12 +1,13 @@
 //! Named volumes: the top-level `volumes`, and the services' references to them.
 //!
 //! A service refers to a volume by its key. Once the whole file is read, [`resolve`] replaces the key with the volume's
-//! cluster-wide name: `STACK_KEY`, or the value of `name`.
+//! cluster-wide name: `STACK_KEY`, or the value of `name`. A name with `{{.Task.Slot}}` stays a template, which
+//! the controller expands for each replica.
 
 use std::collections::BTreeMap;
 
 use roster_model::{
-    id::{ServiceName, StackName, VolumeName},
+    id::{SLOT_PLACEHOLDER, ServiceName, StackName, VolumeName},
     spec::{FileSystem, Mount, ServiceSpec, VolumeSpec},
 };
 
@@ -19,9 +20,12 @@ use super::{
     yaml::{Entry, Node, Value},
 };
 
+/// In a volume's name, stands for `STACK_SERVICE` of the service that mounts it.
+const SERVICE_PLACEHOLDER: &str = "{{.Service.Name}}";
+
 /// Validates a mount's source as a volume key, which [`resolve`] later replaces with the name.
 pub(super) fn key(context: &mut Context<'_>, span: Span, text: &str) -> Option<VolumeName> {
-    let key = VolumeName::new(text).ok().filter(|key| !key.is_of_replica());
+    let key = VolumeName::new(text).ok().filter(|key| !key.is_of_replica() && !key.is_template());
     if key.is_none() {
         let message = format!("{} is neither a path nor a volume name", quoted(text));
         context
@@ -41,12 +45,19 @@ pub(super) fn resolve(
     let declared = declared(context, root, stack);
     let mut used = BTreeMap::new();
     for (service, spec) in services {
+        let conflict = spec.volume_template_conflict();
         for mount in &mut spec.task.mounts {
             let Mount::Volume { name: Some(name), .. } = mount else { continue };
             match declared.get(name.as_str()) {
-                Some(Some((real, volume))) => {
+                Some(Some((written, volume))) => {
+                    let span = place(root, service.as_str(), name.as_str()).unwrap_or(root.span);
+                    let expanded = written.replace(SERVICE_PLACEHOLDER, &format!("{stack}_{service}"));
+                    let Some(real) = checked(context, span, &expanded) else { continue };
+                    if let Some((why, help)) = conflict.filter(|_| real.is_template()) {
+                        context.error(span, format!("each replica is to have its own volume, but {why}")).help(help);
+                    }
                     used.insert(real.clone(), volume.clone());
-                    *name = real.clone();
+                    *name = real;
                 }
                 // Its declaration is invalid and has been reported.
                 Some(None) => {}
@@ -92,7 +103,8 @@ fn place(root: &Node, service: &str, key: &str) -> Option<Span> {
     items.iter().find(names).map(|item| item.span)
 }
 
-type Declared = BTreeMap<String, Option<(VolumeName, VolumeSpec)>>;
+/// By key: the name, which may still have [`SERVICE_PLACEHOLDER`], and the spec.
+type Declared = BTreeMap<String, Option<(String, VolumeSpec)>>;
 
 fn declared(context: &mut Context<'_>, root: &Node, stack: &StackName) -> Declared {
     let Some(node) = child(root, "volumes").filter(|node| !node.is_null()) else { return Declared::new() };
@@ -100,18 +112,23 @@ fn declared(context: &mut Context<'_>, root: &Node, stack: &StackName) -> Declar
     entries.iter().map(|entry| (entry.key.clone(), volume(context, entry, stack))).collect()
 }
 
-fn volume(context: &mut Context<'_>, entry: &Entry, stack: &StackName) -> Option<(VolumeName, VolumeSpec)> {
+fn volume(context: &mut Context<'_>, entry: &Entry, stack: &StackName) -> Option<(String, VolumeSpec)> {
     let of_stack = format!("{stack}_{}", entry.key);
     if entry.value.is_null() {
-        return Some((checked(context, entry.key_span, &of_stack)?, VolumeSpec::default()));
+        return Some((checked(context, entry.key_span, &of_stack)?.into(), VolumeSpec::default()));
     }
     let fields = context.fields(&entry.value, &NAMED_VOLUME)?;
     let (external, old_name) = external(context, &fields);
-    let name = match fields.get("name").map(|node| (node.span, context.word(node, "name"))) {
-        Some((span, name)) => checked(context, span, name?)?,
-        None if external => checked(context, entry.key_span, old_name.unwrap_or(&entry.key))?,
-        None => checked(context, entry.key_span, &of_stack)?,
+    let (span, name) = match fields.get("name").map(|node| (node.span, context.word(node, "name"))) {
+        Some((span, name)) => (span, name?),
+        None if external => (entry.key_span, old_name.unwrap_or(&entry.key)),
+        None => (entry.key_span, of_stack.as_str()),
     };
+    let name = with_placeholders(context, span, name)?;
+    if name.contains(SLOT_PLACEHOLDER) && (external || fields.get("driver_opts").is_some()) {
+        let message = "a volume for each replica cannot be `external` or have `driver_opts`";
+        context.error(span, message).help("remove that key; a replica uses an existing volume that has its name");
+    }
     if external {
         for key in ["driver", "driver_opts", "labels"] {
             if let Some(other) = fields.entry(key) {
@@ -131,6 +148,18 @@ fn volume(context: &mut Context<'_>, entry: &Entry, stack: &StackName) -> Option
     let file_system = fields.get("driver_opts").and_then(|node| file_system(context, node));
     let labels = fields.get("labels").map(|node| deploy::labels(context, node)).unwrap_or_default();
     Some((name, VolumeSpec { file_system, labels, external }))
+}
+
+/// Validates a name, and removes the spaces that Go's templates allow inside the braces.
+fn with_placeholders(context: &mut Context<'_>, span: Span, name: &str) -> Option<String> {
+    let tight = name.replace("{{ ", "{{").replace(" }}", "}}");
+    let masked = tight.replace(SERVICE_PLACEHOLDER, "x");
+    if masked.replacen(SLOT_PLACEHOLDER, "", 1).contains("{{") {
+        let help = format!("a volume's name may have `{SERVICE_PLACEHOLDER}`, and `{SLOT_PLACEHOLDER}` once");
+        context.error(span, format!("the volume name {} has an unsupported placeholder", quoted(name))).help(help);
+        return None;
+    }
+    checked(context, span, &masked).map(|_| tight)
 }
 
 fn checked(context: &mut Context<'_>, span: Span, name: &str) -> Option<VolumeName> {

@@ -23,6 +23,12 @@ pub struct VolumeDocument {
     /// The size on each node, if it was measured.
     pub size: BTreeMap<String, u64>,
     pub created: Option<String>,
+    /// The node that it is being moved to.
+    pub moving_to: Option<String>,
+    /// For a copy that a move is writing or has left behind: its volume.
+    pub copy_of: Option<String>,
+    /// For a copy: `incoming`, `old`, `kept` or `discarded`.
+    pub copy_role: Option<&'static str>,
 }
 
 impl From<&VolumeView> for VolumeDocument {
@@ -46,6 +52,9 @@ impl From<&VolumeView> for VolumeDocument {
             mountpoints: view.here.iter().map(|here| (here.node.to_string(), here.path.clone())).collect(),
             size: view.here.iter().filter_map(|here| Some((here.node.to_string(), here.bytes?))).collect(),
             created: (view.created.0 != 0).then(|| view.created.to_string()),
+            moving_to: view.moving_to.as_ref().map(ToString::to_string),
+            copy_of: view.copy.as_ref().map(|copy| copy.of.to_string()),
+            copy_role: view.copy.as_ref().map(|copy| copy.role.name()),
         }
     }
 }

@@ -82,6 +82,12 @@ pub enum Cause {
         /// What the node has instead.
         found: String,
     },
+    /// Waiting for a volume that must not be mounted now.
+    VolumeBusy {
+        volume: VolumeName,
+        /// Completes "which is ...".
+        activity: String,
+    },
     /// Waiting for its node, which was lost together with most others: the brake pauses rescheduling.
     Braked {
         node: NodeId,
@@ -325,7 +331,7 @@ impl fmt::Display for Cause {
                     separator = "; ";
                 }
                 if are_apart(rejections) {
-                    write!(f, "; bring its volumes to one node with `rctl volume export` and `rctl volume import`")?;
+                    write!(f, "; bring its volumes to one node with `rctl volume move`")?;
                 }
                 Ok(())
             }
@@ -347,6 +353,7 @@ impl fmt::Display for Cause {
                 "waits for the data of volume {volume}: {found}; restore it, or start \
                  empty with `rctl volume rm --force {volume}`"
             ),
+            Cause::VolumeBusy { volume, activity } => write!(f, "waits for volume {volume}, which is {activity}"),
             Cause::Braked { node, since, until } => {
                 write!(
                     f,

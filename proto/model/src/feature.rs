@@ -41,6 +41,8 @@ pub enum Feature {
     PlainContainers,
     /// HTTP, TCP and gRPC probes, and readiness.
     Probes,
+    /// A volume for each replica. Agents need no support.
+    ReplicaVolumes,
     /// Failure actions of updates. Agents need no support.
     Rollback,
     /// Scheduled jobs. Agents need no support.
@@ -53,13 +55,15 @@ pub enum Feature {
     SharedImages,
     /// Markers that distinguish a volume's data from another directory of the same name. No spec requires it.
     VolumeIdentity,
+    /// Sending volumes to other nodes, and receiving them. No spec requires it.
+    VolumeMoves,
     /// [`Mount::Volume`]
     Volumes,
 }
 
 impl Feature {
     /// Sorted by name.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 25] = [
         Self::Autoscale,
         Self::AvailableSingletons,
         Self::Builds,
@@ -76,12 +80,14 @@ impl Feature {
         Self::Placement,
         Self::PlainContainers,
         Self::Probes,
+        Self::ReplicaVolumes,
         Self::Rollback,
         Self::Schedules,
         Self::Secrets,
         Self::SentFiles,
         Self::SharedImages,
         Self::VolumeIdentity,
+        Self::VolumeMoves,
         Self::Volumes,
     ];
 
@@ -104,12 +110,14 @@ impl Feature {
             Self::Placement => "placement",
             Self::PlainContainers => "plain_containers",
             Self::Probes => "probes",
+            Self::ReplicaVolumes => "replica_volumes",
             Self::Rollback => "rollback",
             Self::Schedules => "schedules",
             Self::Secrets => "secrets",
             Self::SentFiles => "sent_files",
             Self::SharedImages => "shared_images",
             Self::VolumeIdentity => "volume_identity",
+            Self::VolumeMoves => "volume_moves",
             Self::Volumes => "volumes",
         }
     }
@@ -151,6 +159,7 @@ impl ServiceSpec {
         let acts = self.update.failure_action != FailureAction::Pause || self.update.max_failure_ratio > 0;
         features.extend((acts || self.rollback.is_some()).then_some(Feature::Rollback));
         features.extend(self.schedule.is_some().then_some(Feature::Schedules));
+        features.extend(self.task.has_volume_templates().then_some(Feature::ReplicaVolumes));
         features.extend((self.canary > 0).then_some(Feature::Canary));
         features
     }

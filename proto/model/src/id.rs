@@ -39,9 +39,13 @@ fn is_network(value: &str) -> bool {
 
 const VOLUME_RULE: &str = "use 1 to 220 letters, digits, '-', '_' or '.', beginning with a letter or digit";
 
+/// In a volume's name, stands for the number of the replica that mounts it.
+pub const SLOT_PLACEHOLDER: &str = "{{.Task.Slot}}";
+
 /// Names that Roster generates start with an underscore.
-fn is_volume(value: &str) -> bool {
-    (1..=220).contains(&value.len())
+fn is_volume(name: &str) -> bool {
+    let value = name.replacen(SLOT_PLACEHOLDER, "1", 1);
+    (1..=220).contains(&name.len())
         && value.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_')
         && value.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'))
 }
@@ -189,6 +193,39 @@ impl VolumeName {
     /// Whether this is a replica's anonymous volume.
     pub fn is_of_replica(&self) -> bool {
         self.0.starts_with('_')
+    }
+
+    /// Whether it contains [`SLOT_PLACEHOLDER`], and so names one volume for each replica.
+    pub fn is_template(&self) -> bool {
+        self.0.contains(SLOT_PLACEHOLDER)
+    }
+
+    /// The volume that a replica mounts under this name.
+    pub fn for_slot(&self, slot: &Slot) -> Self {
+        match slot {
+            // A number is never longer than the placeholder.
+            Slot::Replica(number) if self.is_template() => {
+                Self(self.0.replace(SLOT_PLACEHOLDER, &number.to_string()).into())
+            }
+            _ => self.clone(),
+        }
+    }
+
+    /// The number of the replica for which this template names `volume`.
+    pub fn replica_of(&self, volume: &Self) -> Option<u32> {
+        let (before, after) = self.0.split_once(SLOT_PLACEHOLDER)?;
+        let digits = volume.0.strip_prefix(before)?.strip_suffix(after)?;
+        digits.parse().ok().filter(|number: &u32| *number > 0 && number.to_string() == digits)
+    }
+
+    /// Whether this is `volume`, or a template that names it for some replica.
+    pub fn matches(&self, volume: &Self) -> bool {
+        self == volume || self.replica_of(volume).is_some()
+    }
+
+    /// The name of the volume's copy with this epoch. Fails if that would be too long.
+    pub fn of_copy(&self, epoch: Version) -> Result<Self, InvalidId> {
+        Self::new(format!("{self}.copy-{epoch}"))
     }
 }
 

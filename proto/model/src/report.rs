@@ -382,6 +382,43 @@ pub struct VolumeView {
     pub here: Vec<NodeVolume>,
     /// Stacks that prevent its removal with its own stack: they declare it external, or no longer declare it.
     pub kept_for: Vec<StackName>,
+    /// The node that it is being moved to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moving_to: Option<NodeId>,
+    /// Set if this is not a volume but a copy of one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy: Option<CopyView>,
+}
+
+/// A copy of a volume, which is never mounted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyView {
+    pub of: VolumeName,
+    pub role: CopyRole,
+    pub since: Timestamp,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CopyRole {
+    /// A move is writing it.
+    Incoming,
+    /// The volume as it was when it left the node. It is deleted once the service has been up elsewhere for a while.
+    Old,
+    /// It may have data that the volume lacks, so only a user deletes it.
+    Kept,
+    /// It is deleted as soon as its node responds.
+    Discarded,
+}
+
+impl CopyRole {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Incoming => "incoming",
+            Self::Old => "old",
+            Self::Kept => "kept",
+            Self::Discarded => "discarded",
+        }
+    }
 }
 
 impl VolumeView {

@@ -17,7 +17,7 @@ use serde_json::{Map, Value, json};
 
 use self::mapping::{Mapping, object};
 use crate::{
-    id::{FileName, NetworkName},
+    id::{FileName, NetworkName, VolumeName},
     report::{FieldChange, VolumeView},
     spec::{FileSystem, NetworkSpec, ServiceSpec, VolumeSpec},
 };
@@ -61,6 +61,7 @@ pub fn file<'a>(
 ) -> Value {
     let (mut entries, mut networks) = (Map::new(), Map::new());
     let mut files: BTreeMap<&str, BTreeSet<&FileName>> = BTreeMap::new();
+    let mut declared = Map::new();
     for (name, spec) in services {
         let mut entry = service::map(spec).document;
         for connection in &spec.task.networks {
@@ -80,14 +81,17 @@ pub fn file<'a>(
         for mount in &spec.task.files {
             files.entry(mounts::key(mount.file.kind)).or_default().insert(&mount.file.name);
         }
+        for name in spec.task.volumes() {
+            let view = volumes.iter().find(|view| name.matches(&view.name));
+            declared.insert(mounts::volume_key(name), volume(stack, name, view));
+        }
         entries.insert(name.to_owned(), entry.into());
     }
-    let volumes: Map<_, _> = volumes.iter().map(|view| (view.name.to_string(), volume(stack, view))).collect();
     let mut file = object([
         ("name", stack.into()),
         ("services", entries.into()),
         ("networks", networks.into()),
-        ("volumes", volumes.into()),
+        ("volumes", declared.into()),
     ]);
     // The content of secrets and configs cannot be read back, so they are always external.
     for (key, names) in files {
@@ -101,14 +105,15 @@ fn external(name: &str) -> Value {
     json!({"name": name, "external": true})
 }
 
-fn volume(stack: &str, view: &VolumeView) -> Value {
-    if view.stack.as_ref().is_none_or(|owner| owner.as_str() != stack) {
-        return external(view.name.as_str());
-    }
+/// For a template, `view` is the volume of one replica, if there is one yet.
+fn volume(stack: &str, name: &VolumeName, view: Option<&VolumeView>) -> Value {
+    let Some(view) = view.filter(|view| view.stack.as_ref().is_some_and(|owner| owner.as_str() == stack)) else {
+        return if name.is_template() { json!({"name": name}) } else { external(name.as_str()) };
+    };
     let VolumeSpec { file_system, labels, external: _ } = &view.spec;
     let options = |FileSystem { kind, options, device }: &_| json!({"type": kind, "o": options, "device": device});
     object([
-        ("name", view.name.as_str().into()),
+        ("name", name.as_str().into()),
         ("driver_opts", file_system.as_ref().map(options).into()),
         ("labels", json!(labels)),
     ])

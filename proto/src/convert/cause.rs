@@ -45,6 +45,13 @@ impl From<Cause> for wire::Cause {
                 step: format!("find the data of volume {volume}"),
                 error: found,
                 missing_volume: Some(volume.into()),
+                busy_volume: None,
+            }),
+            Cause::VolumeBusy { volume, activity } => Kind::StartFailed(w::StartFailed {
+                step: format!("mount volume {volume}"),
+                error: activity,
+                missing_volume: None,
+                busy_volume: Some(volume.into()),
             }),
             Cause::Pulling { image } => Kind::Pulling(image),
             Cause::Stopping { reason, kill_at } => {
@@ -63,7 +70,7 @@ impl From<Cause> for wire::Cause {
             Cause::ImageUnavailable { image, reason } => Kind::ImageUnavailable(w::ImageUnavailable { image, reason }),
             Cause::Impossible { what, reason } => Kind::Impossible(w::Impossible { what, reason }),
             Cause::StartFailed { step, error } => {
-                Kind::StartFailed(w::StartFailed { step, error, missing_volume: None })
+                Kind::StartFailed(w::StartFailed { step, error, missing_volume: None, busy_volume: None })
             }
             Cause::ShimLost { host_restarted } => Kind::ShimLost(w::ShimLost { host_restarted }),
             Cause::NodeLost { node } => Kind::NodeLost(node.into()),
@@ -138,9 +145,10 @@ pub(crate) fn from_wire(cause: wire::Cause, depth: usize) -> Result<Cause, Conve
         Kind::Stopped(reason) => Cause::Stopped { reason: enumeration::<wire::StopReason, _>("stopped", reason)? },
         Kind::ImageUnavailable(w) => Cause::ImageUnavailable { image: w.image, reason: w.reason },
         Kind::Impossible(w) => Cause::Impossible { what: w.what, reason: w.reason },
-        Kind::StartFailed(w) => match w.missing_volume {
-            Some(volume) => Cause::VolumeMissing { volume: name("missing_volume", &volume)?, found: w.error },
-            None => Cause::StartFailed { step: w.step, error: w.error },
+        Kind::StartFailed(w) => match (w.missing_volume, w.busy_volume) {
+            (Some(volume), _) => Cause::VolumeMissing { volume: name("missing_volume", &volume)?, found: w.error },
+            (_, Some(volume)) => Cause::VolumeBusy { volume: name("busy_volume", &volume)?, activity: w.error },
+            (None, None) => Cause::StartFailed { step: w.step, error: w.error },
         },
         Kind::ShimLost(w) => Cause::ShimLost { host_restarted: w.host_restarted },
         Kind::Braked(w) => {

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use roster_model::{
     assignment::VolumeIdentity,
     id::{NodeId, Version, VolumeName},
-    report::{DirectoryPin, NodeVolume, VolumePin, VolumeView},
+    report::{CopyRole, CopyView, DirectoryPin, NodeVolume, VolumePin, VolumeView},
     spec::{FileSystem, VolumeSpec},
     time::Timestamp,
 };
 
 use super::{ConvertError, name, nested};
-use crate::wire;
+use crate::wire::{self, volume_copy::Role};
 
 impl From<FileSystem> for wire::FileSystem {
     fn from(FileSystem { kind, options, device }: FileSystem) -> Self {
@@ -120,6 +120,8 @@ impl From<VolumeView> for wire::VolumeView {
             services: view.services.into_iter().map(Into::into).collect(),
             here: view.here.into_iter().map(Into::into).collect(),
             kept_for: view.kept_for.into_iter().map(Into::into).collect(),
+            moving_to: view.moving_to.map(Into::into),
+            copy: view.copy.map(Into::into),
         }
     }
 }
@@ -136,6 +138,34 @@ impl TryFrom<wire::VolumeView> for VolumeView {
             services: view.services.iter().map(|service| name("services", service)).collect::<Result<_, _>>()?,
             here: view.here.into_iter().map(|volume| nested("here", volume)).collect::<Result<_, _>>()?,
             kept_for: view.kept_for.iter().map(|stack| name("kept_for", stack)).collect::<Result<_, _>>()?,
+            moving_to: view.moving_to.map(|node| name("moving_to", &node)).transpose()?,
+            copy: view.copy.map(|copy| nested("copy", copy)).transpose()?,
         })
+    }
+}
+
+impl From<CopyView> for wire::VolumeCopy {
+    fn from(CopyView { of, role, since }: CopyView) -> Self {
+        let role = match role {
+            CopyRole::Incoming => Role::Incoming,
+            CopyRole::Old => Role::Old,
+            CopyRole::Kept => Role::Kept,
+            CopyRole::Discarded => Role::Discarded,
+        };
+        Self { of: of.into(), role: role.into(), since: since.into() }
+    }
+}
+
+impl TryFrom<wire::VolumeCopy> for CopyView {
+    type Error = ConvertError;
+    fn try_from(copy: wire::VolumeCopy) -> Result<Self, ConvertError> {
+        let role = match copy.role() {
+            Role::Incoming => CopyRole::Incoming,
+            Role::Old => CopyRole::Old,
+            // A role of a later release must not keep the volumes from being listed.
+            Role::Kept | Role::Unspecified => CopyRole::Kept,
+            Role::Discarded => CopyRole::Discarded,
+        };
+        Ok(Self { of: name("of", &copy.of)?, role, since: Timestamp(copy.since) })
     }
 }

@@ -19,6 +19,8 @@ mod kept;
 mod locks;
 mod mark;
 mod mounting;
+mod mounts_of;
+mod moves;
 mod sources;
 #[cfg(test)]
 mod tests;
@@ -51,8 +53,8 @@ use roster_model::{
 };
 
 use self::import::Imports;
-pub use self::sources::Source;
 pub(super) use self::{declared::with_declared, sources::without_absent_sockets};
+pub use self::{moves::VolumeMoves, sources::Source};
 use super::disk::{self, private_dir};
 use crate::RuntimeError;
 

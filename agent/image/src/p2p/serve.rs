@@ -19,11 +19,11 @@ use roster_util::error::Chain;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
-    sync::{Semaphore, mpsc},
+    sync::{Semaphore, mpsc, oneshot},
 };
 use tracing::{debug, info, warn};
 
-use super::{IdentitySource, KEEPALIVE_INTERVAL, PeerConnection, TransferError};
+use super::{IdentitySource, KEEPALIVE_INTERVAL, PeerChannel, PeerConnection, TransferError};
 use crate::{
     ImageError, ImageStore,
     inflight::{Head, InflightImage, Layer},
@@ -48,8 +48,10 @@ const BUFFERED_CHUNKS: usize = 4;
 #[derive(Debug, Default)]
 pub(crate) struct Offers {
     open: Mutex<HashMap<String, Offer>>,
+    /// The tickets of channels, each with the node that may use it.
+    pub(super) channels: Mutex<HashMap<String, (NodeId, oneshot::Sender<PeerChannel>)>>,
     /// The listening port, or 0 if this node is not listening.
-    port: AtomicU16,
+    pub(super) port: AtomicU16,
 }
 
 #[derive(Clone, Debug)]
@@ -141,7 +143,12 @@ impl ImageStore {
         let caller = shaken.certificate.map(|certificate| certificate.subject).filter(|who| who.role == Role::Agent);
         let caller = caller.ok_or_else(|| io::Error::other("the peer has no node certificate"))?.name;
         let mut talk = PeerConnection::new(shaken.stream);
-        let sent = self.send(&mut talk, &caller).await;
+        let sent = match talk.recv_message::<wire::LayersRequest>().await.map(|first| first.request) {
+            Ok(Some(Request::ChannelTicket(ticket))) => return self.accept_channel(talk, &caller, &ticket).await,
+            Ok(Some(Request::Ticket(ticket))) => self.send(&mut talk, &caller, &ticket).await,
+            Ok(_) => Err(TransferError::Unexpected),
+            Err(error) => Err(error),
+        };
         if let Err(problem) = &sent {
             let reason = match problem {
                 TransferError::Refused(reason) => reason.clone(),
@@ -157,11 +164,9 @@ impl ImageStore {
         &self,
         talk: &mut PeerConnection<S>,
         caller: &str,
+        ticket: &str,
     ) -> Result<(), TransferError> {
-        let Some(Request::Ticket(ticket)) = talk.recv_message::<wire::LayersRequest>().await?.request else {
-            return Err(TransferError::Unexpected);
-        };
-        let offer = lock(&self.offers.open).get(&ticket).filter(|offer| offer.node.as_str() == caller).cloned();
+        let offer = lock(&self.offers.open).get(ticket).filter(|offer| offer.node.as_str() == caller).cloned();
         let Some(Offer { reference, node }) = offer else {
             return Err(TransferError::Refused("the ticket is not valid on this node".to_owned()));
         };

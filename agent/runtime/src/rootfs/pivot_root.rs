@@ -82,9 +82,13 @@ pub fn mount_points() -> std::io::Result<Vec<PathBuf>> {
     Ok(fs::read("/proc/self/mountinfo")?.split(|byte| *byte == b'\n').filter_map(mount_point).collect())
 }
 
-/// The fifth field of a line of mountinfo, proc_pid_mountinfo(5), where `\040` is a space.
 pub(super) fn mount_point(line: &[u8]) -> Option<PathBuf> {
-    let field = line.split(|byte| *byte == b' ').nth(4)?;
+    mountinfo_path(line, 4)
+}
+
+/// A field of a line of proc_pid_mountinfo(5), counted from 0, where `\040` is a space.
+pub fn mountinfo_path(line: &[u8], number: usize) -> Option<PathBuf> {
+    let field = line.split(|byte| *byte == b' ').nth(number)?;
     let mut path = Vec::with_capacity(field.len());
     let mut rest = field;
     while let [first, tail @ ..] = rest {

@@ -54,6 +54,10 @@ pub enum Violation {
     ApartFromVolume {
         task: TaskId,
     },
+    /// The plan assigns the task while one of its volumes must not be mounted.
+    VolumeBusy {
+        task: TaskId,
+    },
     /// The task shares the namespaces of a container on another node.
     ApartFromPartner {
         task: TaskId,
@@ -100,6 +104,7 @@ impl fmt::Display for Violation {
                 write!(f, "task {task} is not on the node of the task whose namespaces it shares")
             }
             Violation::ApartFromVolume { task } => write!(f, "task {task} is not where its volumes are"),
+            Violation::VolumeBusy { task } => write!(f, "task {task} starts while its volume is being moved"),
             Violation::AgainstPlacement { task } => write!(f, "task {task} violates its service's placement rules"),
             Violation::UnknownSpec { task } => write!(f, "the spec of task {task} is unknown"),
             Violation::UnknownNode { task } => write!(f, "the node of task {task} is unknown"),
@@ -135,9 +140,12 @@ pub fn check_plan(state: &ClusterState, plan: &Plan, clock: &Clock) -> Vec<Viola
             let wrong = task.filter(|task| !placement::admits(&after, task, node));
             violations.extend(wrong.map(|task| Violation::AgainstPlacement { task: task.id.clone() }));
             let spec = task.and_then(|task| Some((task, after.task_spec(task)?)));
+            let early = spec.filter(|(task, spec)| after.busy_volume(spec, &task.slot).is_some());
+            violations.extend(early.map(|(task, _)| Violation::VolumeBusy { task: task.id.clone() }));
             violations.extend(
                 spec.filter(|(task, spec)| {
-                    matches!(task.slot, Slot::Replica(_)) && after.volumes_of(spec).any(|volume| !volume.is_on(node))
+                    matches!(task.slot, Slot::Replica(_))
+                        && after.volumes_of(spec, &task.slot).any(|volume| !volume.is_on(node))
                 })
                 .map(|(task, _)| Violation::ApartFromVolume { task: task.id.clone() }),
             );

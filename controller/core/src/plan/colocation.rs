@@ -26,7 +26,7 @@ pub(super) fn node(state: &ClusterState, hosts: &Hosts, service: &Service, slot:
     if matches!(slot, Slot::Node(_)) || !decides(state, service, slot) {
         return None;
     }
-    let others = connected(state, service);
+    let others = connected(state, service, slot);
     if others.is_empty() {
         return None;
     }
@@ -42,17 +42,17 @@ pub(super) fn node(state: &ClusterState, hosts: &Hosts, service: &Service, slot:
 
 fn decides(state: &ClusterState, service: &Service, slot: &Slot) -> bool {
     let spec = service.task_spec();
-    let has_new_volume = state.volumes_of(spec).any(|volume| volume.spec.is_local() && volume.nodes.is_empty());
+    let has_new_volume = state.volumes_of(spec, slot).any(|volume| volume.spec.is_local() && volume.nodes.is_empty());
     let has_new_source = spec.sources().next().is_some() && state.tasks_of(&service.id).all(|task| task.node.is_none());
     (has_new_volume || has_new_source)
         && volumes::pins(state, service, spec, slot).iter().all(|pin| pin.nodes.len() > 1)
 }
 
 /// The services that share data with this one, directly or transitively.
-fn connected<'a>(state: &'a ClusterState, service: &'a Service) -> Vec<&'a Service> {
+fn connected<'a>(state: &'a ClusterState, service: &'a Service, slot: &Slot) -> Vec<&'a Service> {
     let roots = directories::roots(state, service);
     let links = |member: &'a Service| -> BTreeSet<Link<'a>> {
-        let volumes = state.volumes_of(member.task_spec()).filter(|volume| volume.spec.is_local());
+        let volumes = state.volumes_of(member.task_spec(), slot).filter(|volume| volume.spec.is_local());
         let sources = directories::shared_sources(member).filter(|_| member.id.stack == service.id.stack);
         let directories = sources.flat_map(Path::ancestors).filter(|path| roots.contains(path));
         volumes.map(|volume| Link::Volume(&volume.name)).chain(directories.map(Link::Directory)).collect()

@@ -1,7 +1,8 @@
 //! The slots that a service should have now.
 //!
 //! New replicas get the lowest free numbers. When scaling down, replicas that are not running go first, then the
-//! highest numbers. The remaining replicas keep their names, so there may be gaps.
+//! highest numbers. The remaining replicas keep their names, so there may be gaps. A service with a volume for each
+//! replica always loses its highest numbers, so that its count alone says which volumes are in use.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -114,7 +115,8 @@ fn chosen(
         Some(DesiredSlots::Replicas(numbers)) => Some(numbers),
         _ => None,
     };
-    if of_partner.is_none() && highest.is_none_or(|highest| highest <= count) {
+    let is_within = of_partner.is_none() && highest.is_none_or(|highest| highest <= count);
+    if is_within || service.spec.task.has_volume_templates() {
         return DesiredSlots::First(count);
     }
     let mut standing: Vec<(SlotHealth, u32)> = state

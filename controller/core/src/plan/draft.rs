@@ -24,6 +24,7 @@ use super::{
     partner::{self, Partner},
     placement::{self, ServiceSlots},
     scheduler::{Hosts, Requirements},
+    volumes,
 };
 use crate::state::{ClusterState, Service, command::Change};
 
@@ -243,7 +244,7 @@ impl Draft {
         version: Version,
         lost: Option<&Task>,
     ) -> Option<NodeId> {
-        if self.waits_for_dependencies(service).is_some() {
+        if self.waits_for_dependencies(service).is_some() || self.busy_volume(service, slot, version).is_some() {
             return None;
         }
         let kind = (service.id.clone(), version);
@@ -256,7 +257,7 @@ impl Draft {
         let pinned = matches!(slot, Slot::Node(_))
             || beside.is_some()
             || service.spec.placement.max_replicas_per_node > 0
-            || !service.spec.pins.is_empty();
+            || volumes::differ_by_slot(service);
         let is_refused = !pinned && self.refused.as_ref() == Some(&kind);
         let placed = || self.state.tasks_in(&service.id, slot).filter(|task| task.node.is_some());
         // A job's next run is new work.
@@ -281,7 +282,8 @@ impl Draft {
         let version = service.spec_version;
         let replaces = self.state.current_task(&service.id, slot).map(|task| task.id.clone());
         let ask = Requirements::of(&self.state, service, slot, version).map(|ask| ask.beside(Some(node)));
-        let taken = ask.filter(|_| self.lacks_address(service, version, None).is_none());
+        let blocker = self.lacks_address(service, version, None).or_else(|| self.busy_volume(service, slot, version));
+        let taken = ask.filter(|_| blocker.is_none());
         if taken.and_then(|ask| self.room.take(&self.state, &ask)).is_none() {
             return false;
         }
@@ -311,7 +313,7 @@ impl Draft {
                     if *known == kind
                         && matches!(slot, Slot::Replica(_))
                         && !partner::shares(&service)
-                        && service.spec.pins.is_empty() =>
+                        && !volumes::differ_by_slot(&service) =>
                 {
                     cause.clone()
                 }
@@ -334,6 +336,9 @@ impl Draft {
         if let Some(Some(cause)) = self.waiting.get(&service.id) {
             return cause.clone();
         }
+        if let Some(cause) = self.busy_volume(service, slot, version) {
+            return cause;
+        }
         let beside = match Partner::of(&self.state, service, slot, version) {
             Partner::None => None,
             Partner::Runs { node, .. } => Some(node),
@@ -346,6 +351,10 @@ impl Draft {
         let ask = Requirements::of(&self.state, service, slot, version).map(|ask| ask.beside(beside.as_ref()));
         let rejections = ask.map(|ask| self.room.hosts().explain(&ask)).unwrap_or_default();
         Cause::NoNode { rejections }
+    }
+
+    fn busy_volume(&self, service: &Service, slot: &Slot, version: Version) -> Option<Cause> {
+        self.state.busy_volume(service.specs.get(&version)?, slot)
     }
 
     /// The cause if another task of the service cannot get an address on each of its networks.

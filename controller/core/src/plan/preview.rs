@@ -120,6 +120,7 @@ impl Comparison<'_> {
         let (volumes, directories) = pins.unwrap_or_default();
         let slots = self.slots(id);
         let mut warnings = asked.map(|service| data::warnings(self.asked, service)).unwrap_or_default();
+        warnings.extend(asked.and_then(|service| data::crowding(service, &volumes)));
         let has_new_limits = before.zip(asked).is_some_and(|(old, new)| old.spec.log_limits != new.spec.log_limits);
         if has_new_limits && slots.iter().any(|slot| slot.action == SlotAction::Keep) {
             warnings.push(format!("running replicas keep their log limits until `rctl restart {id}`"));

@@ -18,15 +18,17 @@ use std::{
 use imbl::OrdMap;
 use roster_model::{
     assignment::PublishedPort,
+    cause::RejectReason,
     feature::Feature,
-    id::{NodeId, ServiceId, Slot, Version},
+    id::{NodeId, ServiceId, Slot, Version, VolumeName},
     node::Node,
     spec::{Placement, Protocol, Reservations, Resources},
+    task::Task,
 };
 
 pub(super) use self::{balance::Spread, explain::MAX_REJECTIONS};
 use self::{ranking::Ranking, score::Rank, sticky_node::home};
-use super::volumes::{self, Pin};
+use super::volumes::{self, Data, Pin};
 use crate::state::{ClusterState, Service};
 
 /// What a task requires of a node.
@@ -122,6 +124,12 @@ impl<'a> Requirements<'a> {
     /// Restricts the task to `node`, if one is given.
     pub(super) fn beside(self, node: Option<&'a NodeId>) -> Self {
         Self { only: self.only.or(node), ..self }
+    }
+
+    /// Lifts the restriction to the nodes that have these volumes.
+    pub(super) fn without_volumes(mut self, moved: &BTreeSet<VolumeName>) -> Self {
+        self.pins.retain(|pin| !matches!(pin.data, Data::Volume(name) if moved.contains(name)));
+        self
     }
 
     /// The only node that the task can run on, regardless of capacity elsewhere.
@@ -222,6 +230,28 @@ impl Hosts {
             (filter::rejection(host, first).is_some(), is_full || refuses_any, score::rank(host, 0))
         };
         suited.min_by_key(order).map(|host| host.node.id.clone())
+    }
+
+    /// Each node's rank for taking all of these tasks, or why it cannot. A task that is not `live` needs no capacity.
+    pub(super) fn ranks_for_all<'a>(
+        &'a self,
+        state: &'a ClusterState,
+        asks: &'a [(Requirements<'_>, bool)],
+    ) -> impl Iterator<Item = (&'a NodeId, Result<Rank, RejectReason>)> {
+        let rank = move |host: &Host| {
+            let mut filled = host.clone();
+            for (ask, live) in asks {
+                filter::rejection(&filled, ask).filter(|_| *live || !filter::suits(host, ask)).map_or(Ok(()), Err)?;
+                if *live {
+                    filled.promise(ask);
+                }
+            }
+            filter::state(host).map_or(Ok(()), Err)?;
+            let is_sibling = |task: &&Arc<Task>| asks.iter().any(|(ask, _)| *ask.service == task.service);
+            let siblings = state.tasks_on(&host.node.id).filter(is_sibling).count();
+            Ok(score::rank(host, u32::try_from(siblings).unwrap_or(u32::MAX)))
+        };
+        self.hosts.iter().map(move |host| (&host.node.id, rank(host)))
     }
 
     /// The node's rank for one more replica, among nodes with equal replica counts; `None` if it can take none.

@@ -55,7 +55,12 @@ pub(super) fn pins<'a>(state: &'a ClusterState, service: &'a Service, spec: &'a 
     let of_source =
         |source| Pin { data: Data::Directory(source), nodes: directories::nodes(state, service, slot, source) };
     let sources = spec.sources().filter(|_| state.tracks_data()).map(of_source);
-    state.volumes_of(spec).map(of_volume).chain(sources).filter(|pin| !pin.nodes.is_empty()).collect()
+    state.volumes_of(spec, slot).map(of_volume).chain(sources).filter(|pin| !pin.nodes.is_empty()).collect()
+}
+
+/// Whether the service's replicas may be pinned to different nodes.
+pub(super) fn differ_by_slot(service: &Service) -> bool {
+    !service.spec.pins.is_empty() || !service.volume_templates.is_empty()
 }
 
 /// The data that keeps a task of the slot on the node.

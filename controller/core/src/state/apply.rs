@@ -31,6 +31,8 @@ mod security;
 mod stack;
 mod stop;
 mod upgrade;
+mod volume_copies;
+mod volume_moves;
 mod volumes;
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -137,11 +139,17 @@ impl ClusterState {
             | Command::SetUnmeasured { .. }
             | Command::EndFaults { .. }
             | Command::KeepIncidents { .. }
+            | Command::DiscardCopies { .. }
+            | Command::NoteCopies { .. }
             | Command::UseFilesKey { .. } => {}
             // Users' plans stay valid: these change how many tasks run, not specs or nodes.
             Command::ApplyPlan { .. } | Command::Autoscale { .. } => self.plan_base = version,
             // Users' plans stay valid here too, because each apply queries the nodes again.
             Command::NoteFindings { .. } => self.plan_base = version,
+            // And here, because a service follows its volumes.
+            Command::BeginMove { .. } | Command::BeginRevert { .. } | Command::AdvanceMove { .. } => {
+                self.plan_base = version;
+            }
             // And here, because no stack contains a plain container.
             Command::CreateContainer { .. } | Command::ChangeContainer { .. } | Command::ForgetContainers { .. } => {
                 self.plan_base = version;
@@ -281,6 +289,14 @@ impl<'a> Edit<'a> {
             Command::FillVolume { volume, node } => self.fill_volume(volume, node),
             Command::NoteFindings { found } => {
                 self.note_findings(found);
+                Ok(())
+            }
+            Command::BeginMove { volumes, to, options } => self.begin_move(volumes, to, *options),
+            Command::BeginRevert { copies, options } => self.begin_revert(copies, *options),
+            Command::AdvanceMove { id, step } => self.advance_move(*id, step),
+            Command::DiscardCopies { copies, expired } => self.discard_copies(copies, *expired),
+            Command::NoteCopies { renamed, gone } => {
+                self.note_copies(renamed, gone);
                 Ok(())
             }
             Command::BeginFault { fault } => self.begin_fault(fault),

@@ -38,10 +38,13 @@ impl ClusterState {
             task: task.id.as_str(),
             slot: &task.slot,
         };
-        let spec = match &service.container {
+        let mut spec = match &service.container {
             Some(container) => of_run(container, task, Arc::clone(spec)),
             None => placeholders::expand(spec, &values).map_or_else(|| Arc::clone(spec), Arc::new),
         };
+        if spec.has_volume_templates() {
+            Arc::make_mut(&mut spec).expand_volumes(&task.slot);
+        }
         let mounted = |volume: &Arc<Volume>| Some((volume.name.clone(), volume.spec.file_system.clone()?));
         let identity = |volume: &Arc<Volume>| Some((volume.name.clone(), self.identity(volume, &node.id)?));
         Some(Assignment {
@@ -53,9 +56,9 @@ impl ClusterState {
             ports: self.ports_of(task),
             paused: task.paused,
             shares_with: task.shares_with.clone(),
-            volumes: self.volumes_of(&spec).filter_map(mounted).collect(),
+            volumes: self.volumes_of(&spec, &task.slot).filter_map(mounted).collect(),
             addresses: task.addresses.clone(),
-            identities: self.volumes_of(&spec).filter_map(identity).collect(),
+            identities: self.volumes_of(&spec, &task.slot).filter_map(identity).collect(),
             depends_on: if self.tracks_data() { service.stops_before().cloned().collect() } else { BTreeSet::new() },
             log_limits: service.spec.log_limits,
             restarts: task.attempt,

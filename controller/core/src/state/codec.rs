@@ -17,9 +17,9 @@ use roster_model::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    Brake, ClusterState, Forgotten, History, Network, Pack, Security, Service, StoredFile, Volume, brake::Departed,
-    command::Entry, controllers::ControllerInfo, index::Index, networks::Addresses, requests::Answered,
-    settings::Settings, timeline::Timeline,
+    Brake, ClusterState, Forgotten, History, Network, Pack, Security, Service, StoredFile, Volume, VolumeCopy,
+    VolumeMove, brake::Departed, command::Entry, controllers::ControllerInfo, index::Index, networks::Addresses,
+    requests::Answered, settings::Settings, timeline::Timeline,
 };
 
 const SNAPSHOT_MAGIC: &[u8] = b"roster-state";
@@ -77,6 +77,10 @@ struct SnapshotRef<'a> {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     packed_events: Vec<&'a Pack>,
     forgotten_events: Option<Forgotten>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    volume_moves: Vec<&'a VolumeMove>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    volume_copies: Vec<&'a VolumeCopy>,
 }
 
 #[derive(Deserialize)]
@@ -118,6 +122,10 @@ struct Snapshot {
     packed_events: Vec<Arc<Pack>>,
     #[serde(default)]
     forgotten_events: Option<Forgotten>,
+    #[serde(default)]
+    volume_moves: Vec<Arc<VolumeMove>>,
+    #[serde(default)]
+    volume_copies: Vec<Arc<VolumeCopy>>,
 }
 
 impl ClusterState {
@@ -140,6 +148,8 @@ impl ClusterState {
             requests: self.requests.iter().collect(),
             volumes: self.volumes.values().map(Arc::as_ref).collect(),
             abandoned: self.abandoned.iter().collect(),
+            volume_moves: self.volume_moves.values().map(Arc::as_ref).collect(),
+            volume_copies: self.volume_copies.values().map(Arc::as_ref).collect(),
             networks: self.networks.values().map(Arc::as_ref).collect(),
             files: self.files.values().map(Arc::as_ref).collect(),
             history: self.history.values().map(Arc::as_ref).collect(),
@@ -174,6 +184,8 @@ impl ClusterState {
             requests: snapshot.requests.into_iter().collect(),
             volumes: snapshot.volumes.into_iter().map(|volume| (volume.name.clone(), volume)).collect(),
             abandoned: snapshot.abandoned.into_iter().collect(),
+            volume_moves: snapshot.volume_moves.into_iter().map(|moved| (moved.id, moved)).collect(),
+            volume_copies: snapshot.volume_copies.into_iter().map(|copy| (copy.name.clone(), copy)).collect(),
             files: snapshot.files.into_iter().map(|file| (file.id.clone(), file)).collect(),
             history: snapshot.history.into_iter().map(|history| (history.stack.clone(), history)).collect(),
             faults: snapshot.faults.into_iter().map(|fault| (fault.id.clone(), fault)).collect(),

@@ -26,7 +26,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::refusal::Refusal;
 use super::{
-    AuthorityRecord, Directory, Grant, Holder, OneOff, Record, Secret, TokenRole, UserRole, settings::Settings,
+    AuthorityRecord, Directory, Grant, Holder, MoveOptions, MoveStep, OneOff, Record, Secret, TokenRole, UserRole,
+    settings::Settings,
 };
 
 /// A command with the time at which it was proposed.
@@ -223,6 +224,32 @@ pub enum Command {
     },
     NoteFindings {
         found: Findings,
+    },
+    /// Begins to move volumes, which one node must have, to another.
+    BeginMove {
+        volumes: BTreeSet<VolumeName>,
+        to: NodeId,
+        options: MoveOptions,
+    },
+    /// Begins to replace volumes with these copies, which one node must have. The replaced data is kept.
+    BeginRevert {
+        copies: BTreeSet<VolumeName>,
+        options: MoveOptions,
+    },
+    AdvanceMove {
+        id: Version,
+        step: MoveStep,
+    },
+    /// Marks copies for deletion. All or none; unknown ones are skipped.
+    DiscardCopies {
+        copies: BTreeSet<VolumeName>,
+        /// Skip those that are no longer old copies.
+        expired: bool,
+    },
+    /// Records what nodes have done with copies.
+    NoteCopies {
+        renamed: BTreeSet<VolumeName>,
+        gone: BTreeSet<VolumeName>,
     },
 
     /// Records a fault before it is sent to its node. Ignored if it already exists.

@@ -7,8 +7,9 @@ use std::{
 
 use roster_model::{
     assignment::VolumeIdentity,
-    id::{NodeId, ServiceId, StackName, Version, VolumeName},
+    id::{NodeId, ServiceId, Slot, StackName, Version, VolumeName},
     spec::{TaskSpec, VolumeSpec},
+    task::Task,
     time::Timestamp,
 };
 use serde::{Deserialize, Serialize};
@@ -70,26 +71,41 @@ impl Volume {
 impl ClusterState {
     /// The identity that the node must find on disk for the volume. A volume that mounts another file system has none.
     pub fn identity(&self, volume: &Volume, node: &NodeId) -> Option<VolumeIdentity> {
+        let abandoned = self.abandoned.get(&(node.clone(), volume.name.clone())).copied();
+        // Data that has moved away must not be mounted again before it is renamed.
+        let moved = self.copies_of(&volume.name).filter(|copy| copy.node == *node && !copy.is_renamed);
         Some(VolumeIdentity {
             epoch: volume.epoch.filter(|_| volume.spec.file_system.is_none())?,
             filled: volume.nodes.get(node) == Some(&Hold::Filled),
-            abandoned_before: self.abandoned.get(&(node.clone(), volume.name.clone())).copied(),
+            abandoned_before: moved.map(|copy| Version(copy.epoch.0.saturating_add(1))).chain(abandoned).max(),
         })
     }
 
-    /// The volumes that the spec names.
-    pub fn volumes_of<'a>(&'a self, spec: &'a TaskSpec) -> impl Iterator<Item = &'a Arc<Volume>> {
-        spec.volumes().filter_map(|name| self.volumes.get(name))
+    /// The volumes that a task of the slot mounts.
+    pub fn volumes_of<'a>(
+        &'a self,
+        spec: &'a TaskSpec,
+        slot: &Slot,
+    ) -> impl Iterator<Item = &'a Arc<Volume>> + use<'a> {
+        let slot = slot.clone();
+        spec.volumes().filter_map(move |name| self.volumes.get(&name.for_slot(&slot)))
     }
 
     /// The services that use the volume, in their latest spec or in a task that has not terminated.
     pub fn users_of<'a>(&'a self, volume: &'a VolumeName) -> impl Iterator<Item = &'a ServiceId> {
-        let uses = move |spec: &TaskSpec| spec.volumes().any(|name| name == volume);
-        let wants = move |service: &Service| !service.removing && service.one_off.is_none() && uses(&service.spec.task);
+        let wants = move |service: &Service| {
+            let is_wanted = |number| Some(number) <= service.replicas();
+            let names = |name: &VolumeName| name == volume || name.replica_of(volume).is_some_and(is_wanted);
+            !service.removing && service.one_off.is_none() && service.spec.task.volumes().any(names)
+        };
         let runs = move |service: &Service| {
-            let live = self.tasks_of(&service.id).filter(|task| !task.status.state.is_terminal());
-            live.filter_map(|task| service.specs.get(&task.spec_version)).any(|spec| uses(spec))
+            let mut live = self.tasks_of(&service.id).filter(|task| !task.status.state.is_terminal());
+            live.any(|task| self.mounts(task, volume))
         };
         self.services.values().filter(move |service| wants(service) || runs(service)).map(|service| &service.id)
+    }
+
+    pub fn mounts(&self, task: &Task, volume: &VolumeName) -> bool {
+        self.task_spec(task).is_some_and(|spec| spec.volumes_in(&task.slot).any(|name| name == *volume))
     }
 }

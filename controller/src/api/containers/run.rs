@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use roster_controller_core::state::{ClusterState, OneOff, command::Command};
 use roster_model::{
-    id::{ServiceId, ServiceName},
+    id::{ServiceId, ServiceName, Slot},
     spec::{
         EndpointMode, HealthTest, Healthcheck, Mode, Mount, Placement, RestartCondition, RestartPolicy, ServiceSpec,
         StackSpec, TaskSpec, UpdatePolicy, VolumeSpec,
@@ -40,7 +40,9 @@ pub(super) fn command(
         None => ServiceName::new(format!("{}-run-{}", stem(of.name.as_str()), suffix(id))).map_err(invalid_id)?,
     };
     let one_off = OneOff { of: of.name, remove_when_ended: request.remove_when_ended };
-    let spec = once(&service.spec, request)?;
+    let replica = request.replica;
+    let mut spec = once(&service.spec, request)?;
+    choose_volumes(state, &mut spec.task, replica)?;
     // Validate as for an apply: the user's overrides are checked like the rest of the spec.
     let volumes = spec.task.volumes().map(|volume| (volume.clone(), VolumeSpec::default())).collect();
     let services = BTreeMap::from([(name.clone(), spec)]);
@@ -57,6 +59,27 @@ fn service(state: &ClusterState, name: &str) -> Result<ServiceId, Status> {
     let found = state.services.keys().find(|id| selection.has_service(id)).cloned();
     let missing = || FilterError::NotFound { what: "service", given: name.to_owned(), hint: String::new() };
     Ok(found.ok_or_else(missing)?)
+}
+
+/// Gives the one-off the volumes of one replica, if each has its own.
+fn choose_volumes(state: &ClusterState, task: &mut TaskSpec, replica: Option<u32>) -> Result<(), Status> {
+    let slot = match (replica, task.has_volume_templates()) {
+        (None, false) => return Ok(()),
+        (Some(number), true) => Slot::Replica(number),
+        (None, true) => {
+            return Err(Status::invalid_argument(
+                "each of its replicas has its own volume: choose one with --replica N",
+            ));
+        }
+        (Some(_), false) => {
+            return Err(Status::invalid_argument("its replicas have no volumes of their own: omit --replica"));
+        }
+    };
+    if let Some(name) = task.volumes_in(&slot).find(|name| !state.volumes.contains_key(name)) {
+        return Err(Status::failed_precondition(format!("replica {slot} has never run, so there is no volume {name}")));
+    }
+    task.expand_volumes(&slot);
+    Ok(())
 }
 
 fn stem(name: &str) -> &str {

@@ -16,6 +16,15 @@ impl Problems {
             self.volume(&format!("volumes.{name}"), name, volume);
         }
         for (service, spec) in &stack.services {
+            let conflict = match spec.task.plain {
+                Some(_) => Some(("a plain container has no replicas", "use a fixed name")),
+                None => spec.volume_template_conflict(),
+            };
+            if let Some((why, help)) = conflict.filter(|_| spec.task.has_volume_templates()) {
+                self.0.push(format!(
+                    "services.{service}.volumes: each replica is to have its own volume, but {why}: {help}"
+                ));
+            }
             for name in spec.task.volumes().filter(|name| !stack.volumes.contains_key(*name)) {
                 self.0
                     .push(format!("services.{service}.volumes: volume {name} is not declared in the stack's volumes"));
@@ -25,6 +34,9 @@ impl Problems {
 
     pub(in crate::api) fn volume(&mut self, at: &str, name: &VolumeName, volume: &VolumeSpec) {
         self.require(!name.is_of_replica(), at, || "a volume's name begins with a letter or digit".to_owned());
+        self.require(!name.is_template() || volume.allows_template(), at, || {
+            "a volume for each replica cannot be external or have driver options".to_owned()
+        });
         self.pairs(&format!("{at}.labels"), &volume.labels);
         if let Some(FileSystem { kind, options, device }) = &volume.file_system {
             for text in [kind, options, device] {
@@ -38,6 +50,7 @@ impl Problems {
 pub(in crate::api) fn validated(name: &VolumeName, volume: &VolumeSpec) -> Result<(), String> {
     let mut problems = Problems::default();
     problems.volume("volume", name, volume);
+    problems.require(!name.is_template(), "volume", || "a placeholder is allowed only in a Compose file".to_owned());
     if problems.0.is_empty() { Ok(()) } else { Err(problems.0.join("; ")) }
 }
 

@@ -34,22 +34,13 @@ use crate::{
         not_cancelled,
     },
     status::{invalid_id, refused},
-    survey::{self, request},
+    survey::{self, place, request},
 };
 
 /// Maximum chunk size when forwarding an archive.
 const CHUNK: usize = 256 * 1024;
 /// A tar archive without entries.
 const EMPTY_ARCHIVE: &[u8] = &[0; 1024];
-
-/// The information that a node needs about the volume.
-pub(super) fn place(state: &ClusterState, name: &VolumeName, node: &NodeId) -> wire::VolumePlace {
-    let volume = state.volumes.get(name);
-    // Data under this name on other nodes is not the volume, and can be exported whatever its identity marker says.
-    let identity = volume.filter(|volume| volume.all_nodes().contains(node)).and_then(|it| state.identity(it, node));
-    let spec = volume.map(|volume| volume.spec.clone().into());
-    wire::VolumePlace { name: name.to_string(), spec, identity: identity.map(Into::into) }
-}
 
 /// The node to read the volume from.
 pub(super) async fn source(
@@ -260,8 +251,7 @@ async fn target(
     let wanted = node.map(|node| resolve_node(state, node)).transpose()?;
     if let (Some(wanted), Some(holder)) = (wanted.filter(|wanted| !holders.contains(wanted)), holders.first()) {
         return Err(Status::failed_precondition(format!(
-            "volume {name} is on node {holder}: to move it to {wanted}, remove the services that use it, export it, and \
-             remove it with `rctl volume rm {name}` before the import"
+            "volume {name} is on node {holder}: `rctl volume move {name} --to {wanted}` moves it"
         )));
     }
     if !holders.is_empty() || name.is_of_replica() {

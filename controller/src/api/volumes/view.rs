@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roster_controller_core::state::{ClusterState, Volume};
+use roster_controller_core::state::{ClusterState, Volume, VolumeCopy};
 use roster_model::{
     id::{ServiceId, Slot, VolumeName},
-    report::{NodeVolume, VolumeView},
+    report::{CopyView, NodeVolume, VolumeView},
     spec::VolumeSpec,
     time::Timestamp,
 };
@@ -17,6 +17,7 @@ pub(super) fn all(state: &ClusterState, names: &[VolumeName], here: Vec<NodeVolu
     let recorded = state.volumes.values().filter(|volume| wanted(&volume.name));
     let mut views: BTreeMap<VolumeName, VolumeView> =
         recorded.map(|volume| (volume.name.clone(), recorded_view(state, volume))).collect();
+    views.extend(state.volume_copies.values().filter(|it| wanted(&it.name)).map(|it| (it.name.clone(), copy_view(it))));
     let own = Owners::of(state);
     for found in here {
         let view = match views.get_mut(&found.name) {
@@ -30,6 +31,8 @@ pub(super) fn all(state: &ClusterState, names: &[VolumeName], here: Vec<NodeVolu
                 services: own.get(&found.name).cloned().into_iter().collect(),
                 here: Vec::new(),
                 kept_for: Vec::new(),
+                moving_to: None,
+                copy: None,
             }),
         };
         if found.name.is_of_replica() {
@@ -50,6 +53,24 @@ fn recorded_view(state: &ClusterState, volume: &Volume) -> VolumeView {
         services: state.users_of(&volume.name).cloned().collect(),
         here: Vec::new(),
         kept_for: volume.kept_for.iter().cloned().collect(),
+        moving_to: state.move_of(&volume.name).map(|moved| moved.to.clone()),
+        copy: None,
+    }
+}
+
+/// A copy has no creation time and no stack, so that clients do not remove it along with unused volumes.
+fn copy_view(copy: &VolumeCopy) -> VolumeView {
+    VolumeView {
+        name: copy.name.clone(),
+        spec: VolumeSpec::default(),
+        stack: None,
+        created: Timestamp(0),
+        nodes: vec![copy.node.clone()],
+        services: Vec::new(),
+        here: Vec::new(),
+        kept_for: Vec::new(),
+        moving_to: None,
+        copy: Some(CopyView { of: copy.of.clone(), role: copy.role, since: copy.since }),
     }
 }
 

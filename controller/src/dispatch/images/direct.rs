@@ -102,7 +102,7 @@ impl Search {
 }
 
 /// The node's addresses, starting with the one through which its containers are reached.
-fn addresses(state: &ClusterState, node: &NodeId, port: u16) -> Vec<String> {
+pub(crate) fn addresses(state: &ClusterState, node: &NodeId, port: u16) -> Vec<String> {
     let Some(node) = state.nodes.get(node) else { return Vec::new() };
     let reported = node.description.addresses.iter().filter_map(|address| address.parse::<IpAddr>().ok());
     let all = node.description.tunnel.map(IpAddr::V4).into_iter().chain(reported);

@@ -36,6 +36,9 @@ pub(in crate::commands) async fn run(args: Run, options: &ConnectOptions) -> Res
     let request = request(&args)?;
     let transport = roster_client::connected(options).await?;
     match is_service(&roster_client::control_over(transport.clone()), &args.service).await? {
+        false if args.replica.is_some() => {
+            Err(Error::Usage(format!("--replica is only for a service, and there is no service {}", args.service)))
+        }
         false => run_image(&args, attachment, transport).await,
         true if args.settings == Settings::default() => run_service(request, attachment, transport).await,
         true => Err(Error::Usage(format!(
@@ -129,6 +132,7 @@ fn request(args: &Run) -> Result<wire::RunRequest, Error> {
         input: process.interactive,
         attended: !args.detach,
         remove_when_ended: process.rm,
+        replica: args.replica,
     })
 }
 

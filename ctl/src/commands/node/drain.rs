@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use roster_client::{Client, all};
+use roster_client::{Client, ConnectOptions, all};
 use roster_model::{
     cause::{Cause, RejectReason},
     id::{ServiceId, Slot, TaskId},
@@ -20,7 +20,7 @@ use roster_model::{
 use roster_proto::wire::{self, node::Availability};
 use tokio::time::{Instant, sleep};
 
-use super::set;
+use super::{drain_volumes, set};
 use crate::{
     cli::Drain,
     commands::{
@@ -36,7 +36,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of stuck tasks that are listed.
 const MAX_TASKS_SHOWN: usize = 5;
 
-pub(super) async fn drain(args: Drain, client: &mut Client) -> Result<Outcome, Error> {
+pub(super) async fn drain(args: Drain, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let client = &mut roster_client::control(options).await?;
     let names: BTreeSet<String> = args.nodes.nodes.into_iter().collect();
     begin(client, &names).await?;
     let spoken = names.iter().cloned().collect::<Vec<_>>().join(", ");
@@ -47,6 +48,11 @@ pub(super) async fn drain(args: Drain, client: &mut Client) -> Result<Outcome, E
     let began = Instant::now();
     let services: Vec<ServiceView> =
         all(roster_client::services(client, wire::ListServicesRequest::default()).await?.services)?;
+    if args.volumes
+        && drain_volumes::move_all(options, &names, &services, &args.limits, args.timeout).await? == Outcome::Detached
+    {
+        return Ok(Outcome::Detached);
+    }
     let mut departure = DrainTracker { services, ..DrainTracker::default() };
     let left = tokio::select! {
         left = departure.watch(client, &names, args.timeout) => left?,
@@ -104,7 +110,8 @@ impl DrainTracker {
             }
             for task in left.iter().filter(|task| matches!(task.status.cause, Some(Cause::NoNode { .. }))) {
                 if let Some(cause) = task.status.cause.as_ref().filter(|_| self.stuck.insert(task.id.clone())) {
-                    anstream::eprintln!("{} stays: {}", full_name(task), clean(&lists::cause(cause, now())));
+                    let why = if is_pinned(task) { why(task, &self.services) } else { lists::cause(cause, now()) };
+                    anstream::eprintln!("{} stays: {}", full_name(task), clean(&why));
                 }
             }
             let now_here = left.iter().map(|task| (task.id.clone(), task.clone())).collect();
@@ -227,10 +234,10 @@ fn why(task: &Task, services: &[ServiceView]) -> String {
     }
     match kept_by(task) {
         Some(RejectReason::VolumeElsewhere { volume, .. }) => {
+            let node = task.node.as_ref().map(ToString::to_string).unwrap_or_default();
             return format!(
-                "its volume {volume} keeps it there. To move both: `rctl rm {}`, `rctl volume export {volume} -o data.tar`, \
-                 `rctl volume rm {volume}`, `rctl volume import --node NODE {volume} data.tar`, then apply again",
-                task.service
+                "its volume {volume} keeps it there. To move both: `rctl volume move {volume}`, or `rctl node drain {node} \
+                 --volumes` for all volumes"
             );
         }
         Some(RejectReason::DirectoryElsewhere { source, .. }) => {

@@ -80,6 +80,8 @@ fn volumes_of(stack: &mut StackSpec) -> Vec<VolumeView> {
             });
         }
         views.push(VolumeView {
+            moving_to: None,
+            copy: None,
             kept_for: Vec::new(),
             name: name.clone(),
             stack: (!spec.external).then(|| stack.name.clone()),

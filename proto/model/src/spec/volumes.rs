@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, path::Path};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Mode, Mount, ServiceSpec, TaskSpec};
-use crate::id::VolumeName;
+use super::{Mode, Mount, ServiceSpec, TaskSpec, UpdateOrder};
+use crate::id::{Slot, VolumeName};
 
 /// Network and cluster file systems, whose data every node can reach. Any other type counts as node-local.
 const REMOTE: [&str; 13] = [
@@ -61,6 +61,11 @@ impl FileSystem {
 }
 
 impl VolumeSpec {
+    /// Whether it may have a template as its name: Roster creates such volumes, each as a directory on a node.
+    pub fn allows_template(&self) -> bool {
+        !self.external && self.file_system.is_none()
+    }
+
     /// Whether the data exists only on the node where the volume was first used.
     pub fn is_local(&self) -> bool {
         self.file_system.as_ref().is_none_or(|mounted| !REMOTE.contains(&mounted.kind.as_str()))
@@ -86,6 +91,25 @@ impl TaskSpec {
             Mount::Volume { name, .. } => name.as_ref(),
             Mount::Bind { .. } | Mount::Tmpfs { .. } | Mount::Sent { .. } => None,
         })
+    }
+
+    /// The named volumes that the slot's task mounts, with templates expanded.
+    pub fn volumes_in<'a>(&'a self, slot: &'a Slot) -> impl Iterator<Item = VolumeName> {
+        self.volumes().map(|name| name.for_slot(slot))
+    }
+
+    /// Whether each replica has a named volume of its own.
+    pub fn has_volume_templates(&self) -> bool {
+        self.volumes().any(VolumeName::is_template)
+    }
+
+    /// Replaces the templates in its mounts with the slot's volumes.
+    pub fn expand_volumes(&mut self, slot: &Slot) {
+        for mount in &mut self.mounts {
+            if let Mount::Volume { name: Some(name), .. } = mount {
+                *name = name.for_slot(slot);
+            }
+        }
     }
 
     /// The sources of its bind mounts.
@@ -140,6 +164,18 @@ impl ServiceSpec {
         let by_default = |source: &Path| self.is_single() && self.task.writable_sources().any(|it| it == source);
         let is_pinned = move |source: &&Path| self.pins.get(*source).copied().unwrap_or_else(|| by_default(source));
         self.task.sources().filter(|_| self.mode != Mode::Global).filter(is_pinned)
+    }
+
+    /// Why the service cannot have a volume for each replica, and what to do instead.
+    pub fn volume_template_conflict(&self) -> Option<(&'static str, &'static str)> {
+        let starts_first = self.rollback.iter().chain([&self.update]).any(|it| it.order == UpdateOrder::StartFirst);
+        if self.mode == Mode::Global {
+            Some(("a global service has no replica numbers", "use a fixed name: each node has its own data under it"))
+        } else if starts_first {
+            Some(("`order: start-first` would run two containers on one replica's volume", "use `stop-first`"))
+        } else {
+            None
+        }
     }
 
     pub fn is_job(&self) -> bool {

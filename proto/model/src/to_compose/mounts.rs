@@ -53,7 +53,7 @@ fn mount_entry<'a>(mount: &'a Mount, pins: &BTreeMap<PathBuf, bool>) -> (&'a Pat
         Mount::Volume { name, target, read_only, no_copy, subpath } => {
             let json = object([
                 ("type", "volume".into()),
-                ("source", json!(name)),
+                ("source", json!(name.as_ref().map(volume_key))),
                 ("target", json!(target)),
                 ("read_only", json!(read_only)),
                 ("volume", object([("nocopy", json!(no_copy)), ("subpath", json!(subpath))])),
@@ -64,6 +64,11 @@ fn mount_entry<'a>(mount: &'a Mount, pins: &BTreeMap<PathBuf, bool>) -> (&'a Pat
             (target, Entry::new(json, format_args!("volume {name} ({}{subpath}{empty})", access(*read_only))))
         }
     }
+}
+
+/// The volume's key in the file, which cannot be a template.
+pub(super) fn volume_key(name: &crate::id::VolumeName) -> String {
+    name.as_str().replace(crate::id::SLOT_PLACEHOLDER, "SLOT")
 }
 
 /// The JSON is a string, for the `tmpfs` key, if the mount has options that only that short form can express.

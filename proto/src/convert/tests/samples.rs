@@ -291,6 +291,7 @@ pub(super) fn causes() -> Vec<Cause> {
             holder: "b.1".into(),
         },
         Cause::NodeDown { node: node(), since: at, volume: None, directory: Some("/srv".into()) },
+        Cause::VolumeBusy { volume: volume(), activity: "being removed".into() },
         Cause::VolumeMissing { volume: volume(), found: "nothing".into() },
         Cause::NodeDown { node: node(), since: at, volume: Some(volume()), directory: None },
         Cause::Pulling { image: "a".into() },

@@ -74,22 +74,28 @@ impl Volumes {
 }
 
 /// Disk usage in bytes. Concurrent changes may or may not be counted.
-fn size(top: &Path) -> io::Result<u64> {
-    let mut left: Vec<PathBuf> = vec![top.to_owned()];
-    let (mut bytes, mut seen) = (0, HashSet::new());
-    while let Some(path) = left.pop() {
-        let stat = match fs::symlink_metadata(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            stat => stat?,
+pub(super) fn size(top: &Path) -> io::Result<u64> {
+    let (mut bytes, mut seen) = (fs::symlink_metadata(top)?.blocks() * 512, HashSet::new());
+    // Only directories are queued, because one of them may have a million files.
+    let mut directories = Vec::from_iter((!top.is_symlink()).then(|| top.to_owned()));
+    let is_gone = |error: &io::Error| matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory);
+    while let Some(directory) = directories.pop() {
+        let entries = match fs::read_dir(directory) {
+            Err(error) if is_gone(&error) => continue,
+            entries => entries?,
         };
-        if stat.is_dir() {
-            for entry in fs::read_dir(&path)? {
-                left.push(entry?.path());
+        for entry in entries {
+            let (stat, entry) = match entry.and_then(|entry| Ok((entry.metadata()?, entry))) {
+                Err(error) if is_gone(&error) => continue,
+                found => found?,
+            };
+            if stat.is_dir() {
+                directories.push(entry.path());
+            } else if stat.nlink() > 1 && !seen.insert(stat.ino()) {
+                continue;
             }
-        } else if stat.nlink() > 1 && !seen.insert(stat.ino()) {
-            continue;
+            bytes += stat.blocks() * 512;
         }
-        bytes += stat.blocks() * 512;
     }
     Ok(bytes)
 }

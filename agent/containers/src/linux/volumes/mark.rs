@@ -42,7 +42,7 @@ impl Mark {
     }
 
     /// Writes the mark. On return it is durable, as are `home` and its entries.
-    fn write(epoch: Version, home: &Path) -> io::Result<()> {
+    pub(super) fn write(epoch: Version, home: &Path) -> io::Result<()> {
         let mark = Self { epoch, mounted: is_mounted(home) };
         atomic::write(&home.join(MARK), &serde_json::to_vec(&mark)?, 0o666, Durability::PowerCut)?;
         home.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
@@ -127,10 +127,15 @@ impl Volumes {
         let Some(version) = identity.abandoned_before.filter(is_older).filter(|_| home.exists()) else {
             return Ok(mark);
         };
-        let aside = self.dir.join(format!("{:.MAX_KEPT_NAME$}-abandoned-{version}", name.as_str()));
-        let renamed = fs::rename(&home, &aside).and_then(|()| File::open(&self.dir)?.sync_all());
+        self.set_aside(name, version).map(|()| None)
+    }
+
+    /// Renames data that is in the way of the volume with this epoch.
+    pub(super) fn set_aside(&self, name: &VolumeName, epoch: Version) -> Result<(), VolumeError> {
+        let aside = self.dir.join(format!("{:.MAX_KEPT_NAME$}-abandoned-{epoch}", name.as_str()));
+        let renamed = fs::rename(self.home(name), &aside).and_then(|()| File::open(&self.dir)?.sync_all());
         renamed.map_err(failed(format!("rename the abandoned data of volume {name}")))?;
         tracing::warn!(volume = %name, path = %aside.display(), "renamed abandoned volume data");
-        Ok(None)
+        Ok(())
     }
 }

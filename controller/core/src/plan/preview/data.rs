@@ -21,7 +21,8 @@ pub(super) fn pins(
     [before, asked, after]: [&ClusterState; 3],
     service: &Service,
 ) -> (Vec<VolumePin>, Vec<DirectoryPin>) {
-    let slots = after.slots_of(&service.id).take(1).chain(service.runs.map(|_| &Slot::Replica(1)));
+    let distinct = if service.spec.task.has_volume_templates() { usize::MAX } else { 1 };
+    let slots = after.slots_of(&service.id).take(distinct).chain(service.runs.map(|_| &Slot::Replica(1)));
     let slots = slots.filter(|_| service.spec.mode != Mode::Global);
     // A set, because one volume or directory may be mounted at several targets.
     let pins: BTreeSet<Pin<'_>> =
@@ -51,12 +52,26 @@ fn has_own_directories(service: &Service, source: &Path) -> bool {
     !service.spec.is_single() && service.spec.pins.get(source) == Some(&true)
 }
 
+/// Warns if replicas get their own volumes on one node, where a single failure affects them all.
+pub(super) fn crowding(service: &Service, pins: &[VolumePin]) -> Option<String> {
+    let template = service.spec.task.volumes().find(|name| name.is_template())?;
+    let own = || pins.iter().filter(|pin| template.matches(&pin.volume));
+    let shared =
+        own().find(|pin| pin.is_new && own().any(|other| other.volume != pin.volume && other.nodes == pin.nodes))?;
+    Some(format!(
+        "several replicas get their volumes on {}, and stay there until `rctl volume move`; \
+         `max_replicas_per_node: 1` makes a replica wait for a node of its own",
+        shared.nodes.first()?
+    ))
+}
+
 pub(super) fn warnings(state: &ClusterState, service: &Service) -> Vec<String> {
     let (spec, mut warnings) = (&service.spec, Vec::new());
+    let volumes = || state.volumes_of(&spec.task, &Slot::Replica(1));
     let moves = state.nodes.len() > 1 && spec.mode != Mode::Global;
     let is_pinned = |volume: &Arc<Volume>| volume.spec.is_local();
     let left = state.local_data(service);
-    if moves && !left.is_empty() && !state.volumes_of(&spec.task).any(is_pinned) {
+    if moves && !left.is_empty() && !volumes().any(is_pinned) && !spec.task.has_volume_templates() {
         warnings.push(format!(
             "a replica that moves to another node, in a drain or after a failure, leaves behind {}; a named volume, or \
              `x-pin: true` on a bind mount, keeps it with its data",
@@ -83,12 +98,12 @@ pub(super) fn warnings(state: &ClusterState, service: &Service) -> Vec<String> {
             ));
         }
     }
-    let is_new = state.volumes_of(&spec.task).any(|it| it.spec.file_system.is_none() && it.all_nodes().is_empty())
+    let is_new = volumes().any(|it| it.spec.file_system.is_none() && it.all_nodes().is_empty())
         || spec.pinned_sources().any(|source| state.holder_of(service, None, source).is_none());
     if let Some(down) = state.nodes.keys().find(|node| is_new && !state.node_is_ready(node)) {
         warnings.push(format!("node {down} is unreachable: any existing data of this service on it will not be used"));
     }
-    for volume in state.volumes_of(&spec.task).filter(|it| it.nodes.is_empty() && it.per_node.len() > 1 && moves) {
+    for volume in volumes().filter(|it| it.nodes.is_empty() && it.per_node.len() > 1 && moves) {
         let nodes: Vec<&str> = volume.per_node.iter().map(NodeId::as_str).collect();
         warnings.push(format!(
             "{} each have separate data of volume {}, and it will use one of them; a placement constraint chooses which",

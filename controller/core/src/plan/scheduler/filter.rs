@@ -47,7 +47,7 @@ fn constraint(host: &Host, ask: &Requirements<'_>) -> Option<RejectReason> {
     Some(RejectReason::Constraint { constraint: unmet.to_string(), has: has.map(str::to_owned) })
 }
 
-fn state(host: &Host) -> Option<RejectReason> {
+pub(super) fn state(host: &Host) -> Option<RejectReason> {
     if let Some(maintenance) = host.node.maintenance {
         return Some(RejectReason::Maintenance { until: maintenance.until });
     }

@@ -129,8 +129,15 @@ impl Edit<'_> {
         next.status = TaskStatus::new(TaskState::Assigned, self.at);
         self.emit_task(&next, || format!("{} is assigned to {node}", next.name()));
         self.emit_data_left(&next, node);
+        self.create_replica_volumes(&next);
         self.begin(&next);
         self.put_task(next);
+    }
+
+    fn create_replica_volumes(&mut self, task: &Task) {
+        let Some(spec) = self.state.task_spec(task).filter(|spec| spec.has_volume_templates()).cloned() else { return };
+        let Some(service) = self.state.services.get(&task.service).cloned() else { return };
+        spec.volumes_in(&task.slot).for_each(|name| self.create_from_template(&service, &name));
     }
 
     fn emit_data_left(&mut self, task: &Task, node: &NodeId) {
@@ -174,7 +181,10 @@ impl Edit<'_> {
         }
         let mut next = Task::clone(task);
         next.desired = Desired::Stop(reason.clone());
-        if matches!(next.status.cause, Some(Cause::NoNode { .. } | Cause::Dependencies { .. })) {
+        if matches!(
+            next.status.cause,
+            Some(Cause::NoNode { .. } | Cause::Dependencies { .. } | Cause::VolumeBusy { .. })
+        ) {
             next.status.cause = None;
         }
         if next.node.is_none() {

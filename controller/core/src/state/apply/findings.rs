@@ -37,6 +37,8 @@ impl Edit<'_> {
     /// Adopts volume data that the cluster had no record of, as after a restore or a reinstallation. If several nodes
     /// have data, the right one is unknown, so the placement of the first replica chooses among them.
     fn adopt_volume(&mut self, name: &VolumeName, found: &BTreeMap<NodeId, Option<Version>>) {
+        let services = self.state.services.values().filter(|service| !service.volume_templates.is_empty());
+        services.cloned().collect::<Vec<_>>().iter().for_each(|service| self.create_from_template(service, name));
         let Some(volume) = self.state.volumes.get(name).filter(|volume| volume.all_nodes().is_empty()) else { return };
         let mut next = Volume::clone(volume);
         match found.first_key_value().filter(|_| found.len() == 1) {

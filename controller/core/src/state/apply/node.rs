@@ -213,6 +213,7 @@ impl Edit<'_> {
         }
         self.changed = true;
         self.state.nodes.remove(id);
+        self.forget_copies_on(id);
         self.emit_node(id, || match data.is_empty() {
             true => format!("node {id} is removed"),
             false => format!("node {id} is removed with the only copy of {}", some_of(&data)),

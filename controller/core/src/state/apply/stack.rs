@@ -57,6 +57,7 @@ impl Edit<'_> {
                 reported.push((id, message));
             }
         }
+        self.declare_volume_templates(stack);
         self.note_kept_volumes(stack);
         self.decide_ports(&touched)?;
         self.connect(&touched)?;

@@ -8,19 +8,19 @@ use std::{
 
 use roster_model::{
     cause::{Cause, StopReason},
-    id::{NodeId, Slot, StackName, Version, VolumeName},
-    report::Subject,
+    id::{NodeId, ServiceId, Slot, StackName, Version, VolumeName},
+    report::{CopyRole, Subject},
     spec::{StackSpec, VolumeSpec},
     task::{Desired, Task},
 };
 
 use super::Edit;
-use crate::state::{Hold, MAX_VOLUMES, Volume, command::Refusal};
+use crate::state::{Hold, MAX_VOLUMES, Service, Volume, command::Refusal};
 
 impl Edit<'_> {
     /// Creates or updates the volumes that a stack's Compose file declares.
     pub(super) fn declare_volumes(&mut self, stack: &StackSpec) -> Result<(), Refusal> {
-        for (name, spec) in &stack.volumes {
+        for (name, spec) in stack.volumes.iter().filter(|(name, _)| !name.is_template()) {
             let Some(before) = self.state.volumes.get(name).cloned() else {
                 if spec.external {
                     return Err(Refusal::NoSuchVolume(name.clone()));
@@ -44,6 +44,44 @@ impl Edit<'_> {
         Ok(())
     }
 
+    /// Records the specs of the stack's volume templates in the services that use them, and updates the labels of the
+    /// volumes that were created from them.
+    pub(super) fn declare_volume_templates(&mut self, stack: &StackSpec) {
+        for (name, spec) in &stack.services {
+            let Some(service) = self.state.services.get(&ServiceId::new(stack.name.clone(), name.clone())) else {
+                continue;
+            };
+            let declared = |name: &VolumeName| Some((name.clone(), stack.volumes.get(name)?.clone()));
+            let mut volume_templates = service.volume_templates.clone();
+            // A task or a rollback may still need an earlier one.
+            volume_templates.retain(|name, _| service.specs.values().any(|spec| spec.volumes().any(|it| it == name)));
+            volume_templates.extend(spec.task.volumes().filter(|name| name.is_template()).filter_map(declared));
+            if volume_templates != service.volume_templates {
+                self.put_service(Service { volume_templates, ..Service::clone(service) });
+            }
+        }
+        for (template, spec) in stack.volumes.iter().filter(|(name, _)| name.is_template()) {
+            let is_outdated = |it: &&Arc<Volume>| {
+                template.matches(&it.name) && it.stack.as_ref() == Some(&stack.name) && it.spec.labels != spec.labels
+            };
+            for volume in self.state.volumes.values().filter(is_outdated).cloned().collect::<Vec<_>>() {
+                let spec = VolumeSpec { labels: spec.labels.clone(), ..volume.spec.clone() };
+                self.put_volume(Volume { spec, ..Volume::clone(&volume) });
+            }
+        }
+    }
+
+    /// Creates the volume if one of the service's templates names it, and it does not exist. The limit on replicas
+    /// limits the number of such volumes.
+    pub(super) fn create_from_template(&mut self, service: &Service, name: &VolumeName) {
+        let mut templates = service.specs.values().flat_map(|spec| spec.volumes()).filter(|it| it.is_template());
+        if let Some(template) = templates.find(|it| it.matches(name)).filter(|_| !self.state.volumes.contains_key(name))
+        {
+            let spec = service.volume_templates.get(template).cloned().unwrap_or_default();
+            self.put_new_volume(name, &spec, Some(&service.id.stack));
+        }
+    }
+
     /// Updates `kept_for`. Removing a stack's volumes skips those that its file no longer owns, and those that other
     /// stacks declare.
     pub(super) fn note_kept_volumes(&mut self, stack: &StackSpec) {
@@ -56,14 +94,17 @@ impl Edit<'_> {
             .collect();
         for volume in tracked {
             let is_owner = volume.stack.as_ref() == Some(&stack.name);
-            let is_kept = match stack.volumes.get(&volume.name) {
+            let from_template =
+                || stack.volumes.iter().find_map(|(name, spec)| name.matches(&volume.name).then_some(spec));
+            let is_kept = match stack.volumes.get(&volume.name).or_else(from_template) {
                 Some(declared) => declared.external || !is_owner,
                 // A service that is not in the file may still use it.
                 None => {
                     let mut services = self.state.services.values().filter(|it| it.id.stack == stack.name);
                     let was_kept = volume.kept_for.contains(&stack.name);
                     (is_owner || was_kept)
-                        && match services.any(|it| !it.removing && it.spec.task.volumes().any(|it| *it == volume.name))
+                        && match services
+                            .any(|it| !it.removing && it.spec.task.volumes().any(|it| it.matches(&volume.name)))
                         {
                             true => was_kept,
                             false => is_owner,
@@ -93,6 +134,14 @@ impl Edit<'_> {
                 format!("volume {name} cannot be made, {MAX_VOLUMES} are allowed: `rctl volume prune` removes some");
             return Err(Refusal::Limit(text));
         }
+        if let Some(copy) = self.state.volume_copies.get(name) {
+            return Err(Refusal::IsCopy { copy: name.clone(), of: copy.of.clone() });
+        }
+        self.put_new_volume(name, spec, stack);
+        Ok(())
+    }
+
+    fn put_new_volume(&mut self, name: &VolumeName, spec: &VolumeSpec, stack: Option<&StackName>) {
         self.put_volume(Volume {
             name: name.clone(),
             spec: spec.clone(),
@@ -105,7 +154,6 @@ impl Edit<'_> {
             kept_for: BTreeSet::new(),
         });
         self.emit_volume(stack, || format!("volume {name} is created"));
-        Ok(())
     }
 
     /// Marks all of the volumes, or none, as being removed, so that no service can start using them.
@@ -115,7 +163,14 @@ impl Edit<'_> {
     pub(super) fn begin_removing_volumes(&mut self, names: &BTreeSet<VolumeName>, force: bool) -> Result<(), Refusal> {
         for name in names {
             let volume = self.state.volumes.get(name).cloned().ok_or_else(|| Refusal::NoSuchVolume(name.clone()))?;
-            let user = self.state.users_of(name).next().cloned();
+            if self.state.move_of(name).is_some() {
+                return Err(Refusal::VolumeMoving(name.clone()));
+            }
+            // A replica that was added during the removal waits for it to be completed.
+            let waits = |id: &ServiceId| {
+                volume.removing && self.state.services.get(id).is_some_and(|it| it.spec.task.has_volume_templates())
+            };
+            let user = self.state.users_of(name).find(|id| !waits(id)).cloned();
             let Some(service) = user else {
                 if !volume.removing {
                     self.put_volume(Volume { removing: true, ..Volume::clone(&volume) });
@@ -144,6 +199,8 @@ impl Edit<'_> {
             next.per_node.retain(|node| !volume.nodes.contains_key(node));
         }
         self.put_volume(next);
+        // An old copy may now be all that is left of the data.
+        self.change_old_copies(name, CopyRole::Kept);
         for node in volume.nodes.keys().filter(|_| volume.epoch.is_some()) {
             self.abandon(volume, node, epoch);
             // A container that still runs there would continue with the old data when its node returns.
@@ -156,15 +213,16 @@ impl Edit<'_> {
 
     /// An epoch later than every on-disk mark for this name. An adopted mark may be from another cluster, whose log was
     /// longer.
-    fn next_epoch(&self, name: &VolumeName) -> Version {
+    pub(super) fn next_epoch(&self, name: &VolumeName) -> Version {
         let current =
             self.state.volumes.get(name).and_then(|volume| volume.epoch).map(|it| Version(it.0.saturating_add(1)));
         let abandoned =
             self.state.abandoned.iter().filter(|((_, other), _)| other == name).map(|(_, version)| *version);
-        abandoned.chain(current).fold(self.version, Version::max)
+        let copies = self.state.copies_of(name).map(|copy| Version(copy.epoch.0.saturating_add(1)));
+        abandoned.chain(current).chain(copies).fold(self.version, Version::max)
     }
 
-    fn abandon(&mut self, volume: &Volume, node: &NodeId, before: Version) {
+    pub(super) fn abandon(&mut self, volume: &Volume, node: &NodeId, before: Version) {
         if self.state.identity(volume, node).is_none() {
             return;
         }
@@ -183,6 +241,7 @@ impl Edit<'_> {
             self.changed = true;
             let epoch = self.next_epoch(name);
             self.state.volumes.remove(name);
+            self.change_old_copies(name, CopyRole::Discarded);
             // With `force`, any node may have failed to delete the data. Those that did delete it confirm that at once.
             volume.all_nodes().into_iter().for_each(|node| self.abandon(&volume, node, epoch));
             self.emit_volume(volume.stack.as_ref(), || format!("volume {name} is removed"));
@@ -194,6 +253,9 @@ impl Edit<'_> {
         let volume = self.state.volumes.get(name).cloned().ok_or_else(|| Refusal::NoSuchVolume(name.clone()))?;
         if !self.state.nodes.contains_key(node) {
             return Err(Refusal::NoSuchNode(node.clone()));
+        }
+        if self.state.move_of(name).is_some() {
+            return Err(Refusal::VolumeMoving(name.clone()));
         }
         if volume.spec.is_local() && !volume.per_node.contains(node) {
             self.hold(&volume, node, Some(Hold::Filled));
@@ -208,7 +270,7 @@ impl Edit<'_> {
         let Some(spec) = self.state.task_spec(task).cloned() else { return };
         let (ran, ended) = (task.status.started.is_some(), task.status.state.is_terminal());
         let volumes: Vec<Arc<Volume>> =
-            self.state.volumes_of(&spec).filter(|volume| volume.spec.is_local()).cloned().collect();
+            self.state.volumes_of(&spec, &task.slot).filter(|volume| volume.spec.is_local()).cloned().collect();
         for volume in volumes {
             let is_tracked = volume.epoch.is_some();
             // For a stopping task, the volume's data may just have been abandoned.
@@ -238,9 +300,7 @@ impl Edit<'_> {
     }
 
     fn users_on(&self, name: &VolumeName, node: &NodeId) -> Vec<Arc<Task>> {
-        let uses =
-            |task: &&Arc<Task>| self.state.task_spec(task).is_some_and(|spec| spec.volumes().any(|it| it == name));
-        self.state.tasks_on(node).filter(uses).cloned().collect()
+        self.state.tasks_on(node).filter(|task| self.state.mounts(task, name)).cloned().collect()
     }
 
     /// Sends the node new assignments if they use the volume, because its identity is part of them and has changed.

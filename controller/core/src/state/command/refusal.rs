@@ -133,7 +133,7 @@ pub enum Refusal {
     )]
     NotFenced { node: NodeId, task: String },
     #[error(
-        "node {node} has the only copy of {data}: move that first (`rctl volume export`, `rctl volume import`), or use --force; replicas that need it then wait until the node is back or the data is abandoned"
+        "node {node} has the only copy of {data}: move that first (`rctl volume move`), or use --force; replicas that need it then wait until the node is back or the data is abandoned"
     )]
     OnlyCopy { node: NodeId, data: String },
     #[error("node {0} is reachable: only a node that is Down can be fenced")]
@@ -184,6 +184,14 @@ pub enum Refusal {
     PortAllocated { by: String, port: String, holder: String },
     #[error("plain containers and services cannot share the stack {0}: give the services' stack another name")]
     ReservedStack(StackName),
+    #[error("volume {0} is being moved: wait for that, or cancel it with `rctl volume move --cancel {0}`")]
+    VolumeMoving(VolumeName),
+    #[error("volume {volume} cannot be moved: {why}")]
+    CannotMove { volume: VolumeName, why: String },
+    #[error("the move has already ended, or has gone past that step: `rctl volume ls` shows where the data is")]
+    MoveStepTooLate,
+    #[error("{copy} is a copy of volume {of}: `rctl volume revert {copy}` uses it, and `rctl volume export` reads it")]
+    IsCopy { copy: VolumeName, of: VolumeName },
     #[error("{0}")]
     Limit(String),
 }

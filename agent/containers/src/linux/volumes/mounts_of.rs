@@ -1,0 +1,67 @@
+//! Asks the kernel which process has a directory mounted, whatever the agent's own records say.
+
+use std::{
+    collections::HashSet,
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use roster_runtime::rootfs::mountinfo_path;
+
+/// A line of proc_pid_mountinfo(5).
+#[derive(Debug)]
+struct Entry {
+    device: PathBuf,
+    /// The mounted directory, relative to the root of its file system.
+    root: PathBuf,
+    mount_point: PathBuf,
+}
+
+fn parse(text: &[u8]) -> impl Iterator<Item = Entry> {
+    text.split(|byte| *byte == b'\n').filter_map(|line| {
+        let field = |number| mountinfo_path(line, number);
+        Some(Entry { device: field(2)?, root: field(3)?, mount_point: field(4)? })
+    })
+}
+
+/// A process in whose mount namespace `directory`, or something inside it, is mounted.
+pub(super) fn process_with(directory: &Path) -> io::Result<Option<u32>> {
+    let (directory, own) = (directory.canonicalize()?, fs::read("/proc/self/mountinfo")?);
+    let Some((device, inner)) = locate(&own, &directory) else {
+        return Err(io::Error::other("its file system is not in the mount table"));
+    };
+    let mut seen = HashSet::new();
+    for process in fs::read_dir("/proc")? {
+        let path = process?.path();
+        let Some(pid) = path.file_name().and_then(|name| name.to_str()?.parse().ok()) else { continue };
+        // Both reads fail for a process that has exited.
+        let Some(namespace) = fs::read_link(path.join("ns/mnt")).ok().filter(|it| !seen.contains(it)) else { continue };
+        let Ok(mounts) = fs::read(path.join("mountinfo")) else { continue };
+        seen.insert(namespace);
+        if parse(&mounts).any(|mount| mount.device == device && mount.root.starts_with(&inner)) {
+            return Ok(Some(pid));
+        }
+    }
+    Ok(None)
+}
+
+/// The device of a path's file system, and the path relative to that file system's root.
+fn locate(mounts: &[u8], path: &Path) -> Option<(PathBuf, PathBuf)> {
+    // Of equal mount points, the last is on top.
+    let above = parse(mounts).filter(|mount| path.starts_with(&mount.mount_point));
+    let mount = above.max_by_key(|mount| mount.mount_point.as_os_str().len())?;
+    let inner = mount.root.join(path.strip_prefix(&mount.mount_point).ok()?);
+    Some((mount.device, inner))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_is_located_through_a_bind_mount() {
+        let mounts = b"1 0 8:1 / / rw - ext4 a rw\n2 1 8:2 /big\\040disk /var/lib rw - xfs b rw\n";
+        assert_eq!(locate(mounts, Path::new("/var/lib/data")), Some(("8:2".into(), "/big disk/data".into())));
+        assert_eq!(locate(mounts, Path::new("/var/library")), Some(("8:1".into(), "/var/library".into())));
+    }
+}

@@ -1,0 +1,212 @@
+//! The phases of a volume move. The log orders a switch and an abort, so exactly one of them takes effect.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use roster_model::{
+    cause::StopReason,
+    id::{NodeId, Version, VolumeName},
+    report::CopyRole,
+    task::Task,
+};
+
+use super::Edit;
+use crate::state::{
+    Hold, MAX_VOLUMES, MoveOptions, MovePhase, MoveStep, MovedVolume, Volume, VolumeCopy, VolumeMove, command::Refusal,
+};
+
+/// How many ended moves are kept, so that a client can still learn the outcome.
+const ENDED_KEPT: usize = 32;
+
+impl Edit<'_> {
+    pub(super) fn begin_move(
+        &mut self,
+        volumes: &BTreeSet<VolumeName>,
+        to: &NodeId,
+        options: MoveOptions,
+    ) -> Result<(), Refusal> {
+        if self.state.volume_copies.len() >= MAX_VOLUMES {
+            return Err(Refusal::Limit(format!(
+                "there are {MAX_VOLUMES} copies of volumes: `rctl volume rm` removes some"
+            )));
+        }
+        let Some(moved) = self.new_move(volumes.iter().map(|name| (name, None)).collect(), to, options)? else {
+            return Ok(());
+        };
+        for (name, volume) in &moved.volumes {
+            self.put_copy(self.new_copy(&moved, name, &volume.incoming, (to, moved.epoch), CopyRole::Incoming));
+        }
+        self.put_move(moved, |it| format!("is being copied from {} to {}", it.from, it.to));
+        Ok(())
+    }
+
+    pub(super) fn begin_revert(&mut self, copies: &BTreeSet<VolumeName>, options: MoveOptions) -> Result<(), Refusal> {
+        let restorable = |name: &VolumeName| {
+            let copy = self.state.volume_copies.get(name).filter(|copy| copy.is_restorable());
+            copy.cloned().ok_or_else(|| Refusal::NoSuchVolume(name.clone()))
+        };
+        let copies = copies.iter().map(restorable).collect::<Result<Vec<_>, _>>()?;
+        let Some(first) = copies.first() else { return Ok(()) };
+        // No replica has started on a node that has not completed the switch, so that node need not be reachable.
+        let unfinished = self.state.move_of(&first.of).filter(|it| it.phase == MovePhase::Switching).cloned();
+        if let Some(unfinished) = &unfinished {
+            self.abort(VolumeMove::clone(unfinished), "it was reverted");
+        }
+        let volumes = copies.iter().map(|copy| (&copy.of, Some(&**copy))).collect();
+        let Some(mut moved) = self.new_move(volumes, &first.node, options)? else { return Ok(()) };
+        match unfinished {
+            Some(unfinished) => {
+                moved.stopped.clone_from(&unfinished.stopped);
+                self.switch(moved);
+            }
+            None => {
+                self.refuse_unknown_writers(&moved)?;
+                self.stop_users(moved);
+            }
+        }
+        Ok(())
+    }
+
+    /// A move of these volumes, each with the existing copy that replaces it, if any. `None` if there are none.
+    fn new_move(
+        &self,
+        volumes: BTreeMap<&VolumeName, Option<&VolumeCopy>>,
+        to: &NodeId,
+        options: MoveOptions,
+    ) -> Result<Option<VolumeMove>, Refusal> {
+        let epoch = volumes.keys().map(|name| self.next_epoch(name)).fold(self.version, Version::max);
+        let (mut from, mut moved) = (None, BTreeMap::new());
+        for (&name, copy) in &volumes {
+            let cannot = |why: String| Refusal::CannotMove { volume: name.clone(), why };
+            let (owner, old_epoch) = self.state.owner_of(name)?;
+            if self.state.move_of(name).is_some() {
+                return Err(Refusal::VolumeMoving(name.clone()));
+            }
+            if owner == to {
+                return Err(cannot(format!("it is already on {to}")));
+            }
+            if from.replace(owner).is_some_and(|other| other != owner) {
+                return Err(cannot("the volumes that move with it are on another node".to_owned()));
+            }
+            let copy_name = |epoch| match name.of_copy(epoch) {
+                Ok(copy) if self.state.volumes.contains_key(&copy) => {
+                    Err(cannot(format!("volume {copy} has the name of its copy")))
+                }
+                copy => copy.map_err(|_| cannot("its name is too long to name a copy after it".to_owned())),
+            };
+            let incoming_epoch = copy.map_or(epoch, |copy| copy.epoch);
+            let (incoming, old) = (copy_name(incoming_epoch)?, copy_name(old_epoch)?);
+            moved.insert(name.clone(), MovedVolume { incoming, incoming_epoch, old, old_epoch });
+        }
+        Ok(from.map(|from| VolumeMove {
+            id: self.version,
+            volumes: moved,
+            from: from.clone(),
+            to: to.clone(),
+            epoch,
+            is_revert: volumes.values().any(Option::is_some),
+            options,
+            phase: MovePhase::Copying,
+            stops: 0,
+            stopped: BTreeSet::new(),
+        }))
+    }
+
+    pub(super) fn advance_move(&mut self, id: Version, step: &MoveStep) -> Result<(), Refusal> {
+        let moved = VolumeMove::clone(self.state.volume_moves.get(&id).ok_or(Refusal::MoveStepTooLate)?);
+        match (step, &moved.phase) {
+            (MoveStep::Stop, MovePhase::Copying) => self.stop_users(moved),
+            (MoveStep::Resume { reason }, MovePhase::Stopping) if !moved.is_revert => {
+                let next = VolumeMove { phase: MovePhase::Copying, ..moved };
+                self.put_move(next, |it| format!("is in use on {} again while the move is retried: {reason}", it.from));
+            }
+            (MoveStep::Switch { stop, base }, MovePhase::Stopping) if *stop == moved.stops => {
+                if *base < self.state.intent_base || self.state.tasks_holding(&moved).next().is_some() {
+                    return Err(Refusal::Stale { base: *base, now: self.state.version });
+                }
+                self.refuse_unknown_writers(&moved)?;
+                self.switch(moved);
+            }
+            (MoveStep::Finish, MovePhase::Switching) => {
+                self.put_move(VolumeMove { phase: MovePhase::Done, ..moved }, |it| format!("is ready on {}", it.to));
+            }
+            (MoveStep::Abort { reason }, MovePhase::Copying | MovePhase::Stopping) => self.abort(moved, reason),
+            _ => return Err(Refusal::MoveStepTooLate),
+        }
+        Ok(())
+    }
+
+    /// A task that was given up with its node may still be writing there.
+    fn refuse_unknown_writers(&self, moved: &VolumeMove) -> Result<(), Refusal> {
+        let Some(volume) = moved.volumes.keys().next().filter(|_| !self.state.is_accounted_for(&moved.from)) else {
+            return Ok(());
+        };
+        let why = format!(
+            "its node {0} is Down, and its services may still run there; if the host is off, confirm that with \
+             `rctl node fence {0}`",
+            moved.from
+        );
+        Err(Refusal::CannotMove { volume: volume.clone(), why })
+    }
+
+    fn stop_users(&mut self, mut moved: VolumeMove) {
+        let tasks: Vec<Arc<Task>> = self.state.tasks_holding(&moved).cloned().collect();
+        moved.stopped.extend(tasks.iter().map(|task| (task.service.clone(), task.slot.clone())));
+        (moved.phase, moved.stops) = (MovePhase::Stopping, moved.stops.saturating_add(1));
+        self.put_move(moved, |it| format!("is released for the switch to {}", it.to));
+        // With this reason a replica keeps its node, so that it returns there after an abort even during a drain.
+        tasks.iter().for_each(|task| self.stop_task(&task.id, &StopReason::Restarted));
+    }
+
+    fn switch(&mut self, moved: VolumeMove) {
+        // After a revert, the replaced data has the only record of what was written since the move.
+        let role = if moved.is_revert { CopyRole::Kept } else { CopyRole::Old };
+        for (name, part) in &moved.volumes {
+            let Some(volume) = self.state.volumes.get(name) else { continue };
+            let nodes = BTreeMap::from([(moved.to.clone(), Hold::Filled)]);
+            self.put_volume(Volume { nodes, epoch: Some(moved.epoch), ..Volume::clone(volume) });
+            self.state.volume_copies.remove(&part.incoming);
+            let old = self.new_copy(&moved, name, &part.old, (&moved.from, part.old_epoch), role);
+            self.put_copy(VolumeCopy { is_renamed: false, ..old });
+        }
+        self.put_move(VolumeMove { phase: MovePhase::Switching, ..moved }, |it| format!("now belongs to {}", it.to));
+    }
+
+    fn abort(&mut self, moved: VolumeMove, reason: &str) {
+        for part in moved.volumes.values() {
+            self.change_copy_role(&part.incoming, CopyRole::Incoming, CopyRole::Discarded);
+        }
+        let next = VolumeMove { phase: MovePhase::Aborted { reason: reason.to_owned() }, ..moved };
+        self.put_move(next, |it| format!("is not moved to {}: {reason}", it.to));
+    }
+
+    fn new_copy(
+        &self,
+        moved: &VolumeMove,
+        of: &VolumeName,
+        name: &VolumeName,
+        (node, epoch): (&NodeId, Version),
+        role: CopyRole,
+    ) -> VolumeCopy {
+        let (name, of, node, keep) = (name.clone(), of.clone(), node.clone(), moved.options.keep_old);
+        VolumeCopy { name, of, node, epoch, role, since: self.at, moved_by: moved.id, keep, is_renamed: true }
+    }
+
+    /// Stores the move, and emits an event for each volume, whose name `news` follows.
+    fn put_move(&mut self, moved: VolumeMove, news: impl FnOnce(&VolumeMove) -> String) {
+        let news = news(&moved);
+        for name in moved.volumes.keys() {
+            let stack = self.state.volumes.get(name).and_then(|volume| volume.stack.clone());
+            self.emit_volume(stack.as_ref(), || format!("volume {name} {news}"));
+        }
+        self.changed = true;
+        let id = moved.id;
+        self.state.volume_moves.insert(id, Arc::new(moved));
+        let ended = self.state.volume_moves.values().rev().filter(|it| !it.is_active() && it.id != id);
+        for old in ended.skip(ENDED_KEPT).map(|it| it.id).collect::<Vec<_>>() {
+            self.state.volume_moves.remove(&old);
+        }
+    }
+}

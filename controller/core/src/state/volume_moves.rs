@@ -1,0 +1,183 @@
+//! Moves of volumes to other nodes, and the copies that they create and leave behind.
+//!
+//! A volume has one owner at any time, and only the owner's directory has the volume's name. Every other directory is
+//! a copy, which is never mounted. [`MoveStep::Switch`] changes the owner; the nodes rename their directories later.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use roster_model::{
+    cause::Cause,
+    id::{NodeId, ServiceId, Slot, Version, VolumeName},
+    report::CopyRole,
+    spec::TaskSpec,
+    task::Task,
+    time::Timestamp,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{ClusterState, command::Refusal};
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeMove {
+    /// The version of the command that began it.
+    pub id: Version,
+    pub volumes: BTreeMap<VolumeName, MovedVolume>,
+    pub from: NodeId,
+    pub to: NodeId,
+    /// The volumes' epoch on the new node.
+    pub epoch: Version,
+    /// It returns to copies that already exist, and transfers nothing.
+    pub is_revert: bool,
+    pub options: MoveOptions,
+    pub phase: MovePhase,
+    /// How often its replicas were stopped. A last pass is valid only for the stop during which it ran.
+    pub stops: u32,
+    /// The replicas that it stopped.
+    pub stopped: BTreeSet<(ServiceId, Slot)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MovedVolume {
+    /// The copy that becomes the volume, and the epoch of its mark.
+    pub incoming: VolumeName,
+    pub incoming_epoch: Version,
+    /// The copy that the volume's present data becomes, and the epoch of its mark.
+    pub old: VolumeName,
+    pub old_epoch: Version,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveOptions {
+    pub max_stop: Duration,
+    pub keep_old: Duration,
+    pub bits_per_second: Option<u64>,
+    pub verify: bool,
+    /// The volumes' size when the move began.
+    pub bytes: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MovePhase {
+    /// The data is copied while it is in use.
+    Copying,
+    /// The replicas stop and none may start, so that the last pass copies the final data.
+    Stopping,
+    /// The new node owns the volumes. No replica may start until it has renamed its copies.
+    Switching,
+    Done,
+    Aborted {
+        reason: String,
+    },
+}
+
+/// A change of a move's phase. It is refused in any phase but the one that it follows.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MoveStep {
+    Stop,
+    /// Back to copying, with the replicas running on the old node.
+    Resume {
+        reason: String,
+    },
+    /// Changes the owner. Refused if the replicas may have run since this stop, or specs or nodes changed since `base`.
+    Switch {
+        stop: u32,
+        base: Version,
+    },
+    Finish,
+    Abort {
+        reason: String,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeCopy {
+    pub name: VolumeName,
+    pub of: VolumeName,
+    pub node: NodeId,
+    /// The epoch of its mark.
+    pub epoch: Version,
+    pub role: CopyRole,
+    pub since: Timestamp,
+    /// The move that created it. Copies of the same move are from the same moment.
+    pub moved_by: Version,
+    /// How long the volume's services must be up before an old copy is deleted.
+    pub keep: Duration,
+    /// False while its directory may still have the volume's name.
+    pub is_renamed: bool,
+}
+
+impl VolumeMove {
+    pub fn is_active(&self) -> bool {
+        matches!(self.phase, MovePhase::Copying | MovePhase::Stopping | MovePhase::Switching)
+    }
+
+    /// How messages name its volumes.
+    pub fn title(&self) -> String {
+        let names: Vec<&str> = self.volumes.keys().map(VolumeName::as_str).collect();
+        format!("volume{} {}", if names.len() == 1 { "" } else { "s" }, names.join(", "))
+    }
+}
+
+impl VolumeCopy {
+    /// Whether it is complete, so that the volume can return to it.
+    pub fn is_restorable(&self) -> bool {
+        matches!(self.role, CopyRole::Old | CopyRole::Kept)
+    }
+}
+
+impl ClusterState {
+    /// The one node that has the volume's data, and the volume's epoch. Fails for a volume that cannot be moved.
+    pub fn owner_of(&self, name: &VolumeName) -> Result<(&NodeId, Version), Refusal> {
+        let volume = self.volumes.get(name).ok_or_else(|| Refusal::NoSuchVolume(name.clone()))?;
+        let why = match (volume.nodes.keys().next(), volume.epoch) {
+            _ if volume.removing => return Err(Refusal::VolumeBeingRemoved(name.clone())),
+            _ if volume.spec.file_system.is_some() => "it has `driver_opts`, so Roster does not store its files",
+            _ if !volume.per_node.is_empty() || volume.nodes.len() > 1 => {
+                "several nodes may have separate data under its name, as for a global service; use \
+                 `rctl volume export --node` and `rctl volume import` with another name"
+            }
+            (Some(node), Some(epoch)) => return Ok((node, epoch)),
+            _ => "it has no data yet; it is created where its first replica starts",
+        };
+        Err(Refusal::CannotMove { volume: name.clone(), why: why.to_owned() })
+    }
+
+    /// The volume's move in progress.
+    pub fn move_of(&self, volume: &VolumeName) -> Option<&Arc<VolumeMove>> {
+        self.volume_moves.values().find(|it| it.is_active() && it.volumes.contains_key(volume))
+    }
+
+    pub fn copies_of<'a>(&'a self, volume: &'a VolumeName) -> impl Iterator<Item = &'a Arc<VolumeCopy>> {
+        self.volume_copies.values().filter(move |copy| copy.of == *volume)
+    }
+
+    /// The live tasks on the move's old node that mount one of its volumes.
+    pub fn tasks_holding<'a>(&'a self, moved: &'a VolumeMove) -> impl Iterator<Item = &'a Arc<Task>> {
+        let mounts =
+            |task: &Task, spec: &TaskSpec| spec.volumes_in(&task.slot).any(|it| moved.volumes.contains_key(&it));
+        self.tasks_on(&moved.from).filter(move |task| self.task_spec(task).is_some_and(|spec| mounts(task, spec)))
+    }
+
+    /// Why no task of the slot may be assigned now, if one of its volumes must not be mounted.
+    pub fn busy_volume(&self, spec: &TaskSpec, slot: &Slot) -> Option<Cause> {
+        spec.volumes().find_map(|name| {
+            let volume = name.for_slot(slot);
+            let activity = match self.move_of(&volume).filter(|moved| moved.phase != MovePhase::Copying) {
+                Some(moved) => format!("being moved to {}", moved.to),
+                // Scaling up may ask for a replica's volume at any time.
+                None if name.is_template() && self.volumes.get(&volume)?.removing => "being removed".to_owned(),
+                None => return None,
+            };
+            Some(Cause::VolumeBusy { volume, activity })
+        })
+    }
+
+    /// Whether every container on the node is known to the cluster: it is Ready, confirmed to be off, or removed.
+    pub fn is_accounted_for(&self, node: &NodeId) -> bool {
+        self.node_is_ready(node) || self.nodes.get(node).is_none_or(|node| node.off)
+    }
+}

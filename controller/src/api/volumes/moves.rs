@@ -1,0 +1,211 @@
+//! Checks, begins and describes volume moves. The leader's [`VolumeMoves`](crate::leader::volume_moves) completes them.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use roster_controller_core::{
+    plan::VolumeGroup,
+    protocol::MOVES,
+    state::{
+        ClusterState, MoveOptions, MovePhase, MoveStep, VolumeCopy, VolumeMove,
+        command::{Command, Refusal},
+    },
+};
+use roster_model::{
+    cause::StopReason,
+    feature::Feature,
+    id::{NodeId, ServiceId, Slot, VolumeName},
+    task::{Desired, TaskState},
+};
+use roster_proto::wire::{self, volume_move::Phase};
+use tonic::Status;
+
+use crate::{
+    api::{Api, change, filter::resolve_node, version_gate::all_know},
+    status::{invalid_id, refused},
+    survey,
+};
+
+const DEFAULT_MAX_STOP: Duration = Duration::from_secs(60);
+const DEFAULT_KEEP_OLD: Duration = Duration::from_secs(3600);
+/// At a lower rate, one message would take so long that the move counts as stalled.
+const MIN_BITS_PER_SECOND: u64 = 1_000_000;
+
+pub(super) async fn begin(
+    api: &Api,
+    id: Option<String>,
+    request: wire::MoveVolumeRequest,
+) -> Result<wire::VolumeMove, Status> {
+    let state = api.cluster.read();
+    all_know(&state, MOVES, "cannot move volumes")?;
+    let name = VolumeName::new(request.name.as_str()).map_err(invalid_id)?;
+    let wanted = request.to.as_deref().map(|node| resolve_node(&state, node)).transpose()?;
+    let is_same = |moved: &&Arc<VolumeMove>| !request.revert && wanted.as_ref().is_none_or(|to| *to == moved.to);
+    if let Some(moved) = state.move_of(&name).filter(is_same) {
+        return Ok(view(api, &state, moved));
+    }
+    let mut options = options(&request)?;
+    let (described, command) = if request.revert {
+        let copy = restored_copy(&state, &name)?;
+        let (described, copies) = revert(&state, copy).map_err(refused)?;
+        (described, Command::BeginRevert { copies, options })
+    } else {
+        let group = movable(&state, &name).map_err(refused)?;
+        let to = group.target(wanted.as_ref()).map_err(refused)?;
+        let sizes = survey::ask(&api.broker, group.node, survey::listing(&group.volumes, true)).await?;
+        options.bytes = survey::listed(group.node, sizes).iter().filter_map(|volume| volume.bytes).sum();
+        let described = wire::VolumeMove { bytes: options.bytes, ..described(&group, &to) };
+        (described, Command::BeginMove { volumes: group.volumes, to, options })
+    };
+    if request.dry_run {
+        return Ok(described);
+    }
+    let id = change(&api.cluster, id, command).await?.version.0;
+    Ok(wire::VolumeMove { id, phase: Phase::Copying.into(), ..described })
+}
+
+fn options(request: &wire::MoveVolumeRequest) -> Result<MoveOptions, Status> {
+    if request.bits_per_second.is_some_and(|rate| rate < MIN_BITS_PER_SECOND) {
+        return Err(Status::invalid_argument("the rate is too low: use at least 1mbit"));
+    }
+    if request.max_stop_ms == Some(0) {
+        return Err(Status::invalid_argument(
+            "--max-stop must be above 0, because the last pass needs the replicas stopped",
+        ));
+    }
+    Ok(MoveOptions {
+        max_stop: request.max_stop_ms.map_or(DEFAULT_MAX_STOP, Duration::from_millis),
+        keep_old: request.keep_old_ms.map_or(DEFAULT_KEEP_OLD, Duration::from_millis),
+        bits_per_second: request.bits_per_second,
+        verify: request.verify,
+        bytes: 0,
+    })
+}
+
+fn cannot(volume: &VolumeName, why: impl Into<String>) -> Refusal {
+    Refusal::CannotMove { volume: volume.clone(), why: why.into() }
+}
+
+/// The volume's group, if its node can send it now.
+fn movable<'a>(state: &'a ClusterState, name: &VolumeName) -> Result<VolumeGroup<'a>, Refusal> {
+    if name.is_of_replica() {
+        return Err(cannot(
+            name,
+            "it is anonymous; give it a name in the Compose file, and export and import its files",
+        ));
+    }
+    if let Some(copy) = state.volume_copies.get(name) {
+        return Err(Refusal::IsCopy { copy: name.clone(), of: copy.of.clone() });
+    }
+    let group = VolumeGroup::of(state, name)?;
+    match group.volumes.iter().find(|name| state.move_of(name).is_some()) {
+        Some(moving) => Err(Refusal::VolumeMoving(moving.clone())),
+        None if !state.node_is_ready(group.node) => {
+            Err(cannot(name, format!("its node {} is unreachable", group.node)))
+        }
+        None if !state.node_knows(group.node, Feature::VolumeMoves) => {
+            Err(cannot(name, format!("the agent of {} is too old for that; upgrade it", group.node)))
+        }
+        None => Ok(group),
+    }
+}
+
+/// The named copy, or the newest complete copy of the named volume.
+fn restored_copy<'a>(state: &'a ClusterState, name: &VolumeName) -> Result<&'a VolumeCopy, Status> {
+    let copies = state.volume_copies.values().filter(|copy| copy.name == *name || copy.of == *name);
+    let newest = copies.filter(|copy| copy.is_restorable()).max_by_key(|copy| copy.moved_by);
+    let none = || Status::not_found(format!("there is no old copy of {name}: `rctl volume ls` lists the copies"));
+    newest.map(Arc::as_ref).ok_or_else(none)
+}
+
+/// Describes the return to a copy, and lists the copies from the same moment that go with it.
+fn revert(state: &ClusterState, copy: &VolumeCopy) -> Result<(wire::VolumeMove, BTreeSet<VolumeName>), Refusal> {
+    let group = VolumeGroup::of(state, &copy.of)?;
+    if *group.node == copy.node {
+        return Err(cannot(&copy.of, format!("it is on {} like that copy; move it to another node first", copy.node)));
+    }
+    group.target(Some(&copy.node))?;
+    if let Some(task) = group.awaited_task().filter(|_| state.node_is_ready(group.node)) {
+        return Err(cannot(
+            &copy.of,
+            format!("{} must exit first; `rctl stop {}` stops it", task.name(), task.service),
+        ));
+    }
+    let sibling = |name: &VolumeName| {
+        let found = state.copies_of(name).find(|other| other.moved_by == copy.moved_by && other.is_restorable());
+        let lacking = || cannot(&copy.of, format!("it is used together with {name}, which has no copy from that time"));
+        found.map(|other| other.name.clone()).ok_or_else(lacking)
+    };
+    let copies = group.volumes.iter().map(sibling).collect::<Result<_, _>>()?;
+    let (restored_copy, restored_since) = (copy.name.to_string(), copy.since.into());
+    Ok((wire::VolumeMove { restored_copy, restored_since, ..described(&group, &copy.node) }, copies))
+}
+
+fn described(group: &VolumeGroup<'_>, to: &NodeId) -> wire::VolumeMove {
+    let left = |(service, data): (_, Vec<String>)| format!("{service} leaves behind {}", data.join(", "));
+    let awaited = group.awaited_task().map(|task| format!("the move waits until {} has exited", task.name()));
+    let replicas: BTreeSet<String> = group.tasks().map(|task| replica(&task.service, &task.slot)).collect();
+    wire::VolumeMove {
+        volumes: group.volumes.iter().map(ToString::to_string).collect(),
+        from: group.node.to_string(),
+        to: to.to_string(),
+        replicas: replicas.into_iter().collect(),
+        warnings: group.left_behind().into_iter().map(left).chain(awaited).collect(),
+        ..Default::default()
+    }
+}
+
+fn replica(service: &ServiceId, slot: &Slot) -> String {
+    format!("{service}.{slot}")
+}
+
+pub(super) fn view(api: &Api, state: &ClusterState, moved: &VolumeMove) -> wire::VolumeMove {
+    let progress = api.volume_moves.progress(moved.id);
+    let (phase, reason) = match &moved.phase {
+        MovePhase::Copying => (Phase::Copying, progress.waits_for),
+        MovePhase::Stopping => (Phase::Stopping, String::new()),
+        MovePhase::Switching => (Phase::Switching, progress.waits_for),
+        MovePhase::Done => (Phase::Done, String::new()),
+        MovePhase::Aborted { reason } => (Phase::Aborted, reason.clone()),
+    };
+    let not_up =
+        |(service, slot): &(ServiceId, Slot)| Some((replica(service, slot), why_not_up(state, service, slot)?));
+    let left = state.volume_copies.values().filter(|copy| copy.moved_by == moved.id && copy.is_restorable());
+    wire::VolumeMove {
+        id: moved.id.0,
+        volumes: moved.volumes.keys().map(ToString::to_string).collect(),
+        from: moved.from.to_string(),
+        to: moved.to.to_string(),
+        phase: phase.into(),
+        bytes: moved.options.bytes,
+        sent: progress.sent,
+        passes: progress.passes,
+        reason,
+        replicas: moved.stopped.iter().map(|(service, slot)| replica(service, slot)).collect(),
+        not_up: moved.stopped.iter().filter(|_| phase == Phase::Done).filter_map(not_up).collect(),
+        old_copies: left.map(|copy| copy.name.to_string()).collect(),
+        ..Default::default()
+    }
+}
+
+/// `None` if the replica is up, has completed, or is no longer wanted.
+fn why_not_up(state: &ClusterState, id: &ServiceId, slot: &Slot) -> Option<String> {
+    state.services.get(id).filter(|it| it.is_applied() && !it.removing && !it.stopped && it.replicas() != Some(0))?;
+    let task = state.current_task(id, slot)?;
+    let is_surplus = task.desired == Desired::Stop(StopReason::ScaledDown);
+    let has_completed = task.status.state == TaskState::Complete && task.desired == Desired::Run;
+    let why = || task.status.cause.as_ref().map_or_else(|| "it is starting".to_owned(), ToString::to_string);
+    (!state.is_up(task) && !is_surplus && !has_completed).then(why)
+}
+
+pub(super) fn cancellation(state: &ClusterState, name: &VolumeName) -> Result<Command, Status> {
+    match state.move_of(name) {
+        None => Err(Status::not_found(format!("volume {name} is not being moved"))),
+        Some(moved) if moved.phase == MovePhase::Switching => Err(Status::failed_precondition(format!(
+            "volume {name} already belongs to {}: `rctl volume revert {name}` returns to the copy on {}",
+            moved.to, moved.from
+        ))),
+        Some(moved) => {
+            Ok(Command::AdvanceMove { id: moved.id, step: MoveStep::Abort { reason: "it was cancelled".to_owned() } })
+        }
+    }
+}

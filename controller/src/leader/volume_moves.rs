@@ -1,0 +1,286 @@
+//! Takes each volume move from phase to phase. The phase is in the log, so the next leader continues from there.
+//!
+//! A failure before the switch restarts the replicas on the old node at once. The move is then retried, unless the
+//! failure is permanent or keeps recurring. After the switch, the rename is retried until it succeeds.
+
+mod transfer;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use futures::{StreamExt, stream::FuturesUnordered};
+use roster_controller_core::{
+    plan::VolumeGroup,
+    state::{
+        ClusterState, MovePhase, MoveStep, VolumeMove,
+        command::{Command, Refusal},
+    },
+};
+use roster_model::{id::Version, units::HumanDuration};
+use roster_proto::wire::failure::Kind;
+use roster_util::error::chain;
+use tokio::time::{Instant, timeout};
+
+use self::transfer::Transfer;
+use super::{Stopped, volume_copies, whenever_leading};
+use crate::{
+    cluster::{ChangeError, Cluster},
+    dispatch::broker::{AskError, Broker},
+    survey,
+};
+
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// How long a move is retried without completing a pass or sending data. This covers the restart of an agent.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often a move may stop its replicas.
+const MAX_STOPS: u32 = 3;
+/// The replicas are stopped after a pass that is this short, is not a third shorter than the one before, or is the last.
+const SHORT_PASS: Duration = Duration::from_secs(1);
+const MAX_PASSES: u32 = 5;
+/// The interval between passes while the move waits for a task to exit.
+const IDLE_PASS_INTERVAL: Duration = Duration::from_secs(10);
+
+/// What the leader knows about a move beyond the log.
+#[derive(Clone, Debug, Default)]
+pub struct MoveProgress {
+    pub sent: u64,
+    pub passes: u32,
+    pub waits_for: String,
+    /// When the nodes last made progress; `None` until they have connected.
+    advanced: Option<Instant>,
+}
+
+#[derive(Debug)]
+pub struct VolumeMoves {
+    cluster: Cluster,
+    broker: Arc<Broker>,
+    progress: Mutex<BTreeMap<Version, MoveProgress>>,
+}
+
+#[derive(Debug)]
+enum Failure {
+    Transient(String),
+    Permanent(String),
+}
+
+impl From<AskError> for Failure {
+    fn from(error: AskError) -> Self {
+        match error {
+            AskError::Failed { kind, .. } if kind != Kind::Unavailable => Self::Permanent(error.to_string()),
+            AskError::NoSession(node) | AskError::Lost(node) => Self::Transient(format!("node {node} is unreachable")),
+            _ => Self::Transient(error.to_string()),
+        }
+    }
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::CannotMove { why, .. } => Self::Permanent(why),
+            other => Self::Permanent(other.to_string()),
+        }
+    }
+}
+
+impl From<ChangeError> for Failure {
+    fn from(error: ChangeError) -> Self {
+        Self::Transient(chain(&error))
+    }
+}
+
+impl VolumeMoves {
+    pub fn new(cluster: Cluster, broker: Arc<Broker>) -> Self {
+        Self { cluster, broker, progress: Mutex::default() }
+    }
+
+    pub fn progress(&self, id: Version) -> MoveProgress {
+        self.lock().get(&id).cloned().unwrap_or_default()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Version, MoveProgress>> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn update(&self, id: Version, change: impl FnOnce(&mut MoveProgress)) {
+        change(self.lock().entry(id).or_default());
+    }
+
+    /// Runs whenever this controller is the leader, until the store stops.
+    pub async fn run(self: Arc<Self>) {
+        whenever_leading(&self.cluster, || self.lead()).await;
+    }
+
+    async fn lead(&self) -> Result<(), Stopped> {
+        let (mut states, mut begun, mut running) = (self.cluster.watch(), BTreeSet::new(), FuturesUnordered::new());
+        self.lock().clear();
+        loop {
+            let state = states.borrow_and_update().clone();
+            begun.retain(|id| state.volume_moves.contains_key(id));
+            self.lock().retain(|id, _| begun.contains(id));
+            let active = state.volume_moves.values().filter(|moved| moved.is_active());
+            running.extend(active.filter(|moved| begun.insert(moved.id)).map(|moved| self.complete(moved.id)));
+            tokio::select! {
+                changed = states.changed() => changed.map_err(|_| Stopped)?,
+                Some(()) = running.next() => {}
+            }
+        }
+    }
+
+    /// Returns once the move has ended, which a user may bring about at any time.
+    async fn complete(&self, id: Version) {
+        let active = |state: &ClusterState| state.volume_moves.get(&id).filter(|moved| moved.is_active()).cloned();
+        let began = Instant::now();
+        let work = async {
+            while let Some(moved) = active(&self.cluster.read()) {
+                let Err(failure) = self.advance(&moved).await else { continue };
+                let Some(moved) = active(&self.cluster.read()) else { return };
+                let stalled = self.progress(id).advanced.unwrap_or(began).elapsed();
+                if let Some(step) = after_failure(&moved, &failure, stalled)
+                    && let Err(error) = self.step(&moved, step).await
+                {
+                    tracing::warn!(error = chain(&error), "cannot record a failure in the move of {}", moved.title());
+                }
+                let (Failure::Transient(reason) | Failure::Permanent(reason)) = failure;
+                tracing::debug!(reason, "a step in the move of {} failed", moved.title());
+                self.update(id, |progress| progress.waits_for = reason);
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+        };
+        tokio::select! {
+            () = work => {}
+            () = self.until(|state| active(state).is_none()) => {}
+        }
+    }
+
+    async fn advance(&self, moved: &VolumeMove) -> Result<(), Failure> {
+        match moved.phase {
+            MovePhase::Copying => self.copy_and_switch(moved).await,
+            MovePhase::Stopping if moved.is_revert => within_max_stop(moved, self.revert(moved)).await,
+            // The connection belonged to an earlier leader's requests.
+            MovePhase::Stopping => Err(Failure::Transient("the transfer was interrupted".to_owned())),
+            MovePhase::Switching => self.finish(moved).await,
+            MovePhase::Done | MovePhase::Aborted { .. } => Ok(()),
+        }
+    }
+
+    async fn copy_and_switch(&self, moved: &VolumeMove) -> Result<(), Failure> {
+        // The volume may be returning to a node that still has its old data under the volume's name.
+        volume_copies::settle(&self.cluster, &self.broker, |it| {
+            it.node == moved.to && moved.volumes.contains_key(&it.of)
+        })
+        .await;
+        let state = self.cluster.read();
+        let images = checked(&state, moved)?.images();
+        let mut transfer = Transfer::open(self, &state, moved, images).await?;
+        let mut previous = Duration::MAX;
+        for number in 1.. {
+            let began = Instant::now();
+            transfer.live_pass().await?;
+            let took = began.elapsed();
+            if took < SHORT_PASS || took > previous / 3 * 2 || number >= MAX_PASSES {
+                let Some(task) = checked(&self.cluster.read(), moved)?.awaited_task().cloned() else { break };
+                let reason = format!("{} must exit first; `rctl stop {}` stops it", task.name(), task.service);
+                self.update(moved.id, |progress| progress.waits_for = reason);
+                let has_exited =
+                    |state: &ClusterState| state.tasks.get(&task.id).is_none_or(|it| it.status.state.is_terminal());
+                _ = timeout(IDLE_PASS_INTERVAL, self.until(has_exited)).await;
+            }
+            previous = took;
+        }
+        self.update(moved.id, |progress| progress.waits_for.clear());
+        self.step(moved, MoveStep::Stop).await?;
+        within_max_stop(moved, async {
+            self.await_stop(moved).await;
+            transfer.final_pass().await?;
+            self.switch(moved, moved.stops + 1).await
+        })
+        .await
+    }
+
+    async fn revert(&self, moved: &VolumeMove) -> Result<(), Failure> {
+        self.await_stop(moved).await;
+        let names = moved.volumes.values().map(|volume| &volume.incoming);
+        volume_copies::settle(&self.cluster, &self.broker, |copy| names.clone().any(|name| *name == copy.name)).await;
+        let found =
+            survey::listed(&moved.to, survey::ask(&self.broker, &moved.to, survey::listing(names, false)).await?);
+        for volume in moved.volumes.values() {
+            if !found.iter().any(|it| it.name == volume.incoming && it.epoch == Some(volume.incoming_epoch)) {
+                return Err(Failure::Permanent(format!("node {} no longer has {}", moved.to, volume.incoming)));
+            }
+        }
+        self.switch(moved, moved.stops).await
+    }
+
+    /// Also returns if the old node is lost, so that the next step fails at once.
+    async fn await_stop(&self, moved: &VolumeMove) {
+        let is_lost = |state: &ClusterState| !state.is_accounted_for(&moved.from);
+        self.until(|state| state.tasks_holding(moved).next().is_none() || is_lost(state)).await;
+    }
+
+    async fn switch(&self, moved: &VolumeMove, stop: u32) -> Result<(), Failure> {
+        // A refusal means that specs or nodes changed after the check, which is rare twice in a row.
+        for _ in 0..MAX_STOPS {
+            let state = self.cluster.read();
+            checked(&state, moved)?;
+            match self.step(moved, MoveStep::Switch { stop, base: state.version }).await {
+                Err(ChangeError::Refused(Refusal::Stale { .. })) => {}
+                switched => return Ok(switched?),
+            }
+        }
+        Err(Failure::Transient("the cluster kept changing".to_owned()))
+    }
+
+    async fn finish(&self, moved: &VolumeMove) -> Result<(), Failure> {
+        for (name, volume) in &moved.volumes {
+            let epochs = [volume.incoming_epoch, moved.epoch];
+            volume_copies::rename(&self.broker, &moved.to, [&volume.incoming, name], epochs).await?;
+        }
+        Ok(self.step(moved, MoveStep::Finish).await?)
+    }
+
+    async fn step(&self, moved: &VolumeMove, step: MoveStep) -> Result<(), ChangeError> {
+        self.cluster.change(Command::AdvanceMove { id: moved.id, step }).await.map(drop)
+    }
+
+    async fn until(&self, condition: impl Fn(&ClusterState) -> bool) {
+        // It fails only if the store has stopped, and then every later step fails too.
+        _ = self.cluster.watch().wait_for(|state| condition(state)).await;
+    }
+}
+
+async fn within_max_stop(moved: &VolumeMove, work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    let limit = HumanDuration(moved.options.max_stop);
+    let too_long = || format!("stopping its replicas and copying the last changes took over {limit}; raise --max-stop");
+    timeout(moved.options.max_stop, work).await.map_err(|_| Failure::Permanent(too_long()))?
+}
+
+/// The move's group, if that is still exactly its volumes and the new node can still run their replicas.
+fn checked<'a>(state: &'a ClusterState, moved: &VolumeMove) -> Result<VolumeGroup<'a>, Failure> {
+    if state.nodes.contains_key(&moved.to) && !state.node_is_ready(&moved.to) {
+        return Err(Failure::Transient(format!("node {} is unreachable", moved.to)));
+    }
+    let changed = || Failure::Permanent("its services now use other volumes; move it again".to_owned());
+    let group = VolumeGroup::of(state, moved.volumes.keys().next().ok_or_else(changed)?)?;
+    if !group.volumes.iter().eq(moved.volumes.keys()) {
+        return Err(changed());
+    }
+    group.target(Some(&moved.to))?;
+    Ok(group)
+}
+
+/// The step that a failure calls for. `stalled` is the time since the move last made progress.
+fn after_failure(moved: &VolumeMove, failure: &Failure, stalled: Duration) -> Option<MoveStep> {
+    let abort = |reason: &String| Some(MoveStep::Abort { reason: reason.clone() });
+    match (&moved.phase, failure) {
+        (MovePhase::Copying | MovePhase::Stopping, Failure::Permanent(reason)) => abort(reason),
+        (MovePhase::Copying, Failure::Transient(reason)) if stalled >= RETRY_TIMEOUT => abort(reason),
+        (MovePhase::Stopping, Failure::Transient(reason)) if moved.is_revert || moved.stops >= MAX_STOPS => {
+            abort(reason)
+        }
+        (MovePhase::Stopping, Failure::Transient(reason)) => Some(MoveStep::Resume { reason: reason.clone() }),
+        _ => None,
+    }
+}

@@ -1,0 +1,170 @@
+//! `volume move` and `volume revert`: begins a move, which the leader completes, and shows its progress.
+
+use std::{
+    io::{self, IsTerminal},
+    time::Duration,
+};
+
+use roster_client::Volumes;
+use roster_model::{time::Timestamp, units::HumanDuration};
+use roster_proto::wire::{self, volume_move::Phase};
+use roster_views::time::ago;
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    cli::{Confirm, MoveLimits, MoveVolume},
+    commands::{confirm, now, unknown, write_out},
+    error::{Error, Outcome},
+    render::{style::BUSY, table::clean, volume_moves as render},
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval between lines of progress if they cannot replace each other.
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
+/// How long `revert` waits for the replicas.
+const REVERT_TIMEOUT: Duration = Duration::from_secs(300);
+
+pub(super) async fn run(args: MoveVolume, client: &mut Volumes) -> Result<Outcome, Error> {
+    let MoveVolume { name, to, dry_run, detach, cancel, timeout, limits } = args;
+    if cancel {
+        let cancelled = client.cancel_move(wire::CancelVolumeMoveRequest { name: name.clone() }).await;
+        cancelled.map_err(|status| unknown(status, "move volumes"))?;
+        return write_out(&format!("cancelled the move of {name}\n")).map(|()| Outcome::Done);
+    }
+    let moved = begin(client, wire::MoveVolumeRequest { to, dry_run, ..request(name.clone(), &limits) }).await?;
+    if dry_run {
+        return write_out(&render::dry_run(&moved)).map(|()| Outcome::Done);
+    }
+    if detach {
+        write_out(&format!("{}; `rctl volume move {name}` shows the progress\n", render::beginning(&moved)))?;
+        return Ok(Outcome::Done);
+    }
+    follow(client, moved, timeout).await
+}
+
+pub(super) async fn revert(name: String, sure: &Confirm, client: &mut Volumes) -> Result<Outcome, Error> {
+    let request = |name, dry_run| wire::MoveVolumeRequest { name, dry_run, revert: true, ..Default::default() };
+    let planned = begin(client, request(name, true)).await?;
+    let wire::VolumeMove { volumes, from, to, restored_copy, restored_since, .. } = planned;
+    let (volumes, age) = (volumes.join(", "), ago(now(), Timestamp(restored_since)));
+    let effect = format!("This returns {volumes} to the copy on {to}, which is {age} old.");
+    confirm(sure, &format!("{effect} What was written since stays on {from}, as another copy."))?;
+    // Naming the copy keeps a repeated request from undoing the first.
+    let moved = begin(client, request(restored_copy, false)).await?;
+    follow(client, moved, REVERT_TIMEOUT).await
+}
+
+pub(in crate::commands) fn request(name: String, limits: &MoveLimits) -> wire::MoveVolumeRequest {
+    let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    wire::MoveVolumeRequest {
+        name,
+        max_stop_ms: limits.max_stop.map(millis),
+        keep_old_ms: limits.keep_old.map(millis),
+        bits_per_second: limits.rate,
+        verify: limits.verify,
+        ..Default::default()
+    }
+}
+
+pub(in crate::commands) async fn begin(
+    client: &mut Volumes,
+    request: wire::MoveVolumeRequest,
+) -> Result<wire::VolumeMove, Error> {
+    let moved = client.r#move(request).await.map_err(|status| unknown(status, "move volumes"))?.into_inner();
+    for warning in &moved.warnings {
+        anstream::eprintln!("{BUSY}warning:{BUSY:#} {}", clean(warning));
+    }
+    Ok(moved)
+}
+
+/// Waits until the move is done and, for at most `timeout`, until its replicas are up.
+pub(in crate::commands) async fn follow(
+    client: &mut Volumes,
+    moved: wire::VolumeMove,
+    timeout: Duration,
+) -> Result<Outcome, Error> {
+    anstream::eprintln!("{}", render::beginning(&moved));
+    let name = moved.volumes.first().cloned().unwrap_or_default();
+    let mut line = StatusLine::new();
+    let ended = tokio::select! {
+        ended = watch(client, moved.id, timeout, &mut line) => Some(ended),
+        interrupt = tokio::signal::ctrl_c() => interrupt.map(|()| None).map_err(|error| Error::io("cannot listen for Ctrl-C", error))?,
+    };
+    line.clear();
+    let Some(ended) = ended.transpose()? else {
+        anstream::eprintln!("Stopped waiting. The move continues; `rctl volume move --cancel {name}` cancels it.");
+        return Ok(Outcome::Detached);
+    };
+    let volumes = ended.volumes.join(", ");
+    if ended.phase() == Phase::Aborted {
+        return Err(Error::Refused(format!(
+            "{volumes} did not move, and stays on {}: {}",
+            ended.from,
+            clean(&ended.reason)
+        )));
+    }
+    write_out(&render::done(&ended))?;
+    if ended.not_up.is_empty() {
+        return Ok(Outcome::Done);
+    }
+    let summary = format!("not all replicas are up on {} after {}:\n", ended.to, HumanDuration(timeout));
+    let replicas: String = ended.not_up.iter().map(|(replica, why)| format!("  {replica}: {}\n", clean(why))).collect();
+    let details = format!("{replicas}`rctl volume revert {name}` returns to the copy on {}.", ended.from);
+    Err(Error::NotConverged { summary, details })
+}
+
+async fn watch(
+    client: &mut Volumes,
+    id: u64,
+    timeout: Duration,
+    line: &mut StatusLine,
+) -> Result<wire::VolumeMove, Error> {
+    // When this connection of the nodes was first seen to send, and its count of bytes then.
+    let (mut first, mut done): (Option<(Instant, u64)>, _) = (None, None);
+    loop {
+        let moves = client.list_moves(wire::ListVolumeMovesRequest {}).await?.into_inner().moves;
+        let lost =
+            || Error::NotFound("the move is no longer recorded: `rctl volume ls` shows where the data is".to_owned());
+        let moved = moves.into_iter().find(|moved| moved.id == id).ok_or_else(lost)?;
+        let mut is_late = || !timeout.is_zero() && done.get_or_insert_with(Instant::now).elapsed() >= timeout;
+        if moved.phase() == Phase::Aborted || moved.phase() == Phase::Done && (moved.not_up.is_empty() || is_late()) {
+            return Ok(moved);
+        }
+        first =
+            first.filter(|(_, sent)| *sent <= moved.sent).or((moved.sent > 0).then(|| (Instant::now(), moved.sent)));
+        let rate = first.and_then(|(at, sent)| {
+            ((moved.sent - sent) * 1000).checked_div(u64::try_from(at.elapsed().as_millis()).ok()?)
+        });
+        line.show(&moved, &clean(&render::status(&moved, rate.filter(|rate| *rate > 0))));
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// One line on stderr that is redrawn on a terminal. Elsewhere it is printed when the phase changes, and at intervals.
+struct StatusLine {
+    is_terminal: bool,
+    last: Option<((Phase, String), Instant)>,
+}
+
+impl StatusLine {
+    fn new() -> Self {
+        Self { is_terminal: io::stderr().is_terminal(), last: None }
+    }
+
+    fn show(&mut self, moved: &wire::VolumeMove, text: &str) {
+        let step = (moved.phase(), moved.reason.clone());
+        if self.is_terminal {
+            // Line wrapping is off meanwhile, because only the cursor's line can be replaced.
+            eprint!("\r\x1b[K\x1b[?7l{text}\x1b[?7h");
+        } else if self.last.as_ref().is_none_or(|(last, at)| *last != step || at.elapsed() >= LOG_INTERVAL) {
+            anstream::eprintln!("{text}");
+            self.last = Some((step, Instant::now()));
+        }
+    }
+
+    fn clear(&self) {
+        if self.is_terminal {
+            eprint!("\r\x1b[K");
+        }
+    }
+}
