@@ -21,5 +21,6 @@ pub mod names;
 pub mod netns;
 pub mod processes;
 pub mod rng;
+pub mod tmpfs;
 pub mod ui;
 pub mod wait;

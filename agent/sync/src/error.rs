@@ -14,7 +14,7 @@ pub enum SyncError {
     Channel(io::Error),
     #[error("the transfer was cancelled")]
     Cancelled,
-    #[error("cannot write {}: the disk of the target is full", path.display())]
+    #[error("cannot write {} on the new node: its disk is full; free some space, or choose another node", path.display())]
     DiskFull { path: PathBuf },
     #[error("cannot copy {}: it is a mount point; unmount it first", path.display())]
     MountPoint { path: PathBuf },

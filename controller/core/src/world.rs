@@ -14,9 +14,9 @@ use roster_model::{
 };
 
 use crate::{
-    plan::{self, Clock, Plan, PlanCache},
+    plan::{self, Clock, Plan, PlanCache, VolumeGroup},
     state::{
-        ClusterState, OneOff,
+        ClusterState, MoveOptions, MovePhase, MoveStep, OneOff,
         command::{Change, Command, Entry, Outcome},
     },
 };
@@ -130,6 +130,34 @@ impl World {
         spec.restart.condition = RestartCondition::Never;
         let one_off = OneOff { of: service_id(of).name, remove_when_ended };
         self.apply(Command::RunOnce { service: service_id(name), one_off, spec: Box::new(spec) })
+    }
+
+    /// Begins to move the volume's group, as `rctl volume move` does.
+    pub fn begin_move(&mut self, volume: &VolumeName, to: Option<&str>) -> Outcome {
+        let command = VolumeGroup::of(&self.state, volume).and_then(|group| {
+            let to = group.target(to.map(node_id).as_ref())?;
+            Ok(Command::BeginMove { volumes: group.volumes, to, options: MoveOptions::default() })
+        });
+        command.map_or_else(Outcome::Refused, |command| self.apply(command))
+    }
+
+    /// Begins to return to the copies that the volume's last move has left.
+    pub fn begin_revert(&mut self, volume: &VolumeName) -> Outcome {
+        let last = self.state.copies_of(volume).filter(|copy| copy.is_restorable()).map(|copy| copy.moved_by).max();
+        let copies = self.state.volume_copies.values().filter(|copy| Some(copy.moved_by) == last);
+        let copies = copies.map(|copy| copy.name.clone()).collect();
+        self.apply(Command::BeginRevert { copies, options: MoveOptions::default() })
+    }
+
+    /// Proposes this step of the volume's move, or else the step that follows if nothing fails.
+    pub fn advance_move(&mut self, volume: &VolumeName, step: Option<MoveStep>) -> Outcome {
+        let Some(moved) = self.state.move_of(volume) else { return Outcome::Unchanged };
+        let step = step.unwrap_or(match moved.phase {
+            MovePhase::Copying => MoveStep::Stop,
+            MovePhase::Stopping => MoveStep::Switch { stop: moved.stops, base: self.state.version },
+            _ => MoveStep::Finish,
+        });
+        self.apply(Command::AdvanceMove { id: moved.id, step })
     }
 
     /// Computes one plan without applying it, and asserts that it equals the uncached plan.

@@ -2,7 +2,7 @@
 
 use std::{fs, io::ErrorKind, process::Command, thread::available_parallelism};
 
-const PEERS: [&str; 9] = ["dockerd", "docker", "containerd", "etcd", "runc", "crun", "wrk", "oha", "wg"];
+const PEERS: [&str; 10] = ["dockerd", "docker", "containerd", "etcd", "runc", "crun", "wrk", "oha", "wg", "rsync"];
 
 /// Prints the CPU model, the kernel and the versions of the installed peers. It uses stderr, so that stdout has only
 /// rows.

@@ -32,6 +32,7 @@ pub mod spread;
 pub mod subnets;
 pub mod swarm;
 pub mod swarms;
+pub mod volume_moves;
 pub mod web_server;
 pub mod weight;
 pub mod wire;

@@ -10,12 +10,13 @@ use roster_bench::{
     runtimes::{self, Starts},
     subnets,
     swarm::{self, Swarm},
+    volume_moves,
     weight::IdleUsage,
     wireguard,
 };
 use roster_tests::{cluster::Cluster, dockerd::Dockerd};
 
-const BENCHES: [&str; 29] = [
+const BENCHES: [&str; 30] = [
     "apply",
     "network",
     "scale",
@@ -35,6 +36,7 @@ const BENCHES: [&str; 29] = [
     "encrypted",
     "rolling",
     "spread",
+    "moves",
     "names",
     "routes",
     "repair",
@@ -126,6 +128,7 @@ fn bench(arguments: &Arguments) -> Result<(), String> {
             "encrypted" => clusters::encrypted(effort)?,
             "rolling" => clusters::rolling(effort, arguments.rarer)?,
             "spread" => clusters::spread(effort)?,
+            "moves" => volume_moves::measure(!arguments.no_peers, arguments.rounds.map(usize::from))?,
             "names" => clusters::names(effort)?,
             "routes" => clusters::routes()?,
             "repair" => clusters::repair(effort)?,

@@ -64,8 +64,8 @@ impl Deployment {
         let before = self.snapshot_count();
         let run = cluster.rctl(&["restart", "backup"]);
         assert_eq!(run.code, 3, "{run:?}");
-        let logs = cluster.ok(&["logs", "backup"]);
-        assert!(logs.contains(error), "{logs}");
+        let logs = cluster.rctl(&["logs", "backup"]);
+        assert!(logs.stderr.contains(error), "{logs:?}");
         assert_eq!(self.snapshot_count(), before, "the failed run saved a snapshot");
     }
 }

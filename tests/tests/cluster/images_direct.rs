@@ -2,14 +2,12 @@
 
 use std::{fs, io::Write, os::unix::fs::FileExt, path::Path};
 
-use nix::{
-    mount::{MntFlags, MsFlags, mount, umount2},
-    sys::signal::Signal,
-};
+use nix::sys::signal::Signal;
 use roster_tests::{
     cluster::IMAGE,
     drive::{Rctl, is_running},
     lab::{Daemon, Slowness, cluster::TestCluster},
+    tmpfs::SmallDirectory,
     wait,
 };
 
@@ -140,24 +138,12 @@ fn nodes_that_cannot_reach_each_other_get_images_by_the_controller() {
     cluster.down();
 }
 
-/// A tmpfs over a directory, unmounted on drop.
-struct SmallDisk(std::path::PathBuf);
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        if let Err(error) = umount2(&self.0, MntFlags::MNT_DETACH) {
-            eprintln!("left over: {}: {error}", self.0.display());
-        }
-    }
-}
-
 #[test]
 fn a_disk_that_fills_up_during_a_transfer_damages_no_existing_image() {
     let cluster = TestCluster::up(2, 1);
     load(&cluster, &["h2"]);
     cluster.ok(&["image", "load", "--node", "h1", &cluster.image()]);
-    let disk = SmallDisk(cluster.host("h1").agent_data().join("images/staging"));
-    mount(Some("tmpfs"), &disk.0, Some("tmpfs"), MsFlags::empty(), Some("size=8m")).expect("root may mount");
+    let disk = SmallDirectory::mount(&cluster.host("h1").agent_data().join("images/staging"), "8m");
     let there = cluster.ok(&["image", "ls", "--quiet"]);
     cluster.ok(&["apply", "--detach", &cluster.spec(EVERYWHERE).to_string_lossy()]);
     wait::until("the cause", || {

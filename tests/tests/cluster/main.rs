@@ -30,6 +30,7 @@ mod stand_in_images;
 mod troubleshooting;
 mod ui;
 mod upkeep;
+mod volume_moves;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};

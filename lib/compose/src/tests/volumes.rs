@@ -107,3 +107,17 @@ volumes:
     let names: Vec<&str> = declared.iter().map(|(name, _)| name.as_str()).collect();
     assert_eq!(names, ["x.y", "z"]);
 }
+
+#[test]
+fn the_service_placeholder_is_expanded_and_the_slot_placeholder_is_kept() {
+    let (declared, mounts) = volumes(
+        "name: shop
+services: {web: {image: nginx, volumes: ['data:/data']}}
+volumes: {data: {name: '{{ .Service.Name }}-{{ .Task.Slot }}'}}
+",
+    );
+    assert_eq!(mounts, [volume(Some("shop_web-{{.Task.Slot}}"), "/data")]);
+    let template: roster_model::id::VolumeName = declared[0].0.parse().expect("a name");
+    let replica = |name: &str| template.replica_of(&name.parse().expect("a name"));
+    assert_eq!(["shop_web-12", "shop_web-012", "shop_web-0", "shop_web-"].map(replica), [Some(12), None, None, None]);
+}

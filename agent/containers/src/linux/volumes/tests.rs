@@ -213,3 +213,20 @@ fn the_agent_knows_which_sources_it_has_created() {
     assert_eq!(volumes.inspect(&new), Some(Source { is_empty: false, is_created: true }));
     assert_eq!(volumes.inspect(&old), Some(Source { is_empty: true, is_created: false }));
 }
+
+#[test]
+fn a_rename_can_be_repeated_and_never_replaces_other_data() {
+    let (_root, volumes, name) = open();
+    let (moves, copy) = (VolumeMoves::new(Arc::clone(&volumes)), name.of_copy(Version(9)).unwrap());
+    volumes.claim(&name, Some(identity(3, false))).unwrap();
+    fs::write(volumes.home(&name).join("data/file"), "other").unwrap();
+    volumes.claim(&copy, Some(identity(9, false))).unwrap();
+
+    assert!(!moves.rename(&copy, &name, Version(8), Version(12)).unwrap(), "that is not the copy's epoch");
+    for _ in 0..2 {
+        assert!(moves.rename(&copy, &name, Version(9), Version(12)).unwrap());
+        let [(first, Some(12)), (other, Some(3))] = &listed(&volumes)[..] else { panic!("{:?}", listed(&volumes)) };
+        assert_eq!(first, "db");
+        assert_eq!(fs::read_to_string(volumes.home(&other.parse().unwrap()).join("data/file")).unwrap(), "other");
+    }
+}

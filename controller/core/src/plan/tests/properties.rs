@@ -6,6 +6,7 @@ mod incremental;
 mod rollouts;
 mod rules;
 mod spreading;
+mod volume_moves;
 
 use std::time::Duration;
 

@@ -24,6 +24,8 @@
 //! clock [+|-]DURATION                   the controller's clock is set, or another controller leads, with another clock
 //! clock NODE [+|-]DURATION              how far the node's clock is ahead of the right time
 //! volume-rm NAME [force]                 its data is to be removed
+//! move VOLUME [NODE] | revert VOLUME     begins a move, or the return to the copy that the last one left
+//! step VOLUME [resume|abort]             the next phase of its move; or the reaction to a failure
 //! survey SERVICE NODE:PRESENCE...        what the nodes say they have at its pinned sources
 //! image-volumes SERVICE                  a node says that a replica has an anonymous volume
 //! protocol N                             the only controller speaks this version
@@ -48,7 +50,7 @@ use self::words::{change_spec, description, duration, signed, status};
 use crate::{
     plan::{self, preview},
     state::{
-        Presence,
+        MoveStep, Presence,
         command::{Change, Command, Findings, Outcome, RolloutAction},
         settings::Settings,
     },
@@ -155,6 +157,7 @@ impl Stage {
                 let volumes = [name.parse().expect("a name")].into();
                 self.command(Command::BeginRemovingVolumes { volumes, force: force == ["force"] });
             }
+            ("move" | "revert" | "step", [name, option @ ..]) => self.move_volume(verb, name, option.first().copied()),
             ("survey", [name, answers @ ..]) => self.survey(name, answers),
             ("image-volumes", [name]) => {
                 let found = Findings { anonymous: [service_id(name)].into(), ..Findings::default() };
@@ -176,6 +179,10 @@ impl Stage {
                     "epoch {:?}, on {nodes:?}, per node {per_node:?}, abandoned {abandoned:?}",
                     volume.epoch
                 ));
+                let copies = self.world.state.volume_copies.values().filter(|copy| copy.of.as_str() == *name);
+                for copy in copies.cloned().collect::<Vec<_>>() {
+                    self.say(&format!("{} on {}: {}", copy.name, copy.node, copy.role.name()));
+                }
             }
             ("events", [text]) => {
                 let messages = self.world.events.iter().filter(|message| message.contains(text));
@@ -272,6 +279,19 @@ impl Stage {
         });
         let found = Findings { directories: [(service.id.clone(), records.collect())].into(), ..Findings::default() };
         self.command(Command::NoteFindings { found });
+    }
+
+    fn move_volume(&mut self, verb: &str, name: &str, option: Option<&str>) {
+        let (volume, reason) = (name.parse().expect("a name"), "it failed".to_owned());
+        let outcome = match (verb, option) {
+            ("move", node) => self.world.begin_move(&volume, node),
+            ("revert", None) => self.world.begin_revert(&volume),
+            ("step", None) => self.world.advance_move(&volume, None),
+            ("step", Some("resume")) => self.world.advance_move(&volume, Some(MoveStep::Resume { reason })),
+            ("step", Some("abort")) => self.world.advance_move(&volume, Some(MoveStep::Abort { reason })),
+            _ => panic!("no such step: {verb} {option:?}"),
+        };
+        self.tell(outcome);
     }
 
     fn prune(&mut self, names: &[&str]) {

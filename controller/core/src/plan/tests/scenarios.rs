@@ -163,7 +163,13 @@ scenarios! {
     volume_abandoned
     volume_anywhere
     volume_is_given_up
+    volume_move
+    volume_move_fails
+    volume_move_refused
+    volume_move_together
     volume_of_global_service
+    volume_per_replica
+    volume_revert
     volume_upgrade
     volumes_together
     why_there

@@ -133,7 +133,7 @@ pub enum Refusal {
     )]
     NotFenced { node: NodeId, task: String },
     #[error(
-        "node {node} has the only copy of {data}: move that first (`rctl volume move`), or use --force; replicas that need it then wait until the node is back or the data is abandoned"
+        "node {node} has the only copy of {data}: save that first (`rctl volume move`, `rctl volume export`), or use --force; replicas that need it then wait until the node is back or the data is abandoned"
     )]
     OnlyCopy { node: NodeId, data: String },
     #[error("node {0} is reachable: only a node that is Down can be fenced")]
