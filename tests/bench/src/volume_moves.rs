@@ -76,10 +76,13 @@ fn rows(cluster: &TestCluster, has_rsync: bool, rounds: usize) -> Result<Vec<Row
             }
             ours.push(volume.relocate()?);
         }
-        let beside = |peer, theirs: &[f64]| Row::in_turns("moves", metric, (&ours, "s"), (peer, theirs), Better::Less, 1.0);
+        let beside =
+            |peer, theirs: &[f64]| Row::in_turns("moves", metric, (&ours, "s"), (peer, theirs), Better::Less, 1.0);
         match has_rsync {
             true => rows.extend([beside("rsync", &unsynced), beside("+ sync", &synced)]),
-            false => rows.push(Row::new("moves", metric, (median(ours).ok_or("no rounds")?, "s"), None, Aim::Times(1.0))),
+            false => {
+                rows.push(Row::new("moves", metric, (median(ours).ok_or("no rounds")?, "s"), None, Aim::Times(1.0)))
+            }
         }
         volume.remove();
     }

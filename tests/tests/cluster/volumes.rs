@@ -191,7 +191,7 @@ fn a_replica_never_starts_without_its_volume_and_abandoned_data_stays_away() {
     assert!(plan.contains(&format!("volume {abandoned} was found on h3")), "{plan}");
     until_starts(&test_cluster, 3);
     let stays = refusal(&test_cluster, &["node", "drain", "h3"]);
-    assert!(stays.contains("shop/db.1") && stays.contains("rctl volume import --node NODE"), "{stays}");
+    assert!(stays.contains("shop/db.1") && stays.contains(&format!("rctl volume move {abandoned}")), "{stays}");
     test_cluster.down();
 }
 

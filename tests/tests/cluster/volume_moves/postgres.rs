@@ -20,6 +20,7 @@ services:
   client:
     image: postgres:15
     init: true
+    tmpfs: /var/lib/postgresql/data
     depends_on: {db: {condition: service_healthy}}
     environment: {PGHOST: db, PGUSER: postgres, PGPASSWORD: secret, PGCONNECT_TIMEOUT: 2}
     entrypoint:
