@@ -23,7 +23,7 @@ use roster_model::{
     id::{NodeId, ServiceId, Slot, Version, VolumeName},
     node::Node,
     spec::{Placement, Protocol, Reservations, Resources},
-    task::Task,
+    task::{Task, TaskState},
 };
 
 pub(super) use self::{balance::Spread, explain::MAX_REJECTIONS};
@@ -206,7 +206,14 @@ impl Hosts {
     /// Fallback for a task that no node takes: its predecessor's node, even if that takes no new tasks. Otherwise one
     /// crash on a paused node would stop a database until an operator acts.
     pub(super) fn take_previous_node(&mut self, state: &ClusterState, ask: &Requirements<'_>) -> Option<NodeId> {
-        let home = home(state, ask.service, ask.slot).filter(|home| ask.only.is_none_or(|only| only == *home))?;
+        // A task that was orphaned while a volume move stopped it has no sticky node, but its data is still there.
+        let has_data = |node: &&NodeId| ask.pins.iter().any(|pin| pin.nodes.contains(node));
+        let lost = || {
+            let last = state.slot(ask.service, ask.slot).iter().rfind(|task| task.node.is_some())?;
+            last.node.as_ref().filter(|_| last.status.state == TaskState::Orphaned).filter(has_data)
+        };
+        let home = home(state, ask.service, ask.slot).or_else(lost);
+        let home = home.filter(|home| ask.only.is_none_or(|only| only == *home))?;
         self.get_mut(home).filter(|host| filter::can_restart(host, ask))?.promise(ask);
         self.ranking = None;
         Some(home.clone())
