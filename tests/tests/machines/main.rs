@@ -1,6 +1,8 @@
 //! A lab whose hosts are virtual machines, each with its own kernel with cgroup v2 and a disk that loses unsynced
 //! writes. If qemu or the kernel is unavailable, the test prints that it was skipped.
 
+mod data;
+
 use std::{collections::BTreeSet, io::Write, os::fd::OwnedFd};
 
 use nix::{
@@ -92,35 +94,43 @@ fn traffic_is_encrypted_with_keys_that_are_renewed(cluster: &TestCluster) {
     every_replica_answers_through_every_host(cluster);
 }
 
+/// Runs `test` on three machines, of which h1 is the controller.
+fn with_machines(test: impl FnOnce(&TestCluster)) {
+    match TestCluster::machines(3, 1) {
+        Ok(cluster) => {
+            test(&cluster);
+            cluster.down();
+        }
+        Err(why) => skip(&format!("needs virtual machines: {why}")),
+    }
+}
+
 #[test]
 fn three_machines_are_a_cluster_and_outlive_a_power_cut() {
-    let cluster = match TestCluster::machines(3, 1) {
-        Ok(cluster) => cluster,
-        Err(why) => return skip(&format!("needs virtual machines: {why}")),
-    };
-    assert_eq!(inside(&cluster, "h1", "cat /proc/self/cgroup"), "0::/\n", "cgroup v2 alone");
-    assert_eq!(inside(&cluster, "h2", "hostname").trim(), "h2");
-    cluster.apply(WEB);
-    let running = cluster.running();
-    let hosts: Vec<&String> = running.values().flatten().collect();
-    assert!(
-        hosts.len() == 3 && ["h1", "h2", "h3"].iter().all(|name| hosts.iter().any(|host| host == name)),
-        "{running:?}"
-    );
-    every_replica_answers_through_every_host(&cluster);
-    traffic_is_encrypted_with_keys_that_are_renewed(&cluster);
+    with_machines(|cluster| {
+        assert_eq!(inside(cluster, "h1", "cat /proc/self/cgroup"), "0::/\n", "cgroup v2 alone");
+        assert_eq!(inside(cluster, "h2", "hostname").trim(), "h2");
+        cluster.apply(WEB);
+        let running = cluster.running();
+        let hosts: Vec<&String> = running.values().flatten().collect();
+        assert!(
+            hosts.len() == 3 && ["h1", "h2", "h3"].iter().all(|name| hosts.iter().any(|host| host == name)),
+            "{running:?}"
+        );
+        every_replica_answers_through_every_host(cluster);
+        traffic_is_encrypted_with_keys_that_are_renewed(cluster);
 
-    cluster.kill("h3");
-    assert!(!cluster.done(cluster.host("h3").is_on()));
-    wait::until("three tasks on the machines that are left", || {
-        let tasks = cluster.tasks();
-        let right = |task: &serde_json::Value| is_running(task) && task["node"] != "h3";
-        if tasks.len() == 3 && tasks.iter().all(right) { Ok(()) } else { Err(tasks) }
+        cluster.kill("h3");
+        assert!(!cluster.done(cluster.host("h3").is_on()));
+        wait::until("three tasks on the machines that are left", || {
+            let tasks = cluster.tasks();
+            let right = |task: &serde_json::Value| is_running(task) && task["node"] != "h3";
+            if tasks.len() == 3 && tasks.iter().all(right) { Ok(()) } else { Err(tasks) }
+        });
+        cluster.start("h3");
+        cluster.until_nodes("Ready", &["h1", "h2", "h3"]);
+        assert_eq!(cluster.done(cluster.host("h3").running()).len(), 0, "it stopped what it must no longer run");
+        cluster.done(cluster.lab.stop(cluster.host("h3")));
+        assert!(!cluster.done(cluster.host("h3").is_on()));
     });
-    cluster.start("h3");
-    cluster.until_nodes("Ready", &["h1", "h2", "h3"]);
-    assert_eq!(cluster.done(cluster.host("h3").running()).len(), 0, "it stopped what it must no longer run");
-    cluster.done(cluster.lab.stop(cluster.host("h3")));
-    assert!(!cluster.done(cluster.host("h3").is_on()));
-    cluster.down();
 }
