@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nix::unistd::sync;
+use nix::{sys::signal::Signal, unistd::sync};
 use roster_tests::{
     drive::Rctl,
     lab::{Daemon, Host, cluster::TestCluster},
@@ -179,6 +179,14 @@ impl<'a> Volume<'a> {
 
     /// Moves it, and returns by how many MiB the RSS of the sending and the receiving agent grew at most.
     fn memory_growth(&mut self) -> Result<[f64; 2]> {
+        // An agent that has moved other volumes would reuse their memory.
+        for host in [self.owner, self.other] {
+            self.cluster.signal(&host.name, Daemon::Agent, Signal::SIGKILL);
+            self.cluster.start_daemon(&host.name, Daemon::Agent);
+        }
+        wait::until("both agents to respond", || {
+            run(&mut self.cluster.rctl_command(&["volume", "move", VOLUME, "--dry-run"]))
+        });
         let agent = |host: &Host| -> Result<u32> { Ok(host.pid(Daemon::Agent)?.ok_or("the agent is not running")?) };
         let agents = [agent(self.owner)?, agent(self.other)?];
         let before = agents.map(|pid| rss(&[pid]));
