@@ -32,7 +32,7 @@ fn shell(cluster: &TestCluster, script: &str) -> String {
 /// Replaces the volume's files with random data, and returns their checksum.
 fn rewrite(cluster: &TestCluster) -> String {
     shell(cluster, "cd /data; head -c 4000000 /dev/urandom > fresh; rm -rf small; mkdir small");
-    shell(cluster, "cd /data/small; head -c 100000 /dev/urandom | split -b 1000");
+    shell(cluster, "cd /data/small; for n in $(seq 50); do echo $n $RANDOM > $n; done");
     checksum(cluster, "fresh")
 }
 
