@@ -3,7 +3,7 @@
 
 mod data;
 
-use std::{collections::BTreeSet, io::Write, os::fd::OwnedFd};
+use std::{collections::BTreeSet, os::fd::OwnedFd};
 
 use nix::{
     sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket, sockopt::RcvBufForce},
