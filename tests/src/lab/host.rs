@@ -216,13 +216,21 @@ impl Host {
         if matches!(signal, Signal::SIGKILL | Signal::SIGTERM) {
             let what = || format!("{} (process {pid}) on {} to end on {signal}", daemon.program(), self.name);
             wait_until(what, || Ok(self.pid(daemon)? != Some(pid)))?;
-            if daemon == Daemon::Controller && self.machine.is_none() {
-                // Some threads of a killed process may live a moment longer and keep its socket open.
-                let what = || format!("the socket of the controller on {} to be closed", self.name);
-                wait_until(what, || Ok(UnixStream::connect(self.socket()).is_err()))?;
+            if self.machine.is_none() {
+                // Some threads of a killed process may live a moment longer and keep its files open.
+                let what = || format!("the files of {} on {} to be closed", daemon.program(), self.name);
+                wait_until(what, || Ok(!self.is_in_use_by(daemon)))?;
             }
         }
         Ok(())
+    }
+
+    /// Whether the socket or lock is still held that would make a new process of this daemon exit.
+    fn is_in_use_by(&self, daemon: Daemon) -> bool {
+        match daemon {
+            Daemon::Controller => UnixStream::connect(self.socket()).is_ok(),
+            Daemon::Agent => File::open(self.agent_run().join("lock")).is_ok_and(|file| file.try_lock().is_err()),
+        }
     }
 
     /// It is no error if the process has already exited.
