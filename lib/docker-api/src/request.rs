@@ -32,6 +32,7 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct Request {
     pub(crate) api: Arc<Api>,
+    pub(crate) connection: Connection,
     pub(crate) snapshot: Snapshot,
     pub(crate) caller: Caller,
     pub(crate) query: Query,

@@ -31,12 +31,12 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(600);
 pub async fn serve(listener: UnixListener, transport: Transport, options: Options) -> io::Result<Infallible> {
     let (api, permits) = (Arc::new(Api::new(transport, options)), Arc::new(Semaphore::new(MAX_CONNECTIONS)));
     loop {
-        let permit = Connection(Arc::new(permits.clone().acquire_owned().await.map_err(io::Error::other)?));
+        let connection = Connection::new(permits.clone().acquire_owned().await.map_err(io::Error::other)?);
         let (stream, _) = listener.accept().await?;
         let api = api.clone();
         let service = service_fn(move |request| {
-            let (api, permit) = (api.clone(), permit.clone());
-            async move { Ok::<_, Infallible>(respond(api, request, permit).await) }
+            let (api, connection) = (api.clone(), connection.clone());
+            async move { Ok::<_, Infallible>(respond(api, request, connection).await) }
         });
         let mut server = http1::Builder::new();
         server
@@ -58,7 +58,8 @@ async fn respond(api: Arc<Api>, request: http::Request<Incoming>, connection: Co
 }
 
 async fn handle(api: Arc<Api>, mut request: http::Request<Incoming>, connection: Connection) -> Result<Response> {
-    let upgrade = request.headers().contains_key(UPGRADE).then(|| (hyper::upgrade::on(&mut request), connection));
+    let upgrade =
+        request.headers().contains_key(UPGRADE).then(|| (hyper::upgrade::on(&mut request), connection.clone()));
     let (parts, body) = request.into_parts();
     let path = routes::without_version(parts.uri.path())?;
     if path == "/_ping" {
@@ -66,6 +67,7 @@ async fn handle(api: Arc<Api>, mut request: http::Request<Incoming>, connection:
     }
     let (snapshot, caller) = api.inventory.current().await?;
     let query = Query::parse(parts.uri.query().unwrap_or_default());
-    let request = Request { api, snapshot, caller, query, headers: parts.headers, body: Some(body), upgrade };
+    let request =
+        Request { api, connection, snapshot, caller, query, headers: parts.headers, body: Some(body), upgrade };
     routes::handle(parts.method.as_str(), &path, request).await
 }

@@ -1,4 +1,5 @@
-//! What one request leaves for a later one: exec instances, and clients that have attached before the start.
+//! What one request leaves for a later one: exec instances, clients that have attached before the start, and the
+//! state that a client has listed.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -8,14 +9,32 @@ use std::{
 use roster_proto::wire;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
-use crate::error::{Error, Result};
+use crate::{
+    error::{Error, Result},
+    inventory::Snapshot,
+};
 
 /// Beyond this number, the oldest exec instances that are not running are forgotten.
 const MAX_EXECS: usize = 1_024;
 
-/// Counts toward the limit of connections for as long as a clone exists, also after the connection was taken over.
+/// A client's connection. Clones share everything.
 #[derive(Clone)]
-pub(crate) struct Connection(#[expect(dead_code, reason = "held for its drop")] pub(crate) Arc<OwnedSemaphorePermit>);
+pub(crate) struct Connection {
+    /// Counts toward the limit of connections, also after the connection was taken over.
+    _permit: Arc<OwnedSemaphorePermit>,
+    listed: Arc<Mutex<Option<Snapshot>>>,
+}
+
+impl Connection {
+    pub(crate) fn new(permit: OwnedSemaphorePermit) -> Self {
+        Self { _permit: Arc::new(permit), listed: Arc::default() }
+    }
+
+    /// The snapshot from which its next stream of events starts, if not from the current one.
+    pub(crate) fn listed(&self) -> MutexGuard<'_, Option<Snapshot>> {
+        self.listed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 pub(crate) type Size = watch::Sender<Option<wire::TerminalSize>>;
 

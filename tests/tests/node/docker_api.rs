@@ -1,6 +1,11 @@
 //! The Docker Engine API, with Docker's CLI and from inside containers.
 
-use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf};
+use std::{
+    fs,
+    io::{BufRead, BufReader, Write},
+    os::unix::{fs::PermissionsExt, net::UnixStream},
+    path::PathBuf,
+};
 
 use roster_tests::{
     cluster::Cluster,
@@ -312,6 +317,29 @@ fn a_container_may_do_what_it_was_granted() {
     }
     assert!(sockets.iter().all(|socket| *socket == sockets[0]), "a new grant replaces no task");
     cluster.ok(&["rm", "-v", "a"]);
+    cluster.down();
+}
+
+#[test]
+fn a_reader_gets_the_events_since_it_listed_the_containers() {
+    let cluster = Cluster::start();
+    for (access, first_event) in [("discover", "a_db.2."), ("view", "a_db.2."), ("operate", "a_db.3.")] {
+        cluster.apply(&granted(access));
+        let mut connection = UnixStream::connect(socket_of_proxy(&cluster)).unwrap();
+        connection.set_read_timeout(Some(wait::TIMEOUT)).unwrap();
+        let mut lines = BufReader::new(connection.try_clone().unwrap()).lines().map(Result::unwrap);
+        let mut ask = |path: &str| {
+            write!(connection, "GET {path} HTTP/1.1\r\nHost: docker\r\n\r\n").unwrap();
+            assert!(lines.any(|line| line.ends_with("HTTP/1.1 200 OK")), "{path}");
+        };
+        ask("/containers/json");
+        cluster.ok(&["scale", "db=2", "--settle=0s"]);
+        ask("/events?filters=%7B%22event%22:[%22start%22]%7D");
+        cluster.ok(&["scale", "db=3", "--settle=0s"]);
+        let event = lines.find(|line| line.contains("Actor")).unwrap();
+        assert!(event.contains(first_event), "{access}: {event}");
+        cluster.ok(&["rm", "-v", "a"]);
+    }
     cluster.down();
 }
 

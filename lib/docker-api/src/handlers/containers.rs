@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use futures::{StreamExt, TryStreamExt};
-use roster_model::spec::ExposedPort;
+use roster_model::spec::{ExposedPort, docker_api::Access};
 use roster_proto::wire::{self, file_change::Kind};
 use serde_json::{Value, json};
 
@@ -28,6 +28,9 @@ pub(crate) async fn list(request: Request) -> Result<Response> {
     let all = request.query.flag("all")
         || limit.is_some()
         || ["status", "exited", "before", "since"].iter().any(|it| filters.has(it));
+    // Traefik lists, inspects each container, and only then follows the events, so it would never see a container that
+    // starts in between. A client that may write could mistake the events of its own changes for new ones.
+    *request.connection.listed() = (request.caller.access < Access::Operate).then(|| request.snapshot.clone());
     response::json(listed(&request, &filters, all, limit.unwrap_or(usize::MAX)).await?)
 }
 

@@ -18,7 +18,8 @@ pub(crate) fn follow(request: Request) -> Result<Response> {
     let filters = request.query.filters(&[&KINDS[..], &["type", "event", "label", "image", "scope"]].concat())?;
     let (since, until) = (request.query.time("since")?, request.query.time("until")?);
     let scope = request.snapshot.scope(request.api.options.task.as_ref());
-    let (mut snapshots, mut before) = (request.api.inventory.subscribe(), request.snapshot);
+    let listed = request.connection.listed().take().filter(|_| since.is_none());
+    let (mut snapshots, mut before) = (request.api.inventory.subscribe(), listed.unwrap_or(request.snapshot));
     let is_wanted = move |event: &Event| {
         let is_in_scope = scope.is_none() || event.node.is_none() || event.node == scope;
         is_in_scope && until.is_none_or(|until| event.at <= until) && matches(&filters, event)
