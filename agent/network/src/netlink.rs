@@ -11,7 +11,7 @@ mod tunnel;
 
 use std::{
     io,
-    net::{IpAddr, Ipv4Addr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
     os::fd::{AsRawFd, BorrowedFd},
     sync::Arc,
     time::Duration,
@@ -48,9 +48,9 @@ pub(super) const LOOPBACK_INDEX: u32 = 1;
 /// deletion too.
 const DELETION_GROUP: u32 = 0x726f_7374;
 
-/// How often, and at what interval, an interface is checked for whether it has become operational.
-const CARRIER_CHECKS: u32 = 10_000;
-const CARRIER_INTERVAL: Duration = Duration::from_millis(1);
+/// How often, and at what interval, to check for a change that the kernel completes in a background task.
+const BACKGROUND_CHECKS: u32 = 10_000;
+const BACKGROUND_INTERVAL: Duration = Duration::from_millis(1);
 
 #[derive(Clone, Debug)]
 pub(super) struct Netlink(
@@ -164,14 +164,22 @@ impl Netlink {
     /// Waits until a veth whose peer was just set up can send. The kernel activates its queue in a background task, and
     /// drops its packets until then.
     pub(super) async fn await_carrier(&self, name: &str) -> Result<(), Error> {
-        for _ in 0..CARRIER_CHECKS {
+        poll(|| async {
             let link = self.0.link().get().match_name(name).execute().try_next().await?;
-            if link.is_some_and(|link| link.attributes.contains(&LinkAttribute::OperState(State::Up))) {
-                return Ok(());
-            }
-            tokio::time::sleep(CARRIER_INTERVAL).await;
-        }
-        Err(Error::RequestFailed)
+            Ok(link.is_some_and(|link| link.attributes.contains(&LinkAttribute::OperState(State::Up))))
+        })
+        .await
+    }
+
+    /// Waits until a new IPv6 address can receive. The kernel adds its local route in a background task, even without
+    /// duplicate address detection.
+    pub(super) async fn await_local_route(&self, address: Ipv6Addr) -> Result<(), Error> {
+        poll(|| async {
+            let query = RouteMessageBuilder::<Ipv6Addr>::new().destination_prefix(address, 128).build();
+            let route = self.0.route().get(query).execute().try_next().await?;
+            Ok(route.is_some_and(|route| route.header.kind == RouteType::Local))
+        })
+        .await
     }
 
     pub(super) async fn set_loopback_up(&self) -> Result<(), Error> {
@@ -327,6 +335,17 @@ impl Netlink {
         });
         Ok(claims.collect())
     }
+}
+
+/// Repeats a query until it returns true.
+async fn poll<F: Future<Output = Result<bool, Error>>>(is_done: impl Fn() -> F) -> Result<(), Error> {
+    for _ in 0..BACKGROUND_CHECKS {
+        if is_done().await? {
+            return Ok(());
+        }
+        tokio::time::sleep(BACKGROUND_INTERVAL).await;
+    }
+    Err(Error::RequestFailed)
 }
 
 impl From<LinkMessage> for Link {

@@ -217,6 +217,7 @@ async fn connect_ipv6(
         router.set_route(ipv6::host(address).output_interface(port)).await?;
         let _is_new = container.add_address(own.index, address, 128).await?;
         container.set_route(by_router(ipv6::destination(subnet), address)).await?;
+        container.await_local_route(address).await?;
     }
     let Some((_, address)) = twins.last() else { return Ok(()) };
     container.set_route(by_router(RouteMessageBuilder::<Ipv6Addr>::new(), *address)).await

@@ -178,6 +178,10 @@ add rule ip closed input udp dport 7640 drop";
         load("delete table ip closed");
         assert_eq!(probes().await, None);
 
+        // The kernel adds the local route of an IPv6 address in a background task.
+        let local_route = format!("local {} dev rst0", crate::ipv6_addresses::next_hop(WIRE));
+        let until_complete = || until("the tunnel's local route", || ways(&router).contains(&local_route));
+        until_complete().await;
         let before = ways(&router);
         let second = Network::open(config(&dir)).await.unwrap();
         second.apply_directory(&stage.0).await.unwrap();
@@ -211,6 +215,7 @@ add rule ip closed input udp dport 7640 drop";
             assert_eq!(second.router.repair().await.unwrap(), ["the tunnel to other hosts was missing"], "{damage}");
             assert_eq!(asks(&client, WEB, 80), seen(CLIENT), "{damage}");
             assert_eq!(second.router.repair().await.unwrap(), [""; 0], "{damage}");
+            until_complete().await;
             assert_eq!(leading(&router), leading_before, "{damage}");
         }
         assert!(run("nft list tables").contains("table ip other"));
