@@ -27,10 +27,12 @@ use super::{
     witness::Witness,
 };
 
-/// The maximum number of records in one sled batch. sled copies a page for every record that it changes, and frees
-/// none of the copies or its write buffers before the batch ends, so one batch for a whole checkpoint takes up to
-/// 100 MiB.
-const RECORDS_PER_SLED_BATCH: usize = 128;
+/// The maximum number of records that sled gets between two flushes.
+///
+/// sled 0.34 queues each full write buffer (512 KiB) for a pool of seven threads, without a limit. If they are all busy,
+/// it can deadlock: the caller waits for a queued truncation of the file while it holds a lock that the threads need.
+/// With the pages that sled splits and relocates, a record fills up to about 34 KiB, so these fill at most five buffers.
+const RECORDS_PER_FLUSH: usize = 48;
 
 /// The latest pending operation per key: `Some` to put a record, `None` to remove it.
 pub(super) type Writes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
@@ -296,25 +298,25 @@ pub(super) fn overlay(writes: &mut Writes, batch: Batch) {
     writes.extend(batch.puts.into_iter().map(|(key, record)| (key, Some(record))));
 }
 
-/// Splits the writes into the contents of sled batches. The head comes last: until sled has it, opening the store
+/// Splits the writes into the parts between two flushes. The head comes last: until sled has it, opening the store
 /// replays all of these writes from the journal, which completes an interrupted checkpoint.
 fn split(mut writes: Writes) -> impl Iterator<Item = Writes> {
     let head = writes.remove_entry(&Key::Head.to_bytes());
     let mut rest = writes.into_iter().chain(head);
-    std::iter::repeat_with(move || rest.by_ref().take(RECORDS_PER_SLED_BATCH).collect())
+    std::iter::repeat_with(move || rest.by_ref().take(RECORDS_PER_FLUSH).collect())
         .take_while(|part: &Writes| !part.is_empty())
 }
 
-/// Converts the writes into one atomic sled batch.
-fn batch(writes: Writes) -> sled::Batch {
-    let mut batch = sled::Batch::default();
-    for (key, record) in writes {
+/// Applies the writes, and returns once sled has no buffer left to write. They need not be atomic (see [`split`]), and a
+/// sled batch would keep a copy of every page that it changes until it ends.
+fn write_part(db: &sled::Db, part: Writes) -> sled::Result<()> {
+    for (key, record) in part {
         match record {
-            Some(record) => batch.insert(key, record),
-            None => batch.remove(key),
-        }
+            Some(record) => db.insert(key, record)?,
+            None => db.remove(key)?,
+        };
     }
-    batch
+    db.flush().map(drop)
 }
 
 impl Target {
@@ -329,9 +331,8 @@ impl Target {
     /// Applies the writes to sled and flushes them.
     pub(super) fn write_db(&self, writes: Writes) -> Result<(), DiskError> {
         for part in split(writes) {
-            self.db.apply_batch(batch(part)).map_err(DiskError::failed_to("write to", &self.db_path))?;
+            write_part(&self.db, part).map_err(DiskError::failed_to("write to", &self.db_path))?;
         }
-        self.db.flush().map_err(DiskError::failed_to("flush", &self.db_path))?;
         if self.synchronous {
             return Ok(());
         }
@@ -342,17 +343,34 @@ impl Target {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::record::PART_BYTES;
 
     #[test]
-    fn sled_gets_every_write_in_small_batches_and_the_head_last() {
+    fn a_checkpoint_gives_sled_fewer_buffers_at_once_than_it_has_threads() {
+        const BUFFER_BYTES: u64 = 512 << 10;
+        let db = sled::Config::new().temporary(true).flush_every_ms(None).open().unwrap();
+        let record = |part| (Key::SnapshotPart { index: 1, part }.to_bytes(), Some(vec![7; PART_BYTES]));
+        for part in split((0..1_000).map(record).collect()) {
+            let before = db.size_on_disk().unwrap();
+            write_part(&db, part).unwrap();
+            let written = db.size_on_disk().unwrap();
+            assert_eq!(db.flush().unwrap(), 0, "sled is still writing");
+            // The rest is left for the pages that sled relocates from sparse segments.
+            assert!(written.saturating_sub(before) <= 3 * BUFFER_BYTES, "from {before} to {written} bytes");
+        }
+        assert_eq!(db.len(), 1_000);
+    }
+
+    #[test]
+    fn sled_gets_every_write_in_small_parts_and_the_head_last() {
         let head = Key::Head.to_bytes();
-        for count in [0, 1, RECORDS_PER_SLED_BATCH - 1, RECORDS_PER_SLED_BATCH, 1_000] {
+        for count in [0, 1, RECORDS_PER_FLUSH - 1, RECORDS_PER_FLUSH, 1_000] {
             // The keys sort on both sides of the head.
             let write =
                 |n: usize| (format!("{}{n}", ["e", "p"][n % 2]).into_bytes(), (!n.is_multiple_of(3)).then(|| vec![1]));
             let writes: Writes = (0..count).map(write).chain([(head.clone(), Some(vec![2]))]).collect();
             let parts: Vec<Writes> = split(writes.clone()).collect();
-            assert!(parts.iter().all(|part| part.len() <= RECORDS_PER_SLED_BATCH));
+            assert!(parts.iter().all(|part| part.len() <= RECORDS_PER_FLUSH));
             assert_eq!(parts.iter().position(|part| part.contains_key(&head)), Some(parts.len() - 1));
             assert_eq!(parts.into_iter().flatten().collect::<Writes>(), writes);
         }
