@@ -169,6 +169,23 @@ async fn a_copy_that_a_crash_cut_off_is_completed() {
     }
 }
 
+#[tokio::test]
+async fn a_volume_with_a_disk_of_its_own_begins_with_the_image_s_files() {
+    let host = Host::new();
+    fs::create_dir_all(host.layer().join("srv")).expect("made");
+    fs::write(host.layer().join("srv/file"), "image\n").expect("written");
+    let disk = tempfile::tempdir_in("/dev/shm").expect("a directory on another file system");
+    let home = host.config.data_dir.join("volumes/shop_data");
+    // The failed attempt of an earlier release.
+    fs::create_dir_all(home.join("whole/file")).expect("made");
+    symlink(disk.path(), home.join("data")).expect("linked");
+    for (name, want) in [("t1", "image\n"), ("t2", "own\n")] {
+        let spec = with(vec![volume(Some("shop_data"), "/srv")], "cat /srv/file; echo own > /srv/file");
+        assert_eq!(host.script(name, spec).await.1, want, "{name}");
+    }
+    assert_eq!(fs::read_to_string(disk.path().join("file")).expect("read"), "own\n");
+}
+
 /// On another file system the copy cannot be renamed into place atomically.
 #[tokio::test]
 async fn a_volume_elsewhere_begins_with_all_of_the_image_s_files_or_none() {

@@ -329,15 +329,19 @@ impl Volumes {
     fn fill(&self, name: &VolumeName, volume: &Volume, layers: &[PathBuf], at: &Path) -> Result<(), VolumeError> {
         let lock = self.imports.changing.of(name);
         let _guard = lock.lock().unwrap_or_else(PoisonError::into_inner);
-        let wanted = fill::is_wanted(volume.home.as_deref(), &volume.path);
-        if !wanted.map_err(failed(format!("read volume {name}")))? {
+        let read = || failed(format!("read volume {name}"));
+        let home = match volume.home.as_deref() {
+            Some(_) if import::is_elsewhere(&volume.path).map_err(read())? => None,
+            home => home,
+        };
+        if !fill::is_wanted(home, &volume.path).map_err(read())? {
             return Ok(());
         }
         let place = self.place(true)?;
         let step = || format!("copy the image's files in {} to volume {name}", at.display());
         fill::mount_image(layers, &place.0).map_err(failed(step()))?;
         let Some(from) = open_within(&place.0, at).map_err(failed(step()))? else { return Ok(()) };
-        let filled = match &volume.home {
+        let filled = match home {
             Some(home) => fill::copy_staged(&from, home, &volume.path),
             None => fill::copy_to_external(&from, &volume.path),
         };

@@ -22,12 +22,13 @@ use nix::{
 };
 use roster_runtime::rootfs::copy_up;
 
+use super::import::is_elsewhere;
 use crate::linux::disk::private_dir;
 
 const BEGUN: &str = "begun";
 const WHOLE: &str = "whole";
 
-/// Whether the volume needs to be populated. `home` is its directory, if it is on the node's own disk.
+/// Whether the volume needs to be populated. `home` is its directory, if `data` is on the same disk.
 pub(super) fn is_wanted(home: Option<&Path>, data: &Path) -> io::Result<bool> {
     match fs::read_dir(data) {
         // A file server may deny root access that the container's user has.
@@ -125,6 +126,10 @@ pub(super) fn complete(home: &Path, data: &Path) -> io::Result<()> {
     let whole = home.join(WHOLE);
     if !whole.exists() {
         return Ok(());
+    }
+    // Earlier releases staged a copy that they could not move to another disk.
+    if is_elsewhere(data)? {
+        return fs::remove_dir_all(&whole);
     }
     for entry in fs::read_dir(&whole)? {
         let entry = entry?;
