@@ -108,6 +108,12 @@ impl DrainTracker {
             if self.here.is_empty() && self.away.is_empty() && !left.is_empty() {
                 anstream::eprintln!("{} to leave", counted(left.len()));
             }
+            for task in left.iter().filter(|task| matches!(task.status.cause, Some(Cause::NoNode { .. }))) {
+                if let Some(cause) = task.status.cause.as_ref().filter(|_| self.stuck.insert(task.id.clone())) {
+                    let why = if is_pinned(task) { why(task, &self.services) } else { lists::cause(cause, now()) };
+                    anstream::eprintln!("{} stays: {}", full_name(task), clean(&why));
+                }
+            }
             let now_here = left.iter().map(|task| (task.id.clone(), task.clone())).collect();
             let before = std::mem::replace(&mut self.here, now_here);
             let gone = before.into_values().filter(|task| !self.here.contains_key(&task.id));
@@ -116,13 +122,6 @@ impl DrainTracker {
             let over = timeout > Duration::ZERO && began.elapsed() >= timeout;
             if over || self.away.is_empty() && left.iter().all(is_pinned) {
                 return Ok(left);
-            }
-            // After the last round, the caller reports these.
-            for task in left.iter().filter(|task| matches!(task.status.cause, Some(Cause::NoNode { .. }))) {
-                if let Some(cause) = task.status.cause.as_ref().filter(|_| self.stuck.insert(task.id.clone())) {
-                    let why = if is_pinned(task) { why(task, &self.services) } else { lists::cause(cause, now()) };
-                    anstream::eprintln!("{} stays: {}", full_name(task), clean(&why));
-                }
             }
             sleep(POLL_INTERVAL).await;
         }
