@@ -16,7 +16,7 @@
 //! sled moves to separate files (`blobs`) are not flushed at all. Therefore:
 //! - its directory has the attribute S of chattr(1), which its files inherit, so each of sled's writes is on disk
 //!   before the next begins, the order that it was designed for;
-//! - on file systems without that attribute, each batch ends with fdatasync(2), the best available substitute;
+//! - on file systems without that attribute, each checkpoint ends with fdatasync(2), the best available substitute;
 //! - records are kept small enough that sled never moves them.
 
 use std::{
