@@ -181,3 +181,28 @@ fn the_check_names_the_host_that_is_not_upgraded_yet() {
     });
     cluster.down();
 }
+
+#[test]
+fn plain_containers_sent_files_and_moved_volumes_outlast_the_upgrade() {
+    let cluster = TestCluster::up_of(3, 3, &released());
+    let file = repository().join("tests/released/stacks/shards/compose.yaml");
+    cluster.apply(SPEC);
+    cluster.ok(&["apply", "--timeout=60s", &file.to_string_lossy()]);
+    cluster.ok(&["exec", "shard.2", "sh", "-c", "echo row > /data/rows"]);
+    cluster.ok(&["volume", "move", "shard-2"]);
+    cluster.ok(&["run", "-d", "--init", "--name", "plain", "-p", "8095:8080", "roster-hello"]);
+    cluster.ok(&["run", "--name", "exited", "roster-hello", "sh", "-c", "echo run >> /rows; cat /rows"]);
+    let pids = || -> Vec<u32> { cluster.tasks().iter().filter(|task| task["stack"] != "u").map(pid).collect() };
+    let before = pids();
+    assert_eq!(before.len(), 3);
+
+    upgrade_under_load(&cluster, 8080);
+    let output = apply_today(&cluster, &file);
+    assert!(output.contains("Nothing to do"), "{output}");
+    assert_eq!(pids(), before, "a container was restarted");
+
+    assert_eq!(cluster.ok(&["start", "--attach", "exited"]), "run\nrun\n");
+    cluster.ok(&["volume", "revert", "--yes", "shard-2"]);
+    assert_eq!(cluster.ok(&["exec", "shard.2", "cat", "/data/rows", "/site/page"]), "row\nsent\n");
+    cluster.down();
+}

@@ -16,8 +16,13 @@ use crate::harness::{Host, task};
 async fn what_a_released_agent_stored_is_taken_up_whole() {
     for (release, archive) in records::of_each_release("agent.tar.gz") {
         eprintln!("the data of {release}");
-        // fbd0efa did not build images.
-        take_up(&archive, if release == "fbd0efa" { 1 } else { 2 }).await;
+        // Built images came with the second release, and sent files with the third.
+        let image_count = match release.as_str() {
+            "fbd0efa" => 1,
+            "89596bf" => 2,
+            _ => 4,
+        };
+        take_up(&archive, image_count).await;
     }
 }
 

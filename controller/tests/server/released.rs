@@ -180,15 +180,22 @@ const PARTS: [&str; 13] = [
 /// The additional parts that releases after fbd0efa store.
 const LATER_PARTS: [&str; 7] = ["volumes", "networks", "files", "history", "faults", "incidents", "forgotten_events"];
 
+/// The additional parts that releases after 89596bf store. Their records have a second node, for a volume move.
+const MOVE_PARTS: [&str; 2] = ["volume_moves", "volume_copies"];
+
 #[test]
 fn a_released_snapshot_is_read_and_written_whole() {
     for Recorded { release, backup, .. } in recorded() {
         let then = Stored::of(state_in(&backup));
-        let later = if release == "fbd0efa" { &[][..] } else { &LATER_PARTS };
-        assert_eq!(then.parts(), PARTS.iter().chain(later).copied().collect(), "of {release}");
+        let (parts, nodes) = match release.as_str() {
+            "fbd0efa" => (PARTS.to_vec(), 1),
+            "89596bf" => ([&PARTS[..], &LATER_PARTS].concat(), 1),
+            _ => ([&PARTS[..], &LATER_PARTS, &MOVE_PARTS].concat(), 2),
+        };
+        assert_eq!(then.parts(), BTreeSet::from_iter(parts), "of {release}");
         let count = |part: &str| then.get(part).map_or(0, Stored::len);
         assert!(
-            count("services") >= 4 && count("tasks") > 8 && count("nodes") == 1 && count("events") > 20,
+            count("services") >= 4 && count("tasks") > 8 && count("nodes") == nodes && count("events") > 20,
             "{then:?}"
         );
         let state = ClusterState::decode(state_in(&backup)).expect("today's state reads it");
@@ -213,7 +220,9 @@ async fn a_released_log_is_read_whole() {
 #[tokio::test]
 async fn a_controller_goes_on_with_what_a_release_left() {
     for Recorded { release, dir, backup } in recorded() {
-        let count = Stored::of(state_in(&backup)).get("services").map_or(0, Stored::len);
+        // A watch omits plain containers unless it names them.
+        let containers = ClusterState::decode(state_in(&backup)).expect("a state").containers().count();
+        let count = Stored::of(state_in(&backup)).get("services").map_or(0, Stored::len) - containers;
         let data = dir.path().join("data");
         std::fs::rename(dir.path().join("controller"), data).expect("where the controller looks");
         let controller = Controller::start_in(dir, &[]).await;

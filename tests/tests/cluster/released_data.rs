@@ -9,7 +9,7 @@ use crate::records;
 
 /// One host, with its daemons not yet started, for each release that stored volumes, networks, secrets, history, jobs
 /// and built images.
-fn hosts() -> impl Iterator<Item = Cluster> {
+fn hosts() -> impl Iterator<Item = (String, Cluster)> {
     let later = |file| records::of_each_release(file).into_iter().filter(|(release, _)| release != "fbd0efa");
     let archives: Vec<_> = later("controller.tar.gz").zip(later("agent.tar.gz")).collect();
     assert!(!archives.is_empty(), "no such release is recorded");
@@ -24,7 +24,7 @@ fn hosts() -> impl Iterator<Item = Cluster> {
             cp "$(command -v busybox)" agent/images/layers/*/bin"#;
         let unpacked = run(Command::new("sh").args(["-ec", unpack]).current_dir(cluster.path("")));
         unpacked.unwrap_or_else(|error| panic!("{error}"));
-        cluster
+        (release, cluster)
     })
 }
 
@@ -35,9 +35,33 @@ fn sh(cluster: &Cluster, service: &str, script: &str) -> String {
     })
 }
 
-fn runs_the_store(mut cluster: Cluster) {
+/// Checks what releases after 89596bf store: plain containers, sent files, and volumes of replicas, one of them moved.
+fn runs_the_shards_and_containers(cluster: &Cluster) {
+    for slot in 1..=2 {
+        let files = sh(cluster, &format!("shards/shard.{slot}"), "cat /data/rows /site/page /page /started");
+        assert_eq!(files, format!("shard {slot}\nsent\nsent\n"));
+    }
+    let text = cluster.ok(&["apply", &cluster.path("stacks/shards/compose.yaml").to_string_lossy()]);
+    assert!(text.contains("Nothing to do"), "{text}");
+    let volumes = cluster.ok(&["volume", "ls", "-q"]);
+    assert_eq!(volumes.matches("shard-2.copy-").count(), 2, "{volumes}");
+
+    // Each run adds a line to the container's own files and to two volumes, and prints all three.
+    assert_eq!(cluster.ok(&["logs", "exited"]).matches("run\n").count(), 3);
+    assert_eq!(cluster.ok(&["start", "--attach", "exited"]), "run\n".repeat(6));
+    assert_eq!(cluster.ok(&["start", "--attach", "created"]), "created\n");
+    assert_eq!(sh(cluster, "running", "echo restarted"), "restarted\n");
+    assert_eq!(cluster.json(&["services", "stopped", "-o", "json"])[0]["stopped"], true);
+    cluster.ok(&["rm", "--force", "--volumes", "shards", "exited", "created", "running"]);
+    cluster.ok(&["volume", "rm", "plain"]);
+}
+
+fn runs_the_store(release: &str, mut cluster: Cluster) {
     cluster.start_agent();
     cluster.ok(&["node", "activate", "vm1"]);
+    if release != "89596bf" {
+        runs_the_shards_and_containers(&cluster);
+    }
     let volumes = "cat /data/migrations /data/rows /outside/rows /anonymous/rows; stat -c '%u:%g %a' /data/rows";
     assert_eq!(sh(&cluster, "store/db", volumes), "migrated\ndata\noutside\nanonymous\n33:33 640\n");
     let files = "for file in /run/secrets/* /etc/tuning.conf; do cat $file; echo; done";
@@ -62,19 +86,19 @@ fn runs_the_store(mut cluster: Cluster) {
 
 #[test]
 fn a_released_host_runs_its_stacks_with_their_data() {
-    for mut cluster in hosts() {
+    for (release, mut cluster) in hosts() {
         cluster.start_controller();
-        runs_the_store(cluster);
+        runs_the_store(&release, cluster);
     }
 }
 
 #[test]
 fn a_released_backup_is_restored_with_its_secrets() {
-    for mut cluster in hosts() {
+    for (release, mut cluster) in hosts() {
         fs::remove_dir_all(cluster.path("controller")).expect("ours");
         cluster.start_controller();
         let backup = cluster.path("backup");
         cluster.ok(&["cluster", "restore", "--advertise", "127.0.0.1:7640", &backup.to_string_lossy()]);
-        runs_the_store(cluster);
+        runs_the_store(&release, cluster);
     }
 }

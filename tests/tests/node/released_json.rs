@@ -152,14 +152,40 @@ fn json_has_every_field_that_it_had() {
     ] {
         look(arguments);
     }
+
+    // Features added after 89596bf: plain containers, a volume for each replica, sent files, probes and checks.
+    let shards = store.replace("/store/compose", "/shards/compose");
+    look(&["plan", &shards]);
+    run(&["apply", &shards]);
+    run(&["run", "-d", "--init", "--name", "plain", "-p", "18081:8080", "-v", "/own", "roster-hello"]);
+    for arguments in [
+        &["ps", "shards"][..],
+        &["services", "shards"],
+        &["inspect", "shards/shard"],
+        &["inspect", "shards/shard.1"],
+        &["volume", "inspect", "shard-1"],
+        &["ps", "plain"],
+        &["inspect", "plain"],
+        &["system", "df"],
+    ] {
+        look(arguments);
+    }
+    // The exit code depends on the host.
+    let check = attempt(&["cluster", "check", "-o", "json", "--skip=disk-sync"]);
+    fields("cluster check", &serde_json::from_str(&check.stdout).expect("JSON"), &mut found);
     let image = run(&["image", "inspect", "store-app:1"]);
     fields("image inspect", &serde_json::from_str(&image).expect("JSON"), &mut found);
 
     // The file paths differ between runs.
-    let unnamed = |field: String| field.replace(&*file, "FILE").replace(&*store, "STORE").replace(&keys, "KEYS");
+    let paths = [(&*file, "FILE"), (&*store, "STORE"), (&keys, "KEYS"), (&shards, "SHARDS")];
+    let unnamed = |field: String| paths.iter().fold(field, |field, (path, name)| field.replace(path, name));
     let found: BTreeSet<String> = found.into_iter().map(unnamed).collect();
     if let Some(record) = std::env::var_os("ROSTER_RECORD") {
-        let lines: String = found.iter().map(|field| format!("{field}\n")).collect();
+        // `why` prints only the last events, so the kinds of causes among them depend on timing.
+        let is_certain = |field: &&String| {
+            field.split_once(".events[].cause.").is_none_or(|(_, key)| ["kind", "message"].contains(&key))
+        };
+        let lines: String = found.iter().filter(is_certain).map(|field| format!("{field}\n")).collect();
         fs::write(Path::new(&record).join("rctl-json.txt"), lines).expect("the directory is ours");
     }
     for (release, known) in records::of_each_release("rctl-json.txt") {
@@ -168,7 +194,7 @@ fn json_has_every_field_that_it_had() {
         assert!(known.lines().count() > 200 && missing.is_empty(), "of {release}, missing: {missing:#?}");
     }
     cluster.ok(&["rm", "a"]);
-    cluster.ok(&["rm", "--volumes", "store"]);
+    cluster.ok(&["rm", "--volumes", "--force", "store", "shards", "plain"]);
     cluster.ok(&["volume", "rm", "outside"]);
     cluster.down();
 }

@@ -159,7 +159,7 @@ fn other_tools_read_the_tables_and_the_histograms() {
 }
 
 #[test]
-fn a_directory_of_the_last_release_opens() {
+fn the_results_of_89596bf_open() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("results.jsonl"), include_str!("../../../../tests/released/89596bf/results.jsonl"))
         .unwrap();
@@ -170,4 +170,20 @@ fn a_directory_of_the_last_release_opens() {
     directory.publish().unwrap();
     let table = fs::read_to_string(dir.path().join("runs.csv")).unwrap();
     assert!(table.contains("\n5,1,faults,1,2026-12-26T21:15:18.564114424Z,,1,1500,7,"), "{table}");
+}
+
+#[test]
+fn a_directory_of_5a6555ba_is_resumed_and_gives_the_same_tables() {
+    let recorded = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released/5a6555b/results");
+    let dir = tempfile::tempdir().unwrap();
+    fs::copy(recorded.join("results.jsonl"), dir.path().join("results.jsonl")).unwrap();
+    let (experiment, runs) = ResultsDir::read(&recorded).unwrap();
+    let (directory, before) = ResultsDir::open(dir.path(), &experiment).unwrap();
+    assert_eq!((before.len(), before), (6, runs));
+    directory.publish().unwrap();
+    for name in fs::read_dir(&recorded).unwrap().map(|entry| entry.unwrap().file_name()) {
+        let [then, now] = [&*recorded, dir.path()].map(|dir| fs::read_to_string(dir.join(&name)).unwrap());
+        // The report is for people, and may change.
+        assert!(name == "report.html" || then == now, "{name:?} was:\n{then}\nand is:\n{now}");
+    }
 }
