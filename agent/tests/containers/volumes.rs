@@ -24,7 +24,7 @@ use crate::harness::{Host, assignment, sh, task};
 
 fn volume(name: Option<&str>, target: &str) -> Mount {
     let name = name.map(|name| name.parse().expect("a name"));
-    Mount::Volume { name, target: target.into(), read_only: false, no_copy: false, subpath: None }
+    Mount::volume(name, target.into())
 }
 
 fn with(mounts: Vec<Mount>, script: &str) -> TaskSpec {

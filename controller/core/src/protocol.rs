@@ -9,7 +9,7 @@ use roster_model::feature::Feature;
 /// Raise the upper bound when a message or command that older controllers do not know, or interpret differently, would
 /// break a guarantee. Keep the previous version for one release, to allow rolling upgrades; until every controller in
 /// the state supports the new version, propose nothing that needs it.
-pub const PROTOCOLS: RangeInclusive<u32> = 1..=5;
+pub const PROTOCOLS: RangeInclusive<u32> = 1..=6;
 
 /// The version that added most [`Feature`]s that specs use, `environment_unset`, and the stored
 /// history of updates.
@@ -30,6 +30,9 @@ pub const SENT_FILES: u32 = 5;
 
 /// The version that added volume moves, and a volume for each replica.
 pub const MOVES: u32 = 5;
+
+/// The version that added the nodes and the labels of anonymous volumes.
+pub const ANONYMOUS_VOLUMES: u32 = 6;
 
 /// The version that a controller needs in order to store a spec with this feature.
 pub fn needed_for(feature: Feature) -> u32 {

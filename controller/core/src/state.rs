@@ -8,6 +8,7 @@
 //! to equal bytes. Absent: clocks, randomness, files, and any decision about what to do next, which belongs to
 //! [`crate::plan`].
 
+mod anonymous_volumes;
 mod apply;
 mod assignments;
 mod brake;
@@ -61,6 +62,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::slots::{has_short_history, sticky_node};
 pub use self::{
+    anonymous_volumes::LastNode,
     apply::Applied,
     brake::{Brake, WINDOW as BRAKE_WINDOW},
     codec::CodecError,
@@ -190,6 +192,10 @@ pub struct Service {
     /// The specs for the volumes that are created for each replica, by template.
     #[serde(default, skip_serializing_if = "is_default")]
     pub volume_templates: BTreeMap<VolumeName, VolumeSpec>,
+    /// For a service with anonymous volumes: the node on which each replica last ran, from tasks that have been removed.
+    /// Read it through [`ClusterState::last_node`].
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub last_nodes: OrdMap<u32, LastNode>,
 }
 
 /// A job's position in its schedule.
@@ -242,6 +248,7 @@ impl Service {
             stopped: false,
             container: None,
             volume_templates: BTreeMap::new(),
+            last_nodes: OrdMap::new(),
         }
     }
 

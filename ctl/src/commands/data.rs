@@ -29,9 +29,7 @@ pub(super) async fn warn<'a>(
     options: &ConnectOptions,
 ) -> Vec<&'a ServicePlan> {
     let services: Vec<&ServicePlan> = plan.services.iter().filter(|service| wanted(service)).collect();
-    for service in &services {
-        service.warnings.iter().for_each(|text| print_warning(service, text));
-    }
+    services.iter().copied().for_each(print_warnings);
     warn_of_images(stack, services, options).await
 }
 
@@ -70,6 +68,11 @@ pub(super) async fn warn_of_images<'a>(
         }
     }
     unknown
+}
+
+/// Prints the controller's warnings.
+pub(super) fn print_warnings(service: &ServicePlan) {
+    service.warnings.iter().for_each(|text| print_warning(service, text));
 }
 
 fn print_warning(service: &ServicePlan, text: &str) {

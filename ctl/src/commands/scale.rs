@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use roster_client::{Client, all, converge::Goal, lookup};
 use roster_model::{
-    id::{ServiceId, Version},
-    report::ServiceView,
+    id::Version,
+    report::{ServicePlan, ServiceView},
 };
 use roster_proto::wire;
 
-use super::converge;
+use super::{converge, data};
 use crate::{
     cli::Scale,
     error::{Error, Outcome},
@@ -18,14 +18,20 @@ use crate::{
 pub(super) async fn run(args: Scale, client: &mut Client) -> Result<Outcome, Error> {
     let mut replicas = BTreeMap::new();
     let mut services = BTreeSet::new();
+    let mut may_leave_data = false;
     for (name, count) in args.replicas {
-        let id = resolve(client, &name).await?;
+        let ServiceView { id, local_data, .. } = find(client, &name).await?;
+        may_leave_data |= !local_data.is_empty();
         if replicas.insert(id.to_string(), count).is_some_and(|earlier| earlier != count) {
             return Err(Error::Usage(format!("service {id} is given two different counts")));
         }
         services.insert(id);
     }
-    let version = Version(client.scale(wire::ScaleRequest { replicas }).await?.into_inner().version);
+    let request = wire::ScaleRequest { replicas };
+    if may_leave_data {
+        warn_of_plan(client, request.clone()).await?;
+    }
+    let version = Version(client.scale(request).await?.into_inner().version);
     if args.waiting.detach {
         if !args.quiet {
             converge::print_detached(version);
@@ -36,12 +42,19 @@ pub(super) async fn run(args: Scale, client: &mut Client) -> Result<Outcome, Err
     converge::wait(client, goal, args.waiting, args.quiet).await
 }
 
-/// Resolves a service name, which may lack its stack, to the full name.
-pub(super) async fn resolve(client: &mut Client, name: &str) -> Result<ServiceId, Error> {
+async fn warn_of_plan(client: &mut Client, request: wire::ScaleRequest) -> Result<(), Error> {
+    let change = Some(wire::preview_request::Change::Scale(request));
+    let plans: Vec<ServicePlan> = all(client.preview(wire::PreviewRequest { change }).await?.into_inner().services)?;
+    plans.iter().for_each(data::print_warnings);
+    Ok(())
+}
+
+/// The service with this name, which may lack its stack.
+async fn find(client: &mut Client, name: &str) -> Result<ServiceView, Error> {
     let request = wire::ListServicesRequest { filter: Some(lookup::by_service(name)), containers: false };
     let services: Vec<ServiceView> = all(roster_client::services(client, request).await?.services)?;
     match services.into_iter().next() {
-        Some(view) => Ok(view.id),
+        Some(view) => Ok(view),
         None => Err(Error::NotFound(format!("there is no service {name}: `rctl services` lists them"))),
     }
 }

@@ -134,7 +134,7 @@ fn short(context: &mut Context<'_>, text: &str, span: Span) -> Option<Mount> {
         [source, to, options] => (*source, *to, *options),
         [path] if path.starts_with('/') => {
             let target = target(context, path, span)?;
-            return Some(Mount::Volume { name: None, target, read_only: false, no_copy: false, subpath: None });
+            return Some(Mount::volume(None, target));
         }
         [name] if !name.is_empty() => {
             let message = format!("the volume {} has no path in the container", quoted(name));

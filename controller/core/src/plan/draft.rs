@@ -257,7 +257,8 @@ impl Draft {
         let pinned = matches!(slot, Slot::Node(_))
             || beside.is_some()
             || service.spec.placement.max_replicas_per_node > 0
-            || volumes::differ_by_slot(service);
+            || volumes::differ_by_slot(service)
+            || service.has_anonymous_volumes();
         let is_refused = !pinned && self.refused.as_ref() == Some(&kind);
         let placed = || self.state.tasks_in(&service.id, slot).filter(|task| task.node.is_some());
         // A job's next run is new work.

@@ -120,7 +120,13 @@ impl Comparison<'_> {
         let (volumes, directories) = pins.unwrap_or_default();
         let slots = self.slots(id);
         let mut warnings = asked.map(|service| data::warnings(self.asked, service)).unwrap_or_default();
+        // Scaling changes little in a spec, and would repeat the warnings of its apply.
+        let is_scaled =
+            |old: &&Arc<Service>| self.stack.is_none() && asked.is_some_and(|new| new.spec.mode != old.spec.mode);
+        let known = before.filter(is_scaled).map(|old| data::warnings(self.before, old)).unwrap_or_default();
+        warnings.retain(|warning| !known.contains(warning));
         warnings.extend(asked.and_then(|service| data::crowding(service, &volumes)));
+        warnings.extend(asked.into_iter().flat_map(|service| data::left_behind(self.asked, service, &slots)));
         let has_new_limits = before.zip(asked).is_some_and(|(old, new)| old.spec.log_limits != new.spec.log_limits);
         if has_new_limits && slots.iter().any(|slot| slot.action == SlotAction::Keep) {
             warnings.push(format!("running replicas keep their log limits until `rctl restart {id}`"));

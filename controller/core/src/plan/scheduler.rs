@@ -48,8 +48,8 @@ pub(super) struct Requirements<'a> {
     features: Vec<Feature>,
     /// The task's data that exists only on some nodes.
     pins: Vec<Pin<'a>>,
-    /// A move would leave this data behind, so the task is never moved for an even spread.
-    has_anonymous_volumes: bool,
+    /// The node that has the replica's anonymous volumes, which is preferred however uneven that leaves the service.
+    anonymous_volumes_on: Option<&'a NodeId>,
 }
 
 /// The nodes, with the resources reserved on each.
@@ -93,7 +93,11 @@ impl<'a> Requirements<'a> {
         }
         let pins = volumes::pins(state, service, spec, slot);
         let has_anonymous_volumes = service.has_image_volumes || spec.has_anonymous_volumes();
-        Some(Self { features, pins, has_anonymous_volumes, ..Self::of_placed(service, slot, version)? })
+        let last_node = || state.last_node(service, slot).or_else(|| home(state, &service.id, slot));
+        // Global replicas and plain containers have only one node, and are not started there while it is paused.
+        let can_move = service.is_applied() && matches!(slot, Slot::Replica(_));
+        let anonymous_volumes_on = (has_anonymous_volumes && can_move).then(last_node).flatten();
+        Some(Self { features, pins, anonymous_volumes_on, ..Self::of_placed(service, slot, version)? })
     }
 
     /// The resources that an assigned task occupies on its node, without the requirements that only matter for placing
@@ -117,7 +121,7 @@ impl<'a> Requirements<'a> {
             devices: &spec.rights.cdi,
             features: Vec::new(),
             pins: Vec::new(),
-            has_anonymous_volumes: false,
+            anonymous_volumes_on: None,
         })
     }
 
@@ -175,7 +179,9 @@ impl Hosts {
     /// that leaves its service uneven, so the result does not depend on how many replicas are replaced at once.
     pub(super) fn take(&mut self, state: &ClusterState, ask: &Requirements<'_>) -> Option<NodeId> {
         if let Some(only) = ask.goal() {
-            let host = self.get_mut(only).filter(|host| filter::rejection(host, ask).is_none())?;
+            let host = self
+                .get_mut(only)
+                .filter(|host| filter::rejection(host, ask).is_none() || filter::can_return(host, ask))?;
             host.promise(ask);
             self.ranking = None;
             return Some(only.clone());
@@ -189,9 +195,11 @@ impl Hosts {
         let best = ranking.best(&self.hosts);
         let stays = |home: &usize| {
             let able = self.hosts.get(*home).is_some_and(|host| filter::rejection(host, ask).is_none());
-            able && (ask.has_anonymous_volumes || best.is_none_or(|best| ranking.crowd(*home) <= ranking.crowd(best)))
+            able && best.is_none_or(|best| ranking.crowd(*home) <= ranking.crowd(best))
         };
-        let taken = home.filter(stays).or(best);
+        let can_return = |place: &usize| self.hosts.get(*place).is_some_and(|host| filter::can_return(host, ask));
+        let with_data = ask.anonymous_volumes_on.and_then(|node| self.place(node)).filter(can_return);
+        let taken = with_data.or(home.filter(stays)).or(best);
         if let Some(host) = taken.and_then(|place| self.hosts.get_mut(place)) {
             host.promise(ask);
         }
@@ -234,7 +242,13 @@ impl Hosts {
         let order = |host: &&Host| {
             let is_full = nano_cpus > host.free_nano_cpus() || memory > host.free_memory();
             let refuses_any = asks.iter().any(|(ask, count)| *count > 0 && filter::rejection(host, ask).is_some());
-            (filter::rejection(host, first).is_some(), is_full || refuses_any, score::rank(host, 0))
+            let leaves_data = |(ask, _): &&(Requirements<'_>, u64)| !filter::can_return(host, ask);
+            (
+                asks.iter().filter(leaves_data).count(),
+                filter::rejection(host, first).is_some(),
+                is_full || refuses_any,
+                score::rank(host, 0),
+            )
         };
         suited.min_by_key(order).map(|host| host.node.id.clone())
     }

@@ -9,7 +9,7 @@ use roster_model::{
 };
 
 use super::{ClusterState, Rollout, Service};
-use crate::protocol::{DATA, FEATURES, MOVES, PLAIN, PROBES, needed_for};
+use crate::protocol::{ANONYMOUS_VOLUMES, DATA, FEATURES, MOVES, PLAIN, PROBES, needed_for};
 
 impl ClusterState {
     /// The protocol versions in `own` that a new controller may join with.
@@ -35,7 +35,14 @@ impl ClusterState {
         let needs_moves = !self.volume_moves.is_empty()
             || !self.volume_copies.is_empty()
             || self.services.values().any(|service| !service.volume_templates.is_empty());
-        let needed = [(needs_features, FEATURES), (needs_data, DATA), (needs_plain, PLAIN), (needs_moves, MOVES)];
+        let needs_last_nodes = self.records_last_nodes() && self.services.values().any(|it| !it.last_nodes.is_empty());
+        let needed = [
+            (needs_features, FEATURES),
+            (needs_data, DATA),
+            (needs_plain, PLAIN),
+            (needs_moves, MOVES),
+            (needs_last_nodes, ANONYMOUS_VOLUMES),
+        ];
         let oldest = needed.into_iter().filter_map(|(is_needed, protocol)| is_needed.then_some(protocol));
         let earlier = self.services.values().filter_map(|service| service.rollout.earlier.as_ref());
         let specs = self.services.values().flat_map(|service| service.specs.values()).map(|spec| &**spec);

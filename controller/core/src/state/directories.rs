@@ -103,7 +103,7 @@ impl ClusterState {
 
     /// Describes the data that a replica leaves behind when it moves. Used in events, so the wording must not change.
     pub fn local_data(&self, service: &Service) -> Vec<String> {
-        let anonymous = service.has_image_volumes || service.spec.task.has_anonymous_volumes();
+        let anonymous = service.has_anonymous_volumes();
         // Files on another node may be a network share, or a stale copy.
         let is_pinned = |source: &Path| service.spec.pinned_sources().any(|pinned| pinned == source);
         let stays = |source: &&Path| {

@@ -14,7 +14,7 @@ fn volumes(text: &str) -> (Vec<(String, VolumeSpec)>, Vec<Mount>) {
 
 fn volume(name: Option<&str>, target: &str) -> Mount {
     let name = name.map(|name| name.parse().expect("a name"));
-    Mount::Volume { name, target: target.into(), read_only: false, no_copy: false, subpath: None }
+    Mount::volume(name, target.into())
 }
 
 #[test]

@@ -69,7 +69,7 @@ pub fn creation(fields: &mut Fields, network: FindNetwork<'_>) -> Result<Creatio
     let task = &mut creation.spec.task;
     for target in fields.get::<BTreeMap<String, Value>>("Volumes")?.keys().map(|target| mounts::clean(target)) {
         if !task.mounts.iter().any(|mount| mount.target() == target) {
-            task.mounts.push(Mount::Volume { name: None, target, read_only: false, no_copy: false, subpath: None });
+            task.mounts.push(Mount::volume(None, target));
         }
     }
     let mode = if fields.get("NetworkDisabled")? { "none".to_owned() } else { mode };

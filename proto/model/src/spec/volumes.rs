@@ -1,6 +1,9 @@
 //! Volume definitions, and the volumes that a task needs.
 
-use std::{collections::BTreeMap, path::Path};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -73,6 +76,11 @@ impl VolumeSpec {
 }
 
 impl Mount {
+    /// A writable mount of a whole volume, which is anonymous if it has no name.
+    pub fn volume(name: Option<VolumeName>, target: PathBuf) -> Self {
+        Self::Volume { name, target, read_only: false, no_copy: false, subpath: None }
+    }
+
     /// The mount point in the container.
     pub fn target(&self) -> &Path {
         match self {

@@ -18,13 +18,7 @@ pub(in crate::linux) fn with_declared<'a>(
             || spec.files.iter().any(|file| file.target == *place);
         fits && !taken
     };
-    let own = |place: &Path| Mount::Volume {
-        name: None,
-        target: place.to_owned(),
-        read_only: false,
-        no_copy: false,
-        subpath: None,
-    };
+    let own = |place: &Path| Mount::volume(None, place.to_owned());
     let own: Vec<Mount> = declared.map(Path::new).filter(is_free).map(own).collect();
     if own.is_empty() {
         return Cow::Borrowed(assignment);

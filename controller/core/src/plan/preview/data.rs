@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 use roster_model::{
     id::{NodeId, Slot},
-    report::{DirectoryPin, VolumePin},
+    report::{DirectoryPin, SlotAction, SlotPlan, VolumePin},
     spec::{Mode, UpdateOrder},
 };
 
@@ -65,6 +65,18 @@ pub(super) fn crowding(service: &Service, pins: &[VolumePin]) -> Option<String> 
     ))
 }
 
+/// Warns of each replica that will start on another node than the one with its anonymous volumes.
+pub(super) fn left_behind(state: &ClusterState, service: &Service, slots: &[SlotPlan]) -> Vec<String> {
+    let warning = |SlotPlan { slot, node, .. }: &SlotPlan| {
+        let (from, to) = (state.last_node(service, slot)?, node.as_ref()?);
+        let name = &service.id.name;
+        (from != to)
+            .then(|| format!("{name}.{slot} starts on {to} without its anonymous volumes, which stay on {from}"))
+    };
+    let starts = |slot: &&SlotPlan| matches!(slot.action, SlotAction::Start | SlotAction::Replace);
+    slots.iter().filter(|_| service.has_anonymous_volumes()).filter(starts).filter_map(warning).collect()
+}
+
 pub(super) fn warnings(state: &ClusterState, service: &Service) -> Vec<String> {
     let (spec, mut warnings) = (&service.spec, Vec::new());
     let volumes = || state.volumes_of(&spec.task, &Slot::Replica(1));
@@ -87,9 +99,8 @@ pub(super) fn warnings(state: &ClusterState, service: &Service) -> Vec<String> {
         let is_sole_writer = spec.is_single() || spec.mode == Mode::Global;
         let volumes = spec.task.writable_volumes().map(|name| format!("volume {name}"));
         let sources = spec.task.writable_sources().map(|source| source.display().to_string());
-        let anonymous = service.has_image_volumes || spec.task.has_anonymous_volumes();
         let mut written: BTreeSet<String> = volumes.chain(sources).filter(|_| is_sole_writer).collect();
-        written.extend(anonymous.then(|| "its anonymous volumes".to_owned()));
+        written.extend(service.has_anonymous_volumes().then(|| "its anonymous volumes".to_owned()));
         if !written.is_empty() {
             warnings.push(format!(
                 "with `order: start-first`, the old and the new container write to {} at the same time, which corrupts \

@@ -84,7 +84,13 @@ impl Hosts {
         self.ranking = Some(ranking);
         let (next, own) = compared?;
         let other = self.hosts.get(next.2)?.node.id.clone();
-        if own.0 <= next.0 && sticky_node_before(state, task) == task.node.as_ref() {
+        let has_returned = || {
+            let (Slot::Replica(number), Some(service)) = (ask.slot, state.services.get(ask.service)) else {
+                return false;
+            };
+            service.last_nodes.get(number).map(|last| &last.node) == task.node.as_ref()
+        };
+        if has_returned() || own.0 <= next.0 && sticky_node_before(state, task) == task.node.as_ref() {
             return Some(ChoiceReason::Stays);
         }
         let measure = measure(ask, &own, &next);

@@ -35,6 +35,13 @@ pub(super) fn can_restart(host: &Host, ask: &Requirements<'_>) -> bool {
     host.node.state == NodeState::Ready && suits(host, ask) && has_room
 }
 
+/// Whether the node has the replica's anonymous volumes, and can take it back. A pause only keeps new replicas away.
+pub(super) fn can_return(host: &Host, ask: &Requirements<'_>) -> bool {
+    ask.anonymous_volumes_on == Some(&host.node.id)
+        && host.node.current_availability() != Availability::Drain
+        && can_restart(host, ask)
+}
+
 /// Checked first, because missing data is not a temporary condition.
 fn data(host: &Host, ask: &Requirements<'_>) -> Option<RejectReason> {
     ask.pins.iter().find(|pin| !pin.nodes.contains(&host.node.id)).map(Pin::rejection)

@@ -2,6 +2,7 @@
 //! stale plan is refused, a replayed log gives the same bytes, and every service converges once the disruptions stop.
 
 mod acts;
+mod anonymous_volumes;
 mod incremental;
 mod rollouts;
 mod rules;

@@ -18,6 +18,7 @@ macro_rules! scenarios {
 
 scenarios! {
     anonymous_volumes
+    anonymous_volumes_return
     autoscale
     brake
     brake_by_hand

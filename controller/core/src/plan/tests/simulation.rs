@@ -70,8 +70,7 @@ fn most_nodes_at_once_engage_the_brake() {
 fn external_volumes_are_there() {
     let name = || "data".parse().expect("a name");
     let mut stack = stack(1, "node.id != none");
-    let volume =
-        Mount::Volume { name: Some(name()), target: "/d".into(), read_only: false, no_copy: false, subpath: None };
+    let volume = Mount::volume(Some(name()), "/d".into());
     stack.services.values_mut().for_each(|service| service.task.mounts = vec![volume.clone()]);
     stack.volumes = [(name(), VolumeSpec { external: true, ..VolumeSpec::default() })].into();
     assert_eq!(unplaced(&simulate(nodes(1), stack).expect("it is taken")).len(), 0);

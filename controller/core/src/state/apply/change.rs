@@ -55,11 +55,7 @@ impl Edit<'_> {
             Change::StopTask { task, reason } => self.stop_task(task, reason),
             Change::OrphanTask { task, cause } => self.orphan_task(task, cause),
             Change::GiveUp { task, cause } => self.give_up(task, cause),
-            Change::RemoveTask { task } => {
-                if self.state.tasks.get(task).is_some_and(|task| task.status.state.is_terminal()) {
-                    self.drop_task(task);
-                }
-            }
+            Change::RemoveTask { task } => self.remove_task(task),
             Change::ForgetService { service } => self.forget_service(service),
             Change::EndBrake => self.end_brake(),
             Change::EndMaintenance { node } => self.end_maintenance(node, "its time has run out"),
@@ -142,8 +138,9 @@ impl Edit<'_> {
 
     fn emit_data_left(&mut self, task: &Task, node: &NodeId) {
         let Some(service) = self.state.services.get(&task.service).filter(|_| !self.silent) else { return };
-        let last = self.state.tasks_in(&task.service, &task.slot).rfind(|last| last.status.started.is_some());
-        let Some(former) = last.and_then(|last| last.node.clone()).filter(|former| former != node) else { return };
+        let Some(former) = self.state.last_node(service, &task.slot).filter(|former| *former != node).cloned() else {
+            return;
+        };
         let left = self.state.local_data(service);
         if !left.is_empty() && self.state.tracks_data() {
             self.emit_task(task, || format!("{} leaves data on {former}: {}", task.name(), left.join(", ")));
@@ -217,6 +214,14 @@ impl Edit<'_> {
         next.status.cause = Some(cause.clone());
         self.emit_task(&next, || format!("{} is not restarted again", next.name()));
         self.put_task(next);
+    }
+
+    fn remove_task(&mut self, id: &TaskId) {
+        let Some(task) = self.state.tasks.get(id).filter(|task| task.status.state.is_terminal()) else { return };
+        if let Some(service) = self.state.with_last_node(task) {
+            self.put_service(service);
+        }
+        self.drop_task(id);
     }
 
     fn forget_service(&mut self, id: &ServiceId) {

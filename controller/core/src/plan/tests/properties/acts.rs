@@ -168,7 +168,7 @@ pub(super) fn spec(service: usize, replicas: u32, image: u8, parallelism: u32) -
     spec.task.resources.reservations.nano_cpus = Some(100_000_000);
     if matches!(service, 3 | 4) {
         let (name, target) = (Some("data".parse().expect("a name")), "/data".into());
-        spec.task.mounts = vec![Mount::Volume { name, target, read_only: false, no_copy: false, subpath: None }];
+        spec.task.mounts = vec![Mount::volume(name, target)];
     }
     match service {
         0 => {

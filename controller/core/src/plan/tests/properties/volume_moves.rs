@@ -58,7 +58,7 @@ fn running_cluster() -> World {
     }
     let mut shards = ServiceSpec::of_image("app:1", 2);
     let (name, target) = (Some("shard-{{.Task.Slot}}".parse().expect("a name")), "/data".into());
-    shards.task.mounts = vec![Mount::Volume { name, target, read_only: false, no_copy: false, subpath: None }];
+    shards.task.mounts = vec![Mount::volume(name, target)];
     world.put(&[("shards", shards)], false);
     world.plan();
     world.simulate_agents();

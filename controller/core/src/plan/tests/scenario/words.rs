@@ -120,7 +120,7 @@ pub(super) fn change_spec(spec: &mut ServiceSpec, options: &[&str]) {
 fn volume(name: &str) -> Mount {
     let target = Path::new("/").join(name);
     let name = Some(name.parse().expect("a name"));
-    Mount::Volume { name, target, read_only: false, no_copy: false, subpath: None }
+    Mount::volume(name, target)
 }
 
 /// `SOURCE[:ro]`
