@@ -34,6 +34,7 @@ mod subnets;
 #[cfg(test)]
 mod tests;
 mod timeline;
+mod usage;
 mod volume_moves;
 mod volumes;
 
@@ -82,6 +83,7 @@ pub use self::{
     security::{AuthorityRecord, Grant, Holder, Secret, Security, TokenRecord, TokenRole, UserRecord, UserRole},
     slots::Tasks,
     timeline::{Forgotten, Pack},
+    usage::VolumeUse,
     volume_moves::{MoveOptions, MovePhase, MoveStep, MovedVolume, VolumeCopy, VolumeMove},
     volumes::{Abandoned, Hold, Volume},
 };

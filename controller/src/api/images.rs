@@ -17,7 +17,7 @@ use futures::{
     future::{join_all, ready},
     stream,
 };
-use roster_controller_core::state::{ClusterState, Service};
+use roster_controller_core::state::ClusterState;
 use roster_model::{id::NodeId, node::NodeState};
 use roster_proto::wire::{self, load_image_request::Part, request::Request};
 use tonic::{Status, Streaming};
@@ -191,11 +191,7 @@ pub(super) async fn relay(
 
 /// The images that services use or may roll back to, as written in their specs.
 pub(crate) fn in_use(state: &ClusterState) -> Result<BTreeSet<String>, Status> {
-    // The record of a removed plain container stays for a while.
-    let is_gone =
-        |service: &Service| service.removing && service.container.is_some() && !state.has_live_task(&service.id);
-    let specs = state.services.values().filter(|service| !is_gone(service)).flat_map(|service| service.specs.values());
-    let mut in_use: BTreeSet<String> = specs.flat_map(|spec| spec.images()).map(str::to_owned).collect();
+    let mut in_use: BTreeSet<String> = state.image_users().into_keys().map(str::to_owned).collect();
     in_use.extend(previous_images(state)?);
     Ok(in_use)
 }

@@ -75,10 +75,15 @@ impl Volumes for Api {
             name.is_of_replica() || !state.volumes.contains_key(name) && here.iter().any(|here| here.name == *name)
         };
         let (unrecorded, named): (BTreeSet<_>, BTreeSet<_>) = names.into_iter().partition(is_unrecorded);
-        view::refuse_used(&state, &unrecorded)?;
         view::refuse_mount_points(&here)?;
         if !force {
             view::refuse_unreachable(&state, &named)?;
+        }
+        // A service may have been created while the nodes responded.
+        let state = self.cluster.read();
+        // For a volume that is being moved, the state machine's refusal says so.
+        for name in unrecorded.iter().chain(&named).filter(|name| state.move_of(name).is_none()) {
+            view::refuse_used(&state, name, force)?;
         }
         let to_remove = Command::BeginRemovingVolumes { volumes: named.clone(), force };
         let mut version = match named.is_empty() {

@@ -49,7 +49,8 @@ Examples:
 
     /// Remove volumes with all their data
     #[command(after_help = "\
-A volume that a service uses is not removed. --force abandons data that is missing on its node, or is on an \
+A volume that a service or container uses is not removed, even if that is stopped or scaled to 0. --force removes the \
+volume of a replica that was scaled away. It also abandons data that is missing on its node, or is on an \
 unresponsive node: a service that is waiting for it starts with an empty volume. If the node returns, that data is renamed.
 
 Examples:
@@ -59,7 +60,8 @@ Examples:
 
     /// Remove the volumes that no service uses
     #[command(after_help = "\
-Removes only anonymous volumes; with --all, also named volumes, except unknown ones.
+Removes only anonymous volumes; with --all, also named volumes, except unknown ones. The volumes of stopped services \
+and containers, and of replicas that were scaled away, count as used.
 
 Examples:
   rctl volume prune
@@ -141,7 +143,7 @@ pub struct RemoveVolumes {
     /// The volumes' names
     #[arg(required = true, value_name = "VOLUME", add = ArgValueCompleter::new(complete::volumes))]
     pub names: Vec<String>,
-    /// Abandon data that is missing, or on unresponsive nodes
+    /// Abandon data that is missing, is on unresponsive nodes, or belongs to a replica that was scaled away
     #[arg(short, long)]
     pub force: bool,
 }

@@ -38,7 +38,7 @@ pub(super) async fn run(args: System, options: &ConnectOptions) -> Result<Outcom
     if with_volumes {
         let mut client = roster_client::volumes_over(transport);
         let volumes = volume::listed(&mut client, Vec::new(), false).await?.into_iter();
-        let unused = volumes.filter(|volume| volume.services.is_empty() && volume.name.is_of_replica());
+        let unused = volumes.filter(|volume| volume.is_prunable(false));
         let names: Vec<String> = unused.map(|volume| volume.name.into()).collect();
         if !names.is_empty() {
             volume::remove(&mut client, names, false).await?;

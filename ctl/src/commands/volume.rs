@@ -54,11 +54,9 @@ pub(super) async fn run(args: Volume, connect_options: &ConnectOptions) -> Resul
         Volume::Create(args) => create(args, &mut client).await?,
         Volume::Rm(RemoveVolumes { names, force }) => remove(&mut client, names, force).await?,
         Volume::Prune { all, sure } => {
-            // After a restore from an older backup, an unknown volume may be the only copy of a database.
-            let is_known = |volume: &VolumeView| volume.created.0 != 0;
-            let unused = |it: &VolumeView| it.services.is_empty() && (all && is_known(it) || it.name.is_of_replica());
             let found = listed(&mut client, Vec::new(), false).await?;
-            let names: Vec<String> = found.iter().filter(|volume| unused(volume)).map(|v| v.name.to_string()).collect();
+            let names: Vec<String> =
+                found.iter().filter(|volume| volume.is_prunable(all)).map(|v| v.name.to_string()).collect();
             if names.is_empty() {
                 return write_out("no unused volumes\n").map(|()| Outcome::Done);
             }

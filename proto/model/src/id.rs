@@ -195,6 +195,14 @@ impl VolumeName {
         self.0.starts_with('_')
     }
 
+    /// The services whose anonymous volume this may be: several, if a name contains `_`.
+    pub fn possible_owners(&self) -> impl Iterator<Item = ServiceId> {
+        let (names, _) = self.0.strip_prefix('_').and_then(|rest| rest.split_once('.')).unwrap_or_default();
+        names
+            .match_indices('_')
+            .filter_map(|(at, _)| Some(ServiceId::new(names[..at].parse().ok()?, names[at + 1..].parse().ok()?)))
+    }
+
     /// Whether it contains [`SLOT_PLACEHOLDER`], and so names one volume for each replica.
     pub fn is_template(&self) -> bool {
         self.0.contains(SLOT_PLACEHOLDER)

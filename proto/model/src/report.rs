@@ -422,6 +422,12 @@ impl CopyRole {
 }
 
 impl VolumeView {
+    /// Whether a prune deletes it: an unused anonymous volume, or with `all` an unused named one. A volume that the
+    /// cluster has no record of stays, because after a restore it may be the only copy of a database.
+    pub fn is_prunable(&self, all: bool) -> bool {
+        self.services.is_empty() && (self.name.is_of_replica() || all && self.created.0 != 0)
+    }
+
     /// Data under the volume's name on nodes for which the cluster has no record of it.
     pub fn unknown(&self) -> impl Iterator<Item = &NodeVolume> {
         self.here.iter().filter(|here| !self.nodes.contains(&here.node))

@@ -252,3 +252,56 @@ services:
     assert_eq!(nodes(), ["cache h1", "db h1", "shared h1"]);
     test_cluster.down();
 }
+
+#[test]
+fn a_service_that_is_scaled_to_zero_keeps_its_data() {
+    let cluster = TestCluster::up(2, 1);
+    let common = "image: roster-hello, init: true, network_mode: none, command: sleep inf";
+    cluster.ok(&["node", "pause", "h2"]);
+    cluster.apply(&format!(
+        "name: my_shop
+services:
+  db: {{{common}, volumes: [/data]}}
+  shard: {{{common}, volumes: ['data:/data']}}
+  other: {{{common}}}
+volumes: {{data: {{name: 'shard-{{{{.Task.Slot}}}}'}}}}
+"
+    ));
+    cluster.ok(&["node", "activate", "h2"]);
+    let services = ["db", "shard"];
+    let rows = || services.map(|service| cluster.ok(&["exec", service, "ls", "/data"]));
+    let scale_down = || {
+        cluster.ok(&["scale", "db=0", "shard=0"]);
+        wait::until("their tasks to be removed", || {
+            let tasks = cluster.all_tasks();
+            if tasks.iter().all(|task| task["service"] == "other") { Ok(()) } else { Err(tasks) }
+        });
+    };
+    for service in services {
+        cluster.ok(&["exec", service, "touch", "/data/row"]);
+    }
+    let volumes = cluster.ok(&["volume", "ls", "-q"]);
+    assert_eq!(volumes.lines().count(), 2, "{volumes}");
+
+    scale_down();
+    cluster.ok(&["system", "prune", "--volumes", "--force"]);
+    cluster.ok(&["volume", "prune", "--all", "--yes"]);
+    for name in volumes.lines() {
+        assert!(refusal(&cluster, &["volume", "rm", name]).contains(&format!("`rctl volume rm --force {name}`")));
+    }
+    let scaled = cluster.rctl(&["scale", "db=1", "shard=1"]);
+    assert!(scaled.code == 0 && !scaled.stderr.contains("warning"), "{scaled:?}");
+    assert_eq!(rows(), ["row\n"; 2]);
+    for name in volumes.lines() {
+        assert!(refusal(&cluster, &["volume", "rm", "--force", name]).contains("is used by service my_shop/"));
+    }
+
+    // A replica starts empty only on request, or after a warning.
+    scale_down();
+    cluster.ok(&["volume", "rm", "--force", "shard-1"]);
+    cluster.ok(&["node", "drain", "h1"]);
+    let scaled = cluster.rctl(&["scale", "db=1", "shard=1"]);
+    assert!(scaled.stderr.contains("db.1 starts on h2 without its anonymous volumes, which stay on h1"), "{scaled:?}");
+    assert_eq!(rows(), [""; 2]);
+    cluster.down();
+}

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roster_controller_core::state::{ClusterState, Volume, VolumeCopy};
+use roster_controller_core::state::{ClusterState, Volume, VolumeCopy, VolumeUse};
 use roster_model::{
-    id::{ServiceId, Slot, VolumeName},
+    id::{ServiceId, VolumeName},
     report::{CopyView, NodeVolume, VolumeView},
     spec::VolumeSpec,
     time::Timestamp,
@@ -18,23 +18,8 @@ pub(super) fn all(state: &ClusterState, names: &[VolumeName], here: Vec<NodeVolu
     let mut views: BTreeMap<VolumeName, VolumeView> =
         recorded.map(|volume| (volume.name.clone(), recorded_view(state, volume))).collect();
     views.extend(state.volume_copies.values().filter(|it| wanted(&it.name)).map(|it| (it.name.clone(), copy_view(it))));
-    let own = Owners::of(state);
     for found in here {
-        let view = match views.get_mut(&found.name) {
-            Some(view) => view,
-            None => views.entry(found.name.clone()).or_insert_with(|| VolumeView {
-                name: found.name.clone(),
-                spec: VolumeSpec::default(),
-                stack: own.get(&found.name).map(|service| service.stack.clone()),
-                created: Timestamp(0),
-                nodes: Vec::new(),
-                services: own.get(&found.name).cloned().into_iter().collect(),
-                here: Vec::new(),
-                kept_for: Vec::new(),
-                moving_to: None,
-                copy: None,
-            }),
-        };
+        let view = views.entry(found.name.clone()).or_insert_with(|| unrecorded_view(state, &found.name));
         if found.name.is_of_replica() {
             view.nodes.push(found.node.clone());
         }
@@ -50,10 +35,27 @@ fn recorded_view(state: &ClusterState, volume: &Volume) -> VolumeView {
         stack: volume.stack.clone(),
         created: volume.created,
         nodes: volume.all_nodes().into_iter().cloned().collect(),
-        services: state.users_of(&volume.name).cloned().collect(),
+        services: users(state, &volume.name),
         here: Vec::new(),
         kept_for: volume.kept_for.iter().cloned().collect(),
         moving_to: state.move_of(&volume.name).map(|moved| moved.to.clone()),
+        copy: None,
+    }
+}
+
+/// An anonymous volume, or one that is unknown to the cluster.
+fn unrecorded_view(state: &ClusterState, name: &VolumeName) -> VolumeView {
+    let services = users(state, name);
+    VolumeView {
+        name: name.clone(),
+        spec: VolumeSpec::default(),
+        stack: services.first().filter(|_| name.is_of_replica()).map(|service| service.stack.clone()),
+        created: Timestamp(0),
+        nodes: Vec::new(),
+        services,
+        here: Vec::new(),
+        kept_for: Vec::new(),
+        moving_to: None,
         copy: None,
     }
 }
@@ -74,41 +76,33 @@ fn copy_view(copy: &VolumeCopy) -> VolumeView {
     }
 }
 
-/// Finds the service that uses an anonymous volume. Only the nodes know which volumes an image declares, so this goes by
-/// the name's prefix.
-struct Owners<'a> {
-    state: &'a ClusterState,
-    by_prefix: BTreeMap<String, &'a ServiceId>,
+fn users(state: &ClusterState, name: &VolumeName) -> Vec<ServiceId> {
+    state.volume_users(name).map(|(service, _)| service.id.clone()).collect()
 }
 
-impl<'a> Owners<'a> {
-    fn of(state: &'a ClusterState) -> Self {
-        let services = state.services.values().filter(|service| !service.removing);
-        let slots = services.flat_map(|service| {
-            // A plain container has its volumes before it has a task.
-            let only = service.container.as_ref().map(|_| &Slot::Replica(1));
-            state.slots_of(&service.id).chain(only).map(|slot| (&service.id, slot))
-        });
-        Self { state, by_prefix: slots.map(|(id, slot)| (VolumeName::prefix_of_replica(id, slot), id)).collect() }
-    }
-
-    fn get<'b>(&'b self, name: &'b VolumeName) -> Option<&'b ServiceId> {
-        let (prefix, _) = name.as_str().rsplit_once('_')?;
-        self.by_prefix.get(&format!("{prefix}_")).copied().or_else(|| self.state.users_of(name).next())
-    }
-}
-
-pub(super) fn refuse_used(state: &ClusterState, own: &BTreeSet<VolumeName>) -> Result<(), Status> {
-    if own.is_empty() {
+/// With `force`, the volume of a replica that was scaled away is removed, and the state machine decides about a recorded
+/// one, whose data may be lost.
+pub(super) fn refuse_used(state: &ClusterState, name: &VolumeName, force: bool) -> Result<(), Status> {
+    // An interrupted removal must be completed, even if a replica now waits for it.
+    if state.volumes.get(name).is_some_and(|volume| force || volume.removing) {
         return Ok(());
     }
-    let users = Owners::of(state);
-    match own.iter().find_map(|name| Some((name, users.get(name)?))) {
-        None => Ok(()),
-        Some((name, service)) => Err(Status::failed_precondition(format!(
-            "volume {name} is used by service {service}: remove that one first (`rctl rm {service}`)"
-        ))),
-    }
+    let user = state.volume_users(name).min_by_key(|(_, how)| *how == VolumeUse::Retained);
+    let Some((service, how)) = user else { return Ok(()) };
+    let id = &service.id;
+    Err(Status::failed_precondition(match (how, &service.container) {
+        (VolumeUse::Retained, _) if force => return Ok(()),
+        (VolumeUse::Retained, _) => format!(
+            "volume {name} has the data of a replica that service {id} does not have now, and is used again when that \
+             replica returns: `rctl volume rm --force {name}` deletes it"
+        ),
+        (VolumeUse::Mounted, Some(container)) => {
+            format!("volume {name} is used by container {0}: remove that one first (`rctl rm {0}`)", container.name)
+        }
+        (VolumeUse::Mounted, None) => {
+            format!("volume {name} is used by service {id}: remove that one first (`rctl rm {id}`)")
+        }
+    }))
 }
 
 /// Runs before anything is removed, so that a refusal leaves every volume usable.

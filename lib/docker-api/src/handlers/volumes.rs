@@ -88,9 +88,7 @@ pub(crate) async fn prune(request: Request) -> Result<Response> {
     let filters = request.query.filters(&["all", "label", "label!"])?;
     let all = filters.has("all") && filters.flag("all", true);
     let mut volumes = found(&request, Vec::new(), true).await?;
-    // A named volume that the cluster has no record of may be the only copy of its data after a restore.
-    let is_prunable = |volume: &VolumeView| volume.name.is_of_replica() || all && volume.created.0 != 0;
-    volumes.retain(|volume| volume.services.is_empty() && is_prunable(volume) && filters.labels(&volume.spec.labels));
+    volumes.retain(|volume| volume.is_prunable(all) && filters.labels(&volume.spec.labels));
     let names: Vec<String> = volumes.iter().map(|volume| volume.name.to_string()).collect();
     if !names.is_empty() {
         request.api.volumes().remove(wire::RemoveVolumesRequest { names: names.clone(), force: false }).await?;

@@ -52,7 +52,7 @@ fn real_holders(state: &ClusterState, volume: &Volume) -> Option<BTreeSet<NodeId
     if volume.nodes.len() < 2 {
         return None;
     }
-    let users: Vec<_> = state.users_of(&volume.name).filter_map(|id| state.services.get(id)).collect();
+    let users: Vec<_> = state.services_mounting(&volume.name).filter_map(|id| state.services.get(id)).collect();
     let ran = |task: &&Arc<Task>| matches!(task.slot, Slot::Replica(_)) && task.status.started.is_some();
     let last = users.iter().flat_map(|service| {
         state.slots_of(&service.id).filter_map(|slot| state.tasks_in(&service.id, slot).rfind(ran)?.node.clone())

@@ -170,7 +170,7 @@ impl Edit<'_> {
             let waits = |id: &ServiceId| {
                 volume.removing && self.state.services.get(id).is_some_and(|it| it.spec.task.has_volume_templates())
             };
-            let user = self.state.users_of(name).find(|id| !waits(id)).cloned();
+            let user = self.state.services_mounting(name).find(|id| !waits(id)).cloned();
             let Some(service) = user else {
                 if !volume.removing {
                     self.put_volume(Volume { removing: true, ..Volume::clone(&volume) });
