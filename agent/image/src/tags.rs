@@ -64,12 +64,14 @@ impl ImageStore {
         self.image(id).await
     }
 
-    /// Returns the origin of a local tag, or `None` if the tag is not present.
+    /// Returns the origin of a local image, by a name or its ID, or `None` if that is not present.
     pub fn origin(&self, reference: &str) -> Option<wire::ImageSeen> {
-        let name = Name::parse(reference).ok()?.to_string();
         let index = self.store.index();
-        index.names.get(&name)?;
-        let (given, digest) = match index.origins.get(&name) {
+        let id = self.store.find(&index, reference).ok()??;
+        // No registry resolves an image's own ID, whether it stands alone or follows a name, as for a built service.
+        let name = Name::parse(reference).ok().map(|name| name.to_string());
+        let name = name.filter(|name| index.names.contains_key(name) && !name.ends_with(&format!("@{id}")));
+        let (given, digest) = match name.map_or(Some(&Origin::Given), |name| index.origins.get(&name)) {
             Some(Origin::Given) => (true, String::new()),
             Some(Origin::Pulled(digest)) => (false, digest.to_string()),
             None => (false, String::new()),

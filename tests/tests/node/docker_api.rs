@@ -365,3 +365,36 @@ fn a_containers_socket_outlives_the_daemons() {
     cluster.ok(&["rm", "-v", "a"]);
     cluster.down();
 }
+
+#[test]
+fn an_image_stays_while_anything_that_is_stopped_needs_it() {
+    let cluster = Cluster::start();
+    let api = DockerApi::start(&cluster);
+    let used = "is used by container";
+    check(
+        &api,
+        &[
+            ("docker run --name base roster-hello touch /base; docker commit base mine", 0, "sha256:"),
+            ("docker run --name w mine sh -c 'echo work >> /work; cat /work'; docker rmi mine", 1, used),
+            ("docker rmi -f $(docker images -q mine)", 1, used),
+            ("docker tag mine other; docker rmi other; docker image prune -af; docker start -a w", 0, "work\nwork\n"),
+            ("docker create --name unstarted mine; docker rm w; docker rmi mine", 1, "used by container unstarted:"),
+            ("docker rm unstarted base; docker rmi mine", 0, "Deleted"),
+        ],
+    );
+
+    let project = api.directory().join("shop");
+    fs::create_dir(&project).unwrap();
+    fs::write(project.join("Dockerfile"), "FROM roster-hello\nENV BUILT=yes\n").unwrap();
+    let compose = "services: {web: {build: ., init: true, volumes: ['./Dockerfile:/sent:ro'], deploy: {replicas: 0}}}";
+    fs::write(project.join("compose.yaml"), compose).unwrap();
+    cluster.ok(&["apply", "--send-files", &project.join("compose.yaml").to_string_lossy()]);
+    for image in ["shop-web", api.ok("docker images -q roster-files").trim()] {
+        let refused = cluster.rctl(&["image", "rm", image]);
+        assert!(refused.code == 1 && refused.stderr.contains("is needed by shop/web"), "{refused:?}");
+    }
+    cluster.ok(&["scale", "web=1"]);
+    assert_eq!(cluster.ok(&["exec", "web", "head", "-1", "/sent"]), "FROM roster-hello\n");
+    cluster.ok(&["rm", "shop"]);
+    cluster.down();
+}

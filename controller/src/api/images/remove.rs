@@ -6,16 +6,13 @@ use std::{
 };
 
 use futures::future::join_all;
-use roster_controller_core::state::ClusterState;
+use roster_controller_core::state::{ClusterState, Service};
 use roster_model::id::NodeId;
 use roster_proto::wire::{self, failure::Kind, request::Request};
 use tonic::Status;
 
 use super::{ask, checked, partial_failure, resolve};
 use crate::dispatch::broker::{AskError, AskErrors, Broker};
-
-/// Maps each image to the services whose specs name it, whether or not a replica is running.
-type Users = BTreeMap<String, BTreeSet<String>>;
 
 /// Returns the names of the nodes that had the image. A missing image is an error only if no node has it.
 pub(in crate::api) async fn remove(
@@ -26,16 +23,21 @@ pub(in crate::api) async fn remove(
 ) -> Result<Vec<String>, Status> {
     checked(&reference)?;
     let refused = |status: Status| Status::new(status.code(), format!("{} (nothing was removed)", status.message()));
-    let users = users(state);
-    let check = wire::ImageRemoveCheck { reference: reference.clone(), needed: users.keys().cloned().collect() };
+    let users = state.image_users();
+    let check = wire::ImageRemoveCheck {
+        reference: reference.clone(),
+        needed: users.keys().map(|image| (*image).to_owned()).collect(),
+    };
     let checks = nodes.iter().map(|node| resolve::seen_by(broker, node, Request::ImageRemoveCheck(check.clone())));
-    let (mut holders, mut unchecked, mut lost) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let (mut holders, mut unchecked, mut lost) = (Vec::new(), Vec::new(), BTreeMap::<_, BTreeSet<_>>::new());
     let (mut absent, mut errors) = (Vec::new(), Vec::new());
     for (node, answer) in nodes.iter().zip(join_all(checks).await) {
         match answer {
             Ok(images) => {
                 holders.push(node);
-                lost.extend(images.into_iter().map(|image| image.reference));
+                for image in images {
+                    lost.entry(image.reference).or_default().insert(node);
+                }
             }
             Err(error @ AskError::Failed { kind: Kind::NotFound, .. }) => absent.push(error),
             // An older agent does not know the check. A malformed reference fails again in the removal.
@@ -47,18 +49,7 @@ pub(in crate::api) async fn remove(
         return Err(refused(AskErrors(errors).into()));
     }
     let others = resolve::able(state).into_iter().filter(|node| !nodes.contains(node)).collect();
-    let elsewhere = resolve::look(broker, others, &lost.iter().collect()).await;
-    // An image from a registry can be pulled again.
-    let here = resolve::look(broker, holders.clone(), &lost.iter().collect()).await;
-    let last_copies = lost.iter().filter(|image| here[*image].given && !elsewhere[*image].is_here);
-    let services: BTreeSet<&str> =
-        last_copies.filter_map(|image| users.get(image)).flatten().map(String::as_str).collect();
-    if !services.is_empty() {
-        let services = Vec::from_iter(services).join(", ");
-        return Err(refused(Status::failed_precondition(format!(
-            "image {reference} is needed by {services}, and no node would have it any more: remove the service first"
-        ))));
-    }
+    refuse_needed(broker, &users, &lost, others, &reference).await.map_err(refused)?;
 
     // Older agents may still refuse, so they go first, one at a time, and those with tasks before the others.
     unchecked.sort_by_key(|node| state.tasks_on(node).next().is_none());
@@ -80,12 +71,37 @@ pub(in crate::api) async fn remove(
     if removed.is_empty() { Err(AskErrors(absent).into()) } else { Ok(removed) }
 }
 
-fn users(state: &ClusterState) -> Users {
-    let mut users = Users::new();
-    for service in state.services.values() {
-        for image in service.specs.values().flat_map(|spec| spec.images()) {
-            users.entry(image.to_owned()).or_default().insert(service.id.to_string());
+/// Refuses if a service or container could not get its image again. `lost` has the references that would no longer
+/// resolve, each with the nodes that lose it. `others` are the nodes that the removal does not affect.
+async fn refuse_needed(
+    broker: &Arc<Broker>,
+    users: &BTreeMap<&str, Vec<&Service>>,
+    lost: &BTreeMap<String, BTreeSet<&NodeId>>,
+    others: Vec<&NodeId>,
+    reference: &str,
+) -> Result<(), Status> {
+    let (images, holders) = (lost.keys().collect(), BTreeSet::from_iter(lost.values().flatten().copied()));
+    let (here, elsewhere) =
+        tokio::join!(resolve::look(broker, Vec::from_iter(holders), &images), resolve::look(broker, others, &images));
+    let (mut services, mut containers) = (BTreeSet::new(), BTreeSet::new());
+    for (image, nodes) in lost {
+        // If no node has said where the image came from, it may be in no registry.
+        let is_available = elsewhere[image].is_here || here[image].is_here && !here[image].given;
+        for user in users.get(image.as_str()).into_iter().flatten() {
+            match &user.container {
+                // A container's files can only be read together with the image, on its own node.
+                Some(it) if !is_available || nodes.contains(&it.node) => _ = containers.insert(it.name.as_str()),
+                None if !is_available => _ = services.insert(user.id.to_string()),
+                _ => {}
+            }
         }
     }
-    users
+    let [services, containers] = [Vec::from_iter(services).join(", "), Vec::from_iter(containers).join(", ")];
+    Err(Status::failed_precondition(match (services.is_empty(), containers.is_empty()) {
+        (true, true) => return Ok(()),
+        (true, false) => format!("image {reference} is used by container {containers}: remove the container first"),
+        (false, _) => format!(
+            "image {reference} is needed by {services}, and no node would have it any more: remove the service first"
+        ),
+    }))
 }
