@@ -113,8 +113,8 @@ async fn a_volume_begins_with_the_image_s_files_and_outlives_containers() {
     // Changes persist and the image's files are not copied again, also when the volume is mounted at another path.
     let change = "rm -r /x/inner /x/link; cat /x/own; ls /x; touch /x/inner 2>/dev/null || echo read-only";
     let mount = |read_only| match volume(Some("shop_data"), "/x") {
-        Mount::Volume { name, target, no_copy, subpath, .. } => {
-            Mount::Volume { name, target, read_only, no_copy, subpath }
+        Mount::Volume { name, target, no_copy, subpath, labels, .. } => {
+            Mount::Volume { name, target, read_only, no_copy, subpath, labels }
         }
         other => other,
     };
@@ -227,7 +227,14 @@ async fn other_file_systems_are_mounted_for_containers_alone() {
 
     let within = |directory: &str| {
         let name = Some("f".parse().expect("a name"));
-        Mount::Volume { name, target: "/f".into(), read_only: false, no_copy: false, subpath: Some(directory.into()) }
+        Mount::Volume {
+            name,
+            target: "/f".into(),
+            read_only: false,
+            no_copy: false,
+            subpath: Some(directory.into()),
+            labels: Default::default(),
+        }
     };
     let log = host.run_on("t2", with(vec![within("a/b")], "ls /f"), &[("f", bind.clone())]).await;
     assert_eq!(log.as_deref(), Ok("here\n"));

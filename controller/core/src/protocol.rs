@@ -41,6 +41,7 @@ pub fn needed_for(feature: Feature) -> u32 {
         Feature::PlainContainers => PLAIN,
         Feature::SentFiles => SENT_FILES,
         Feature::ReplicaVolumes => MOVES,
+        Feature::VolumeLabels => ANONYMOUS_VOLUMES,
         _ => FEATURES,
     }
 }

@@ -34,7 +34,7 @@ use super::{
     containers::targets,
     filter::{Selection, resolve_node},
     validate::{image_reference_allowed, validated},
-    version_gate::all_know,
+    version_gate::{all_know, all_support},
 };
 use crate::{
     dispatch::broker::Broker,
@@ -97,6 +97,7 @@ pub(super) async fn creation(
     let volumes = checked.map_err(|invalid| invalid.of_container(&service.name))?.volumes;
 
     let state = api.cluster.read();
+    all_support(&state, spec.features())?;
     let node = node_for(&state, &service, &spec)
         .map_err(|cause| Status::failed_precondition(format!("cannot create the container: {cause}")))?;
     spec.placement.constraints = vec![on_node(&node)];

@@ -270,7 +270,11 @@ impl Problems {
                     self.check(&at, sent_files::check_id(image).map_err(str::to_owned));
                     target
                 }
-                Mount::Volume { target, subpath, .. } => {
+                Mount::Volume { name, target, subpath, labels, .. } => {
+                    self.pairs(&at, labels);
+                    self.require(name.is_none() || labels.is_empty(), &at, || {
+                        "the labels of a named volume belong in its definition".to_owned()
+                    });
                     self.check(&at, subpath.as_deref().map_or(Ok(()), volumes::inner));
                     target
                 }

@@ -36,6 +36,11 @@ pub(super) fn all_know(state: &ClusterState, protocol: u32, what: &str) -> Resul
     }
 }
 
+/// Fails unless every controller can store a spec with these features.
+pub(super) fn all_support(state: &ClusterState, features: impl IntoIterator<Item = Feature>) -> Result<(), Status> {
+    features.into_iter().try_for_each(|it| all_know(state, needed_for(it), &format!("does not know {}", it.name())))
+}
+
 /// Reduces the stack to what all controllers can store: a field that an older one would drop must not be in the others'
 /// state either.
 pub(super) fn known_to_all(state: &ClusterState, mut stack: StackSpec) -> Result<StackSpec, Status> {
@@ -44,9 +49,7 @@ pub(super) fn known_to_all(state: &ClusterState, mut stack: StackSpec) -> Result
         do_without_default(&mut stack);
     }
     let secrets = (!stack.files.is_empty()).then_some(Feature::Secrets);
-    for feature in stack.services.values().flat_map(ServiceSpec::features).chain(secrets) {
-        all_know(state, needed_for(feature), &format!("does not know {}", feature.name()))?;
-    }
+    all_support(state, stack.services.values().flat_map(ServiceSpec::features).chain(secrets))?;
     if older {
         // Such a cluster ignores unset variables, as the earlier release did.
         stack.services.values_mut().for_each(|service| service.task.environment_unset.clear());

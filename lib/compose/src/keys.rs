@@ -378,7 +378,7 @@ pub(super) const VOLUME: Section = Section {
 };
 
 pub(super) const VOLUME_OPTIONS: Section =
-    Section { name: "`volume`", path: "", known: &["nocopy", "subpath"], later: &[plain("labels")] };
+    Section { name: "`volume`", path: "", known: &["labels", "nocopy", "subpath"], later: &[] };
 
 /// Keys of an entry of the top-level `volumes`.
 pub(super) const NAMED_VOLUME: Section =

@@ -12,6 +12,7 @@ use roster_model::spec::{Mount, Propagation, TmpfsOptions, docker_api, is_socket
 
 use super::{
     context::{Context, Fields, clean},
+    deploy,
     keys::{BIND, TMPFS, VOLUME, VOLUME_OPTIONS},
     problem::{Span, quoted},
     send,
@@ -189,7 +190,14 @@ fn short(context: &mut Context<'_>, text: &str, span: Span) -> Option<Mount> {
             good = false;
         }
         let name = volumes::key(context, span, source)?;
-        let mount = Mount::Volume { name: Some(name), target: to?, read_only, no_copy, subpath: None };
+        let mount = Mount::Volume {
+            name: Some(name),
+            target: to?,
+            read_only,
+            no_copy,
+            subpath: None,
+            labels: Default::default(),
+        };
         return good.then_some(mount);
     }
     let source = bind_source(context, source, span)?;
@@ -288,12 +296,17 @@ fn long_volume(context: &mut Context<'_>, fields: &Fields<'_>, to: Option<PathBu
         Some(node) => Some(context.word(node, "source").and_then(|text| volumes::key(context, node.span, text))?),
         None => None,
     };
-    let (mut no_copy, mut subpath) = (false, None);
+    let (mut no_copy, mut subpath, mut labels) = (false, None, BTreeMap::new());
     if let Some(options) = fields.get("volume").and_then(|node| context.fields(node, &VOLUME_OPTIONS)) {
         no_copy = options.get("nocopy").and_then(|node| context.boolean(node, "nocopy")).unwrap_or(false);
         subpath = options.get("subpath").and_then(|node| directory(context, node));
+        labels = options.get("labels").map(|node| deploy::labels(context, node)).unwrap_or_default();
+        if let Some(entry) = options.entry("labels").filter(|_| name.is_some()) {
+            let help = "move them to the volume's entry below `volumes:` at the top of the file";
+            context.error(entry.key_span, "`labels` on a mount is only for anonymous volumes").help(help);
+        }
     }
-    Some(Mount::Volume { name, target: to?, read_only, no_copy, subpath })
+    Some(Mount::Volume { name, target: to?, read_only, no_copy, subpath, labels })
 }
 
 /// Reads `subpath`, a directory within the volume.

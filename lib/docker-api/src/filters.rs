@@ -9,6 +9,9 @@ use crate::error::{Error, Result};
 /// Limits the time and memory for compiling a name's pattern.
 const MAX_PATTERN_BYTES: usize = 1 << 20;
 
+/// The filters that decide how much a prune deletes, so that a mistyped value must not pass for either answer.
+const BOOLEANS: [&str; 2] = ["all", "dangling"];
+
 #[derive(Debug, Default)]
 pub(crate) struct Filters(BTreeMap<String, Vec<String>>);
 
@@ -35,7 +38,15 @@ impl Filters {
             Values::List(values) => Ok((name, values)),
             Values::Set(values) => Ok((name, values.into_keys().collect())),
         };
-        parsed.into_iter().flatten().map(filter).collect::<Result<_>>().map(Self)
+        let filters = Self(parsed.into_iter().flatten().map(filter).collect::<Result<_>>()?);
+        for name in BOOLEANS {
+            let is_invalid =
+                |value: &&String| !["0", "1", "false", "true"].iter().any(|it| it.eq_ignore_ascii_case(value));
+            if let Some(value) = filters.values(name).iter().find(is_invalid) {
+                return Err(Error::invalid(format!("invalid filter '{name}={value}': use true or false")));
+            }
+        }
+        Ok(filters)
     }
 
     pub(crate) fn values(&self, name: &str) -> &[String] {
@@ -73,7 +84,12 @@ impl Filters {
 
     /// Applies the filters `label` and `label!`.
     pub(crate) fn labels(&self, labels: &BTreeMap<String, String>) -> bool {
-        self.labels_of("label", labels) && !self.values("label!").iter().any(|wanted| has_label(labels, wanted))
+        self.labels_of("label", labels) && !self.excludes(labels)
+    }
+
+    /// Applies only the filter `label!`.
+    pub(crate) fn excludes(&self, labels: &BTreeMap<String, String>) -> bool {
+        self.values("label!").iter().any(|wanted| has_label(labels, wanted))
     }
 
     pub(crate) fn labels_of(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {

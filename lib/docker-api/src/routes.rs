@@ -2,6 +2,7 @@
 
 use percent_encoding::percent_decode_str;
 use roster_model::spec::FileKind;
+use serde_json::json;
 
 use crate::{
     error::{Error, Result},
@@ -100,6 +101,8 @@ pub(crate) async fn handle(method: &str, path: &str, request: Request) -> Result
         ("POST", ["secrets" | "configs", name, "update"]) => files::update(kind, name, request).await,
         ("DELETE", ["secrets" | "configs", name]) => files::remove(kind, name, request).await,
 
+        // `docker system prune` ends with this. It is for BuildKit's cache; the classic one is pruned with the images.
+        ("POST", ["build", "prune"]) => response::json(json!({"CachesDeleted": [], "SpaceReclaimed": 0})),
         (_, ["build" | "grpc" | "session", ..]) => Err(no_buildkit()),
         (_, ["swarm", ..]) => Err(Error::unsupported("changing the swarm", "use `rctl cluster` and `rctl token`")),
         (_, ["nodes", ..]) => Err(Error::unsupported("removing nodes here", "use `rctl node rm`")),

@@ -55,6 +55,8 @@ pub enum Feature {
     SharedImages,
     /// Markers that distinguish a volume's data from another directory of the same name. No spec requires it.
     VolumeIdentity,
+    /// Labels of anonymous volumes.
+    VolumeLabels,
     /// Sending volumes to other nodes, and receiving them. No spec requires it.
     VolumeMoves,
     /// [`Mount::Volume`]
@@ -63,7 +65,7 @@ pub enum Feature {
 
 impl Feature {
     /// Sorted by name.
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 26] = [
         Self::Autoscale,
         Self::AvailableSingletons,
         Self::Builds,
@@ -87,6 +89,7 @@ impl Feature {
         Self::SentFiles,
         Self::SharedImages,
         Self::VolumeIdentity,
+        Self::VolumeLabels,
         Self::VolumeMoves,
         Self::Volumes,
     ];
@@ -117,6 +120,7 @@ impl Feature {
             Self::SentFiles => "sent_files",
             Self::SharedImages => "shared_images",
             Self::VolumeIdentity => "volume_identity",
+            Self::VolumeLabels => "volume_labels",
             Self::VolumeMoves => "volume_moves",
             Self::Volumes => "volumes",
         }
@@ -130,6 +134,7 @@ impl TaskSpec {
             || self.names != Names::default()
             || matches!(self.network, NetworkMode::Service(_));
         let volumes = self.mounts.iter().any(|mount| matches!(mount, Mount::Volume { .. }));
+        let is_labelled = |mount: &Mount| matches!(mount, Mount::Volume { labels, .. } if !labels.is_empty());
         let has_ipv6 = self.ports.iter().any(|port| matches!(port.host_ip, Some(IpAddr::V6(_))));
         let has_network_probe = self.healthcheck.iter().any(|check| matches!(check.test, HealthTest::Network(_)));
         let needed = [
@@ -142,6 +147,7 @@ impl TaskSpec {
             (has_network_probe || self.readiness.is_some(), Feature::Probes),
             (!self.files.is_empty(), Feature::Secrets),
             (self.sent_files().next().is_some(), Feature::SentFiles),
+            (self.mounts.iter().any(is_labelled), Feature::VolumeLabels),
             (volumes, Feature::Volumes),
         ];
         needed.into_iter().filter_map(|(is_needed, feature)| is_needed.then_some(feature)).collect()

@@ -447,6 +447,9 @@ pub struct NodeVolume {
     pub epoch: Option<Version>,
     /// Other file systems that are mounted inside it.
     pub mount_points: Vec<String>,
+    /// The labels of an anonymous volume, which only its node stores.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
 }
 
 /// An image of one node's store.

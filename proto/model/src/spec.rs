@@ -312,6 +312,9 @@ pub enum Mount {
         no_copy: bool,
         /// Mount only this subdirectory of the volume, which must exist.
         subpath: Option<PathBuf>,
+        /// The labels that an anonymous volume gets. Those of a named volume are in its [`VolumeSpec`].
+        #[serde(default, skip_serializing_if = "is_default")]
+        labels: BTreeMap<String, String>,
     },
     /// The container's own copy of a file or directory that rctl sent. See [`sent_files`].
     Sent {

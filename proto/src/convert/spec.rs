@@ -315,12 +315,13 @@ impl From<Mount> for wire::Mount {
                 exec: options.exec,
                 suid: options.suid,
             }),
-            Mount::Volume { name, target, read_only, no_copy, subpath } => Kind::Volume(Volume {
+            Mount::Volume { name, target, read_only, no_copy, subpath, labels } => Kind::Volume(Volume {
                 name: name.map(Into::into),
                 target: path_text(target),
                 read_only,
                 no_copy,
                 subpath: subpath.map(path_text),
+                labels,
             }),
         };
         Self { kind: Some(kind) }
@@ -361,6 +362,7 @@ impl TryFrom<wire::Mount> for Mount {
                 read_only: volume.read_only,
                 no_copy: volume.no_copy,
                 subpath: volume.subpath.map(Into::into),
+                labels: volume.labels,
             },
         })
     }

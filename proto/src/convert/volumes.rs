@@ -90,8 +90,8 @@ impl TryFrom<wire::DirectoryPin> for DirectoryPin {
 }
 
 impl From<NodeVolume> for wire::NodeVolume {
-    fn from(NodeVolume { name, node, path, bytes, epoch, mount_points }: NodeVolume) -> Self {
-        Self { name: name.into(), node: node.into(), path, bytes, epoch: epoch.map(Into::into), mount_points }
+    fn from(NodeVolume { name, node, path, bytes, epoch, mount_points, labels }: NodeVolume) -> Self {
+        Self { name: name.into(), node: node.into(), path, bytes, epoch: epoch.map(Into::into), mount_points, labels }
     }
 }
 
@@ -105,6 +105,7 @@ impl TryFrom<wire::NodeVolume> for NodeVolume {
             bytes: volume.bytes,
             epoch: volume.epoch.map(Version),
             mount_points: volume.mount_points,
+            labels: volume.labels,
         })
     }
 }

@@ -398,3 +398,49 @@ fn an_image_stays_while_anything_that_is_stopped_needs_it() {
     cluster.ok(&["rm", "shop"]);
     cluster.down();
 }
+
+#[test]
+fn a_prune_filters_by_the_labels_that_inspect_shows() {
+    let cluster = Cluster::start();
+    let api = DockerApi::start(&cluster);
+    cluster.apply(
+        "name: shop
+services:
+  db:
+    image: roster-hello
+    init: true
+    volumes: ['data:/data', {type: volume, target: /own, volume: {labels: {keep: file}}}]
+volumes: {data: {}}
+",
+    );
+    cluster.ok(&["rm", "shop"]);
+    fs::create_dir(api.directory().join("image")).unwrap();
+    fs::write(api.directory().join("image/Dockerfile"), "FROM roster-hello\nLABEL keep=image\n").unwrap();
+    cluster.ok(&["build", "-t", "labelled", &api.directory().join("image").to_string_lossy()]);
+    api.ok("docker run --mount type=volume,dst=/z,volume-label=keep=cli -v /plain -v other:/other roster-hello true");
+    api.ok("docker run --name kept labelled true; docker container prune -f --filter 'label!=keep'");
+    assert_eq!(api.ok("docker ps -a --format '{{.Names}}'"), "kept\n");
+
+    let left_by = |options: &str| {
+        api.ok(&format!("docker volume prune -f {options} > /dev/null; docker volume ls --format '[{{{{.Labels}}}}]' | LC_ALL=C sort | xargs"))
+    };
+    check(
+        &api,
+        &[
+            ("docker volume prune -f --filter all=flase", 1, "invalid filter 'all=flase'"),
+            (
+                "docker create --mount dst=/z,volume-opt=type=tmpfs,volume-opt=device=tmpfs labelled",
+                1,
+                "give it a name",
+            ),
+        ],
+    );
+    assert_eq!(left_by("--filter 'label!=keep'"), "[] [com.docker.stack.namespace=shop] [keep=cli] [keep=file]\n");
+    assert_eq!(
+        left_by("-a --filter 'label!=com.docker.stack.namespace=shop'"),
+        "[com.docker.stack.namespace=shop] [keep=file]\n"
+    );
+    assert_eq!(left_by("-a --filter label=com.docker.stack.namespace=shop"), "[keep=file]\n");
+    assert_eq!(api.ok("docker system prune -f --volumes > /dev/null; docker ps -aq; docker volume ls -q"), "");
+    cluster.down();
+}

@@ -3,6 +3,7 @@
 //! ```text
 //! DATA/volumes/NAME/data     its files
 //! DATA/volumes/NAME/mark     its identity: see [`mark`]
+//! DATA/volumes/NAME/labels   see [`labels`]
 //! DATA/volumes/NAME/...      staging for the image's files and for archives: see [`fill`] and [`import`]
 //! RUN/volumes/N              temporary mounts, while a container is created or a volume's files are read
 //! ```
@@ -16,6 +17,7 @@ mod declared;
 mod fill;
 mod import;
 mod kept;
+mod labels;
 mod locks;
 mod mark;
 mod mounting;
@@ -176,15 +178,16 @@ impl Volumes {
                 let this = Arc::clone(self);
                 blocking(move || this.provide(&source, &target, create_source)).await?;
             }
-            let Mount::Volume { name, target, no_copy, subpath, .. } = mount else { continue };
+            let Mount::Volume { name, target, no_copy, subpath, labels, .. } = mount else { continue };
             let own = || VolumeName::of_replica(&assignment.service, &assignment.slot, target);
             let name = name.clone().unwrap_or_else(own);
             let (file_system, identity) =
                 (assignment.volumes.get(&name).cloned(), assignment.identities.get(&name).copied());
             let volume = self.mount(&Wanted { name: name.clone(), file_system, identity }).await?;
-            let (this, target) = (Arc::clone(self), target.clone());
+            let (this, target, labels) = (Arc::clone(self), target.clone(), labels.clone());
             let (no_copy, subpath, layers) = (*no_copy, subpath.clone(), layers.clone());
             let work = move || {
+                labels::write(&this.home(&name), &labels).map_err(failed(format!("label volume {name}")))?;
                 let place = match subpath {
                     Some(directory) => Some(this.within(&name, &volume, &directory)?),
                     None if no_copy => None,

@@ -88,6 +88,7 @@ fn volumes_are_declared_and_subpaths_stay_inside() {
         read_only: false,
         no_copy: false,
         subpath: subpath.map(Into::into),
+        labels: Default::default(),
     };
     refused(|s| s.task.mounts = vec![volume("a", None)], "volume a is not declared in the stack's volumes");
     refused(|s| s.task.mounts = vec![volume("a", Some("../b"))], "the subpath \"../b\" must be relative to the volume");

@@ -22,6 +22,7 @@ pub(super) fn all(state: &ClusterState, names: &[VolumeName], here: Vec<NodeVolu
         let view = views.entry(found.name.clone()).or_insert_with(|| unrecorded_view(state, &found.name));
         if found.name.is_of_replica() {
             view.nodes.push(found.node.clone());
+            view.spec.labels.extend(found.labels.clone());
         }
         view.here.push(found);
     }

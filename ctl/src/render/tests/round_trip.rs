@@ -77,6 +77,7 @@ fn volumes_of(stack: &mut StackSpec) -> Vec<VolumeView> {
                 read_only: spec.external,
                 no_copy: spec.external,
                 subpath: spec.external.then(|| "a/b".into()),
+                labels: Default::default(),
             });
         }
         views.push(VolumeView {

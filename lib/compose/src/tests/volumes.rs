@@ -59,6 +59,7 @@ volumes:
             read_only: true,
             no_copy: true,
             subpath: None,
+            labels: Default::default(),
         },
         volume(None, "/cache"),
         Mount::Volume {
@@ -67,8 +68,16 @@ volumes:
             read_only: false,
             no_copy: true,
             subpath: Some("a/b".into()),
+            labels: Default::default(),
         },
-        Mount::Volume { name: None, target: "/own".into(), read_only: true, no_copy: false, subpath: None },
+        Mount::Volume {
+            name: None,
+            target: "/own".into(),
+            read_only: true,
+            no_copy: false,
+            subpath: None,
+            labels: Default::default(),
+        },
     ];
     assert_eq!(mounts, want);
 }

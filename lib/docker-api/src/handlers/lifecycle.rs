@@ -17,6 +17,7 @@ use crate::{
     parse::{Fields, container},
     request::{self, Request},
     response::{self, JSON, Response},
+    show::container::Shown,
 };
 
 /// How long a start may be blocked, for example by a port that a stopping container still has.
@@ -257,10 +258,18 @@ pub(crate) async fn prune(request: Request) -> Result<Response> {
     let until = filters.values("until").first().map(|time| request::time(time)).transpose()?;
     let is_unused = |container: &Container| {
         let is_stopped = container.is_plain() && container.service.stopped && !container.is_live();
-        is_stopped && filters.labels(&container.labels()) && until.is_none_or(|until| container.created() < until)
+        is_stopped && until.is_none_or(|until| container.created() < until)
     };
     let mut deleted = Vec::new();
     for container in request.containers().filter(is_unused).collect::<Vec<_>>() {
+        if filters.has("label") || filters.has("label!") {
+            let image = request.api.images.of(&container, request.caller.access).await;
+            let labels = Shown { container: &container, image: &image, snapshot: &request.snapshot }.labels();
+            // An image that cannot be read now may have the label that excludes its container.
+            if !filters.labels(&labels) || image.id.is_empty() && filters.has("label!") {
+                continue;
+            }
+        }
         let remove = wire::RemoveContainerRequest { container: container.target(), force: false, volumes: false };
         match request.api.containers().remove(remove).await {
             Ok(_) => deleted.push(container.id().to_owned()),

@@ -1,5 +1,7 @@
 //! Volumes.
 
+use std::collections::BTreeMap;
+
 use roster_model::report::VolumeView;
 use roster_proto::wire;
 use serde_json::{Value, json};
@@ -27,13 +29,18 @@ async fn find(name: &str, request: &Request) -> Result<VolumeView> {
     found.into_iter().next().ok_or_else(|| Error::not_found(missing()))
 }
 
+/// The labels that clients see, and so those that their filters apply to.
+fn labels(volume: &VolumeView) -> BTreeMap<String, String> {
+    with_namespace(&volume.spec.labels, volume.stack.as_ref())
+}
+
 pub(super) fn shown(volume: &VolumeView) -> Value {
     let options =
         volume.spec.file_system.as_ref().map(|it| json!({"type": it.kind, "o": it.options, "device": it.device}));
     json!({
         "Name": volume.name, "Driver": "local", "Scope": "local", "CreatedAt": show::time(volume.created),
         "Mountpoint": volume.here.first().map_or("", |here| &here.path),
-        "Labels": with_namespace(&volume.spec.labels, volume.stack.as_ref()),
+        "Labels": labels(volume),
         "Options": options,
     })
 }
@@ -46,7 +53,7 @@ pub(crate) async fn list(request: Request) -> Result<Response> {
         is_named(volume.name.as_str())
             && filters.equal("driver", "local")
             && filters.flag("dangling", volume.services.is_empty())
-            && filters.labels(&with_namespace(&volume.spec.labels, volume.stack.as_ref()))
+            && filters.labels(&labels(volume))
     });
     response::json(json!({"Volumes": volumes.iter().map(shown).collect::<Vec<_>>(), "Warnings": []}))
 }
@@ -88,7 +95,11 @@ pub(crate) async fn prune(request: Request) -> Result<Response> {
     let filters = request.query.filters(&["all", "label", "label!"])?;
     let all = filters.has("all") && filters.flag("all", true);
     let mut volumes = found(&request, Vec::new(), true).await?;
-    volumes.retain(|volume| volume.is_prunable(all) && filters.labels(&volume.spec.labels));
+    volumes.retain(|volume| volume.is_prunable(all) && filters.labels(&labels(volume)));
+    // An anonymous volume shows its stack's label only while its service exists, but that label still protects it.
+    volumes.retain(|volume| {
+        !volume.name.possible_owners().any(|id| filters.excludes(&with_namespace(&BTreeMap::new(), Some(&id.stack))))
+    });
     let names: Vec<String> = volumes.iter().map(|volume| volume.name.to_string()).collect();
     if !names.is_empty() {
         request.api.volumes().remove(wire::RemoveVolumesRequest { names: names.clone(), force: false }).await?;

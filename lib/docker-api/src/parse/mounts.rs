@@ -38,7 +38,14 @@ pub(super) fn bind(text: &str) -> Result<Mount> {
         _ if source.starts_with('/') => {
             Mount::Bind { source: clean(source), target, read_only, create_source: true, propagation }
         }
-        _ => Mount::Volume { name: volume_name(source)?, target, read_only, no_copy, subpath: None },
+        _ => Mount::Volume {
+            name: volume_name(source)?,
+            target,
+            read_only,
+            no_copy,
+            subpath: None,
+            labels: Default::default(),
+        },
     })
 }
 
@@ -57,9 +64,20 @@ pub(super) fn mount(fields: &mut Fields, volumes: &mut Volumes) -> Result<Mount>
         "volume" | "" => fields.object("VolumeOptions", |options| {
             let (name, labels) = (volume_name(&source)?, options.get("Labels")?);
             let spec = options.object("DriverConfig", |driver| volume_spec(driver, "Name", "Options", labels))?;
-            volumes.extend(name.clone().map(|name| (name, spec)));
+            let labels = match &name {
+                Some(name) => {
+                    volumes.insert(name.clone(), spec);
+                    BTreeMap::new()
+                }
+                None if spec.file_system.is_some() => {
+                    return Err(
+                        options.wrong("DriverConfig", "an anonymous volume cannot have driver options: give it a name")
+                    );
+                }
+                None => spec.labels,
+            };
             let (no_copy, subpath) = (options.get("NoCopy")?, options.set("Subpath")?);
-            Ok(Mount::Volume { name, target, read_only, no_copy, subpath })
+            Ok(Mount::Volume { name, target, read_only, no_copy, subpath, labels })
         }),
         "tmpfs" => fields.object("TmpfsOptions", |options| {
             let (size, mode) = (options.positive("SizeBytes")?, options.set::<u32>("Mode")?.map(|mode| mode & 0o7777));

@@ -217,9 +217,9 @@ fn mount(mount: &Mount) -> Value {
         Mount::Sent { image, target, read_only } => {
             json!({"Type": "bind", "Source": image, "Target": target, "ReadOnly": read_only})
         }
-        Mount::Volume { name, target, read_only, no_copy, subpath } => json!({
+        Mount::Volume { name, target, read_only, no_copy, subpath, labels } => json!({
             "Type": "volume", "Source": name, "Target": target, "ReadOnly": read_only,
-            "VolumeOptions": {"NoCopy": no_copy, "Subpath": subpath},
+            "VolumeOptions": {"NoCopy": no_copy, "Subpath": subpath, "Labels": labels},
         }),
         Mount::Tmpfs { target, size, mode, read_only, options: _ } => json!({
             "Type": "tmpfs", "Target": target, "ReadOnly": read_only, "TmpfsOptions": {"SizeBytes": size, "Mode": mode},

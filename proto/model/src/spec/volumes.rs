@@ -78,7 +78,7 @@ impl VolumeSpec {
 impl Mount {
     /// A writable mount of a whole volume, which is anonymous if it has no name.
     pub fn volume(name: Option<VolumeName>, target: PathBuf) -> Self {
-        Self::Volume { name, target, read_only: false, no_copy: false, subpath: None }
+        Self::Volume { name, target, read_only: false, no_copy: false, subpath: None, labels: BTreeMap::new() }
     }
 
     /// The mount point in the container.

@@ -50,18 +50,26 @@ fn mount_entry<'a>(mount: &'a Mount, pins: &BTreeMap<PathBuf, bool>) -> (&'a Pat
             let text = format!("sent files {} ({})", sent_files::short_id(image), access(*read_only));
             (target, Entry::new(json, text))
         }
-        Mount::Volume { name, target, read_only, no_copy, subpath } => {
+        Mount::Volume { name, target, read_only, no_copy, subpath, labels } => {
             let json = object([
                 ("type", "volume".into()),
                 ("source", json!(name.as_ref().map(volume_key))),
                 ("target", json!(target)),
                 ("read_only", json!(read_only)),
-                ("volume", object([("nocopy", json!(no_copy)), ("subpath", json!(subpath))])),
+                (
+                    "volume",
+                    object([
+                        ("nocopy", json!(no_copy)),
+                        ("subpath", json!(subpath)),
+                        ("labels", json!((!labels.is_empty()).then_some(labels))),
+                    ]),
+                ),
             ]);
             let name = name.as_ref().map_or("(anonymous)", |name| name.as_str());
             let subpath = subpath.as_ref().map(|path| format!(", subpath {}", path.display())).unwrap_or_default();
             let empty = if *no_copy { ", without the image's files" } else { "" };
-            (target, Entry::new(json, format_args!("volume {name} ({}{subpath}{empty})", access(*read_only))))
+            let labels: String = labels.iter().map(|(key, value)| format!(", label {key}={value}")).collect();
+            (target, Entry::new(json, format_args!("volume {name} ({}{subpath}{empty}{labels})", access(*read_only))))
         }
     }
 }

@@ -113,6 +113,7 @@ pub(super) fn full_spec() -> ServiceSpec {
                     read_only: true,
                     no_copy: true,
                     subpath: Some("a/b".into()),
+                    labels: [("keep".to_owned(), "yes".to_owned())].into(),
                 },
                 Mount::Sent { image: format!("sha256:{}", "5".repeat(64)), target: "/www".into(), read_only: true },
             ],

@@ -10,7 +10,7 @@ use std::{
 use roster_model::{id::VolumeName, report::NodeVolume};
 use roster_runtime::rootfs::mount_points;
 
-use super::{VolumeError, Volumes, failed, mark::Mark};
+use super::{VolumeError, Volumes, failed, labels, mark::Mark};
 use crate::linux::{disk, trash::Trash};
 
 impl Volumes {
@@ -37,8 +37,12 @@ impl Volumes {
             // An unreadable mark must not hide the volume. The error is reported when the volume is mounted.
             let epoch = Mark::read(&entry.path()).ok().flatten().map(|mark| mark.epoch);
             let mount_points = self.inside(&name, &mounted);
+            // Listed without its labels, the volume might be pruned against a filter.
+            let warn =
+                |error: &io::Error| tracing::warn!(%name, "the volume is not listed: cannot read its labels: {error}");
+            let Ok(labels) = labels::read(&entry.path()).inspect_err(warn) else { continue };
             let (node, path) = (self.node.clone(), path.display().to_string());
-            found.push(NodeVolume { name, node, path, bytes, epoch, mount_points });
+            found.push(NodeVolume { name, node, path, bytes, epoch, mount_points, labels });
         }
         found.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(found)
