@@ -126,13 +126,8 @@ async fn unrecorded(broker: &Arc<Broker>, state: &ClusterState, stack: &StackSpe
 /// The records of these sources that change according to the nodes' responses.
 pub(crate) async fn directories(broker: &Arc<Broker>, state: &ClusterState, sources: &Sources) -> Findings {
     let mut found = Findings::default();
-    if sources.is_empty() {
-        return found;
-    }
     let paths: BTreeSet<String> = sources.keys().map(|(_, source)| source.display().to_string()).collect();
-    let asked = Asked::Missing(wire::PathList { paths: paths.into_iter().collect() });
-    let of_node = async |node: NodeId| Some((presences(ask_briefly(broker, &node, asked.clone()).await?), node));
-    let answers: Vec<_> = join_all(ready(state).into_iter().map(of_node)).await.into_iter().flatten().collect();
+    let answers = inspect_paths(broker, state, paths.into_iter().collect()).await;
     for ((id, source), holder) in sources {
         let presence = |listed: &BTreeMap<PathBuf, Presence>, node: &NodeId| match listed.get(source) {
             Some(presence) => *presence,
@@ -148,6 +143,27 @@ pub(crate) async fn directories(broker: &Arc<Broker>, state: &ClusterState, sour
         }
     }
     found
+}
+
+/// The paths that Roster created on any node, and that now have files.
+pub(crate) async fn created(broker: &Arc<Broker>, state: &ClusterState, mut paths: Vec<String>) -> Vec<String> {
+    let answers = inspect_paths(broker, state, paths.clone()).await;
+    paths.retain(|path| answers.iter().any(|(listed, _)| listed.get(Path::new(path)) == Some(&Presence::Created)));
+    paths
+}
+
+/// What each node that responds has at these paths.
+async fn inspect_paths(
+    broker: &Arc<Broker>,
+    state: &ClusterState,
+    paths: Vec<String>,
+) -> Vec<(BTreeMap<PathBuf, Presence>, NodeId)> {
+    if paths.is_empty() {
+        return Vec::new();
+    }
+    let asked = Asked::Missing(wire::PathList { paths });
+    let of_node = async |node: NodeId| Some((presences(ask_briefly(broker, &node, asked.clone()).await?), node));
+    join_all(ready(state).into_iter().map(of_node)).await.into_iter().flatten().collect()
 }
 
 /// A path that is in none of the lists has files.

@@ -158,7 +158,8 @@ impl Volumes for Api {
     }
 
     async fn missing(&self, request: Request<wire::MissingPathsRequest>) -> Reply<wire::MissingPathsResponse> {
-        let asked = request.into_inner().paths.into_iter().map(async |(name, paths)| {
+        let wire::MissingPathsRequest { paths, find_created } = request.into_inner();
+        let asked = paths.into_iter().map(async |(name, paths)| {
             let node = NodeId::new(name).ok()?;
             let answers = ask(&self.broker, &node, Asked::Missing(paths)).await.ok()?;
             let missing = answers.into_iter().find_map(|answer| match answer {
@@ -168,7 +169,8 @@ impl Volumes for Api {
             Some((node.to_string(), missing?))
         });
         let paths = join_all(asked).await.into_iter().flatten().collect();
-        Ok(Response::new(wire::MissingPathsResponse { paths }))
+        let created = survey::created(&self.broker, &self.cluster.read(), find_created).await;
+        Ok(Response::new(wire::MissingPathsResponse { paths, created }))
     }
 }
 

@@ -18,7 +18,7 @@ use super::{
     bind_check,
     build::{self, Choices},
     converge, data, now,
-    sent_files::SentFiles,
+    sent_files::{SentFiles, exclude_data},
     tags, write_out,
 };
 use crate::{
@@ -30,14 +30,24 @@ use crate::{
 /// Maximum number of plans before rctl reports that the cluster keeps changing.
 const MAX_PLANS: usize = 5;
 
-fn load(args: &SpecFile, quiet: bool) -> Result<(Loaded, SentFiles), Error> {
+fn load(args: &SpecFile) -> Result<Loaded, Error> {
     let options = Options { send_files: args.send_files, ..args.files.options() };
-    let mut loaded = roster_compose::load(&args.files.paths(), &options)?;
+    let loaded = roster_compose::load(&args.files.paths(), &options)?;
     super::warn(&loaded.warnings);
+    Ok(loaded)
+}
+
+async fn pack_files(
+    loaded: &mut Loaded,
+    quiet: bool,
+    client: &Client,
+    options: &ConnectOptions,
+) -> Result<SentFiles, Error> {
+    exclude_data(loaded, client, options).await?;
     let mut sent = SentFiles::default();
-    sent.pack(&mut loaded)?;
-    sent.report(&loaded, quiet);
-    Ok((loaded, sent))
+    sent.pack(loaded)?;
+    sent.report(loaded, quiet);
+    Ok(sent)
 }
 
 pub(super) async fn plan<F>(args: Plan, connect: impl FnOnce() -> F, options: &ConnectOptions) -> Result<Outcome, Error>
@@ -45,10 +55,11 @@ where
     F: Future<Output = Result<Client, Error>>,
 {
     // Load the file first, so that its errors are reported without a controller.
-    let (mut loaded, _) = load(&args.spec, false)?;
+    let mut loaded = load(&args.spec)?;
+    let mut client = connect().await?;
+    pack_files(&mut loaded, false, &client, options).await?;
     let choices = Choices { unnamed: true, ..Choices::default() };
     build::services(&mut loaded.stack, &loaded.builds, &choices, false, options).await?;
-    let mut client = connect().await?;
     tags::look_up(&mut loaded, false, &mut client).await?;
     let wanted = Wanted::File(loaded.stack.clone().into());
     let plan = request_plan(&mut client, &wanted, args.spec.prune).await?;
@@ -69,8 +80,9 @@ pub(super) async fn apply<F>(
 where
     F: Future<Output = Result<Client, Error>>,
 {
-    let (mut loaded, sent) = load(&args.spec, args.quiet)?;
+    let mut loaded = load(&args.spec)?;
     let mut client = connect().await?;
+    let sent = pack_files(&mut loaded, args.quiet, &client, options).await?;
     build::services(&mut loaded.stack, &loaded.builds, &Choices::default(), args.quiet, options).await?;
     tags::look_up(&mut loaded, true, &mut client).await?;
     sent.upload(&mut client, options).await?;

@@ -26,7 +26,7 @@ pub(super) async fn warn(stack: &StackSpec, plan: &StackPlan, directory: &Path, 
     }
     let paths =
         mounted.iter().map(|(node, paths)| (node.clone(), wire::PathList { paths: paths.keys().cloned().collect() }));
-    let request = wire::MissingPathsRequest { paths: paths.collect() };
+    let request = wire::MissingPathsRequest { paths: paths.collect(), find_created: Vec::new() };
     let Ok(mut client) = roster_client::volumes(options).await else { return };
     let Ok(answer) = client.missing(request).await else { return };
     for text in format_warnings(&mounted, &answer.into_inner().paths) {

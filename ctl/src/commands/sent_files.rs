@@ -1,5 +1,6 @@
 //! `x-send`: packs the sources of bind mounts into images, and loads those into the cluster.
 
+mod data;
 mod layer;
 
 use std::{
@@ -18,6 +19,7 @@ use roster_model::spec::{
 use roster_proto::wire;
 use serde_json::json;
 
+pub(super) use self::data::exclude_data;
 use super::{distribution::warn_of, image_archive};
 use crate::{
     error::Error,

@@ -5,7 +5,7 @@ mod node;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use roster_client::{Client, all, lookup};
+use roster_client::{Client, ConnectOptions, all, lookup};
 use roster_model::{
     choice::Choice,
     id::ServiceId,
@@ -26,12 +26,12 @@ use crate::{
 const EVENTS: usize = 8;
 const DECISIONS: usize = 4;
 
-pub(super) async fn run<F>(args: Why, connect: impl FnOnce() -> F) -> Result<Outcome, Error>
+pub(super) async fn run<F>(args: Why, connect: impl FnOnce() -> F, options: &ConnectOptions) -> Result<Outcome, Error>
 where
     F: Future<Output = Result<Client, Error>>,
 {
     if !args.files.is_empty() {
-        return file::run(args, connect).await;
+        return file::run(args, connect, options).await;
     }
     let (name, format) = (args.target.unwrap_or_default(), args.output.output);
     let client = &mut connect().await?;

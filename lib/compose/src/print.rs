@@ -58,7 +58,7 @@ pub(super) fn document(context: &mut Context<'_>, name: &str, root: &Node, sent:
     }
     let mut out = Json::Object(out);
     // The top-level `x-send` does not apply to absolute paths, so each mount gets its own.
-    for SentMount { service, source, target, read_only, index } in sent {
+    for SentMount { service, source, target, read_only, index, is_explicit: _ } in sent {
         let Some(mount) = out.pointer_mut(&format!("/services/{service}/volumes/{index}")) else { continue };
         if mount.is_string() {
             let (source, target) = (source.to_string_lossy(), target.to_string_lossy());

@@ -31,6 +31,8 @@ pub struct SentMount {
     pub source: PathBuf,
     pub target: PathBuf,
     pub read_only: bool,
+    /// Whether the mount itself has `x-send: true`, rather than the file or the command line.
+    pub is_explicit: bool,
     /// Its position in the service's `volumes`.
     pub(super) index: usize,
 }
@@ -137,6 +139,7 @@ pub(super) fn select(
                 source: bind.source.clone(),
                 target: bind.target.clone(),
                 read_only: bind.read_only,
+                is_explicit,
                 index: bind.index,
             }),
             Err(reason) if is_explicit => {

@@ -79,6 +79,11 @@ pub struct ServiceView {
 }
 
 impl ServiceView {
+    /// How messages name it: `shop/web`, or `container db`.
+    pub fn title(&self) -> String {
+        self.container.as_ref().map_or_else(|| self.id.to_string(), |container| format!("container {}", container.name))
+    }
+
     /// What users call it: `shop/web`, or a plain container's name.
     pub fn name(&self) -> String {
         self.container.as_ref().map_or_else(|| self.id.to_string(), |container| container.name.to_string())

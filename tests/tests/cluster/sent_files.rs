@@ -169,3 +169,30 @@ fn data_and_large_sources_are_not_sent() {
     assert!(project.0.path().join("empty/written").exists());
     cluster.down();
 }
+
+#[test]
+fn a_directory_that_a_service_has_filled_stays_a_bind_mount() {
+    let cluster = Cluster::start();
+    let project = Project::new(&format!("x-send: true\n{}", compose("'./data:/data', './site:/site:ro'")), "first");
+    project.apply(&cluster, &[]);
+    // Too large to send, which must not fail the apply.
+    shell(&cluster, "echo 1 >> /data/rows; truncate -s 101M /data/table");
+
+    let again = project.apply(&cluster, &[]);
+    assert!(again.stdout.contains("Nothing to do") && again.stderr.contains("/data is not sent"), "{again:?}");
+    assert_eq!(project.rctl(&cluster, &["plan"]).code, 0);
+    shell(&cluster, "echo 2 >> /data/rows; rm /data/table");
+    cluster.ok(&["rm", "shop"]);
+    assert!(project.apply(&cluster, &[]).stderr.contains("Roster created it"));
+    // While it is read-only, it may be sent.
+    for mount in ["'./data:/data:ro'", "'./data:/data'"] {
+        project.write("compose.yaml", &compose(mount));
+        project.apply(&cluster, &["--send-files"]);
+    }
+    shell(&cluster, "echo 3 >> /data/rows");
+    cluster.ok(&["restart", "web"]);
+    assert_eq!(shell(&cluster, "cat /data/rows"), "1\n2\n3\n");
+    assert_eq!(fs::read_to_string(project.0.path().join("data/rows")).expect("read"), "1\n2\n3\n");
+    cluster.ok(&["rm", "shop"]);
+    cluster.down();
+}

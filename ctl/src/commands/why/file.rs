@@ -1,6 +1,6 @@
 //! `why --file`: explains the placement of Compose files that are not applied yet.
 
-use roster_client::Client;
+use roster_client::{Client, ConnectOptions};
 use roster_model::report::{ServicePlan, StackPlan};
 use roster_proto::wire;
 use roster_views::why::{FileWhy, PlannedPlacement};
@@ -8,24 +8,30 @@ use roster_views::why::{FileWhy, PlannedPlacement};
 use super::chosen;
 use crate::{
     cli::Why,
-    commands::{now, sent_files::SentFiles, warn, write_out},
+    commands::{
+        now,
+        sent_files::{SentFiles, exclude_data},
+        warn, write_out,
+    },
     error::{Error, Outcome},
     render::why::file,
 };
 
-pub(super) async fn run<F>(args: Why, connect: impl FnOnce() -> F) -> Result<Outcome, Error>
+pub(super) async fn run<F>(args: Why, connect: impl FnOnce() -> F, options: &ConnectOptions) -> Result<Outcome, Error>
 where
     F: Future<Output = Result<Client, Error>>,
 {
     // Load the file first, so that its errors are reported without a controller.
     let mut loaded = roster_compose::load(&args.files, &args.reading.options())?;
     warn(&loaded.warnings);
+    let mut client = connect().await?;
+    exclude_data(&mut loaded, &client, options).await?;
     // Unlike bind mounts, sent files do not pin a replica to a node.
     SentFiles::default().pack(&mut loaded)?;
     // Where a replica can run does not depend on its image, so none is built.
     let stack = Some(loaded.stack.into());
     let request = wire::PlanRequest { stack, choices: true, ..Default::default() };
-    let answer = connect().await?.plan(request).await?.into_inner();
+    let answer = client.plan(request).await?.into_inner();
     let plan = StackPlan::try_from(answer.plan.unwrap_or_default())?;
     let services = match &args.target {
         None => plan.services,

@@ -136,7 +136,8 @@ fn the_resolved_file_sends_the_same_mounts_from_another_directory() {
     let first = project.load(&text, false).unwrap();
     let resolved = resolve(&[project.write("shop", &text)], &Options::default()).unwrap();
     let again = load(&[project.write("outside", &resolved.document.to_string())], &Options::default()).unwrap();
-    assert_eq!((again.stack, again.sent), (first.stack, first.sent));
+    let explicit = first.sent.into_iter().map(|mount| SentMount { is_explicit: true, ..mount }).collect();
+    assert_eq!((again.stack, again.sent), (first.stack, explicit));
 }
 
 #[test]
