@@ -30,6 +30,7 @@ pub mod rules;
 pub mod schedule;
 pub mod sent_files;
 pub mod sharing;
+mod storage;
 mod volumes;
 
 pub use self::logging::LogLimits;
@@ -46,6 +47,7 @@ pub use self::{
     placement::{Attribute, Constraint, Placement, PlacementError},
     rights::{Device, IpcMode, PidMode, Rights, Seccomp},
     schedule::{Overlap, Schedule},
+    storage::Storage,
     volumes::{FileSystem, VolumeSpec, is_socket_name},
 };
 

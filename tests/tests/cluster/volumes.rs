@@ -305,3 +305,22 @@ volumes: {{data: {{name: 'shard-{{{{.Task.Slot}}}}'}}}}
     assert_eq!(rows(), [""; 2]);
     cluster.down();
 }
+
+#[test]
+fn a_second_stack_on_a_volume_is_reported_only_while_it_exists() {
+    let cluster = Cluster::start();
+    let shop = spec("").replace("{labels: {keep: forever}}", "{name: 'db-{{.Task.Slot}}'}");
+    let other = shop.replace("name: shop", "name: other");
+    let reader = other.replace("data:/data", "data:/data:ro");
+    let warnings = |file: &str| cluster.rctl(&["plan", &cluster.spec(file).to_string_lossy()]).stderr;
+    cluster.apply(&shop);
+    assert!(warnings(&other).contains("other/db: shop/db also writes to volume db-{{.Task.Slot}}"));
+    assert_eq!([warnings(&shop), warnings(&reader)], ["", ""]);
+
+    cluster.apply(&reader);
+    assert!(cluster.ok(&["rm", "--volumes", "shop"]).contains("kept db-1: stack other declares it too"));
+    cluster.apply(&shop);
+    cluster.ok(&["rm", "--volumes", "other"]);
+    assert!(cluster.ok(&["rm", "--volumes", "shop"]).contains("removed db-1"));
+    cluster.down();
+}

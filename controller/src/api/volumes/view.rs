@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use roster_controller_core::state::{ClusterState, Volume, VolumeCopy, VolumeUse};
 use roster_model::{
-    id::{ServiceId, VolumeName},
+    id::{ServiceId, StackName, VolumeName},
     report::{CopyView, NodeVolume, VolumeView},
     spec::VolumeSpec,
     time::Timestamp,
@@ -30,6 +30,10 @@ pub(super) fn all(state: &ClusterState, names: &[VolumeName], here: Vec<NodeVolu
 }
 
 fn recorded_view(state: &ClusterState, volume: &Volume) -> VolumeView {
+    // The record still names stacks that were removed. Only the volume's own stack counts after its removal.
+    let counts = |stack: &&StackName| {
+        volume.stack.as_ref() == Some(stack) || state.services.keys().any(|id| id.stack == **stack)
+    };
     VolumeView {
         name: volume.name.clone(),
         spec: volume.spec.clone(),
@@ -38,7 +42,7 @@ fn recorded_view(state: &ClusterState, volume: &Volume) -> VolumeView {
         nodes: volume.all_nodes().into_iter().cloned().collect(),
         services: users(state, &volume.name),
         here: Vec::new(),
-        kept_for: volume.kept_for.iter().cloned().collect(),
+        kept_for: volume.kept_for.iter().filter(counts).cloned().collect(),
         moving_to: state.move_of(&volume.name).map(|moved| moved.to.clone()),
         copy: None,
     }

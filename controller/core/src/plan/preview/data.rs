@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, path::Path, sync::Arc};
 use roster_model::{
     id::{NodeId, Slot},
     report::{DirectoryPin, SlotAction, SlotPlan, VolumePin},
-    spec::{Mode, UpdateOrder},
+    spec::{Mode, Storage, UpdateOrder},
 };
 
 use crate::{
@@ -65,6 +65,28 @@ pub(super) fn crowding(service: &Service, pins: &[VolumePin]) -> Option<String> 
     ))
 }
 
+/// Warns of what the service writes to together with another stack or a plain container, which its file does not show.
+fn other_writers<'a>(state: &'a ClusterState, service: &'a Service) -> Vec<String> {
+    let written =
+        |service: &'a Service| service.spec.task.writable_storage(|name| Some(&state.volumes.get(name)?.spec));
+    let warning = |storage: Storage<'_>| {
+        let mut others = state
+            .services
+            .values()
+            .filter(|it| it.id.stack != service.id.stack && !it.removing && it.one_off.is_none());
+        let other = others.find(|other| written(other).any(|it| it.overlaps(storage)))?.title();
+        let (place, remedy) = match storage {
+            Storage::Volume(_) => ("", "give the volume a name of its own"),
+            Storage::Host(_) => (" on its node", "use another directory"),
+            Storage::Remote { .. } => ("", "use another directory"),
+        };
+        Some(format!(
+            "{other} also writes to {storage}{place}, and two writers corrupt most databases; {remedy}, or mount it read-only"
+        ))
+    };
+    BTreeSet::from_iter(written(service)).into_iter().filter_map(warning).collect()
+}
+
 /// Warns of each replica that will start on another node than the one with its anonymous volumes.
 pub(super) fn left_behind(state: &ClusterState, service: &Service, slots: &[SlotPlan]) -> Vec<String> {
     let warning = |SlotPlan { slot, node, .. }: &SlotPlan| {
@@ -78,7 +100,7 @@ pub(super) fn left_behind(state: &ClusterState, service: &Service, slots: &[Slot
 }
 
 pub(super) fn warnings(state: &ClusterState, service: &Service) -> Vec<String> {
-    let (spec, mut warnings) = (&service.spec, Vec::new());
+    let (spec, mut warnings) = (&service.spec, other_writers(state, service));
     let volumes = || state.volumes_of(&spec.task, &Slot::Replica(1));
     let moves = state.nodes.len() > 1 && spec.mode != Mode::Global;
     let is_pinned = |volume: &Arc<Volume>| volume.spec.is_local();
