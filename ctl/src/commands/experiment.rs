@@ -9,6 +9,7 @@ mod faults;
 mod generators;
 mod image;
 mod imbalance;
+mod isolation;
 mod measuring;
 mod nodes;
 mod progress;
@@ -16,6 +17,7 @@ mod report;
 mod usage;
 
 use std::{
+    collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
     time::Duration,
@@ -26,8 +28,8 @@ use roster_compose::experiment::{self, Definition, Http, Load, Shape};
 use roster_experiment::{Cell, Experiment, Kind, Pace, Planned, ResultsDir, ResultsDirError, Run};
 use roster_model::{id::StackName, units::HumanDuration};
 
-use self::{cells::Cells, driver::Driver, faults::Drained, nodes::Nodes, progress::Progress};
-use super::{build, interrupt::Interrupt, warn};
+use self::{cells::Cells, driver::Driver, faults::Drained, isolation::Deployed, nodes::Nodes, progress::Progress};
+use super::{build, distribution::warn_of, interrupt::Interrupt, warn};
 use crate::{
     cli::{self, RunExperiment},
     error::{Error, Outcome},
@@ -177,6 +179,7 @@ async fn measure(args: &RunExperiment, connect_options: &ConnectOptions) -> Resu
     let nodes = Nodes::choose(&mut client, plan.definition.from.as_ref()).await?;
     nodes.check(&plan.definition.faults)?;
     plan.cells.confine(&nodes.services, &nodes.unusable())?;
+    check_isolation(&plan.cells, &Deployed::read(&client, connect_options).await?)?;
     let experiment = plan.experiment(args, &nodes)?;
     let (mut directory, mut runs) = ResultsDir::open(&plan.directory, &experiment).map_err(refused)?;
     let planned = plan.runs(experiment.seed);
@@ -231,6 +234,17 @@ async fn measure(args: &RunExperiment, connect_options: &ConnectOptions) -> Resu
         runs.push(run);
     }
     report::tell(&experiment, &runs, &directory.publish().map_err(refused)?)
+}
+
+/// Checks every combination before the first run, and before the results directory is tied to these files.
+fn check_isolation(cells: &Cells, deployed: &Deployed) -> Result<(), Error> {
+    let mut warnings = BTreeSet::new();
+    for (_, stack, _) in &cells.stacks {
+        deployed.refuse_conflicts(stack)?;
+        warnings.extend(deployed.warnings(stack));
+    }
+    warn_of(&Vec::from_iter(warnings));
+    Ok(())
 }
 
 /// Builds the services' images, sends their files, and adds the load generators to each stack.

@@ -87,7 +87,7 @@ pub(super) async fn run(args: Rm, options: &ConnectOptions) -> Result<Outcome, E
     if args.volumes && matches!(ending, Outcome::Done) {
         let client = &mut roster_client::volumes(options).await?;
         for stack in stacks {
-            let (names, kept) = volume::of_stack(client, &stack, &gone).await?;
+            let (names, kept) = volume::of_stack(volume::listed(client, Vec::new(), false).await?, &stack, &gone);
             write_out(&kept)?;
             if !names.is_empty() {
                 volume::remove(client, names, false).await?;

@@ -86,16 +86,12 @@ pub(super) async fn listed(client: &mut Volumes, names: Vec<String>, measure: bo
 
 /// Returns the volumes to remove with a stack: those that its file declares, and the anonymous volumes of its
 /// `services`. Also returns a line for each volume that is kept.
-pub(super) async fn of_stack(
-    client: &mut Volumes,
-    stack: &str,
-    services: &BTreeSet<ServiceId>,
-) -> Result<(Vec<String>, String), Error> {
+pub(super) fn of_stack(volumes: Vec<VolumeView>, stack: &str, services: &BTreeSet<ServiceId>) -> (Vec<String>, String) {
     // Include the service's name in the prefix, because another stack's name may begin with this stack's.
     let services = services.iter().filter(|id| id.stack.as_str() == stack);
     let prefixes: Vec<String> = services.map(|id| format!("_{stack}_{}.", id.name)).collect();
     let (mut names, mut kept) = (Vec::new(), String::new());
-    for VolumeView { name, stack: owner, kept_for, .. } in listed(client, Vec::new(), false).await? {
+    for VolumeView { name, stack: owner, kept_for, .. } in volumes {
         let is_declared = owner.is_some_and(|owner| owner.as_str() == stack);
         match kept_for.iter().find(|other| other.as_str() != stack).or(kept_for.first()).filter(|_| is_declared) {
             Some(other) if other.as_str() != stack => kept += &format!("kept {name}: stack {other} declares it too\n"),
@@ -104,7 +100,7 @@ pub(super) async fn of_stack(
             None => {}
         }
     }
-    Ok((names, kept))
+    (names, kept)
 }
 
 pub(super) async fn remove(client: &mut Volumes, names: Vec<String>, force: bool) -> Result<(), Error> {

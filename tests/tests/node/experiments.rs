@@ -217,3 +217,91 @@ fn column<'a>(table: &'a str, name: &str) -> &'a str {
     let last = table.lines().last().expect("a run");
     last.split(',').nth(place.expect("the column is there")).expect("each line has it")
 }
+
+/// Two runs, each of which prints what `db` has found in its volume.
+const READ_STARTS: &str =
+    "repetitions: 2\nload: {image: roster-hello, command: [sh, -c, 'echo starts=$(wget -qO- db/starts | wc -l)']}\n";
+
+/// A service that records its starts in `/data`, which is mounted from `source`.
+fn database(source: &str, definitions: &str) -> String {
+    format!(
+        "name: shop
+services:
+  db:
+    image: roster-hello
+    init: true
+    command: [sh, -c, 'echo start >> /data/starts; exec httpd -f -h /data']
+    volumes: ['{source}:/data']
+    secrets: [password]
+    configs: [tuning]
+secrets: {{password: {{name: password, content: secret}}}}
+configs: {{tuning: {{name: tuning, content: fast}}}}
+{definitions}
+"
+    )
+}
+
+#[test]
+fn an_experiment_has_its_own_volumes_networks_and_secrets() {
+    let lab = Lab::start();
+    let file = database("data", "volumes: {data: {name: 'db-{{.Task.Slot}}'}}\nnetworks: {default: {name: back}}");
+    lab.cluster.apply(&file);
+    fs::write(lab.cluster.path("shop.yaml"), file).expect("ours");
+
+    // A volume that merely has the name of the experiment's belongs to a user.
+    lab.cluster.ok(&["volume", "create", "shop-experiment__db-1"]);
+    let refused = lab.run(READ_STARTS);
+    assert!(refused.code == 1 && refused.stderr.contains("a volume shop-experiment__db-1 already"), "{refused:?}");
+    lab.cluster.ok(&["volume", "rm", "shop-experiment__db-1"]);
+    lab.cluster.apply("name: shop-experiment\nservices: {db: {image: roster-hello, init: true, volumes: [/own]}}");
+    lab.cluster.ok(&["rm", "shop-experiment"]);
+    assert!(lab.run(READ_STARTS).stderr.contains("a volume _shop-experiment_db.1_"));
+    lab.cluster.ok(&["volume", "prune", "--yes"]);
+
+    let measured = lab.run(READ_STARTS);
+    assert!(measured.code == 0 && !measured.stderr.contains("not reset"), "{measured:?}");
+    assert_eq!(lab.result("results.jsonl").matches("starts=1").count(), 2);
+    assert_eq!(lab.cluster.ok(&["exec", "db", "cat", "/data/starts"]), "start\n");
+    assert_eq!(lab.cluster.ok(&["volume", "ls", "-q"]), "db-1\n");
+    assert!(lab.cluster.ok(&["rm", "--volumes", "shop"]).contains("removed db-1"));
+    lab.cluster.down();
+}
+
+#[test]
+fn an_experiment_is_refused_if_it_would_share_data_or_requests() {
+    let lab = Lab::start();
+    let directory = lab.cluster.path("data").display().to_string();
+    lab.cluster.ok(&["volume", "create", "outside"]);
+    lab.cluster.ok(&["network", "create", "outside"]);
+    let device = format!("volumes: {{host: {{driver_opts: {{type: none, o: bind, device: {directory}}}}}}}");
+    let in_directory = format!("would write to {directory}, and could corrupt the data of shop/db");
+    for (file, reason) in [
+        (database(&directory, ""), in_directory.as_str()),
+        (database("host", &device), &in_directory),
+        (
+            database("data", "volumes: {data: }\nnetworks: {default: {name: outside, external: true}}"),
+            "would get requests for shop/db",
+        ),
+        (
+            database("outside", "volumes: {outside: {external: true}}"),
+            "would write to volume outside, and could corrupt the data of shop/db",
+        ),
+    ] {
+        lab.cluster.apply(&file);
+        fs::write(lab.cluster.path("shop.yaml"), file).expect("ours");
+        let refused = lab.run(READ_STARTS);
+        assert!(refused.code == 1 && refused.stderr.contains(reason), "{refused:?}");
+        assert!(!lab.cluster.path("results").exists());
+    }
+
+    lab.cluster.apply("name: shop\nservices: {db: {image: roster-hello, init: true, volumes: ['outside:/in:ro']}}\nvolumes: {outside: {external: true}}");
+    assert!(lab.run(READ_STARTS).stderr.contains("could corrupt the data of shop/db"));
+
+    // Without another user, an external volume is used as it is, and stays.
+    lab.cluster.ok(&["rm", "shop"]);
+    let measured = lab.run(READ_STARTS);
+    assert!(measured.code == 0 && measured.stderr.contains("volume outside, which is not reset"), "{measured:?}");
+    assert!(lab.result("results.jsonl").contains("starts=3"));
+    lab.cluster.ok(&["volume", "rm", "outside", "shop_data", "shop_host"]);
+    lab.cluster.down();
+}

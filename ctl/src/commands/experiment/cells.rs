@@ -9,12 +9,11 @@ use roster_model::{
     spec::{Attribute, Connection, Constraint, Mode, NetworkMode, RestartCondition, ServiceSpec, StackSpec},
 };
 
+use super::isolation::{self, LABEL};
 use crate::{commands::sent_files::SentFiles, error::Error};
 
 /// More combinations would take unreasonably long.
 const MAX_CELLS: usize = 500;
-/// Set on all services of an experiment's stack. A stack without it belongs to a user, whatever its name.
-pub(super) const LABEL: &str = "roster.experiment";
 /// The name of the load generator service.
 pub(super) const GENERATORS: &str = "roster-load";
 
@@ -79,6 +78,12 @@ impl Cells {
                 scale(&mut loaded.stack, &varied.name, value)?;
             }
             sent.pack(&mut loaded)?;
+            isolation::use_own_names(&mut loaded.stack).map_err(|invalid| {
+                Error::Usage(format!(
+                    "{}: a name is too long for the experiment's prefix: {invalid}",
+                    definition.spec.display()
+                ))
+            })?;
             stacks.push((cell, loaded.stack, loaded.builds));
         }
         let this = Self { vary, stacks, sent };

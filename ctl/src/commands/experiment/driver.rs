@@ -19,10 +19,11 @@ use roster_model::{
 use roster_proto::wire;
 
 use super::{
-    cells::{GENERATORS, LABEL},
+    cells::GENERATORS,
     faults::{self, Drained, Injector},
     generators::{Generators, Level},
     imbalance,
+    isolation::{self, Deployed, LABEL},
     measuring::{Findings, Measuring},
     progress::Progress,
     usage::Sampler,
@@ -65,6 +66,8 @@ impl Driver<'_> {
         let number = u32::try_from(before.len()).unwrap_or(u32::MAX) + 1;
         let name = stack.name.as_str();
         progress.now("starting the stack");
+        // An experiment takes hours, in which other stacks may be deployed.
+        Deployed::read(&self.client, self.connect_options).await?.refuse_conflicts(stack)?;
         let mut faults = Vec::new();
         let (begun, found, output) = match self.load {
             Load::Http(http) => {
@@ -207,7 +210,7 @@ impl Driver<'_> {
         activated.and(removed)
     }
 
-    /// Removes the stack and its volumes, if it exists.
+    /// Removes the stack if it exists, and the volumes of earlier runs.
     async fn remove(&mut self, stack: &str) -> Result<(), Error> {
         let filter = lookup::by_stack(Some(stack.to_owned()));
         let services = match roster_client::services(
@@ -217,7 +220,7 @@ impl Driver<'_> {
         .await
         {
             Ok(answer) => all::<_, ServiceView>(answer.services)?,
-            Err(status) if status.code() == tonic::Code::NotFound => return Ok(()),
+            Err(status) if status.code() == tonic::Code::NotFound => Vec::new(),
             Err(status) => return Err(status.into()),
         };
         if let Some(foreign) = services.iter().find(|view| !view.spec.labels.contains_key(LABEL)) {
@@ -228,16 +231,20 @@ impl Driver<'_> {
             )));
         }
         let gone: BTreeSet<_> = services.into_iter().map(|view| view.id).collect();
-        if gone.is_empty() {
-            return Ok(());
+        if !gone.is_empty() {
+            let answer = self.client.remove_stack(wire::RemoveStackRequest { stack: stack.to_owned() }).await?;
+            let goal =
+                Goal { version: Version(answer.into_inner().version), services: BTreeSet::new(), gone: gone.clone() };
+            let waiting = Waiting { detach: false, timeout: STACK_TIMEOUT, settle: None };
+            converge::wait(&mut self.client, goal, waiting, true).await?;
         }
-        let answer = self.client.remove_stack(wire::RemoveStackRequest { stack: stack.to_owned() }).await?;
-        let goal =
-            Goal { version: Version(answer.into_inner().version), services: BTreeSet::new(), gone: gone.clone() };
-        let waiting = Waiting { detach: false, timeout: STACK_TIMEOUT, settle: None };
-        converge::wait(&mut self.client, goal, waiting, true).await?;
         let mut volumes = roster_client::volumes(self.connect_options).await?;
-        let (names, _) = volume::of_stack(&mut volumes, stack, &gone).await?;
+        let mut found = volume::listed(&mut volumes, Vec::new(), false).await?;
+        // A run of an earlier release has no labels on its volumes, and may have created one that the real stack uses.
+        found.retain(|it| {
+            it.spec.labels.contains_key(LABEL) || !gone.is_empty() && isolation::is_own_name(stack, it.name.as_str())
+        });
+        let (names, _) = volume::of_stack(found, stack, &gone);
         if !names.is_empty() {
             volumes.remove(wire::RemoveVolumesRequest { names, force: false }).await?;
         }
