@@ -83,7 +83,7 @@ pub use self::{
     security::{AuthorityRecord, Grant, Holder, Secret, Security, TokenRecord, TokenRole, UserRecord, UserRole},
     slots::Tasks,
     timeline::{Forgotten, Pack},
-    usage::VolumeUse,
+    usage::{VolumeUse, VolumeUsers},
     volume_moves::{MoveOptions, MovePhase, MoveStep, MovedVolume, VolumeCopy, VolumeMove},
     volumes::{Abandoned, Hold, Volume},
 };

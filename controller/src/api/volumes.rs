@@ -81,10 +81,8 @@ impl Volumes for Api {
         }
         // A service may have been created while the nodes responded.
         let state = self.cluster.read();
-        // For a volume that is being moved, the state machine's refusal says so.
-        for name in unrecorded.iter().chain(&named).filter(|name| state.move_of(name).is_none()) {
-            view::refuse_used(&state, name, force)?;
-        }
+        let users = state.volume_users();
+        unrecorded.iter().chain(&named).try_for_each(|name| view::refuse_used(&state, &users, name, force))?;
         let to_remove = Command::BeginRemovingVolumes { volumes: named.clone(), force };
         let mut version = match named.is_empty() {
             true => state.version,

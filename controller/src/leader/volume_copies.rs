@@ -129,7 +129,7 @@ fn expired(state: &ClusterState, uptimes: &mut Uptimes, now: Instant) -> BTreeSe
 fn tasks_up(state: &ClusterState, name: &VolumeName) -> Option<BTreeSet<TaskId>> {
     let (owner, _) = state.owner_of(name).ok()?;
     let mut tasks = BTreeSet::new();
-    let users = state.volume_users(name).map(|(service, _)| service);
+    let users = state.volume_users().get(name).into_iter().map(|(service, _)| service);
     for service in users.filter(|service| service.is_applied() && !service.spec.is_job()) {
         let up = state.tasks_of(&service.id).filter(|task| state.is_up(task) && state.mounts(task, name));
         let up: Vec<TaskId> = up.map(|task| task.id.clone()).collect();

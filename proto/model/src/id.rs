@@ -203,6 +203,12 @@ impl VolumeName {
             .filter_map(|(at, _)| Some(ServiceId::new(names[..at].parse().ok()?, names[at + 1..].parse().ok()?)))
     }
 
+    /// The slots whose anonymous volume this may be: two, if the slot is a number, which a node's name may be too.
+    pub fn possible_slots(&self) -> impl Iterator<Item = Slot> {
+        let (slot, _) = self.0.split_once('.').and_then(|(_, rest)| rest.rsplit_once('_')).unwrap_or_default();
+        slot.parse().map(Slot::Replica).into_iter().chain(slot.parse().map(Slot::Node))
+    }
+
     /// Whether it contains [`SLOT_PLACEHOLDER`], and so names one volume for each replica.
     pub fn is_template(&self) -> bool {
         self.0.contains(SLOT_PLACEHOLDER)

@@ -324,3 +324,21 @@ fn a_second_stack_on_a_volume_is_reported_only_while_it_exists() {
     assert!(cluster.ok(&["rm", "--volumes", "shop"]).contains("removed db-1"));
     cluster.down();
 }
+
+#[test]
+fn the_volume_of_the_earlier_version_stays_while_an_update_may_roll_back() {
+    let cluster = Cluster::start();
+    let old = spec("deploy: {update_config: {failure_action: rollback, monitor: 10m}}");
+    cluster.apply(&old);
+    let new = cluster.spec(&old.replace("{labels: {keep: forever}}", "{name: new}"));
+    let first = cluster.until_running(1)[0]["id"].clone();
+    cluster.ok(&["apply", "--detach", &new.to_string_lossy()]);
+    cluster.until_tasks("the new version", 1, |task| is_running(task) && task["id"] != first);
+    cluster.ok(&["volume", "prune", "--all", "--yes"]);
+    assert!(refusal(&cluster, &["volume", "rm", "--force", "shop_data"]).contains("is used by service shop/db"));
+    cluster.ok(&["rollout", "undo", "--detach", "db"]);
+    until_starts(&cluster, 2);
+    cluster.ok(&["rm", "shop"]);
+    cluster.ok(&["volume", "prune", "--all", "--yes"]);
+    cluster.down();
+}

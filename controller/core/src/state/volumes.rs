@@ -91,19 +91,19 @@ impl ClusterState {
         spec.volumes().filter_map(move |name| self.volumes.get(&name.for_slot(&slot)))
     }
 
-    /// The services for which [`Self::service_mounts`] holds. Logged commands depend on this, so it cannot change;
-    /// everything else asks [`Self::volume_users`].
-    pub(super) fn services_mounting<'a>(&'a self, volume: &'a VolumeName) -> impl Iterator<Item = &'a ServiceId> {
-        self.services.values().filter(|service| self.service_mounts(service, volume)).map(|service| &service.id)
-    }
-
-    /// Whether the service mounts the named volume, by its latest spec or in a task that has not terminated.
-    pub(super) fn service_mounts(&self, service: &Service, volume: &VolumeName) -> bool {
-        let is_wanted = |number| Some(number) <= service.replicas();
-        let names = |name: &VolumeName| name == volume || name.replica_of(volume).is_some_and(is_wanted);
-        let mut live = self.tasks_of(&service.id).filter(|task| !task.status.state.is_terminal());
-        !service.removing && service.one_off.is_none() && service.spec.task.volumes().any(names)
-            || live.any(|task| self.mounts(task, volume))
+    /// The services that mount the named volume, by their latest spec or in a task that has not terminated. Logged
+    /// commands depend on this, so it cannot change; [`Self::volume_users`] says whether a volume may be deleted.
+    pub fn services_mounting<'a>(&'a self, volume: &'a VolumeName) -> impl Iterator<Item = &'a ServiceId> {
+        let wants = move |service: &Service| {
+            let is_wanted = |number| Some(number) <= service.replicas();
+            let names = |name: &VolumeName| name == volume || name.replica_of(volume).is_some_and(is_wanted);
+            !service.removing && service.one_off.is_none() && service.spec.task.volumes().any(names)
+        };
+        let runs = move |service: &Service| {
+            let mut live = self.tasks_of(&service.id).filter(|task| !task.status.state.is_terminal());
+            live.any(|task| self.mounts(task, volume))
+        };
+        self.services.values().filter(move |service| wants(service) || runs(service)).map(|service| &service.id)
     }
 
     pub fn mounts(&self, task: &Task, volume: &VolumeName) -> bool {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roster_controller_core::state::{ClusterState, Volume, VolumeCopy, VolumeUse};
+use roster_controller_core::state::{ClusterState, Volume, VolumeCopy, VolumeUse, VolumeUsers};
 use roster_model::{
     id::{ServiceId, StackName, VolumeName},
     report::{CopyView, NodeVolume, VolumeView},
@@ -14,12 +14,13 @@ use tonic::Status;
 /// The named volumes, or all if `names` is empty, sorted by name.
 pub(super) fn all(state: &ClusterState, names: &[VolumeName], here: Vec<NodeVolume>) -> Vec<VolumeView> {
     let wanted = |name: &VolumeName| names.is_empty() || names.contains(name);
+    let users = state.volume_users();
     let recorded = state.volumes.values().filter(|volume| wanted(&volume.name));
     let mut views: BTreeMap<VolumeName, VolumeView> =
-        recorded.map(|volume| (volume.name.clone(), recorded_view(state, volume))).collect();
+        recorded.map(|volume| (volume.name.clone(), recorded_view(state, &users, volume))).collect();
     views.extend(state.volume_copies.values().filter(|it| wanted(&it.name)).map(|it| (it.name.clone(), copy_view(it))));
     for found in here {
-        let view = views.entry(found.name.clone()).or_insert_with(|| unrecorded_view(state, &found.name));
+        let view = views.entry(found.name.clone()).or_insert_with(|| unrecorded_view(&users, &found.name));
         if found.name.is_of_replica() {
             view.nodes.push(found.node.clone());
             view.spec.labels.extend(found.labels.clone());
@@ -29,7 +30,7 @@ pub(super) fn all(state: &ClusterState, names: &[VolumeName], here: Vec<NodeVolu
     views.into_values().collect()
 }
 
-fn recorded_view(state: &ClusterState, volume: &Volume) -> VolumeView {
+fn recorded_view(state: &ClusterState, users: &VolumeUsers<'_>, volume: &Volume) -> VolumeView {
     // The record still names stacks that were removed. Only the volume's own stack counts after its removal.
     let counts = |stack: &&StackName| {
         volume.stack.as_ref() == Some(stack) || state.services.keys().any(|id| id.stack == **stack)
@@ -40,7 +41,7 @@ fn recorded_view(state: &ClusterState, volume: &Volume) -> VolumeView {
         stack: volume.stack.clone(),
         created: volume.created,
         nodes: volume.all_nodes().into_iter().cloned().collect(),
-        services: users(state, &volume.name),
+        services: user_ids(users, &volume.name),
         here: Vec::new(),
         kept_for: volume.kept_for.iter().filter(counts).cloned().collect(),
         moving_to: state.move_of(&volume.name).map(|moved| moved.to.clone()),
@@ -49,8 +50,8 @@ fn recorded_view(state: &ClusterState, volume: &Volume) -> VolumeView {
 }
 
 /// An anonymous volume, or one that is unknown to the cluster.
-fn unrecorded_view(state: &ClusterState, name: &VolumeName) -> VolumeView {
-    let services = users(state, name);
+fn unrecorded_view(users: &VolumeUsers<'_>, name: &VolumeName) -> VolumeView {
+    let services = user_ids(users, name);
     VolumeView {
         name: name.clone(),
         spec: VolumeSpec::default(),
@@ -81,18 +82,23 @@ fn copy_view(copy: &VolumeCopy) -> VolumeView {
     }
 }
 
-fn users(state: &ClusterState, name: &VolumeName) -> Vec<ServiceId> {
-    state.volume_users(name).map(|(service, _)| service.id.clone()).collect()
+fn user_ids(users: &VolumeUsers<'_>, name: &VolumeName) -> Vec<ServiceId> {
+    users.get(name).into_iter().map(|(service, _)| service.id.clone()).collect()
 }
 
-/// With `force`, the volume of a replica that was scaled away is removed, and the state machine decides about a recorded
-/// one, whose data may be lost.
-pub(super) fn refuse_used(state: &ClusterState, name: &VolumeName, force: bool) -> Result<(), Status> {
-    // An interrupted removal must be completed, even if a replica now waits for it.
-    if state.volumes.get(name).is_some_and(|volume| force || volume.removing) {
+/// With `force`, the volume of a replica that was scaled away may be removed.
+pub(super) fn refuse_used(
+    state: &ClusterState,
+    users: &VolumeUsers<'_>,
+    name: &VolumeName,
+    force: bool,
+) -> Result<(), Status> {
+    // The state machine decides about an interrupted removal, a move, and abandoning the data that a replica waits for.
+    let abandons = || force && state.services_mounting(name).next().is_some();
+    if state.volumes.get(name).is_some_and(|volume| volume.removing || state.move_of(name).is_some() || abandons()) {
         return Ok(());
     }
-    let user = state.volume_users(name).min_by_key(|(_, how)| *how == VolumeUse::Retained);
+    let user = users.get(name).into_iter().min_by_key(|(_, how)| *how);
     let Some((service, how)) = user else { return Ok(()) };
     let id = &service.id;
     Err(Status::failed_precondition(match (how, &service.container) {
