@@ -4,6 +4,7 @@
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
+    process::Command,
     sync::atomic::{AtomicBool, Ordering},
 };
 
@@ -169,6 +170,10 @@ fn the_check_names_the_host_that_is_not_upgraded_yet() {
     for (host, daemon) in [("h1", Daemon::Controller), ("h1", Daemon::Agent), ("h2", Daemon::Agent)] {
         upgrade(&cluster, host, daemon);
     }
+    // An agent from before `cluster check` existed cannot report on its host either.
+    let help = Command::new(released().join("rctl")).args(["cluster", "check", "--help"]).output().unwrap();
+    let checks = if help.status.success() { &["versions"][..] } else { &["daemons", "versions"] };
+    let expected: Vec<_> = checks.iter().map(|check| [*check, "h3", "rctl cluster upgrade"]).collect();
     wait::until("only h3 to fail the check", || {
         let mut rctl = cluster.done(cluster.host("h1").command(programs().join("rctl")));
         let output = rctl.args(["cluster", "check", "-o=json", "--skip=encryption,disk-sync"]).output().unwrap();
@@ -176,7 +181,6 @@ fn the_check_names_the_host_that_is_not_upgraded_yet() {
         let failed = report["findings"].as_array().into_iter().flatten().filter(|it| it["status"] == "failed");
         let failed: Vec<_> =
             failed.map(|it| ["check", "host", "fix"].map(|field| it[field].as_str().unwrap())).collect();
-        let expected = ["daemons", "versions"].map(|check| [check, "h3", "rctl cluster upgrade"]);
         if failed == expected { Ok(()) } else { Err(output) }
     });
     cluster.down();
