@@ -352,6 +352,8 @@ impl<R: Runtime> Reconciler<R> {
         let Some(local) = self.tasks.get_mut(task) else { return };
         if let Some(assignment) = wanted {
             local.facts.remember(&assignment.spec, Moment::now());
+            // The journal lacks the start if the disk was reverted or the last writes were lost.
+            local.facts.started = local.facts.started.or_else(|| set.as_ref()?.started.get(task).copied());
         }
         let context = PlanContext {
             authoritative: self.current.authoritative,

@@ -147,6 +147,22 @@ async fn a_task_is_one_shot_over_restarts_of_agent_and_host() {
 }
 
 #[tokio::test]
+async fn without_a_ledger_a_running_task_fails_only_if_it_has_no_container() {
+    let bench = Bench::new();
+    let at = bench.runtime.start(&run_task("adopted", spec()), &[]).await.unwrap().at;
+    let tasks = ["adopted", "lost", "new"].map(|name| run_task(name, spec()));
+    bench.controller.want(AssignmentSet { started: [(id("adopted"), at), (id("lost"), at)].into(), ..set(1, tasks) });
+    let agent = bench.agent();
+    let lost = bench.controller.until_task(&id("lost"), |status| status.state == TaskState::Failed).await;
+    assert_eq!((lost.cause, lost.started), (Some(Cause::ShimLost { host_restarted: false }), Some(at)));
+    for name in ["adopted", "new"] {
+        bench.controller.until_task(&id(name), |status| status.state == TaskState::Running).await;
+    }
+    assert_eq!(bench.calls("start"), ["start adopted", "start new"]);
+    agent.stop().await;
+}
+
+#[tokio::test]
 async fn an_increment_that_does_not_fit_leads_to_a_whole_set() {
     let bench = Bench::new();
     let agent = bench.agent();

@@ -305,7 +305,11 @@ async fn assign(
                 let _one_way_or_the_other = tokio::time::timeout(ROUTE_UPDATE_TIMEOUT, has_heard).await;
             }
             let message = match &sent {
-                None => wire::controller_message::Message::Set(next.clone().into()),
+                None => {
+                    let tasks = state.tasks_on(&session.node);
+                    let started = tasks.filter_map(|task| Some((task.id.clone(), task.status.started?))).collect();
+                    wire::controller_message::Message::Set(AssignmentSet { started, ..next.clone() }.into())
+                }
                 Some(sent) => wire::controller_message::Message::Diff(sent.diff_to(&next).into()),
             };
             send(session, message).await?;

@@ -43,6 +43,20 @@ async fn a_newer_session_replaces_the_older() {
     controller.stop().await;
 }
 
+#[tokio::test]
+async fn a_new_session_lists_the_tasks_that_have_started() {
+    let controller = Controller::start_with(&["--heartbeat", "60s"]).await;
+    let mut first = Agent::join(&controller, "vm1").await;
+    controller.apply(stack("hello", &[("web", 1)])).await.expect("applied");
+    first.until("the task", |agent| !agent.set.tasks.is_empty()).await;
+    let mut second = Agent::join(&controller, "vm1").await;
+    assert_eq!((second.set.tasks.len(), second.set.started.len()), (1, 0));
+    second.carry_out().await;
+    let third = Agent::join(&controller, "vm1").await;
+    assert!(third.set.started.keys().eq(second.set.tasks.keys()), "{:?}", third.set);
+    controller.stop().await;
+}
+
 type Session = (mpsc::Sender<wire::AgentMessage>, Streaming<wire::ControllerMessage>);
 
 /// Requests the session of vm1 and reads the Welcome.

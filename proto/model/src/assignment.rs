@@ -16,6 +16,7 @@ use crate::{
     network::{NetworkDiff, NetworkView},
     spec::{FileId, FileSystem, LogLimits, Protocol, TaskSpec, is_default},
     task::Desired,
+    time::Timestamp,
 };
 
 /// One task as its node must run it.
@@ -89,6 +90,10 @@ pub struct AssignmentSet {
     /// The networks that the tasks are attached to.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub networks: BTreeMap<NetworkName, Arc<NetworkView>>,
+    /// The start times of the tasks that were Running when the session began. The agent never starts these tasks, even
+    /// if its ledger has no record of them. Diffs do not change this field.
+    #[serde(skip)]
+    pub started: BTreeMap<TaskId, Timestamp>,
 }
 
 /// Turns the set of generation `base` into the one of `generation`.

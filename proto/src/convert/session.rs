@@ -6,6 +6,7 @@ use roster_model::{
     assignment::{Assignment, AssignmentDiff, AssignmentSet},
     id::Version,
     spec::TaskSpec,
+    time::Timestamp,
 };
 
 use super::{
@@ -65,6 +66,7 @@ impl From<AssignmentSet> for wire::AssignmentSet {
             tasks: set.tasks.into_values().map(Into::into).collect(),
             kept: set.kept.into_iter().map(Into::into).collect(),
             networks: whole_views(set.networks),
+            started: set.started.into_iter().map(|(task, at)| (task.into(), at.into())).collect(),
         }
     }
 }
@@ -73,11 +75,13 @@ impl TryFrom<wire::AssignmentSet> for AssignmentSet {
     type Error = ConvertError;
     fn try_from(set: wire::AssignmentSet) -> Result<Self, ConvertError> {
         let tasks: Vec<Assignment> = list("tasks", set.tasks)?;
+        let started = set.started.iter().map(|(task, at)| name("started", task).map(|task| (task, Timestamp(*at))));
         Ok(Self {
             generation: Version(set.generation),
             tasks: tasks.into_iter().map(|assignment| (assignment.task.clone(), assignment)).collect(),
             kept: set.kept.iter().map(|id| name("kept", id)).collect::<Result<_, _>>()?,
             networks: views("networks", set.networks)?,
+            started: started.collect::<Result<_, _>>()?,
         })
     }
 }

@@ -184,6 +184,7 @@ fn a_diff_turns_one_set_into_the_other() {
         tasks: assignments.into_iter().map(|a| (a.task.clone(), a)).collect(),
         kept: BTreeSet::from([format!("k{generation}").parse().unwrap(), "k".parse().unwrap()]),
         networks: networks(generation),
+        started: BTreeMap::from([("b".parse().unwrap(), Timestamp(5))]),
     };
     let old = set(1, vec![assignment("a", Desired::Run), assignment("b", Desired::Run)]);
     let new = set(2, vec![assignment("b", Desired::Stop(StopReason::Updated)), assignment("c", Desired::Run)]);

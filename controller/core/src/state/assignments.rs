@@ -24,7 +24,7 @@ impl ClusterState {
         let assignment = |task: &Arc<Task>| Some((task.id.clone(), self.assignment(node?, task)?));
         let tasks = self.tasks_on(id).filter_map(assignment).collect();
         let kept = self.index.kept_on(id).cloned().collect();
-        AssignmentSet { generation, tasks, kept, networks: self.views_of(id) }
+        AssignmentSet { generation, tasks, kept, networks: self.views_of(id), ..AssignmentSet::default() }
     }
 
     pub(super) fn assignment(&self, node: &Node, task: &Task) -> Option<Assignment> {
