@@ -45,6 +45,7 @@ pub fn describe(
         architecture: text(&names, UtsName::machine),
         runtimes: runtimes.into_iter().collect(),
         warnings: Vec::new(),
+        disk_pressure: None,
         features: features(),
         claims: Vec::new(),
         routes6: Vec::new(),

@@ -53,7 +53,7 @@ use crate::{
     metrics::Metrics,
     reconcile::{Parts, Reconciler, Settled, Wanted},
     scrape::MetricsError,
-    session::{Handlers, Sessions},
+    session::{DiskPressure, Handlers, Sessions},
     status::StatusQueue,
 };
 
@@ -125,6 +125,7 @@ pub async fn run<R: Runtime, S: Handlers>(
         bridge: config.bridge,
         subnet: config.subnet,
         warnings: config.warnings,
+        disk_pressure: Mutex::new(DiskPressure::new(config.data_dir)),
         is_cut_off: config.is_cut_off,
         advertise: config.advertise,
         source_address: Mutex::default(),

@@ -13,6 +13,7 @@
 mod address;
 mod answer;
 mod discovery;
+mod disk_pressure;
 mod duplicate;
 mod files;
 mod handlers;
@@ -24,7 +25,7 @@ mod usage;
 
 use std::{
     net::Ipv4Addr,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
@@ -60,6 +61,7 @@ use self::{
     stream::ActiveSession,
 };
 pub use self::{
+    disk_pressure::DiskPressure,
     duplicate::Duplicates,
     handlers::{Failure, Handlers},
 };
@@ -135,6 +137,7 @@ pub struct Sessions<S> {
     pub subnet: Subnet,
     /// Warnings about host settings that interfere with container networking. Part of the description.
     pub warnings: Warnings,
+    pub disk_pressure: Mutex<DiskPressure>,
     /// Whether containers of other hosts cannot be reached.
     pub is_cut_off: watch::Receiver<bool>,
     /// The tunnel's address, if the operator has set it. Otherwise it is `source_address`.
@@ -164,6 +167,7 @@ pub struct Sessions<S> {
 #[derive(Debug, PartialEq, Eq)]
 struct Changing {
     warnings: Vec<String>,
+    disk_pressure: Option<String>,
     claims: Vec<Claim>,
     routes6: Vec<Route6>,
     devices: Vec<String>,
@@ -315,8 +319,8 @@ impl<S: Handlers> Sessions<S> {
             Ok(addresses) => description.addresses = addresses,
             Err(error) => warn!("{error}; reporting the previous addresses to the controllers"),
         }
-        let Changing { warnings, claims, routes6, devices, tunnel, tunnel_key } = self.changing();
-        NodeDescription { warnings, claims, routes6, devices, tunnel, tunnel_key, ..description }
+        let Changing { warnings, disk_pressure, claims, routes6, devices, tunnel, tunnel_key } = self.changing();
+        NodeDescription { warnings, disk_pressure, claims, routes6, devices, tunnel, tunnel_key, ..description }
     }
 
     fn changing(&self) -> Changing {
@@ -327,8 +331,11 @@ impl<S: Handlers> Sessions<S> {
         let mut warnings = [self.warnings.borrow().as_slice(), &found.problems].concat();
         warnings.extend(self.address_warning());
         warnings.extend(self.duplicates.warnings(Instant::now()));
+        let disk_pressure = self.disk_pressure.lock().unwrap_or_else(PoisonError::into_inner).check();
+        warnings
+            .extend(disk_pressure.iter().map(|it| format!("{it}: delete files there, or run `rctl image prune -a`")));
         let (tunnel, tunnel_key) = (self.tunnel(), *self.tunnel_key.borrow());
-        Changing { warnings, claims, routes6, devices: found.names(), tunnel, tunnel_key }
+        Changing { warnings, disk_pressure, claims, routes6, devices: found.names(), tunnel, tunnel_key }
     }
 
     fn hello(&self) -> wire::AgentMessage {

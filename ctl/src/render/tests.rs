@@ -180,6 +180,7 @@ fn services_nodes_images_events() {
             warnings: vec!["containers cannot look up names".into()],
             claims: vec![],
             routes6: vec![],
+            disk_pressure: None,
         },
         state: NodeState::Ready,
         availability: Availability::Active,

@@ -1,4 +1,4 @@
-//! Disk space thresholds for data that is kept only in case it is needed.
+//! Disk space measurements, and thresholds for data that is kept only in case it is needed.
 
 use std::{io, path::Path};
 
@@ -43,6 +43,23 @@ pub fn is_filling(dir: &Path, removing: bool) -> io::Result<bool> {
 /// Whether the disk is practically full.
 pub fn is_full(dir: &Path) -> io::Result<bool> {
     Ok(usage(dir)?.1 < FULL_THRESHOLD)
+}
+
+/// What root can still allocate on a disk.
+#[derive(Clone, Copy, Debug)]
+pub struct Available {
+    pub bytes: u64,
+    /// `None`: the file system has no fixed number of inodes.
+    pub inodes: Option<u64>,
+}
+
+/// Includes the blocks reserved for root, with which the daemons still work on a disk that df(1) shows as full.
+pub fn available_to_root(dir: &Path) -> io::Result<Available> {
+    /// ext4 reports up to this many blocks as free that not even root can use.
+    const METADATA_RESERVE: u64 = 4096;
+    let disk = statvfs(dir)?;
+    let blocks = disk.blocks_available().max(disk.blocks_free().saturating_sub(METADATA_RESERVE));
+    Ok(Available { bytes: blocks * disk.fragment_size(), inodes: (disk.files() > 0).then(|| disk.files_free()) })
 }
 
 /// Used and available bytes, as df(1) counts them: blocks reserved for root are in neither.

@@ -42,6 +42,9 @@ pub struct NodeView {
     pub runtimes: Vec<String>,
     pub devices: Vec<String>,
     pub warnings: Vec<String>,
+    /// Absent unless the node's disk has no free space or inodes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk_pressure: Option<String>,
 }
 
 impl NodeView {
@@ -70,6 +73,7 @@ impl NodeView {
             runtimes: description.runtimes,
             devices: description.devices,
             warnings: description.warnings,
+            disk_pressure: description.disk_pressure,
         }
     }
 }

@@ -69,6 +69,11 @@ impl Node {
         if self.maintenance.is_some() { Availability::Pause } else { self.availability }
     }
 
+    /// Why the node's disk cannot hold another container: `the disk of /var/lib/roster/agent has no free inodes`.
+    pub fn disk_pressure(&self) -> Option<&str> {
+        self.description.disk_pressure.as_deref()
+    }
+
     /// The agent's labels, overridden by those that users set.
     pub fn all_labels(&self) -> BTreeMap<&str, &str> {
         let all = self.description.labels.iter().chain(&self.labels);
@@ -113,6 +118,9 @@ pub struct NodeDescription {
     /// The WireGuard public key. `None`: the kernel cannot encrypt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tunnel_key: Option<TunnelKey>,
+    /// See [`Node::disk_pressure`]. The agent also lists it in `warnings`, with a remedy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_pressure: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

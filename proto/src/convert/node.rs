@@ -82,6 +82,7 @@ impl From<NodeDescription> for wire::NodeDescription {
             devices: description.devices,
             tunnel: description.tunnel.map(|ip| ip.to_string()),
             tunnel_key: description.tunnel_key.map(tunnel_key_bytes),
+            disk_pressure: description.disk_pressure,
         }
     }
 }
@@ -106,6 +107,7 @@ impl TryFrom<wire::NodeDescription> for NodeDescription {
             devices: description.devices,
             tunnel: description.tunnel.map(|ip| address("tunnel", &ip)).transpose()?,
             tunnel_key: description.tunnel_key.map(tunnel_key).transpose()?,
+            disk_pressure: description.disk_pressure,
         })
     }
 }

@@ -6,7 +6,10 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use nix::sys::{signal::Signal, statvfs::statvfs};
+use nix::{
+    mount::{MsFlags, mount},
+    sys::{signal::Signal, statvfs::statvfs},
+};
 use roster_tests::{
     cluster::{Cluster, signal},
     drive::{Rctl, is_running, pid},
@@ -79,6 +82,32 @@ fn a_node_whose_disk_is_full_goes_on_and_says_why_new_things_wait() {
         if log.matches("session with the controller").count() >= 2 { Ok(()) } else { Err(log) }
     });
     assert_eq!(pids(&cluster.until_running(3)), pids(&tasks));
+    cluster.down();
+}
+
+#[test]
+fn a_node_without_inodes_reports_disk_pressure_until_some_are_free() {
+    let cluster = Cluster::start_on_a_small_disk("agent", "64m");
+    let directory = cluster.path("agent").parent().expect("the mount point").to_owned();
+    let set_free_inodes = |free: u64| {
+        let disk = statvfs(&directory).expect("the disk is mounted");
+        let options = format!("nr_inodes={}", disk.files() - disk.files_free() + free);
+        mount(None::<&str>, &directory, None::<&str>, MsFlags::MS_REMOUNT, Some(options.as_str())).expect("remounted");
+    };
+    let until_pressure = |expected: bool| {
+        wait::until("the disk pressure to change", || {
+            let nodes = cluster.json(&["node", "ls", "-o", "json"]);
+            if nodes[0]["disk_pressure"].is_string() == expected { Ok(()) } else { Err(nodes) }
+        });
+    };
+    set_free_inodes(10);
+    until_pressure(true);
+    for arguments in [&["node", "ls"][..], &["events"], &["cluster", "check"]] {
+        let output = cluster.rctl(arguments);
+        assert!([&output.stdout, &output.stderr].iter().any(|text| text.contains("has no free inodes")), "{output:?}");
+    }
+    set_free_inodes(10_000);
+    until_pressure(false);
     cluster.down();
 }
 

@@ -11,9 +11,12 @@ use roster_model::{
 };
 
 use super::Edit;
-use crate::state::{
-    ClusterState, Holder, MAX_LABEL_NAME, MAX_LABEL_VALUE, MAX_NODE_LABELS, MAX_NODES, Presence, Volume,
-    command::Refusal,
+use crate::{
+    protocol::ANONYMOUS_VOLUMES,
+    state::{
+        ClusterState, Holder, MAX_LABEL_NAME, MAX_LABEL_VALUE, MAX_NODE_LABELS, MAX_NODES, Presence, Volume,
+        command::Refusal,
+    },
 };
 
 /// Maximum number of volumes and directories named in one message.
@@ -21,10 +24,13 @@ const MAX_NAMED: usize = 5;
 
 impl Edit<'_> {
     pub(super) fn register_node(&mut self, id: &NodeId, description: &NodeDescription) -> Result<(), Refusal> {
+        let disk_pressure = description.disk_pressure.clone().filter(|_| stores_resource_conditions(self.state));
+        let description = &NodeDescription { disk_pressure, ..description.clone() };
         let Some(before) = self.state.nodes.get(id) else {
             return self.add_node(id, description);
         };
         if before.description != *description {
+            let has_recovered = before.disk_pressure().is_some() && description.disk_pressure.is_none();
             let mut next = Node::clone(before);
             let known = std::mem::replace(&mut next.description, description.clone()).warnings;
             self.put_node(next);
@@ -32,6 +38,9 @@ impl Edit<'_> {
             let is_told = self.state.tracks_data();
             for warning in description.warnings.iter().filter(|warning| is_told && !known.contains(warning)) {
                 self.emit_node(id, || format!("node {id} has a warning: {warning}"));
+            }
+            if has_recovered {
+                self.emit_node(id, || format!("the disk of node {id} is no longer full"));
             }
             self.clear_placement_causes(self.placed_on(id));
         }
@@ -280,6 +289,11 @@ impl Edit<'_> {
             self.emit_task(&next, || format!("{} {change} on {node}", next.name()));
         }
     }
+}
+
+/// Whether all controllers store a node's disk pressure.
+fn stores_resource_conditions(state: &ClusterState) -> bool {
+    state.controllers.values().all(|controller| controller.protocol >= ANONYMOUS_VOLUMES)
 }
 
 /// The event for a change in a running task's readiness. A flapping task gets one when that begins and one when it ends.

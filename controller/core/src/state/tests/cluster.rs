@@ -28,7 +28,7 @@ pub(super) fn founded() -> ClusterState {
     state
 }
 
-fn controller(id: u64, name: &str) -> Command {
+pub(super) fn controller(id: u64, name: &str) -> Command {
     Command::PutController {
         id: PeerId(id),
         name: name.parse().expect("a controller's name"),

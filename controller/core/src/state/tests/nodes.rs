@@ -13,7 +13,7 @@ use roster_model::{
 
 use super::{
     apply,
-    cluster::{founded, last_event, refused},
+    cluster::{controller, founded, last_event, refused},
     id, put, web,
 };
 use crate::{
@@ -233,4 +233,21 @@ fn one_host_without_encryption_is_reported() {
     let settings = Settings { overlay_encryption: false, ..state.settings.clone() };
     apply(&mut state, Command::Configure { settings });
     assert!(last_event(&state).ends_with("is no longer encrypted"));
+}
+
+#[test]
+fn disk_pressure_is_stored_only_if_all_controllers_support_it() {
+    let (mut state, node) = (founded(), node_id("a"));
+    let register = |pressure: Option<&str>| {
+        let description = NodeDescription { disk_pressure: pressure.map(str::to_owned), ..NodeDescription::default() };
+        Command::RegisterNode { node: node.clone(), description: description.into() }
+    };
+    apply(&mut state, register(Some("no inodes")));
+    assert_eq!(state.nodes[&node].disk_pressure(), Some("no inodes"));
+    apply(&mut state, register(None));
+    assert_eq!(last_event(&state), "the disk of node a is no longer full");
+
+    assert_eq!(apply(&mut state, controller(1, "old")), Outcome::Applied);
+    apply(&mut state, register(Some("no inodes")));
+    assert_eq!(state.nodes[&node].disk_pressure(), None);
 }

@@ -43,12 +43,22 @@ impl Reports {
         }
         for Host { node, state } in self.responding() {
             let host = node.id.as_str();
-            findings.push(disk_space(host, state, &format!("free space there, or: rctl image prune -a --node {host}")));
+            let fix = format!("free space there, or: rctl image prune -a --node {host}");
+            findings.push(match node.disk_pressure() {
+                Some(cause) => Check::DiskSpace.failed(
+                    host,
+                    cause,
+                    on(host, &format!("df -h {0}; df -i {0}; {fix}", state.data_dir)),
+                ),
+                None => disk_space(host, state, &fix),
+            });
             let warning = |it: &wire::FirewallWarning| Check::Firewall.failed(host, &it.cause, on(host, &it.remedy));
             findings.extend(state.firewall.iter().map(warning));
             findings.extend(state.firewall.is_empty().then(|| Check::Firewall.passed(host, "")));
             if node.current_availability() != Availability::Active {
                 let reason = format!("it accepts no containers; `rctl node activate {host}` changes that");
+                findings.push(Check::Container.skipped(host, reason));
+            } else if let Some(reason) = node.disk_pressure() {
                 findings.push(Check::Container.skipped(host, reason));
             }
         }
@@ -56,7 +66,8 @@ impl Reports {
     }
 
     pub(super) fn usable(&self) -> Vec<Host<'_>> {
-        self.responding().filter(|host| host.node.current_availability() == Availability::Active).collect()
+        let active = self.responding().filter(|host| host.node.current_availability() == Availability::Active);
+        active.filter(|host| host.node.disk_pressure().is_none()).collect()
     }
 
     pub(super) fn overlay_port(&self) -> u32 {
