@@ -43,20 +43,21 @@ pub struct Subject {
     pub task: TaskId,
     pub check: Check,
     pub started: BootTime,
-    /// The container was adopted from an earlier agent. Its health is unknown, so the first probe runs immediately.
+    /// The container was adopted from an earlier agent. Its health may have changed, so it is probed immediately.
     pub taken_back: bool,
 }
 
-/// Probes until the receiver is dropped, and sends each change.
+/// Probes until the receiver is dropped, and sends the first result and each change.
 pub async fn watch<R: Runtime>(
     runtime: Arc<R>,
     subject: Subject,
+    initial: Health,
     changes: mpsc::Sender<Change>,
     metrics: Arc<Metrics>,
 ) {
     let Subject { task, check, started, taken_back } = subject;
-    let mut verdict = Verdict::new(started);
-    let (mut since, mut passed) = (started, true);
+    let mut verdict = Verdict::with_health(started, initial);
+    let (mut since, mut last_passed) = (started, None);
     let mut pause = if taken_back {
         Duration::ZERO
     } else {
@@ -72,7 +73,8 @@ pub async fn watch<R: Runtime>(
         if finding.passed || verdict.failures() == 0 {
             since = began;
         }
-        let result_changed = std::mem::replace(&mut passed, finding.passed) != finding.passed;
+        let passed = finding.passed;
+        let result_changed = last_passed.replace(passed) != Some(passed);
         if verdict.observe(&check, finding, now) || result_changed {
             let health = verdict.health();
             let output = verdict.output().to_owned();

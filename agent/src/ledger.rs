@@ -25,7 +25,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use roster_model::{assignment::AssignmentSet, id::TaskId, remote::Remote, task::TaskStatus, time::Timestamp};
+use roster_model::{
+    assignment::AssignmentSet,
+    id::TaskId,
+    remote::Remote,
+    task::{Health, TaskStatus},
+    time::Timestamp,
+};
 use roster_util::{
     atomic::{self, Durability},
     error::Chain,
@@ -72,6 +78,9 @@ pub struct Record {
     /// The last result of its readiness probe, so that load balancing does not change when the agent restarts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ready: Option<bool>,
+    /// Its last health, so that its start period does not apply again when the agent restarts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health: Option<Health>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -195,6 +204,12 @@ impl Journal {
         self.compact(|_| true)
     }
 
+    /// Also compacts the file, because the health of a plain container can change any number of times.
+    pub fn health(&mut self, task: &TaskId, health: Health) -> Result<(), LedgerError> {
+        self.append(task, Record { health: Some(health), ..Record::default() })?;
+        self.compact(|_| true)
+    }
+
     /// Drops the records that `keep` rejects once enough have accumulated. Also repairs the file after a failed write.
     pub fn compact(&mut self, keep: impl Fn(&TaskId) -> bool) -> Result<(), LedgerError> {
         let needed = self.records.keys().filter(|task| keep(task)).count();
@@ -234,6 +249,7 @@ impl Record {
         self.outcome = self.outcome.take().or(later.outcome);
         self.post_started |= later.post_started;
         self.ready = later.ready.or(self.ready);
+        self.health = later.health.or(self.health);
     }
 }
 

@@ -40,7 +40,7 @@ pub async fn watch<R: Runtime>(
     changes: mpsc::Sender<ReadinessChange>,
     metrics: Arc<Metrics>,
 ) {
-    let mut verdict = if sent.ready { Verdict::healthy(started) } else { Verdict::new(started) };
+    let mut verdict = if sent.ready { Verdict::with_health(started, Health::Healthy) } else { Verdict::new(started) };
     let (mut flaps, mut sent_at) = (Flaps::default(), BootTime::now());
     loop {
         let result = probe(&*runtime, &task, &check, &metrics).await;

@@ -37,7 +37,7 @@ async fn probed(taken_back: bool) -> (Arc<MemoryRuntime>, TaskId, mpsc::Receiver
     };
     let (changes, received) = mpsc::channel(4);
     let subject = Subject { task: task.clone(), check, started, taken_back };
-    tokio::spawn(watch(runtime.clone(), subject, changes, Arc::default()));
+    tokio::spawn(watch(runtime.clone(), subject, Health::Starting, changes, Arc::default()));
     (runtime, task, received)
 }
 

@@ -102,9 +102,9 @@ impl Verdict {
         Self { started, health: Health::Starting, failures: 0, output: String::new() }
     }
 
-    /// The state of a container whose last probe passed.
-    pub fn healthy(started: BootTime) -> Self {
-        Self { health: Health::Healthy, ..Self::new(started) }
+    /// The state of a container whose health is known from earlier probes.
+    pub fn with_health(started: BootTime, health: Health) -> Self {
+        Self { health, ..Self::new(started) }
     }
 
     pub fn health(&self) -> Health {

@@ -1,7 +1,7 @@
 //! The agent's state for one task on this host, and its transitions. Pure.
 //!
-//! The ledger's journal records that a task was started, that its `post_start` has run, its readiness and its outcome.
-//! So a task runs only once across restarts of the agent or the host. Everything else is rediscovered.
+//! The ledger's journal records that a task was started, that its `post_start` has run, its health, its readiness and
+//! its outcome. So a task runs only once across restarts of the agent or the host. Everything else is rediscovered.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -203,6 +203,9 @@ impl<R: Runtime> Reconciler<R> {
         }
         if local.facts.health != change.health {
             info!(task = %change.task, health = %change.health, "health changed");
+            if let Err(error) = self.parts.journal.health(&change.task, change.health) {
+                error!("{}; the health of {} may be wrong if the agent restarts", Chain(&error), change.task);
+            }
         }
         local.facts.health = change.health;
         local.facts.failed_probe = (!change.passed).then(|| change.output.clone());

@@ -43,16 +43,17 @@ impl<R: Runtime> Reconciler<R> {
         let Some(prepared) = facts.prepared.as_ref().filter(|_| upkeep.probes.is_none()) else { return };
         let spec = assignment.spec.healthcheck.as_ref();
         let Some(check) = health::resolve(spec, prepared.healthcheck.as_ref()) else { return };
-        // Keep the health that the container had before it was paused.
+        // Keep the health that the container had before it was paused, or before the agent restarted.
         let judged = facts.health != Health::None;
         if !judged {
-            facts.health = Health::Starting;
+            facts.health = self.parts.journal.record(task).and_then(|record| record.health).unwrap_or(Health::Starting);
         }
         let taken_back = facts.taken_back || judged;
         let subject = Subject { task: task.clone(), check, started: started.since_boot, taken_back };
         let (runtime, changes, metrics) =
             (self.parts.runtime.clone(), self.changes.0.clone(), self.parts.metrics.clone());
-        upkeep.probes = Some(tokio::spawn(health::watch(runtime, subject, changes, metrics)).abort_handle());
+        upkeep.probes =
+            Some(tokio::spawn(health::watch(runtime, subject, facts.health, changes, metrics)).abort_handle());
     }
 
     pub(super) fn watch_end(&mut self, task: &TaskId) {

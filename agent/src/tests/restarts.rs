@@ -1,7 +1,11 @@
 //! Restarts of agents and controllers.
 
 use roster_agent_containers::{Exit, Phase, Runtime};
-use roster_model::{assignment::AssignmentDiff, cause::Cause, task::TaskState};
+use roster_model::{
+    assignment::AssignmentDiff,
+    cause::Cause,
+    task::{Health, TaskState},
+};
 
 use super::{controller::until, *};
 
@@ -26,6 +30,24 @@ async fn a_new_agent_adopts_running_containers() {
     assert_eq!(heard.generations, [0, 1], "the ledger knew the set");
     let calls = bench.runtime.calls()[calls..].to_vec();
     assert!(!calls.iter().any(|call| call.starts_with("st")), "nothing started or stopped: {calls:?}");
+    agent.stop().await;
+}
+
+#[tokio::test]
+async fn the_start_period_of_a_healthy_replica_does_not_apply_again_after_a_restart() {
+    let bench = Bench::new();
+    let agent = bench.agent();
+    let mut spec = with_healthcheck();
+    let check = spec.healthcheck.as_mut().unwrap();
+    (check.start_period, check.start_interval) = (Some(Duration::from_secs(600)), check.interval);
+    bench.controller.want(set(1, [run_task("a", spec)]));
+    bench.controller.until_task(&id("a"), |status| status.health == Health::Healthy).await;
+    agent.stop().await;
+    bench.runtime.set_sick(&id("a"), Some("503"));
+
+    let agent = bench.agent();
+    let failed = bench.controller.until_task(&id("a"), |status| status.state == TaskState::Failed).await;
+    assert_eq!(failed.cause, Some(Cause::Unhealthy { failures: 1, output: "503".into() }));
     agent.stop().await;
 }
 
