@@ -237,10 +237,11 @@ impl<R: Runtime> Reconciler<R> {
             }
         };
         let mut running = 0;
-        for Observed { task, phase, frozen } in found {
+        for Observed { task, phase, frozen, oom_kills } in found {
             self.ensure(&task);
             let local = self.tasks.entry(task.clone()).or_default();
             local.facts.frozen = frozen;
+            local.facts.oom_kills = oom_kills;
             match phase {
                 Phase::Running(started) => {
                     running += 1;

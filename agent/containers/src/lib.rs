@@ -99,6 +99,8 @@ pub struct Observed {
     pub phase: Phase,
     /// The container is running but paused.
     pub frozen: bool,
+    /// The number of its processes that the OOM killer has killed. Zero unless it is running.
+    pub oom_kills: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -362,7 +362,7 @@ impl Runtime for LinuxRuntime {
         let known: BTreeSet<TaskId> = all.iter().map(|observed| observed.task.clone()).collect();
         // Skip the networks of build steps, which the builder removes itself.
         let alone = attached.into_iter().filter(|task| !known.contains(task) && !super::build_steps::is_step(task));
-        all.extend(alone.map(|task| Observed { task, phase: Phase::Broken, frozen: false }));
+        all.extend(alone.map(|task| Observed { task, phase: Phase::Broken, frozen: false, oom_kills: 0 }));
         Ok(all)
     }
 

@@ -56,6 +56,8 @@ pub struct Facts {
     pub troubles: BTreeMap<Verb, Trouble>,
     /// The container's processes are frozen.
     pub frozen: bool,
+    /// The container's OOM kills at the last listing.
+    pub oom_kills: u64,
     /// Published ports forward to the container, or may.
     pub exposed: bool,
     /// When this host stopped routing to the container, if other hosts may still route to it.
@@ -130,6 +132,7 @@ impl Default for Facts {
             busy: None,
             troubles: BTreeMap::new(),
             frozen: false,
+            oom_kills: 0,
             exposed: false,
             hidden: None,
             forgotten: false,
@@ -360,6 +363,7 @@ fn running(assignment: &Assignment, facts: &Facts, started: &Started) -> TaskSta
         address: started.address,
         started: Some(started.at),
         paused: facts.frozen,
+        oom_kills: facts.oom_kills,
         ..TaskStatus::new(TaskState::Running, started.at)
     }
 }

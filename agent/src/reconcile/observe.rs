@@ -157,11 +157,14 @@ impl<R: Runtime> Reconciler<R> {
                 return;
             }
         };
+        for Observed { task, oom_kills, .. } in &found {
+            self.ensure(task);
+            if let Some(local) = self.tasks.get_mut(task) {
+                local.facts.oom_kills = local.facts.oom_kills.max(*oom_kills);
+            }
+        }
         let frozen: BTreeSet<TaskId> = found.iter().filter(|one| one.frozen).map(|one| one.task.clone()).collect();
         let mut found: BTreeMap<TaskId, Phase> = found.into_iter().map(|one| (one.task, one.phase)).collect();
-        for task in found.keys() {
-            self.ensure(task);
-        }
         for (task, local) in &mut self.tasks {
             let phase = found.remove(task);
             let settled = self.upkeep.get(task).is_some_and(|upkeep| upkeep.changed <= began);

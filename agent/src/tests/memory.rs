@@ -167,6 +167,7 @@ impl Runtime for MemoryRuntime {
             task: task.clone(),
             phase: container.phase.borrow().clone(),
             frozen: container.frozen,
+            oom_kills: 0,
         };
         Ok(world.containers.iter().map(observed).collect())
     }

@@ -73,6 +73,9 @@ pub struct TaskStatus {
     /// Its readiness changes so often that the changes are not logged.
     #[serde(default, skip_serializing_if = "is_default")]
     pub flapping: bool,
+    /// While it is running, the number of its processes that the OOM killer has killed.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub oom_kills: u64,
 }
 
 /// A task's state only moves forward, in the order of these variants.
@@ -176,6 +179,7 @@ impl TaskStatus {
             readiness: Readiness::None,
             was_ready: false,
             flapping: false,
+            oom_kills: 0,
         }
     }
 

@@ -131,6 +131,7 @@ impl From<TaskStatus> for wire::TaskStatus {
             ready: status.readiness.is_ready(),
             was_ready: status.was_ready,
             flapping: status.flapping,
+            oom_kills: status.oom_kills,
             paused: status.paused,
         }
     }
@@ -155,6 +156,7 @@ impl TryFrom<wire::TaskStatus> for TaskStatus {
             },
             was_ready: status.was_ready,
             flapping: status.flapping,
+            oom_kills: status.oom_kills,
             paused: status.paused,
         })
     }

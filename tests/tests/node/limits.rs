@@ -1,6 +1,9 @@
 //! Resource limits are enforced, and their effects are reported.
 
-use std::{os::unix::fs::MetadataExt, time::Instant};
+use std::{
+    os::unix::fs::MetadataExt,
+    time::{Duration, Instant},
+};
 
 use roster_tests::{
     cluster::Cluster,
@@ -35,6 +38,19 @@ fn a_memory_hog_is_killed_and_says_so() {
     assert_eq!(task["cause"]["kind"], "oom_killed", "{task:#}");
     assert_eq!(task["cause"]["message"], "killed by the kernel: out of memory (limit 32 MiB)");
     assert!(cluster.ok(&["ps"]).contains("out of memory (limit 32 MiB)"));
+    cluster.down();
+}
+
+#[test]
+fn an_oom_kill_of_a_child_process_is_an_event() {
+    let cluster = Cluster::start();
+    cluster.apply(&service("tail /dev/zero; sleep 1000", "mem_limit: 32m"));
+    // The agent reads the counter every 30 seconds.
+    wait::within(Duration::from_secs(90), "the event", || {
+        let events = cluster.ok(&["events"]);
+        if events.contains("a process of s.1 was killed") { Ok(()) } else { Err(events) }
+    });
+    assert_eq!(cluster.until_running(1)[0]["restarts"], 0);
     cluster.down();
 }
 

@@ -240,9 +240,11 @@ impl Containers {
         tasks.extend(groups.into_iter().filter_map(|name| TaskId::new(name).ok()));
         let observed = |task: TaskId| {
             let phase = self.phase(&task)?;
+            let is_running = matches!(phase, Phase::Running(_));
             // Check in this order, because a fault is recorded before it freezes the container.
-            let frozen = matches!(phase, Phase::Running(_)) && self.is_frozen(&task) && !self.is_frozen_by_fault(&task);
-            Ok(Observed { frozen, phase, task })
+            let frozen = is_running && self.is_frozen(&task) && !self.is_frozen_by_fault(&task);
+            let oom_kills = if is_running { self.cgroup(&task)?.out_of_memory().kills } else { 0 };
+            Ok(Observed { task, phase, frozen, oom_kills })
         };
         tasks.into_iter().map(observed).collect()
     }

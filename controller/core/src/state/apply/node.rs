@@ -268,7 +268,9 @@ impl Edit<'_> {
         if task.node.as_ref() != Some(node) {
             return;
         }
-        let Some(mut status) = next_status(task, &report.status) else { return };
+        let oom_kills = if stores_resource_conditions(self.state) { report.status.oom_kills } else { 0 };
+        let reported = TaskStatus { oom_kills, ..report.status.clone() };
+        let Some(mut status) = next_status(task, &reported) else { return };
         // Controllers of earlier releases drop the field.
         if let Some(Cause::ShimLost { host_restarted }) = &mut status.cause {
             *host_restarted &= self.state.tracks_data();
@@ -285,13 +287,18 @@ impl Edit<'_> {
         } else if before.health != next.status.health && next.status.health != Health::None {
             self.emit_task(&next, || format!("{} is {} on {node}", next.name(), next.status.health));
         }
+        if oom_kills > before.oom_kills {
+            self.emit_task(&next, || {
+                format!("a process of {} was killed on {node}: out of memory ({oom_kills} in total)", next.name())
+            });
+        }
         if let Some(change) = readiness_change(&before, &next.status) {
             self.emit_task(&next, || format!("{} {change} on {node}", next.name()));
         }
     }
 }
 
-/// Whether all controllers store a node's disk pressure.
+/// Whether all controllers store a node's disk pressure and a task's OOM kills.
 fn stores_resource_conditions(state: &ClusterState) -> bool {
     state.controllers.values().all(|controller| controller.protocol >= ANONYMOUS_VOLUMES)
 }

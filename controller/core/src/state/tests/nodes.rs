@@ -7,7 +7,7 @@ use roster_model::{
     id::{NodeId, Version},
     node::{Availability, NodeDescription, NodeState},
     remote::TunnelKey,
-    task::TaskState,
+    task::{TaskReport, TaskState, TaskStatus},
     time::Timestamp,
 };
 
@@ -250,4 +250,26 @@ fn disk_pressure_is_stored_only_if_all_controllers_support_it() {
     assert_eq!(apply(&mut state, controller(1, "old")), Outcome::Applied);
     apply(&mut state, register(Some("no inodes")));
     assert_eq!(state.nodes[&node].disk_pressure(), None);
+}
+
+#[test]
+fn new_oom_kills_are_an_event_if_all_controllers_support_them() {
+    let (mut state, node) = (founded(), node_id("n0"));
+    nodes(&mut state, 1);
+    apply(&mut state, put(&[("web", web(1))]));
+    let plan = plan(&state, &Timestamp(9).into(), 1);
+    apply(&mut state, Command::ApplyPlan { base: plan.base, changes: plan.changes });
+    let task = state.tasks_on(&node).next().expect("an assigned task").id.clone();
+    let report = |oom_kills| {
+        let status = TaskStatus { oom_kills, ..TaskStatus::new(TaskState::Running, Timestamp(50)) };
+        Command::Report { node: node.clone(), reports: vec![TaskReport { task: task.clone(), status }] }
+    };
+    apply(&mut state, report(0));
+    let mut mixed = state.clone();
+    apply(&mut state, report(2));
+    assert_eq!(last_event(&state), "a process of web.1 was killed on n0: out of memory (2 in total)");
+    assert_eq!(apply(&mut state, report(2)), Outcome::Unchanged);
+
+    assert_eq!(apply(&mut mixed, controller(1, "old")), Outcome::Applied);
+    assert_eq!(apply(&mut mixed, report(2)), Outcome::Unchanged);
 }
