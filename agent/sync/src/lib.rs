@@ -35,6 +35,7 @@ mod receiver;
 mod segments;
 mod sender;
 mod stamp;
+mod usage;
 mod walk;
 
 #[cfg(test)]
@@ -48,4 +49,5 @@ pub use self::{
         Sender,
         pass::{Pass, PassReport, Progress},
     },
+    usage::disk_usage,
 };

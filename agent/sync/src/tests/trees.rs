@@ -15,7 +15,7 @@ use nix::{
 };
 
 use super::support::{BLOCK, FINAL, Options, Transfer, Trees, describe, noise, write_at};
-use crate::{Pass, PassReport};
+use crate::{Pass, PassReport, disk_usage};
 
 #[test]
 fn only_changed_blocks_are_sent_again() {
@@ -106,6 +106,21 @@ fn entries_may_vanish_or_change_their_type_during_a_live_pass() {
     assert!(describe(&trees.target).keys().all(|path| !path.ends_with("secret")));
     transfer.finish(FINAL);
     trees.assert_equal();
+}
+
+#[test]
+fn disk_usage_includes_paths_longer_than_path_max_and_counts_hard_links_once() {
+    const SIZE: usize = 1 << 20;
+    let (trees, name) = (Trees::new(), "d".repeat(250));
+    let deepest = (0..20).fold(File::open(&trees.source).unwrap(), |parent, _| {
+        mkdirat(&parent, name.as_str(), Mode::S_IRWXU).unwrap();
+        openat(&parent, name.as_str(), OFlag::O_DIRECTORY, Mode::empty()).unwrap().into()
+    });
+    let file = openat(deepest, "file", OFlag::O_CREAT | OFlag::O_WRONLY, Mode::S_IRWXU).unwrap();
+    File::from(file).write_all(&noise(1, SIZE)).unwrap();
+    fs::write(trees.source.join("file"), noise(2, SIZE)).unwrap();
+    fs::hard_link(trees.source.join("file"), trees.source.join("link")).unwrap();
+    assert_eq!(disk_usage(&trees.source).unwrap() / SIZE as u64, 2);
 }
 
 #[test]

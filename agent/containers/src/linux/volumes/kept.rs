@@ -1,9 +1,7 @@
 //! Lists and removes the volumes on this node.
 
 use std::{
-    collections::HashSet,
     fs, io,
-    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
@@ -79,27 +77,5 @@ impl Volumes {
 
 /// Disk usage in bytes. Concurrent changes may or may not be counted.
 pub(super) fn size(top: &Path) -> io::Result<u64> {
-    let (mut bytes, mut seen) = (fs::symlink_metadata(top)?.blocks() * 512, HashSet::new());
-    // Only directories are queued, because one of them may have a million files.
-    let mut directories = Vec::from_iter((!top.is_symlink()).then(|| top.to_owned()));
-    let is_gone = |error: &io::Error| matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory);
-    while let Some(directory) = directories.pop() {
-        let entries = match fs::read_dir(directory) {
-            Err(error) if is_gone(&error) => continue,
-            entries => entries?,
-        };
-        for entry in entries {
-            let (stat, entry) = match entry.and_then(|entry| Ok((entry.metadata()?, entry))) {
-                Err(error) if is_gone(&error) => continue,
-                found => found?,
-            };
-            if stat.is_dir() {
-                directories.push(entry.path());
-            } else if stat.nlink() > 1 && !seen.insert(stat.ino()) {
-                continue;
-            }
-            bytes += stat.blocks() * 512;
-        }
-    }
-    Ok(bytes)
+    roster_sync::disk_usage(top).map_err(io::Error::other)
 }
