@@ -230,9 +230,6 @@ impl Source {
         if self.of_variables {
             return Some(line.find('=').map_or(0, |at| after(at + 1)));
         }
-        if let Some(at) = line.find(CONTENT) {
-            return Some(after(at + CONTENT.len()));
-        }
         let indent = |line: &str| line.len() - line.trim_start().len();
         let above = (1..number).rev().map(|number| self.line(number)).filter(|above| !above.trim().is_empty());
         // The content may have indentation of its own, so every enclosing line counts.
@@ -242,7 +239,10 @@ impl Source {
             depth = depth.min(indent(above));
             encloses
         });
-        enclosing.any(|above| above.trim_start().starts_with(CONTENT)).then_some(0)
+        if enclosing.any(|above| above.trim_start().starts_with(CONTENT)) {
+            return Some(0);
+        }
+        line.find(CONTENT).map(|at| after(at + CONTENT.len()))
     }
 
     fn excerpt(&self, span: Span) -> Excerpt {
@@ -250,7 +250,8 @@ impl Source {
         let start = span.start.column.saturating_sub(1).min(line.len());
         let end = if span.end.line == span.start.line { span.end.column.saturating_sub(1) } else { line.len() };
         if let Some(secret) = self.secret_from(span.start.line) {
-            let shown = start..end;
+            // In inline content the marked part is masked too, because it can be the whole secret.
+            let shown = if self.of_variables { start..end } else { 0..0 };
             let hidden = line.iter_mut().enumerate().skip(secret).filter(|(at, c)| !shown.contains(at) && **c != ' ');
             hidden.for_each(|(_, c)| *c = '*');
         }

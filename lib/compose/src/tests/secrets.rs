@@ -103,3 +103,15 @@ fn an_error_shows_no_line_of_a_secret_however_deep_it_is_indented() {
         assert!(!problems.contains("hunter2"), "{problems}");
     }
 }
+
+#[test]
+fn an_excerpt_masks_the_marked_part_of_a_secret() {
+    for content in
+        ["|\n      hunter2\n      a ${\n      b", "|\n      hunter2 content: ${", "a${ hunter2", r#""hunter2\n${\n""#]
+    {
+        let text =
+            format!("services: {{web: {{image: nginx, secrets: [a]}}}}\nsecrets:\n  a:\n    content: {content}\n");
+        let problems = read_with(&text, &[]).expect_err("the variable has no name").to_string();
+        assert!(problems.contains("a variable name must begin") && !problems.contains("hunter2"), "{problems}");
+    }
+}
