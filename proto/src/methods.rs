@@ -153,6 +153,7 @@ const METHODS: &[Method] = &[
     row("Volumes/Move", Kind::Change, Operators, "move volumes"),
     row("Volumes/ListMoves", Kind::Agents, Viewers, "see volumes"),
     row("Volumes/CancelMove", Kind::Change, Operators, "move volumes"),
+    row("Volumes/Adopt", Kind::Change, Operators, "adopt volumes"),
     row("Volumes/Export", Kind::Agents, Operators, "read volumes"),
     row("Volumes/Import", Kind::Agents, Operators, "write to volumes"),
     // The names of a host's paths may be confidential.

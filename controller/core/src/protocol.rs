@@ -34,6 +34,9 @@ pub const MOVES: u32 = 5;
 /// The version that added the nodes and the labels of anonymous volumes.
 pub const ANONYMOUS_VOLUMES: u32 = 6;
 
+/// The version that added `rctl volume adopt`.
+pub const ADOPTION: u32 = 6;
+
 /// The version that a controller needs in order to store a spec with this feature.
 pub fn needed_for(feature: Feature) -> u32 {
     match feature {

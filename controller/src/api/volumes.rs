@@ -1,5 +1,6 @@
 //! The volume API. Volume records are in the state; the data is on the agents.
 
+mod adopt;
 mod files;
 mod moves;
 mod view;
@@ -136,6 +137,11 @@ impl Volumes for Api {
         let name = VolumeName::new(request.into_inner().name).map_err(invalid_id)?;
         let command = moves::cancellation(&self.cluster.read(), &name)?;
         self.change(id, command).await
+    }
+
+    async fn adopt(&self, request: Request<wire::AdoptVolumeRequest>) -> Reply<wire::ChangeResponse> {
+        let id = request_id(&request)?;
+        self.change(id, adopt::command(&self.cluster.read(), &self.broker, request.into_inner()).await?).await
     }
 
     async fn export(&self, request: Request<wire::ExportVolumeRequest>) -> Reply<Self::ExportStream> {

@@ -104,6 +104,23 @@ Examples:
         sure: Confirm,
     },
 
+    /// Use the data that a node has under a volume's name
+    #[command(after_help = "\
+Use it when `rctl volume ls` shows the data as \"vm2 (unknown)\", as after restoring a cluster backup from before a \
+move. The volume's replicas then start on that node. It fails if the present node still has the data, or is Down and \
+not fenced. Nothing is deleted: what the volume has on other nodes is renamed to NAME-abandoned-N.
+
+Examples:
+  rctl volume adopt --node vm2 shop_data")]
+    Adopt {
+        /// The volumes' names
+        #[arg(required = true, value_name = "VOLUME", add = ArgValueCompleter::new(complete::volumes))]
+        names: Vec<String>,
+        /// The node that has the data
+        #[arg(long, value_name = "NODE", add = ArgValueCompleter::new(complete::nodes))]
+        node: String,
+    },
+
     /// Export a volume's files as a tar archive
     #[command(after_help = "\
 The export is not a consistent snapshot if files change: stop the service first, or have its database write a dump.

@@ -1,4 +1,4 @@
-//! `volume ls|inspect|create|rm|prune|move|revert|export|import`.
+//! `volume ls|inspect|create|rm|prune|move|revert|adopt|export|import`.
 
 pub(super) mod moves;
 
@@ -16,7 +16,7 @@ use roster_views::volume::VolumeDocument;
 use super::{
     confirm,
     containers::files,
-    now, print_listing, print_shaped,
+    now, print_listing, print_shaped, unknown,
     upload::{open, pieces},
     write_out,
 };
@@ -75,6 +75,13 @@ pub(super) async fn run(args: Volume, connect_options: &ConnectOptions) -> Resul
         }
         Volume::Move(args) => return moves::run(args, &mut client).await,
         Volume::Revert { name, sure } => return moves::revert(name, &sure, &mut client).await,
+        Volume::Adopt { names, node } => {
+            for name in names {
+                let request = wire::AdoptVolumeRequest { name: name.clone(), node: node.clone() };
+                client.adopt(request).await.map_err(|status| unknown(status, "adopt volumes"))?;
+                write_out(&format!("{name} now uses the data on {node}\n"))?;
+            }
+        }
         Volume::Import(args) => import(args, &mut client).await?,
     }
     Ok(Outcome::Done)

@@ -186,6 +186,7 @@ impl ClusterState {
             | Command::BeginRemovingVolumes { .. }
             | Command::ForgetVolumes { .. }
             | Command::FillVolume { .. }
+            | Command::AdoptVolume { .. }
             | Command::CreateFile { .. }
             | Command::RemoveFiles { .. }
             | Command::ReleaseBrake => {
@@ -287,6 +288,7 @@ impl<'a> Edit<'a> {
                 Ok(())
             }
             Command::FillVolume { volume, node } => self.fill_volume(volume, node),
+            Command::AdoptVolume { volume, node, mark, base } => self.set_volume_node(volume, node, *mark, *base),
             Command::NoteFindings { found } => {
                 self.note_findings(found);
                 Ok(())

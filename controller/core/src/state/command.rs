@@ -222,6 +222,15 @@ pub enum Command {
         volume: VolumeName,
         node: NodeId,
     },
+    /// Makes the node's data the volume, and abandons what its other nodes have under that name.
+    AdoptVolume {
+        volume: VolumeName,
+        node: NodeId,
+        /// The epoch in the mark of that data, if it has one.
+        mark: Option<Version>,
+        /// The version at which the proposer checked that this is safe.
+        base: Version,
+    },
     NoteFindings {
         found: Findings,
     },

@@ -211,6 +211,36 @@ impl Edit<'_> {
         self.emit_volume(volume.stack.as_ref(), || format!("the data of volume {name} is given up with its nodes"));
     }
 
+    pub(super) fn set_volume_node(
+        &mut self,
+        name: &VolumeName,
+        node: &NodeId,
+        mark: Option<Version>,
+        base: Version,
+    ) -> Result<(), Refusal> {
+        if base < self.state.intent_base || self.state.move_of(name).is_some() {
+            return Err(Refusal::Stale { base, now: self.state.version });
+        }
+        let volume = self.state.volumes.get(name).cloned().ok_or_else(|| Refusal::NoSuchVolume(name.clone()))?;
+        let nodes = BTreeMap::from([(node.clone(), Hold::Filled)]);
+        let next = Volume { nodes, per_node: BTreeSet::new(), epoch: mark.or(volume.epoch), ..Volume::clone(&volume) };
+        if next == *volume {
+            return Ok(());
+        }
+        let before = mark.filter(|_| mark > volume.epoch).unwrap_or_else(|| self.next_epoch(name));
+        for other in volume.all_nodes().into_iter().filter(|other| *other != node) {
+            self.abandon(&volume, other, before);
+            for task in self.users_on(name, other) {
+                self.stop_task(&task.id, &StopReason::Restarted);
+            }
+        }
+        self.put_volume(next);
+        // An old copy may have data that the adopted directory lacks.
+        self.change_old_copies(name, CopyRole::Kept);
+        self.emit_volume(volume.stack.as_ref(), || format!("volume {name} now uses the data on {node}"));
+        Ok(())
+    }
+
     /// An epoch later than every on-disk mark for this name. An adopted mark may be from another cluster, whose log was
     /// longer.
     pub(super) fn next_epoch(&self, name: &VolumeName) -> Version {

@@ -1,0 +1,154 @@
+//! Checks that a volume may switch to the data that a node has under its name.
+
+use std::sync::Arc;
+
+use futures::future::try_join_all;
+use roster_controller_core::{
+    protocol::ADOPTION,
+    state::{
+        ClusterState, Volume,
+        command::{Command, Refusal},
+    },
+};
+use roster_model::{
+    id::{NodeId, VolumeName},
+    report::NodeVolume,
+    spec::Mode,
+};
+use roster_proto::wire;
+use tonic::Status;
+
+use crate::{
+    api::{filter::resolve_node, version_gate::all_know},
+    dispatch::broker::Broker,
+    status::{invalid_id, refused},
+    survey,
+};
+
+pub(super) async fn command(
+    state: &ClusterState,
+    broker: &Arc<Broker>,
+    request: wire::AdoptVolumeRequest,
+) -> Result<Command, Status> {
+    all_know(state, ADOPTION, "cannot adopt volumes")?;
+    let name = VolumeName::new(request.name).map_err(invalid_id)?;
+    let node = resolve_node(state, &request.node)?;
+    let volume = state.volumes.get(&name).ok_or_else(|| refused(Refusal::NoSuchVolume(name.clone())))?;
+    let mut nodes: Vec<NodeId> =
+        volume.nodes.keys().filter(|it| **it != node && state.node_is_ready(it)).cloned().collect();
+    nodes.push(node.clone());
+    let list = async |node: NodeId| {
+        survey::ask(broker, &node, survey::listing([&name], false)).await.map(|answers| survey::listed(&node, answers))
+    };
+    let found = try_join_all(nodes.into_iter().map(list)).await?.concat();
+    checked(state, volume, &node, &found)
+        .map_err(|why| Status::failed_precondition(format!("cannot adopt volume {name} on {node}: {why}")))
+}
+
+/// `found` is what `node` and the volume's present node have under its name.
+fn checked(state: &ClusterState, volume: &Volume, node: &NodeId, found: &[NodeVolume]) -> Result<Command, String> {
+    let name = &volume.name;
+    if volume.removing || state.move_of(name).is_some() {
+        return Err("it is being moved or removed".to_owned());
+    }
+    let identity = state.identity(volume, node).ok_or("it has `driver_opts`, so Roster does not store its files")?;
+    let data = found.iter().find(|it| it.node == *node && identity.abandoned_before.is_none());
+    let data = data.ok_or("that node has no data of it; `rctl volume ls` shows which nodes do")?;
+    if let Some((service, _)) = state.volume_users().get(name).iter().find(|(it, _)| it.spec.mode == Mode::Global) {
+        return Err(format!("the global service {} uses it on each node; remove that first", service.id));
+    }
+    if let Some(down) = volume.all_nodes().into_iter().find(|it| !state.is_accounted_for(it)) {
+        return Err(format!(
+            "its node {down} is Down, and its services may still run there; if the host is off, confirm that with \
+             `rctl node fence {down}`"
+        ));
+    }
+    let is_current = |it: &&NodeVolume| it.node != *node && it.epoch.is_none_or(|epoch| epoch == identity.epoch);
+    if let Some(current) = found.iter().find(is_current) {
+        return Err(format!(
+            "{} still has its data; `rctl volume export --node {node} {name}` reads the other copy",
+            current.node
+        ));
+    }
+    Ok(Command::AdoptVolume { volume: name.clone(), node: node.clone(), mark: data.epoch, base: state.version })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use roster_controller_core::{
+        state::command::Outcome,
+        world::{World, node_id, service_id},
+    };
+    use roster_model::{
+        id::{Slot, Version},
+        node::{NodeDescription, NodeState},
+        spec::{Mount, ServiceSpec},
+    };
+
+    use super::*;
+
+    fn name() -> VolumeName {
+        "data".parse().unwrap()
+    }
+
+    fn spec() -> ServiceSpec {
+        let mut spec = ServiceSpec::of_image("db:1", 1);
+        spec.task.mounts.push(Mount::volume(Some(name()), "/data".into()));
+        spec
+    }
+
+    fn converge(world: &mut World) {
+        for _ in 0..4 {
+            world.plan();
+            world.simulate_agents();
+        }
+    }
+
+    fn database_on_a() -> World {
+        let mut world = World::default();
+        world.describe("a", NodeDescription::default());
+        world.put(&[("db", spec())], false);
+        converge(&mut world);
+        world.describe("b", NodeDescription::default());
+        world
+    }
+
+    /// `marks` has the nodes with data, and the epochs of their marks.
+    fn adopt(world: &mut World, node: &str, marks: &[(&str, Option<Version>)]) -> Result<Outcome, String> {
+        let found = marks.iter().map(|&(node, epoch)| NodeVolume {
+            name: name(),
+            node: node_id(node),
+            path: String::new(),
+            bytes: None,
+            epoch,
+            mount_points: Vec::new(),
+            labels: BTreeMap::new(),
+        });
+        let command = checked(&world.state, &world.state.volumes[&name()], &node_id(node), &found.collect::<Vec<_>>())?;
+        Ok(world.apply(command))
+    }
+
+    #[test]
+    fn a_replica_follows_the_adopted_data() {
+        let (mut world, newer) = (database_on_a(), [("b", Some(Version(900)))]);
+        assert_eq!(adopt(&mut world, "b", &newer), Ok(Outcome::Applied));
+        converge(&mut world);
+        assert_eq!(world.state.owner_of(&name()), Ok((&node_id("b"), Version(900))));
+        assert_eq!(world.state.current_task(&service_id("db"), &Slot::Replica(1)).unwrap().node, Some(node_id("b")));
+        assert_eq!(adopt(&mut world, "b", &newer), Ok(Outcome::Unchanged));
+    }
+
+    #[test]
+    fn data_that_may_be_in_use_is_not_replaced() {
+        let mut world = database_on_a();
+        let (current, newer) = (("a", world.state.volumes[&name()].epoch), ("b", Some(Version(900))));
+        assert!(adopt(&mut world, "b", &[]).unwrap_err().contains("has no data"));
+        assert!(adopt(&mut world, "b", &[current, newer]).unwrap_err().contains("a still has its data"));
+        world.set_node("a", NodeState::Down);
+        assert!(adopt(&mut world, "b", &[newer]).unwrap_err().contains("`rctl node fence a`"));
+        world.apply(Command::FenceNode { node: node_id("a") });
+        assert_eq!(adopt(&mut world, "b", &[newer]), Ok(Outcome::Applied));
+    }
+}
