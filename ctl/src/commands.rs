@@ -77,7 +77,7 @@ pub async fn run(cli: Cli) -> Result<Outcome, Error> {
         Command::Rollback(args) => history::roll_back(args, &mut connect().await?).await,
         Command::Rollout(args) => rollout::run(args, &mut connect().await?).await,
         Command::Why(args) => why::run(args, connect, &options).await,
-        Command::Ps(args) => list::tasks(args, &mut connect().await?).await,
+        Command::Ps(args) => list::tasks(args, &mut connect().await?, &options).await,
         Command::Services(args) => list::services(args, &mut connect().await?).await,
         Command::Node(args) => node::run(args, &options).await,
         Command::Network(args) => network::run(args, &options).await,

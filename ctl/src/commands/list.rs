@@ -1,6 +1,6 @@
 //! `ps`, `services`.
 
-use roster_client::{Client, all, lookup};
+use roster_client::{Client, ConnectOptions, all, lookup};
 use roster_model::{
     report::{RolloutHold, ServiceView},
     task::Task,
@@ -9,14 +9,14 @@ use roster_model::{
 use roster_proto::wire;
 use roster_views::{service::ServiceInfo, task::TaskView};
 
-use super::{fault, note_if_empty, now, print_listing};
+use super::{fault, note_if_empty, now, print_listing, volume::copies};
 use crate::{
     cli::{Ps, Services},
     error::{Error, Outcome},
     render::{list, rollout},
 };
 
-pub(super) async fn tasks(mut args: Ps, client: &mut Client) -> Result<Outcome, Error> {
+pub(super) async fn tasks(mut args: Ps, client: &mut Client, options: &ConnectOptions) -> Result<Outcome, Error> {
     let filters: Result<Vec<_>, _> = args.listing.filter.iter().map(|filter| filter.for_tasks()).collect();
     args.listing.filter = filters.map_err(Error::Usage)?.concat();
     let readings = args.target.as_deref().map_or_else(|| vec![wire::Filter::default()], lookup::readings);
@@ -31,8 +31,10 @@ pub(super) async fn tasks(mut args: Ps, client: &mut Client) -> Result<Outcome, 
         .await?;
     let tasks: Vec<Task> = all(answer.tasks)?;
     note_if_empty(&args.listing, &tasks, "no tasks; `rctl services` shows how many are wanted");
+    let waiting = copies::waiting(&tasks);
     print_listing(&args.listing, tasks, |task| TaskView::from(task), |tasks, wide| list::tasks(tasks, wide, now()))?;
     if args.listing.is_for_people() {
+        copies::print(&waiting, options).await;
         for held in answer.held {
             let hold = held.hold.map(RolloutHold::try_from).transpose()?;
             hold.iter().for_each(|hold| {

@@ -1,5 +1,6 @@
 //! `volume ls|inspect|create|rm|prune|move|revert|adopt|export|import`.
 
+pub(super) mod copies;
 pub(super) mod moves;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -350,8 +350,8 @@ impl fmt::Display for Cause {
             }
             Cause::VolumeMissing { volume, found } => write!(
                 f,
-                "waits for the data of volume {volume}: {found}; restore it, or start \
-                 empty with `rctl volume rm --force {volume}`"
+                "waits for the data of volume {volume}: {found}; use a copy that `rctl why` names, or restore it; as \
+                 a last resort, `rctl volume rm --force {volume}` starts it empty"
             ),
             Cause::VolumeBusy { volume, activity } => write!(f, "waits for volume {volume}, which is {activity}"),
             Cause::Braked { node, since, until } => {
@@ -429,11 +429,12 @@ impl fmt::Display for Cause {
 pub fn node_down(node: &NodeId, when: &str, volume: Option<&VolumeName>, directory: Option<&Path>) -> String {
     match (volume, directory) {
         (Some(volume), _) => format!(
-            "node {node}, which has its volume {volume}, has been Down {when}; `rctl volume rm --force {volume}` abandons \
-             that data"
+            "node {node}, which has its volume {volume}, has been Down {when}; the replica returns with its host. If \
+             that is lost and `rctl why` names no copy, `rctl volume rm --force {volume}` abandons the data"
         ),
         (None, Some(source)) => format!(
-            "node {node}, which has its directory {}, has been Down {when}; `x-pin: false` on the mount starts it elsewhere, without that data",
+            "node {node}, which has its directory {}, has been Down {when}; the replica returns with its host. If \
+             that is lost, `x-pin: false` on the mount starts it elsewhere, without that data",
             source.display()
         ),
         (None, None) => format!("node {node} has been Down {when} and no other node can take it"),

@@ -2,6 +2,7 @@
 
 mod faults;
 mod postgres;
+mod recovery;
 mod replicas;
 mod writer;
 
