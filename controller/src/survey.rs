@@ -153,7 +153,7 @@ pub(crate) async fn created(broker: &Arc<Broker>, state: &ClusterState, mut path
 }
 
 /// What each node that responds has at these paths.
-async fn inspect_paths(
+pub(crate) async fn inspect_paths(
     broker: &Arc<Broker>,
     state: &ClusterState,
     paths: Vec<String>,

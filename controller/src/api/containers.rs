@@ -105,12 +105,12 @@ impl Containers for Api {
     async fn create(&self, request: Request<wire::CreateContainerRequest>) -> Reply<wire::CreateContainerResponse> {
         let id = request_id(&request)?;
         plain::all_know_plain(&self.cluster.read())?;
-        let (container, command) = plain::creation(self, request.into_inner(), id.as_deref()).await?;
+        let (container, command, warnings) = plain::creation(self, request.into_inner(), id.as_deref()).await?;
         let changed = change(&self.cluster, id, command).await?;
         // For a repeated request, the scheduler may have chosen another node this time.
         let stored = self.cluster.read().services.get(&container.id.service()).and_then(|it| it.container.clone());
         let container = Some(stored.unwrap_or(container).into());
-        Ok(Response::new(wire::CreateContainerResponse { version: changed.version.0, container }))
+        Ok(Response::new(wire::CreateContainerResponse { version: changed.version.0, container, warnings }))
     }
 
     async fn start(&self, request: Request<wire::StartRequest>) -> Reply<wire::RestartResponse> {

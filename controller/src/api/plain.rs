@@ -1,5 +1,7 @@
 //! Plain containers: their creation, their changes, and access to their files while they are stopped.
 
+mod locality;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -48,12 +50,12 @@ pub(super) fn all_know_plain(state: &ClusterState) -> Result<(), Status> {
     all_know(state, PLAIN, "does not know plain containers and stopped services")
 }
 
-/// Returns the container and the command that creates it.
+/// Returns the container, the command that creates it, and warnings.
 pub(super) async fn creation(
     api: &Api,
     request: wire::CreateContainerRequest,
     request_id: Option<&str>,
-) -> Result<(Container, Command), Status> {
+) -> Result<(Container, Command, Vec<String>), Status> {
     let given = request.spec.ok_or_else(|| Status::invalid_argument("field spec: is missing"))?;
     let given = ServiceSpec::try_from(given).map_err(malformed)?;
     if request.request.len() > MAX_REQUEST {
@@ -98,8 +100,15 @@ pub(super) async fn creation(
 
     let state = api.cluster.read();
     all_support(&state, spec.features())?;
-    let node = node_for(&state, &service, &spec)
-        .map_err(|cause| Status::failed_precondition(format!("cannot create the container: {cause}")))?;
+    let cannot = |why: String| Status::failed_precondition(format!("cannot create the container: {why}"));
+    let data = locality::Locations::find(&api.broker, &state, &spec.task).await;
+    // Containers that were created while the nodes responded count for the placement.
+    let state = api.cluster.read();
+    let excluded = data.excluded_nodes(&state, &spec.task, node.as_ref(), &request.client_hostname).map_err(cannot)?;
+    spec.placement.constraints.extend(excluded.iter().map(|node| Constraint { equal: false, ..on_node(node) }));
+    let hint = if excluded.is_empty() { "" } else { " (its mounts restrict the nodes; --node chooses another)" };
+    let node = node_for(&state, &service, &spec).map_err(|cause| cannot(format!("{cause}{hint}")))?;
+    let warnings = data.warnings(&spec.task, &node);
     spec.placement.constraints = vec![on_node(&node)];
     let name = match request.name {
         Some(name) => ContainerName::new(name).map_err(invalid_id)?,
@@ -107,7 +116,7 @@ pub(super) async fn creation(
     };
     let container =
         Container { id, name, node, image, request: request.request, stop_grace: None, remove_volumes: false };
-    Ok((container.clone(), Command::CreateContainer { container, spec: Box::new(spec), volumes }))
+    Ok((container.clone(), Command::CreateContainer { container, spec: Box::new(spec), volumes }, warnings))
 }
 
 /// When Compose replaces a container, it mounts the anonymous volumes of the old one by name. They have no records.

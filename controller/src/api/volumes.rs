@@ -183,7 +183,12 @@ fn parsed(names: Vec<String>) -> Result<Vec<VolumeName>, Status> {
 }
 
 /// The copies of these volumes, or of all if `names` is empty, on the nodes that respond.
-async fn on_nodes(broker: &Arc<Broker>, state: &ClusterState, names: &[VolumeName], measure: bool) -> Vec<NodeVolume> {
+pub(super) async fn on_nodes(
+    broker: &Arc<Broker>,
+    state: &ClusterState,
+    names: &[VolumeName],
+    measure: bool,
+) -> Vec<NodeVolume> {
     let asked = survey::listing(names, measure);
     let of_node = async |node: NodeId| Some(survey::listed(&node, ask(broker, &node, asked.clone()).await.ok()?));
     join_all(survey::ready(state).into_iter().map(of_node)).await.into_iter().flatten().flatten().collect()

@@ -86,7 +86,7 @@ pub struct Settings {
     /// Set a label
     #[arg(short, long, value_name = "KEY[=VALUE]")]
     pub label: Vec<String>,
-    /// Create the container on this node [default: the scheduler chooses]
+    /// Create the container on this node [default: the one with the data of its mounts, or any]
     #[arg(long, value_name = "NODE", add = ArgValueCompleter::new(complete::nodes))]
     pub node: Option<String>,
 }

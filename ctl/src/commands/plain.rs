@@ -14,7 +14,7 @@ use crate::{
     cli::{self, Confirm, Create, Process, Rename, Settings, Wait},
     error::{Error, Outcome},
     registry::for_image,
-    render::style::BUSY,
+    render::{style::BUSY, table::clean},
 };
 
 pub(super) async fn run(args: cli::Container, options: &ConnectOptions) -> Result<Outcome, Error> {
@@ -66,6 +66,8 @@ pub(super) async fn create(
         }
         service.task.names.links.insert(alias.to_ascii_lowercase(), other.id.name);
     }
+    let hostname =
+        nix::unistd::gethostname().map_err(|error| Error::io("cannot read the host's name", error.into()))?;
     let request = wire::CreateContainerRequest {
         name: process.name.clone(),
         spec: Some(service.into()),
@@ -73,6 +75,7 @@ pub(super) async fn create(
         node: settings.node.clone(),
         auto_remove: process.rm,
         publish_all: settings.publish_all,
+        client_hostname: hostname.to_string_lossy().into_owned(),
         ..Default::default()
     };
     let created = match containers.create(request.clone()).await {
@@ -89,6 +92,9 @@ pub(super) async fn create(
         created => created,
     };
     let created = created.map_err(|status| unknown(status, "run plain containers"))?.into_inner();
+    for warning in &created.warnings {
+        anstream::eprintln!("{BUSY}warning:{BUSY:#} {}", clean(warning));
+    }
     let container = Container::try_from(created.container.unwrap_or_default())?;
     if process.name.is_some() {
         warn_if_shadowed(&client, &container).await?;

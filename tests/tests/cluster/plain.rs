@@ -149,3 +149,16 @@ networks: {{front: {{external: true, name: edge_default}}}}
     cluster.start_daemon("h1", Daemon::Controller);
     cluster.down();
 }
+
+#[test]
+fn containers_with_a_bind_mount_run_where_its_data_is() {
+    let cluster = TestCluster::up(3, 1);
+    let directory = tempfile::tempdir_in("/var/tmp").unwrap();
+    let mount = format!("{}/db:/data", directory.path().display());
+    let run = |name| ["run", "-d", "--init", "--name", name, "-v", &mount, "roster-hello", "sleep", "inf"];
+    cluster.on("h1").ok(&run("db"));
+    cluster.ok(&["exec", "db", "touch", "/data/row"]);
+    cluster.ok(&run("reader"));
+    assert!(cluster.until_running(2).iter().all(|task| task["node"] == "h1"));
+    cluster.down();
+}

@@ -41,14 +41,15 @@ pub(crate) async fn create(mut request: Request) -> Result<Response> {
         publish_all: creation.publish_all,
         host_ports: true,
         request: stored,
+        client_hostname: String::new(),
     };
     let created = request.api.containers().create(create).await.map_err(|status| match (status.code(), name) {
         (tonic::Code::AlreadyExists, Some(name)) => name_in_use(&name),
         _ => status.into(),
     })?;
-    response::created(
-        &json!({"Id": created.into_inner().container.unwrap_or_default().id, "Warnings": creation.warnings}),
-    )
+    let created = created.into_inner();
+    let warnings = [creation.warnings, created.warnings].concat();
+    response::created(&json!({"Id": created.container.unwrap_or_default().id, "Warnings": warnings}))
 }
 
 fn name_in_use(name: &str) -> Error {

@@ -128,6 +128,11 @@ impl TaskSpec {
         })
     }
 
+    /// The sources of its bind mounts, except sockets and system files.
+    pub fn data_sources(&self) -> impl Iterator<Item = &Path> {
+        self.sources().filter(|source| !is_system_path(source))
+    }
+
     /// The sources of the bind mounts that it can store data in.
     pub fn writable_sources(&self) -> impl Iterator<Item = &Path> {
         self.mounts.iter().filter_map(|mount| match mount {
