@@ -42,10 +42,7 @@ pub(super) async fn run(args: DockerApi, mut connect_options: ConnectOptions) ->
         return serve(listener.into(), connect_options.target()?.connect_lazily(), options).await;
     }
     let transport = roster_client::connected(&connect_options).await?;
-    let node = match &args.node {
-        Some(name) => Some(node(&transport, name).await?),
-        None => None,
-    };
+    let node = node(&transport, args.node.as_deref()).await?;
     let temporary = tempfile::tempdir().map_err(|error| Error::io("cannot create a temporary directory", error))?;
     let directory = env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from).filter(|directory| directory.is_dir());
     let path = args.socket.unwrap_or_else(|| directory.as_deref().unwrap_or(temporary.path()).join(SOCKET));
@@ -67,9 +64,18 @@ pub(super) async fn run(args: DockerApi, mut connect_options: ConnectOptions) ->
     outcome.and_then(|outcome| removed.map(|()| outcome))
 }
 
-async fn node(transport: &Transport, name: &str) -> Result<NodeId, Error> {
+async fn node(transport: &Transport, name: Option<&str>) -> Result<Option<NodeId>, Error> {
     let nodes = node_list::listed(&mut roster_client::control_over(transport.clone())).await?.nodes;
-    nodes.into_iter().map(|node| node.id).find(|id| id.as_str() == name).ok_or_else(|| node_list::no_such(name))
+    let Some(name) = name else {
+        let print = |node: &NodeId| anstream::eprintln!("Containers are created on {node}; --node chooses another.");
+        return Ok(roster_docker_api::default_node(&nodes).inspect(print));
+    };
+    nodes
+        .into_iter()
+        .map(|node| node.id)
+        .find(|id| id.as_str() == name)
+        .map(Some)
+        .ok_or_else(|| node_list::no_such(name))
 }
 
 /// Replaces only a socket on which nothing listens.

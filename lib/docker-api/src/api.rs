@@ -1,11 +1,12 @@
 //! The state that all requests share.
 
-use std::sync::OnceLock;
-
 use futures::future::BoxFuture;
 use roster_client::{Client, Containers, Networks, Transport, Volumes};
 use roster_compose::build_spec::BuildSpec;
-use roster_model::id::{NodeId, TaskId};
+use roster_model::{
+    id::{NodeId, TaskId},
+    node::{Availability, Node},
+};
 use roster_proto::wire::{files_client::FilesClient, library_client::LibraryClient};
 use tokio::sync::mpsc;
 
@@ -18,11 +19,21 @@ pub type Builder =
 
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Where new containers are created. `None`: the caller's node, else this host, else the same one for all.
+    /// Where new containers are created. `None`: the caller's node, else [`default_node`].
     pub node: Option<NodeId>,
     /// The container that the socket belongs to.
     pub task: Option<TaskId>,
     pub builder: Builder,
+}
+
+/// This host, or else the oldest node that is not drained. The choice ignores containers and node failures, so that a
+/// later session finds the data of an earlier one.
+pub fn default_node<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Option<NodeId> {
+    let hostname = nix::unistd::gethostname().unwrap_or_default();
+    let rank = |node: &&'a Node| {
+        (hostname != *node.description.hostname, node.availability == Availability::Drain, node.joined, &node.id)
+    };
+    nodes.into_iter().min_by_key(rank).map(|node| node.id.clone())
 }
 
 pub(crate) struct Api {
@@ -31,8 +42,6 @@ pub(crate) struct Api {
     pub(crate) inventory: Inventory,
     pub(crate) images: Images,
     pub(crate) sessions: Sessions,
-    /// The node for new containers, once it is chosen.
-    pub(crate) node: OnceLock<NodeId>,
 }
 
 impl Api {
@@ -41,7 +50,6 @@ impl Api {
             inventory: Inventory::new(transport.clone()),
             images: Images::new(transport.clone()),
             sessions: Sessions::default(),
-            node: OnceLock::new(),
             transport,
             options,
         }

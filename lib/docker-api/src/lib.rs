@@ -29,7 +29,7 @@ mod sessions;
 mod show;
 
 pub use self::{
-    api::{Builder, Options},
+    api::{Builder, Options, default_node},
     error::Error,
     server::serve,
 };

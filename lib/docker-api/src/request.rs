@@ -6,18 +6,13 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use http::{HeaderMap, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::{body::Incoming, upgrade::OnUpgrade};
-use roster_model::{
-    id::NodeId,
-    node::{Availability, NodeState},
-    spec::docker_api::Access,
-    time::Timestamp,
-};
+use roster_model::{id::NodeId, spec::docker_api::Access, time::Timestamp};
 use roster_proto::wire;
 use serde_json::Value;
 use tokio::time::timeout;
 
 use crate::{
-    api::Api,
+    api::{Api, default_node},
     error::{Error, Result},
     filters::{Filters, is_true},
     inventory::{Caller, Snapshot},
@@ -141,23 +136,8 @@ impl Request {
     pub(crate) fn node(&self) -> Result<NodeId> {
         let (options, snapshot) = (&self.api.options, &self.snapshot);
         let of_caller = || snapshot.task(options.task.as_ref()?)?.1.task.node.clone();
-        if let Some(node) = options.node.clone().or_else(of_caller).or_else(|| self.api.node.get().cloned()) {
-            return Ok(node);
-        }
-        let hostname = nix::unistd::gethostname().unwrap_or_default();
-        let here = snapshot.nodes.values().find(|node| hostname == *node.description.hostname).map(|node| &node.id);
-        let plain = snapshot.services.values().filter(|service| !service.view.removing);
-        let used = plain
-            .filter_map(|it| Some((it.view.created, &it.view.container.as_ref()?.node)))
-            .max()
-            .map(|(_, node)| node);
-        let mut active = snapshot
-            .nodes
-            .values()
-            .filter(|it| it.state == NodeState::Ready && it.availability == Availability::Active);
-        let node = here.or(used).or_else(|| active.next().map(|node| &node.id));
-        let node = node.ok_or_else(|| Error::unavailable("no node is Ready"))?;
-        Ok(self.api.node.get_or_init(|| node.clone()).clone())
+        let default = || default_node(snapshot.nodes.values().map(Arc::as_ref));
+        options.node.clone().or_else(of_caller).or_else(default).ok_or_else(|| Error::unavailable("no node has joined"))
     }
 
     /// The registry login in the header `X-Registry-Auth`, if it has one.

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fs, path::PathBuf};
 use nix::sys::signal::Signal;
 use roster_tests::{
     cluster::repository,
-    docker_api::{client, get, request},
+    docker_api::{DockerApi, client, get, request},
     drive::{Output, Rctl, is_running, pid},
     lab::{Daemon, cluster::TestCluster},
     wait,
@@ -160,5 +160,20 @@ fn containers_with_a_bind_mount_run_where_its_data_is() {
     cluster.ok(&["exec", "db", "touch", "/data/row"]);
     cluster.ok(&run("reader"));
     assert!(cluster.until_running(2).iter().all(|task| task["node"] == "h1"));
+    cluster.down();
+}
+
+#[test]
+fn the_docker_api_uses_the_same_node_in_every_session() {
+    let cluster = TestCluster::up(2, 1);
+    let docker_host = || {
+        let api = DockerApi::start(&cluster);
+        get(&api.socket(), "/info")["Name"].as_str().unwrap().to_owned()
+    };
+    let first = docker_host();
+    for node in ["h1", "h2"] {
+        cluster.ok(&["run", "-d", "--init", "--node", node, "roster-hello"]);
+        assert_eq!(docker_host(), first);
+    }
     cluster.down();
 }
