@@ -3,6 +3,8 @@
 //! Placements are those the planner would choose if every task came up at once; a real apply may differ.
 
 mod data;
+#[cfg(test)]
+mod tests;
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -127,6 +129,9 @@ impl Comparison<'_> {
         warnings.retain(|warning| !known.contains(warning));
         warnings.extend(asked.and_then(|service| data::crowding(service, &volumes)));
         warnings.extend(asked.into_iter().flat_map(|service| data::left_behind(self.asked, service, &slots)));
+        if let Some((old, new)) = before.zip(asked) {
+            warnings.extend(data::changed_volumes(self.asked, [old, new], &slots));
+        }
         let has_new_limits = before.zip(asked).is_some_and(|(old, new)| old.spec.log_limits != new.spec.log_limits);
         if has_new_limits && slots.iter().any(|slot| slot.action == SlotAction::Keep) {
             warnings.push(format!("running replicas keep their log limits until `rctl restart {id}`"));

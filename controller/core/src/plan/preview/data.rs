@@ -3,9 +3,9 @@
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 use roster_model::{
-    id::{NodeId, Slot},
+    id::{NodeId, Slot, VolumeName},
     report::{DirectoryPin, SlotAction, SlotPlan, VolumePin},
-    spec::{Mode, Storage, UpdateOrder},
+    spec::{Mode, Mount, Storage, UpdateOrder},
 };
 
 use crate::{
@@ -97,6 +97,42 @@ pub(super) fn left_behind(state: &ClusterState, service: &Service, slots: &[Slot
     };
     let starts = |slot: &&SlotPlan| matches!(slot.action, SlotAction::Start | SlotAction::Replace);
     slots.iter().filter(|_| service.has_anonymous_volumes()).filter(starts).filter_map(warning).collect()
+}
+
+/// Warns of each path that gets another volume, which lacks the data that was there.
+pub(super) fn changed_volumes(state: &ClusterState, [old, new]: [&Service; 2], slots: &[SlotPlan]) -> Vec<String> {
+    let node_with_data = |name: &VolumeName| state.volumes.get(name).filter(|it| it.has_data())?.nodes.keys().next();
+    let warning = |mount: &Mount, slot: &Slot, to: Option<&NodeId>| {
+        let Mount::Volume { name, target, .. } = mount else { return None };
+        let in_slot = |name: Option<&VolumeName>| {
+            name.map_or_else(|| VolumeName::of_replica(&new.id, slot, target), |name| name.for_slot(slot))
+        };
+        let (earlier, condition) = match old.spec.task.mounts.iter().find(|it| it.target() == target) {
+            Some(Mount::Volume { name, .. }) => (in_slot(name.as_ref()), ""),
+            // Only the nodes know the paths of an image's volumes.
+            None if old.has_image_volumes => (in_slot(None), "if the image has a VOLUME there, "),
+            _ => return None,
+        };
+        let next = Some(in_slot(name.as_ref())).filter(|next| *next != earlier && node_with_data(next).is_none())?;
+        let from = if earlier.is_of_replica() { state.last_node(old, slot) } else { node_with_data(&earlier) }?;
+        let (id, path, to) = (&new.id, target.display(), to.unwrap_or(from));
+        let copy = name.as_ref().map(|_| {
+            format!(
+                ". To copy it: `rctl stop {id}`, `rctl volume export --node {from} {earlier} | rctl volume import \
+             --node {to} {next} -`, then apply"
+            )
+        });
+        let copy = copy.unwrap_or_default();
+        Some(format!("{path} gets the new volume {next}; {condition}its data stays in {earlier} on {from}{copy}"))
+    };
+    // A scheduled job, or a service that is scaled to 0, has no slots in the plan.
+    let kept = slots.iter().filter(|it| it.action != SlotAction::Stop).map(|it| (&it.slot, it.node.as_ref()));
+    let replicas = kept.chain(slots.is_empty().then_some((&Slot::Replica(1), None)));
+    let changed = new.spec.task.mounts.iter().filter(|mount| !old.spec.task.mounts.contains(mount));
+    let warnings = changed.flat_map(|mount| replicas.clone().filter_map(move |(slot, to)| warning(mount, slot, to)));
+    let mut warnings: Vec<String> = warnings.collect();
+    warnings.dedup();
+    warnings
 }
 
 pub(super) fn warnings(state: &ClusterState, service: &Service) -> Vec<String> {
