@@ -18,17 +18,17 @@ use crate::{
 pub(super) async fn run(args: Scale, client: &mut Client) -> Result<Outcome, Error> {
     let mut replicas = BTreeMap::new();
     let mut services = BTreeSet::new();
-    let mut may_leave_data = false;
+    let mut has_data = false;
     for (name, count) in args.replicas {
-        let ServiceView { id, local_data, .. } = find(client, &name).await?;
-        may_leave_data |= !local_data.is_empty();
+        let ServiceView { id, local_data, spec, .. } = find(client, &name).await?;
+        has_data |= !local_data.is_empty() || count > 1 && spec.task.writable_storage(|_| None).next().is_some();
         if replicas.insert(id.to_string(), count).is_some_and(|earlier| earlier != count) {
             return Err(Error::Usage(format!("service {id} is given two different counts")));
         }
         services.insert(id);
     }
     let request = wire::ScaleRequest { replicas };
-    if may_leave_data {
+    if has_data {
         warn_of_plan(client, request.clone()).await?;
     }
     let version = Version(client.scale(request).await?.into_inner().version);
@@ -44,7 +44,11 @@ pub(super) async fn run(args: Scale, client: &mut Client) -> Result<Outcome, Err
 
 async fn warn_of_plan(client: &mut Client, request: wire::ScaleRequest) -> Result<(), Error> {
     let change = Some(wire::preview_request::Change::Scale(request));
-    let plans: Vec<ServicePlan> = all(client.preview(wire::PreviewRequest { change }).await?.into_inner().services)?;
+    let plans: Vec<ServicePlan> = match client.preview(wire::PreviewRequest { change }).await {
+        // Older controllers can scale, but have no preview.
+        Err(status) if status.code() == tonic::Code::Unimplemented => Vec::new(),
+        answer => all(answer?.into_inner().services)?,
+    };
     plans.iter().for_each(data::print_warnings);
     Ok(())
 }

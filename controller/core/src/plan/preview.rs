@@ -121,12 +121,13 @@ impl Comparison<'_> {
         let pins = settled.map(|service| data::pins([self.before, self.asked, self.after], service));
         let (volumes, directories) = pins.unwrap_or_default();
         let slots = self.slots(id);
-        let mut warnings = asked.map(|service| data::warnings(self.asked, service)).unwrap_or_default();
+        let mut warnings = asked.map(|service| data::warnings(self.asked, service, self.stack)).unwrap_or_default();
         // Scaling changes little in a spec, and would repeat the warnings of its apply.
         let is_scaled =
             |old: &&Arc<Service>| self.stack.is_none() && asked.is_some_and(|new| new.spec.mode != old.spec.mode);
-        let known = before.filter(is_scaled).map(|old| data::warnings(self.before, old)).unwrap_or_default();
+        let known = before.filter(is_scaled).map(|old| data::warnings(self.before, old, None)).unwrap_or_default();
         warnings.retain(|warning| !known.contains(warning));
+        warnings.extend(asked.into_iter().flat_map(|new| data::shared_by_replicas(before.map(Arc::as_ref), new)));
         warnings.extend(asked.and_then(|service| data::crowding(service, &volumes)));
         warnings.extend(asked.into_iter().flat_map(|service| data::left_behind(self.asked, service, &slots)));
         if let Some((old, new)) = before.zip(asked) {

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, path::Path, sync::Arc};
 use roster_model::{
     id::{NodeId, Slot, VolumeName},
     report::{DirectoryPin, SlotAction, SlotPlan, VolumePin},
-    spec::{Mode, Mount, Storage, UpdateOrder},
+    spec::{Mode, Mount, StackSpec, Storage, UpdateOrder},
 };
 
 use crate::{
@@ -65,26 +65,50 @@ pub(super) fn crowding(service: &Service, pins: &[VolumePin]) -> Option<String> 
     ))
 }
 
-/// Warns of what the service writes to together with another stack or a plain container, which its file does not show.
-fn other_writers<'a>(state: &'a ClusterState, service: &'a Service) -> Vec<String> {
+/// Warns of what the service writes to together with a service or plain container that is not in its file.
+fn other_writers<'a>(state: &'a ClusterState, service: &'a Service, file: Option<&StackSpec>) -> Vec<String> {
+    let is_in_file = |it: &Service| {
+        it.id.stack == service.id.stack && file.is_none_or(|file| file.services.contains_key(&it.id.name))
+    };
+    if !is_in_file(service) {
+        return Vec::new();
+    }
     let written =
         |service: &'a Service| service.spec.task.writable_storage(|name| Some(&state.volumes.get(name)?.spec));
     let warning = |storage: Storage<'_>| {
-        let mut others = state
-            .services
-            .values()
-            .filter(|it| it.id.stack != service.id.stack && !it.removing && it.one_off.is_none());
-        let other = others.find(|other| written(other).any(|it| it.overlaps(storage)))?.title();
+        let mut others = state.services.values().filter(|it| !is_in_file(it) && !it.removing && it.one_off.is_none());
+        let other = others.find(|other| written(other).any(|it| it.overlaps(storage)))?;
         let (place, remedy) = match storage {
             Storage::Volume(_) => ("", "give the volume a name of its own"),
             Storage::Host(_) => (" on its node", "use another directory"),
             Storage::Remote { .. } => ("", "use another directory"),
         };
+        let remedy = if other.id.stack == service.id.stack { "remove that service with --prune" } else { remedy };
+        let other = other.title();
         Some(format!(
             "{other} also writes to {storage}{place}, and two writers corrupt most databases; {remedy}, or mount it read-only"
         ))
     };
     BTreeSet::from_iter(written(service)).into_iter().filter_map(warning).collect()
+}
+
+/// Warns of each volume that several replicas of the service write to from now on.
+pub(super) fn shared_by_replicas(old: Option<&Service>, new: &Service) -> Vec<String> {
+    fn shared(service: &Service) -> BTreeSet<&VolumeName> {
+        service
+            .spec
+            .task
+            .writable_volumes()
+            .filter(|it| !it.is_template() && service.spec.max_replicas() > Some(1))
+            .collect()
+    }
+    let warning = |name| {
+        format!(
+            "its replicas all write to volume {name}, and two writers corrupt most databases; `{{{{.Task.Slot}}}}` in \
+         the volume's name gives each its own"
+        )
+    };
+    shared(new).difference(&old.map(shared).unwrap_or_default()).map(warning).collect()
 }
 
 /// Warns of each replica that will start on another node than the one with its anonymous volumes.
@@ -135,8 +159,8 @@ pub(super) fn changed_volumes(state: &ClusterState, [old, new]: [&Service; 2], s
     warnings
 }
 
-pub(super) fn warnings(state: &ClusterState, service: &Service) -> Vec<String> {
-    let (spec, mut warnings) = (&service.spec, other_writers(state, service));
+pub(super) fn warnings(state: &ClusterState, service: &Service, file: Option<&StackSpec>) -> Vec<String> {
+    let (spec, mut warnings) = (&service.spec, other_writers(state, service, file));
     let volumes = || state.volumes_of(&spec.task, &Slot::Replica(1));
     let moves = state.nodes.len() > 1 && spec.mode != Mode::Global;
     let is_pinned = |volume: &Arc<Volume>| volume.spec.is_local();

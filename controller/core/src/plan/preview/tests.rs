@@ -5,8 +5,11 @@ use roster_model::{
     spec::{Mount, ServiceSpec},
 };
 
-use super::preview;
-use crate::world::{World, stack_of};
+use super::{effects, preview};
+use crate::{
+    state::command::Command,
+    world::{World, service_id, stack_of},
+};
 
 fn spec(volume: Option<&str>, replicas: u32) -> ServiceSpec {
     let mut spec = ServiceSpec::of_image("db:1", replicas);
@@ -40,4 +43,23 @@ fn a_changed_volume_is_reported_with_the_commands_that_copy_it() {
     assert!(change(None, Some("new")).contains("export --node a _s_db.1_"));
     assert!(change(Some("old"), None).ends_with("its data stays in old on a"));
     assert_eq!(change(Some("db-1"), Some("db-{{.Task.Slot}}")), "");
+}
+
+#[test]
+fn a_renamed_service_is_a_second_writer_unless_the_old_one_is_pruned() {
+    let (world, both) = (running(spec(Some("data"), 1)), ["pg", "db"].map(|name| (name, spec(Some("data"), 1))));
+    let warning = warnings(&world, &both[..1], false);
+    assert!(warning.contains("s/db also writes to volume data") && warning.contains("--prune"), "{warning}");
+    assert_eq!([warnings(&world, &both[..1], true), warnings(&world, &both, false)], ["", ""]);
+}
+
+#[test]
+fn scaling_warns_when_a_volume_gets_its_second_writer() {
+    let warns = |volume, from| {
+        let world = running(spec(Some(volume), from));
+        let scale = Command::Scale { replicas: [(service_id("db"), from + 1)].into() };
+        let plans = effects(&world.state, scale, &[service_id("db")].into(), world.now).unwrap();
+        plans[0].warnings.iter().any(|warning| warning.contains("its replicas all write to"))
+    };
+    assert_eq!([warns("data", 1), warns("data", 2), warns("db-{{.Task.Slot}}", 1)], [true, false, false]);
 }
