@@ -145,6 +145,12 @@ impl Control for Api {
         let (stack, again) = match request.earlier {
             Some(earlier) => {
                 let (stack, number) = history::earlier(&state, &earlier)?;
+                let specs = stack
+                    .services
+                    .iter()
+                    .map(|(name, it)| (ServiceId::new(stack.name.clone(), name.clone()), &it.task))
+                    .collect();
+                images::resolve::refuse_missing(&state, &self.broker, specs).await?;
                 (version_gate::known_to_all(&state, stack)?, Some(number))
             }
             None => {
@@ -181,7 +187,7 @@ impl Control for Api {
     }
 
     async fn change_rollout(&self, request: Request<wire::ChangeRolloutRequest>) -> Reply<wire::ChangeRolloutResponse> {
-        rollouts::change_rollout(&self.cluster, request).await
+        rollouts::change_rollout(self, request).await
     }
 
     async fn remove_stack(&self, request: Request<wire::RemoveStackRequest>) -> Reply<wire::ChangeResponse> {

@@ -11,23 +11,26 @@ use roster_proto::wire::{self, change_rollout_request::Action};
 use tonic::{Request, Response, Status};
 
 use super::{
-    Reply, change,
+    Api, Reply, change,
     filter::Selection,
+    images::resolve::refuse_missing,
     version_gate::{FEATURES, all_know},
 };
-use crate::{
-    cluster::Cluster,
-    forward::{Origin, request_id},
-};
+use crate::forward::{Origin, request_id};
 
 pub(super) async fn change_rollout(
-    cluster: &Cluster,
+    api: &Api,
     request: Request<wire::ChangeRolloutRequest>,
 ) -> Reply<wire::ChangeRolloutResponse> {
     let id = request_id(&request)?;
     let by = request.extensions().get::<Origin>().map_or_else(String::new, |origin| origin.caller.clone());
-    let (command, services) = command(&cluster.read(), request.get_ref(), by)?;
-    let changed = change(cluster, id, command).await?;
+    let state = api.cluster.read();
+    let (command, services) = command(&state, request.get_ref(), by)?;
+    if request.get_ref().action() == Action::Undo {
+        let specs = state.last_updated(&services).map(|(id, earlier)| (id.clone(), &earlier.spec.task)).collect();
+        refuse_missing(&state, &api.broker, specs).await?;
+    }
+    let changed = change(&api.cluster, id, command).await?;
     let services = services.iter().map(ToString::to_string).collect();
     Ok(Response::new(wire::ChangeRolloutResponse { version: changed.version.0, services }))
 }

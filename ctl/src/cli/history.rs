@@ -18,7 +18,8 @@ Examples:
 
 pub(super) const ROLLBACK: &str = "\
 REVISION defaults to the previous one. Shows the plan and applies it, like `rctl apply`. Configs are restored too; \
-secrets keep their current content. Services that were added since are kept, unless you pass --prune.
+secrets keep their current content. Services that were added since are kept, unless you pass --prune. \
+Fails without a change if an image or sent files are gone.
 
 Examples:
   rctl rollback shop

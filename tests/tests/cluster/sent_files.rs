@@ -196,3 +196,25 @@ fn a_directory_that_a_service_has_filled_stays_a_bind_mount() {
     cluster.ok(&["rm", "shop"]);
     cluster.down();
 }
+
+#[test]
+fn a_rollback_to_pruned_files_is_refused_before_anything_stops() {
+    let cluster = Cluster::start();
+    let project = Project::new(&compose("'./site:/site:ro'"), "");
+    let mut version = 0;
+    let mut update = || {
+        version += 1;
+        project.write("site/index.html", &version.to_string());
+        project.apply(&cluster, &["--send-files"]);
+        cluster.ok(&["image", "prune"]);
+        cluster.ok(&["image", "ls"]).matches("roster-files").count() < version
+    };
+    // The exited replicas that are kept still use the files of several versions.
+    assert!((0..10).any(|_| update()), "the first version is never pruned");
+    let before = id(&cluster.until_running(1)[0]);
+    let refused = cluster.rctl(&["rollback", "--timeout=10s", "shop", "1"]);
+    assert!(refused.code == 1 && refused.stderr.contains("the files that were sent for /site"), "{refused:?}");
+    assert_eq!(id(&cluster.until_running(1)[0]), before);
+    cluster.ok(&["rm", "shop"]);
+    cluster.down();
+}

@@ -18,6 +18,7 @@ use roster_model::{
     feature::Feature,
     id::{NodeId, ServiceId, ServiceName, StackName},
     node::NodeState,
+    spec::TaskSpec,
 };
 use roster_proto::wire::{self, failure::Kind, request::Request};
 use tonic::Status;
@@ -106,6 +107,43 @@ pub(in crate::api) async fn resolve(
         }
     }
     Ok(answer)
+}
+
+/// Refuses to roll services back to these specs if neither a Ready node nor a registry has an image that they add.
+pub(in crate::api) async fn refuse_missing(
+    state: &ClusterState,
+    broker: &Arc<Broker>,
+    specs: Vec<(ServiceId, &TaskSpec)>,
+) -> Result<(), Status> {
+    let mut added = BTreeMap::new();
+    for (id, spec) in &specs {
+        let is_added = |image: &&str| state.services.get(id).is_none_or(|it| !it.spec.task.needs_image(image));
+        added.extend(spec.images().filter(is_added).map(|image| (image.to_owned(), (id, *spec))));
+    }
+    let nodes = able(state);
+    // An older agent cannot say whether it has an image.
+    if nodes.len() < state.nodes.keys().filter(|node| state.node_is_ready(node)).count() {
+        return Ok(());
+    }
+    let seen = look(broker, nodes, &added.keys().collect()).await;
+    for (image, (id, spec)) in added {
+        if seen[&image].is_here {
+            continue;
+        }
+        let target = spec.sent_files().find(|(_, files)| *files == image).map(|(target, _)| target);
+        let what = match target {
+            Some(target) => format!("the files that were sent for {}; apply a file that has them", target.display()),
+            None if is_id(&image) => format!("image {image}; load or build it again"),
+            None => match ask(state, broker, &image, None).await {
+                RegistryLookup::Refused(why) | RegistryLookup::Failed(why) => {
+                    format!("image {image} ({why}); pull, load or build it again")
+                }
+                RegistryLookup::Nothing | RegistryLookup::Digest(_) | RegistryLookup::Private(_) => continue,
+            },
+        };
+        return Err(Status::failed_precondition(format!("cannot roll back {id}: no node that responds has {what}")));
+    }
+    Ok(())
 }
 
 /// Whether this is an image id, which no registry can resolve.

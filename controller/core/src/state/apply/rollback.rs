@@ -10,7 +10,19 @@ use roster_model::{
 };
 
 use super::Edit;
-use crate::state::{Earlier, Rollout, Service, command::Refusal};
+use crate::state::{ClusterState, Earlier, Rollout, Service, command::Refusal};
+
+impl ClusterState {
+    /// Those of the services that were updated last, which an undo affects, each with what it returns to.
+    pub fn last_updated<'a>(
+        &'a self,
+        services: &'a BTreeSet<ServiceId>,
+    ) -> impl Iterator<Item = (&'a ServiceId, &'a Earlier)> {
+        let updated = services.iter().filter_map(|id| Some((id, self.services.get(id)?.rollout.earlier.as_ref()?)));
+        let last = updated.clone().map(|(_, earlier)| earlier.until).max();
+        updated.filter(move |(_, earlier)| Some(earlier.until) == last)
+    }
+}
 
 impl Edit<'_> {
     pub(super) fn roll_back(&mut self, id: &ServiceId, task: &TaskId, cause: &Cause) {
@@ -54,10 +66,7 @@ impl Edit<'_> {
     /// Undoes the last update. Of several services, only those that the most recent update changed: the others were
     /// updated for unrelated reasons.
     pub(super) fn undo(&mut self, services: &BTreeSet<ServiceId>, by: &str) -> Result<(), Refusal> {
-        let updated = |id: &ServiceId| Some(self.state.services.get(id)?.rollout.earlier.as_ref()?.until);
-        let last = services.iter().filter_map(updated).max();
-        let these: Vec<ServiceId> =
-            services.iter().filter(|id| last.is_some() && updated(id) == last).cloned().collect();
+        let these: Vec<ServiceId> = self.state.last_updated(services).map(|(id, _)| id.clone()).collect();
         if let (true, Some(first)) = (these.is_empty(), services.first()) {
             return Err(Refusal::NothingToUndo(first.clone()));
         }
