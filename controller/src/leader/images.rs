@@ -1,7 +1,8 @@
 //! Maintains the images that users loaded or built, which may not be in any registry: an image that stays on only one
-//! node for a while is copied to another. Also has nodes garbage-collect old images when their disks fill up.
+//! node for a while is copied to another, and one that only drained nodes have is copied at once. Also has nodes
+//! garbage-collect old images when their disks fill up.
 //!
-//! Guarantees: one image is copied at a time, and only after two consecutive checks found it on one node, so that a
+//! Guarantees: one image is copied at a time, and without a drain only after two checks found it on one node, so that a
 //! flapping node triggers nothing; a node is never told to remove one of the last two copies. Deliberately absent: a
 //! persistent record of which node has which image; the nodes are queried instead.
 
@@ -13,8 +14,9 @@ use std::{
 
 use futures::future::join_all;
 use roster_controller_core::state::ClusterState;
-use roster_model::{feature::Feature, id::NodeId};
+use roster_model::{feature::Feature, id::NodeId, node::Availability};
 use roster_proto::wire::{self, request::Request};
+use tokio::time::{Instant, sleep_until};
 
 use super::{Stopped, whenever_leading};
 use crate::{
@@ -58,51 +60,26 @@ impl Images {
 
     async fn keep(&self) -> Result<(), Stopped> {
         let (mut copies, mut alone) = (Copies::default(), BTreeSet::new());
+        let (mut states, mut nodes, mut next_check) = (self.cluster.watch(), Vec::new(), Instant::now() + self.every);
         loop {
-            tokio::time::sleep(self.every).await;
-            copies = self.collect_copies(&copies).await;
-            let found = copies.alone();
-            for key in found.intersection(&alone) {
+            let changed = async { states.wait_for(|state| nodes_during_drain(state) != nodes).await.map(drop) };
+            tokio::select! {
+                () = sleep_until(next_check) => {}
+                changed = changed => changed.map_err(|_| Stopped)?,
+            }
+            let state = self.cluster.read();
+            nodes = nodes_during_drain(&state);
+            copies = collect_copies(&state, &self.broker, &copies).await;
+            let mut due = copies.current(|holders| holders.iter().all(|node| is_drained(&state, node)));
+            if Instant::now() >= next_check {
+                let found = copies.alone();
+                due.extend(found.intersection(&alone).cloned());
+                (alone, next_check) = (found, Instant::now() + self.every);
+            }
+            for key in &due {
                 self.copy(key, &copies.0[key]).await;
             }
-            alone = found;
         }
-    }
-
-    /// Has every node list its images and remove those it need not keep.
-    async fn collect_copies(&self, before: &Copies) -> Copies {
-        let state = self.cluster.read();
-        let in_use: Vec<String> = match images::in_use(&state) {
-            Ok(in_use) => in_use.into_iter().collect(),
-            Err(status) => {
-                tracing::warn!(reason = status.message(), "cannot determine which images are in use; none is removed");
-                return Copies::default();
-            }
-        };
-        let able = state
-            .nodes
-            .keys()
-            .filter(|node| state.node_is_ready(node) && state.node_knows(node, Feature::DirectImages));
-        let asked = able.map(async |node| {
-            let care = wire::ImageCare { in_use: in_use.clone(), surplus: before.surplus(&state, node) };
-            let answer = async {
-                let mut answer = self.broker.ask(node, Request::ImageCare(care)).await?;
-                answer.next().await.transpose()
-            };
-            match tokio::time::timeout(RESPONSE_TIMEOUT, answer).await {
-                Ok(Ok(Some(Part::ImagesKept(images)))) => Some((node.clone(), images)),
-                Ok(Err(error)) => {
-                    log_failure(&error);
-                    None
-                }
-                _ => None,
-            }
-        });
-        let mut copies = Copies::default();
-        for (node, images) in join_all(asked).await.into_iter().flatten() {
-            copies.add(&state, &node, images);
-        }
-        copies
     }
 
     async fn copy(&self, (kind, id): &Key, copy: &Copy) {
@@ -112,7 +89,10 @@ impl Images {
         // Choose a different node each time, because the previous one's disk may be full.
         let lot = format!("{:x}", rand::random::<u64>());
         let to = share::lacking(&state, kind, &there, share::Reach::OnDemand, &lot);
-        let to: Vec<NodeId> = to.into_iter().filter(|node| state.node_knows(node, Feature::DirectImages)).collect();
+        let to: Vec<NodeId> = to
+            .into_iter()
+            .filter(|node| state.node_knows(node, Feature::DirectImages) && !copy.nodes.contains(node))
+            .collect();
         if to.is_empty() {
             return;
         }
@@ -124,12 +104,56 @@ impl Images {
         };
         let to = to.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
         match errors.is_empty() {
-            true => tracing::info!(names, %from, to, "replicated an image that only one node had"),
+            true => tracing::info!(names, %from, to, "replicated an image that had too few copies"),
             false => {
-                tracing::warn!(names, %from, to, "only one node has the image, and it cannot be copied: {}", errors.join("; "))
+                tracing::warn!(names, %from, to, "the image has too few copies, and cannot be copied: {}", errors.join("; "))
             }
         }
     }
+}
+
+/// Has every node list its images and remove those it need not keep.
+async fn collect_copies(state: &ClusterState, broker: &Arc<Broker>, before: &Copies) -> Copies {
+    let in_use: Vec<String> = match images::in_use(state) {
+        Ok(in_use) => in_use.into_iter().collect(),
+        Err(status) => {
+            tracing::warn!(reason = status.message(), "cannot determine which images are in use; none is removed");
+            return Copies::default();
+        }
+    };
+    let able =
+        state.nodes.keys().filter(|node| state.node_is_ready(node) && state.node_knows(node, Feature::DirectImages));
+    let asked = able.map(async |node| {
+        let care = wire::ImageCare { in_use: in_use.clone(), surplus: before.surplus(state, node) };
+        let answer = async {
+            let mut answer = broker.ask(node, Request::ImageCare(care)).await?;
+            answer.next().await.transpose()
+        };
+        match tokio::time::timeout(RESPONSE_TIMEOUT, answer).await {
+            Ok(Ok(Some(Part::ImagesKept(images)))) => Some((node.clone(), images)),
+            Ok(Err(error)) => {
+                log_failure(&error);
+                None
+            }
+            _ => None,
+        }
+    });
+    let mut copies = Copies::default();
+    for (node, images) in join_all(asked).await.into_iter().flatten() {
+        copies.add(state, &node, images);
+    }
+    copies
+}
+
+fn is_drained(state: &ClusterState, node: &NodeId) -> bool {
+    state.nodes.get(node).is_some_and(|node| node.availability == Availability::Drain)
+}
+
+/// The Ready nodes with their availability, which decide what a drain must copy and to where. Empty without a drain.
+fn nodes_during_drain(state: &ClusterState) -> Vec<(NodeId, Availability)> {
+    let ready = || state.nodes.values().filter(|node| state.node_is_ready(&node.id));
+    let has_drain = ready().any(|node| node.availability == Availability::Drain);
+    ready().take_while(|_| has_drain).map(|node| (node.id.clone(), node.availability)).collect()
 }
 
 fn log_failure(error: &AskError) {
@@ -146,18 +170,23 @@ impl Copies {
         }
     }
 
-    /// The images that only one node has. Excludes unnamed images, which are no longer used, and images whose name
-    /// refers to another image elsewhere: those are outdated, because their node was offline when the name moved.
+    /// The images that only one node has.
     fn alone(&self) -> BTreeSet<Key> {
+        self.current(|holders| holders.len() == 1)
+    }
+
+    /// Selects images by their nodes. Excludes unnamed images, which are no longer used, and images whose name refers
+    /// to another image elsewhere: those are outdated, because their node was offline when the name moved.
+    fn current(&self, selects: impl Fn(&BTreeSet<NodeId>) -> bool) -> BTreeSet<Key> {
         let mut meant: BTreeMap<(&str, &str), usize> = BTreeMap::new();
         for ((kind, _), copy) in &self.0 {
             copy.names.iter().for_each(|name| *meant.entry((kind, name)).or_default() += 1);
         }
-        let is_alone = |((kind, _), copy): &(&Key, &Copy)| {
+        let is_selected = |((kind, _), copy): &(&Key, &Copy)| {
             let clear = copy.names.iter().all(|name| meant[&(kind.as_str(), name.as_str())] == 1);
-            copy.nodes.len() == 1 && !copy.names.is_empty() && clear
+            selects(&copy.nodes) && !copy.names.is_empty() && clear
         };
-        self.0.iter().filter(is_alone).map(|(key, _)| key.clone()).collect()
+        self.0.iter().filter(is_selected).map(|(key, _)| key.clone()).collect()
     }
 
     /// The images on this node that two other nodes store.
@@ -165,7 +194,7 @@ impl Copies {
         let is_surplus = |((_, id), copy): &(&Key, &Copy)| {
             let mut keepers: Vec<&NodeId> = copy.nodes.iter().filter(|node| state.node_is_ready(node)).collect();
             // Always choose the same nodes.
-            keepers.sort_by_key(|keeper| share::weight(keeper, id));
+            keepers.sort_by_key(|keeper| (is_drained(state, keeper), share::weight(keeper, id)));
             copy.nodes.contains(node) && keepers.len() > share::COPIES && !keepers[..share::COPIES].contains(&node)
         };
         self.0.iter().filter(is_surplus).map(|((_, id), _)| id.clone()).collect()
