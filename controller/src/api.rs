@@ -22,6 +22,7 @@ mod library;
 pub(crate) mod live;
 mod logs;
 mod networks;
+mod node_removal;
 mod pages;
 mod placement;
 pub(crate) mod plain;
@@ -312,6 +313,9 @@ impl Control for Api {
         let id = request_id(&request)?;
         let wire::RemoveNodeRequest { node, force } = request.into_inner();
         let node = NodeId::new(node).map_err(invalid_id)?;
+        if !force {
+            node_removal::refuse_last_copies(self, &node).await?;
+        }
         self.change(id, Command::RemoveNode { node, force }).await
     }
 

@@ -69,7 +69,7 @@ impl Images {
             }
             let state = self.cluster.read();
             nodes = nodes_during_drain(&state);
-            copies = collect_copies(&state, &self.broker, &copies).await;
+            (copies, _) = collect_copies(&state, &self.broker, &copies).await;
             let mut due = copies.current(|holders| holders.iter().all(|node| is_drained(&state, node)));
             if Instant::now() >= next_check {
                 let found = copies.alone();
@@ -112,13 +112,13 @@ impl Images {
     }
 }
 
-/// Has every node list its images and remove those it need not keep.
-async fn collect_copies(state: &ClusterState, broker: &Arc<Broker>, before: &Copies) -> Copies {
+/// Has every node list its images and remove those it need not keep. Also returns the nodes that did.
+async fn collect_copies(state: &ClusterState, broker: &Arc<Broker>, before: &Copies) -> (Copies, Vec<NodeId>) {
     let in_use: Vec<String> = match images::in_use(state) {
         Ok(in_use) => in_use.into_iter().collect(),
         Err(status) => {
             tracing::warn!(reason = status.message(), "cannot determine which images are in use; none is removed");
-            return Copies::default();
+            return (Copies::default(), Vec::new());
         }
     };
     let able =
@@ -138,11 +138,21 @@ async fn collect_copies(state: &ClusterState, broker: &Arc<Broker>, before: &Cop
             _ => None,
         }
     });
-    let mut copies = Copies::default();
+    let (mut copies, mut responded) = (Copies::default(), Vec::new());
     for (node, images) in join_all(asked).await.into_iter().flatten() {
         copies.add(state, &node, images);
+        responded.push(node);
     }
-    copies
+    (copies, responded)
+}
+
+/// The names of the images that no other node reports, and that may not be in a registry. `None` if the node
+/// fails to list them.
+pub(crate) async fn only_on(state: &ClusterState, broker: &Arc<Broker>, node: &NodeId) -> Option<Vec<String>> {
+    let (copies, responded) = collect_copies(state, broker, &Copies::default()).await;
+    let keys = copies.current(|holders| holders.iter().eq([node]));
+    let names = keys.iter().filter_map(|key| copies.0[key].names.first().cloned()).collect();
+    (responded.contains(node) || !state.node_knows(node, Feature::DirectImages)).then_some(names)
 }
 
 fn is_drained(state: &ClusterState, node: &NodeId) -> bool {

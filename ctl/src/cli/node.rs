@@ -105,10 +105,10 @@ Examples:
 
     /// Remove nodes from the cluster, and revoke their certificates
     #[command(after_help = "\
-A node must be Down, or drained and empty, and must not have the only copy of a volume or of a pinned directory. With \
---force it is removed in any state: replicas that need its data wait for the data, others start elsewhere, and \
-containers still on the node keep running until its agent stops. To rejoin, a host needs a new token (`rctl token \
-create`).
+A node must be Down, or drained and empty. It must not have the only copy of a named or anonymous volume, a pinned \
+directory, sent files, or a loaded or built image. With --force it is removed in any state: replicas that need its \
+data wait for the data, others start elsewhere, and containers still on the node keep running until its agent stops. \
+To rejoin, a host needs a new token (`rctl token create`).
 
 Examples:
   rctl node drain vm1 && rctl node rm vm1

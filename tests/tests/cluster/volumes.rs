@@ -342,3 +342,43 @@ fn the_volume_of_the_earlier_version_stays_while_an_update_may_roll_back() {
     cluster.ok(&["volume", "prune", "--all", "--yes"]);
     cluster.down();
 }
+
+#[test]
+fn a_node_is_not_removed_with_the_last_copy_of_an_image_or_an_anonymous_volume() {
+    let cluster = TestCluster::up(3, 1);
+    cluster.ok(&["node", "pause", "h1"]);
+    cluster.kill("h3");
+    cluster.until_nodes("Down", &["h3"]);
+    cluster.apply("name: s\nservices: {db: {image: roster-hello, init: true, network_mode: none, volumes: [/own]}}");
+    cluster.ok(&["commit", "db", "mine"]);
+    cluster.ok(&["scale", "db=0"]);
+    let until_refused = |text: &str| {
+        wait::until(text, || {
+            let printed = refusal(&cluster, &["node", "rm", "h2"]);
+            if printed.contains(text) { Ok(()) } else { Err(printed) }
+        });
+    };
+    cluster.ok(&["node", "drain", "--detach", "h2"]);
+    until_refused("only copy of anonymous volume _s_db.1_");
+    wait::until("the last copy of the image to be reported", || {
+        // The drain may copy the image to h1 once more, and otherwise a repeated removal finds nothing.
+        let removed = cluster.rctl(&["image", "rm", "--node", "h1", "mine"]);
+        let printed = refusal(&cluster, &["node", "rm", "h2"]);
+        if printed.contains("only copy of image") && printed.contains("mine") {
+            Ok(())
+        } else {
+            Err((removed, printed))
+        }
+    });
+
+    // The image is copied as soon as an active node appears.
+    cluster.start("h3");
+    until_refused("only copy of anonymous volume");
+    assert!(cluster.ok(&["image", "ls", "--node", "h3"]).contains("mine"));
+
+    cluster.kill("h2");
+    until_refused("the anonymous volumes of s/db");
+    cluster.start("h2");
+    cluster.until_nodes("Ready", &["h1", "h2", "h3"]);
+    cluster.down();
+}

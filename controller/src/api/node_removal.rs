@@ -1,0 +1,73 @@
+//! Keeps `node rm` from discarding data that the state has no records of: anonymous volumes, images and sent files.
+
+use std::sync::Arc;
+
+use roster_controller_core::state::{
+    ClusterState, Service,
+    command::{Command, Entry, Outcome},
+};
+use roster_model::{
+    id::{NodeId, Slot, Version},
+    spec::Mode,
+};
+use tonic::Status;
+
+use super::Api;
+use crate::{leader::images, survey};
+
+/// How many volumes or images a refusal names.
+const MAX_NAMED: usize = 5;
+
+pub(super) async fn refuse_last_copies(api: &Api, node: &NodeId) -> Result<(), Status> {
+    let state = api.cluster.read();
+    // The state machine's own refusals are more important, and it also recognizes a repeated request.
+    let removal = Entry::new(api.cluster.now(), Command::RemoveNode { node: node.clone(), force: false });
+    if ClusterState::clone(&state).apply(Version(state.version.0 + 1), &removal).outcome != Outcome::Applied {
+        return Ok(());
+    }
+    let refuse = |kind: &str, names: Vec<String>, remedy: &str| {
+        if names.is_empty() {
+            return Ok(());
+        }
+        let more = if names.len() > MAX_NAMED { " and others" } else { "" };
+        let names = names[..names.len().min(MAX_NAMED)].join(", ");
+        Err(Status::failed_precondition(format!(
+            "node {node} has the only copy of {kind} {names}{more}: {remedy}; --force removes the node anyway"
+        )))
+    };
+    let can_list = survey::ready(&state).contains(node);
+    let answers =
+        if can_list { survey::ask_briefly(&api.broker, node, survey::listing([], false)).await } else { None };
+    let Some(answers) = answers else {
+        return refuse("the anonymous volumes of", last_ran_on(&state, node), "start its host to use or export them");
+    };
+    // Images come first, because the user needs --force after exporting volumes, and that skips both checks.
+    let remedy = "a drain copies images and sent files to an active node, so try again when one has them";
+    let unlisted =
+        || Status::failed_precondition(format!("cannot list the images of {node}: try again, or add --force"));
+    refuse("image", images::only_on(&state, &api.broker, node).await.ok_or_else(unlisted)?, remedy)?;
+    let users = state.volume_users();
+    let names = survey::listed(node, answers).into_iter().map(|volume| volume.name);
+    // The replica of a global service ends with its node.
+    let used =
+        names.filter(|name| name.is_of_replica() && users.get(name).iter().any(|(it, _)| it.spec.mode != Mode::Global));
+    refuse(
+        "anonymous volume",
+        used.map(Into::into).collect(),
+        &format!("`rctl volume export --node {node} NAME` saves one"),
+    )
+}
+
+/// The services with a replica whose current anonymous volumes are on the node.
+fn last_ran_on(state: &ClusterState, node: &NodeId) -> Vec<String> {
+    let ran_there = |service: &&Arc<Service>| {
+        let scaled_away = service.last_nodes.keys().copied().map(Slot::Replica);
+        state
+            .slots_of(&service.id)
+            .cloned()
+            .chain(scaled_away)
+            .any(|slot| state.last_node(service, &slot) == Some(node))
+    };
+    let services = state.services.values().filter(|it| it.is_applied() && !it.removing && it.has_anonymous_volumes());
+    services.filter(ran_there).map(|service| service.id.to_string()).collect()
+}
