@@ -141,6 +141,21 @@ mod tests {
     }
 
     #[test]
+    fn a_volume_can_move_again_after_a_global_service_has_mounted_it() {
+        let mut world = database_on_a();
+        let current = [("a", world.state.volumes[&name()].epoch)];
+        world.put(&[("backup", ServiceSpec { mode: Mode::Global, ..spec() })], false);
+        converge(&mut world);
+        assert!(adopt(&mut world, "a", &current).unwrap_err().contains("global service s/backup"));
+        world.put(&[("db", spec())], true);
+        converge(&mut world);
+        assert!(world.state.owner_of(&name()).is_err());
+        assert_eq!(adopt(&mut world, "a", &current), Ok(Outcome::Applied));
+        assert!(world.state.abandoned.keys().eq([&(node_id("b"), name())]));
+        assert_eq!(world.begin_move(&name(), Some("b")), Outcome::Applied);
+    }
+
+    #[test]
     fn data_that_may_be_in_use_is_not_replaced() {
         let mut world = database_on_a();
         let (current, newer) = (("a", world.state.volumes[&name()].epoch), ("b", Some(Version(900))));

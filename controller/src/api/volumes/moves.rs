@@ -96,7 +96,7 @@ fn movable<'a>(state: &'a ClusterState, name: &VolumeName) -> Result<VolumeGroup
     if let Some(copy) = state.volume_copies.get(name) {
         return Err(Refusal::IsCopy { copy: name.clone(), of: copy.of.clone() });
     }
-    let group = VolumeGroup::of(state, name)?;
+    let group = VolumeGroup::of(state, name).map_err(|refusal| with_adoption_advice(state, refusal))?;
     match group.volumes.iter().find(|name| state.move_of(name).is_some()) {
         Some(moving) => Err(Refusal::VolumeMoving(moving.clone())),
         None if !state.node_is_ready(group.node) => {
@@ -107,6 +107,18 @@ fn movable<'a>(state: &'a ClusterState, name: &VolumeName) -> Result<VolumeGroup
         }
         None => Ok(group),
     }
+}
+
+/// Explains how to move a volume that has one owner, if a global service has mounted it on other nodes too.
+fn with_adoption_advice(state: &ClusterState, refusal: Refusal) -> Refusal {
+    let Refusal::CannotMove { volume: name, .. } = &refusal else { return refusal };
+    let volume = state.volumes.get(name).filter(|it| !it.per_node.is_empty() && it.spec.file_system.is_none());
+    let Some(owner) = volume.and_then(|volume| volume.nodes.keys().next()) else { return refusal };
+    let why = format!(
+        "several nodes may have separate data under its name, as for a global service; once no such service uses it, \
+         `rctl volume adopt --node {owner} {name}` renames the data on the others and allows a move"
+    );
+    cannot(name, why)
 }
 
 /// The named copy, or the newest complete copy of the named volume.
