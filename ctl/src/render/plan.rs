@@ -91,6 +91,10 @@ fn pins(out: &mut String, service: &ServicePlan) {
     };
     let named = |nodes: &[NodeId]| nodes.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ");
     for VolumePin { volume, nodes, is_new, is_found } in &service.volumes {
+        // A volume that all replicas mount would keep them all on its nodes.
+        let mut placed =
+            service.slots.iter().filter(|it| it.action != SlotAction::Stop).filter_map(|it| it.node.as_ref());
+        let who = if placed.all(|node| nodes.contains(node)) { who.as_str() } else { "its replica" };
         let nodes = named(nodes);
         let _ = match (is_new, is_found) {
             (true, _) => writeln!(out, "    volume {volume} will be created on {nodes} and keeps {who} there"),

@@ -272,6 +272,33 @@ fn replicas_with_a_gap_between_their_numbers_get_separate_lines() {
 }
 
 #[test]
+fn a_volume_of_one_replica_does_not_pin_the_others() {
+    let replica = |number| {
+        let (volume, node) = (format!("db-{number}").parse().unwrap(), format!("vm{number}").parse().unwrap());
+        let pin = VolumePin { volume, nodes: vec![node], is_new: true, is_found: false };
+        let node = pin.nodes.first().cloned();
+        (SlotPlan { slot: Slot::Replica(number), action: SlotAction::Start, node, cause: None }, pin)
+    };
+    let (slots, volumes) = (1..=2).map(replica).unzip();
+    let services = vec![ServicePlan {
+        service: "shop/db".parse().unwrap(),
+        action: ServiceAction::Create,
+        fields: Vec::new(),
+        slots,
+        volumes,
+        hold: None,
+        scaling: None,
+        directories: Vec::new(),
+        warnings: Vec::new(),
+        docker_api: None,
+    }];
+    let stack =
+        StackPlan { stack: "shop".parse().unwrap(), base: Version(1), networks: vec![], files: vec![], services };
+    let text = plan::plan(&stack, Timestamp(0));
+    assert!(text.contains("volume db-2 will be created on vm2 and keeps its replica there"), "{text}");
+}
+
+#[test]
 fn a_plan_tells_fields_and_slots() {
     let slot = |number, action, node: Option<&str>| SlotPlan {
         slot: Slot::Replica(number),
