@@ -49,6 +49,9 @@ pub(super) async fn run(args: Rm, options: &ConnectOptions) -> Result<Outcome, E
         let text = "--volumes works only with whole stacks: use `rctl volume rm` for other volumes";
         return Err(Error::Usage(text.to_owned()));
     }
+    if args.volumes && !stacks.is_empty() {
+        refuse_moving(&stacks, options).await?;
+    }
     let mut failures = Failures::default();
     for (target, container) in of_containers {
         let removed = failures.note(plain::remove(&transport, &container.id, args.force, args.volumes).await);
@@ -95,6 +98,18 @@ pub(super) async fn run(args: Rm, options: &ConnectOptions) -> Result<Outcome, E
         }
     }
     Ok(ending)
+}
+
+/// A volume cannot be removed during a move, and the command cannot be repeated once the stack is gone.
+async fn refuse_moving(stacks: &[String], options: &ConnectOptions) -> Result<(), Error> {
+    let mut moving = volume::listed(&mut roster_client::volumes(options).await?, Vec::new(), false).await?;
+    moving.retain(|volume| volume.moving_to.is_some());
+    match stacks.iter().find_map(|stack| volume::of_stack(moving.clone(), stack, &BTreeSet::new()).0.pop()) {
+        None => Ok(()),
+        Some(name) => Err(Error::Refused(format!(
+            "volume {name} is being moved, so nothing was removed: wait, or run `rctl volume move --cancel {name}`"
+        ))),
+    }
 }
 
 /// The task with this whole ID. A prefix does not count, because it may be a mistyped name.

@@ -118,6 +118,7 @@ fn a_volume_moves_with_its_metadata_and_can_return_to_its_old_copy() {
     cluster.ok(&["volume", "move", VOLUME, "--to", "h3", "--rate=1mbit", "--detach"]);
     assert_eq!(copies(&cluster), ["incoming on h3"]);
     assert_refused(&cluster, &["volume", "move", VOLUME, "--to", "h1"], "being moved");
+    assert_refused(&cluster, &["rm", "--volumes", "shop"], "nothing was removed");
     cluster.ok(&["volume", "move", "--cancel", VOLUME]);
     until_only_on(&cluster, "h2");
     assert_eq!(id(&cluster.tasks()[0]), task);
