@@ -68,6 +68,16 @@ fn wrong_usage_never_looks_like_a_plan_with_changes() {
 }
 
 #[test]
+fn prunes_accept_the_same_confirmation_flags() {
+    for object in ["container", "image", "system", "volume"] {
+        for flag in ["-f", "--force", "-y", "--yes"] {
+            let (code, _, stderr) = rctl(&[object, "prune", flag, "--help"]);
+            assert_eq!(code, Some(0), "{object} prune {flag}: {stderr}");
+        }
+    }
+}
+
+#[test]
 fn help_of_every_command() {
     let mut left = vec![Vec::new()];
     let mut reported = 0;

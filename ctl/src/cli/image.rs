@@ -133,6 +133,9 @@ Examples:
         /// Also remove tagged images and the build cache
         #[arg(short, long)]
         all: bool,
+        /// No effect: this command never asks for confirmation
+        #[arg(short = 'f', long = "force", visible_short_alias = 'y', visible_alias = "yes")]
+        _force: bool,
         #[command(flatten)]
         nodes: Nodes,
     },

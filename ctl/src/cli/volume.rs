@@ -66,6 +66,7 @@ and containers, and of replicas that were scaled away, count as used.
 Examples:
   rctl volume prune
   rctl volume prune --all --yes")]
+    #[command(mut_arg("yes", |yes| yes.visible_short_alias('f').visible_alias("force")))]
     Prune {
         /// Also remove named volumes
         #[arg(short, long)]
