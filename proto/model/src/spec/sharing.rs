@@ -44,15 +44,15 @@ fn of_two_names(service: &ServiceSpec) -> Vec<RuleError> {
     if let NetworkMode::Service(service) = &service.task.network {
         named.push(("network_mode", service));
     }
-    match named[..] {
-        [(key, one), .., (other, another)] if one != another => {
+    match named.iter().zip(named.iter().skip(1)).find(|((_, one), (_, another))| one != another) {
+        Some(((key, one), (other, another))) => {
             let what = format!("`{key}` names the service {one} and `{other}` the service {another}");
             vec![RuleError::new(
                 what,
                 "name the same service in both: a container runs on the node of the one whose namespaces it shares",
             )]
         }
-        _ => Vec::new(),
+        None => Vec::new(),
     }
 }
 
@@ -95,4 +95,21 @@ fn of_pair(name: &ServiceName, service: &ServiceSpec, partner: &ServiceName, oth
         }
     }
     found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_three_namespaces_must_be_of_one_service() {
+        for (names, errors) in [(["a", "a", "a"], 0), (["a", "b", "a"], 1), (["a", "a", "b"], 1)] {
+            let [ipc, pid, network] = names.map(|name| name.parse::<ServiceName>().unwrap());
+            let mut service = ServiceSpec::of_image("app", 1);
+            service.task.rights.ipc = IpcMode::Service(ipc);
+            service.task.rights.pid = PidMode::Service(pid);
+            service.task.network = NetworkMode::Service(network);
+            assert_eq!(of_two_names(&service).len(), errors, "{names:?}");
+        }
+    }
 }
