@@ -65,7 +65,8 @@ impl ClusterState {
     pub fn forget_files(&mut self) {
         self.files = OrdMap::new();
         // The configs in the history cannot be decrypted either.
-        self.history = OrdMap::new();
+        let histories = std::mem::take(&mut self.history).into_iter();
+        self.history = histories.filter(|(_, it)| it.revisions.iter().all(|it| it.configs.is_empty())).collect();
         Arc::make_mut(&mut self.security).files_key = None;
     }
 

@@ -54,3 +54,11 @@ fn the_oldest_revisions_are_forgotten() {
     assert_eq!(numbers(&state).last(), Some(&(many + 2)));
     assert!(numbers(&state).len() <= 2, "{:?}", numbers(&state));
 }
+
+#[test]
+fn a_history_without_configs_outlives_the_key_for_files() {
+    let mut state = ClusterState::default();
+    apply(&mut state, applied(&[("web", web(1))], "ann"));
+    state.forget_files();
+    assert_eq!(numbers(&state), [1]);
+}
