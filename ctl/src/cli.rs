@@ -470,12 +470,21 @@ pub struct Waiting {
     pub settle: Option<std::time::Duration>,
 }
 
+#[derive(Clone, Copy, Debug, Args)]
+pub struct ForceUpdate {
+    /// Stop replicas even while others or their dependencies are down. Replacements still wait for dependencies
+    #[arg(long, conflicts_with = "detach")]
+    pub force: bool,
+}
+
 #[derive(Debug, Args)]
 pub struct Apply {
     #[command(flatten)]
     pub spec: SpecFile,
     #[command(flatten)]
     pub waiting: Waiting,
+    #[command(flatten)]
+    pub force: ForceUpdate,
     /// Print neither the plan nor progress
     #[arg(short, long)]
     pub quiet: bool,

@@ -17,6 +17,7 @@ mod experiment;
 mod fault;
 mod file;
 mod follow;
+mod force;
 mod history;
 mod image;
 mod image_archive;
@@ -74,8 +75,8 @@ pub async fn run(cli: Cli) -> Result<Outcome, Error> {
         Command::Config(args) => config::run(&args),
         Command::Secret(args) => secret::run(FileKind::Secret, args, &options).await,
         Command::History(args) => history::list(args, &mut connect().await?).await,
-        Command::Rollback(args) => history::roll_back(args, &mut connect().await?).await,
-        Command::Rollout(args) => rollout::run(args, &mut connect().await?).await,
+        Command::Rollback(args) => history::roll_back(args, &mut connect().await?, &options).await,
+        Command::Rollout(args) => rollout::run(args, &mut connect().await?, &options).await,
         Command::Why(args) => why::run(args, connect, &options).await,
         Command::Ps(args) => list::tasks(args, &mut connect().await?, &options).await,
         Command::Services(args) => list::services(args, &mut connect().await?).await,

@@ -4,6 +4,7 @@
 //! enum value, a malformed name or a number out of range is a [`ConvertError`] that names the field. Whether a
 //! well-formed spec makes sense is checked elsewhere.
 
+mod assessment;
 mod autoscale;
 mod cause;
 mod choice;

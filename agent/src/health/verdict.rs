@@ -62,7 +62,7 @@ pub fn resolve(spec: Option<&Healthcheck>, image: Option<&Healthcheck>) -> Optio
     let retries = |check: Option<&Healthcheck>| check.and_then(|check| check.retries).filter(|count| *count > 0);
     Some(Check {
         probe,
-        interval: pick(|check| check.interval, Duration::from_secs(30)),
+        interval: pick(|check| check.interval, Healthcheck::DEFAULT_INTERVAL),
         timeout: pick(|check| check.timeout, Duration::from_secs(30)),
         retries: retries(spec).or_else(|| retries(image)).unwrap_or(3),
         start_period: pick(|check| check.start_period, Duration::ZERO),

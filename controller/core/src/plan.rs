@@ -10,12 +10,15 @@
 //! pending tasks ([`restart`] decides when, [`scheduler`] decides where). [`rollout`] replaces outdated tasks, unless
 //! the update waits for the user ([`hold`]) or has failed and is rolled back ([`rollback`]). Then tasks leave nodes
 //! that are drained or no longer allowed ([`drain`]), replicas move for a more even spread ([`rebalance`]), tasks
-//! without a node get a cause, and [`reap`] removes records that are no longer needed.
+//! without a node get a cause, and [`reap`] removes records that are no longer needed. Updates and moves draw on
+//! one disruption [`budget`] per service.
 //!
 //! Guarantees, asserted on every plan in debug builds by [`check()`]: a slot has at most one task that is meant to run,
 //! or two during a start-first handover; reservations never exceed capacity and host ports are never assigned twice; no
 //! task is Pending or failed without a cause. Absent: side effects.
 
+mod assessment;
+mod budget;
 mod cache;
 mod check;
 mod choices;
@@ -28,6 +31,8 @@ mod desired_slots;
 mod directories;
 mod draft;
 mod drain;
+mod failed_update;
+mod former_writers;
 mod hold;
 mod lost;
 mod movable;
@@ -48,6 +53,7 @@ mod simulate;
 mod slot;
 mod spec_diff;
 mod spec_version;
+mod stability;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -72,6 +78,7 @@ pub use self::{
     restart::{DEFAULT_WINDOW, MAX_CONFIGURED_DELAY, MAX_DEFAULT_DELAY},
     simulate::{Loss, SimulatedNode, lose, simulate, unplaced},
     spec_diff::network_differences,
+    stability::is_stable,
     view::{current_tasks, service_view},
     volume_group::VolumeGroup,
 };
@@ -160,8 +167,10 @@ fn pass(state: &ClusterState, clock: &Clock, seed: u64, memory: &mut PlanCache) 
             }
         }
     }
+    draft.refresh();
     let stuck = drain::reconcile(&mut draft);
     let helpless = rebalance::reconcile(&mut draft);
+    draft.refresh();
     drain::explain(&mut draft, &stuck);
     draft.create_unplaced();
     sharing::reconcile(&mut draft);

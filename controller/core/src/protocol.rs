@@ -37,6 +37,15 @@ pub const ANONYMOUS_VOLUMES: u32 = 6;
 /// The version that added `rctl volume adopt`.
 pub const ADOPTION: u32 = 6;
 
+/// The version that added a node's disk pressure and a task's OOM kills.
+pub const RESOURCE_CONDITIONS: u32 = 6;
+
+/// The version that added `Change::HoldUpdate`.
+pub const HELD_FAILURES: u32 = 6;
+
+/// The version that added the totals of restarts.
+pub const PAST_RUNS: u32 = 6;
+
 /// The version that a controller needs in order to store a spec with this feature.
 pub fn needed_for(feature: Feature) -> u32 {
     match feature {

@@ -3,16 +3,20 @@
 
 pub(super) mod discover;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use imbl::{OrdMap, ordmap::DiffItem};
 use roster_controller_core::{
     plan::{Clock, service_view},
     state::ClusterState,
 };
-use roster_model::{id::ServiceId, node::Node, spec::docker_api::Access, task::Task};
+use roster_model::{id::ServiceId, node::Node, service_state::Assessment, spec::docker_api::Access, task::Task};
 use roster_proto::wire::{self, inventory_change::Change, inventory_server::Inventory};
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, time::MissedTickBehavior};
 use tonic::{Request, Response, Status};
 
 use super::{
@@ -28,6 +32,12 @@ use crate::{
 
 /// How often a stream confirms that its controller is not cut off from the leader.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How often the assessment of a service is repeated while it may change with time alone.
+const REASSESS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The assessments that were last sent, except the empty ones.
+type Assessments = BTreeMap<ServiceId, Assessment>;
 
 type Replies = mpsc::Sender<Result<wire::InventoryChanges, Status>>;
 
@@ -67,18 +77,34 @@ async fn cut_off(cluster: &Cluster) -> Status {
 
 async fn send_changes(cluster: &Cluster, access: Access, replies: Replies) -> Result<(), Status> {
     let (mut states, mut sent) = (cluster.watch(), Arc::new(ClusterState::default()));
+    let (mut assessments, mut outdated) = (Assessments::new(), Vec::new());
+    let mut reassess = tokio::time::interval(REASSESS_INTERVAL);
+    reassess.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let state = states.borrow_and_update().clone();
         let clock = cluster.clock(&state);
         let message = |changes, more| wire::InventoryChanges { version: state.version.0, changes, more };
-        let changes =
-            changes(&sent, &state, &clock, access).map(|change| wire::InventoryChange { change: Some(change) });
+        let changes = changes(&sent, &state, &clock, access, &outdated, &mut assessments)
+            .map(|change| wire::InventoryChange { change: Some(change) });
         let mut parts = Pages::of(changes).peekable();
         let messages = std::iter::from_fn(|| Some(message(parts.next()?, parts.peek().is_some())));
         pages::send(messages, replies.clone()).await?;
         drop(parts);
         sent = state;
-        states.changed().await.map_err(|_| retry_safe("the controller's store stopped: try again"))?;
+        outdated.clear();
+        while outdated.is_empty() {
+            tokio::select! {
+                changed = states.changed() => {
+                    changed.map_err(|_| retry_safe("the controller's store stopped: try again"))?;
+                    break;
+                }
+                _ = reassess.tick(), if !assessments.is_empty() => {}
+            }
+            let clock = cluster.clock(&sent);
+            let differs =
+                |id, last: &Assessment| service_view(&sent, id, &clock).is_some_and(|it| it.assessment != *last);
+            outdated.extend(assessments.iter().filter(|(id, last)| differs(id, last)).map(|(id, _)| id.clone()));
+        }
     }
 }
 
@@ -87,6 +113,8 @@ fn changes<'a>(
     after: &'a ClusterState,
     clock: &'a Clock,
     access: Access,
+    outdated: &'a [ServiceId],
+    assessments: &'a mut Assessments,
 ) -> impl Iterator<Item = Change> + Send + 'a {
     let tasks = changed(&before.tasks, &after.tasks);
     let nodes = changed(&before.nodes, &after.nodes);
@@ -98,17 +126,24 @@ fn changes<'a>(
         .collect();
     // A service's view counts its tasks, and for a global service the nodes.
     let of_tasks = tasks.iter().filter_map(|id| after.tasks.get(*id).or_else(|| before.tasks.get(*id)));
-    let services: BTreeSet<&ServiceId> =
-        changed(&before.services, &after.services).into_iter().chain(of_tasks.map(|task| &task.service)).collect();
+    let services: BTreeSet<&ServiceId> = changed(&before.services, &after.services)
+        .into_iter()
+        .chain(of_tasks.map(|task| &task.service))
+        .chain(outdated)
+        .collect();
     let managers = (!nodes.is_empty() || !before.controllers.ptr_eq(&after.controllers)).then(|| {
         let managers = after.nodes.values().filter(|node| after.has_controller(node));
         Change::Managers(wire::StringList { values: managers.map(|node| node.id.to_string()).collect() })
     });
 
     let is_full = access > Access::Discover;
-    let services = services.into_iter().map(move |id| match service_view(after, id, clock) {
-        Some(view) => Change::Service(Box::new(if is_full { view } else { discover::service(view) }.into())),
-        None => Change::RemovedService(id.to_string()),
+    let services = services.into_iter().map(move |id| {
+        assessments.remove(id);
+        let Some(view) = service_view(after, id, clock) else { return Change::RemovedService(id.to_string()) };
+        if view.assessment != Assessment::default() {
+            assessments.insert(id.clone(), view.assessment.clone());
+        }
+        Change::Service(Box::new(if is_full { view } else { discover::service(view) }.into()))
     });
     let tasks = tasks.into_iter().map(move |id| match after.tasks.get(id).map(|task| Task::clone(task)) {
         Some(task) => Change::Task(Box::new(if is_full { task } else { discover::task(task) }.into())),

@@ -40,7 +40,7 @@ const MAX_STOPS: u32 = 3;
 /// The replicas are stopped after a pass that is this short, is not a third shorter than the one before, or is the last.
 const SHORT_PASS: Duration = Duration::from_secs(1);
 const MAX_PASSES: u32 = 5;
-/// The interval between passes while the move waits for a task to exit.
+/// The interval between passes while the move may not stop its replicas.
 const IDLE_PASS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What the leader knows about a move beyond the log.
@@ -49,6 +49,9 @@ pub struct MoveProgress {
     pub sent: u64,
     pub passes: u32,
     pub waits_for: String,
+    /// It waits for a disruption budget.
+    pub is_blocked: bool,
+    is_forced: bool,
     /// When the nodes last made progress; `None` until they have connected.
     advanced: Option<Instant>,
 }
@@ -58,6 +61,8 @@ pub struct VolumeMoves {
     cluster: Cluster,
     broker: Arc<Broker>,
     progress: Mutex<BTreeMap<Version, MoveProgress>>,
+    /// Held from the check of the budgets until the stop, so that two moves do not spend the same budget.
+    stopping: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug)]
@@ -93,11 +98,16 @@ impl From<ChangeError> for Failure {
 
 impl VolumeMoves {
     pub fn new(cluster: Cluster, broker: Arc<Broker>) -> Self {
-        Self { cluster, broker, progress: Mutex::default() }
+        Self { cluster, broker, progress: Mutex::default(), stopping: tokio::sync::Mutex::default() }
     }
 
     pub fn progress(&self, id: Version) -> MoveProgress {
         self.lock().get(&id).cloned().unwrap_or_default()
+    }
+
+    /// Lets the move ignore the disruption budgets.
+    pub fn force(&self, id: Version) {
+        self.update(id, |progress| progress.is_forced = true);
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Version, MoveProgress>> {
@@ -119,7 +129,7 @@ impl VolumeMoves {
         loop {
             let state = states.borrow_and_update().clone();
             begun.retain(|id| state.volume_moves.contains_key(id));
-            self.lock().retain(|id, _| begun.contains(id));
+            self.lock().retain(|id, _| *id > state.version || state.volume_moves.contains_key(id));
             let active = state.volume_moves.values().filter(|moved| moved.is_active());
             running.extend(active.filter(|moved| begun.insert(moved.id)).map(|moved| self.complete(moved.id)));
             tokio::select! {
@@ -180,24 +190,47 @@ impl VolumeMoves {
             let began = Instant::now();
             transfer.live_pass().await?;
             let took = began.elapsed();
-            if took < SHORT_PASS || took > previous / 3 * 2 || number >= MAX_PASSES {
-                let Some(task) = checked(&self.cluster.read(), moved)?.awaited_task().cloned() else { break };
-                let reason = format!("{} must exit first; `rctl stop {}` stops it", task.name(), task.service);
-                self.update(moved.id, |progress| progress.waits_for = reason);
-                let has_exited =
-                    |state: &ClusterState| state.tasks.get(&task.id).is_none_or(|it| it.status.state.is_terminal());
-                _ = timeout(IDLE_PASS_INTERVAL, self.until(has_exited)).await;
+            if (took < SHORT_PASS || took > previous / 3 * 2 || number >= MAX_PASSES) && self.try_stop(moved).await? {
+                break;
             }
             previous = took;
         }
-        self.update(moved.id, |progress| progress.waits_for.clear());
-        self.step(moved, MoveStep::Stop).await?;
         within_max_stop(moved, async {
             self.await_stop(moved).await;
             transfer.final_pass().await?;
             self.switch(moved, moved.stops + 1).await
         })
         .await
+    }
+
+    /// Stops the replicas if that is allowed now. Otherwise returns false when it is time for another pass.
+    async fn try_stop(&self, moved: &VolumeMove) -> Result<bool, Failure> {
+        let stopping = self.stopping.lock().await;
+        if !self.must_wait(moved)? {
+            self.step(moved, MoveStep::Stop).await?;
+            return Ok(true);
+        }
+        drop(stopping);
+        let began = Instant::now();
+        while began.elapsed() < IDLE_PASS_INTERVAL && self.must_wait(moved)? {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+        Ok(false)
+    }
+
+    /// Whether the replicas must keep running for now. Records the reason.
+    fn must_wait(&self, moved: &VolumeMove) -> Result<bool, Failure> {
+        let state = self.cluster.read();
+        let group = checked(&state, moved)?;
+        let exit = group
+            .awaited_task()
+            .map(|task| format!("{} must exit first; `rctl stop {}` stops it", task.name(), task.service));
+        let is_limited = exit.is_none() && !self.progress(moved.id).is_forced;
+        let budget = if is_limited { group.waits_for(&self.cluster.clock(&state)) } else { None };
+        let is_blocked = budget.is_some();
+        let reason = exit.or(budget.map(|what| format!("its replicas keep running, because the move needs {what}")));
+        self.update(moved.id, |it| (it.waits_for, it.is_blocked) = (reason.clone().unwrap_or_default(), is_blocked));
+        Ok(reason.is_some())
     }
 
     async fn revert(&self, moved: &VolumeMove) -> Result<(), Failure> {

@@ -4,10 +4,10 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 
 use prometheus_client::{
     encoding::{DescriptorEncoder, EncodeMetric},
-    metrics::{MetricType, gauge::ConstGauge},
+    metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
 };
 use roster_controller_core::{
-    plan::{Clock, service_view},
+    plan::{Clock, current_tasks, service_view},
     state::ClusterState,
 };
 use roster_model::{
@@ -33,6 +33,8 @@ pub(super) fn encode(state: &ClusterState, clock: &Clock, encoder: &mut Descript
     };
     gauges("service_desired_replicas", "Replicas that should be running", each(&services, desired))?;
     gauges("service_ready_replicas", "Replicas that are running, healthy and ready", each(&services, |it| it.up))?;
+    let in_state = |view: &ServiceView| (labels(&view.id, Some(("state", &view.state().to_string()))), 1.0);
+    gauges("service_state", "1 for the service's current state", services.iter().chain(&jobs).map(in_state).collect())?;
     gauges("job_failed", "1 if the job's last run failed", each(&jobs, |job| has_failed(job).into()))?;
 
     let is_known = |incident: &&Incident| state.services.get(&incident.service).is_some_and(|it| it.is_applied());
@@ -40,7 +42,7 @@ pub(super) fn encode(state: &ClusterState, clock: &Clock, encoder: &mut Descript
     let latest: BTreeMap<_, _> = incidents.filter(|it| it.sum.is_some()).map(|it| (&it.service, it)).collect();
     let phases = latest.into_iter().flat_map(|(service, incident)| {
         incident.steps.named().into_iter().chain([("sum", incident.sum)]).filter_map(|(phase, micros)| {
-            Some((labels(service, Some(phase)), Duration::from_micros(micros?).as_secs_f64()))
+            Some((labels(service, Some(("phase", phase))), Duration::from_micros(micros?).as_secs_f64()))
         })
     });
     gauges("service_last_recovery_seconds", "Duration of the latest recovery from a failure", phases.collect())?;
@@ -52,12 +54,19 @@ pub(super) fn encode(state: &ClusterState, clock: &Clock, encoder: &mut Descript
         let availability = node.maintenance.map_or_else(|| node.availability.to_string(), |_| "Maintenance".to_owned());
         (vec![("node", node.id.to_string()), ("availability", availability)], 1.0)
     };
-    gauges("node_availability", "1 for the node's current availability", nodes(availability))
+    gauges("node_availability", "1 for the node's current availability", nodes(availability))?;
+
+    let help = "Restarts of a replica since its last update";
+    let mut family = encoder.encode_descriptor("service_restarts", help, None, MetricType::Counter)?;
+    services.iter().flat_map(|view| current_tasks(state, &view.id)).try_for_each(|task| {
+        let labels = labels(&task.service, Some(("replica", &task.slot.to_string())));
+        ConstCounter::new(u64::from(task.total_restarts())).encode(family.encode_family(&labels)?)
+    })
 }
 
-fn labels(service: &ServiceId, phase: Option<&str>) -> Labels {
+fn labels(service: &ServiceId, extra: Option<(&'static str, &str)>) -> Labels {
     let names = [("stack", service.stack.to_string()), ("service", service.name.to_string())];
-    names.into_iter().chain(phase.map(|phase| ("phase", phase.to_owned()))).collect()
+    names.into_iter().chain(extra.map(|(name, value)| (name, value.to_owned()))).collect()
 }
 
 /// Without the replicas that have completed as intended, such as a migration with `restart: no`.

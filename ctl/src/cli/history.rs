@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use clap_complete::ArgValueCompleter;
 
-use super::{ComposeOptions, Kind, Output, Waiting};
+use super::{ComposeOptions, ForceUpdate, Kind, Output, Waiting};
 use crate::complete;
 
 pub(super) const HISTORY: &str = "\
@@ -84,6 +84,8 @@ pub struct Rollback {
     pub prune: bool,
     #[command(flatten)]
     pub waiting: Waiting,
+    #[command(flatten)]
+    pub force: ForceUpdate,
     /// Print neither the plan nor progress
     #[arg(short, long)]
     pub quiet: bool,

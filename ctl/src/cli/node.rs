@@ -46,8 +46,9 @@ Examples:
 
     /// Move all tasks off nodes, and place no new ones there
     #[command(after_help = "\
-Tasks move as in an update of their service, with its order and parallelism, however many nodes are drained. A task \
-that fits on no other node stays, and shows the reason. Waits until the nodes are empty and reports where each task \
+Tasks move as in an update of their service, with its order and parallelism, however many nodes are drained. Replicas \
+that are down count against the parallelism, unless you pass --force. A task that fits on no other node stays, and \
+shows the reason. Waits until the nodes are empty and the moved replicas are up again, and reports where each task \
 moved. If tasks remain after --timeout, rctl lists them with the reasons and exits with code 3; the nodes stay \
 drained, and the tasks move as soon as they can. Ctrl-C only stops the wait.
 
@@ -137,6 +138,9 @@ pub struct Drain {
     /// Also move the nodes' named volumes, used or not. Copying does not count towards --timeout
     #[arg(long, conflicts_with = "detach")]
     pub volumes: bool,
+    /// Stop replicas at once, even while others or their dependencies are down. Replacements still wait for dependencies
+    #[arg(long, conflicts_with = "detach")]
+    pub force: bool,
     #[command(flatten)]
     pub limits: MoveLimits,
 }

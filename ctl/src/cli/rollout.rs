@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{ArgAction, Args, Subcommand};
 use clap_complete::ArgValueCompleter;
 
-use super::{Output, Waiting, duration};
+use super::{ForceUpdate, Output, Waiting, duration};
 use crate::complete;
 
 #[derive(Debug, Subcommand)]
@@ -69,6 +69,8 @@ pub struct ChangeRollout {
     pub target: RolloutTarget,
     #[command(flatten)]
     pub waiting: Waiting,
+    #[command(flatten)]
+    pub force: ForceUpdate,
     /// Print no progress
     #[arg(short, long)]
     pub quiet: bool,

@@ -183,7 +183,10 @@ pub struct MoveVolume {
     /// Cancel the volume's move
     #[arg(long, conflicts_with_all = ["to", "dry_run", "detach", "MoveLimits"])]
     pub cancel: bool,
-    /// How long to wait for the replicas to be up on the new node; 0 waits forever
+    /// Stop its replicas even while other replicas or their dependencies are down
+    #[arg(long, conflicts_with = "cancel")]
+    pub force: bool,
+    /// How long to wait for replicas to be up, before the switch and after it; 0 waits forever
     #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = duration)]
     pub timeout: Duration,
     #[command(flatten)]

@@ -96,7 +96,8 @@ where
         }
     });
     let (version, plan) = carried.await?;
-    let ending = converged(&mut client, (version, plan.clone()), args.waiting, args.quiet).await?;
+    let wait = converged(&mut client, (version, plan.clone()), args.waiting, args.quiet);
+    let ending = super::force::updates(args.force, Goal::of_plan(version, &plan).services, options, wait).await?;
     // The nodes have pulled their images by now.
     let unchecked = plan.services.iter().filter(|service| unchecked.contains(&service.service));
     data::warn_of_images(&loaded.stack, unchecked.collect(), options).await;

@@ -89,7 +89,7 @@ pub(super) async fn wait(
             let paused = seen.services.iter().filter(|view| converge::is_paused(view));
             let reported: String =
                 paused.filter_map(|view| rollout::next(view, now())).map(|it| format!("\n  {it}")).collect();
-            Err(Error::NotConverged { summary: "applied, but the update is paused:".to_owned(), details: reported })
+            Err(Error::NotConverged { summary: "accepted, but the update is paused:".to_owned(), details: reported })
         }
         Some(Verdict::RolledBack) => Err(Error::RolledBack(explain_rollback(client, &goal, &seen).await)),
         Some(verdict) => Err(explain(client, &goal, &seen, &verdict, timeout).await),
@@ -148,17 +148,21 @@ async fn explain_rollback(client: &mut Client, goal: &Goal, seen: &Seen) -> Stri
 async fn explain(client: &mut Client, goal: &Goal, seen: &Seen, verdict: &Verdict, timeout: Duration) -> Error {
     let summary = match verdict {
         Verdict::Stuck if !seen.services.iter().any(ServiceView::has_failed_permanently) => {
-            "applied, but a replica is waiting for a condition that cannot be met without intervention:".to_owned()
+            "accepted, but a replica is waiting for a condition that cannot be met without intervention:".to_owned()
         }
-        Verdict::Stuck => "applied, but a replica failed and its restart policy allows no more retries:".to_owned(),
+        Verdict::Stuck => "accepted, but a replica failed and its restart policy allows no more retries:".to_owned(),
         _ => format!(
-            "applied, but some replicas are not up after {}. Roster keeps trying; use --timeout to wait longer:",
+            "accepted, but some replicas are not up after {}. Roster keeps trying; use --timeout to wait longer:",
             HumanDuration(timeout)
         ),
     };
     let mut out = "\n".to_owned();
     for view in seen.services.iter().filter(|view| !view.converged) {
         let _ = writeln!(out, "  {}", list::service_line(view, &seen.tasks));
+        if view.assessment.blocked_update.is_some() {
+            let _ =
+                writeln!(out, "    `rctl rollout resume --force {}` continues anyway, and may interrupt it", view.id);
+        }
     }
     for view in seen.services.iter().filter(|view| view.converged && seen.is_still_running(view)) {
         let _ = writeln!(out, "  {}: the job is still running; `rctl logs -f {0}` follows it", view.id);

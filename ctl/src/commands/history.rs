@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use roster_client::{Client, all, apply::Wanted};
+use roster_client::{Client, ConnectOptions, all, apply::Wanted};
 use roster_model::report::{Revision, ServiceView, StackPlan};
 use roster_proto::wire;
 use roster_views::history::{DifferenceInfo, RevisionInfo};
 use tonic::{Code, Status};
 
-use super::{apply, now, print, unknown, write_out};
+use super::{apply, force, now, print, unknown, write_out};
 use crate::{
     cli::{Diff, History, Revisions, Rollback},
     error::{Error, Outcome},
@@ -68,8 +68,9 @@ async fn only_stack(client: &mut Client, typed: &str) -> Result<String, Error> {
     }
 }
 
-pub(super) async fn roll_back(args: Rollback, client: &mut Client) -> Result<Outcome, Error> {
+pub(super) async fn roll_back(args: Rollback, client: &mut Client, options: &ConnectOptions) -> Result<Outcome, Error> {
     let wanted = Wanted::Earlier(wire::EarlierStack { stack: args.stack, revision: args.revision.unwrap_or_default() });
     let carried = apply::plan_and_apply(client, &wanted, args.prune, args.quiet, async |_| {}).await?;
-    apply::converged(client, carried, args.waiting, args.quiet).await
+    let services = carried.1.services.iter().map(|it| it.service.clone()).collect();
+    force::updates(args.force, services, options, apply::converged(client, carried, args.waiting, args.quiet)).await
 }

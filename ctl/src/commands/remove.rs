@@ -204,6 +204,7 @@ mod tests {
 
     fn services(names: &[&str]) -> Vec<ServiceView> {
         let view = |name: &&str| ServiceView {
+            assessment: Default::default(),
             addresses: Default::default(),
             container: None,
             stopped: false,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use roster_client::{Client, all, converge::Goal, lookup};
+use roster_client::{Client, ConnectOptions, all, converge::Goal, lookup};
 use roster_model::{
     id::{ServiceId, Version},
     report::{RolloutHold, ServiceView},
@@ -10,14 +10,14 @@ use roster_model::{
 use roster_proto::wire::{self, change_rollout_request::Action};
 use roster_views::rollout::{RolloutInfo, RolloutState};
 
-use super::{converge, now, unknown, write_out};
+use super::{converge, force, now, unknown, write_out};
 use crate::{
     cli::{ChangeRollout, Rollout, RolloutStatus, Waiting},
     error::{Error, Outcome},
     render::rollout,
 };
 
-pub(super) async fn run(args: Rollout, client: &mut Client) -> Result<Outcome, Error> {
+pub(super) async fn run(args: Rollout, client: &mut Client, options: &ConnectOptions) -> Result<Outcome, Error> {
     match args {
         Rollout::Status(args) => status(args, client).await,
         Rollout::Pause(args) => {
@@ -27,8 +27,8 @@ pub(super) async fn run(args: Rollout, client: &mut Client) -> Result<Outcome, E
             write_out(&paused.map(|view| rollout::line(view, now())).collect::<String>())?;
             Ok(Outcome::Done)
         }
-        Rollout::Resume(args) => go(args, client, Action::Resume).await,
-        Rollout::Undo(args) => go(args, client, Action::Undo).await,
+        Rollout::Resume(args) => go(args, client, options, Action::Resume).await,
+        Rollout::Undo(args) => go(args, client, options, Action::Undo).await,
     }
 }
 
@@ -44,7 +44,12 @@ async fn change(client: &mut Client, target: &str, action: Action) -> Result<(Ve
 }
 
 /// Resumes or undoes an update, and waits for the result.
-async fn go(args: ChangeRollout, client: &mut Client, action: Action) -> Result<Outcome, Error> {
+async fn go(
+    args: ChangeRollout,
+    client: &mut Client,
+    options: &ConnectOptions,
+    action: Action,
+) -> Result<Outcome, Error> {
     let (version, services) = change(client, &args.target.target, action).await?;
     if args.waiting.detach {
         if !args.quiet {
@@ -53,7 +58,8 @@ async fn go(args: ChangeRollout, client: &mut Client, action: Action) -> Result<
         return Ok(Outcome::Done);
     }
     let goal = Goal { version, services, gone: BTreeSet::new() };
-    converge::wait(client, goal, args.waiting, args.quiet).await
+    force::updates(args.force, goal.services.clone(), options, converge::wait(client, goal, args.waiting, args.quiet))
+        .await
 }
 
 async fn status(args: RolloutStatus, client: &mut Client) -> Result<Outcome, Error> {

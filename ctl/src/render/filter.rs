@@ -97,7 +97,8 @@ impl Filter {
             },
             Some(value) => one(value),
         };
-        found != self.excludes
+        // A service's MODE column is its `kind`; its `mode` is only replicated or global.
+        (found || field == "mode" && entry.get("kind").is_some_and(one)) != self.excludes
     }
 }
 

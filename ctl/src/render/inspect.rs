@@ -101,7 +101,7 @@ pub fn task(task: &Task, history: &[Task], now: Timestamp) -> String {
     line(&mut out, "Created", task.created);
     optional(&mut out, "Started", status.started);
     optional(&mut out, "Finished", status.finished);
-    line(&mut out, "Restarts", format!("{} since the last healthy window", task.attempt));
+    line(&mut out, "Restarts", format!("{}, of which {} in a row", super::list::restarts(task, now), task.attempt));
     line(&mut out, "Spec", task.spec_version);
     let failed =
         |one: &&Task| one.status.state == TaskState::Failed && one.status.started.is_some() && one.container.is_none();

@@ -7,7 +7,7 @@ use roster_model::{
     cause::Cause,
     node::{Availability, Node, NodeState},
     report::{Event, ImageInfo, RolloutHold, RunState, ServiceView, Subject},
-    spec::Mode,
+    service_state::ServiceState,
     task::{Health, Readiness, Task, TaskState},
     time::Timestamp,
     units::{Bytes, Cpus, HumanDuration},
@@ -92,6 +92,12 @@ pub fn state(task: &Task) -> String {
     }
 }
 
+/// `3 (12s ago)`.
+pub fn restarts(task: &Task, now: Timestamp) -> String {
+    let last = task.past.last_restart.map(|at| format!(" ({} ago)", ago(now, at)));
+    format!("{}{}", task.total_restarts(), last.unwrap_or_default())
+}
+
 pub fn tasks(tasks: &[Task], wide: bool, now: Timestamp) -> Table {
     let mut table = if wide {
         Table::new(["STACK", "TASK", "ID", "NODE", "STATE", "FOR", "RESTARTS", "PID", "ADDRESS", "SPEC", "REASON"])
@@ -108,7 +114,7 @@ pub fn tasks(tasks: &[Task], wide: bool, now: Timestamp) -> Table {
             or_dash(task.node.as_ref().map(ToString::to_string)),
             Cell::styled(state(task), state_style(task)),
             ago(now, task.status.since).into(),
-            task.attempt.to_string().into(),
+            restarts(task, now).into(),
         ];
         if wide {
             cells.push(or_dash(task.status.pid.map(|pid| pid.to_string())));
@@ -121,49 +127,37 @@ pub fn tasks(tasks: &[Task], wide: bool, now: Timestamp) -> Table {
     table
 }
 
-/// The state of a service, as a word or a short phrase.
+/// The state of a service, with what it waits for.
 pub fn service_state(view: &ServiceView) -> (String, Style) {
-    if view.removing {
-        return (view.waits.as_ref().map_or_else(|| "removing".to_owned(), |waits| format!("removing: {waits}")), BUSY);
-    }
-    if let Some(node) = view.waits_for_node.as_ref().filter(|_| view.waits.is_none()) {
-        return (format!("waits for node {node}"), BAD);
-    }
-    if view.stopped {
-        return if view.converged { ("stopped".to_owned(), FAINT) } else { ("stopping".to_owned(), BUSY) };
-    }
-    if view.one_off.is_some() {
-        return match (view.converged, view.finished > 0) {
-            (true, true) => ("finished".to_owned(), FAINT),
-            (_, true) => ("failed".to_owned(), BAD),
-            (true, _) => ("ok".to_owned(), GOOD),
-            _ => ("not up".to_owned(), BUSY),
-        };
-    }
-    match &view.waits {
-        Some(waits) => (format!("updating: {waits}"), BUSY),
-        None if view.runs.is_some() && view.up == 0 => ("scheduled".to_owned(), FAINT),
-        None if view.converged && view.finished > 0 && view.up == 0 => ("finished".to_owned(), FAINT),
-        None if view.converged && view.spec.is_job() => ("running".to_owned(), GOOD),
-        None if view.converged && view.unmeasured.is_some() => ("ok, load unknown".to_owned(), BUSY),
-        None if view.converged => match &view.hold {
-            None => ("ok".to_owned(), GOOD),
-            Some(RolloutHold::Paused(paused)) => {
-                (format!("ok, updates paused by {}: `rctl rollout resume {}` continues", paused.by, view.id), BUSY)
-            }
-            Some(RolloutHold::Canary { .. }) => {
-                (format!("ok, more replicas get the earlier version until `rctl rollout resume {}`", view.id), BUSY)
-            }
-        },
-        None if view.has_failed_permanently() => ("failed".to_owned(), BAD),
-        None if view.up < view.wanted => ("starting".to_owned(), BUSY),
-        None => ("updating".to_owned(), BUSY),
-    }
+    let (state, id) = (view.state(), &view.id);
+    let for_node = view.waits_for_node.as_ref().map(|node| format!("waits for node {node}"));
+    let for_move = view.assessment.blocked_moves.as_ref().map(|it| format!("moves wait for {}", it.waits_for));
+    let note = match (view.waits.clone().or(for_node).or(for_move), &view.hold) {
+        (Some(waits), _) => format!(": {waits}"),
+        _ if state != ServiceState::Ok => String::new(),
+        _ if view.unmeasured.is_some() => ", load unknown".to_owned(),
+        (_, None) => String::new(),
+        (_, Some(RolloutHold::Paused(paused))) => {
+            format!(", updates paused by {}: `rctl rollout resume {id}` continues", paused.by)
+        }
+        (_, Some(RolloutHold::Canary { .. })) => {
+            format!(", more replicas get the earlier version until `rctl rollout resume {id}`")
+        }
+    };
+    let style = match state {
+        ServiceState::Ok | ServiceState::Running if note.is_empty() => GOOD,
+        ServiceState::Problem(_) | ServiceState::Failed => BAD,
+        ServiceState::Scheduled | ServiceState::Finished | ServiceState::Stopped => FAINT,
+        _ => BUSY,
+    };
+    (format!("{state}{note}"), style)
 }
 
 /// Like `service_state`, but for a scheduled job shows its last and next run.
 pub fn service_state_at(view: &ServiceView, now: Timestamp) -> (String, Style) {
-    let Some(runs) = view.runs.filter(|_| !view.removing && !view.stopped && view.waits.is_none()) else {
+    let Some(runs) = view.runs.filter(|_| {
+        !view.removing && !view.stopped && view.waits.is_none() && !matches!(view.state(), ServiceState::Problem(_))
+    }) else {
         return service_state(view);
     };
     let (last, style) = match runs.last {
@@ -211,21 +205,13 @@ pub fn services(services: &[ServiceView], wide: bool, now: Timestamp) -> Table {
         Table::new(["STACK", "SERVICE", "MODE", "UP", "STATE", "UPDATED", "IMAGE", "PORTS"])
     };
     for view in services {
-        let mode = match view.spec.mode {
-            _ if view.one_off.is_some() => "once",
-            _ if view.spec.schedule.is_some() => "scheduled",
-            _ if view.spec.job => "job",
-            Mode::Global => "global",
-            Mode::Replicated { .. } if view.spec.autoscale.is_some() => "autoscaled",
-            Mode::Replicated { .. } => "replicated",
-        };
         let (state, style) = service_state_at(view, now);
         // `0/1` would read as a missing replica.
         let is_idle_job = (view.spec.is_job() || view.finished > 0) && view.up == 0 && view.converged;
         let mut cells = vec![
             view.id.stack.to_string().into(),
             view.id.name.to_string().into(),
-            mode.into(),
+            service::kind(view).into(),
             if is_idle_job { "-".into() } else { format!("{}/{}", view.up, view.wanted).into() },
             Cell::styled(state, style),
             format!("{} ago", ago(now, view.updated_at)).into(),

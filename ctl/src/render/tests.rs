@@ -35,6 +35,7 @@ fn web() -> ServiceId {
 
 fn task(slot: u32, id: &str, state: TaskState, cause: Option<Cause>) -> Task {
     Task {
+        past: Default::default(),
         container: None,
         id: id.parse().unwrap(),
         service: web(),
@@ -105,6 +106,7 @@ fn service() -> ServiceView {
     spec.task.environment.insert("MODE".into(), "test".into());
     spec.task.resources.limits.memory = Some(64 << 20);
     ServiceView {
+        assessment: Default::default(),
         addresses: Default::default(),
         container: None,
         stopped: false,

@@ -37,6 +37,7 @@ pub fn status(moved: &VolumeMove, rate: Option<u64>) -> String {
         Phase::Copying => format!("copying what has changed: pass {}, {} in all", passes + 1, Bytes(*sent)),
         Phase::Stopping if replicas.is_empty() => "copying the last changes".to_owned(),
         Phase::Stopping => format!("stopping {} for the switch", replicas.join(", ")),
+        Phase::Done if not_up.is_empty() => format!("checking that the replicas keep running on {to}"),
         Phase::Done => {
             let waiting: Vec<String> = not_up.iter().map(|(replica, why)| format!("{replica} ({why})")).collect();
             format!("waiting for {} on {to}", waiting.join(", "))

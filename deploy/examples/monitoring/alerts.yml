@@ -8,6 +8,12 @@ groups:
         annotations:
           summary: "{{ $labels.stack }}/{{ $labels.service }} lacks {{ $value }} replicas"
           description: "Run `rctl why {{ $labels.stack }}/{{ $labels.service }}`."
+      - alert: ServiceKeepsRestarting
+        expr: max by (stack, service) (increase(roster_service_restarts_total[15m])) > 3
+        for: 5m
+        annotations:
+          summary: "A replica of {{ $labels.stack }}/{{ $labels.service }} keeps restarting"
+          description: "Run `rctl why {{ $labels.stack }}/{{ $labels.service }}`."
       - alert: NodeDown
         expr: min by (node) (roster_node_ready) == 0 unless on (node) roster_node_availability{availability="Maintenance"}
         for: 30s

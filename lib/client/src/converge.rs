@@ -274,6 +274,7 @@ fn is_on_hold(view: &ServiceView, tasks: &[Task]) -> bool {
     begun && settled && own.iter().all(|task| task.is_up() && task.desired == Desired::Run)
 }
 
+/// Whether a user has paused the update, or the controller has because it failed.
 pub fn is_paused(view: &ServiceView) -> bool {
-    !view.converged && matches!(view.hold, Some(RolloutHold::Paused(_)))
+    !view.converged && matches!(view.hold, Some(RolloutHold::Paused(_) | RolloutHold::Canary { replicas: 0 }))
 }

@@ -96,7 +96,8 @@ fn convert(change: inventory_change::Change) -> Result<Option<Change>> {
             let task = Task::try_from(*task)?;
             // The view of a plain container's task has the container's ID, which is the same for all its runs.
             let view = TaskView { id: task.id.to_string(), ..TaskView::from(&task) };
-            let replica = Replica { view, up: task.is_up(), not_before: task.not_before.map(moment) };
+            let replica =
+                Replica { view, up: task.is_up() && !task.is_unknown(), not_before: task.not_before.map(moment) };
             Change::Tasks { key: task.id.into(), value: Some(replica.into()) }
         }
         Wire::Node(node) => {
@@ -108,4 +109,37 @@ fn convert(change: inventory_change::Change) -> Result<Option<Change>> {
         Wire::RemovedNode(key) => Change::Nodes { key, value: None },
         Wire::Network(_) | Wire::RemovedNetwork(_) | Wire::Managers(_) => return Ok(None),
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use roster_model::{
+        cause::Cause,
+        id::Slot,
+        task::{TaskState, TaskStatus},
+        time::Timestamp,
+    };
+
+    use super::*;
+
+    #[test]
+    fn a_replica_on_a_node_that_is_down_is_not_up() {
+        let is_up = |cause| {
+            let task = wire::Task {
+                id: "task".to_owned(),
+                service: "shop/db".to_owned(),
+                slot: Some(Slot::Replica(1).into()),
+                desired: Some(wire::Desired::default()),
+                status: Some(TaskStatus { cause, ..TaskStatus::new(TaskState::Running, Timestamp(1)) }.into()),
+                ..wire::Task::default()
+            };
+            json!(convert(inventory_change::Change::Task(task.into())).ok())["value"]["up"].as_bool()
+        };
+        assert_eq!(is_up(None), Some(true));
+        let node = "h1".parse().unwrap();
+        assert_eq!(
+            is_up(Some(Cause::NodeDown { node, since: Timestamp(2), volume: None, directory: None })),
+            Some(false)
+        );
+    }
 }

@@ -150,6 +150,8 @@ async function updates() {
   await see("5/5");
   await click("Restart");
   await confirm(/replace api\.5/, "rctl restart shop/api");
+  // The next apply scales down, and would otherwise remove the replicas that have just been killed or are restarting.
+  await ask("rctl", "rollout", "status", "shop/api");
 
   await apply(stack(2), "environment.VERSION");
   await visit("services/shop/web", "Canary", "1/4");

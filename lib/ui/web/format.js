@@ -57,19 +57,23 @@ export function taskState(task) {
   return ["busy", task.ready === false ? "Not ready" : "Starting"];
 }
 
+/** @type {Record<string, [Tone, string]>} */
+const SERVICE_STATES = {
+  ok: ["good", "Running"], running: ["good", "Running"], starting: ["busy", "Starting"], updating: ["busy", "Updating"],
+  degraded: ["bad", "Degraded"], unschedulable: ["bad", "Unschedulable"], "crash-looping": ["bad", "Crash-looping"],
+  "update-failed": ["bad", "Update failed"], failed: ["bad", "Failed"], scheduled: ["off", "Scheduled"],
+  finished: ["off", "Complete"], stopping: ["off", "Stopping"], stopped: ["off", "Stopped"], removing: ["off", "Removing"],
+};
+
 /** @param {Service} service @returns {[Tone, string]} */
 export function serviceState(service) {
-  if (service.removing) return ["off", "Removing"];
-  if (service.stopped) return ["off", "Stopped"];
-  if (service.rollout === "failed" || service.runs?.last?.state === "failed") return ["bad", "Failed"];
-  if (service.rollout === "rolled_back") return ["bad", "Rolled back"];
-  if (service.rollout === "canary") return ["busy", "Canary"];
-  if (service.rollout === "paused") return ["busy", "Update paused"];
-  if (service.runs && service.up === 0) return ["off", "Scheduled"];
-  if (service.converged && service.up === 0) return ["off", service.finished ? "Complete" : "No replicas"];
-  if (service.converged) return ["good", "Running"];
-  if (service.up === 0) return ["bad", "Down"];
-  return ["busy", service.updated < service.wanted ? "Updating" : "Degraded"];
+  if (["ok", "starting", "updating"].includes(service.state)) {
+    if (service.rollout === "rolled_back") return ["bad", "Rolled back"];
+    if (service.rollout === "canary") return ["busy", "Canary"];
+    if (service.rollout === "paused") return ["busy", "Update paused"];
+    if (service.wanted === 0) return ["off", "No replicas"];
+  }
+  return SERVICE_STATES[service.state];
 }
 
 /** @param {Host} node @returns {[Tone, string]} */

@@ -7,7 +7,7 @@ type Query = Record<string, string | number | boolean>;
 interface Cause { kind: string; message: string }
 
 interface Service {
-  name: string; stack: string; service: string; mode: string; image: string; ports: string[];
+  name: string; stack: string; service: string; mode: string; state: string; image: string; ports: string[];
   wanted: number; up: number; updated: number; finished: number; spec_version: number;
   converged: boolean; removing: boolean; stopped: boolean; applied: boolean; job: boolean;
   waits: string | null; updated_at: string;
@@ -19,7 +19,7 @@ interface Service {
 interface Task {
   id: string; name: string; stack: string; service: string; slot: string; node: string | null;
   desired: "run" | "stop"; state: string; health: string | null; ready: boolean | null; paused: boolean; up: boolean;
-  cause: Cause | null; address: string | null; restarts: number; spec_version: number; container: boolean;
+  cause: Cause | null; address: string | null; total_restarts: number; spec_version: number; container: boolean;
   created: string; since: string; started: string | null; not_before: string | null; replaces: string | null;
 }
 

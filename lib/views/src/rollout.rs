@@ -1,6 +1,9 @@
 //! The state of rolling updates.
 
-use roster_model::report::{RolloutHold, ServiceView};
+use roster_model::{
+    report::{RolloutHold, ServiceView},
+    service_state::{Problem, ServiceState},
+};
 use serde::Serialize;
 
 /// One service's update, for JSON and YAML.
@@ -75,6 +78,7 @@ pub fn state(view: &ServiceView) -> RolloutState {
         _ if view.converged && view.rolled_back.is_some() => RolloutState::RolledBack,
         _ if view.converged && view.undone.is_some() => RolloutState::Undone,
         Some(RolloutHold::Paused(_)) => RolloutState::Paused,
+        _ if view.state() == ServiceState::Problem(Problem::UpdateFailed) => RolloutState::Failed,
         _ if view.converged => RolloutState::Done,
         Some(RolloutHold::Canary { .. }) => RolloutState::Canary,
         None if view.has_failed_permanently() => RolloutState::Failed,

@@ -15,6 +15,9 @@ pub struct ServiceInfo {
     pub stack: String,
     pub service: String,
     pub mode: String,
+    /// The MODE column, which also tells jobs and autoscaled services apart.
+    pub kind: &'static str,
+    pub state: String,
     pub image: String,
     pub wanted: u32,
     pub up: u32,
@@ -24,6 +27,8 @@ pub struct ServiceInfo {
     pub removing: bool,
     pub stopped: bool,
     pub waits: Option<String>,
+    /// What the replicas that must leave their nodes wait for.
+    pub moves_wait_for: Option<String>,
     pub hold: Option<HoldInfo>,
     pub ports: Vec<String>,
     pub version: u64,
@@ -61,6 +66,9 @@ impl ServiceInfo {
                 Mode::Replicated { .. } => "replicated".to_owned(),
                 Mode::Global => "global".to_owned(),
             },
+            kind: kind(view),
+            state: view.state().to_string(),
+            moves_wait_for: view.assessment.blocked_moves.as_ref().map(|it| it.waits_for.clone()),
             image: view.spec.task.image.clone(),
             wanted: view.wanted,
             up: view.up,
@@ -107,6 +115,17 @@ impl From<Runs> for RunsView {
         let last =
             |last: LastRun| LastRunView { state: last.state, began: moment(last.began), ended: last.ended.map(moment) };
         Self { next: runs.next.map(moment), last: runs.last.map(last) }
+    }
+}
+
+pub fn kind(view: &ServiceView) -> &'static str {
+    match view.spec.mode {
+        _ if view.one_off.is_some() => "once",
+        _ if view.spec.schedule.is_some() => "scheduled",
+        _ if view.spec.job => "job",
+        Mode::Global => "global",
+        Mode::Replicated { .. } if view.spec.autoscale.is_some() => "autoscaled",
+        Mode::Replicated { .. } => "replicated",
     }
 }
 

@@ -39,7 +39,11 @@ pub struct TaskView {
     pub cause: Option<Why>,
     pub pid: Option<u32>,
     pub address: Option<String>,
+    /// Consecutive restarts, which decide the backoff.
     pub restarts: u32,
+    /// All restarts since the replica's last update.
+    pub total_restarts: u32,
+    pub last_restart: Option<String>,
     pub spec_version: u64,
     pub created: String,
     pub since: String,
@@ -75,6 +79,8 @@ impl From<&Task> for TaskView {
             pid: status.pid,
             address: status.address.map(|address| address.to_string()),
             restarts: task.attempt,
+            total_restarts: task.total_restarts(),
+            last_restart: task.past.last_restart.map(moment),
             spec_version: task.spec_version.0,
             created: moment(task.created),
             since: moment(status.since),

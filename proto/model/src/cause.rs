@@ -225,6 +225,8 @@ pub enum RejectReason {
     Down,
     Paused,
     Draining,
+    /// The node has no free disk space or inodes.
+    DiskFull,
     /// The node is under maintenance.
     Maintenance {
         until: Timestamp,
@@ -468,6 +470,7 @@ impl fmt::Display for RejectReason {
         match self {
             RejectReason::Down => write!(f, "is down"),
             RejectReason::Paused => write!(f, "is paused"),
+            RejectReason::DiskFull => write!(f, "has no free disk space or inodes"),
             RejectReason::Draining => write!(f, "is being drained"),
             RejectReason::Maintenance { until } => write!(f, "is under maintenance until {until}"),
             RejectReason::Cpu { wanted, free } => {

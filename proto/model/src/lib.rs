@@ -29,6 +29,7 @@ pub mod probe;
 pub mod remote;
 pub mod report;
 pub mod seccomp;
+pub mod service_state;
 pub mod spec;
 pub mod subnet;
 pub mod subnet6;

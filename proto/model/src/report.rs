@@ -9,6 +9,7 @@ use crate::{
     cause::Cause,
     container::Container,
     id::{ControllerName, NetworkName, NodeId, ServiceId, ServiceName, Slot, StackName, TaskId, Version, VolumeName},
+    service_state::{Assessment, Problem, ServiceState},
     spec::{FileId, NetworkSpec, ServiceSpec, VolumeSpec, docker_api::Access},
     subnet::Subnet,
     time::Timestamp,
@@ -76,9 +77,30 @@ pub struct ServiceView {
     /// Set for a plain container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub container: Option<Container>,
+    #[serde(default)]
+    pub assessment: Assessment,
 }
 
 impl ServiceView {
+    pub fn state(&self) -> ServiceState {
+        let last_run = self.runs.and_then(|runs| runs.last).map(|last| last.state);
+        match self.assessment.problem.or(self.waits_for_node.as_ref().map(|_| Problem::Degraded)) {
+            _ if self.removing => ServiceState::Removing,
+            _ if self.stopped && self.converged => ServiceState::Stopped,
+            _ if self.stopped => ServiceState::Stopping,
+            Some(Problem::UpdateFailed) => ServiceState::Problem(Problem::UpdateFailed),
+            _ if self.has_failed_permanently() || last_run == Some(RunState::Failed) => ServiceState::Failed,
+            Some(problem) => ServiceState::Problem(problem),
+            None if self.waits.is_some() => ServiceState::Updating,
+            None if self.runs.is_some() && self.up == 0 => ServiceState::Scheduled,
+            None if self.converged && self.finished > 0 && self.up == 0 => ServiceState::Finished,
+            None if self.converged && self.spec.is_job() => ServiceState::Running,
+            None if self.converged => ServiceState::Ok,
+            None if self.up < self.wanted => ServiceState::Starting,
+            None => ServiceState::Updating,
+        }
+    }
+
     /// How messages name it: `shop/web`, or `container db`.
     pub fn title(&self) -> String {
         self.container.as_ref().map_or_else(|| self.id.to_string(), |container| format!("container {}", container.name))

@@ -41,6 +41,18 @@ pub struct Task {
     /// The name of the plain container that it is a run of.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub container: Option<ContainerName>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub past: PastRuns,
+}
+
+/// A summary of the slot's earlier tasks with the same spec version, which outlives their records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PastRuns {
+    /// How many of them exited without being told to.
+    pub restarts: u32,
+    pub last_restart: Option<Timestamp>,
+    /// One of them was up for its service's monitor period.
+    pub was_stable: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -146,6 +158,11 @@ impl Task {
     /// Whether the task's node is unresponsive, so that its last report may be out of date.
     pub fn is_unknown(&self) -> bool {
         !self.status.state.is_terminal() && self.status.cause.as_ref().and_then(Cause::silent_node).is_some()
+    }
+
+    /// The replica's restarts since its last update. Earlier releases counted only consecutive ones.
+    pub fn total_restarts(&self) -> u32 {
+        self.past.restarts.max(self.attempt)
     }
 
     /// `web.2`: the replica's name within its stack. Or the name of its plain container.

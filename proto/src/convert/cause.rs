@@ -169,8 +169,11 @@ pub(crate) fn from_wire(cause: wire::Cause, depth: usize) -> Result<Cause, Conve
 impl From<Rejection> for wire::Rejection {
     fn from(rejection: Rejection) -> Self {
         use wire::rejection::{Down, Draining, HostPort, Paused, Reason, Shortage, UnmetConstraint, VolumeElsewhere};
-        let mut directory = None;
+        let (mut directory, disk_full) = (None, rejection.reason == RejectReason::DiskFull);
         let reason = match rejection.reason {
+            RejectReason::DiskFull => {
+                Reason::Constraint(UnmetConstraint { constraint: "having free disk space".to_owned(), has: None })
+            }
             RejectReason::DirectoryElsewhere { source, nodes } => {
                 let constraint = format!("having the data in {}", source.display());
                 directory = Some(DirectoryPin { source, nodes }.into());
@@ -197,7 +200,7 @@ impl From<Rejection> for wire::Rejection {
             RejectReason::Constraint { constraint, has } => Reason::Constraint(UnmetConstraint { constraint, has }),
             RejectReason::MostReplicas { most } => Reason::MostReplicas(most),
         };
-        Self { node: rejection.node.into(), reason: Some(reason), directory }
+        Self { node: rejection.node.into(), reason: Some(reason), directory, disk_full }
     }
 }
 
@@ -210,6 +213,7 @@ impl TryFrom<wire::Rejection> for Rejection {
             return Ok(Self { node, reason: RejectReason::DirectoryElsewhere { source, nodes } });
         }
         let reason = match rejection.reason.ok_or_else(|| ConvertError::missing("reason"))? {
+            _ if rejection.disk_full => RejectReason::DiskFull,
             Reason::Down(_) => RejectReason::Down,
             Reason::Paused(_) => RejectReason::Paused,
             Reason::Draining(_) => RejectReason::Draining,

@@ -54,6 +54,7 @@ impl From<ServiceView> for wire::ServiceView {
             stopped: view.stopped,
             container: view.container.map(Into::into),
             addresses: texts(view.addresses),
+            assessment: Some(view.assessment.into()),
         }
     }
 }
@@ -88,6 +89,7 @@ impl TryFrom<wire::ServiceView> for ServiceView {
             stopped: view.stopped,
             container: optional("container", view.container)?,
             addresses: addresses("addresses", view.addresses)?,
+            assessment: optional("assessment", view.assessment)?.unwrap_or_default(),
         })
     }
 }

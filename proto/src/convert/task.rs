@@ -3,7 +3,7 @@
 use roster_model::{
     cause::StopReason,
     id::{Slot, Version},
-    task::{Desired, Health, Readiness, Task, TaskReport, TaskState, TaskStatus},
+    task::{Desired, Health, PastRuns, Readiness, Task, TaskReport, TaskState, TaskStatus},
     time::Timestamp,
 };
 
@@ -85,6 +85,9 @@ impl From<Task> for wire::Task {
             created: task.created.into(),
             not_before: task.not_before.map(Into::into),
             attempt: task.attempt,
+            restarts: task.past.restarts,
+            last_restart: task.past.last_restart.map(|at| at.0),
+            was_stable: task.past.was_stable,
             replaces: task.replaces.map(Into::into),
             paused: task.paused,
             shares_with: task.shares_with.map(Into::into),
@@ -108,6 +111,11 @@ impl TryFrom<wire::Task> for Task {
             created: Timestamp(task.created),
             not_before: task.not_before.map(Timestamp),
             attempt: task.attempt,
+            past: PastRuns {
+                restarts: task.restarts,
+                last_restart: task.last_restart.map(Timestamp),
+                was_stable: task.was_stable,
+            },
             replaces: task.replaces.map(|id| name("replaces", &id)).transpose()?,
             paused: task.paused,
             shares_with: task.shares_with.map(|id| name("shares_with", &id)).transpose()?,

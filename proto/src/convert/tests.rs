@@ -96,6 +96,7 @@ fn every_task_state_survives() {
             (TaskState::Orphaned, Health::None),
         ] {
             let task = Task {
+                past: roster_model::task::PastRuns { restarts: 7, last_restart: Some(Timestamp(9)), was_stable: true },
                 container: None,
                 id: "k3x9".parse().unwrap(),
                 service: service(),

@@ -181,7 +181,7 @@ fn a_paused_update_says_who_paused_it_and_goes_on_when_told() {
     let plan = cluster.rctl(&["plan", &spec.to_string_lossy()]);
     assert!(plan.code == 2 && plan.stdout.contains("updates paused by"), "{plan:?}");
     let held = cluster.rctl(&["apply", &spec.to_string_lossy()]);
-    assert!(held.code == 3 && held.stderr.contains("applied, but the update is paused"), "{held:?}");
+    assert!(held.code == 3 && held.stderr.contains("accepted, but the update is paused"), "{held:?}");
     assert_eq!(versions(&cluster).len(), 1);
     let listed = cluster.ok(&["services"]);
     assert!(listed.contains("0 of 3 updated, paused by"), "{listed}");

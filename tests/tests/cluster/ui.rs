@@ -101,6 +101,8 @@ services:
 ";
     cluster.ok(&["apply", "--detach", &cluster.spec(broken).to_string_lossy()]);
     until(firing, "alertname", &["JobFailed", "ServiceBelowCount"]);
+    until("roster_service_state%7Bstack=%22a%22%7D", "state", &["failed", "unschedulable"]);
+    until("roster_service_restarts_total%7Bstack=%22a%22%7D", "replica", &["1"]);
     cluster.ok(&["rm", "a"]);
     until(firing, "alertname", &[]);
     cluster.signal("h3", Daemon::Agent, Signal::SIGKILL);

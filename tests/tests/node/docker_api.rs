@@ -444,3 +444,24 @@ volumes: {data: {}}
     assert_eq!(api.ok("docker system prune -f --volumes > /dev/null; docker ps -aq; docker volume ls -q"), "");
     cluster.down();
 }
+
+#[test]
+fn a_failed_service_update_is_paused_and_a_corrected_one_completes() {
+    let cluster = Cluster::start();
+    let api = DockerApi::start(&cluster);
+    let update =
+        |entrypoint| format!("timeout 60 docker service update --no-resolve-image --entrypoint '{entrypoint}' s");
+    let until_completed = "for i in $(seq 300); do \
+                           docker service inspect -f '{{.UpdateStatus.State}}' s | grep completed && break; sleep 0.1; done";
+    check(
+        &api,
+        &[
+            ("docker service create -q --init --no-resolve-image --name s roster-hello", 0, ""),
+            (&update("false"), 1, "update paused"),
+            (&update("sleep inf"), 0, ""),
+            (until_completed, 0, "completed"),
+            ("docker service scale s=3", 0, ""),
+            (&update("false"), 1, "update paused"),
+        ],
+    );
+}

@@ -51,8 +51,9 @@ fn a_node_whose_disk_is_full_goes_on_and_says_why_new_things_wait() {
     let late = cluster.spec(&[services.concat(), service("late", "exec sleep 1000")].concat());
     cluster.ok(&["apply", "--detach", &late.to_string_lossy()]);
     // The space that an exited container frees may be enough for the next one, so keep filling the disk.
-    let waits =
-        |task: &Value| task["cause"]["message"].as_str().is_some_and(|cause| cause.contains("No space left on device"));
+    // Once the node has reported its condition, the replica is not even assigned to it.
+    let names_disk = |cause: &str| cause.contains("No space left on device") || cause.contains("no free disk space");
+    let waits = |task: &Value| task["cause"]["message"].as_str().is_some_and(names_disk);
     cluster.until_tasks("the reason", 3, |task| {
         cluster.fill();
         waits(task) || is_running(task) && task["name"] != "late.1"

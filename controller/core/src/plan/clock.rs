@@ -11,7 +11,7 @@ use imbl::{OrdMap, ordmap::DiffItem};
 use roster_model::{
     id::{NodeId, TaskId, Version},
     node::{Maintenance, Node},
-    task::{Task, TaskState},
+    task::{Health, Task, TaskState},
     time::Timestamp,
 };
 
@@ -58,6 +58,8 @@ struct Transition {
     at: Timestamp,
     /// When the task was seen to be assigned to its node.
     bound: Option<Timestamp>,
+    /// How long it was up before this transition, if it was seen running with a healthcheck.
+    healthy: Option<Duration>,
 }
 
 /// A clock without observations, which trusts every stored timestamp.
@@ -90,8 +92,13 @@ impl Clock {
         }
     }
 
+    /// How long a terminated task was up: with a healthcheck, only while it counted as healthy.
+    pub(super) fn up_for(&self, task: &Task) -> Option<Duration> {
+        self.seen.turn(task).and_then(|turn| turn.healthy).or_else(|| self.ran_for(task))
+    }
+
     /// How long a terminated task ran. Allows for its host's clock having been adjusted meanwhile.
-    pub(super) fn ran_for(&self, task: &Task) -> Option<Duration> {
+    fn ran_for(&self, task: &Task) -> Option<Duration> {
         let (started, finished) = (task.status.started?, task.status.finished?);
         let reported = finished.since(started);
         let seen = self.seen.turn(task).and_then(|turn| Some(turn.at.since(turn.bound?)));
@@ -187,13 +194,16 @@ impl Observations {
 impl Transition {
     /// For a change from before this controller started: uses the stored timestamp, unless that is in the future.
     fn before(task: &Task, now: Timestamp) -> Self {
-        Self { state: task.status.state, up: task.status.has_come_up(), at: task.status.since.min(now), bound: None }
+        Self { bound: None, ..Self::seen(task, None, task.status.since.min(now)) }
     }
 
     fn seen(task: &Task, before: Option<Self>, now: Timestamp) -> Self {
         let waited = before.is_none_or(|turn| turn.state <= TaskState::Pending);
         let bound = before.and_then(|turn| turn.bound).or((waited && task.node.is_some()).then_some(now));
-        Self { state: task.status.state, up: task.status.has_come_up(), at: now, bound }
+        let so_far = |turn: Self| Some(turn.healthy? + if turn.up { now.since(turn.at) } else { Duration::ZERO });
+        let is_checked = task.status.state == TaskState::Running && task.status.health != Health::None;
+        let healthy = before.and_then(so_far).or(is_checked.then_some(Duration::ZERO));
+        Self { state: task.status.state, up: task.status.has_come_up(), at: now, bound, healthy }
     }
 
     fn is_of(&self, task: &Task) -> bool {

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use roster_model::{
     cause::{Cause, Never, Unmet},
-    id::{ServiceId, Slot},
+    id::{ServiceId, Slot, Version},
     spec::Condition,
     task::{Desired, Task, TaskState},
 };
@@ -19,6 +19,7 @@ use super::{
     desired_slots::DesiredSlots,
     replacement,
     restart::{self, Restart, sibling},
+    spec_version::{UpdateHealth, next_version},
 };
 use crate::state::{ClusterState, Service};
 
@@ -68,9 +69,13 @@ fn comes_after(service: &Service) -> impl Iterator<Item = ServiceId> {
     service.spec.depends_on.keys().chain(shared).map(|name| sibling(service, name))
 }
 
-/// The dependencies that block the service's tasks from being assigned to nodes.
+/// The dependencies that block tasks of the service's latest spec from being assigned to nodes.
 pub(super) fn unmet(state: &ClusterState, service: &Service, clock: &Clock) -> Vec<Unmet> {
-    let again = service.begun == Some(service.spec_version);
+    unmet_for(state, service, service.spec_version, clock)
+}
+
+pub(super) fn unmet_for(state: &ClusterState, service: &Service, version: Version, clock: &Clock) -> Vec<Unmet> {
+    let again = service.begun == Some(version) || version != service.spec_version && service.begun.is_some();
     let mut unmet = Vec::new();
     for (name, dependency) in &service.spec.depends_on {
         // Do not wait for a service that is being removed, is a one-off or runs on a schedule.
@@ -86,6 +91,15 @@ pub(super) fn unmet(state: &ClusterState, service: &Service, clock: &Clock) -> V
         unmet.push(Unmet { service: name.clone(), condition, never });
     }
     unmet
+}
+
+/// Whether the service waits for dependencies, and all of them are merely starting.
+pub(super) fn are_starting(state: &ClusterState, service: &Service, clock: &Clock) -> bool {
+    let (unmet, again) = (unmet(state, service, clock), service.begun == Some(service.spec_version));
+    let status = |it: &Unmet| {
+        Some(standing(state, state.services.get(&sibling(service, &it.service))?, it.condition, again, clock))
+    };
+    !unmet.is_empty() && unmet.iter().all(|it| status(it) == Some(ConditionStatus::Coming))
 }
 
 fn standing(
@@ -193,10 +207,12 @@ fn successor(state: &ClusterState, other: &Service, slot: &Slot, clock: &Clock) 
     let lost = |node| !state.node_is_ready(node);
     // The newest task may be a terminated start-first replacement, so look for a live one.
     let live = state.tasks_in(&other.id, slot).find(|task| !task.status.state.is_terminal());
+    // A slot that keeps its version for now will get the latest one too.
+    let next = |last| next_version(state, other, Some(last), || UpdateHealth::Working);
     let first = match (live, state.newest_task(&other.id, slot)) {
         (None, None) => true,
         (Some(live), _) => live.attempt == 0 && !live.node.as_ref().is_some_and(lost),
-        (None, Some(last)) => match restart::decide(state, other, last, clock) {
+        (None, Some(last)) => match restart::decide(state, other, last, next(last), clock) {
             Restart::Now { attempt } | Restart::After { attempt, .. } => attempt == 0,
             Restart::Finished | Restart::GiveUp { .. } => {
                 let last = last.status.cause.clone().unwrap_or(Cause::Exited { code: 0 });

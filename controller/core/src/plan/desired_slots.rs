@@ -30,7 +30,9 @@ pub(super) enum DesiredSlots {
 enum SlotHealth {
     Runs,
     Starts,
-    /// The task is crash-looping, pending or terminated, or its node is unreachable.
+    /// The task is up, but follows a recent failure.
+    Recovers,
+    /// The task is pending or terminated, or its node is unreachable.
     Lacks,
 }
 
@@ -144,14 +146,18 @@ impl SlotHealth {
         }
         let recovered =
             |task: &Task| task.attempt == 0 || clock.since_transition(task) >= restart::window(&service.spec.restart);
-        let starts = task.attempt == 0
-            && (TaskState::Assigned..=TaskState::Running).contains(&task.status.state)
-            && task.status.health != Health::Unhealthy
-            && task.node.as_ref().is_some_and(|node| state.node_is_ready(node));
+        let starts = |task: &Arc<Task>| {
+            task.attempt == 0
+                && (TaskState::Assigned..=TaskState::Running).contains(&task.status.state)
+                && task.status.health != Health::Unhealthy
+                && task.node.as_ref().is_some_and(|node| state.node_is_ready(node))
+        };
         Some(if state.tasks_in(&service.id, slot).any(|task| state.is_up(task) && recovered(task)) {
             SlotHealth::Runs
-        } else if starts {
+        } else if state.tasks_in(&service.id, slot).any(starts) {
             SlotHealth::Starts
+        } else if state.tasks_in(&service.id, slot).any(|task| state.is_up(task)) {
+            SlotHealth::Recovers
         } else {
             SlotHealth::Lacks
         })

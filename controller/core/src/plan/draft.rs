@@ -8,23 +8,27 @@ use std::{
 };
 
 use roster_model::{
-    cause::Cause,
+    cause::{Cause, StopReason},
     id::{NodeId, ServiceId, Slot, TaskId, Version},
-    task::Task,
+    task::{Desired, Task},
     time::Timestamp,
 };
 
 use super::{
     MAX_CHANGES, Plan,
+    budget::{Budget, Disruption},
     cache::PlanCache,
     clock::Clock,
     colocation, depends_on,
     desired_slots::DesiredSlots,
+    former_writers::FormerWriters,
     lost::{Reachability, reachability},
     partner::{self, Partner},
     placement::{self, ServiceSlots},
+    replacement,
     scheduler::{Hosts, Requirements},
-    volumes,
+    spec_version::{self, UpdateHealth},
+    stability, volumes,
 };
 use crate::state::{ClusterState, Service, command::Change};
 
@@ -46,9 +50,12 @@ pub(super) struct Draft {
     /// The service and spec version for which no node was found. Free capacity only shrinks during a pass, so retrying
     /// is pointless.
     refused: Option<(ServiceId, Version)>,
-    /// Cache, per service, of the unmet dependencies that block its tasks from being assigned in this pass.
-    waiting: BTreeMap<ServiceId, Option<Cause>>,
+    /// Cache, per service and spec version, of the unmet dependencies that keep tasks from being assigned.
+    waiting: BTreeMap<(ServiceId, Version), Option<Cause>>,
     on_unschedulable_nodes: OnceCell<ServiceSlots>,
+    /// Cached, so that all idle slots of a service get the same version.
+    update_health: BTreeMap<ServiceId, UpdateHealth>,
+    former_writers: OnceCell<FormerWriters>,
 }
 
 /// The nodes' free capacity after the assignments so far. Only shrinks during a pass.
@@ -110,7 +117,45 @@ impl Draft {
             refused: None,
             waiting: BTreeMap::new(),
             on_unschedulable_nodes: OnceCell::new(),
+            update_health: BTreeMap::new(),
+            former_writers: OnceCell::new(),
         }
+    }
+
+    /// Forgets the cached results that the changes so far may have outdated.
+    pub(super) fn refresh(&mut self) {
+        self.update_health.clear();
+        self.former_writers.take();
+    }
+
+    /// The spec version for the task that follows `last`, or for a new slot.
+    pub(super) fn next_version(&mut self, service: &Service, last: Option<&Task>) -> Version {
+        // While the update cannot begin, as during a migration, a replica that was running continues with its version.
+        let was_running = last.is_some_and(|last| {
+            last.spec_version != service.spec_version && last.desired != Desired::Stop(StopReason::Requested)
+        });
+        let cannot_begin = was_running && self.waits_for_dependencies(service, service.spec_version).is_some();
+        let mut changes_in = None;
+        let compute = || {
+            let health;
+            (health, changes_in) = spec_version::update_health(&self.state, service, &self.clock);
+            health
+        };
+        let health = || match *self.update_health.entry(service.id.clone()).or_insert_with(compute) {
+            UpdateHealth::Working if cannot_begin => UpdateHealth::Unproven,
+            health => health,
+        };
+        let version = spec_version::next_version(&self.state, service, last, health);
+        changes_in.into_iter().for_each(|left| self.wake_in(left));
+        version
+    }
+
+    pub(super) fn budget(&self, service: &Service, disruption: Disruption) -> Budget {
+        let unplaced = self.unplaced.iter().filter_map(|unplaced| match unplaced {
+            Unplaced::New(creation) => (creation.service.id == service.id).then_some(&creation.slot),
+            Unplaced::Existing(task) => (task.service == service.id).then_some(&task.slot),
+        });
+        Budget::new(&self.state, service, disruption, &unplaced.collect(), &self.clock)
     }
 
     /// Whether the service is steady: it needs no change, except perhaps rebalancing.
@@ -185,7 +230,11 @@ impl Draft {
         cause: Option<Cause>,
     ) -> TaskId {
         let task = self.ids.next(&self.state);
+        let last = creation.replaces.as_ref().and_then(|last| self.state.tasks.get(last));
+        let last = last.filter(|last| last.spec_version == creation.version);
+        let past = last.map(|last| stability::past_runs(&self.state, &creation.service, last, &self.clock));
         self.push(Change::CreateTask {
+            past: past.unwrap_or_default(),
             task: task.clone(),
             service: creation.service.id.clone(),
             slot: creation.slot,
@@ -220,15 +269,15 @@ impl Draft {
     }
 
     /// The cause to report if the service is waiting for its dependencies.
-    pub(super) fn waits_for_dependencies(&mut self, service: &Service) -> Option<Cause> {
+    pub(super) fn waits_for_dependencies(&mut self, service: &Service, version: Version) -> Option<Cause> {
         if service.spec.depends_on.is_empty() {
             return None;
         }
         let cause = || {
-            let unmet = depends_on::unmet(&self.state, service, &self.clock);
+            let unmet = depends_on::unmet_for(&self.state, service, version, &self.clock);
             (!unmet.is_empty()).then_some(Cause::Dependencies { unmet })
         };
-        self.waiting.entry(service.id.clone()).or_insert_with(cause).clone()
+        self.waiting.entry((service.id.clone(), version)).or_insert_with(cause).clone()
     }
 
     /// Picks the best node for a task of the service and reserves capacity on it; `None` if no node fits.
@@ -244,7 +293,8 @@ impl Draft {
         version: Version,
         lost: Option<&Task>,
     ) -> Option<NodeId> {
-        if self.waits_for_dependencies(service).is_some() || self.busy_volume(service, slot, version).is_some() {
+        if self.waits_for_dependencies(service, version).is_some() || self.busy_volume(service, slot, version).is_some()
+        {
             return None;
         }
         let kind = (service.id.clone(), version);
@@ -334,7 +384,7 @@ impl Draft {
     }
 
     fn explain(&self, service: &Service, slot: &Slot, version: Version) -> Cause {
-        if let Some(Some(cause)) = self.waiting.get(&service.id) {
+        if let Some(Some(cause)) = self.waiting.get(&(service.id.clone(), version)) {
             return cause.clone();
         }
         if let Some(cause) = self.busy_volume(service, slot, version) {
@@ -355,7 +405,17 @@ impl Draft {
     }
 
     fn busy_volume(&self, service: &Service, slot: &Slot, version: Version) -> Option<Cause> {
-        self.state.busy_volume(service.specs.get(&version)?, slot)
+        let spec = service.specs.get(&version)?;
+        let moving = self.state.busy_volume(spec, slot);
+        if moving.is_some() || !service.is_applied() || !replacement::writes_shared_data(spec) {
+            return moving;
+        }
+        self.former_writers.get_or_init(|| FormerWriters::find(&self.state)).awaited_by(
+            &self.state,
+            service,
+            spec,
+            slot,
+        )
     }
 
     /// The cause if another task of the service cannot get an address on each of its networks.
@@ -391,6 +451,7 @@ fn weight(change: &Change) -> usize {
         | Change::LeaveOutRuns { .. }
         | Change::Retire { .. }
         | Change::Settle { .. }
+        | Change::HoldUpdate { .. }
         | Change::Balanced { .. } => None,
     };
     1 + cause.map_or(0, |cause| cause.to_string().len() / CAUSE_UNIT)

@@ -20,6 +20,7 @@ use roster_model::{
 };
 
 use super::{
+    budget::Disruption,
     clock::Clock,
     draft::Draft,
     movable::fixed,
@@ -84,13 +85,10 @@ fn level(draft: &mut Draft, service: &Arc<Service>, free: usize) -> Progress {
         draft.wake_in(left);
         return Progress::Waits;
     }
-    if draft.waits_for_dependencies(service).is_some() {
+    let at_once = free.min(draft.budget(service, Disruption::Move).handovers_left());
+    if at_once == 0 {
         return Progress::Waits;
     }
-    let at_once = match service.update_policy().parallelism {
-        0 => free,
-        most => free.min(usize::try_from(most).unwrap_or(usize::MAX)),
-    };
     let before = draft.state.clone();
     let any = before.slots_of(&service.id).next();
     let Some(ask) = any.and_then(|slot| Requirements::of(&before, service, slot, service.spec_version)) else {
@@ -190,15 +188,4 @@ pub(super) fn could_stay(state: &ClusterState, task: &Task) -> bool {
         && task.spec_version == service.spec_version
         && node.is_some_and(|node| is_schedulable(node))
         && !is_misplaced()
-}
-
-/// Whether a rebalanced replica has proved to work on its new node. `Err` holds the remaining time if it only has to
-/// keep running.
-pub(super) fn proven(service: &Service, task: &Task, clock: &Clock) -> Result<(), Option<Duration>> {
-    let left = service.update_policy().monitor.saturating_sub(clock.since_transition(task));
-    match task.is_up() {
-        false => Err(None),
-        true if task.status.is_confirmed() || left.is_zero() => Ok(()),
-        true => Err(Some(left)),
-    }
 }

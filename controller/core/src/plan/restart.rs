@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use roster_model::{
     cause::{Cause, StopReason},
-    id::{ServiceId, ServiceName},
-    spec::{Condition, RestartCondition, RestartPolicy},
+    id::{ServiceId, ServiceName, Version},
+    spec::{Condition, Healthcheck, RestartCondition, RestartPolicy},
     task::{Desired, Task, TaskState},
 };
 
-use super::{clock::Clock, spec_version};
+use super::clock::Clock;
 use crate::state::{ClusterState, Service};
 
-/// A task that ran this long counts as healthy, unless its restart policy sets a window.
+/// A task that worked this long resets the failure count, unless its restart policy sets a window.
 pub const DEFAULT_WINDOW: Duration = Duration::from_secs(10);
 
 /// The maximum backoff of a policy without a delay.
@@ -44,14 +44,15 @@ pub(super) enum Restart {
     },
 }
 
-/// Decides whether and when to restart a desired slot whose newest task, `last`, has terminated.
-pub(super) fn decide(state: &ClusterState, service: &Service, last: &Task, clock: &Clock) -> Restart {
+/// Decides whether and when to restart a desired slot whose newest task, `last`, has terminated. `next` is the spec
+/// version that the next task would have.
+pub(super) fn decide(state: &ClusterState, service: &Service, last: &Task, next: Version, clock: &Clock) -> Restart {
     if service.one_off.is_some() {
         return Restart::Finished;
     }
     let stopped = last.desired != Desired::Run;
     let severed = Cause::Stopped { reason: StopReason::Severed };
-    let other_spec = last.spec_version != spec_version::next_version(state, service, Some(last));
+    let other_spec = last.spec_version != next;
     if !other_spec && was_interrupted(service, last) {
         return Restart::Finished;
     }
@@ -69,7 +70,7 @@ pub(super) fn decide(state: &ClusterState, service: &Service, last: &Task, clock
     if finished(state, service, last.status.state) {
         return Restart::Finished;
     }
-    let failures = if ran_well(policy, last, clock) { 1 } else { last.attempt.saturating_add(1) };
+    let failures = if ran_well(service, last, clock) { 1 } else { last.attempt.saturating_add(1) };
     let why = original(last);
     if policy.max_attempts.is_some_and(|most| failures > most) {
         let gave_up = matches!(last.status.cause, Some(Cause::GaveUp { .. }));
@@ -130,8 +131,19 @@ fn doubled(base: Duration, times: u32) -> Duration {
     base.saturating_mul(2_u32.saturating_pow(times.min(31)))
 }
 
-fn ran_well(policy: &RestartPolicy, task: &Task, clock: &Clock) -> bool {
-    clock.ran_for(task).is_some_and(|time| time >= window(policy))
+/// Whether the task worked for long enough to reset its slot's failure count.
+fn ran_well(service: &Service, task: &Task, clock: &Clock) -> bool {
+    let undetected = match &task.status.cause {
+        // A later leader, which has not seen the task run, must come to the same result.
+        Some(Cause::GaveUp { .. }) => return false,
+        // The task still counted as healthy while these probes failed.
+        Some(Cause::Unhealthy { failures, .. }) => {
+            let interval = service.specs.get(&task.spec_version).and_then(|spec| spec.healthcheck.as_ref()?.interval);
+            interval.filter(|it| !it.is_zero()).unwrap_or(Healthcheck::DEFAULT_INTERVAL).saturating_mul(*failures)
+        }
+        _ => Duration::ZERO,
+    };
+    clock.up_for(task).is_some_and(|time| time.saturating_sub(undetected) >= window(&service.spec.restart))
 }
 
 /// How long a task must run to reset its slot's failure count.

@@ -6,13 +6,14 @@
 
 use std::{sync::Arc, time::Duration};
 
-use roster_model::task::{Desired, Task, TaskState};
+use roster_model::task::Task;
 
 use super::{
     clock::Clock,
     desired_slots::DesiredSlots,
     draft::Draft,
     restart::{self, original},
+    stability::failure,
 };
 use crate::state::{ClusterState, Service, command::Change};
 
@@ -64,25 +65,4 @@ fn judge(state: &ClusterState, service: &Service, clock: &Clock) -> Verdict {
         _ if left.is_some() => Verdict::Open(left),
         _ => Verdict::Works,
     }
-}
-
-/// The slot's last failed task of the latest spec, unless a newer task has since run for the monitor period.
-pub(super) fn failure(
-    state: &ClusterState,
-    service: &Service,
-    slot: &roster_model::id::Slot,
-    clock: &Clock,
-) -> Option<Arc<Task>> {
-    let latest = |task: &&Arc<Task>| task.spec_version == service.spec_version;
-    let bad = |task: &&Arc<Task>| {
-        let ended = matches!(task.status.state, TaskState::Failed | TaskState::Rejected)
-            || task.status.state == TaskState::Complete && !restart::finished(state, service, TaskState::Complete);
-        ended && task.desired == Desired::Run
-    };
-    // Consider only the newest tasks: the same spec may have run in this slot before another one.
-    let since = || state.tasks_in(&service.id, slot).rev().take_while(latest);
-    let newest = since().next()?;
-    let recovered = state.is_up(newest) && clock.since_transition(newest) >= service.spec.update.monitor;
-    let failed = since().find(bad)?;
-    (!recovered).then(|| Arc::clone(failed))
 }

@@ -9,18 +9,22 @@ use roster_model::{
     cause::{StopReason, Unmet},
     id::Slot,
     report::RolloutHold,
-    spec::{FailureAction, UpdateOrder},
-    task::{Desired, Task, TaskState},
+    service_state::Blocked,
+    spec::UpdateOrder,
+    task::{Desired, Task},
 };
 
 use super::{
+    budget::{self, Budget, Disruption, Wait},
     clock::Clock,
     depends_on,
     desired_slots::DesiredSlots,
     draft::{Creation, Draft},
+    former_writers::passes_volume_on,
     hold, partner,
     replacement::{can_be_replaced, is_alone},
-    restart, rollback, spec_version,
+    scheduler::Hosts,
+    spec_version, stability,
 };
 use crate::state::{ClusterState, Service, command::Change};
 
@@ -30,16 +34,9 @@ pub(super) struct RolloutProgress {
     candidates: Vec<Arc<Task>>,
     /// Slots still on an outdated spec, whatever their state.
     outdated: usize,
-    hold: Option<Hold>,
+    hold: Option<Wait>,
     /// How long the last updated slot has been up.
     last_up: Option<Duration>,
-}
-
-/// What the next batch waits for.
-struct Hold {
-    what: String,
-    /// The remaining time; `None` if the wait is for more than time.
-    left: Option<Duration>,
 }
 
 pub(super) fn reconcile(draft: &mut Draft, service: &Arc<Service>, wanted: &DesiredSlots) {
@@ -49,28 +46,28 @@ pub(super) fn reconcile(draft: &mut Draft, service: &Arc<Service>, wanted: &Desi
     }
     let survey = RolloutProgress::of(&draft.state, service, wanted, &draft.clock);
     let room = hold::room(&draft.state, service, wanted);
-    // Do not stop a running task if its replacement would have to wait for dependencies.
-    if survey.candidates.is_empty() || room == 0 || draft.full() || draft.waits_for_dependencies(service).is_some() {
+    if survey.candidates.is_empty() || room == 0 || draft.full() {
         return;
     }
-    let policy = service.update_policy();
-    let batch = if policy.parallelism == 0 {
-        survey.candidates.len()
-    } else if let Some(hold) = survey.waits_for(service, &draft.clock) {
-        hold.left.into_iter().for_each(|left| draft.wake_in(left));
-        return;
-    } else {
-        usize::try_from(policy.parallelism).unwrap_or(usize::MAX)
+    let batch = match survey.next_batch(service, room, &draft.clock) {
+        Ok(batch) => batch,
+        Err(wait) => return wait.left.into_iter().for_each(|left| draft.wake_in(left)),
     };
-    for task in survey.candidates.into_iter().take(batch.min(room)) {
+    let mut budget = draft.budget(service, Disruption::Update);
+    for task in batch {
         if draft.full() {
             return;
         }
-        match order(&draft.state, service, &task) {
+        match order(&draft.state, service, task) {
             UpdateOrder::StopFirst => {
-                let reason = outdated(&draft.state, service, &task);
+                if let Err(wait) = budget.allows(&[&task.slot]) {
+                    return wait.left.into_iter().for_each(|left| draft.wake_in(left));
+                }
+                budget.spend(&task.slot);
+                let reason = outdated(&draft.state, service, task);
                 draft.push(Change::StopTask { task: task.id.clone(), reason });
             }
+            UpdateOrder::StartFirst if budget.handovers_left() == 0 => return,
             UpdateOrder::StartFirst => draft.create(Creation {
                 service: Arc::clone(service),
                 slot: task.slot.clone(),
@@ -89,32 +86,17 @@ pub(super) fn outdated(state: &ClusterState, service: &Service, task: &Task) -> 
     if same { StopReason::Restarted } else { StopReason::Updated }
 }
 
-/// The update order for this task. Singletons and tasks with shared namespaces or a static address are always
-/// stop-first.
+/// The update order for this task. Singletons, tasks with shared namespaces or a static address, and tasks whose volume
+/// another service waits for are always stop-first.
 pub(super) fn order(state: &ClusterState, service: &Service, task: &Task) -> UpdateOrder {
-    if is_alone(&service.spec.task) || state.task_spec(task).is_some_and(|spec| is_alone(spec)) {
+    if is_alone(&service.spec.task)
+        || state.task_spec(task).is_some_and(|spec| is_alone(spec))
+        || passes_volume_on(state, service, task)
+    {
         UpdateOrder::StopFirst
     } else {
         service.update_policy().order
     }
-}
-
-/// Whether an updated task has proved to work. `Err` holds the remaining time if it only has to keep running.
-///
-/// A slot that failed before must run for the monitor period. Any other is accepted as soon as it is up, unless the
-/// update has automatic rollback and no probe confirms it.
-pub(super) fn proven(
-    state: &ClusterState,
-    service: &Service,
-    task: &Task,
-    clock: &Clock,
-) -> Result<(), Option<Duration>> {
-    if !state.is_up(task) {
-        return Err(None);
-    }
-    let left = service.update_policy().monitor.saturating_sub(clock.since_transition(task));
-    let believed = task.attempt == 0 && (!service.rollout.on_trial || task.status.is_confirmed());
-    if believed || left.is_zero() { Ok(()) } else { Err(Some(left)) }
 }
 
 /// Whether the slot, whose last task is `last`, runs nothing and a held rollout has not reached it yet.
@@ -123,56 +105,96 @@ fn stays_as_it_is(state: &ClusterState, service: &Service, last: &Task) -> bool 
     vacant && service.rollout.is_held() && !spec_version::is_begun(state, service, last)
 }
 
-/// Describes what the service's rollout is waiting for; `None` if no rollout is in progress.
-pub(super) fn waits(state: &ClusterState, service: &Service, wanted: &DesiredSlots, clock: &Clock) -> Option<String> {
+/// The slot's last task, if the slot has found no node with an earlier spec, nor with the latest.
+fn still_unplaced<'a>(state: &'a ClusterState, service: &Service, slot: &Slot) -> Option<&'a Arc<Task>> {
+    let tasks = state.slot(&service.id, slot);
+    let last = tasks.last().filter(|last| last.node.is_none() && spec_version::is_begun(state, service, last))?;
+    let mut unplaced = tasks.iter().rev().take_while(|task| task.node.is_none());
+    let runs = tasks.iter().any(|task| task.node.is_some() && !task.status.state.is_terminal());
+    (!runs && unplaced.any(|task| task.spec_version != service.spec_version)).then_some(last)
+}
+
+/// Describes what the service's rollout is waiting for, with the next batch if only the budget holds that back. `None` if
+/// no rollout is in progress.
+pub(super) fn waits(
+    state: &ClusterState,
+    service: &Service,
+    wanted: &DesiredSlots,
+    clock: &Clock,
+) -> Option<(String, Option<Blocked>)> {
     if let Some(schedule) = &service.spec.schedule
         && let Err(unfit) = schedule.times()
     {
-        return Some(format!("invalid schedule: {unfit}"));
+        return Some((format!("invalid schedule: {unfit}"), None));
     }
     if service.awaits_run() {
         return None;
     }
     let survey = RolloutProgress::of(state, service, wanted, clock);
+    if survey.outdated == 0 {
+        return None;
+    }
     let total = wanted.count();
     let done = usize::try_from(total).unwrap_or(usize::MAX).saturating_sub(survey.outdated);
-    let unmet = if survey.outdated > 0 { depends_on::unmet(state, service, clock) } else { Vec::new() };
-    if survey.outdated > 0
-        && hold::room(state, service, wanted) == 0
+    let room = hold::room(state, service, wanted);
+    if room == 0
         && let Some(what) = survey.waits_for_user(service)
     {
-        return Some(format!("{done} of {total} updated, {what}"));
+        return Some((format!("{done} of {total} updated, {what}"), None));
     }
-    let what = match survey.waits_for(service, clock) {
+    // Overriding the start order would only make the replacement wait instead.
+    let batch = if depends_on::are_starting(state, service, clock) {
+        None
+    } else {
+        survey.next_batch(service, room, clock).ok()
+    };
+    let blocked = batch.and_then(|batch| {
+        let first = batch.first().filter(|task| order(state, service, task) == UpdateOrder::StopFirst)?;
+        let wait =
+            Budget::new(state, service, Disruption::Update, &BTreeSet::new(), clock).allows(&[&first.slot]).err()?;
+        Some(Blocked { tasks: batch.iter().map(|task| task.id.clone()).collect(), waits_for: wait.what })
+    });
+    let unmet = depends_on::unmet(state, service, clock);
+    let what = match (survey.waits_for(service, clock), &blocked) {
         _ if !unmet.is_empty() => Unmet::list(&unmet),
-        Some(hold) if survey.outdated > 0 => hold.what,
-        None if survey.outdated > survey.candidates.len() => "a node that is paused or unreachable".to_owned(),
+        (Some(hold), _) => hold.what,
+        (None, Some(blocked)) => blocked.waits_for.clone(),
+        _ if survey.outdated > survey.candidates.len() => "a node that is paused or unreachable".to_owned(),
         _ => return None,
     };
-    Some(format!("{done} of {total} updated, waits for {what}"))
+    Some((format!("{done} of {total} updated, waits for {what}"), blocked))
 }
 
 impl RolloutProgress {
     fn of(state: &ClusterState, service: &Service, wanted: &DesiredSlots, clock: &Clock) -> Self {
         let mut survey = Self { candidates: Vec::new(), outdated: 0, hold: None, last_up: None };
-        let slots = wanted.slots();
-        let policy = service.update_policy();
-        let failing: BTreeSet<&Slot> =
-            match policy.failure_action == FailureAction::Pause && policy.max_failure_ratio == 0 {
-                true => BTreeSet::new(),
-                false => slots.iter().filter(|slot| rollback::failure(state, service, slot, clock).is_some()).collect(),
-            };
-        let count = u32::try_from(failing.len()).unwrap_or(u32::MAX);
-        let passed_over = |slot: &Slot| policy.tolerates(count, wanted.count()) && failing.contains(slot);
-        for slot in &slots {
-            if !passed_over(slot) {
-                survey.observe(state, service, slot, clock);
+        let tolerated = budget::tolerated_failures(state, service, wanted, clock);
+        let mut unplaced = None;
+        for slot in wanted.slots().iter().filter(|slot| !tolerated.contains(slot)) {
+            match still_unplaced(state, service, slot).filter(|task| !partner::is_surplus(state, task, clock)) {
+                Some(task) => unplaced = Some(task),
+                None => survey.observe(state, service, slot, clock),
             }
         }
         // Replace tasks that are down first, and last those that would stay if the update were rolled back.
         let earlier = service.rollout.earlier.as_ref().map(|earlier| earlier.version);
-        survey.candidates.sort_by_key(|task| (state.is_up(task), Some(task.spec_version) == earlier));
+        let works = |task: &Task| (state.is_up(task), stability::recovered(state, service, task, clock).is_ok());
+        survey.candidates.sort_by_cached_key(|task| (works(task), Some(task.spec_version) == earlier));
+        // The new spec may be the reason why a replica has no node, or may be what makes room for it.
+        if let Some((unplaced, next)) = unplaced.zip(survey.candidates.first())
+            && !Hosts::of(state).fits_after_update(state, service, next)
+        {
+            survey.hold(format!("{} to be up", unplaced.name()), None);
+        }
         survey
+    }
+
+    /// The tasks to replace now, at most `room`.
+    fn next_batch(&self, service: &Service, room: usize, clock: &Clock) -> Result<&[Arc<Task>], Wait> {
+        match self.waits_for(service, clock) {
+            Some(wait) if service.update_policy().parallelism > 0 => Err(wait),
+            _ => Ok(&self.candidates[..self.candidates.len().min(room).min(budget::parallelism(service))]),
+        }
     }
 
     fn observe(&mut self, state: &ClusterState, service: &Service, slot: &Slot, clock: &Clock) {
@@ -209,21 +231,16 @@ impl RolloutProgress {
         older_lives: bool,
         clock: &Clock,
     ) {
-        if task.status.state.is_terminal() {
-            let done = task.status.state == TaskState::Complete && restart::finished(state, service, task.status.state);
-            if !done {
-                self.hold(format!("{}, which failed", task.name()), None);
-            }
+        if spec_version::proves_nothing(state, service, task, clock) {
             return;
         }
-        // A new slot that fits on no node, or a task without a namespace partner, proves nothing about the new spec.
-        if task.node.is_none() && task.replaces.is_none() || partner::is_surplus(state, task, clock) {
-            return;
+        if task.status.state.is_terminal() {
+            return self.hold(format!("{}, which failed", task.name()), None);
         }
         if task.desired == Desired::Stop(StopReason::Moved) {
             return self.hold(format!("{} to move to another node", task.name()), None);
         }
-        match proven(state, service, task, clock) {
+        match stability::proven(state, service, task, clock) {
             Ok(()) if older_lives => self.hold(format!("the task that {} replaces to stop", task.name()), None),
             Ok(()) => {
                 let up = clock.since_transition(task);
@@ -238,7 +255,7 @@ impl RolloutProgress {
 
     fn hold(&mut self, what: String, left: Option<Duration>) {
         match &mut self.hold {
-            None => self.hold = Some(Hold { what, left }),
+            None => self.hold = Some(Wait { what, left }),
             Some(hold) => hold.left = hold.left.into_iter().chain(left).min(),
         }
     }
@@ -257,12 +274,12 @@ impl RolloutProgress {
         }
     }
 
-    fn waits_for(&self, service: &Service, clock: &Clock) -> Option<Hold> {
+    fn waits_for(&self, service: &Service, clock: &Clock) -> Option<Wait> {
         if let Some(hold) = &self.hold {
-            return Some(Hold { what: hold.what.clone(), left: hold.left });
+            return Some(hold.clone());
         }
         let left = service.update_policy().delay.saturating_sub(self.last_up?);
         let until = clock.now.plus(left);
-        (!left.is_zero()).then(|| Hold { what: format!("the delay between batches, until {until}"), left: Some(left) })
+        (!left.is_zero()).then(|| Wait { what: format!("the delay between batches, until {until}"), left: Some(left) })
     }
 }

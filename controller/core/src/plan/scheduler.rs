@@ -28,7 +28,10 @@ use roster_model::{
 
 pub(super) use self::{balance::Spread, explain::MAX_REJECTIONS};
 use self::{ranking::Ranking, score::Rank, sticky_node::home};
-use super::volumes::{self, Data, Pin};
+use super::{
+    stability,
+    volumes::{self, Data, Pin},
+};
 use crate::state::{ClusterState, Service};
 
 /// What a task requires of a node.
@@ -50,6 +53,8 @@ pub(super) struct Requirements<'a> {
     pins: Vec<Pin<'a>>,
     /// The node that has the replica's anonymous volumes, which is preferred however uneven that leaves the service.
     anonymous_volumes_on: Option<&'a NodeId>,
+    /// The nodes on which the replica keeps failing, the most recent last. Any other node is preferred.
+    failed_on: Vec<&'a NodeId>,
 }
 
 /// The nodes, with the resources reserved on each.
@@ -97,7 +102,11 @@ impl<'a> Requirements<'a> {
         // Global replicas and plain containers have only one node, and are not started there while it is paused.
         let can_move = service.is_applied() && matches!(slot, Slot::Replica(_));
         let anonymous_volumes_on = (has_anonymous_volumes && can_move).then(last_node).flatten();
-        Some(Self { features, pins, anonymous_volumes_on, ..Self::of_placed(service, slot, version)? })
+        let mut failed_on = stability::nodes_to_avoid(state.slot(&service.id, slot), version);
+        if failed_on.last().is_some_and(|node| volumes::may_have_data_on(state, service, slot, node)) {
+            failed_on.clear();
+        }
+        Some(Self { features, pins, failed_on, anonymous_volumes_on, ..Self::of_placed(service, slot, version)? })
     }
 
     /// The resources that an assigned task occupies on its node, without the requirements that only matter for placing
@@ -122,6 +131,7 @@ impl<'a> Requirements<'a> {
             features: Vec::new(),
             pins: Vec::new(),
             anonymous_volumes_on: None,
+            failed_on: Vec::new(),
         })
     }
 
@@ -199,7 +209,7 @@ impl Hosts {
         };
         let can_return = |place: &usize| self.hosts.get(*place).is_some_and(|host| filter::can_return(host, ask));
         let with_data = ask.anonymous_volumes_on.and_then(|node| self.place(node)).filter(can_return);
-        let taken = with_data.or(home.filter(stays)).or(best);
+        let taken = with_data.or_else(|| self.after_failures(&ranking, ask)).or(home.filter(stays)).or(best);
         if let Some(host) = taken.and_then(|place| self.hosts.get_mut(place)) {
             host.promise(ask);
         }
@@ -209,6 +219,25 @@ impl Hosts {
         }
         self.ranking = Some(ranking);
         taken.and_then(|place| self.hosts.get(place)).map(|host| host.node.id.clone())
+    }
+
+    /// For a replica that keeps failing: the best node on which it has not, or else the one that it tried longest ago.
+    fn after_failures(&self, ranking: &Ranking, ask: &Requirements<'_>) -> Option<usize> {
+        ask.failed_on.first()?;
+        let able = self.hosts.iter().enumerate().filter(|(_, host)| filter::rejection(host, ask).is_none());
+        let last_failure = |host: &Host| ask.failed_on.iter().rposition(|node| **node == host.node.id);
+        able.min_by_key(|(place, host)| (last_failure(host), ranking.crowd(*place), score::rank(host, 0)))
+            .map(|it| it.0)
+    }
+
+    /// Whether the task's node could run its service's latest spec instead of it.
+    pub(super) fn fits_after_update(mut self, state: &ClusterState, service: &Service, task: &Task) -> bool {
+        let old = Requirements::of_placed(service, &task.slot, task.spec_version);
+        let new = Requirements::of(state, service, &task.slot, service.spec_version);
+        let host = task.node.as_ref().and_then(|node| self.get_mut(node));
+        let (Some(host), Some(old), Some(new)) = (host, old, new) else { return false };
+        host.release(&old);
+        filter::can_restart(host, &new)
     }
 
     /// Fallback for a task that no node takes: its predecessor's node, even if that takes no new tasks. Otherwise one

@@ -13,11 +13,11 @@ use super::{
     cron,
     desired_slots::DesiredSlots,
     draft::{Creation, Draft},
-    hold,
+    failed_update, hold,
     lost::{Reachability, reachability},
     partner, rebalance, removal,
     restart::{self, Restart},
-    rollback, rollout, spec_version,
+    rollback, rollout, stability,
     volumes::{self, Data},
 };
 use crate::state::{Service, command::Change};
@@ -40,11 +40,15 @@ pub(super) fn reconcile_service(draft: &mut Draft, service: &Arc<Service>) {
     let service = &rollback::reconcile(draft, service);
     let service = &cron::reconcile(draft, service);
     let wanted = DesiredSlots::of(&draft.state, service, &draft.clock);
-    // A held rollout may start tasks of an earlier spec, which `rollout` must then see.
+    let service = &failed_update::reconcile(draft, service, &wanted);
     if !service.rollout.is_held()
         && let Some(slots) = draft.unsteady_slots(service, &wanted)
     {
-        reconcile_slots(draft, service, &slots);
+        // A slot may restart with an earlier spec, which `rollout` must then see.
+        if reconcile_slots(draft, service, &slots) && !draft.state.tasks_now(&service.id).all_run(service.spec_version)
+        {
+            rollout::reconcile(draft, service, &wanted);
+        }
         return;
     }
     let mut surplus: Vec<Slot> =
@@ -150,15 +154,16 @@ fn keep(draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>) -> bool {
     false
 }
 
-/// Whether a start-first replacement with the latest spec was started for this task and has terminated.
+/// Whether a start-first replacement with the latest spec was started for this task, has terminated, and is retried.
 fn hand_over_failed(draft: &Draft, service: &Service, task: &Task) -> bool {
     let newest = draft.state.newest_task(&service.id, &task.slot);
-    newest.is_some_and(|newest| newest.id != task.id && newest.spec_version == service.spec_version)
+    !service.is_held_as_failed()
+        && newest.is_some_and(|newest| newest.id != task.id && newest.spec_version == service.spec_version)
 }
 
 /// A start-first update or move: stops the older task once the newest has proved to work.
 fn hand_over(draft: &mut Draft, service: &Arc<Service>, older: &[&Arc<Task>], newest: &Arc<Task>) -> bool {
-    if newest.spec_version != spec_version::next_version(&draft.state, service, Some(newest)) {
+    if newest.spec_version != draft.next_version(service, Some(newest)) {
         stop(draft, newest, rollout::outdated(&draft.state, service, newest));
         // The older task is the slot's only one again.
         return true;
@@ -187,10 +192,11 @@ fn hand_over(draft: &mut Draft, service: &Arc<Service>, older: &[&Arc<Task>], ne
             return false;
         }
     }
-    let proof = match by_choice {
-        true => rebalance::proven(service, newest, &draft.clock),
-        false => rollout::proven(&draft.state, service, newest, &draft.clock),
-    };
+    let stable = |task: &Task| stability::stable(&draft.state, service, task, &draft.clock);
+    // A move never trades a stable task for one that is not.
+    let is_careful = by_choice || older.iter().any(|it| it.spec_version == newest.spec_version && stable(it).is_ok());
+    let proof =
+        if is_careful { stable(newest) } else { stability::proven(&draft.state, service, newest, &draft.clock) };
     match proof {
         Ok(()) => {
             for task in older {
@@ -210,7 +216,7 @@ fn hand_over(draft: &mut Draft, service: &Arc<Service>, older: &[&Arc<Task>], ne
 /// Reconciles a task that has no node yet.
 fn wait(draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>) -> bool {
     // A job's pending run keeps its spec, even if the next run will have another.
-    if task.spec_version != spec_version::next_version(&draft.state, service, Some(task)) && !service.awaits_run() {
+    if task.spec_version != draft.next_version(service, Some(task)) && !service.awaits_run() {
         stop(draft, task, rollout::outdated(&draft.state, service, task));
         return true;
     }
@@ -242,7 +248,7 @@ pub(super) fn refill(draft: &mut Draft, service: &Arc<Service>, slot: &Slot) {
         return;
     }
     let last = draft.state.newest_task(&service.id, slot).cloned();
-    let version = spec_version::next_version(&draft.state, service, last.as_deref());
+    let version = draft.next_version(service, last.as_deref());
     let creation = |attempt| Creation {
         service: Arc::clone(service),
         slot: slot.clone(),
@@ -251,7 +257,7 @@ pub(super) fn refill(draft: &mut Draft, service: &Arc<Service>, slot: &Slot) {
         replaces: last.as_ref().map(|task| task.id.clone()),
     };
     let Some(last) = &last else { return draft.create(creation(0)) };
-    match restart::decide(&draft.state, service, last, &draft.clock) {
+    match restart::decide(&draft.state, service, last, version, &draft.clock) {
         Restart::Now { attempt } => draft.create(creation(attempt)),
         Restart::After { left, attempt, cause } => {
             let until = draft.clock.now.plus(left);
@@ -273,7 +279,7 @@ fn move_away(draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>, node: 
         draft.push(Change::OrphanTask { task: task.id.clone(), cause: Cause::NodeLost { node } });
         return;
     }
-    let version = spec_version::next_version(&draft.state, service, Some(task));
+    let version = draft.next_version(service, Some(task));
     let creation = Creation {
         service: Arc::clone(service),
         slot: task.slot.clone(),
@@ -286,7 +292,7 @@ fn move_away(draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>, node: 
         draft.create_on(creation, other);
         return;
     }
-    if let Some(cause) = draft.waits_for_dependencies(service) {
+    if let Some(cause) = draft.waits_for_dependencies(service, version) {
         explain(draft, task, cause);
         return;
     }

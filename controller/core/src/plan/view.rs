@@ -6,10 +6,11 @@ use roster_model::{
     cause::Cause,
     id::{ServiceId, Slot},
     report::ServiceView,
+    service_state::Assessment,
     task::{Desired, Task, TaskState},
 };
 
-use super::{clock::Clock, cron, desired_slots::DesiredSlots, removal, restart, rollout};
+use super::{assessment::assess, clock::Clock, cron, desired_slots::DesiredSlots, removal, restart, rollout};
 use crate::state::{ClusterState, Service};
 
 /// `None` when there is no such service.
@@ -19,6 +20,10 @@ use crate::state::{ClusterState, Service};
 pub fn service_view(state: &ClusterState, id: &ServiceId, clock: &Clock) -> Option<ServiceView> {
     let service = state.services.get(id)?;
     let wanted = DesiredSlots::of(state, service, clock);
+    let (waits, blocked_update) = match removal::waits_for(state, service) {
+        Some(task) => (Some(format!("waits for {} to stop", task.name())), None),
+        None => rollout::waits(state, service, &wanted, clock).unzip(),
+    };
     let mut view = ServiceView {
         id: id.clone(),
         spec: service.spec.clone(),
@@ -31,10 +36,7 @@ pub fn service_view(state: &ClusterState, id: &ServiceId, clock: &Clock) -> Opti
         finished: 0,
         removing: service.removing,
         converged: !service.removing && service.rebalance.is_none(),
-        waits: match removal::waits_for(state, service) {
-            Some(task) => Some(format!("waits for {} to stop", task.name())),
-            None => rollout::waits(state, service, &wanted, clock),
-        },
+        waits,
         created: service.created,
         updated_at: service.updated_at,
         one_off: service.one_off.as_ref().map(|it| it.of.clone()),
@@ -44,20 +46,23 @@ pub fn service_view(state: &ClusterState, id: &ServiceId, clock: &Clock) -> Opti
         runs: cron::view(state, service, clock),
         scaled: service.scaled.clone(),
         unmeasured: service.unmeasured.clone(),
-        local_data: state.local_data(service),
+        local_data: state.local_data_warnings(service),
         waits_for_node: None,
         addresses: service.addresses.clone(),
         stopped: state.is_stopped(service),
         container: service.container.clone(),
+        assessment: Assessment::default(),
     };
     if view.stopped && !service.removing {
         view.up = u32::try_from(state.tasks_of(id).filter(|task| state.is_up(task)).count()).unwrap_or(u32::MAX);
         (view.wanted, view.waits, view.converged) = (0, None, !state.has_live_task(id));
         return Some(view);
     }
-    for slot in wanted.slots() {
-        count_slot(state, service, &slot, &mut view);
+    let slots = wanted.slots();
+    for slot in &slots {
+        count_slot(state, service, slot, &mut view);
     }
+    view.assessment = Assessment { blocked_update: blocked_update.flatten(), ..assess(state, service, &slots, clock) };
     let surplus = state.slots_of(id).any(|slot| !wanted.contains(slot));
     view.converged &= !surplus;
     Some(view)

@@ -14,6 +14,8 @@ use roster_model::{
 };
 
 use super::{
+    budget::{Budget, Disruption},
+    clock::Clock,
     restart,
     scheduler::{Hosts, Requirements},
 };
@@ -133,6 +135,18 @@ impl<'a> VolumeGroup<'a> {
         self.tasks().find(|task| self.state.services.get(&task.service).is_some_and(|it| runs_once(it, task)))
     }
 
+    /// What the disruption budgets of the group's services wait for before its replicas may stop.
+    pub fn waits_for(&self, clock: &Clock) -> Option<String> {
+        let serving: BTreeSet<_> =
+            self.tasks().filter(|task| self.state.is_up(task)).map(|task| &task.service).collect();
+        serving.into_iter().find_map(|id| {
+            let slots: Vec<_> = self.members.iter().filter(|it| it.service.id == *id).map(|it| &it.slot).collect();
+            let budget =
+                Budget::new(self.state, self.state.services.get(id)?, Disruption::Move, &BTreeSet::new(), clock);
+            budget.allows(&slots).err().map(|wait| wait.what)
+        })
+    }
+
     /// The images that the replicas need on the new node.
     pub fn images(&self) -> BTreeSet<String> {
         let services = self.members.iter().map(|member| member.service).filter(|service| service.is_applied());
@@ -141,7 +155,8 @@ impl<'a> VolumeGroup<'a> {
 
     /// The data of each service that stays behind.
     pub fn left_behind(&self) -> BTreeMap<&'a ServiceId, Vec<String>> {
-        let left = self.members.iter().map(|member| (&member.service.id, self.state.local_data(member.service)));
+        let left =
+            self.members.iter().map(|member| (&member.service.id, self.state.local_data_warnings(member.service)));
         left.filter(|(_, data)| !data.is_empty()).collect()
     }
 }

@@ -69,3 +69,13 @@ pub(super) fn keeps<'a>(state: &'a ClusterState, service: &'a Service, slot: &Sl
     let is_sole = |pin: &&Pin<'_>| matches!(pin.data, Data::Volume(_)) || pin.nodes.len() == 1;
     pins.iter().filter(is_sole).find(|pin| pin.nodes.contains(node)).map(|pin| pin.data)
 }
+
+/// Whether the replica, or one that shares its namespaces and so follows it, may have written to the node's disk.
+pub(super) fn may_have_data_on(state: &ClusterState, service: &Service, slot: &Slot, node: &NodeId) -> bool {
+    let follows =
+        |it: &Service| it.id.stack == service.id.stack && it.spec.task.shares_with() == Some(&service.id.name);
+    state.services.values().filter(|it| it.id == service.id || follows(it)).any(|it| {
+        let has_files = it.has_anonymous_volumes() && state.last_node(it, slot) == Some(node);
+        has_files || it.spec.task.writable_sources().next().is_some() || keeps(state, it, slot, node).is_some()
+    })
+}

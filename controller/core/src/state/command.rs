@@ -19,7 +19,7 @@ use roster_model::{
     incident::Incident,
     node::{Availability, NodeDescription},
     spec::{Connection, FileId, NetworkSpec, Sealed, ServiceSpec, StackSpec, VolumeSpec},
-    task::TaskReport,
+    task::{PastRuns, TaskReport},
     time::Timestamp,
 };
 use serde::{Deserialize, Serialize};
@@ -446,6 +446,8 @@ pub enum Change {
         replaces: Option<TaskId>,
         /// Why the task is pending, if the same plan does not assign it.
         cause: Option<Cause>,
+        #[serde(default, skip_serializing_if = "super::is_default")]
+        past: PastRuns,
     },
     AssignTask {
         task: TaskId,
@@ -516,6 +518,10 @@ pub enum Change {
     },
     /// Ends the trial of the service's update, which has proved to work.
     Settle {
+        service: ServiceId,
+    },
+    /// Makes a failed update wait for the user, because the tasks that show its failure are about to go.
+    HoldUpdate {
         service: ServiceId,
     },
     /// Completes a requested rebalancing: the service is spread as evenly as possible.

@@ -3,13 +3,15 @@
 use std::{ops::RangeInclusive, sync::Arc};
 
 use roster_model::{
-    cause::{Cause, StopReason},
+    cause::{Cause, RejectReason, Rejection, StopReason},
     spec::{ServiceSpec, TaskSpec},
-    task::Desired,
+    task::{Desired, PastRuns},
 };
 
 use super::{ClusterState, Rollout, Service};
-use crate::protocol::{ANONYMOUS_VOLUMES, DATA, FEATURES, MOVES, PLAIN, PROBES, needed_for};
+use crate::protocol::{
+    ANONYMOUS_VOLUMES, DATA, FEATURES, MOVES, PAST_RUNS, PLAIN, PROBES, RESOURCE_CONDITIONS, needed_for,
+};
 
 impl ClusterState {
     /// The protocol versions in `own` that a new controller may join with.
@@ -36,8 +38,15 @@ impl ClusterState {
             || !self.volume_copies.is_empty()
             || self.services.values().any(|service| !service.volume_templates.is_empty());
         let needs_last_nodes = self.records_last_nodes() && self.services.values().any(|it| !it.last_nodes.is_empty());
+        let is_full = |rejection: &Rejection| rejection.reason == RejectReason::DiskFull;
+        let needs_conditions = self.nodes.values().any(|node| node.disk_pressure().is_some())
+            || self.tasks.values().any(|task| task.status.oom_kills > 0)
+            || self
+                .holds_cause(|cause| matches!(cause, Cause::NoNode { rejections } if rejections.iter().any(is_full)));
         let needed = [
+            (needs_conditions, RESOURCE_CONDITIONS),
             (needs_features, FEATURES),
+            (self.tasks.values().any(|task| task.past != PastRuns::default()), PAST_RUNS),
             (needs_data, DATA),
             (needs_plain, PLAIN),
             (needs_moves, MOVES),

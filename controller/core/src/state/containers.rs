@@ -58,6 +58,7 @@ impl ClusterState {
     pub fn placeholder_task(&self, service: &Service) -> Option<Task> {
         let container = service.container.as_ref()?;
         Some(Task {
+            past: Default::default(),
             id: TaskId::of_container(&service.id),
             service: service.id.clone(),
             slot: SLOT,

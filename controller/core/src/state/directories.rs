@@ -114,6 +114,16 @@ impl ClusterState {
         let sources = sources.into_iter().map(|source| format!("{} (unless it is shared storage)", source.display()));
         anonymous.then(|| "its anonymous volumes".to_owned()).into_iter().chain(sources).collect()
     }
+
+    /// [`Self::local_data`] for messages that are not events, and so may change between releases.
+    pub fn local_data_warnings(&self, service: &Service) -> Vec<String> {
+        let (mut data, spec) = (self.local_data(service), service.task_spec());
+        // Nothing records that a named volume has taken the place of an image's `VOLUME`.
+        if service.has_image_volumes && !spec.has_anonymous_volumes() && spec.volumes().next().is_some() {
+            data[0] += " (unless named volumes cover each VOLUME of its image)";
+        }
+        data
+    }
 }
 
 #[cfg(test)]

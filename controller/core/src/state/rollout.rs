@@ -66,6 +66,11 @@ impl Rollout {
 }
 
 impl Service {
+    /// Whether the planner has put a failed update on hold.
+    pub fn is_held_as_failed(&self) -> bool {
+        self.rollout.canary && self.spec.canary == 0
+    }
+
     /// Why no further replica is updated for now.
     pub fn hold(&self) -> Option<RolloutHold> {
         let canary = || self.rollout.canary.then_some(RolloutHold::Canary { replicas: self.spec.canary });

@@ -54,6 +54,11 @@ impl Tasks {
         self.versions.keys().all(|other| *other == version)
     }
 
+    /// Whether a live task has this spec version.
+    pub(crate) fn any_runs(&self, version: Version) -> bool {
+        self.versions.contains_key(&version)
+    }
+
     /// The nodes that are the sticky node of any slot, in order, each with the number of those slots.
     pub(crate) fn sticky_nodes(&self) -> impl Iterator<Item = (&NodeId, &u32)> {
         self.sticky_nodes.iter()

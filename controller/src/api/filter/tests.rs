@@ -34,6 +34,7 @@ fn cluster() -> ClusterState {
         let task: TaskId = id.parse().expect("an id");
         let service: ServiceId = service.parse().expect("an id");
         let create = Change::CreateTask {
+            past: Default::default(),
             task: task.clone(),
             spec_version: state.services[&service].spec_version,
             service,

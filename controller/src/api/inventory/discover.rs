@@ -38,6 +38,7 @@ pub(super) fn service(view: ServiceView) -> ServiceView {
         undone: None,
         local_data: Vec::new(),
         waits_for_node: None,
+        assessment: view.assessment,
     }
 }
 

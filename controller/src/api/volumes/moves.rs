@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use roster_controller_core::{
-    plan::VolumeGroup,
+    plan::{Clock, VolumeGroup, is_stable},
     protocol::MOVES,
     state::{
         ClusterState, MoveOptions, MovePhase, MoveStep, VolumeCopy, VolumeMove,
@@ -41,6 +41,9 @@ pub(super) async fn begin(
     let wanted = request.to.as_deref().map(|node| resolve_node(&state, node)).transpose()?;
     let is_same = |moved: &&Arc<VolumeMove>| !request.revert && wanted.as_ref().is_none_or(|to| *to == moved.to);
     if let Some(moved) = state.move_of(&name).filter(is_same) {
+        if request.force && !request.dry_run {
+            api.volume_moves.force(moved.id);
+        }
         return Ok(view(api, &state, moved));
     }
     let mut options = options(&request)?;
@@ -53,14 +56,22 @@ pub(super) async fn begin(
         let to = group.target(wanted.as_ref()).map_err(refused)?;
         let sizes = survey::ask(&api.broker, group.node, survey::listing(&group.volumes, true)).await?;
         options.bytes = survey::listed(group.node, sizes).iter().filter_map(|volume| volume.bytes).sum();
-        let described = wire::VolumeMove { bytes: options.bytes, ..described(&group, &to) };
+        let mut described = wire::VolumeMove { bytes: options.bytes, ..described(&group, &to) };
+        if !request.force
+            && let Some(what) = group.waits_for(&api.cluster.clock(&state))
+        {
+            described.warnings.push(format!("the move waits for {what}; --force overrides that"));
+        }
         (described, Command::BeginMove { volumes: group.volumes, to, options })
     };
     if request.dry_run {
         return Ok(described);
     }
-    let id = change(&api.cluster, id, command).await?.version.0;
-    Ok(wire::VolumeMove { id, phase: Phase::Copying.into(), ..described })
+    let id = change(&api.cluster, id, command).await?.version;
+    if request.force {
+        api.volume_moves.force(id);
+    }
+    Ok(wire::VolumeMove { id: id.0, phase: Phase::Copying.into(), ..described })
 }
 
 fn options(request: &wire::MoveVolumeRequest) -> Result<MoveOptions, Status> {
@@ -179,8 +190,12 @@ pub(super) fn view(api: &Api, state: &ClusterState, moved: &VolumeMove) -> wire:
         MovePhase::Done => (Phase::Done, String::new()),
         MovePhase::Aborted { reason } => (Phase::Aborted, reason.clone()),
     };
+    let clock = api.cluster.clock(state);
+    let is_settling = |(service, slot): &(ServiceId, Slot)| {
+        state.current_task(service, slot).is_some_and(|task| state.is_up(task) && !is_stable(state, task, &clock))
+    };
     let not_up =
-        |(service, slot): &(ServiceId, Slot)| Some((replica(service, slot), why_not_up(state, service, slot)?));
+        |(service, slot): &(ServiceId, Slot)| Some((replica(service, slot), why_not_up(state, service, slot, &clock)?));
     let left = state.volume_copies.values().filter(|copy| copy.moved_by == moved.id && copy.is_restorable());
     wire::VolumeMove {
         id: moved.id.0,
@@ -194,19 +209,25 @@ pub(super) fn view(api: &Api, state: &ClusterState, moved: &VolumeMove) -> wire:
         reason,
         replicas: moved.stopped.iter().map(|(service, slot)| replica(service, slot)).collect(),
         not_up: moved.stopped.iter().filter(|_| phase == Phase::Done).filter_map(not_up).collect(),
+        blocked: phase == Phase::Copying && progress.is_blocked,
+        settling: phase == Phase::Done && moved.stopped.iter().any(is_settling),
         old_copies: left.map(|copy| copy.name.to_string()).collect(),
         ..Default::default()
     }
 }
 
 /// `None` if the replica is up, has completed, or is no longer wanted.
-fn why_not_up(state: &ClusterState, id: &ServiceId, slot: &Slot) -> Option<String> {
+fn why_not_up(state: &ClusterState, id: &ServiceId, slot: &Slot, clock: &Clock) -> Option<String> {
     state.services.get(id).filter(|it| it.is_applied() && !it.removing && !it.stopped && it.replicas() != Some(0))?;
     let task = state.current_task(id, slot)?;
     let is_surplus = task.desired == Desired::Stop(StopReason::ScaledDown);
     let has_completed = task.status.state == TaskState::Complete && task.desired == Desired::Run;
-    let why = || task.status.cause.as_ref().map_or_else(|| "it is starting".to_owned(), ToString::to_string);
-    (!state.is_up(task) && !is_surplus && !has_completed).then(why)
+    let (is_up, activity) = match task.attempt {
+        0 => (state.is_up(task), "it is starting"),
+        _ => (is_stable(state, task, clock), "it has failed, and is starting again"),
+    };
+    let why = || task.status.cause.as_ref().map_or_else(|| activity.to_owned(), ToString::to_string);
+    (!is_up && !is_surplus && !has_completed).then(why)
 }
 
 pub(super) fn cancellation(state: &ClusterState, name: &VolumeName) -> Result<Command, Status> {

@@ -46,6 +46,7 @@ fn make(state: &mut ClusterState, change: &Change) {
         Change::Task { number, node, network, state: reached, stops } => {
             let service = format!("s/{}", number % 3).parse().expect("a service");
             let task = Task {
+                past: Default::default(),
                 container: None,
                 id: name("t", number),
                 service,

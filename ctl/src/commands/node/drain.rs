@@ -1,5 +1,5 @@
 //! `node drain`: moves all tasks off nodes, and reports which moved where and which are stuck, until the nodes are
-//! empty or the timeout expires.
+//! empty and the moved replicas are up, or the timeout expires.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,6 +13,7 @@ use roster_model::{
     id::{ServiceId, Slot, TaskId},
     node::Availability as Wanted,
     report::ServiceView,
+    service_state::Problem,
     spec::RestartCondition,
     task::{Desired, Task, TaskState},
     units::HumanDuration,
@@ -24,6 +25,7 @@ use super::{drain_volumes, set};
 use crate::{
     cli::Drain,
     commands::{
+        force,
         node_list::{listed, no_such},
         now, write_out,
     },
@@ -38,59 +40,101 @@ const MAX_TASKS_SHOWN: usize = 5;
 
 pub(super) async fn drain(args: Drain, options: &ConnectOptions) -> Result<Outcome, Error> {
     let client = &mut roster_client::control(options).await?;
-    let names: BTreeSet<String> = args.nodes.nodes.into_iter().collect();
-    begin(client, &names).await?;
+    let names: BTreeSet<String> = args.nodes.nodes.iter().cloned().collect();
+    let services = services(client).await?;
+    let tasks = begin(client, &names).await?;
     let spoken = names.iter().cloned().collect::<Vec<_>>().join(", ");
+    let began = Instant::now();
     if args.detach {
+        for task in &tasks {
+            if task.container.is_some() || services.iter().any(|view| view.id == task.service && runs_once(view)) {
+                anstream::eprintln!("{} stays: {}", full_name(task), clean(&why(task, &services)));
+            } else if let Some(data) = local_data(&services, task) {
+                anstream::eprintln!("{} leaves behind {}", full_name(task), clean(&data));
+            }
+        }
+        drain_volumes::warn_of_remaining(options, &names, &services).await;
         write_out(&format!("{spoken}: being drained; `rctl ps --node NODE` shows what is left\n"))?;
         return Ok(Outcome::Done);
     }
-    let began = Instant::now();
-    let services: Vec<ServiceView> =
-        all(roster_client::services(client, wire::ListServicesRequest::default()).await?.services)?;
-    if args.volumes
-        && drain_volumes::move_all(options, &names, &services, &args.limits, args.timeout).await? == Outcome::Detached
-    {
+    if !tasks.is_empty() {
+        anstream::eprintln!("{} to leave", counted(tasks.len()));
+    }
+    if args.volumes && drain_volumes::move_all(options, &names, &services, &args).await? == Outcome::Detached {
         return Ok(Outcome::Detached);
     }
-    let mut departure = DrainTracker { services, ..DrainTracker::default() };
+    let mut departure = DrainTracker {
+        forced: if args.force { tasks.iter().map(|task| task.id.clone()).collect() } else { BTreeSet::new() },
+        leaving: tasks.into_iter().map(|task| ((task.service.clone(), task.slot.clone()), task)).collect(),
+        looping: services
+            .iter()
+            .filter(|it| it.assessment.problem == Some(Problem::CrashLooping))
+            .map(|it| it.id.clone())
+            .collect(),
+        services,
+        ..DrainTracker::default()
+    };
     let left = tokio::select! {
-        left = departure.watch(client, &names, args.timeout) => left?,
+        left = departure.watch(client, options, &names, args.timeout) => left?,
         interrupt = tokio::signal::ctrl_c() => {
             interrupt.map_err(|error| Error::io("cannot listen for Ctrl-C", error))?;
             anstream::eprintln!("Stopped waiting. Draining continues; `rctl ps --node NODE` shows what is left.");
             return Ok(Outcome::Detached);
         }
     };
-    if left.is_empty() {
+    if left.is_empty() && departure.not_up.is_empty() {
         write_out(&format!("{spoken}: drained, in {}\n", HumanDuration(began.elapsed())))?;
+        drain_volumes::warn_of_remaining(options, &names, &departure.services).await;
         return Ok(Outcome::Done);
     }
     let waited = if args.timeout.is_zero() { began.elapsed() } else { began.elapsed().min(args.timeout) };
-    Err(Error::NotConverged { summary: stays(&left, &departure.services, waited, &names), details: String::new() })
+    let summary = if left.is_empty() {
+        format!("{spoken}: drained, but not all replicas are up after {}:", HumanDuration(waited))
+    } else {
+        stays(&left, &departure.services, waited, &names)
+    };
+    let not_up = |task: &Task| {
+        let why = task.status.cause.as_ref().map_or_else(|| lists::state(task), |cause| lists::cause(cause, now()));
+        format!("\n{} has left, but is not up: {}", full_name(task), clean(&why))
+    };
+    Err(Error::NotConverged { summary, details: departure.not_up.iter().take(MAX_TASKS_SHOWN).map(not_up).collect() })
 }
 
+async fn services(client: &Client) -> Result<Vec<ServiceView>, Error> {
+    Ok(all(roster_client::services(client, wire::ListServicesRequest::default()).await?.services)?)
+}
+
+/// Returns the tasks that were on the nodes.
+///
 /// With several nodes, pauses all of them first, so that none receives the tasks that leave another.
-async fn begin(client: &mut Client, names: &BTreeSet<String>) -> Result<(), Error> {
+async fn begin(client: &mut Client, names: &BTreeSet<String>) -> Result<Vec<Task>, Error> {
     let known = listed(client).await?.nodes;
     let node = |name: &String| known.iter().find(|node| node.id.as_str() == *name).ok_or_else(|| no_such(name));
     let nodes = names.iter().map(node).collect::<Result<Vec<_>, _>>()?;
     for node in nodes.iter().filter(|node| names.len() > 1 && node.availability == Wanted::Active) {
         set(client, node.id.as_str(), Availability::Pause).await?;
     }
+    let tasks = left_on(client, names).await?;
     for name in names {
         set(client, name, Availability::Drain).await?;
     }
-    Ok(())
+    Ok(tasks)
 }
 
 /// Tracks the tasks that leave the nodes, and what was already reported.
 #[derive(Debug, Default)]
 struct DrainTracker {
-    here: BTreeMap<TaskId, Task>,
-    /// Tasks that have left, but whose new node is not known yet.
-    away: BTreeMap<(ServiceId, Slot), Task>,
-    stuck: BTreeSet<TaskId>,
+    /// The task that each replica had on the nodes, until its replacement is up.
+    leaving: BTreeMap<(ServiceId, Slot), Task>,
+    /// The replacements that were not up at the last poll.
+    not_up: Vec<Task>,
+    /// When each replacement was first seen to be up.
+    up_since: BTreeMap<TaskId, Instant>,
+    /// The tasks that `--force` may stop. Their replacements are not among them, because these may restart in place.
+    forced: BTreeSet<TaskId>,
+    /// The services that were crash-looping when the drain began.
+    looping: BTreeSet<ServiceId>,
+    printed: BTreeSet<String>,
     services: Vec<ServiceView>,
 }
 
@@ -99,38 +143,52 @@ impl DrainTracker {
     async fn watch(
         &mut self,
         client: &mut Client,
+        options: &ConnectOptions,
         nodes: &BTreeSet<String>,
         timeout: Duration,
     ) -> Result<Vec<Task>, Error> {
         let began = Instant::now();
         loop {
             let left = left_on(client, nodes).await?;
-            if self.here.is_empty() && self.away.is_empty() && !left.is_empty() {
-                anstream::eprintln!("{} to leave", counted(left.len()));
-            }
-            for task in left.iter().filter(|task| matches!(task.status.cause, Some(Cause::NoNode { .. }))) {
-                if let Some(cause) = task.status.cause.as_ref().filter(|_| self.stuck.insert(task.id.clone())) {
-                    let why = if is_pinned(task) { why(task, &self.services) } else { lists::cause(cause, now()) };
-                    anstream::eprintln!("{} stays: {}", full_name(task), clean(&why));
-                }
-            }
-            let now_here = left.iter().map(|task| (task.id.clone(), task.clone())).collect();
-            let before = std::mem::replace(&mut self.here, now_here);
-            let gone = before.into_values().filter(|task| !self.here.contains_key(&task.id));
-            self.away.extend(gone.map(|task| ((task.service.clone(), task.slot.clone()), task)));
-            self.follow(client).await?;
-            let over = timeout > Duration::ZERO && began.elapsed() >= timeout;
-            if over || self.away.is_empty() && left.iter().all(is_pinned) {
+            self.services = services(client).await?;
+            let blocked = self.services.iter().filter_map(|view| view.assessment.blocked_moves.as_ref());
+            force::restart(blocked.flat_map(|it| &it.tasks).filter(|task| self.forced.contains(*task)), options)
+                .await?;
+            let is_moving = self.follow(client, &left).await?;
+            // As in an apply, the monitor period may extend past the timeout.
+            let is_settling = left.is_empty() && self.not_up.is_empty();
+            let over = timeout > Duration::ZERO && began.elapsed() >= timeout && !is_settling;
+            if over || !is_moving && left.iter().all(is_pinned) {
                 return Ok(left);
             }
+            self.report_waits(&left);
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Reports the new nodes of the tasks that left.
-    async fn follow(&mut self, client: &Client) -> Result<(), Error> {
-        let services: BTreeSet<ServiceId> = self.away.keys().map(|(service, _)| service.clone()).collect();
-        for service in services {
+    fn report_waits(&mut self, left: &[Task]) {
+        let stuck =
+            left.iter().filter(|task| matches!(task.status.cause, Some(Cause::NoNode { .. })) && !is_pinned(task));
+        let stuck = stuck.map(|task| format!("{} stays: {}", full_name(task), why(task, &self.services)));
+        let blocked = self
+            .services
+            .iter()
+            .filter(|view| self.forced.is_empty() && left.iter().any(|task| task.service == view.id));
+        let blocked = blocked
+            .filter_map(|it| Some(format!("{} waits for {}", it.id, it.assessment.blocked_moves.as_ref()?.waits_for)));
+        for line in stuck.chain(blocked).filter(|line| self.printed.insert(line.clone())) {
+            anstream::eprintln!("{}", clean(&line));
+        }
+    }
+
+    /// Reports the new nodes of the replicas that are no longer among `left`. Returns whether any has yet to come up.
+    async fn follow(&mut self, client: &Client, left: &[Task]) -> Result<bool, Error> {
+        let here: BTreeSet<_> = left.iter().map(|task| (&task.service, &task.slot)).collect();
+        let has_left = |task: &&Task| !here.contains(&(&task.service, &task.slot));
+        let away: Vec<Task> = self.leaving.values().filter(has_left).cloned().collect();
+        self.not_up.clear();
+        for replicas in away.chunk_by(|one, other| one.service == other.service) {
+            let service = &replicas[0].service;
             let filter = wire::Filter { service: Some(service.to_string()), ..Default::default() };
             let request = wire::ListTasksRequest { filter: Some(filter), all: false };
             let current: Vec<Task> = match roster_client::tasks(client, request).await {
@@ -139,25 +197,51 @@ impl DrainTracker {
                 Err(status) if status.code() == tonic::Code::NotFound => Vec::new(),
                 Err(status) => return Err(status.into()),
             };
-            let left = |gone: &Task| match current.iter().find(|task| task.slot == gone.slot) {
-                Some(next) if next.id != gone.id => match (&next.node, &next.status.cause) {
-                    (Some(node), _) => Some(format!("moved to {node}{}", left_behind(&self.services, gone))),
-                    (None, Some(cause)) => Some(format!("left, and is waiting: {}", lists::cause(cause, now()))),
-                    (None, None) => None,
-                },
-                // The replica's replacement is about to be created.
-                Some(same) if matches!(same.slot, Slot::Replica(_)) && same.desired != Desired::Run => None,
-                _ => Some("has stopped".to_owned()),
-            };
-            self.away.retain(|(of, _), gone| {
-                let news = if *of == service { left(gone) } else { None };
-                if let Some(news) = &news {
-                    anstream::eprintln!("{} {}", full_name(gone), clean(news));
+            let current: BTreeMap<&Slot, &Task> = current.iter().map(|task| (&task.slot, task)).collect();
+            for gone in replicas {
+                if let Some(news) = self.outcome(gone, current.get(&gone.slot).copied()) {
+                    anstream::eprintln!("{} {}", full_name(gone), clean(&news));
+                    self.leaving.remove(&(service.clone(), gone.slot.clone()));
                 }
-                news.is_none()
-            });
+            }
         }
-        Ok(())
+        Ok(self.leaving.values().any(|task| has_left(&task)))
+    }
+
+    /// What has become of a replica whose current task is `next`; `None` until that is clear.
+    fn outcome(&mut self, gone: &Task, next: Option<&Task>) -> Option<String> {
+        let view = self.services.iter().find(|view| view.id == gone.service && !view.stopped);
+        let is_replaced = |next: &&Task| {
+            next.id != gone.id
+                || !view.is_some_and(runs_once) && next.desired != Desired::Run && matches!(next.slot, Slot::Replica(_))
+        };
+        let Some((view, next)) = view.zip(next.filter(is_replaced)) else { return Some("has stopped".to_owned()) };
+        let moved = next.node.as_ref().filter(|_| next.id != gone.id).map(|node| {
+            let data = local_data(&self.services, gone).zip(gone.node.as_ref());
+            format!(
+                "moved to {node}{}",
+                data.map(|(data, from)| format!(", and left on {from}: {data}")).unwrap_or_default()
+            )
+        });
+        // The drain is not to blame for a replica that was failing already.
+        let is_looping = gone.attempt > 0 && self.looping.contains(&view.id);
+        if next.id != gone.id
+            && (is_looping || !next.is_up() && !gone.is_up() && (gone.attempt > 0 || gone.status.was_ready))
+        {
+            return Some(format!("{}, but was failing already", moved.as_deref().unwrap_or("has left")));
+        }
+        if next.is_up() && !next.is_unknown() {
+            let up = self.up_since.entry(next.id.clone()).or_insert_with(Instant::now).elapsed();
+            if next.status.is_confirmed() || up >= view.spec.update.monitor {
+                return moved;
+            } else if next.attempt == 0 {
+                return None;
+            }
+        } else if moved.is_some() && next.status.state == TaskState::Complete && view.finished > 0 {
+            return moved;
+        }
+        self.not_up.push(next.clone());
+        None
     }
 }
 
@@ -181,10 +265,13 @@ fn full_name(task: &Task) -> String {
     task.container.as_ref().map_or_else(|| format!("{}/{}", task.service.stack, task.name()), ToString::to_string)
 }
 
-fn left_behind(services: &[ServiceView], gone: &Task) -> String {
-    let view = services.iter().find(|view| view.id == gone.service).filter(|view| !view.local_data.is_empty());
-    let output = |(view, node): (&ServiceView, _)| format!(", and left on {node}: {}", view.local_data.join(", "));
-    view.zip(gone.node.as_ref()).map(output).unwrap_or_default()
+fn local_data(services: &[ServiceView], task: &Task) -> Option<String> {
+    let view = services.iter().find(|view| view.id == task.service && !view.local_data.is_empty())?;
+    Some(view.local_data.join(", "))
+}
+
+fn runs_once(view: &ServiceView) -> bool {
+    view.spec.restart.condition == RestartCondition::Never
 }
 
 fn is_pinned(task: &Task) -> bool {
@@ -228,7 +315,7 @@ fn why(task: &Task, services: &[ServiceView]) -> String {
     let once = services.iter().any(|view| view.id == task.service && view.one_off.is_some());
     let job = |view: &&ServiceView| view.id == task.service && view.runs.is_some();
     let changed = services.iter().find(job).is_some_and(|view| view.spec_version != task.spec_version);
-    let never = |view: &ServiceView| view.id == task.service && view.spec.restart.condition == RestartCondition::Never;
+    let never = |view: &ServiceView| view.id == task.service && runs_once(view);
     if let Some(name) = task.container.as_ref().filter(|_| task.desired == Desired::Run) {
         return format!("a plain container is never moved, because its files are there; `rctl stop {name}` stops it");
     }
@@ -248,6 +335,10 @@ fn why(task: &Task, services: &[ServiceView]) -> String {
             );
         }
         _ => {}
+    }
+    let mut blocked = services.iter().filter_map(|view| view.assessment.blocked_moves.as_ref());
+    if let Some(blocked) = blocked.find(|blocked| blocked.tasks.contains(&task.id)) {
+        return format!("waits for {}; --force moves it anyway", blocked.waits_for);
     }
     match (&task.status.cause, &task.desired) {
         (Some(cause), _) => lists::cause(cause, now()),

@@ -25,13 +25,13 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 const REVERT_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(super) async fn run(args: MoveVolume, client: &mut Volumes) -> Result<Outcome, Error> {
-    let MoveVolume { name, to, dry_run, detach, cancel, timeout, limits } = args;
+    let MoveVolume { name, to, dry_run, detach, cancel, force, timeout, limits } = args;
     if cancel {
         let cancelled = client.cancel_move(wire::CancelVolumeMoveRequest { name: name.clone() }).await;
         cancelled.map_err(|status| unknown(status, "move volumes"))?;
         return write_out(&format!("cancelled the move of {name}\n")).map(|()| Outcome::Done);
     }
-    let moved = begin(client, wire::MoveVolumeRequest { to, dry_run, ..request(name.clone(), &limits) }).await?;
+    let moved = begin(client, wire::MoveVolumeRequest { to, dry_run, force, ..request(name.clone(), &limits) }).await?;
     if dry_run {
         return write_out(&render::dry_run(&moved)).map(|()| Outcome::Done);
     }
@@ -103,13 +103,24 @@ pub(in crate::commands) async fn follow(
             clean(&ended.reason)
         )));
     }
+    if ended.blocked {
+        let summary = format!("{volumes} has not moved after {}: {}\n", HumanDuration(timeout), clean(&ended.reason));
+        let details = format!(
+            "The move continues when it can. `rctl volume move --force {name}` does not wait, and `rctl volume move \
+             --cancel {name}` cancels it."
+        );
+        return Err(Error::NotConverged { summary, details });
+    }
     write_out(&render::done(&ended))?;
     if ended.not_up.is_empty() {
         return Ok(Outcome::Done);
     }
     let summary = format!("not all replicas are up on {} after {}:\n", ended.to, HumanDuration(timeout));
     let replicas: String = ended.not_up.iter().map(|(replica, why)| format!("  {replica}: {}\n", clean(why))).collect();
-    let details = format!("{replicas}`rctl volume revert {name}` returns to the copy on {}.", ended.from);
+    let details = format!(
+        "{replicas}`rctl volume revert {name}` returns to the copy on {0}; after a drain, run `rctl node activate {0}` first.",
+        ended.from
+    );
     Err(Error::NotConverged { summary, details })
 }
 
@@ -120,14 +131,19 @@ async fn watch(
     line: &mut StatusLine,
 ) -> Result<wire::VolumeMove, Error> {
     // When this connection of the nodes was first seen to send, and its count of bytes then.
-    let (mut first, mut done): (Option<(Instant, u64)>, _) = (None, None);
+    let mut first: Option<(Instant, u64)> = None;
+    let mut waiting_since: Option<Instant> = None;
     loop {
         let moves = client.list_moves(wire::ListVolumeMovesRequest {}).await?.into_inner().moves;
         let lost =
             || Error::NotFound("the move is no longer recorded: `rctl volume ls` shows where the data is".to_owned());
         let moved = moves.into_iter().find(|moved| moved.id == id).ok_or_else(lost)?;
-        let mut is_late = || !timeout.is_zero() && done.get_or_insert_with(Instant::now).elapsed() >= timeout;
-        if moved.phase() == Phase::Aborted || moved.phase() == Phase::Done && (moved.not_up.is_empty() || is_late()) {
+        let is_done = moved.phase() == Phase::Done;
+        waiting_since = (is_done || moved.blocked).then(|| waiting_since.unwrap_or_else(Instant::now));
+        let is_late = !timeout.is_zero() && waiting_since.is_some_and(|since| since.elapsed() >= timeout);
+        // As in an apply, the monitor period may extend past the timeout.
+        let has_ended = if is_done && moved.not_up.is_empty() { !moved.settling } else { is_late };
+        if moved.phase() == Phase::Aborted || has_ended {
             return Ok(moved);
         }
         first =
@@ -156,7 +172,11 @@ impl StatusLine {
         if self.is_terminal {
             // Line wrapping is off meanwhile, because only the cursor's line can be replaced.
             eprint!("\r\x1b[K\x1b[?7l{text}\x1b[?7h");
-        } else if self.last.as_ref().is_none_or(|(last, at)| *last != step || at.elapsed() >= LOG_INTERVAL) {
+        } else if self
+            .last
+            .as_ref()
+            .is_none_or(|(last, at)| *last != step || !moved.blocked && at.elapsed() >= LOG_INTERVAL)
+        {
             anstream::eprintln!("{text}");
             self.last = Some((step, Instant::now()));
         }

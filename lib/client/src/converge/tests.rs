@@ -13,6 +13,7 @@ const NOW: Timestamp = Timestamp(1_000_000_000);
 
 fn view(name: &str, up: u32, finished: u32) -> ServiceView {
     ServiceView {
+        assessment: Default::default(),
         addresses: Default::default(),
         container: None,
         stopped: false,
@@ -44,6 +45,7 @@ fn view(name: &str, up: u32, finished: u32) -> ServiceView {
 
 fn task(service: &str, slot: u32, state: TaskState, cause: Option<Cause>) -> Task {
     Task {
+        past: Default::default(),
         container: None,
         id: format!("task{slot}").parse().unwrap(),
         service: service.parse().unwrap(),
@@ -182,6 +184,8 @@ fn an_update_on_hold_stops_the_wait() {
     starting.tasks[0].status.state = TaskState::Starting;
     assert!(matches!(judge(&starting), Verdict::NotYet));
 
+    let failed = RolloutHold::Canary { replicas: 0 };
+    assert!(matches!(judge(&half_way(0, failed)), Verdict::Paused));
     let paused = RolloutHold::Paused(Paused { by: "operator/ann".to_owned(), at: NOW });
     assert!(matches!(judge(&half_way(1, paused.clone())), Verdict::Paused));
     let mut batch = half_way(1, paused);

@@ -83,7 +83,7 @@ impl Shown<'_> {
             "Image": self.image.id,
             "ResolvConfPath": "", "HostnamePath": "", "HostsPath": "", "LogPath": "",
             "Name": format!("/{}", container.name()),
-            "RestartCount": container.ran.as_ref().filter(|_| container.is_plain()).map_or(0, |run| run.task.attempt),
+            "RestartCount": container.ran.as_ref().filter(|_| container.is_plain()).map_or(0, |run| run.task.total_restarts()),
             "Driver": "overlay2",
             "Platform": "linux",
             "MountLabel": "", "ProcessLabel": "",

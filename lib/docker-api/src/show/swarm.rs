@@ -8,6 +8,7 @@ use roster_model::{
     id::Slot,
     node::{Availability, Node, NodeState},
     report::{FileView, NetworkInfo, ServiceView},
+    service_state::{Problem, ServiceState},
     spec::{
         EndpointMode, FailureAction, FileKind, HostAddress, Mode, Mount, NetworkMode, Protocol, RestartCondition,
         Seccomp, ServiceSpec, TaskSpec, UpdateOrder, UpdatePolicy, WHOLE,
@@ -53,11 +54,14 @@ pub(crate) fn service(snapshot: &Snapshot, service: &Service, files: &[FileView]
         (Some(_), true) => Some("rollback_started"),
         (Some(_), false) => Some("rollback_completed"),
         (None, true) if view.hold.is_some() => Some("paused"),
+        (None, _) if view.state() == ServiceState::Problem(Problem::UpdateFailed) => Some("paused"),
         (None, true) => Some("updating"),
+        (None, false) if view.assessment.is_monitored => Some("updating"),
         (None, false) => Some("completed"),
     };
     if let Some(state) = update {
-        let message = view.waits.clone().unwrap_or_else(|| format!("update {state}"));
+        let cause = if state == "paused" { " due to failure or early termination of a task" } else { "" };
+        let message = view.waits.clone().unwrap_or_else(|| format!("update {state}{cause}"));
         shown["UpdateStatus"] = json!({"State": state, "StartedAt": time(view.updated_at), "Message": message});
     }
     shown

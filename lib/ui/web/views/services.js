@@ -26,6 +26,6 @@ export const replicaTable = (tasks, choices = {}) =>
     State: (task) => badge(taskState(task)),
     Host: (task) => hostLink(task.node),
     Since: (task) => age(task.since),
-    Restarts: (task) => task.restarts,
+    Restarts: (task) => task.total_restarts,
     Why: (task) => prose(why(task.cause) || choices[task.id]?.message),
   });

@@ -26,6 +26,11 @@ pub struct Healthcheck {
     pub start_interval: Option<Duration>,
 }
 
+impl Healthcheck {
+    /// Docker's default.
+    pub const DEFAULT_INTERVAL: Duration = Duration::from_secs(30);
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HealthTest {
     /// The image's test.

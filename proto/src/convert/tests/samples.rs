@@ -262,6 +262,7 @@ pub(super) fn causes() -> Vec<Cause> {
                 RejectReason::Down,
                 RejectReason::Paused,
                 RejectReason::Draining,
+                RejectReason::DiskFull,
                 RejectReason::Maintenance { until: at },
                 RejectReason::Cpu { wanted: 2, free: 1 },
                 RejectReason::Memory { wanted: 2, free: 1 },

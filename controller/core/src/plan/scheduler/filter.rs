@@ -62,7 +62,7 @@ pub(super) fn state(host: &Host) -> Option<RejectReason> {
         (NodeState::Down, _) => Some(RejectReason::Down),
         (NodeState::Ready, Availability::Pause) => Some(RejectReason::Paused),
         (NodeState::Ready, Availability::Drain) => Some(RejectReason::Draining),
-        (NodeState::Ready, Availability::Active) => None,
+        (NodeState::Ready, Availability::Active) => host.node.disk_pressure().map(|_| RejectReason::DiskFull),
     }
 }
 

@@ -162,6 +162,7 @@ fn wild_change() -> impl Strategy<Value = Change> {
                 attempt: u32::MAX,
                 replaces: None,
                 cause: None,
+                past: Default::default(),
             }
         }),
         3 => (task(), 0..3_usize).prop_map(|(task, node)| Change::AssignTask {

@@ -30,7 +30,7 @@
 //! image-volumes SERVICE                  a node says that a replica has an anonymous volume
 //! protocol N                             the only controller speaks this version
 //! volume NAME | events TEXT              its record; the events that contain the text
-//! tasks | view SERVICE | why SERVICE | wake | preview SERVICE [KEY=VALUE]...
+//! tasks | view SERVICE | status SERVICE | why SERVICE | wake | preview SERVICE [KEY=VALUE]...
 //! ```
 
 mod words;
@@ -196,6 +196,7 @@ impl Stage {
             }
             ("tasks", []) => self.tasks(),
             ("view", [name]) => self.view(name),
+            ("status", [name]) => self.status(name),
             ("why", [name]) => self.why(name),
             ("wake", []) => {
                 let wake = self.world.think().next_wake;
@@ -372,6 +373,7 @@ impl Stage {
             Change::RollBack { service, task, cause } => {
                 format!("roll back {service}, because {} failed: {cause}", name(task))
             }
+            Change::HoldUpdate { service } => format!("hold the update of {}", service.name),
             Change::Settle { service } => format!("settle {service}"),
             Change::Balanced { service } => format!("{service} is balanced"),
         }
@@ -440,6 +442,16 @@ impl Stage {
                 format!("{:?} from {}{ended}", last.state, last.began)
             });
             self.say(&format!("next run {next}, last one {last}"));
+        }
+    }
+
+    fn status(&mut self, name: &str) {
+        let view = self.world.view(name).expect("a service");
+        let restarts: Vec<u32> =
+            plan::current_tasks(&self.world.state, &view.id).iter().map(|it| it.total_restarts()).collect();
+        self.say(&format!("{}, restarts {restarts:?}", view.state()));
+        for blocked in view.assessment.blocked_update.into_iter().chain(view.assessment.blocked_moves) {
+            self.say(&format!("{} blocked, waiting for {}", blocked.tasks.len(), blocked.waits_for));
         }
     }
 

@@ -23,6 +23,8 @@ scenarios! {
     brake
     brake_by_hand
     brake_nodes_return
+    budget_and_lost_nodes
+    budget_and_unplaced_replicas
     canary
     canary_fails
     canary_global
@@ -37,6 +39,7 @@ scenarios! {
     clock_set_under_brake
     container
     container_loses_its_node
+    crash_loop
     create_and_scale
     devices
     directory_pins
@@ -49,6 +52,10 @@ scenarios! {
     drain_during_an_update
     drain_start_first
     drain_start_first_fails
+    failed_migration
+    failed_start_first_update
+    failed_update_is_scaled_down
+    failed_update_does_not_spread
     gives_up
     global
     history_is_bounded
@@ -163,6 +170,7 @@ scenarios! {
     update_stays_even
     volume_abandoned
     volume_anywhere
+    volume_changes_its_writer
     volume_is_given_up
     volume_move
     volume_move_fails

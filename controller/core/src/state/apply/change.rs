@@ -66,12 +66,14 @@ impl Edit<'_> {
             Change::Retire { service } => self.retire(service),
             Change::RollBack { service, task, cause } => self.roll_back(service, task, cause),
             Change::Settle { service } => self.settle(service),
+            Change::HoldUpdate { service } => self.hold_update(service),
             Change::Balanced { service } => self.end_rebalancing(service),
         }
     }
 
     fn create_task(&mut self, change: &Change) {
-        let Change::CreateTask { task, service, slot, spec_version, not_before, attempt, replaces, cause } = change
+        let Change::CreateTask { task, service, slot, spec_version, not_before, attempt, replaces, cause, past } =
+            change
         else {
             return;
         };
@@ -96,6 +98,7 @@ impl Edit<'_> {
             not_before: *not_before,
             attempt: *attempt,
             replaces: replaces.clone(),
+            past: *past,
             paused: false,
             shares_with: None,
             addresses: BTreeMap::new(),

@@ -12,7 +12,7 @@ use roster_model::{
 
 use super::Edit;
 use crate::{
-    protocol::ANONYMOUS_VOLUMES,
+    protocol::RESOURCE_CONDITIONS,
     state::{
         ClusterState, Holder, MAX_LABEL_NAME, MAX_LABEL_VALUE, MAX_NODE_LABELS, MAX_NODES, Presence, Volume,
         command::Refusal,
@@ -300,7 +300,7 @@ impl Edit<'_> {
 
 /// Whether all controllers store a node's disk pressure and a task's OOM kills.
 fn stores_resource_conditions(state: &ClusterState) -> bool {
-    state.controllers.values().all(|controller| controller.protocol >= ANONYMOUS_VOLUMES)
+    state.controllers.values().all(|controller| controller.protocol >= RESOURCE_CONDITIONS)
 }
 
 /// The event for a change in a running task's readiness. A flapping task gets one when that begins and one when it ends.

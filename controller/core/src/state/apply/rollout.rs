@@ -118,6 +118,14 @@ impl Edit<'_> {
         self.emit_service(id, || format!("{by} paused the rollout of {id}"));
     }
 
+    /// Holds the update as a canary update without canaries. Unlike a pause, that does not hold back a corrected file.
+    pub(super) fn hold_update(&mut self, id: &ServiceId) {
+        let Some(service) = self.state.services.get(id).filter(|service| !service.rollout.canary) else { return };
+        let rollout = Rollout { canary: true, ..service.rollout.clone() };
+        self.put_service(Service { rollout, ..Service::clone(service) });
+        self.emit_service(id, || format!("the failed update of {id} is on hold, and is no longer retried"));
+    }
+
     /// Resumes the rollout. A paused one continues only to its canary hold, and waits there again.
     fn resume_rollout(&mut self, id: &ServiceId, by: &str) {
         let Some(service) = self.state.services.get(id).filter(|service| service.rollout.is_held()) else { return };

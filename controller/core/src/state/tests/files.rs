@@ -68,6 +68,7 @@ fn another_content_is_another_spec_and_the_old_one_goes_with_its_last_task() {
     assert!(refused(&mut state, kept("another")).contains("plan again"));
     let task = "t1".parse().expect("a task id");
     let create = Change::CreateTask {
+        past: Default::default(),
         task,
         service: id("web"),
         slot: Slot::Replica(1),

@@ -50,6 +50,7 @@ fn configs_come_back_as_they_were_and_forgotten_secrets_as_they_are() {
     let mut state = ClusterState::default();
     apply(&mut state, reading("one"));
     let create = Change::CreateTask {
+        past: Default::default(),
         task: "t1".parse().expect("a task id"),
         service: id("web"),
         slot: Slot::Replica(1),

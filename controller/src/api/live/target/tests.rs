@@ -41,6 +41,7 @@ impl Bench {
         let service: ServiceId = service.parse().expect("an id");
         let task: TaskId = id.parse().expect("an id");
         let create = Change::CreateTask {
+            past: Default::default(),
             task: task.clone(),
             spec_version: self.0.services[&service].spec_version,
             service,

@@ -1,0 +1,76 @@
+//! A service's state in one word, for every front end.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::TaskId;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ServiceState {
+    Ok,
+    Starting,
+    Updating,
+    Problem(Problem),
+    /// A replica or a job's run has failed, and is not restarted.
+    Failed,
+    /// A job that waits for its next run.
+    Scheduled,
+    /// A job that is running.
+    Running,
+    Finished,
+    Stopping,
+    Stopped,
+    Removing,
+}
+
+/// What is wrong with a service's replicas. Of several problems, the greatest is shown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Problem {
+    /// A replica has failed, is no longer ready, or has lost its node or its data.
+    Degraded,
+    Unschedulable,
+    CrashLooping,
+    UpdateFailed,
+}
+
+/// What a controller concludes from the history of a service's tasks. Unlike the counts of replicas, it can change with
+/// time alone. Controllers before 0.3.0 leave it empty.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Assessment {
+    pub problem: Option<Problem>,
+    /// The service has been updated, and a replica has yet to prove that the new version works.
+    pub is_monitored: bool,
+    pub blocked_update: Option<Blocked>,
+    /// The tasks that must leave their nodes.
+    pub blocked_moves: Option<Blocked>,
+}
+
+/// Tasks that Roster would stop if the service's disruption budget allowed it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Blocked {
+    pub tasks: Vec<TaskId>,
+    /// Completes "waits for ...".
+    pub waits_for: String,
+}
+
+impl fmt::Display for ServiceState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Ok => "ok",
+            Self::Starting => "starting",
+            Self::Updating => "updating",
+            Self::Problem(Problem::Degraded) => "degraded",
+            Self::Problem(Problem::Unschedulable) => "unschedulable",
+            Self::Problem(Problem::CrashLooping) => "crash-looping",
+            Self::Problem(Problem::UpdateFailed) => "update-failed",
+            Self::Failed => "failed",
+            Self::Scheduled => "scheduled",
+            Self::Running => "running",
+            Self::Finished => "finished",
+            Self::Stopping => "stopping",
+            Self::Stopped => "stopped",
+            Self::Removing => "removing",
+        })
+    }
+}
