@@ -3,6 +3,7 @@
 
 mod acts;
 mod anonymous_volumes;
+mod guarantees;
 mod incremental;
 mod rollouts;
 mod rules;

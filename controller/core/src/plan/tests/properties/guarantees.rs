@@ -1,0 +1,65 @@
+//! Searches for violations of the guarantees in `docs/guarantees.md`, with applications that misbehave.
+//!
+//! [`hosts`] models containers and disks, [`actions`] has the users' commands and the faults, and [`checker`] judges by
+//! that model alone. Time jumps from event to event, so that probes have their default intervals.
+
+mod actions;
+mod checker;
+mod hosts;
+mod simulation;
+
+use std::collections::BTreeSet;
+
+use proptest::{collection::vec, prelude::*, strategy::ValueTree, test_runner::TestRunner};
+use serde::{
+    Deserialize,
+    de::value::{Error, StrDeserializer},
+};
+
+use self::{
+    actions::{action, perform, repair},
+    simulation::Simulation,
+};
+use super::config;
+use crate::state::command::Command;
+
+/// The commands that neither stop nor place a container, nor change where data is. To the planner, `Autoscale` is the
+/// same as `Scale`.
+const NOT_SIMULATED: &str = "\
+    SetUnmeasured CreateNetwork RemoveNetwork BeginFault EndFaults KeepIncidents CreateFile RemoveFiles UseFilesKey \
+    InitCluster PutController SetControllerSilent SetSpares DismissController RemoveController SetAuthorities \
+    PutToken RevokeToken UseToken PutGrant PutUser RemoveUser NoteCopies ForgetContainers Autoscale";
+
+proptest! {
+    #![proptest_config(config(48))]
+
+    #[test]
+    fn the_guarantees_hold(steps in vec((action(), prop::sample::select(&[0, 2, 20, 100, 400][..])), 1..16)) {
+        let mut simulation = Simulation::new();
+        repair(&mut simulation);
+        for (action, seconds) in steps {
+            perform(&mut simulation, action);
+            simulation.run(seconds);
+        }
+        repair(&mut simulation);
+    }
+}
+
+#[test]
+fn every_command_has_an_action() {
+    let (mut runner, mut seen) = (TestRunner::deterministic(), BTreeSet::new());
+    for _ in 0..20 {
+        let mut simulation = Simulation::new();
+        repair(&mut simulation);
+        for action in vec(action(), 30).new_tree(&mut runner).unwrap().current() {
+            perform(&mut simulation, action);
+            simulation.run(0);
+        }
+        let name = |command: &Command| format!("{command:?}").split(' ').next().unwrap().to_owned();
+        seen.extend(simulation.world.log.iter().map(|(_, entry)| name(&entry.command)));
+    }
+    // The error for an unknown variant lists all variants.
+    let error = Command::deserialize(StrDeserializer::<Error>::new("")).unwrap_err().to_string();
+    let missing: BTreeSet<&str> = error.split('`').skip(3).step_by(2).filter(|name| !seen.contains(*name)).collect();
+    assert_eq!(missing, NOT_SIMULATED.split(' ').collect());
+}

@@ -1,0 +1,377 @@
+//! The users' commands, and the faults of hosts and applications.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use proptest::{prelude::*, sample::select};
+use roster_model::{
+    cause::Cause,
+    container::Container,
+    id::{ServiceId, VolumeName},
+    node::{Availability, Capacity, NodeState},
+    spec::{
+        Condition, Dependency, FailureAction, HealthTest, Healthcheck, Mount, Plain, RestartCondition, ServiceSpec,
+        UpdateOrder, UpdatePolicy, VolumeSpec,
+    },
+    task::TaskState,
+};
+
+use super::{super::acts::NODES, hosts::App, simulation::Simulation};
+use crate::{
+    state::{
+        MoveStep,
+        command::{Command, ContainerChange, Findings, Outcome, RolloutAction},
+        settings::Settings,
+    },
+    world::{node_id, service_id},
+};
+
+/// `web` avoids nodes with the label `excluded`, `worker` has no probes, `limited` has `max_attempts`, `shard` has a
+/// volume for each replica and depends on `web`, and `db` has one volume and may be renamed to `pg`.
+const SERVICES: [&str; 5] = ["web", "worker", "limited", "shard", "db"];
+const VOLUMES: [&str; 3] = ["data", "shard-1", "shard-2"];
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Action {
+    Apply {
+        service: &'static str,
+        app: App,
+        policy: Policy,
+    },
+    Rename,
+    RemoveStack,
+    ReleaseBrake,
+    Rebalancing(bool),
+    Service(&'static str, ServiceAction),
+    /// Applies to one of the service's running containers.
+    Replica(&'static str, usize, ReplicaAction),
+    Node(&'static str, NodeAction),
+    Volume(&'static str, VolumeAction),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Policy {
+    Default,
+    TwoAtOnce,
+    StartFirst,
+    Canary,
+    OnFailure(FailureAction),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ServiceAction {
+    Scale(u32),
+    Rollout(RolloutAction),
+    Restart,
+    Stop,
+    Start,
+    Remove,
+    Rebalance,
+    RunOnce,
+    /// From now on its program cannot start.
+    Break,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ReplicaAction {
+    Kill,
+    Restart,
+    PauseBriefly,
+    ToggleReadiness,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum NodeAction {
+    Set(Availability),
+    Exclude,
+    Maintain,
+    PowerOff,
+    PowerOn,
+    Fence,
+    Remove,
+    Busy,
+    FillDisk,
+    /// Runs a plain container there, or removes the one that exists.
+    ToggleContainer,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum VolumeAction {
+    Move,
+    Cancel,
+    Revert,
+    DiscardCopies,
+    Remove,
+    Import,
+    Adopt,
+    /// Its node reports that it has the data.
+    Survey,
+}
+
+pub(super) fn action() -> impl Strategy<Value = Action> {
+    use {NodeAction as N, ReplicaAction as R, ServiceAction as S, VolumeAction as V};
+    let (service, node, volume) = (|| select(&SERVICES[..]), || select(&NODES[..]), || select(&VOLUMES[..]));
+    let policy = prop_oneof![
+        Just(Policy::Default),
+        select(&[Policy::TwoAtOnce, Policy::StartFirst, Policy::Canary][..]),
+        select(&[FailureAction::Pause, FailureAction::Rollback, FailureAction::Continue][..])
+            .prop_map(Policy::OnFailure),
+    ];
+    let for_service = prop_oneof![
+        1 => (0..5_u32).prop_map(S::Scale),
+        1 => select(&[RolloutAction::Pause, RolloutAction::Resume, RolloutAction::Undo][..]).prop_map(S::Rollout),
+        3 => select(&[S::Restart, S::Stop, S::Start, S::Remove, S::Rebalance, S::RunOnce, S::Break, S::Break][..]),
+    ];
+    let for_replica = select(&[R::Kill, R::Kill, R::Restart, R::PauseBriefly, R::ToggleReadiness][..]);
+    let for_node = prop_oneof![
+        select(&[Availability::Drain, Availability::Drain, Availability::Active, Availability::Pause][..])
+            .prop_map(N::Set),
+        select(
+            &[
+                N::Exclude,
+                N::Maintain,
+                N::PowerOff,
+                N::PowerOn,
+                N::Fence,
+                N::Remove,
+                N::Busy,
+                N::FillDisk,
+                N::ToggleContainer,
+                N::ToggleContainer
+            ][..]
+        ),
+    ];
+    let for_volume = prop_oneof![
+        Just(V::Move),
+        select(&[V::Cancel, V::Revert, V::DiscardCopies, V::Remove, V::Import, V::Adopt, V::Survey][..])
+    ];
+    prop_oneof![
+        6 => (service(), select(&App::ALL[..]), policy).prop_map(|(service, app, policy)| Action::Apply { service, app, policy }),
+        1 => Just(Action::Rename),
+        1 => select(&[Action::RemoveStack, Action::ReleaseBrake, Action::Rebalancing(false), Action::Rebalancing(true)][..]),
+        4 => (service(), for_service).prop_map(|(service, action)| Action::Service(service, action)),
+        3 => (service(), 0..3_usize, for_replica).prop_map(|(service, index, action)| Action::Replica(service, index, action)),
+        7 => (node(), for_node).prop_map(|(node, action)| Action::Node(node, action)),
+        3 => (volume(), for_volume).prop_map(|(volume, action)| Action::Volume(volume, action)),
+    ]
+}
+
+fn spec(service: &str, app: App, policy: Policy) -> ServiceSpec {
+    let replicas = match service {
+        "web" => 3,
+        "worker" | "shard" => 2,
+        _ => 1,
+    };
+    let mut spec = ServiceSpec::of_image(app.image(), replicas);
+    let probe = Healthcheck { test: HealthTest::Shell("probe".to_owned()), ..Healthcheck::default() };
+    spec.task.healthcheck = (service != "worker").then_some(probe);
+    let mount = |name: &str| vec![Mount::volume(Some(name.parse().unwrap()), "/data".into())];
+    match service {
+        "web" => spec.placement.constraints = vec!["node.labels.excluded != yes".parse().unwrap()],
+        "worker" => {}
+        "limited" => spec.restart.max_attempts = Some(2),
+        "shard" => {
+            spec.task.mounts = mount("shard-{{.Task.Slot}}");
+            let dependency = Dependency { condition: Condition::Healthy, restart: false, required: true };
+            spec.depends_on.insert(service_id("web").name, dependency);
+        }
+        _ => spec.task.mounts = mount("data"),
+    }
+    match policy {
+        // With a volume, this would ask for two writers.
+        Policy::StartFirst if spec.task.mounts.is_empty() => spec.update.order = UpdateOrder::StartFirst,
+        Policy::Default | Policy::StartFirst => {}
+        Policy::TwoAtOnce => spec.update.parallelism = 2,
+        Policy::Canary => spec.canary = 1,
+        Policy::OnFailure(failure_action) => spec.update = UpdatePolicy { failure_action, ..spec.update },
+    }
+    spec
+}
+
+fn current_name(simulation: &Simulation, service: &'static str) -> &'static str {
+    if service == "db" && simulation.file.contains_key("pg") { "pg" } else { service }
+}
+
+fn apply_file(simulation: &mut Simulation) {
+    let services: Vec<_> = simulation.file.clone().into_iter().collect();
+    let outcome = simulation.world.put(&services, true);
+    assert!(!matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
+}
+
+/// Ends the faults of the hosts, and checks that a file that works is all that it takes to repair the services.
+pub(super) fn repair(simulation: &mut Simulation) {
+    simulation.hosts.broken.clear();
+    for node in NODES {
+        on_node(simulation, node, NodeAction::PowerOn);
+        on_node(simulation, node, NodeAction::Set(Availability::Active));
+        let remove = vec!["excluded".to_owned()];
+        simulation.world.apply(Command::SetNodeLabels { node: node_id(node), put: BTreeMap::new(), remove });
+    }
+    let revision = simulation.world.state.version.to_string();
+    for service in SERVICES.map(|service| current_name(simulation, service)) {
+        let mut spec = spec(service, App::StopsSlowly, Policy::Default);
+        spec.task.command = Some(vec![revision.clone()]);
+        simulation.file.insert(service, spec);
+        on_service(simulation, service_id(service), ServiceAction::Rollout(RolloutAction::Resume));
+    }
+    apply_file(simulation);
+    simulation.run(900);
+    simulation.file.keys().for_each(|service| simulation.checker().check_repaired(&service_id(service)));
+}
+
+pub(super) fn perform(simulation: &mut Simulation, action: Action) {
+    match action {
+        Action::Apply { service, app, policy } => {
+            simulation.file.insert(current_name(simulation, service), spec(service, app, policy));
+            apply_file(simulation);
+        }
+        Action::Rename => {
+            let old = current_name(simulation, "db");
+            let spec = simulation.file.remove(old).unwrap();
+            simulation.file.insert(if old == "db" { "pg" } else { "db" }, spec);
+            apply_file(simulation);
+        }
+        Action::RemoveStack => _ = simulation.world.apply(Command::RemoveStack { stack: service_id("web").stack }),
+        Action::ReleaseBrake => _ = simulation.world.apply(Command::ReleaseBrake),
+        Action::Rebalancing(rebalance) => {
+            let settings = Settings { rebalance, ..simulation.world.state.settings.clone() };
+            simulation.world.apply(Command::Configure { settings });
+        }
+        Action::Service(name, action) => on_service(simulation, service_id(current_name(simulation, name)), action),
+        Action::Replica(name, index, action) => {
+            on_replica(simulation, &service_id(current_name(simulation, name)), index, action);
+        }
+        Action::Node(name, action) => on_node(simulation, name, action),
+        Action::Volume(name, action) => on_volume(simulation, name.parse().unwrap(), action),
+    }
+}
+
+fn on_service(Simulation { world, hosts, .. }: &mut Simulation, service: ServiceId, action: ServiceAction) {
+    let services = [service.clone()].into();
+    let command = match action {
+        ServiceAction::Scale(replicas) => {
+            // More replicas on one volume would ask for more writers.
+            let most = if matches!(service.name.as_str(), "db" | "pg") { 1 } else { replicas };
+            Command::Scale { replicas: [(service, replicas.min(most))].into() }
+        }
+        ServiceAction::Rollout(action) => Command::ChangeRollout { services, action, by: "admin".to_owned() },
+        ServiceAction::Restart => Command::Restart { services, tasks: [].into() },
+        ServiceAction::Stop => Command::Stop { services, grace: None },
+        ServiceAction::Start => Command::Start { services, attended: false, restart: false, grace: None },
+        ServiceAction::Remove => Command::RemoveService { service },
+        ServiceAction::Rebalance => Command::Rebalance { services },
+        ServiceAction::RunOnce => return drop(world.once("once", service.name.as_str(), true)),
+        ServiceAction::Break => return hosts.broken.extend([service]),
+    };
+    world.apply(command);
+}
+
+fn on_replica(
+    Simulation { world, hosts, .. }: &mut Simulation,
+    service: &ServiceId,
+    index: usize,
+    action: ReplicaAction,
+) {
+    let Some(container) = hosts.running().filter(|it| it.service == *service).take(index + 1).last() else { return };
+    let tasks = || [container.task.clone()].into();
+    match action {
+        ReplicaAction::Kill => container.exit = Some((TaskState::Failed, Cause::Signaled { signal: 9 })),
+        ReplicaAction::Restart => _ = world.apply(Command::Restart { services: [].into(), tasks: tasks() }),
+        ReplicaAction::PauseBriefly => {
+            _ = [true, false].map(|paused| world.apply(Command::SetPaused { tasks: tasks(), paused }))
+        }
+        ReplicaAction::ToggleReadiness => container.is_overloaded ^= true,
+    }
+}
+
+fn on_node(simulation: &mut Simulation, name: &str, action: NodeAction) {
+    let (Simulation { world, hosts, .. }, node) = (&mut *simulation, node_id(name));
+    let command = match action {
+        NodeAction::Set(availability) => Command::SetAvailability { node, availability },
+        NodeAction::Exclude => {
+            Command::SetNodeLabels { node, put: [("excluded".to_owned(), "yes".to_owned())].into(), remove: Vec::new() }
+        }
+        NodeAction::Maintain => Command::BeginMaintenance { node, until: world.now.plus(Duration::from_secs(60)) },
+        NodeAction::PowerOff => {
+            let lost = Some((TaskState::Failed, Cause::ShimLost { host_restarted: true }));
+            hosts.running().filter(|it| it.node == node).for_each(|it| it.exit.clone_from(&lost));
+            hosts.off.insert(node.clone());
+            world.set_node(name, NodeState::Down);
+            Command::SetNodeFenced { node }
+        }
+        NodeAction::PowerOn => {
+            hosts.off.remove(&node);
+            simulation.run_agents();
+            return drop(simulation.world.register(name, Capacity { nano_cpus: 1_000_000_000, memory: 1 << 30 }));
+        }
+        NodeAction::FillDisk => {
+            let Some(mut description) = world.state.nodes.get(&node).map(|it| it.description.clone()) else { return };
+            description.disk_pressure = Some("no inodes".to_owned());
+            Command::RegisterNode { node, description: description.into() }
+        }
+        NodeAction::Fence => Command::FenceNode { node },
+        NodeAction::Remove => Command::RemoveNode { node, force: false },
+        NodeAction::Busy => Command::SetNodesBusy { nodes: [(node, 3)].into() },
+        NodeAction::ToggleContainer => return toggle_container(simulation, name),
+    };
+    world.apply(command);
+}
+
+fn toggle_container(Simulation { world, .. }: &mut Simulation, node: &str) {
+    if let Some(service) = world.state.container_named("plain").map(|it| it.id.clone()) {
+        let change = ContainerChange::Remove { force: true, volumes: false };
+        return drop(world.apply(Command::ChangeContainer { service, change }));
+    }
+    let mut spec = ServiceSpec::of_image(App::Works.image(), 1);
+    (spec.task.plain, spec.restart.condition) = (Some(Plain::default()), RestartCondition::Never);
+    spec.placement.constraints = vec![format!("node.id == {node}").parse().unwrap()];
+    let container = Container {
+        id: format!("{:a<64}", world.state.version.0).parse().unwrap(),
+        name: "plain".parse().unwrap(),
+        node: node_id(node),
+        image: spec.task.image.clone(),
+        request: String::new(),
+        stop_grace: None,
+        remove_volumes: false,
+    };
+    world.apply(Command::CreateContainer { container, spec: Box::new(spec), volumes: BTreeMap::new() });
+    let services = world.state.container_named("plain").map(|it| it.id.clone()).into_iter().collect();
+    world.apply(Command::Start { services, attended: false, restart: false, grace: None });
+}
+
+fn on_volume(Simulation { world, hosts, .. }: &mut Simulation, volume: VolumeName, action: VolumeAction) {
+    match action {
+        VolumeAction::Move => _ = world.begin_move(&volume, None),
+        VolumeAction::Cancel => _ = world.advance_move(&volume, Some(MoveStep::Abort { reason: String::new() })),
+        VolumeAction::Revert => _ = world.begin_revert(&volume),
+        VolumeAction::DiscardCopies => {
+            let copies = world.state.copies_of(&volume).map(|copy| copy.name.clone()).collect();
+            world.apply(Command::DiscardCopies { copies, expired: false });
+        }
+        VolumeAction::Remove => {
+            let volumes = || [volume.clone()].into();
+            if world.apply(Command::BeginRemovingVolumes { volumes: volumes(), force: false }) == Outcome::Applied {
+                assert!(hosts.running().all(|it| it.volume.as_ref() != Some(&volume)), "{volume} is in use");
+                hosts.data.remove(&volume);
+            }
+            world.apply(Command::ForgetVolumes { volumes: volumes() });
+        }
+        VolumeAction::Import => {
+            let node = hosts.data.get(&volume).cloned().unwrap_or_else(|| node_id(NODES[0]));
+            world.apply(Command::CreateVolume { volume: volume.clone(), spec: VolumeSpec::default() });
+            if world.apply(Command::FillVolume { volume: volume.clone(), node: node.clone() }) == Outcome::Applied {
+                hosts.data.insert(volume, node);
+            }
+        }
+        VolumeAction::Adopt => {
+            if let Some(node) = hosts.data.get(&volume).cloned() {
+                world.apply(Command::AdoptVolume { volume, node, mark: None, base: world.state.version });
+            }
+        }
+        VolumeAction::Survey => {
+            let epoch = world.state.volumes.get(&volume).and_then(|it| it.epoch);
+            let node = hosts.data.get(&volume).filter(|_| world.state.move_of(&volume).is_none());
+            let volumes = node.map(|node| (volume, [(node.clone(), epoch)].into())).into_iter().collect();
+            world.apply(Command::NoteFindings { found: Findings { volumes, ..Findings::default() } });
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! The guarantees, stated in terms of containers and disks. The cluster state only supplies what users have asked for,
+//! and the status that is being checked.
+
+use roster_model::{
+    cause::StopReason,
+    id::ServiceId,
+    node::{Availability, Node},
+    service_state::ServiceState,
+    spec::{FailureAction, ServiceSpec},
+    task::{Desired, Task},
+};
+
+use super::hosts::{App, Container, Hosts};
+use crate::world::{World, service_id};
+
+pub(super) struct Checker<'a> {
+    pub(super) world: &'a World,
+    pub(super) hosts: &'a Hosts,
+}
+
+impl Checker<'_> {
+    #[track_caller]
+    fn require(&self, holds: bool, rule: &str, service: &ServiceId) {
+        if !holds {
+            let is_relevant = |event: &&str| event.contains(service.name.as_str()) || event.starts_with("node");
+            let events: Vec<&str> = self.world.events.iter().map(String::as_str).filter(is_relevant).collect();
+            panic!("{service} violates \"{rule}\" after:\n{}", events[events.len().saturating_sub(40)..].join("\n"));
+        }
+    }
+
+    fn spec(&self, service: &ServiceId) -> &ServiceSpec {
+        &self.world.state.services[service].spec
+    }
+
+    fn serving(&self, service: &ServiceId) -> usize {
+        self.hosts.replicas(service).values().filter(|runs| runs.iter().any(|it| it.serves())).count()
+    }
+
+    fn accepts(&self, node: &Node, spec: &ServiceSpec) -> bool {
+        let is_allowed = spec.placement.constraints.is_empty() || !node.labels.contains_key("excluded");
+        let is_active =
+            node.availability == Availability::Active && node.maintenance.is_none() && node.disk_pressure().is_none();
+        is_allowed && is_active && !self.hosts.off.contains(&node.id)
+    }
+
+    /// Roster has chosen to stop a container that served.
+    pub(super) fn check_stop(&self, stopped: &Container) {
+        let (service, spec) = (&stopped.service, self.spec(&stopped.service));
+        let replicas = self.hosts.replicas(service);
+        let own = &replicas[&stopped.slot];
+        let is_move = stopped.version == self.world.state.services[service].spec_version;
+        let is_repair = !is_move && own.iter().filter(|it| it.exit.is_some() && it.stop.is_none()).count() >= 2;
+        if is_surplus(stopped) || is_repair || own.iter().any(|it| it.serves()) {
+            return;
+        }
+        for dependency in spec.depends_on.keys().map(|name| service_id(name.as_str())) {
+            let wanted = self.world.state.services.get(&dependency).filter(|it| !it.removing);
+            let answers = self.hosts.containers.iter().any(|it| it.service == dependency && it.answers());
+            let is_met = answers || wanted.is_none_or(|it| it.replicas() == Some(0));
+            self.require(is_met, "no stop while a dependency is down", service);
+        }
+        // A replica that was already stopping is not told that it has been scaled away.
+        let count = replicas.values().filter(|runs| !is_surplus(runs[runs.len() - 1])).count();
+        let is_shrinking = self.world.state.services[service].replicas().is_some_and(|wanted| count > wanted as usize);
+        if is_shrinking || spec.update.failure_action == FailureAction::Continue && !is_move {
+            return;
+        }
+        // A replica without a container counts only if its node could run it.
+        let is_down = |runs: &&Vec<&Container>| {
+            let last = runs[runs.len() - 1];
+            let has_node = self.world.state.nodes.get(&last.node).is_some_and(|node| self.accepts(node, spec));
+            !runs.iter().any(|it| it.serves())
+                && !is_surplus(last)
+                && (last.exit.is_none() || last.has_crashed() && has_node)
+        };
+        let down = replicas.values().filter(is_down).count();
+        let parallelism = spec.update.parallelism as usize;
+        self.require(down <= parallelism, "at most `parallelism` replicas are down after a stop", service);
+        let has_spare = count > parallelism;
+        self.require(!is_move || !has_spare || self.serving(service) > 0, "a move leaves a replica serving", service);
+    }
+
+    /// An agent is about to start a container.
+    pub(super) fn check_start(&self, new: &Container, task: &Task) {
+        let (service, spec) = (&new.service, self.spec(&new.service));
+        if let Some(volume) = &new.volume {
+            let has_writer = self.hosts.containers.iter().any(|it| it.volume == new.volume && it.exit.is_none());
+            self.require(!has_writer, "a volume has one writer", service);
+            let has_data = self.hosts.data.get(volume).is_none_or(|node| *node == new.node);
+            self.require(has_data, "a container starts with its data", service);
+        }
+
+        let replicas = self.hosts.replicas(service);
+        let Some(own) = replicas.get(&new.slot) else {
+            let has_space = self.world.state.nodes[&new.node].disk_pressure().is_none();
+            return self.require(has_space, "a full node gets no new replica", service);
+        };
+        let last = own[own.len() - 1];
+        let never_works = |it: &&Container| it.version == new.version && it.has_crashed() && it.app != App::ExitsLate;
+        let keeps_failing = |runs: &Vec<&Container>| {
+            !runs.iter().any(|it| it.answers())
+                && runs.iter().rev().take(2).any(never_works)
+                && runs[runs.len() - 1].stop.is_none()
+        };
+        let has_failed = spec.update.failure_action == FailureAction::Pause && replicas.values().any(keeps_failing);
+        // The update has reached a replica once it has stopped it, or has created its next task.
+        let was_reached = matches!(last.stop, Some((StopReason::Updated, _)))
+            || is_surplus(last)
+            || task.created < self.world.now
+            || task.replaces.as_ref() != Some(&last.task);
+        let is_instant = replicas
+            .values()
+            .flatten()
+            .filter(|it| never_works(it))
+            .all(|it| self.world.state.tasks.get(&it.task).is_some_and(|task| task.created >= self.world.now));
+        let is_latest = new.version == self.world.state.services[service].spec_version;
+        let spreads = is_latest && has_failed && !is_instant && !was_reached && last.image != new.image;
+        self.require(!spreads, "a failed update does not spread", service);
+
+        let failures: Vec<&Container> =
+            own.iter().rev().copied().take_while(|it| never_works(it) && !it.is_move).collect();
+        // Whatever stops a waiting task, such as `rctl restart`, begins a new count.
+        let tasks = || self.world.state.tasks_in(service, &new.slot);
+        if tasks().all(|task| task.desired == Desired::Run) && own.iter().all(|it| it.exit.is_some()) {
+            let is_allowed = spec.restart.max_attempts.is_none_or(|most| failures.len() <= most as usize);
+            self.require(is_allowed, "`max_attempts` limits the restarts", service);
+            let is_stuck = failures.iter().take_while(|it| it.node == new.node).count() >= 3;
+            let has_choice = self.world.state.nodes.values().any(|it| it.id != new.node && self.accepts(it, spec));
+            self.require(
+                !is_stuck || !has_choice || new.volume.is_some(),
+                "a failing replica tries another node",
+                service,
+            );
+        }
+    }
+
+    pub(super) fn check_status(&self) {
+        for service in self.world.state.services.values().filter(|it| it.is_applied() && !it.removing && !it.stopped) {
+            let (id, view) = (&service.id, self.world.view(service.id.name.as_str()).unwrap());
+            let (replicas, state) = (self.hosts.replicas(id), view.state());
+            let is_looping = |runs: &Vec<&Container>| {
+                let is_like_last =
+                    |it: &&Container| it.app == runs[runs.len() - 1].app && it.version == service.spec_version;
+                let had_no_pause =
+                    |it: &Container| self.world.state.tasks_in(id, &it.slot).all(|it| it.desired == Desired::Run);
+                matches!(runs[..], [.., first, second, last] if [first, second].iter().all(|it| it.has_crashed() && is_like_last(it))
+                    && is_like_last(&last) && last.app != App::UnhealthyOnBadNode && last.exit.is_none() && had_no_pause(last))
+                    && runs.iter().filter(|it| it.exit.is_none()).count() == 1
+            };
+            let is_calm = matches!(state, ServiceState::Ok | ServiceState::Starting);
+            self.require(!is_calm || !replicas.values().any(is_looping), "a crash loop is shown", id);
+            let all_serve = Some(self.serving(id)) == service.replicas().map(|count| count as usize);
+            self.require(state != ServiceState::Ok || all_serve, "`ok` means that all replicas serve", id);
+            let answering = replicas.values().filter(|runs| runs.iter().any(|it| it.answers())).count();
+            self.require((self.serving(id)..=answering).contains(&(view.up as usize)), "the count is true", id);
+        }
+    }
+
+    /// Every host is on, and a file that works has had time to roll out.
+    pub(super) fn check_repaired(&self, service: &ServiceId) {
+        let wanted = self.world.state.services[service].replicas().unwrap() as usize;
+        let running = || self.hosts.containers.iter().filter(|it| it.service == *service && it.exit.is_none());
+        let is_updated = running().all(|it| it.version == self.world.state.services[service].spec_version);
+        self.require(is_updated && self.serving(service) == wanted, "a corrected file rolls out", service);
+        let state = self.world.view(service.name.as_str()).unwrap().state();
+        self.require(state == ServiceState::Ok, "a repaired service is `ok`", service);
+    }
+}
+
+fn is_surplus(container: &Container) -> bool {
+    matches!(container.stop, Some((StopReason::ScaledDown | StopReason::Removed, _)))
+}

@@ -1,0 +1,173 @@
+//! What is really on the hosts: containers of applications that misbehave, and the data of volumes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use roster_model::{
+    cause::{Cause, StopReason},
+    id::{NodeId, ServiceId, Slot, TaskId, Version, VolumeName},
+    task::{Health, Readiness, TaskState, TaskStatus},
+    time::Timestamp,
+};
+
+/// Docker's defaults, in seconds.
+const PROBE_INTERVAL: u64 = 30;
+const RETRIES: u32 = 3;
+const STOP_GRACE_PERIOD: u64 = 10;
+
+/// Longer than the restart window.
+const LATE: u64 = 12;
+
+pub(super) const BAD_NODE: &str = "b";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum App {
+    Works,
+    StopsSlowly,
+    NeverStarts,
+    ExitsAtOnce,
+    ExitsLate,
+    NeverHealthy,
+    /// Only its first probe passes.
+    HealthyOnce,
+    NeverReady,
+    UnhealthyOnBadNode,
+}
+
+impl App {
+    pub(super) const ALL: [Self; 9] = [
+        Self::Works,
+        Self::StopsSlowly,
+        Self::NeverStarts,
+        Self::ExitsAtOnce,
+        Self::ExitsLate,
+        Self::NeverHealthy,
+        Self::HealthyOnce,
+        Self::NeverReady,
+        Self::UnhealthyOnBadNode,
+    ];
+
+    pub(super) fn image(self) -> String {
+        format!("app:{self:?}")
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Container {
+    pub(super) task: TaskId,
+    pub(super) service: ServiceId,
+    pub(super) slot: Slot,
+    pub(super) version: Version,
+    pub(super) image: String,
+    pub(super) node: NodeId,
+    pub(super) app: App,
+    pub(super) has_probes: bool,
+    pub(super) volume: Option<VolumeName>,
+    /// Seconds since it started.
+    pub(super) age: u64,
+    /// It started while its replica had another container with the same version.
+    pub(super) is_move: bool,
+    pub(super) is_overloaded: bool,
+    /// Why it was told to stop, and at what age.
+    pub(super) stop: Option<(StopReason, u64)>,
+    pub(super) exit: Option<(TaskState, Cause)>,
+}
+
+impl Container {
+    fn is_never_healthy(&self) -> bool {
+        let is_on_bad_node = self.app == App::UnhealthyOnBadNode && self.node.as_str() == BAD_NODE;
+        self.has_probes && (self.app == App::NeverHealthy || is_on_bad_node)
+    }
+
+    fn is_healthy(&self) -> bool {
+        !self.has_probes || self.age >= PROBE_INTERVAL && !self.is_never_healthy()
+    }
+
+    /// Whether it answers requests, as far as its probes can tell.
+    pub(super) fn answers(&self) -> bool {
+        let is_ready = !self.has_probes || self.app != App::NeverReady && !self.is_overloaded;
+        self.exit.is_none() && self.is_healthy() && is_ready
+    }
+
+    pub(super) fn serves(&self) -> bool {
+        self.answers() && self.stop.is_none()
+    }
+
+    /// Whether the application ended it, as opposed to a user, Roster or a power failure.
+    pub(super) fn has_crashed(&self) -> bool {
+        matches!(self.exit, Some((_, Cause::Exited { .. } | Cause::Unhealthy { .. } | Cause::StartFailed { .. })))
+    }
+
+    /// At what age it will exit, and how.
+    fn end(&self) -> Option<(u64, TaskState, Cause)> {
+        if let Some((reason, age)) = &self.stop {
+            let delay = if self.app == App::StopsSlowly { STOP_GRACE_PERIOD } else { 0 };
+            return Some((age + delay, TaskState::Shutdown, Cause::Stopped { reason: reason.clone() }));
+        }
+        let exited = |age| Some((age, TaskState::Failed, Cause::Exited { code: 1 }));
+        let unhealthy = |passed| {
+            let cause = Cause::Unhealthy { failures: RETRIES, output: String::new() };
+            Some((PROBE_INTERVAL * u64::from(passed + RETRIES), TaskState::Failed, cause))
+        };
+        match self.app {
+            App::NeverStarts => {
+                Some((0, TaskState::Rejected, Cause::StartFailed { step: "exec".to_owned(), error: String::new() }))
+            }
+            App::ExitsAtOnce => exited(1),
+            App::ExitsLate => exited(LATE + if self.has_probes { PROBE_INTERVAL } else { 0 }),
+            App::HealthyOnce if self.has_probes => unhealthy(1),
+            _ if self.is_never_healthy() => unhealthy(0),
+            _ => None,
+        }
+    }
+
+    pub(super) fn advance(&mut self, seconds: u64) {
+        if self.exit.is_none() {
+            self.age += seconds;
+            self.exit = self.end().filter(|(age, ..)| *age <= self.age).map(|(_, state, cause)| (state, cause));
+        }
+    }
+
+    pub(super) fn seconds_to_next_change(&self) -> Option<u64> {
+        let ages = self.end().map(|(age, ..)| age).into_iter().chain([PROBE_INTERVAL]);
+        ages.filter(|age| self.exit.is_none() && *age > self.age).map(|age| age - self.age).min()
+    }
+
+    /// What its agent reports.
+    pub(super) fn status(&self, now: Timestamp) -> TaskStatus {
+        if let Some((state, cause)) = &self.exit {
+            return TaskStatus { cause: Some(cause.clone()), ..TaskStatus::new(*state, now) };
+        }
+        let mut status = TaskStatus::new(TaskState::Running, Timestamp(now.0 - self.age * 1_000_000));
+        if self.has_probes {
+            status.health = if self.is_healthy() { Health::Healthy } else { Health::Starting };
+            status.readiness = if self.answers() { Readiness::Ready } else { Readiness::NotReady };
+        }
+        status
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Hosts {
+    /// Oldest first. Those that have exited stay as long as their replica exists.
+    pub(super) containers: Vec<Container>,
+    pub(super) off: BTreeSet<NodeId>,
+    /// The node with each volume's current data.
+    pub(super) data: BTreeMap<VolumeName, NodeId>,
+    /// The services whose new containers exit at once, whatever their version.
+    pub(super) broken: BTreeSet<ServiceId>,
+}
+
+impl Hosts {
+    /// The containers of each replica, oldest first.
+    pub(super) fn replicas(&self, service: &ServiceId) -> BTreeMap<&Slot, Vec<&Container>> {
+        let mut replicas: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for container in self.containers.iter().filter(|it| it.service == *service) {
+            replicas.entry(&container.slot).or_default().push(container);
+        }
+        replicas
+    }
+
+    pub(super) fn running(&mut self) -> impl Iterator<Item = &mut Container> {
+        self.containers.iter_mut().filter(|container| container.exit.is_none())
+    }
+}
