@@ -2,11 +2,11 @@
 
 mod autoscale;
 mod backup_example;
-mod chaos;
 mod check;
 mod experiments;
 mod failure;
 mod faults;
+mod guarantees;
 mod guestbook;
 mod hosts;
 mod images_direct;
@@ -26,6 +26,7 @@ mod released_data;
 mod rollouts;
 mod secrets;
 mod sent_files;
+mod soak;
 mod stand_in_images;
 mod troubleshooting;
 mod ui;

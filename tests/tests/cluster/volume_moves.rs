@@ -4,7 +4,7 @@ mod faults;
 mod postgres;
 mod recovery;
 mod replicas;
-mod writer;
+pub(crate) mod writer;
 
 use std::{
     collections::BTreeSet,
@@ -30,7 +30,7 @@ fn volumes(cluster: &TestCluster) -> Vec<Value> {
 }
 
 #[track_caller]
-fn owner(cluster: &TestCluster, name: &str) -> String {
+pub(crate) fn owner(cluster: &TestCluster, name: &str) -> String {
     let volume = volumes(cluster).into_iter().find(|volume| volume["name"] == name).expect("the volume is listed");
     let [node] = &volume["nodes"].as_array().expect("a list")[..] else { panic!("not one owner: {volume:#}") };
     node.as_str().expect("a name").to_owned()
@@ -47,7 +47,7 @@ fn directory(cluster: &TestCluster, host: &str) -> PathBuf {
     cluster.host(host).agent_data().join("volumes")
 }
 
-fn data(cluster: &TestCluster, host: &str) -> PathBuf {
+pub(crate) fn data(cluster: &TestCluster, host: &str) -> PathBuf {
     directory(cluster, host).join(VOLUME).join("data")
 }
 

@@ -12,11 +12,11 @@ use tempfile::TempDir;
 
 use crate::node;
 
-pub(super) const VOLUME: &str = "shop_data";
+pub(crate) const VOLUME: &str = "shop_data";
 
 const SPEC: &str = "name: shop
 services:
-  db:
+  SERVICE:
     image: roster-hello
     network_mode: none
     stop_grace_period: 2m
@@ -24,9 +24,9 @@ services:
       - sh
       - -c
       - |
-        trap 'touch /stopping /shared/stopping' TERM
+        trap ': > /stopping; : > /shared/stopping' TERM
         touch /data/log
-        n=$$(wc -l < /data/log)
+        n=$$(wc -l < /data/log) || exit
         while [ ! -e /stopping ] || [ -e /shared/hold ]; do
           n=$$((n + 1))
           echo $$n >> /data/log && echo $$n >> /shared/acknowledged
@@ -36,30 +36,38 @@ services:
 volumes: {data: {}}
 ";
 
-pub(super) struct Writer(TempDir);
+pub(crate) struct Writer(TempDir);
 
 impl Writer {
+    pub(crate) fn new() -> Self {
+        Self(TempDir::with_prefix("roster-test-writer-").unwrap())
+    }
+
+    pub(crate) fn spec(&self, service: &str) -> String {
+        SPEC.replace("SERVICE", service).replace("SHARED", &self.0.path().to_string_lossy())
+    }
+
     /// Needs three hosts.
-    pub(super) fn start_on_h2(cluster: &TestCluster) -> Self {
-        let writer = Self(TempDir::with_prefix("roster-test-writer-").unwrap());
+    pub(crate) fn start_on_h2(cluster: &TestCluster) -> Self {
+        let writer = Self::new();
         cluster.ok(&["node", "pause", "h1", "h3"]);
-        cluster.apply(&SPEC.replace("SHARED", &writer.0.path().to_string_lossy()));
+        cluster.apply(&writer.spec("db"));
         cluster.ok(&["node", "activate", "h1", "h3"]);
         writer.assert_complete_on(cluster, "h2");
         writer
     }
 
     /// Makes it keep writing after SIGTERM, until [`release_stop`](Self::release_stop).
-    pub(super) fn hold_stop(&self) {
+    pub(crate) fn hold_stop(&self) {
         fs::write(self.0.path().join("hold"), "").unwrap();
         _ = fs::remove_file(self.0.path().join("stopping"));
     }
 
-    pub(super) fn until_stopping(&self) {
+    pub(crate) fn until_stopping(&self) {
         wait::until("the writer to get SIGTERM", || fs::metadata(self.0.path().join("stopping")));
     }
 
-    pub(super) fn release_stop(&self) {
+    pub(crate) fn release_stop(&self) {
         fs::remove_file(self.0.path().join("hold")).unwrap();
     }
 
@@ -69,13 +77,24 @@ impl Writer {
 
     /// Waits until it writes on `host`, and asserts that the volume has every acknowledged number.
     #[track_caller]
-    pub(super) fn assert_complete_on(&self, cluster: &TestCluster, host: &str) {
+    pub(crate) fn assert_complete_on(&self, cluster: &TestCluster, host: &str) {
         cluster.until_tasks(&format!("the writer to run on {host}"), 1, |task| is_running(task) && node(task) == host);
-        let before = self.acknowledged().len();
-        let acknowledged =
-            wait::until("a write", || Some(self.acknowledged()).filter(|it| it.len() > before).ok_or(()));
+        self.assert_complete(|| cluster.ok(&["exec", "db", "cat", "/data/log"]));
+    }
+
+    /// Waits for `count` more writes, and returns all acknowledged numbers.
+    #[track_caller]
+    pub(crate) fn until_written(&self, count: usize) -> Vec<usize> {
+        let wanted = self.acknowledged().len() + count;
+        wait::until("a write", || Some(self.acknowledged()).filter(|it| it.len() >= wanted).ok_or(()))
+    }
+
+    /// Waits for a write, and asserts that the volume's file `log` has every acknowledged number.
+    #[track_caller]
+    pub(crate) fn assert_complete(&self, read_log: impl FnOnce() -> String) {
+        let acknowledged = self.until_written(1);
         assert!(acknowledged.is_sorted_by(|a, b| a < b), "a number was acknowledged twice: {acknowledged:?}");
-        let stored = numbers(&cluster.ok(&["exec", "db", "cat", "/data/log"]));
+        let stored = numbers(&read_log());
         assert!(stored.iter().copied().eq(1..=stored.len()) && stored.last() >= acknowledged.last(), "{stored:?}");
     }
 }

@@ -1,0 +1,138 @@
+//! Reads processes and ports without Roster's help, and compares them with what rctl reports.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+    path::Path,
+    sync::mpsc::{self, RecvTimeoutError},
+    thread,
+    time::Duration,
+};
+
+use roster_tests::{
+    clients::get,
+    drive::{is_running, pid},
+    lab::{cluster::TestCluster, is_alive},
+    netns::Netns,
+    wait,
+};
+use serde_json::Value;
+
+use super::{
+    application::{PORT, REPLICAS, TASKS},
+    commands::{TIMEOUT, list, until_listed},
+};
+use crate::{id, node};
+
+/// Repeats `step` on another thread until `work` returns or panics.
+pub(super) fn in_background(interval: Duration, mut step: impl FnMut() + Send, work: impl FnOnce()) {
+    thread::scope(|scope| {
+        let (_sender, receiver) = mpsc::channel::<()>();
+        scope.spawn(move || {
+            while receiver.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+                step();
+            }
+        });
+        work();
+    });
+}
+
+pub(super) fn container_pids(cluster: &TestCluster) -> Vec<u32> {
+    cluster.lab.hosts.iter().flat_map(|host| cluster.done(host.contained())).map(|process| process.pid).collect()
+}
+
+/// The slot of the `web` replica that answers at the address, if it has this version.
+fn answering_slot(netns: &Netns, address: Ipv4Addr, version: u32) -> Result<String, String> {
+    let page = netns.within(|| get(address, PORT, "/")).map_err(|error| error.to_string())?;
+    page.strip_prefix(&format!("{version} ")).map(str::to_owned).ok_or(page)
+}
+
+/// Asks inside the process's network namespace, because load balancing follows a replica's state with a delay.
+pub(super) fn served_slot(pid: u32, version: u32) -> Option<String> {
+    let netns = Netns::of(pid).ok().filter(|_| Path::new(&format!("/proc/{pid}/root/site/version")).exists())?;
+    answering_slot(&netns, Ipv4Addr::LOCALHOST, version).ok()
+}
+
+pub(super) struct Observer<'a> {
+    cluster: &'a TestCluster,
+    /// When each node became Ready.
+    ready_since: Vec<Value>,
+}
+
+impl<'a> Observer<'a> {
+    /// Waits until all nodes are Ready.
+    pub(super) fn new(cluster: &'a TestCluster) -> Self {
+        let nodes = until_listed(cluster, "all nodes to be Ready", &["node", "ls"], |nodes| {
+            nodes.iter().filter(|node| node["state"] == "Ready").count() == cluster.lab.hosts.len()
+        });
+        Self { cluster, ready_since: nodes.iter().map(|node| node["since"].clone()).collect() }
+    }
+
+    /// A busy machine can make a node miss its heartbeats, and its replicas are then stopped regardless of availability.
+    fn has_lost_node(&self) -> bool {
+        let is_lost = !list(self.cluster, &["node", "ls"]).iter().map(|node| &node["since"]).eq(&self.ready_since);
+        if is_lost {
+            eprintln!("    skipping an availability check, because a node was Down without an injected fault");
+        }
+        is_lost
+    }
+
+    /// Asserts a condition that holds as long as all nodes stay Ready.
+    #[track_caller]
+    pub(super) fn assert(&self, condition: bool, message: &str) {
+        assert!(condition || self.has_lost_node(), "{message}\n{:#}", Value::from(list(self.cluster, &["ps"])));
+    }
+
+    fn serving(&self, version: u32) -> BTreeSet<String> {
+        container_pids(self.cluster).into_iter().filter_map(|pid| served_slot(pid, version)).collect()
+    }
+
+    /// Does not wait, so that it detects a success that was reported too early.
+    #[track_caller]
+    pub(super) fn assert_serving(&self, version: u32, minimum: usize) {
+        let slots = self.serving(version);
+        self.assert(
+            slots.len() >= minimum,
+            &format!("{minimum} replicas must serve version {version}, but {slots:?} do"),
+        );
+    }
+
+    /// Waits until exactly `count` replicas serve the version, and every host's published port does.
+    #[track_caller]
+    pub(super) fn until_serving(&self, version: u32, count: usize) {
+        wait::within(TIMEOUT, &format!("{count} replicas to serve version {version}"), || {
+            self.check_ports(version, count).or_else(|error| if self.has_lost_node() { Ok(()) } else { Err(error) })
+        });
+    }
+
+    fn check_ports(&self, version: u32, count: usize) -> Result<(), String> {
+        let slots = self.serving(version);
+        if slots.len() != count {
+            return Err(format!("the slots {slots:?} serve version {version}"));
+        }
+        let client = self.cluster.done(self.cluster.lab.operator());
+        for host in &self.cluster.lab.hosts {
+            answering_slot(&client, host.address, version).map_err(|error| format!("{}: {error}", host.name))?;
+        }
+        Ok(())
+    }
+
+    /// Waits until rctl reports that everything runs, and the processes, routes and ports agree.
+    pub(super) fn until_converged(&self, version: u32) {
+        let cluster = self.cluster;
+        until_listed(cluster, "volume moves to end", &["volume", "ls"], |all| {
+            all.iter().all(|it| it["moving_to"].is_null())
+        });
+        wait::within(TIMEOUT, "every replica and published port to answer", || self.check_ports(version, REPLICAS));
+        wait::within(TIMEOUT, "every task to run once, on its reported node", || {
+            let (tasks, running) = (list(cluster, &["ps"]), cluster.running());
+            let reported: BTreeMap<_, _> = tasks.iter().map(|task| (id(task), vec![node(task)])).collect();
+            let all_run = tasks.len() == TASKS && tasks.iter().all(|task| is_running(task) && is_alive(pid(task)));
+            if all_run && reported == running { Ok(()) } else { Err((tasks, running)) }
+        });
+        until_listed(cluster, "every service to be ok", &["services"], |services| {
+            services.iter().all(|service| service["state"] == "ok" || service["wanted"] == 0)
+        });
+        wait::within(TIMEOUT, "every host to route to the running tasks", || cluster.all_reach_all());
+    }
+}
