@@ -150,12 +150,17 @@ impl Draft {
         version
     }
 
-    pub(super) fn budget(&self, service: &Service, disruption: Disruption) -> Budget {
+    /// The service's slots whose next task has found no node in this pass, and may not have been created yet.
+    pub(super) fn unplaced_slots(&self, service: &Service) -> BTreeSet<&Slot> {
         let unplaced = self.unplaced.iter().filter_map(|unplaced| match unplaced {
             Unplaced::New(creation) => (creation.service.id == service.id).then_some(&creation.slot),
             Unplaced::Existing(task) => (task.service == service.id).then_some(&task.slot),
         });
-        Budget::new(&self.state, service, disruption, &unplaced.collect(), &self.clock)
+        unplaced.collect()
+    }
+
+    pub(super) fn budget(&self, service: &Service, disruption: Disruption) -> Budget {
+        Budget::new(&self.state, service, disruption, &self.unplaced_slots(service), &self.clock)
     }
 
     /// Whether the service is steady: it needs no change, except perhaps rebalancing.

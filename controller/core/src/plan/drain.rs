@@ -46,13 +46,17 @@ pub(super) fn reconcile(draft: &mut Draft) -> Vec<Stuck> {
     }
     let mut leaving = Leaving::of(draft);
     let mut stuck = Vec::new();
-    for (id, tasks) in staying {
+    for (id, mut tasks) in staying {
         let Some(service) = draft.state.services.get(&id).cloned() else { continue };
         let wanted = DesiredSlots::of(&draft.state, &service, &draft.clock);
-        let movable = |task: &&Arc<Task>| matches!(task.slot, Slot::Replica(_)) && wanted.contains(&task.slot);
+        // These slots already have a start-first replacement, which waits for a node.
+        let unplaced = draft.unplaced_slots(&service);
+        tasks.retain(|it| {
+            matches!(it.slot, Slot::Replica(_)) && wanted.contains(&it.slot) && !unplaced.contains(&it.slot)
+        });
         let mut budget = draft.budget(&service, Disruption::Move);
         let mut handovers = budget.handovers_left();
-        for task in tasks.iter().filter(movable) {
+        for task in &tasks {
             if draft.full() {
                 return Vec::new();
             }

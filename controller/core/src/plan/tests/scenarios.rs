@@ -49,6 +49,7 @@ scenarios! {
     drain_fits_nowhere
     drain_some_at_once
     drain_two_at_once
+    drain_and_unplaced_update
     drain_during_an_update
     drain_start_first
     drain_start_first_fails
