@@ -47,7 +47,7 @@ pub(super) struct Budget {
     serving: BTreeMap<Slot, Arc<Task>>,
     // Each replica that could run is in one of the next three.
     down: BTreeMap<Slot, Awaited>,
-    /// These do not count as down, but cannot be the only ones left: their node is Down, or they have only just started.
+    /// These do not count as down, but cannot be the only ones left: they lack a working node, or have just started.
     uncertain: BTreeMap<Slot, Awaited>,
     reliable: BTreeSet<Slot>,
     /// The start-first replacements that are under way.
@@ -79,7 +79,7 @@ impl Budget {
             }
             budget.handovers += usize::from(is_handing_over(tasks));
             let Some(task) = tasks.iter().find(|task| task.desired == Desired::Run && state.is_up(task)) else {
-                budget.add_unavailable(state, service, &slot, unplaced.contains(&slot));
+                budget.add_unavailable(state, service, &slot, disruption, unplaced.contains(&slot));
                 continue;
             };
             if !is_update || !stability::is_crash_looping(state, service, task, clock) {
@@ -96,7 +96,14 @@ impl Budget {
         budget
     }
 
-    fn add_unavailable(&mut self, state: &ClusterState, service: &Service, slot: &Slot, is_unplaced: bool) {
+    fn add_unavailable(
+        &mut self,
+        state: &ClusterState,
+        service: &Service,
+        slot: &Slot,
+        disruption: Disruption,
+        is_unplaced: bool,
+    ) {
         let Some(task) = state.current_task(&service.id, slot) else { return };
         let has_completed = task.status.state == TaskState::Complete && task.desired == Desired::Run;
         if has_completed && !is_unplaced && restart::finished(state, service, TaskState::Complete) {
@@ -108,11 +115,16 @@ impl Budget {
         );
         let lacks_node = task.status.state == TaskState::Pending && !is_about_to_start;
         let last_node = state.tasks_in(&service.id, slot).rev().find_map(|task| task.node.as_ref());
-        if last_node.is_some_and(|node| state.nodes.contains_key(node) && !state.node_is_ready(node)) {
-            self.uncertain.insert(slot.clone(), (Arc::clone(task), None));
-        } else if !(is_unplaced || lacks_node) || state.busy_volume(service.task_spec(), slot).is_some() {
-            self.down.insert(slot.clone(), (Arc::clone(task), None));
-        }
+        let is_lost = last_node.is_some_and(|node| state.nodes.contains_key(node) && !state.node_is_ready(node));
+        let fits_nowhere = (is_unplaced || lacks_node) && state.busy_volume(service.task_spec(), slot).is_none();
+        let replicas = match disruption {
+            _ if is_lost => &mut self.uncertain,
+            _ if !fits_nowhere => &mut self.down,
+            Disruption::Move => &mut self.uncertain,
+            // The update may be what makes room for it.
+            Disruption::Update => return,
+        };
+        replicas.insert(slot.clone(), (Arc::clone(task), None));
     }
 
     /// Whether these replicas may be stopped together now.

@@ -11,13 +11,14 @@ mod simulation;
 use std::collections::BTreeSet;
 
 use proptest::{collection::vec, prelude::*, strategy::ValueTree, test_runner::TestRunner};
+use roster_model::node::Availability;
 use serde::{
     Deserialize,
     de::value::{Error, StrDeserializer},
 };
 
 use self::{
-    actions::{action, perform, repair},
+    actions::{Action, NodeAction, VolumeAction, action, perform, repair},
     simulation::Simulation,
 };
 use super::config;
@@ -62,4 +63,22 @@ fn every_command_has_an_action() {
     let error = Command::deserialize(StrDeserializer::<Error>::new("")).unwrap_err().to_string();
     let missing: BTreeSet<&str> = error.split('`').skip(3).step_by(2).filter(|name| !seen.contains(*name)).collect();
     assert_eq!(missing, NOT_SIMULATED.split(' ').collect());
+}
+
+#[test]
+fn a_volume_move_waits_for_the_replica_of_the_previous_move() {
+    let [first, second] = ["shard-2", "shard-1"].map(|volume| Action::Volume(volume, VolumeAction::Move));
+    // With this drain, the first replica cannot start on its new node.
+    let drain = Action::Node("a", NodeAction::Set(Availability::Drain));
+    for actions in [&[first, second][..], &[first, drain, second]] {
+        let mut simulation = Simulation::new();
+        repair(&mut simulation);
+        for action in actions {
+            perform(&mut simulation, *action);
+            simulation.run(0);
+        }
+        simulation.run(20);
+        assert!(simulation.world.state.move_of(&"shard-1".parse().unwrap()).is_some());
+        repair(&mut simulation);
+    }
 }

@@ -102,7 +102,8 @@ impl Checker<'_> {
                 && runs.iter().rev().take(2).any(never_works)
                 && runs[runs.len() - 1].stop.is_none()
         };
-        let has_failed = spec.update.failure_action == FailureAction::Pause && replicas.values().any(keeps_failing);
+        let has_failed = spec.update.failure_action == FailureAction::Pause
+            && replicas.iter().any(|(slot, runs)| **slot != new.slot && keeps_failing(runs));
         // The update has reached a replica once it has stopped it, or has created its next task.
         let was_reached = matches!(last.stop, Some((StopReason::Updated, _)))
             || is_surplus(last)
