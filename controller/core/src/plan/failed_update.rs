@@ -35,8 +35,9 @@ pub(super) fn reconcile(draft: &mut Draft, service: &Arc<Service>, wanted: &Desi
         && !draft.full()
     {
         draft.push(Change::HoldUpdate { service: service.id.clone() });
+        return Arc::clone(draft.state.services.get(&service.id).unwrap_or(service));
     }
-    Arc::clone(draft.state.services.get(&service.id).unwrap_or(service))
+    Arc::clone(service)
 }
 
 /// Whether the latest spec has only ever failed in the slot.

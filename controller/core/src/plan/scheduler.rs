@@ -53,8 +53,6 @@ pub(super) struct Requirements<'a> {
     pins: Vec<Pin<'a>>,
     /// The node that has the replica's anonymous volumes, which is preferred however uneven that leaves the service.
     anonymous_volumes_on: Option<&'a NodeId>,
-    /// The nodes on which the replica keeps failing, the most recent last. Any other node is preferred.
-    failed_on: Vec<&'a NodeId>,
 }
 
 /// The nodes, with the resources reserved on each.
@@ -102,11 +100,7 @@ impl<'a> Requirements<'a> {
         // Global replicas and plain containers have only one node, and are not started there while it is paused.
         let can_move = service.is_applied() && matches!(slot, Slot::Replica(_));
         let anonymous_volumes_on = (has_anonymous_volumes && can_move).then(last_node).flatten();
-        let mut failed_on = stability::nodes_to_avoid(state.slot(&service.id, slot), version);
-        if failed_on.last().is_some_and(|node| volumes::may_have_data_on(state, service, slot, node)) {
-            failed_on.clear();
-        }
-        Some(Self { features, pins, failed_on, anonymous_volumes_on, ..Self::of_placed(service, slot, version)? })
+        Some(Self { features, pins, anonymous_volumes_on, ..Self::of_placed(service, slot, version)? })
     }
 
     /// The resources that an assigned task occupies on its node, without the requirements that only matter for placing
@@ -131,7 +125,6 @@ impl<'a> Requirements<'a> {
             features: Vec::new(),
             pins: Vec::new(),
             anonymous_volumes_on: None,
-            failed_on: Vec::new(),
         })
     }
 
@@ -200,7 +193,8 @@ impl Hosts {
             Some(ranking) => ranking,
             None => Ranking::new(&self.hosts, self.homes(state, ask), ask),
         };
-        let home = home(state, ask.service, ask.slot).and_then(|node| self.place(node));
+        let tasks = state.slot(ask.service, ask.slot);
+        let home = crate::state::sticky_node(tasks).and_then(|node| self.place(node));
         home.into_iter().for_each(|home| ranking.remove(home));
         let best = ranking.best(&self.hosts);
         let stays = |home: &usize| {
@@ -209,7 +203,8 @@ impl Hosts {
         };
         let can_return = |place: &usize| self.hosts.get(*place).is_some_and(|host| filter::can_return(host, ask));
         let with_data = ask.anonymous_volumes_on.and_then(|node| self.place(node)).filter(can_return);
-        let taken = with_data.or_else(|| self.after_failures(&ranking, ask)).or(home.filter(stays)).or(best);
+        let taken =
+            with_data.or_else(|| self.after_failures(state, tasks, &ranking, ask)).or(home.filter(stays)).or(best);
         if let Some(host) = taken.and_then(|place| self.hosts.get_mut(place)) {
             host.promise(ask);
         }
@@ -222,10 +217,20 @@ impl Hosts {
     }
 
     /// For a replica that keeps failing: the best node on which it has not, or else the one that it tried longest ago.
-    fn after_failures(&self, ranking: &Ranking, ask: &Requirements<'_>) -> Option<usize> {
-        ask.failed_on.first()?;
+    fn after_failures(
+        &self,
+        state: &ClusterState,
+        tasks: &[Arc<Task>],
+        ranking: &Ranking,
+        ask: &Requirements<'_>,
+    ) -> Option<usize> {
+        let failed_on = stability::nodes_to_avoid(tasks, ask.version);
+        let last = failed_on.last()?;
+        if volumes::may_have_data_on(state, state.services.get(ask.service)?, ask.slot, last) {
+            return None;
+        }
         let able = self.hosts.iter().enumerate().filter(|(_, host)| filter::rejection(host, ask).is_none());
-        let last_failure = |host: &Host| ask.failed_on.iter().rposition(|node| **node == host.node.id);
+        let last_failure = |host: &Host| failed_on.iter().rposition(|node| **node == host.node.id);
         able.min_by_key(|(place, host)| (last_failure(host), ranking.crowd(*place), score::rank(host, 0)))
             .map(|it| it.0)
     }

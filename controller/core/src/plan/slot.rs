@@ -45,7 +45,9 @@ pub(super) fn reconcile_service(draft: &mut Draft, service: &Arc<Service>) {
         && let Some(slots) = draft.unsteady_slots(service, &wanted)
     {
         // A slot may restart with an earlier spec, which `rollout` must then see.
-        if reconcile_slots(draft, service, &slots) && !draft.state.tasks_now(&service.id).all_run(service.spec_version)
+        if reconcile_slots(draft, service, &slots)
+            && service.specs.len() > 1
+            && !draft.state.tasks_now(&service.id).all_run(service.spec_version)
         {
             rollout::reconcile(draft, service, &wanted);
         }
