@@ -54,6 +54,7 @@ pub(super) fn reconcile(draft: &mut Draft) -> Vec<Stuck> {
         tasks.retain(|it| {
             matches!(it.slot, Slot::Replica(_)) && wanted.contains(&it.slot) && !unplaced.contains(&it.slot)
         });
+        tasks.sort_by(|a, b| a.slot.cmp(&b.slot));
         let mut budget = draft.budget(&service, Disruption::Move);
         let mut handovers = budget.handovers_left();
         for task in &tasks {
@@ -104,7 +105,7 @@ pub(super) fn blocked(state: &ClusterState, service: &Service, clock: &Clock) ->
         let fits_nowhere = is_pinned(state, service, task) || matches!(task.status.cause, Some(Cause::NoNode { .. }));
         is_movable(state, task) && matches!(task.slot, Slot::Replica(_)) && !fits_nowhere
     });
-    let first = tasks.first()?;
+    let first = tasks.iter().min_by_key(|task| &task.slot)?;
     let has_successor =
         |task: &&&Arc<Task>| state.newest_task(&service.id, &task.slot).is_some_and(|it| it.id != task.id);
     let waits_for = match tasks.iter().find(has_successor) {
