@@ -129,6 +129,7 @@ impl Bench {
             identities: [].into(),
             log_limits: Default::default(),
             restarts: 0,
+            restart_policy: None,
             depends_on: [].into(),
             volumes: Default::default(),
             addresses: [].into(),

@@ -36,8 +36,18 @@ const DATA: [&str; 12] = [
     "identity",
     "sources",
 ];
-const RUN: [&str; 9] =
-    ["tasks", "builds", "trash", "netns", "volumes", "files", "lease", "lock", roster_agent_network::KEY_FILE];
+const RUN: [&str; 10] = [
+    "tasks",
+    "builds",
+    "trash",
+    "netns",
+    "volumes",
+    "files",
+    "lease",
+    "lock",
+    roster_agent_network::KEY_FILE,
+    roster_proto::AGENT_NOTICE_FILE,
+];
 /// Attempts per deletion, because another thread of this process may be deleting in the same directory.
 const DELETE_ATTEMPTS: u32 = 5;
 
@@ -166,6 +176,7 @@ mod tests {
                 identities: [].into(),
                 log_limits: Default::default(),
                 restarts: 0,
+                restart_policy: None,
                 depends_on: [].into(),
                 volumes: Default::default(),
                 addresses: [].into(),

@@ -18,6 +18,7 @@ use roster_model::{
     remote::TunnelKey,
     spec::rules,
 };
+use roster_proto::AGENT_RUN_DIRECTORY;
 use roster_shim::external_runtime::ExternalRuntime;
 use roster_tls::IdentityError;
 use tokio::sync::watch;
@@ -116,7 +117,7 @@ pub struct Flags {
     pub data_dir: PathBuf,
 
     /// Directory for the state of running containers and the lock; should not survive reboots
-    #[arg(long, global = true, env = "ROSTER_RUN_DIR", value_name = "DIR", default_value = "/run/roster/agent")]
+    #[arg(long, global = true, env = "ROSTER_RUN_DIR", value_name = "DIR", default_value = AGENT_RUN_DIRECTORY)]
     pub run_dir: PathBuf,
 
     /// Parent cgroup of all containers, relative to the root of the hierarchy
@@ -265,6 +266,7 @@ pub struct Config {
     pub controller: String,
     /// Contains the `ledger` and `identity` directories.
     pub data_dir: PathBuf,
+    pub run_dir: PathBuf,
     pub labels: BTreeMap<String, String>,
     /// Names of the OCI runtimes that services may select.
     pub runtimes: BTreeSet<String>,
@@ -312,6 +314,7 @@ impl Flags {
             instance: instance(&self.run_dir).map_err(ConfigError::Instance)?,
             controller: self.controller.clone(),
             data_dir: self.data_dir.clone(),
+            run_dir: self.run_dir.clone(),
             labels: self.labels.iter().cloned().collect(),
             runtimes: self.runtimes.iter().map(|(name, _)| name.clone()).collect(),
             bridge: self.bridge.clone(),

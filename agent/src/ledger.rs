@@ -29,7 +29,7 @@ use roster_model::{
     assignment::AssignmentSet,
     id::TaskId,
     remote::Remote,
-    task::{Health, TaskStatus},
+    task::{Health, LocalRestarts, TaskStatus},
     time::Timestamp,
 };
 use roster_util::{
@@ -81,6 +81,9 @@ pub struct Record {
     /// Its last health, so that its start period does not apply again when the agent restarts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<Health>,
+    /// A line with this field begins a new container of the task, to which earlier lines do not apply.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restarts: Option<Box<LocalRestarts>>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -194,6 +197,13 @@ impl Journal {
         self.append(task, Record { started: outcome.started, outcome: Some(outcome.clone()), ..Record::default() })
     }
 
+    /// Also compacts the file, which a crash loop would otherwise fill.
+    pub fn restarted(&mut self, task: &TaskId, restarts: &LocalRestarts) -> Result<(), LedgerError> {
+        let (started, restarts) = (Some(restarts.at), Some(Box::new(restarts.clone())));
+        self.append(task, Record { started, restarts, ..Record::default() })?;
+        self.compact(|_| true)
+    }
+
     pub fn post_started(&mut self, task: &TaskId) -> Result<(), LedgerError> {
         self.append(task, Record { post_started: true, ..Record::default() })
     }
@@ -245,6 +255,10 @@ impl Journal {
 
 impl Record {
     fn merge(&mut self, later: Record) {
+        if later.restarts.is_some() {
+            *self = later;
+            return;
+        }
         self.started = self.started.or(later.started);
         self.outcome = self.outcome.take().or(later.outcome);
         self.post_started |= later.post_started;

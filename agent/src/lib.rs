@@ -40,6 +40,7 @@ use std::{
 
 use roster_agent_containers::Runtime;
 use roster_model::{id::Version, remote::Remote};
+use roster_shim::clock::BootTime;
 use roster_util::error::Chain;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -99,6 +100,7 @@ pub async fn run<R: Runtime, S: Handlers>(
     let (remote, remote_here) = watch::channel(Arc::new(known.unwrap_or_default()));
     let written = write_changes(remote_file, remote_here.clone(), shutdown.clone());
     let (lease, lease_here) = watch::channel(None);
+    let (leader_lost, leader_lost_here) = watch::channel(Some(BootTime::now()));
     let (settled_here, settled) = watch::channel(Settled::default());
     let (applied_here, applied) = watch::channel(Version(0));
     let source = scrape::Source { node: config.node.clone(), wanted: wanted_here.clone(), handlers: services.clone() };
@@ -112,7 +114,9 @@ pub async fn run<R: Runtime, S: Handlers>(
         remote: remote_here,
         applied: applied_here,
         lease: lease_here,
+        leader_lost: leader_lost_here,
         settled: settled_here,
+        notice_file: config.run_dir.join(roster_proto::AGENT_NOTICE_FILE),
     });
     let sessions = Sessions {
         controller: config.controller,
@@ -135,6 +139,7 @@ pub async fn run<R: Runtime, S: Handlers>(
         wanted,
         remote,
         lease,
+        leader_lost,
         settled,
         applied,
         services,

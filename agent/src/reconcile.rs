@@ -17,16 +17,19 @@ pub mod backoff;
 mod execute;
 mod leader;
 pub mod local;
+mod notice;
 mod observe;
 mod permits;
 pub mod plan;
 mod ports;
+pub mod restart;
 pub mod step;
 mod timings;
 mod watchers;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
     sync::Arc,
     time::Duration,
 };
@@ -36,7 +39,7 @@ use roster_model::{
     assignment::{Assignment, AssignmentSet},
     id::{TaskId, Version},
     remote::Remote,
-    task::{Health, Readiness, TaskStatus},
+    task::{Health, LocalRestarts, Readiness, TaskStatus},
     time::Timestamp,
 };
 use roster_shim::clock::BootTime;
@@ -98,7 +101,11 @@ pub struct Parts<R> {
     pub applied: watch::Sender<Version>,
     /// The expiry of the lease for singletons, as granted by the leader.
     pub lease: watch::Receiver<Option<BootTime>>,
+    /// Since when the agent has had no session with a leader.
+    pub leader_lost: watch::Receiver<Option<BootTime>>,
     pub settled: watch::Sender<Settled>,
+    /// The file from which `rctl` learns that the agent has no leader.
+    pub notice_file: PathBuf,
 }
 
 #[derive(Debug)]
@@ -107,6 +114,10 @@ pub struct Reconciler<R> {
     current: Wanted,
     /// The lease expiry that was last passed to the runtime.
     leased: Option<BootTime>,
+    /// The last result of [`plan::has_superseded_container`].
+    has_superseded: bool,
+    /// The content of the notice file, once this process has written it.
+    notice: Option<String>,
     tasks: BTreeMap<TaskId, Local>,
     /// The work in progress for each of `tasks`.
     upkeep: BTreeMap<TaskId, TaskWork>,
@@ -165,6 +176,8 @@ impl<R: Runtime> Reconciler<R> {
             written: current.set.clone(),
             current,
             leased: None,
+            has_superseded: false,
+            notice: None,
             parts,
             tasks: BTreeMap::new(),
             upkeep: BTreeMap::new(),
@@ -196,9 +209,10 @@ impl<R: Runtime> Reconciler<R> {
             self.plan_dirty_tasks();
             drop(gathering);
             self.report_settled();
+            self.write_notice(self.current_notice().unwrap_or_default());
             let wake = self.next_wake();
             tokio::select! {
-                () = shutdown.cancelled() => return,
+                () = shutdown.cancelled() => return self.write_notice(String::new()),
                 changed = self.parts.wanted.changed() => match changed {
                     Ok(()) => self.adopt_set(),
                     // The session, which sends the sets, ends only when the agent exits.
@@ -209,6 +223,7 @@ impl<R: Runtime> Reconciler<R> {
                 Some(change) = self.changes.1.recv() => self.handle_health(change),
                 Some(change) = self.readiness_changes.1.recv() => self.handle_readiness(change),
                 Ok(()) = self.parts.lease.changed() => self.adopt_lease(),
+                Ok(()) = self.parts.leader_lost.changed() => self.mark_all(),
                 confirmed = self.parts.statuses.confirmed() => self.handle_confirmed(confirmed),
                 () = clock::sleep_until(wake) => self.mark_due(),
                 _ = full_pass.tick() => {
@@ -266,6 +281,7 @@ impl<R: Runtime> Reconciler<R> {
         if let Some(record) = self.parts.journal.record(task) {
             local.facts.started = record.started;
             local.facts.outcome = record.outcome.clone();
+            local.facts.restarts = record.restarts.clone();
             local.facts.post_started = record.post_started;
             local.facts.ready.ready = record.ready == Some(true);
         }
@@ -332,6 +348,11 @@ impl<R: Runtime> Reconciler<R> {
 
     /// Plans for every dirty task, and for the ports, until no task is dirty.
     fn plan_dirty_tasks(&mut self) {
+        let has_superseded =
+            self.current.set.as_ref().is_some_and(|set| plan::has_superseded_container(set, &self.tasks));
+        if std::mem::replace(&mut self.has_superseded, has_superseded) != has_superseded {
+            self.mark_all();
+        }
         loop {
             while let Some(task) = self.dirty.pop_first() {
                 self.ports.basis = None;
@@ -359,6 +380,8 @@ impl<R: Runtime> Reconciler<R> {
         let context = PlanContext {
             authoritative: self.current.authoritative,
             leased: self.leased.is_some_and(|until| until > BootTime::now()),
+            leader_lost: *self.parts.leader_lost.borrow(),
+            has_superseded: self.has_superseded,
             partner,
         };
         let nothing = AssignmentSet::default();
@@ -384,6 +407,7 @@ impl<R: Runtime> Reconciler<R> {
         upkeep.changed = self.moment;
         match step {
             Step::Settle { status, .. } => self.settle(task, status),
+            Step::Restart { restarts, .. } => self.restart(task, restarts),
             Step::Abandon { .. } => {
                 upkeep.step.take().inspect(AbortHandle::abort);
                 upkeep.step_number += 1;
@@ -417,8 +441,20 @@ impl<R: Runtime> Reconciler<R> {
             info!(%task, state = %status.state, "ended: {cause}");
         }
         if let Some(local) = self.tasks.get_mut(task) {
-            local.settle(status);
+            local.settle(status, BootTime::now());
         }
+        self.dirty.insert(task.clone());
+    }
+
+    fn restart(&mut self, task: &TaskId, restarts: LocalRestarts) {
+        let (Some(local), Some(upkeep)) = (self.tasks.get_mut(task), self.upkeep.get_mut(task)) else { return };
+        info!(%task, failures = restarts.failures, "restarting the container, because there is no leader");
+        if let Err(error) = self.parts.journal.restarted(task, &restarts) {
+            error!("{}; {task} is stopped if the agent restarts", Chain(&error));
+        }
+        local.restart(restarts);
+        upkeep.pace = TaskTimings::default();
+        self.parts.statuses.forget(task);
         self.dirty.insert(task.clone());
     }
 

@@ -153,6 +153,8 @@ pub struct Sessions<S> {
     /// What runs on other hosts.
     pub remote: watch::Sender<Arc<Remote>>,
     pub lease: watch::Sender<Option<BootTime>>,
+    /// Since when there has been no session with a leader. Other controllers also accept sessions, but send no set.
+    pub leader_lost: watch::Sender<Option<BootTime>>,
     pub settled: watch::Receiver<Settled>,
     pub applied: watch::Receiver<Version>,
     pub services: Arc<S>,
@@ -258,6 +260,9 @@ impl<S: Handlers> Sessions<S> {
             never = figures => match never {},
         };
         self.since.send_replace(None);
+        if self.leader_lost.borrow().is_none() {
+            self.leader_lost.send_replace(Some(BootTime::now()));
+        }
         self.services.connected(None);
         self.metrics.session_closed();
         let Err(error) = end;

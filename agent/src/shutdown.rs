@@ -95,6 +95,7 @@ mod tests {
                 identities: [].into(),
                 log_limits: Default::default(),
                 restarts: 0,
+                restart_policy: None,
                 depends_on: depends_on.iter().map(|name| name.parse().unwrap()).collect(),
             };
             runtime.start(&assignment, &[]).await.unwrap();

@@ -90,7 +90,7 @@ impl StatusQueue {
         self.ready.notify_one();
     }
 
-    /// Drops the status of a task that has left the set, because the controller no longer needs it.
+    /// Drops the status of a task that has left the set, or whose outcome is withdrawn.
     pub fn forget(&self, task: &TaskId) {
         let mut inner = self.lock();
         inner.entries.remove(task);

@@ -5,6 +5,7 @@ mod controller;
 mod describing;
 mod following;
 mod hooks;
+mod leaderless;
 mod leases;
 mod lifecycle;
 pub(crate) mod memory;
@@ -75,6 +76,7 @@ impl Bench {
             instance: "boot".into(),
             controller: Controller::url(self.path()),
             data_dir: self.path().join("data"),
+            run_dir: self.path().to_owned(),
             labels: Default::default(),
             runtimes: Default::default(),
             bridge: "roster0".into(),
@@ -144,6 +146,7 @@ fn assignment(name: &str, desired: Desired, spec: TaskSpec) -> Assignment {
         identities: [].into(),
         log_limits: Default::default(),
         restarts: 0,
+        restart_policy: None,
         depends_on: [].into(),
         volumes: Default::default(),
         addresses: [].into(),
@@ -152,6 +155,11 @@ fn assignment(name: &str, desired: Desired, spec: TaskSpec) -> Assignment {
 
 fn run_task(name: &str, spec: TaskSpec) -> Assignment {
     assignment(name, Desired::Run, spec)
+}
+
+/// A task that the agent may restart without a leader.
+pub(crate) fn restartable(name: &str) -> Assignment {
+    Assignment { restart_policy: Some(Default::default()), ..run_task(name, spec()) }
 }
 
 fn stop_task(name: &str, spec: TaskSpec) -> Assignment {

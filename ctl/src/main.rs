@@ -47,6 +47,9 @@ fn main() -> ExitCode {
         Ok(ending) => ExitCode::from(ending.exit_code()),
         Err(error) => {
             anstream::eprintln!("{}", rctl::render::error(&error));
+            if let Some(notice) = error.agent_notice() {
+                anstream::eprint!("{notice}");
+            }
             ExitCode::from(error.exit_code())
         }
     }

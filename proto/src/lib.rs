@@ -21,6 +21,12 @@ pub mod retry;
 /// would break a guarantee.
 pub const AGENT_PROTOCOLS: std::ops::RangeInclusive<u32> = 1..=2;
 
+/// The default run directory of an agent.
+pub const AGENT_RUN_DIRECTORY: &str = "/run/roster/agent";
+
+/// The file in that directory that exists while the agent has no leader. `rctl` adds its text to connection errors.
+pub const AGENT_NOTICE_FILE: &str = "no-leader";
+
 /// Generated from `proto/`.
 #[allow(missing_debug_implementations, unreachable_pub, clippy::all)]
 pub mod wire {

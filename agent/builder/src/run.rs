@@ -255,6 +255,7 @@ impl Builder {
             identities: [].into(),
             log_limits: Default::default(),
             restarts: 0,
+            restart_policy: None,
             depends_on: [].into(),
             volumes: BTreeMap::new(),
             addresses: BTreeMap::new(),

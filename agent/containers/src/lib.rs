@@ -39,7 +39,7 @@ pub trait Runtime: Send + Sync + 'static {
     fn prepare(&self, spec: &TaskSpec) -> impl Future<Output = Result<Prepared, RuntimeError>> + Send;
 
     /// Creates the network and the container, and starts it. Returns once its init process is executing the image's
-    /// program, or is waiting for a client to attach first.
+    /// program, or is waiting for a client to attach first. Replaces an exited container of the task, and continues its log.
     fn start(
         &self,
         assignment: &Assignment,

@@ -22,6 +22,7 @@ async fn probed(taken_back: bool) -> (Arc<MemoryRuntime>, TaskId, mpsc::Receiver
         identities: [].into(),
         log_limits: Default::default(),
         restarts: 0,
+        restart_policy: None,
         depends_on: [].into(),
         volumes: Default::default(),
         addresses: [].into(),

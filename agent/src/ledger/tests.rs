@@ -27,6 +27,7 @@ fn set(generation: u64, tasks: &[&str]) -> AssignmentSet {
         identities: [].into(),
         log_limits: Default::default(),
         restarts: 0,
+        restart_policy: None,
         depends_on: [].into(),
         volumes: Default::default(),
         addresses: [].into(),

@@ -24,6 +24,6 @@ pub(super) async fn execute<R: Runtime>(runtime: &R, step: &Step) -> Result<Done
         Step::Remove { task } => runtime.remove(task).await.map(|()| Done::Nothing),
         Step::Keep { task } => runtime.keep(task).await.map(Done::Kept),
         // These only change the agent's own state, which the loop has already updated.
-        Step::Abandon { .. } | Step::Settle { .. } | Step::Forget { .. } => Ok(Done::Nothing),
+        Step::Abandon { .. } | Step::Settle { .. } | Step::Restart { .. } | Step::Forget { .. } => Ok(Done::Nothing),
     }
 }

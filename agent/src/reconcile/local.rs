@@ -1,7 +1,7 @@
 //! The agent's state for one task on this host, and its transitions. Pure.
 //!
-//! The ledger's journal records that a task was started, that its `post_start` has run, its health, its readiness and
-//! its outcome. So a task runs only once across restarts of the agent or the host. Everything else is rediscovered.
+//! The ledger's journal records that a task was started, that its `post_start` has run, its health, its readiness, and
+//! its restarts and outcome. So restarting the agent or the host never repeats a task. Everything else is rediscovered.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -10,7 +10,7 @@ use roster_model::{
     assignment::Assignment,
     cause::{Cause, StopReason},
     spec::{Hook, STOP_GRACE_PERIOD, TaskSpec},
-    task::{Health, Readiness, TaskState, TaskStatus},
+    task::{Health, LocalRestarts, Readiness, TaskState, TaskStatus},
     time::Timestamp,
 };
 use roster_shim::clock::BootTime;
@@ -72,8 +72,17 @@ pub struct Facts {
     pub post_started: bool,
     pub ready: ReadyState,
     pub stopping: Option<Stopping>,
-    /// The task's final status. Never changes once set.
+    /// When the container started or, with a healthcheck, became healthy.
+    pub up_since: Option<BootTime>,
+    /// How long the container was healthy before its probes began to fail.
+    pub healthy_for: Option<Duration>,
+    /// The task's final status, unless the agent restarts its container for lack of a leader.
     pub outcome: Option<TaskStatus>,
+    /// When the outcome was recorded, if by this agent process.
+    pub settled: Option<BootTime>,
+    pub restarts: Option<Box<LocalRestarts>>,
+    /// The container of the last of `restarts` has not started yet.
+    pub is_restarting: bool,
     /// The controller has the outcome on disk.
     pub acknowledged: bool,
     /// The stop grace period of the last assignment seen, used to stop a task that has left the set.
@@ -142,7 +151,12 @@ impl Default for Facts {
             post_started: false,
             ready: ReadyState::default(),
             stopping: None,
+            up_since: None,
+            healthy_for: None,
             outcome: None,
+            settled: None,
+            restarts: None,
+            is_restarting: false,
             acknowledged: false,
             grace: STOP_GRACE_PERIOD,
             pre_stop: Vec::new(),
@@ -199,8 +213,8 @@ impl Local {
         match (verb, done) {
             (_, Done::Prepared(prepared)) => facts.prepared = Some(prepared),
             (_, Done::Started(started)) => {
-                facts.started = Some(started.at);
-                self.phase = Some(Phase::Running(started));
+                facts.is_restarting = false;
+                self.observe(Some(Phase::Running(started)));
             }
             (Verb::PostStart, Done::Nothing) => facts.post_started = true,
             (Verb::Freeze, Done::Nothing) => facts.frozen = true,
@@ -237,6 +251,7 @@ impl Local {
     pub fn observe(&mut self, phase: Option<Phase>) {
         if let Some(Phase::Running(started)) = &phase {
             self.facts.started = Some(started.at);
+            self.facts.up_since.get_or_insert(started.since_boot);
         }
         self.phase = phase;
     }
@@ -253,9 +268,30 @@ impl Local {
         self.phase = Some(Phase::Ended(ended));
     }
 
-    pub fn settle(&mut self, status: TaskStatus) {
+    pub fn settle(&mut self, status: TaskStatus, now: BootTime) {
         self.facts.busy = None;
         self.facts.outcome.get_or_insert(status);
+        self.facts.settled.get_or_insert(now);
+    }
+
+    /// Withdraws the outcome, so that the task gets a new container.
+    pub fn restart(&mut self, restarts: LocalRestarts) {
+        self.facts = Facts {
+            started: Some(restarts.at),
+            restarts: Some(Box::new(restarts)),
+            is_restarting: true,
+            begun: true,
+            prepared: self.facts.prepared.take(),
+            exposed: self.facts.exposed,
+            ..Facts::default()
+        };
+    }
+
+    /// Whether the container may have processes. A partly created one may too.
+    pub fn may_run(&self) -> bool {
+        let is_killed = self.facts.stopping.as_ref().is_some_and(|stopping| stopping.killed.is_some());
+        let exists = matches!(self.phase, Some(Phase::Running(_) | Phase::Broken));
+        (exists || matches!(self.facts.busy, Some((Verb::Start, _)))) && !is_killed
     }
 }
 
@@ -325,8 +361,13 @@ impl Facts {
     /// The error that fails the task, if retrying is pointless.
     pub fn fatal(&self) -> Option<&Trouble> {
         [(Verb::Prepare, PREPARE_TRIES), (Verb::Start, START_TRIES)].into_iter().find_map(|(verb, tries)| {
+            let problem = self.troubles.get(&verb);
+            // The controller shows the task as Running until it gets an outcome.
+            if self.is_restarting {
+                return problem;
+            }
             // A task waits for its volume's data, regardless of its restart policy.
-            let problem = self.troubles.get(&verb).filter(|it| !matches!(it.cause, Cause::VolumeMissing { .. }));
+            let problem = problem.filter(|it| !matches!(it.cause, Cause::VolumeMissing { .. }));
             problem.filter(|problem| !problem.transient || problem.failures >= tries)
         })
     }
@@ -364,6 +405,7 @@ fn running(assignment: &Assignment, facts: &Facts, started: &Started) -> TaskSta
         started: Some(started.at),
         paused: facts.frozen,
         oom_kills: facts.oom_kills,
+        local_restarts: facts.restarts.clone(),
         ..TaskStatus::new(TaskState::Running, started.at)
     }
 }
@@ -441,6 +483,7 @@ pub fn last_status(state: TaskState, cause: Cause, at: Timestamp, facts: &Facts)
         health: facts.health,
         started: facts.started,
         finished: Some(at),
+        local_restarts: facts.restarts.clone(),
         ..TaskStatus::new(state, at)
     }
 }

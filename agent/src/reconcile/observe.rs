@@ -205,6 +205,11 @@ impl<R: Runtime> Reconciler<R> {
             return;
         }
         if local.facts.health != change.health {
+            if change.health == Health::Healthy {
+                local.facts.up_since = Some(BootTime::now());
+            } else if local.facts.health == Health::Healthy {
+                local.facts.healthy_for = local.facts.up_since.map(|from| change.since.since(from));
+            }
             info!(task = %change.task, health = %change.health, "health changed");
             if let Err(error) = self.parts.journal.health(&change.task, change.health) {
                 error!("{}; the health of {} may be wrong if the agent restarts", Chain(&error), change.task);

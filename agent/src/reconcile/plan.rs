@@ -5,7 +5,7 @@
 //! executed is empty.
 //!
 //! Guarantees:
-//! * A task that has an outcome, or was started before, is never started.
+//! * A task that has an outcome, or was started before, is started again only as [`restart`] decides.
 //! * A container is removed from published ports and DNS before it is stopped or paused, and before `pre_stop`.
 //! * Containers outside the set are untouched until the controller has sent a set. The ledger may be older than what is
 //!   running, so it is trusted for what to start, not for what to destroy.
@@ -25,7 +25,7 @@ use std::{
     time::Duration,
 };
 
-use roster_agent_containers::{Exposure, Phase};
+use roster_agent_containers::{Exposure, Phase, Started};
 use roster_model::{
     assignment::{Assignment, AssignmentSet},
     cause::{Cause, StopReason},
@@ -40,6 +40,7 @@ use roster_shim::clock::BootTime;
 pub use self::exposure::publish;
 use super::{
     local::{self, Facts, KILL_RETRY_INTERVAL, Local, Stopping},
+    restart,
     step::{Step, Verb, Why},
 };
 use crate::clock::Moment;
@@ -51,6 +52,10 @@ pub struct PlanContext {
     pub authoritative: bool,
     /// The node holds a lease: singletons may be started.
     pub leased: bool,
+    /// Since when the agent has had no leader.
+    pub leader_lost: Option<BootTime>,
+    /// See [`has_superseded_container`].
+    pub has_superseded: bool,
     /// The state of the container whose namespaces the planned task shares.
     pub partner: Partner,
 }
@@ -116,8 +121,13 @@ impl Partner {
     pub fn of(assignment: Option<&Assignment>, tasks: &BTreeMap<TaskId, Local>) -> Self {
         let Some(task) = assignment.and_then(|assignment| assignment.shares_with.as_ref()) else { return Self::Runs };
         let Some(Local { phase, facts }) = tasks.get(task) else { return Self::Gone };
+        let own = assignment.and_then(|assignment| tasks.get(&assignment.task)?.phase.as_ref());
+        let began_before =
+            |other: &Started| matches!(own, Some(Phase::Running(it)) if it.since_boot < other.since_boot);
         match phase {
             _ if facts.outcome.is_some() => Self::Gone,
+            // A restarted container has new namespaces.
+            Some(Phase::Running(started)) if facts.restarts.is_some() && began_before(started) => Self::Gone,
             Some(Phase::Running(_)) if facts.stopping.is_none() => Self::Runs,
             Some(Phase::Running(_)) => Self::Waits,
             None | Some(Phase::Broken) if facts.started.is_none() => Self::Waits,
@@ -152,7 +162,7 @@ pub fn next(task: &TaskId, wish: DesiredTask<'_>, context: PlanContext, local: &
             Some(assignment) => assignment.desired != Desired::Run,
             None => context.authoritative,
         };
-        let over = over || matches!(local.phase, Some(Phase::Ended(_) | Phase::Broken));
+        let over = over || matches!(local.phase, Some(Phase::Ended(_) | Phase::Broken)) && !facts.is_restarting;
         let is_hook_over =
             facts.unhealthy.is_some() || context.partner == Partner::Gone || wanted.is_some_and(|it| it.paused);
         let over = over || verb == Verb::PostStart && is_hook_over;
@@ -161,7 +171,9 @@ pub fn next(task: &TaskId, wish: DesiredTask<'_>, context: PlanContext, local: &
     let step = match wanted {
         None if !context.authoritative => return Next::default(),
         None => unwanted(task, wish.kept, local, now),
-        Some(_) if facts.outcome.is_some() => settled(task, local, now),
+        Some(assignment) if facts.outcome.is_some() => {
+            restart_locally(assignment, context, local, now).unwrap_or_else(|| settled(task, local, now))
+        }
         Some(assignment) => toward(assignment, wish.networks, context, local, now),
     };
     match step {
@@ -207,6 +219,13 @@ fn unwanted(task: &TaskId, kept: bool, local: &Local, now: Moment) -> Turn {
     }
 }
 
+fn restart_locally(assignment: &Assignment, context: PlanContext, local: &Local, now: Moment) -> Option<Turn> {
+    let leader_lost = context.leader_lost.filter(|_| context.partner == Partner::Runs)?;
+    let (due, restarts) = restart::decide(assignment, local, leader_lost, now.wall)?;
+    let step = Step::Restart { task: assignment.task.clone(), restarts };
+    Some(if now.boot < due { Turn::Wait(Some(due)) } else { Turn::Step(step) })
+}
+
 fn settled(task: &TaskId, local: &Local, now: Moment) -> Turn {
     match local.phase {
         None | Some(Phase::Kept) => REST,
@@ -231,6 +250,10 @@ fn toward(assignment: &Assignment, networks: &Networks, context: PlanContext, lo
         Desired::Stop(reason) => Some(reason),
     };
     match (&local.phase, reported) {
+        (_, None) if facts.is_restarting => match facts.fatal() {
+            Some(error) => settle(task, local::failed_status(error, facts, now.wall)),
+            None => make(assignment, networks, context, local),
+        },
         (Some(Phase::Ended(ended)), reported) => settle(task, local::ended_status(reported, facts, ended)),
         (Some(Phase::Running(_)), Some(reason)) => stop(task, Why::Told(reason.clone()), grace, facts, now),
         (Some(Phase::Running(_)), None) if facts.unhealthy.is_some() => stop(task, Why::Unhealthy, grace, facts, now),
@@ -263,31 +286,41 @@ fn toward(assignment: &Assignment, networks: &Networks, context: PlanContext, lo
     }
 }
 
-fn make(assignment: &Assignment, networks: &Networks, context: PlanContext, local: &Local) -> Turn {
-    Turn::Step(match (&local.phase, &local.facts.prepared) {
-        (Some(_), _) => Step::Remove { task: assignment.task.clone() },
-        (None, None) => Step::Prepare { assignment: assignment.clone() },
-        // A new lease triggers another plan.
-        (None, Some(_)) if assignment.spec.singleton && !context.leased => return REST,
-        // So does the start of the container whose namespaces it shares.
-        (None, Some(_)) if context.partner == Partner::Waits => return REST,
-        (None, Some(_)) => Step::Start {
-            endpoints: roster_agent_network::endpoints(assignment, networks),
-            assignment: assignment.clone(),
-        },
-    })
+fn make(assignment: &Assignment, networks: &Networks, context: PlanContext, Local { phase, facts }: &Local) -> Turn {
+    // A start replaces an exited container by itself. A removal would release its address on the host's bridge.
+    if phase.is_some() && !facts.is_restarting {
+        return Turn::Step(Step::Remove { task: assignment.task.clone() });
+    }
+    let mut assignment = assignment.clone();
+    if facts.prepared.is_none() {
+        return Turn::Step(Step::Prepare { assignment });
+    }
+    // The end of each of these conditions triggers another plan.
+    if assignment.spec.singleton && !context.leased && !facts.is_restarting
+        || context.partner == Partner::Waits
+        || context.has_superseded && context.authoritative
+    {
+        return REST;
+    }
+    // No client waits to attach to a restarted container.
+    if facts.is_restarting && assignment.spec.attended {
+        Arc::make_mut(&mut assignment.spec).attended = false;
+    }
+    Turn::Step(Step::Start { endpoints: roster_agent_network::endpoints(&assignment, networks), assignment })
+}
+
+/// Whether a container that this agent restarted still runs although its task has left the set. The leader may have
+/// received its earlier exit, and have given its volumes and its address to a new task.
+pub fn has_superseded_container(set: &AssignmentSet, tasks: &BTreeMap<TaskId, Local>) -> bool {
+    let has_processes = |local: &Local| local.may_run() && local.facts.outcome.is_none();
+    tasks.iter().any(|(task, it)| it.facts.restarts.is_some() && has_processes(it) && !set.tasks.contains_key(task))
 }
 
 /// Whether every container that this host must no longer run has exited or been killed.
 pub fn is_settled(set: &AssignmentSet, tasks: &BTreeMap<TaskId, Local>) -> bool {
     tasks.iter().all(|(task, local)| {
-        let facts = &local.facts;
         let wanted = set.tasks.get(task).is_some_and(|assignment| assignment.desired == Desired::Run);
-        // A partly created container may have processes too.
-        let runs = matches!(local.phase, Some(Phase::Running(_) | Phase::Broken))
-            || matches!(facts.busy, Some((Verb::Start, _)));
-        let killed = facts.stopping.as_ref().is_some_and(|stopping| stopping.killed.is_some());
-        !runs || killed || (wanted && facts.outcome.is_none())
+        !local.may_run() || (wanted && local.facts.outcome.is_none())
     })
 }
 

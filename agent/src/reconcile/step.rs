@@ -4,7 +4,13 @@ use std::{collections::BTreeSet, fmt, time::Duration};
 
 use roster_agent_containers::Exposure;
 use roster_agent_network::NetworkEndpoint;
-use roster_model::{assignment::Assignment, cause::StopReason, id::TaskId, spec::Hook, task::TaskStatus};
+use roster_model::{
+    assignment::Assignment,
+    cause::StopReason,
+    id::TaskId,
+    spec::Hook,
+    task::{LocalRestarts, TaskStatus},
+};
 
 /// One idempotent action.
 #[derive(Clone, Debug, PartialEq)]
@@ -57,6 +63,11 @@ pub enum Step {
         task: TaskId,
         status: TaskStatus,
     },
+    /// Withdraws the outcome, which no leader has acknowledged. `Start` follows.
+    Restart {
+        task: TaskId,
+        restarts: LocalRestarts,
+    },
     Remove {
         task: TaskId,
     },
@@ -83,6 +94,7 @@ pub enum Verb {
     Stop,
     Kill,
     Settle,
+    Restart,
     Remove,
     Keep,
     Forget,
@@ -112,6 +124,7 @@ impl Step {
             Step::Stop { .. } => Verb::Stop,
             Step::Kill { .. } => Verb::Kill,
             Step::Settle { .. } => Verb::Settle,
+            Step::Restart { .. } => Verb::Restart,
             Step::Remove { .. } => Verb::Remove,
             Step::Keep { .. } => Verb::Keep,
             Step::Forget { .. } => Verb::Forget,
@@ -132,6 +145,7 @@ impl Step {
             | Step::Stop { task, .. }
             | Step::Kill { task }
             | Step::Settle { task, .. }
+            | Step::Restart { task, .. }
             | Step::Remove { task }
             | Step::Keep { task }
             | Step::Forget { task } => Some(task),
@@ -153,6 +167,7 @@ impl Verb {
             Verb::Stop => "stop",
             Verb::Kill => "kill",
             Verb::Settle => "settle",
+            Verb::Restart => "restart",
             Verb::Remove => "remove",
             Verb::Keep => "keep",
             Verb::Forget => "forget",

@@ -74,7 +74,9 @@ impl<S: Handlers> Source<S> {
                 ("node", self.node.to_string()),
             ];
             let usage = usages.get(it.task.as_str()).copied();
-            Some((labels, Replica { restarts: it.restarts, status: statuses.remove(&it.task)?, usage }))
+            let status = statuses.remove(&it.task)?;
+            let restarts = status.local_restarts.as_ref().map_or(it.restarts, |local| local.failures);
+            Some((labels, Replica { restarts, status, usage }))
         });
         Replicas(replicas.collect())
     }

@@ -81,7 +81,8 @@ impl<'a, S: Handlers> ActiveSession<'a, S> {
             let deadline = self.heartbeat.deadline();
             tokio::select! {
                 message = next(&mut self.inbound) => self.handle_message(message?)?,
-                permit = self.sessions.statuses_ready(&outbox) => {
+                // Until a leader has sent a set, a local restart may still withdraw a status.
+                permit = self.sessions.statuses_ready(&outbox), if self.set.is_some() => {
                     let permit = permit?;
                     if let Some(batch) = self.sessions.statuses.take() {
                         permit.send(statuses(batch));
@@ -168,6 +169,7 @@ impl<'a, S: Handlers> ActiveSession<'a, S> {
         self.set = Some(next);
         self.given = Some(given.clone());
         self.sessions.wanted.send_replace(Wanted { set: Some(given), authoritative: true });
+        self.sessions.leader_lost.send_if_modified(|since| since.take().is_some());
     }
 
     /// Handles a set that the reconciler has settled on. It may be from an earlier session, or no longer the latest.

@@ -184,7 +184,13 @@ impl Runtime for MemoryRuntime {
     async fn start(&self, assignment: &Assignment, _: &[NetworkEndpoint]) -> Result<Started, RuntimeError> {
         self.enter("start", assignment.task.as_str()).await?;
         let mut world = self.world();
-        assert!(!world.containers.contains_key(&assignment.task), "{} is started beside its leftover", assignment.task);
+        let may_replace =
+            |old: &Container| assignment.restart_policy.is_some() && matches!(*old.phase.borrow(), Phase::Ended(_));
+        assert!(
+            world.containers.get(&assignment.task).is_none_or(may_replace),
+            "{} is started beside its leftover",
+            assignment.task
+        );
         assert!(
             !assignment.spec.singleton || world.lease.is_some_and(|until| until > BootTime::now()),
             "{} is started without a lease",

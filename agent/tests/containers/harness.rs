@@ -207,6 +207,7 @@ pub(crate) fn assignment(name: &str, spec: TaskSpec) -> Assignment {
         identities: [].into(),
         log_limits: Default::default(),
         restarts: 0,
+        restart_policy: None,
         depends_on: [].into(),
         volumes: Default::default(),
         addresses: [].into(),

@@ -75,7 +75,6 @@ pub use self::{
     preview::{dry_run, effects, preview},
     reap::LINGER,
     rebalance::settling,
-    restart::{DEFAULT_WINDOW, MAX_CONFIGURED_DELAY, MAX_DEFAULT_DELAY},
     simulate::{Loss, SimulatedNode, lose, simulate, unplaced},
     spec_diff::network_differences,
     stability::is_stable,

@@ -26,6 +26,7 @@ mod machine;
 mod networks;
 mod ports;
 mod requests;
+mod restart_policy;
 mod rollout;
 mod security;
 pub mod settings;

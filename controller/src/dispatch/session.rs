@@ -286,6 +286,7 @@ async fn assign(
     let mut states = dispatcher.cluster.watch();
     let mut sent: Option<AssignmentSet> = None;
     let (mut reported, mut seen) = (None, None);
+    let mut previous = states.borrow().clone();
     loop {
         let state = states.borrow_and_update().clone();
         let Some(node) = state.nodes.get(&session.node) else {
@@ -297,8 +298,12 @@ async fn assign(
             return Err(Status::aborted("this node missed its heartbeats and counts as Down: connect again"));
         }
         seen = Some(now);
-        if sent.as_ref().is_none_or(|sent| sent.generation != node.generation) {
-            let next = for_protocol(protocol, state.assignment_set(&session.node));
+        if sent
+            .as_ref()
+            .is_none_or(|it| it.generation != node.generation || state.has_new_restart_policies(&previous, it))
+        {
+            let mut next = for_protocol(protocol, state.assignment_set(&session.node));
+            state.add_restart_policies(&mut next);
             if sent.as_ref().is_some_and(|sent| stops_more(sent, &next)) {
                 // The node must route its ports and DNS names to the replacements before it stops its own tasks.
                 let has_heard = others_told.wait_for(|reported| *reported >= state.version);
@@ -321,7 +326,7 @@ async fn assign(
             }
             reported = Some((state.controllers.clone(), state.security.clone()));
         }
-        drop(state);
+        previous = state;
         states.changed().await.map_err(|_| Status::unavailable("the controller's store stopped: connect again"))?;
     }
 }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     id::{NetworkName, ServiceId, ServiceName, Slot, TaskId, Version, VolumeName},
     network::{NetworkDiff, NetworkView},
-    spec::{FileId, FileSystem, LogLimits, Protocol, TaskSpec, is_default},
+    spec::{FileId, FileSystem, LogLimits, Protocol, RestartPolicy, TaskSpec, is_default},
     task::Desired,
     time::Timestamp,
 };
@@ -49,9 +49,12 @@ pub struct Assignment {
     pub depends_on: BTreeSet<ServiceName>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub log_limits: LogLimits,
-    /// Restarts of the replica since it last ran without failing. Only for metrics.
+    /// Restarts of the replica since it last ran without failing.
     #[serde(default, skip_serializing_if = "is_default")]
     pub restarts: u32,
+    /// The policy that the agent applies while it has no leader. `None`: it must not restart the container.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restart_policy: Option<RestartPolicy>,
 }
 
 /// Distinguishes a volume's data from another directory of the same name.

@@ -25,6 +25,7 @@ mod networks;
 pub mod order;
 pub mod placeholders;
 pub(crate) mod placement;
+mod restart;
 mod rights;
 pub mod rules;
 pub mod schedule;
@@ -45,6 +46,7 @@ pub use self::{
     networks::{Connection, DEFAULT_NETWORK, EndpointMode, ExtraHost, HostAddress, Names, NetworkSpec},
     order::{Condition, Dependency},
     placement::{Attribute, Constraint, Placement, PlacementError},
+    restart::{RestartCondition, RestartPolicy},
     rights::{Device, IpcMode, PidMode, Rights, Seccomp},
     schedule::{Overlap, Schedule},
     storage::Storage,
@@ -378,25 +380,6 @@ pub struct Reservations {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RestartPolicy {
-    pub condition: RestartCondition,
-    /// The base of the exponential backoff. `None`: the first restart after a healthy window is immediate and the
-    /// base is one second. `Some(0)`: always immediate.
-    pub delay: Option<Duration>,
-    /// Give up on the slot after this many restarts without a healthy window between them. `None`: never.
-    pub max_attempts: Option<u32>,
-    /// A task that ran this long counts as healthy, which resets the restart count. `None`: ten seconds.
-    pub window: Option<Duration>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RestartCondition {
-    Never,
-    OnFailure,
-    Always,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdatePolicy {
     /// Slots replaced at a time; 0: all at once.
     pub parallelism: u32,
@@ -438,12 +421,6 @@ impl UpdatePolicy {
 pub enum UpdateOrder {
     StopFirst,
     StartFirst,
-}
-
-impl Default for RestartPolicy {
-    fn default() -> Self {
-        Self { condition: RestartCondition::Always, delay: None, max_attempts: None, window: None }
-    }
 }
 
 impl Default for UpdatePolicy {

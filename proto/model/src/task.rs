@@ -11,7 +11,7 @@ use crate::{
     time::Timestamp,
 };
 
-/// A task is assigned to a node once. It is never restarted, only replaced, and the replacement keeps the slot.
+/// A task is assigned to a node once. The leader never restarts it, but gives its slot a new task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {
     pub id: TaskId,
@@ -88,6 +88,19 @@ pub struct TaskStatus {
     /// While it is running, the number of its processes that the OOM killer has killed.
     #[serde(default, skip_serializing_if = "is_default")]
     pub oom_kills: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub local_restarts: Option<Box<LocalRestarts>>,
+}
+
+/// The restarts of a task's container that its agent has made while it had no leader.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LocalRestarts {
+    pub count: u32,
+    /// The new value of [`Task::attempt`].
+    pub failures: u32,
+    /// The time and the cause of the last restart.
+    pub at: Timestamp,
+    pub cause: Cause,
 }
 
 /// A task's state only moves forward, in the order of these variants.
@@ -197,7 +210,12 @@ impl TaskStatus {
             was_ready: false,
             flapping: false,
             oom_kills: 0,
+            local_restarts: None,
         }
+    }
+
+    pub fn local_restart_count(&self) -> u32 {
+        self.local_restarts.as_ref().map_or(0, |restarts| restarts.count)
     }
 
     pub fn is_up(&self) -> bool {

@@ -12,7 +12,7 @@ use roster_model::{
 use super::{
     ConvertError, list, name,
     networks::{addresses, texts, views, whole_views},
-    required, volumes,
+    optional, required, volumes,
 };
 use crate::wire;
 
@@ -33,6 +33,7 @@ impl From<Assignment> for wire::Assignment {
             depends_on: assignment.depends_on.into_iter().map(Into::into).collect(),
             log_limits: super::spec::log_limits(assignment.log_limits),
             restarts: assignment.restarts,
+            restart_policy: assignment.restart_policy.map(Into::into),
         }
     }
 }
@@ -54,6 +55,7 @@ impl TryFrom<wire::Assignment> for Assignment {
             identities: volumes::from_wire(assignment.identities)?,
             log_limits: assignment.log_limits.map(Into::into).unwrap_or_default(),
             restarts: assignment.restarts,
+            restart_policy: optional("restart_policy", assignment.restart_policy)?,
             depends_on: assignment.depends_on.iter().map(|it| name("depends_on", it)).collect::<Result<_, _>>()?,
         })
     }

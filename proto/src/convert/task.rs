@@ -3,7 +3,7 @@
 use roster_model::{
     cause::StopReason,
     id::{Slot, Version},
-    task::{Desired, Health, PastRuns, Readiness, Task, TaskReport, TaskState, TaskStatus},
+    task::{Desired, Health, LocalRestarts, PastRuns, Readiness, Task, TaskReport, TaskState, TaskStatus},
     time::Timestamp,
 };
 
@@ -140,6 +140,7 @@ impl From<TaskStatus> for wire::TaskStatus {
             was_ready: status.was_ready,
             flapping: status.flapping,
             oom_kills: status.oom_kills,
+            local_restarts: status.local_restarts.map(|restarts| (*restarts).into()),
             paused: status.paused,
         }
     }
@@ -165,8 +166,22 @@ impl TryFrom<wire::TaskStatus> for TaskStatus {
             was_ready: status.was_ready,
             flapping: status.flapping,
             oom_kills: status.oom_kills,
+            local_restarts: optional("local_restarts", status.local_restarts)?.map(Box::new),
             paused: status.paused,
         })
+    }
+}
+
+impl From<LocalRestarts> for wire::LocalRestarts {
+    fn from(LocalRestarts { count, failures, at, cause }: LocalRestarts) -> Self {
+        Self { count, failures, at: at.into(), cause: Some(cause.into()) }
+    }
+}
+
+impl TryFrom<wire::LocalRestarts> for LocalRestarts {
+    type Error = ConvertError;
+    fn try_from(wire::LocalRestarts { count, failures, at, cause }: wire::LocalRestarts) -> Result<Self, ConvertError> {
+        Ok(Self { count, failures, at: Timestamp(at), cause: required("cause", cause)? })
     }
 }
 

@@ -12,6 +12,7 @@ mod hosts;
 mod images_direct;
 mod images_shared;
 mod jobs;
+mod leaderless;
 mod linearizable;
 mod membership;
 mod operations;

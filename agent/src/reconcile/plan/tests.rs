@@ -52,6 +52,7 @@ fn assignment(name: &str, desired: Desired) -> Assignment {
         identities: [].into(),
         log_limits: Default::default(),
         restarts: 0,
+        restart_policy: None,
         depends_on: [].into(),
         volumes: Default::default(),
         addresses: [].into(),

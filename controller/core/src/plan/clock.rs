@@ -55,6 +55,7 @@ struct MaintenanceDeadline {
 struct Transition {
     state: TaskState,
     up: bool,
+    local_restarts: u32,
     at: Timestamp,
     /// When the task was seen to be assigned to its node.
     bound: Option<Timestamp>,
@@ -202,12 +203,16 @@ impl Transition {
         let bound = before.and_then(|turn| turn.bound).or((waited && task.node.is_some()).then_some(now));
         let so_far = |turn: Self| Some(turn.healthy? + if turn.up { now.since(turn.at) } else { Duration::ZERO });
         let is_checked = task.status.state == TaskState::Running && task.status.health != Health::None;
-        let healthy = before.and_then(so_far).or(is_checked.then_some(Duration::ZERO));
-        Self { state: task.status.state, up: task.status.has_come_up(), at: now, bound, healthy }
+        let local_restarts = task.status.local_restart_count();
+        let same_container = before.filter(|turn| turn.local_restarts == local_restarts);
+        let healthy = same_container.and_then(so_far).or(is_checked.then_some(Duration::ZERO));
+        Self { state: task.status.state, up: task.status.has_come_up(), local_restarts, at: now, bound, healthy }
     }
 
     fn is_of(&self, task: &Task) -> bool {
-        self.state == task.status.state && self.up == task.status.has_come_up()
+        self.state == task.status.state
+            && self.up == task.status.has_come_up()
+            && self.local_restarts == task.status.local_restart_count()
     }
 }
 

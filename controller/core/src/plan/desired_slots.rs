@@ -145,7 +145,7 @@ impl SlotHealth {
             return None;
         }
         let recovered =
-            |task: &Task| task.attempt == 0 || clock.since_transition(task) >= restart::window(&service.spec.restart);
+            |task: &Task| task.attempt == 0 || clock.since_transition(task) >= service.spec.restart.window();
         let starts = |task: &Arc<Task>| {
             task.attempt == 0
                 && (TaskState::Assigned..=TaskState::Running).contains(&task.status.state)

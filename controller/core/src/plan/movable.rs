@@ -10,7 +10,7 @@ use roster_model::{
 
 use super::{
     placement::{self, is_schedulable},
-    replacement, restart,
+    replacement,
     scheduler::Spread,
     volumes,
 };
@@ -36,7 +36,7 @@ pub(super) fn fixed(state: &ClusterState, service: &Service) -> Option<&'static 
     };
     let ends = service.spec.restart.condition != RestartCondition::Always
         || service.runs.is_some()
-        || restart::run_to_completion(state).any(|id| id == service.id);
+        || state.runs_to_completion(&service.id);
     let slot = Slot::Replica(1);
     if service.spec.mode == Mode::Global {
         Some("runs on every node")

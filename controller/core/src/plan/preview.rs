@@ -18,7 +18,7 @@ use roster_model::{
     to_compose,
 };
 
-use super::{MAX_CHANGES, cache::PlanCache, depends_on, desired_slots::DesiredSlots, restart, spec_diff};
+use super::{MAX_CHANGES, cache::PlanCache, depends_on, desired_slots::DesiredSlots, spec_diff};
 use crate::state::{
     ClusterState, MAX_TOTAL_REPLICAS, Service,
     command::{Command, Entry, Findings, Outcome, Refusal},
@@ -257,7 +257,7 @@ pub(super) fn all_at_once(state: &mut ClusterState, stack: Option<&StackName>) {
 /// for that. Returns true if the state changed.
 pub(super) fn simulate_agents(state: &mut ClusterState, now: Timestamp) -> bool {
     let nodes: Vec<_> = state.nodes.keys().filter(|node| state.node_is_ready(node)).cloned().collect();
-    let end: BTreeSet<ServiceId> = restart::run_to_completion(state).collect();
+    let end: BTreeSet<ServiceId> = state.services.values().flat_map(|it| it.awaited_completions()).collect();
     let mut news = false;
     for node in nodes {
         let reported = |task: &Arc<Task>| match &task.desired {

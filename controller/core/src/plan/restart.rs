@@ -5,27 +5,12 @@ use std::time::Duration;
 use roster_model::{
     cause::{Cause, StopReason},
     id::{ServiceId, ServiceName, Version},
-    spec::{Condition, Healthcheck, RestartCondition, RestartPolicy},
+    spec::{Healthcheck, RestartCondition},
     task::{Desired, Task, TaskState},
 };
 
 use super::clock::Clock;
 use crate::state::{ClusterState, Service};
-
-/// A task that worked this long resets the failure count, unless its restart policy sets a window.
-pub const DEFAULT_WINDOW: Duration = Duration::from_secs(10);
-
-/// The maximum backoff of a policy without a delay.
-pub const MAX_DEFAULT_DELAY: Duration = Duration::from_secs(60);
-
-/// The maximum backoff of a policy with a delay, unless that delay is itself longer.
-pub const MAX_CONFIGURED_DELAY: Duration = Duration::from_secs(300);
-
-/// The backoff base of a policy without a delay.
-const DEFAULT_DELAY: Duration = Duration::from_secs(1);
-
-/// Minimum delay after a rejected task, because creating its container is unlikely to succeed an instant later.
-const MIN_DELAY_AFTER_REJECTION: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Restart {
@@ -72,12 +57,13 @@ pub(super) fn decide(state: &ClusterState, service: &Service, last: &Task, next:
     }
     let failures = if ran_well(service, last, clock) { 1 } else { last.attempt.saturating_add(1) };
     let why = original(last);
-    if policy.max_attempts.is_some_and(|most| failures > most) {
+    if policy.gives_up_after(failures) {
         let gave_up = matches!(last.status.cause, Some(Cause::GaveUp { .. }));
         let cause = Cause::GaveUp { attempts: failures - 1, last: Box::new(why) };
         return if gave_up { Restart::Finished } else { Restart::GiveUp { cause } };
     }
-    let left = delay(policy, failures, last.status.state).saturating_sub(clock.since_transition(last));
+    let delay = policy.backoff(failures, last.status.state == TaskState::Rejected);
+    let left = delay.saturating_sub(clock.since_transition(last));
     if left.is_zero() {
         return Restart::Now { attempt: failures };
     }
@@ -103,32 +89,13 @@ pub(super) fn was_interrupted(service: &Service, task: &Task) -> bool {
 pub(super) fn left_to_wait(service: &Service, task: &Task, clock: &Clock) -> Duration {
     // Both timestamps come from the leader's clock at task creation. The limit below covers an adjustment between them.
     let wait = task.not_before.map_or(Duration::ZERO, |moment| moment.since(task.status.since));
-    let longest = delay(&service.spec.restart, task.attempt, TaskState::Rejected);
+    let longest = service.spec.restart.backoff(task.attempt, true);
     wait.min(longest).saturating_sub(clock.since_transition(task))
 }
 
 /// Whether the restart policy leaves a slot alone after its task terminated in the state `ended`.
 pub(super) fn finished(state: &ClusterState, service: &Service, ended: TaskState) -> bool {
-    match service.spec.restart.condition {
-        RestartCondition::Never => true,
-        RestartCondition::OnFailure => ended == TaskState::Complete,
-        RestartCondition::Always => ended == TaskState::Complete && run_to_completion(state).any(|id| id == service.id),
-    }
-}
-
-/// The delay between a task's exit and its replacement. `failures` counts, from 1, consecutive exits without a healthy
-/// run.
-fn delay(policy: &RestartPolicy, failures: u32, state: TaskState) -> Duration {
-    let delay = match policy.delay {
-        None if failures <= 1 => Duration::ZERO,
-        None => doubled(DEFAULT_DELAY, failures - 2).min(MAX_DEFAULT_DELAY),
-        Some(base) => doubled(base, failures.saturating_sub(1)).min(base.max(MAX_CONFIGURED_DELAY)),
-    };
-    if state == TaskState::Rejected { delay.max(MIN_DELAY_AFTER_REJECTION) } else { delay }
-}
-
-fn doubled(base: Duration, times: u32) -> Duration {
-    base.saturating_mul(2_u32.saturating_pow(times.min(31)))
+    !state.restart_condition(service).restarts(ended == TaskState::Complete)
 }
 
 /// Whether the task worked for long enough to reset its slot's failure count.
@@ -143,12 +110,7 @@ fn ran_well(service: &Service, task: &Task, clock: &Clock) -> bool {
         }
         _ => Duration::ZERO,
     };
-    clock.up_for(task).is_some_and(|time| time.saturating_sub(undetected) >= window(&service.spec.restart))
-}
-
-/// How long a task must run to reset its slot's failure count.
-pub(super) fn window(policy: &RestartPolicy) -> Duration {
-    policy.window.unwrap_or(DEFAULT_WINDOW)
+    clock.up_for(task).is_some_and(|time| time.saturating_sub(undetected) >= service.spec.restart.window())
 }
 
 /// The task's own termination cause, without any `GaveUp` wrapper.
@@ -162,13 +124,4 @@ pub(super) fn original(task: &Task) -> Cause {
 
 pub(super) fn sibling(service: &Service, name: &ServiceName) -> ServiceId {
     ServiceId::new(service.id.stack.clone(), name.clone())
-}
-
-/// The services that others wait for to complete. They run to completion and are not restarted.
-pub(super) fn run_to_completion(state: &ClusterState) -> impl Iterator<Item = ServiceId> {
-    let waiting = state.services.values().filter(|service| !service.removing);
-    waiting.flat_map(|service| {
-        let completed = service.spec.depends_on.iter().filter(|(_, it)| it.condition == Condition::Completed);
-        completed.map(|(name, _)| sibling(service, name))
-    })
 }

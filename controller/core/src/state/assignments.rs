@@ -62,6 +62,8 @@ impl ClusterState {
             depends_on: if self.tracks_data() { service.stops_before().cloned().collect() } else { BTreeSet::new() },
             log_limits: service.spec.log_limits,
             restarts: task.attempt,
+            // See `add_restart_policies`.
+            restart_policy: None,
         })
     }
 }

@@ -7,7 +7,6 @@ use roster_model::{
     cause::Cause,
     container::Container,
     id::{ServiceId, ServiceName, Slot, StackName, TaskId},
-    spec::RestartCondition,
     task::{Desired, Task, TaskState, TaskStatus},
 };
 
@@ -87,10 +86,6 @@ impl ClusterState {
 fn restarts(service: &Service, last: &Task) -> bool {
     let has_run = last.status.started.is_some() || last.attempt > 0;
     let is_final = matches!(last.status.cause, Some(Cause::GaveUp { .. } | Cause::Unattended));
-    let is_wanted = match service.spec.restart.condition {
-        RestartCondition::Never => false,
-        RestartCondition::OnFailure => last.status.state != TaskState::Complete,
-        RestartCondition::Always => true,
-    };
+    let is_wanted = service.spec.restart.condition.restarts(last.status.state == TaskState::Complete);
     has_run && !is_final && is_wanted && last.desired == Desired::Run
 }

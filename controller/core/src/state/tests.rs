@@ -21,6 +21,7 @@ mod controllers;
 mod files;
 mod history;
 mod kept;
+mod local_restarts;
 mod networks;
 mod nodes;
 mod readiness;

@@ -42,6 +42,7 @@ pub(super) enum Action {
     UnhealthyOnOneNode,
     DependencyDown,
     Kill,
+    KillWithoutLeader,
     Scale,
     Drain,
     MoveVolume,
@@ -60,7 +61,7 @@ impl Action {
         all.extend([Behavior::Working, Behavior::SlowToStop].map(Self::Update));
         all.extend(NEVER_UP.map(Self::FailedUpdate));
         all.extend([Self::CrashLoop, Self::UnhealthyOnOneNode, Self::DependencyDown, Self::Kill, Self::Scale]);
-        all.extend([Self::Drain, Self::MoveVolume, Self::Rename, Self::Prune, Self::Restore]);
+        all.extend([Self::Drain, Self::MoveVolume, Self::Rename, Self::Prune, Self::Restore, Self::KillWithoutLeader]);
         all
     }
 }
@@ -98,6 +99,7 @@ impl<'a> Soak<'a> {
             }
             Action::DependencyDown => self.update_without_dependency(),
             Action::Kill => self.kill(&self.serving_replica(self.version)),
+            Action::KillWithoutLeader => self.kill_without_leader(),
             Action::Scale => {
                 let replicas = *self.rng.pick(&[1, 2, 4, 6]);
                 self.scale(replicas);
@@ -238,6 +240,15 @@ impl<'a> Soak<'a> {
     fn kill(&self, task: &Value) {
         retry(self.cluster, &["kill", &format!("site/{}", task["name"].as_str().unwrap())]);
         wait::until("the killed process to exit", || if is_alive(pid(task)) { Err(task) } else { Ok(()) });
+    }
+
+    fn kill_without_leader(&self) {
+        let (cluster, replica) = (self.cluster, pid(&self.serving_replica(self.version)));
+        cluster.lab.controllers().for_each(|host| cluster.signal(&host.name, Daemon::Controller, Signal::SIGKILL));
+        roster_tests::cluster::signal(replica, Signal::SIGKILL);
+        wait::until("the killed process to exit", || if is_alive(replica) { Err(replica) } else { Ok(()) });
+        self.observer.until_serving(self.version, REPLICAS);
+        cluster.lab.controllers().for_each(|host| cluster.start(&host.name));
     }
 
     fn scale(&self, replicas: usize) {

@@ -35,6 +35,7 @@ fn assignment(spec: TaskSpec) -> Assignment {
         identities: [].into(),
         log_limits: Default::default(),
         restarts: 0,
+        restart_policy: None,
         depends_on: [].into(),
         volumes: Default::default(),
         addresses: [].into(),

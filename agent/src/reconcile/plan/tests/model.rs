@@ -267,6 +267,7 @@ impl Host {
             }
             // The model's containers ignore the stop signal.
             Step::Stop { task, .. } => _ = self.frozen.remove(task),
+            Step::Restart { .. } => panic!("a restart although the agent has a leader"),
             Step::Abandon { .. } | Step::Forget { .. } | Step::PostStart { .. } | Step::PreStop { .. } => {}
         }
         Done::Nothing
@@ -286,7 +287,7 @@ impl Host {
         let Some(local) = self.tasks.get_mut(task) else { return };
         match (step, result) {
             (Step::Forget { .. }, _) => _ = self.tasks.remove(task),
-            (Step::Settle { status, .. }, _) => local.settle(status.clone()),
+            (Step::Settle { status, .. }, _) => local.settle(status.clone(), at(self.now).boot),
             (Step::Abandon { .. }, _) => local.abandoned(),
             (step, result) => {
                 let exited = matches!(self.containers.get(task), Some(Phase::Ended(_)));

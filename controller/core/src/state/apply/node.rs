@@ -7,7 +7,7 @@ use roster_model::{
     id::{NodeId, Version},
     node::{Availability, Node, NodeDescription, NodeState},
     spec::Placement,
-    task::{Desired, Health, Readiness, Task, TaskReport, TaskState, TaskStatus},
+    task::{Desired, Health, LocalRestarts, PastRuns, Readiness, Task, TaskReport, TaskState, TaskStatus},
 };
 
 use super::Edit;
@@ -262,6 +262,25 @@ impl Edit<'_> {
         }
     }
 
+    /// Adds the restarts that the task's status does not have yet to its counts.
+    fn count_local_restarts(&mut self, node: &NodeId, task: &mut Task, restarts: &LocalRestarts) {
+        let added = restarts.count - task.status.local_restart_count();
+        let monitor = self.state.services.get(&task.service).map(|service| service.update_policy().monitor);
+        let has_lasted = task.is_up() && Some(restarts.at.since(task.status.since)) >= monitor;
+        task.past = PastRuns {
+            restarts: task.total_restarts().saturating_add(added),
+            last_restart: Some(restarts.at.min(self.at)),
+            was_stable: task.past.was_stable || task.status.is_confirmed() || added == 1 && has_lasted,
+        };
+        if std::mem::replace(&mut task.attempt, restarts.failures) != restarts.failures {
+            self.raise_generation(node);
+        }
+        // The event shows the task's cause.
+        task.status.cause = Some(restarts.cause.clone());
+        let times = if added == 1 { "once".to_owned() } else { format!("{added} times") };
+        self.emit_task(task, || format!("{} was restarted {times} on {node} while it had no leader", task.name()));
+    }
+
     /// Applies the new information in a task report. Reports may arrive late, twice, or for tasks that are long gone.
     pub(super) fn report(&mut self, node: &NodeId, report: &TaskReport) {
         let Some(task) = self.state.tasks.get(&report.task) else { return };
@@ -269,7 +288,11 @@ impl Edit<'_> {
             return;
         }
         let oom_kills = if stores_resource_conditions(self.state) { report.status.oom_kills } else { 0 };
-        let reported = TaskStatus { oom_kills, ..report.status.clone() };
+        // An agent that has lost its ledger reports fewer restarts than were counted.
+        let is_restarted = self.state.allows_local_restarts()
+            && report.status.local_restart_count() > task.status.local_restart_count();
+        let local_restarts = if is_restarted { &report.status } else { &task.status }.local_restarts.clone();
+        let reported = TaskStatus { oom_kills, local_restarts, ..report.status.clone() };
         let Some(mut status) = next_status(task, &reported) else { return };
         // Controllers of earlier releases drop the field.
         if let Some(Cause::ShimLost { host_restarted }) = &mut status.cause {
@@ -277,6 +300,9 @@ impl Edit<'_> {
         }
         let before = task.status.clone();
         let mut next = Task::clone(task);
+        if let Some(restarts) = status.local_restarts.as_ref().filter(|_| is_restarted) {
+            self.count_local_restarts(node, &mut next, restarts);
+        }
         next.status = status;
         self.put_task(next.clone());
         if before.state != next.status.state {

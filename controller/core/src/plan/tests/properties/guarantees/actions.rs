@@ -12,7 +12,7 @@ use roster_model::{
         Condition, Dependency, FailureAction, HealthTest, Healthcheck, Mount, Plain, RestartCondition, ServiceSpec,
         UpdateOrder, UpdatePolicy, VolumeSpec,
     },
-    task::TaskState,
+    task::{LocalRestarts, TaskState},
 };
 
 use super::{super::acts::NODES, hosts::App, simulation::Simulation};
@@ -74,6 +74,8 @@ pub(super) enum ServiceAction {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ReplicaAction {
     Kill,
+    /// Its agent restarts it, and reports that when the leader is back.
+    KillWithoutLeader,
     Restart,
     PauseBriefly,
     ToggleReadiness,
@@ -121,7 +123,8 @@ pub(super) fn action() -> impl Strategy<Value = Action> {
         1 => select(&[RolloutAction::Pause, RolloutAction::Resume, RolloutAction::Undo][..]).prop_map(S::Rollout),
         3 => select(&[S::Restart, S::Stop, S::Start, S::Remove, S::Rebalance, S::RunOnce, S::Break, S::Break][..]),
     ];
-    let for_replica = select(&[R::Kill, R::Kill, R::Restart, R::PauseBriefly, R::ToggleReadiness][..]);
+    let for_replica =
+        select(&[R::Kill, R::Kill, R::KillWithoutLeader, R::Restart, R::PauseBriefly, R::ToggleReadiness][..]);
     let for_node = prop_oneof![
         select(&[Availability::Drain, Availability::Drain, Availability::Active, Availability::Pause][..])
             .prop_map(N::Set),
@@ -275,6 +278,13 @@ fn on_replica(
     let tasks = || [container.task.clone()].into();
     match action {
         ReplicaAction::Kill => container.exit = Some((TaskState::Failed, Cause::Signaled { signal: 9 })),
+        ReplicaAction::KillWithoutLeader if container.stop.is_some() => {}
+        ReplicaAction::KillWithoutLeader => {
+            let count = container.local_restarts.as_ref().map_or(1, |it| it.count + 1);
+            let failures = world.state.tasks[&container.task].attempt + 1;
+            let restarts = LocalRestarts { count, failures, at: world.now, cause: Cause::Signaled { signal: 9 } };
+            (container.age, container.local_restarts) = (0, Some(restarts.into()));
+        }
         ReplicaAction::Restart => _ = world.apply(Command::Restart { services: [].into(), tasks: tasks() }),
         ReplicaAction::PauseBriefly => {
             _ = [true, false].map(|paused| world.apply(Command::SetPaused { tasks: tasks(), paused }))

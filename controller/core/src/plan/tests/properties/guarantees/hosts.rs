@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use roster_model::{
     cause::{Cause, StopReason},
     id::{NodeId, ServiceId, Slot, TaskId, Version, VolumeName},
-    task::{Health, Readiness, TaskState, TaskStatus},
+    task::{Health, LocalRestarts, Readiness, TaskState, TaskStatus},
     time::Timestamp,
 };
 
@@ -67,6 +67,7 @@ pub(super) struct Container {
     /// It started while its replica had another container with the same version.
     pub(super) is_move: bool,
     pub(super) is_overloaded: bool,
+    pub(super) local_restarts: Option<Box<LocalRestarts>>,
     /// Why it was told to stop, and at what age.
     pub(super) stop: Option<(StopReason, u64)>,
     pub(super) exit: Option<(TaskState, Cause)>,
@@ -138,6 +139,7 @@ impl Container {
             return TaskStatus { cause: Some(cause.clone()), ..TaskStatus::new(*state, now) };
         }
         let mut status = TaskStatus::new(TaskState::Running, Timestamp(now.0 - self.age * 1_000_000));
+        status.local_restarts.clone_from(&self.local_restarts);
         if self.has_probes {
             status.health = if self.is_healthy() { Health::Healthy } else { Health::Starting };
             status.readiness = if self.answers() { Readiness::Ready } else { Readiness::NotReady };

@@ -127,7 +127,8 @@ impl Simulation {
         let container = self.hosts.containers.iter_mut().rfind(|container| container.task == task.id)?;
         container.advance(0);
         let status = container.status(self.world.now);
-        let observed = |status: &TaskStatus| (status.state, status.health, status.readiness);
+        let observed =
+            |status: &TaskStatus| (status.state, status.health, status.readiness, status.local_restart_count());
         (observed(&status) != observed(&task.status)).then(|| TaskReport { task: task.id.clone(), status })
     }
 
@@ -150,6 +151,7 @@ impl Simulation {
                 .running()
                 .any(|it| (&it.service, &it.slot, it.version) == (&task.service, &task.slot, task.spec_version)),
             is_overloaded: false,
+            local_restarts: None,
             stop: if let Desired::Stop(reason) = &task.desired { Some((reason.clone(), 0)) } else { None },
             exit: None,
         };

@@ -1,0 +1,43 @@
+//! Tells `rctl` on this host what the agent does while it has no leader, when no controller can.
+
+use std::{fs, io};
+
+use roster_agent_containers::{Phase, Runtime};
+use roster_model::{assignment::Assignment, cause::Cause, task::Desired};
+use tracing::warn;
+
+use super::{Reconciler, local::Local};
+
+impl<R: Runtime> Reconciler<R> {
+    pub(super) fn current_notice(&self) -> Option<String> {
+        let has_leader = self.parts.leader_lost.borrow().is_none();
+        let set = self.current.set.as_ref().filter(|set| !has_leader && !set.tasks.is_empty())?;
+        let waits = |it: &&Assignment| it.desired == Desired::Run && self.tasks.get(&it.task).is_some_and(is_lost);
+        let effect = match set.tasks.values().filter(waits).count() {
+            0 => "Its containers keep running, except for singletons with a lease.".to_owned(),
+            count => format!(
+                "After a reboot it waits for a controller before it starts its containers ({count}), because they may \
+                 run elsewhere by now."
+            ),
+        };
+        Some(format!("This host's agent cannot reach the cluster's leader. {effect}\n"))
+    }
+
+    /// An empty text removes the file.
+    pub(super) fn write_notice(&mut self, text: String) {
+        if self.notice.as_ref() != Some(&text) {
+            let path = &self.parts.notice_file;
+            let written = if text.is_empty() { fs::remove_file(path) } else { fs::write(path, &text) };
+            if let Some(error) = written.err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
+                warn!("cannot update {}: {error}", path.display());
+            }
+            self.notice = Some(text);
+        }
+    }
+}
+
+/// Whether the container has vanished without a record of its exit.
+fn is_lost(local: &Local) -> bool {
+    let cause = local.facts.outcome.as_ref().and_then(|outcome| outcome.cause.as_ref());
+    matches!(cause, Some(Cause::ShimLost { .. })) && !matches!(local.phase, Some(Phase::Ended(_)))
+}

@@ -1,0 +1,85 @@
+use std::sync::Arc;
+
+use roster_agent_containers::{Ended, Exit};
+use roster_model::spec::{RestartCondition, RestartPolicy};
+
+use super::*;
+use crate::{reconcile::local::ended_status, tests::restartable};
+
+fn at(seconds: u64) -> BootTime {
+    BootTime(Duration::from_secs(seconds))
+}
+
+/// The delay in seconds and the failure count for a container that ran for a second and exited at 100, 50 seconds after
+/// the leader was lost.
+fn restart(how: Exit, change: impl FnOnce(&mut Assignment, &mut Local)) -> Option<(u64, u32)> {
+    let (mut assignment, mut local) = (restartable("a"), Local::default());
+    let ended = Ended { how, at: Timestamp(0) };
+    local.facts.up_since = Some(at(99));
+    local.ended(ended.clone());
+    change(&mut assignment, &mut local);
+    local.settle(ended_status(None, &local.facts, &ended), at(100));
+    let (due, restarts) = decide(&assignment, &local, at(50), Timestamp(0))?;
+    Some((due.since(local.facts.settled?).as_secs(), restarts.failures))
+}
+
+const CRASH: Exit = Exit::Code(1);
+
+#[test]
+fn the_backoff_continues_from_the_count_of_the_leader() {
+    let delays = [0, 1, 2, 3, 20].map(|before| restart(CRASH, |it, _| it.restarts = before).unwrap());
+    assert_eq!(delays, [(0, 1), (1, 2), (2, 3), (4, 4), (60, 21)]);
+    assert_eq!(restart(Exit::Severed, |it, _| it.restarts = 3), Some((0, 3)));
+}
+
+#[test]
+fn only_healthy_time_resets_the_count() {
+    let after_a_long_run = |health, healthy_for: Option<u64>| {
+        restart(CRASH, |it, Local { facts, .. }| {
+            it.restarts = 3;
+            (facts.up_since, facts.health) = (Some(at(0)), health);
+            facts.healthy_for = healthy_for.map(Duration::from_secs);
+        })
+    };
+    assert_eq!(after_a_long_run(Health::None, None), Some((0, 1)));
+    assert_eq!(after_a_long_run(Health::Unhealthy, Some(10)), Some((0, 1)));
+    assert_eq!(after_a_long_run(Health::Unhealthy, Some(9)), Some((4, 4)));
+    assert_eq!(after_a_long_run(Health::Starting, None), Some((4, 4)));
+}
+
+#[test]
+fn the_policy_applies() {
+    let restarts = |condition, max_attempts, code| {
+        let policy = RestartPolicy { condition, max_attempts, ..RestartPolicy::default() };
+        restart(Exit::Code(code), |it, _| (it.restart_policy, it.restarts) = (Some(policy), 1)).is_some()
+    };
+    assert!(restarts(RestartCondition::Always, None, 0) && !restarts(RestartCondition::OnFailure, None, 0));
+    assert!(restarts(RestartCondition::OnFailure, None, 1) && !restarts(RestartCondition::Never, None, 1));
+    assert!(restarts(RestartCondition::Always, Some(2), 1) && !restarts(RestartCondition::Always, Some(1), 1));
+}
+
+#[test]
+fn an_election_is_awaited() {
+    assert_eq!(restart(CRASH, |_, local| local.facts.settled = Some(at(49))), Some((4, 1)));
+}
+
+#[test]
+fn some_restarts_need_a_leader() {
+    assert_eq!(restart(CRASH, |it, _| it.restart_policy = None), None, "an older controller");
+    assert_eq!(restart(CRASH, |it, _| it.desired = Desired::Stop(StopReason::Restarted)), None, "a volume move");
+    assert_eq!(restart(CRASH, |it, _| it.paused = true), None);
+    assert_eq!(restart(CRASH, |_, local| local.facts.acknowledged = true), None);
+    assert_eq!(restart(CRASH, |_, local| local.phase = Some(Phase::Broken)), None, "a reboot");
+}
+
+#[test]
+fn a_singleton_restarts_only_if_it_cannot_have_been_replaced() {
+    let restarts = |outlasts_lease, exit| {
+        let change = |it: &mut Assignment, local: &mut Local| {
+            let spec = Arc::make_mut(&mut it.spec);
+            (spec.singleton, spec.outlasts_lease, local.facts.settled) = (true, outlasts_lease, Some(at(exit)));
+        };
+        restart(CRASH, change).is_some()
+    };
+    assert_eq!([restarts(true, 51), restarts(true, 49), restarts(false, 51)], [true, false, false]);
+}

@@ -1,0 +1,68 @@
+//! The restart policy that applies to a service, which also depends on the other services of its stack.
+
+use std::collections::BTreeSet;
+
+use imbl::ordmap::DiffItem;
+use roster_model::{
+    assignment::AssignmentSet,
+    id::ServiceId,
+    spec::{Condition, RestartCondition, RestartPolicy},
+};
+
+use super::{ClusterState, Service};
+use crate::protocol::LOCAL_RESTARTS;
+
+impl Service {
+    /// The services that must complete before this one starts.
+    pub(crate) fn awaited_completions(&self) -> impl Iterator<Item = ServiceId> {
+        let awaited =
+            self.spec.depends_on.iter().filter(|(_, it)| it.condition == Condition::Completed && !self.removing);
+        awaited.map(|(name, _)| ServiceId::new(self.id.stack.clone(), name.clone()))
+    }
+}
+
+impl ClusterState {
+    /// Whether another service waits for this one to complete.
+    pub(crate) fn runs_to_completion(&self, id: &ServiceId) -> bool {
+        let before = self.services.range(..id.clone()).rev().take_while(|(other, _)| other.stack == id.stack);
+        let after = self.services.range(id.clone()..).take_while(|(other, _)| other.stack == id.stack);
+        before.chain(after).any(|(_, other)| other.awaited_completions().any(|awaited| awaited == *id))
+    }
+
+    pub(crate) fn restart_condition(&self, service: &Service) -> RestartCondition {
+        match service.spec.restart.condition {
+            RestartCondition::Always if self.runs_to_completion(&service.id) => RestartCondition::OnFailure,
+            condition => condition,
+        }
+    }
+
+    /// Whether all controllers can record the restarts that agents make without a leader.
+    pub(super) fn allows_local_restarts(&self) -> bool {
+        self.controllers.values().all(|controller| controller.protocol >= LOCAL_RESTARTS)
+    }
+
+    /// Adds the policies by which an agent without a leader restarts its containers. Their changes raise no generation,
+    /// because replaying the log of an earlier release must give the generations that its entries name.
+    pub fn add_restart_policies(&self, set: &mut AssignmentSet) {
+        set.tasks.values_mut().for_each(|it| it.restart_policy = self.local_restart_policy(&it.service));
+    }
+
+    /// Whether a policy in the set, which was up to date in the state `before`, has changed since.
+    pub fn has_new_restart_policies(&self, before: &Self, set: &AssignmentSet) -> bool {
+        let changed = before.services.diff(&self.services).flat_map(|change| match change {
+            DiffItem::Add(_, service) | DiffItem::Remove(_, service) => [service, service],
+            DiffItem::Update { old, new } => [old.1, new.1],
+        });
+        let affected: BTreeSet<ServiceId> =
+            changed.flat_map(|service| service.awaited_completions().chain([service.id.clone()])).collect();
+        let mut assignments = set.tasks.values().filter(|it| affected.contains(&it.service));
+        before.allows_local_restarts() != self.allows_local_restarts()
+            || assignments.any(|it| it.restart_policy != self.local_restart_policy(&it.service))
+    }
+
+    fn local_restart_policy(&self, id: &ServiceId) -> Option<RestartPolicy> {
+        let service = self.services.get(id).filter(|it| it.one_off.is_none() && !it.awaits_run())?;
+        self.allows_local_restarts()
+            .then(|| RestartPolicy { condition: self.restart_condition(service), ..service.spec.restart.clone() })
+    }
+}

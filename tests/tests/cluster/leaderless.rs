@@ -1,0 +1,106 @@
+//! What agents do while the only controller is off, judged by clients on another host.
+
+use nix::sys::signal::Signal;
+use roster_tests::{
+    clients::get,
+    cluster::signal,
+    drive::{Rctl, is_running, pid},
+    lab::{cluster::TestCluster, is_alive},
+    wait,
+};
+use serde_json::Value;
+
+/// `web` appends a line to its volume at each start, and serves that file.
+const STACK: &str = "name: shop
+x-common: &common
+  image: roster-hello
+  init: true
+  stop_grace_period: 1s
+  command: [sleep, inf]
+  deploy: {placement: {constraints: [node.id == h2]}}
+services:
+  web:
+    <<: *common
+    command: [sh, -c, 'echo started | tee -a /data/starts; touch /well /ready; exec httpd -f -p 8080 -h /data']
+    ports: ['8080:8080']
+    volumes: ['data:/data']
+    healthcheck: {test: test -e /well, interval: 200ms, retries: 2, start_period: 1m, start_interval: 200ms}
+    x-readiness: {test: test -e /ready, interval: 200ms, retries: 1}
+  sidecar:
+    image: roster-hello
+    init: true
+    network_mode: service:web
+    command: [httpd, -f, -p, '81', -h, /etc]
+  once: {<<: *common, restart: 'no'}
+  client:
+    <<: *common
+    command: [sh, -c, 'httpd -p 80 -h /tmp; while sleep 0.2; do wget -qO- web:8080/starts web:81/hostname > /tmp/new && mv /tmp/new /tmp/starts; done']
+    ports: ['8081:80']
+    deploy: {placement: {constraints: [node.id == h3]}}
+volumes: {data: {}}
+";
+
+fn task(cluster: &TestCluster, service: &str) -> Value {
+    cluster.all_tasks().into_iter().rfind(|task| task["service"] == service).expect(service)
+}
+
+/// Waits until `web` reports this many starts, through h3's published port and to the client that uses its name.
+#[track_caller]
+fn until_starts(cluster: &TestCluster, count: usize) {
+    let outside = cluster.done(cluster.lab.operator());
+    for port in [8080, 8081] {
+        wait::until(&format!("start {count} at port {port}"), || {
+            match outside.within(|| get(cluster.host("h3").address, port, "/starts")) {
+                Ok(text) if text.matches("started").count() == count => Ok(()),
+                other => Err(other),
+            }
+        });
+    }
+}
+
+#[test]
+fn containers_are_restarted_without_a_leader_except_after_a_reboot() {
+    let cluster = TestCluster::up(3, 1);
+    cluster.apply(STACK);
+    until_starts(&cluster, 1);
+    let (web, once) = (task(&cluster, "web"), task(&cluster, "once"));
+    let remove = |file| std::fs::remove_file(format!("/proc/{}/root/{file}", pid(&web))).unwrap();
+
+    cluster.kill("h1");
+    signal(pid(&once), Signal::SIGKILL);
+    remove("ready");
+    let outside = cluster.done(cluster.lab.operator());
+    wait::until("h2 to stop routing to it", || {
+        outside.within(|| get(cluster.host("h2").address, 8080, "/starts")).map_or(Ok(()), Err)
+    });
+    assert!(is_alive(pid(&web)));
+    remove("well");
+    until_starts(&cluster, 2);
+    assert!(!cluster.running().contains_key(once["id"].as_str().unwrap()));
+
+    cluster.start("h1");
+    let restarted = wait::until("the restart to be counted", || {
+        let web = task(&cluster, "web");
+        if is_running(&web) && web["total_restarts"] == 1 { Ok(web) } else { Err(web) }
+    });
+    assert!(restarted["id"] == web["id"] && is_alive(pid(&restarted)), "{restarted}");
+    assert_eq!(cluster.ok(&["logs", "web"]).matches("started").count(), 2);
+    let events = cluster.ok(&["events"]);
+    assert!(events.contains("web.1 was restarted once on h2 while it had no leader"), "{events}");
+    until_starts(&cluster, 2);
+
+    cluster.kill("h1");
+    signal(pid(&restarted), Signal::SIGKILL);
+    until_starts(&cluster, 3);
+
+    cluster.kill("h2");
+    cluster.start("h2");
+    wait::until("rctl to say why nothing runs", || {
+        let output = cluster.on("h2").rctl(&["--request-timeout=1s", "ps"]);
+        if output.stderr.contains("After a reboot it waits for a controller") { Ok(()) } else { Err(output) }
+    });
+    assert!(cluster.done(cluster.host("h2").running()).is_empty());
+    cluster.start("h1");
+    until_starts(&cluster, 4);
+    cluster.down();
+}
