@@ -157,6 +157,9 @@ fn pass(state: &ClusterState, clock: &Clock, seed: u64, memory: &mut PlanCache) 
         return plan;
     }
     let mut draft = Draft::new(state, clock, seed, memory.clone());
+    if state.should_enable_stable_addresses() {
+        draft.push(Change::EnableStableAddresses);
+    }
     reconcile_brake(&mut draft);
     await_maintenance(&mut draft);
     if state.services.keys().any(|service| !draft.is_steady(service)) {

@@ -49,6 +49,9 @@ pub const PAST_RUNS: u32 = 6;
 /// The version that added restarts by agents that have no leader.
 pub const LOCAL_RESTARTS: u32 = 6;
 
+/// The version that added `Change::EnableStableAddresses`.
+pub const STABLE_ADDRESSES: u32 = 6;
+
 /// The version that a controller needs in order to store a spec with this feature.
 pub fn needed_for(feature: Feature) -> u32 {
     match feature {

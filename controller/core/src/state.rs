@@ -31,6 +31,7 @@ mod rollout;
 mod security;
 pub mod settings;
 mod slots;
+mod stable_addresses;
 mod subnets;
 #[cfg(test)]
 mod tests;
@@ -90,7 +91,7 @@ pub use self::{
 };
 use self::{
     brake::Departed, controllers::ControllerInfo, index::Index, networks::Addresses, requests::Requests,
-    settings::Settings, timeline::Timeline,
+    settings::Settings, stable_addresses::Reservations, timeline::Timeline,
 };
 pub use self::{brake::too_many, ports::overlap};
 use crate::protocol::DATA;
@@ -127,6 +128,9 @@ pub struct ClusterState {
     pub faults: OrdMap<FaultId, Arc<Fault>>,
     /// Resolved failures, oldest first: the last [`INCIDENTS_KEPT`].
     pub incidents: Vector<Arc<Incident>>,
+    /// Set by [`command::Change::EnableStableAddresses`].
+    pub(crate) stable_addresses: bool,
+    reservations: Reservations,
     addresses: Addresses,
     departed: Departed,
     requests: Requests,

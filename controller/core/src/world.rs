@@ -8,7 +8,7 @@ use roster_model::{
     id::{NodeId, ServiceId, Version, VolumeName},
     node::{Availability, Capacity, NodeDescription, NodeState},
     report::ServiceView,
-    spec::{FileSystem, RestartCondition, ServiceSpec, StackSpec, VolumeSpec},
+    spec::{Connection, FileSystem, NetworkSpec, RestartCondition, ServiceSpec, StackSpec, VolumeSpec},
     task::{Desired, Health, Readiness, Task, TaskReport, TaskState, TaskStatus},
     time::Timestamp,
 };
@@ -230,12 +230,23 @@ impl World {
 pub fn stack_of(services: &[(&str, ServiceSpec)]) -> StackSpec {
     let services: BTreeMap<_, _> = services.iter().map(|(name, spec)| (service_id(name).name, spec.clone())).collect();
     let specs = services.values().map(|service: &ServiceSpec| &service.task);
+    let networks = specs.clone().flat_map(|task| &task.networks).map(|it| (it.network.clone(), network(it))).collect();
     let volumes = specs.flat_map(|task| task.volumes()).map(|name| (name.clone(), volume(name))).collect();
-    StackSpec { volumes, ..StackSpec::of_services(service_id("x").stack, services) }
+    StackSpec { volumes, networks, ..StackSpec::of_services(service_id("x").stack, services) }
 }
 
 /// A volume whose name begins with `nfs` is remote, and so not tied to a node.
 fn volume(name: &VolumeName) -> VolumeSpec {
     let remote = || FileSystem { kind: "nfs".to_owned(), options: String::new(), device: "files:/".to_owned() };
     VolumeSpec { file_system: name.as_str().starts_with("nfs").then(remote), ..VolumeSpec::default() }
+}
+
+pub fn connection(network: &str) -> Connection {
+    Connection { network: network.parse().expect("a name"), aliases: [].into(), address: None, gateway_priority: 0 }
+}
+
+/// The network named `small` has five usable addresses.
+fn network(connection: &Connection) -> NetworkSpec {
+    let subnet = (connection.network.as_str() == "small").then(|| "10.1.0.0/29".parse().expect("a subnet"));
+    NetworkSpec { subnet, ..NetworkSpec::default() }
 }

@@ -1,6 +1,6 @@
 //! The planner's invariants as functions: the violations in a state, and those that a plan would introduce.
 
-use std::{collections::BTreeSet, fmt};
+use std::{collections::BTreeSet, fmt, net::Ipv4Addr};
 
 use roster_model::{
     id::{NodeId, ServiceId, Slot, TaskId},
@@ -28,6 +28,10 @@ pub enum Violation {
     PortTakenTwice {
         node: NodeId,
         port: u16,
+    },
+    /// Two services or live tasks have the same address on one network.
+    AddressTakenTwice {
+        address: Ipv4Addr,
     },
     /// The task is pending or terminated unsuccessfully, and has no cause.
     NoCause {
@@ -93,6 +97,7 @@ impl fmt::Display for Violation {
                 write!(f, "memory reservations exceed the capacity of node {node}")
             }
             Violation::PortTakenTwice { node, port } => write!(f, "two services publish port {port} of node {node}"),
+            Violation::AddressTakenTwice { address } => write!(f, "address {address} is allocated twice"),
             Violation::NoCause { task } => write!(f, "task {task} is not running and has no cause"),
             Violation::SingletonTwice { service, slot } => {
                 write!(f, "two tasks may run in slot {service}.{slot} of a singleton")
@@ -120,6 +125,7 @@ pub fn check(state: &ClusterState) -> Vec<Violation> {
     state.tasks.values().for_each(|task| check_task(state, task, &mut violations));
     state.services.keys().for_each(|service| check_slots(state, service, &mut violations));
     state.nodes.values().for_each(|node| check_node(state, node, &mut violations));
+    check_addresses(state, &mut violations);
     violations
 }
 
@@ -158,6 +164,7 @@ pub fn check_plan(state: &ClusterState, plan: &Plan, clock: &Clock) -> Vec<Viola
         let same = before.tasks.ptr_eq(&after.tasks)
             && before.services.ptr_eq(&after.services)
             && before.brake == after.brake
+            && before.stable_addresses == after.stable_addresses
             && before.nodes.ptr_eq(&after.nodes);
         if same {
             violations.push(Violation::NoEffect { change: format!("{change:?}") });
@@ -222,6 +229,16 @@ fn check_slots(state: &ClusterState, service: &ServiceId, violations: &mut Vec<V
             || new.replaces.is_some() && old.node.is_some() && old.node != new.node);
         if running.len() > 1 && !handed_over {
             violations.push(Violation::SlotTakenTwice { service: service.clone(), slot: slot.clone() });
+        }
+    }
+}
+
+fn check_addresses(state: &ClusterState, violations: &mut Vec<Violation>) {
+    let tasks = state.tasks.values().filter(|task| !task.status.state.is_terminal()).flat_map(|task| &task.addresses);
+    let mut seen = BTreeSet::new();
+    for (network, address) in tasks.chain(state.services.values().flat_map(|service| &service.addresses)) {
+        if !seen.insert((network, address)) {
+            violations.push(Violation::AddressTakenTwice { address: *address });
         }
     }
 }

@@ -320,7 +320,7 @@ impl Draft {
         let is_same_run = |last: &Arc<Task>| !service.spec.is_job() || last.spec_version == version;
         let restarts =
             placed().next_back().is_some_and(is_same_run) && placed().all(|task| task.status.state.is_terminal());
-        if is_refused && !restarts || self.lacks_address(service, version, lost).is_some() {
+        if is_refused && !restarts || self.lacks_address(service, slot, version, lost).is_some() {
             return None;
         }
         let beside = beside.or_else(|| colocation::node(&self.state, self.room.hosts(), service, slot));
@@ -338,7 +338,8 @@ impl Draft {
         let version = service.spec_version;
         let replaces = self.state.current_task(&service.id, slot).map(|task| task.id.clone());
         let ask = Requirements::of(&self.state, service, slot, version).map(|ask| ask.beside(Some(node)));
-        let blocker = self.lacks_address(service, version, None).or_else(|| self.busy_volume(service, slot, version));
+        let blocker =
+            self.lacks_address(service, slot, version, None).or_else(|| self.busy_volume(service, slot, version));
         let taken = ask.filter(|_| blocker.is_none());
         if taken.and_then(|ask| self.room.take(&self.state, &ask)).is_none() {
             return false;
@@ -400,7 +401,7 @@ impl Draft {
             Partner::Runs { node, .. } => Some(node),
             Partner::Missing(cause) => return cause,
         };
-        if let Some(cause) = self.lacks_address(service, version, None) {
+        if let Some(cause) = self.lacks_address(service, slot, version, None) {
             return cause;
         }
         let beside = beside.or_else(|| colocation::node(&self.state, self.room.hosts(), service, slot));
@@ -423,12 +424,12 @@ impl Draft {
         )
     }
 
-    /// The cause if another task of the service cannot get an address on each of its networks.
-    fn lacks_address(&self, service: &Service, version: Version, lost: Option<&Task>) -> Option<Cause> {
+    /// The cause if another task of the slot cannot get an address on each of its networks.
+    fn lacks_address(&self, service: &Service, slot: &Slot, version: Version, lost: Option<&Task>) -> Option<Cause> {
         let spec = service.specs.get(&version)?;
         // The task id does not affect whether an address is free.
         let any = TaskId::new("any").expect("letters are a name");
-        self.state.addresses_for(&service.id, spec, &any, lost).err()
+        self.state.addresses_for(&service.id, slot, spec, &any, lost).err()
     }
 
     /// The plan, and the hosts if the pass needed them.
@@ -451,6 +452,7 @@ fn weight(change: &Change) -> usize {
         | Change::RemoveTask { .. }
         | Change::ForgetService { .. }
         | Change::EndBrake
+        | Change::EnableStableAddresses
         | Change::EndMaintenance { .. }
         | Change::BeginRun { .. }
         | Change::LeaveOutRuns { .. }

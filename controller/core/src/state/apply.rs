@@ -351,7 +351,7 @@ impl<'a> Edit<'a> {
                 nodes.iter().for_each(|node| self.raise_generation(node));
             }
         }
-        self.state.addresses.give(&service.addresses);
+        self.state.allocate_addresses(&service.addresses);
     }
 
     fn put_node(&mut self, node: Node) {
@@ -366,8 +366,8 @@ impl<'a> Edit<'a> {
         let before = before.as_deref().and_then(index::offer);
         let after = index::offer(&task);
         match (before, after) {
-            (None, Some(_)) => self.state.addresses.give(&task.addresses),
-            (Some(_), None) => self.state.addresses.deallocate(&task.addresses),
+            (None, Some(_)) => self.state.allocate_addresses(&task.addresses),
+            (Some(_), None) => self.state.release_addresses(&task),
             _ => {}
         }
         if before != after {

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use super::{
     Brake, ClusterState, Forgotten, History, Network, Pack, Security, Service, StoredFile, Volume, VolumeCopy,
     VolumeMove, brake::Departed, command::Entry, controllers::ControllerInfo, index::Index, networks::Addresses,
-    requests::Answered, settings::Settings, timeline::Timeline,
+    requests::Answered, settings::Settings, stable_addresses::Reservation, timeline::Timeline,
 };
 
 const SNAPSHOT_MAGIC: &[u8] = b"roster-state";
@@ -81,6 +81,10 @@ struct SnapshotRef<'a> {
     volume_moves: Vec<&'a VolumeMove>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     volume_copies: Vec<&'a VolumeCopy>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    stable_addresses: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    address_reservations: Vec<&'a Reservation>,
 }
 
 #[derive(Deserialize)]
@@ -126,6 +130,10 @@ struct Snapshot {
     volume_moves: Vec<Arc<VolumeMove>>,
     #[serde(default)]
     volume_copies: Vec<Arc<VolumeCopy>>,
+    #[serde(default)]
+    stable_addresses: bool,
+    #[serde(default)]
+    address_reservations: Vec<Reservation>,
 }
 
 impl ClusterState {
@@ -150,6 +158,8 @@ impl ClusterState {
             abandoned: self.abandoned.iter().collect(),
             volume_moves: self.volume_moves.values().map(Arc::as_ref).collect(),
             volume_copies: self.volume_copies.values().map(Arc::as_ref).collect(),
+            stable_addresses: self.stable_addresses,
+            address_reservations: self.reservations.iter().collect(),
             networks: self.networks.values().map(Arc::as_ref).collect(),
             files: self.files.values().map(Arc::as_ref).collect(),
             history: self.history.values().map(Arc::as_ref).collect(),
@@ -171,6 +181,8 @@ impl ClusterState {
             intent_base: snapshot.intent_base,
             index: Index::of(snapshot.tasks.iter()),
             addresses: Addresses::of(snapshot.tasks.iter(), snapshot.services.iter()),
+            stable_addresses: snapshot.stable_addresses,
+            reservations: snapshot.address_reservations.into_iter().collect(),
             networks: snapshot.networks.into_iter().map(|network| (network.name.clone(), network)).collect(),
             services: snapshot.services.into_iter().map(|service| (service.id.clone(), service)).collect(),
             tasks: snapshot.tasks.into_iter().map(|task| (task.id.clone(), task)).collect(),

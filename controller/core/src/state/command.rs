@@ -485,6 +485,9 @@ pub enum Change {
     },
     /// The brake's timer has expired.
     EndBrake,
+    /// From now on, replicas with their own data keep their addresses. This is logged, so that replaying the entries of
+    /// an earlier release allocates the addresses that its containers have.
+    EnableStableAddresses,
     /// The node's maintenance period has expired.
     EndMaintenance {
         node: NodeId,

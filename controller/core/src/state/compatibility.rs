@@ -10,7 +10,8 @@ use roster_model::{
 
 use super::{ClusterState, Rollout, Service};
 use crate::protocol::{
-    ANONYMOUS_VOLUMES, DATA, FEATURES, MOVES, PAST_RUNS, PLAIN, PROBES, RESOURCE_CONDITIONS, needed_for,
+    ANONYMOUS_VOLUMES, DATA, FEATURES, MOVES, PAST_RUNS, PLAIN, PROBES, RESOURCE_CONDITIONS, STABLE_ADDRESSES,
+    needed_for,
 };
 
 impl ClusterState {
@@ -50,6 +51,7 @@ impl ClusterState {
             (needs_data, DATA),
             (needs_plain, PLAIN),
             (needs_moves, MOVES),
+            (self.stable_addresses, STABLE_ADDRESSES),
             (needs_last_nodes, ANONYMOUS_VOLUMES),
         ];
         let oldest = needed.into_iter().filter_map(|(is_needed, protocol)| is_needed.then_some(protocol));

@@ -3,7 +3,8 @@
 //! An address belongs to one replica or one service of the cluster: to a replica from its assignment to a node until it
 //! terminates, and to a service as long as it is on the network. The search for a free address starts at a hash of the
 //! holder's name, so that a service gets the same address after being removed and created again, and a replica rarely
-//! gets one that other containers still have cached for a previous holder.
+//! gets one that other containers still have cached for a previous holder. A replica with its own data is the
+//! exception: see [`super::stable_addresses`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,8 +15,9 @@ use std::{
 use imbl::{OrdMap, OrdSet};
 use roster_model::{
     cause::Cause,
-    id::{NetworkName, NodeId, ServiceId, StackName, TaskId},
+    id::{NetworkName, NodeId, ServiceId, Slot, StackName, TaskId},
     network::{Endpoint, NetworkSettings, NetworkView},
+    node::NodeState,
     report::NetworkInfo,
     spec::{Connection, EndpointMode, Names, NetworkSpec, TaskSpec},
     subnet::Subnet,
@@ -72,6 +74,11 @@ impl Network {
 
     pub(super) fn is_kept_free(&self, address: Ipv4Addr) -> bool {
         address == self.gateway() || self.spec.reserved.values().any(|reserved| *reserved == address)
+    }
+
+    fn is_allocatable(&self, address: Ipv4Addr) -> bool {
+        let (first, last) = self.range();
+        (first..=last).contains(&u32::from(address)) && !self.is_kept_free(address)
     }
 
     /// The number of allocatable addresses.
@@ -184,11 +191,12 @@ pub(super) fn endpoints(service: &Service) -> BTreeMap<&NetworkName, Endpoint> {
 }
 
 impl ClusterState {
-    /// The addresses that a task of the service would get, or why it cannot get them. Those of the task `instead_of`,
+    /// The addresses that a task of the replica would get, or why it cannot get them. Those of the task `instead_of`,
     /// which it replaces, count as free.
     pub(crate) fn addresses_for(
         &self,
         service: &ServiceId,
+        slot: &Slot,
         spec: &TaskSpec,
         task: &TaskId,
         instead_of: Option<&Task>,
@@ -208,16 +216,43 @@ impl ClusterState {
                     Err(self.taken(service, network, address))
                 }
                 Some(address) => Ok(address),
-                None => self.pick(network, task.as_str()),
+                None => self.dynamic_address(network, service, slot, task),
             }
         };
         spec.networks.iter().map(|connection| Ok((connection.network.clone(), address(connection)?))).collect()
     }
 
-    /// Picks a free address of the network for the holder with this name.
+    /// The replica's reserved address if the network still allows it, or else a free one.
+    fn dynamic_address(
+        &self,
+        network: &Network,
+        service: &ServiceId,
+        slot: &Slot,
+        task: &TaskId,
+    ) -> Result<Ipv4Addr, Cause> {
+        if let Some(address) = self.reserved_address(&network.name, service, slot)
+            && network.is_allocatable(address)
+            && !self.addresses.is_allocated_or_reserved(&network.name, address)
+        {
+            return Ok(address);
+        }
+        // Volumes outlive their stack, so a replica that is created again should get its former address, unless its
+        // former container may still be running on an unreachable node.
+        let by_name = self.stable_addresses
+            && self.services.get(service).is_some_and(|service| service.needs_stable_addresses())
+            && self.nodes.values().all(|node| node.state == NodeState::Ready);
+        if by_name { self.pick(network, &format!("{service}.{slot}")) } else { self.pick(network, task.as_str()) }
+    }
+
+    /// Picks a free address of the network for the holder with this name, or else reclaims a reserved one.
     pub(super) fn pick(&self, network: &Network, holder: &str) -> Result<Ipv4Addr, Cause> {
         let is_taken = |address| self.addresses.is_allocated_or_reserved(&network.name, address);
-        network.pick(holder, is_taken).ok_or_else(|| self.full(network))
+        let reservation = |address| self.reservations.get(&network.name, address);
+        let is_needed = |address| reservation(address).is_some_and(|it| !self.is_reclaimable(it));
+        network
+            .pick(holder, |address| is_taken(address) || reservation(address).is_some())
+            .or_else(|| network.pick(holder, |address| is_taken(address) || is_needed(address)))
+            .ok_or_else(|| self.full(network))
     }
 
     fn full(&self, network: &Network) -> Cause {

@@ -26,6 +26,7 @@ mod networks;
 mod nodes;
 mod readiness;
 mod rollouts;
+mod stable_addresses;
 mod subnets;
 
 fn id(name: &str) -> ServiceId {

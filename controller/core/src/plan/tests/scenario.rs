@@ -30,7 +30,7 @@
 //! image-volumes SERVICE                  a node says that a replica has an anonymous volume
 //! protocol N                             the only controller speaks this version
 //! volume NAME | events TEXT              its record; the events that contain the text
-//! tasks | view SERVICE | status SERVICE | why SERVICE | wake | preview SERVICE [KEY=VALUE]...
+//! tasks | addresses | view SERVICE | status SERVICE | why SERVICE | wake | preview SERVICE [KEY=VALUE]...
 //! ```
 
 mod words;
@@ -194,6 +194,7 @@ impl Stage {
             ("state" | "fail" | "reject" | "lease-lost" | "severed" | "complete", [slot, options @ ..]) => {
                 self.report(verb, slot, options)
             }
+            ("addresses", []) => self.addresses(),
             ("tasks", []) => self.tasks(),
             ("view", [name]) => self.view(name),
             ("status", [name]) => self.status(name),
@@ -363,6 +364,7 @@ impl Stage {
             Change::GiveUp { task, cause } => format!("give up {}: {cause}", name(task)),
             Change::RemoveTask { task } => format!("forget {}", name(task)),
             Change::ForgetService { service } => format!("forget service {service}"),
+            Change::EnableStableAddresses => "enable stable addresses".to_owned(),
             Change::EndBrake => "end the brake".to_owned(),
             Change::EndMaintenance { node } => format!("end the maintenance of {node}"),
             Change::BeginRun { service, due, missed, .. } => format!("run {service}, due at {due}, {missed} missed"),
@@ -418,6 +420,14 @@ impl Stage {
             lines.push(format!("{name:<8} {node:<3} {desired:<4} {}{cause}", task.status.state));
         }
         lines.iter().for_each(|line| self.say(line));
+    }
+
+    fn addresses(&mut self) {
+        let state = self.world.state.clone();
+        let tasks = state.services.keys().flat_map(|service| state.tasks_of(service));
+        for task in tasks.filter(|task| !task.status.state.is_terminal()) {
+            self.say(&format!("{} {:?}", self.names[&task.id], task.addresses.values()));
+        }
     }
 
     fn view(&mut self, name: &str) {

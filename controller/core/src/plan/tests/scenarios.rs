@@ -17,6 +17,11 @@ macro_rules! scenarios {
 }
 
 scenarios! {
+    address_in_full_subnet
+    address_is_stable
+    address_of_orphaned_task
+    address_start_first
+    address_upgrade
     anonymous_volumes
     anonymous_volumes_return
     autoscale

@@ -57,6 +57,7 @@ impl Edit<'_> {
             Change::GiveUp { task, cause } => self.give_up(task, cause),
             Change::RemoveTask { task } => self.remove_task(task),
             Change::ForgetService { service } => self.forget_service(service),
+            Change::EnableStableAddresses => (self.state.stable_addresses, self.changed) = (true, true),
             Change::EndBrake => self.end_brake(),
             Change::EndMaintenance { node } => self.end_maintenance(node, "its time has run out"),
             Change::BeginRun { service, due, missed, spec_version } => {
@@ -120,7 +121,7 @@ impl Edit<'_> {
         // The planner checked that addresses are free. An older agent gets none: its tasks stay on the host's bridge.
         if self.state.node_knows(node, Feature::Networks) {
             let Some(spec) = self.state.task_spec(task) else { return };
-            let Ok(addresses) = self.state.addresses_for(&task.service, spec, id, None) else { return };
+            let Ok(addresses) = self.state.addresses_for(&task.service, &task.slot, spec, id, None) else { return };
             next.addresses = addresses;
         }
         next.node = Some(node.clone());
@@ -232,6 +233,7 @@ impl Edit<'_> {
         if removing && self.state.tasks_of(id).next().is_none() {
             if let Some(service) = self.state.services.remove(id) {
                 self.state.addresses.deallocate(&service.addresses);
+                self.state.reservations.remove_service(id);
                 self.renamed.extend(endpoints(&service).into_keys().cloned());
             }
             self.changed = true;

@@ -120,6 +120,7 @@ impl Edit<'_> {
         }
         self.changed = true;
         self.state.networks.remove(name);
+        self.state.reservations.remove_network(name);
         Ok(())
     }
 
@@ -190,6 +191,7 @@ impl Edit<'_> {
         for name in unused {
             self.changed = true;
             self.state.networks.remove(&name);
+            self.state.reservations.remove_network(&name);
         }
     }
 

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     state::{ClusterState, MovePhase, MoveStep, command::Command},
-    world::{World, service_id},
+    world::{World, connection, service_id},
 };
 
 /// The services `open` and `only` share the first, and each replica of `shards` has one of the others.
@@ -59,6 +59,7 @@ fn running_cluster() -> World {
     let mut shards = ServiceSpec::of_image("app:1", 2);
     let (name, target) = (Some("shard-{{.Task.Slot}}".parse().expect("a name")), "/data".into());
     shards.task.mounts = vec![Mount::volume(name, target)];
+    shards.task.networks = vec![connection("large")];
     world.put(&[("shards", shards)], false);
     world.plan();
     world.simulate_agents();
@@ -89,7 +90,12 @@ proptest! {
     fn a_volume_has_one_owner(steps in vec((step(), 0..3_usize), 1..120)) {
         let (mut world, names) = (running_cluster(), names());
         let mut owners: [BTreeMap<Version, NodeId>; 3] = Default::default();
+        let mut addresses = BTreeMap::new();
         for (step, volume) in steps {
+            for task in world.state.tasks_of(&service_id("shards")).filter(|task| task.node.is_some()) {
+                let first = addresses.entry(task.slot.clone()).or_insert_with(|| task.addresses.clone());
+                assert_eq!(*first, task.addresses, "{} has lost its address", task.name());
+            }
             match step {
                 Step::Other(act) => {
                     perform(&mut world, &act);

@@ -12,7 +12,7 @@ use roster_model::{
     task::{Health, TaskState, TaskStatus},
 };
 
-use crate::world::World;
+use crate::world::{World, connection};
 
 const GIB: u64 = 1 << 30;
 
@@ -106,7 +106,11 @@ pub(super) fn change_spec(spec: &mut ServiceSpec, options: &[&str]) {
             "pin" => spec.pins = spec.task.sources().map(|source| (source.to_owned(), value == "true")).collect(),
             "cpus" => spec.task.resources.reservations.nano_cpus = Some(cpus(value)),
             "memory" => spec.task.resources.reservations.memory = Some(size(value)),
-            "network" => spec.task.network = if value == "host" { NetworkMode::Host } else { NetworkMode::None },
+            "network" => match value {
+                "host" => spec.task.network = NetworkMode::Host,
+                "none" => spec.task.network = NetworkMode::None,
+                name => spec.task.networks = vec![connection(name)],
+            },
             "port" => spec.task.ports = vec![port(value)],
             _ => {
                 let name = key.strip_prefix("env.").unwrap_or_else(|| panic!("no such option: {key}"));

@@ -22,7 +22,7 @@ use crate::{
         command::{Command, ContainerChange, Findings, Outcome, RolloutAction},
         settings::Settings,
     },
-    world::{node_id, service_id},
+    world::{connection, node_id, service_id},
 };
 
 /// `web` avoids nodes with the label `excluded`, `worker` has no probes, `limited` has `max_attempts`, `shard` has a
@@ -165,6 +165,7 @@ fn spec(service: &str, app: App, policy: Policy) -> ServiceSpec {
         _ => 1,
     };
     let mut spec = ServiceSpec::of_image(app.image(), replicas);
+    spec.task.networks = vec![connection("large")];
     let probe = Healthcheck { test: HealthTest::Shell("probe".to_owned()), ..Healthcheck::default() };
     spec.task.healthcheck = (service != "worker").then_some(probe);
     let mount = |name: &str| vec![Mount::volume(Some(name.parse().unwrap()), "/data".into())];
