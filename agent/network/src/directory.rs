@@ -53,6 +53,8 @@ pub struct Replica {
     pub service: ServiceId,
     /// `web.2`
     pub name: Arc<str>,
+    /// Its DNS names from a templated host name, in lower case.
+    pub host_names: Vec<String>,
     /// Not a `BTreeMap`, which allocates room for eleven entries: there may be thousands of replicas, most with one
     /// address.
     pub addresses: Box<[(NetworkName, Ipv4Addr)]>,
@@ -149,7 +151,27 @@ impl Directory {
                 zone.hosts.insert(*address, replica.name.clone());
             }
         }
+        self.add_host_names(&mut zones);
         zones
+    }
+
+    /// Adds the replicas' host names, except those that are names of services or replicas in the same stack. A host
+    /// name that several replicas have resolves to all of them.
+    fn add_host_names(&self, zones: &mut BTreeMap<NetworkName, Zone>) {
+        let mut records = Vec::new();
+        for replica in self.replicas.iter().filter(|replica| !replica.host_names.is_empty()) {
+            for (network, address) in &replica.addresses {
+                let is_free = |name: &&String| {
+                    let entries = zones.get(network).and_then(|zone| zone.names.get(name.as_str()));
+                    entries.into_iter().flatten().all(|entry| entry.stack != replica.service.stack)
+                };
+                records.extend(replica.host_names.iter().filter(is_free).map(|name| (network, name, replica, address)));
+            }
+        }
+        for (network, name, replica, address) in records {
+            let Some(zone) = zones.get_mut(network) else { continue };
+            zone.add(name.as_str().into(), &replica.service, vec![*address], false);
+        }
     }
 }
 

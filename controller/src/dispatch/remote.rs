@@ -136,6 +136,7 @@ fn replica(state: &ClusterState, task: &Task, ready: &BTreeSet<NodeId>) -> Optio
         node,
         service: task.service.clone(),
         name: task.name().into(),
+        host_names: state.replica_host_names(task),
         addresses: task.addresses.clone(),
         standing,
         ports,

@@ -82,12 +82,13 @@ async fn known(client: &Networks, control: &Client) -> Result<why::Known, Error>
     let behind = roster_client::all_networks(client).await?.behind;
     let nodes: Vec<Node> = all(roster_client::nodes(control).await?.nodes)?;
     let mut warnings = Vec::new();
-    for node in nodes {
+    for node in &nodes {
         let is_behind = behind.iter().any(|name| name == node.id.as_str());
         let late = is_behind.then(|| "it has not applied the latest changes yet".to_owned());
-        warnings.extend(node.description.warnings.into_iter().chain(late).map(|warning| (node.id.clone(), warning)));
+        let own = node.description.warnings.iter().cloned();
+        warnings.extend(own.chain(late).map(|warning| (node.id.clone(), warning)));
     }
-    Ok(why::Known { services, tasks, warnings })
+    Ok(why::Known { services, tasks, nodes, warnings })
 }
 
 async fn listed(client: &Networks) -> Result<Vec<NetworkInfo>, Error> {

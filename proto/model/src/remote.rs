@@ -73,6 +73,9 @@ pub struct RemoteReplica {
     pub service: ServiceId,
     /// `web.2`
     pub name: Arc<str>,
+    /// Its DNS names from a templated host name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub host_names: Vec<String>,
     pub addresses: BTreeMap<NetworkName, Ipv4Addr>,
     pub standing: Standing,
     pub ports: Vec<PublishedPort>,

@@ -175,6 +175,7 @@ fn network_names_resolve_locally_and_others_are_forwarded() {
                 addresses,
                 ready: false,
                 excluded: false,
+                host_names: Vec::new(),
                 node_is_down,
             }));
         }

@@ -40,6 +40,7 @@ pub(super) fn replica(service: &str, address: [u8; 4]) -> Replica {
         addresses: [(name("front"), address.into())].into(),
         ready: true,
         excluded: false,
+        host_names: Vec::new(),
         node_is_down: false,
     }
 }

@@ -73,6 +73,7 @@ impl Stage {
             addresses: endpoints.into_iter().map(|endpoint| (endpoint.network, endpoint.address)).collect(),
             ready: true,
             excluded: false,
+            host_names: Vec::new(),
             node_is_down: false,
         }));
         attachment.netns

@@ -125,9 +125,10 @@ fn remote_hosts(
         let addresses: Box<[_]> = named.map(|(network, address)| (network.clone(), *address)).collect();
         if !addresses.is_empty() {
             let (service, name) = (replica.service.clone(), replica.name.clone());
+            let host_names = replica.host_names.clone();
             let (ready, node_is_down) = (replica.standing == Standing::Ready, replica.standing == Standing::Silent);
             let excluded = replica.standing == Standing::NotReady;
-            replicas.push(Arc::new(Replica { service, name, addresses, ready, excluded, node_is_down }));
+            replicas.push(Arc::new(Replica { service, name, host_names, addresses, ready, excluded, node_is_down }));
         }
         if let Some(address) = replica.published_at.filter(|_| !replica.ports.is_empty()) {
             match replica.standing {
@@ -188,6 +189,7 @@ fn replica(set: &AssignmentSet, assignment: &Assignment, local: &Local) -> Optio
     (!addresses.is_empty()).then(|| Replica {
         service: assignment.service.clone(),
         name: assignment.name().into(),
+        host_names: assignment.spec.replica_host_names(assignment.spec.hostname.as_deref()),
         addresses,
         ready: local.facts.is_serving(&assignment.spec),
         excluded: local.facts.readiness(&assignment.spec) == Readiness::NotReady,

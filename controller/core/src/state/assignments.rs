@@ -27,17 +27,19 @@ impl ClusterState {
         AssignmentSet { generation, tasks, kept, networks: self.views_of(id), ..AssignmentSet::default() }
     }
 
+    /// The DNS names that an assigned task has because of a templated host name.
+    pub fn replica_host_names(&self, task: &Task) -> Vec<String> {
+        let names = |spec: &Arc<TaskSpec>| {
+            let (service, node) = (self.services.get(&task.service)?, self.nodes.get(task.node.as_ref()?)?);
+            let hostname = placeholders::hostname(spec, &Values::new(task, &service.spec.labels, node));
+            Some(spec.replica_host_names(hostname.as_deref()))
+        };
+        self.task_spec(task).and_then(names).unwrap_or_default()
+    }
+
     pub(super) fn assignment(&self, node: &Node, task: &Task) -> Option<Assignment> {
         let (service, spec) = (self.services.get(&task.service)?, self.task_spec(task)?);
-        let values = Values {
-            service: &service.id,
-            labels: &service.spec.labels,
-            node: node.id.as_str(),
-            hostname: &node.description.hostname,
-            architecture: &node.description.architecture,
-            task: task.id.as_str(),
-            slot: &task.slot,
-        };
+        let values = Values::new(task, &service.spec.labels, node);
         let mut spec = match &service.container {
             Some(container) => of_run(container, task, Arc::clone(spec)),
             None => placeholders::expand(spec, &values).map_or_else(|| Arc::clone(spec), Arc::new),

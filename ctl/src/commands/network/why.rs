@@ -4,8 +4,12 @@ use std::collections::BTreeSet;
 
 use roster_model::{
     id::{NetworkName, NodeId},
+    node::Node,
     report::ServiceView,
-    spec::{Connection, NetworkMode},
+    spec::{
+        Connection, NetworkMode,
+        placeholders::{self, Values},
+    },
     task::Task,
 };
 use roster_views::network::Finding;
@@ -15,6 +19,7 @@ use roster_views::network::Finding;
 pub(super) struct Known {
     pub(super) services: Vec<ServiceView>,
     pub(super) tasks: Vec<Task>,
+    pub(super) nodes: Vec<Node>,
     /// The nodes' warnings.
     pub(super) warnings: Vec<(NodeId, String)>,
 }
@@ -44,7 +49,9 @@ impl Known {
         let linked = links.find(|(alias, _)| alias.eq_ignore_ascii_case(&name));
         let name = linked.map_or(name.as_str(), |(_, service)| service.as_str());
         let mut bearers = self.bearers(name);
-        bearers.sort_by_key(|bearer| (!own.contains(bearer.network), bearer.service.id.stack != id.stack));
+        bearers.sort_by_key(|bearer| {
+            (!own.contains(bearer.network), bearer.service.id.stack != id.stack, bearer.replica.is_some())
+        });
         match bearers.first() {
             Some(bearer) if own.contains(bearer.network) => self.found(asker, *bearer),
             Some(NameOwner { service, network, .. }) => {
@@ -82,14 +89,21 @@ impl Known {
                 let of_all = name.strip_prefix("tasks.").unwrap_or(name);
                 let without_stack = of_all.strip_prefix(&format!("{}_", service.id.stack)).unwrap_or(of_all);
                 let mut names = aliases.iter().chain(&full_name).map(String::as_str).chain([service.id.name.as_str()]);
+                let is_named = |task: &&Task| is_called(task, name) || self.has_host_name(service, task, name);
                 if names.any(|own| own.eq_ignore_ascii_case(of_all) || own.eq_ignore_ascii_case(without_stack)) {
                     bearers.push(NameOwner { service, network, replica: None });
-                } else if let Some(replica) = self.replicas(service).find(|task| is_called(task, name)) {
+                } else if let Some(replica) = self.replicas(service).find(is_named) {
                     bearers.push(NameOwner { service, network, replica: Some(replica) });
                 }
             }
         }
         bearers
+    }
+
+    fn has_host_name(&self, service: &ServiceView, task: &Task, name: &str) -> bool {
+        let Some(node) = self.nodes.iter().find(|node| Some(&node.id) == task.node.as_ref()) else { return false };
+        let hostname = placeholders::hostname(&service.spec.task, &Values::new(task, &service.spec.labels, node));
+        service.spec.task.replica_host_names(hostname.as_deref()).iter().any(|own| own == name)
     }
 
     /// A successful lookup, with anything that may still keep the target from responding.

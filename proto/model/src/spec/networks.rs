@@ -106,6 +106,15 @@ impl super::TaskSpec {
         Some(format!("{}.{}", self.common_host_name()?, self.names.domainname.as_ref()?))
     }
 
+    /// The DNS names, in lower case, that resolve to the replica with this expanded host name. A host name that all
+    /// replicas share is an alias of the service instead.
+    pub fn replica_host_names(&self, hostname: Option<&str>) -> Vec<String> {
+        let is_alias = |name: &str| self.networks.iter().any(|connection| connection.aliases.contains(name));
+        let Some(name) = hostname.filter(|name| self.plain.is_none() && !is_alias(name)) else { return Vec::new() };
+        let full_name = self.names.domainname.iter().map(|domain| format!("{name}.{domain}"));
+        full_name.chain([name.to_owned()]).map(|name| name.to_ascii_lowercase()).collect()
+    }
+
     /// The hostname that all replicas share. `None` if it has placeholders, because it then differs between replicas.
     pub fn common_host_name(&self) -> Option<&String> {
         self.hostname.as_ref().filter(|name| !super::placeholders::has_any(name))

@@ -4,7 +4,11 @@
 use std::{borrow::Cow, collections::BTreeMap};
 
 use super::TaskSpec;
-use crate::id::{ServiceId, Slot};
+use crate::{
+    id::{ServiceId, Slot},
+    node::Node,
+    task::Task,
+};
 
 /// The limit of sethostname(2).
 const MAX_HOSTNAME: usize = 64;
@@ -57,7 +61,19 @@ impl<'a> Field<'a> {
     }
 }
 
-impl Values<'_> {
+impl<'a> Values<'a> {
+    pub fn new(task: &'a Task, labels: &'a BTreeMap<String, String>, node: &'a Node) -> Self {
+        Self {
+            service: &task.service,
+            labels,
+            node: node.id.as_str(),
+            hostname: &node.description.hostname,
+            architecture: &node.description.architecture,
+            task: task.id.as_str(),
+            slot: &task.slot,
+        }
+    }
+
     fn get(&self, field: Field<'_>) -> String {
         let service = || format!("{}_{}", self.service.stack, self.service.name);
         match field {
@@ -105,11 +121,16 @@ pub fn expand(spec: &TaskSpec, values: &Values<'_>) -> Option<TaskSpec> {
     for text in spec.environment.values_mut() {
         *text = replace(text, |field| values.get(field)).into_owned();
     }
+    spec.hostname = hostname(&spec, values);
+    Some(spec)
+}
+
+/// The host name that the spec sets for one task.
+pub fn hostname(spec: &TaskSpec, values: &Values<'_>) -> Option<String> {
     // A label may have any text, and the name is written to /etc/hosts.
     let allowed = |c: char| if c.is_ascii_alphanumeric() || matches!(c, '.' | '_') { c } else { '-' };
     let hostname = |text| replace(text, |field| values.get(field)).chars().map(allowed).take(MAX_HOSTNAME).collect();
-    spec.hostname = spec.hostname.as_deref().map(hostname).filter(|name: &String| !name.is_empty());
-    Some(spec)
+    spec.hostname.as_deref().map(hostname).filter(|name: &String| !name.is_empty())
 }
 
 #[cfg(test)]

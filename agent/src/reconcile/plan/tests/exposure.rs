@@ -120,6 +120,7 @@ fn remote_replicas_are_exposed_according_to_their_state() {
             node: "n2".parse().unwrap(),
             service: "shop/web".parse().unwrap(),
             name: format!("web.{last}").into(),
+            host_names: Vec::new(),
             addresses: [(network.clone(), address(last))].into(),
             standing,
             ports: vec![port(8080, false), port(9100, true)],
