@@ -183,6 +183,7 @@ impl Builder {
             Some(attachment) => bundle::Network::Path {
                 netns: &attachment.netns,
                 addresses: &addresses,
+                endpoints: &[],
                 host: attachment.host,
                 resolv_conf: &resolv_conf,
             },

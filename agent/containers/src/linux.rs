@@ -393,6 +393,7 @@ impl Runtime for LinuxRuntime {
             (Some(attachment), _) => bundle::Network::Path {
                 netns: &attachment.netns,
                 addresses: &addresses,
+                endpoints,
                 host: attachment.host,
                 resolv_conf: &resolv_conf,
             },

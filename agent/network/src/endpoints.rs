@@ -1,11 +1,15 @@
 //! A container's endpoints on its networks. Pure.
 
-use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+    sync::Arc,
+};
 
 use roster_model::{
     assignment::Assignment,
-    id::NetworkName,
-    network::{NetworkSettings, NetworkView},
+    id::{NetworkName, ServiceId},
+    network::{Endpoint, NetworkSettings, NetworkView},
 };
 
 /// A container's endpoint on one network.
@@ -14,6 +18,8 @@ pub struct NetworkEndpoint {
     pub network: NetworkName,
     pub address: Ipv4Addr,
     pub settings: NetworkSettings,
+    /// The names of its service that resolve to this address inside the container, so that it can listen on them.
+    pub own_names: Vec<String>,
 }
 
 /// All endpoints of a task. The first has the default route: of the non-internal networks, the one that the spec
@@ -28,6 +34,7 @@ pub fn endpoints(assignment: &Assignment, networks: &BTreeMap<NetworkName, Arc<N
             network,
             address: settings.gateway,
             settings,
+            own_names: Vec::new(),
         }));
     }
     let mut all: Vec<_> = assignment
@@ -35,8 +42,10 @@ pub fn endpoints(assignment: &Assignment, networks: &BTreeMap<NetworkName, Arc<N
         .networks
         .iter()
         .filter_map(|connection| {
-            let (network, settings) = (connection.network.clone(), networks.get(&connection.network)?.settings.clone());
-            let endpoint = NetworkEndpoint { address: *assignment.addresses.get(&network)?, network, settings };
+            let (network, view) = (connection.network.clone(), networks.get(&connection.network)?);
+            let (settings, own_names) = (view.settings.clone(), own_names(assignment, view));
+            let endpoint =
+                NetworkEndpoint { address: *assignment.addresses.get(&network)?, network, settings, own_names };
             Some((connection.gateway_priority, endpoint))
         })
         .collect();
@@ -44,4 +53,24 @@ pub fn endpoints(assignment: &Assignment, networks: &BTreeMap<NetworkName, Arc<N
         one.settings.internal.cmp(&other.settings.internal).then(b.cmp(a)).then_with(|| one.network.cmp(&other.network))
     });
     all.into_iter().map(|(_, endpoint)| endpoint).collect()
+}
+
+/// The name and aliases of a service with a single replica and a virtual IP, to which a server cannot bind. Names that
+/// also refer to something else are left out.
+fn own_names(assignment: &Assignment, view: &NetworkView) -> Vec<String> {
+    let (service, settings) = (&assignment.service, &assignment.spec.names);
+    let Some(own) = view.services.get_key_value(service).filter(|(_, it)| it.single && it.address.is_some()) else {
+        return Vec::new();
+    };
+    let mut names: BTreeSet<String> = service_names(own).map(str::to_ascii_lowercase).collect();
+    let others = view.services.iter().filter(|(other, _)| other.stack == service.stack && *other != service);
+    let overridden = settings.links.keys().chain(settings.extra_hosts.iter().map(|host| &host.name));
+    for taken in others.flat_map(service_names).chain(overridden.map(String::as_str)).chain(["localhost"]) {
+        names.retain(|name| !name.eq_ignore_ascii_case(taken));
+    }
+    names.into_iter().collect()
+}
+
+fn service_names<'a>((service, endpoint): (&'a ServiceId, &'a Endpoint)) -> impl Iterator<Item = &'a str> {
+    endpoint.aliases.iter().map(String::as_str).chain([service.name.as_str()])
 }

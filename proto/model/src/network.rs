@@ -47,6 +47,9 @@ pub struct Endpoint {
     /// Session affinity: a client always reaches the same replica.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub affinity: bool,
+    /// The service has at most one replica.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub single: bool,
 }
 
 impl NetworkSettings {

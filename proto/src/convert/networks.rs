@@ -171,6 +171,7 @@ pub(super) fn view(
         address: endpoint.address.map(|ip| ip.to_string()),
         aliases: endpoint.aliases.into_iter().collect(),
         affinity: endpoint.affinity,
+        single: endpoint.single,
     };
     wire::NetworkView {
         name: network.into(),
@@ -196,7 +197,8 @@ impl TryFrom<wire::NetworkView> for NetworkDiff {
         let endpoint = |endpoint: wire::network_view::Endpoint| {
             let address = endpoint.address.map(|ip| address("services.address", &ip)).transpose()?;
             let aliases = endpoint.aliases.into_iter().collect();
-            Ok((name("services", &endpoint.service)?, Endpoint { address, aliases, affinity: endpoint.affinity }))
+            let (affinity, single) = (endpoint.affinity, endpoint.single);
+            Ok((name("services", &endpoint.service)?, Endpoint { address, aliases, affinity, single }))
         };
         Ok(Self {
             network: name("name", &view.name)?,

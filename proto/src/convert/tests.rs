@@ -129,7 +129,12 @@ fn every_task_state_survives() {
 /// With each generation, one network is removed, one is added, one changes and one stays the same.
 fn networks(generation: u64) -> BTreeMap<NetworkName, Arc<NetworkView>> {
     let address = |last| Some(Ipv4Addr::new(10, 1, 0, last));
-    let endpoint = |last| Endpoint { address: address(last), aliases: ["a".into()].into(), affinity: last % 2 == 0 };
+    let endpoint = |last| Endpoint {
+        address: address(last),
+        aliases: ["a".into()].into(),
+        affinity: last % 2 == 0,
+        single: last % 2 == 1,
+    };
     let view = |services: &[&str]| {
         let settings = NetworkSettings {
             subnets: vec!["10.1.0.0/24".parse().unwrap()],

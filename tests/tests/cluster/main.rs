@@ -24,6 +24,7 @@ mod rebalance;
 #[path = "../../released/records.rs"]
 mod records;
 mod released_data;
+mod replica_names;
 mod rollouts;
 mod secrets;
 mod sent_files;

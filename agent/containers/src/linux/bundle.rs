@@ -32,6 +32,7 @@ use oci_spec::{
         Mount as OciMount, MountBuilder, ProcessBuilder, RootBuilder, Spec, SpecBuilder, UserBuilder,
     },
 };
+use roster_agent_network::NetworkEndpoint;
 use roster_model::{
     assignment::Assignment,
     id::NodeId,
@@ -95,6 +96,8 @@ pub enum Network<'a> {
         netns: &'a Path,
         /// The container's addresses, the primary one first.
         addresses: &'a [Ipv4Addr],
+        /// Its endpoints on networks. Empty on the host's bridge.
+        endpoints: &'a [NetworkEndpoint],
         /// The host's address as seen from the container.
         host: Ipv4Addr,
         /// The content of its `resolv.conf`.

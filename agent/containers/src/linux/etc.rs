@@ -66,9 +66,10 @@ impl Files {
                 let has_ipv6 = Path::new(IPV6_ADDRESSES).exists();
                 (hosts::own(&hostname, names, &[], Ipv4Addr::LOCALHOST, has_ipv6), resolv_conf(false, None)?)
             }
-            Network::Path { addresses, host, resolv_conf, .. } => {
+            Network::Path { addresses, endpoints, host, resolv_conf, .. } => {
                 let has_ipv6 = bundle::turns_ipv6_on(&assignment.spec);
-                (hosts::own(&hostname, names, addresses, *host, has_ipv6), (*resolv_conf).to_owned())
+                let own = hosts::own(&hostname, names, addresses, *host, has_ipv6);
+                (own + &hosts::service_entries(&hostname, names, endpoints), (*resolv_conf).to_owned())
             }
             Network::Shared { files, .. } => {
                 (fs::read_to_string(files.join("hosts"))?, fs::read_to_string(files.join("resolv.conf"))?)

@@ -235,6 +235,7 @@ fn host_network_containers_resolve_the_names_of_their_stack() {
                 network: on.clone(),
                 address: view.settings.gateway,
                 settings: view.settings.clone(),
+                own_names: Vec::new(),
             };
             network.join_dns(&task(stack), stack, &endpoint).await.unwrap();
         }

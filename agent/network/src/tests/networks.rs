@@ -58,7 +58,12 @@ impl Stage {
         let endpoint = |(on, last): &(&str, u8)| {
             let settings = self.0.networks[&name(on)].settings.clone();
             let [a, b, c, _] = settings.gateway.octets();
-            NetworkEndpoint { network: name(on), address: Ipv4Addr::new(a, b, c, *last), settings }
+            NetworkEndpoint {
+                network: name(on),
+                address: Ipv4Addr::new(a, b, c, *last),
+                settings,
+                own_names: Vec::new(),
+            }
         };
         let endpoints: Vec<NetworkEndpoint> = on.iter().map(endpoint).collect();
         let (service, _) = replica.rsplit_once('.').unwrap();
@@ -294,7 +299,7 @@ fn a_hundred_join_at_once() {
         let tasks: Vec<_> = (0..100).map(|number| task(&format!("t{number:03}"))).collect();
         let endpoints = (100..200).map(|last| {
             let (network, settings) = (name("front"), settings.clone());
-            [NetworkEndpoint { network, address: [10, 201, 1, last].into(), settings }]
+            [NetworkEndpoint { network, address: [10, 201, 1, last].into(), settings, own_names: Vec::new() }]
         });
         let endpoints: Vec<_> = endpoints.collect();
         let names = Names::default();
@@ -322,7 +327,12 @@ fn a_subnet_that_the_host_uses_is_refused_with_a_clear_error() {
         {
             let mut settings = view(number, &[]).settings;
             settings.ipv6 = ipv6.map(|subnet| subnet.parse().unwrap());
-            let endpoint = NetworkEndpoint { network: name("front"), address: [10, 201, number, 11].into(), settings };
+            let endpoint = NetworkEndpoint {
+                network: name("front"),
+                address: [10, 201, number, 11].into(),
+                settings,
+                own_names: Vec::new(),
+            };
             let joined = network.join(&task("a"), "s", &[endpoint], &Names::default()).await;
             let error = joined.unwrap_err().to_string();
             assert!(error.contains(&format!("route {route} on uplink0")) && error.contains("`subnet`"), "{error}");

@@ -186,6 +186,8 @@ pub(super) fn endpoints(service: &Service) -> BTreeMap<&NetworkName, Endpoint> {
         address: service.addresses.get(&connection.network).copied(),
         aliases: connection.aliases.iter().cloned().chain(name.clone()).collect(),
         affinity: service.spec.affinity,
+        // Set in `views_of`, because these endpoints decide the nodes' generations, on which all releases must agree.
+        single: false,
     };
     service.task_spec().networks.iter().map(|connection| (&connection.network, endpoint(connection))).collect()
 }
@@ -316,6 +318,8 @@ impl ClusterState {
             for service in self.services.values() {
                 for (network, mut endpoint) in endpoints(service) {
                     endpoint.aliases.extend(service.task_spec().full_host_name());
+                    // Only a container that starts reads this, and its assignment raises the node's generation.
+                    endpoint.single = service.spec.is_single();
                     if let Some(view) = views.get_mut(network) {
                         view.services.insert(service.id.clone(), endpoint);
                     }

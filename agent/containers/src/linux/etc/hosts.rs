@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use roster_agent_network::NetworkEndpoint;
 use roster_model::spec::{ExtraHost, HostAddress, Names};
 
 /// The address for a host name that has no network address, following Debian's convention.
@@ -21,6 +22,18 @@ pub(super) fn own(hostname: &str, names: &Names, addresses: &[Ipv4Addr], host: I
     let own = own_names(hostname, names);
     let own: String = addresses.iter().map(|address| format!("{address}\t{own}\n")).collect();
     format!("127.0.0.1\tlocalhost\n{ipv6}{}{own}", extra(names, host))
+}
+
+/// The entries for the names of the container's own service. They follow those of [`own`], so that a reverse lookup
+/// still gives the host name, and omit the host name, which would otherwise resolve to each address twice.
+pub(super) fn service_entries(hostname: &str, names: &Names, endpoints: &[NetworkEndpoint]) -> String {
+    let listed = own_names(hostname, names);
+    let is_new = |name: &&String| !listed.split(' ').any(|listed| listed.eq_ignore_ascii_case(name));
+    let mut entries = String::new();
+    for NetworkEndpoint { address, own_names, .. } in endpoints {
+        entries.extend(own_names.iter().filter(is_new).map(|name| format!("{address}\t{name}\n")));
+    }
+    entries
 }
 
 /// The hosts file of a host-network container: the host's file, plus the container's host name if it is missing.
