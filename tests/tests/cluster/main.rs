@@ -3,6 +3,7 @@
 mod autoscale;
 mod backup_example;
 mod check;
+mod clustered_examples;
 mod experiments;
 mod failure;
 mod faults;
