@@ -3,13 +3,18 @@
 
 mod loaded;
 
-use std::{io, net::IpAddr, path::PathBuf, sync::OnceLock};
+use std::{
+    io,
+    net::IpAddr,
+    path::PathBuf,
+    sync::{Arc, OnceLock},
+};
 
 use roster_model::spec::Protocol;
 use tokio::sync::{Mutex, watch};
 use tracing::warn;
 
-use self::loaded::{Found, Loaded};
+use self::loaded::{Found, Loaded, Shared};
 use super::{
     NetworkConfig, NetworkError, RemoteHosts, Subnet, conntrack, delete_flows,
     host_firewall::{self, HostFirewall},
@@ -38,6 +43,7 @@ pub(crate) struct Firewall {
 
 #[derive(Debug, Default)]
 struct Rules {
+    shared: Shared,
     loaded: Loaded,
     /// The IPv6 rules; `None` if there are none.
     loaded6: Option<Loaded>,
@@ -78,15 +84,17 @@ impl Firewall {
         self.rules.lock().await.loaded.rules().is_some()
     }
 
-    /// Publishes exactly these ports on the host. Very cheap if nothing has changed.
+    /// Publishes exactly these ports on the host. Changes only the rules of those that differ.
     pub(crate) async fn publish(&self, ports: &[Publication]) -> Result<(), NetworkError> {
-        let mut rules = self.rules.lock().await;
+        let rules = &mut *self.rules.lock().await;
         let former = rules.ports.replace(ports.to_vec());
         let wanted = self.scope.full(ports, rules.hosts.as_ref());
-        let found = self.ensure(&mut rules.loaded, wanted).await?;
-        self.publish_ipv6(&mut rules, ports).await?;
-        let has_udp = |ports: &[Publication]| ports.iter().any(|port| port.protocol == Protocol::Udp);
-        if found != Found::Whole && (has_udp(ports) || former.as_deref().is_none_or(has_udp)) {
+        let found = self.ensure(&mut rules.shared, &mut rules.loaded, wanted).await?;
+        let found6 = self.publish_ipv6(rules, ports).await?;
+        let is_udp = |port: &&Publication| port.protocol == Protocol::Udp;
+        let has_same_udp = former.is_some_and(|former| former.iter().filter(is_udp).eq(ports.iter().filter(is_udp)));
+        let was_reloaded = found != Found::Whole || found6 != Found::Whole;
+        if !has_same_udp || (was_reloaded && ports.iter().any(|port| is_udp(&port))) {
             self.redirect_flows(ports).await;
         }
         Ok(())
@@ -94,15 +102,15 @@ impl Firewall {
 
     /// Loads the IPv6 rules that the host needs before it routes IPv6 to the router.
     pub(crate) async fn load_ipv6_rules(&self) -> Result<(), NetworkError> {
-        let mut rules = self.rules.lock().await;
-        let wanted = self.scope.v6(rules.ports.as_deref().unwrap_or_default(), rules.relay);
-        self.ensure(rules.loaded6.get_or_insert_default(), wanted).await.map(drop)
+        let rules = &mut *self.rules.lock().await;
+        let wanted = rules.ports.as_ref().map_or_else(|| self.scope.base6(), |ports| self.scope.v6(ports, rules.relay));
+        self.ensure(&mut rules.shared, rules.loaded6.get_or_insert_default(), wanted).await.map(drop)
     }
 
     /// Updates the IPv6 rules. They are loaded when first needed and maintained until the agent exits.
-    async fn publish_ipv6(&self, rules: &mut Rules, ports: &[Publication]) -> Result<(), NetworkError> {
+    async fn publish_ipv6(&self, rules: &mut Rules, ports: &[Publication]) -> Result<Found, NetworkError> {
         if !ipv6_addresses::has_ipv6() {
-            return Ok(());
+            return Ok(Found::Whole);
         }
         rules.relay = relay::port(&self.router_directory);
         if rules.loaded6.is_none() {
@@ -112,14 +120,15 @@ impl Firewall {
             rules.loaded6 = is_needed.then(Loaded::default);
         }
         match &mut rules.loaded6 {
-            Some(loaded) => self.ensure(loaded, self.scope.v6(ports, rules.relay)).await.map(drop),
-            None => Ok(()),
+            Some(loaded) => self.ensure(&mut rules.shared, loaded, self.scope.v6(ports, rules.relay)).await,
+            None => Ok(Found::Whole),
         }
     }
 
     /// Allows only these hosts to send to the tunnel.
     pub(crate) async fn allow_tunnel_hosts(&self, remote_hosts: &RemoteHosts) -> Result<(), NetworkError> {
-        let mut rules = self.rules.lock().await;
+        let rules = &mut *self.rules.lock().await;
+        rules.shared.start_position = nft::nat::start_position(remote_hosts);
         let is_needed = remote_hosts.own.is_some() || rules.hosts.is_some();
         let hosts = TunnelPeers { port: remote_hosts.port, hosts: remote_hosts.hosts.keys().copied().collect() };
         if !is_needed || rules.hosts.as_ref() == Some(&hosts) {
@@ -129,7 +138,7 @@ impl Firewall {
         // Do not wipe the ports that an earlier agent published. This agent's first `publish` loads the hosts too.
         let Some(ports) = rules.ports.clone() else { return Ok(()) };
         let wanted = self.scope.full(&ports, rules.hosts.as_ref());
-        self.ensure(&mut rules.loaded, wanted).await.map(drop)
+        self.ensure(&mut rules.shared, &mut rules.loaded, wanted).await.map(drop)
     }
 
     /// The other program, if any, that publishes this port with firewall rules, on this address or on all addresses.
@@ -171,19 +180,19 @@ impl Firewall {
 
     /// Reloads the rules if the kernel no longer has them, and returns what was wrong.
     pub(crate) async fn restore_rules(&self) -> Result<Option<String>, NetworkError> {
-        let mut rules = self.rules.lock().await;
-        if let Some(ports) = rules.ports.clone()
-            && rules.relay != relay::port(&self.router_directory)
+        let rules = &mut *self.rules.lock().await;
+        if rules.relay != relay::port(&self.router_directory)
+            && let Some(ports) = rules.ports.clone()
         {
-            self.publish_ipv6(&mut rules, &ports).await?;
+            self.publish_ipv6(rules, &ports).await?;
         }
-        let wanted = rules.loaded.rules().cloned().unwrap_or_else(|| self.scope.base());
-        let found = self.ensure(&mut rules.loaded, wanted).await?;
+        let wanted = rules.loaded.rules().unwrap_or_else(|| self.scope.base().into());
+        let found = self.ensure(&mut rules.shared, &mut rules.loaded, wanted).await?;
         let table = &self.scope.table;
         let found6 = match &mut rules.loaded6 {
             Some(loaded) => {
-                let wanted = loaded.rules().cloned().unwrap_or_else(|| self.scope.v6(&[], None));
-                self.ensure(loaded, wanted).await?
+                let wanted = loaded.rules().unwrap_or_else(|| self.scope.base6().into());
+                self.ensure(&mut rules.shared, loaded, wanted).await?
             }
             None => Found::Whole,
         };
@@ -211,9 +220,8 @@ impl Firewall {
         let mut known = self.others.lock().await;
         let changes = {
             let rules = self.rules.lock().await;
-            let own = [Some(&rules.loaded), rules.loaded6.as_ref()].into_iter().flatten().map(Loaded::own);
-            let generation = self.netfilter().and_then(nft::generation).map_err(|error| self.kernel_error(error))?;
-            own.fold(generation, u32::wrapping_sub)
+            let changes = self.netfilter().and_then(|netfilter| rules.shared.foreign_changes(netfilter));
+            changes.map_err(|error| self.kernel_error(error))?
         };
         if let Some((at, others)) = &*known
             && *at == changes
@@ -229,7 +237,7 @@ impl Firewall {
 
     /// Deletes the tables.
     pub(crate) async fn remove(&self) -> Result<(), NetworkError> {
-        let mut rules = self.rules.lock().await;
+        let rules = &mut *self.rules.lock().await;
         rules.loaded.forget();
         rules.loaded6 = None;
         rules.ports = None;
@@ -242,9 +250,14 @@ impl Firewall {
         removed.map_err(|source| self.rules_error(source))
     }
 
-    async fn ensure(&self, loaded: &mut Loaded, wanted: Ruleset) -> Result<Found, NetworkError> {
+    async fn ensure(
+        &self,
+        shared: &mut Shared,
+        loaded: &mut Loaded,
+        wanted: impl Into<Arc<Ruleset>>,
+    ) -> Result<Found, NetworkError> {
         let netfilter = self.netfilter().map_err(|error| self.kernel_error(error))?;
-        loaded.ensure(netfilter, wanted).await.map_err(|source| self.rules_error(source))
+        loaded.ensure(netfilter, shared, wanted.into()).await.map_err(|source| self.rules_error(source))
     }
 
     fn netfilter(&self) -> io::Result<&Netfilter> {

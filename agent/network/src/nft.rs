@@ -4,14 +4,10 @@
 //! linux/netfilter/nf_tables.h). Reading it takes microseconds, whereas running nft takes milliseconds.
 
 pub(crate) mod batch;
+pub(crate) mod nat;
+pub(crate) mod read;
 
-use std::{
-    fs::File,
-    hash::{DefaultHasher, Hash, Hasher},
-    io,
-    process::Stdio,
-    time::Duration,
-};
+use std::{fs::File, io, process::Stdio, time::Duration};
 
 use nix::errno::Errno;
 use rtnetlink::packet_core::DefaultNla;
@@ -30,9 +26,6 @@ use super::{
 
 /// Timeout for nft, which normally takes milliseconds. A hung nft must not block the agent.
 const NFT_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Maximum retries when the ruleset keeps changing while it is being read.
-const READ_RETRIES: u32 = 10;
 
 #[derive(Debug, thiserror::Error)]
 pub enum NftError {
@@ -126,14 +119,12 @@ pub(super) const SUBSYSTEM: u16 = 10;
 const NFT_MSG_GETTABLE: u16 = 1;
 const NFT_MSG_GETCHAIN: u16 = 4;
 const NFT_MSG_DELCHAIN: u16 = 5;
-const NFT_MSG_GETRULE: u16 = 7;
 const NFT_MSG_GETGEN: u16 = 16;
 const NFT_MSG_GETOBJ: u16 = 19;
 const NFTA_GEN_ID: u16 = 1;
 const NFTA_TABLE_NAME: u16 = 1;
 const NFTA_CHAIN_TABLE: u16 = 1;
 const NFTA_CHAIN_NAME: u16 = 3;
-const NFTA_RULE_TABLE: u16 = 1;
 const NFTA_OBJ_TABLE: u16 = 1;
 const NFTA_OBJ_NAME: u16 = 2;
 const NFTA_OBJ_DATA: u16 = 4;
@@ -185,32 +176,6 @@ pub(super) fn delete_chain(family: u8, table: &str, chain: &str) -> io::Result<(
         Err(error) if error.raw_os_error() == Some(Errno::ENOENT as i32) => Ok(()),
         Err(error) => Err(error),
     }
-}
-
-/// A digest of the table and its rules, including their kernel handles, so that a recreated table differs even if its
-/// text is the same. `None`: the table does not exist.
-pub(super) fn digest(socket: &Netfilter, family: u8, table: &str) -> io::Result<Option<u64>> {
-    // Retry, because another program may be changing rules right now.
-    let mut result = read_digest(socket, family, table);
-    for _ in 0..READ_RETRIES {
-        match &result {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => result = read_digest(socket, family, table),
-            _ => break,
-        }
-    }
-    result
-}
-
-fn read_digest(socket: &Netfilter, family: u8, table: &str) -> io::Result<Option<u64>> {
-    let name = |kind| DefaultNla::new(kind, [table.as_bytes(), &[0]].concat());
-    let mut digest = DefaultHasher::new();
-    match socket.ask(kind(NFT_MSG_GETTABLE), 0, family, &[name(NFTA_TABLE_NAME)]) {
-        Ok(answer) => answer.hash(&mut digest),
-        Err(error) if error.raw_os_error() == Some(Errno::ENOENT as i32) => return Ok(None),
-        Err(error) => return Err(error),
-    }
-    socket.dump(kind(NFT_MSG_GETRULE), family, &[name(NFTA_RULE_TABLE)], |rule| rule.hash(&mut digest))?;
-    Ok(Some(digest.finish()))
 }
 
 #[cfg(test)]

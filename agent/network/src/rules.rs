@@ -2,9 +2,12 @@
 //!
 //! Pure. One table of family `ip`, loaded as one atomic batch (nft(8)):
 //!
-//! - `published`: DNATs the first packet to a published port to one of its backends, round robin. Reached from the
-//!   network (`prerouting`) and from the host itself (`output`), for all local addresses. A port without backends has
-//!   no rule, so connections are refused as on any closed port.
+//! - `published`: looks up a new connection's port in two verdict maps, first among the ports that are bound to one
+//!   address. Reached from the network (`prerouting`) and from the host itself (`output`), for all local addresses. A
+//!   port without backends is in neither map, so connections are refused as on any closed port.
+//! - `published_tcp_80` and so on: DNATs to one of that port's backends. A change rewrites only this chain, so other
+//!   ports keep their round robin. Its rules match the port again, because other agents on the host find published
+//!   ports by reading rules ([`super::host_firewall`]).
 //! - `postrouting`: masquerades traffic that leaves the subnet. It also SNATs hairpin traffic that returns to the
 //!   bridge through a published port, and traffic from 127.0.0.1, because the replies must pass through the host.
 //! - `guard`: the bridge has `route_localnet` on, without which the kernel would not route from 127.0.0.1 to it. That
@@ -29,17 +32,21 @@
 //! A drop in another table cannot be overridden here. If the host's firewall drops forwarded packets (Docker sets the
 //! policy of iptables' FORWARD chain to DROP), it must be configured to accept the bridge's traffic in both directions.
 
+mod port;
 mod ruleset;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
 use roster_model::spec::Protocol;
 
 pub(super) use self::ruleset::Ruleset;
-use self::ruleset::{Action, Port, PortRule};
+use self::{
+    port::{Dispatch, Port},
+    ruleset::Action,
+};
 use super::{
     conntrack::Service,
     ipv6,
@@ -75,74 +82,72 @@ impl Scope {
         let chains = ["guard", "forward", "prerouting", "output", "postrouting"];
         let flush = chains.iter().map(|chain| format!("flush chain ip {} {chain}\n", self.table)).collect::<String>();
         let fixed = format!("{}{flush}{}", self.declarations(), self.fixed_rules());
-        Ruleset { family: IPV4, table: self.table.clone(), fixed, ports: Vec::new() }
+        Ruleset { family: IPV4, table: self.table.clone(), fixed, ports: None }
     }
 
     /// The whole table, with exactly these ports and these hosts that may send to the tunnel. `None` leaves the hosts
     /// unchanged.
     pub(super) fn full(&self, ports: &[Publication], hosts: Option<&TunnelPeers>) -> Ruleset {
         let mut rules = self.base();
-        rules.fixed += &format!("flush chain ip {} published\n", self.table);
         rules.fixed.extend(hosts.map(|hosts| self.strangers(hosts)));
-        for (port, backends) in canonical(ports).into_iter().filter(|(_, backends)| !backends.is_empty()) {
-            rules.ports.push(PortRule { chain: "published", port, action: Action::dnat(&backends) });
-        }
+        let served = canonical(ports).into_iter().filter(|port| !port.backends.is_empty());
+        rules.ports = Some(served.map(|port| (port.key, Action::dnat(&port.backends, port.affinity))).collect());
         rules
     }
 
-    /// The whole IPv6 table. `relay` is the port of the userspace relay, which takes traffic for IPv4-only containers,
-    /// and traffic from the host's loopback, which the kernel does not route elsewhere.
-    pub(super) fn v6(&self, ports: &[Publication], relay: Option<u16>) -> Ruleset {
+    /// All IPv6 rules except the published ports, which are left unchanged. Idempotent.
+    pub(super) fn base6(&self) -> Ruleset {
         let Self { table, bridge, subnet } = self;
         let uplink = ipv6::UPLINK;
         let gateway = uplink.of(subnet.gateway());
         let fixed = format!(
             "\
 add table ip6 {table}
-delete table ip6 {table}
-table ip6 {table} {{
- chain published {{
- }}
- chain loopback {{
- }}
- chain forward {{ type filter hook forward priority 0;
-  oifname \"{bridge}\" ct state established,related accept
-  oifname \"{bridge}\" ct status dnat accept
-  oifname \"{bridge}\" iifname != \"{bridge}\" drop
- }}
- chain prerouting {{ type nat hook prerouting priority -100;
-  fib daddr type local jump published
- }}
- chain output {{ type nat hook output priority -100;
-  ip6 daddr ::1 goto loopback
-  fib daddr type local jump published
- }}
- chain postrouting {{ type nat hook postrouting priority 100;
-  oifname \"{bridge}\" ip6 saddr {uplink} ct status dnat snat to {gateway}
-  oifname != \"{bridge}\" ip6 saddr {uplink} masquerade
- }}
-}}
+add chain ip6 {table} published
+add chain ip6 {table} loopback
+add chain ip6 {table} forward {{ type filter hook forward priority 0; policy accept; }}
+add chain ip6 {table} prerouting {{ type nat hook prerouting priority -100; policy accept; }}
+add chain ip6 {table} output {{ type nat hook output priority -100; policy accept; }}
+add chain ip6 {table} postrouting {{ type nat hook postrouting priority 100; policy accept; }}
+flush chain ip6 {table} forward
+flush chain ip6 {table} prerouting
+flush chain ip6 {table} output
+flush chain ip6 {table} postrouting
+add rule ip6 {table} forward oifname \"{bridge}\" ct state established,related accept
+add rule ip6 {table} forward oifname \"{bridge}\" ct status dnat accept
+add rule ip6 {table} forward oifname \"{bridge}\" iifname != \"{bridge}\" drop
+add rule ip6 {table} prerouting fib daddr type local jump published
+add rule ip6 {table} output ip6 daddr ::1 goto loopback
+add rule ip6 {table} output fib daddr type local jump published
+add rule ip6 {table} postrouting oifname \"{bridge}\" ip6 saddr {uplink} ct status dnat snat to {gateway}
+add rule ip6 {table} postrouting oifname != \"{bridge}\" ip6 saddr {uplink} masquerade
 "
         );
-        let mut by_six: Vec<(Port, &Publication)> = ports.iter().map(|port| (port.key(), port)).collect();
-        by_six.retain(|(port, _)| !port.host_ip.is_some_and(|address| address.is_ipv4()));
-        by_six.sort_by_key(|(port, _)| *port);
+        Ruleset { family: IPV6, table: table.clone(), fixed, ports: None }
+    }
+
+    /// The whole IPv6 table. `relay` is the port of the userspace relay, which takes traffic for IPv4-only containers,
+    /// and traffic from the host's loopback, which the kernel does not route elsewhere.
+    pub(super) fn v6(&self, ports: &[Publication], relay: Option<u16>) -> Ruleset {
         let mut rules = Vec::new();
-        for (port, publication) in by_six {
-            let mut add = |chain, action| rules.push(PortRule { chain, port, action });
+        for publication in ports {
+            let (port, Publication { backends6, affinity, .. }) = (publication.key(), publication);
+            if port.host_ip.is_some_and(|address| address.is_ipv4()) {
+                continue;
+            }
             let relay = relay.filter(|_| is_relayed(publication));
             let is_loopback = port.host_ip.is_some_and(|address| address.is_loopback());
             match relay {
                 _ if is_loopback => {}
-                _ if !publication.backends6.is_empty() => add("published", Action::dnat(&publication.backends6)),
-                Some(relay) => add("published", Action::Redirect(relay)),
+                _ if !backends6.is_empty() => rules.push((port, Action::dnat(backends6, *affinity))),
+                Some(relay) => rules.push((port, Action::Redirect(relay))),
                 None => {}
             }
             if let Some(relay) = relay.filter(|_| is_loopback || port.host_ip.is_none()) {
-                add("loopback", Action::Redirect(relay));
+                rules.push((Port { dispatch: Dispatch::Loopback, ..port }, Action::Redirect(relay)));
             }
         }
-        Ruleset { family: IPV6, table: table.clone(), fixed, ports: rules }
+        Ruleset { ports: Some(rules.into_iter().collect()), ..self.base6() }
     }
 
     fn strangers(&self, TunnelPeers { port, hosts }: &TunnelPeers) -> String {
@@ -215,14 +220,26 @@ pub(super) fn needs_ipv6_rules(port: &Publication, relay: Option<u16>) -> bool {
     !port.backends6.is_empty() || (relay.is_some() && is_relayed(port))
 }
 
-/// Sorts the ports and merges the backends of equal ones, so that equivalent input renders as the same text.
-fn canonical(ports: &[Publication]) -> BTreeMap<Port, Vec<(Ipv4Addr, u16)>> {
-    let mut all: BTreeMap<Port, Vec<_>> = BTreeMap::new();
-    for publication in ports {
-        let port = publication.key().by_four();
-        all.entry(port).or_default().extend(publication.backends.iter().copied());
-    }
-    for backends in all.values_mut() {
+/// A port of the IPv4 table.
+struct Ipv4Port {
+    key: Port,
+    backends: Vec<(Ipv4Addr, u16)>,
+    affinity: bool,
+}
+
+/// Sorts the ports and merges the backends of equal ones, so that equivalent input gives the same rules.
+fn canonical(ports: &[Publication]) -> Vec<Ipv4Port> {
+    let convert =
+        |it: &Publication| Ipv4Port { key: it.key().in_ipv4(), backends: it.backends.clone(), affinity: it.affinity };
+    let mut all: Vec<_> = ports.iter().map(convert).collect();
+    all.sort_by_key(|port| port.key);
+    all.dedup_by(|port, kept| {
+        if port.key == kept.key {
+            kept.backends.append(&mut port.backends);
+        }
+        port.key == kept.key
+    });
+    for Ipv4Port { backends, .. } in &mut all {
         backends.sort_unstable();
         backends.dedup();
     }
@@ -231,8 +248,8 @@ fn canonical(ports: &[Publication]) -> BTreeMap<Port, Vec<(Ipv4Addr, u16)>> {
 
 /// The published UDP ports, against which conntrack flows are checked.
 pub(super) fn udp_services(ports: &[Publication]) -> Vec<Service> {
-    let udp = canonical(ports).into_iter().filter(|(port, _)| port.udp);
-    udp.map(|(port, backends)| Service { address: port.host_ip, port: port.port, backends }).collect()
+    let udp = canonical(ports).into_iter().filter(|port| port.key.udp);
+    udp.map(|Ipv4Port { key, backends, .. }| Service { address: key.host_ip, port: key.port, backends }).collect()
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -251,8 +268,7 @@ pub struct Publication {
 impl Publication {
     fn key(&self) -> Port {
         let host_ip = self.host_ip.filter(|address| !address.is_unspecified());
-        let Self { port, affinity, .. } = *self;
-        Port { any_address: host_ip.is_none(), host_ip, udp: self.protocol == Protocol::Udp, port, affinity }
+        Port { port: self.port, udp: self.protocol == Protocol::Udp, host_ip, dispatch: Dispatch::Published }
     }
 }
 

@@ -1,5 +1,6 @@
 //! Tests against the real kernel, each on a disposable host.
 
+mod balancing;
 mod clients;
 mod coexistence;
 mod dns;
@@ -12,6 +13,7 @@ mod networks;
 mod nft_versions;
 mod repair;
 mod requests;
+mod restart;
 mod shortcut;
 
 use std::{collections::BTreeSet, net::UdpSocket, path::Path, time::Instant};

@@ -1,13 +1,15 @@
 //! Loads one of the host's tables, and detects whether it has changed since.
 //!
-//! While the ruleset generation is the one that our own load produced, our table is untouched. When it differs, a
-//! digest of our table shows whether that table changed.
+//! While only our own transactions have raised the ruleset generation, our table is untouched. Otherwise, digests of its
+//! chains and the elements of its maps show whether it changed. A change of ports reads back only the chains it wrote.
+
+use std::{collections::BTreeMap, io, sync::Arc};
 
 use tracing::debug;
 
 use crate::{
     netfilter::Netfilter,
-    nft::{self, NftError},
+    nft::{self, NftError, read::Reader},
     rules::Ruleset,
 };
 
@@ -23,78 +25,118 @@ pub(super) enum Found {
     Gone,
 }
 
+/// What the IPv4 and the IPv6 table have in common.
+#[derive(Debug, Default)]
+pub(super) struct Shared {
+    /// The number of ruleset generations that loading the tables has created.
+    own_changes: u32,
+    /// See [`nft::nat::start_position`]. It takes effect when a port's chain is next written.
+    pub(super) start_position: usize,
+}
+
 /// The rules of one table, as they were loaded last.
 #[derive(Debug, Default)]
 pub(super) struct Loaded {
-    rules: Option<Ruleset>,
+    rules: Option<Arc<Ruleset>>,
     seen: Option<Seen>,
-    /// The number of ruleset generations that this process created.
-    own: u32,
 }
 
 #[derive(Debug)]
 struct Seen {
-    generation: u32,
-    digest: u64,
+    foreign_changes: u32,
+    attributes: Vec<u8>,
+    digests: BTreeMap<String, u64>,
+}
+
+impl Shared {
+    /// A counter of all other changes to the host's ruleset.
+    pub(super) fn foreign_changes(&self, netfilter: &Netfilter) -> io::Result<u32> {
+        Ok(nft::generation(netfilter)?.wrapping_sub(self.own_changes))
+    }
 }
 
 impl Loaded {
-    /// Loads these rules unless the kernel still has them. Returns the state found before, which is unknown if the
-    /// rules are new.
-    pub(super) async fn ensure(&mut self, netfilter: &Netfilter, rules: Ruleset) -> Result<Found, NftError> {
-        let before = nft::generation(netfilter).map_err(NftError::Kernel)?;
-        let found = self.look(netfilter, before)?;
-        let is_new = self.rules.as_ref() != Some(&rules);
-        if found == Found::Whole && !is_new {
+    /// Loads these rules unless the kernel still has them. Returns the state in which it found the previous rules.
+    pub(super) async fn ensure(
+        &mut self,
+        netfilter: &Netfilter,
+        shared: &mut Shared,
+        rules: Arc<Ruleset>,
+    ) -> Result<Found, NftError> {
+        let reader = Reader { netfilter, family: rules.family, table: &rules.table };
+        let foreign_changes = shared.foreign_changes(netfilter).map_err(NftError::Kernel)?;
+        let found = self.check(reader, foreign_changes).map_err(NftError::Kernel)?;
+        let known = self.rules.replace(rules.clone()).filter(|_| found == Found::Whole);
+        if known.as_ref() == Some(&rules) {
             return Ok(found);
         }
-        let change = self.rules.as_ref().filter(|_| found == Found::Whole).and_then(|known| known.change(&rules));
-        self.seen = None;
-        let rules = self.rules.insert(rules);
-        let applied = change.map(|batch| batch.commit(netfilter));
-        if let Some(Err(error)) = &applied {
-            debug!(%error, "the kernel rejected a change of the published ports: retrying with nft for details");
+        let seen = self.seen.take();
+        let change = known.and_then(|known| known.change(&rules));
+        let batch = change.as_ref().and_then(|change| change.batch(shared.start_position));
+        let digests = match (seen.zip(change), batch.map(|batch| batch.commit(netfilter))) {
+            (Some((seen, change)), Some(Ok(()))) => update_digests(reader, seen.digests, change.chains()),
+            (Some((_, change)), None) => {
+                nft::load(&change.text(shared.start_position)).await?;
+                reader.digests(None)
+            }
+            (_, applied) => {
+                if let Some(Err(error)) = applied {
+                    debug!(%error, "the kernel rejected a change of the published ports: reloading the table");
+                }
+                let chains = reader.chains().map_err(NftError::Kernel)?;
+                let elements = rules.elements(|map| reader.verdicts(map)).map_err(NftError::Kernel)?;
+                nft::load(&rules.reload(chains, elements).text(shared.start_position)).await?;
+                reader.digests(None)
+            }
+        };
+        let (digests, attributes) =
+            (digests.map_err(NftError::Kernel)?, reader.attributes().map_err(NftError::Kernel)?);
+        // Any other count means that another program changed rules concurrently, possibly ours.
+        if shared.foreign_changes(netfilter).map_err(NftError::Kernel)? == foreign_changes.wrapping_add(1) {
+            shared.own_changes = shared.own_changes.wrapping_add(1);
+            self.seen = Some(Seen { foreign_changes, attributes, digests });
         }
-        if !matches!(applied, Some(Ok(()))) {
-            nft::load(&rules.to_string()).await?;
-        }
-        let generation = nft::generation(netfilter).map_err(NftError::Kernel)?;
-        // Any other generation means that another program changed rules concurrently, possibly ours.
-        if generation == before.wrapping_add(1) {
-            self.own = self.own.wrapping_add(1);
-            let digest = nft::digest(netfilter, rules.family, &rules.table).map_err(NftError::Kernel)?;
-            self.seen = digest.map(|digest| Seen { generation, digest });
-        }
-        Ok(if is_new { Found::Unknown } else { found })
+        Ok(found)
     }
 
     /// Checks whether the kernel still has the rules that were loaded last.
-    fn look(&mut self, netfilter: &Netfilter, generation: u32) -> Result<Found, NftError> {
+    fn check(&mut self, reader: Reader<'_>, foreign_changes: u32) -> io::Result<Found> {
         let (Some(seen), Some(rules)) = (&mut self.seen, &self.rules) else { return Ok(Found::Unknown) };
-        if generation == seen.generation {
+        if foreign_changes == seen.foreign_changes {
             return Ok(Found::Whole);
         }
-        match nft::digest(netfilter, rules.family, &rules.table).map_err(NftError::Kernel)? {
-            Some(digest) if digest == seen.digest => {
-                seen.generation = generation;
-                Ok(Found::Whole)
-            }
-            Some(_) => Ok(Found::Changed),
-            None => Ok(Found::Gone),
+        let attributes = reader.attributes()?;
+        if attributes.is_empty() {
+            return Ok(Found::Gone);
         }
+        if attributes != seen.attributes
+            || reader.digests(None)? != seen.digests
+            || !rules.has_exactly(rules.elements(|map| reader.verdicts(map))?)
+        {
+            return Ok(Found::Changed);
+        }
+        seen.foreign_changes = foreign_changes;
+        Ok(Found::Whole)
     }
 
-    /// The number of ruleset generations that loading this table has created.
-    pub(super) fn own(&self) -> u32 {
-        self.own
-    }
-
-    pub(super) fn rules(&self) -> Option<&Ruleset> {
-        self.rules.as_ref()
+    pub(super) fn rules(&self) -> Option<Arc<Ruleset>> {
+        self.rules.clone()
     }
 
     pub(super) fn forget(&mut self) {
         self.rules = None;
         self.seen = None;
     }
+}
+
+fn update_digests(
+    reader: Reader<'_>,
+    mut digests: BTreeMap<String, u64>,
+    chains: impl Iterator<Item = String>,
+) -> io::Result<BTreeMap<String, u64>> {
+    for chain in chains {
+        digests.remove(&chain);
+        digests.extend(reader.digests(Some(&chain))?);
+    }
+    Ok(digests)
 }

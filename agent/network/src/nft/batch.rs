@@ -12,7 +12,7 @@ use super::{SUBSYSTEM, kind};
 use crate::netfilter::{IPV4, Message, Netfilter, nest};
 
 /// A fixed hash seed, so that all hosts send a client to the same container.
-pub(crate) const AFFINITY_SEED: u32 = 0x726f_7374;
+pub(super) const AFFINITY_SEED: u32 = 0x726f_7374;
 
 /// The elements of one message form one attribute, which is limited to 64 KiB.
 const ELEMENTS_PER_MESSAGE: usize = 500;
@@ -146,12 +146,16 @@ impl Table<'_> {
         rule
     }
 
-    /// `dnat to ADDRESS:PORT`
-    pub(crate) fn dnat(&self, address: IpAddr, port: u16) -> Expressions {
-        let nat =
-            [(1, DESTINATION_NAT), (2, self.family.into()), (3, REGISTER), (5, SECOND_REGISTER), (7, NAT_HAS_PORT)];
-        let (address, port) = (bytes(address), port.to_be_bytes().to_vec());
-        vec![immediate(REGISTER, address), immediate(SECOND_REGISTER, port), numeric("nat", nat)]
+    /// `dnat to ADDRESS[:PORT]`
+    pub(crate) fn dnat(&self, address: IpAddr, port: Option<u16>) -> Expressions {
+        let mut rule = vec![immediate(REGISTER, bytes(address))];
+        let mut nat = vec![(1, DESTINATION_NAT), (2, self.family.into()), (3, REGISTER)];
+        if let Some(port) = port {
+            rule.push(immediate(SECOND_REGISTER, port.to_be_bytes().to_vec()));
+            nat.extend([(5, SECOND_REGISTER), (7, NAT_HAS_PORT)]);
+        }
+        rule.push(numeric("nat", nat));
+        rule
     }
 
     fn elements(&mut self, message: u16, set: &str, elements: &[DefaultNla], anonymous_id: Option<u32>) {
@@ -233,7 +237,7 @@ fn value(kind: u16, bytes: Vec<u8>) -> DefaultNla {
     nest(kind, [DefaultNla::new(1, bytes)])
 }
 
-fn text(kind: u16, text: &str) -> DefaultNla {
+pub(super) fn text(kind: u16, text: &str) -> DefaultNla {
     DefaultNla::new(kind, [text.as_bytes(), &[0]].concat())
 }
 

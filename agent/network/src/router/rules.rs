@@ -7,7 +7,8 @@
 //!   all ports and protocols. A network's gateway is DNATed to the host; for the host itself it is the DNS server. As
 //!   in Docker, the containers' default gateway is DNATed to the host too. `udp_flows` counts the UDP flows to
 //!   addresses on networks; without any, a change of backends needs no scan of conntrack.
-//! - `refuse`: immediately rejects traffic to a virtual address that has no backends.
+//! - `refuse`: immediately rejects traffic to a virtual address that has no backends. A new connection to one that has
+//!   backends gets here only at the moment when the table is replaced. It is dropped, so that its client retransmits.
 //! - `zones`: a client may connect to two hosts from the same port, and both may forward to the same container.
 //!   Conntrack zones distinguish these connections by the host that they came through, and the second gets another
 //!   port.
@@ -18,6 +19,8 @@
 //! - `forward`: containers reach each other if they share a network, and the outside unless all their networks are
 //!   internal. From outside, only replies, published ports and the host itself are allowed. Traffic from the tunnel has
 //!   passed these rules on the sending host. Busy connections are offered to the [fast path](super::fast_path).
+//!   The kernel activates the intervals of a recreated set slightly later than the rules. A packet whose own network is
+//!   not in `together` is therefore dropped instead of rejected.
 //! - `input`: on the router itself, containers can reach the DNS server.
 //! - `postrouting`: outbound traffic is masqueraded to the router's address on the host's bridge, so that the host's
 //!   firewall needs to know only that address. Hairpin traffic from a container to itself through a virtual address is
@@ -45,6 +48,7 @@ use crate::{
     conntrack::Flow,
     directory::{RemoteHosts, Targets},
     dns, ipv6,
+    nft::nat,
     subnet::Subnet,
 };
 
@@ -80,6 +84,8 @@ struct Table {
     own: Option<IpAddr>,
     /// The other hosts.
     hosts: BTreeSet<Ipv4Addr>,
+    /// See [`nat::start_position`]. It takes effect when an address's chain is next written.
+    start_position: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -142,7 +148,7 @@ impl Rules {
         self.v4.full() + &v6
     }
 
-    /// A batch that turns these rules into `next`: incremental if possible, otherwise a full reload.
+    /// A batch that turns these rules into `next`.
     pub(crate) fn to(&self, next: &Self) -> String {
         let v6 = match (&self.v6, &next.v6) {
             (Some(table), Some(next)) => table.to(next),
@@ -153,7 +159,7 @@ impl Rules {
         self.v4.to(&next.v4) + &v6
     }
 
-    /// The incremental change to `next`, as data. `None`: a full reload is needed.
+    /// The incremental change to `next`, as data. `None`: only [`to`](Self::to) can express it.
     pub(crate) fn edits(&self, next: &Self) -> Option<Vec<Edit>> {
         let edits = |table: &Table, next: &Table| table.differs_by_elements(next).then(|| table.edits(next));
         let v6 = match (&self.v6, &next.v6) {
@@ -211,7 +217,8 @@ impl Table {
     ) -> Self {
         let hosts = remote_hosts.hosts.keys().copied().collect();
         let (together, internal, targets) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
-        Self { spelling, host, uplink, together, internal, gateways: BTreeSet::new(), targets, own, hosts }
+        let (gateways, start_position) = (BTreeSet::new(), nat::start_position(remote_hosts));
+        Self { spelling, host, uplink, together, internal, gateways, targets, own, hosts, start_position }
     }
 }
 

@@ -1,9 +1,11 @@
+use std::collections::BTreeMap;
+
 use super::*;
 use crate::{
     ipv6_addresses::stand_in,
     netfilter::Netfilter,
     nft,
-    tests::host::{on_a_host, run},
+    tests::host::{on_a_host, run, sorted_ruleset},
 };
 
 fn scope() -> Scope {
@@ -13,6 +15,11 @@ fn scope() -> Scope {
 fn publication(host_ip: Option<[u8; 4]>, port: u16, protocol: Protocol, backends: &[u8]) -> Publication {
     let backends = backends.iter().map(|last| (Ipv4Addr::new(10, 42, 0, *last), 80)).collect();
     Publication { host_ip: host_ip.map(IpAddr::from), port, protocol, backends, backends6: Vec::new(), affinity: false }
+}
+
+/// The commands that create the table.
+fn commands(rules: &Ruleset) -> String {
+    rules.reload(BTreeSet::new(), rules.elements(|_| Ok(BTreeMap::new())).unwrap()).text(0)
 }
 
 #[test]
@@ -48,7 +55,6 @@ add rule ip roster output fib daddr type local jump published
 add rule ip roster postrouting oifname "roster0" ip saddr 127.0.0.0/8 snat to 10.42.0.1
 add rule ip roster postrouting oifname "roster0" ip saddr 10.42.0.0/16 ct status dnat snat to 10.42.0.1
 add rule ip roster postrouting oifname != "roster0" ip saddr 10.42.0.0/16 masquerade
-flush chain ip roster published
 flush chain ip roster strangers
 flush set ip roster hosts
 add element ip roster hosts { 10.0.0.2, 10.0.0.3 }
@@ -57,13 +63,28 @@ add rule ip roster strangers udp dport 7640 iifname "roster0" drop
 add rule ip roster strangers udp dport 7640 fib daddr type local drop
 flush chain ip roster tunnel_output
 add rule ip roster tunnel_output ip protocol udp udp dport 7640 ip daddr @hosts notrack
-add rule ip roster published ip daddr 192.0.2.1 tcp dport 8080 dnat to 10.42.0.6:80
-add rule ip roster published tcp dport 8080 dnat to numgen inc mod 3 map { 0 : 10.42.0.2 . 80, 1 : 10.42.0.3 . 80, 2 : 10.42.0.4 . 80 }
-add rule ip roster published udp dport 53 dnat to 10.42.0.5:80
+add map ip roster published_bound { type ipv4_addr . inet_proto . inet_service : verdict; }
+add map ip roster published_wildcard { type inet_proto . inet_service : verdict; }
+flush chain ip roster published
+add rule ip roster published ip daddr . meta l4proto . th dport vmap @published_bound
+add rule ip roster published meta l4proto . th dport vmap @published_wildcard
+add chain ip roster published_udp_53
+flush chain ip roster published_udp_53
+add rule ip roster published_udp_53 udp dport 53 dnat to 10.42.0.5:80
+add chain ip roster published_tcp_8080
+flush chain ip roster published_tcp_8080
+add rule ip roster published_tcp_8080 tcp dport 8080 dnat to numgen inc mod 3 map { 0 : 10.42.0.2 . 80, 1 : 10.42.0.3 . 80, 2 : 10.42.0.4 . 80 }
+add rule ip roster published_tcp_8080 tcp dport 8080 dnat to 10.42.0.2:80
+add chain ip roster published_tcp_8080_192_0_2_1
+flush chain ip roster published_tcp_8080_192_0_2_1
+add rule ip roster published_tcp_8080_192_0_2_1 ip daddr 192.0.2.1 tcp dport 8080 dnat to 10.42.0.6:80
+add element ip roster published_wildcard { udp . 53 : goto published_udp_53 }
+add element ip roster published_wildcard { tcp . 8080 : goto published_tcp_8080 }
+add element ip roster published_bound { 192.0.2.1 . tcp . 8080 : goto published_tcp_8080_192_0_2_1 }
 "#;
     let hosts = [Ipv4Addr::new(10, 0, 0, 2), Ipv4Addr::new(10, 0, 0, 3)].into();
     let hosts = TunnelPeers { port: 7640, hosts };
-    assert_eq!(scope().full(&ports, Some(&hosts)).to_string(), expected);
+    assert_eq!(commands(&scope().full(&ports, Some(&hosts))), expected);
 }
 
 #[test]
@@ -88,24 +109,25 @@ fn containers_without_ipv6_are_behind_the_relay() {
         v6(Some("::1"), 83, Protocol::Tcp, false),
         v6(Some("2001:db8::1"), 81, Protocol::Tcp, false),
     ];
-    let text = scope().v6(&ports, Some(4000)).to_string();
-    let rules: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("add rule ip6 roster ")).collect();
+    let text = commands(&scope().v6(&ports, Some(4000)));
+    let rules = text.lines().filter_map(|line| line.strip_prefix("add rule ip6 roster "));
+    let rules: Vec<&str> = rules.filter(|rule| rule.contains("p dport")).collect();
     let expected = [
-        "loopback ip6 daddr ::1 tcp dport 83 redirect to :4000",
-        "published ip6 daddr 2001:db8::1 tcp dport 81 redirect to :4000",
-        "published tcp dport 80 dnat to [fd12::2]:80",
-        "loopback tcp dport 80 redirect to :4000",
-        "published tcp dport 81 redirect to :4000",
-        "loopback tcp dport 81 redirect to :4000",
-        "published udp dport 53 redirect to :4000",
-        "loopback udp dport 53 redirect to :4000",
+        "published_udp_53 udp dport 53 redirect to :4000",
+        "loopback_udp_53 udp dport 53 redirect to :4000",
+        "published_tcp_80 tcp dport 80 dnat to [fd12::2]:80",
+        "loopback_tcp_80 tcp dport 80 redirect to :4000",
+        "published_tcp_81 tcp dport 81 redirect to :4000",
+        "loopback_tcp_81 tcp dport 81 redirect to :4000",
+        "published_tcp_81_2001_db8__1 ip6 daddr 2001:db8::1 tcp dport 81 redirect to :4000",
+        "loopback_tcp_83___1 ip6 daddr ::1 tcp dport 83 redirect to :4000",
     ];
     assert_eq!(rules, expected);
     // After the relay has switched to IPv4, the original destination address is still known.
     let stand_in = stand_in("::1".parse().unwrap());
-    let v4 = scope().full(&ports, None).to_string();
-    assert!(v4.contains(&format!("published ip daddr {stand_in} tcp dport 83 dnat to 10.42.0.2:80\n")), "{v4}");
-    assert!(!scope().v6(&ports, None).to_string().contains("redirect"));
+    let v4 = commands(&scope().full(&ports, None));
+    assert!(v4.contains(&format!("ip daddr {stand_in} tcp dport 83 dnat to 10.42.0.2:80\n")), "{v4}");
+    assert!(!commands(&scope().v6(&ports, None)).contains("redirect"));
 }
 
 #[test]
@@ -133,13 +155,15 @@ fn the_kernel_takes_a_change_of_ports_as_nft_would_have_made_it() {
         let netfilter = Netfilter::open().unwrap();
         for render in [|ports| scope().full(ports, None), |ports| scope().v6(ports, Some(4000))] {
             let mut before: Ruleset = render(&[]);
-            nft::load(&before.to_string()).await.unwrap();
+            run("nft flush ruleset");
+            nft::load(&commands(&before)).await.unwrap();
             for ports in &stages {
                 let after = render(ports);
-                before.change(&after).unwrap().commit(&netfilter).unwrap();
-                let changed = run("nft list ruleset");
-                nft::load(&after.to_string()).await.unwrap();
-                assert_eq!(changed, run("nft list ruleset"));
+                before.change(&after).unwrap().batch(0).unwrap().commit(&netfilter).unwrap();
+                let changed = sorted_ruleset();
+                run("nft flush ruleset");
+                nft::load(&commands(&after)).await.unwrap();
+                assert_eq!(changed, sorted_ruleset());
                 before = after;
             }
         }
@@ -147,8 +171,19 @@ fn the_kernel_takes_a_change_of_ports_as_nft_would_have_made_it() {
 }
 
 #[test]
+fn a_change_touches_only_the_chains_of_the_ports_that_differ() {
+    let mut ports: Vec<_> = (1..=1000).map(|port| publication(None, port, Protocol::Tcp, &[2, 3])).collect();
+    let before = scope().full(&ports, None);
+    ports[79].backends.pop();
+    ports[499].protocol = Protocol::Udp;
+    ports.pop();
+    let chains: Vec<_> = before.change(&scope().full(&ports, None)).unwrap().chains().collect();
+    assert_eq!(chains, ["published_tcp_80", "published_udp_500", "published_tcp_500", "published_tcp_1000"]);
+}
+
+#[test]
 fn the_base_leaves_published_ports_alone() {
-    let base = scope().base().to_string();
+    let base = commands(&scope().base());
     assert!(
         !base.contains("flush table")
             && !base.contains("flush set")

@@ -20,7 +20,7 @@ fn a_port_published_by_another_program_names_its_owner() {
         one.publish(&[tcp(8080, &[(a.address, 80)])]).await.unwrap();
         let publisher = async |network: &Network, port| network.publisher(port, Protocol::Tcp, None).await.unwrap();
         let owner = publisher(&two, 8080).await.unwrap();
-        assert_eq!(owner, "another Roster agent (nftables chain ip roster published)");
+        assert_eq!(owner, "another Roster agent (nftables chain ip roster published_tcp_8080)");
         assert_eq!((publisher(&two, 8081).await, publisher(&one, 8080).await), (None, None));
         assert_eq!(two.publisher(8080, Protocol::Udp, None).await.unwrap(), None);
         // Other programs' rules are reread only after they have changed.

@@ -88,6 +88,17 @@ pub(crate) fn run(command: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
+/// The chains and sets of each table, sorted, because nft lists them in the order of their creation.
+pub(crate) fn sorted_ruleset() -> String {
+    let sort = |table: &str| {
+        let (name, body) = table.split_once('\n').unwrap();
+        let mut blocks: Vec<_> = body.split("\n\n").collect();
+        blocks.sort_unstable();
+        format!("{name}\n{}\n", blocks.join("\n"))
+    };
+    run("nft list ruleset").split_terminator("\n}\n").map(sort).collect()
+}
+
 /// Creates another machine, linked to the host.
 pub(super) async fn neighbour(run_dir: &Path) -> PathBuf {
     let netns = run_dir.join("neighbour");

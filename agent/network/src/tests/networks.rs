@@ -248,7 +248,7 @@ fn another_agent_changes_nothing_and_what_is_taken_away_comes_back() {
         first.apply_directory(&stage.0).await.unwrap();
         let router = dir.join("run/router/netns");
         let dump = || {
-            let inside = within(&router, || run("nft list ruleset") + &run("ip route") + &run("ip -o link"));
+            let inside = within(&router, || sorted_ruleset() + &run("ip route") + &run("ip -o link"));
             inside + &run("nft list ruleset") + &run("ip route") + &run("ip -o link")
         };
         let before = dump();

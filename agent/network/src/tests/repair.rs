@@ -20,11 +20,15 @@ fn whatever_is_missing_is_put_back_and_named() {
     on_a_host(|dir| async move {
         let (network, a, neighbour) = serving(&dir).await;
         assert_eq!(network.bridge.repair().await.unwrap(), [""; 0]);
-        let address = a.address;
+        let (address, changed) = (a.address, "the nftables table roster was changed");
         for (damage, missing) in [
             ("nft flush ruleset", "there was no nftables table roster"),
-            ("nft flush chain ip roster guard", "the nftables table roster was changed"),
-            ("nft flush chain ip roster published", "the nftables table roster was changed"),
+            ("nft flush chain ip roster guard", changed),
+            ("nft flush chain ip roster published", changed),
+            ("nft flush chain ip roster published_tcp_8080", changed),
+            ("nft flush map ip roster published_wildcard", changed),
+            ("nft add element ip roster published_bound { 127.0.0.1 . tcp . 8080 : drop }", changed),
+            ("nft flush table ip roster", changed),
             ("ip address del 10.42.0.1/24 dev roster0", "roster0 had no address 10.42.0.1/24"),
             ("ip link set roster0 down", "roster0 was down"),
             ("ip link delete roster0", "there was no bridge roster0"),

@@ -2,8 +2,7 @@
 //! to the kernel as a [`Batch`].
 
 use std::{
-    fmt::{self, Write},
-    io,
+    fmt, io,
     net::{IpAddr, Ipv4Addr},
 };
 
@@ -13,7 +12,10 @@ use super::family::{IpFamily, Range, TABLE};
 use crate::{
     ifname,
     netfilter::Netfilter,
-    nft::batch::{self, AFFINITY_SEED, Batch, bytes},
+    nft::{
+        batch::{self, Batch, bytes},
+        nat::Nat,
+    },
 };
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,12 +28,8 @@ pub(crate) struct Edit {
 pub(super) enum What {
     Add(&'static str, Vec<Element>),
     Delete(&'static str, Vec<Element>),
-    /// A chain that load-balances across several containers.
-    Spread {
-        chain: String,
-        containers: Vec<IpAddr>,
-        affinity: bool,
-    },
+    /// Creates a chain, or replaces its rules.
+    WriteChain(String, Vec<Nat>),
     DeleteChain(String),
 }
 
@@ -41,7 +39,6 @@ pub(super) enum Element {
     /// An address concatenated with itself, to match hairpin traffic.
     Twice(IpAddr),
     Subnets(Range, Range),
-    To(IpAddr, IpAddr),
     Goto(IpAddr, String),
     /// Maps the MAC address that a host has in the tunnel to its mark.
     Mark(Ipv4Addr),
@@ -58,10 +55,13 @@ pub(crate) fn apply(netfilter: &Netfilter, edits: &[Edit]) -> io::Result<()> {
                 table.delete_elements(set, &all.iter().map(|it| batch::element(it.key())).collect::<Vec<_>>());
             }
             What::DeleteChain(chain) => table.delete_chain(chain),
-            What::Spread { chain, containers, affinity } => {
+            What::WriteChain(chain, rules) => {
                 table.add_chain(chain);
-                let rule = table.balance(&containers.iter().map(|it| (*it, None)).collect::<Vec<_>>(), *affinity);
-                table.add_rule(chain, rule);
+                table.flush_chain(chain);
+                for nat in rules {
+                    let rule = nat.encode(&mut table);
+                    table.add_rule(chain, rule);
+                }
             }
         }
     }
@@ -75,18 +75,9 @@ impl fmt::Display for Edit {
         match &self.what {
             What::Add(set, all) => writeln!(f, "add element {ip} {TABLE} {set} {{ {} }}", elements(all)),
             What::Delete(set, all) => writeln!(f, "delete element {ip} {TABLE} {set} {{ {} }}", elements(all)),
-            What::Spread { chain, containers, affinity } => {
-                let count = containers.len();
-                let mut turns = String::new();
-                for (turn, container) in containers.iter().enumerate() {
-                    write!(turns, "{}{turn} : {container}", if turn == 0 { "" } else { ", " })?;
-                }
-                let spread = match affinity {
-                    true => format!("jhash {ip} saddr mod {count} seed {AFFINITY_SEED:#x}"),
-                    false => format!("numgen inc mod {count}"),
-                };
-                writeln!(f, "add chain {ip} {TABLE} {chain}")?;
-                writeln!(f, "add rule {ip} {TABLE} {chain} dnat to {spread} map {{ {turns} }}")
+            What::WriteChain(chain, rules) => {
+                writeln!(f, "add chain {ip} {TABLE} {chain}\nflush chain {ip} {TABLE} {chain}")?;
+                rules.iter().try_for_each(|nat| writeln!(f, "add rule {ip} {TABLE} {chain} {nat}"))
             }
             What::DeleteChain(chain) => {
                 writeln!(f, "flush chain {ip} {TABLE} {chain}\ndelete chain {ip} {TABLE} {chain}")
@@ -101,7 +92,6 @@ impl fmt::Display for Element {
             Self::One(address) => write!(f, "{address}"),
             Self::Twice(address) => write!(f, "{address} . {address}"),
             Self::Subnets(from, to) => write!(f, "{from} . {to}"),
-            Self::To(address, container) => write!(f, "{address} : {container}"),
             Self::Goto(address, chain) => write!(f, "{address} : goto {chain}"),
             Self::Mark(host) => {
                 let mac = ifname::tunnel_mac(*host).map(|byte| format!("{byte:02x}")).join(":");
@@ -114,7 +104,7 @@ impl fmt::Display for Element {
 impl Element {
     fn key(&self) -> Vec<u8> {
         match self {
-            Self::One(address) | Self::To(address, _) | Self::Goto(address, _) => bytes(*address),
+            Self::One(address) | Self::Goto(address, _) => bytes(*address),
             Self::Twice(address) => bytes(*address).repeat(2),
             Self::Subnets(from, to) => [bytes(from.first()), bytes(to.first())].concat(),
             Self::Mark(host) => ifname::tunnel_mac(*host).to_vec(),
@@ -125,7 +115,6 @@ impl Element {
         match self {
             Self::One(_) | Self::Twice(_) => batch::element(self.key()),
             Self::Subnets(from, to) => batch::interval(self.key(), [bytes(from.last()), bytes(to.last())].concat()),
-            Self::To(_, container) => batch::mapping(self.key(), bytes(*container)),
             Self::Goto(_, chain) => batch::goto(self.key(), chain),
             Self::Mark(host) => batch::mapping(self.key(), ifname::mark(*host).to_ne_bytes().to_vec()),
         }

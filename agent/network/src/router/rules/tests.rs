@@ -3,7 +3,7 @@ use crate::{
     directory,
     netfilter::Netfilter,
     nft,
-    tests::host::{on_a_host, run},
+    tests::host::{on_a_host, run, sorted_ruleset},
 };
 
 fn uplink() -> Uplink {
@@ -36,16 +36,15 @@ fn a_change_contains_only_the_differences() {
     let expected = "\
 delete element ip roster self { 10.1.0.4 . 10.1.0.4 }
 add element ip roster self { 10.1.0.6 . 10.1.0.6 }
-delete element ip roster virtual { 10.1.0.201, 10.1.0.202, 10.1.0.203 }
-delete element ip roster single { 10.1.0.202 : 10.1.0.5 }
-delete element ip roster several { 10.1.0.201 : goto to_10_1_0_201 }
+delete element ip roster virtual { 10.1.0.203 }
+add element ip roster virtual { 10.1.0.204 }
+add chain ip roster to_10_1_0_201
 flush chain ip roster to_10_1_0_201
-delete chain ip roster to_10_1_0_201
+add rule ip roster to_10_1_0_201 dnat to 10.1.0.3
 add chain ip roster to_10_1_0_202
+flush chain ip roster to_10_1_0_202
 add rule ip roster to_10_1_0_202 dnat to numgen inc mod 2 map { 0 : 10.1.0.5, 1 : 10.1.0.6 }
-add element ip roster virtual { 10.1.0.201, 10.1.0.202, 10.1.0.204 }
-add element ip roster single { 10.1.0.201 : 10.1.0.3 }
-add element ip roster several { 10.1.0.202 : goto to_10_1_0_202 }
+add rule ip roster to_10_1_0_202 dnat to 10.1.0.5
 ";
     assert_eq!(before.to(&after), expected);
     assert_eq!(after.to(&after), "");
@@ -72,12 +71,12 @@ fn the_kernel_takes_a_change_as_nft_would_have_made_it() {
         nft::load(&stages[0].full(false)).await.unwrap();
         for (before, after) in stages.iter().zip(&stages[1..]) {
             apply(&netfilter, &before.edits(after).unwrap()).unwrap();
-            let changed = run("nft list ruleset");
+            let changed = sorted_ruleset();
             // Applying the same edits again must fail and change nothing.
             let again = apply(&netfilter, &before.edits(after).unwrap());
-            assert!(again.is_err() && run("nft list ruleset") == changed, "{again:?}");
+            assert!(again.is_err() && sorted_ruleset() == changed, "{again:?}");
             nft::load(&after.full(true)).await.unwrap();
-            assert_eq!(changed, run("nft list ruleset"));
+            assert_eq!(changed, sorted_ruleset());
         }
     });
 }
@@ -96,8 +95,7 @@ fn the_kernel_takes_new_networks_and_large_services() {
         apply(&Netfilter::open().unwrap(), &before.edits(&after).unwrap()).unwrap();
         // nft lists concatenations in the order of the kernel's hash table.
         let words = || {
-            let mut words: Vec<String> =
-                run("nft list ruleset").split([' ', ',', '\n', '\t']).map(Into::into).collect();
+            let mut words: Vec<String> = sorted_ruleset().split([' ', ',', '\n', '\t']).map(Into::into).collect();
             words.sort();
             words
         };
@@ -105,20 +103,39 @@ fn the_kernel_takes_new_networks_and_large_services() {
         assert!(run("nft list set ip roster together").contains("10.2.0.0/24 . 10.3.0.0/22"));
         nft::load(&after.full(true)).await.unwrap();
         assert!(changed == words());
-        assert_eq!(after.edits(&before), None, "removing a network reloads everything");
+        assert_eq!(after.edits(&before), None, "removing a network needs nft");
     });
 }
 
 #[test]
-fn adding_an_internal_network_reloads_everything() {
+fn the_kernel_takes_removed_and_internal_networks_as_in_a_new_table() {
+    on_a_host(async |_| {
+        let stages: [&[(u8, bool)]; 5] =
+            [&[(2, true)], &[(2, true), (3, true)], &[(2, false), (3, true)], &[(2, false)], &[]];
+        let stages = stages.map(|others| {
+            let network = |(number, internal): &(u8, bool)| NetworkSettings {
+                ipv6: Some(format!("fd1{number}::/64").parse().unwrap()),
+                ..settings(&format!("10.{number}.0.0/24"), *internal)
+            };
+            let networks: Vec<_> = [(1, false)].iter().chain(others).map(network).collect();
+            Rules::new(uplink(), &networks, &[(ip(200), target(&[2], false))].into(), &RemoteHosts::default())
+        });
+        nft::load(&stages[0].full(false)).await.unwrap();
+        for (before, after) in stages.iter().zip(&stages[1..]) {
+            nft::load(&before.to(after)).await.unwrap();
+            let changed = sorted_ruleset();
+            nft::load(&after.full(true)).await.unwrap();
+            assert_eq!(changed, sorted_ruleset());
+        }
+    });
+}
+
+#[test]
+fn the_gateway_leads_to_the_host_except_on_internal_networks() {
     let text = Rules::none(uplink()).to(&rules(&[]));
-    assert!(text.starts_with("add table ip roster\ndelete table ip roster\n"), "{text}");
     assert!(text.contains("together { 10.1.0.0/24 . 10.1.0.0/24, 10.2.0.0/24 . 10.2.0.0/24 }"), "{text}");
-    // The gateway is DNATed to the host, except on internal networks.
-    assert!(
-        text.ends_with("add element ip roster single { 10.1.0.1 : 10.209.0.1, 169.254.1.1 : 10.209.0.1 }\n"),
-        "{text}"
-    );
+    let rules: Vec<_> = text.lines().filter_map(|line| line.strip_prefix("add rule ip roster ")).collect();
+    assert_eq!(rules, ["to_10_1_0_1 dnat to 10.209.0.1", "to_169_254_1_1 dnat to 10.209.0.1"]);
 }
 
 #[test]
@@ -128,7 +145,7 @@ fn ipv6_backends_and_client_affinity_are_rendered() {
     let targets = |affinity| [(ip(200), target(&[2, 3], affinity))].into();
     let rules = |affinity| Rules::new(uplink(), [&network], &targets(affinity), &RemoteHosts::default());
     let change = rules(false).to(&rules(true));
-    let (v4, v6) = change.split_at(change.find("delete element ip6").unwrap());
+    let (v4, v6) = change.split_at(change.find("add chain ip6").unwrap());
     let spread = "dnat to jhash ip saddr mod 2 seed 0x726f7374 map { 0 : 10.1.0.2, 1 : 10.1.0.3 }\n";
     assert!(v4.contains(&format!("add rule ip roster to_10_1_0_200 {spread}")), "{v4}");
     let spread = "dnat to jhash ip6 saddr mod 2 seed 0x726f7374 map { 0 : fd12::a01:2, 1 : fd12::a01:3 }\n";

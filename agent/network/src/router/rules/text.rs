@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, net::IpAddr};
 
 use super::{
-    Range, Table, Target,
+    Range, Table,
     edit::{Edit, Element, What},
     family::{IpFamily, TABLE},
 };
@@ -11,6 +11,7 @@ use crate::{
     directory::RemoteHosts,
     dns,
     ifname::CONTAINER_INTERFACE as UPLINK,
+    nft::nat::Nat,
     router::{
         fast_path::{BUSY, OFFERED},
         tunnel::DEVICE as TUNNEL,
@@ -19,10 +20,19 @@ use crate::{
 };
 
 const DNS_QUERY: &str = "meta l4proto { tcp, udp } th dport 53";
+/// The chains that both IP versions declare.
+const BASE_CHAINS: [&str; 7] = ["zones", "way_back", "choose", "refuse", "forward", "input", "postrouting"];
 
 impl Table {
     /// A batch that replaces the whole table.
     pub(super) fn full(&self) -> String {
+        let nothing = Self::of(self.spelling, self.host, self.uplink, self.own, &RemoteHosts::default());
+        let (ip, removal) = (self.spelling.ip, removal(self.spelling));
+        format!("add table {ip} {TABLE}\n{removal}{}{}", self.declaration(), nothing.change(self))
+    }
+
+    /// The sets and the base chains, without what [`edits`](Self::edits) add.
+    fn declaration(&self) -> String {
         let IpFamily { ip, address, icmp, icmp_protocol, .. } = self.spelling;
         let (host, uplink) = (self.host, self.uplink);
         let internal = elements(self.internal.iter().map(Range::to_string));
@@ -57,18 +67,16 @@ impl Table {
         };
         let own =
             self.own.map_or_else(String::new, |own| format!("  oifname {TUNNEL} {ip} saddr {uplink} snat to {own}\n"));
-        let mut text = format!(
+        format!(
             "\
-add table {ip} {TABLE}
-delete table {ip} {TABLE}
 table {ip} {TABLE} {{
  set together {{ type {address} . {address}; flags interval; }}
  set gateways {{ type {address}; }}
  set internal {{ type {address}; flags interval; {internal} }}
  set virtual {{ type {address}; }}
  set self {{ type {address} . {address}; }}
- map single {{ type {address} : {address}; }}
- map several {{ type {address} : verdict; }}
+ set served {{ type {address}; }}
+ map targets {{ type {address} : verdict; }}
  map host_marks {{ type ether_addr : mark; }}
  counter udp_flows {{ }}
 {guard} chain zones {{ type filter hook prerouting priority -300;
@@ -81,10 +89,10 @@ table {ip} {TABLE} {{
  }}
  chain choose {{ type nat hook prerouting priority -100;
 {guests}  meta l4proto udp {ip} daddr . {ip} daddr @together counter name udp_flows
-  dnat to {ip} daddr map @single
-  {ip} daddr vmap @several
+  {ip} daddr vmap @targets
  }}
  chain refuse {{ type filter hook prerouting priority -90;
+  ct state new {ip} daddr @served drop
   {ip} daddr @virtual reject
  }}
  chain forward {{ type filter hook forward priority 0;
@@ -99,6 +107,7 @@ table {ip} {TABLE} {{
   iifname {UPLINK} {ip} saddr {uplink} reject with {icmp} admin-prohibited
   iifname {UPLINK} {ip} daddr @internal reject with {icmp} admin-prohibited
   iifname {UPLINK} accept
+  {ip} saddr . {ip} saddr != @together drop
   {ip} saddr . {ip} daddr @together accept
   reject with {icmp} admin-prohibited
  }}
@@ -113,15 +122,21 @@ table {ip} {TABLE} {{
 {own} }}
 }}
 "
-        );
-        let nothing = Self::of(self.spelling, host, uplink, self.own, &RemoteHosts::default());
-        text.push_str(&nothing.change(self));
-        text
+        )
     }
 
-    /// A batch that turns this table into `next`: incremental if possible, otherwise a full reload.
+    /// A batch that turns this table into `next`. If edits are not enough, it recreates the sets of networks and the
+    /// rules of the base chains. The chains of unchanged virtual addresses stay, and so does their round robin.
     pub(super) fn to(&self, next: &Self) -> String {
-        if self.differs_by_elements(next) { self.change(next) } else { next.full() }
+        if self.differs_by_elements(next) {
+            return self.change(next);
+        }
+        let ip = self.spelling.ip;
+        let chains = BASE_CHAINS.into_iter().chain(self.host.is_ipv6().then_some("guard"));
+        let mut text: String = chains.map(|chain| format!("flush chain {ip} {TABLE} {chain}\n")).collect();
+        text.extend(["together", "gateways", "internal"].map(|set| format!("delete set {ip} {TABLE} {set}\n")));
+        let kept = Self { together: BTreeSet::new(), gateways: BTreeSet::new(), ..self.clone() };
+        format!("{text}delete counter {ip} {TABLE} udp_flows\n{}{}", next.declaration(), kept.change(next))
     }
 
     /// Whether [`edits`](Self::edits) can make the change. They never delete intervals, which several kernel versions
@@ -153,26 +168,31 @@ table {ip} {TABLE} {{
         let (old, new) = (self.sharing_one(), next.sharing_one());
         edit(What::Delete("self", old.difference(&new).copied().map(Element::Twice).collect()));
         edit(What::Add("self", new.difference(&old).copied().map(Element::Twice).collect()));
-        let (gone, come) = (self.beside(next), next.beside(self));
-        edit(What::Delete("virtual", gone.iter().map(|(address, _)| Element::One(**address)).collect()));
-        edit(What::Delete("single", gone.iter().filter_map(single).collect()));
-        edit(What::Delete("several", gone.iter().filter_map(several).collect()));
-        for (address, _) in gone.iter().filter(|(_, target)| target.containers.len() > 1) {
-            edit(What::DeleteChain(chain(**address)));
+        let [old, new] = [self, next].map(|table| table.targets.keys().copied().collect::<BTreeSet<_>>());
+        edit(What::Delete("virtual", old.difference(&new).copied().map(Element::One).collect()));
+        edit(What::Add("virtual", new.difference(&old).copied().map(Element::One).collect()));
+        // An address keeps its chain and its elements while it has backends; `nft::nat` explains why.
+        let (old, new) = (self.served(), next.served());
+        let goto = |address: &IpAddr| Element::Goto(*address, chain(*address));
+        edit(What::Delete("served", old.difference(&new).copied().map(Element::One).collect()));
+        edit(What::Delete("targets", old.difference(&new).map(goto).collect()));
+        for address in old.difference(&new) {
+            edit(What::DeleteChain(chain(*address)));
         }
-        for (address, target) in come.iter().filter(|(_, target)| target.containers.len() > 1) {
-            let (containers, affinity) = (target.containers.clone(), target.affinity);
-            edit(What::Spread { chain: chain(**address), containers, affinity });
+        for (address, target) in &next.targets {
+            if !target.containers.is_empty() && self.targets.get(address) != Some(target) {
+                let backends = target.containers.iter().map(|container| (*container, None)).collect();
+                edit(What::WriteChain(chain(*address), Nat::balance(backends, target.affinity, next.start_position)));
+            }
         }
-        edit(What::Add("virtual", come.iter().map(|(address, _)| Element::One(**address)).collect()));
-        edit(What::Add("single", come.iter().filter_map(single).collect()));
-        edit(What::Add("several", come.iter().filter_map(several).collect()));
+        edit(What::Add("served", new.difference(&old).copied().map(Element::One).collect()));
+        edit(What::Add("targets", new.difference(&old).map(goto).collect()));
         edits
     }
 
-    /// The targets that are different or missing in `other`.
-    fn beside<'a>(&'a self, other: &Self) -> Vec<(&'a IpAddr, &'a Target)> {
-        self.targets.iter().filter(|(address, target)| other.targets.get(*address) != Some(*target)).collect()
+    /// The virtual addresses that have backends.
+    fn served(&self) -> BTreeSet<IpAddr> {
+        self.targets.iter().filter(|(_, target)| !target.containers.is_empty()).map(|(address, _)| *address).collect()
     }
 
     /// Containers that may reach themselves through a virtual address (hairpin).
@@ -189,15 +209,6 @@ pub(super) fn removal(spelling: &IpFamily) -> String {
 fn elements(all: impl Iterator<Item = String>) -> String {
     let all = all.collect::<Vec<_>>().join(", ");
     if all.is_empty() { all } else { format!("elements = {{ {all} }};") }
-}
-
-fn single((address, target): &(&IpAddr, &Target)) -> Option<Element> {
-    let [container] = target.containers[..] else { return None };
-    Some(Element::To(**address, container))
-}
-
-fn several((address, target): &(&IpAddr, &Target)) -> Option<Element> {
-    (target.containers.len() > 1).then(|| Element::Goto(**address, chain(**address)))
 }
 
 fn chain(address: IpAddr) -> String {
