@@ -199,6 +199,13 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         self.after_input();
     }
 
+    /// Keeps the next tick from starting a campaign or, on the leader, a check for a quorum. Safety depends on neither.
+    pub(super) fn postpone_election(&mut self) {
+        // A follower still reaches the shortest timeout, after which it votes for others. Its own timeout is longer.
+        let limit = if self.is_leader() { 0 } else { ELECTION_TICKS - 1 };
+        self.node.raft.election_elapsed = self.node.raft.election_elapsed.min(limit);
+    }
+
     /// Retries a pre-vote. A voter whose clock is slightly behind still trusts the dead leader and ignores the request.
     /// A pre-vote commits no peer to anything, so it is retried soon instead of after a whole election timeout.
     fn ask_again_for_votes(&mut self) {

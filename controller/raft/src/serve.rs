@@ -32,6 +32,10 @@ pub(super) const QUEUED_REQUESTS: usize = 1024;
 pub(super) const QUEUED_MESSAGES: usize = 256;
 /// Raft's unit of time. A single peer does not tick.
 pub(super) const TICK: Duration = Duration::from_millis(50);
+/// A write that takes this long, half an election timeout, postpones elections.
+const SLOW_WRITE: Duration = Duration::from_millis(250);
+/// The longest that one slow write postpones elections.
+const MAX_ELECTION_DELAY: Duration = Duration::from_secs(5);
 
 /// A request from a local user of the store.
 pub(super) enum Request<M: Machine> {
@@ -116,6 +120,7 @@ async fn serve<M: Machine, D: Disk>(
     let (mut requests, mut arrivals) = (Vec::new(), Vec::new());
     let mut encoding = None;
     let mut clock = Clock(None);
+    let mut no_election_before = Instant::now();
     let leadership = driver.leadership();
     loop {
         queues.vacancy.note(leadership.borrow().leader.is_some());
@@ -126,7 +131,12 @@ async fn serve<M: Machine, D: Disk>(
         tokio::select! {
             biased;
             () = shutdown.cancelled() => return Ok(()),
-            () = clock.tick() => driver.tick(),
+            () = clock.tick() => {
+                if Instant::now() < no_election_before {
+                    driver.postpone_election();
+                }
+                driver.tick();
+            }
             snapshot = encoded(&mut encoding) => {
                 let (index, machine) = snapshot?;
                 driver.store_snapshot(index, machine);
@@ -145,7 +155,14 @@ async fn serve<M: Machine, D: Disk>(
         for request in requests.drain(..) {
             ask(driver, request)?;
         }
+        let begun = Instant::now();
         driver.settle().await?;
+        // A peer is silent while it writes, and the others may be on the same slow storage. With the usual timeout,
+        // every candidate would give up before the votes for it are on disk.
+        let took = begun.elapsed();
+        if took >= SLOW_WRITE {
+            no_election_before = no_election_before.max(Instant::now() + (2 * took).min(MAX_ELECTION_DELAY));
+        }
     }
 }
 
