@@ -16,6 +16,7 @@ use super::{
 };
 use crate::plan::plan;
 
+mod churn;
 mod cluster;
 mod controllers;
 mod files;

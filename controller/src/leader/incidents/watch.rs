@@ -65,7 +65,7 @@ impl Watch {
             let (DiffItem::Add(id, task) | DiffItem::Remove(id, task) | DiffItem::Update { new: (id, task), .. }) =
                 change;
             slots.insert((task.service.clone(), task.slot.clone()));
-            if task.status.state.is_terminal() {
+            if task.status.state.is_terminal() || !state.tasks.contains_key(id) {
                 gone.push(id.clone());
             }
         }

@@ -1,6 +1,9 @@
 //! Tests with a cluster without agents, whose failures are timed by a test clock.
 
-use roster_controller_core::world::{World, node_id, service_id};
+use roster_controller_core::{
+    state::command::Command,
+    world::{World, node_id, service_id},
+};
 use roster_model::{
     node::{Capacity, NodeState},
     spec::ServiceSpec,
@@ -179,4 +182,17 @@ fn a_removed_replica_is_reported_without_a_successor() {
     let over = stage.look_at(102);
     assert_eq!((over.len(), &over[0].successor, over[0].sum), (1, &None, None));
     assert_eq!(over[0].node, Some(node_id("a")));
+}
+
+#[test]
+fn timings_are_dropped_for_a_task_that_ends_and_is_removed_between_two_observations() {
+    let mut stage = Stage::new();
+    let task = stage.task().id.clone();
+    stage.world.apply(Command::RemoveService { service: service_id("web") });
+    stage.world.plan();
+    stage.fail(100);
+    stage.world.plan();
+    assert!(stage.world.state.tasks.is_empty() && stage.notes.of(&task).failed().is_some());
+    stage.look_at(110);
+    assert_eq!(stage.notes.of(&task).failed(), None);
 }
