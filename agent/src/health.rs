@@ -4,6 +4,7 @@
 //! until its owner cancels it. [`readiness`] has the same loop for
 //! `x-readiness`, and `network` the probes that need no program in the image.
 
+pub mod http_response;
 mod network;
 pub mod readiness;
 pub mod verdict;

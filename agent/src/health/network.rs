@@ -2,16 +2,13 @@
 
 use std::{io, sync::LazyLock, time::Duration};
 
-use bytes::Bytes;
-use http::{HeaderValue, Request, header};
-use http_body_util::{BodyExt, Empty};
-use hyper::body::Incoming;
+use http::uri::Authority;
 use hyper_util::rt::TokioIo;
 use roster_model::spec::{HttpProbe, NetworkProbe, ProbeProtocol};
 use roster_util::error::chain;
 use rustls::pki_types::ServerName;
 use tokio::{
-    io::{AsyncRead, AsyncWrite},
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader},
     net::TcpStream,
     time::{Instant, timeout_at},
 };
@@ -19,8 +16,8 @@ use tokio_rustls::TlsConnector;
 use tonic::transport::Endpoint;
 use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient};
 
-/// Maximum bytes read of a response body. Closing with unread data resets the connection, which servers log as an error.
-const MAX_BODY: usize = 16 << 10;
+use super::http_response::{Head, ResponseError};
+
 /// The status decides, so a body that is slow or endless must not delay the result for long.
 const BODY_TIMEOUT: Duration = Duration::from_millis(100);
 /// Maximum characters shown of a failed response's body.
@@ -37,9 +34,7 @@ pub(super) enum ProbeError {
     #[error(transparent)]
     Io(io::Error),
     #[error(transparent)]
-    Request(#[from] http::Error),
-    #[error(transparent)]
-    Http(#[from] hyper::Error),
+    Http(ResponseError),
     #[error(transparent)]
     Transport(#[from] tonic::transport::Error),
     /// The server responded, but not as expected.
@@ -63,8 +58,7 @@ pub(super) async fn probe(
     match &probe.protocol {
         ProbeProtocol::Tcp => Ok(()),
         ProbeProtocol::Http(http) if http.tls => {
-            let name = ServerName::try_from("localhost").expect("it is a DNS name");
-            get(deadline.bound(TLS.connect(name, stream)).await?, probe.port, http, deadline).await
+            get(deadline.bound(TLS.connect(server_name(http), stream)).await?, probe.port, http, deadline).await
         }
         ProbeProtocol::Http(http) => get(stream, probe.port, http, deadline).await,
         ProbeProtocol::Grpc { service } => deadline.bound(grpc(stream, service)).await,
@@ -83,60 +77,55 @@ impl Deadline {
     }
 }
 
+/// The TLS server name: the `Host` header without its port. For an IP address, rustls sends none.
+fn server_name(probe: &HttpProbe) -> ServerName<'static> {
+    let from_header = || {
+        let (_, host) = probe.headers.iter().find(|(name, _)| name.eq_ignore_ascii_case("host"))?;
+        let authority: Authority = host.trim().parse().ok()?;
+        ServerName::try_from(authority.host().trim_matches(['[', ']']).to_owned()).ok()
+    };
+    from_header().unwrap_or_else(|| ServerName::try_from("localhost").expect("it is a DNS name"))
+}
+
+/// The controller has validated the path and the headers.
+fn request(port: u16, probe: &HttpProbe) -> String {
+    let host = format!("localhost:{port}");
+    let defaults = [("Host", &*host), ("User-Agent", "roster-probe"), ("Accept", "*/*"), ("Connection", "close")];
+    let is_set = |name: &str| probe.headers.keys().any(|own| own.eq_ignore_ascii_case(name));
+    let own = probe.headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    let mut request = format!("GET {} HTTP/1.1\r\n", probe.path);
+    for (name, value) in defaults.into_iter().filter(|(name, _)| !is_set(name)).chain(own) {
+        // Some small servers know only the traditional capitalisation of header names.
+        for c in name.chars() {
+            request.push(if request.ends_with(['\n', '-']) { c.to_ascii_uppercase() } else { c.to_ascii_lowercase() });
+        }
+        request.extend([": ", value, "\r\n"]);
+    }
+    request + "\r\n"
+}
+
 async fn get(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     port: u16,
     probe: &HttpProbe,
     deadline: Deadline,
 ) -> Result<(), ProbeError> {
-    let request = probe
-        .headers
-        .iter()
-        .fold(Request::get(&probe.path), |request, (name, value)| request.header(name, value.as_bytes()));
-    let mut request = request.body(Empty::<Bytes>::new())?;
-    let host = HeaderValue::try_from(format!("localhost:{port}")).map_err(http::Error::from)?;
-    let defaults = [
-        (header::HOST, host),
-        (header::USER_AGENT, HeaderValue::from_static("roster-probe")),
-        (header::ACCEPT, HeaderValue::from_static("*/*")),
-        (header::CONNECTION, HeaderValue::from_static("close")),
-    ];
-    for (name, value) in defaults {
-        request.headers_mut().entry(name).or_insert(value);
-    }
-    // Some small servers know only the traditional spelling of header names.
-    let handshake = hyper::client::conn::http1::Builder::new().title_case_headers(true).handshake(TokioIo::new(stream));
-    let (mut sender, connection) = handshake.await?;
+    let mut stream = BufReader::new(stream);
     let exchange = async {
-        let response = deadline.bound(sender.send_request(request)).await?;
-        let status = response.status();
-        let body = body_prefix(response.into_body()).await;
-        match body.split_whitespace().collect::<Vec<_>>().join(" ") {
-            _ if probe.accepts(status.as_u16()) => Ok(()),
-            // HTML bodies are omitted.
-            text if text.is_empty() || text.starts_with('<') => Err(ProbeError::Response(status.to_string())),
-            text => Err(ProbeError::Response(format!("{status}: {text:.MAX_SHOWN$}"))),
-        }
+        let sent = stream.write_all(request(port, probe).as_bytes()).await.and(stream.flush().await);
+        // A server may respond and close without reading, so a failed write matters only if there is no response.
+        Head::read(&mut stream).await.map_err(|error| sent.err().map_or(ProbeError::Http(error), ProbeError::Io))
     };
-    let drive = async {
-        // The connection's errors reach the request too.
-        _ = connection.await;
-        std::future::pending().await
-    };
-    tokio::select! {
-        result = exchange => result,
-        never = drive => never,
+    let head = deadline.bound(exchange).await?;
+    let mut body = Vec::new();
+    let _complete_or_not = tokio::time::timeout(BODY_TIMEOUT, head.read_body(&mut stream, &mut body)).await;
+    let status = head.status;
+    match String::from_utf8_lossy(&body).split_whitespace().collect::<Vec<_>>().join(" ") {
+        _ if probe.accepts(status.as_u16()) => Ok(()),
+        // HTML bodies are omitted.
+        text if text.is_empty() || text.starts_with('<') => Err(ProbeError::Response(status.to_string())),
+        text => Err(ProbeError::Response(format!("{status}: {text:.MAX_SHOWN$}"))),
     }
-}
-
-async fn body_prefix(mut body: Incoming) -> String {
-    let (mut bytes, deadline) = (Vec::new(), Instant::now() + BODY_TIMEOUT);
-    while bytes.len() < MAX_BODY
-        && let Ok(Some(Ok(frame))) = timeout_at(deadline, body.frame()).await
-    {
-        bytes.extend_from_slice(frame.data_ref().map_or(&[][..], |data| data));
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 async fn grpc(stream: TcpStream, service: &str) -> Result<(), ProbeError> {

@@ -1,3 +1,5 @@
+mod unusual_servers;
+
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 use rustls::ServerConfig;
