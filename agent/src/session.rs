@@ -361,7 +361,9 @@ impl LeaderHints {
     const LASTING: Duration = Duration::from_secs(5);
 
     fn follow(&mut self, controller: &str, error: &SessionError, lasted: Duration) {
-        self.failures = if lasted >= Self::LASTING || error.leader().is_some() { 0 } else { self.failures + 1 };
+        // A heartbeat timeout has already used up half of the time after which the node is marked Down.
+        let is_urgent = matches!(error, SessionError::Lost) || error.leader().is_some();
+        self.failures = if lasted >= Self::LASTING || is_urgent { 0 } else { self.failures + 1 };
         self.leader = Some(error.leader().unwrap_or_else(|| controller.to_owned()));
         let lost = matches!(error, SessionError::Refused(_) | SessionError::Closed | SessionError::Lost);
         self.lost = lost.then(|| controller.to_owned());

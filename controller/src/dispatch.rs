@@ -14,10 +14,13 @@ mod images;
 mod leader;
 mod leaderless_session;
 mod measure;
+mod proposals;
 mod remote;
 mod route_acks;
 mod session;
 mod sessions;
+#[cfg(test)]
+mod tests;
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
@@ -39,6 +42,7 @@ use self::{
 pub(crate) use self::{
     images::{SearchLocks, direct::addresses as peer_addresses},
     leader::Rounds,
+    proposals::Proposals,
     remote::Overviews,
     route_acks::RouteAcks,
 };
@@ -61,6 +65,7 @@ pub struct Dispatcher {
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) broker: Arc<Broker>,
     pub(crate) liveness: Arc<Liveness>,
+    pub(crate) proposals: Arc<Proposals>,
     pub(crate) rounds: Rounds,
     pub(crate) overviews: Arc<Overviews>,
     pub(crate) route_acks: Arc<RouteAcks>,

@@ -352,6 +352,7 @@ async fn serve(
         sessions: sessions.clone(),
         broker,
         liveness: liveness.clone(),
+        proposals: Arc::default(),
         rounds: Rounds::new(config.heartbeat),
         overviews: Arc::default(),
         route_acks,

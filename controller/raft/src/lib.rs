@@ -32,6 +32,8 @@ mod members;
 mod open;
 mod record;
 mod serve;
+#[cfg(feature = "test-support")]
+pub mod simulated;
 mod sled_disk;
 mod status;
 mod storage;

@@ -92,9 +92,7 @@ impl SessionTask {
         let Hello { node, description, protocol, instance, .. } = hello;
         let knows = |wanted: Feature| description.features.iter().any(|feature| feature == wanted.name());
         let (overlays, measures) = (knows(Feature::Overlay), knows(Feature::Autoscale));
-        let command = Command::RegisterNode { node: node.clone(), description: description.into() };
-        self.dispatcher.cluster.change(command).await?;
-        self.dispatcher.liveness.heard(&node);
+        self.dispatcher.register(&node, description).await?;
         let by_root_here = self.origin.as_ref().is_some_and(is_root_here);
         let session = self.dispatcher.sessions.open(node, by_root_here, self.outbound.clone());
         tracing::info!(node = %session.node, "an agent's session begins");
@@ -205,7 +203,7 @@ async fn receive(
                 if let Some(description) = beat.description {
                     let description: NodeDescription = description.try_into().map_err(malformed)?;
                     let command = Command::RegisterNode { node: node.clone(), description: description.into() };
-                    dispatcher.cluster.change(command).await?;
+                    dispatcher.commit(node, command).await?;
                 }
             }
             Some(wire::agent_message::Message::Settled(settled)) => {
@@ -236,7 +234,7 @@ async fn receive(
 /// Records that a new or previously Down node has stopped everything that it must no longer run.
 async fn settle(dispatcher: &Dispatcher, node: &NodeId, generation: Version) -> Result<(), Status> {
     if !dispatcher.cluster.read().node_is_ready(node) {
-        dispatcher.cluster.change(Command::SettleNode { node: node.clone(), generation }).await?;
+        dispatcher.commit(node, Command::SettleNode { node: node.clone(), generation }).await?;
     }
     Ok(())
 }
@@ -262,11 +260,17 @@ async fn report(
     mut proposals: mpsc::Receiver<Batch>,
 ) -> Result<(), Status> {
     let mut merged = Vec::with_capacity(MERGED_BATCHES);
+    // Only a session's first statuses can be retransmissions, so later ones skip the check.
+    let mut may_be_resent = true;
     while proposals.recv_many(&mut merged, MERGED_BATCHES).await > 0 {
         let numbers: Vec<u64> = merged.iter().map(|batch| batch.number).collect();
         let reports: Vec<TaskReport> = merged.drain(..).flat_map(|batch| batch.reports).collect();
         if !reports.is_empty() {
-            dispatcher.cluster.change(Command::Report { node: session.node.clone(), reports }).await?;
+            let command = Command::Report { node: session.node.clone(), reports };
+            may_be_resent = may_be_resent && dispatcher.is_redundant(&session.node, &command);
+            if !may_be_resent {
+                dispatcher.commit(&session.node, command).await?;
+            }
         }
         for number in numbers {
             send(session, wire::controller_message::Message::StatusAck(wire::StatusAck { number })).await?;

@@ -2,10 +2,13 @@
 //! can hold a lease.
 //!
 //! Guarantees: a node is marked Down only after [`MISSED_HEARTBEATS`] full consecutive periods of silence while this
-//! controller was the leader and was running. A new leader, or one that was itself suspended for a while, restarts
-//! every node's deadline, including the one for fencing. If most nodes go silent at about the same time, they are
-//! marked Down together, so that the brake (the rescheduling pause) engages before anything is moved. Not here:
-//! becoming Ready, which a node does by settling; and sessions, whose closing means nothing here.
+//! controller was the leader and was running. A node that waits for this controller's store is not silent. A new leader,
+//! or one that was itself paused, restarts every node's deadline, including the one for fencing. If most nodes go silent
+//! at about the same time, they are marked Down together, so that the brake (the rescheduling pause) engages before
+//! anything is moved. Not here: becoming Ready, which a node does by settling; and sessions, whose closing means nothing
+//! here.
+
+mod pauses;
 
 use std::{
     collections::BTreeMap,
@@ -26,6 +29,7 @@ use roster_model::{
 use roster_util::error::chain;
 use tokio::{sync::watch, time::Instant};
 
+use self::pauses::PauseDetector;
 use super::{Stopped, whenever_leading};
 use crate::{
     cluster::{ChangeError, Cluster},
@@ -42,7 +46,34 @@ const FENCE_MARGIN: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Liveness {
     period: Duration,
-    heard: Mutex<BTreeMap<NodeId, Instant>>,
+    heard: Mutex<BTreeMap<NodeId, Contact>>,
+}
+
+#[derive(Debug)]
+struct Contact {
+    at: Instant,
+    /// The number of the node's [`Waiting`] guards.
+    waiting: i32,
+}
+
+impl Contact {
+    fn last_alive(&self, now: Instant) -> Instant {
+        if self.waiting > 0 { now } else { self.at }
+    }
+}
+
+/// See [`Liveness::waiting`].
+#[derive(Debug)]
+#[must_use]
+pub struct Waiting<'a> {
+    liveness: &'a Liveness,
+    node: &'a NodeId,
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.liveness.record(self.node, -1);
+    }
 }
 
 /// A node, with the data needed to monitor it.
@@ -68,19 +99,30 @@ impl Liveness {
     }
 
     pub fn heard(&self, node: &NodeId) {
-        let now = Instant::now();
+        self.record(node, 0);
+    }
+
+    /// The node counts as alive until the result is dropped. An agent sends no heartbeats while it waits for a session,
+    /// so without this, a slow disk here would look like silence there.
+    pub fn waiting<'a>(&'a self, node: &'a NodeId) -> Waiting<'a> {
+        self.record(node, 1);
+        Waiting { liveness: self, node }
+    }
+
+    fn record(&self, node: &NodeId, more_waiting: i32) {
+        let at = Instant::now();
         let mut heard = self.lock();
         match heard.get_mut(node) {
-            Some(last) => *last = now,
+            Some(contact) => *contact = Contact { at, waiting: contact.waiting + more_waiting },
             None => {
-                heard.insert(node.clone(), now);
+                heard.insert(node.clone(), Contact { at, waiting: more_waiting });
             }
         }
     }
 
-    /// The time of the node's last message, if this controller has received any.
+    /// When the node last counted as alive, if this controller has received any message from it.
     pub fn last_heard(&self, node: &NodeId) -> Option<Instant> {
-        self.lock().get(node).copied()
+        self.lock().get(node).map(|contact| contact.at)
     }
 
     /// Runs whenever this controller is the leader, until the store stops.
@@ -89,23 +131,25 @@ impl Liveness {
     }
 
     async fn watch_as_leader(&self, cluster: &Cluster) -> Result<(), Stopped> {
+        let pauses = PauseDetector::new(self.period);
+        tokio::select! {
+            stopped = self.mark_silent_nodes(cluster, &pauses) => stopped,
+            never = pauses.run() => match never {},
+        }
+    }
+
+    async fn mark_silent_nodes(&self, cluster: &Cluster, pauses: &PauseDetector) -> Result<(), Stopped> {
         let mut states = cluster.watch();
-        let mut since = Instant::now();
         loop {
             let now = Instant::now();
             let state = states.borrow_and_update().clone();
             let watched = state.nodes.values().map(|node| Watched::of(&state, node));
-            let judgement = self.judge(watched, since, now);
+            let judgement = self.judge(watched, pauses.running_since(now), now);
             let next = if persist(cluster, &judgement).await { Some(now + RETRY) } else { judgement.next };
             tokio::select! {
                 () = sleep_until(next) => {}
                 // A node that joined may have the nearest deadline.
                 turned = nodes_changed(&mut states, &state.nodes) => turned?,
-            }
-            // Woken long after the timer: this process was suspended, so the silence is not the nodes' fault.
-            if next.is_some_and(|next| Instant::now() > next + self.period) {
-                tracing::warn!("the controller was suspended for a while: every node's heartbeat deadline restarts");
-                since = Instant::now();
             }
         }
     }
@@ -117,11 +161,11 @@ impl Liveness {
         let mut heard = self.lock();
         // Nodes that have just joined may not be in this state yet.
         let known = |id: &NodeId| nodes.binary_search_by(|watched| watched.node.id.cmp(id)).is_ok();
-        heard.retain(|id, last| known(id) || *last + self.grace() > now);
+        heard.retain(|id, contact| known(id) || contact.last_alive(now) + self.grace() > now);
         let mut judgement = Judgement::default();
         let mut deadlines = Vec::new();
         for Watched { node, longest_stop } in nodes {
-            let last = heard.get(&node.id).map_or(since, |last| since.max(*last));
+            let last = heard.get(&node.id).map_or(since, |contact| since.max(contact.last_alive(now)));
             let deadline = last + self.grace();
             match node.state {
                 NodeState::Ready => deadlines.push((deadline, node.id.clone())),
@@ -155,7 +199,7 @@ impl Liveness {
         judgement.down.extend(deadlines[..expired].iter().map(|(_, node)| node.clone()));
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Instant>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Contact>> {
         // No code that holds the lock can panic half-way through a change.
         self.heard.lock().unwrap_or_else(PoisonError::into_inner)
     }

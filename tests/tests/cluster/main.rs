@@ -29,6 +29,7 @@ mod replica_names;
 mod rollouts;
 mod secrets;
 mod sent_files;
+mod slow_disk;
 mod soak;
 mod stand_in_images;
 mod troubleshooting;
