@@ -1,11 +1,12 @@
-//! UDP flows in the kernel's conntrack table, which records where each flow's packets go.
+//! Flows in the kernel's conntrack table, which records where each flow's packets go.
 //!
 //! NAT rules are evaluated only for a flow's first packet. UDP flows are never closed, so a client that keeps sending
 //! from one port would stay bound to its first destination: a removed container, or nothing. Flows are therefore
-//! deleted when their rules change, and the next packet creates a new one. TCP connections are left alone: they close
-//! with their container, and clients reconnect.
+//! deleted when their rules change, and the next packet creates a new one. TCP connections outlive such changes;
+//! [`super::failover`] decides when to delete them.
 
 use std::{
+    collections::BTreeSet,
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
@@ -50,6 +51,11 @@ impl Flow {
     /// Whether any address of the flow satisfies `is_one`.
     pub(super) fn touches(&self, is_one: impl Fn(Ipv4Addr) -> bool) -> bool {
         [self.from, self.to, self.answers, self.answered].iter().any(|end| is_one(v4(end.0)))
+    }
+
+    /// Whether load balancing has sent the flow to one of these containers.
+    pub(super) fn is_balanced_to(&self, containers: &BTreeSet<Ipv4Addr>) -> bool {
+        self.answers != self.to && containers.contains(&v4(self.answers.0))
     }
 
     /// Whether the flow is stale: its packets do not go where a new flow's would. `subnets` are the container subnets,
@@ -108,9 +114,11 @@ const GET: Kind = Kind { subsystem: NFNL_SUBSYS_CTNETLINK, message: 1 };
 const DELETE: Kind = Kind { subsystem: NFNL_SUBSYS_CTNETLINK, message: 2 };
 const CTA_TUPLE_ORIG: u16 = 1;
 const CTA_TUPLE_REPLY: u16 = 2;
+const CTA_STATUS: u16 = 3;
 const CTA_ID: u16 = 12;
 const CTA_ZONE: u16 = 18;
 const CTA_FILTER: u16 = 25;
+const CTA_STATUS_MASK: u16 = 26;
 const CTA_TUPLE_IP: u16 = 1;
 const CTA_TUPLE_PROTO: u16 = 2;
 /// The attribute types for IPv4 and IPv6.
@@ -122,26 +130,97 @@ const CTA_PROTO_DST_PORT: u16 = 3;
 const CTA_FILTER_ORIG_FLAGS: u16 = 1;
 /// In CTA_FILTER_ORIG_FLAGS: the protocol's number must match.
 const FILTER_PROTO_NUM: u32 = 1 << 3;
+/// In CTA_STATUS (linux/netfilter/nf_conntrack_common.h).
+const IPS_SEEN_REPLY: u32 = 1 << 1;
+
+/// The kind of entries that a scan covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Filter {
+    Udp,
+    Tcp,
+    /// TCP connections whose server has not replied.
+    PendingTcp,
+}
+
+impl Filter {
+    fn protocol(self) -> u8 {
+        (if self == Self::Udp { IPPROTO_UDP } else { IPPROTO_TCP }) as u8
+    }
+
+    /// Keeps the kernel from sending the whole table. Kernels before 5.15 ignore some or all of these attributes.
+    fn attributes(self) -> Vec<DefaultNla> {
+        let number = DefaultNla::new(CTA_PROTO_NUM, vec![self.protocol()]);
+        let flags = DefaultNla::new(CTA_FILTER_ORIG_FLAGS, FILTER_PROTO_NUM.to_ne_bytes().to_vec());
+        let mut attributes = vec![nest(CTA_TUPLE_ORIG, [nest(CTA_TUPLE_PROTO, [number])]), nest(CTA_FILTER, [flags])];
+        if self == Self::PendingTcp {
+            let status = [(CTA_STATUS, 0), (CTA_STATUS_MASK, IPS_SEEN_REPLY)];
+            attributes.extend(status.map(|(kind, bits)| DefaultNla::new(kind, bits.to_be_bytes().to_vec())));
+        }
+        attributes
+    }
+
+    fn matches(self, entry: &[u8]) -> bool {
+        let status = || attribute(entry, CTA_STATUS)?.try_into().ok().map(u32::from_be_bytes);
+        nested(entry, &[CTA_TUPLE_ORIG, CTA_TUPLE_PROTO, CTA_PROTO_NUM]) == Some(&[self.protocol()])
+            && (self != Self::PendingTcp || status().is_some_and(|status| status & IPS_SEEN_REPLY == 0))
+    }
+}
+
+/// An entry that a scan has found.
+#[derive(Debug)]
+pub(super) struct Entry {
+    pub(super) flow: Flow,
+    filter: Filter,
+    family: u8,
+    /// Includes the ID, because another flow may have the same tuple by the time of deletion.
+    key: Vec<DefaultNla>,
+}
+
+impl Entry {
+    /// Returns whether the entry was deleted.
+    fn delete(&self, socket: &Netfilter) -> io::Result<bool> {
+        // A reply may have arrived since the scan, and deleting the entry would then reset the connection.
+        if self.filter == Filter::PendingTcp && !self.filter.matches(&socket.ask(GET, 0, self.family, &self.key)?) {
+            return Ok(false);
+        }
+        socket.ask(DELETE, NLM_F_ACK, self.family, &self.key).map(|_| true)
+    }
+}
 
 /// Deletes the UDP flows that `which` selects and returns their number. Blocks for a scan of the whole conntrack table,
 /// or two scans if `with_six` is set.
 pub(super) fn end(socket: &Netfilter, with_six: bool, which: impl Fn(&Flow) -> bool) -> io::Result<usize> {
-    let mut to_remove = Vec::new();
-    for family in [IPV4].into_iter().chain(with_six.then_some(IPV6)) {
-        socket.dump(GET, family, &udp_only(), |entry| {
-            let is_udp = nested(entry, &[CTA_TUPLE_ORIG, CTA_TUPLE_PROTO, CTA_PROTO_NUM]) == Some(&[IPPROTO_UDP as u8]);
-            if is_udp && Flow::read(entry).is_some_and(|flow| which(&flow)) {
-                // Include the ID, because another flow may have the same tuple by the time of deletion.
-                let names = [CTA_TUPLE_ORIG, CTA_ZONE, CTA_ID];
-                let name = |kind| Some(DefaultNla::new(nesting(kind), attribute(entry, kind)?.to_vec()));
-                to_remove.push((family, names.into_iter().filter_map(name).collect::<Vec<_>>()));
+    delete(socket, &scan(socket, Filter::Udp, with_six, which)?)
+}
+
+/// The entries that `which` selects. Blocks like [`end`].
+pub(super) fn scan(
+    socket: &Netfilter,
+    filter: Filter,
+    with_ipv6: bool,
+    which: impl Fn(&Flow) -> bool,
+) -> io::Result<Vec<Entry>> {
+    let mut entries = Vec::new();
+    for family in [IPV4].into_iter().chain(with_ipv6.then_some(IPV6)) {
+        socket.dump(GET, family, &filter.attributes(), |entry| {
+            if filter.matches(entry)
+                && let Some(flow) = Flow::read(entry).filter(&which)
+            {
+                let copy = |kind| Some(DefaultNla::new(nesting(kind), attribute(entry, kind)?.to_vec()));
+                let key = [CTA_TUPLE_ORIG, CTA_ZONE, CTA_ID].into_iter().filter_map(copy).collect();
+                entries.push(Entry { flow, filter, family, key });
             }
         })?;
     }
+    Ok(entries)
+}
+
+/// Deletes the entries that still exist, and returns their number.
+pub(super) fn delete(socket: &Netfilter, entries: &[Entry]) -> io::Result<usize> {
     let mut ended = 0;
-    for (family, name) in to_remove {
-        match socket.ask(DELETE, NLM_F_ACK, family, &name) {
-            Ok(_) => ended += 1,
+    for entry in entries {
+        match entry.delete(socket) {
+            Ok(is_deleted) => ended += usize::from(is_deleted),
             Err(error) if error.raw_os_error() == Some(Errno::ENOENT as i32) => {}
             Err(error) => return Err(error),
         }
@@ -167,7 +246,7 @@ pub(super) fn meant(socket: &Netfilter, protocol: Protocol, client: SocketAddr, 
 }
 
 /// The IPv4 address embedded at the end of a container's IPv6 address. Meaningless for other IPv6 addresses.
-fn v4(address: IpAddr) -> Ipv4Addr {
+pub(super) fn v4(address: IpAddr) -> Ipv4Addr {
     match address {
         IpAddr::V4(address) => address,
         IpAddr::V6(address) => Ipv4Addr::from(u128::from(address) as u32),
@@ -176,11 +255,4 @@ fn v4(address: IpAddr) -> Ipv4Addr {
 
 fn nesting(kind: u16) -> u16 {
     if kind == CTA_TUPLE_ORIG { kind | NLA_F_NESTED } else { kind }
-}
-
-/// A dump filter that keeps the kernel from sending every TCP connection. Kernels before 5.8 ignore it.
-fn udp_only() -> [DefaultNla; 2] {
-    let number = DefaultNla::new(CTA_PROTO_NUM, vec![IPPROTO_UDP as u8]);
-    let flags = DefaultNla::new(CTA_FILTER_ORIG_FLAGS, FILTER_PROTO_NUM.to_ne_bytes().to_vec());
-    [nest(CTA_TUPLE_ORIG, [nest(CTA_TUPLE_PROTO, [number])]), nest(CTA_FILTER, [flags])]
 }

@@ -55,6 +55,10 @@ pub enum NetworkError {
     Netlink { action: String, source: rtnetlink::Error },
     #[error("cannot {action} {}: {source}", path.display())]
     File { action: &'static str, path: PathBuf, source: io::Error },
+    #[error("cannot probe other hosts through the tunnel: {0}")]
+    Probe(#[source] io::Error),
+    #[error("cannot delete TCP conntrack entries: {0}")]
+    Conntrack(#[source] io::Error),
     #[error("cannot open a netlink socket: {0}")]
     Socket(#[source] io::Error),
     #[error("cannot load the nftables rules of table {table}: {source}")]

@@ -8,6 +8,7 @@
 //!   to other hosts, and the eBPF fast path. A [`Directory`] tells it the containers and each service's backends.
 //!
 //! [`dns`] is the embedded DNS server, `relay` serves published ports over IPv6, and `faults` injects faults.
+//! `failover` moves clients away from unresponsive hosts and removed containers.
 //!
 //! The kernel is the source of truth: a task's namespace is a bind mount under `run_dir/netns` named after the task,
 //! the name of its host-side veth is derived from the task ID, and its IP address is encoded in that veth's MAC address
@@ -21,12 +22,14 @@
 //! absent: overriding another firewall on the host. Rules that drop container traffic are reported with a remedy
 //! (`host_firewall`).
 
+mod backends;
 mod bridge;
 mod conntrack;
 mod directory;
 pub mod dns;
 pub(crate) mod endpoints;
 mod error;
+mod failover;
 mod faults;
 mod firewall;
 pub mod host;
@@ -142,6 +145,8 @@ pub struct Network {
     firewall: Arc<Firewall>,
     bridge: Arc<Bridge>,
     router: Router,
+    /// The ports to publish, including backends on unresponsive hosts. `None`: this process has not published any.
+    ports: Mutex<Option<Vec<Publication>>>,
     faults: Faults,
     warnings: watch::Sender<Vec<String>>,
     tasks: [Mutex<()>; TASK_LOCKS],
@@ -163,6 +168,7 @@ impl Network {
             router: Router::new(config.clone(), netlink, bridge.clone(), firewall.clone()),
             firewall,
             bridge,
+            ports: Mutex::default(),
             faults: Faults::new(&config),
             warnings: watch::Sender::default(),
             tasks: std::array::from_fn(|_| Mutex::default()),
@@ -219,7 +225,8 @@ impl Network {
 
     /// Publishes exactly these ports on the host.
     pub async fn publish(&self, ports: &[Publication]) -> Result<(), NetworkError> {
-        self.firewall.publish(ports).await
+        let mut wanted = self.ports.lock().await;
+        self.publish_responsive(wanted.insert(ports.to_vec())).await.map(drop)
     }
 
     /// The other program, if any, that publishes this port with firewall rules.
@@ -295,6 +302,7 @@ impl Network {
             }
             Err(error) => errors.push(error),
         }
+        *self.ports.lock().await = None;
         errors.extend(self.faults().end_all().await.err());
         errors.extend(self.router.remove().await.err());
         errors.extend(self.bridge.remove().await);

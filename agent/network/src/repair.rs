@@ -35,8 +35,17 @@ pub struct FirewallWarning {
 }
 
 impl Network {
-    /// Restores missing network state and logs each repair. Never returns.
+    /// Runs the network's background work: repairs and failover. Never returns.
     pub async fn keep(&self) -> Infallible {
+        tokio::select! {
+            never = self.repair_periodically() => never,
+            never = self.avoid_unresponsive_hosts() => never,
+            never = self.delete_stale_connections() => never,
+        }
+    }
+
+    /// Restores missing network state and logs each repair.
+    async fn repair_periodically(&self) -> Infallible {
         let mut reported = None;
         let mut report = |error: &NetworkError| {
             let text = Chain(error).to_string();

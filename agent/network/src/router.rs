@@ -13,9 +13,13 @@
 //! the container, even if the latest directory omits it. The router is created for the first network, and then
 //! stays like the bridge, because creating it takes several times as long as starting a container.
 
+mod arp;
+mod failover;
+mod failover_rules;
 mod fast_path;
 mod half_closed;
 mod join;
+mod liveness;
 mod load;
 mod probe;
 mod requests;
@@ -38,7 +42,7 @@ use roster_model::{
 };
 use roster_util::error::Chain;
 use rtnetlink::RouteMessageBuilder;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, Notify, watch};
 use tracing::warn;
 
 use self::{
@@ -47,7 +51,7 @@ use self::{
     tunnel::Tunnel,
 };
 use super::{
-    Keyring, NetworkConfig, NetworkError, blocking,
+    Keyring, NetworkConfig, NetworkError, backends, blocking,
     bridge::Bridge,
     directory::{Directory, RemoteHosts},
     dns::{Zone, files::Files, process},
@@ -93,6 +97,10 @@ pub(crate) struct Router {
     /// Whether a problem on this host keeps its containers from reaching those on other hosts.
     pub(crate) is_cut_off: watch::Sender<bool>,
     routing: Mutex<Routing>,
+    /// Notified when a directory has containers on other hosts.
+    has_peers: Notify,
+    /// The addresses whose conntrack entries may be stale: their container was removed, or its host has failed.
+    released: watch::Sender<BTreeSet<Ipv4Addr>>,
 }
 
 #[derive(Debug, Default)]
@@ -105,6 +113,7 @@ struct Routing {
     joined: Joined,
     tunnel_error: Option<TunnelError>,
     missed: probe::Missed,
+    liveness: liveness::Liveness,
     /// Subnets that conflict with an address or route of this host and have already been logged.
     unrouted: BTreeSet<Subnet>,
 }
@@ -157,6 +166,8 @@ impl Router {
             keyring,
             is_cut_off: watch::Sender::default(),
             routing: Mutex::default(),
+            has_peers: Notify::new(),
+            released: watch::Sender::default(),
         }
     }
 
@@ -171,8 +182,9 @@ impl Router {
     /// Applies the directory: the DNS records, virtual addresses and routes that containers on networks see.
     pub(crate) async fn apply_directory(&self, directory: &Directory) -> Result<(), NetworkError> {
         let mut routing = self.routing.lock().await;
-        routing.directory = directory.clone();
+        let previous = std::mem::replace(&mut routing.directory, directory.clone());
         routing.directory.remote_hosts.drop_own_address();
+        self.track_remote_containers(&mut routing, &previous.remote_hosts);
         if !ipv6_addresses::has_ipv6() {
             routing.directory.disable_ipv6();
         }
@@ -244,8 +256,8 @@ impl Router {
         self.update_tunnel(router, routing, &ways).await;
         let subnets: BTreeSet<Subnet> = networks.values().flat_map(|settings| &settings.subnets).copied().collect();
         let unrouted = self.route_networks(router, &networks).await?;
-        let rules =
-            Rules::new(router.uplink, networks.values(), &routing.directory.targets(), &routing.directory.remote_hosts);
+        let directory = backends::filter_directory(&routing.directory, &routing.unresponsive_addresses());
+        let rules = Rules::new(router.uplink, networks.values(), &directory.targets(), &routing.directory.remote_hosts);
         router.load(rules).await?;
         if let Err(error) = self.prune_tunnel(router, &routing.directory.remote_hosts, &ways).await {
             warn!("{}; the next change tries again", Chain(&error));
@@ -256,7 +268,7 @@ impl Router {
             removed.map_err(NetworkError::file("remove DNS settings from", self.config.router_directory()))?;
             router.subnets.remove(&subnet);
         }
-        self.write_zones(router, routing.directory.zones()).map(|()| unrouted)
+        self.write_zones(router, directory.zones()).map(|()| unrouted)
     }
 
     /// Sets up the tunnel to other hosts. A failure is only recorded, because local networking works without it.

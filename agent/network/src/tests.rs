@@ -4,6 +4,7 @@ mod balancing;
 mod clients;
 mod coexistence;
 mod dns;
+mod failover;
 mod fast_path;
 mod faults;
 pub(super) mod host;

@@ -5,6 +5,7 @@ mod backup_example;
 mod check;
 mod clustered_examples;
 mod experiments;
+mod failover;
 mod failure;
 mod faults;
 mod guarantees;

@@ -147,6 +147,7 @@ impl Router {
             .map_err(NetworkError::file("remove DNS settings from", self.config.router_directory()))?;
         let Some(client) = reported else { return Ok(()) };
         self.remove_routes(task, &client).await?;
+        self.release(client.addresses.iter().copied());
         // The veth pair is deleted with the namespace.
         let path = self.config.netns_path(task);
         blocking(move || netns::remove(&path).map_err(NetworkError::file("remove the network namespace", path))).await

@@ -8,7 +8,7 @@ use std::sync::{
 use tracing::debug;
 
 use super::{
-    OpenRouter,
+    OpenRouter, failover_rules,
     rules::{self, Rules},
 };
 use crate::{
@@ -37,6 +37,8 @@ impl OpenRouter {
                 // Earlier rules, or those of an earlier agent, may have had networks with IPv6.
                 let has_ipv6 = nft::has_table(&self.netfilter, IPV6, rules::TABLE).map_err(NftError::Kernel)?;
                 let text = known.map_or_else(|| rules.full(has_ipv6), |known| known.to(&rules));
+                let needs_ipv6 = self.v6.as_ref().is_some_and(|subnets| !subnets.is_empty());
+                let text = text + &failover_rules::batch(self.uplink.subnet, has_ipv6, needs_ipv6);
                 nft::load_within(&self.netns.file, &text).await?;
                 self.has_uncounted_flows = self.delete_stale_flows(&rules).await;
             }

@@ -21,6 +21,7 @@ use rtnetlink::RouteMessageBuilder;
 
 use super::{
     OpenRouter, Router,
+    arp::ArpSocket,
     wireguard::{self, Wireguard},
 };
 use crate::{
@@ -61,6 +62,8 @@ pub(super) struct Tunnel {
     /// Maps a container's address to its next hop, which is its host.
     ways: BTreeMap<IpAddr, IpAddr>,
     removals: Removals,
+    /// Opened on first use.
+    arp: Option<ArpSocket>,
 }
 
 impl Router {
@@ -158,6 +161,7 @@ impl Router {
                 broken,
                 ways,
                 removals,
+                arp: None,
             });
         }
         // The device lives in the router, but its packets are routed in the namespace whose socket creates it: the
@@ -199,7 +203,7 @@ impl Router {
             _ => failed()(source),
         })?;
         let TunnelEntries { hosts, broken, ways } = TunnelEntries::default();
-        Ok(Tunnel { own, port, wireguard, own_key, keys, index, v6, hosts, broken, ways, removals })
+        Ok(Tunnel { own, port, wireguard, own_key, keys, index, v6, hosts, broken, ways, removals, arp: None })
     }
 }
 
@@ -217,6 +221,13 @@ fn is_of(link: &Link, own: Ipv4Addr, port: u16) -> bool {
 impl Tunnel {
     pub(super) fn index(&self) -> u32 {
         self.index
+    }
+
+    /// The socket for probing other hosts. `netns` is the router's namespace.
+    pub(super) fn arp(&mut self, netns: &fs::File) -> std::io::Result<&ArpSocket> {
+        let open = || ArpSocket::open(netns, self.index, self.own, ADDRESS);
+        let socket = self.arp.take().map_or_else(open, Ok)?;
+        Ok(self.arp.insert(socket))
     }
 
     /// The tunnel's endpoint on the host. `None` if the tunnel is encrypted.

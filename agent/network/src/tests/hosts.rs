@@ -19,7 +19,7 @@ use super::{
 
 pub(super) const WEB: [u8; 4] = [10, 201, 1, 11];
 pub(super) const CLIENT: [u8; 4] = [10, 201, 1, 20];
-const SUBNET6: &str = "fd12:3456:789a::/64";
+pub(super) const SUBNET6: &str = "fd12:3456:789a::/64";
 
 /// One host's directory, given its own address and the other host's.
 pub(super) fn stage(own: Ipv4Addr, other: Ipv4Addr, ways: &[[u8; 4]]) -> Stage {
@@ -414,6 +414,7 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
         answers();
         Line::open(&client, &web, (WEB.into(), 90)).assert_fast(&dir.join("run/router/netns"));
         assert_eq!(network.router.probe().await.unwrap(), None);
+        super::failover::assert_probes_follow_the_link(&network, &there, &client).await;
         assert!(!was_seen(), "it passes the wire as it is");
         // Another agent adopts the existing state.
         let second = Network::open(config(&dir)).await.unwrap();

@@ -1,0 +1,134 @@
+//! The router's part of [`crate::failover`]: which hosts are unresponsive, and which addresses were released.
+
+use std::{collections::BTreeSet, io, net::Ipv4Addr};
+
+use tracing::{info, warn};
+
+use super::{OpenRouter, Router, Routing, failover_rules};
+use crate::{NetworkError, backends, directory::RemoteHosts, netfilter::Netfilter, netns};
+
+impl Router {
+    /// Records how the directory's remote containers differ from the `previous` ones.
+    pub(super) fn track_remote_containers(&self, routing: &mut Routing, previous: &RemoteHosts) {
+        let routes = &routing.directory.remote_hosts.ways;
+        self.release(previous.ways.keys().copied().filter(|address| !routes.contains_key(address)));
+        let peers: BTreeSet<_> = routes.values().copied().collect();
+        let down = routing
+            .directory
+            .remote_hosts
+            .hosts
+            .iter()
+            .filter(|(address, host)| host.silent && peers.contains(address));
+        let down = down.map(|(address, _)| *address).collect();
+        routing.liveness.set_peers(peers, down);
+        if !routes.is_empty() {
+            self.has_peers.notify_one();
+        }
+    }
+
+    /// Waits until this host has routes to containers on other hosts.
+    pub(crate) async fn wait_for_peers(&self) {
+        while self.routing.lock().await.directory.remote_hosts.ways.is_empty() {
+            self.has_peers.notified().await;
+        }
+    }
+
+    /// Reads the replies to earlier probes and sends the next ones. Returns the unresponsive hosts.
+    pub(crate) async fn probe_peers(&self) -> Result<BTreeSet<Ipv4Addr>, NetworkError> {
+        let mut routing = self.routing.lock().await;
+        let (before, failed_before) = (routing.liveness.unresponsive(), routing.liveness.failed().clone());
+        routing.exchange_probes().map_err(NetworkError::Probe)?;
+        self.release(routing.addresses_on(&(routing.liveness.failed() - &failed_before)).into_iter());
+        let after = routing.liveness.unresponsive();
+        for address in before.symmetric_difference(&after) {
+            let Some(node) = routing.directory.remote_hosts.hosts.get(address).map(|host| &host.node) else { continue };
+            match after.contains(address) {
+                true => warn!("{node} ({address}) does not respond; new connections prefer replicas on other hosts"),
+                false => info!("{node} ({address}) responds again"),
+            }
+        }
+        Ok(after)
+    }
+
+    pub(crate) async fn unresponsive_addresses(&self) -> BTreeSet<Ipv4Addr> {
+        self.routing.lock().await.unresponsive_addresses()
+    }
+
+    /// Updates virtual IPs and DNS records. Returns the unresponsive backends that they omit.
+    pub(crate) async fn update_backends(&self) -> Result<BTreeSet<Ipv4Addr>, NetworkError> {
+        let mut routing = self.routing.lock().await;
+        if routing.router.is_some() {
+            // Subnet conflicts have already been reported.
+            self.reconcile(&mut routing).await?;
+        }
+        Ok(backends::replaceable(&routing.directory, &routing.unresponsive_addresses()))
+    }
+
+    pub(super) fn release(&self, addresses: impl Iterator<Item = Ipv4Addr>) {
+        self.released.send_if_modified(|released| {
+            released.extend(addresses);
+            !released.is_empty()
+        });
+    }
+
+    /// Waits for containers to be removed or their host to fail, and returns their addresses.
+    pub(crate) async fn take_released(&self) -> BTreeSet<Ipv4Addr> {
+        self.released.subscribe().wait_for(|released| !released.is_empty()).await.expect("the router owns the sender");
+        self.released.send_replace(BTreeSet::new())
+    }
+
+    /// Those of the addresses that no container has, on any host.
+    pub(crate) async fn unassigned(
+        &self,
+        mut addresses: BTreeSet<Ipv4Addr>,
+    ) -> Result<BTreeSet<Ipv4Addr>, NetworkError> {
+        let local = self
+            .names()
+            .clients()
+            .map_err(NetworkError::file("read DNS settings from", self.config.router_directory()))?;
+        let local: BTreeSet<_> = local.into_values().flat_map(|client| client.addresses).collect();
+        let routing = self.routing.lock().await;
+        addresses
+            .retain(|address| !local.contains(address) && !routing.directory.remote_hosts.ways.contains_key(address));
+        Ok(addresses)
+    }
+
+    /// The addresses on failed hosts, except those that a virtual IP still uses for lack of other backends.
+    pub(crate) async fn failed_addresses(&self) -> BTreeSet<Ipv4Addr> {
+        let routing = self.routing.lock().await;
+        let backends = routing.directory.targets().into_values().flat_map(|target| target.containers).collect();
+        &routing.addresses_on(routing.liveness.failed()) - &backends
+    }
+
+    /// A separate socket in the router, so that a long scan needs no lock, and whether the router has IPv6.
+    pub(crate) async fn open_conntrack(&self) -> Result<Option<(Netfilter, bool)>, NetworkError> {
+        let routing = self.routing.lock().await;
+        let Some(router) = &routing.router else { return Ok(None) };
+        let socket = netns::within(&router.netns.file, Netfilter::open).flatten().map_err(NetworkError::Socket)?;
+        Ok(Some((socket, router.v6.is_some())))
+    }
+}
+
+impl Routing {
+    /// The addresses of the containers on unresponsive hosts.
+    pub(super) fn unresponsive_addresses(&self) -> BTreeSet<Ipv4Addr> {
+        self.addresses_on(&self.liveness.unresponsive())
+    }
+
+    fn addresses_on(&self, hosts: &BTreeSet<Ipv4Addr>) -> BTreeSet<Ipv4Addr> {
+        if hosts.is_empty() {
+            return BTreeSet::new();
+        }
+        let routes = self.directory.remote_hosts.ways.iter();
+        routes.filter(|(_, host)| hosts.contains(host)).map(|(address, _)| *address).collect()
+    }
+
+    fn exchange_probes(&mut self) -> io::Result<()> {
+        let Some(OpenRouter { netns, netfilter, v6, tunnel: Some(tunnel), .. }) = &mut self.router else {
+            return Ok(());
+        };
+        let contacted = failover_rules::contacted_hosts(netfilter, v6.is_some())?;
+        let socket = tunnel.arp(&netns.file)?;
+        self.liveness.next_round(&socket.replies()?, &contacted).into_iter().try_for_each(|host| socket.probe(host))
+    }
+}
