@@ -141,20 +141,20 @@ impl Firewall {
         self.ensure(&mut rules.shared, &mut rules.loaded, wanted).await.map(drop)
     }
 
-    /// The other program, if any, that publishes this port with firewall rules, on this address or on all addresses.
-    pub(crate) async fn publisher(
+    /// Returns a lookup of the other program, if any, that publishes a port on an address or on all addresses.
+    pub(crate) async fn publishers(
         &self,
-        port: u16,
-        protocol: Protocol,
-        address: Option<IpAddr>,
-    ) -> Result<Option<String>, NetworkError> {
-        let address = match address {
-            Some(IpAddr::V4(address)) => Some(address),
-            // IPv4 rules cannot conflict with an IPv6 address.
-            Some(IpAddr::V6(_)) => return Ok(None),
-            None => None,
-        };
-        Ok(self.others().await?.owner(port, protocol, address).map(str::to_owned))
+    ) -> Result<impl Fn(u16, Protocol, Option<IpAddr>) -> Option<String>, NetworkError> {
+        let others = self.others().await?;
+        Ok(move |port, protocol, address| {
+            let address = match address {
+                Some(IpAddr::V4(address)) => Some(address),
+                // IPv4 rules cannot conflict with an IPv6 address.
+                Some(IpAddr::V6(_)) => return None,
+                None => None,
+            };
+            others.owner(port, protocol, address).map(str::to_owned)
+        })
     }
 
     /// Deletes stale conntrack entries, so that UDP clients follow a change of the rules.

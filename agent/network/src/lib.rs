@@ -229,14 +229,9 @@ impl Network {
         self.publish_responsive(wanted.insert(ports.to_vec())).await.map(drop)
     }
 
-    /// The other program, if any, that publishes this port with firewall rules.
-    pub async fn publisher(
-        &self,
-        port: u16,
-        protocol: Protocol,
-        address: Option<IpAddr>,
-    ) -> Result<Option<String>, NetworkError> {
-        self.firewall.publisher(port, protocol, address).await
+    /// Reads the host's firewall once, and returns a lookup of the other program, if any, that publishes a port.
+    pub async fn publishers(&self) -> Result<impl Fn(u16, Protocol, Option<IpAddr>) -> Option<String>, NetworkError> {
+        self.firewall.publishers().await
     }
 
     /// Counts the requests to exactly these tasks, and returns each one's total.

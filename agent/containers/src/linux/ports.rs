@@ -13,14 +13,18 @@ impl LinuxRuntime {
     /// Fails if a port to publish is in use. Publishing it would silently take the traffic from a host process that
     /// listens on it, and if two programs publish it with NAT rules, one gets no traffic.
     pub(super) async fn ports_are_free(&self, assignment: &Assignment) -> Result<(), RuntimeError> {
+        if assignment.ports.is_empty() {
+            return Ok(());
+        }
+        let publishers = self.network.publishers().await;
+        let publisher = publishers.map_err(|error| no_network("read the host's NAT rules", &error))?;
         for port in &assignment.ports {
             let protocol = match port.protocol {
                 Protocol::Tcp => "tcp",
                 Protocol::Udp => "udp",
             };
             let listens = roster_agent_network::listening(port.published, port.protocol);
-            let publisher = self.network.publisher(port.published, port.protocol, port.host_ip).await;
-            let owner = match publisher.map_err(|error| no_network("read the host's NAT rules", &error))? {
+            let owner = match publisher(port.published, port.protocol, port.host_ip) {
                 Some(publisher) => format!("{publisher} already publishes it: stop that"),
                 None if listens.map_err(|error| failed("list the host's ports".to_owned(), error))? => {
                     let listener = roster_agent_network::listener(port.published, port.protocol).ok().flatten();
@@ -50,11 +54,13 @@ impl LinuxRuntime {
         // Ignore errors here. They are reported where they matter, at the next container start.
         let listening = |protocol| roster_agent_network::listening_ports(protocol).unwrap_or_default();
         let (tcp, udp) = (listening(Protocol::Tcp), listening(Protocol::Udp));
+        let publishers = self.network.publishers().await.ok();
+        let publisher = |port: &Publication| publishers.as_ref()?(port.port, port.protocol, port.host_ip);
         let mut withheld = BTreeSet::new();
         let mut ports = Vec::with_capacity(exposure.ports.len());
         for port in &exposure.ports {
             let sockets = if port.protocol == Protocol::Tcp { &tcp } else { &udp };
-            match is_beyond(port) && (sockets.contains(&port.port) || self.has_publisher(port).await) {
+            match is_beyond(port) && (sockets.contains(&port.port) || publisher(port).is_some()) {
                 true => _ = withheld.insert((port.port, port.protocol)),
                 false => ports.push(port.clone()),
             }
@@ -65,10 +71,5 @@ impl LinuxRuntime {
         }
         *known = withheld;
         ports
-    }
-
-    async fn has_publisher(&self, port: &Publication) -> bool {
-        let publisher = self.network.publisher(port.port, port.protocol, port.host_ip).await;
-        publisher.is_ok_and(|publisher| publisher.is_some())
     }
 }

@@ -18,11 +18,11 @@ fn a_port_published_by_another_program_names_its_owner() {
         let two = Network::open(second).await.unwrap();
         let a = attach(&one, "a").await;
         one.publish(&[tcp(8080, &[(a.address, 80)])]).await.unwrap();
-        let publisher = async |network: &Network, port| network.publisher(port, Protocol::Tcp, None).await.unwrap();
+        let publisher = async |network: &Network, port| network.publishers().await.unwrap()(port, Protocol::Tcp, None);
         let owner = publisher(&two, 8080).await.unwrap();
         assert_eq!(owner, "another Roster agent (nftables chain ip roster published_tcp_8080)");
         assert_eq!((publisher(&two, 8081).await, publisher(&one, 8080).await), (None, None));
-        assert_eq!(two.publisher(8080, Protocol::Udp, None).await.unwrap(), None);
+        assert_eq!(two.publishers().await.unwrap()(8080, Protocol::Udp, None), None);
         // Other programs' rules are reread only after they have changed.
         two.publish(&[tcp(9090, &[(a.address, 80)])]).await.unwrap();
         assert_eq!(publisher(&two, 8080).await.unwrap(), owner);
