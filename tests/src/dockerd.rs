@@ -83,10 +83,6 @@ impl Dockerd {
         self.call(&["load", "--input", &archive]).map(drop)
     }
 
-    pub fn pid(&self) -> u32 {
-        self.daemon.id()
-    }
-
     pub fn call(&self, arguments: &[&str]) -> Result<String, String> {
         run(self.command("docker").args(arguments))
     }

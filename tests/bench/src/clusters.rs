@@ -1,6 +1,8 @@
 //! Benchmarks of whole clusters. Each system runs in its own lab, one after the other, on the same disk.
 
-use roster_tests::{drive::Rctl, lab::cluster::TestCluster};
+use std::path::Path;
+
+use roster_tests::{dockerd, drive::Rctl, lab::cluster::TestCluster};
 
 use super::{
     agents,
@@ -9,7 +11,7 @@ use super::{
     median, overlay, plans, recovery,
     repair::{self, Event, Repairs},
     report::{Aim, Better, Row},
-    rolling, spread, swarm,
+    rolling, spread,
     swarms::{self, Swarms},
     wire::Load,
     wireguard, writes,
@@ -27,7 +29,7 @@ pub struct Effort {
 
 impl Effort {
     pub fn full(with_peers: bool) -> Self {
-        Self { kills: 20, cuts: 5, peer: 5, with_peers }
+        Self { kills: 20, cuts: 5, peer: 3, with_peers }
     }
 
     /// Limits the rounds, for a smoke test of the benchmark.
@@ -47,50 +49,49 @@ const TURNS: usize = 15;
 pub fn failover(effort: Effort) -> Result<Vec<Row>, String> {
     let Effort { kills, peer, with_peers, .. } = effort;
     let ours = in_lab(CONTROLLERS, TestCluster::up, |cluster| failover::roster(cluster, kills))?;
-    let alone = [
-        Row::new("failover", "leader's SIGKILL to next write, median", (ours.median()?, "s"), None, Aim::AtMost(1.0)),
-        Row::new("failover", "the same, longest", (ours.most(), "s"), None, Aim::AtMost(2.0)),
-    ];
-    let mut rows = Vec::new();
-    let mut beside = |name: &'static str, theirs: &Rounds| -> Result<(), String> {
-        rows.push(alone[0].beside(name, theirs.median()?));
-        rows.push(alone[1].beside(name, theirs.most()));
-        Ok(())
-    };
-    if with_peers && swarm::is_installed() {
+    let rows = |rounds| median_and_longest("failover", "leader's SIGKILL to next write, median", rounds, [1.0, 2.0]);
+    let mut peers = Vec::new();
+    if with_peers && dockerd::is_installed() {
         let theirs =
             in_lab(CONTROLLERS, TestCluster::hosts, |cluster| failover::swarm(&mut Swarms::start(cluster)?, peer))?;
-        beside("swarm", &theirs)?;
+        peers.push(("swarm", rows(theirs)?));
     }
     if with_peers && etcd::is_installed() {
-        let theirs =
-            in_lab(CONTROLLERS, TestCluster::hosts, |cluster| failover::etcd(&mut Etcd::start(cluster)?, kills))?;
-        beside("etcd", &theirs)?;
+        for (name, options) in [("etcd", &[][..]), ("etcd 500 ms", etcd::ROSTER_TIMERS)] {
+            let theirs = in_lab(CONTROLLERS, TestCluster::hosts, |cluster| {
+                failover::etcd(&mut Etcd::start(cluster, options)?, kills)
+            })?;
+            peers.push((name, rows(theirs)?));
+        }
     }
-    Ok(if rows.is_empty() { alone.into() } else { rows })
+    Ok(Row::compare(rows(ours)?, &peers))
+}
+
+fn median_and_longest(bench: &'static str, metric: &str, rounds: Rounds, aims: [f64; 2]) -> Result<Vec<Row>, String> {
+    let row =
+        |metric, value, most| Row::new(bench, metric, (value, "s"), None, Aim::AtMost(most)).samples(rounds.0.len());
+    Ok(vec![row(metric, rounds.median()?, aims[0]), row("the same, longest", rounds.most(), aims[1])])
 }
 
 /// From the moment a host is cut off to all of its tasks running elsewhere.
 pub fn cut(effort: Effort) -> Result<Vec<Row>, String> {
     let Effort { cuts, peer, with_peers, .. } = effort;
     let ours = in_lab(HOSTS, TestCluster::up, |cluster| failover::roster_cut(cluster, "770021", REPLICAS, cuts))?;
-    let mut rows = vec![
-        Row::new("cut", "host cut off to its tasks elsewhere, median", (ours.median()?, "s"), None, Aim::AtMost(3.5)),
-        Row::new("cut", "the same, longest", (ours.most(), "s"), None, Aim::AtMost(5.0)),
-    ];
-    if with_peers && swarm::is_installed() {
+    let rows = |rounds| median_and_longest("cut", "host cut off to its tasks elsewhere, median", rounds, [3.5, 5.0]);
+    let mut peers = Vec::new();
+    if with_peers && dockerd::is_installed() {
         let theirs = in_lab(HOSTS, TestCluster::hosts, |cluster| {
             failover::swarm_cut(cluster, &Swarms::start(cluster)?, "770022", REPLICAS, peer)
         })?;
-        rows = vec![rows[0].beside("swarm", theirs.median()?), rows[1].beside("swarm", theirs.most())];
+        peers.push(("swarm", rows(theirs)?));
     }
-    Ok(rows)
+    Ok(Row::compare(rows(ours)?, &peers))
 }
 
 /// From SIGKILL of the only replica until its replacement answers through another host.
-pub fn recovery(effort: Effort) -> Result<Vec<Row>, String> {
-    const ROUNDS: usize = 9;
-    in_lab(HOSTS, TestCluster::up, |cluster| recovery::measure(cluster, ROUNDS.min(effort.kills)))
+pub fn recovery(programs: &Path, rounds: usize) -> Result<Vec<Row>, String> {
+    let start = |hosts, controllers| TestCluster::up_of(hosts, controllers, programs);
+    in_lab(HOSTS, start, |cluster| recovery::measure(cluster, rounds))
 }
 
 /// Write throughput and latency, with clients that do nothing else.
@@ -101,7 +102,7 @@ pub fn writes(effort: Effort) -> Result<Vec<Row>, String> {
     let ours = in_lab(CONTROLLERS, TestCluster::up, |cluster| measure(&|clients| writes::roster(cluster, clients)))?;
     let theirs = if effort.with_peers && etcd::is_installed() {
         let theirs = in_lab(CONTROLLERS, TestCluster::hosts, |cluster| {
-            let etcd = Etcd::start(cluster)?;
+            let etcd = Etcd::start(cluster, &[])?;
             measure(&|clients| writes::etcd(cluster, &etcd, clients))
         })?;
         theirs.into_iter().map(Some).collect()
@@ -146,7 +147,7 @@ pub fn overlay(effort: Effort) -> Result<Vec<Row>, String> {
     const SWARM_ALONE: usize = 5;
     const INGRESS: usize = 6;
     let cluster = TestCluster::up(2, 1);
-    let kinds = [true, false].into_iter().filter(|_| effort.with_peers && swarm::is_installed());
+    let kinds = [true, false].into_iter().filter(|_| effort.with_peers && dockerd::is_installed());
     let peers: Vec<_> = kinds.map(|iptables| (TestCluster::hosts(2, 1), iptables)).collect();
     let swarms = peers.iter().map(|(peer, iptables)| Swarms::with_iptables(peer, *iptables));
     let swarms = swarms.collect::<Result<Vec<_>, _>>()?;
@@ -221,6 +222,7 @@ pub fn encrypted(effort: Effort) -> Result<Vec<Row>, String> {
         let (metric, aim, [ours, theirs]) = ("TCP between containers of two hosts", 0.85, megabits);
         Ok(vec![if theirs.is_empty() {
             Row::more("encrypted", metric, (median(ours).ok_or("no rounds")?, "Mb"), None, aim)
+                .samples(TURNS.min(effort.kills))
         } else {
             Row::in_turns("encrypted", metric, (&ours, "Mb"), ("wg", &theirs), Better::More, aim)
         }])
@@ -236,7 +238,7 @@ pub fn rolling(effort: Effort, rarer: u32) -> Result<Vec<Row>, String> {
         row("the same, through each of 3 hosts", count.rate, "/s", Aim::Stated),
         row("of these, failed", count.failed as f64, "", Aim::AtMost(0.0)),
     ];
-    if effort.with_peers && swarm::is_installed() && swarms::has_ingress() {
+    if effort.with_peers && dockerd::is_installed() && swarms::has_ingress() {
         let count = in_lab_of(3, 1, TestCluster::hosts, |cluster| rolling::swarm(cluster, REPLICAS, rarer))?;
         rows.push(row("requests while Swarm updates them once", count.sent as f64, "", Aim::Stated));
         rows.push(row("the same, through each of 3 hosts", count.rate, "/s", Aim::Stated));
@@ -257,7 +259,10 @@ pub fn names(effort: Effort) -> Result<Vec<Row>, String> {
     let mut took = in_lab_of(50, 1, TestCluster::up, |cluster| overlay::found_by_name(cluster, effort.kills))?;
     took.sort_by(f64::total_cmp);
     let p99 = took.get(took.len() * 99 / 100).ok_or("no rounds")?;
-    Ok(vec![Row::new("names", "running to found by name, 50 hosts, p99", (*p99, "s"), None, Aim::AtMost(0.3))])
+    Ok(vec![
+        Row::new("names", "running to found by name, 50 hosts, p99", (*p99, "s"), None, Aim::AtMost(0.3))
+            .samples(took.len()),
+    ])
 }
 
 /// The work of one host among 250 when a service changes.
@@ -265,7 +270,7 @@ pub fn routes() -> Result<Vec<Row>, String> {
     let change = in_lab_of(1, 1, TestCluster::up, overlay::change)?;
     let row = |metric, value, unit, most| Row::new("routes", metric, (value, unit), None, Aim::AtMost(most));
     Ok(vec![
-        row("1 change, 5,000 replicas on 250 hosts", change.took, "ms", 50.0),
+        row("1 change, 5,000 replicas on 250 hosts", change.took, "ms", 50.0).samples(2 * overlay::CHANGES),
         row("the agent's resident memory", change.memory, "MiB", 40.0),
     ])
 }
@@ -298,7 +303,9 @@ pub fn repair(effort: Effort) -> Result<Vec<Row>, String> {
                     *longest = longest.max(repairs.after(*event)?);
                 }
             }
-            let row = |(longest, (metric, _))| Row::new("repair", metric, (longest, "s"), None, Aim::AtMost(2.0));
+            let row = |(longest, (metric, _))| {
+                Row::new("repair", metric, (longest, "s"), None, Aim::AtMost(2.0)).samples(rounds)
+            };
             rows.extend(longest.into_iter().zip(events.iter().copied()).map(row));
         }
         Ok(rows)
@@ -321,7 +328,7 @@ pub fn plan() -> Result<Vec<Row>, String> {
         let measured = plans::measure(nodes, tasks_each)?;
         took.push((nodes, measured.node_lost));
         let aim = if nodes == 1_000 { Aim::AtMost(15.0) } else { Aim::Stated };
-        rows.push(Row::new("plan", name, (measured.node_lost, "ms"), None, aim));
+        rows.push(Row::new("plan", name, (measured.node_lost, "ms"), None, aim).samples(plans::ROUNDS.min(nodes / 4)));
         if nodes == 1_000 {
             rows.push(Row::new(
                 "plan",
@@ -330,10 +337,16 @@ pub fn plan() -> Result<Vec<Row>, String> {
                 None,
                 Aim::AtMost(50.0),
             ));
-            rows.push(Row::new("plan", "nothing to do, 1,000 nodes", (measured.at_rest, "ms"), None, Aim::AtMost(5.0)));
+            rows.push(
+                Row::new("plan", "nothing to do, 1,000 nodes", (measured.at_rest, "ms"), None, Aim::AtMost(5.0))
+                    .samples(plans::ROUNDS),
+            );
         }
         if nodes == 5_000 {
-            rows.push(Row::new("plan", "nothing to do, 5,000 nodes", (measured.at_rest, "ms"), None, Aim::Stated));
+            rows.push(
+                Row::new("plan", "nothing to do, 5,000 nodes", (measured.at_rest, "ms"), None, Aim::Stated)
+                    .samples(plans::ROUNDS),
+            );
         }
     }
     let progress = plans::growth(took[1], took[4]);

@@ -1,13 +1,16 @@
 //! The controller's memory while replicas crash and are restarted without a delay.
 
 use std::{
-    fs, thread,
+    thread,
     time::{Duration, Instant},
 };
 
 use roster_tests::{cluster::Cluster, drive::Rctl};
 
-use super::report::{Aim, Row};
+use super::{
+    report::{Aim, Row},
+    weight,
+};
 
 const SPEC: &str = "name: bench\nservices:\n  s: {image: roster-hello, network_mode: none, \
                     command: [sh, -c, 'exit 1'], deploy: {replicas: 6, restart_policy: {delay: 0s}}}\n";
@@ -28,16 +31,9 @@ pub fn measure() -> Result<Vec<Row>, String> {
             return Err(format!("only {restarts} of {RESTARTS} restarts after {TIMEOUT:?}"));
         }
         thread::sleep(SAMPLE_INTERVAL);
-        peak = peak.max(heap(controller).ok_or("cannot read the controller's memory usage")?);
+        peak = peak.max(weight::total(&[controller], "Anonymous"));
         restarts = cluster.tasks().iter().filter_map(|task| task["restarts"].as_u64()).sum();
     }
     cluster.down();
     Ok(vec![Row::new("crashes", "controller's peak heap, 40,000 restarts", (peak, "MiB"), None, Aim::AtMost(64.0))])
-}
-
-/// The process's resident anonymous memory, in MiB: proc_pid_status(5).
-fn heap(pid: u32) -> Option<f64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let field = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
-    field.split_whitespace().next()?.parse::<f64>().ok().map(|kib| kib / 1024.0)
 }

@@ -10,10 +10,13 @@ use serde_json::Value;
 
 const CLIENTS: u16 = 2379;
 const PEERS: u16 = 2380;
+/// Roster's election timeout; etcd's default is 1,000 ms. Both send a heartbeat every 100 ms.
+pub const ROSTER_TIMERS: &[&str] = &["--election-timeout=500"];
 
 #[derive(Debug)]
 pub struct Etcd<'a> {
     cluster: &'a TestCluster,
+    options: &'a [&'a str],
     members: Vec<Option<Child>>,
 }
 
@@ -26,8 +29,8 @@ fn url(host: &Host, port: u16) -> String {
 }
 
 impl<'a> Etcd<'a> {
-    pub fn start(cluster: &'a TestCluster) -> Result<Self, String> {
-        let mut etcd = Self { cluster, members: cluster.lab.hosts.iter().map(|_| None).collect() };
+    pub fn start(cluster: &'a TestCluster, options: &'a [&'a str]) -> Result<Self, String> {
+        let mut etcd = Self { cluster, options, members: cluster.lab.hosts.iter().map(|_| None).collect() };
         for number in 0..etcd.members.len() {
             etcd.start_member(number)?;
         }
@@ -41,6 +44,7 @@ impl<'a> Etcd<'a> {
         let cluster: Vec<String> = hosts.iter().map(|host| format!("{}={}", host.name, url(host, PEERS))).collect();
         let mut command = host.command("etcd").map_err(|error| error.to_string())?;
         command
+            .args(self.options)
             .args(["--name", &host.name, "--data-dir"])
             .arg(host.data.join("etcd"))
             .args(["--listen-client-urls", &url(host, CLIENTS), "--advertise-client-urls", &url(host, CLIENTS)])

@@ -33,7 +33,8 @@ pub fn measure(with_peers: bool, rounds: Option<usize>) -> Result<Vec<Row>, Stri
     let url = format!("http://{}/", server.address);
 
     let (mut rates, mut late) = (Vec::new(), Vec::new());
-    for _ in 0..rounds.unwrap_or(ROUNDS).min(ROUNDS) {
+    let rounds = rounds.unwrap_or(ROUNDS).min(ROUNDS);
+    for _ in 0..rounds {
         let (answered, _) = load(&ours, &url, "max")?;
         let rate = answered as f64 / f64::from(SECONDS);
         rates.push(rate);
@@ -49,11 +50,15 @@ pub fn measure(with_peers: bool, rounds: Option<usize>) -> Result<Vec<Row>, Stri
         .map(|(name, _, theirs)| Row::in_turns("load", metric, (&rates, "/s"), (name, theirs), Better::More, 1.0))
         .collect();
     if rows.is_empty() {
-        rows.push(Row::new("load", metric, (median(rates).unwrap_or(f64::NAN), "/s"), None, Aim::Stated));
+        rows.push(
+            Row::new("load", metric, (median(rates).unwrap_or(f64::NAN), "/s"), None, Aim::Stated).samples(rounds),
+        );
     }
     // Other load on the CPU only adds delay, so the best round reflects the generator itself.
     let late = late.into_iter().fold(f64::NAN, f64::min);
-    rows.push(Row::new("load", "sent late at half of that rate, p99", (late, "ms"), None, Aim::AtMost(0.2)));
+    rows.push(
+        Row::new("load", "sent late at half of that rate, p99", (late, "ms"), None, Aim::AtMost(0.2)).samples(rounds),
+    );
     Ok(rows)
 }
 

@@ -23,6 +23,7 @@ use tempfile::TempDir;
 use super::{
     median,
     report::{Aim, Better, Row},
+    runtimes::which,
 };
 
 const BUILDS: usize = 7;
@@ -60,9 +61,10 @@ fn timed(command: &mut Command) -> Result<f64, String> {
     Ok(began.elapsed().as_secs_f64())
 }
 
-/// Uses the BuildKit in dockerd, for which Debian's client needs no plugin.
+/// Uses the BuildKit in dockerd, through the buildx plugin. Only Debian 12's client works without it.
 fn docker_build(docker: &Dockerd, directory: &Path) -> Command {
-    let mut command = docker.command("/usr/bin/docker");
+    let mut command =
+        docker.command(if which("docker-buildx").is_some() { "docker-buildx" } else { "/usr/bin/docker" });
     command.env("DOCKER_BUILDKIT", "1").args(["build", "-q", "--network=none", "-t", "app"]).arg(directory);
     command
 }
@@ -149,14 +151,15 @@ pub fn build(docker: Option<&Dockerd>, rounds: Option<usize>) -> Result<Vec<Row>
     let [cold, changed, same] = took;
     let row = |metric, (ours, theirs): &(Vec<f64>, Vec<f64>), times| match docker {
         Some(_) => Row::in_turns("build", metric, (ours, "s"), ("docker", theirs), Better::Less, times),
-        None => Row::new("build", metric, (median(ours.clone()).unwrap_or(f64::NAN), "s"), None, Aim::Times(times)),
+        None => Row::new("build", metric, (median(ours.clone()).unwrap_or(f64::NAN), "s"), None, Aim::Times(times))
+            .samples(ours.len()),
     };
     let again = (median(same.0).unwrap_or(f64::NAN), "s");
     let beside = docker.and(median(same.1)).map(|theirs| ("docker", theirs));
     Ok(vec![
         row("three stages, all new", &cold, 1.0),
         row("one source file changed", &changed, 2.0),
-        Row::new("build", "nothing changed", again, beside, Aim::AtMost(0.3)),
+        Row::new("build", "nothing changed", again, beside, Aim::AtMost(0.3)).samples(cold.0.len()),
     ])
 }
 
@@ -245,8 +248,8 @@ pub fn unpack(docker: Option<&Dockerd>, rounds: Option<usize>) -> Result<Vec<Row
     cluster.down();
     let metric = "a layer of 300 MB, compressed with gzip";
     if docker.is_none() {
-        let ours = (median(ours).unwrap_or(f64::NAN), "s");
-        return Ok(vec![Row::new("unpack", metric, ours, None, Aim::Times(1.2))]);
+        let value = (median(ours.clone()).unwrap_or(f64::NAN), "s");
+        return Ok(vec![Row::new("unpack", metric, value, None, Aim::Times(1.2)).samples(ours.len())]);
     }
     let row = |peer, theirs: &[f64]| Row::in_turns("unpack", metric, (&ours, "s"), (peer, theirs), Better::Less, 1.2);
     Ok(vec![row("docker", &dockers), row("ctr", &containerds)])

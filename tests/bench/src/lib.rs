@@ -1,14 +1,15 @@
 //! The benchmarks of `deploy/bench`: the real release binaries, compared in the same run with another system (the peer)
 //! where there is one. `docs/performance.md` has the results.
 //!
-//! [`roster`] and [`swarm`] drive the two orchestrators, [`etcd`] is the peer for the replicated log, and [`runtimes`]
-//! compares the OCI runtimes. Most other modules are one benchmark each, and [`report`] defines the printed rows.
+//! [`orchestrators`] compares whole systems on one host, [`swarms`] and [`etcd`] are the peers in a cluster, and
+//! [`runtimes`] compares the OCI runtimes. Most other modules are one benchmark each, and [`report`] defines the rows.
 //!
 //! Running containers are counted in the kernel's process list, never in a system's own store. Absolute times drift
 //! with the machine, so compare the ratio to the peer of the same run.
 
 pub mod agents;
 pub mod bare;
+pub mod churn;
 pub mod clusters;
 pub mod crash_loop;
 pub mod docker_cli;
@@ -17,9 +18,12 @@ pub mod etcd;
 pub mod failover;
 pub mod generators;
 pub mod images;
+pub mod orchestrators;
+pub mod outage;
 pub mod overlay;
 pub mod page;
 pub mod plans;
+pub mod ports;
 pub mod probes;
 pub mod recovery;
 pub mod repair;
@@ -30,7 +34,6 @@ pub mod runtimes;
 pub mod service;
 pub mod spread;
 pub mod subnets;
-pub mod swarm;
 pub mod swarms;
 pub mod volume_moves;
 pub mod web_server;

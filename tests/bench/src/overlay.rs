@@ -236,7 +236,7 @@ pub fn found_by_name(cluster: &TestCluster, rounds: usize) -> Result<Vec<f64>, S
 const HOSTS: usize = 250;
 const SERVICES: usize = 250;
 const REPLICAS: usize = 20;
-const CHANGES: usize = 20;
+pub const CHANGES: usize = 20;
 
 /// The cost of one change to one service, for one host among many.
 #[derive(Debug)]

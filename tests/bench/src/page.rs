@@ -28,6 +28,8 @@ use crate::{
 const HOSTS: usize = 50;
 const SERVICES: usize = 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The times of `bench.js` are medians of this many rounds.
+const BROWSER_ROUNDS: usize = 5;
 const IDLE: Duration = Duration::from_secs(10);
 
 pub fn measure() -> Result<Vec<Row>, String> {
@@ -111,7 +113,8 @@ fn in_browser(
             Some("change") => ("from a change until it is painted", (figure, "ms"), 200.0),
             _ => ("rctl's CPU with an idle tab", (weight::cpu_percent(&[ui.pid()], IDLE), "%"), 1.0),
         };
-        rows.push(Row::new(bench, metric, value, None, Aim::AtMost(most)));
+        let samples = if value.1 == "ms" { BROWSER_ROUNDS } else { 1 };
+        rows.push(Row::new(bench, metric, value, None, Aim::AtMost(most)).samples(samples));
         Value::Null
     });
     if passed { Ok(rows) } else { Err("the browser script failed".to_owned()) }

@@ -21,7 +21,7 @@ use super::median;
 
 /// Number of nodes and tasks per node, up to the maximum that a cluster may have.
 pub const SIZES: [(usize, usize); 6] = [(10, 20), (100, 20), (500, 20), (1_000, 20), (2_500, 20), (5_000, 10)];
-const ROUNDS: usize = 9;
+pub const ROUNDS: usize = 9;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Took {

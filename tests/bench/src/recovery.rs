@@ -11,6 +11,7 @@ use super::{
     service::{self, Client, PUBLISHED},
 };
 
+pub const ROUNDS: usize = 9;
 const MARKER: &str = "770041";
 /// The times that a client observes, each from the SIGKILL.
 const OBSERVED: [&str; 3] = [
@@ -32,7 +33,8 @@ const STEPS: [(&str, &str); 6] = [
 pub fn measure(cluster: &TestCluster, rounds: usize) -> Result<Vec<Row>, String> {
     cluster.apply(&service::spec(MARKER, PUBLISHED));
     let times = (0..rounds).map(|_| kill_once(cluster)).collect::<Result<Vec<_>, _>>()?;
-    let row = |metric, milliseconds| Row::new("recovery", metric, (milliseconds, "ms"), None, Aim::Stated);
+    let row =
+        |metric, milliseconds| Row::new("recovery", metric, (milliseconds, "ms"), None, Aim::Stated).samples(rounds);
     let mut rows = Vec::new();
     for (index, metric) in OBSERVED.into_iter().enumerate() {
         rows.push(row(metric, median(times.iter().map(|round| round[index] * 1000.0).collect()).ok_or("no rounds")?));

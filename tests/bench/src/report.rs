@@ -23,11 +23,14 @@ pub enum Better {
 #[derive(Clone, Debug, Serialize)]
 pub struct Row {
     pub bench: &'static str,
-    pub metric: &'static str,
+    pub metric: String,
     pub value: f64,
     pub unit: &'static str,
+    /// The number of measurements behind the value.
+    pub samples: usize,
     pub peer: Option<&'static str>,
     pub peer_value: Option<f64>,
+    pub peer_samples: Option<usize>,
     /// How many times better than the peer.
     pub ratio: Option<f64>,
     pub aim: String,
@@ -39,7 +42,7 @@ impl Row {
     /// A row for a metric where lower is better.
     pub fn new(
         bench: &'static str,
-        metric: &'static str,
+        metric: &str,
         (value, unit): (f64, &'static str),
         peer: Option<(&'static str, f64)>,
         aim: Aim,
@@ -52,7 +55,9 @@ impl Row {
         };
         Self {
             bench,
-            metric,
+            metric: metric.to_owned(),
+            samples: 1,
+            peer_samples: peer.map(|_| 1),
             value,
             unit,
             peer: peer.map(|(name, _)| name),
@@ -66,7 +71,7 @@ impl Row {
     /// A row for a metric where higher is better. The target is `times` the peer's value.
     pub fn more(
         bench: &'static str,
-        metric: &'static str,
+        metric: &str,
         measured: (f64, &'static str),
         peer: Option<(&'static str, f64)>,
         times: f64,
@@ -80,7 +85,7 @@ impl Row {
     /// each round.
     pub fn in_turns(
         bench: &'static str,
-        metric: &'static str,
+        metric: &str,
         (values, unit): (&[f64], &'static str),
         (peer, theirs): (&'static str, &[f64]),
         better: Better,
@@ -93,7 +98,7 @@ impl Row {
         let ratio = middle(values.iter().zip(theirs).map(of_turn).collect());
         let peer = Some((peer, middle(theirs.to_vec())));
         let row = Self::new(bench, metric, (middle(values.to_vec()), unit), peer, Aim::Times(times));
-        Self { ratio: Some(ratio), met: Some(ratio >= times), ..row }
+        Self { ratio: Some(ratio), met: Some(ratio >= times), ..row.samples(values.len()) }
     }
 
     /// The same row without a target.
@@ -101,9 +106,28 @@ impl Row {
         Self { aim: "-".to_owned(), met: None, ..self }
     }
 
-    /// The same row with a peer's value. This does not change whether an absolute target is met.
-    pub fn beside(&self, peer: &'static str, value: f64) -> Self {
-        Self { peer: Some(peer), peer_value: Some(value), ratio: Some(value / self.value), ..self.clone() }
+    /// The same row with this sample size, also for its peer.
+    pub fn samples(self, samples: usize) -> Self {
+        Self { samples, peer_samples: self.peer.map(|_| samples), ..self }
+    }
+
+    /// Repeats each row for every peer that has the same metric. Lower is better, and targets stay as they are.
+    pub fn compare(ours: Vec<Self>, peers: &[(&'static str, Vec<Self>)]) -> Vec<Self> {
+        let with_peers = |row: Self| {
+            let beside = |(peer, rows): &(&'static str, Vec<Self>)| {
+                let theirs = rows.iter().find(|theirs| theirs.metric == row.metric)?;
+                Some(Self {
+                    peer: Some(peer),
+                    peer_value: Some(theirs.value),
+                    peer_samples: Some(theirs.samples),
+                    ratio: Some(theirs.value / row.value).filter(|ratio| ratio.is_finite()),
+                    ..row.clone()
+                })
+            };
+            let rows: Vec<Self> = peers.iter().filter_map(beside).collect();
+            if rows.is_empty() { vec![row] } else { rows }
+        };
+        ours.into_iter().flat_map(with_peers).collect()
     }
 }
 
@@ -119,19 +143,21 @@ pub fn print(rows: &[Row], json: bool) {
         return;
     }
     println!(
-        "{:<9} {:<44} {:>10} {:<3} {:>7} {:>10} {:>7}  {:<10} MET",
-        "BENCH", "METRIC", "VALUE", "", "PEER", "VALUE", "RATIO", "AIM"
+        "{:<9} {:<44} {:>10} {:<3} {:>4} {:>11} {:>10} {:>4} {:>7}  {:<10} MET",
+        "BENCH", "METRIC", "VALUE", "", "N", "PEER", "VALUE", "N", "RATIO", "AIM"
     );
     for row in rows {
         let number = |value: Option<f64>| value.map_or_else(|| "-".to_owned(), |value| format!("{value:.2}"));
         println!(
-            "{:<9} {:<44} {:>10.2} {:<3} {:>7} {:>10} {:>7}  {:<10} {}",
+            "{:<9} {:<44} {:>10.2} {:<3} {:>4} {:>11} {:>10} {:>4} {:>7}  {:<10} {}",
             row.bench,
             row.metric,
             row.value,
             row.unit,
+            row.samples,
             row.peer.unwrap_or("-"),
             number(row.peer_value),
+            row.peer_samples.map_or_else(|| "-".to_owned(), |samples| samples.to_string()),
             number(row.ratio),
             row.aim,
             match row.met {

@@ -1,19 +1,14 @@
-//! Roster's side of the benchmarks on one host: a test cluster that runs the binaries in this program's directory.
+//! The benchmarks on one host that have no peer, in a test cluster with the binaries in this program's directory.
 //!
 //! Times are in seconds. Unless stated otherwise, they end when every new replica has answered at the published port.
 
 use std::{
-    fs::File,
     net::Ipv4Addr,
     path::Path,
     thread::sleep,
     time::{Duration, Instant},
 };
 
-use nix::{
-    fcntl::{FcntlArg, fcntl},
-    libc::{F_UNLCK, F_WRLCK, SEEK_SET, flock},
-};
 use roster_tests::{
     cluster::Cluster,
     drive::Rctl,
@@ -21,8 +16,8 @@ use roster_tests::{
 };
 
 use super::{
-    RESTART_WINDOW, kill_to_replacement, median, median_of,
-    service::{self, Client, NO_NETWORK, PUBLISHED},
+    median, median_of,
+    service::{self, Client, PUBLISHED},
     sick_to_replacement,
 };
 
@@ -61,7 +56,7 @@ fn remove(cluster: &Cluster, marker: &str, others: usize) -> Result<(), String> 
     wait_for_quiet(cluster, others)
 }
 
-/// Waits until the previous round's containers are cleaned up, as Swarm's rounds do, so that no round pays for another.
+/// Waits until the previous round's containers are cleaned up, so that no round pays for another.
 fn wait_for_quiet(cluster: &Cluster, containers: usize) -> Result<(), String> {
     let entries = |directory: &str| std::fs::read_dir(cluster.path(directory)).map_or(0, Iterator::count);
     wait_for(|| (entries("agent/containers") == containers && entries("agent/trash") == 0).then_some(()))
@@ -69,7 +64,7 @@ fn wait_for_quiet(cluster: &Cluster, containers: usize) -> Result<(), String> {
 }
 
 /// Calls `measure` while `replicas` containers run and are served, with the time that they took to get there.
-pub fn with_running<T>(
+fn with_running<T>(
     cluster: &Cluster,
     marker: &str,
     replicas: usize,
@@ -79,18 +74,6 @@ pub fn with_running<T>(
     let measured = measure(running + client(cluster).wait_for_new(replicas)?)?;
     remove(cluster, marker, 0)?;
     Ok(measured)
-}
-
-/// One apply to a host without containers.
-pub fn apply(cluster: &Cluster, marker: &str, replicas: usize) -> Result<f64, String> {
-    with_running(cluster, marker, replicas, Ok)
-}
-
-/// One apply of one replica without a network, until its process runs.
-pub fn apply_without_network(cluster: &Cluster, marker: &str) -> Result<f64, String> {
-    let running = start(cluster, marker, 1, &deploy(1, NO_NETWORK))?;
-    remove(cluster, marker, 0)?;
-    Ok(running)
 }
 
 pub fn scale(cluster: &Cluster, marker: &str, from: usize, to: usize, rounds: usize) -> Result<f64, String> {
@@ -138,7 +121,7 @@ pub fn update(
 /// Time to start one more service, alone and alongside `others` services that each have one replica on the same
 /// network.
 pub fn one_more(cluster: &Cluster, marker: &str, others: usize, rounds: usize) -> Result<(f64, f64), String> {
-    let alone = median_of(rounds, || apply(cluster, marker, 1))?;
+    let alone = median_of(rounds, || with_running(cluster, marker, 1, Ok))?;
     let services: String = (0..others)
         .map(|number| {
             format!(
@@ -157,35 +140,6 @@ pub fn one_more(cluster: &Cluster, marker: &str, others: usize, rounds: usize) -
     run(&mut cluster.rctl_command(&["rm", "others"]))?;
     wait_for_quiet(cluster, 0)?;
     Ok((alone, beside_others))
-}
-
-/// One SIGKILL of the host's only container, with a restart delay of 0.
-pub fn restart(cluster: &Cluster, marker: &str) -> Result<f64, String> {
-    restart_after(cluster, marker, &deploy(1, PUBLISHED), SETTLE)
-}
-
-/// The same with the default restart policy, after the task has run for the policy's whole window.
-pub fn restart_with_defaults(cluster: &Cluster, marker: &str) -> Result<f64, String> {
-    restart_after(cluster, marker, PUBLISHED, RESTART_WINDOW)
-}
-
-fn restart_after(cluster: &Cluster, marker: &str, settings: &str, uptime: Duration) -> Result<f64, String> {
-    let mut client = client(cluster);
-    start(cluster, marker, 1, settings)?;
-    client.wait_for_new(1)?;
-    sleep(uptime);
-    let took = kill_to_replacement(marker)?.seconds + client.wait_for_new(1)?;
-    remove(cluster, marker, 0)?;
-    Ok(took)
-}
-
-/// Like [`restart`] without a network, until the replacement's process runs.
-pub fn restart_without_network(cluster: &Cluster, marker: &str) -> Result<f64, String> {
-    start(cluster, marker, 1, &deploy(1, NO_NETWORK))?;
-    sleep(SETTLE);
-    let took = kill_to_replacement(marker)?.seconds;
-    remove(cluster, marker, 0)?;
-    Ok(took)
 }
 
 /// Times from when the probe starts to fail until the replacement runs, and until it answers.
@@ -208,16 +162,4 @@ pub fn health(cluster: &Cluster, marker: &str, flag: &Path, rounds: usize) -> Re
     })?;
     remove(cluster, marker, 0)?;
     Ok((running, median(answering).ok_or("no rounds")?))
-}
-
-/// The PIDs of the controller, the agent, and the DNS server, which holds the lock in the router's directory.
-pub fn daemons(cluster: &Cluster) -> Result<Vec<u32>, String> {
-    let path = cluster.path("agent-run").join("router/lock");
-    let file = File::open(&path).map_err(|error| format!("{}: {error}", path.display()))?;
-    let mut lock = flock { l_type: F_WRLCK as i16, l_whence: SEEK_SET as i16, l_start: 0, l_len: 0, l_pid: 0 };
-    fcntl(&file, FcntlArg::F_GETLK(&mut lock)).map_err(|error| format!("{}: {error}", path.display()))?;
-    if i32::from(lock.l_type) == F_UNLCK {
-        return Err("the DNS server does not run".to_owned());
-    }
-    Ok(cluster.controller_pid().into_iter().chain(cluster.agent_pid()).chain([lock.l_pid.unsigned_abs()]).collect())
 }

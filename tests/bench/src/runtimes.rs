@@ -1,10 +1,11 @@
 //! One container that runs `/bin/true`: roster-runtime compared with Debian's runc and crun, and with the bare
 //! syscalls.
 //!
-//! All use the same bundle: five namespaces, pids, memory and CPU limits, and the default seccomp profile. The runs are
-//! interleaved and compared within a round, so that background load affects all equally: a machine's speed can change
-//! by half within a minute. Each runtime runs a whole series at a time, so that its effect on caches and kernel locks
-//! does not help or hurt another. (Moving a process between v1 cgroups keeps those locks warm for a while.)
+//! All use the same bundle: five namespaces, pids, memory and CPU limits, and the default seccomp profile or none.
+//!
+//! The runs are interleaved and compared within a round, so that background load affects all equally: a machine's speed
+//! can change by half within a minute. Each runtime runs a whole series at a time, so that its effect on caches and
+//! kernel locks does not help or hurt another. (Moving a process between v1 cgroups keeps those locks warm for a while.)
 
 use std::{
     fs,
@@ -17,7 +18,11 @@ use std::{
 use nix::{
     mount::{MntFlags, MsFlags, mount, umount2},
     sched::{CloneFlags, unshare},
-    sys::signal::{Signal, kill},
+    sys::{
+        resource::{UsageWho, getrusage},
+        signal::{Signal, kill},
+        time::TimeValLike,
+    },
     unistd::Pid,
 };
 use oci_spec::runtime::{Capability, LinuxSeccomp, Spec};
@@ -26,59 +31,49 @@ use roster_tests::processes::wait_for;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::bare::Bare;
+use super::{
+    bare::Bare,
+    environment, median,
+    report::{Aim, Better, Row},
+};
 
 /// Longer than the kernel's deferred cleanup after a container, in which a worker tears down the network namespace.
 const SETTLING: Duration = Duration::from_millis(100);
 /// Number of back-to-back series. The first start of a series is not counted, so each counted start follows one of the
 /// same runtime.
-const SERIES: usize = 30;
+pub const SERIES: usize = 15;
 const IN_A_SERIES: usize = 10;
 /// Longer than it takes the kernel's cgroup migration locks to go cold.
 const IDLE: Duration = Duration::from_millis(120);
-const IDLE_ROUNDS: usize = 40;
 /// Number of containers that concurrent workers create.
 const MANY: usize = 200;
 const WORKERS: usize = 8;
-const RATES: usize = 7;
+const RATES: usize = 3;
 const HELD: [Capability; 5] =
     [Capability::Chown, Capability::Kill, Capability::NetBindService, Capability::Setgid, Capability::Setuid];
 const PEERS: [&str; 2] = ["runc", "crun"];
 
-/// Milliseconds per start, for each round.
-#[derive(Clone, Debug, Default)]
-pub struct Starts {
-    pub back_to_back: Vec<f64>,
-    pub after_idling: Vec<f64>,
-}
+const METRICS: [(&str, &str, Better); 7] = [
+    ("run /bin/true, wall time", "ms", Better::Less),
+    ("the same after an idle pause", "ms", Better::Less),
+    ("run /bin/true, CPU time", "ms", Better::Less),
+    ("without seccomp, wall time", "ms", Better::Less),
+    ("without seccomp, CPU time", "ms", Better::Less),
+    ("peak memory of the runtime", "MB", Better::Less),
+    ("200 with 8 workers", "/s", Better::More),
+];
 
-/// The results of one runtime.
-#[derive(Clone, Debug)]
-pub struct Took {
-    pub name: &'static str,
-    pub starts: Starts,
-    /// Containers per second with [`WORKERS`], for each round.
-    pub rates: Vec<f64>,
-    /// Peak memory of the runtime process, in MB.
-    pub peak_memory: f64,
-}
+/// The value of each round, for each of the [`METRICS`].
+type Samples = [Vec<f64>; METRICS.len()];
 
-#[derive(Debug)]
-pub struct Measured {
-    pub ours: Took,
-    pub peers: Vec<Took>,
-    /// The results of the bare syscalls.
-    pub floor: Starts,
-    /// Back-to-back runs of roster-runtime that create no container: its process startup cost.
-    pub idle: Vec<f64>,
-}
-
-pub fn measure(with_peers: bool) -> Result<Measured, String> {
+pub fn measure(with_peers: bool, rounds: usize) -> Result<Vec<Row>, String> {
     own_mounts()?;
     hide_unified_hierarchy()?;
     let bundle = Bundle::new()?;
     let ours = std::env::current_exe().map_err(|error| error.to_string())?.with_file_name("roster-runtime");
     let mut programs = vec![("roster", ours)];
+    let previous = environment::previous_release().filter(|_| with_peers);
+    programs.extend(previous.map(|directory| ("previous", directory.join("roster-runtime"))));
     for peer in PEERS.into_iter().filter(|_| with_peers) {
         match which(peer) {
             Some(path) => programs.push((peer, path)),
@@ -89,42 +84,64 @@ pub fn measure(with_peers: bool) -> Result<Measured, String> {
         *program = bundle.installed(name, program)?;
     }
     let one = bundle.prepared("one")?;
+    let unconfined = bundle.prepared_with("unconfined", &["/bin/true"], None)?;
     let bare = bundle.bare()?;
-    let mut starts = vec![Starts::default(); programs.len()];
-    let (mut floor, mut idle) = (Starts::default(), Vec::new());
-    let run = |program: &Path| ended(&mut bundle.command(program, &one, "one"));
-    for _ in 0..SERIES {
-        for ((_, program), starts) in programs.iter().zip(&mut starts) {
-            starts.back_to_back.push(back_to_back(|| run(program))?);
+    let mut samples: Vec<_> = programs.iter().map(|(name, _)| (*name, Samples::default())).collect();
+    let mut lower_bound = Samples::default();
+    for _ in 0..rounds {
+        for ((_, program), (_, samples)) in programs.iter().zip(&mut samples) {
+            let run = |directory: &Path| ended(&mut bundle.command(program, directory, "one"));
+            let [wall, cpu] = back_to_back(|| run(&one))?;
+            let [unconfined_wall, unconfined_cpu] = back_to_back(|| run(&unconfined))?;
+            record(samples, &[wall, after_idling(|| run(&one))?, cpu, unconfined_wall, unconfined_cpu]);
         }
-        floor.back_to_back.push(back_to_back(|| bare.run())?);
-        idle.push(back_to_back(|| ended(Command::new(&programs[0].1).arg("--version").stdout(Stdio::null())))?);
+        record(&mut lower_bound, &[back_to_back(|| bare.run())?[0], after_idling(|| bare.run())?]);
     }
-    for _ in 0..IDLE_ROUNDS {
-        for ((_, program), starts) in programs.iter().zip(&mut starts) {
-            starts.after_idling.push(after_idling(|| run(program))?);
-        }
-        floor.after_idling.push(after_idling(|| bare.run())?);
-    }
-    let mut rates = vec![Vec::new(); programs.len()];
-    for _ in 0..RATES {
-        for ((_, program), rates) in programs.iter().zip(&mut rates) {
+    // Last, because the kernel's cleanup of so many containers would disturb the other measurements.
+    for _ in 0..RATES.min(rounds) {
+        for ((_, program), (_, [.., memory, rates])) in programs.iter().zip(&mut samples) {
+            memory.push(bundle.peak_memory(program)?);
             rates.push(bundle.many(program)?);
         }
     }
-    let mut all = Vec::new();
-    for (((name, program), starts), rates) in programs.iter().zip(starts).zip(rates) {
-        all.push(Took { name, starts, rates, peak_memory: bundle.peak_memory(program)? });
-    }
-    let ours = all.remove(0);
-    Ok(Measured { ours, peers: all, floor, idle })
+    samples.push(("bare", lower_bound));
+    rows(&samples[0].1, &samples[1..])
 }
 
-fn back_to_back(work: impl Fn() -> Result<(), String>) -> Result<f64, String> {
+/// Adds a round's values of the first [`METRICS`].
+fn record(samples: &mut Samples, values: &[f64]) {
+    samples.iter_mut().zip(values).for_each(|(all, value)| all.push(*value));
+}
+
+fn rows(ours: &Samples, peers: &[(&'static str, Samples)]) -> Result<Vec<Row>, String> {
+    let mut rows = Vec::new();
+    for (index, (metric, unit, better)) in METRICS.into_iter().enumerate() {
+        let (ours, before) = (&ours[index], rows.len());
+        for (peer, theirs) in peers.iter().filter(|(_, theirs)| !theirs[index].is_empty()) {
+            let row = Row::in_turns("container", metric, (ours, unit), (peer, &theirs[index]), better, 1.0);
+            rows.push(if PEERS.contains(peer) { row } else { row.without_aim() });
+        }
+        if rows.len() == before {
+            let value = (median(ours.clone()).ok_or("no rounds")?, unit);
+            rows.push(Row::new("container", metric, value, None, Aim::Stated).samples(ours.len()));
+        }
+    }
+    Ok(rows)
+}
+
+/// Wall time and CPU time per start, in milliseconds.
+fn back_to_back(work: impl Fn() -> Result<(), String>) -> Result<[f64; 2], String> {
     std::thread::sleep(SETTLING);
     work()?;
-    let all = timed(|| (0..IN_A_SERIES).try_for_each(|_| work()))?;
-    Ok(all / IN_A_SERIES as f64)
+    let before = children_cpu()?;
+    let wall = timed(|| (0..IN_A_SERIES).try_for_each(|_| work()))?;
+    Ok([wall, children_cpu()? - before].map(|total| total / IN_A_SERIES as f64))
+}
+
+/// Milliseconds of CPU time of all descendants that have been waited for, which includes the containers.
+fn children_cpu() -> Result<f64, String> {
+    let usage = getrusage(UsageWho::RUSAGE_CHILDREN).map_err(|error| format!("getrusage: {error}"))?;
+    Ok((usage.user_time() + usage.system_time()).num_microseconds() as f64 / 1e3)
 }
 
 fn after_idling(work: impl Fn() -> Result<(), String>) -> Result<f64, String> {
@@ -204,11 +221,10 @@ impl Bundle {
     }
 
     /// Each container needs its own configuration, because its cgroup has its own name.
-    fn config(&self, id: &str, args: &[&str]) -> Value {
-        let profile = profile();
+    fn config(&self, id: &str, args: &[&str], profile: Option<LinuxSeccomp>) -> Value {
         let mount = |destination: &str, kind: &str, options: &[&str]| json!({ "destination": destination, "type": kind, "source": kind, "options": options });
         let namespaces = ["pid", "network", "ipc", "uts", "mount"].map(|kind| json!({ "type": kind }));
-        json!({
+        let mut config = json!({
             "ociVersion": "1.0.2",
             "process": {
                 "args": args, "cwd": "/", "env": ["PATH=/bin"], "user": { "uid": 0, "gid": 0 },
@@ -229,19 +245,22 @@ impl Bundle {
                     "memory": { "limit": 256 << 20 },
                     "cpu": { "quota": 100_000, "period": 100_000 }
                 },
-                "namespaces": namespaces,
-                "seccomp": profile
+                "namespaces": namespaces
             }
-        })
+        });
+        if let Some(profile) = profile {
+            config["linux"]["seccomp"] = json!(profile);
+        }
+        config
     }
 
     fn prepared(&self, id: &str) -> Result<PathBuf, String> {
-        self.prepared_with(id, &["/bin/true"])
+        self.prepared_with(id, &["/bin/true"], Some(profile()))
     }
 
-    fn prepared_with(&self, id: &str, args: &[&str]) -> Result<PathBuf, String> {
+    fn prepared_with(&self, id: &str, args: &[&str], profile: Option<LinuxSeccomp>) -> Result<PathBuf, String> {
         let directory = self.directory.path().join(id);
-        let config = self.config(id, args);
+        let config = self.config(id, args, profile);
         serde_json::from_value::<Spec>(config.clone()).map_err(|error| error.to_string())?;
         let written =
             fs::create_dir_all(&directory).and_then(|()| fs::write(directory.join("config.json"), config.to_string()));
@@ -289,7 +308,7 @@ impl Bundle {
     /// Peak memory (VmHWM) of the runtime process that stays with a container. Memory that was used before exec does
     /// not count.
     fn peak_memory(&self, program: &Path) -> Result<f64, String> {
-        let bundle = self.prepared_with("memory", &["/bin/sleep", "1000"])?;
+        let bundle = self.prepared_with("memory", &["/bin/sleep", "1000"], Some(profile()))?;
         let mut staying = self.command(program, &bundle, "memory");
         let mut staying = staying.spawn().map_err(|error| format!("cannot start {}: {error}", program.display()))?;
         // A multithreaded runtime may start the container from any thread.

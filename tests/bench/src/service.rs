@@ -18,14 +18,13 @@ const CONNECT_TIMEOUT_DIVISOR: u32 = 20;
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The Compose setting for a service on its stack's default network, with a published port.
-pub const PUBLISHED: &str = "ports: ['8080:8080']";
-pub const NO_NETWORK: &str = "network_mode: none";
+pub const PUBLISHED: &str = "ports: ['8080:80']";
 
 /// The container's shell script. It serves an ID that is unique to the container. Once the server listens, the main
 /// process becomes `sleep MARKER`, by which the process list identifies it.
 pub fn script(marker: &str) -> String {
     format!(
-        "read id < /proc/sys/kernel/random/uuid && echo $id > /www/index.html && httpd -p {PORT} -h /www \
+        "read id < /proc/sys/kernel/random/uuid && echo $id > /www/index.html && httpd -p 80 -h /www \
          && exec sleep {marker}"
     )
 }
@@ -39,6 +38,11 @@ pub fn spec(marker: &str, settings: &str) -> String {
     )
 }
 
+/// 2 % of the time waited so far, so that a slow system does not pay for its observer.
+pub fn poll_interval(began: Instant) -> Duration {
+    POLL_INTERVAL.max(began.elapsed() / 50)
+}
+
 /// A client of the published port, which remembers the containers that have answered.
 #[derive(Debug)]
 pub struct Client {
@@ -49,7 +53,11 @@ pub struct Client {
 
 impl Client {
     pub fn new(netns: &Netns, host: Ipv4Addr) -> Self {
-        Self { netns: netns.clone(), address: (host, PORT).into(), seen: BTreeSet::new() }
+        Self::at(netns, (host, PORT).into())
+    }
+
+    pub fn at(netns: &Netns, address: SocketAddr) -> Self {
+        Self { netns: netns.clone(), address, seen: BTreeSet::new() }
     }
 
     /// Seconds until `count` containers have answered that this client has not seen before.
@@ -67,7 +75,7 @@ impl Client {
                     Ok(id) => seen.extend([id]),
                     Err(error) => {
                         last_error = error.to_string();
-                        thread::sleep(POLL_INTERVAL);
+                        thread::sleep(poll_interval(began));
                     }
                 }
                 if seen.len() == wanted {

@@ -24,8 +24,8 @@ pub fn measure() -> Result<Vec<Row>, String> {
     let (few, many) = (milliseconds(100)?, milliseconds(1_000)?);
     let exponent = growth((100, few), (1_000, many));
     Ok(vec![
-        Row::new("subnets", "a stack with 100 networks", (few, "ms"), None, Aim::Stated),
-        Row::new("subnets", "a stack with 1,000 networks", (many, "ms"), None, Aim::Stated),
+        Row::new("subnets", "a stack with 100 networks", (few, "ms"), None, Aim::Stated).samples(ROUNDS),
+        Row::new("subnets", "a stack with 1,000 networks", (many, "ms"), None, Aim::Stated).samples(ROUNDS),
         Row::new("subnets", "growth: networks to the power", (exponent, ""), None, Aim::AtMost(1.3)),
     ])
 }

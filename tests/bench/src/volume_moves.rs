@@ -80,9 +80,10 @@ fn rows(cluster: &TestCluster, has_rsync: bool, rounds: usize) -> Result<Vec<Row
             |peer, theirs: &[f64]| Row::in_turns("moves", metric, (&ours, "s"), (peer, theirs), Better::Less, 1.0);
         match has_rsync {
             true => rows.extend([beside("rsync", &unsynced), beside("+ sync", &synced)]),
-            false => {
-                rows.push(Row::new("moves", metric, (median(ours).ok_or("no rounds")?, "s"), None, Aim::Times(1.0)))
-            }
+            false => rows.push(
+                Row::new("moves", metric, (median(ours).ok_or("no rounds")?, "s"), None, Aim::Times(1.0))
+                    .samples(rounds),
+            ),
         }
         volume.remove();
     }
@@ -91,7 +92,9 @@ fn rows(cluster: &TestCluster, has_rsync: bool, rounds: usize) -> Result<Vec<Row
     cluster.apply(SPEC);
     let stops = (0..rounds).map(|_| volume.stop_time()).collect::<Result<_>>()?;
     let stopped = (median(stops).ok_or("no rounds")?, "s");
-    rows.push(Row::new("moves", "stopped, 2 GiB of which 100 MB change", stopped, None, Aim::AtMost(2.0)));
+    rows.push(
+        Row::new("moves", "stopped, 2 GiB of which 100 MB change", stopped, None, Aim::AtMost(2.0)).samples(rounds),
+    );
     cluster.ok(&["rm", "bench"]);
     volume.remove();
 

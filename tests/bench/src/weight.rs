@@ -13,56 +13,14 @@ fn rollup(pid: u32, field: &str) -> Option<f64> {
     line.split_whitespace().next()?.parse::<f64>().ok().map(|kib| kib * 1024.0 / MIB)
 }
 
-fn total(pids: &[u32], field: &str) -> f64 {
+/// The sum of a field of `smaps_rollup` over these processes, in MiB.
+pub fn total(pids: &[u32], field: &str) -> f64 {
     pids.iter().filter_map(|pid| rollup(*pid, field)).sum()
 }
 
 /// Total resident memory of these processes, in MiB.
 pub fn rss(pids: &[u32]) -> f64 {
     total(pids, "Rss")
-}
-
-/// What an orchestrator uses while nothing changes. Memory is in MiB.
-#[derive(Clone, Copy, Debug)]
-pub struct IdleUsage {
-    pub rss: f64,
-    pub pss: f64,
-    pub anonymous: f64,
-    pub cpu_percent: f64,
-    pub pss_per_shim: f64,
-}
-
-impl IdleUsage {
-    /// Sums the usage of `daemons`. `shim` is the process name of the shims.
-    pub fn measure(daemons: &[u32], shim: &str) -> Result<Self, String> {
-        // Let the activity from starting the containers settle.
-        std::thread::sleep(Duration::from_secs(3));
-        Ok(Self {
-            rss: rss(daemons),
-            pss: total(daemons, "Pss"),
-            anonymous: total(daemons, "Anonymous"),
-            cpu_percent: cpu_percent(daemons, Duration::from_secs(20)),
-            pss_per_shim: pss_each(&named(shim)).ok_or_else(|| format!("no {shim} runs"))?,
-        })
-    }
-}
-
-/// Mean proportional set size (PSS) per process, in MiB.
-fn pss_each(pids: &[u32]) -> Option<f64> {
-    let each: Vec<f64> = pids.iter().filter_map(|pid| rollup(*pid, "Pss")).collect();
-    (!each.is_empty()).then(|| each.iter().sum::<f64>() / each.len() as f64)
-}
-
-/// Finds processes by program name.
-pub fn named(name: &str) -> Vec<u32> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries
-        .filter_map(|entry| {
-            let pid = entry.file_name().to_string_lossy().parse().ok()?;
-            let comm = fs::read_to_string(entry.path().join("comm")).ok()?;
-            (comm.trim_end() == name).then_some(pid)
-        })
-        .collect()
 }
 
 /// Seconds.
