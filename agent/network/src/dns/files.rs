@@ -152,6 +152,8 @@ impl Reader {
             return Ok(Some(zone.clone()));
         }
         let Some(zone) = read::<Zone>(&path)?.map(Arc::new) else { return Ok(None) };
+        // Nothing asks for the zone of a removed network again, so it is dropped here.
+        self.zones.retain(|name, _| self.directory.join(NETWORKS).join(name).exists());
         self.zones.insert(network.to_owned(), (stamp, zone.clone()));
         Ok(Some(zone))
     }
