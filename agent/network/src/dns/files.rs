@@ -6,7 +6,7 @@ use std::{
     net::Ipv4Addr,
     os::unix::fs::{MetadataExt, symlink},
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, Mutex, PoisonError},
 };
 
 use roster_model::id::{NetworkName, TaskId};
@@ -19,6 +19,9 @@ use crate::subnet::Subnet;
 const NETWORKS: &str = "networks";
 const CONTAINERS: &str = "containers";
 const ADDRESSES: &str = "addresses";
+
+/// Held while the links in `ADDRESSES` change, because a task can start while the last user of its address is removed.
+static LINKS: Mutex<()> = Mutex::new(());
 
 /// The agent's side.
 #[derive(Clone, Debug)]
@@ -64,6 +67,7 @@ impl Files {
 
     pub(crate) fn write_client(&self, task: &TaskId, client: &DnsClient) -> io::Result<()> {
         replace(&self.0.join(CONTAINERS), task.as_str(), client)?;
+        let _links = LINKS.lock().unwrap_or_else(PoisonError::into_inner);
         for address in &client.addresses {
             let link = self.0.join(ADDRESSES).join(address.to_string());
             // The container that had the address before has exited.
@@ -88,6 +92,7 @@ impl Files {
     pub(crate) fn remove_client(&self, task: &TaskId) -> io::Result<Option<DnsClient>> {
         let path = self.0.join(CONTAINERS).join(task.as_str());
         let Some(client) = read::<DnsClient>(&path)? else { return Ok(None) };
+        let _links = LINKS.lock().unwrap_or_else(PoisonError::into_inner);
         for address in &client.addresses {
             let link = self.0.join(ADDRESSES).join(address.to_string());
             // The address may belong to another container by now.

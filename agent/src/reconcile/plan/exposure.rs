@@ -112,7 +112,9 @@ fn remote_hosts(
         (host.address, Host { node: node.clone(), silent, key })
     });
     remote_hosts.hosts = others.collect();
-    for replica in remote.replicas.values() {
+    // After an address has moved to this host, an outdated remote entry would replace the local container's route.
+    let local: BTreeSet<_> = set.tasks.values().flat_map(|assignment| &assignment.addresses).collect();
+    for replica in remote.replicas.values().filter(|it| !it.addresses.iter().any(|address| local.contains(&address))) {
         let Some(host) = remote.hosts.others.get(&replica.node).map(|host| host.address) else { continue };
         let here = replica.addresses.iter().filter(|(network, _)| set.networks.contains_key(*network));
         remote_hosts.ways.extend(here.clone().map(|(_, address)| (*address, host)));

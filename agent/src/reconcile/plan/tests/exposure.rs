@@ -158,6 +158,10 @@ fn remote_replicas_are_exposed_according_to_their_state() {
     assert_eq!(ports(&known), [(8080, vec![(address(2), 80)])], "mode host answers on its own host alone");
     assert!(known.directory.remote_hosts.networks.is_empty());
 
+    let moved = Assignment { addresses: [(network.clone(), address(2))].into(), ..assignment("moved", RUN) };
+    let here = exposure(&AssignmentSet { tasks: [(id("moved"), moved)].into(), ..joined.clone() }, &remote(&all));
+    assert!(!here.directory.remote_hosts.ways.contains_key(&address(2)), "the address has moved to this host");
+
     // A host that is on none of the networks still serves published ports, even if the replicas' node is unresponsive.
     let stranger = exposure(&AssignmentSet::default(), &remote(&all[2..]));
     assert_eq!(ports(&stranger), [(8080, vec![(address(4), 80)])]);
