@@ -5,7 +5,7 @@
 //! other packet causes a reset. The fast path follows within 100 ms, when its cached entry expires.
 //!
 //! * An unresponsive host may come back, so only pending connections to it are deleted.
-//! * If its node is also Down, the host has failed. Replicas that cannot be replaced keep their addresses, but their
+//! * After some seconds, the host has failed. Replicas that cannot be replaced keep their addresses, but their
 //!   load-balanced connections are deleted if the service has other backends.
 //! * All connections of an address are deleted when no container has it any more. If another container takes it over,
 //!   on any host, they stay: that container's kernel resets the old ones.
@@ -99,7 +99,9 @@ impl Network {
             // Checked after the scan, so that no entry can belong to an address's next container.
             let unassigned = self.router.unassigned(released).await?;
             let mut failed = self.router.failed_addresses().await;
-            for (backend, _) in self.ports.lock().await.iter().flatten().flat_map(|port| &port.backends) {
+            let (unresponsive, ports) = (self.router.unresponsive_addresses().await, self.ports.lock().await);
+            let (ports, _) = backends::filter_ports(ports.as_deref().unwrap_or_default(), &unresponsive);
+            for (backend, _) in ports.iter().flat_map(|port| &port.backends) {
                 failed.remove(backend);
             }
             for scan in &mut scans {

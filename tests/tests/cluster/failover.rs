@@ -93,12 +93,12 @@ fn after_a_power_failure_new_connections_succeed_and_established_ones_are_reset(
     cluster.kill("h3");
     assert_eq!(responders(), ["h1"; 12]);
 
-    cluster.start_daemon("h1", Daemon::Controller);
-    cluster.until_nodes("Down", &["h3"]);
     for Connection { mut client, .. } in lost {
         let result = client.write_all(b"?").and_then(|()| client.read_exact(&mut [0]));
         assert_eq!(result.map_err(|error| error.kind()), Err(io::ErrorKind::ConnectionReset));
     }
+    cluster.start_daemon("h1", Daemon::Controller);
+    cluster.until_nodes("Down", &["h3"]);
     assert_eq!(responders(), ["h1"; 12]);
     for Connection { mut client, mut server, .. } in not_ready {
         let result = client.write_all(b"?").and_then(|()| server.read_exact(&mut [0]));

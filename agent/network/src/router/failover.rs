@@ -96,7 +96,8 @@ impl Router {
     /// The addresses on failed hosts, except those that a virtual IP still uses for lack of other backends.
     pub(crate) async fn failed_addresses(&self) -> BTreeSet<Ipv4Addr> {
         let routing = self.routing.lock().await;
-        let backends = routing.directory.targets().into_values().flat_map(|target| target.containers).collect();
+        let directory = backends::filter_directory(&routing.directory, &routing.unresponsive_addresses());
+        let backends = directory.targets().into_values().flat_map(|target| target.containers).collect();
         &routing.addresses_on(routing.liveness.failed()) - &backends
     }
 

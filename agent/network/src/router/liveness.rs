@@ -16,7 +16,9 @@ const UNRESPONSIVE: usize = 4;
 /// connection should not move from one failed host to the next.
 const SUSPECT: usize = 2;
 /// Rounds without a reply after which a host has failed, if the controllers do not expect a reply either.
-const FAILED: usize = 16;
+const FAILED_IF_DOWN: usize = 16;
+/// The same for any other host, because there may be no leader to mark it Down.
+const FAILED: usize = 40;
 
 #[derive(Debug, Default)]
 pub(super) struct Liveness {
@@ -24,7 +26,7 @@ pub(super) struct Liveness {
     peers: BTreeSet<Ipv4Addr>,
     /// The peers that the controllers do not expect to respond.
     down: BTreeSet<Ipv4Addr>,
-    /// The peers in `down` that had missed [`FAILED`] rounds as of the last round.
+    /// The peers that had failed as of the last round.
     failed: BTreeSet<Ipv4Addr>,
     /// The peers with an unanswered probe, each with the number of rounds that it has missed.
     missed: BTreeMap<Ipv4Addr, usize>,
@@ -52,7 +54,9 @@ impl Liveness {
     pub(super) fn next_round(&mut self, replied: &BTreeSet<Ipv4Addr>, contacted: &BTreeSet<Ipv4Addr>) -> Vec<Ipv4Addr> {
         self.missed.retain(|host, _| !replied.contains(host));
         self.missed.values_mut().for_each(|missed| *missed = FAILED.min(*missed + 1));
-        self.failed = self.down.iter().copied().filter(|host| self.missed.get(host) == Some(&FAILED)).collect();
+        let limit = |host| if self.down.contains(host) { FAILED_IF_DOWN } else { FAILED };
+        self.failed =
+            self.missed.iter().filter(|(host, missed)| **missed >= limit(*host)).map(|(host, _)| *host).collect();
         let has_suspect = self.missed.values().any(|missed| *missed == SUSPECT);
         for host in self.peers.intersection(if has_suspect { &self.peers } else { contacted }) {
             self.missed.entry(*host).or_default();
@@ -97,13 +101,17 @@ mod tests {
     }
 
     #[test]
-    fn a_host_has_failed_only_if_it_is_both_down_and_unresponsive() {
+    fn an_unresponsive_host_has_failed_sooner_if_it_is_down() {
         let mut liveness = cluster(3);
         liveness.set_peers(hosts(1..=3), hosts([1, 2]));
-        for _ in 0..2 * FAILED {
+        for _ in 0..2 * FAILED_IF_DOWN {
             liveness.next_round(&hosts([1]), &hosts([]));
         }
         assert_eq!((liveness.unresponsive(), liveness.failed()), (hosts([2, 3]), &hosts([2])));
+        for _ in 0..FAILED {
+            liveness.next_round(&hosts([1]), &hosts([]));
+        }
+        assert_eq!(liveness.failed(), &hosts([2, 3]));
     }
 
     #[test]
