@@ -33,6 +33,8 @@ pub struct RemoteHosts {
     /// The tunnel's UDP port, the same on all hosts.
     pub port: u16,
     pub encrypted: bool,
+    /// This host has lost the containers that other hosts route to, so it must look unresponsive to them.
+    pub ignores_probes: bool,
     pub hosts: BTreeMap<Ipv4Addr, Host>,
     /// Maps a container's address to its host.
     pub ways: BTreeMap<Ipv4Addr, Ipv4Addr>,

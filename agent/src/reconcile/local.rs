@@ -287,6 +287,12 @@ impl Local {
         };
     }
 
+    /// Whether the container has vanished without a record of its exit, as in a reboot.
+    pub fn is_lost(&self) -> bool {
+        let cause = self.facts.outcome.as_ref().and_then(|outcome| outcome.cause.as_ref());
+        matches!(cause, Some(Cause::ShimLost { .. })) && !matches!(self.phase, Some(Phase::Ended(_)))
+    }
+
     /// Whether the container may have processes. A partly created one may too.
     pub fn may_run(&self) -> bool {
         let is_killed = self.facts.stopping.as_ref().is_some_and(|stopping| stopping.killed.is_some());

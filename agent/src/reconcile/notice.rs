@@ -2,8 +2,8 @@
 
 use std::{fs, io};
 
-use roster_agent_containers::{Phase, Runtime};
-use roster_model::{assignment::Assignment, cause::Cause, task::Desired};
+use roster_agent_containers::Runtime;
+use roster_model::{assignment::Assignment, task::Desired};
 use tracing::warn;
 
 use super::{Reconciler, local::Local};
@@ -12,7 +12,8 @@ impl<R: Runtime> Reconciler<R> {
     pub(super) fn current_notice(&self) -> Option<String> {
         let has_leader = self.parts.leader_lost.borrow().is_none();
         let set = self.current.set.as_ref().filter(|set| !has_leader && !set.tasks.is_empty())?;
-        let waits = |it: &&Assignment| it.desired == Desired::Run && self.tasks.get(&it.task).is_some_and(is_lost);
+        let waits =
+            |it: &&Assignment| it.desired == Desired::Run && self.tasks.get(&it.task).is_some_and(Local::is_lost);
         let effect = match set.tasks.values().filter(waits).count() {
             0 => "Its containers keep running, except for singletons with a lease.".to_owned(),
             count => format!(
@@ -34,10 +35,4 @@ impl<R: Runtime> Reconciler<R> {
             self.notice = Some(text);
         }
     }
-}
-
-/// Whether the container has vanished without a record of its exit.
-fn is_lost(local: &Local) -> bool {
-    let cause = local.facts.outcome.as_ref().and_then(|outcome| outcome.cause.as_ref());
-    matches!(cause, Some(Cause::ShimLost { .. })) && !matches!(local.phase, Some(Phase::Ended(_)))
 }

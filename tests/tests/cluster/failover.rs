@@ -1,12 +1,14 @@
 //! What the clients of a service see when a host loses power.
 
 use std::{
+    collections::BTreeSet,
     io::{self, Read, Write},
     net::{SocketAddr, TcpListener, TcpStream},
 };
 
 use nix::sys::signal::Signal;
 use roster_tests::{
+    clients::get,
     drive::{Rctl, pid},
     lab::{Daemon, cluster::TestCluster},
     names::DnsClient,
@@ -105,5 +107,36 @@ fn after_a_power_failure_new_connections_succeed_and_established_ones_are_reset(
         result.expect("a replica that is not ready keeps its connections");
     }
     drop((listeners, clients, dns));
+    cluster.down();
+}
+
+#[test]
+fn a_host_that_reboots_without_a_leader_gets_no_connections_until_its_replica_runs() {
+    let cluster = TestCluster::up(2, 1);
+    cluster.apply(&SHOP.replace("9000:9000", "8080:8080").replace("replicas: 3", "replicas: 2"));
+    let outside = cluster.done(cluster.lab.operator());
+    let ask = |host| outside.within(|| get(cluster.host(host).address, 8080, "/"));
+    let responders = |host| (0..6).map(|_| ask(host)).collect::<io::Result<BTreeSet<_>>>();
+    let until_both_respond = |host| {
+        wait::until("both replicas to respond", || match responders(host) {
+            Ok(replicas) if replicas.len() == 2 => Ok(()),
+            other => Err(other),
+        });
+    };
+    until_both_respond("h2");
+    until_both_respond("h1");
+
+    cluster.signal("h1", Daemon::Controller, Signal::SIGKILL);
+    // A stopping agent finishes writing its ledger, without which it would have no tunnel after the reboot.
+    cluster.signal("h2", Daemon::Agent, Signal::SIGTERM);
+    wait::until("the agent to exit", || cluster.done(cluster.host("h2").pid(Daemon::Agent)).map_or(Ok(()), Err));
+    cluster.kill("h2");
+    cluster.start("h2");
+    wait::until("h2 to forward its port", || ask("h2"));
+    assert_eq!(responders("h1").expect("no new connection fails").len(), 1);
+
+    cluster.start_daemon("h1", Daemon::Controller);
+    until_both_respond("h1");
+    drop(outside);
     cluster.down();
 }

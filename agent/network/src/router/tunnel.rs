@@ -41,6 +41,8 @@ const OVERHEAD: u32 = 50;
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 2);
 /// Loose `rp_filter`, for the same reason: the source only has to be reachable through some device.
 const LOOSE: (&str, &str) = ("/proc/sys/net/ipv4/conf/rst0/rp_filter", "2");
+/// With the value 8, the kernel replies to no ARP request on the device.
+const ARP_IGNORE: &str = "/proc/sys/net/ipv4/conf/rst0/arp_ignore";
 
 /// The tunnel device and the routes through it.
 #[derive(Debug)]
@@ -64,6 +66,8 @@ pub(super) struct Tunnel {
     removals: Removals,
     /// Opened on first use.
     arp: Option<ArpSocket>,
+    /// What this process has written to [`ARP_IGNORE`].
+    ignores_probes: Option<bool>,
 }
 
 impl Router {
@@ -84,6 +88,11 @@ impl Router {
             Some(tunnel) if tunnel.is_for(own, remote_hosts.port, remote_hosts.encrypted) => tunnel,
             _ => self.open_tunnel(router, own, remote_hosts.port, remote_hosts.encrypted).await?,
         };
+        if tunnel.ignores_probes.replace(remote_hosts.ignores_probes) != Some(remote_hosts.ignores_probes) {
+            let value = if remote_hosts.ignores_probes { "8" } else { "0" };
+            let written = netns::within(&router.netns.file, || fs::write(ARP_IGNORE, value)).flatten();
+            written.map_err(NetworkError::file("set", ARP_IGNORE))?;
+        }
         let known = tunnel.sync_keys(key.as_ref(), remote_hosts).await;
         known.map_err(NetworkError::file("configure the peers of", wireguard::DEVICE))?;
         let updated = tunnel.follow(&router.netns.netlink, remote_hosts, ways).await;
@@ -162,6 +171,7 @@ impl Router {
                 ways,
                 removals,
                 arp: None,
+                ignores_probes: None,
             });
         }
         // The device lives in the router, but its packets are routed in the namespace whose socket creates it: the
@@ -203,7 +213,21 @@ impl Router {
             _ => failed()(source),
         })?;
         let TunnelEntries { hosts, broken, ways } = TunnelEntries::default();
-        Ok(Tunnel { own, port, wireguard, own_key, keys, index, v6, hosts, broken, ways, removals, arp: None })
+        Ok(Tunnel {
+            own,
+            port,
+            wireguard,
+            own_key,
+            keys,
+            index,
+            v6,
+            hosts,
+            broken,
+            ways,
+            removals,
+            arp: None,
+            ignores_probes: None,
+        })
     }
 }
 

@@ -54,7 +54,9 @@ pub fn publish(
             behind.insert(id.clone());
         }
     }
-    let remote_hosts = remote_hosts(set, remote, &alone, &mut ports, &mut replicas);
+    // After a reboot, other hosts route to this one's former containers until a leader tells them otherwise.
+    let ignores_probes = behind.is_empty() && set.tasks.keys().any(|id| tasks.get(id).is_some_and(Local::is_lost));
+    let remote_hosts = RemoteHosts { ignores_probes, ..remote_hosts(set, remote, &alone, &mut ports, &mut replicas) };
     let with_six: Vec<&NetworkSettings> = set
         .networks
         .values()
