@@ -194,10 +194,10 @@ Try:
   # something to run: 6 web servers over all hosts
   deploy/hello/build /tmp/hello.tar && {sudo}deploy/lab rctl image load /tmp/hello.tar
   {sudo}deploy/lab rctl apply deploy/examples/spread.yaml; {sudo}deploy/lab rctl ps
-  # pull the plug of a host and watch its tasks come back elsewhere
+  # power off a host and watch its tasks come back elsewhere
   {sudo}deploy/lab kill {last}; {sudo}deploy/lab rctl ps
   {sudo}deploy/lab start {last}
-  # kill the first controller: the others continue
+  # kill the first controller: containers keep running
   {sudo}deploy/lab kill h1 controller; {sudo}deploy/lab rctl cluster status; {sudo}deploy/lab start h1 controller
   # partition the network, then repair it
   {sudo}deploy/lab cut h2; {sudo}deploy/lab status; {sudo}deploy/lab heal
