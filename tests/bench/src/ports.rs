@@ -19,6 +19,8 @@ use crate::{
 pub const ROUNDS: usize = 11;
 /// The agent has finished a change when it uses less than `QUIET` seconds of CPU time in this period.
 const QUIET_PERIOD: Duration = Duration::from_millis(200);
+/// The agent deletes a removed container's conntrack entries after a delay. That must not count for the next apply.
+const CLEANUP_TIME: Duration = Duration::from_secs(1);
 const QUIET: f64 = 0.005;
 
 pub fn measure(programs: &Path, rounds: usize) -> Result<Vec<Row>, String> {
@@ -54,6 +56,7 @@ fn cost(programs: &Path, other_ports: &str, rounds: usize) -> Result<[f64; 2], S
         Client::new(&outside, host.address).wait_for_new(1)?;
         let used = cpu_when_quiet(agent)? - before;
         cluster.ok(&["rm", "bench"]);
+        sleep(CLEANUP_TIME);
         before = cpu_when_quiet(agent)?;
         Ok(used)
     })?;
