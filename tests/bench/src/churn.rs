@@ -1,4 +1,4 @@
-//! The controller's memory while 30,000 services are created and removed.
+//! The controller's memory while 300,000 services are created and removed.
 //!
 //! No name is used twice. Each service has one replica, which a simulated agent reports as running and then as stopped,
 //! so that the controller handles tasks and their events without the cost of containers.
@@ -20,7 +20,7 @@ use crate::{
     weight, wire,
 };
 
-pub const INTERVALS: usize = 6;
+pub const INTERVALS: usize = 60;
 const STACKS_PER_INTERVAL: usize = 100;
 const SERVICES_PER_STACK: usize = 50;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
