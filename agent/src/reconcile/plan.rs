@@ -287,7 +287,7 @@ fn toward(assignment: &Assignment, networks: &Networks, context: PlanContext, lo
 }
 
 fn make(assignment: &Assignment, networks: &Networks, context: PlanContext, Local { phase, facts }: &Local) -> Turn {
-    // A start replaces an exited container by itself. A removal would release its address on the host's bridge.
+    // A start also replaces an exited container. A removal would release its address on the host's bridge.
     if phase.is_some() && !facts.is_restarting {
         return Turn::Step(Step::Remove { task: assignment.task.clone() });
     }
