@@ -148,6 +148,13 @@ pub struct Flags {
     #[arg(long, global = true, env = "ROSTER_ADVERTISE", value_name = "ADDRESS", value_parser = advertised_address)]
     pub advertise: Option<Ipv4Addr>,
 
+    /// Whether to send and answer UDP queries for controllers whose addresses have changed
+    ///
+    /// A member that has lost contact queries the other members, and then broadcasts on the cluster's link. Answers are
+    /// only addresses to try. Host names are tried in either case.
+    #[arg(long, global = true, env = "ROSTER_DISCOVERY", value_name = "on|off", default_value = "on", action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
+    pub discovery: bool,
+
     /// Whether busy TCP connections bypass the router's rules through eBPF programs
     ///
     /// The fast path raises throughput. Turn it off to rule it out while debugging, or to see every packet in
@@ -275,6 +282,8 @@ pub struct Config {
     pub subnet: Subnet,
     /// The tunnel's address, if the operator has set it.
     pub advertise: Option<Ipv4Addr>,
+    /// Whether to send and answer discovery queries.
+    pub discovery: bool,
     /// Warnings about host settings that interfere with container networking.
     pub warnings: Warnings,
     /// Whether this host's containers cannot reach those on other hosts.
@@ -320,6 +329,7 @@ impl Flags {
             bridge: self.bridge.clone(),
             subnet: self.subnet,
             advertise: self.advertise,
+            discovery: self.discovery,
             warnings: network.warnings(),
             is_cut_off: network.is_cut_off(),
             tunnel_key: network.keyring().public_key(),

@@ -54,7 +54,7 @@ use crate::{
     metrics::Metrics,
     reconcile::{Parts, Reconciler, Settled, Wanted},
     scrape::MetricsError,
-    session::{DiskPressure, Handlers, Sessions},
+    session::{ControllerDiscovery, DiskPressure, Handlers, Sessions},
     status::StatusQueue,
 };
 
@@ -122,6 +122,7 @@ pub async fn run<R: Runtime, S: Handlers>(
         controller: config.controller,
         endpoint,
         membership: Membership::new(&config.data_dir, config.node.clone()),
+        discovery: ControllerDiscovery::new(&config.data_dir, config.discovery),
         node: config.node,
         instance: config.instance,
         duplicates: Default::default(),

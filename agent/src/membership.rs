@@ -108,6 +108,11 @@ impl Membership {
         Ok(seen.member.clone())
     }
 
+    /// The identity as it was last loaded.
+    pub fn current_member(&self) -> Option<Arc<Member>> {
+        self.lock().member.clone()
+    }
+
     /// The controllers' addresses, without reading the disk. Empty for a node that has joined no cluster.
     pub fn controllers(&self) -> Vec<String> {
         self.lock().member.as_ref().map(|member| member.identity.controllers.clone()).unwrap_or_default()

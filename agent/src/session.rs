@@ -6,7 +6,7 @@
 //! * A status is sent as soon as the stream has capacity, and is retained until the controller confirms that it is on
 //!   disk.
 //! * The agent leaves a deposed or partitioned controller within 1.5 heartbeat periods ([`heartbeat`]), and finds the new
-//!   leader as soon as any other controller knows it ([`discovery`]).
+//!   leader as soon as any other controller knows it ([`discovery`]), also at a new address ([`moved_controllers`]).
 //! * A node that has joined a cluster connects only to that cluster's controllers, over TLS ([`crate::membership`]).
 //!   Otherwise it connects to the controller on its own machine. Joining takes effect without a restart.
 
@@ -19,6 +19,7 @@ mod files;
 mod handlers;
 mod heartbeat;
 mod live;
+mod moved_controllers;
 mod requests;
 mod stream;
 mod usage;
@@ -64,6 +65,7 @@ pub use self::{
     disk_pressure::DiskPressure,
     duplicate::Duplicates,
     handlers::{Failure, Handlers},
+    moved_controllers::ControllerDiscovery,
 };
 use crate::{
     membership::{Member, Membership},
@@ -124,6 +126,7 @@ pub struct Sessions<S> {
     pub controller: String,
     pub endpoint: Endpoint,
     pub membership: Membership,
+    pub discovery: ControllerDiscovery,
     pub node: NodeId,
     /// Distinguishes this host from a clone with the same node name.
     pub instance: String,
@@ -211,6 +214,7 @@ impl<S: Handlers> Sessions<S> {
         };
         tokio::select! {
             () = hold => {}
+            never = self.discover() => match never {},
             () = shutdown.cancelled() => {}
         }
     }
@@ -228,7 +232,7 @@ impl<S: Handlers> Sessions<S> {
         self.find_address(&controllers).await;
         let reported = self.changing();
         let opened = tokio::select! {
-            opened = self.search(member.as_deref(), trail) => opened,
+            opened = self.find_leader(member.as_deref(), trail) => opened,
             () = self.address_replaced(controllers) => None,
         };
         let Some(opened) = opened else { return };
@@ -275,7 +279,7 @@ impl<S: Handlers> Sessions<S> {
 
     /// Finds the leader and opens a session. `None`: this node's identity has changed in the meantime, or another host
     /// is using it.
-    async fn search(&self, member: Option<&Member>, trail: &mut LeaderHints) -> Option<Opened> {
+    async fn find_leader(&self, member: Option<&Member>, trail: &mut LeaderHints) -> Option<Opened> {
         let (way, addresses) = match member {
             Some(member) => (Way::Tls(member.tls.clone()), trail.order(&member.identity.controllers)),
             None => (Way::Plain(Box::new(self.endpoint.clone())), vec![self.controller.clone()]),
@@ -286,13 +290,16 @@ impl<S: Handlers> Sessions<S> {
         let search = Search::new(way, self.hello(), trail.lost.as_deref());
         let mut hopeless = search.hopeless.subscribe();
         let mut join_check = tokio::time::interval(JOIN_CHECK);
-        let mut find = std::pin::pin!(search.find(&addresses));
+        let candidates = watch::Sender::new(addresses.clone());
+        let mut update = std::pin::pin!(self.update_candidates(&addresses, &candidates));
+        let mut find = std::pin::pin!(search.find(candidates.subscribe()));
         loop {
             tokio::select! {
                 opened = &mut find => {
                     trail.reported = None;
                     return Some(opened);
                 }
+                never = &mut update, if member.is_some() => match never {},
                 Ok(()) = hopeless.changed() => {
                     let troubles = hopeless.borrow_and_update().clone();
                     self.log_problem(trail, &troubles);

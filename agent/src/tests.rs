@@ -82,6 +82,7 @@ impl Bench {
             bridge: "roster0".into(),
             subnet: "10.209.0.0/16".parse().unwrap(),
             advertise: None,
+            discovery: false,
             warnings: self.warnings.subscribe(),
             is_cut_off: watch::Sender::default().subscribe(),
             tunnel_key: self.tunnel_key.subscribe(),

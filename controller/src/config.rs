@@ -68,9 +68,17 @@ pub struct Config {
 
     /// The address at which others reach this controller, if it differs from --listen
     ///
-    /// It is announced to the other controllers and the agents, also when it changes.
+    /// It is announced to the other controllers and the agents, also when it changes. Without it, a controller
+    /// that listens on all addresses follows its host to a new one.
     #[arg(long, value_name = "HOST:PORT", env = "ROSTER_CONTROLLER_ADVERTISE", value_parser = host_and_port)]
     pub advertise: Option<String>,
+
+    /// Whether to send and answer UDP queries for controllers whose addresses have changed
+    ///
+    /// A member that has lost contact queries the other members, and then broadcasts on the cluster's link. Answers are
+    /// only addresses to try. Host names are tried in either case.
+    #[arg(long, env = "ROSTER_DISCOVERY", value_name = "on|off", default_value = "on", action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
+    pub discovery: bool,
 
     /// With an empty --data-dir, wait for `rctl cluster init`, `join` or `restore`
     ///
@@ -163,7 +171,7 @@ impl Config {
     }
 }
 
-fn host_and_port(text: &str) -> Result<String, String> {
+pub(crate) fn host_and_port(text: &str) -> Result<String, String> {
     match text.rsplit_once(':') {
         Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port != 0) => {
             Ok(text.to_owned())

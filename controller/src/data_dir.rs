@@ -124,6 +124,11 @@ impl DataDirectory {
         IdentityDir(self.dir.join("identity"))
     }
 
+    /// The name of the network interface on the cluster's link. It is removed with the identity.
+    pub(crate) fn interface_file(&self) -> PathBuf {
+        self.identity().0.join("interface")
+    }
+
     /// The directory in which a snapshot is received.
     pub(crate) fn incoming(&self) -> PathBuf {
         self.dir.join("incoming")

@@ -5,6 +5,7 @@
 //! their own process, as `tests/server/harness.rs` does.
 //!
 //! * [`cluster`] is the handle on the replicated state, and [`peers`] the Raft transport between controllers.
+//! * `own_address` and `discovery` reconnect the cluster when hosts get new addresses.
 //! * [`listen`] and [`mod@serve`] accept calls. Each passes `auth`, and then [`forward`], which sends it on to the leader
 //!   if necessary.
 //! * [`api`] serves users, [`dispatch`] the agents' sessions, and `local` init, join, leave, restore and recovery.
@@ -22,6 +23,7 @@ pub mod clocks;
 pub mod cluster;
 pub mod config;
 mod data_dir;
+mod discovery;
 pub mod dispatch;
 mod errors;
 mod examine;
@@ -31,6 +33,7 @@ pub mod leader;
 pub mod listen;
 mod local;
 pub mod metrics;
+mod own_address;
 pub mod peers;
 mod renewal;
 mod scrape;
@@ -55,6 +58,7 @@ use self::{
     cluster::Cluster,
     config::Config,
     data_dir::{ClusterRole, DataDirectory},
+    discovery::Discovery,
     dispatch::{Dispatcher, Rounds, RouteAcks, Sessions, broker::Broker},
     forward::Forward,
     identity::OwnIdentity,
@@ -280,14 +284,18 @@ fn start_peers(
 ) -> Result<Peers, RunError> {
     let identity = own.identity();
     let id = identity.peer.map(PeerId).ok_or_else(|| RunError::NoPeer(home.identity().path()))?;
-    let (cluster, address) = (identity.cluster.clone(), config.advertised().or(joined_as));
+    let (cluster, address) = (identity.cluster.clone(), config.advertised());
     let me = LocalPeer { id, cluster, address, protocols: config.protocols.clone() };
     let own = own.clone();
-    let dial: peers::Dial = Arc::new(move |address| {
+    let dial: peers::Dial = Arc::new(move |address, name| {
         let client = own.client();
-        Box::pin(async move { roster_tls::connect(&[address], client).await })
+        Box::pin(async move { roster_tls::connect_to(&[address], name, client).await })
     });
-    Ok(Peers::new(me, dial, home.incoming(), stopping.clone()))
+    let peers = Peers::new(me, dial, home.incoming(), stopping.clone());
+    if let Some(address) = joined_as {
+        peers.set_own_address(address);
+    }
+    Ok(peers)
 }
 
 /// If the store belongs to a cluster but this controller has no identity, signs one. Returns whether it did.
@@ -402,6 +410,11 @@ async fn serve(
     let watched = cluster.clone();
     servers.spawn(until_stopped(Box::pin(async move { liveness.monitor_nodes(&watched).await })));
     if let Some(peers) = peers {
+        let (followed, file) = (peers.clone(), config.home().interface_file());
+        servers.spawn(until_stopped(Box::pin(async move { own_address::follow(&followed, &file).await })));
+        if let Some(discovery) = Discovery::new(config, cluster.clone(), peers.clone()) {
+            servers.spawn(until_stopped(Box::pin(discovery.run())));
+        }
         let membership = Membership::new(cluster.clone(), peers);
         servers.spawn(until_stopped(Box::pin(membership.run())));
     }

@@ -144,6 +144,14 @@ impl local_server::Local for Local {
         self.alone(|local| local.join_cluster(request.into_inner())).await
     }
 
+    async fn add_addresses(
+        &self,
+        request: Request<wire::AddAddressesRequest>,
+    ) -> Result<Response<wire::AddAddressesResponse>, Status> {
+        self.try_addresses(request.into_inner().addresses)?;
+        Ok(Response::new(wire::AddAddressesResponse {}))
+    }
+
     async fn leave(&self, request: Request<wire::LeaveRequest>) -> Result<Response<wire::LeaveResponse>, Status> {
         self.alone(|local| local.leave_cluster(request.into_inner().force)).await
     }

@@ -4,7 +4,7 @@
 //! ([`service`]). A snapshot uses a separate connection and is sent in resumable chunks ([`snapshot`], [`incoming`]),
 //! so that neither it nor anything else that grows with the cluster delays a heartbeat. [`address_book`] has the peers'
 //! addresses: from the replicated state, from a peer's own announcement, and from its announcements to others, which
-//! relay them.
+//! relay them. A link also tries the hints of discovery.
 //!
 //! Guarantees: sending never blocks and never queues more than [`link::QUEUED_BYTES`]; what cannot be sent immediately
 //! is dropped, which Raft tolerates. A returning peer is used within [`link::ATTEMPT_INTERVAL`] of becoming reachable. A
@@ -35,10 +35,11 @@ use std::{
 use futures::future::BoxFuture;
 use roster_controller_core::state::{ClusterState, MAX_CONTROLLERS};
 use roster_controller_raft::{EncodedMachine, Message, Store, Transport};
+use roster_discovery::Hints;
 use roster_model::id::PeerId;
 use roster_proto::{call, wire};
 use roster_util::error::chain;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status, transport::Channel};
 
@@ -54,7 +55,7 @@ pub struct LocalPeer {
     pub id: PeerId,
     /// The cluster's id.
     pub cluster: String,
-    /// HOST:PORT; `None` if it advertises no address.
+    /// HOST:PORT; `None` unless it is configured.
     pub address: Option<String>,
     /// [`roster_controller_core::protocol::PROTOCOLS`], except in tests that simulate another release.
     pub protocols: RangeInclusive<u32>,
@@ -69,8 +70,9 @@ pub enum Unreachable {
     Connect(#[from] roster_tls::ConnectError),
 }
 
-/// Connects to the controller at HOST:PORT.
-pub type Dial = Arc<dyn Fn(String) -> BoxFuture<'static, Result<Channel, roster_tls::ConnectError>> + Send + Sync>;
+/// Connects to the controller at HOST:PORT, which must have the given name if there is one.
+pub type Dial =
+    Arc<dyn Fn(String, Option<String>) -> BoxFuture<'static, Result<Channel, roster_tls::ConnectError>> + Send + Sync>;
 
 /// Clones share everything.
 #[derive(Clone)]
@@ -86,6 +88,10 @@ struct Shared {
     me: LocalPeer,
     dial: Dial,
     book: AddressBook,
+    hints: Hints,
+    /// This controller's address, if it may differ from the one in the cluster state.
+    detected_address: watch::Sender<Option<String>>,
+    address_problem: watch::Sender<Option<String>>,
     links: Mutex<BTreeMap<PeerId, Link>>,
     /// Channels for calls to other controllers. A cell each, so that dialling a dead peer delays no call to another.
     channels: Mutex<BTreeMap<PeerId, Arc<OnceCell<Channel>>>>,
@@ -105,6 +111,9 @@ impl Peers {
             me,
             dial,
             book: AddressBook::default(),
+            hints: Hints::default(),
+            detected_address: watch::Sender::default(),
+            address_problem: watch::Sender::default(),
             links: Mutex::default(),
             channels: Mutex::default(),
             incoming: Incoming::new(incoming),
@@ -131,6 +140,49 @@ impl Peers {
 
     pub fn me(&self) -> &LocalPeer {
         &self.0.me
+    }
+
+    pub(crate) fn hints(&self) -> &Hints {
+        &self.0.hints
+    }
+
+    /// The HOST:PORT that this controller announces.
+    pub(crate) fn own_address(&self) -> String {
+        self.0.own_address()
+    }
+
+    /// Has no effect if the address is configured.
+    pub(crate) fn set_own_address(&self, address: String) {
+        if self.0.me.address.is_some() {
+            return;
+        }
+        let has_changed = self.own_address() != address;
+        if has_changed {
+            tracing::info!(address, "this controller has a new address");
+        }
+        self.0.detected_address.send_if_modified(|detected| {
+            *detected = Some(address);
+            has_changed
+        });
+    }
+
+    /// Is marked as changed whenever [`Self::set_own_address`] changes the address.
+    pub(crate) fn watch_own_address(&self) -> watch::Receiver<Option<String>> {
+        self.0.detected_address.subscribe()
+    }
+
+    /// Why others probably cannot reach this controller at its address, and what to do.
+    pub(crate) fn address_problem(&self) -> Option<String> {
+        self.0.address_problem.borrow().clone()
+    }
+
+    pub(crate) fn set_address_problem(&self, problem: Option<String>) {
+        self.0.address_problem.send_replace(problem);
+    }
+
+    /// Why the link to the peer currently fails.
+    pub(crate) fn connection_error(&self, peer: PeerId) -> Option<String> {
+        self.0.links().get(&peer)?.error()
     }
 
     /// Whether this controller was removed from the cluster, according to another one that refused its certificate for
@@ -234,11 +286,10 @@ impl Shared {
         self.book.hear(from, reported.map(|reported| (PeerId(reported.controller), reported.address)).collect());
     }
 
-    /// This controller's configured address, or else the one in the cluster state. A controller that has just joined
-    /// knows only the addresses that its peers announce.
+    /// This controller's configured or detected address, or else the one in the cluster state.
     fn own_address(&self) -> String {
         let known = || self.store.get()?.read().controllers.get(&self.me.id).map(|known| known.address.clone());
-        self.me.address.clone().or_else(known).unwrap_or_default()
+        self.me.address.clone().or_else(|| self.detected_address.borrow().clone()).or_else(known).unwrap_or_default()
     }
 
     /// Checks whether another controller's response says that this one was removed.
@@ -252,10 +303,16 @@ impl Shared {
         }
     }
 
+    /// Checks the name in the certificate, because another controller may have the peer's former address.
+    fn dial(&self, peer: PeerId, address: String) -> BoxFuture<'static, Result<Channel, roster_tls::ConnectError>> {
+        let name = || Some(self.store.get()?.read().controllers.get(&peer)?.name.to_string());
+        (self.dial)(address, name())
+    }
+
     async fn dial_any(&self, peer: PeerId) -> Result<Channel, Unreachable> {
         let mut failed = Unreachable::NoAddress(peer);
         for address in self.addresses(peer) {
-            match (self.dial)(address).await {
+            match self.dial(peer, address).await {
                 Ok(channel) => return Ok(channel),
                 Err(error) => failed = error.into(),
             }
@@ -304,7 +361,7 @@ mod tests {
 
     #[tokio::test]
     async fn dialling_a_dead_peer_delays_no_call_to_another() {
-        let dial: Dial = Arc::new(|address| match address.as_str() {
+        let dial: Dial = Arc::new(|address, _| match address.as_str() {
             "dead:1" => pending().boxed(),
             _ => async { Ok(Channel::from_static("http://127.0.0.1:1").connect_lazy()) }.boxed(),
         });

@@ -105,9 +105,11 @@ impl From<roster_client::Error> for Error {
             Client::Io { what, source } => Error::Io { what, source },
             Client::Status(status) => status.into(),
             Client::Response(error) => Error::Answer(error),
-            Client::Unreachable { .. } | Client::NoneReachable(_) | Client::NotRoot { .. } | Client::WatchClosed => {
-                Error::Connection(error)
-            }
+            Client::Unreachable { .. }
+            | Client::NoneReachable(_)
+            | Client::ContextUnreachable { .. }
+            | Client::NotRoot { .. }
+            | Client::WatchClosed => Error::Connection(error),
         }
     }
 }

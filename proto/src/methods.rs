@@ -136,6 +136,7 @@ const METHODS: &[Method] = &[
     row("Live/Open", Kind::Once, Operators, "enter containers or copy files"),
     row("Local/Init", Kind::Own, LocalRoot, "initialise a cluster"),
     row("Local/Join", Kind::Own, LocalRoot, "have the controller join a cluster"),
+    row("Local/AddAddresses", Kind::Own, LocalRoot, "give the controller addresses of its peers"),
     row("Local/Leave", Kind::Own, LocalRoot, "have the controller leave its cluster"),
     row("Local/Restore", Kind::Own, LocalRoot, "restore a cluster"),
     row("Local/Recover", Kind::Own, LocalRoot, "recover a cluster"),

@@ -12,6 +12,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("model", ""),
     ("proto", "model"),
     ("tls", "model proto"),
+    ("discovery", "proto"),
     ("dockerfile", "model"),
     ("experiment", ""),
     ("compose", "model dockerfile experiment"),
@@ -23,7 +24,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("load", "model experiment tls"),
     ("controller-core", "model"),
     ("controller-raft", "model"),
-    ("controller", "model proto tls controller-core controller-raft"),
+    ("controller", "model proto tls discovery controller-core controller-raft"),
     ("runtime", ""),
     ("shim", "model runtime"),
     ("probe", "model"),
@@ -34,7 +35,8 @@ const LAYERS: &[(&str, &str)] = &[
     ("agent-builder", "model proto archive dockerfile shim agent-network agent-image agent-containers"),
     (
         "agent",
-        "model proto tls archive runtime shim probe sync agent-network agent-image agent-containers agent-builder",
+        "model proto tls discovery archive runtime shim probe sync agent-network agent-image agent-containers \
+         agent-builder",
     ),
     ("tests", ""),
     ("bench", "model proto experiment runtime controller-core tests"),

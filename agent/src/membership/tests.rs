@@ -52,7 +52,7 @@ fn a_cluster_update_never_overwrites_a_newer_identity() {
     membership.look().unwrap();
     let joined_again = identity(&[&new], "vm1");
     directory(data.path()).save(&joined_again).unwrap();
-    membership.learn(wire::Controllers { addresses: vec!["192.0.2.7:1".into()], authorities: vec![] }).unwrap();
+    membership.learn(wire::Controllers { addresses: vec!["192.0.2.7:1".into()], ..Default::default() }).unwrap();
     assert_eq!(membership.look().unwrap().unwrap().identity, joined_again);
 }
 

@@ -35,7 +35,7 @@ impl<S> Sessions<S> {
         // On a controller's own host, the controller's name may resolve only to loopback.
         let uplink = || host::addresses(&self.bridge).ok()?.first()?.parse().ok();
         let mut source = self.source_address.lock().unwrap_or_else(PoisonError::into_inner);
-        *source = found.or(*source).or_else(uplink);
+        *source = found.or(source.filter(|address| !is_lost(*address))).or_else(uplink).or(*source);
     }
 
     /// Keeps the address up to date; the next heartbeat reports a change. `controllers` are those that it was found for.
@@ -44,7 +44,7 @@ impl<S> Sessions<S> {
     pub(super) async fn address_replaced(&self, mut controllers: Vec<String>) {
         loop {
             let before = self.source_address();
-            let is_lost = before.is_some_and(|address| UdpSocket::bind((address, 0)).is_err());
+            let is_lost = before.is_some_and(is_lost);
             let current = self.membership.controllers();
             if before.is_none() || is_lost || current != controllers {
                 self.find_address(&current).await;
@@ -57,7 +57,7 @@ impl<S> Sessions<S> {
         }
     }
 
-    fn source_address(&self) -> Option<Ipv4Addr> {
+    pub(super) fn source_address(&self) -> Option<Ipv4Addr> {
         *self.source_address.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -65,7 +65,7 @@ impl<S> Sessions<S> {
         self.advertise.filter(|_| self.has_joined()).or(self.source_address())
     }
 
-    fn has_joined(&self) -> bool {
+    pub(super) fn has_joined(&self) -> bool {
         !self.membership.controllers().is_empty()
     }
 
@@ -77,6 +77,11 @@ impl<S> Sessions<S> {
     pub(super) fn address_warning(&self) -> Option<String> {
         warning(self.has_joined(), self.tunnel_address(), &self.remote.borrow().hosts)
     }
+}
+
+/// Whether this host no longer has `address`.
+pub(super) fn is_lost(address: Ipv4Addr) -> bool {
+    UdpSocket::bind((address, 0)).is_err()
 }
 
 /// Why this host's address keeps it out of the tunnel. A cluster of one host needs no tunnel.

@@ -8,12 +8,19 @@
 //! Guarantees: no controller is contacted more than once per [`PAUSE`], however often the others redirect to it.
 
 use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    collections::{BTreeMap, btree_map::Entry},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicUsize, Ordering},
+    },
     time::Duration,
 };
 
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::{
+    StreamExt,
+    future::{AbortHandle, abortable},
+    stream::FuturesUnordered,
+};
 use roster_proto::{
     call,
     wire::{self, agent_message, controller_message, dispatch_client::DispatchClient},
@@ -44,8 +51,8 @@ const RETRY: Backoff = Backoff { base: Duration::from_millis(20), cap: Duration:
 const REJECTED_BACKOFF: Backoff = Backoff { base: Duration::from_secs(1), cap: Duration::from_secs(10) };
 /// Timeout from Hello to Welcome. A controller may wait for an election, and writes to its disk.
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(15);
-/// Maximum number of controllers contacted concurrently, including those that others redirect to.
-const MAX_CANDIDATES: usize = 16;
+/// Maximum number of addresses that one search is redirected to.
+const MAX_REDIRECTS: usize = 16;
 
 /// How to reach controllers.
 #[derive(Clone, Debug)]
@@ -72,6 +79,8 @@ pub(super) struct Search {
     hello: wire::AgentMessage,
     lost: Option<AsciiMetadataValue>,
     named: watch::Sender<Option<String>>,
+    /// The number of addresses that are being tried.
+    contacted: AtomicUsize,
     troubles: Mutex<BTreeMap<String, String>>,
     /// The errors of all contacted controllers, published whenever all of them have failed.
     pub(super) hopeless: watch::Sender<String>,
@@ -86,28 +95,49 @@ impl Search {
             hello,
             lost: lost.and_then(|lost| lost.parse().ok()),
             named: watch::Sender::new(None),
+            contacted: AtomicUsize::new(0),
             troubles: Mutex::default(),
             hopeless: watch::Sender::default(),
             duplicate: Notify::new(),
         }
     }
 
-    /// Tries `addresses`, starting with the first, until a session is open.
-    pub(super) async fn find(&self, addresses: &[String]) -> Opened {
+    /// Tries the current `candidates`, starting with the first, until a session is open.
+    pub(super) async fn find(&self, mut candidates: watch::Receiver<Vec<String>>) -> Opened {
         let mut named = self.named.subscribe();
-        let mut asked: Vec<String> = addresses.iter().take(MAX_CANDIDATES).cloned().collect();
-        let mut pursuits = FuturesUnordered::new();
-        for (rank, address) in (0..).zip(&asked) {
-            pursuits.push(self.connect_with_retry(address.clone(), STAGGER * rank, asked.len()));
-        }
+        let mut redirects: Vec<String> = Vec::new();
+        let mut asked: BTreeMap<String, AbortHandle> = BTreeMap::new();
+        let mut attempts = FuturesUnordered::new();
         loop {
+            let wanted = [candidates.borrow_and_update().as_slice(), &redirects].concat();
+            asked.retain(|address, attempt| {
+                if !wanted.contains(address) {
+                    attempt.abort();
+                }
+                !attempt.is_aborted()
+            });
+            self.troubles.lock().unwrap_or_else(PoisonError::into_inner).retain(|address, _| wanted.contains(address));
+            let mut head_start = Duration::ZERO;
+            for address in wanted {
+                if let Entry::Vacant(entry) = asked.entry(address.clone()) {
+                    let (attempt, handle) = abortable(self.connect_with_retry(address, head_start));
+                    attempts.push(attempt);
+                    entry.insert(handle);
+                    head_start += STAGGER;
+                }
+            }
+            self.contacted.store(asked.len(), Ordering::Relaxed);
             tokio::select! {
-                Some(opened) = pursuits.next() => return opened,
+                Some(ended) = attempts.next() => {
+                    if let Ok(opened) = ended {
+                        return opened;
+                    }
+                }
+                Ok(()) = candidates.changed() => {}
                 Ok(()) = named.changed() => {
                     let address = named.borrow_and_update().clone().unwrap_or_default();
-                    if asked.len() < MAX_CANDIDATES && !asked.contains(&address) {
-                        asked.push(address.clone());
-                        pursuits.push(self.connect_with_retry(address, Duration::ZERO, asked.len()));
+                    if redirects.len() < MAX_REDIRECTS && !redirects.contains(&address) {
+                        redirects.push(address);
                     }
                 }
             }
@@ -115,7 +145,7 @@ impl Search {
     }
 
     /// Contacts one controller repeatedly.
-    async fn connect_with_retry(&self, address: String, head_start: Duration, count: usize) -> Opened {
+    async fn connect_with_retry(&self, address: String, head_start: Duration) -> Opened {
         let mut named = self.named.subscribe();
         let (mut channel, mut failures) = (None, 0);
         self.wait(&mut named, &address, head_start).await;
@@ -132,7 +162,7 @@ impl Search {
             }
             let pace = if error.is_rejected() || error.is_duplicate() { REJECTED_BACKOFF } else { RETRY };
             let leader = error.leader();
-            self.note(&address, &error, count);
+            self.note(&address, &error);
             if let Some(leader) = leader.filter(|leader| *leader != address && matches!(self.way, Way::Tls(_))) {
                 self.named.send_replace(Some(leader));
             }
@@ -199,14 +229,14 @@ impl Search {
         }
     }
 
-    fn note(&self, address: &str, error: &SessionError, count: usize) {
+    fn note(&self, address: &str, error: &SessionError) {
         let mut troubles = self.troubles.lock().unwrap_or_else(PoisonError::into_inner);
         let mut problem = Chain(error).to_string();
         if matches!(self.way, Way::Plain(_)) && error.leader().is_some() {
             problem += "; this node has no certificate to connect to the leader: run `rctl cluster join TOKEN --agent`";
         }
         troubles.insert(address.to_owned(), problem);
-        if troubles.len() >= count {
+        if troubles.len() >= self.contacted.load(Ordering::Relaxed) {
             let all: Vec<String> = troubles.iter().map(|(address, problem)| format!("{address}: {problem}")).collect();
             let all = all.join("; ");
             self.hopeless.send_if_modified(|reported| {

@@ -201,7 +201,11 @@ impl Controller {
         let authorities = authorities.iter().map(|authority| authority.to_vec().into()).collect();
         self.heard.send_modify(|heard| {
             heard.controllers = addresses.clone();
-            heard.say(controller_message::Message::Controllers(wire::Controllers { addresses, authorities }));
+            heard.say(controller_message::Message::Controllers(wire::Controllers {
+                addresses,
+                authorities,
+                hosts: Vec::new(),
+            }));
         });
     }
 

@@ -360,7 +360,13 @@ fn is_same_cluster((controllers, security): &SentClusterInfo, state: &ClusterSta
 fn controllers(state: &ClusterState) -> wire::Controllers {
     let addresses = state.controllers.values().map(|controller| controller.address.clone());
     let authorities = state.security.authorities.iter().map(|authority| authority.certificate.clone().into());
+    let hosts = state.controllers.values().map(|it| wire::ControllerHost {
+        id: it.id.0,
+        name: it.name.to_string(),
+        address: it.address.clone(),
+    });
     wire::Controllers {
+        hosts: hosts.collect(),
         addresses: addresses.filter(|address| !address.is_empty()).collect(),
         authorities: authorities.collect(),
     }

@@ -63,6 +63,7 @@ impl Membership {
     async fn keep(&self) -> Result<(), Stopped> {
         let mut term = Term { members: BTreeMap::new(), commits: VecDeque::new(), problem: None };
         let mut states = self.cluster.watch();
+        let mut address = self.peers.watch_own_address();
         loop {
             let pause = match self.step(&mut term).await {
                 Ok(true) => continue,
@@ -78,6 +79,7 @@ impl Membership {
             let alone = states.borrow_and_update().controllers.len() <= 1;
             tokio::select! {
                 changed = states.changed(), if alone => changed.map_err(|_| Stopped)?,
+                Ok(()) = address.changed() => {}
                 () = tokio::time::sleep(pause), if !alone => {}
             }
         }
@@ -88,7 +90,7 @@ impl Membership {
         let (state, raft) = (self.cluster.read(), self.cluster.raft_status());
         let me = self.peers.me();
         let mut announced = self.peers.announced();
-        announced.insert(me.id, Announced::of(me));
+        announced.insert(me.id, Announced::own(me, self.peers.own_address()));
         let now = Instant::now();
         let silent = self.silences(term, &raft, now);
         let replace_after = Some(state.settings.replace_controller_after).filter(|micros| *micros > 0);
@@ -127,7 +129,8 @@ impl Membership {
         term.members = others.map(|peer| (peer, before.get(&peer).copied().unwrap_or(now))).collect();
         let silence = |(peer, since): (&PeerId, &Instant)| {
             let heard = self.peers.heard(*peer).map(|(heard, _)| Instant::from_std(heard));
-            let heard = heard.filter(|heard| heard >= since);
+            // A controller with a different history responds, but does not vote.
+            let heard = heard.filter(|heard| heard >= since && !raft.diverged.contains(peer));
             let silence = now.saturating_duration_since(heard.unwrap_or(*since));
             (heard.is_some() || silence >= SILENT).then_some((*peer, silence))
         };

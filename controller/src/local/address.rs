@@ -1,13 +1,14 @@
-//! The address at which other hosts reach this controller.
+//! The address at which other hosts reach this controller, and those that a user gives for its peers.
 
 use std::{
-    net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket},
+    net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket},
     time::Duration,
 };
 
-use nix::{ifaddrs::getifaddrs, net::if_::InterfaceFlags};
+use roster_discovery::interfaces;
 
-use super::{Local, LocalError};
+use super::{Local, LocalError, LocalRole};
+use crate::config::host_and_port;
 
 /// Reserved for documentation (RFC 5737), so only the default route leads there.
 const BEYOND_DEFAULT_ROUTE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
@@ -28,10 +29,25 @@ impl Local {
             }
             (asked, _) => asked.to_owned(),
         };
-        match address.rsplit_once(':') {
-            Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port != 0) => Ok(address),
-            _ => Err(LocalError::BadAddress(address)),
+        checked(address)
+    }
+
+    /// Tries `addresses` for the other controllers. One on this host replaces an own address that the host has lost.
+    pub(super) fn try_addresses(&self, addresses: Vec<String>) -> Result<(), LocalError> {
+        let LocalRole::Member(_, peers) = &self.here else { return Err(LocalError::NoMember) };
+        let addresses = addresses.into_iter().map(checked).collect::<Result<Vec<_>, _>>()?;
+        let is_local = |it: &SocketAddrV4| interfaces::with_address(*it.ip()).is_some();
+        if let Some(lost) =
+            peers.own_address().parse().ok().filter(|own| peers.address_problem().is_some() && !is_local(own))
+        {
+            let mut given = addresses.iter().filter_map(|address| address.parse::<SocketAddrV4>().ok());
+            if let Some(own) = given.find(|it| it.port() == lost.port() && is_local(it)) {
+                peers.set_own_address(own.to_string());
+            }
         }
+        let own = peers.own_address();
+        peers.hints().add(addresses.into_iter().filter(|address| *address != own).collect());
+        Ok(())
     }
 
     /// Detects the address, but only if the controller listens on all addresses.
@@ -51,15 +67,17 @@ impl Local {
     pub(super) fn other_addresses(&self, asked: &str, chosen: &str) -> Vec<String> {
         let is_detected = asked.is_empty() && self.config.advertised().is_none();
         let Some(chosen) = chosen.parse::<SocketAddr>().ok().filter(|_| is_detected) else { return Vec::new() };
-        let interfaces = getifaddrs().inspect_err(|error| tracing::warn!(%error, "cannot list this host's addresses"));
-        (interfaces.into_iter().flatten())
-            .filter(|interface| interface.flags.contains(InterfaceFlags::IFF_UP))
-            .filter(|interface| !LOCAL_BRIDGES.iter().any(|prefix| interface.interface_name.starts_with(prefix)))
-            .filter_map(|interface| Some(interface.address?.as_sockaddr_in()?.ip()))
-            .filter(|address| !address.is_loopback() && *address != chosen.ip())
+        (interfaces::list().into_iter())
+            .filter(|entry| !LOCAL_BRIDGES.iter().any(|prefix| entry.interface.starts_with(prefix)))
+            .map(|entry| entry.address)
+            .filter(|address| *address != chosen.ip())
             .map(|address| format!("{address}:{}", chosen.port()))
             .collect()
     }
+}
+
+fn checked(address: String) -> Result<String, LocalError> {
+    host_and_port(&address).map_err(|_| LocalError::BadAddress(address))
 }
 
 /// Sends nothing: connecting a UDP socket only looks the route up.

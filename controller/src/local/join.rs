@@ -7,7 +7,7 @@
 use roster_proto::wire;
 use roster_tls::{Role, Token};
 
-use super::{Local, LocalError};
+use super::{Local, LocalError, LocalRole};
 use crate::data_dir::{DataDirError, Join, Step};
 
 impl Local {
@@ -15,6 +15,14 @@ impl Local {
         let token: Token = request.token.parse()?;
         if token.role != Role::Controller {
             return Err(LocalError::AgentToken);
+        }
+        if let LocalRole::Member(_, peers) = &self.here
+            && peers.me().cluster == token.cluster
+            && !peers.is_removed()
+        {
+            self.try_addresses(token.addresses.clone())?;
+            let (peer, address) = (peers.me().id.0, peers.own_address());
+            return Ok(wire::JoinResponse { cluster: token.cluster.clone(), peer, address, was_member: true });
         }
         self.refuse_unless_blank("join").await?;
         let (name, address) = (self.name(&request.name)?, self.address(&request.address, &token.addresses).await?);
@@ -39,6 +47,6 @@ impl Local {
         tracing::info!(cluster, %name, %peer, "joining a cluster");
         self.close_store().await;
         self.life.request_restart();
-        Ok(wire::JoinResponse { cluster, peer: peer.0, address })
+        Ok(wire::JoinResponse { cluster, peer: peer.0, address, was_member: false })
     }
 }

@@ -26,8 +26,8 @@ pub struct Announced {
 
 impl Announced {
     /// This controller's own announcement.
-    pub fn of(me: &LocalPeer) -> Self {
-        let (address, protocol) = (me.address.clone().unwrap_or_default(), *me.protocols.end());
+    pub fn own(me: &LocalPeer, address: String) -> Self {
+        let protocol = *me.protocols.end();
         Self { address, release: env!("CARGO_PKG_VERSION").to_owned(), protocol }
     }
 }

@@ -18,7 +18,7 @@ use roster_model::id::PeerId;
 use roster_proto::wire::{self, raft_client::RaftClient};
 use roster_util::error::chain;
 use tokio::{
-    sync::{Notify, mpsc},
+    sync::{Notify, mpsc, watch},
     task::JoinSet,
 };
 use tokio_stream::wrappers::ReceiverStream;
@@ -62,6 +62,8 @@ struct Flow {
     dropped: AtomicBool,
     /// Notified when there is a message to send but no open stream.
     wanted: Notify,
+    /// The last connection error, and when it occurred.
+    error: watch::Sender<Option<(Instant, String)>>,
 }
 
 impl Link {
@@ -74,6 +76,12 @@ impl Link {
             Task { shared, peer, flow: flow.clone(), messages, carried: None, reported: BTreeSet::new(), attempt: 0 };
         runtime.spawn(stopping.run_until_cancelled_owned(task.run()));
         Self { queue, flow }
+    }
+
+    /// The last error, unless the link has worked or been idle since.
+    pub(super) fn error(&self) -> Option<String> {
+        let (at, error) = self.flow.error.borrow().clone()?;
+        (at.elapsed() < HEALTHY_AFTER).then_some(error)
     }
 
     /// Queues the message, or drops it.
@@ -116,7 +124,7 @@ impl Task {
             if begun.elapsed() > HEALTHY_AFTER {
                 self.reported.clear();
             }
-            self.log_once(ended.message());
+            self.record_error(ended.message());
             self.shared.learn(&ended);
             let refused =
                 matches!(ended.code(), Code::FailedPrecondition | Code::PermissionDenied | Code::Unauthenticated);
@@ -128,11 +136,12 @@ impl Task {
     async fn connect(&mut self) -> Option<Channel> {
         let mut attempts = JoinSet::new();
         for _ in 0..ATTEMPTS_IN_A_ROW {
-            let addresses = self.shared.addresses(self.peer);
+            let mut addresses = self.shared.addresses(self.peer);
+            addresses.extend(self.shared.hints.addresses(|id| id == self.peer.0));
             if !addresses.is_empty() && attempts.len() < ATTEMPTS {
                 let address = addresses[self.attempt % addresses.len()].clone();
                 self.attempt = self.attempt.wrapping_add(1);
-                attempts.spawn((self.shared.dial)(address));
+                attempts.spawn(self.shared.dial(self.peer, address));
             }
             if addresses.is_empty() {
                 return None;
@@ -141,7 +150,7 @@ impl Task {
                 Some(ended) = attempts.join_next() => match ended {
                     Ok(Ok(channel)) => return Some(channel),
                     Ok(Err(error)) => {
-                        self.log_once(&chain(&error));
+                        self.record_error(&chain(&error));
                         self.pause(ATTEMPT_INTERVAL).await;
                     }
                     Err(panicked) => std::panic::resume_unwind(panicked.into_panic()),
@@ -162,6 +171,7 @@ impl Task {
     /// Sends until the stream ends, and returns the reason.
     async fn send_messages(&mut self, channel: Channel) -> Status {
         let (frames, body) = mpsc::channel(FRAMES_AHEAD);
+        let mut own_address = self.shared.detected_address.subscribe();
         let hello = wire::RaftMessages { hello: Some(self.hello()), ..Default::default() };
         frames.try_send(hello).expect("nothing is before it");
         let mut client = RaftClient::new(channel);
@@ -173,6 +183,8 @@ impl Task {
             let mut frame = tokio::select! {
                 biased;
                 ended = &mut call => return over(ended),
+                // Only the hello announces the address.
+                Ok(()) = own_address.changed() => return Status::unavailable("this controller's address has changed"),
                 frame = next_frame(&mut self.messages, &mut self.carried, &self.flow) => frame,
             };
             frame.whereabouts = self.news(&mut reported);
@@ -220,8 +232,9 @@ impl Task {
         }
     }
 
-    /// Logs a connection error, once per distinct message.
-    fn log_once(&mut self, why: &str) {
+    /// Records a connection error, and logs it once per distinct message.
+    fn record_error(&mut self, why: &str) {
+        self.flow.error.send_replace(Some((Instant::now(), why.to_owned())));
         if self.reported.len() < MAX_LOGGED_ERRORS && self.reported.insert(why.to_owned()) {
             tracing::warn!(peer = %self.peer, why, "a controller cannot be reached");
         }

@@ -307,8 +307,16 @@ async fn three_controllers_become_one_cluster() {
     c1.until("no lag", |status| status.controllers.iter().all(|one| one.matched == status.commit)).await;
     for member in [&c1, &c2, &c3] {
         assert_eq!(member.services().await.expect("listed").len(), 1, "{} reads what was acknowledged", member.name);
-        let again = member.join(&founded.controller_token, false).await.expect_err("it is a member");
-        assert!(again.message().contains(&format!("already belongs to cluster {}", founded.cluster)), "{again}");
+        let again = member.join(&founded.controller_token, false).await.expect("a member takes the token's addresses");
+        assert!(again.was_member && status.controllers.iter().any(|known| known.id == again.peer), "{again:?}");
+        let foreign = roster_tls::Token::mint(
+            "abcdefghijklmnop",
+            roster_tls::Role::Controller,
+            [7; 32],
+            vec![c1.address.to_string()],
+        );
+        let refused = member.join(&foreign.to_string(), false).await.expect_err("it is a member");
+        assert!(refused.message().contains(&format!("already belongs to cluster {}", founded.cluster)), "{refused}");
     }
     let agents = Member::start("c4").await.join(&founded.agent_token, false).await.expect_err("not for controllers");
     assert!(agents.message().contains("admits agents, not controllers"), "{agents}");

@@ -76,7 +76,8 @@ Examples:
   rctl cluster join roster-join-v1... --controller --spare --advertise 10.0.0.4:7640
   rctl cluster join roster-join-v1... --agent
   rctl cluster join roster-join-v1... --agent --node lab7
-  rctl cluster join --token-file token.txt --agent")]
+  rctl cluster join --token-file token.txt --agent
+  rctl cluster join --at 10.0.0.21,10.0.0.22,10.0.0.23")]
     Join(Join),
 
     /// Remove this host's controller from its cluster, and delete its data
@@ -252,12 +253,22 @@ pub struct What {
     /// Join this host's agent
     #[arg(long)]
     pub agent: bool,
+    /// On a member: look for the controllers at these addresses. Needs no token and no quorum
+    #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',', value_parser = controller_address, conflicts_with_all = ["token", "token_file", "spare", "advertise", "name"])]
+    pub at: Vec<String>,
+}
+
+fn controller_address(text: &str) -> Result<String, &'static str> {
+    match text.trim().parse() {
+        Ok(roster_client::Endpoint::Tls(address)) => Ok(address),
+        _ => Err("write HOST or HOST:PORT, such as 10.0.0.1:7640"),
+    }
 }
 
 #[derive(Debug, Args)]
 pub struct Join {
     /// The token from `rctl cluster init` or `rctl token create`
-    #[arg(value_name = "TOKEN", required_unless_present = "token_file")]
+    #[arg(value_name = "TOKEN", required_unless_present_any = ["token_file", "at"])]
     pub token: Option<JoinToken>,
     /// Read the token from this file, so that it is in no process list; - reads standard input
     #[arg(long, value_name = "FILE", conflicts_with = "token", value_hint = ValueHint::FilePath)]

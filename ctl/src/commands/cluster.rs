@@ -1,5 +1,6 @@
 //! `cluster`: commands for the controllers as a whole. Those that only this host's controller accepts are in [`host`].
 
+mod addresses;
 mod backup;
 mod check;
 mod host;
@@ -25,6 +26,7 @@ pub(super) async fn run(args: Cluster, options: &ConnectOptions) -> Result<Outco
         Cluster::Check(args) => check::run(args.output.output, &args.skip.checks, options).await,
         Cluster::Upgrade(args) => setup::upgrade(args, options).await,
         Cluster::Init(args) => host::init(args, options).await,
+        Cluster::Join(args) if !args.what.at.is_empty() => addresses::add(&args.what.at, &args.agent, options).await,
         Cluster::Join(args) => host::join(args, options).await,
         Cluster::Leave { force, sure } => host::leave(force, sure, options).await,
         Cluster::Restore(args) => backup::restore(args, options).await,

@@ -181,6 +181,12 @@ async fn refresh(name: &str, options: ConnectOptions) -> Result<(), Error> {
         identity = roster_tls::renew(channel, &identity).await.map_err(|error| Error::Refused(error.to_string()))?;
         identity.controllers.clone_from(&addresses);
         config.keep(name, &identity)?;
+        // Endpoints that are only some of the controllers would prevent failover to the others.
+        let is_controller = |text: &String| matches!(text.parse(), Ok(Endpoint::Tls(it)) if addresses.contains(&it));
+        let endpoints = &mut config.contexts.entry(name.to_owned()).or_default().endpoints;
+        if endpoints.iter().all(is_controller) {
+            endpoints.clear();
+        }
     } else {
         let context = config.contexts.entry(name.to_owned()).or_default();
         context.endpoints = addresses;

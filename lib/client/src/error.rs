@@ -14,6 +14,11 @@ pub enum Error {
     Unreachable { endpoint: String, reason: String },
     #[error("cannot reach any controller:\n  {}", .0.join("\n  "))]
     NoneReachable(Vec<String>),
+    #[error(
+        "cannot reach any controller:\n  {}\nIf their addresses have changed, run `rctl context set {context} --at ADDRESS \
+         --refresh` with the new address of one of them.", .failures.join("\n  ")
+    )]
+    ContextUnreachable { context: String, failures: Vec<String> },
     #[error("only root may use the controller at {endpoint}: use sudo")]
     NotRoot { endpoint: String },
     /// The file of contexts is not valid YAML.

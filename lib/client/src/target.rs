@@ -54,6 +54,8 @@ pub struct Target {
     pub request_timeout: Duration,
     pub on_notice: Option<fn(Notice)>,
     pub task: Option<TaskId>,
+    /// The context that has these endpoints.
+    pub context: Option<String>,
     /// A warning for the user that this may not be the intended cluster.
     pub warning: Option<String>,
 }
@@ -65,6 +67,8 @@ struct Choice {
     endpoints: Vec<Endpoint>,
     listed_in: Option<PathBuf>,
     credentials: Option<PathBuf>,
+    /// The context that has the endpoints.
+    context: Option<String>,
     /// Set if a variable overrides the current context.
     warning: Option<String>,
 }
@@ -108,7 +112,9 @@ impl ConnectOptions {
             None => Ok(Context::default()),
         };
         match (&self.endpoints[..], &self.context, &self.credentials) {
-            ([], None, None) if endpoints.is_empty() && credentials.is_none() => Choice::of(known(in_use)?),
+            ([], None, None) if endpoints.is_empty() && credentials.is_none() => {
+                Choice::from_context(in_use, known(in_use)?)
+            }
             ([], None, None) => {
                 let endpoints = parsed(endpoints)?;
                 // With TLS endpoints, the context's credentials verify that it is the context's cluster.
@@ -118,7 +124,7 @@ impl ConnectOptions {
                     named => named.clone(),
                 };
                 let warning = in_use.filter(|_| leads_away).and_then(|name| self.variables.override_warning(name));
-                Ok(Choice { endpoints, listed_in: credentials.clone(), credentials, warning })
+                Ok(Choice { endpoints, listed_in: credentials.clone(), credentials, context: None, warning })
             }
             ([], None, Some(file)) => {
                 let named = parsed(endpoints)?;
@@ -131,7 +137,7 @@ impl ConnectOptions {
                 })
             }
             ([], Some(name), file) => {
-                let choice = Choice::of(known(Some(name))?)?;
+                let choice = Choice::from_context(Some(name), known(Some(name))?)?;
                 match file {
                     Some(file) => Choice { credentials: Some(file.clone()), ..choice }.shown("--credentials"),
                     None => Ok(choice),
@@ -159,7 +165,7 @@ impl ConnectOptions {
 
     /// Resolves `choice` to endpoints and a TLS configuration.
     pub fn target(&self) -> Result<Target, Error> {
-        let Choice { mut endpoints, listed_in, credentials, warning } = self.choice(&Config::load()?)?;
+        let Choice { mut endpoints, listed_in, credentials, context, warning } = self.choice(&Config::load()?)?;
         if let (true, Some(file)) = (endpoints.is_empty(), listed_in) {
             endpoints = parsed(&read(&file)?.controllers)?;
         }
@@ -168,7 +174,7 @@ impl ConnectOptions {
         }
         let asked = endpoints.iter().any(Endpoint::is_authenticated);
         let identity = credentials.filter(|_| asked).map(|file| identity(&file)).transpose()?;
-        Ok(Target { warning, ..self.target_at(endpoints, identity)? })
+        Ok(Target { context: context.filter(|_| asked), warning, ..self.target_at(endpoints, identity)? })
     }
 
     /// This host's controller, regardless of the current context.
@@ -208,6 +214,7 @@ impl ConnectOptions {
             request_timeout: self.request_timeout,
             on_notice: self.on_notice,
             task: self.task.clone(),
+            context: None,
             warning: None,
         })
     }
@@ -219,9 +226,15 @@ impl ConnectOptions {
 }
 
 impl Choice {
-    fn of(context: Context) -> Result<Self, Error> {
+    fn from_context(name: Option<&String>, context: Context) -> Result<Self, Error> {
         let credentials = context.credentials;
-        Ok(Self { endpoints: parsed(&context.endpoints)?, listed_in: credentials.clone(), credentials, warning: None })
+        Ok(Self {
+            endpoints: parsed(&context.endpoints)?,
+            listed_in: credentials.clone(),
+            credentials,
+            context: name.cloned(),
+            warning: None,
+        })
     }
 
     /// Rejects `option` on an unauthenticated endpoint. A unix socket treats every caller as root, which would surprise

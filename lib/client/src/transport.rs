@@ -94,7 +94,12 @@ impl Transport {
             let Err(failures) = transport.0.open().await else { return Ok(transport) };
             let waited = begun.elapsed();
             if waited >= max_wait || !failures.iter().any(|failure| failure.passes) {
-                return Err(connect_error(&failures));
+                return Err(match transport.0.target.context.clone() {
+                    Some(context) => {
+                        Error::ContextUnreachable { context, failures: failures.iter().map(line).collect() }
+                    }
+                    None => connect_error(&failures),
+                });
             }
             if waited >= WAIT_NOTICE_DELAY && !output {
                 output = true;

@@ -13,7 +13,7 @@ use tokio::{net::TcpStream, task::JoinSet};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tonic::transport::{Channel, Endpoint, Uri};
 
-use crate::{SERVER_NAME, tls::Impostor};
+use crate::{SERVER_NAME, Subject, tls::Impostor};
 
 /// Timeout per address, for TCP and TLS together.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -44,6 +44,8 @@ pub enum ConnectError {
     Silent { address: String },
     #[error("{address} cannot be trusted: {why}")]
     Impostor { address: String, why: String },
+    #[error("the controller at {address} is not {name}")]
+    OtherController { address: String, name: String },
     #[error("the TLS handshake with {address} failed")]
     Tls { address: String, source: io::Error },
     #[error("no controller could be reached: {}", join(.0))]
@@ -56,7 +58,7 @@ impl ConnectError {
     /// Whether the error is transient, so that a controller that comes up later would resolve it.
     pub fn passes(&self) -> bool {
         match self {
-            Self::Silent { .. } | Self::Channel(_) => true,
+            Self::Silent { .. } | Self::OtherController { .. } | Self::Channel(_) => true,
             // A DNS failure has no OS error code.
             Self::Tcp { source, .. } => source.raw_os_error().is_some(),
             // The connection was interrupted, rather than rejected by either side.
@@ -81,16 +83,25 @@ fn with_sources(error: &dyn std::error::Error) -> String {
 /// Connects to the first of `addresses` (HOST:PORT) that authenticates as a controller, trying the next whenever one is
 /// slow. The channel reconnects automatically to any of them with the same `config`, so connect again after a renewal.
 pub async fn connect(addresses: &[String], config: Arc<ClientConfig>) -> Result<Channel, ConnectError> {
-    let first = dial(addresses, config.clone()).await?;
+    connect_to(addresses, None, config).await
+}
+
+/// Like [`connect`], but with a `name`, it accepts only the controller whose certificate has that name.
+pub async fn connect_to(
+    addresses: &[String],
+    name: Option<String>,
+    config: Arc<ClientConfig>,
+) -> Result<Channel, ConnectError> {
+    let first = dial_named(addresses, name.as_deref(), config.clone()).await?;
     let addresses: Arc<[String]> = addresses.into();
     let first = Arc::new(Mutex::new(Some(first)));
     let connector = tower::service_fn(move |_: Uri| {
         let ready = first.lock().unwrap_or_else(std::sync::PoisonError::into_inner).take();
-        let (addresses, config) = (addresses.clone(), config.clone());
+        let (addresses, name, config) = (addresses.clone(), name.clone(), config.clone());
         async move {
             match ready {
                 Some(stream) => Ok(TokioIo::new(stream)),
-                None => dial(&addresses, config).await.map(TokioIo::new),
+                None => dial_named(&addresses, name.as_deref(), config).await.map(TokioIo::new),
             }
         }
     });
@@ -104,6 +115,20 @@ pub async fn connect(addresses: &[String], config: Arc<ClientConfig>) -> Result<
         .connect_with_connector(connector)
         .await
         .map_err(ConnectError::Channel)
+}
+
+async fn dial_named(
+    addresses: &[String],
+    name: Option<&str>,
+    config: Arc<ClientConfig>,
+) -> Result<TlsStream<TcpStream>, ConnectError> {
+    let stream = dial(addresses, config).await?;
+    let Some(name) = name else { return Ok(stream) };
+    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    match certificate.and_then(|certificate| Subject::from_certificate(certificate).ok()) {
+        Some(subject) if subject.name == name => Ok(stream),
+        _ => Err(ConnectError::OtherController { address: addresses.join(" or "), name: name.to_owned() }),
+    }
 }
 
 /// Opens a TLS stream to the first of `addresses` that `config` trusts.

@@ -30,7 +30,7 @@ pub mod unverified;
 pub use self::{
     accept::{AcceptError, Accepted, accept},
     authority::{Authority, KeyAndRequest, SignError},
-    connect::{CONNECT_TIMEOUT, ConnectError, connect, dial, tune},
+    connect::{CONNECT_TIMEOUT, ConnectError, connect, connect_to, dial, tune},
     enroll::{EnrollError, enroll, enroll_over, enroll_with, renew},
     identity::{Identity, IdentityDir, IdentityError},
     keys::TlsError,

@@ -229,10 +229,17 @@ async fn join_controller(args: Join, token: &Token, options: &ConnectOptions) ->
         address: args.advertise.unwrap_or_default(),
         spare: args.spare,
     };
-    let wire::JoinResponse { cluster, peer, address } = match client.join(request).await {
+    let wire::JoinResponse { cluster, peer, address, was_member } = match client.join(request).await {
         Err(status) if status.code() == Code::Unavailable => return Err(with_address_hint(status.into(), token)),
         response => response?.into_inner(),
     };
+    if was_member {
+        write_out(&format!(
+            "This host's controller already belongs to cluster {cluster}, and now tries the token's addresses; `rctl \
+             cluster status` shows the result. To join as a new controller, first run `rctl cluster leave`.\n"
+        ))?;
+        return Ok(Outcome::Done);
+    }
     let next = match args.spare {
         true => "It catches up, then stands by as a spare",
         false => "It catches up, then becomes a voter",

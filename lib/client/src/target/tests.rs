@@ -33,7 +33,7 @@ fn chosen(words: &str, in_use: Option<&str>) -> String {
             other => panic!("{other}"),
         }
     }
-    let Choice { endpoints, listed_in, credentials, warning } = match options.choice(&config(in_use)) {
+    let Choice { endpoints, listed_in, credentials, warning, .. } = match options.choice(&config(in_use)) {
         Ok(choice) => choice,
         Err(error) => return format!("error: {error}"),
     };

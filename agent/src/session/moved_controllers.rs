@@ -1,0 +1,174 @@
+//! The agent's part in [`roster_discovery`]: more addresses to try while the stored ones give no session.
+
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    fs, io,
+    net::{Ipv4Addr, SocketAddr, SocketAddrV4},
+    path::{Path, PathBuf},
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use roster_discovery::{AGENT_PORT, CONTROLLER_PORT, Hint, Hints, Participant, Search, interfaces};
+use roster_proto::wire;
+use roster_util::atomic::{self, Durability};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tracing::warn;
+
+use super::{JOIN_CHECK, Sessions, address::is_lost};
+use crate::membership;
+
+/// Interval between updates of the candidates without a new hint: hints expire, and this host's address may change.
+const UPDATE_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Debug)]
+pub struct ControllerDiscovery {
+    uses_queries: bool,
+    file: PathBuf,
+    last_session: Mutex<LastSession>,
+    hints: Hints,
+}
+
+/// What the agent learned in its last session, stored as JSON.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct LastSession {
+    /// The interface on the cluster's link.
+    interface: Option<String>,
+    /// By Raft ID. Empty if the leader's release does not report them.
+    controllers: BTreeMap<u64, Controller>,
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Controller {
+    name: String,
+    address: String,
+    is_on_this_host: bool,
+}
+
+impl ControllerDiscovery {
+    pub fn new(data_dir: &Path, uses_queries: bool) -> Self {
+        let file = membership::directory(data_dir).0.join("discovery.json");
+        let last_session =
+            fs::read(&file).and_then(|json| Ok(serde_json::from_slice(&json)?)).unwrap_or_else(|error| {
+                if error.kind() != io::ErrorKind::NotFound {
+                    warn!("cannot read {}: {error}; the next session replaces it", file.display());
+                }
+                LastSession::default()
+            });
+        Self { uses_queries, file, last_session: Mutex::new(last_session), hints: Hints::default() }
+    }
+
+    fn last_session(&self) -> MutexGuard<'_, LastSession> {
+        self.last_session.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl LastSession {
+    fn hints(&self) -> impl Iterator<Item = (&Controller, Hint)> {
+        self.controllers.iter().map(|(id, it)| (it, Hint { controller: Some(*id), address: it.address.clone() }))
+    }
+}
+
+impl<S> Sessions<S> {
+    /// Takes part in discovery once this node has joined a cluster that other hosts can reach.
+    pub(super) async fn discover(&self) -> Infallible {
+        let is_loopback = |address: &String| address.parse().is_ok_and(|it: SocketAddr| it.ip().is_loopback());
+        let cluster = loop {
+            match self.membership.current_member() {
+                Some(it) if !it.identity.controllers.iter().all(is_loopback) => break it.identity.cluster.clone(),
+                _ => tokio::time::sleep(JOIN_CHECK).await,
+            }
+        };
+        let listen = self.discovery.uses_queries.then_some((Ipv4Addr::UNSPECIFIED, AGENT_PORT).into());
+        roster_discovery::run(self, &cluster, listen, &self.discovery.hints).await
+    }
+
+    /// Keeps `candidates` at the `stored` addresses, followed by this host's controller and the hints.
+    pub(super) async fn update_candidates(
+        &self,
+        stored: &[String],
+        candidates: &watch::Sender<Vec<String>>,
+    ) -> Infallible {
+        loop {
+            tokio::select! {
+                () = self.discovery.hints.updated() => {}
+                () = tokio::time::sleep(UPDATE_INTERVAL) => {}
+            }
+            let last = self.discovery.last_session();
+            // Until a leader has reported the controllers, any of them may be on this host.
+            let unknown = stored.iter().filter(|_| last.controllers.is_empty());
+            let local = last.controllers.values().filter(|it| it.is_on_this_host).map(|it| &it.address).chain(unknown);
+            let moved = local.filter_map(|it| it.parse::<SocketAddrV4>().ok()).filter(|it| is_lost(*it.ip()));
+            let moved = moved.filter_map(|it| Some(SocketAddrV4::new(self.source_address()?, it.port()).to_string()));
+            // A restored backup has a new ID. It may be a test, which must not take over the cluster's nodes.
+            let hints = self.discovery.hints.addresses(|id| last.controllers.contains_key(&id));
+            let mut all = stored.to_vec();
+            for address in moved.chain(hints) {
+                if !all.contains(&address) {
+                    all.push(address);
+                }
+            }
+            if *candidates.borrow() != all {
+                candidates.send_replace(all);
+            }
+        }
+    }
+
+    /// Stores what a later search needs.
+    pub(super) fn remember_controllers(&self, reported: &[wire::ControllerHost]) {
+        if !self.has_joined() {
+            return;
+        }
+        let interfaces = interfaces::list();
+        let addresses = || reported.iter().filter_map(|it| it.address.parse::<SocketAddr>().ok());
+        let source = addresses().find_map(roster_agent_network::host::source_toward).or(self.source_address());
+        let controller = |wire::ControllerHost { id, name, address }| {
+            let is_own = |it: SocketAddr| it.ip().is_loopback() || interfaces.iter().any(|own| own.address == it.ip());
+            let is_on_this_host = name == self.node.as_str() || str::parse(&address).is_ok_and(is_own);
+            (id, Controller { name, address, is_on_this_host })
+        };
+        let session = LastSession {
+            interface: interfaces.iter().find(|it| Some(it.address) == source).map(|it| it.interface.clone()),
+            controllers: reported.iter().cloned().map(controller).collect(),
+        };
+        let mut last = self.discovery.last_session();
+        if *last != session {
+            let json = serde_json::to_vec(&session).expect("plain data");
+            if let Err(error) = atomic::write(&self.discovery.file, &json, 0o600, Durability::PowerCut) {
+                warn!("cannot write {}: {error}", self.discovery.file.display());
+            }
+            *last = session;
+        }
+    }
+}
+
+impl<S> Participant for Sessions<S> {
+    fn controllers(&self) -> Vec<Hint> {
+        let has_leader = self.leader_lost.borrow().is_none();
+        self.discovery.last_session().hints().filter(|_| has_leader).map(|(_, hint)| hint).collect()
+    }
+
+    fn search(&self) -> Option<Search> {
+        if self.since.borrow().is_some() {
+            return None;
+        }
+        let (last, remote) = (self.discovery.last_session(), self.remote.borrow().clone());
+        let elsewhere = last.hints().filter(|(controller, _)| !controller.is_on_this_host);
+        let host_names: Vec<Hint> = elsewhere.filter_map(|(controller, hint)| hint.on_host(&controller.name)).collect();
+        let is_standalone = host_names.is_empty() && remote.hosts.others.is_empty();
+        if is_standalone {
+            return None;
+        }
+        let interfaces = interfaces::list();
+        let link = (interfaces.iter().find(|it| Some(&it.interface) == last.interface.as_ref())).or_else(|| {
+            interfaces.iter().find(|it| remote.hosts.others.values().any(|host| it.is_in_subnet(host.address)))
+        });
+        Some(Search {
+            host_names,
+            members: remote.hosts.others.values().map(|host| (host.address, AGENT_PORT).into()).collect(),
+            broadcast: link.and_then(|link| Some((link.broadcast()?, CONTROLLER_PORT).into())),
+        })
+    }
+}
