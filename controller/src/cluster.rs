@@ -94,6 +94,11 @@ impl Cluster {
         self.store.status().borrow().clone()
     }
 
+    /// The explanation and the remedy if `peer`, which may be this controller, has a different history.
+    pub fn history_problem(&self, peer: PeerId) -> Option<String> {
+        crate::divergence::problem(&self.store, peer)
+    }
+
     pub async fn change_members(&self, changes: Vec<MemberChange>) -> Result<(), MembersError> {
         self.store.change_members(changes).await
     }

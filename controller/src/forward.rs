@@ -113,6 +113,15 @@ where
             return Box::pin(async { Ok(removed().into_http()) });
         }
         let stale = request.headers().get(call::CONSISTENCY).is_some_and(|value| value == call::STALE);
+        // A user needs the status, and a backup of the local state, to choose between two histories.
+        let path = request.uri().path();
+        let is_diagnostic = path == "/roster.v1.Cluster/Status" || stale && path == "/roster.v1.Cluster/Backup";
+        if kind != Kind::Own
+            && !is_diagnostic
+            && let Some(problem) = self.forward.peers.history_problem()
+        {
+            return Box::pin(async move { Ok(retry_elsewhere(problem).into_http()) });
+        }
         if !kind.needs_leader() && (kind != Kind::Overview || stale) {
             let (answer, peers) = (self.inner.call(request), self.forward.peers.clone());
             return Box::pin(async move { Ok(if stale { dated(answer.await?, &*peers) } else { answer.await? }) });

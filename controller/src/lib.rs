@@ -25,6 +25,7 @@ pub mod config;
 mod data_dir;
 mod discovery;
 pub mod dispatch;
+mod divergence;
 mod errors;
 mod examine;
 pub mod forward;

@@ -251,6 +251,10 @@ impl forward::Peers for Peers {
         self.0.store.get()?.leaderless_since()
     }
 
+    fn history_problem(&self) -> Option<String> {
+        crate::divergence::problem(self.0.store.get()?, self.0.me.id)
+    }
+
     fn is_removed(&self) -> bool {
         Peers::is_removed(self)
     }

@@ -41,6 +41,27 @@ impl Coded for ConfChangeV2 {
     const SHAPE: Shape = Shape(&[(2, FLAT)]);
 }
 
+/// The fields that Roster adds to Raft's messages, by field number. Earlier releases ignore them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Extension {
+    /// See [`crate::history`].
+    Samples = 1000,
+    /// The sender takes no part in Raft, because its history differs from a leader's.
+    SenderDiverged = 1001,
+    /// The sender is the leader, and has found that the receiver's history differs.
+    ReceiverDiverged = 1002,
+}
+
+impl Extension {
+    pub(crate) fn get(self, message: &impl Coded) -> Option<&[u8]> {
+        message.get_unknown_fields().get(self as u32)?.length_delimited.last().map(Vec::as_slice)
+    }
+
+    pub(crate) fn add(self, message: &mut impl Coded, value: Vec<u8>) {
+        message.mut_unknown_fields().add_length_delimited(self as u32, value);
+    }
+}
+
 /// Why the bytes are not a valid Raft message.
 #[derive(Debug, thiserror::Error)]
 pub enum Malformed {

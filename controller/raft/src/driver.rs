@@ -9,12 +9,13 @@
 //! published to readers, and responses are sent. A proposal is identified by the randomly seeded id in its entry's
 //! context, so an entry from another peer or an earlier run never completes a local proposal.
 
+mod divergence;
 pub(crate) mod reads;
 pub(crate) mod reconfigure;
 pub(crate) mod snapshots;
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
 };
 
@@ -82,6 +83,9 @@ pub(super) struct Driver<M: Machine, D: Disk> {
     pub(super) now: u64,
     /// The tick of the last message from each member.
     pub(super) heard: HashMap<u64, u64>,
+    /// The members whose last message showed a different history.
+    differing: BTreeSet<u64>,
+    differing_leader: Option<divergence::DifferingLeader>,
     /// The commit index sent to the followers at the last tick.
     pub(super) announced_commit: u64,
     pub(super) published: watch::Sender<Arc<M>>,
@@ -134,6 +138,8 @@ impl<M: Machine, D: Disk> Driver<M, D> {
             seed,
             now: 0,
             heard: HashMap::new(),
+            differing: BTreeSet::new(),
+            differing_leader: None,
             announced_commit: 0,
             leadership: watch::Sender::new(leadership),
             status: watch::Sender::new(RaftStatus::unknown(PeerId(node.raft.id))),
@@ -185,7 +191,9 @@ impl<M: Machine, D: Disk> Driver<M, D> {
     /// Advances raft's clock by one tick; call [`Self::settle`] afterwards.
     pub(super) fn tick(&mut self) {
         self.now += 1;
-        self.node.tick();
+        if !self.has_diverged() {
+            self.node.tick();
+        }
         self.forget_silent_leader();
         self.ask_again_for_votes();
         let commit = self.node.raft.raft_log.committed;
@@ -233,6 +241,10 @@ impl<M: Machine, D: Disk> Driver<M, D> {
     pub(super) async fn step(&mut self, mut message: Message) -> Result<(), Fault> {
         let (kind, from) = (message.get_msg_type(), message.from);
         if message.to != self.id() || from == self.id() || from == ::raft::INVALID_ID {
+            return Ok(());
+        }
+        // `receive_snapshot` checks snapshots.
+        if kind != MessageType::MsgSnapshot && !self.check_history(&message).await? {
             return Ok(());
         }
         match kind {
@@ -427,6 +439,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         let mut answers = Vec::new();
         for entry in entries {
             self.applied = entry.index;
+            self.node.mut_store().history.push(&entry);
             if entry.get_entry_type() != EntryType::EntryNormal {
                 self.apply_members(&entry)?;
                 continue;
@@ -524,10 +537,11 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         self.reconfiguration.end(end);
     }
 
-    fn send(&mut self, messages: Vec<Message>) {
+    fn send(&mut self, mut messages: Vec<Message>) {
         if messages.is_empty() {
             return;
         }
+        messages.iter_mut().for_each(|message| self.attach_history(message));
         let is_snapshot = |message: &Message| message.get_msg_type() == MessageType::MsgSnapshot;
         let (snapshots, messages): (Vec<_>, Vec<_>) = messages.into_iter().partition(is_snapshot);
         if !messages.is_empty() {

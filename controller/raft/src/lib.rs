@@ -13,6 +13,7 @@
 //! - A reader sees a complete state between two commands, and versions never decrease. [`Store::read`] may be stale;
 //!   [`Store::read_index`] includes everything that was acknowledged before the call.
 //! - Membership changes happen one at a time, by joint consensus, and are refused if they would lose the quorum.
+//! - A peer whose `history` is found to differ from the leader's keeps its log, and takes no further part.
 //! - A failed write or flush stops the driver. The kernel reports a failed write-back only once, so only reopening the
 //!   store can tell what is on disk.
 //!
@@ -24,6 +25,7 @@ mod codec;
 mod disk;
 mod driver;
 mod error;
+mod history;
 mod jitter;
 mod journal;
 mod log;

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use super::{
     disk::{Batch, Disk, ReadError, read, read_if_any},
     error::{Damage, DiskError},
+    history::{self, History},
     record::{self, FORMAT, Fields, Head, Key, Link, Snapshot},
     tail::Tail,
     witness::Witness,
@@ -53,6 +54,10 @@ pub(super) struct Log<D> {
     outdated: VecDeque<Key>,
     /// The snapshots available to send to a peer that needs one.
     pub(super) offers: Offers,
+    /// Samples of the applied entries. Those that a snapshot covers are stored in its metadata.
+    pub(super) history: History,
+    /// The history differs from a leader's. Stored as the empty record [`Key::Diverged`].
+    diverged: bool,
 }
 
 /// Snapshots that are not stored in the log: machines held by the driver and encoded when they are sent.
@@ -102,6 +107,7 @@ impl<D: Disk> Log<D> {
         let snapshot = Snapshot::from_bytes(&read(&disk, Key::Snapshot)?)?;
         let machine = read_snapshot(&disk, &snapshot)?;
         let mut log = Self::of(disk, head, snapshot);
+        log.diverged = read_if_any(&log.disk, Key::Diverged)?.is_some();
         log.read_links()?;
         log.check_head()?;
         log.find_outdated()?;
@@ -128,7 +134,31 @@ impl<D: Disk> Log<D> {
         let (links, outdated) = (VecDeque::new(), VecDeque::new());
         let tail = Tail::new((snapshot.metadata.index, snapshot.metadata.term));
         let offers = Offers::default();
-        Self { disk, head, snapshot, tail, tail_bytes: 0, links, size: 0, unfinished: None, outdated, offers }
+        let history = History::read(&snapshot.metadata);
+        Self {
+            disk,
+            head,
+            snapshot,
+            tail,
+            tail_bytes: 0,
+            links,
+            size: 0,
+            unfinished: None,
+            outdated,
+            offers,
+            history,
+            diverged: false,
+        }
+    }
+
+    pub(super) fn has_diverged(&self) -> bool {
+        self.diverged
+    }
+
+    /// Durably marks the log as different from the leader's, until [`Self::install`] replaces it.
+    pub(super) async fn set_diverged(&mut self) -> Result<(), DiskError> {
+        self.diverged = true;
+        self.write(Vec::new(), None).await
     }
 
     pub(super) fn head(&self) -> &Head {
@@ -186,6 +216,7 @@ impl<D: Disk> Log<D> {
         let link = &self.links[(index - self.snapshot_index() - 1) as usize];
         let mut metadata = SnapshotMetadata { index, term: link.entry.term, ..SnapshotMetadata::default() };
         metadata.set_conf_state(conf_state);
+        history::attach(&mut metadata, self.history.up_to(index));
         self.begin_snapshot(metadata, link.chain, machine.into(), false);
     }
 
@@ -259,8 +290,15 @@ impl<D: Disk> Log<D> {
             batch.put(Key::Snapshot, &snapshot.to_bytes());
             if received {
                 self.cut_from(snapshot.metadata.index + 1, &mut batch);
+                self.history = History::read(&snapshot.metadata);
+                if std::mem::take(&mut self.diverged) {
+                    batch.remove(Key::Diverged);
+                }
             }
             self.compact(snapshot, received);
+        }
+        if self.diverged {
+            batch.put(Key::Diverged, &[]);
         }
         self.head.sequence += 1;
         (self.head.last_index, self.head.last_term, self.head.chain) = self.end();
@@ -372,7 +410,7 @@ impl<D: Disk> Log<D> {
                 Key::SnapshotPart { index, .. } if index != current => self.outdated.push_back(key),
                 // Left by an earlier attempt at the same index.
                 Key::SnapshotPart { part, .. } if part >= parts => self.outdated.push_back(key),
-                Key::Head | Key::Snapshot | Key::SnapshotPart { .. } => {}
+                Key::Head | Key::Snapshot | Key::Diverged | Key::SnapshotPart { .. } => {}
             }
         }
         Ok(())

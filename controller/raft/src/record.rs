@@ -26,6 +26,7 @@ pub(super) const PART_BYTES: usize = 6 << 10;
 pub(super) enum Key {
     Head,
     Snapshot,
+    Diverged,
     SnapshotPart { index: u64, part: u32 },
     Entry { index: u64, part: u32 },
 }
@@ -36,6 +37,7 @@ impl Key {
         let (kind, index, part) = match self {
             Key::Head => return vec![b'h'],
             Key::Snapshot => return vec![b's'],
+            Key::Diverged => return vec![b'd'],
             Key::SnapshotPart { index, part } => (b'p', index, part),
             Key::Entry { index, part } => (b'e', index, part),
         };
@@ -50,6 +52,7 @@ impl Key {
         match bytes {
             b"h" => return Some(Key::Head),
             b"s" => return Some(Key::Snapshot),
+            b"d" => return Some(Key::Diverged),
             _ => {}
         }
         let (kind, rest) = bytes.split_first()?;
@@ -69,6 +72,7 @@ impl fmt::Display for Key {
         match self {
             Key::Head => f.write_str("head"),
             Key::Snapshot => f.write_str("snapshot"),
+            Key::Diverged => f.write_str("diverged"),
             Key::SnapshotPart { index, part } => write!(f, "snapshot {index}, part {part}"),
             Key::Entry { index, part: 0 } => write!(f, "entry {index}"),
             Key::Entry { index, part } => write!(f, "entry {index}, part {part}"),

@@ -23,6 +23,8 @@ pub struct RaftStatus {
     pub new_to_lead: bool,
     /// The replication progress of the other peers; empty unless this peer is the leader.
     pub progress: BTreeMap<PeerId, PeerProgress>,
+    /// The members whose history differs from this peer's; or only this peer, if its own differs from a leader's.
+    pub diverged: Vec<PeerId>,
 }
 
 impl RaftStatus {
@@ -37,7 +39,19 @@ impl RaftStatus {
         let (voters, outgoing, learners) = (Vec::new(), Vec::new(), Vec::new());
         let progress = BTreeMap::new();
         let (leader, new_to_lead) = (None, false);
-        Self { id, term: 0, leader, commit: 0, applied: 0, voters, outgoing, learners, new_to_lead, progress }
+        Self {
+            id,
+            term: 0,
+            leader,
+            commit: 0,
+            applied: 0,
+            voters,
+            outgoing,
+            learners,
+            new_to_lead,
+            progress,
+            diverged: Vec::new(),
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod crash;
+mod divergence;
 mod membership;
 mod peers;
 mod power_cut;

@@ -21,6 +21,9 @@ pub trait Peers: std::fmt::Debug + Send + Sync + 'static {
 
     /// Whether this controller has been removed from the cluster.
     fn is_removed(&self) -> bool;
+
+    /// The error message if this controller's history differs from the leader's.
+    fn history_problem(&self) -> Option<String>;
 }
 
 #[derive(Debug, thiserror::Error)]

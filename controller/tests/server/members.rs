@@ -4,6 +4,7 @@ mod changes;
 mod crashes;
 mod leaderless;
 mod rescue;
+mod reverts;
 mod snapshots;
 mod versions;
 

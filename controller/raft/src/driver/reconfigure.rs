@@ -112,6 +112,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         }
         let change = codec::decode::<ConfChangeV2>(&entry.data).map_err(|_| unknown())?;
         self.conf = self.node.apply_conf_change(&change)?;
+        self.differing.retain(|peer| crate::storage::contains(&self.conf, *peer));
         self.heard.retain(|peer, _| crate::storage::contains(&self.conf, *peer));
         self.status_due = true;
         if let Some(change) = &mut self.reconfiguration.change {
@@ -229,6 +230,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
             learners: peers(&[&self.conf.learners[..], &self.conf.learners_next[..]].concat()),
             new_to_lead: self.is_leader() && self.now - self.leading_since < NEW_LEADER_TICKS,
             progress: self.progress(),
+            diverged: self.diverged_peers(),
         }
     }
 

@@ -69,6 +69,9 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         }
         // Finish any earlier snapshot before its data is replaced.
         self.settle().await?;
+        if !self.check_history(&message).await? {
+            return Ok(());
+        }
         self.snapshots.received = Some(received);
         self.give(message)?;
         self.settle().await?;

@@ -74,6 +74,10 @@ impl Peers for Addresses {
         Some(SystemTime::UNIX_EPOCH + Duration::from_secs(7))
     }
 
+    fn history_problem(&self) -> Option<String> {
+        None
+    }
+
     fn is_removed(&self) -> bool {
         self.removed.load(Ordering::Relaxed)
     }

@@ -30,6 +30,7 @@ impl Cluster {
             outgoing: Vec::new(),
             learners: Vec::new(),
             new_to_lead: false,
+            diverged: Vec::new(),
             progress: BTreeMap::new(),
         };
         let mut cluster =

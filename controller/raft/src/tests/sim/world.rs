@@ -360,6 +360,7 @@ impl World {
         let Some(driver) = &mut peer.driver else { return };
         let raft = &driver.node.raft;
         let led = peer.seen.led;
+        assert_eq!(driver.diverged_peers(), [], "no disk was reverted, so all peers have the same history");
         self.oracle.observe(&mut peer.seen, raft, &driver.published.borrow());
         self.tally.leaders += u64::from(peer.seen.led != led);
         let life = peer.life;
