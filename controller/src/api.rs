@@ -236,11 +236,13 @@ impl Control for Api {
                 false => watch::current_tasks(&state, &selection),
             };
             let (mut faults, mut held) = (faults::reported(&state), rollouts::held(&state, &selection));
+            let mut warning = state.lost_changes.warning(clock.now);
             let mut next_runs = watch::next_runs(&state, &selection, &clock);
             let answers = Pages::of(tasks).map(|tasks| {
                 let (faults, held) = (std::mem::take(&mut faults), std::mem::take(&mut held));
                 let next_runs = std::mem::take(&mut next_runs);
-                wire::ListTasksResponse { tasks, version, faults, held, next_runs }
+                let warnings = warning.take().into_iter().map(str::to_owned).collect();
+                wire::ListTasksResponse { tasks, version, faults, held, next_runs, warnings }
             });
             pages::send(answers, replies).await
         }))

@@ -13,6 +13,7 @@ mod files;
 mod images;
 mod leader;
 mod leaderless_session;
+mod lost_changes;
 mod measure;
 mod proposals;
 mod remote;
@@ -42,6 +43,7 @@ use self::{
 pub(crate) use self::{
     images::{SearchLocks, direct::addresses as peer_addresses},
     leader::Rounds,
+    lost_changes::InitialGenerations,
     proposals::Proposals,
     remote::Overviews,
     route_acks::RouteAcks,
@@ -66,6 +68,7 @@ pub struct Dispatcher {
     pub(crate) broker: Arc<Broker>,
     pub(crate) liveness: Arc<Liveness>,
     pub(crate) proposals: Arc<Proposals>,
+    pub(crate) initial_generations: Arc<InitialGenerations>,
     pub(crate) rounds: Rounds,
     pub(crate) overviews: Arc<Overviews>,
     pub(crate) route_acks: Arc<RouteAcks>,

@@ -362,6 +362,7 @@ async fn serve(
         broker,
         liveness: liveness.clone(),
         proposals: Arc::default(),
+        initial_generations: Arc::new(dispatch::InitialGenerations::new(cluster)),
         rounds: Rounds::new(config.heartbeat),
         overviews: Arc::default(),
         route_acks,

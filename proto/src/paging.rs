@@ -23,6 +23,7 @@ impl Part for wire::ListServicesResponse {
 impl Part for wire::ListTasksResponse {
     fn join(&mut self, next: Self) {
         self.tasks.extend(next.tasks);
+        self.warnings.extend(next.warnings);
         self.faults.extend(next.faults);
         self.held.extend(next.held);
         self.next_runs.extend(next.next_runs);

@@ -43,6 +43,9 @@ pub const RESOURCE_CONDITIONS: u32 = 6;
 /// The version that added `Change::HoldUpdate`.
 pub const HELD_FAILURES: u32 = 6;
 
+/// The version that added `Findings::lost_generations`.
+pub const LOST_CHANGES: u32 = 6;
+
 /// The version that added the totals of restarts.
 pub const PAST_RUNS: u32 = 6;
 

@@ -22,6 +22,7 @@ mod files;
 mod history;
 mod index;
 mod limits;
+mod lost_changes;
 mod machine;
 mod networks;
 mod ports;
@@ -78,6 +79,7 @@ pub use self::{
         MAX_NODES, MAX_REPLICAS, MAX_REVISIONS, MAX_REVISIONS_BYTES, MAX_REVOKED, MAX_SERVICES, MAX_TOKENS,
         MAX_TOTAL_REPLICAS, MAX_USERS, MAX_VOLUMES,
     },
+    lost_changes::LostChanges,
     networks::Network,
     ports::AUTOMATIC_PORTS,
     requests::{MAX_REQUEST_ID, REQUESTS_KEPT},
@@ -113,6 +115,7 @@ pub struct ClusterState {
     /// The moves in progress, and the most recent ones that have ended.
     pub volume_moves: OrdMap<Version, Arc<VolumeMove>>,
     pub volume_copies: OrdMap<VolumeName, Arc<VolumeCopy>>,
+    pub lost_changes: LostChanges,
     /// Secrets and configs.
     pub files: OrdMap<FileId, Arc<StoredFile>>,
     /// The applied revisions of each stack.

@@ -89,10 +89,11 @@ impl SessionTask {
     async fn run_session(&mut self) -> Result<(), Status> {
         let hello = self.hello().await?;
         duplicate::check(&self.dispatcher, &hello).await?;
-        let Hello { node, description, protocol, instance, .. } = hello;
+        let Hello { node, description, protocol, generation, instance, .. } = hello;
         let knows = |wanted: Feature| description.features.iter().any(|feature| feature == wanted.name());
         let (overlays, measures) = (knows(Feature::Overlay), knows(Feature::Autoscale));
         self.dispatcher.register(&node, description).await?;
+        self.dispatcher.detect_lost_changes(&node, generation).await?;
         let by_root_here = self.origin.as_ref().is_some_and(is_root_here);
         let session = self.dispatcher.sessions.open(node, by_root_here, self.outbound.clone());
         tracing::info!(node = %session.node, "an agent's session begins");
@@ -125,6 +126,7 @@ impl SessionTask {
             node,
             description,
             protocol: hello.protocol,
+            generation: Version(hello.generation),
             instance: hello.instance,
             was_refused: hello.was_refused,
         })

@@ -14,7 +14,10 @@ use std::{
     time::Duration,
 };
 
-use roster_model::{id::NodeId, node::NodeDescription};
+use roster_model::{
+    id::{NodeId, Version},
+    node::NodeDescription,
+};
 use roster_proto::wire;
 use tokio::{
     sync::{Notify, mpsc, watch},
@@ -164,6 +167,7 @@ pub(super) struct Hello {
     pub(super) node: NodeId,
     pub(super) description: NodeDescription,
     pub(super) protocol: u32,
+    pub(super) generation: Version,
     pub(super) instance: String,
     pub(super) was_refused: bool,
 }

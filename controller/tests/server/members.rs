@@ -3,6 +3,7 @@
 mod changes;
 mod crashes;
 mod leaderless;
+mod older_state;
 mod rescue;
 mod reverts;
 mod snapshots;

@@ -13,7 +13,7 @@ use super::{fault, note_if_empty, now, print_listing, volume::copies};
 use crate::{
     cli::{Ps, Services},
     error::{Error, Outcome},
-    render::{list, rollout},
+    render::{self, list, rollout},
 };
 
 pub(super) async fn tasks(mut args: Ps, client: &mut Client, options: &ConnectOptions) -> Result<Outcome, Error> {
@@ -35,6 +35,9 @@ pub(super) async fn tasks(mut args: Ps, client: &mut Client, options: &ConnectOp
     print_listing(&args.listing, tasks, |task| TaskView::from(task), |tasks, wide| list::tasks(tasks, wide, now()))?;
     if args.listing.is_for_people() {
         copies::print(&waiting, options).await;
+        for warning in &answer.warnings {
+            anstream::eprintln!("{}", render::problem(&format!("warning: {warning}")));
+        }
         for held in answer.held {
             let hold = held.hold.map(RolloutHold::try_from).transpose()?;
             hold.iter().for_each(|hold| {

@@ -17,9 +17,9 @@ use roster_model::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    Brake, ClusterState, Forgotten, History, Network, Pack, Security, Service, StoredFile, Volume, VolumeCopy,
-    VolumeMove, brake::Departed, command::Entry, controllers::ControllerInfo, index::Index, networks::Addresses,
-    requests::Answered, settings::Settings, stable_addresses::Reservation, timeline::Timeline,
+    Brake, ClusterState, Forgotten, History, LostChanges, Network, Pack, Security, Service, StoredFile, Volume,
+    VolumeCopy, VolumeMove, brake::Departed, command::Entry, controllers::ControllerInfo, index::Index,
+    networks::Addresses, requests::Answered, settings::Settings, stable_addresses::Reservation, timeline::Timeline,
 };
 
 const SNAPSHOT_MAGIC: &[u8] = b"roster-state";
@@ -81,6 +81,8 @@ struct SnapshotRef<'a> {
     volume_moves: Vec<&'a VolumeMove>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     volume_copies: Vec<&'a VolumeCopy>,
+    #[serde(skip_serializing_if = "super::is_default")]
+    lost_changes: LostChanges,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     stable_addresses: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -131,6 +133,8 @@ struct Snapshot {
     #[serde(default)]
     volume_copies: Vec<Arc<VolumeCopy>>,
     #[serde(default)]
+    lost_changes: LostChanges,
+    #[serde(default)]
     stable_addresses: bool,
     #[serde(default)]
     address_reservations: Vec<Reservation>,
@@ -156,6 +160,7 @@ impl ClusterState {
             requests: self.requests.iter().collect(),
             volumes: self.volumes.values().map(Arc::as_ref).collect(),
             abandoned: self.abandoned.iter().collect(),
+            lost_changes: self.lost_changes,
             volume_moves: self.volume_moves.values().map(Arc::as_ref).collect(),
             volume_copies: self.volume_copies.values().map(Arc::as_ref).collect(),
             stable_addresses: self.stable_addresses,
@@ -196,6 +201,7 @@ impl ClusterState {
             requests: snapshot.requests.into_iter().collect(),
             volumes: snapshot.volumes.into_iter().map(|volume| (volume.name.clone(), volume)).collect(),
             abandoned: snapshot.abandoned.into_iter().collect(),
+            lost_changes: snapshot.lost_changes,
             volume_moves: snapshot.volume_moves.into_iter().map(|moved| (moved.id, moved)).collect(),
             volume_copies: snapshot.volume_copies.into_iter().map(|copy| (copy.name.clone(), copy)).collect(),
             files: snapshot.files.into_iter().map(|file| (file.id.clone(), file)).collect(),

@@ -385,6 +385,9 @@ pub struct Findings {
     pub anonymous: BTreeSet<ServiceId>,
     /// Entries of [`super::Abandoned`] whose directories have been renamed.
     pub renamed: BTreeSet<(NodeId, VolumeName, Version)>,
+    /// Generations in the nodes' ledgers that come from changes which this state lacks.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub lost_generations: BTreeMap<NodeId, Version>,
 }
 
 impl Findings {

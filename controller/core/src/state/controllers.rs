@@ -119,6 +119,7 @@ impl ClusterState {
         // Higher than a million commands per second could have reached by now.
         let by_the_clock = (at.0 / SECOND) << 20;
         let version = Version(by_the_clock.max(self.version.0 + 1));
+        self.lost_changes.skipped = Some((self.version, version));
         (self.version, self.plan_base, self.intent_base) = (version, version, version);
         let ids: Vec<_> = self.nodes.keys().cloned().collect();
         for id in ids {

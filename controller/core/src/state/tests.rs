@@ -23,6 +23,7 @@ mod files;
 mod history;
 mod kept;
 mod local_restarts;
+mod lost_changes;
 mod networks;
 mod nodes;
 mod readiness;

@@ -126,6 +126,7 @@ fn start_controller(peer: &Peer<ClusterState>) -> Dispatcher {
         sessions,
         liveness: liveness.clone(),
         proposals: Arc::default(),
+        initial_generations: Arc::default(),
         rounds: Rounds::new(PERIOD),
         overviews: Arc::default(),
         route_acks: Arc::default(),

@@ -19,6 +19,14 @@ impl Edit<'_> {
                 self.put_service(next);
             }
         }
+        for (node, generation) in &found.lost_generations {
+            self.changed = true;
+            self.state.lost_changes.detected = Some(self.at);
+            self.keep_copies_before(*generation);
+            self.emit_node(node, || {
+                format!("the controllers' state is older than what node {node} has seen: later changes are lost")
+            });
+        }
         for id in &found.anonymous {
             if let Some(service) = self.state.services.get(id).filter(|service| !service.has_image_volumes) {
                 self.put_service(Service { has_image_volumes: true, ..Service::clone(service) });

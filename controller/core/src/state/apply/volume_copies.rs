@@ -30,6 +30,20 @@ impl Edit<'_> {
         names.iter().for_each(|name| self.change_copy_role(name, CopyRole::Old, to));
     }
 
+    /// Cancels the deletion of the copies from moves before a lost version. After the lost changes, any of them may
+    /// have data that exists nowhere else.
+    pub(super) fn keep_copies_before(&mut self, lost: Version) {
+        let copies: Vec<_> = self.state.volume_copies.values().filter(|copy| copy.moved_by < lost).cloned().collect();
+        for copy in copies {
+            if copy.is_renamed && matches!(copy.role, CopyRole::Incoming | CopyRole::Discarded) {
+                // It may be incomplete or gone. Without a record, whatever exists is listed as unknown data.
+                self.state.volume_copies.remove(&copy.name);
+            } else {
+                self.change_copy_role(&copy.name, copy.role, CopyRole::Kept);
+            }
+        }
+    }
+
     pub(super) fn discard_copies(&mut self, names: &BTreeSet<VolumeName>, expired: bool) -> Result<(), Refusal> {
         for name in names {
             let Some(copy) = self.state.volume_copies.get(name).cloned() else { continue };
