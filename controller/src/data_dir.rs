@@ -4,6 +4,7 @@
 //! lock journal/ log/ witness   the store's
 //! identity/                    the certificate and its key, once this controller is of a cluster
 //! keys/                        what secrets and configs are sealed with
+//! backups/                     daily backups, which stay when the directory is emptied
 //! incoming/                    a snapshot that is being received
 //! joining/ join.json           while it joins: the new identity (before, the key to be signed), and how far it got
 //! emptying                     while it is emptied
@@ -132,6 +133,10 @@ impl DataDirectory {
     /// The directory in which a snapshot is received.
     pub(crate) fn incoming(&self) -> PathBuf {
         self.dir.join("incoming")
+    }
+
+    pub(crate) fn backups(&self) -> PathBuf {
+        self.dir.join("backups")
     }
 
     pub(crate) fn dir(&self) -> &Path {

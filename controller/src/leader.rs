@@ -5,6 +5,7 @@
 //! all. Nothing runs when idle. Not here: the decisions, which are in [`roster_controller_core::plan`].
 
 pub mod autoscale;
+pub(crate) mod backups;
 pub mod containers;
 pub mod data;
 pub mod faults;

@@ -399,6 +399,8 @@ async fn serve(
     };
     let reconciler = Reconciler::new(cluster.clone(), metrics.clone());
     servers.spawn(until_stopped(Box::pin(reconciler.run())));
+    let backups = leader::backups::run(cluster.clone(), vault.clone(), config.home().backups());
+    servers.spawn(until_stopped(Box::pin(backups)));
     servers.spawn(until_stopped(Box::pin(vault.keep())));
     servers.spawn(until_stopped(Box::pin(faults.run())));
     servers.spawn(until_stopped(Box::pin(data.run())));

@@ -82,7 +82,8 @@ Examples:
 
     /// Remove this host's controller from its cluster, and delete its data
     #[command(after_help = "\
-Run it as root on the controller's host. A leader transfers leadership first.
+Run it as root on the controller's host. A leader transfers leadership first. The daily backups stay in `backups` in \
+the controller's data directory, and contain the cluster's keys.
 
 Examples:
   rctl cluster leave

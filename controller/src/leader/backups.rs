@@ -1,0 +1,82 @@
+//! Daily backups of the cluster state, as `DATA_DIR/backups/CLUSTER-NUMBER-TIME.backup`.
+//!
+//! The number orders them, because clocks jump. Each cluster has its own series, so joining another deletes nothing.
+//! They contain the key of the secrets, which `DATA_DIR/keys` holds with the same permissions.
+
+#[cfg(test)]
+mod tests;
+
+use std::{
+    fs, io,
+    os::unix::fs::DirBuilderExt,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use roster_model::time::Timestamp;
+use roster_util::{
+    atomic::{self, Durability},
+    error::chain,
+};
+
+use super::{Stopped, whenever_leading};
+use crate::{cluster::Cluster, local::write_backup, vault::Vault};
+
+const KEPT: usize = 7;
+/// Short, because lab VMs are rarely on for long.
+const FIRST_DELAY: Duration = Duration::from_secs(10);
+/// Also limits how fast a clock that keeps jumping replaces the backups.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// Runs whenever this controller is the leader, until the store stops.
+pub(crate) async fn run(cluster: Cluster, vault: Vault, dir: PathBuf) {
+    whenever_leading(&cluster, || lead(&cluster, &vault, &dir)).await;
+}
+
+async fn lead(cluster: &Cluster, vault: &Vault, dir: &Path) -> Result<(), Stopped> {
+    let mut states = cluster.watch();
+    loop {
+        // An empty cluster must neither use up the day's backup nor replace useful ones.
+        states.wait_for(|state| !state.services.is_empty()).await.map(drop).map_err(|_| Stopped)?;
+        tokio::time::sleep(FIRST_DELAY).await;
+        if let Err(error) = back_up(cluster, vault, dir.to_owned()).await {
+            tracing::warn!(error = chain(&error), dir = %dir.display(), "the daily backup failed; retrying in an hour");
+        }
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+async fn back_up(cluster: &Cluster, vault: &Vault, dir: PathBuf) -> io::Result<()> {
+    let (state, now) = (cluster.read(), cluster.now());
+    // The backup of a standalone controller cannot be restored.
+    let Some(id) = state.security.cluster.clone() else { return Ok(()) };
+    let key = vault.copy(&state).await.map_err(io::Error::other)?;
+    let work = move || save_if_due(&dir, id.as_str(), now, || write_backup(&state, now, key.as_ref()));
+    tokio::task::spawn_blocking(work).await?
+}
+
+/// Saves a backup unless the last one is from earlier on the same day, and then deletes the oldest.
+fn save_if_due(dir: &Path, cluster: &str, now: Timestamp, encode: impl FnOnce() -> Bytes) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    atomic::remove_unfinished(dir)?;
+    let parse = |path: PathBuf| {
+        let rest = path.file_name()?.to_str()?.strip_prefix(cluster)?.strip_prefix('-')?;
+        let (number, time) = rest.strip_suffix("Z.backup")?.split_once('-')?;
+        Some((number.parse::<u64>().ok()?, time.to_owned(), path.clone()))
+    };
+    let mut backups = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        backups.extend(parse(entry?.path()));
+    }
+    backups.sort();
+    // Without colons, which scp takes for the end of a host name.
+    let time: String = now.to_string().chars().take_while(|c| *c != '.').filter(|c| *c != ':').collect();
+    let number = match backups.last() {
+        Some((_, last, _)) if *last <= time && last.split('T').next() == time.split('T').next() => return Ok(()),
+        Some((number, ..)) => number.saturating_add(1),
+        None => 1,
+    };
+    atomic::write(&dir.join(format!("{cluster}-{number:05}-{time}Z.backup")), &encode(), 0o600, Durability::PowerCut)?;
+    backups.iter().rev().skip(KEPT - 1).try_for_each(|(.., path)| fs::remove_file(path))
+}
