@@ -36,7 +36,7 @@ const DATA: [&str; 12] = [
     "identity",
     "sources",
 ];
-const RUN: [&str; 10] = [
+const RUN: [&str; 11] = [
     "tasks",
     "builds",
     "trash",
@@ -47,6 +47,7 @@ const RUN: [&str; 10] = [
     "lock",
     roster_agent_network::KEY_FILE,
     roster_proto::AGENT_NOTICE_FILE,
+    roster_util::exit_reason::FILE_NAME,
 ];
 /// Attempts per deletion, because another thread of this process may be deleting in the same directory.
 const DELETE_ATTEMPTS: u32 = 5;

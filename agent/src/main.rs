@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use clap::Parser;
+use clap::{Arg, CommandFactory, Parser};
 use nix::{
     errno::Errno,
     fcntl::{Flock, FlockArg},
@@ -38,7 +38,10 @@ use roster_agent_containers::{
 use roster_agent_image::{ImageStore, PeerReachability, RegistryCaError, RegistryConfig};
 use roster_agent_network::{Network, NetworkConfig, dns};
 use roster_runtime::cgroup::Hierarchies;
-use roster_util::error::Chain;
+use roster_util::{
+    error::Chain,
+    exit_reason::{self, ExitReason},
+};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
@@ -81,9 +84,14 @@ fn main() -> ExitCode {
     // Use one malloc arena: work moves between threads, and each per-thread arena would stay at its peak size.
     // SAFETY: the arguments are plain integers, and there is no other thread yet.
     unsafe { nix::libc::mallopt(nix::libc::M_ARENA_MAX, 1) };
-    let cli = Cli::parse();
+    let cli = Cli::try_parse().inspect_err(record_invalid_setting).unwrap_or_else(|error| error.exit());
+    let (is_daemon, run_dir) = (cli.command.is_none(), cli.flags.run_dir.clone());
     if let Err(problem) = telemetry::init(&cli.flags.log, cli.flags.log_format) {
-        eprintln!("roster-agent: --log {:?}: {problem}", cli.flags.log);
+        let reason = format!("--log {:?}: {problem}", cli.flags.log);
+        if is_daemon {
+            record_exit(&run_dir, &reason);
+        }
+        eprintln!("roster-agent: {reason}");
         return ExitCode::from(2);
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(THREADS).enable_all().build();
@@ -96,12 +104,36 @@ fn main() -> ExitCode {
         }
         Err(error) => Err(error.into()),
     };
+    if is_daemon {
+        match &result {
+            Ok(()) => ExitReason::for_agent(&run_dir).clear(),
+            Err(problem) => record_exit(&run_dir, &Chain(&**problem).to_string()),
+        }
+    }
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(problem) => {
             error!("{}", Chain(&*problem));
             ExitCode::FAILURE
         }
+    }
+}
+
+/// Records the error only if the environment caused it. A user who mistypes a flag sees the error directly.
+fn record_invalid_setting(error: &clap::Error) {
+    let without_variable = |arg: Arg| if arg.get_id().as_str() == "run_dir" { arg } else { arg.env(None::<&str>) };
+    if let Ok(matches) = Cli::command().mut_args(without_variable).try_get_matches()
+        && matches.subcommand().is_none()
+        && let Some(run_dir) = matches.get_one::<PathBuf>("run_dir")
+    {
+        record_exit(run_dir, &exit_reason::invalid_setting(&error.to_string()));
+    }
+}
+
+/// Records nothing while another agent holds the lock, because the error is not that agent's.
+fn record_exit(run_dir: &Path, reason: &str) {
+    if let Ok(_lock) = lock(run_dir) {
+        ExitReason::for_agent(run_dir).write(reason);
     }
 }
 
@@ -161,6 +193,11 @@ async fn serve(flags: &Flags) -> Result<(), Failure> {
         reach: Arc::new(PeerReachability::default()),
     };
     let shutdown = shutdown_on_signal()?;
+    let previous_exit = ExitReason::for_agent(&flags.run_dir);
+    tokio::spawn(async move {
+        tokio::time::sleep(exit_reason::CLEAR_AFTER).await;
+        previous_exit.clear();
+    });
     tokio::select! {
         result = roster_agent::run(config, host.runtime, Arc::new(services), shutdown) => Ok(result?),
         never = host.network.keep() => match never {},

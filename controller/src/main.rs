@@ -1,14 +1,21 @@
 //! The controller's process: arguments, log, signals, exit code. Everything else is in the library.
 
-use std::process::ExitCode;
+use std::{
+    os::unix::net::UnixStream,
+    path::{Path, PathBuf},
+    process::ExitCode,
+};
 
-use clap::Parser;
+use clap::{Arg, CommandFactory, Parser};
 use nix::sys::{
     prctl,
     resource::{Resource, getrlimit, setrlimit},
 };
 use roster_controller::{Listeners, RunError, config::Config, run, telemetry};
-use roster_util::error;
+use roster_util::{
+    error,
+    exit_reason::{self, ExitReason},
+};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
@@ -34,12 +41,36 @@ enum Fatal {
 }
 
 fn main() -> ExitCode {
-    match start(Config::parse()) {
-        Ok(()) => ExitCode::SUCCESS,
+    let config = Config::try_parse().inspect_err(record_invalid_setting).unwrap_or_else(|error| error.exit());
+    let socket = config.socket.clone();
+    match start(config) {
+        Ok(()) => {
+            ExitReason::for_controller(&socket).clear();
+            ExitCode::SUCCESS
+        }
         Err(error) => {
-            eprintln!("roster-controller: {}", error::chain(&error));
+            let reason = error::chain(&error);
+            record_exit(&socket, &reason);
+            eprintln!("roster-controller: {reason}");
             ExitCode::FAILURE
         }
+    }
+}
+
+/// Records the error only if the environment caused it. A user who mistypes a flag sees the error directly.
+fn record_invalid_setting(error: &clap::Error) {
+    let without_variable = |arg: Arg| if arg.get_id().as_str() == "socket" { arg } else { arg.env(None::<&str>) };
+    if let Ok(matches) = Config::command().mut_args(without_variable).try_get_matches()
+        && let Some(socket) = matches.get_one::<PathBuf>("socket")
+    {
+        record_exit(socket, &exit_reason::invalid_setting(&error.to_string()));
+    }
+}
+
+/// Records nothing while another controller serves the socket, because the error is not that controller's.
+fn record_exit(socket: &Path, reason: &str) {
+    if socket.is_absolute() && UnixStream::connect(socket).is_err() {
+        ExitReason::for_controller(socket).write(reason);
     }
 }
 
@@ -57,6 +88,11 @@ fn start(config: Config) -> Result<(), Fatal> {
         let shutdown = CancellationToken::new();
         cancel_on_signal(shutdown.clone()).map_err(Fatal::Signals)?;
         let listeners = Listeners::bind(&config).await.map_err(RunError::from)?;
+        let previous_exit = ExitReason::for_controller(&config.socket);
+        tokio::spawn(async move {
+            tokio::time::sleep(exit_reason::CLEAR_AFTER).await;
+            previous_exit.clear();
+        });
         Ok(run(config, listeners, shutdown).await?)
     })
 }

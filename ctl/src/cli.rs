@@ -111,7 +111,7 @@ pub struct Cli {
 }
 
 /// clap does not read the environment variables, so that precedence is decided in one place, [`ConnectOptions`].
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub struct Connection {
     /// A controller, as HOST:PORT or unix:///PATH; several separated by commas [env: ROSTER_ENDPOINT]
     #[arg(long, global = true, value_name = "ENDPOINT", value_delimiter = ',')]

@@ -1,8 +1,8 @@
 //! Errors and outcomes of commands, and their exit codes.
 
-use std::{env, fs, io, path::Path};
+use std::io;
 
-use roster_proto::{AGENT_NOTICE_FILE, AGENT_RUN_DIRECTORY, convert::ConvertError};
+use roster_proto::convert::ConvertError;
 
 /// A failure is printed once, by `main`.
 #[derive(Debug, thiserror::Error)]
@@ -57,13 +57,6 @@ impl Error {
             Error::NotConverged { .. } | Error::RolledBack(_) | Error::Missed(_) => 3,
             _ => 1,
         }
-    }
-
-    /// What this host's agent does without a leader, if it has none and that may be the cause of this error.
-    pub fn agent_notice(&self) -> Option<String> {
-        let directory = env::var_os("ROSTER_RUN_DIR").unwrap_or_else(|| AGENT_RUN_DIRECTORY.into());
-        let read = || fs::read_to_string(Path::new(&directory).join(AGENT_NOTICE_FILE)).ok();
-        matches!(self, Error::Connection(_) | Error::Refused(_)).then(read)?
     }
 
     pub fn io(what: impl Into<String>, source: io::Error) -> Self {

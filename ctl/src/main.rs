@@ -7,8 +7,8 @@ use nix::{
     sys::signal::{SigHandler, Signal, raise, signal},
 };
 use rctl::{
-    cli::{self, Color},
-    commands, complete, terminal,
+    cli::{self, Color, Command},
+    commands, complete, local_daemons, terminal,
 };
 
 fn main() -> ExitCode {
@@ -40,16 +40,20 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+    let options = cli.connection.clone().options();
+    let shows_status = matches!(cli.command, Command::Ps(_) | Command::Why(_) | Command::Node(_) | Command::Cluster(_));
     let result = runtime.block_on(commands::run(cli));
     // A read of standard input may still block a thread; it must not hold up the exit.
     runtime.shutdown_background();
     match result {
-        Ok(ending) => ExitCode::from(ending.exit_code()),
-        Err(error) => {
-            anstream::eprintln!("{}", rctl::render::error(&error));
-            if let Some(notice) = error.agent_notice() {
-                anstream::eprint!("{notice}");
+        Ok(ending) => {
+            if shows_status {
+                anstream::eprint!("{}", local_daemons::warnings(&options));
             }
+            ExitCode::from(ending.exit_code())
+        }
+        Err(error) => {
+            anstream::eprint!("{}", local_daemons::explain(&error, &options));
             ExitCode::from(error.exit_code())
         }
     }

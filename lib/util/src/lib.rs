@@ -3,5 +3,6 @@
 pub mod atomic;
 pub mod disk_space;
 pub mod error;
+pub mod exit_reason;
 pub mod metrics;
 pub mod testing;

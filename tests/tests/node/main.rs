@@ -6,6 +6,7 @@ mod containers;
 mod debug;
 mod docker_api;
 mod docker_fields;
+mod exit_reasons;
 mod experiments;
 mod full_disk;
 mod gpus;
