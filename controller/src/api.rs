@@ -21,6 +21,7 @@ mod kept;
 mod library;
 pub(crate) mod live;
 mod logs;
+mod member_problems;
 mod networks;
 mod node_removal;
 mod pages;
@@ -57,6 +58,7 @@ use crate::{
     dispatch::{RouteAcks, broker::Broker},
     forward::{Origin, request_id},
     leader::incidents::Incidents,
+    peers::Peers,
     status::{invalid_id, malformed, not_read, retry_safe},
     vault::Vault,
 };
@@ -75,6 +77,8 @@ const MAX_LABELS_CHANGED: usize = 2 * MAX_NODE_LABELS;
 pub struct Api {
     pub(crate) cluster: Cluster,
     pub(crate) broker: Arc<Broker>,
+    /// `None`: no cluster was ever initialised on this controller.
+    pub(crate) peers: Option<Peers>,
     pub(crate) vault: Vault,
     pub(crate) route_acks: Arc<RouteAcks>,
     pub(crate) incidents: Arc<Incidents>,
@@ -256,6 +260,8 @@ impl Control for Api {
 
     async fn list_nodes(&self, request: Request<wire::ListNodesRequest>) -> Reply<Self::ListNodesStream> {
         let state = read(&self.cluster, &request).await?;
+        let peers = if is_stale(&request)? { None } else { self.peers.as_ref() };
+        let mut connections = member_problems::node_connections(&self.cluster, peers, &state).await;
         let mut settling = placement::settling(&state, &self.cluster.clock(&state));
         Ok(self.stream(async move |replies| {
             let (mut brake, mut faults) = (state.brake.as_ref().map(cluster::brake_to_wire), faults::reported(&state));
@@ -263,9 +269,10 @@ impl Control for Api {
             let answers = Pages::of(nodes).map(|nodes| {
                 let loads = nodes.iter().filter_map(|node| NodeId::new(node.id.as_str()).ok());
                 let load = loads.map(|node| (node.to_string(), load(&state, &node))).collect();
+                let connections = nodes.iter().filter_map(|node| connections.remove_entry(&node.id)).collect();
                 let (brake, faults, settling) =
                     (brake.take(), std::mem::take(&mut faults), std::mem::take(&mut settling));
-                wire::ListNodesResponse { nodes, version: state.version.0, load, brake, faults, settling }
+                wire::ListNodesResponse { nodes, version: state.version.0, load, brake, faults, settling, connections }
             });
             pages::send(answers, replies).await
         }))

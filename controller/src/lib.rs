@@ -337,6 +337,7 @@ async fn serve(
     let volume_copies = leader::volume_copies::run(cluster.clone(), broker.clone());
     let api = Api {
         volume_moves: volume_moves.clone(),
+        peers: peers.clone(),
         cluster: cluster.clone(),
         broker: broker.clone(),
         vault: vault.clone(),

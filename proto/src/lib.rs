@@ -21,6 +21,10 @@ pub mod retry;
 /// would break a guarantee.
 pub const AGENT_PROTOCOLS: std::ops::RangeInclusive<u32> = 1..=2;
 
+/// What to do about a controller or node that does not connect.
+pub const RECONNECT_ADVICE: &str = "switch the host on; if addresses have changed, run `rctl cluster up` again, or \
+     `rctl cluster join --at CURRENT_CONTROLLER_ADDRESSES` on that host";
+
 /// The default run directory of an agent.
 pub const AGENT_RUN_DIRECTORY: &str = "/run/roster/agent";
 

@@ -35,6 +35,7 @@ impl Part for wire::ListNodesResponse {
     fn join(&mut self, next: Self) {
         self.nodes.extend(next.nodes);
         self.load.extend(next.load);
+        self.connections.extend(next.connections);
         self.brake = self.brake.take().or(next.brake);
         self.faults.extend(next.faults);
         self.settling.extend(next.settling);

@@ -26,10 +26,13 @@ pub(super) async fn check(dispatcher: &Dispatcher, hello: &Hello) -> Result<(), 
     // A refused host has stale copies of the volumes. It must not win the session just because the original reboots.
     let is_taken = || dispatcher.cluster.read().nodes.get(node).is_some_and(|node| !node.off);
     if other_responds || (hello.was_refused && is_taken()) {
-        return Err(Status::already_exists(format!(
+        let reason = format!(
             "another host is node {node}. If this host is a clone, stop its agent, run `roster-agent clean --purge`, and join \
              it under another name. If it is to replace the other, turn that off and run `rctl node fence {node}`"
-        )));
+        );
+        let recorded = format!("a second host with its identity was told: {reason}");
+        dispatcher.cluster.refusals().record(roster_tls::Role::Agent, node.as_str(), recorded);
+        return Err(Status::already_exists(reason));
     }
     // A slow host is not a dead one: its heartbeats decide that.
     if other.is_some_and(|open| !open.closed().is_cancelled()) && dispatcher.cluster.read().node_is_ready(node) {

@@ -119,7 +119,13 @@ impl SessionTask {
         let description: NodeDescription = hello.description.unwrap_or_default().try_into().map_err(malformed)?;
         check_origin(self.origin.as_ref(), &node)?;
         if !AGENT_PROTOCOLS.contains(&hello.protocol) {
-            return Err(protocol_mismatch(&node, &description, hello.protocol));
+            let refusal = protocol_mismatch(&node, &description, hello.protocol);
+            self.dispatcher.cluster.refusals().record(
+                roster_tls::Role::Agent,
+                node.as_str(),
+                refusal.message().to_owned(),
+            );
+            return Err(refusal);
         }
         tracing::debug!(%node, generation = hello.generation, "hello");
         Ok(Hello {

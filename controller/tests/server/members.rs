@@ -4,6 +4,8 @@ mod changes;
 mod crashes;
 mod leaderless;
 mod older_state;
+
+mod problems;
 mod rescue;
 mod reverts;
 mod snapshots;

@@ -9,7 +9,7 @@ use roster_model::{
 use roster_proto::wire;
 use roster_views::{service::ServiceInfo, task::TaskView};
 
-use super::{fault, note_if_empty, now, print_listing, volume::copies};
+use super::{fault, node_list::problems_behind, note_if_empty, now, print_listing, volume::copies};
 use crate::{
     cli::{Ps, Services},
     error::{Error, Outcome},
@@ -31,9 +31,12 @@ pub(super) async fn tasks(mut args: Ps, client: &mut Client, options: &ConnectOp
         .await?;
     let tasks: Vec<Task> = all(answer.tasks)?;
     note_if_empty(&args.listing, &tasks, "no tasks; `rctl services` shows how many are wanted");
+    let node_problems =
+        if args.listing.is_for_people() { problems_behind(client, &tasks).await } else { String::new() };
     let waiting = copies::waiting(&tasks);
     print_listing(&args.listing, tasks, |task| TaskView::from(task), |tasks, wide| list::tasks(tasks, wide, now()))?;
     if args.listing.is_for_people() {
+        anstream::eprint!("{node_problems}");
         copies::print(&waiting, options).await;
         for warning in &answer.warnings {
             anstream::eprintln!("{}", render::problem(&format!("warning: {warning}")));

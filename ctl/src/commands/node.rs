@@ -59,14 +59,14 @@ pub(super) async fn run(args: cli::Node, options: &ConnectOptions) -> Result<Out
 }
 
 async fn ls(listing: &Listing, client: &mut Client) -> Result<Outcome, Error> {
-    let Listed { nodes, load, brake, faults, settling } = listed(client).await?;
+    let Listed { nodes, load, brake, faults, settling, connections } = listed(client).await?;
     commands::note_if_empty(listing, &nodes, "no node has joined yet: start roster-agent on a host");
     let of = |node: &Node| load.get(&node.id).copied().unwrap_or_default();
-    let warnings = cluster::node_warnings(&nodes);
+    let warnings = cluster::node_warnings(&nodes) + cluster::node_problems(&nodes, &connections).as_str();
     print_listing(
         listing,
         nodes,
-        |node| NodeView::new(node, of(node)),
+        |node| NodeView::with_connection(node, of(node), connections.get(node.id.as_str())),
         |nodes, wide| lists::nodes(nodes, of, wide, now()),
     )?;
     if listing.is_for_people() {

@@ -15,7 +15,7 @@ use roster_model::{
 use roster_proto::wire;
 use roster_views::why::{Known, WhyView};
 
-use super::{now, volume::copies, write_out};
+use super::{node_list::problems_behind, now, volume::copies, write_out};
 use crate::{
     cli::{Kind, Why},
     error::{Error, Outcome},
@@ -80,6 +80,8 @@ where
     let services = asked_about.chain(known.services.iter().map(|view| &view.id)).cloned().collect();
     known.revision = revision(client, services).await?;
     write_out(&format.document(&WhyView::from(&known)).unwrap_or_else(|| why::why(&known, now())))?;
+    let node_problems = problems_behind(client, &known.tasks).await;
+    anstream::eprint!("{node_problems}");
     copies::print(&copies::waiting(&known.tasks), options).await;
     Ok(Outcome::Done)
 }

@@ -7,7 +7,10 @@ use std::{collections::BTreeMap, fmt::Write};
 use roster_model::node::{Node, NodeState};
 use roster_proto::wire;
 pub use roster_views::access::{TokenInfo, UserInfo};
-use roster_views::cluster::{ClusterView, NAMED, SettingsView, State};
+use roster_views::{
+    cluster::{ClusterView, NAMED, SettingsView, State, refusal_warnings},
+    node::{last_address, not_connected},
+};
 
 pub use self::access::{token_limits, tokens, users};
 use super::{
@@ -25,11 +28,40 @@ pub fn node_warnings(nodes: &[Node]) -> String {
     }
     let mut out = String::new();
     for (warning, names) in by_warning {
-        let more = if names.len() > NAMED { format!(" and {} more", names.len() - NAMED) } else { String::new() };
-        let named = names[..names.len().min(NAMED)].join(", ");
-        let _ = writeln!(out, "{BUSY}warning:{BUSY:#} {named}{more}: {}", clean(warning));
+        let _ = writeln!(out, "{BUSY}warning:{BUSY:#} {}: {}", abbreviate(&names), clean(warning));
     }
     out
+}
+
+/// Why nodes are Down, in a few lines however many there are. A node under maintenance is expected not to connect.
+pub fn node_problems(nodes: &[Node], connections: &BTreeMap<String, wire::NodeConnection>) -> String {
+    let (mut refused, mut names, mut addresses) = (Vec::new(), Vec::new(), Vec::new());
+    for node in nodes.iter().filter(|node| node.state == NodeState::Down) {
+        match connections.get_key_value(node.id.as_str()) {
+            Some((name, wire::NodeConnection { refusal: Some(reason), .. })) => refused.push((name, reason)),
+            _ if node.maintenance.is_some() => {}
+            _ => {
+                names.push(node.id.as_str());
+                addresses.push(last_address(node));
+            }
+        }
+    }
+    let mut warnings = refusal_warnings(refused.into_iter());
+    if !names.is_empty() {
+        warnings.push(format!("{}: {}", abbreviate(&names), not_connected(&abbreviate(&addresses))));
+    }
+    let mut out = String::new();
+    for warning in warnings {
+        let _ = writeln!(out, "{BUSY}warning:{BUSY:#} {}", clean(&warning));
+    }
+    out
+}
+
+/// `a, b, c and 2 more`.
+fn abbreviate(items: &[impl AsRef<str>]) -> String {
+    let named: Vec<&str> = items.iter().take(NAMED).map(AsRef::as_ref).collect();
+    let more = if items.len() > NAMED { format!(" and {} more", items.len() - NAMED) } else { String::new() };
+    format!("{}{more}", named.join(", "))
 }
 
 pub fn status(view: &ClusterView, wide: bool) -> String {
@@ -100,6 +132,7 @@ fn state_cell(state: State) -> Cell {
         State::Leads => Cell::styled("leads", GOOD),
         State::Follows => Cell::styled("follows", GOOD),
         State::Up => Cell::styled("up", GOOD),
+        State::Unhealthy => Cell::styled("unhealthy", BAD),
         State::Unreachable => Cell::styled("unreachable", BAD),
         State::Unknown => Cell::styled("unknown", FAINT),
     }

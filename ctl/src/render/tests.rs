@@ -18,6 +18,7 @@ use roster_views::{event, task};
 use super::*;
 
 mod failures;
+pub(crate) mod problems;
 mod reasons;
 mod revisions;
 mod rollouts;
@@ -424,6 +425,7 @@ fn controller(
         matched,
         last_heard: before(if reachable { 0 } else { 40 }).0,
         answers: None,
+        problem: String::new(),
     }
 }
 
@@ -459,6 +461,7 @@ fn cluster_of_four() -> wire::ClusterStatus {
         authorities: vec!["5d41402abc4b2a76".to_owned()],
         leaderless_since: 0,
         yet_to_renew: Vec::new(),
+        refused_nodes: Default::default(),
         overlay_encrypted: false,
         without_encryption: vec!["vm3".into()],
     }

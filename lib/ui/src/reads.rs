@@ -101,7 +101,8 @@ pub(crate) async fn nodes(State(app): Shared) -> Result<Json<Value>> {
     let (nodes, faults): (Vec<Node>, Vec<Fault>) = (all(response.nodes)?, all(response.faults)?);
     let view = |node: &Node| {
         let load = response.load.get(node.id.as_str()).copied().unwrap_or_default();
-        NodeView::new(node, Load { tasks: load.tasks, nano_cpus: load.nano_cpus, memory: load.memory })
+        let load = Load { tasks: load.tasks, nano_cpus: load.nano_cpus, memory: load.memory };
+        NodeView::with_connection(node, load, response.connections.get(node.id.as_str()))
     };
     let is_node_down =
         |fault: &Fault| nodes.iter().any(|it| it.id == *fault.what.node() && it.state == NodeState::Down);

@@ -1,5 +1,7 @@
 //! The cluster's status, controllers and settings.
 
+use std::collections::BTreeMap;
+
 use roster_model::{time::Timestamp, units::HumanDuration};
 use roster_proto::wire;
 use serde::Serialize;
@@ -36,6 +38,9 @@ pub struct ClusterView {
     /// Nodes whose kernels cannot encrypt it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub without_encryption: Vec<String>,
+    /// By node that is Down: why it was last refused, and what to do.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub refused_nodes: BTreeMap<String, String>,
     /// How long there has been no leader.
     #[serde(skip)]
     pub leaderless: Option<String>,
@@ -57,6 +62,9 @@ pub struct ControllerView {
     pub release: String,
     /// The newest version of the controller protocol that it supports.
     pub protocol: u32,
+    /// Why it is refused, unreachable or not serving, and what to do.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
     #[serde(skip)]
     pub heard: String,
     #[serde(skip)]
@@ -70,6 +78,8 @@ pub enum State {
     Follows,
     /// There is no leader, but this controller is reachable.
     Up,
+    /// It is reachable, but has a problem.
+    Unhealthy,
     Unreachable,
     Unknown,
 }
@@ -79,6 +89,10 @@ impl State {
         let itself = controller.id == status.answered_by;
         match controller.answers {
             _ if status.leader != 0 && controller.id == status.leader => Self::Leads,
+            answers if !controller.problem.is_empty() => match itself || answers.unwrap_or(controller.reachable) {
+                true => Self::Unhealthy,
+                false => Self::Unreachable,
+            },
             _ if status.leader != 0 && (itself || controller.reachable) => Self::Follows,
             // Only the leader knows which followers are unreachable.
             _ if status.leader != 0 && status.answered_by == status.leader => Self::Unreachable,
@@ -190,6 +204,7 @@ impl ClusterView {
                 last_heard: moment(controller.last_heard).map(|at| at.to_string()),
                 release: controller.release.clone(),
                 protocol: controller.protocol,
+                problem: Some(controller.problem.clone()).filter(|problem| !problem.is_empty()),
                 heard: match moment(controller.last_heard) {
                     _ if controller.id == status.answered_by => "-".to_owned(),
                     Some(at) if now.since(at) < std::time::Duration::from_secs(1) => "now".to_owned(),
@@ -219,6 +234,7 @@ impl ClusterView {
             yet_to_renew: status.yet_to_renew.clone(),
             encrypted: status.overlay_encrypted,
             without_encryption: status.without_encryption.clone(),
+            refused_nodes: status.refused_nodes.clone(),
             leaderless: moment(status.leaderless_since).map(|since| ago(now, since)),
             warnings: Vec::new(),
         };
@@ -242,14 +258,19 @@ impl ClusterView {
 
     /// The warnings that need an operator's attention.
     fn collect_warnings(&self, status: &wire::ClusterStatus, by_leader: bool, now: Timestamp) -> Vec<String> {
-        let mut warnings = Vec::new();
+        let problem = |it: &ControllerView| Some(format!("controller {}: {}", it.name, it.problem.as_ref()?));
+        let mut warnings: Vec<String> = self.controllers.iter().filter_map(problem).collect();
         let voters: Vec<_> = self.controllers.iter().filter(|controller| controller.role == "voter").collect();
-        let gone = voters.iter().filter(|controller| by_leader && !controller.reachable).count();
+        let gone = voters
+            .iter()
+            .filter(|controller| by_leader && matches!(controller.state, State::Unreachable | State::Unhealthy))
+            .count();
         let spare = voters.len().saturating_sub(1) / 2;
         if self.leader.is_none() && !voters.is_empty() {
+            let condition = if warnings.is_empty() { "If" } else { "Fix the problems above first. Only if" };
             warnings.push(format!(
-                "there is no leader: nothing can be changed until {} of the {} voters are up and reach each other. If too many \
-                 are permanently lost, run `rctl cluster recover` on the host of a surviving one",
+                "there is no leader: nothing can be changed until {} of the {} voters are up and reach each other. \
+                 {condition} too many are permanently lost, run `rctl cluster recover` on the host of a surviving one",
                 voters.len() / 2 + 1,
                 voters.len()
             ));
@@ -268,6 +289,7 @@ impl ClusterView {
                 voters.len()
             ));
         }
+        warnings.extend(refusal_warnings(self.refused_nodes.iter()));
         let releases: std::collections::BTreeSet<_> = self
             .controllers
             .iter()
@@ -284,6 +306,15 @@ impl ClusterView {
         warnings.extend(status.brake.as_ref().map(|brake| brake_warning(brake, now)));
         warnings
     }
+}
+
+/// Takes node names with the reasons for their refusal. Returns a warning for the first few, and one for the rest.
+pub fn refusal_warnings<'a>(mut refused: impl Iterator<Item = (&'a String, &'a String)>) -> Vec<String> {
+    let named = refused.by_ref().take(NAMED);
+    let mut warnings: Vec<_> = named.map(|(node, reason)| format!("node {node} was refused: {reason}")).collect();
+    let more = refused.count();
+    warnings.extend((more > 0).then(|| format!("{more} more refused: `rctl why NODE` shows each node's reason")));
+    warnings
 }
 
 /// The warning during a CA rotation: which certificates still need renewal, and how to renew them.

@@ -2,7 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use roster_model::node::Node;
+use roster_model::{
+    node::{Node, NodeState},
+    time::Timestamp,
+};
+use roster_proto::{RECONNECT_ADVICE, wire};
 use serde::Serialize;
 
 use crate::{task::TaskView, time::moment};
@@ -45,6 +49,11 @@ pub struct NodeView {
     /// Absent unless the node's disk has no free space or inodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disk_pressure: Option<String>,
+    /// Why the node is Down, and what to do.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificate_expires: Option<String>,
 }
 
 impl NodeView {
@@ -74,8 +83,42 @@ impl NodeView {
             devices: description.devices,
             warnings: description.warnings,
             disk_pressure: description.disk_pressure,
+            problem: None,
+            certificate_expires: None,
         }
     }
+
+    /// `connection` is `None` if the controller runs an older release.
+    pub fn with_connection(node: &Node, load: Load, connection: Option<&wire::NodeConnection>) -> Self {
+        let certificate_expires = certificate_expiry(connection).map(moment);
+        Self { problem: problem(node, connection), certificate_expires, ..Self::new(node, load) }
+    }
+}
+
+pub fn certificate_expiry(connection: Option<&wire::NodeConnection>) -> Option<Timestamp> {
+    connection?.certificate_expires.map(Timestamp)
+}
+
+/// The address from which the node last reached the controllers.
+pub fn last_address(node: &Node) -> String {
+    let address = node.description.tunnel.map(|address| address.to_string());
+    address.or_else(|| node.description.addresses.first().cloned()).unwrap_or_else(|| "unknown".to_owned())
+}
+
+/// Why the node is Down, and what to do; `None` if it is Ready.
+pub fn problem(node: &Node, connection: Option<&wire::NodeConnection>) -> Option<String> {
+    (node.state == NodeState::Down).then(|| match connection.and_then(|it| it.refusal.as_ref()) {
+        Some(reason) => format!("it was refused: {reason}"),
+        None => not_connected(&last_address(node)),
+    })
+}
+
+/// The problem of one or more nodes that are Down although no controller has refused them.
+pub fn not_connected(addresses: &str) -> String {
+    format!(
+        "the agent has not connected (last address: {addresses}). Check `systemctl status roster-agent` there, or \
+         {RECONNECT_ADVICE}"
+    )
 }
 
 #[derive(Debug, Serialize)]

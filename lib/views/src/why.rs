@@ -10,6 +10,7 @@ use roster_model::{
     report::{Event, Revision, ServiceAction, ServicePlan, ServiceView, SlotAction, SlotPlan},
     task::Task,
 };
+use roster_proto::wire;
 use serde::Serialize;
 
 use crate::{
@@ -147,6 +148,7 @@ impl From<&PlannedPlacement> for FileWhy {
 pub struct KnownNode {
     pub node: Node,
     pub load: Load,
+    pub connection: Option<wire::NodeConnection>,
     /// The brake (rescheduling pause) holds its tasks, because too many nodes went Down together with it.
     pub is_braked: bool,
     /// All tasks of the cluster.
@@ -172,7 +174,7 @@ pub struct NodeWhy {
 impl From<&KnownNode> for NodeWhy {
     fn from(known: &KnownNode) -> Self {
         Self {
-            node: NodeView::new(&known.node, known.load),
+            node: NodeView::with_connection(&known.node, known.load, known.connection.as_ref()),
             message: known.state(),
             on_it: known.on_it().map(|task| PlacedTask::new(task, &known.choices)).collect(),
             not_on_it: known.not_on_it().into_iter().map(|(service, why)| (service.to_string(), why)).collect(),
@@ -228,10 +230,9 @@ impl KnownNode {
                  so rescheduling is paused: `rctl cluster release` resumes it now"
                     .to_owned()
             }
-            (NodeState::Down, _) => format!(
-                "Its agent is not responding. Is the host on, does it reach the controllers, and what does `systemctl \
-                 status roster-agent` show there? If it is permanently lost: `rctl node rm {id}`"
-            ),
+            (NodeState::Down, _) => {
+                format!("Its agent is not responding. If the host is permanently lost: `rctl node rm {id}`")
+            }
             (NodeState::Ready, Availability::Active) => "It accepts new tasks".to_owned(),
             (NodeState::Ready, Availability::Pause) => {
                 format!("It is paused: it keeps its tasks and accepts no new ones, until `rctl node activate {id}`")

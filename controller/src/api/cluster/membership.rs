@@ -16,6 +16,7 @@ use super::{ClusterApi, Reply};
 use crate::{
     api::{
         change,
+        member_problems::{controller_problem, merge_problems, refused_nodes},
         version_gate::{FEATURES, all_know},
     },
     forward::request_id,
@@ -54,6 +55,7 @@ impl ClusterApi {
             answered_by: raft.id.0,
             leaderless_since: self.cluster.leaderless_since().map_or(0, |since| since.0),
             yet_to_renew: yet_to_renew(&state, self.cluster.now()).map(ToString::to_string).collect(),
+            refused_nodes: refused_nodes(&self.cluster, &state),
             overlay_encrypted: state.overlay_is_encrypted(),
             without_encryption: state.without_encryption().map(ToString::to_string).collect(),
         }
@@ -64,10 +66,16 @@ impl ClusterApi {
         let mut status = self.overview();
         if let Some(peers) = self.peers.as_ref().filter(|_| status.leader == 0) {
             let others = status.controllers.iter_mut().filter(|other| other.id != status.answered_by);
-            futures::future::join_all(others.map(async |other| {
-                other.answers = Some(peers.ask(PeerId(other.id)).await.is_some());
+            let responses = futures::future::join_all(others.map(async |other| {
+                let response = peers.ask(PeerId(other.id)).await;
+                other.answers = Some(response.is_some());
+                other.problem = controller_problem(&self.cluster, peers, other, false);
+                response
             }))
             .await;
+            for response in responses.iter().flatten() {
+                merge_problems(&mut status, response);
+            }
         }
         status
     }
@@ -85,13 +93,17 @@ impl ClusterApi {
         let matched = if own { raft.commit } else { progress.map_or(0, |progress| progress.matched) };
         let now = self.cluster.now().0;
         let last_heard = heard.and_then(|(_, at)| at.duration_since(UNIX_EPOCH).ok());
-        wire::Controller {
+        let cannot_connect =
+            !own && self.peers.as_ref().is_some_and(|peers| peers.connection_error(known.id).is_some());
+        let mut controller = wire::Controller {
             id: known.id.0,
             name: known.name.to_string(),
             address: known.address.clone(),
             role: role.into(),
             release: known.release.clone(),
             reachable: match raft.leader {
+                // A controller with a new address still sends messages, but receives none.
+                leader if cannot_connect && leader.is_none_or(|leader| leader == raft.id) => false,
                 // Followers rarely receive messages from each other, and a new leader was a follower until just now.
                 Some(leader) if leader != raft.id || raft.new_to_lead => known.silent_since.is_none(),
                 _ => own || heard.is_some_and(|(at, _)| at.elapsed() <= REACHABLE_WITHIN),
@@ -100,7 +112,12 @@ impl ClusterApi {
             last_heard: if own { now } else { last_heard.map_or(0, |at| u64::try_from(at.as_micros()).unwrap_or(0)) },
             protocol: known.protocol,
             answers: None,
+            problem: String::new(),
+        };
+        if let Some(peers) = &self.peers {
+            controller.problem = controller_problem(&self.cluster, peers, &controller, raft.leader.is_some());
         }
+        controller
     }
 
     pub(super) async fn set_vote(

@@ -28,7 +28,14 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) async fn run(format: Format, skip: &[Check], options: &ConnectOptions) -> Result<Outcome, Error> {
     let transport = roster_client::connected(options).await?;
     let mut interrupt = Interrupt::listen()?;
-    let Some(reports) = interrupt.or(reports(&transport)).await.transpose()? else { return Ok(Outcome::Detached) };
+    let reports = match interrupt.or(reports(&transport)).await {
+        Some(Ok(reports)) => reports,
+        Some(Err(error)) => {
+            interrupt.or(report_without_leader(&transport, format)).await.transpose()?;
+            return Err(error);
+        }
+        None => return Ok(Outcome::Detached),
+    };
     let mut findings = reports.findings();
 
     // Only the waits can be interrupted: a change that is under way could otherwise take effect after the removal.
@@ -52,20 +59,33 @@ pub(super) async fn run(format: Format, skip: &[Check], options: &ConnectOptions
     findings.extend(probed);
     findings.retain(|finding| !skip.contains(&finding.check));
     let report = Report::new(findings);
-    write_out(&format.document(&report).unwrap_or_else(|| render::check::report(&report, format == Format::Wide)))?;
+    print(&report, format)?;
     match report.passed {
         true => removed.map(|()| Outcome::Done),
         false => Err(Error::Missed("the cluster has failed the check".to_owned())),
     }
 }
 
+fn print(report: &Report, format: Format) -> Result<(), Error> {
+    write_out(&format.document(report).unwrap_or_else(|| render::check::report(report, format == Format::Wide)))
+}
+
+/// The checks cannot run without a leader, but the controllers' problems explain why there is none.
+async fn report_without_leader(transport: &Transport, format: Format) -> Result<(), Error> {
+    let status =
+        roster_client::cluster_over(transport.clone()).status(wire::ClusterStatusRequest {}).await?.into_inner();
+    let report = Report::new(status.controllers.iter().filter_map(hosts::controller_problem).collect());
+    if status.leader != 0 || report.passed { Ok(()) } else { print(&report, format) }
+}
+
 async fn reports(transport: &Transport) -> Result<Reports, Error> {
     let examined = ChecksClient::new(transport.clone()).examine(wire::ExamineRequest {}).await;
     let examined = examined.map_err(|status| unknown(status, "check the cluster"))?.into_inner();
     let status = roster_client::cluster_over(transport.clone()).status(wire::ClusterStatusRequest {}).await?;
-    let nodes: Vec<Node> = all(roster_client::nodes(&roster_client::control_over(transport.clone())).await?.nodes)?;
+    let listed = roster_client::nodes(&roster_client::control_over(transport.clone())).await?;
+    let nodes: Vec<Node> = all(listed.nodes)?;
     if nodes.is_empty() {
         return Err(Error::Missed("the cluster has no node: `rctl node add USER@HOST` adds one".to_owned()));
     }
-    Ok(Reports { status: status.into_inner(), nodes, examined })
+    Ok(Reports { status: status.into_inner(), nodes, connections: listed.connections, examined })
 }

@@ -23,6 +23,7 @@ pub(super) async fn run(client: &mut Client, name: &str, format: Format) -> Resu
     let is_braked = listed.brake.is_some_and(|brake| brake.nodes.iter().any(|braked| braked == name));
     let known = KnownNode {
         load: listed.load.get::<NodeId>(&node.id).copied().unwrap_or_default(),
+        connection: listed.connections.remove(name),
         node,
         is_braked,
         tasks,

@@ -94,6 +94,7 @@ fn why_a_node_has_what_it_has() {
     };
     let mut known = roster_views::why::KnownNode {
         node: vm1,
+        connection: None,
         load: roster_views::node::Load { tasks: 1, nano_cpus: 1_500_000_000, memory: 3 << 30 },
         is_braked: false,
         tasks,

@@ -7,7 +7,11 @@ use roster_model::{
     time::Timestamp,
     units::{Bytes, Cpus},
 };
-use roster_views::{time::ago, why::KnownNode};
+use roster_views::{
+    node::{certificate_expiry, problem},
+    time::{ago, ago_or_ahead},
+    why::KnownNode,
+};
 
 use super::events;
 use crate::render::{
@@ -29,7 +33,13 @@ pub fn why(known: &KnownNode, now: Timestamp) -> String {
     };
     let _ = write!(out, "{STRONG}{}{STRONG:#}  {style}{}{style:#}", node.id, node.state);
     let _ = writeln!(out, " for {}", ago(now, node.since));
+    if let Some(problem) = problem(node, known.connection.as_ref()) {
+        let _ = writeln!(out, "  Cause: {}", clean(&problem));
+    }
     let _ = writeln!(out, "  {}", known.state());
+    if let Some(expiry) = certificate_expiry(known.connection.as_ref()) {
+        let _ = writeln!(out, "  Certificate expiry: {expiry} ({})", ago_or_ahead(now, expiry));
+    }
     let capacity = &node.description.capacity;
     let _ = writeln!(
         out,

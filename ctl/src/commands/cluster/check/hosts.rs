@@ -6,8 +6,14 @@ use roster_model::{
     node::{Availability, Node, NodeState},
     units::{Bytes, HumanDuration},
 };
-use roster_proto::wire::{self, examination};
-use roster_views::check::{Check, Finding};
+use roster_proto::{
+    RECONNECT_ADVICE,
+    wire::{self, examination},
+};
+use roster_views::{
+    check::{Check, Finding},
+    node::{certificate_expiry, last_address},
+};
 
 /// Logs and events of different hosts are merged by their times, and certificates are checked against them.
 const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(1);
@@ -17,6 +23,7 @@ const MAX_SYNC_LATENCY: Duration = Duration::from_millis(100);
 pub(super) struct Reports {
     pub(super) status: wire::ClusterStatus,
     pub(super) nodes: Vec<Node>,
+    pub(super) connections: BTreeMap<String, wire::NodeConnection>,
     pub(super) examined: wire::ExamineResponse,
 }
 
@@ -80,21 +87,48 @@ impl Reports {
     }
 
     fn daemons(&self) -> Vec<Finding> {
-        let finding = |host: &str, daemon: &str, examination: Option<&wire::Examination>| {
-            let why = match examination.and_then(|it| it.result.as_ref()) {
-                Some(examination::Result::State(_)) => return Check::Daemons.passed(host, ""),
-                Some(examination::Result::Failure(why)) => why,
-                None => "the node is Down",
+        let controllers = self.examined.controllers.iter().map(|(host, examination)| {
+            // One late heartbeat does not fail a controller that has just responded and has the whole log.
+            let is_only_late = |it: &wire::Controller| {
+                !it.reachable && state(examination).is_some() && it.matched >= self.status.commit
             };
-            let fix = match self.releases().any(|(its, release)| its == host && release != self.newest_release()) {
-                true => "rctl cluster upgrade".to_owned(),
-                false => on(host, &format!("systemctl restart roster-{daemon}; journalctl -e -u roster-{daemon}")),
-            };
-            Check::Daemons.failed(host, format!("the {daemon} does not report: {why}"), fix)
+            let applies = |it: &&wire::Controller| it.name == *host && !is_only_late(it);
+            let problem = self.status.controllers.iter().find(applies).and_then(controller_problem);
+            problem.unwrap_or_else(|| self.response(host, "controller", examination))
+        });
+        controllers.chain(self.nodes.iter().map(|node| self.agent(node))).collect()
+    }
+
+    fn agent(&self, node: &Node) -> Finding {
+        let host = node.id.as_str();
+        let connection = self.connections.get(host);
+        let mut finding = match (self.examined.nodes.get(host), connection.and_then(|it| it.refusal.as_ref())) {
+            (Some(examination), _) => self.response(host, "agent", examination),
+            (None, Some(reason)) => Check::Daemons.failed(host, "the node is Down: it was refused", reason),
+            (None, None) => Check::Daemons.failed(
+                host,
+                format!("the node is Down: its agent has not connected (last address: {})", last_address(node)),
+                format!("{}. Or {RECONNECT_ADVICE}", restart(host, "agent")),
+            ),
         };
-        let controllers = self.examined.controllers.iter().map(|(host, it)| finding(host, "controller", Some(it)));
-        let nodes = self.nodes.iter().map(|node| node.id.as_str());
-        controllers.chain(nodes.map(|host| finding(host, "agent", self.examined.nodes.get(host)))).collect()
+        if let Some(expiry) = certificate_expiry(connection) {
+            let separator = if finding.detail.is_empty() { "" } else { "; " };
+            finding.detail = format!("{}{separator}node certificate expiry: {expiry}", finding.detail);
+        }
+        finding
+    }
+
+    fn response(&self, host: &str, daemon: &str, examination: &wire::Examination) -> Finding {
+        let why = match &examination.result {
+            Some(examination::Result::State(_)) => return Check::Daemons.passed(host, ""),
+            Some(examination::Result::Failure(why)) => why.as_str(),
+            None => "its response is empty",
+        };
+        let fix = match self.releases().any(|(its, release)| its == host && release != self.newest_release()) {
+            true => "rctl cluster upgrade".to_owned(),
+            false => restart(host, daemon),
+        };
+        Check::Daemons.failed(host, format!("the {daemon} does not report: {why}"), fix)
     }
 
     /// Each daemon's host and release.
@@ -195,6 +229,15 @@ pub(super) fn on(host: &str, command: &str) -> String {
     format!("on {host}: {command}")
 }
 
+fn restart(host: &str, daemon: &str) -> String {
+    on(host, &format!("systemctl restart roster-{daemon}; journalctl -e -u roster-{daemon}"))
+}
+
+pub(super) fn controller_problem(controller: &wire::Controller) -> Option<Finding> {
+    let wire::Controller { name, problem, .. } = controller;
+    (!problem.is_empty()).then(|| Check::Daemons.failed(name, "the controller is unreachable or unhealthy", problem))
+}
+
 fn disk_space(host: &str, state: &wire::HostState, fix: &str) -> Finding {
     let detail = format!("{} free for {}", Bytes(state.disk_free), state.data_dir);
     match state.disk_free >= state.disk_reserve {
@@ -238,7 +281,8 @@ mod tests {
         let nodes =
             clocks.iter().enumerate().map(|(index, clock)| (format!("h{index}"), examination(*clock))).collect();
         let examined = wire::ExamineResponse { nodes, ..Default::default() };
-        let findings = Reports { status: Default::default(), nodes: Vec::new(), examined }.clocks();
+        let findings =
+            Reports { status: Default::default(), nodes: Vec::new(), connections: BTreeMap::new(), examined }.clocks();
         findings.into_iter().filter(|it| it.status == Status::Failed).map(|it| it.host).collect()
     }
 
@@ -249,6 +293,32 @@ mod tests {
         assert_eq!(blamed(&[(0, 0), (-60, 0)]), ["h1"]);
         assert_eq!(blamed(&[(0, 0), (60, 0)]), ["h1"]);
         assert_eq!(blamed(&[]), [""; 0]);
+    }
+
+    #[test]
+    fn a_refused_node_and_an_unhealthy_controller_fail_with_their_reasons() {
+        let controller = wire::Controller {
+            name: "h1".into(),
+            reachable: true,
+            problem: "its history differs".into(),
+            ..Default::default()
+        };
+        let responded =
+            wire::Examination { result: Some(examination::Result::State(Default::default())), sent: 0, received: 0 };
+        let connection = wire::NodeConnection { refusal: Some("join again".into()), certificate_expires: Some(1) };
+        let reports = Reports {
+            status: wire::ClusterStatus { controllers: vec![controller], ..Default::default() },
+            nodes: vec![crate::render::tests::problems::down_node(2)],
+            connections: [("h2".to_owned(), connection)].into(),
+            examined: wire::ExamineResponse {
+                controllers: [("h1".to_owned(), responded)].into(),
+                ..Default::default()
+            },
+        };
+        let findings = reports.daemons();
+        let fixes: Vec<_> = findings.iter().map(|it| (it.status, it.fix.as_deref())).collect();
+        assert_eq!(fixes, [(Status::Failed, Some("its history differs")), (Status::Failed, Some("join again"))]);
+        assert!(findings[1].detail.contains("refused; node certificate expiry: 1970-01-01"), "{findings:?}");
     }
 
     #[test]
