@@ -7,3 +7,4 @@ mod package;
 mod quickstart;
 #[path = "../../released/records.rs"]
 mod records;
+mod settings;

@@ -26,6 +26,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 const SSH_FAILED: i32 = 255;
 /// Held on a host while it is being changed.
 const LOCK: &str = "/run/roster-setup.lock";
+const SETTINGS_READER: &str = include_str!("../../../../../deploy/systemd/settings.sh");
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SshError {
@@ -245,7 +246,7 @@ impl Drop for Ssh {
 fn script(text: &str, inputs: &[(&str, &str)]) -> String {
     let inputs = inputs.iter().chain(&[("lock", LOCK)]);
     let inputs: String = inputs.map(|(name, value)| format!("{name}='{}'\n", value.replace('\'', r"'\''"))).collect();
-    format!("{{\n{inputs}{}{text}}} < /dev/null\n", include_str!("scripts/common.sh"))
+    format!("{{\n{inputs}{SETTINGS_READER}{}{text}}} < /dev/null\n", include_str!("scripts/common.sh"))
 }
 
 #[cfg(test)]

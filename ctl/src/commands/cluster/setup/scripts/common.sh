@@ -4,10 +4,12 @@
 set -eu
 export LC_ALL=C PATH=/usr/sbin:/usr/bin:/sbin:/bin
 
-# A setting of the daemons. The file is systemd's, not a shell script.
-setting() {
-    [ ! -r /etc/roster/roster.env ] || sed -n "s/^[[:space:]]*$1=//p" /etc/roster/roster.env | tail -n 1 | tr -d "\"'\r"
-}
+# setting NAME: prints a setting of the daemons, or nothing.
+setting() (
+    unset "$1"
+    load_settings /etc/roster/roster.env
+    printenv "$1" || true
+)
 
 # rctl for this host's daemons, whatever context root has selected.
 local_rctl() {
