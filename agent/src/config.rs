@@ -131,7 +131,7 @@ pub struct Flags {
     pub bridge: String,
 
     /// Subnet for containers; the bridge gets the first address
-    #[arg(long, global = true, env = "ROSTER_SUBNET", value_name = "CIDR", default_value = "10.209.0.0/16")]
+    #[arg(long, global = true, env = "ROSTER_SUBNET", value_name = "CIDR", default_value_t = Subnet::DEFAULT_BRIDGE)]
     pub subnet: Subnet,
 
     /// DNS server for containers, instead of the host's; may be repeated

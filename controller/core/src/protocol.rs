@@ -37,6 +37,9 @@ pub const ANONYMOUS_VOLUMES: u32 = 6;
 /// The version that added `rctl volume adopt`.
 pub const ADOPTION: u32 = 6;
 
+/// The version that added the setting `subnet-pool`.
+pub const SUBNET_POOL: u32 = 6;
+
 /// The version that added a node's disk pressure and a task's OOM kills.
 pub const RESOURCE_CONDITIONS: u32 = 6;
 

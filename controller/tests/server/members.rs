@@ -237,7 +237,7 @@ impl Member {
     async fn configure(&self, edit: impl FnOnce(&mut wire::ClusterSettings)) {
         let mut settings = self.status().await.expect("status").settings.expect("settings");
         edit(&mut settings);
-        let set = self.cluster().configure(settings).await.expect("configured").into_inner();
+        let set = self.cluster().configure(settings.clone()).await.expect("configured").into_inner();
         assert_eq!(set, settings);
     }
 }

@@ -5,6 +5,7 @@ use std::{path::PathBuf, time::Duration};
 use clap::{Args, Subcommand, ValueEnum, ValueHint};
 use clap_complete::ArgValueCompleter;
 use roster_client::context;
+use roster_model::subnet::Subnet;
 use roster_tls::Token as JoinToken;
 
 use super::{CheckCluster, Listing, Output, Up, Upgrade, duration};
@@ -146,6 +147,7 @@ Settings:
   overlay-port               the UDP port for container traffic between hosts [7640]
   overlay-encryption         on: encrypt that traffic if every host's kernel has WireGuard; off: never [on]
   rebalance                  on: replicas move to nodes that join or return, for an even spread; off: never [on]
+  subnet-pool                the range from which each new network gets a /20 subnet [10.192.0.0/10]
 
 Examples:
   rctl cluster set replace-controller-after=2m
@@ -329,6 +331,7 @@ pub enum Setting {
     OverlayPort(u16),
     OverlayEncryption(bool),
     Rebalance(bool),
+    SubnetPool(Subnet),
 }
 
 fn setting(text: &str) -> Result<Setting, String> {
@@ -344,6 +347,7 @@ fn setting(text: &str) -> Result<Setting, String> {
         },
         "overlay-encryption" => on_or_off(value).map(Setting::OverlayEncryption),
         "rebalance" => on_or_off(value).map(Setting::Rebalance),
+        "subnet-pool" => value.parse::<Subnet>().map(Setting::SubnetPool).map_err(|error| error.to_string()),
         _ => Err(format!("{key:?} is not a setting: `rctl cluster set --help` lists them")),
     }
 }

@@ -117,6 +117,12 @@ async fn set(settings: Vec<Setting>, client: &mut ClusterClient<Transport>) -> R
             Setting::OverlayPort(port) => wanted.overlay_port = port.into(),
             Setting::OverlayEncryption(encrypt) => wanted.overlay_encryption = Some(encrypt),
             Setting::Rebalance(rebalance) => wanted.rebalance = Some(rebalance),
+            // An older controller would ignore the field.
+            Setting::SubnetPool(_) if wanted.subnet_pool.is_none() => {
+                let text = "the controllers do not know the setting subnet-pool yet: run `rctl cluster upgrade` first";
+                return Err(Error::Refused(text.to_owned()));
+            }
+            Setting::SubnetPool(pool) => wanted.subnet_pool = Some(pool.to_string()),
         }
     }
     let now = client.configure(wanted).await?.into_inner();

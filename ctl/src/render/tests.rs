@@ -452,6 +452,7 @@ fn cluster_of_four() -> wire::ClusterStatus {
             overlay_port: 7640,
             overlay_encryption: Some(true),
             rebalance: Some(true),
+            subnet_pool: Some("10.192.0.0/10".into()),
         }),
         brake: Some(wire::Brake {
             since: before(12).0,
@@ -486,7 +487,7 @@ fn the_cluster() {
 
     let fresh = wire::ClusterStatus { leader: 1, answered_by: 1, term: 1, ..Default::default() };
     insta::assert_snapshot!("cluster_never_initialised", show(&fresh, false));
-    insta::assert_snapshot!("cluster_settings", cluster::settings(&whole.settings.unwrap()));
+    insta::assert_snapshot!("cluster_settings", cluster::settings(whole.settings.as_ref().unwrap()));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roster_model::{time::Timestamp, units::HumanDuration};
+use roster_model::{subnet::Subnet, time::Timestamp, units::HumanDuration};
 use roster_proto::wire;
 use serde::Serialize;
 
@@ -112,6 +112,7 @@ pub struct SettingsView {
     pub overlay_port: u32,
     pub overlay_encryption: bool,
     pub rebalance: bool,
+    pub subnet_pool: String,
 }
 
 #[derive(Debug, Serialize)]
@@ -158,11 +159,12 @@ impl SettingsView {
             overlay_port: settings.overlay_port,
             overlay_encryption: settings.overlay_encryption.unwrap_or(false),
             rebalance: settings.rebalance.unwrap_or(false),
+            subnet_pool: settings.subnet_pool.clone().unwrap_or_else(|| Subnet::DEFAULT_POOL.to_string()),
         }
     }
 
     /// The settings in the syntax of `rctl cluster set`.
-    pub fn pairs(&self) -> [String; 6] {
+    pub fn pairs(&self) -> [String; 7] {
         let on_or_off = |on| if on { "on" } else { "off" };
         [
             format!("replace-controller-after={}", self.replace_controller_after),
@@ -171,6 +173,7 @@ impl SettingsView {
             format!("overlay-port={}", self.overlay_port),
             format!("overlay-encryption={}", on_or_off(self.overlay_encryption)),
             format!("rebalance={}", on_or_off(self.rebalance)),
+            format!("subnet-pool={}", self.subnet_pool),
         ]
     }
 }
@@ -227,7 +230,7 @@ impl ClusterView {
             version: status.version,
             answered_by: name_of(status.answered_by),
             controllers: controllers.collect(),
-            settings: SettingsView::new(&status.settings.unwrap_or_default()),
+            settings: SettingsView::new(&status.settings.clone().unwrap_or_default()),
             brake,
             authorities: status.authorities.clone(),
             leaderless_since: moment(status.leaderless_since).map(|since| since.to_string()),

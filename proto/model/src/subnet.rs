@@ -20,6 +20,11 @@ pub struct InvalidSubnet {
 const PREFIXES: std::ops::RangeInclusive<u8> = 8..=30;
 
 impl Subnet {
+    /// The default of the cluster setting `subnet-pool`.
+    pub const DEFAULT_POOL: Self = Self(Ipv4Net::new_assert(Ipv4Addr::new(10, 192, 0, 0), 10));
+    /// The default of the agent's `ROSTER_SUBNET`.
+    pub const DEFAULT_BRIDGE: Self = Self(Ipv4Net::new_assert(Ipv4Addr::new(10, 209, 0, 0), 16));
+
     pub fn new(network: Ipv4Addr, prefix: u8) -> Result<Self, InvalidSubnet> {
         let invalid = |rule| InvalidSubnet { value: format!("{network}/{prefix}"), rule };
         let net = Ipv4Net::new(network, prefix).ok().filter(|_| PREFIXES.contains(&prefix));

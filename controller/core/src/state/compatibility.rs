@@ -8,10 +8,10 @@ use roster_model::{
     task::{Desired, PastRuns},
 };
 
-use super::{ClusterState, Rollout, Service};
+use super::{ClusterState, Rollout, Service, settings::is_default_pool};
 use crate::protocol::{
     ANONYMOUS_VOLUMES, DATA, FEATURES, MOVES, PAST_RUNS, PLAIN, PROBES, RESOURCE_CONDITIONS, STABLE_ADDRESSES,
-    needed_for,
+    SUBNET_POOL, needed_for,
 };
 
 impl ClusterState {
@@ -51,6 +51,7 @@ impl ClusterState {
             (needs_data, DATA),
             (needs_plain, PLAIN),
             (needs_moves, MOVES),
+            (!is_default_pool(&self.settings.subnet_pool), SUBNET_POOL),
             (self.stable_addresses, STABLE_ADDRESSES),
             (needs_last_nodes, ANONYMOUS_VOLUMES),
         ];

@@ -1,6 +1,6 @@
 //! The cluster's settings, with their defaults and limits.
 
-use roster_model::remote::TUNNEL_PORT;
+use roster_model::{remote::TUNNEL_PORT, subnet::Subnet};
 use serde::{Deserialize, Serialize};
 
 /// Cluster-wide settings. Durations are in microseconds, so that the log needs no separate type for them.
@@ -20,6 +20,16 @@ pub struct Settings {
     /// Move replicas automatically when that spreads their service more evenly.
     #[serde(skip_serializing_if = "is_on")]
     pub rebalance: bool,
+    /// The range from which new networks get their subnets.
+    #[serde(skip_serializing_if = "is_default_pool")]
+    pub subnet_pool: Subnet,
+}
+
+/// The prefix length of the subnets that are allocated from the pool: 4,094 addresses each.
+pub const SUBNET_PREFIX: u8 = 20;
+
+pub(super) fn is_default_pool(pool: &Subnet) -> bool {
+    *pool == Subnet::DEFAULT_POOL
 }
 
 fn is_on(setting: &bool) -> bool {
@@ -48,6 +58,7 @@ impl Default for Settings {
             overlay_port: TUNNEL_PORT,
             overlay_encryption: true,
             rebalance: true,
+            subnet_pool: Subnet::DEFAULT_POOL,
         }
     }
 }

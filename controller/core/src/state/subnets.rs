@@ -4,11 +4,7 @@ use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use roster_model::subnet::{Claim, Subnet};
 
-use super::ClusterState;
-
-/// The pool from which the controller allocates subnets: 1,024 subnets of 4,094 addresses each.
-const POOL: (Ipv4Addr, u8) = (Ipv4Addr::new(10, 192, 0, 0), 10);
-const SUBNET_PREFIX: u8 = 20;
+use super::{ClusterState, settings::SUBNET_PREFIX};
 
 /// A search for free subnets that continues where it stopped, so that one command scans the pool once for all of its
 /// networks. It must be reset when the networks change in any other way than by adding the subnets that it returned.
@@ -29,7 +25,7 @@ impl SubnetSearch {
 /// The free subnets in ascending order, except that those that shadow part of a wider host route come last.
 fn free_subnets(state: &ClusterState) -> impl Iterator<Item = Subnet> + use<> {
     let number = |address: Ipv4Addr| u32::from(address) >> (32 - SUBNET_PREFIX);
-    let pool = number(POOL.0)..number(POOL.0) + (1 << (SUBNET_PREFIX - POOL.1));
+    let pool = number(state.settings.subnet_pool.network())..number(state.settings.subnet_pool.last()) + 1;
     let covered = |subnet: Subnet| number(subnet.network()).max(pool.start)..(number(subnet.last()) + 1).min(pool.end);
     let used: BTreeSet<u32> = state.networks.values().flat_map(|network| covered(network.subnet)).collect();
     let claims: Vec<Claim> = state.nodes.values().flat_map(|node| &node.description.claims).cloned().collect();

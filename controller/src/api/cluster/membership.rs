@@ -6,9 +6,17 @@ use std::{
     time::{Duration, Instant, UNIX_EPOCH},
 };
 
-use roster_controller_core::state::{ClusterState, command::Command, controllers::ControllerInfo, settings::Settings};
+use roster_controller_core::{
+    protocol::SUBNET_POOL,
+    state::{
+        ClusterState,
+        command::Command,
+        controllers::ControllerInfo,
+        settings::{SUBNET_PREFIX, Settings},
+    },
+};
 use roster_controller_raft::RaftStatus;
-use roster_model::id::PeerId;
+use roster_model::{id::PeerId, subnet::Subnet};
 use roster_proto::wire;
 use tonic::{Request, Response, Status};
 
@@ -186,6 +194,10 @@ impl ClusterApi {
         if rebalance != before.rebalance {
             all_know(&self.cluster.read(), FEATURES, "does not know the setting rebalance")?;
         }
+        let subnet_pool = asked.subnet_pool.as_deref().map_or(Ok(before.subnet_pool), parse_pool)?;
+        if subnet_pool != before.subnet_pool {
+            all_know(&self.cluster.read(), SUBNET_POOL, "does not know the setting subnet-pool")?;
+        }
         let settings = Settings {
             replace_controller_after: asked.replace_controller_after,
             brake_for: asked.brake_for,
@@ -193,6 +205,7 @@ impl ClusterApi {
             overlay_port,
             overlay_encryption,
             rebalance,
+            subnet_pool,
         };
         change(&self.cluster, id, Command::Configure { settings }).await?;
         Ok(Response::new(settings_view(&self.cluster.read().settings)))
@@ -296,6 +309,15 @@ fn check_quorum_without(target: &ControllerInfo, raft: &RaftStatus, verb: &str) 
     Ok(())
 }
 
+fn parse_pool(text: &str) -> Result<Subnet, Status> {
+    let problem = match text.parse::<Subnet>() {
+        Ok(pool) if pool.prefix() <= SUBNET_PREFIX => return Ok(pool),
+        Ok(pool) => format!("{pool} is too small, because each network takes a /{SUBNET_PREFIX}; use a shorter prefix"),
+        Err(error) => error.to_string(),
+    };
+    Err(Status::invalid_argument(format!("subnet-pool: {problem}")))
+}
+
 fn settings_view(settings: &Settings) -> wire::ClusterSettings {
     wire::ClusterSettings {
         replace_controller_after: settings.replace_controller_after,
@@ -304,5 +326,6 @@ fn settings_view(settings: &Settings) -> wire::ClusterSettings {
         overlay_port: settings.overlay_port.into(),
         overlay_encryption: Some(settings.overlay_encryption),
         rebalance: Some(settings.rebalance),
+        subnet_pool: Some(settings.subnet_pool.to_string()),
     }
 }

@@ -66,7 +66,7 @@ pub enum Refusal {
     NetworkInUse { network: NetworkName, service: ServiceId },
     #[error("network {network} cannot have the subnet {subnet}: {by}; choose another one")]
     SubnetTaken { network: NetworkName, subnet: Subnet, by: String },
-    #[error("no subnet is free for network {0}: give it one (`ipam`, or `--subnet`)")]
+    #[error("no subnet is free for network {0}: give it one (`ipam`, or `--subnet`), or set a larger `subnet-pool`")]
     NoFreeSubnet(NetworkName),
     #[error("service {service} cannot have the address {address}: network {network} has the subnet {subnet}")]
     AddressOutside { service: ServiceId, address: Ipv4Addr, network: NetworkName, subnet: Subnet },

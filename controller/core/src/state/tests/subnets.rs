@@ -118,3 +118,19 @@ fn subnets_under_a_wider_route_come_last_and_none_is_used_twice() {
     let chosen = subnets(&state).into_values().map(|subnet| (subnet.network().to_bits() - POOL) >> 12);
     assert!(chosen.eq((512..1_024).chain(0..512)));
 }
+
+#[test]
+fn another_pool_applies_only_to_new_networks() {
+    let mut state = with_claims(Vec::new());
+    assert_eq!(apply(&mut state, put_on("web", networks(vec![None]))), Outcome::Applied);
+    let mut settings = state.settings.clone();
+    settings.subnet_pool = "172.20.0.0/19".parse().expect("a subnet");
+    assert_eq!(apply(&mut state, Command::Configure { settings }), Outcome::Applied);
+    assert_eq!(*state.joinable_protocols(&crate::protocol::PROTOCOLS).start(), crate::protocol::SUBNET_POOL);
+
+    assert_eq!(apply(&mut state, put_on("web", networks(vec![None; 3]))), Outcome::Applied);
+    let chosen: Vec<String> = subnets(&state).into_values().map(String::from).collect();
+    assert_eq!(chosen, ["10.192.0.0/20", "172.20.0.0/20", "172.20.16.0/20"]);
+    let outcome = apply(&mut state, put_on("web", networks(vec![None; 4])));
+    assert!(matches!(outcome, Outcome::Refused(Refusal::NoFreeSubnet(_))), "{outcome:?}");
+}

@@ -78,7 +78,7 @@ impl Reports {
     }
 
     pub(super) fn overlay_port(&self) -> u32 {
-        self.status.settings.unwrap_or_default().overlay_port
+        self.status.settings.as_ref().map_or(0, |settings| settings.overlay_port)
     }
 
     fn responding(&self) -> impl Iterator<Item = Host<'_>> {
