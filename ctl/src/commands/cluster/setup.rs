@@ -9,6 +9,7 @@ mod inventory;
 mod package;
 mod plan;
 mod ssh;
+mod subnets;
 mod survey;
 mod up;
 mod upgrade;

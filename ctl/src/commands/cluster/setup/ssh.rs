@@ -79,6 +79,8 @@ pub(super) struct Ssh {
     pub(super) destination: String,
     /// The host's address at which the connection arrived.
     pub(super) server_address: Option<Ipv4Addr>,
+    /// The address of this machine, or of its jump host, as the host sees it.
+    pub(super) client_address: Option<Ipv4Addr>,
     config: Option<PathBuf>,
     /// Has the control socket.
     directory: TempDir,
@@ -121,6 +123,7 @@ impl Ssh {
         let mut ssh = Self {
             destination: destination.to_owned(),
             server_address: None,
+            client_address: None,
             config: config.map(Path::to_owned),
             directory: TempDir::with_prefix("rctl-")?,
             privilege: Privilege::Login,
@@ -128,6 +131,7 @@ impl Ssh {
         let script = script(include_str!("scripts/login.sh"), &[]);
         let results = Results::parse(&ssh.execute(ssh.command(&[], may_ask).arg("sh"), &[script.as_bytes()]).await?);
         ssh.server_address = results.get("server_address").and_then(|address| address.parse().ok());
+        ssh.client_address = results.get("client_address").and_then(|address| address.parse().ok());
         Ok((ssh, results))
     }
 

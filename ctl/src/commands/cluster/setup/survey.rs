@@ -29,6 +29,12 @@ pub(super) struct Survey {
     pub(super) architecture: String,
     /// The best first: usually the one at which ssh arrived.
     pub(super) addresses: Vec<Ipv4Addr>,
+    /// Without default routes and Roster's own.
+    pub(super) routes: Vec<Route>,
+    /// Its DNS servers and the SSH client, which it must keep reaching.
+    pub(super) remote_addresses: Vec<Ipv4Addr>,
+    /// It has neither Roster's bridge nor a configured subnet for it.
+    pub(super) is_bridge_unset: bool,
     /// `ROSTER_CONTROLLER_ADVERTISE`.
     pub(super) advertise: Option<String>,
     pub(super) controller_port: u16,
@@ -44,6 +50,24 @@ pub(super) struct Survey {
     pub(super) controller: Option<Member>,
     pub(super) agent_cluster: Option<String>,
     pub(super) package: Option<Offered>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Route {
+    pub(super) network: Ipv4Addr,
+    pub(super) prefix: u8,
+    pub(super) has_gateway: bool,
+}
+
+impl Route {
+    /// Parses DESTINATION/MASK/GATEWAY, in the little-endian hexadecimal of `/proc/net/route`.
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let mut fields = text.split('/').map(|hex| u32::from_str_radix(hex, 16).ok());
+        let (network, mask, gateway) = (fields.next()??, fields.next()??, fields.next()??);
+        let prefix = u8::try_from(mask.count_ones()).ok()?;
+        // VPN clients install two /1 routes instead of a default route.
+        (prefix > 1).then(|| Self { network: network.to_le_bytes().into(), prefix, has_gateway: gateway != 0 })
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -90,6 +114,13 @@ impl Survey {
             machine_id: text("machine_id"),
             architecture: text("architecture"),
             addresses,
+            routes: text("routes").split(' ').filter_map(Route::parse).collect(),
+            remote_addresses: text("dns_servers")
+                .split(' ')
+                .filter_map(|it| it.parse::<Ipv4Addr>().ok())
+                .chain(ssh.client_address)
+                .collect(),
+            is_bridge_unset: is("bridge_unset"),
             advertise: get("advertise"),
             controller_port: port.unwrap_or(CONTROLLER_PORT),
             busy_ports: get("busy_ports"),

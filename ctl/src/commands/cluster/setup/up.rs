@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fmt::Write, ops::ControlFlow};
 
 use roster_client::ConnectOptions;
-use roster_model::node::NodeState;
+use roster_model::{node::NodeState, subnet::Subnet};
 use roster_proto::wire::{self, controller::Role};
 
 use super::{
@@ -12,6 +12,7 @@ use super::{
     package::Package,
     plan::{self, Existing, Steps},
     ssh::{Ssh, SshError, parallel},
+    subnets::{self, Subnets},
     survey::{Survey, UNCHANGED, all_or_errors, is_too_old, refusal, refuse, survey_all},
 };
 use crate::{
@@ -83,11 +84,12 @@ async fn run(prepare: impl Future<Output = Result<Setup, Error>>, remote: &Remot
     let work = async {
         let mut setup = prepare.await?;
         let (steps, addresses) = setup.plan().await?;
+        let subnets = subnets::choose(&setup.hosts, setup.current_pool().await?);
         let is_complete = steps.iter().all(|steps| *steps == Steps::default());
-        write_out(&setup.describe(&steps, &addresses))?;
+        write_out(&setup.describe(&steps, &addresses, &subnets))?;
         match remote.dry_run {
             true => Ok(ControlFlow::Break(if is_complete { Outcome::Done } else { Outcome::Changes })),
-            false => setup.execute(&steps, &addresses).await.map(ControlFlow::Continue),
+            false => setup.execute(&steps, &addresses, &subnets).await.map(ControlFlow::Continue),
         }
     };
     match Interrupt::listen()?.or(work).await.transpose()? {
@@ -161,7 +163,13 @@ impl Setup {
         })
     }
 
-    fn describe(&self, steps: &[Steps], addresses: &[Option<String>]) -> String {
+    async fn current_pool(&self) -> Result<Option<Subnet>, Error> {
+        let Some(access) = &self.access else { return Ok(None) };
+        let pool = access.status().await?.settings.and_then(|settings| settings.subnet_pool?.parse().ok());
+        Ok(Some(pool.unwrap_or(Subnet::DEFAULT_POOL)))
+    }
+
+    fn describe(&self, steps: &[Steps], addresses: &[Option<String>], subnets: &Subnets) -> String {
         let mut table = Table::new(["HOST", "NAME", "SYSTEM", "PLAN"]);
         for (index, ((host, steps), address)) in self.hosts.iter().zip(steps).zip(addresses).enumerate() {
             let verb = if index == 0 && self.access.is_none() { "start the cluster" } else { "join a controller" };
@@ -174,6 +182,11 @@ impl Setup {
             table.row([&host.destination, &host.name, &host.system, &words].map(Into::into));
         }
         let mut text = table.render();
+        for (what, subnet) in [("subnet pool", subnets.pool), ("bridge subnet of new hosts", subnets.bridge)] {
+            if let Some(subnet) = subnet {
+                let _ = writeln!(text, "The {what} will be {subnet}, because the site's network overlaps the default.");
+            }
+        }
         if let (Some(context), Some(_)) = (&self.context, &self.access) {
             let _ = writeln!(text, "The cluster is that of context {context}.");
         }
@@ -192,7 +205,12 @@ impl Setup {
         text
     }
 
-    async fn execute(mut self, steps: &[Steps], addresses: &[Option<String>]) -> Result<Access, Error> {
+    async fn execute(
+        mut self,
+        steps: &[Steps],
+        addresses: &[Option<String>],
+        subnets: &Subnets,
+    ) -> Result<Access, Error> {
         self.hosts.iter().zip(steps).for_each(|(host, steps)| self.inventory.remember(host, steps.controller));
         self.inventory.store()?;
         let with = |step: fn(&Steps) -> bool| (0..steps.len()).filter(move |index| step(&steps[*index]));
@@ -201,11 +219,27 @@ impl Setup {
             let install = async |index: usize| package.install(&self.connections[index]).await;
             self.on_hosts(with(|it| it.install), ["installing the package", "installed"], install).await?;
         }
+        if let Some(subnet) = subnets.bridge {
+            let setting = format!("ROSTER_SUBNET={subnet}");
+            let inputs = [("settings", setting.as_str())];
+            let configure = async |index: usize| {
+                self.connections[index].run(include_str!("scripts/configure.sh"), &inputs).await.map(drop)
+            };
+            let new = (0..steps.len()).filter(|index| subnets::accepts_bridge(&self.hosts[*index]));
+            self.on_hosts(new, ["setting the bridge subnet", "set the bridge subnet"], configure).await?;
+        }
         let is_new = self.access.is_none();
         let access = match self.access.take() {
             Some(access) => access,
             None => self.start_cluster(addresses[0].as_deref().unwrap_or_default()).await?,
         };
+        if let Some(pool) = subnets.pool {
+            let mut settings = access.status().await?.settings.unwrap_or_default();
+            settings.subnet_pool = Some(pool.to_string());
+            if access.cluster().configure(settings).await?.into_inner().subnet_pool.is_none() {
+                anstream::eprintln!("{}", problem("warning: the hosts' version cannot change the subnet pool"));
+            }
+        }
         // Agents first, because the agent of a host with a controller would otherwise connect without a certificate.
         self.join(&access, with(|it| it.agent).collect(), None).await?;
         for index in with(|it| it.controller).skip(is_new.into()) {

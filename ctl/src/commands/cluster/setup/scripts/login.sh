@@ -1,6 +1,7 @@
 # shellcheck shell=sh
 # Runs as the user who logs in. Changes nothing.
 echo "server_address=$(echo "${SSH_CONNECTION:-}" | cut -d' ' -f3)"
+echo "client_address=$(echo "${SSH_CONNECTION:-}" | cut -d' ' -f1)"
 if [ "$(id -u)" = 0 ]; then
     echo privilege=root
 elif ! command -v sudo > /dev/null; then

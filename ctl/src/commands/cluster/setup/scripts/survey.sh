@@ -15,6 +15,14 @@ echo "addresses=$(hostname -I)"
 echo "advertise=$(setting ROSTER_CONTROLLER_ADVERTISE)"
 echo "listen=$(setting ROSTER_CONTROLLER_LISTEN)"
 
+bridge=$(setting ROSTER_BRIDGE)
+bridge=${bridge:-roster0}
+[ -e "/sys/class/net/$bridge" ] || [ -n "$(setting ROSTER_SUBNET)" ] || echo bridge_unset=yes
+echo "routes=$(awk -v own="$bridge" 'NR > 1 && $1 != own { printf "%s/%s/%s ", $2, $8, $3 }' /proc/net/route)"
+# The same files as in agent/network/src/resolv_conf.rs.
+echo "dns_servers=$(setting ROSTER_DNS | tr , ' ') $(grep -hs '^nameserver' /etc/resolv.conf /run/systemd/resolve/resolv.conf \
+    /run/NetworkManager/no-stub-resolv.conf /run/dnsmasq/resolv.conf | awk '{ printf "%s ", $2 }')"
+
 # identity DIRECTORY FIELD
 identity() {
     [ ! -e "$1/identity/identity.json" ] || grep -o "\"$2\": *\"\\?[a-z0-9]*" "$1/identity/identity.json" | sed 's/.*[:" ]//'
