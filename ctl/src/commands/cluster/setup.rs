@@ -8,6 +8,7 @@ mod access;
 mod inventory;
 mod package;
 mod plan;
+mod repair;
 mod ssh;
 mod subnets;
 mod survey;

@@ -129,7 +129,7 @@ pub(super) fn context_of(cluster: Option<&str>, requested: Option<&str>) -> Resu
     }
 }
 
-fn identity(config: &Config, context: &str) -> Option<Identity> {
+pub(super) fn identity(config: &Config, context: &str) -> Option<Identity> {
     Identity::read(&config.resolved(context).ok()?.credentials?).ok()?
 }
 
@@ -151,6 +151,12 @@ pub(super) fn new_context_name(given: Option<&str>, host: &str) -> Result<String
 
 /// Adds an admin through a controller's host, and saves the credentials as the current context.
 pub(super) async fn create_context(name: &str, ssh: &Ssh) -> Result<(), Error> {
+    add_admin(name, ssh).await?;
+    Ok(Config { current: Some(name.to_owned()), ..Config::load()? }.store()?)
+}
+
+/// Adds an admin through a controller's host, and saves the credentials in the context.
+pub(super) async fn add_admin(name: &str, ssh: &Ssh) -> Result<(), Error> {
     let failed = |why: &dyn std::fmt::Display| Error::Refused(format!("{}: cannot add a user: {why}", ssh.destination));
     // Adding a user again would revoke the credentials on another machine.
     let user = format!("admin-{:06x}", rand::random::<u32>() >> 8);
@@ -160,15 +166,21 @@ pub(super) async fn create_context(name: &str, ssh: &Ssh) -> Result<(), Error> {
     let identity = Identity::parse(&data, Path::new("the response")).map_err(|it| failed(&it))?;
     let mut config = Config::load()?;
     config.keep(name, &identity)?;
-    config.current = Some(name.to_owned());
     Ok(config.store()?)
 }
 
 /// Lets the context know all controllers, so that it outlasts the first.
 pub(super) fn update_context(name: &str, status: &wire::ClusterStatus) -> Result<(), Error> {
+    set_controllers(name, status.controllers.iter().map(|it| it.address.clone()).collect())
+}
+
+pub(super) fn set_controllers(name: &str, controllers: Vec<String>) -> Result<(), Error> {
     let mut config = Config::load()?;
-    let controllers: Vec<String> = status.controllers.iter().map(|it| it.address.clone()).collect();
     if let Some(identity) = identity(&config, name).filter(|it| it.controllers != controllers) {
+        // Endpoints override the addresses in the credentials. Only former addresses are removed, not tunnels or names.
+        if let Some(context) = config.contexts.get_mut(name) {
+            context.endpoints.retain(|it| controllers.contains(it) || !identity.controllers.contains(it));
+        }
         config.keep(name, &Identity { controllers, ..identity })?;
         config.store()?;
     }

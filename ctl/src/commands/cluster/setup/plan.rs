@@ -20,6 +20,8 @@ pub(super) struct Existing {
     /// The controllers' IDs.
     pub(super) peers: Vec<u64>,
     pub(super) nodes: Vec<String>,
+    /// The nodes that are Down.
+    pub(super) down: Vec<String>,
     /// Those of the controllers that respond.
     pub(super) addresses: Vec<String>,
     pub(super) known: Vec<KnownHost>,
@@ -41,12 +43,13 @@ pub(super) fn steps(hosts: &[Survey], cluster: &Existing, controllers: usize) ->
         let is_member = host.controller.is_some() && !cluster.controllers.is_empty();
         let is_new = !is_member && !is_counted && missing > 0;
         missing -= usize::from(is_new);
+        let rejoins = cluster.down.contains(&host.name) && (host.is_repairable || host.is_agent_expired);
         Steps {
             install: host.installed.is_none()
                 || host.clusters().next().is_none() && (host.differs_from_package() || host.is_too_old()),
             controller: is_new || is_counted && !is_member,
             // A node that was removed still has its certificate, which is revoked.
-            agent: host.agent_cluster.is_none() || !cluster.nodes.contains(&host.name),
+            agent: host.agent_cluster.is_none() || !cluster.nodes.contains(&host.name) || rejoins,
         }
     };
     hosts.iter().map(steps).collect()
@@ -189,7 +192,7 @@ pub(super) fn addresses(
         hosts.iter().zip(reached).filter(|(_, its)| !its.contains(address)).map(|(host, _)| &*host.name).collect()
     };
     let explained = |address: &String| format!("{address} is not reached from {}", blocked(address).join(", "));
-    let fix = "allow that TCP port in the firewalls, or see \"Hosts behind NAT\" in the manual";
+    let fix = "allow that TCP port and UDP port 7640 in the firewalls, or see \"Hosts behind NAT\" in the manual";
     let unreached = cluster.addresses.iter().filter(|address| !blocked(address).is_empty());
     let mut problems: Vec<String> = unreached.map(|it| format!("the controller at {}; {fix}", explained(it))).collect();
     let (mut chosen, mut first) = (Vec::new(), cluster.addresses.first().cloned());

@@ -3,7 +3,7 @@
 use std::{net::Ipv4Addr, path::Path};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use roster_model::id::NodeId;
+use roster_model::{id::NodeId, time::Timestamp};
 use roster_tls::Certificate;
 
 use super::{
@@ -37,6 +37,14 @@ pub(super) struct Survey {
     pub(super) is_bridge_unset: bool,
     /// `ROSTER_CONTROLLER_ADVERTISE`.
     pub(super) advertise: Option<String>,
+    /// `ROSTER_CONTROLLER_LISTEN`.
+    pub(super) listen: Option<String>,
+    /// `ROSTER_ADVERTISE`.
+    pub(super) agent_advertise: Option<String>,
+    pub(super) clock: Option<Timestamp>,
+    /// Its version has `cluster join --at`, and lets a member's agent join again.
+    pub(super) is_repairable: bool,
+    pub(super) is_agent_expired: bool,
     pub(super) controller_port: u16,
     /// Ports that Roster needs and another program has.
     pub(super) busy_ports: Option<String>,
@@ -104,7 +112,10 @@ impl Survey {
         let port = get("listen").and_then(|listen| listen.rsplit_once(':')?.1.parse().ok());
         // An agent that has joined keeps its name when the host's changes.
         let certificate = get("agent_certificate").and_then(|text| STANDARD.decode(text).ok());
-        let certified = certificate.and_then(|der| Certificate::read(&der).ok()).map(|it| it.subject.name);
+        let certificate = certificate.and_then(|der| Certificate::read(&der).ok());
+        let clock = text("clock").parse::<u64>().ok().map(|seconds| Timestamp(seconds.saturating_mul(1_000_000)));
+        let is_agent_expired = certificate.as_ref().zip(clock).is_some_and(|(it, now)| it.expires <= now);
+        let certified = certificate.map(|it| it.subject.name);
         let id = text("controller_id").parse().unwrap_or_default();
         Self {
             destination: ssh.destination.clone(),
@@ -122,6 +133,11 @@ impl Survey {
                 .collect(),
             is_bridge_unset: is("bridge_unset"),
             advertise: get("advertise"),
+            listen: get("listen"),
+            agent_advertise: get("agent_advertise"),
+            clock,
+            is_repairable: is("repairable"),
+            is_agent_expired,
             controller_port: port.unwrap_or(CONTROLLER_PORT),
             busy_ports: get("busy_ports"),
             is_unpackaged: is("unpackaged"),

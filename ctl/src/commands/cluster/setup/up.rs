@@ -11,6 +11,7 @@ use super::{
     inventory::Inventory,
     package::Package,
     plan::{self, Existing, Steps},
+    repair,
     ssh::{Ssh, SshError, parallel},
     subnets::{self, Subnets},
     survey::{Survey, UNCHANGED, all_or_errors, is_too_old, refusal, refuse, survey_all},
@@ -51,16 +52,25 @@ pub(in crate::commands) async fn up(args: Up, options: &ConnectOptions) -> Resul
     }
     let prepare = async {
         let package = Package::find(args.remote.package.clone())?;
-        let (connections, hosts) = survey_all(&args.hosts, args.remote.ssh_config.as_deref(), package.as_ref()).await?;
+        let (connections, mut hosts) =
+            survey_all(&args.hosts, args.remote.ssh_config.as_deref(), package.as_ref()).await?;
         let first = &hosts[0];
         let requested = args.name.as_deref().or(options.context.as_deref());
         let known = access::context_of(first.clusters().next(), requested)?;
         let context = known.clone().map_or_else(|| access::new_context_name(args.name.as_deref(), &first.name), Ok)?;
         let (options, mut inventory) = (access::with_context(options, &context), Inventory::load(Some(&context))?);
         inventory.use_ssh_config(args.remote.ssh_config.as_ref())?;
+        if known.is_some() {
+            let needed_repair = repair::run(&context, &connections, &mut hosts, args.remote.dry_run).await?;
+            if needed_repair && args.remote.dry_run {
+                return Ok(None);
+            }
+            // SSH tunnels must use the hosts' current destinations.
+            hosts.iter().filter(|host| host.controller.is_some()).for_each(|host| inventory.remember(host, false));
+        }
         let access = if known.is_some() { Some(Access::open(&options, &inventory).await?) } else { None };
         let (context, controllers) = (Some(context), Controllers::Total(controllers));
-        Ok(Setup { package, connections, hosts, context, inventory, options, access, controllers })
+        Ok(Some(Setup { package, connections, hosts, context, inventory, options, access, controllers }))
     };
     run(prepare, &args.remote).await
 }
@@ -75,14 +85,15 @@ pub(in crate::commands) async fn add(args: AddNodes, options: &ConnectOptions) -
         let access = Some(Access::open(&options, &inventory).await?);
         let (connections, hosts) = survey_all(&args.hosts, inventory.ssh_config.as_deref(), package.as_ref()).await?;
         let controllers = if args.controller { Controllers::OnEveryHost } else { Controllers::Total(0) };
-        Ok(Setup { package, connections, hosts, context, inventory, options, access, controllers })
+        Ok(Some(Setup { package, connections, hosts, context, inventory, options, access, controllers }))
     };
     run(prepare, &args.remote).await
 }
 
-async fn run(prepare: impl Future<Output = Result<Setup, Error>>, remote: &Remote) -> Result<Outcome, Error> {
+/// `prepare` returns `None` in a dry run that cannot plan further before a repair.
+async fn run(prepare: impl Future<Output = Result<Option<Setup>, Error>>, remote: &Remote) -> Result<Outcome, Error> {
     let work = async {
-        let mut setup = prepare.await?;
+        let Some(mut setup) = prepare.await? else { return Ok(ControlFlow::Break(Outcome::Changes)) };
         let (steps, addresses) = setup.plan().await?;
         let subnets = subnets::choose(&setup.hosts, setup.current_pool().await?);
         let is_complete = steps.iter().all(|steps| *steps == Steps::default());
@@ -152,7 +163,9 @@ impl Setup {
                 format!("controller {} runs version {}: run `rctl cluster upgrade` first", old.name, old.release);
             return Err(Error::Refused(text));
         }
-        let nodes: Vec<String> = access.nodes().await?.into_iter().map(|node| node.id.to_string()).collect();
+        let nodes = access.nodes().await?;
+        let down = nodes.iter().filter(|node| node.state != NodeState::Ready).map(|node| node.id.to_string()).collect();
+        let nodes: Vec<String> = nodes.into_iter().map(|node| node.id.to_string()).collect();
         Ok(Existing {
             id: Some(status.cluster),
             controllers: status.controllers.iter().map(|it| it.name.clone()).collect(),
@@ -160,6 +173,7 @@ impl Setup {
             addresses: status.controllers.into_iter().filter(|it| it.reachable).map(|it| it.address).collect(),
             known: self.inventory.hosts.iter().filter(|host| nodes.contains(&host.name)).cloned().collect(),
             nodes,
+            down,
         })
     }
 
@@ -237,7 +251,8 @@ impl Setup {
             let mut settings = access.status().await?.settings.unwrap_or_default();
             settings.subnet_pool = Some(pool.to_string());
             if access.cluster().configure(settings).await?.into_inner().subnet_pool.is_none() {
-                anstream::eprintln!("{}", problem("warning: the hosts' version cannot change the subnet pool"));
+                let warning = problem(&"warning: the hosts' version cannot change the subnet pool");
+                anstream::eprintln!("{warning}");
             }
         }
         // Agents first, because the agent of a host with a controller would otherwise connect without a certificate.

@@ -156,3 +156,14 @@ fn followers_are_upgraded_first_then_the_leader_then_the_other_hosts() {
     }
     assert_eq!(order, ["vm3", "vm4", "vm2", "vm1", "vm5"]);
 }
+
+#[test]
+fn an_agent_that_is_down_joins_again_if_its_version_allows_that() {
+    let (mut hosts, mut cluster) = (fresh(4), Existing::default());
+    assert!((0..100).any(|_| !advance(&mut hosts, &mut cluster)));
+    cluster.down = cluster.nodes[1..].to_vec();
+    (hosts[0].is_repairable, hosts[1].is_repairable, hosts[2].is_agent_expired) = (true, true, true);
+    let steps = steps(&hosts, &cluster, 3);
+    assert_eq!(steps.iter().map(|it| it.agent).collect::<Vec<_>>(), [false, true, true, false]);
+    assert_eq!(problems(&hosts, &steps, &cluster), [""; 0]);
+}

@@ -13,6 +13,8 @@ echo "machine_id=$(cat /etc/machine-id)"
 echo "architecture=$(dpkg --print-architecture)"
 echo "addresses=$(hostname -I)"
 echo "advertise=$(setting ROSTER_CONTROLLER_ADVERTISE)"
+echo "agent_advertise=$(setting ROSTER_ADVERTISE)"
+echo "clock=$(date +%s)"
 echo "listen=$(setting ROSTER_CONTROLLER_LISTEN)"
 
 bridge=$(setting ROSTER_BRIDGE)
@@ -51,6 +53,7 @@ case $version in
     installed*)
         echo "version=${version#* }"
         echo "build=$(dpkg-query --control-show roster md5sums | md5sum)"
+        ! rctl cluster join --help | grep -q -- '--at ' || echo repairable=yes
         [ -z "$(outdated_units)" ] || echo outdated=yes
         [ -e "$controller/identity/identity.json" ] || ! has_services || echo standalone=yes
         ;;
