@@ -287,6 +287,18 @@ impl Network {
         ResolvConf::of_host(&self.config.dns, self.config.subnet.gateway()).map_err(NetworkError::NameServers)
     }
 
+    /// The DNS servers that the host or its containers use, except one on the bridge's own address.
+    pub fn dns_servers(&self) -> Result<Vec<Ipv4Addr>, NetworkError> {
+        let mut servers = ResolvConf::all_servers().map_err(NetworkError::NameServers)?;
+        servers.extend(&self.config.dns);
+        servers.retain(|server| *server != self.config.subnet.gateway());
+        Ok(servers)
+    }
+
+    pub fn bridge_subnet(&self) -> Subnet {
+        self.config.subnet
+    }
+
     /// Removes all network state. Continues after errors and returns all of them.
     pub async fn remove(&self) -> Result<(), NetworkError> {
         let mut errors = Vec::new();

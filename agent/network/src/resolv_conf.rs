@@ -40,6 +40,15 @@ impl ResolvConf {
         Ok(found)
     }
 
+    /// The servers in all of the host's files, including those behind a local resolver.
+    pub(super) fn all_servers() -> io::Result<Vec<Ipv4Addr>> {
+        let mut servers = Vec::new();
+        for file in UPSTREAMS.into_iter().chain([RESOLV_CONF]) {
+            servers.extend(Self::read(&Path::new("/").join(file))?.servers);
+        }
+        Ok(servers)
+    }
+
     fn find(root: &Path, given: &[Ipv4Addr]) -> io::Result<Self> {
         let mut found = Self::read(&root.join(RESOLV_CONF))?;
         if !given.is_empty() {

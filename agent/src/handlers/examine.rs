@@ -29,6 +29,7 @@ impl Examiner {
         let room = disk_space::room(&self.data_dir)
             .map_err(|error| Failure::Unavailable(format!("cannot measure the disk of {data_dir}: {error}")))?;
         let firewall = self.network.firewall_warnings().await.map_err(|error| Failure::Unavailable(chain(&error)))?;
+        let dns_servers = self.network.dns_servers().map_err(|error| Failure::Unavailable(chain(&error)))?;
         Ok(wire::HostState {
             began,
             data_dir,
@@ -36,6 +37,8 @@ impl Examiner {
             disk_reserve: room.reserve,
             sync_latency: None,
             image_port: self.image_port.into(),
+            bridge_subnet: self.network.bridge_subnet().to_string(),
+            dns_servers: dns_servers.iter().map(ToString::to_string).collect(),
             firewall: firewall
                 .into_iter()
                 .map(|it| wire::FirewallWarning { cause: it.cause, remedy: it.remedy })

@@ -20,10 +20,11 @@ pub enum Check {
     PublishedPorts,
     ImagePort,
     Encryption,
+    Subnets,
 }
 
 impl Check {
-    pub const ALL: [(Self, &'static str); 16] = [
+    pub const ALL: [(Self, &'static str); 17] = [
         (Self::Daemons, "daemons"),
         (Self::Versions, "versions"),
         (Self::Clock, "clock"),
@@ -40,6 +41,7 @@ impl Check {
         (Self::PublishedPorts, "published-ports"),
         (Self::ImagePort, "image-port"),
         (Self::Encryption, "encryption"),
+        (Self::Subnets, "subnets"),
     ];
 
     pub fn name(self) -> &'static str {

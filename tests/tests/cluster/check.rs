@@ -96,7 +96,10 @@ fn a_healthy_cluster_passes_and_nothing_is_left_even_after_an_interruption() {
     let cluster = cluster(5, 3);
     cluster.apply(SERVICE);
     let (before, processes) = (objects(&cluster), pids(&cluster.tasks()));
-    let findings = check(&cluster, false);
+    // The hosts may inherit DNS servers that are in the subnet pool, so that check may pass or warn.
+    let (subnets, findings): (Vec<_>, Vec<_>) =
+        check(&cluster, false).into_iter().partition(|it| it["check"] == "subnets");
+    assert_eq!(having(&subnets, "passed").len() + having(&subnets, "warning").len(), 5, "{subnets:#?}");
     assert_eq!(having(&findings, "passed").len(), 14 * 5, "{findings:#?}");
     assert_eq!(objects(&cluster), before);
 

@@ -7,6 +7,7 @@ mod containers;
 mod hosts;
 mod pairs;
 mod stack;
+mod subnets;
 
 use std::time::Duration;
 
@@ -37,6 +38,8 @@ pub(super) async fn run(format: Format, skip: &[Check], options: &ConnectOptions
         None => return Ok(Outcome::Detached),
     };
     let mut findings = reports.findings();
+    let Some(overlaps) = interrupt.or(subnets::check(&transport, &reports)).await else { return Ok(Outcome::Detached) };
+    findings.extend(overlaps?);
 
     // Only the waits can be interrupted: a change that is under way could otherwise take effect after the removal.
     let stack = Stack::new(transport.clone());

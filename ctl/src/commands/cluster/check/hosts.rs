@@ -81,7 +81,7 @@ impl Reports {
         self.status.settings.as_ref().map_or(0, |settings| settings.overlay_port)
     }
 
-    fn responding(&self) -> impl Iterator<Item = Host<'_>> {
+    pub(super) fn responding(&self) -> impl Iterator<Item = Host<'_>> {
         let ready = self.nodes.iter().filter(|node| node.state == NodeState::Ready);
         ready.filter_map(|node| Some(Host { node, state: state(self.examined.nodes.get(node.id.as_str())?)? }))
     }
