@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fmt::Write};
 use roster_views::check::{Finding, Report, Status};
 
 use super::{
-    style::{BAD, FAINT, GOOD},
+    style::{BAD, BUSY, FAINT, GOOD},
     table::clean,
 };
 
@@ -17,6 +17,7 @@ pub fn report(report: &Report, wide: bool) -> String {
             |status| findings.iter().filter(|it| it.status == status).map(|it| &it.host).collect::<BTreeSet<_>>();
         let (failed, passed) = (hosts(Status::Failed), hosts(Status::Passed));
         let (style, word, count) = match (failed.len(), passed.len()) {
+            (0, _) if !hosts(Status::Warning).is_empty() => (BUSY, "warning", hosts(Status::Warning).len()),
             (0, 0) => (FAINT, "skipped", hosts(Status::Skipped).len()),
             (0, passed) => (GOOD, "ok", passed),
             (failed, _) => (BAD, "FAILED", failed),

@@ -56,6 +56,10 @@ impl Check {
         Finding { status: Status::Skipped, ..self.passed(host, reason) }
     }
 
+    pub fn warning(self, host: &str, cause: impl Into<String>, fix: impl Into<String>) -> Finding {
+        Finding { status: Status::Warning, ..self.failed(host, cause, fix) }
+    }
+
     pub fn failed(self, host: &str, cause: impl Into<String>, fix: impl Into<String>) -> Finding {
         Finding { status: Status::Failed, fix: Some(fix.into()), ..self.passed(host, cause) }
     }
@@ -72,6 +76,8 @@ impl Serialize for Check {
 pub enum Status {
     Passed,
     Skipped,
+    /// A risk that does not fail the report.
+    Warning,
     Failed,
 }
 

@@ -11,6 +11,9 @@ use crate::time::ago;
 /// Maximum number of nodes named in one line.
 pub const NAMED: usize = 3;
 
+pub const TWO_VOTERS: &str = "two voters tolerate no failure: while either is off, the cluster has no quorum";
+pub const TWO_VOTERS_FIX: &str = "join a third controller, or promote a spare with `rctl cluster promote`";
+
 #[derive(Debug, Serialize)]
 pub struct ClusterView {
     /// Absent if the cluster was never initialised.
@@ -286,6 +289,8 @@ impl ClusterView {
                 if voters.len() == 1 { "votes" } else { "vote" },
                 if voters.len() == 1 { "it" } else { "one of them" },
             ));
+        } else if voters.len() == 2 {
+            warnings.push(format!("{TWO_VOTERS}; {TWO_VOTERS_FIX}"));
         } else if gone > 0 && gone >= spare {
             warnings.push(format!(
                 "{gone} of {} voters cannot be reached: if another is lost, the cluster loses quorum",

@@ -12,6 +12,7 @@ use roster_proto::{
 };
 use roster_views::{
     check::{Check, Finding},
+    cluster::{TWO_VOTERS, TWO_VOTERS_FIX},
     node::{certificate_expiry, last_address},
 };
 
@@ -42,7 +43,7 @@ impl<'a> Host<'a> {
 
 impl Reports {
     pub(super) fn findings(&self) -> Vec<Finding> {
-        let mut findings = [self.daemons(), self.versions(), self.clocks(), self.encryption()].concat();
+        let mut findings = [self.daemons(), self.voters(), self.versions(), self.clocks(), self.encryption()].concat();
         for (host, examination) in &self.examined.controllers {
             let Some(state) = state(examination) else { continue };
             findings.push(disk_space(host, state, "free space there"));
@@ -97,6 +98,12 @@ impl Reports {
             problem.unwrap_or_else(|| self.response(host, "controller", examination))
         });
         controllers.chain(self.nodes.iter().map(|node| self.agent(node))).collect()
+    }
+
+    fn voters(&self) -> Vec<Finding> {
+        let voters = self.status.controllers.iter().filter(|it| it.role() == wire::controller::Role::Voter);
+        let warnings: Vec<_> = voters.map(|it| Check::Daemons.warning(&it.name, TWO_VOTERS, TWO_VOTERS_FIX)).collect();
+        if warnings.len() == 2 { warnings } else { Vec::new() }
     }
 
     fn agent(&self, node: &Node) -> Finding {
@@ -181,7 +188,7 @@ impl Reports {
         let wire::ClusterStatus { settings, overlay_encrypted, without_encryption, .. } = &self.status;
         let finding = |node: &Node| match node.id.as_str() {
             host if self.nodes.len() == 1 => Check::Encryption.skipped(host, "there is no other host"),
-            host if settings.is_some_and(|it| it.overlay_encryption == Some(false)) => {
+            host if settings.as_ref().is_some_and(|it| it.overlay_encryption == Some(false)) => {
                 Check::Encryption.skipped(host, "it is off; `rctl cluster set overlay-encryption=on` changes that")
             }
             host if *overlay_encrypted => Check::Encryption.passed(host, "WireGuard"),
@@ -266,7 +273,10 @@ fn disk_sync(host: &str, state: &wire::HostState) -> Finding {
 
 #[cfg(test)]
 mod tests {
-    use roster_views::check::Status;
+    use roster_views::{
+        check::{Report, Status},
+        cluster::ClusterView,
+    };
 
     use super::*;
 
@@ -319,6 +329,23 @@ mod tests {
         let fixes: Vec<_> = findings.iter().map(|it| (it.status, it.fix.as_deref())).collect();
         assert_eq!(fixes, [(Status::Failed, Some("its history differs")), (Status::Failed, Some("join again"))]);
         assert!(findings[1].detail.contains("refused; node certificate expiry: 1970-01-01"), "{findings:?}");
+    }
+
+    #[test]
+    fn only_two_voters_get_a_warning_and_the_check_still_passes() {
+        let voter = wire::Controller { id: 1, role: wire::controller::Role::Voter.into(), ..Default::default() };
+        for count in 1..=3 {
+            let status =
+                wire::ClusterStatus { leader: 1, controllers: vec![voter.clone(); count], ..Default::default() };
+            let in_status = ClusterView::new(&status, Default::default()).warnings.concat();
+            let reports =
+                Reports { status, nodes: Vec::new(), connections: BTreeMap::new(), examined: Default::default() };
+            let report = Report::new(reports.findings());
+            assert!(report.passed, "{report:?}");
+            for text in [in_status, crate::render::check::report(&report, false)] {
+                assert_eq!(text.contains("tolerate no failure"), count == 2, "{text}");
+            }
+        }
     }
 
     #[test]
