@@ -236,8 +236,13 @@ pub(crate) fn refuse_certificate(
     now: Timestamp,
 ) -> Result<(), String> {
     let subject = &certificate.subject;
-    if certificate.expires <= now {
-        return Err(format!("the certificate of {subject} expired at {}", certificate.expires));
+    if let Err(problem) = certificate.check_validity(now) {
+        let remedy = match subject.role {
+            Role::Agent => "if the node does not renew it by itself, run `rctl cluster join TOKEN --agent` on its host",
+            Role::Controller => "that controller then replaces it by itself",
+            Role::Admin | Role::Operator | Role::Viewer => "an admin issues another with `rctl user add`",
+        };
+        return Err(format!("the certificate of {subject} {problem}: check the clocks of both hosts; {remedy}"));
     }
     if is_removed(state, certificate) {
         return Err(removed(&holder(subject.role, &subject.name)));
@@ -261,7 +266,7 @@ fn refuse_holder(state: &ClusterState, role: Role, name: &str) -> Result<(), Str
 
 fn is_removed(state: &ClusterState, certificate: &Certificate) -> bool {
     let holder = holder(certificate.subject.role, &certificate.subject.name);
-    state.security.refuses(&holder, certificate.issued, &certificate.serial)
+    state.security.refuses(&holder, certificate.logical_time, &certificate.serial)
 }
 
 fn removed(holder: &Holder) -> String {

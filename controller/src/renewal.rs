@@ -50,14 +50,13 @@ enum RenewError {
 /// Runs the renewal loop. Never returns.
 pub(crate) async fn run_renewal(own: OwnIdentity, cluster: Cluster, connections: Connections) {
     let mut states = cluster.watch();
-    let mut seen: Option<Arc<Security>> = None;
+    // Whether the leader has yet to replace a certificate that this controller signed for itself.
+    let mut provisional = false;
     let mut try_at = Instant::now();
     loop {
         let state = states.borrow_and_update().clone();
-        if seen.as_ref().is_none_or(|seen| !Arc::ptr_eq(seen, &state.security)) {
-            seen = Some(state.security.clone());
-            connections.end_refused(|certificate| refuse_certificate(&state, certificate, cluster.now()));
-        }
+        // Also without a change of the state, because a clock step can invalidate certificates.
+        connections.end_refused(|certificate| refuse_certificate(&state, certificate, cluster.now()));
         match adopt(&own, &state).await {
             Ok(true) => {
                 let trusted: Vec<_> =
@@ -67,9 +66,20 @@ pub(crate) async fn run_renewal(own: OwnIdentity, cluster: Cluster, connections:
             Ok(false) => {}
             Err(error) => tracing::error!(error = chain(&error), "cannot save the cluster's CAs"),
         }
-        if Instant::now() >= try_at && is_due(&own, &state, cluster.now()) {
+        match replace_if_invalid(&own, &state, cluster.now()).await {
+            Ok(replaced) => provisional |= replaced,
+            Err(error) => tracing::error!(error = chain(&error), "cannot replace this controller's certificate"),
+        }
+        if Instant::now() >= try_at && (provisional || is_due(&own, &state, cluster.now())) {
             match renew(&own, &cluster, &state).await {
-                Ok(()) => tracing::info!(identity = ?own.identity(), "the certificate is renewed"),
+                Ok(()) => {
+                    tracing::info!(identity = ?own.identity(), "the certificate is renewed");
+                    provisional = false;
+                    // If the leader's clock differs much from this one, the new certificate is due too.
+                    if own.identity().is_due(cluster.now()).unwrap_or(true) {
+                        try_at = Instant::now() + RETRY_DELAY;
+                    }
+                }
                 Err(error) => {
                     tracing::warn!(error = chain(&error), "the certificate is due and cannot be renewed yet");
                     try_at = Instant::now() + RETRY_DELAY;
@@ -77,13 +87,13 @@ pub(crate) async fn run_renewal(own: OwnIdentity, cluster: Cluster, connections:
             }
         }
         end_rotation(&cluster).await;
-        wait(&mut states, seen.as_ref()).await;
+        wait(&mut states, &state.security).await;
     }
 }
 
 /// Waits until the security state changes, or for a while.
-async fn wait(states: &mut watch::Receiver<Arc<ClusterState>>, seen: Option<&Arc<Security>>) {
-    let changed = states.wait_for(|state| seen.is_none_or(|seen| !Arc::ptr_eq(seen, &state.security)));
+async fn wait(states: &mut watch::Receiver<Arc<ClusterState>>, seen: &Arc<Security>) {
+    let changed = states.wait_for(|state| !Arc::ptr_eq(seen, &state.security));
     // A closed store means that the controller is stopping; the caller then cancels this task.
     let closed = tokio::time::timeout(POLL_INTERVAL, changed).await.is_ok_and(|changed| changed.is_err());
     if closed {
@@ -129,8 +139,17 @@ async fn swap(own: &OwnIdentity, identity: Identity) -> Result<(), RenewError> {
     Ok(tokio::task::spawn_blocking(move || own.swap(identity)).await??)
 }
 
-/// The leader signs its own certificate; any other controller asks the leader. One that was off until its certificate
-/// expired, so that no peer accepts it, signs its own too and then asks.
+/// No peer accepts a certificate outside its validity period, so the controller signs another itself, which needs no
+/// quorum. Returns whether it did.
+async fn replace_if_invalid(own: &OwnIdentity, state: &ClusterState, now: Timestamp) -> Result<bool, RenewError> {
+    let present = own.identity();
+    let Err(problem) = present.certificate()?.check_validity(now) else { return Ok(false) };
+    tracing::warn!(%problem, "this controller's certificate has expired or is not valid yet: it signs a new one itself");
+    swap(own, sign_own(&present, state)?.0).await?;
+    Ok(true)
+}
+
+/// The leader signs its own certificate; any other controller asks the leader.
 async fn renew(own: &OwnIdentity, cluster: &Cluster, state: &ClusterState) -> Result<(), RenewError> {
     let present = own.identity();
     let leadership = *cluster.leadership().borrow();
@@ -138,11 +157,6 @@ async fn renew(own: &OwnIdentity, cluster: &Cluster, state: &ClusterState) -> Re
         let (renewed, holder, grant) = sign_own(&present, state)?;
         cluster.change(Command::PutGrant { holder, grant }).await?;
         renewed
-    } else if present.certificate()?.expires <= cluster.now() {
-        tracing::warn!(
-            "this controller's certificate has expired: it signs a new one itself so that its peers accept it"
-        );
-        sign_own(&present, state)?.0
     } else {
         let leader = leadership.leader.ok_or(RenewError::NoLeader)?;
         let address = state.controllers.get(&leader).map(|controller| controller.address.clone());

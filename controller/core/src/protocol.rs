@@ -34,6 +34,9 @@ pub const MOVES: u32 = 5;
 /// The version that added the nodes and the labels of anonymous volumes.
 pub const ANONYMOUS_VOLUMES: u32 = 6;
 
+/// The version that added the renewal of expired certificates, and the logical time of certificates.
+pub const LATE_RENEWAL: u32 = 6;
+
 /// The version that added `rctl volume adopt`.
 pub const ADOPTION: u32 = 6;
 

@@ -408,6 +408,16 @@ impl ClusterState {
         self.controllers.values().all(|controller| controller.protocol >= DATA)
     }
 
+    /// Whether all controllers keep the records of expired certificates, and know logical times.
+    pub fn supports_late_renewal(&self) -> bool {
+        self.controllers.values().all(|controller| controller.protocol >= crate::protocol::LATE_RENEWAL)
+    }
+
+    /// When the node's latest certificate expires or expired, if one is recorded.
+    pub fn certificate_expiry(&self, node: &NodeId) -> Option<Timestamp> {
+        self.security.grants.get(&Holder::Agent(node.to_string())).map(|grant| grant.expires)
+    }
+
     /// Whether the node's agent supports the feature.
     pub fn node_knows(&self, node: &NodeId, feature: Feature) -> bool {
         self.nodes.get(node).is_some_and(|node| node.description.features.iter().any(|known| known == feature.name()))

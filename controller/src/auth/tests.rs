@@ -19,7 +19,14 @@ fn now() -> Timestamp {
 
 fn certificate(role: Role, name: &str) -> Arc<Certificate> {
     let subject = Subject { cluster: "abcdefghij234567".to_owned(), role, name: name.to_owned() };
-    Arc::new(Certificate { subject, serial: "01".to_owned(), issued: Timestamp(0), expires: now().plus(DAY) })
+    Arc::new(Certificate {
+        subject,
+        serial: "01".to_owned(),
+        issued: Timestamp(0),
+        logical_time: Timestamp(0),
+        valid_from: Timestamp(0),
+        expires: now().plus(DAY),
+    })
 }
 
 fn member(role: Role, name: &str) -> Caller {
@@ -111,6 +118,7 @@ fn revoked_or_expired_certificates_are_rejected() {
         request: [0; 32],
         authority: [0; 32],
         issued: Timestamp(10),
+        logical_time: None,
         expires: now().plus(DAY),
     };
     let add = |role, serial| Command::PutUser { name: "eve".to_owned(), role, grant: grant(serial) };
@@ -201,6 +209,7 @@ fn a_removal_that_the_other_controller_has_not_heard_of_counts() {
         request: [0; 32],
         authority: [0; 32],
         issued: Timestamp(10),
+        logical_time: None,
         expires: now().plus(DAY),
     };
     let add = Command::PutUser { name: "eve".to_owned(), role: UserRole::Viewer, grant };

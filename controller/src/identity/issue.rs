@@ -47,13 +47,17 @@ pub(crate) fn sign(
     let authority = authority_of(state.security.signing().ok_or(IssueError::NotInitialised)?)?;
     let subject = Subject { cluster: cluster.to_string(), role, name: name.to_owned() };
     let now = SystemTime::now();
-    let certificate = authority.sign(request, &subject, lifetime, now)?;
+    let issued = Timestamp::from(now);
+    let logical_time =
+        Some(state.security.next_logical_time(&holder(role, name), issued)).filter(|_| state.supports_late_renewal());
+    let certificate = authority.sign_with_logical_time(request, &subject, lifetime, now, logical_time)?;
     let read = Certificate::read(&certificate)?;
     let grant = Grant {
         serial: read.serial,
         request: fingerprint(request),
         authority: authority.digest(),
-        issued: now.into(),
+        issued,
+        logical_time: logical_time.filter(|time| *time > issued),
         expires: read.expires,
     };
     Ok(Signed { grant, certificate })

@@ -58,7 +58,8 @@ pub(super) async fn end_rotation(cluster: &Cluster) {
     let state = cluster.read();
     let [signs, _, ..] = &state.security.authorities[..] else { return };
     let now = cluster.now();
-    let waits = |issued| now.since(issued) < GRACE;
+    // A time far in the future is from a clock that was ahead, and must not delay the end of the rotation.
+    let waits = |issued: Timestamp| now.since(issued).max(issued.since(now)) < GRACE;
     if !cluster.leadership().borrow().is_self
         || yet_to_renew(&state, now).next().is_some()
         || waits(signs.since)

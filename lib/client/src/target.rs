@@ -254,15 +254,17 @@ fn read(path: &Path) -> Result<Identity, Error> {
     identity.ok_or_else(|| Error::Usage(format!("there are no credentials in {}: was the file moved?", path.display())))
 }
 
-/// Reads an identity and checks that its certificate has not expired.
+/// Reads an identity and checks that its certificate is within its validity period.
 fn identity(path: &Path) -> Result<Identity, Error> {
     let identity = read(path)?;
     let certificate = identity.certificate().map_err(|error| Error::Usage(chain(&error)))?;
-    if certificate.expires <= std::time::SystemTime::now().into() {
+    if let Err(problem) = certificate.check_validity(std::time::SystemTime::now().into()) {
         return Err(Error::Usage(format!(
-            "the certificate in {} expired at {}: ask an admin of the cluster for another (`rctl user add`)",
+            "the certificate in {} {problem}: if this machine's clock is right, ask an admin of the cluster for \
+             another (`rctl user add {} --role {}`, which root on a controller's host can run too)",
             path.display(),
-            certificate.expires
+            certificate.subject.name,
+            certificate.subject.role
         )));
     }
     Ok(identity)

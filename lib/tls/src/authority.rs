@@ -9,17 +9,20 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType, SerialNumber,
 };
+use roster_model::time::Timestamp;
 use rustls::pki_types::{CertificateDer, CertificateSigningRequestDer};
 use time::OffsetDateTime;
 use zeroize::Zeroizing;
 
 use crate::{
-    BACKDATED, Der, Role, SERVER_NAME, Subject, fingerprint,
-    subject::{CertificateError, parse, validity},
+    Der, Role, SERVER_NAME, Subject, fingerprint,
+    subject::{CertificateError, MIN_BACKDATING, parse, serial, validity},
 };
 
 /// Lifetime of a CA, unless it is rotated earlier.
 const AUTHORITY_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+/// Certificates are valid from this long before they are issued, which covers a clock that is set to local time.
+const MAX_BACKDATING: Duration = Duration::from_secs(24 * 3600);
 /// Maximum size of a certificate signing request (CSR); ours are under 300 bytes.
 const MAX_REQUEST: usize = 4 * 1024;
 
@@ -113,6 +116,19 @@ impl Authority {
         lifetime: Duration,
         now: SystemTime,
     ) -> Result<Der, SignError> {
+        self.sign_with_logical_time(request, subject, lifetime, now, Some(now.into()))
+    }
+
+    /// Like [`Authority::sign`], and sets [`crate::Certificate::logical_time`]. `None` is for a cluster with
+    /// controllers of earlier releases, which derive the issue time from a fixed backdating.
+    pub fn sign_with_logical_time(
+        &self,
+        request: &[u8],
+        subject: &Subject,
+        lifetime: Duration,
+        now: SystemTime,
+        logical_time: Option<Timestamp>,
+    ) -> Result<Der, SignError> {
         if request.len() > MAX_REQUEST {
             return Err(SignError::Kind);
         }
@@ -141,8 +157,11 @@ impl Authority {
             params.subject_alt_names = vec![SanType::DnsName(name)];
         }
         params.use_authority_key_identifier_extension = true;
-        params.serial_number = Some(serial());
-        params.not_before = OffsetDateTime::from(now - BACKDATED);
+        params.serial_number =
+            Some(SerialNumber::from_slice(&serial([now.into(), logical_time.unwrap_or(now.into())])));
+        // Earlier releases count backdating as age, and would renew a short-lived certificate in a loop.
+        let backdating = logical_time.map_or(MIN_BACKDATING, |_| (lifetime / 4).clamp(MIN_BACKDATING, MAX_BACKDATING));
+        params.not_before = OffsetDateTime::from(now - backdating);
         params.not_after = OffsetDateTime::from(ends);
         let signed = params.signed_by(&request.public_key, &self.issuer()?).map_err(SignError::Sign)?;
         Ok(signed.der().to_vec())
@@ -188,15 +207,9 @@ fn authority_params(cluster: &str, key: &KeyPair, now: SystemTime, ends: SystemT
     // Allow one subordinate CA: the next one, during a rotation.
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    params.serial_number = Some(serial());
-    params.not_before = OffsetDateTime::from(now - BACKDATED);
+    params.serial_number = Some(SerialNumber::from_slice(&serial([Timestamp::from(now); 2])));
+    // CA certificates are never renewed, so they must stay valid when the clock that dated them is set back.
+    params.not_before = OffsetDateTime::UNIX_EPOCH;
     params.not_after = OffsetDateTime::from(ends);
     params
-}
-
-/// A random serial number: positive and of fixed length, as RFC 5280 requires.
-fn serial() -> SerialNumber {
-    let mut bytes: [u8; 16] = rand::random();
-    bytes[0] = bytes[0] & 0x3f | 0x40;
-    SerialNumber::from_slice(&bytes)
 }

@@ -8,7 +8,11 @@ use std::{
 
 use hyper_util::rt::TokioIo;
 use nix::sys::socket::{setsockopt, sockopt};
-use rustls::{ClientConfig, pki_types::ServerName};
+use roster_model::time::Timestamp;
+use rustls::{
+    ClientConfig,
+    pki_types::{ServerName, UnixTime},
+};
 use tokio::{net::TcpStream, task::JoinSet};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tonic::transport::{Channel, Endpoint, Uri};
@@ -192,10 +196,10 @@ fn explain(address: String, source: io::Error) -> ConnectError {
         Bad::UnknownIssuer | Bad::BadSignature => {
             "its certificate was not issued by this cluster's CA: is it another cluster's controller?".to_owned()
         }
-        Bad::Expired | Bad::ExpiredContext { .. } => "its certificate has expired".to_owned(),
-        Bad::NotValidYet | Bad::NotValidYetContext { .. } => {
-            "its certificate is not valid yet: compare the clocks of the two machines".to_owned()
+        Bad::ExpiredContext { time, not_after } => {
+            outside_validity("has expired: it was valid until", *not_after, *time)
         }
+        Bad::NotValidYetContext { time, not_before } => outside_validity("is not valid before", *not_before, *time),
         Bad::NotValidForName
         | Bad::NotValidForNameContext { .. }
         | Bad::InvalidPurpose
@@ -203,6 +207,14 @@ fn explain(address: String, source: io::Error) -> ConnectError {
         other => other.to_string(),
     };
     ConnectError::Impostor { address, why }
+}
+
+fn outside_validity(problem: &str, limit: UnixTime, now: UnixTime) -> String {
+    let [limit, now] = [limit, now].map(|time| Timestamp(time.as_secs().saturating_mul(1_000_000)));
+    format!(
+        "its certificate {problem} {limit}, and this machine's clock shows {now}: correct the clock that is wrong; \
+         if both are right, the certificate is replaced automatically"
+    )
 }
 
 /// Configures a socket on either side to detect a dead peer within three seconds and to send small messages

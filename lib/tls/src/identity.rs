@@ -117,10 +117,11 @@ impl Identity {
         Ok(renew_at(&self.certificate()?))
     }
 
-    /// Whether to renew now: two thirds of the certificate's lifetime have passed, or the signing CA has changed.
+    /// Whether to renew now: two thirds of the certificate's lifetime have passed, it is not valid yet, or the signing
+    /// CA has changed.
     pub fn is_due(&self, now: Timestamp) -> Result<bool, IdentityError> {
         let signs = self.authorities.first().map(|authority| fingerprint(authority));
-        Ok(now >= self.renew_at()? || signs != self.signer())
+        Ok(now >= self.renew_at()? || now < self.certificate()?.valid_from || signs != self.signer())
     }
 
     /// SHA-256 of the CA that signed the holder's certificate.

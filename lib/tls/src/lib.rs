@@ -35,7 +35,7 @@ pub use self::{
     identity::{Identity, IdentityDir, IdentityError},
     keys::TlsError,
     nodes::{node_client_config, node_server_config},
-    subject::{BACKDATED, Certificate, CertificateError, Role, Subject, UnknownRole, fingerprint},
+    subject::{Certificate, CertificateError, Role, Subject, UnknownRole, ValidityError, fingerprint},
     tls::{anonymous_client_config, client_config, server_config},
     token::{InvalidToken, Secret, Token},
 };

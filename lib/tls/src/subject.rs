@@ -6,8 +6,8 @@ use roster_model::{id::NodeId, time::Timestamp};
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate, X509Name};
 
-/// Certificates are valid from this long before they are issued, to allow for clock skew in the cluster.
-pub const BACKDATED: Duration = Duration::from_secs(5 * 60);
+/// The backdating of earlier releases, whose serial numbers hold no times.
+pub(crate) const MIN_BACKDATING: Duration = Duration::from_secs(5 * 60);
 
 /// The role of a certificate's holder in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
@@ -118,20 +118,65 @@ pub struct Certificate {
     /// Hexadecimal; unique within the cluster.
     pub serial: String,
     pub issued: Timestamp,
+    /// Orders the certificate among its holder's other certificates and removals. Later than `issued` only if one of
+    /// those was dated by a clock that was ahead.
+    pub logical_time: Timestamp,
+    pub valid_from: Timestamp,
     pub expires: Timestamp,
 }
 
 impl Certificate {
     pub fn read(der: &[u8]) -> Result<Self, CertificateError> {
         let certificate = parse(der)?;
-        let (begins, expires) = validity(&certificate);
+        let (valid_from, expires) = validity(&certificate);
+        let [issued, logical_time] =
+            serial_times(certificate.raw_serial()).unwrap_or([valid_from.plus(MIN_BACKDATING); 2]);
         Ok(Self {
             subject: Subject::from_name(certificate.subject())?,
             serial: hex::encode(certificate.raw_serial()),
-            issued: begins.plus(BACKDATED),
+            issued,
+            logical_time,
+            valid_from,
             expires,
         })
     }
+
+    pub fn check_validity(&self, now: Timestamp) -> Result<(), ValidityError> {
+        if self.expires <= now {
+            Err(ValidityError::Expired(self.expires))
+        } else if now < self.valid_from {
+            Err(ValidityError::NotYetValid(self.valid_from))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// The messages continue "the certificate ...".
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ValidityError {
+    #[error("expired at {0}")]
+    Expired(Timestamp),
+    #[error("is not valid before {0}")]
+    NotYetValid(Timestamp),
+}
+
+/// A positive serial number of 20 bytes, the maximum of RFC 5280: 12 random bytes, then the issue time and the logical
+/// time in seconds, for which X.509 has no fields.
+pub(crate) fn serial(times: [Timestamp; 2]) -> Vec<u8> {
+    let mut random: [u8; 12] = rand::random();
+    random[0] = random[0] & 0x3f | 0x40;
+    let seconds = times.map(|time| u32::try_from(time.0 / 1_000_000).unwrap_or(u32::MAX));
+    random.into_iter().chain(seconds.into_iter().flat_map(u32::to_be_bytes)).collect()
+}
+
+/// `None` for the 16-byte serial numbers of earlier releases.
+fn serial_times(serial: &[u8]) -> Option<[Timestamp; 2]> {
+    let time = |start: usize| {
+        let bytes: [u8; 4] = serial.get(start..start + 4)?.try_into().ok()?;
+        Some(Timestamp(u64::from(u32::from_be_bytes(bytes)) * 1_000_000))
+    };
+    Some([time(12)?, time(16)?])
 }
 
 /// Rejects trailing bytes, so that two parsers cannot disagree about a certificate.

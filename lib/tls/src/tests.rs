@@ -2,6 +2,7 @@
 
 mod handshake;
 mod storage;
+mod validity;
 
 use std::time::{Duration, SystemTime};
 

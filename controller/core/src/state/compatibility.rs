@@ -10,8 +10,8 @@ use roster_model::{
 
 use super::{ClusterState, Rollout, Service, settings::is_default_pool};
 use crate::protocol::{
-    ANONYMOUS_VOLUMES, DATA, FEATURES, MOVES, PAST_RUNS, PLAIN, PROBES, RESOURCE_CONDITIONS, STABLE_ADDRESSES,
-    SUBNET_POOL, needed_for,
+    ANONYMOUS_VOLUMES, DATA, FEATURES, LATE_RENEWAL, MOVES, PAST_RUNS, PLAIN, PROBES, RESOURCE_CONDITIONS,
+    STABLE_ADDRESSES, SUBNET_POOL, needed_for,
 };
 
 impl ClusterState {
@@ -49,6 +49,7 @@ impl ClusterState {
             (needs_features, FEATURES),
             (self.tasks.values().any(|task| task.past != PastRuns::default()), PAST_RUNS),
             (needs_data, DATA),
+            (self.security.grants.values().any(|grant| grant.logical_time.is_some()), LATE_RENEWAL),
             (needs_plain, PLAIN),
             (needs_moves, MOVES),
             (!is_default_pool(&self.settings.subnet_pool), SUBNET_POOL),

@@ -84,9 +84,10 @@ impl ClusterState {
         let security = Arc::make_mut(&mut self.security);
         for gone in self.controllers.values().filter(|gone| gone.name != me.name) {
             let holder = Holder::Controller(gone.name.to_string());
+            let revoked = security.revocation_time(&holder, at);
             // Free the name for a controller that joins again.
             security.grants.remove(&holder);
-            security.revoked.insert(holder, at);
+            security.revoked.insert(holder, revoked);
         }
         self.controllers = [(me.id, Arc::new(me))].into_iter().collect();
         self.migrate(at);

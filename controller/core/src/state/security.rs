@@ -68,6 +68,16 @@ pub struct Grant {
     pub authority: [u8; 32],
     pub issued: Timestamp,
     pub expires: Timestamp,
+    /// The certificate's logical time, if that is later than `issued`: see [`Security::next_logical_time`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub logical_time: Option<Timestamp>,
+}
+
+impl Grant {
+    /// No certificate that was recorded for the holder has a later logical time.
+    pub fn latest_time(&self) -> Timestamp {
+        self.logical_time.unwrap_or(self.issued)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -131,6 +141,22 @@ impl Security {
         self.revoked.contains_key(holder) && !self.grants.contains_key(holder)
     }
 
+    /// The time by which a new certificate is compared with revocations and with the holder's other certificates. It
+    /// never goes back, even if the clock does.
+    pub fn next_logical_time(&self, holder: &Holder, now: Timestamp) -> Timestamp {
+        let removed = self.revoked.get(holder).filter(|removed| **removed > now);
+        // Certificates store whole seconds.
+        let readmitted = removed.map(|removed| removed.plus(Duration::from_secs(1)));
+        self.grants.get(holder).map(Grant::latest_time).into_iter().chain(readmitted).fold(now, Timestamp::max)
+    }
+
+    /// The time to record for a removal. It covers all of the holder's certificates, and is not earlier than any trusted
+    /// CA, because the revocation would then be deleted while that CA is still trusted.
+    pub(super) fn revocation_time(&self, holder: &Holder, now: Timestamp) -> Timestamp {
+        let authorities = self.authorities.iter().map(|authority| authority.since);
+        authorities.fold(self.next_logical_time(holder, now), Timestamp::max)
+    }
+
     /// The holders whose newest certificate is unexpired and was not signed by `signer`.
     pub fn behind(&self, signer: [u8; 32], now: Timestamp) -> impl Iterator<Item = &Holder> {
         let late = move |grant: &Grant| grant.expires > now && grant.authority != signer;
@@ -146,10 +172,6 @@ impl Security {
     pub(super) fn forget_old_tokens(&mut self, now: Timestamp) {
         const KEPT: Duration = Duration::from_secs(24 * 3600);
         self.tokens.retain(|_, token| now.since(token.expires) < KEPT);
-    }
-
-    pub(super) fn forget_old_grants(&mut self, now: Timestamp) {
-        self.grants.retain(|_, grant| grant.expires > now);
     }
 
     /// Removes revocations that predate all trusted CAs, because those certificates no longer verify anyway.

@@ -16,6 +16,7 @@ use super::{
 };
 use crate::plan::plan;
 
+mod certificates;
 mod churn;
 mod cluster;
 mod controllers;

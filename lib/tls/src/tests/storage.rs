@@ -73,7 +73,7 @@ fn a_certificate_says_who_and_how_long() {
     assert_eq!(one.signer(), Some(authority.digest()));
     let other = identity(&authority, Role::Operator, "eve").certificate().expect("readable");
     assert_ne!(certificate.serial, other.serial);
-    assert_eq!(certificate.serial.len(), 32);
+    assert_eq!(certificate.serial.len(), 40);
 }
 
 #[test]

@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
-use roster_model::{id::ClusterId, report::Subject, time::Timestamp};
+use roster_model::{
+    id::{ClusterId, NodeId},
+    report::Subject,
+    time::Timestamp,
+};
 
 use super::Edit;
 use crate::state::{
@@ -119,9 +123,16 @@ impl Edit<'_> {
 
     fn put_grant(&mut self, holder: &Holder, grant: &Grant) {
         let at = self.at;
-        let security = self.edit_security();
-        security.forget_old_grants(at);
-        security.grants.insert(holder.clone(), grant.clone());
+        let keeps_expired = self.state.supports_late_renewal();
+        let mut grants = std::mem::take(&mut self.edit_security().grants);
+        // A member's expired grant identifies its latest certificate, and shows that it was readmitted after a removal.
+        let is_member = |holder: &Holder| match holder {
+            Holder::Agent(name) => name.parse::<NodeId>().is_ok_and(|node| self.state.nodes.contains_key(&node)),
+            Holder::Controller(_) | Holder::User(_) => true,
+        };
+        grants.retain(|holder, grant| grant.expires > at || keeps_expired && is_member(holder));
+        grants.insert(holder.clone(), grant.clone());
+        self.edit_security().grants = grants;
     }
 
     pub(super) fn put_user(&mut self, name: &str, role: UserRole, grant: &Grant) -> Result<(), Refusal> {
@@ -154,7 +165,10 @@ impl Edit<'_> {
 
     /// Revokes all certificates issued to the holder so far.
     pub(super) fn revoke(&mut self, holder: Holder) -> Result<(), Refusal> {
-        let at = self.at;
+        let at = match self.state.supports_late_renewal() {
+            true => self.state.security.revocation_time(&holder, self.at),
+            false => self.at,
+        };
         if self.state.security.cluster.is_none() {
             return Ok(());
         }

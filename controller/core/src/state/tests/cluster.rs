@@ -51,6 +51,7 @@ fn grant(request: u8, expires: u64) -> Grant {
         request: [request; 32],
         authority: [1; 32],
         issued: Timestamp(0),
+        logical_time: None,
         expires: Timestamp(expires),
     }
 }
