@@ -238,8 +238,10 @@ pub(crate) fn refuse_certificate(
     let subject = &certificate.subject;
     if let Err(problem) = certificate.check_validity(now) {
         let remedy = match subject.role {
-            Role::Agent => "if the node does not renew it by itself, run `rctl cluster join TOKEN --agent` on its host",
-            Role::Controller => "that controller then replaces it by itself",
+            Role::Agent => {
+                "if the node does not renew it automatically, run `rctl cluster join TOKEN --agent` on its host"
+            }
+            Role::Controller => "that controller then replaces it automatically",
             Role::Admin | Role::Operator | Role::Viewer => "an admin issues another with `rctl user add`",
         };
         return Err(format!("the certificate of {subject} {problem}: check the clocks of both hosts; {remedy}"));
@@ -270,7 +272,12 @@ fn is_removed(state: &ClusterState, certificate: &Certificate) -> bool {
 }
 
 fn removed(holder: &Holder) -> String {
-    format!("the {holder} was removed from the cluster: its certificate is no longer valid")
+    let remedy = match holder {
+        Holder::Agent(_) => "; to add it again, run `rctl cluster join TOKEN --agent` on its host",
+        Holder::Controller(_) => "; to add it again, run `rctl cluster leave` and `rctl cluster join` on its host",
+        Holder::User(_) => "",
+    };
+    format!("the {holder} was removed from the cluster: its certificate is no longer valid{remedy}")
 }
 
 fn same_role(user: UserRole, certified: Role) -> bool {

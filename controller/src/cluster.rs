@@ -21,7 +21,7 @@ use roster_model::{
 };
 use tokio::sync::watch;
 
-use crate::{clocks::Clocks, metrics::Metrics};
+use crate::{clocks::Clocks, metrics::Metrics, refusals::Refusals};
 
 /// Clones share everything.
 #[derive(Clone, Debug)]
@@ -29,6 +29,7 @@ pub struct Cluster {
     store: Store<ClusterState>,
     metrics: Arc<Metrics>,
     clocks: Clocks,
+    refusals: Arc<Refusals>,
 }
 
 /// A command took effect, or nothing had to change.
@@ -48,7 +49,11 @@ pub enum ChangeError {
 
 impl Cluster {
     pub fn new(store: Store<ClusterState>, metrics: Arc<Metrics>) -> Self {
-        Self { store, metrics, clocks: Clocks::default() }
+        Self { store, metrics, clocks: Clocks::default(), refusals: Arc::default() }
+    }
+
+    pub fn refusals(&self) -> &Refusals {
+        &self.refusals
     }
 
     pub fn now(&self) -> Timestamp {

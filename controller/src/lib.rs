@@ -36,6 +36,7 @@ mod local;
 pub mod metrics;
 mod own_address;
 pub mod peers;
+pub mod refusals;
 mod renewal;
 mod scrape;
 pub mod serve;
@@ -433,7 +434,8 @@ async fn serve(
                 let connections = Connections::default();
                 let fresh = renewal::run_renewal(own.clone(), cluster.clone(), connections.clone());
                 servers.spawn(until_stopped(Box::pin(fresh)));
-                servers.spawn(async move { Ok(services.on_tls(tcp, own, connections, token).await?) });
+                let cluster = cluster.clone();
+                servers.spawn(async move { Ok(services.on_tls(tcp, own, connections, cluster, token).await?) });
             }
             None => {
                 servers.spawn(async move { Ok(services.on_tcp(tcp, token).await?) });

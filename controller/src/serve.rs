@@ -23,6 +23,7 @@ use tower::{
 use crate::{
     api::{Api, checks::ChecksApi, cluster::ClusterApi, enroll::EnrollApi},
     auth::{self, AuthLayer, AuthStack, Connections},
+    cluster::Cluster,
     dispatch::Dispatcher,
     forward::Forward,
     identity::OwnIdentity,
@@ -170,9 +171,10 @@ impl Services {
         listener: Arc<tokio::net::TcpListener>,
         own: OwnIdentity,
         connections: Connections,
+        cluster: Cluster,
         shutdown: CancellationToken,
     ) -> Result<(), ServeError> {
-        let connections = Box::pin(auth::tls_connections(listener, own, connections));
+        let connections = Box::pin(auth::tls_connections(listener, own, connections, cluster));
         Ok(self.router().serve_with_incoming_shutdown(connections, shutdown.cancelled_owned()).await?)
     }
 

@@ -8,7 +8,7 @@ use std::{
 };
 
 use futures::{Stream, StreamExt};
-use roster_tls::{AcceptError, Accepted};
+use roster_tls::{AcceptError, Accepted, Certificate};
 use roster_util::error::chain;
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -17,8 +17,9 @@ use tokio::{
 };
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{Caller, Connections, Principal, connections::Place, stream::AcceptedStream};
+use super::{Caller, Connections, Principal, connections::Place, refuse_certificate, stream::AcceptedStream};
 use crate::{
+    cluster::Cluster,
     identity::OwnIdentity,
     listen::{ACCEPT_PAUSE, UnixSocket},
 };
@@ -60,6 +61,7 @@ pub(crate) fn tls_connections(
     listener: Arc<TcpListener>,
     own: OwnIdentity,
     connections: Connections,
+    cluster: Cluster,
 ) -> impl Stream<Item = io::Result<AcceptedStream>> {
     let (auth, accepted) = mpsc::channel(ACCEPTED_QUEUE);
     tokio::spawn(async move {
@@ -68,8 +70,9 @@ pub(crate) fn tls_connections(
             tokio::select! {
                 (stream, address) = accept(&listener) => {
                     let (own, place, auth) = (own.clone(), connections.begin(), auth.clone());
+                    let cluster = cluster.clone();
                     shaking.spawn(async move {
-                        if let Some(door) = handshake(stream, address, &own, place).await {
+                        if let Some(door) = handshake(stream, address, &own, &cluster, place).await {
                             // The send fails if the server is stopping.
                             let _stopping = auth.send(Ok(door)).await;
                         }
@@ -87,7 +90,13 @@ pub(crate) fn tls_connections(
     ReceiverStream::new(accepted)
 }
 
-async fn handshake(stream: TcpStream, address: SocketAddr, own: &OwnIdentity, place: Place) -> Option<AcceptedStream> {
+async fn handshake(
+    stream: TcpStream,
+    address: SocketAddr,
+    own: &OwnIdentity,
+    cluster: &Cluster,
+    place: Place,
+) -> Option<AcceptedStream> {
     let shaken = tokio::select! {
         shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, roster_tls::accept(own.server(), stream)) => shaken,
         () = place.ended.cancelled() => {
@@ -98,7 +107,9 @@ async fn handshake(stream: TcpStream, address: SocketAddr, own: &OwnIdentity, pl
     let Accepted { stream, certificate } = match shaken {
         Ok(Ok(accepted)) => accepted,
         Ok(Err(error)) => {
-            log_refused(address, &error);
+            let ours = error.certificate.as_ref().filter(|der| own.identity().signer_of(der).is_some());
+            let ours = ours.and_then(|der| Certificate::read(der).ok());
+            log_refused(address, &error, ours.and_then(|certificate| record_refusal(cluster, &certificate)));
             return None;
         }
         Err(_) => {
@@ -117,6 +128,10 @@ async fn handshake(stream: TcpStream, address: SocketAddr, own: &OwnIdentity, pl
     let (who, stays) = match certificate {
         None => (Principal::Stranger, ANONYMOUS_LIFETIME),
         Some(certificate) => {
+            // A refused member keeps its connection, so that its calls are answered with the reason.
+            if record_refusal(cluster, &certificate).is_none() {
+                cluster.refusals().clear(certificate.subject.role, &certificate.subject.name);
+            }
             let left = certificate.expires.since(SystemTime::now().into());
             (Principal::Member(certificate), left)
         }
@@ -125,12 +140,19 @@ async fn handshake(stream: TcpStream, address: SocketAddr, own: &OwnIdentity, pl
     Some(AcceptedStream::tls(stream, caller, place, tokio::time::sleep(stays)))
 }
 
+/// Records and returns why a certificate that the cluster's CA signed is refused, if it is.
+fn record_refusal(cluster: &Cluster, certificate: &Certificate) -> Option<String> {
+    let reason = refuse_certificate(&cluster.read(), certificate, cluster.now()).err()?;
+    cluster.refusals().record_connection(certificate.subject.role, &certificate.subject.name, reason.clone());
+    Some(reason)
+}
+
 /// Logs a failed handshake: as a warning if the peer presented a certificate, otherwise at debug level, because it may
 /// be a port scanner.
-fn log_refused(address: SocketAddr, error: &AcceptError) {
+fn log_refused(address: SocketAddr, error: &AcceptError, explanation: Option<String>) {
     let reason = chain(error);
     match &error.shown {
-        Some(shown) => tracing::warn!(%address, shown, reason, "refused a connection"),
+        Some(shown) => tracing::warn!(%address, shown, explanation, reason, "refused a connection"),
         None => tracing::debug!(%address, reason, "refused a connection"),
     }
 }

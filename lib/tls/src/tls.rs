@@ -18,7 +18,7 @@ use rustls::{
 };
 
 use crate::{
-    Identity, Role, Subject, fingerprint,
+    Der, Identity, Role, Subject, fingerprint,
     keys::{TlsError, chain, key, provider, roots},
 };
 
@@ -135,9 +135,9 @@ impl ServerCertVerifier for ControllersOnly {
 }
 
 tokio::task_local! {
-    /// The subject of the client certificate in the current handshake, verified or not. The rustls error does not
+    /// The client certificate in the current handshake, verified or not. The rustls error does not
     /// include it, and a rejection must be logged with the name.
-    pub(crate) static SHOWN: RefCell<Option<String>>;
+    pub(crate) static SHOWN: RefCell<Option<Der>>;
 }
 
 /// Accepts only members of the cluster, by CA and by subject.
@@ -151,14 +151,9 @@ pub(crate) struct MembersOnly {
 
 impl MembersOnly {
     fn subject(&self, end_entity: &[u8]) -> Result<Subject, Error> {
-        let subject = Subject::from_certificate(end_entity);
-        let shown = match &subject {
-            Ok(subject) => format!("{subject} of {:?}", subject.cluster),
-            Err(error) => error.to_string(),
-        };
         // The task-local is set only inside `accept`; no other caller needs it.
-        let _ = SHOWN.try_with(|slot| slot.replace(Some(shown)));
-        subject.map_err(|_| Impostor::NoSubject.into())
+        let _ = SHOWN.try_with(|slot| slot.replace(Some(end_entity.to_vec())));
+        Subject::from_certificate(end_entity).map_err(|_| Impostor::NoSubject.into())
     }
 }
 
