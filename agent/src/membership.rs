@@ -12,14 +12,21 @@ use std::{
     time::Duration,
 };
 
+use futures::{StreamExt, stream::FuturesUnordered};
 use roster_agent_image::IdentitySource;
 use roster_model::id::NodeId;
 use roster_proto::wire;
 use roster_shim::clock;
-use roster_tls::{Der, EnrollError, Identity, IdentityDir, IdentityError, TlsError, client_config, fingerprint, renew};
+use roster_tls::{
+    Der, EnrollError, Identity, IdentityDir, IdentityError, KeyAndRequest, TlsError, client_config, connect,
+    fingerprint, renew_invalid, renew_with, renewal_client_config,
+};
 use roster_util::error::Chain;
 use rustls::ClientConfig;
-use tokio::sync::Notify;
+use tokio::{
+    sync::{Notify, watch},
+    time::Instant,
+};
 use tonic::transport::Channel;
 use tracing::{info, warn};
 
@@ -27,6 +34,10 @@ use crate::reconcile::backoff::Backoff;
 
 /// Backoff between renewal attempts, for which a third of the certificate's lifetime remains.
 const RENEWAL_RETRY: Backoff = Backoff { base: Duration::from_secs(1), cap: Duration::from_secs(60) };
+/// Backoff between attempts to renew an invalid certificate, without which the node has no session.
+const INVALID_RETRY: Backoff = Backoff { base: Duration::from_secs(1), cap: Duration::from_secs(4) };
+/// How often a node without a session compares its certificate with the wall clock.
+const VALIDITY_CHECK: Duration = Duration::from_secs(1);
 /// Maximum jitter, so that a new CA does not make all nodes renew at once.
 const RENEWAL_JITTER: Duration = Duration::from_secs(3);
 /// Maximum sleep before rechecking the wall clock, which may be set in the meantime.
@@ -67,6 +78,8 @@ struct Seen {
     member: Option<Arc<Member>>,
     /// The signing CA that triggered the last renewal, so that the same CA does not trigger another.
     renewed_for: Option<[u8; 32]>,
+    /// Delays the next renewal if the last certificate was already due when it arrived, because the clocks differ.
+    paused_until: Option<Instant>,
 }
 
 /// Identifies a version of the file; changes with every write.
@@ -141,13 +154,19 @@ impl Membership {
         }
         info!(controllers = controllers.join(" "), authorities = authorities.len(), "the cluster has changed");
         let identity = Identity { controllers, authorities, ..known.clone() };
-        self.keep(&mut seen, identity)?;
+        // `IdentityDir::save` would delete the key of a pending renewal.
+        identity.write(&self.dir.path())?;
+        self.activate(&mut seen, identity)?;
         self.reconsider.notify_one();
         Ok(())
     }
 
     /// Renews the certificate when it is due, then returns. Only new connections use the new certificate.
     pub async fn renew_when_due(&self, channel: Channel) {
+        let paused_until = self.lock().paused_until;
+        if let Some(until) = paused_until {
+            tokio::time::sleep_until(until).await;
+        }
         let mut failures = 0;
         loop {
             let (member, renewed_for) = {
@@ -174,18 +193,86 @@ impl Membership {
         }
     }
 
+    /// Waits until the certificate has expired or is not valid yet, and renews it through any controller among
+    /// `addresses`. Returns only once a new identity is saved. Cancel-safe.
+    pub async fn renew_if_invalid(&self, addresses: watch::Receiver<Vec<String>>) {
+        let (mut failures, mut reported) = (0, String::new());
+        loop {
+            let member = self.lock().member.clone();
+            let invalid = member.and_then(|member| {
+                let problem = member.identity.certificate().ok()?.check_validity(clock::now()).err()?;
+                Some((member, problem))
+            });
+            let Some((member, problem)) = invalid else {
+                tokio::time::sleep(VALIDITY_CHECK).await;
+                continue;
+            };
+            let candidates = addresses.borrow().clone();
+            let reason = match self.renew_at_any(candidates, &member.identity).await {
+                Ok(()) => return,
+                Err(error) => Chain(&error).to_string(),
+            };
+            if reason != reported {
+                warn!("by this host's clock, the node's certificate {problem}; cannot renew it yet: {reason}");
+                reported = reason;
+            }
+            failures += 1;
+            tokio::time::sleep(INVALID_RETRY.delay(failures, rand::random())).await;
+        }
+    }
+
+    /// Connects concurrently, but sends one request at a time, so that the saved certificate is the last one issued.
+    async fn renew_at_any(&self, addresses: Vec<String>, present: &Identity) -> Result<(), RenewalError> {
+        let config = renewal_client_config(present).map_err(MembershipError::Tls)?;
+        let mut connections = FuturesUnordered::new();
+        for address in addresses {
+            let (address, config) = ([address], config.clone());
+            connections.push(async move {
+                let connected = connect(&address, config).await;
+                (address, connected)
+            });
+        }
+        let mut failure = RenewalError::Unreachable;
+        while let Some((address, connected)) = connections.next().await {
+            // The search for a leader logs why these addresses cannot be reached.
+            let Ok(channel) = connected else { continue };
+            let key = self.next_key(present)?;
+            match renew_invalid(channel, key, present).await {
+                Ok(mut renewed) => {
+                    renewed.prefer_controllers(&address);
+                    return self.save_renewed(present, renewed);
+                }
+                Err(error) => failure = error.into(),
+            }
+        }
+        Err(failure)
+    }
+
     async fn renew(&self, channel: Channel, present: &Identity) -> Result<(), RenewalError> {
-        let signing = signing(present);
-        let renewed = renew(channel, present).await?;
+        let key = self.next_key(present)?;
+        let renewed = renew_with(channel, key, present).await?;
+        self.save_renewed(present, renewed)
+    }
+
+    /// The key for the next certificate. It is stored before the request is sent: if the response is lost, repeating
+    /// the request shows that the cluster's latest certificate was meant for this host.
+    fn next_key(&self, present: &Identity) -> Result<KeyAndRequest, MembershipError> {
+        Ok(self.dir.key_to_join(&present.cluster, self.node.as_str())?)
+    }
+
+    fn save_renewed(&self, present: &Identity, renewed: Identity) -> Result<(), RenewalError> {
         let mut seen = self.lock();
-        seen.renewed_for = signing;
-        self.keep(&mut seen, renewed)?;
+        self.dir.save(&renewed).map_err(MembershipError::Identity)?;
+        seen.renewed_for = signing(present);
+        let is_due = renewed.renew_at().is_ok_and(|at| at <= clock::now());
+        seen.paused_until = is_due.then(|| Instant::now() + RENEWAL_RETRY.cap);
+        self.activate(&mut seen, renewed)?;
         info!("this node's certificate is renewed");
         Ok(())
     }
 
-    fn keep(&self, seen: &mut Seen, identity: Identity) -> Result<(), MembershipError> {
-        self.dir.save(&identity)?;
+    /// Uses the identity that was just written.
+    fn activate(&self, seen: &mut Seen, identity: Identity) -> Result<(), MembershipError> {
         seen.member = Some(Arc::new(self.admit(identity)?));
         seen.stamp = self.stamp()?;
         Ok(())
@@ -216,6 +303,8 @@ impl Membership {
 
 #[derive(Debug, thiserror::Error)]
 enum RenewalError {
+    #[error("no controller can be reached and verified: check the network and the clocks")]
+    Unreachable,
     #[error(transparent)]
     Enroll(#[from] EnrollError),
     #[error(transparent)]

@@ -292,6 +292,7 @@ impl<S: Handlers> Sessions<S> {
         let mut join_check = tokio::time::interval(JOIN_CHECK);
         let candidates = watch::Sender::new(addresses.clone());
         let mut update = std::pin::pin!(self.update_candidates(&addresses, &candidates));
+        let mut renewal = std::pin::pin!(self.membership.renew_if_invalid(candidates.subscribe()));
         let mut find = std::pin::pin!(search.find(candidates.subscribe()));
         loop {
             tokio::select! {
@@ -299,6 +300,7 @@ impl<S: Handlers> Sessions<S> {
                     trail.reported = None;
                     return Some(opened);
                 }
+                () = &mut renewal => return None,
                 never = &mut update, if member.is_some() => match never {},
                 Ok(()) = hopeless.changed() => {
                     let troubles = hopeless.borrow_and_update().clone();

@@ -11,6 +11,7 @@ mod lifecycle;
 pub(crate) mod memory;
 mod pauses;
 mod readiness;
+mod renewal;
 mod requests;
 mod restarts;
 

@@ -31,6 +31,8 @@ pub const SIMILAR_NAME: &str = "roster-similar-name";
 pub const NO_IMAGE: &str = "roster-no-image";
 /// The task on whose behalf a node makes the call, with the rights that the task's `x-docker-api` grants.
 pub const TASK: &str = "roster-task";
+/// With ALREADY_EXISTS: the caller proved the key of a node that has a session.
+pub const CONNECTED: &str = "roster-connected";
 /// With UNAUTHENTICATED: the certificate's holder was removed from the cluster.
 pub const REMOVED: &str = "roster-removed";
 /// On an error: a registry is overloaded, and may be retried after this many seconds.

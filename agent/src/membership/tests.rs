@@ -67,3 +67,19 @@ fn a_certificate_is_due_with_age_or_with_another_authority() {
     // If the renewed certificate is still signed by the old CA, renewal is not repeated.
     assert!(due(&identity, signing(&identity)) > Duration::from_secs(2000));
 }
+
+#[test]
+fn the_key_of_a_renewal_is_kept_until_its_certificate_is_saved() {
+    let data = tempfile::tempdir().unwrap();
+    let membership = Membership::new(data.path(), "vm1".parse().unwrap());
+    let authority = authority();
+    let present = identity(&[&authority], "vm1");
+    directory(data.path()).save(&present).unwrap();
+    membership.look().unwrap();
+    let request = || membership.next_key(&present).unwrap().request_der;
+    let first = request();
+    membership.learn(wire::Controllers { addresses: vec!["192.0.2.7:1".into()], ..Default::default() }).unwrap();
+    assert_eq!(request(), first);
+    membership.save_renewed(&present, identity(&[&authority], "vm1")).unwrap();
+    assert_ne!(request(), first);
+}

@@ -41,7 +41,7 @@ pub(super) fn identity(authority: &Authority, role: Role, name: &str, ago: Durat
     }
 }
 
-fn sign(authority: &Authority, request: &[u8], role: Role, name: &str, now: SystemTime) -> Vec<u8> {
+pub(super) fn sign(authority: &Authority, request: &[u8], role: Role, name: &str, now: SystemTime) -> Vec<u8> {
     let subject = Subject { cluster: ID.to_owned(), role, name: name.to_owned() };
     authority.sign(request, &subject, HOUR, now).unwrap()
 }
@@ -94,7 +94,7 @@ pub(super) fn connections(
 }
 
 /// A TLS stream that tonic can serve.
-pub(super) struct Tls(tokio_rustls::server::TlsStream<TcpStream>);
+pub(super) struct Tls(pub(super) tokio_rustls::server::TlsStream<TcpStream>);
 
 impl Connected for Tls {
     type ConnectInfo = ();

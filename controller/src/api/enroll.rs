@@ -3,7 +3,10 @@
 //!
 //! Guarantees: an admitted caller has presented the secret of a valid token, and gets a certificate for the token's
 //! role under a name that no other member holds. If the response is lost, a retry with the same signing request
-//! succeeds and does not consume another use of the token.
+//! succeeds and does not consume another use of the token. Without a token, only [`readmission`] issues a
+//! certificate to an anonymous caller.
+
+mod readmission;
 
 use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 
@@ -49,8 +52,11 @@ impl Enroll for EnrollApi {
         let by_root_here = request.extensions().get::<Origin>().is_some_and(is_root_here);
         let request = request.into_inner();
         let name = request.name.clone();
-        let admitted = self.admit(request, by_root_here).await;
+        let is_renewal = request.token.is_empty() && request.proof.is_some();
+        let admitted =
+            if is_renewal { self.renew_invalid(&request).await } else { self.admit(request, by_root_here).await };
         match &admitted {
+            Ok(_) if is_renewal => tracing::info!(name, caller, "renewed a certificate outside its validity period"),
             Ok(_) => tracing::info!(name, caller, "admitted by a join token"),
             Err(status) => tracing::warn!(name, caller, reason = status.message(), "refused an enrolment"),
         }
@@ -101,6 +107,11 @@ impl EnrollApi {
             TokenRole::Controller => Role::Controller,
             TokenRole::Agent => Role::Agent,
         };
+        if role == Role::Agent
+            && let Some(credentials) = self.rejoin(&state, &request, &token.id).await?
+        {
+            return Ok(credentials);
+        }
         let lifetime = Duration::from_micros(state.settings.certificate_lifetime);
         let name = request.name.clone();
         let controller = match role {

@@ -6,6 +6,7 @@ mod impostors;
 mod log;
 mod malformed;
 mod people;
+mod readmission;
 mod rotation;
 mod tokens;
 mod trio;

@@ -144,6 +144,7 @@ Settings:
   replace-controller-after   a spare replaces a voter that is unreachable for this long, or never [2m]
   brake-for                  the brake (rescheduling pause) expires after this time, or never [10m]
   certificate-lifetime       how long new certificates are valid [90d]
+  renew-expired-for          how long after its expiry a node may renew its certificate, or 0 [365d]
   overlay-port               the UDP port for container traffic between hosts [7640]
   overlay-encryption         on: encrypt that traffic if every host's kernel has WireGuard; off: never [on]
   rebalance                  on: replicas move to nodes that join or return, for an even spread; off: never [on]
@@ -242,7 +243,7 @@ pub struct AgentDir {
     /// The agent's data directory
     #[arg(long, value_name = "DIR", env = "ROSTER_DATA_DIR", default_value = AGENT_DATA, value_hint = ValueHint::DirPath)]
     pub agent_data_dir: PathBuf,
-    /// The node's name [default: the host's name]
+    /// The node's name [default: a member's current name, or the host's name]
     #[arg(long, value_name = "NAME", env = "ROSTER_NODE")]
     pub node: Option<String>,
 }
@@ -328,6 +329,7 @@ pub enum Setting {
     ReplaceControllerAfter(Duration),
     BrakeFor(Duration),
     CertificateLifetime(Duration),
+    RenewExpiredFor(Duration),
     OverlayPort(u16),
     OverlayEncryption(bool),
     Rebalance(bool),
@@ -341,6 +343,8 @@ fn setting(text: &str) -> Result<Setting, String> {
         "replace-controller-after" => or_never(value).map(Setting::ReplaceControllerAfter),
         "brake-for" => or_never(value).map(Setting::BrakeFor),
         "certificate-lifetime" => duration(value).map(Setting::CertificateLifetime),
+        "renew-expired-for" if value == "0" => Ok(Setting::RenewExpiredFor(Duration::ZERO)),
+        "renew-expired-for" => or_never(value).map(Setting::RenewExpiredFor),
         "overlay-port" => match value.parse() {
             Ok(port @ 1..) => Ok(Setting::OverlayPort(port)),
             _ => Err(format!("{value:?} is not a valid port: use 1 to 65535")),

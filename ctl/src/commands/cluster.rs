@@ -114,6 +114,7 @@ async fn set(settings: Vec<Setting>, client: &mut ClusterClient<Transport>) -> R
             Setting::ReplaceControllerAfter(value) => wanted.replace_controller_after = micros(value),
             Setting::BrakeFor(value) => wanted.brake_for = micros(value),
             Setting::CertificateLifetime(value) => wanted.certificate_lifetime = micros(value),
+            Setting::RenewExpiredFor(value) => wanted.renew_expired_for = Some(micros(value)),
             Setting::OverlayPort(port) => wanted.overlay_port = port.into(),
             Setting::OverlayEncryption(encrypt) => wanted.overlay_encryption = Some(encrypt),
             Setting::Rebalance(rebalance) => wanted.rebalance = Some(rebalance),

@@ -449,6 +449,7 @@ fn cluster_of_four() -> wire::ClusterStatus {
             replace_controller_after: 120_000_000,
             brake_for: 0,
             certificate_lifetime: 90 * 24 * 3600 * 1_000_000,
+            renew_expired_for: Some(365 * 24 * 3600 * 1_000_000),
             overlay_port: 7640,
             overlay_encryption: Some(true),
             rebalance: Some(true),

@@ -7,6 +7,7 @@ use tonic::{Status, body::Body, client::GrpcService, transport::Channel};
 
 use crate::{
     ConnectError, Identity, IdentityError, KeyAndRequest, SignError, TlsError, Token, anonymous_client_config, connect,
+    prove_key,
 };
 
 /// Timeout for one call. A controller without a leader responds immediately, so silence means a worse problem.
@@ -71,14 +72,40 @@ where
 
 /// Gets a new certificate for the same subject, with a new key, over a connection authenticated with `present`.
 pub async fn renew(channel: Channel, present: &Identity) -> Result<Identity, EnrollError> {
-    let subject = present.subject()?;
-    let key = KeyAndRequest::generate(&subject.name)?;
+    let key = KeyAndRequest::generate(&present.subject()?.name)?;
+    renew_with(channel, key, present).await
+}
+
+/// Like [`renew`], for a given key.
+pub async fn renew_with(channel: Channel, key: KeyAndRequest, present: &Identity) -> Result<Identity, EnrollError> {
     let mut request = tonic::Request::new(wire::RenewRequest { signing_request: key.request_der.clone().into() });
     request.set_timeout(RESPONSE_TIMEOUT);
     let answer = EnrollClient::new(channel).renew(request).await.map_err(EnrollError::Refused)?;
-    let mut renewed = Identity::assemble(key, answer.into_inner())?;
+    renewed_identity(key, answer.into_inner(), present)
+}
+
+/// Renews a node's certificate that has expired or is not valid yet, over a connection without a client certificate.
+/// A retry must use the same `key`.
+pub async fn renew_invalid(channel: Channel, key: KeyAndRequest, present: &Identity) -> Result<Identity, EnrollError> {
+    let mut request = tonic::Request::new(wire::EnrollRequest {
+        name: present.subject()?.name,
+        signing_request: key.request_der.clone().into(),
+        proof: Some(prove_key(present, &key.request_der)?),
+        ..Default::default()
+    });
+    request.set_timeout(RESPONSE_TIMEOUT);
+    let answer = EnrollClient::new(channel).enroll(request).await.map_err(EnrollError::Refused)?;
+    renewed_identity(key, answer.into_inner(), present)
+}
+
+fn renewed_identity(
+    key: KeyAndRequest,
+    credentials: wire::Credentials,
+    present: &Identity,
+) -> Result<Identity, EnrollError> {
+    let mut renewed = Identity::assemble(key, credentials)?;
     renewed.peer = renewed.peer.or(present.peer);
-    let (asked, given) = (subject, renewed.subject()?);
+    let (asked, given) = (present.subject()?, renewed.subject()?);
     if asked == given {
         Ok(renewed)
     } else {

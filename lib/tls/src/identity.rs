@@ -24,7 +24,7 @@ use crate::{
 };
 
 const FILE: &str = "identity.json";
-/// The file that holds the key and CSR while enrollment is pending.
+/// The file that holds the key and CSR while enrollment or a node's renewal is pending.
 const PENDING_FILE: &str = "asking.json";
 /// Size limit for the identity file; a valid one has a few KB.
 const MAX_FILE: u64 = 1024 * 1024;
@@ -110,6 +110,12 @@ impl Identity {
 
     pub fn subject(&self) -> Result<Subject, IdentityError> {
         Ok(self.certificate()?.subject)
+    }
+
+    /// Puts `addresses` first among the controllers' addresses.
+    pub fn prefer_controllers(&mut self, addresses: &[String]) {
+        let others = self.controllers.iter().filter(|known| !addresses.contains(known));
+        self.controllers = addresses.iter().chain(others).cloned().collect();
     }
 
     /// When to renew the certificate.

@@ -5,6 +5,7 @@
 //! * [`Identity`], [`IdentityDir`]: a member's credentials, and their storage.
 //! * [`Token`]: how a new machine finds the cluster and authenticates for the first time.
 //! * [`enroll()`], [`renew`]: getting and renewing a certificate.
+//! * [`prove_key`], [`renew_invalid`]: replacing a certificate that TLS no longer accepts.
 //! * [`client_config`], [`anonymous_client_config`], [`server_config`], [`accept()`], [`connect()`]: TLS to controllers.
 //! * [`node_client_config`], [`node_server_config`], [`dial`]: TLS between two nodes.
 //!
@@ -20,6 +21,7 @@ mod enroll;
 mod identity;
 mod keys;
 mod nodes;
+mod proof;
 mod subject;
 #[cfg(test)]
 mod tests;
@@ -31,12 +33,13 @@ pub use self::{
     accept::{AcceptError, Accepted, accept},
     authority::{Authority, KeyAndRequest, SignError},
     connect::{CONNECT_TIMEOUT, ConnectError, connect, connect_to, dial, tune},
-    enroll::{EnrollError, enroll, enroll_over, enroll_with, renew},
+    enroll::{EnrollError, enroll, enroll_over, enroll_with, renew, renew_invalid, renew_with},
     identity::{Identity, IdentityDir, IdentityError},
     keys::TlsError,
     nodes::{node_client_config, node_server_config},
+    proof::{ProofError, prove_key, verify_proof},
     subject::{Certificate, CertificateError, Role, Subject, UnknownRole, ValidityError, fingerprint},
-    tls::{anonymous_client_config, client_config, server_config},
+    tls::{anonymous_client_config, client_config, renewal_client_config, server_config},
     token::{InvalidToken, Secret, Token},
 };
 

@@ -203,11 +203,19 @@ impl ClientCertVerifier for MembersOnly {
     }
 }
 
+fn known_controllers(identity: &Identity) -> Result<ControllersOnly, TlsError> {
+    let inner = WebPkiServerVerifier::builder_with_provider(roots(&identity.authorities)?, provider()).build()?;
+    Ok(ControllersOnly { inner: Inner::Known(inner), cluster: identity.cluster.clone() })
+}
+
+/// Client config for [`crate::renew_invalid`]: verifies controllers as usual, but presents no certificate.
+pub fn renewal_client_config(identity: &Identity) -> Result<Arc<ClientConfig>, TlsError> {
+    Ok(finished(client_builder(known_controllers(identity)?)?.with_no_client_auth()))
+}
+
 /// Client config for a member that connects to controllers.
 pub fn client_config(identity: &Identity) -> Result<Arc<ClientConfig>, TlsError> {
-    let inner = WebPkiServerVerifier::builder_with_provider(roots(&identity.authorities)?, provider()).build()?;
-    let verifier = ControllersOnly { inner: Inner::Known(inner), cluster: identity.cluster.clone() };
-    let config = client_builder(verifier)?;
+    let config = client_builder(known_controllers(identity)?)?;
     let config = config.with_client_auth_cert(chain(identity.certificates.iter()), key(&identity.key_pem)?)?;
     Ok(finished(config))
 }

@@ -112,6 +112,7 @@ pub struct SettingsView {
     pub replace_controller_after: String,
     pub brake_for: String,
     pub certificate_lifetime: String,
+    pub renew_expired_for: String,
     pub overlay_port: u32,
     pub overlay_encryption: bool,
     pub rebalance: bool,
@@ -159,6 +160,7 @@ impl SettingsView {
             replace_controller_after: span(settings.replace_controller_after),
             brake_for: span(settings.brake_for),
             certificate_lifetime: span(settings.certificate_lifetime),
+            renew_expired_for: span(settings.renew_expired_for.unwrap_or(0)),
             overlay_port: settings.overlay_port,
             overlay_encryption: settings.overlay_encryption.unwrap_or(false),
             rebalance: settings.rebalance.unwrap_or(false),
@@ -167,12 +169,13 @@ impl SettingsView {
     }
 
     /// The settings in the syntax of `rctl cluster set`.
-    pub fn pairs(&self) -> [String; 7] {
+    pub fn pairs(&self) -> [String; 8] {
         let on_or_off = |on| if on { "on" } else { "off" };
         [
             format!("replace-controller-after={}", self.replace_controller_after),
             format!("brake-for={}", self.brake_for),
             format!("certificate-lifetime={}", self.certificate_lifetime),
+            format!("renew-expired-for={}", self.renew_expired_for),
             format!("overlay-port={}", self.overlay_port),
             format!("overlay-encryption={}", on_or_off(self.overlay_encryption)),
             format!("rebalance={}", on_or_off(self.rebalance)),

@@ -133,6 +133,7 @@ impl ClusterState {
             | Command::RevokeToken { .. }
             | Command::UseToken { .. }
             | Command::PutGrant { .. }
+            | Command::ReadmitNode { .. }
             | Command::PutUser { .. }
             | Command::RemoveUser { .. }
             | Command::BeginFault { .. }
@@ -323,6 +324,9 @@ impl<'a> Edit<'a> {
             Command::RevokeToken { id } => self.revoke_token(id),
             Command::UseToken { id, digest, name, grant } => self.use_token(id, digest, name, grant),
             Command::PutGrant { holder, grant } => self.renew_grant(holder, grant),
+            Command::ReadmitNode { node, grant, replaces, token } => {
+                self.readmit_node(node, grant, replaces.as_deref(), token.as_deref())
+            }
             Command::PutUser { name, role, grant } => self.put_user(name, *role, grant),
             Command::RemoveUser { name } => self.remove_user(name),
             Command::ApplyPlan { base, changes } => self.apply_plan(*base, changes),

@@ -358,6 +358,15 @@ pub enum Command {
         holder: Holder,
         grant: Grant,
     },
+    /// Records a certificate for a node that proved the key of an earlier one.
+    ReadmitNode {
+        node: NodeId,
+        grant: Grant,
+        /// The serial of the grant that the proposer saw. The command is refused if that has changed.
+        replaces: Option<String>,
+        /// The id of the join token, whose secret the proposer verified. `None` for an automatic renewal.
+        token: Option<String>,
+    },
     PutUser {
         name: String,
         role: UserRole,

@@ -8,7 +8,10 @@ use roster_model::{
     task::{Desired, PastRuns},
 };
 
-use super::{ClusterState, Rollout, Service, settings::is_default_pool};
+use super::{
+    ClusterState, Rollout, Service,
+    settings::{is_default_pool, is_default_renewal},
+};
 use crate::protocol::{
     ANONYMOUS_VOLUMES, DATA, FEATURES, LATE_RENEWAL, MOVES, PAST_RUNS, PLAIN, PROBES, RESOURCE_CONDITIONS,
     STABLE_ADDRESSES, SUBNET_POOL, needed_for,
@@ -49,6 +52,7 @@ impl ClusterState {
             (needs_features, FEATURES),
             (self.tasks.values().any(|task| task.past != PastRuns::default()), PAST_RUNS),
             (needs_data, DATA),
+            (!is_default_renewal(&self.settings.renew_expired_for), LATE_RENEWAL),
             (self.security.grants.values().any(|grant| grant.logical_time.is_some()), LATE_RENEWAL),
             (needs_plain, PLAIN),
             (needs_moves, MOVES),

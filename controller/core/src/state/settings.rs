@@ -13,6 +13,9 @@ pub struct Settings {
     pub brake_for: u64,
     /// The lifetime of new certificates.
     pub certificate_lifetime: u64,
+    /// How far outside its validity period a node may renew its certificate; 0: not at all.
+    #[serde(skip_serializing_if = "is_default_renewal")]
+    pub renew_expired_for: u64,
     /// The port on which hosts receive overlay network traffic.
     pub overlay_port: u16,
     /// Encrypt overlay traffic, if all nodes support it.
@@ -36,6 +39,10 @@ fn is_on(setting: &bool) -> bool {
     *setting
 }
 
+pub(super) fn is_default_renewal(setting: &u64) -> bool {
+    *setting == Settings::default().renew_expired_for
+}
+
 pub(super) const SECOND: u64 = 1_000_000;
 
 const DAY: u64 = 24 * 60 * 60 * SECOND;
@@ -55,6 +62,7 @@ impl Default for Settings {
             replace_controller_after: 120 * SECOND,
             brake_for: 600 * SECOND,
             certificate_lifetime: 90 * DAY,
+            renew_expired_for: 365 * DAY,
             overlay_port: TUNNEL_PORT,
             overlay_encryption: true,
             rebalance: true,

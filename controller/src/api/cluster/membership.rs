@@ -7,7 +7,7 @@ use std::{
 };
 
 use roster_controller_core::{
-    protocol::SUBNET_POOL,
+    protocol::{LATE_RENEWAL, SUBNET_POOL},
     state::{
         ClusterState,
         command::Command,
@@ -190,6 +190,10 @@ impl ClusterApi {
         if (overlay_port, overlay_encryption) != (before.overlay_port, before.overlay_encryption) {
             all_know(&self.cluster.read(), FEATURES, "does not know the network between hosts")?;
         }
+        let renew_expired_for = asked.renew_expired_for.unwrap_or(before.renew_expired_for);
+        if renew_expired_for != before.renew_expired_for {
+            all_know(&self.cluster.read(), LATE_RENEWAL, "does not know the setting renew-expired-for")?;
+        }
         let rebalance = asked.rebalance.unwrap_or(before.rebalance);
         if rebalance != before.rebalance {
             all_know(&self.cluster.read(), FEATURES, "does not know the setting rebalance")?;
@@ -202,6 +206,7 @@ impl ClusterApi {
             replace_controller_after: asked.replace_controller_after,
             brake_for: asked.brake_for,
             certificate_lifetime: asked.certificate_lifetime,
+            renew_expired_for,
             overlay_port,
             overlay_encryption,
             rebalance,
@@ -323,6 +328,7 @@ fn settings_view(settings: &Settings) -> wire::ClusterSettings {
         replace_controller_after: settings.replace_controller_after,
         brake_for: settings.brake_for,
         certificate_lifetime: settings.certificate_lifetime,
+        renew_expired_for: Some(settings.renew_expired_for),
         overlay_port: settings.overlay_port.into(),
         overlay_encryption: Some(settings.overlay_encryption),
         rebalance: Some(settings.rebalance),

@@ -13,7 +13,7 @@ async fn refused(token: &Token, name: &str) -> Status {
 }
 
 impl Secured {
-    async fn token(&self, lifetime: Duration, uses: u32) -> Token {
+    pub(super) async fn token(&self, lifetime: Duration, uses: u32) -> Token {
         let request =
             wire::CreateTokenRequest { role: "agent".to_owned(), lifetime: lifetime.as_micros() as u64, uses };
         let made = self.root().create_token(request).await.expect("made").into_inner();

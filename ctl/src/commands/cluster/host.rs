@@ -12,8 +12,11 @@ use std::{
 
 use roster_client::{ConnectOptions, Transport, is_resumable};
 use roster_model::id::NodeId;
-use roster_proto::wire::{self, local_client::LocalClient};
-use roster_tls::{EnrollError, Identity, IdentityDir, KeyAndRequest, Role, Token, enroll_over, enroll_with};
+use roster_proto::{
+    call,
+    wire::{self, local_client::LocalClient},
+};
+use roster_tls::{EnrollError, Identity, IdentityDir, KeyAndRequest, Role, Token, enroll_over, enroll_with, prove_key};
 use roster_util::error::chain;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
@@ -108,7 +111,7 @@ async fn adopt_agent(token: &str, agent: &AgentDir, controller: &Transport) -> R
             ended => break ended.map_err(refused)?,
         }
     };
-    candidate.take(&identity)?;
+    candidate.take(identity)?;
     Ok(candidate.node)
 }
 
@@ -142,7 +145,23 @@ fn read_token(file: &Path) -> Result<Token, Error> {
 
 async fn join_agent(args: Join, token: &Token, options: &ConnectOptions) -> Result<Outcome, Error> {
     let candidate = Candidate::new(token, &args.agent)?;
-    let identity = match candidate.ask(candidate.key()?).await {
+    let response = candidate.ask(candidate.key()?).await;
+    if matches!(&response, Err(EnrollError::Refused(status)) if status.metadata().contains_key(call::CONNECTED)) {
+        let own_name = node_name(&args.agent, None)?;
+        if own_name == candidate.node {
+            write_out(&format!(
+                "Node {own_name} is already connected. If this host is a clone of it, stop its agent, run `roster-agent \
+                 clean --purge`, and join under another name.\n"
+            ))?;
+            return Ok(Outcome::Done);
+        }
+        return Err(Error::Usage(format!(
+            "this host has the identity of node {}, which is already connected. If this host is a clone of it, stop its \
+             agent, run `roster-agent clean --purge`, and join again; or pass --node {own_name} to keep its files",
+            candidate.node
+        )));
+    }
+    let identity = match response {
         Err(EnrollError::Refused(status)) if status.code() == Code::AlreadyExists => {
             // The name may be taken by this same agent, which connected to its own host's controller without a
             // certificate.
@@ -151,7 +170,7 @@ async fn join_agent(args: Join, token: &Token, options: &ConnectOptions) -> Resu
         Err(error @ EnrollError::Connect(_)) => return Err(with_address_hint(refused(error), token)),
         ended => ended.map_err(refused)?,
     };
-    candidate.take(&identity)?;
+    candidate.take(identity)?;
     write_out(&format!(
         "Node {} may join cluster {}. Its agent joins within a second or two if it is running (`systemctl start \
          roster-agent` if not); `rctl node ls` on a controller shows when it is Ready.\n",
@@ -165,30 +184,35 @@ struct Candidate<'a> {
     token: &'a Token,
     node: NodeId,
     directory: IdentityDir,
+    /// The identity of a host that is already a member.
+    present: Option<Identity>,
 }
 
 impl<'a> Candidate<'a> {
     fn new(token: &'a Token, agent: &AgentDir) -> Result<Self, Error> {
-        let (node, directory) = (node_name(agent)?, IdentityDir(agent.agent_data_dir.join("identity")));
+        let directory = IdentityDir(agent.agent_data_dir.join("identity"));
         // Check the existing identity first, because a token has a limited number of uses.
         let present = directory.load().map_err(|error| Error::Usage(chain(&error)))?;
-        if let Some(present) = present.filter(|present| present.cluster != token.cluster) {
+        let node = node_name(agent, present.as_ref())?;
+        if let Some(present) = present.as_ref().filter(|present| present.cluster != token.cluster) {
             return Err(Error::Usage(format!(
                 "the agent of this host belongs to cluster {}: remove it from that cluster first (`rctl node rm {node}`), then \
                  run `roster-agent clean --purge` here",
                 present.cluster
             )));
         }
-        Ok(Self { token, node, directory })
+        Ok(Self { token, node, directory, present })
     }
 
     /// Enrolls at the addresses in the token.
     async fn ask(&self, key: KeyAndRequest) -> Result<Identity, EnrollError> {
-        enroll_with(key, self.token, self.request()).await
+        let request = self.request(&key)?;
+        enroll_with(key, self.token, request).await
     }
 
     async fn ask_here(&self, key: KeyAndRequest, controller: &Transport) -> Result<Identity, EnrollError> {
-        enroll_over(controller.clone(), key, self.token, self.request()).await
+        let request = self.request(&key)?;
+        enroll_over(controller.clone(), key, self.token, request).await
     }
 
     /// Enrolls through this host's controller. `None` if there is none, or if it also refuses.
@@ -204,13 +228,18 @@ impl<'a> Candidate<'a> {
         key.map_err(|error| Error::Usage(chain(&error)))
     }
 
-    fn request(&self) -> wire::EnrollRequest {
+    fn request(&self, key: &KeyAndRequest) -> Result<wire::EnrollRequest, EnrollError> {
+        let proof = self.present.as_ref().map(|present| prove_key(present, &key.request_der)).transpose()?;
         let release = env!("CARGO_PKG_VERSION").to_owned();
-        wire::EnrollRequest { name: self.node.to_string(), release, ..Default::default() }
+        Ok(wire::EnrollRequest { name: self.node.to_string(), release, proof, ..Default::default() })
     }
 
-    fn take(&self, identity: &Identity) -> Result<(), Error> {
-        self.directory.save(identity).map_err(|error| Error::Usage(chain(&error)))
+    fn take(&self, mut identity: Identity) -> Result<(), Error> {
+        if self.present.is_some() {
+            // The addresses that the cluster has recorded may be the outdated ones.
+            identity.prefer_controllers(&self.token.addresses);
+        }
+        self.directory.save(&identity).map_err(|error| Error::Usage(chain(&error)))
     }
 }
 
@@ -295,8 +324,10 @@ pub(super) async fn recover(lost: Vec<String>, sure: Confirm, options: &ConnectO
     Ok(Outcome::Done)
 }
 
-fn node_name(agent: &AgentDir) -> Result<NodeId, Error> {
-    if let Some(name) = &agent.node {
+/// A member keeps its name, even if its host was renamed.
+fn node_name(agent: &AgentDir, present: Option<&Identity>) -> Result<NodeId, Error> {
+    let subject = present.map(Identity::subject).transpose().map_err(|error| Error::Usage(chain(&error)))?;
+    if let Some(name) = agent.node.as_ref().or(subject.as_ref().map(|subject| &subject.name)) {
         return NodeId::new(name).map_err(|error| Error::Usage(error.to_string()));
     }
     let host = nix::unistd::gethostname().map_err(|error| Error::io("cannot read the host's name", error.into()))?;

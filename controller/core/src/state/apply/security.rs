@@ -121,6 +121,42 @@ impl Edit<'_> {
         Ok(())
     }
 
+    /// A retry with the same signing request emits no event and consumes no further use of the token.
+    pub(super) fn readmit_node(
+        &mut self,
+        node: &NodeId,
+        grant: &Grant,
+        replaces: Option<&str>,
+        token: Option<&str>,
+    ) -> Result<(), Refusal> {
+        let holder = Holder::Agent(node.to_string());
+        let present = self.state.security.grants.get(&holder);
+        if present.is_none() && !self.state.nodes.contains_key(node) {
+            return Err(Refusal::Removed(holder));
+        }
+        if present.map(|present| present.serial.as_str()) != replaces {
+            return Err(Refusal::NameTaken(holder));
+        }
+        let is_retry = present.is_some_and(|present| present.request == grant.request);
+        if let Some(id) = token {
+            let mut token = self.state.security.tokens.get(id).cloned().ok_or(Refusal::UnknownToken)?;
+            if token.expires <= self.at {
+                return Err(Refusal::TokenExpired { id: id.to_owned(), at: token.expires });
+            }
+            let left = token.uses_left.checked_sub(u32::from(!is_retry));
+            token.uses_left = left.ok_or_else(|| Refusal::TokenUsedUp(id.to_owned()))?;
+            self.edit_security().tokens.insert(id.to_owned(), token);
+        }
+        self.put_grant(&holder, grant);
+        if !is_retry {
+            self.emit_node(node, || match token {
+                Some(id) => format!("node {node} proved its key and joined again with join token {id}"),
+                None => format!("node {node} renewed a certificate that had expired or was not valid yet"),
+            });
+        }
+        Ok(())
+    }
+
     fn put_grant(&mut self, holder: &Holder, grant: &Grant) {
         let at = self.at;
         let keeps_expired = self.state.supports_late_renewal();

@@ -29,7 +29,7 @@ use crate::state::command::Command;
 const NOT_SIMULATED: &str = "\
     SetUnmeasured CreateNetwork RemoveNetwork BeginFault EndFaults KeepIncidents CreateFile RemoveFiles UseFilesKey \
     InitCluster PutController SetControllerSilent SetSpares DismissController RemoveController SetAuthorities \
-    PutToken RevokeToken UseToken PutGrant PutUser RemoveUser NoteCopies ForgetContainers Autoscale";
+    PutToken RevokeToken UseToken PutGrant ReadmitNode PutUser RemoveUser NoteCopies ForgetContainers Autoscale";
 
 proptest! {
     #![proptest_config(config(48))]
