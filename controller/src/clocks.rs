@@ -13,6 +13,32 @@ use tokio::sync::watch;
 /// is reported twice stays the same.
 const TOLERANCE: Duration = Duration::from_millis(50);
 
+/// Smaller steps of the wall clock are not worth correcting stored times for.
+const LARGE_STEP: Duration = Duration::from_secs(30);
+
+/// How often the clocks are compared, because a step causes no notification.
+pub const STEP_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Both clocks at one moment.
+#[derive(Clone, Copy, Debug)]
+pub struct Reading {
+    pub monotonic: Instant,
+    pub wall: Timestamp,
+}
+
+impl Reading {
+    pub fn now() -> Self {
+        Self { monotonic: Instant::now(), wall: SystemTime::now().into() }
+    }
+
+    /// By how many microseconds the wall clock was stepped since `earlier`, if that is a large step.
+    pub fn step_since(self, earlier: Self) -> Option<i64> {
+        let expected = earlier.wall.plus(self.monotonic - earlier.monotonic);
+        let step = self.wall.0.wrapping_sub(expected.0).cast_signed();
+        (Duration::from_micros(step.unsigned_abs()) > LARGE_STEP).then_some(step)
+    }
+}
+
 #[derive(Clone, Debug)]
 pub struct Clocks {
     begun: Instant,
@@ -72,6 +98,14 @@ impl Shared {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_step_is_the_difference_between_the_clocks() {
+        let before = Reading { monotonic: Instant::now(), wall: Timestamp(1_000_000_000) };
+        let monotonic = before.monotonic + Duration::from_secs(100);
+        let step = |seconds: u64| Reading { monotonic, wall: Timestamp(seconds * 1_000_000) }.step_since(before);
+        assert_eq!([1_110, 1_200, 1_000].map(step), [None, Some(100_000_000), Some(-100_000_000)]);
+    }
 
     #[test]
     fn small_drift_is_ignored_and_steps_are_followed() {

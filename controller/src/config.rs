@@ -96,6 +96,10 @@ pub struct Config {
     #[arg(long, value_name = "DURATION", env = "ROSTER_CONTROLLER_HEARTBEAT", default_value = "1s", value_parser = heartbeat_period)]
     pub heartbeat: Duration,
 
+    /// The controller has restarted within its process, as after `rctl cluster recover`, which is not a cold start.
+    #[arg(skip)]
+    pub has_changed_role: bool,
+
     /// How often to replicate and garbage-collect the nodes' images (1s to 24h)
     ///
     /// An image that a user loaded or built is copied to another node if two consecutive checks find it on only one

@@ -6,6 +6,7 @@
 
 pub mod autoscale;
 pub(crate) mod backups;
+mod clock_steps;
 pub mod containers;
 pub mod data;
 pub mod faults;
@@ -67,7 +68,7 @@ impl Reconciler {
 
     pub async fn run(self) {
         let cluster = self.cluster.clone();
-        tokio::join!(cluster.keep_time(), self.lead());
+        tokio::join!(cluster.keep_time(), clock_steps::run(&cluster), self.lead());
     }
 
     async fn lead(mut self) {

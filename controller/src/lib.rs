@@ -120,9 +120,10 @@ enum Next {
 /// return.
 pub async fn run(config: Config, listeners: Listeners, shutdown: CancellationToken) -> Result<(), RunError> {
     private_directory(&config.data_dir).map_err(RunError::DataDir)?;
-    let config = Arc::new(config);
+    let mut config = Arc::new(config);
     while run_once(&config, &listeners, &shutdown).await? == Next::Again {
         tracing::info!("the controller restarts in its new role");
+        Arc::make_mut(&mut config).has_changed_role = true;
     }
     Ok(())
 }
@@ -325,7 +326,10 @@ async fn serve(
 ) -> Result<JoinSet<Result<(), RunError>>, RunError> {
     let sessions = Arc::new(Sessions::default());
     let broker = Arc::new(Broker::new(sessions.clone(), cluster.leadership(), cluster.watch()));
-    let liveness = Arc::new(Liveness::new(config.heartbeat));
+    let liveness = Arc::new(match config.has_changed_role {
+        true => Liveness::new(config.heartbeat),
+        false => Liveness::at_startup(config.heartbeat),
+    });
     let peers = match &local.here {
         LocalRole::Member(_, peers) => Some(peers.clone()),
         LocalRole::Waiting | LocalRole::Alone(_) => None,
@@ -358,13 +362,14 @@ async fn serve(
         peers: peers.clone(),
         data_dir: data_dir.clone(),
     };
+    let initial_generations = Arc::new(dispatch::InitialGenerations::default());
     let dispatcher = Dispatcher {
         cluster: cluster.clone(),
         sessions: sessions.clone(),
         broker,
         liveness: liveness.clone(),
         proposals: Arc::default(),
-        initial_generations: Arc::new(dispatch::InitialGenerations::new(cluster)),
+        initial_generations: initial_generations.clone(),
         rounds: Rounds::new(config.heartbeat),
         overviews: Arc::default(),
         route_acks,
@@ -399,6 +404,7 @@ async fn serve(
             Ok(())
         }
     };
+    servers.spawn(until_stopped(Box::pin(initial_generations.record(cluster.clone()))));
     let reconciler = Reconciler::new(cluster.clone(), metrics.clone());
     servers.spawn(until_stopped(Box::pin(reconciler.run())));
     let backups = leader::backups::run(cluster.clone(), vault.clone(), config.home().backups());

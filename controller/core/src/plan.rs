@@ -23,6 +23,7 @@ mod cache;
 mod check;
 mod choices;
 mod clock;
+mod cold_start;
 mod colocation;
 mod container;
 mod cron;
@@ -166,6 +167,7 @@ fn pass(state: &ClusterState, clock: &Clock, seed: u64, memory: &mut PlanCache) 
         for service in depends_on::sorted(state) {
             if !draft.is_steady(&service.id) {
                 slot::reconcile_service(&mut draft, &service);
+                slot::replace_exempt_task(&mut draft, &service.id);
             }
         }
     }

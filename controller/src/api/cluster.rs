@@ -99,6 +99,7 @@ impl ClusterRpc for ClusterApi {
 
 pub(super) fn brake_to_wire(brake: &Brake) -> wire::Brake {
     wire::Brake {
+        cold_start: brake.cold_start,
         since: brake.since.0,
         until: brake.until.map(|until| until.0),
         nodes: brake.nodes.iter().map(ToString::to_string).collect(),

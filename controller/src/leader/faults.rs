@@ -19,7 +19,7 @@ use roster_proto::wire::{self, fault_order::Order, request::Request};
 use roster_util::error::chain;
 
 use super::{Stopped, whenever_leading};
-use crate::{cluster::Cluster, dispatch::broker::Broker};
+use crate::{clocks::Reading, cluster::Cluster, dispatch::broker::Broker};
 
 /// Timeout for a node to start or stop a fault.
 pub(crate) const FAULT_ORDER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,9 +44,14 @@ impl Faults {
 
     async fn keep(&self) -> Result<(), Stopped> {
         let mut states = self.cluster.watch();
+        let mut last = Reading::now();
         loop {
             let state = states.wait_for(|state| !state.faults.is_empty()).await.map_err(|_| Stopped)?.clone();
-            self.record_end(over(&state, self.cluster.now()), FaultEnd::Time).await;
+            let now = Reading::now();
+            // Right after a clock step, the deadlines may not have been corrected yet.
+            if now.step_since(std::mem::replace(&mut last, now)).is_none() {
+                self.record_end(over(&state, now.wall), FaultEnd::Time).await;
+            }
             let state = self.cluster.read();
             self.record_end(self.gone(&state).await, FaultEnd::Gone).await;
             tokio::time::sleep(POLL_INTERVAL).await;

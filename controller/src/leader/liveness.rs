@@ -8,6 +8,7 @@
 //! anything is moved. Not here: becoming Ready, which a node does by settling; and sessions, whose closing means nothing
 //! here.
 
+mod cold_start;
 mod pauses;
 
 use std::{
@@ -17,10 +18,13 @@ use std::{
 };
 
 use imbl::OrdMap;
-use roster_controller_core::state::{
-    ClusterState,
-    command::{Command, Refusal},
-    too_many,
+use roster_controller_core::{
+    protocol::COLD_START,
+    state::{
+        ClusterState,
+        command::{Command, Refusal},
+        too_many,
+    },
 };
 use roster_model::{
     id::NodeId,
@@ -47,6 +51,8 @@ const FENCE_MARGIN: Duration = Duration::from_secs(1);
 pub struct Liveness {
     period: Duration,
     heard: Mutex<BTreeMap<NodeId, Contact>>,
+    /// See [`cold_start::detect`].
+    cold_start: watch::Sender<Option<Instant>>,
 }
 
 #[derive(Debug)]
@@ -85,7 +91,12 @@ struct Watched<'a> {
 
 impl Liveness {
     pub fn new(period: Duration) -> Self {
-        Self { period, heard: Mutex::default() }
+        Self { period, heard: Mutex::default(), cold_start: watch::Sender::new(None) }
+    }
+
+    /// For a controller whose process has just started, possibly before the other hosts.
+    pub fn at_startup(period: Duration) -> Self {
+        Self { cold_start: watch::Sender::new(Some(Instant::now())), ..Self::new(period) }
     }
 
     /// The heartbeat interval for agents.
@@ -127,7 +138,10 @@ impl Liveness {
 
     /// Runs whenever this controller is the leader, until the store stops.
     pub async fn monitor_nodes(&self, cluster: &Cluster) {
-        whenever_leading(cluster, || self.watch_as_leader(cluster)).await;
+        tokio::select! {
+            () = whenever_leading(cluster, || self.watch_as_leader(cluster)) => {}
+            never = cold_start::detect(cluster, &self.cold_start) => match never {},
+        }
     }
 
     async fn watch_as_leader(&self, cluster: &Cluster) -> Result<(), Stopped> {
@@ -144,7 +158,11 @@ impl Liveness {
             let now = Instant::now();
             let state = states.borrow_and_update().clone();
             let watched = state.nodes.values().map(|node| Watched::of(&state, node));
-            let judgement = self.judge(watched, pauses.running_since(now), now);
+            let mut judgement = self.judge(watched, pauses.running_since(now), now);
+            // The replicas of an only node have nowhere else to go.
+            if state.nodes.len() > 1 && state.controllers_support(COLD_START) {
+                judgement.awaited = judgement.down.extract_if(.., |node| self.is_awaited(node)).collect();
+            }
             let next = if persist(cluster, &judgement).await { Some(now + RETRY) } else { judgement.next };
             tokio::select! {
                 () = sleep_until(next) => {}
@@ -152,6 +170,12 @@ impl Liveness {
                 turned = nodes_changed(&mut states, &state.nodes) => turned?,
             }
         }
+    }
+
+    /// Whether there was a cold start, and the node has sent nothing since.
+    fn is_awaited(&self, node: &NodeId) -> bool {
+        let cold_start = *self.cold_start.borrow();
+        cold_start.is_some_and(|since| self.last_heard(node).is_none_or(|heard| heard < since))
     }
 
     /// Determines which nodes are Down or fenced at `now`, and when to check again. `nodes` must be all nodes, sorted
@@ -208,6 +232,8 @@ impl Liveness {
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Judgement {
     down: Vec<NodeId>,
+    /// Down too, but probably still booting.
+    awaited: Vec<NodeId>,
     fenced: Vec<NodeId>,
     next: Option<Instant>,
 }
@@ -220,7 +246,8 @@ impl Judgement {
     fn commands(&self) -> impl Iterator<Item = Command> {
         let down = (!self.down.is_empty()).then(|| Command::SetNodesDown { nodes: self.down.clone() });
         let fenced = self.fenced.iter().map(|node| Command::SetNodeFenced { node: node.clone() });
-        down.into_iter().chain(fenced)
+        let awaited = (!self.awaited.is_empty()).then(|| Command::AwaitNodes { nodes: self.awaited.clone() });
+        awaited.into_iter().chain(down).chain(fenced)
     }
 }
 

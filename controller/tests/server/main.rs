@@ -2,6 +2,7 @@
 //! wire protocol and create no containers.
 
 mod cluster;
+mod cold_start;
 mod harness;
 mod images;
 mod listeners;

@@ -50,6 +50,10 @@ pub fn cause(cause: &Cause, now: Timestamp) -> String {
              `rctl node fence {node}`",
             ago(now, *since)
         ),
+        Cause::Braked { node, until: Some(until), cold_start: true, .. } => format!(
+            "waits up to {} for node {node} to return after a cold start; `rctl cluster release` ends the wait",
+            HumanDuration(until.since(now))
+        ),
         Cause::InMaintenance { node, until } => format!(
             "node {node} does not respond, which is expected: it is under maintenance for another {}",
             HumanDuration(until.since(now))

@@ -456,6 +456,7 @@ fn cluster_of_four() -> wire::ClusterStatus {
             subnet_pool: Some("10.192.0.0/10".into()),
         }),
         brake: Some(wire::Brake {
+            cold_start: false,
             since: before(12).0,
             until: Some(NOW.0 + 588_000_000),
             nodes: vec!["vm5".to_owned(), "vm6".to_owned()],

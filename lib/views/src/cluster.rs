@@ -343,11 +343,12 @@ fn renewal_warning(late: &[String]) -> String {
 
 /// The warning while the brake (rescheduling pause) is on: since when, for which nodes, and how it is released.
 pub fn brake_warning(brake: &wire::Brake, now: Timestamp) -> String {
+    let what = if brake.cold_start { "must still return from a cold start" } else { "went Down at once" };
     let until = brake
         .until
         .map(|until| format!(", or until the brake expires in {}", HumanDuration(Timestamp(until).since(now))));
     format!(
-        "the brake has been on for {}: {} went Down at once ({}). Their tasks are not rescheduled until they return, or until `rctl \
+        "the brake has been on for {}: {} {what} ({}). Their tasks are not rescheduled until they return, or until `rctl \
          cluster release`{}",
         ago(now, Timestamp(brake.since)),
         if brake.nodes.len() == 1 { "one node".to_owned() } else { format!("{} nodes", brake.nodes.len()) },

@@ -226,7 +226,7 @@ impl KnownNode {
         }
         match (self.node.state, self.node.availability) {
             (NodeState::Down, _) if self.is_braked => {
-                "Its agent is not responding. Most other nodes went Down with it, \
+                "Its agent is not responding. Most other nodes went Down with it, or the whole cluster was off, \
                  so rescheduling is paused: `rctl cluster release` resumes it now"
                     .to_owned()
             }

@@ -93,6 +93,9 @@ pub enum Cause {
         node: NodeId,
         since: Timestamp,
         until: Option<Timestamp>,
+        /// The node has instead not returned from a cold start.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        cold_start: bool,
     },
     /// A singleton, waiting for the lease of its unreachable node to expire. Until then it may still run there.
     WaitsForLease {
@@ -356,7 +359,14 @@ impl fmt::Display for Cause {
                  a last resort, `rctl volume rm --force {volume}` starts it empty"
             ),
             Cause::VolumeBusy { volume, activity } => write!(f, "waits for volume {volume}, which is {activity}"),
-            Cause::Braked { node, since, until } => {
+            Cause::Braked { node, until, cold_start: true, .. } => {
+                write!(f, "waits for node {node} to return after a cold start")?;
+                if let Some(until) = until {
+                    write!(f, ", until {until}")?;
+                }
+                write!(f, "; `rctl cluster release` ends the wait")
+            }
+            Cause::Braked { node, since, until, cold_start: false } => {
                 write!(
                     f,
                     "too many nodes were lost at once, so rescheduling from node {node} is paused since {since}"

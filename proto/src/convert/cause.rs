@@ -78,9 +78,12 @@ impl From<Cause> for wire::Cause {
             Cause::AwaitsAttach { until } => Kind::AwaitsAttach(until.into()),
             Cause::Unattended => Kind::Unattended(w::Unattended {}),
             Cause::NotRun { what, reason, code } => Kind::NotRun(w::NotRun { what, reason, code }),
-            Cause::Braked { node, since, until } => {
-                Kind::Braked(w::Braked { node: node.into(), since: since.into(), until: until.map(Into::into) })
-            }
+            Cause::Braked { node, since, until, cold_start } => Kind::Braked(w::Braked {
+                node: node.into(),
+                since: since.into(),
+                until: until.map(Into::into),
+                cold_start,
+            }),
             Cause::WaitsForLease { node, since } => {
                 Kind::WaitsForLease(w::WaitsForLease { node: node.into(), since: since.into() })
             }
@@ -151,9 +154,12 @@ pub(crate) fn from_wire(cause: wire::Cause, depth: usize) -> Result<Cause, Conve
             (None, None) => Cause::StartFailed { step: w.step, error: w.error },
         },
         Kind::ShimLost(w) => Cause::ShimLost { host_restarted: w.host_restarted },
-        Kind::Braked(w) => {
-            Cause::Braked { node: name("node", &w.node)?, since: Timestamp(w.since), until: w.until.map(Timestamp) }
-        }
+        Kind::Braked(w) => Cause::Braked {
+            node: name("node", &w.node)?,
+            since: Timestamp(w.since),
+            until: w.until.map(Timestamp),
+            cold_start: w.cold_start,
+        },
         Kind::WaitsForLease(w) => Cause::WaitsForLease { node: name("node", &w.node)?, since: Timestamp(w.since) },
         Kind::LeaseLost(_) => Cause::LeaseLost,
         Kind::MayStillRun(w) => Cause::MayStillRun { node: name("node", &w.node)?, since: Timestamp(w.since) },

@@ -35,7 +35,7 @@ struct Observations {
     /// The tasks at the last observation.
     tasks: OrdMap<TaskId, Arc<Task>>,
     turns: OrdMap<TaskId, Transition>,
-    /// The brake's `since` timestamp, and when this controller saw it engage.
+    /// The brake's ID, and when this controller saw it engage.
     brake: Option<(Timestamp, Timestamp)>,
     /// The nodes at the last observation.
     nodes: OrdMap<NodeId, Arc<Node>>,
@@ -49,6 +49,7 @@ struct Observations {
 struct MaintenanceDeadline {
     until: Timestamp,
     ends: Timestamp,
+    length: Duration,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,7 +115,7 @@ impl Clock {
     pub(super) fn brake_time_left(&self, brake: &Brake) -> Option<Duration> {
         let until = brake.until?;
         Some(match self.seen.brake {
-            Some((since, seen)) if since == brake.since => until.since(since).saturating_sub(self.steady.since(seen)),
+            Some((id, seen)) if id == brake.id() => until.since(brake.since).saturating_sub(self.steady.since(seen)),
             _ => until.since(self.now),
         })
     }
@@ -161,9 +162,9 @@ impl Observations {
                 }
             }
         }
-        let since = state.brake.as_ref().map(|brake| brake.since);
-        if self.brake.map(|(since, _)| since) != since {
-            self.brake = since.map(|since| (since, now));
+        let id = state.brake.as_ref().map(Brake::id);
+        if self.brake.map(|(id, _)| id) != id {
+            self.brake = id.map(|id| (id, now));
         }
         self.observe_nodes(state, first, reported, now);
     }
@@ -180,12 +181,18 @@ impl Observations {
                 Some(_) if self.open.contains_key(id) => {}
                 Some(node) => _ = self.open.insert(id.clone(), if first { node.since.min(now) } else { now }),
             }
-            match node.and_then(|node| node.maintenance).map(|maintenance| maintenance.until) {
+            match node.and_then(|node| node.maintenance) {
                 None => _ = self.maintenance.remove(id),
-                Some(until) if self.maintenance.get(id).is_some_and(|seen| seen.until == until) => {}
-                Some(until) => {
-                    let ends = now.plus(until.since(reported));
-                    self.maintenance.insert(id.clone(), MaintenanceDeadline { until, ends });
+                Some(Maintenance { since, until }) => {
+                    // The length does not depend on how this controller's clock differs from the leader's.
+                    let length = until.since(since);
+                    let ends = match self.maintenance.get(id) {
+                        Some(seen) if seen.until == until || seen.length == length && !length.is_zero() => seen.ends,
+                        Some(_) => now.plus(until.since(reported)),
+                        None if first => now.plus(until.since(reported).min(length)),
+                        None => now.plus(length),
+                    };
+                    self.maintenance.insert(id.clone(), MaintenanceDeadline { until, ends, length });
                 }
             }
         }

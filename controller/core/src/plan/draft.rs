@@ -19,7 +19,7 @@ use super::{
     budget::{Budget, Disruption},
     cache::PlanCache,
     clock::Clock,
-    colocation, depends_on,
+    cold_start, colocation, depends_on,
     desired_slots::DesiredSlots,
     former_writers::FormerWriters,
     lost::{Reachability, reachability},
@@ -298,7 +298,9 @@ impl Draft {
         version: Version,
         lost: Option<&Task>,
     ) -> Option<NodeId> {
-        if self.waits_for_dependencies(service, version).is_some() || self.busy_volume(service, slot, version).is_some()
+        if self.waits_for_dependencies(service, version).is_some()
+            || self.busy_volume(service, slot, version).is_some()
+            || cold_start::awaited_node(&self.state, &self.clock, service, slot).is_some()
         {
             return None;
         }
@@ -370,6 +372,7 @@ impl Draft {
                     if *known == kind
                         && matches!(slot, Slot::Replica(_))
                         && !partner::shares(&service)
+                        && self.state.brake.as_ref().is_none_or(|brake| !brake.cold_start)
                         && !volumes::differ_by_slot(&service) =>
                 {
                     cause.clone()
@@ -393,7 +396,8 @@ impl Draft {
         if let Some(Some(cause)) = self.waiting.get(&(service.id.clone(), version)) {
             return cause.clone();
         }
-        if let Some(cause) = self.busy_volume(service, slot, version) {
+        let awaited = || cold_start::awaited_node(&self.state, &self.clock, service, slot);
+        if let Some(cause) = self.busy_volume(service, slot, version).or_else(awaited) {
             return cause;
         }
         let beside = match Partner::of(&self.state, service, slot, version) {

@@ -29,7 +29,7 @@ pub(super) fn reachability(state: &ClusterState, clock: &Clock, task: &Task) -> 
     }
     // The brake does not hold tasks that are meant to stop, because orphaning them starts no replacement.
     if let Some(brake) = clock.brake_of(state, id).filter(|_| task.desired == Desired::Run) {
-        return Reachability::Held(Cause::Braked { node: id.clone(), since: brake.since, until: brake.until });
+        return Reachability::Held(brake.cause(id));
     }
     let spec = state.task_spec(task);
     let leased = spec.is_some_and(|spec| spec.is_leased());

@@ -18,7 +18,7 @@ use std::{
 use imbl::OrdMap;
 use roster_model::{
     assignment::PublishedPort,
-    cause::RejectReason,
+    cause::{Cause, RejectReason},
     feature::Feature,
     id::{NodeId, ServiceId, Slot, Version, VolumeName},
     node::Node,
@@ -197,9 +197,12 @@ impl Hosts {
         let home = crate::state::sticky_node(tasks).and_then(|node| self.place(node));
         home.into_iter().for_each(|home| ranking.remove(home));
         let best = ranking.best(&self.hosts);
+        // After a reboot, the best node would depend on which hosts have booted so far.
+        let last_cause = tasks.iter().rfind(|task| task.node.is_some()).and_then(|task| task.status.cause.as_ref());
+        let was_rebooted = matches!(last_cause, Some(Cause::ShimLost { .. }));
         let stays = |home: &usize| {
             let able = self.hosts.get(*home).is_some_and(|host| filter::rejection(host, ask).is_none());
-            able && best.is_none_or(|best| ranking.crowd(*home) <= ranking.crowd(best))
+            able && best.is_none_or(|best| was_rebooted || ranking.crowd(*home) <= ranking.crowd(best))
         };
         let can_return = |place: &usize| self.hosts.get(*place).is_some_and(|host| filter::can_return(host, ask));
         let with_data = ask.anonymous_volumes_on.and_then(|node| self.place(node)).filter(can_return);

@@ -4,13 +4,13 @@ use std::{sync::Arc, time::Duration};
 
 use roster_model::{
     cause::{Cause, StopReason},
-    id::{NodeId, Slot, TaskId},
+    id::{NodeId, ServiceId, Slot, TaskId, Version},
     node::NodeState,
     task::{Desired, Task, TaskState},
 };
 
 use super::{
-    cron,
+    cold_start, cron,
     desired_slots::DesiredSlots,
     draft::{Creation, Draft},
     failed_update, hold,
@@ -282,16 +282,7 @@ fn move_away(draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>, node: 
         return;
     }
     let version = draft.next_version(service, Some(task));
-    let creation = Creation {
-        service: Arc::clone(service),
-        slot: task.slot.clone(),
-        version,
-        attempt: if task.spec_version == version { task.attempt } else { 0 },
-        replaces: Some(task.id.clone()),
-    };
-    if let Some(other) = draft.find_node_instead(service, &task.slot, version, Some(task)) {
-        draft.push(Change::OrphanTask { task: task.id.clone(), cause: Cause::NodeLost { node } });
-        draft.create_on(creation, other);
+    if replace_lost(draft, service, task, version) {
         return;
     }
     if let Some(cause) = draft.waits_for_dependencies(service, version) {
@@ -305,6 +296,32 @@ fn move_away(draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>, node: 
         None => (None, None),
     };
     explain(draft, task, Cause::NodeDown { node, since, volume, directory });
+}
+
+/// Orphans the task and creates its replacement; false if no node can take that.
+fn replace_lost(draft: &mut Draft, service: &Arc<Service>, task: &Task, version: Version) -> bool {
+    let Some(node) = task.node.clone() else { return false };
+    let Some(other) = draft.find_node_instead(service, &task.slot, version, Some(task)) else { return false };
+    let creation = Creation {
+        service: Arc::clone(service),
+        slot: task.slot.clone(),
+        version,
+        attempt: if task.spec_version == version { task.attempt } else { 0 },
+        replaces: Some(task.id.clone()),
+    };
+    draft.push(Change::OrphanTask { task: task.id.clone(), cause: Cause::NodeLost { node } });
+    draft.create_on(creation, other);
+    true
+}
+
+/// See [`cold_start::exempt_task`]. Runs after the service's slots were refilled, so that it sees the restarts.
+pub(super) fn replace_exempt_task(draft: &mut Draft, id: &ServiceId) {
+    let Some(service) = draft.state.services.get(id).cloned() else { return };
+    let Some(task) = cold_start::exempt_task(&draft.state, &draft.clock, &service).cloned() else { return };
+    if draft.unplaced_slots(&service).is_empty() && !draft.full() {
+        let version = draft.next_version(&service, Some(&task));
+        replace_lost(draft, &service, &task, version);
+    }
 }
 
 pub(super) fn explain(draft: &mut Draft, task: &Task, cause: Cause) {

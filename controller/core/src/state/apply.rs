@@ -9,6 +9,7 @@
 mod autoscale;
 mod brake;
 mod change;
+mod clock_step;
 mod containers;
 mod controllers;
 mod faults;
@@ -175,6 +176,8 @@ impl ClusterState {
             | Command::RemoveNetwork { .. }
             | Command::RegisterNode { .. }
             | Command::SetNodesDown { .. }
+            | Command::AwaitNodes { .. }
+            | Command::CorrectTimes { .. }
             | Command::SetNodesBusy { .. }
             | Command::SettleNode { .. }
             | Command::SetAvailability { .. }
@@ -254,6 +257,14 @@ impl<'a> Edit<'a> {
             Command::RegisterNode { node, description } => self.register_node(node, description),
             Command::SetNodesDown { nodes } => {
                 self.set_nodes_down(nodes);
+                Ok(())
+            }
+            Command::AwaitNodes { nodes } => {
+                self.await_nodes(nodes);
+                Ok(())
+            }
+            Command::CorrectTimes { step } => {
+                self.correct_times(*step);
                 Ok(())
             }
             Command::SetNodesBusy { nodes } => {

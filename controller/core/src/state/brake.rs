@@ -3,15 +3,20 @@
 //!
 //! It engages when more than half of the nodes that were Ready within [`WINDOW`] are gone, and at least two. It holds
 //! until it is released manually, by its timer, or because enough nodes are back.
+//!
+//! It also engages after a cold start, for any number of nodes. Then it holds until all of them are back, at most for
+//! [`COLD_START_WAIT`], so that the boot order does not decide placement.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use imbl::OrdMap;
-use roster_model::{id::NodeId, time::Timestamp};
+use roster_model::{cause::Cause, id::NodeId, time::Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// Nodes that go down within this time count as failing together.
 pub const WINDOW: Duration = Duration::from_secs(60);
+
+pub(super) const COLD_START_WAIT: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Brake {
@@ -20,9 +25,24 @@ pub struct Brake {
     pub until: Option<Timestamp>,
     /// The nodes whose tasks are not rescheduled.
     pub nodes: BTreeSet<NodeId>,
+    /// The nodes have not returned from a cold start.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cold_start: bool,
+    /// The first value of `since`, if that was corrected after a clock step.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub original_since: Option<Timestamp>,
 }
 
 impl Brake {
+    /// Distinguishes this engagement of the brake from others.
+    pub(crate) fn id(&self) -> Timestamp {
+        self.original_since.unwrap_or(self.since)
+    }
+
+    pub(crate) fn cause(&self, node: &NodeId) -> Cause {
+        Cause::Braked { node: node.clone(), since: self.since, until: self.until, cold_start: self.cold_start }
+    }
+
     pub fn is_over(&self, now: Timestamp) -> bool {
         self.until.is_some_and(|until| until <= now)
     }

@@ -158,6 +158,15 @@ pub enum Command {
     SetNodesDown {
         nodes: Vec<NodeId>,
     },
+    /// Like `SetNodesDown`, for nodes that have been silent since a cold start: their replicas wait for them. A brake
+    /// that is already engaged becomes part of that wait.
+    AwaitNodes {
+        nodes: Vec<NodeId>,
+    },
+    /// Adapts stored times to the leader's wall clock, which was stepped by `step` microseconds; 0 if that is unknown.
+    CorrectTimes {
+        step: i64,
+    },
     /// Records the measured load of nodes, as in [`roster_model::node::Node::busy`]. Unknown nodes are skipped.
     SetNodesBusy {
         nodes: BTreeMap<NodeId, u8>,

@@ -13,11 +13,16 @@ use super::{
     settings::{is_default_pool, is_default_renewal},
 };
 use crate::protocol::{
-    ANONYMOUS_VOLUMES, DATA, FEATURES, LATE_RENEWAL, MOVES, PAST_RUNS, PLAIN, PROBES, RESOURCE_CONDITIONS,
+    ANONYMOUS_VOLUMES, COLD_START, DATA, FEATURES, LATE_RENEWAL, MOVES, PAST_RUNS, PLAIN, PROBES, RESOURCE_CONDITIONS,
     STABLE_ADDRESSES, SUBNET_POOL, needed_for,
 };
 
 impl ClusterState {
+    /// Whether all controllers have this protocol version.
+    pub fn controllers_support(&self, protocol: u32) -> bool {
+        self.controllers.values().all(|controller| controller.protocol >= protocol)
+    }
+
     /// The protocol versions in `own` that a new controller may join with.
     pub fn joinable_protocols(&self, own: &RangeInclusive<u32>) -> RangeInclusive<u32> {
         let is_new = |spec: &ServiceSpec| !spec.features().is_empty() || !spec.task.environment_unset.is_empty();
@@ -54,6 +59,8 @@ impl ClusterState {
             (needs_data, DATA),
             (!is_default_renewal(&self.settings.renew_expired_for), LATE_RENEWAL),
             (self.security.grants.values().any(|grant| grant.logical_time.is_some()), LATE_RENEWAL),
+            (self.brake.as_ref().is_some_and(|brake| brake.cold_start || brake.original_since.is_some()), COLD_START),
+            (self.holds_cause(|cause| matches!(cause, Cause::Braked { cold_start: true, .. })), COLD_START),
             (needs_plain, PLAIN),
             (needs_moves, MOVES),
             (!is_default_pool(&self.settings.subnet_pool), SUBNET_POOL),

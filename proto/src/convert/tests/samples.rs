@@ -314,8 +314,8 @@ pub(super) fn causes() -> Vec<Cause> {
         Cause::Partner { task: "db.1".to_owned() },
         Cause::Stopped { reason: StopReason::Severed },
         Cause::NotRun { what: "a".into(), reason: "b".into(), code: 127 },
-        Cause::Braked { node: node(), since: Timestamp(7), until: Some(Timestamp(8)) },
-        Cause::Braked { node: node(), since: Timestamp(7), until: None },
+        Cause::Braked { node: node(), since: Timestamp(7), until: Some(Timestamp(8)), cold_start: true },
+        Cause::Braked { node: node(), since: Timestamp(7), until: None, cold_start: false },
         Cause::WaitsForLease { node: node(), since: Timestamp(7) },
         Cause::NodeLost { node: node() },
         Cause::Dependencies {

@@ -5,6 +5,8 @@
 //! node NAME [cpus=N] [memory=SIZE] [labels=KEY:VALUE,...]      an agent registers
 //! node-down NAME | node-up NAME         its heartbeats stop, or come again
 //! pause NAME | drain NAME | activate NAME | fence NAME | rm NAME [force] | release-brake
+//! cold-start NAME... | rebooted SLOT    these nodes are not back; the replica's host is back without its container
+//! correct-times [+|-]DURATION           the leader has noticed this step of its clock
 //! maintain NAME DURATION | off NAME      begins maintenance; the user confirms that it is off
 //! apply SERVICE [KEY=VALUE]...          puts the stack with this service changed (see `change_spec`)
 //! prune SERVICE...                      puts the stack with only these services, and --prune
@@ -113,6 +115,10 @@ impl Stage {
                 let settings = Settings { rebalance: *value == "on", ..self.world.state.settings.clone() };
                 self.command(Command::Configure { settings });
             }
+            ("cold-start", names) => {
+                self.command(Command::AwaitNodes { nodes: names.iter().copied().map(node_id).collect() })
+            }
+            ("correct-times", [step]) => self.command(Command::CorrectTimes { step: signed(step) }),
             ("release-brake", []) => self.command(Command::ReleaseBrake),
             ("apply", [name, options @ ..]) => self.put(name, options),
             ("prune", names) => self.prune(names),
@@ -191,9 +197,10 @@ impl Stage {
             ("advance", [time]) => self.world.advance(duration(time)),
             ("clock", [time]) => self.world.set_clock(signed(time)),
             ("clock", [node, time]) => self.world.set_clock_of(node, signed(time)),
-            ("state" | "fail" | "reject" | "lease-lost" | "severed" | "complete", [slot, options @ ..]) => {
-                self.report(verb, slot, options)
-            }
+            (
+                "state" | "fail" | "reject" | "lease-lost" | "rebooted" | "severed" | "complete",
+                [slot, options @ ..],
+            ) => self.report(verb, slot, options),
             ("addresses", []) => self.addresses(),
             ("tasks", []) => self.tasks(),
             ("view", [name]) => self.view(name),
@@ -398,6 +405,7 @@ impl Stage {
                 self.world.report(&task, TaskState::Failed, Some(Cause::Exited { code }))
             }
             "lease-lost" => self.world.report(&task, TaskState::Failed, Some(Cause::LeaseLost)),
+            "rebooted" => self.world.report(&task, TaskState::Failed, Some(Cause::ShimLost { host_restarted: true })),
             "severed" => {
                 let cause = Cause::Stopped { reason: StopReason::Severed };
                 self.world.report(&task, TaskState::Shutdown, Some(cause))

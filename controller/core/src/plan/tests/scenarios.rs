@@ -42,6 +42,11 @@ scenarios! {
     clock_set
     clock_set_in_rollout
     clock_set_under_brake
+    clock_step_is_corrected
+    cold_start
+    cold_start_after_brake
+    cold_start_exceptions
+    cold_start_uneven
     container
     container_loses_its_node
     crash_loop

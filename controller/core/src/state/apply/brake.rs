@@ -5,16 +5,40 @@ use std::{collections::BTreeSet, time::Duration};
 use roster_model::{id::NodeId, node::NodeState};
 
 use super::Edit;
-use crate::state::brake::{Brake, WINDOW, too_many};
+use crate::state::brake::{Brake, COLD_START_WAIT, WINDOW, too_many};
 
 impl Edit<'_> {
+    /// Marks the nodes Down, and waits for them and for those that the brake already holds.
+    pub(super) fn await_nodes(&mut self, silent: &[NodeId]) {
+        let earlier = self.state.brake.as_ref();
+        let held = earlier.into_iter().flat_map(|brake| &brake.nodes);
+        let nodes: BTreeSet<NodeId> =
+            silent.iter().filter(|id| self.state.node_is_ready(id)).chain(held).cloned().collect();
+        if nodes.is_empty() {
+            return;
+        }
+        // Restarting a controller must not shorten a brake that is already engaged.
+        let until = earlier.map_or(Some(self.at), |brake| brake.until).map(|it| it.max(self.at.plus(COLD_START_WAIT)));
+        let (count, total) = (nodes.len(), self.state.nodes.len());
+        self.state.brake = Some(Brake { since: self.at, until, nodes, cold_start: true, original_since: None });
+        self.state.departed.clear();
+        self.changed = true;
+        self.set_nodes_down(silent);
+        self.emit_cluster(|| format!("cold start: replicas wait for {count} of {total} nodes to return"));
+    }
+
     /// Records that a node outside maintenance is no longer Ready, and engages the brake if too many are gone.
     pub(super) fn note_departure(&mut self, id: &NodeId) {
+        let cold_start = self.state.brake.as_ref().filter(|brake| brake.cold_start);
+        if cold_start.is_some_and(|brake| brake.nodes.contains(id)) {
+            return;
+        }
+        let awaited = cold_start.map(|brake| brake.nodes.clone()).unwrap_or_default();
         let at = self.at;
         let recent = self.state.departed.iter().filter(|(_, departed)| at.since(**departed) < WINDOW);
         self.state.departed = recent.map(|(node, departed)| (node.clone(), *departed)).collect();
         self.state.departed.insert(id.clone(), at);
-        if let Some(brake) = self.state.brake.as_mut().filter(|brake| !brake.is_over(at)) {
+        if let Some(brake) = self.state.brake.as_mut().filter(|brake| !brake.cold_start && !brake.is_over(at)) {
             brake.nodes.insert(id.clone());
             return;
         }
@@ -23,9 +47,9 @@ impl Edit<'_> {
         }
         let time = self.state.settings.brake_for;
         let until = (time > 0).then(|| at.plus(Duration::from_micros(time)));
-        let nodes: BTreeSet<NodeId> = self.state.departed.keys().cloned().collect();
+        let nodes: BTreeSet<NodeId> = self.state.departed.keys().cloned().chain(awaited).collect();
         let count = nodes.len();
-        self.state.brake = Some(Brake { since: at, until, nodes });
+        self.state.brake = Some(Brake { since: at, until, nodes, cold_start: false, original_since: None });
         self.emit_cluster(|| {
             let until = until.map(|until| format!(" until {until}")).unwrap_or_default();
             format!("the brake engages{until}: {count} nodes vanished within a minute, so nothing is moved off them")
@@ -38,7 +62,7 @@ impl Edit<'_> {
         let Some(brake) = &mut self.state.brake else { return };
         brake.nodes.remove(id);
         let gone = brake.nodes.len();
-        if !too_many(gone, self.ready_nodes()) {
+        if gone == 0 || !brake.cold_start && !too_many(gone, self.ready_nodes()) {
             self.lift_brake("enough nodes are back");
         }
     }

@@ -40,6 +40,10 @@ pub(super) enum Action {
     Rename,
     RemoveStack,
     ReleaseBrake,
+    /// All hosts lose power, and this one boots.
+    ColdStart(&'static str),
+    /// All clocks are stepped by this many seconds, and back.
+    ClockStep(i64),
     Rebalancing(bool),
     Service(&'static str, ServiceAction),
     /// Applies to one of the service's running containers.
@@ -150,6 +154,7 @@ pub(super) fn action() -> impl Strategy<Value = Action> {
     prop_oneof![
         6 => (service(), select(&App::ALL[..]), policy).prop_map(|(service, app, policy)| Action::Apply { service, app, policy }),
         1 => Just(Action::Rename),
+        1 => prop_oneof![node().prop_map(Action::ColdStart), select(&[-7_200, 8_640_000][..]).prop_map(Action::ClockStep)],
         1 => select(&[Action::RemoveStack, Action::ReleaseBrake, Action::Rebalancing(false), Action::Rebalancing(true)][..]),
         4 => (service(), for_service).prop_map(|(service, action)| Action::Service(service, action)),
         3 => (service(), 0..3_usize, for_replica).prop_map(|(service, index, action)| Action::Replica(service, index, action)),
@@ -236,6 +241,17 @@ pub(super) fn perform(simulation: &mut Simulation, action: Action) {
         }
         Action::RemoveStack => _ = simulation.world.apply(Command::RemoveStack { stack: service_id("web").stack }),
         Action::ReleaseBrake => _ = simulation.world.apply(Command::ReleaseBrake),
+        Action::ColdStart(first) => {
+            simulation.world.apply(Command::AwaitNodes { nodes: NODES.map(node_id).into() });
+            NODES.into_iter().for_each(|node| on_node(simulation, node, NodeAction::PowerOff));
+            on_node(simulation, first, NodeAction::PowerOn);
+        }
+        Action::ClockStep(seconds) => {
+            for step in [seconds * 1_000_000, seconds * -1_000_000] {
+                simulation.world.set_clock(step);
+                simulation.world.apply(Command::CorrectTimes { step });
+            }
+        }
         Action::Rebalancing(rebalance) => {
             let settings = Settings { rebalance, ..simulation.world.state.settings.clone() };
             simulation.world.apply(Command::Configure { settings });
