@@ -56,7 +56,7 @@ pub(super) fn decide(state: &ClusterState, service: &Service, last: &Task, next:
         return Restart::Finished;
     }
     let failures = if ran_well(service, last, clock) { 1 } else { last.attempt.saturating_add(1) };
-    let why = original(last);
+    let mut why = original(last);
     if policy.gives_up_after(failures) {
         let gave_up = matches!(last.status.cause, Some(Cause::GaveUp { .. }));
         let cause = Cause::GaveUp { attempts: failures - 1, last: Box::new(why) };
@@ -66,6 +66,12 @@ pub(super) fn decide(state: &ClusterState, service: &Service, last: &Task, next:
     let left = delay.saturating_sub(clock.since_transition(last));
     if left.is_zero() {
         return Restart::Now { attempt: failures };
+    }
+    // The waiting task has no node, and these errors are usually specific to the one that its predecessor had.
+    if let Cause::StartFailed { error: text, .. } | Cause::Impossible { reason: text, .. } = &mut why
+        && let Some(node) = last.node.as_ref().filter(|_| state.nodes.len() > 1)
+    {
+        *text = format!("{text} (on node {node})");
     }
     let until = clock.now.plus(left);
     Restart::After { left, attempt: failures, cause: Cause::Backoff { until, failures, last: Box::new(why) } }

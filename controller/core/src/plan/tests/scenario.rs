@@ -22,6 +22,7 @@
 //! run                                   plans and lets the agents obey until nothing moves
 //! obey                                  lets the agents obey, without a plan
 //! state SLOT STATE [healthy|unhealthy|starting] | fail SLOT [exit=N] | reject SLOT | lease-lost SLOT | complete SLOT
+//! collide SLOT                          its node rejects it, because a subnet collides there
 //! advance DURATION
 //! clock [+|-]DURATION                   the controller's clock is set, or another controller leads, with another clock
 //! clock NODE [+|-]DURATION              how far the node's clock is ahead of the right time
@@ -198,7 +199,7 @@ impl Stage {
             ("clock", [time]) => self.world.set_clock(signed(time)),
             ("clock", [node, time]) => self.world.set_clock_of(node, signed(time)),
             (
-                "state" | "fail" | "reject" | "lease-lost" | "rebooted" | "severed" | "complete",
+                "state" | "fail" | "reject" | "lease-lost" | "collide" | "rebooted" | "severed" | "complete",
                 [slot, options @ ..],
             ) => self.report(verb, slot, options),
             ("addresses", []) => self.addresses(),
@@ -409,6 +410,11 @@ impl Stage {
             "severed" => {
                 let cause = Cause::Stopped { reason: StopReason::Severed };
                 self.world.report(&task, TaskState::Shutdown, Some(cause))
+            }
+            "collide" => {
+                let cause =
+                    Cause::Impossible { what: "its network".to_owned(), reason: "the subnet collides".to_owned() };
+                self.world.report(&task, TaskState::Rejected, Some(cause))
             }
             "complete" => self.world.report(&task, TaskState::Complete, None),
             "reject" => self.world.report(&task, TaskState::Rejected, Some(image())),

@@ -177,6 +177,7 @@ scenarios! {
     sharing_when_draining
     spread
     stop_and_start
+    subnet_collision
     two_writers
     update_stays_even
     volume_abandoned
