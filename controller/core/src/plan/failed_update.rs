@@ -42,9 +42,12 @@ pub(super) fn reconcile(draft: &mut Draft, service: &Arc<Service>, wanted: &Desi
 
 /// Whether the latest spec has only ever failed in the slot.
 fn fails(Draft { state, clock, .. }: &Draft, service: &Service, slot: &Slot) -> bool {
+    // A reboot of the host counts as an attempt too, but says nothing about the spec.
+    let has_crashed = |task: &Arc<Task>| task.spec_version == service.spec_version && stability::has_crashed(task);
     state.newest_task(&service.id, slot).is_some_and(|task| {
         task.desired == Desired::Run
             && is_failing_update(service, task)
+            && state.tasks_in(&service.id, slot).any(has_crashed)
             && stability::failure(state, service, slot, clock).is_some()
             && !stability::has_been_stable(state, service, task, clock)
     })

@@ -18,7 +18,8 @@ use serde::{
 };
 
 use self::{
-    actions::{Action, NodeAction, VolumeAction, action, perform, repair},
+    actions::{Action, NodeAction, Policy, VolumeAction, action, perform, repair},
+    hosts::App,
     simulation::Simulation,
 };
 use super::config;
@@ -81,4 +82,16 @@ fn a_volume_move_waits_for_the_replica_of_the_previous_move() {
         assert!(simulation.world.state.move_of(&"shard-1".parse().unwrap()).is_some());
         repair(&mut simulation);
     }
+}
+
+#[test]
+fn a_cold_start_does_not_put_an_update_on_hold() {
+    let mut simulation = Simulation::new();
+    repair(&mut simulation);
+    let update = Action::Apply { service: "web", app: App::ExitsLate, policy: Policy::StartFirst };
+    for action in [update, Action::ColdStart("c")] {
+        perform(&mut simulation, action);
+        simulation.run(0);
+    }
+    assert!(simulation.world.state.services.values().all(|service| !service.rollout.is_held()));
 }
