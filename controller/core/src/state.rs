@@ -405,12 +405,12 @@ impl ClusterState {
     /// Whether all controllers support [`DATA`]. Until then, each must compute the same state from the log as earlier
     /// releases.
     pub fn tracks_data(&self) -> bool {
-        self.controllers.values().all(|controller| controller.protocol >= DATA)
+        self.controllers_support(DATA)
     }
 
     /// Whether all controllers keep the records of expired certificates, and know logical times.
     pub fn supports_late_renewal(&self) -> bool {
-        self.controllers.values().all(|controller| controller.protocol >= crate::protocol::LATE_RENEWAL)
+        self.controllers_support(crate::protocol::LATE_RENEWAL)
     }
 
     /// When the node's latest certificate expires or expired, if one is recorded.

@@ -25,7 +25,7 @@ pub(super) fn record(
     by: String,
     again: Option<u32>,
 ) -> Result<Option<Record>, Status> {
-    let all_know = state.controllers.values().all(|controller| controller.protocol >= FEATURES);
+    let all_know = state.controllers_support(FEATURES);
     all_know.then(|| Record::new(stack, by, again)).transpose().map_err(unreadable)
 }
 

@@ -22,7 +22,7 @@ pub(super) const CONTAINERS: u32 = 2;
 
 /// Whether every member supports the commands of [`FEATURES`].
 pub(crate) fn all_know_features(state: &ClusterState) -> bool {
-    state.controllers.values().all(|controller| controller.protocol >= FEATURES)
+    state.controllers_support(FEATURES)
 }
 
 /// Fails unless every controller supports `protocol`. A controller cannot continue past an unknown command in the log.

@@ -29,7 +29,7 @@ pub(super) fn reconcile(draft: &mut Draft, service: &Arc<Service>, wanted: &Desi
         && service.spec.canary == 0
         && !service.rollout.canary
         && !service.spec.is_job()
-        && draft.state.controllers.values().all(|controller| controller.protocol >= HELD_FAILURES);
+        && draft.state.controllers_support(HELD_FAILURES);
     if can_hold
         && (is_scaled_away(draft, service, wanted) || must_restart_earlier(draft, service, wanted))
         && !draft.full()

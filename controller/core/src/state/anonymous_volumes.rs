@@ -57,6 +57,6 @@ impl ClusterState {
 
     /// Whether all controllers store [`Service::last_nodes`].
     pub(super) fn records_last_nodes(&self) -> bool {
-        self.controllers.values().all(|controller| controller.protocol >= ANONYMOUS_VOLUMES)
+        self.controllers_support(ANONYMOUS_VOLUMES)
     }
 }

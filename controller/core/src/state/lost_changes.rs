@@ -38,6 +38,6 @@ impl LostChanges {
 impl ClusterState {
     /// Whether all controllers support [`LOST_CHANGES`].
     pub fn records_lost_changes(&self) -> bool {
-        self.controllers.values().all(|controller| controller.protocol >= LOST_CHANGES)
+        self.controllers_support(LOST_CHANGES)
     }
 }

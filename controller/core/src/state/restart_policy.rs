@@ -38,7 +38,7 @@ impl ClusterState {
 
     /// Whether all controllers can record the restarts that agents make without a leader.
     pub(super) fn allows_local_restarts(&self) -> bool {
-        self.controllers.values().all(|controller| controller.protocol >= LOCAL_RESTARTS)
+        self.controllers_support(LOCAL_RESTARTS)
     }
 
     /// Adds the policies by which an agent without a leader restarts its containers. Their changes raise no generation,

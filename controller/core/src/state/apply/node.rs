@@ -326,7 +326,7 @@ impl Edit<'_> {
 
 /// Whether all controllers store a node's disk pressure and a task's OOM kills.
 fn stores_resource_conditions(state: &ClusterState) -> bool {
-    state.controllers.values().all(|controller| controller.protocol >= RESOURCE_CONDITIONS)
+    state.controllers_support(RESOURCE_CONDITIONS)
 }
 
 /// The event for a change in a running task's readiness. A flapping task gets one when that begins and one when it ends.

@@ -22,7 +22,7 @@ impl Edit<'_> {
     /// The rollout state of a service that receives this spec.
     pub(super) fn next_rollout(&self, before: &Service, spec: &ServiceSpec) -> Rollout {
         // Controllers of earlier releases would drop the rollout state, and the replicas of the state would diverge.
-        let all_know = self.state.controllers.values().all(|controller| controller.protocol >= FEATURES);
+        let all_know = self.state.controllers_support(FEATURES);
         if before.removing || !all_know {
             return Rollout::default();
         }
