@@ -64,6 +64,15 @@ need() { command -v "$1" > /dev/null || missing+=("$2"); }
 # Without any the registry client does not start, not even for plain HTTP.
 need_certificates() { [ -e /etc/ssl/certs/ca-certificates.crt ] || missing+=(ca-certificates); }
 
+# For the lab's clock offsets.
+need_faketime() {
+    local directory
+    for directory in "/usr/lib/$(uname -m)-linux-gnu" /usr/lib64 /usr/lib; do
+        [ ! -e "$directory/faketime/libfaketimeMT.so.1" ] || return 0
+    done
+    missing+=(libfaketime)
+}
+
 need_compiler() { command -v cc > /dev/null || missing+=(gcc libc6-dev); }
 
 # With httpd, which Debian's smaller package lacks.

@@ -91,7 +91,7 @@ impl ExternalClients<'_> {
     }
 
     fn ask(&self, host: &str) -> io::Result<()> {
-        match get(self.cluster.host(host).address, self.port, "/") {
+        match get(self.cluster.host(host).address(), self.port, "/") {
             Ok(replica) if replica.starts_with(&format!("{}.", self.service)) => Ok(()),
             other => Err(io::Error::other(format!("through {host}: {other:?}"))),
         }

@@ -2,16 +2,19 @@
 //! directories and cgroup parent, or a small [virtual machine](machine). `deploy/lab` is the interface for users, and
 //! [`cluster`] the one for tests and benchmarks.
 //!
-//! No state is stored that can be queried: `lab.json` only lists the hosts. Whether a host is on, what runs on it and
-//! which hosts are cut off is read from the kernel. A host is started as a user would start it: with the daemons'
-//! environment variables and `rctl cluster init` and `join`.
+//! No state is stored that can be queried: `lab.json` lists the hosts, and files beside it hold changed addresses and
+//! clock offsets. Whether a host is on, what runs on it and which hosts are cut off is read from the kernel. A host is
+//! started as a user would start it: with the package's settings and `rctl cluster init` and `join`.
 //!
 //! A power cut of a namespace does not lose unsynced writes, because this machine's page cache survives. A power cut of
 //! a virtual machine does.
 
+mod address;
 mod bootstrap;
+mod clock;
 pub mod cluster;
 mod host;
+mod hypervisor;
 mod machine;
 mod processes;
 mod reach;
@@ -19,10 +22,12 @@ mod shaping;
 mod switch;
 
 use std::{
+    fmt::Display,
     fs, io,
     net::Ipv4Addr,
     path::{Path, PathBuf},
     process::{Command, Output},
+    str::FromStr,
     time::{Duration, Instant},
 };
 
@@ -33,6 +38,8 @@ use nix::{
 use serde::{Deserialize, Serialize};
 
 pub use self::{
+    address::Address,
+    clock::{Clock, Offset},
     host::{Daemon, Host, PORT, path_with},
     processes::{Process, is_alive},
     shaping::Slowness,
@@ -74,6 +81,20 @@ pub enum Error {
     NoController { host: String, hosts: Vec<String> },
     #[error("{0} is off: deploy/lab start {0}")]
     Off(String),
+    #[error("{0} is on, and its disk is in use: deploy/lab stop {0}")]
+    On(String),
+    #[error("{0} is suspended: deploy/lab resume {0}")]
+    Suspended(String),
+    #[error("{0} has no snapshot: deploy/lab snapshot {0}")]
+    NoSnapshot(String),
+    #[error("{0} is not a host address of the lab's network: use one from 10.77.0.1 to 10.77.0.253")]
+    AddressRange(Ipv4Addr),
+    #[error("{host} is on and has the address {address}: deploy/lab address {host} ADDRESS gives it another")]
+    AddressInUse { host: String, address: Ipv4Addr },
+    #[error("clock offsets need libfaketime: apt-get install libfaketime")]
+    NoFaketime,
+    #[error("{0} is not supported for virtual machines: create the lab without --vm")]
+    NeedsNamespaces(&'static str),
     #[error("a lab has 1 to {MAX_HOSTS} hosts, and 1 to 7 of them, an odd number, have a controller")]
     Size,
     #[error("lab {name:?} has {hosts} hosts, {controllers} of them with a controller: it can grow, but not shrink")]
@@ -217,7 +238,7 @@ impl Lab {
         let path = place.description();
         let text = serde_json::to_string(&size).map_err(|source| Error::unreadable("this", source))?;
         fs::write(&path, text).map_err(Error::io("write", &path))?;
-        Ok(Self::of(place, size))
+        Self::load(place, size)
     }
 
     pub fn open(place: Place) -> Result<Self> {
@@ -228,13 +249,16 @@ impl Lab {
             Err(error) => return Err(Error::io("read", &path)(error)),
         };
         let size = serde_json::from_str(&text).map_err(|source| Error::Description { path, source })?;
-        Ok(Self::of(place, size))
+        Self::load(place, size)
     }
 
-    fn of(place: Place, size: Size) -> Self {
-        let namespace = |number: u8| Host {
+    fn load(place: Place, size: Size) -> Result<Self> {
+        let namespace = |number: u8, address: Address| Host {
             name: format!("h{number}"),
-            address: Ipv4Addr::new(10, 77, 0, number),
+            number,
+            address,
+            clock: Clock(place.data.join(format!("h{number}.clock"))),
+            settings: Vec::new(),
             has_controller: number <= size.controllers,
             data: place.data.join(format!("h{number}")),
             run: place.run.join(format!("h{number}")),
@@ -257,9 +281,13 @@ impl Lab {
             }),
             ..host
         };
-        let host = |number| if size.machines { machine(namespace(number), number) } else { namespace(number) };
-        let hosts = (1..=size.hosts).map(host).collect();
-        Self { place, size, hosts }
+        let host = |number| {
+            let file = place.data.join(format!("h{number}.address"));
+            let host = namespace(number, Address::load(file, Ipv4Addr::new(10, 77, 0, number))?);
+            Ok(if size.machines { machine(host, number) } else { host })
+        };
+        let hosts = (1..=size.hosts).map(host).collect::<Result<_>>()?;
+        Ok(Self { place, size, hosts })
     }
 
     pub fn host(&self, name: &str) -> Result<&Host> {
@@ -296,7 +324,7 @@ impl Lab {
     pub fn rctl_command(&self) -> Result<Command> {
         let program = self.place.bin.join("rctl");
         let mut command = if self.size.machines { self.operator()?.command(program) } else { Command::new(program) };
-        command.envs(self.environment());
+        self.operator_clock().apply_to(command.envs(self.environment()))?;
         Ok(command)
     }
 
@@ -319,6 +347,11 @@ impl Lab {
         Ok(self.switch()?.netns)
     }
 
+    /// The clock of the operator's commands, which stand for those on a user's laptop.
+    pub fn operator_clock(&self) -> Clock {
+        Clock(self.place.data.join("operator.clock"))
+    }
+
     fn switch(&self) -> Result<Switch> {
         Switch::open(&self.place.switch_file())?.ok_or_else(|| Error::NoLab(self.place.name.clone()))
     }
@@ -334,10 +367,11 @@ impl Lab {
         if host.is_on()? {
             return Ok(());
         }
+        self.check_unused(host, host.address())?;
         fs::create_dir_all(&self.place.run).map_err(Error::io("make", &self.place.run))?;
         let switch = Switch::ensure(&self.place.switch_file())?;
         if let Some(machine) = &host.machine {
-            return machine.boot(&switch, host.address);
+            return machine.boot(&switch, host.address());
         }
         for directory in [&host.run, &host.data] {
             fs::create_dir_all(directory).map_err(Error::io("make", directory))?;
@@ -347,7 +381,7 @@ impl Lab {
         mounted.map_err(|error| Error::io("mount a tmpfs on", &host.run)(error.into()))?;
         let file = host.netns_file();
         let netns = Netns::pin(&file).map_err(Error::io("make the network namespace", &file))?;
-        switch.plug(&host.name, host.address, &netns, &file)
+        switch.plug(&host.name, host.number, host.address(), &netns, &file)
     }
 
     /// Boots a host, or starts the missing daemons on one that is on.
@@ -447,6 +481,9 @@ impl Lab {
             Err(error) => note(Err(error)),
         }
         note(remove_tree(&self.place.run));
+        if self.operator_clock().0.exists() || self.hosts.iter().any(|host| host.clock.0.exists()) {
+            note(clock::remove_stale_shared_memory());
+        }
         // The data directory goes last, because a second attempt needs it to know what to remove.
         if left.is_empty() {
             left.extend(remove_tree(&self.place.data).err().map(|error| error.to_string()));
@@ -457,6 +494,21 @@ impl Lab {
         }
         if left.is_empty() { Ok(()) } else { Err(Error::Leftovers(left)) }
     }
+}
+
+/// Parses a file that holds one value. `None` if the file does not exist.
+fn read_value<T: FromStr<Err: ToString>>(path: &Path) -> Result<Option<T>> {
+    let parse = |text: String| text.trim().parse::<T>().map_err(|error| io::Error::other(error.to_string()));
+    match fs::read_to_string(path).and_then(parse) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        value => value.map(Some).map_err(Error::io("read", path)),
+    }
+}
+
+/// Replaces the file atomically, because other processes may be reading it.
+fn write_value(path: &Path, value: impl Display) -> Result<()> {
+    let new = path.with_extension("new");
+    fs::write(&new, format!("{value}\n")).and_then(|()| fs::rename(&new, path)).map_err(Error::io("write", path))
 }
 
 fn unmount_below(directory: &Path) -> Result<()> {

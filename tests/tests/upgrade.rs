@@ -58,7 +58,7 @@ fn use_it(cluster: &TestCluster, port: u16, over: &AtomicBool) -> (usize, Vec<St
             failed.push(format!("scale: {}", scaled.stderr));
         }
         for name in HOSTS {
-            let url = format!("http://{}:{port}/", cluster.host(name).address);
+            let url = format!("http://{}:{port}/", cluster.host(name).address());
             failed.extend(operator.get(&url).err().map(|error| format!("{url}: {error}")));
         }
         count += 1;

@@ -25,7 +25,7 @@ pub fn is_installed() -> bool {
 }
 
 fn url(host: &Host, port: u16) -> String {
-    format!("http://{}:{port}", host.address)
+    format!("http://{}:{port}", host.address())
 }
 
 impl<'a> Etcd<'a> {
@@ -57,7 +57,7 @@ impl<'a> Etcd<'a> {
 
     /// `HOST:PORT` of every member.
     pub fn endpoints(&self) -> Vec<String> {
-        self.cluster.lab.hosts.iter().map(|host| format!("{}:{CLIENTS}", host.address)).collect()
+        self.cluster.lab.hosts.iter().map(|host| format!("{}:{CLIENTS}", host.address())).collect()
     }
 
     /// Uses short timeouts, because a member without a leader blocks a write for seconds and an impatient client

@@ -86,7 +86,7 @@ fn lose_host(cluster: &TestCluster, is_leader: bool, results: &mut [Results; 2])
     let task = cluster.tasks().into_iter().find(|task| task["name"] == "client.1");
     let container = Netns::of(pid(&task.ok_or_else(|| io::Error::other("the client's container is missing"))?))?;
     let mut clients = [
-        Client { netns: cluster.done(cluster.lab.operator()), host: Some(survivor.address), established: Vec::new() },
+        Client { netns: cluster.done(cluster.lab.operator()), host: Some(survivor.address()), established: Vec::new() },
         Client { netns: container, host: None, established: Vec::new() },
     ];
     for client in &mut clients {

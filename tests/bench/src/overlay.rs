@@ -165,7 +165,7 @@ pub fn roster(cluster: &TestCluster) -> Result<[NetworkPath; 3], String> {
         Ok::<_, String>(NetworkPath { from: client.clone(), to: to.clone(), address: (address, PORT).into() })
     };
     let outside = cluster.lab.operator().map_err(|error| error.to_string())?;
-    let through = cluster.lab.hosts[0].address;
+    let through = cluster.lab.hosts[0].address();
     Ok([by_name("server.1")?, by_name("server")?, NetworkPath { from: outside, to, address: (through, PORT).into() }])
 }
 
@@ -173,7 +173,7 @@ pub fn roster(cluster: &TestCluster) -> Result<[NetworkPath; 3], String> {
 pub fn ingress(swarms: &Swarms<'_>, cluster: &TestCluster) -> Result<NetworkPath, String> {
     let to = Netns::of(swarms.behind_port(PORT)?).map_err(|error| format!("a container's network: {error}"))?;
     let from = cluster.lab.operator().map_err(|error| error.to_string())?;
-    let way = NetworkPath { from, to, address: (cluster.lab.hosts[0].address, PORT).into() };
+    let way = NetworkPath { from, to, address: (cluster.lab.hosts[0].address(), PORT).into() };
     wait_for(|| way.connect(1, CUBIC).ok()).ok_or("Swarm's published port does not answer")?;
     Ok(way)
 }

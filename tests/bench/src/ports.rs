@@ -53,7 +53,7 @@ fn cost(programs: &Path, other_ports: &str, rounds: usize) -> Result<[f64; 2], S
     let first = with_children()?;
     let apply = median_of(rounds, || {
         cluster.ok(&["apply", "--detach", "--quiet", &file.to_string_lossy()]);
-        Client::new(&outside, host.address).wait_for_new(1)?;
+        Client::new(&outside, host.address()).wait_for_new(1)?;
         let used = cpu_when_quiet(agent)? - before;
         cluster.ok(&["rm", "bench"]);
         sleep(CLEANUP_TIME);

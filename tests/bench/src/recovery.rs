@@ -62,8 +62,8 @@ fn kill_once(cluster: &TestCluster) -> Result<[f64; 3], String> {
     // The last hosts have no controller, so they learn of the replacement over the network.
     let other = hosts.iter().rfind(|host| host.name != own.name).ok_or("the lab has only one host")?;
     // The killed container is gone by now, so any answer is the replacement's.
-    let on_own_host = replacement.seconds + Client::new(&operator, own.address).wait_for_new(1)?;
-    let through_other = on_own_host + Client::new(&operator, other.address).wait_for_new(1)?;
+    let on_own_host = replacement.seconds + Client::new(&operator, own.address()).wait_for_new(1)?;
+    let through_other = on_own_host + Client::new(&operator, other.address()).wait_for_new(1)?;
     Ok([replacement.seconds, on_own_host, through_other])
 }
 

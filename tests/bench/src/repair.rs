@@ -67,7 +67,7 @@ pub struct Repairs<'a> {
 impl<'a> Repairs<'a> {
     pub fn begin(cluster: &'a TestCluster) -> Self {
         cluster.apply(SPEC);
-        Self { cluster, rng: Rng::seeded(0x5eed), replicas: 1, address: Some(cluster.host(VICTIM).address) }
+        Self { cluster, rng: Rng::seeded(0x5eed), replicas: 1, address: Some(cluster.host(VICTIM).address()) }
     }
 
     /// Triggers the event and returns the recovery time in seconds.
@@ -90,7 +90,7 @@ impl<'a> Repairs<'a> {
             Event::InRouter(script) => drop(run(router(victim)?.command("sh").args(["-c", script]))?),
             Event::OnHost(script) => drop(on_host(script)?),
             Event::NewAddress => {
-                let new = if self.address == Some(OTHER_ADDRESS) { victim.address } else { OTHER_ADDRESS };
+                let new = if self.address == Some(OTHER_ADDRESS) { victim.address() } else { OTHER_ADDRESS };
                 on_host(&format!("ip -4 address flush dev eth0 && ip address add {new}/24 dev eth0"))?;
                 self.address = Some(new);
             }
@@ -112,7 +112,7 @@ impl<'a> Repairs<'a> {
             }
             Event::Joins => {
                 cluster.done(cluster.lab.up(|_| {}));
-                self.address = Some(victim.address);
+                self.address = Some(victim.address());
             }
             Event::Random => return Ok(self.at_random()),
         }
@@ -158,7 +158,7 @@ impl<'a> Repairs<'a> {
         let cluster = self.cluster;
         let outside = cluster.done(cluster.lab.operator());
         let addresses =
-            cluster.lab.hosts.iter().map(|host| if host.name == VICTIM { self.address } else { Some(host.address) });
+            cluster.lab.hosts.iter().map(|host| if host.name == VICTIM { self.address } else { Some(host.address()) });
         for address in addresses.flatten() {
             let connected = outside.within(|| TcpStream::connect_timeout(&(address, PORT).into(), TO_CONNECT));
             connected.map_err(|error| format!("the port of {address}: {error}"))?;

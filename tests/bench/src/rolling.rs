@@ -59,7 +59,7 @@ pub fn swarm(cluster: &TestCluster, replicas: usize, rarer: u32) -> Result<Count
     ];
     swarms.serve("web", &options, &["sh", "-c", SERVE])?;
     let outside = cluster.lab.operator().map_err(|error| error.to_string())?;
-    let answer = || cluster.lab.hosts.iter().try_for_each(|host| request(host.address));
+    let answer = || cluster.lab.hosts.iter().try_for_each(|host| request(host.address()));
     wait_for(|| outside.within(answer).ok()).ok_or("Swarm's published port does not answer")?;
     during(cluster, rarer, || swarms.update("web", 1))
 }
@@ -89,7 +89,7 @@ fn during(
         thread::scope(|scope| {
             for host in &cluster.lab.hosts {
                 for number in 0..CLIENTS {
-                    scope.spawn(move || outside.within(|| client(host.address, began + pace * number / CLIENTS)));
+                    scope.spawn(move || outside.within(|| client(host.address(), began + pace * number / CLIENTS)));
                 }
             }
         });

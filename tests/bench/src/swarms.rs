@@ -59,7 +59,7 @@ impl<'a> Swarms<'a> {
         for (number, host) in cluster.lab.hosts.iter().enumerate().skip(1) {
             let role = if host.has_controller { "manager" } else { "worker" };
             let token = swarms.docker(0, &["swarm", "join-token", "--quiet", role])?;
-            let to = format!("{}:{PORT}", first.address);
+            let to = format!("{}:{PORT}", first.address());
             swarms.docker(number, &["swarm", "join", "--token", token.trim(), &advertise(host), &listen(host), &to])?;
         }
         let id = swarms.docker(0, &["image", "inspect", "--format={{.Id}}", "roster-hello"])?;
@@ -208,11 +208,11 @@ fn let_ingress_forward(host: &Host) -> Result<(), String> {
 }
 
 fn advertise(host: &Host) -> String {
-    format!("--advertise-addr={}", host.address)
+    format!("--advertise-addr={}", host.address())
 }
 
 fn listen(host: &Host) -> String {
-    format!("--listen-addr={}:{PORT}", host.address)
+    format!("--listen-addr={}:{PORT}", host.address())
 }
 
 impl Drop for Swarms<'_> {

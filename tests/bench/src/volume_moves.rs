@@ -162,7 +162,7 @@ impl<'a> Volume<'a> {
     fn rsync(&self) -> Result<(f64, f64)> {
         let directory = tempfile::tempdir()?;
         let _daemon = RsyncDaemon::start(self.other, directory.path())?;
-        let (source, target) = (self.data().join(""), format!("rsync://{}/copy", self.other.address));
+        let (source, target) = (self.data().join(""), format!("rsync://{}/copy", self.other.address()));
         let netns = self.owner.here()?;
         wait::until("rsync to listen", || run(netns.command("rsync").arg(&target)));
         settle();

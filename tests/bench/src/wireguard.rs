@@ -25,7 +25,8 @@ pub fn connect(hosts: [&Host; 2]) -> Result<NetworkPath, String> {
     let ends = [from?, to?];
     let keys = [add_device(&ends[0], ADDRESSES[0])?, add_device(&ends[1], ADDRESSES[1])?];
     for (own, peer) in [(0, 1), (1, 0)] {
-        let (endpoint, allowed) = (format!("{}:{LISTEN_PORT}", hosts[peer].address), format!("{}/32", ADDRESSES[peer]));
+        let (endpoint, allowed) =
+            (format!("{}:{LISTEN_PORT}", hosts[peer].address()), format!("{}/32", ADDRESSES[peer]));
         let settings = ["peer", &keys[peer], "endpoint", &endpoint, "allowed-ips", &allowed];
         run(ends[own].command("wg").args(["set", DEVICE]).args(settings))?;
     }

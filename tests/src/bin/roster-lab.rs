@@ -1,18 +1,19 @@
 //! `deploy/lab`: a whole cluster on one machine, with faults to inject into it.
 
 use std::{
+    net::Ipv4Addr,
     os::unix::process::CommandExt,
     path::PathBuf,
     process::{Command, ExitCode},
 };
 
-use clap::{Parser, Subcommand, ValueEnum};
+use clap::{Args, Parser, Subcommand, ValueEnum};
 use nix::{sys::signal::Signal, unistd::geteuid};
 use roster_tests::{
     cluster::bin,
     lab::{
-        Cut, DEFAULT_CONTROLLERS, DEFAULT_HOSTS, Daemon, Error, Host, Lab, OPERATOR, Place, Result, Size, Slowness,
-        path_with,
+        Cut, DEFAULT_CONTROLLERS, DEFAULT_HOSTS, Daemon, Error, Host, Lab, OPERATOR, Offset, Place, Result, Size,
+        Slowness, path_with,
     },
 };
 
@@ -24,6 +25,10 @@ Examples:
   deploy/lab kill h1 controller     kill -9 of one daemon
   deploy/lab cut h1                 cut h1 off from all others; `cut h1 h2` cuts only between these two
   deploy/lab heal                   end all cuts and slow links
+  deploy/lab address h1 10.77.0.21  a new DHCP lease for h1
+  deploy/lab clock +180d            move all clocks ahead; `clock -2h h1` sets only that of h1
+  deploy/lab suspend h1 h2          pause two hosts; `resume h1 h2` continues them
+  deploy/lab snapshot h1            copy the disk of h1, which is off; `revert h1` restores it
   deploy/lab shell h2               a shell on a host; `shell h2 COMMAND` runs one command there
   deploy/lab up --vm 3              small virtual machines instead of namespaces
   deploy/lab down                   remove everything
@@ -81,6 +86,28 @@ enum Verb {
         #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u8).range(1..=100))]
         loss: Option<u8>,
     },
+    /// Give a host another address, at once if it is on
+    Address {
+        host: String,
+        /// From 10.77.0.1 to 10.77.0.253
+        address: Ipv4Addr,
+    },
+    /// Set clocks ahead or behind; a host's first offset restarts its daemons
+    Clock {
+        /// Offset from this machine's clock, such as +180d, -2h, +5m, +30s or 0
+        #[arg(allow_hyphen_values = true)]
+        offset: Offset,
+        /// Hosts, or `-` for `deploy/lab rctl` and `shell -` [default: all of these]
+        hosts: Vec<String>,
+    },
+    /// Pause all processes of hosts, and drop their packets
+    Suspend(Hosts),
+    /// Continue suspended hosts
+    Resume(Hosts),
+    /// Copy the disks of hosts that are off, replacing their previous snapshots
+    Snapshot(Hosts),
+    /// Replace the disks of hosts that are off with their snapshots
+    Revert(Hosts),
     /// Open a shell or run a command on a host; with `-`, on the lab's network outside any host
     Shell {
         host: String,
@@ -95,6 +122,20 @@ enum Verb {
     },
     /// Print shell code for `eval` that points this shell's rctl at the lab
     Env,
+}
+
+#[derive(Debug, Args)]
+struct Hosts {
+    #[arg(required = true)]
+    hosts: Vec<String>,
+}
+
+impl Hosts {
+    /// Looks up all names first, so that a mistyped one changes nothing.
+    fn for_each(&self, lab: &Lab, action: impl Fn(&Lab, &Host) -> Result<()>) -> Result<()> {
+        let hosts = self.hosts.iter().map(|name| lab.host(name)).collect::<Result<Vec<_>>>()?;
+        hosts.into_iter().try_for_each(|host| action(lab, host))
+    }
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -137,6 +178,9 @@ fn begin(arguments: Arguments) -> Result<()> {
         return up(&lab);
     }
     let lab = Lab::open(place)?;
+    if let Verb::Start { host, .. } | Verb::Stop { host, .. } = &arguments.verb {
+        lab.check_not_suspended(lab.host(host)?)?;
+    }
     match arguments.verb {
         Verb::Up { .. } => unreachable!("handled above"),
         Verb::Down => {
@@ -165,6 +209,17 @@ fn begin(arguments: Arguments) -> Result<()> {
         }
         Verb::Heal => lab.heal(),
         Verb::Slow { host, delay, rate, loss } => slow(&lab, lab.host(&host)?, delay, rate, loss),
+        Verb::Address { host, address } => lab.set_address(lab.host(&host)?, address),
+        Verb::Clock { offset, hosts } if hosts.is_empty() => lab.set_all_clocks(offset),
+        Verb::Clock { offset, hosts } => {
+            let (operator, hosts): (Vec<_>, _) = hosts.into_iter().partition(|name| name == "-");
+            Hosts { hosts }.for_each(&lab, |lab, host| lab.set_clock(host, offset))?;
+            if operator.is_empty() { Ok(()) } else { lab.operator_clock().set(offset) }
+        }
+        Verb::Suspend(hosts) => hosts.for_each(&lab, Lab::suspend),
+        Verb::Resume(hosts) => hosts.for_each(&lab, Lab::resume),
+        Verb::Snapshot(hosts) => hosts.for_each(&lab, Lab::snapshot),
+        Verb::Revert(hosts) => hosts.for_each(&lab, Lab::revert),
         Verb::Shell { host, command } => shell(&lab, &host, &command),
         Verb::Rctl { arguments } => Err(replace_by(lab.rctl_command()?.args(arguments))),
         Verb::Env => {
@@ -182,6 +237,7 @@ fn sudo() -> &'static str {
 }
 
 fn up(lab: &Lab) -> Result<()> {
+    lab.hosts.iter().try_for_each(|host| lab.check_not_suspended(host))?;
     lab.up(|what| println!("{what}"))?;
     status(lab)?;
     let last = lab.hosts.last().map_or("h1", |host| &host.name);
@@ -213,20 +269,22 @@ fn status(lab: &Lab) -> Result<()> {
     let cuts =
         lab.cuts().or_else(|error| if matches!(error, Error::NoLab(_)) { Ok(Vec::new()) } else { Err(error) })?;
     println!(
-        "{:<5} {:<12} {:<6} {:<11} {:<9} {:<11} NETWORK",
-        "HOST", "ADDRESS", "POWER", "CONTROLLER", "AGENT", "PROCESSES"
+        "{:<5} {:<12} {:<10} {:<11} {:<9} {:<11} {:<6} NETWORK",
+        "HOST", "ADDRESS", "POWER", "CONTROLLER", "AGENT", "PROCESSES", "CLOCK"
     );
     for host in &lab.hosts {
         let daemon = |daemon| Ok::<_, Error>(host.pid(daemon)?.map_or("-".to_owned(), |pid| pid.to_string()));
+        let power = if host.is_on()? { "on" } else { "off" };
         let controller = if host.has_controller { daemon(Daemon::Controller)? } else { String::new() };
         println!(
-            "{:<5} {:<12} {:<6} {:<11} {:<9} {:<11} {}",
+            "{:<5} {:<12} {:<10} {:<11} {:<9} {:<11} {:<6} {}",
             host.name,
-            host.address,
-            if host.is_on()? { "on" } else { "off" },
+            host.address(),
+            if lab.is_suspended(host)? { "suspended" } else { power },
             controller,
             daemon(Daemon::Agent)?,
             host.contained()?.len(),
+            host.clock.offset()?.map_or("-".to_owned(), |offset| offset.to_string()),
             network(lab, host, &cuts)?
         );
     }
@@ -267,10 +325,12 @@ fn shell(lab: &Lab, name: &str, words: &[String]) -> Result<()> {
     let mut command = if name == "-" {
         let mut command = lab.operator()?.command(program);
         command.envs(lab.environment()).env("PATH", path_with(&lab.place.bin));
+        lab.operator_clock().apply_to(&mut command)?;
         command
     } else {
         let host = lab.host(name)?;
-        eprintln_on_terminal(&format!("{} is {}; the lab's network is {OPERATOR}/24", host.name, host.address));
+        lab.check_not_suspended(host)?;
+        eprintln_on_terminal(&format!("{} is {}; the lab's network is {OPERATOR}/24", host.name, host.address()));
         host.command(program)?
     };
     Err(replace_by(command.args(arguments)))

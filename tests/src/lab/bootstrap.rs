@@ -42,7 +42,7 @@ impl Lab {
         if !self.is_member(first)? {
             say(&format!("{}: rctl cluster init", first.name));
             self.until(&format!("the controller of {} to answer", first.name), || {
-                self.rctl(first, &["cluster", "init", "--name", &first.name])
+                self.rctl(first, &["cluster", "init"])
             })?;
         }
         if self.size.machines && !self.credentials().exists() {
@@ -57,7 +57,7 @@ impl Lab {
                     if self.is_member(host)? {
                         return Ok(String::new());
                     }
-                    self.rctl(host, &["cluster", "join", &token, "--controller", "--name", &host.name])
+                    self.rctl(host, &["cluster", "join", &token, "--controller"])
                 })?;
             }
         }

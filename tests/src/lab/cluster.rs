@@ -5,6 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
     path::{Path, PathBuf},
     process::{Command, Stdio},
     sync::{
@@ -17,7 +18,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::{Cut, Daemon, Error, Host, Lab, Place, Size};
+use super::{Cut, Daemon, Error, Host, Lab, Offset, Place, Size};
 use crate::{
     cluster::{bin, write_example_image},
     drive::Rctl,
@@ -112,9 +113,16 @@ impl TestCluster {
     /// Like `up`, with the programs in another directory.
     #[track_caller]
     pub fn up_of(hosts: u8, controllers: u8, bin: &Path) -> Self {
+        Self::up_with(hosts, controllers, bin, |_| {})
+    }
+
+    /// Like `up_of`. `prepare` can change the hosts' settings and clocks before any daemon starts.
+    #[track_caller]
+    pub fn up_with(hosts: u8, controllers: u8, bin: &Path, prepare: impl FnOnce(&mut Self)) -> Self {
         let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
         let mut cluster = Self::hosts_of(hosts, controllers, bin);
         cluster.turn = Some(turn);
+        prepare(&mut cluster);
         cluster.found();
         cluster
     }
@@ -207,6 +215,55 @@ impl TestCluster {
     #[track_caller]
     pub fn heal(&self) {
         self.done(self.lab.heal());
+    }
+
+    #[track_caller]
+    pub fn set_address(&self, name: &str, address: Ipv4Addr) {
+        self.done(self.lab.set_address(self.host(name), address));
+    }
+
+    #[track_caller]
+    pub fn set_clock(&self, name: &str, offset: Offset) {
+        self.done(self.lab.set_clock(self.host(name), offset));
+    }
+
+    #[track_caller]
+    pub fn set_all_clocks(&self, offset: Offset) {
+        self.done(self.lab.set_all_clocks(offset));
+    }
+
+    #[track_caller]
+    pub fn suspend(&self, name: &str) {
+        self.done(self.lab.suspend(self.host(name)));
+    }
+
+    #[track_caller]
+    pub fn resume(&self, name: &str) {
+        self.done(self.lab.resume(self.host(name)));
+    }
+
+    #[track_caller]
+    pub fn snapshot(&self, name: &str) {
+        self.done(self.lab.snapshot(self.host(name)));
+    }
+
+    #[track_caller]
+    pub fn revert(&self, name: &str) {
+        self.done(self.lab.revert(self.host(name)));
+    }
+
+    /// Cuts the power of all hosts at once, so that no controller sees a node go Down.
+    pub fn kill_all(&self) {
+        self.in_parallel(Self::kill);
+    }
+
+    /// Runs `action` with every host's name, each on its own thread.
+    pub fn in_parallel(&self, action: impl Fn(&Self, &str) + Sync) {
+        std::thread::scope(|scope| {
+            for host in &self.lab.hosts {
+                scope.spawn(|| action(self, &host.name));
+            }
+        });
     }
 
     /// `rctl cluster status -o json`.

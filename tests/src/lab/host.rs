@@ -25,6 +25,8 @@ use nix::{
 
 use super::{
     ENDING, Error, POLL_INTERVAL, Result,
+    address::Address,
+    clock::Clock,
     machine::Machine,
     processes::{self, PRINT, Process, Seen},
     run, wait_until,
@@ -42,7 +44,11 @@ pub enum Daemon {
 #[derive(Clone, Debug)]
 pub struct Host {
     pub name: String,
-    pub address: Ipv4Addr,
+    pub number: u8,
+    pub address: Address,
+    pub clock: Clock,
+    /// Additional variables, like those of a real host's `roster.env`.
+    pub settings: Vec<(&'static str, OsString)>,
     /// Whether the host runs a controller in addition to the agent.
     pub has_controller: bool,
     /// Directory that survives a reboot.
@@ -76,6 +82,10 @@ impl Daemon {
 }
 
 impl Host {
+    pub fn address(&self) -> Ipv4Addr {
+        self.address.get()
+    }
+
     pub fn netns_file(&self) -> PathBuf {
         self.run.join("netns")
     }
@@ -134,38 +144,38 @@ impl Host {
     }
 
     pub fn peer_address(&self) -> String {
-        format!("{}:{PORT}", self.address)
-    }
-
-    /// A virtual machine also listens on the management link, which the lab's network faults do not affect.
-    fn listen_address(&self) -> String {
-        if self.machine.is_some() { format!("0.0.0.0:{PORT}") } else { self.peer_address() }
+        format!("{}:{PORT}", self.address())
     }
 
     /// The variables that configure Roster's programs for this host, like /etc/roster on a real one. They are set even
     /// on a host without a controller, where `rctl` would otherwise contact this machine's own cluster.
+    ///
+    /// As with the package, the daemons detect their names and addresses.
     pub fn environment(&self) -> Vec<(&'static str, OsString)> {
-        vec![
-            ("ROSTER_NODE", self.name.clone().into()),
+        let socket = OsString::from(format!("unix://{}", self.socket().display()));
+        let mut variables = vec![
             ("ROSTER_DATA_DIR", self.agent_data().into()),
             ("ROSTER_RUN_DIR", self.agent_run().into()),
             ("ROSTER_CGROUP_PARENT", self.cgroup_parent.clone().into()),
             ("XDG_CONFIG_HOME", self.data.join("config").into()),
             ("ROSTER_CONTROLLER_DATA_DIR", self.data.join("controller").into()),
             ("ROSTER_CONTROLLER_SOCKET", self.socket().into()),
-            ("ROSTER_CONTROLLER_LISTEN", self.listen_address().into()),
-            ("ROSTER_CONTROLLER_ADVERTISE", self.peer_address().into()),
-            ("ROSTER_ENDPOINT", format!("unix://{}", self.socket().display()).into()),
-        ]
+            ("ROSTER_CONTROLLER_LISTEN", format!("0.0.0.0:{PORT}").into()),
+            ("ROSTER_CONTROLLER", socket.clone()),
+            ("ROSTER_ENDPOINT", socket),
+        ];
+        variables.extend(self.settings.iter().cloned());
+        variables
     }
 
-    /// Builds a command that runs on this host, with its hostname.
+    /// Builds a command that runs on this host, with its hostname and clock.
     pub fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Result<Command> {
         if let Some(machine) = &self.machine {
             return machine.command(&self.environment(), program.as_ref());
         }
         let mut command = self.here()?.command(program);
         command.envs(self.environment()).env("PATH", path_with(&self.bin));
+        self.clock.apply_to(&mut command)?;
         let name = OsString::from(&self.name);
         // SAFETY: between fork and exec only unshare(2) and sethostname(2) are called, which are async-signal-safe and
         // allocate nothing.
@@ -302,6 +312,18 @@ impl Host {
             }
         }
         Ok(())
+    }
+
+    /// Sends a signal once to every process, including those that are forked in the meantime.
+    pub(super) fn signal_all(&self, signal: Signal) -> Result<()> {
+        let mut signaled = BTreeSet::new();
+        let what = || format!("all processes of {} to get {signal}", self.name);
+        wait_until(what, || {
+            let new: Vec<_> = self.processes()?.into_iter().filter(|process| signaled.insert(process.pid)).collect();
+            new.iter().try_for_each(|process| send(process.pid, signal))?;
+            // Processes that are forked after SIGCONT were never stopped.
+            Ok(new.is_empty() || signal == Signal::SIGCONT)
+        })
     }
 
     /// Sends SIGTERM to the remaining containers and waits briefly, as a shutdown does. Survivors are no error.

@@ -2,7 +2,7 @@
 //!
 //! Partitions and packet loss are rules in one nftables table of the bridge family. The active partitions are read from
 //! the kernel, never stored. A partition drops packets silently, like a broken switch: no host sees its carrier go
-//! down. Deliberately absent: any link to the machine's own network.
+//! down. Deliberately absent: any link to the machine's own network, so broadcasts stay inside the lab too.
 
 use std::{
     io::Write,
@@ -71,7 +71,17 @@ impl Switch {
         }
         let failed = Error::io("make the lab's network namespace at", file);
         let switch = Self { netns: Netns::pin(file).map_err(failed)?, file: file.to_owned() };
-        switch.ip(&["link", "add", BRIDGE, "type", "bridge", "forward_delay", "0"])?;
+        switch.ip(&[
+            "link",
+            "add",
+            BRIDGE,
+            "address",
+            &mac_address(OPERATOR.octets()[3]),
+            "type",
+            "bridge",
+            "forward_delay",
+            "0",
+        ])?;
         switch.ip(&["address", "add", &format!("{OPERATOR}/24"), "dev", BRIDGE])?;
         switch.ip(&["link", "set", BRIDGE, "up"])?;
         switch.nft(RULES)?;
@@ -93,15 +103,12 @@ impl Switch {
     }
 
     /// Connects a host's namespace to the bridge, through a port named after the host.
-    pub(super) fn plug(&self, host: &str, address: Ipv4Addr, netns: &Netns, file: &Path) -> Result<()> {
+    pub(super) fn plug(&self, host: &str, number: u8, address: Ipv4Addr, netns: &Netns, file: &Path) -> Result<()> {
         let file = file.display().to_string();
         self.ip(&["link", "add", host, "type", "veth", "peer", "name", LINK, "netns", &file])?;
         self.ip(&["link", "set", host, "master", BRIDGE, "up"])?;
         run(netns.command("ip").args(["address", "add", &format!("{address}/24"), "dev", LINK]))?;
-        // The MAC address is the same on every boot, like a real card's, because the other hosts cache it.
-        let [_, b, c, d] = address.octets();
-        let card = format!("02:00:00:{b:02x}:{c:02x}:{d:02x}");
-        run(netns.command("ip").args(["link", "set", LINK, "address", &card, "up"]))?;
+        run(netns.command("ip").args(["link", "set", LINK, "address", &mac_address(number), "up"]))?;
         run(netns.command("ip").args(["route", "add", "default", "via", &OPERATOR.to_string()])).map(drop)
     }
 
@@ -125,10 +132,27 @@ impl Switch {
         if self.has_port(host)? { self.ip(&["link", "delete", host]) } else { Ok(()) }
     }
 
+    /// Removes the host's port from the bridge. The host's link keeps its carrier.
+    pub(super) fn detach(&self, host: &str) -> Result<()> {
+        self.ip(&["link", "set", host, "nomaster"])
+    }
+
+    pub(super) fn attach(&self, host: &str) -> Result<()> {
+        self.ip(&["link", "set", host, "master", BRIDGE])
+    }
+
+    pub(super) fn is_detached(&self, host: &str) -> Result<bool> {
+        Ok(self.port(host)?.is_some_and(|port| port["master"].is_null()))
+    }
+
     fn has_port(&self, host: &str) -> Result<bool> {
+        Ok(self.port(host)?.is_some())
+    }
+
+    fn port(&self, host: &str) -> Result<Option<Value>> {
         let links = run(self.netns.command("ip").args(["-j", "link", "show"]))?;
         let links: Vec<Value> = serde_json::from_str(&links).map_err(|error| Error::unreadable("ip", error))?;
-        Ok(links.iter().any(|link| link["ifname"] == host))
+        Ok(links.into_iter().find(|link| link["ifname"] == host))
     }
 
     pub(super) fn cut(&self, cut: &Cut) -> Result<()> {
@@ -170,6 +194,11 @@ impl Switch {
     pub(crate) fn nft(&self, rules: &str) -> Result<()> {
         run_with(self.netns.command("nft").args(["-f", "-"]), rules)
     }
+}
+
+/// A MAC address never changes, like a real card's, because the other hosts cache it.
+fn mac_address(number: u8) -> String {
+    format!("02:00:00:4d:00:{number:02x}")
 }
 
 fn run_with(command: &mut Command, input: &str) -> Result<()> {

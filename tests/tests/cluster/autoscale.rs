@@ -35,7 +35,7 @@ impl Load {
     /// Sends load from the operator's namespace on the hosts' network.
     fn on(cluster: &TestCluster, host: &str, rate: u32, seconds: u32) -> Self {
         let mut command = cluster.done(cluster.lab.operator()).command(bin("roster-load"));
-        command.arg(format!("http://{}:8080/", cluster.host(host).address));
+        command.arg(format!("http://{}:8080/", cluster.host(host).address()));
         command.args(["--rate", &rate.to_string(), "--for", &format!("{seconds}s")]);
         Self::begin(command)
     }

@@ -67,7 +67,7 @@ fn after_a_power_failure_new_connections_succeed_and_established_ones_are_reset(
     let virtual_ip =
         wait::until("the service's name", || dns.ask("web").ok().and_then(|all| all.first().copied()).ok_or(()));
     let clients = [
-        (cluster.done(cluster.lab.operator()), SocketAddr::from((cluster.host("h1").address, PORT))),
+        (cluster.done(cluster.lab.operator()), SocketAddr::from((cluster.host("h1").address(), PORT))),
         (netns("h1"), SocketAddr::from((virtual_ip, PORT))),
     ];
     let connect_to = |host: &str| {
@@ -115,7 +115,7 @@ fn a_host_that_reboots_without_a_leader_gets_no_connections_until_its_replica_ru
     let cluster = TestCluster::up(2, 1);
     cluster.apply(&SHOP.replace("9000:9000", "8080:8080").replace("replicas: 3", "replicas: 2"));
     let outside = cluster.done(cluster.lab.operator());
-    let ask = |host| outside.within(|| get(cluster.host(host).address, 8080, "/"));
+    let ask = |host| outside.within(|| get(cluster.host(host).address(), 8080, "/"));
     let responders = |host| (0..6).map(|_| ask(host)).collect::<io::Result<BTreeSet<_>>>();
     let until_both_respond = |host| {
         wait::until("both replicas to respond", || match responders(host) {

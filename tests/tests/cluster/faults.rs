@@ -28,7 +28,7 @@ const HOSTS: [&str; 3] = ["h1", "h2", "h3"];
 
 /// Whether the host responds to a client on the network. The timeout is short, because packets may be dropped.
 fn answers(cluster: &TestCluster, host: &str) -> bool {
-    asked(&cluster.done(cluster.lab.operator()), &cluster.host(host).address.to_string())
+    asked(&cluster.done(cluster.lab.operator()), &cluster.host(host).address().to_string())
 }
 
 /// The same check from the host itself.

@@ -65,7 +65,7 @@ fn every_host_routes_to_every_replica() {
     // The replica sees an external client's own address, whichever host received the request.
     let stranger = cluster.done(cluster.lab.operator());
     for host in all {
-        let url = format!("http://{}{PATH}", cluster.host(host).address);
+        let url = format!("http://{}{PATH}", cluster.host(host).address());
         let mut seen = BTreeSet::new();
         wait::until(&format!("{host} to lead to both replicas"), || {
             seen.insert(stranger.get(&url)?);
@@ -134,7 +134,7 @@ fn a_host_joins_the_tunnel_with_a_late_address_and_behind_nat() {
         let log = h2.log(Daemon::Agent).split_off(logged);
         if log.contains("no session with a controller") { Ok(()) } else { Err(log) }
     });
-    shell(&netns, &format!("ip address add {}/24 dev eth0; ip route add default via {OPERATOR}", h2.address));
+    shell(&netns, &format!("ip address add {}/24 dev eth0; ip route add default via {OPERATOR}", h2.address()));
     both_hosts_reach_each_other(&cluster);
 
     // The lab's gateway maps 203.0.113.N to 10.77.0.N.
@@ -285,7 +285,7 @@ fn hosts_with_two_interfaces_use_the_one_that_leads_to_the_cluster() {
     let start_controller = |name: &str, advertise: Option<&str>| {
         let host = cluster.host(name);
         let mut command = cluster.done(host.command(host.bin.join("roster-controller")));
-        command.args(["--wait", "--listen=0.0.0.0:7640"]).env_remove("ROSTER_CONTROLLER_ADVERTISE");
+        command.arg("--wait");
         command.args(advertise.map(|address| format!("--advertise={address}")));
         let log = File::create(host.log_file(Daemon::Controller)).expect("a log file");
         let mut child = command.stderr(log).spawn().expect("the controller starts");

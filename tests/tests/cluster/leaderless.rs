@@ -50,7 +50,7 @@ fn until_starts(cluster: &TestCluster, count: usize) {
     let outside = cluster.done(cluster.lab.operator());
     for port in [8080, 8081] {
         wait::until(&format!("start {count} at port {port}"), || {
-            match outside.within(|| get(cluster.host("h3").address, port, "/starts")) {
+            match outside.within(|| get(cluster.host("h3").address(), port, "/starts")) {
                 Ok(text) if text.matches("started").count() == count => Ok(()),
                 other => Err(other),
             }
@@ -71,7 +71,7 @@ fn containers_are_restarted_without_a_leader_except_after_a_reboot() {
     remove("ready");
     let outside = cluster.done(cluster.lab.operator());
     wait::until("h2 to stop routing to it", || {
-        outside.within(|| get(cluster.host("h2").address, 8080, "/starts")).map_or(Ok(()), Err)
+        outside.within(|| get(cluster.host("h2").address(), 8080, "/starts")).map_or(Ok(()), Err)
     });
     assert!(is_alive(pid(&web)));
     remove("well");

@@ -224,14 +224,9 @@ fn a_spare_takes_the_place_of_a_dead_controller() {
 fn a_controller_with_another_address_is_found_again() {
     let mut cluster = TestCluster::up(3, 3);
     cluster.signal("h3", Daemon::Controller, Signal::SIGKILL);
-    let old = cluster.host("h3").address;
     let new = std::net::Ipv4Addr::new(10, 77, 0, 103);
-    // Delete first, because deleting a primary address also deletes its secondary addresses.
-    for words in [["del", &format!("{old}/24")], ["add", &format!("{new}/24")]] {
-        let mut ip = cluster.done(cluster.host("h3").command("ip"));
-        cluster.done(roster_tests::lab::run(ip.arg("address").args(words).args(["dev", roster_tests::lab::LINK])));
-    }
-    cluster.lab.hosts[2].address = new;
+    cluster.set_address("h3", new);
+    cluster.lab.hosts[2].settings.push(("ROSTER_CONTROLLER_ADVERTISE", format!("{new}:7640").into()));
     cluster.start_daemon("h3", Daemon::Controller);
     wait::until("h3 to be found at its new address", || {
         let h3 = controller(&cluster, "h3");

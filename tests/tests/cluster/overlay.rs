@@ -132,7 +132,7 @@ fn connections_are_spread_over_all_hosts(cluster: &TestCluster) {
     assert!(answers.len() == 6 && answers.values().all(|count| (60..=140).contains(count)), "{answers:?}");
 
     let stranger = cluster.done(cluster.lab.operator());
-    let ask = |host: &str| get(cluster.host(host).address, 8082, "/").expect("it answers");
+    let ask = |host: &str| get(cluster.host(host).address(), 8082, "/").expect("it answers");
     let met: BTreeSet<String> = stranger.within(|| HOSTS.iter().cycle().take(12).map(|host| ask(host)).collect());
     assert_eq!(met.len(), 1, "one client stays with one replica through every host");
 }
@@ -148,7 +148,7 @@ fn the_client_address_is_preserved_with_any_rp_filter(cluster: &TestCluster) {
             cluster.done(run(cluster.done(cluster.host(host).command("sysctl")).args(["-qw", &setting])));
         }
         for host in HOSTS {
-            let address = cluster.host(host).address;
+            let address = cluster.host(host).address();
             assert_eq!(stranger.within(|| who(address, 8083)), format!("one.1 {OPERATOR}"), "{host}, {filter}");
             let client = stranger.within(|| UdpSocket::bind("0.0.0.0:0")).expect("a port");
             client.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
@@ -163,7 +163,7 @@ fn the_client_address_is_preserved_with_any_rp_filter(cluster: &TestCluster) {
 }
 
 fn hairpin_connections_work(cluster: &TestCluster) {
-    let all = HOSTS.map(|host| cluster.host(host).address);
+    let all = HOSTS.map(|host| cluster.host(host).address());
     let one = container(cluster, "one.1");
     let address = address_of(&one, "one");
     let answers = one.within(|| {
@@ -187,7 +187,7 @@ fn idle_connections_last_for_days(cluster: &TestCluster) {
     let to = address_of(&client, "web");
     let stranger = cluster.done(cluster.lab.operator());
     for (from, to, port, on) in
-        [(client, to, 8080, router), (stranger, host.address, 8080, cluster.done(cluster.host("h3").here()))]
+        [(client, to, 8080, router), (stranger, host.address(), 8080, cluster.done(cluster.host("h3").here()))]
     {
         let idle = from.within(|| TcpStream::connect((to, port))).expect("it answers");
         // Earlier connections may have used the same port.
@@ -231,7 +231,7 @@ fn a_udp_client_finds_the_next_replica(cluster: &TestCluster) {
         server
     };
     let client = cluster.done(cluster.lab.operator()).within(|| UdpSocket::bind("0.0.0.0:0")).expect("a port");
-    let through = (cluster.host("h1").address, 5300);
+    let through = (cluster.host("h1").address(), 5300);
     let arrives = |server: &UdpSocket| {
         client.send_to(b"?", through).map_err(|error| error.to_string())?;
         server.recv_from(&mut [0; 8]).map(drop).map_err(|error| error.to_string())
@@ -255,7 +255,7 @@ fn a_udp_client_finds_the_next_replica(cluster: &TestCluster) {
 /// Requests go through a host that runs none of the service's replicas.
 fn no_connection_is_cut_by_a_restart(cluster: &TestCluster) {
     let stranger = cluster.done(cluster.lab.operator());
-    let through = cluster.host("h1").address;
+    let through = cluster.host("h1").address();
     let before: BTreeSet<u32> = careful(cluster);
     throughout("a restart", &[(&stranger, &|| get(through, 8081, "/").map(drop))], || {
         thread::scope(|scope| {
@@ -279,7 +279,7 @@ fn careful(cluster: &TestCluster) -> BTreeSet<u32> {
 fn no_connection_fails_without_daemons(cluster: &TestCluster) {
     let stranger = cluster.done(cluster.lab.operator());
     let inside = container(cluster, "web.1");
-    let through = cluster.host("h1").address;
+    let through = cluster.host("h1").address();
     let outside: Ask<'_> = &|| get(through, 8081, "/").map(drop);
     let names = DnsClient::within(&inside).expect("a socket");
     let by_name: Ask<'_> = &|| {
@@ -382,7 +382,8 @@ fn a_port_in_host_mode_answers_on_its_own_host_alone(cluster: &TestCluster) {
          deploy: {placement: {constraints: [node.hostname == h2]}}}\n",
     );
     let stranger = cluster.done(cluster.lab.operator());
-    let ask = |host, port| stranger.within(|| get(cluster.host(host).address, port, "/")).map_err(|error| error.kind());
+    let ask =
+        |host, port| stranger.within(|| get(cluster.host(host).address(), port, "/")).map_err(|error| error.kind());
     wait::until("another host to know of it", || ask("h1", 8091));
     assert_eq!(ask("h2", 8090).as_deref(), Ok("clerk.1"));
     assert_eq!(ask("h1", 8090), Err(io::ErrorKind::ConnectionRefused));
@@ -396,18 +397,18 @@ fn the_tunnel_moves_to_another_port(cluster: &TestCluster) {
             let sockets = cluster.done(run(cluster.done(host.command("ss")).arg("-uln")));
             if sockets.contains(":7650 ") && !sockets.contains(":7640 ") { Ok(()) } else { Err(sockets) }
         });
-        wait::until("a replica on another host to answer", || stranger.within(|| get(host.address, 8083, "/")));
+        wait::until("a replica on another host to answer", || stranger.within(|| get(host.address(), 8083, "/")));
     }
 }
 
 fn a_host_with_a_new_address_keeps_its_containers(cluster: &TestCluster) {
     let replica = || cluster.tasks().iter().find(|task| task["name"] == "one.1" && is_running(task)).map(pid);
     let (host, before) = (cluster.host("h3"), replica());
-    let change = format!("ip address del {}/24 dev eth0 && ip address add 10.77.0.99/24 dev eth0", host.address);
+    let change = format!("ip address del {}/24 dev eth0 && ip address add 10.77.0.99/24 dev eth0", host.address());
     cluster.done(run(cluster.done(host.command("sh")).args(["-c", &change])));
     let stranger = cluster.done(cluster.lab.operator());
     wait::until("it to be reached through another host", || {
-        stranger.within(|| get(cluster.host("h1").address, 8083, "/"))
+        stranger.within(|| get(cluster.host("h1").address(), 8083, "/"))
     });
     assert_eq!(replica(), before);
 }

@@ -96,7 +96,7 @@ fn traefik_routes_to_the_replicas_on_all_hosts() {
 "
     ));
     let proxy = pid(cluster.tasks().iter().find(|task| task["service"] == "proxy").unwrap());
-    let (operator, address) = (cluster.lab.operator().unwrap(), cluster.host("h1").address);
+    let (operator, address) = (cluster.lab.operator().unwrap(), cluster.host("h1").address());
     let until_all_respond = |service: &str, replicas: usize| {
         let mut seen = BTreeSet::new();
         wait::until("every replica to respond", || {

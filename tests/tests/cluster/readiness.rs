@@ -32,7 +32,7 @@ fn until_served_by(cluster: &TestCluster, replicas: &[&str]) {
     let expected: BTreeSet<String> = replicas.iter().map(ToString::to_string).collect();
     let is_expected = |seen: BTreeSet<String>| if seen == expected { Ok(()) } else { Err(seen) };
     for host in HOSTS {
-        let ask = || get(cluster.host(host).address, 8080, "/").ok();
+        let ask = || get(cluster.host(host).address(), 8080, "/").ok();
         wait::until(host, || is_expected(client.within(|| (0..12).filter_map(|_| ask()).collect())));
     }
     for from in ["web.1", "web.2"] {

@@ -215,7 +215,7 @@ fn a_full_disk_or_a_closed_port_fails_the_move_and_leaves_the_service_running() 
 
     let firewall = |rules: &str| cluster.done(lab::run(cluster.done(cluster.host("h3").command("nft")).arg(rules)));
     firewall("table inet firewall { chain input { type filter hook input priority 0; tcp dport 7641 drop; }; }");
-    assert_refused(&cluster, &to_h3, &format!("allow TCP connections to {}:7641", cluster.host("h3").address));
+    assert_refused(&cluster, &to_h3, &format!("allow TCP connections to {}:7641", cluster.host("h3").address()));
     until_only_on(&cluster, "h2");
     firewall("delete table inet firewall");
     assert_eq!(id(&cluster.tasks()[0]), task);

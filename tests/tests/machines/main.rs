@@ -58,7 +58,7 @@ fn inside(cluster: &TestCluster, host: &str, script: &str) -> String {
 fn every_replica_answers_through_every_host(cluster: &TestCluster) {
     let operator = cluster.done(cluster.lab.operator());
     for host in &cluster.lab.hosts {
-        let (url, mut answers) = (format!("http://{}:8080/?{CANARY}", host.address), BTreeSet::new());
+        let (url, mut answers) = (format!("http://{}:8080/?{CANARY}", host.address()), BTreeSet::new());
         wait::until(&format!("all replicas to answer at {url}"), || {
             answers.insert(operator.get(&url)?);
             if answers.len() == 3 { Ok(()) } else { Err(format!("{answers:?}")) }

@@ -1,10 +1,15 @@
 //! Tests of the lab itself: hosts reach each other, faults take effect, and a power cut leaves nothing.
 
-use std::process::{Command, Stdio};
+use std::{
+    fs,
+    io::{BufRead, BufReader, Write},
+    process::{Command, Stdio},
+    time::UNIX_EPOCH,
+};
 
 use roster_tests::{
     cluster::{bin, repository},
-    lab::{Cut, Daemon, OPERATOR, Slowness, cluster::TestCluster},
+    lab::{Cut, Daemon, Error, Lab, OPERATOR, Offset, Slowness, cluster::TestCluster},
     wait,
 };
 
@@ -12,8 +17,8 @@ use roster_tests::{
 fn serve(cluster: &TestCluster, name: &str) {
     let host = cluster.host(name);
     let directory = host.data.join("www");
-    std::fs::create_dir_all(&directory).expect("the directory is ours");
-    std::fs::write(directory.join("index.html"), name).expect("the directory is ours");
+    fs::create_dir_all(&directory).expect("the directory is ours");
+    fs::write(directory.join("index.html"), name).expect("the directory is ours");
     let mut command = cluster.done(host.command("busybox"));
     let started = command.args(["httpd", "-f", "-p", "80", "-h"]).arg(&directory).stdin(Stdio::null()).spawn();
     let mut child = started.expect("busybox is there");
@@ -23,7 +28,7 @@ fn serve(cluster: &TestCluster, name: &str) {
 
 /// Whether one host reaches another. A partition drops packets, so a failure shows as a timeout.
 fn reaches(cluster: &TestCluster, from: &str, to: &str) -> bool {
-    let url = format!("http://{}/", cluster.host(to).address);
+    let url = format!("http://{}/", cluster.host(to).address());
     let mut command = cluster.done(cluster.host(from).command("curl"));
     let output = command.args(["--silent", "--max-time", "1", &url]).output().expect("curl is there");
     output.status.success() && output.stdout == to.as_bytes()
@@ -50,11 +55,11 @@ fn cuts_take_effect_and_heal() {
     cuts.sort();
     assert_eq!(cuts, [Cut::FromAll("h3".to_owned()), Cut::Between("h1".to_owned(), "h2".to_owned())]);
     let operator = cluster.done(cluster.lab.operator());
-    assert!(operator.get(&format!("http://{}/", cluster.host("h3").address)).is_err(), "h3 is cut off from all");
+    assert!(operator.get(&format!("http://{}/", cluster.host("h3").address())).is_err(), "h3 is cut off from all");
 
     cluster.heal();
     assert_eq!(seen(&cluster), [true; 4]);
-    assert_eq!(operator.get(&format!("http://{}/", cluster.host("h3").address)).as_deref(), Ok("h3"));
+    assert_eq!(operator.get(&format!("http://{}/", cluster.host("h3").address())).as_deref(), Ok("h3"));
     cluster.down();
 }
 
@@ -64,9 +69,9 @@ fn slowness_is_of_one_host_and_ends() {
     serve(&cluster, "h1");
     let host = cluster.host("h1");
     let big = host.data.join("www/big");
-    std::fs::write(&big, vec![b'x'; 200_000]).expect("the directory is ours");
+    fs::write(&big, vec![b'x'; 200_000]).expect("the directory is ours");
     let fetch = || {
-        let url = format!("http://{}/big", host.address);
+        let url = format!("http://{}/big", host.address());
         let mut command = cluster.done(cluster.host("h2").command("curl"));
         let output = command.args(["--silent", "--max-time", "20", "--write-out", "%{time_total}", "-o", "/dev/null"]);
         let output = output.arg(&url).output().expect("curl is there");
@@ -120,7 +125,7 @@ fn a_power_cut_ends_every_process_and_a_boot_brings_the_address_back() {
     serve(&cluster, "h1");
     serve(&cluster, "h2");
     let host = cluster.host("h1");
-    std::fs::write(host.run.join("of-this-boot"), "").expect("the directory is ours");
+    fs::write(host.run.join("of-this-boot"), "").expect("the directory is ours");
     assert!(!cluster.done(host.processes()).is_empty());
     cluster.kill("h1");
     assert!(!cluster.done(host.is_on()));
@@ -134,9 +139,7 @@ fn a_power_cut_ends_every_process_and_a_boot_brings_the_address_back() {
     serve(&cluster, "h1");
     // The other host retries ARP only once per second, as it did while this one was off.
     for (from, to) in [("h2", "h1"), ("h1", "h2")] {
-        wait::until(&format!("{from} to reach {to}"), || {
-            reaches(&cluster, from, to).then_some(()).ok_or("it does not")
-        });
+        until_reaches(&cluster, from, to);
     }
     assert!(!host.run.join("of-this-boot").exists());
     cluster.down();
@@ -150,6 +153,92 @@ fn hosts_bear_their_names_and_see_the_operator() {
     assert_eq!(text.trim(), "h1");
     let mut ping = cluster.done(host.command("busybox"));
     cluster.done(roster_tests::lab::run(ping.args(["ping", "-c1", "-W2", &OPERATOR.to_string()])));
+    cluster.down();
+}
+
+#[track_caller]
+fn until_reaches(cluster: &TestCluster, from: &str, to: &str) {
+    wait::until(&format!("{from} to reach {to}"), || reaches(cluster, from, to).then_some(()).ok_or("it does not"));
+}
+
+#[test]
+fn addresses_are_swapped_but_never_shared() {
+    let cluster = TestCluster::hosts(2, 1);
+    let (lab, h1, h2) = (&cluster.lab, cluster.host("h1"), cluster.host("h2"));
+    let (first, second) = (h1.address(), h2.address());
+    serve(&cluster, "h1");
+    assert!(matches!(lab.set_address(h1, second), Err(Error::AddressInUse { .. })));
+    for address in [OPERATOR, [10, 77, 1, 1].into()] {
+        assert!(matches!(lab.set_address(h1, address), Err(Error::AddressRange(_))));
+    }
+    cluster.kill("h2");
+    cluster.set_address("h1", second);
+    assert!(matches!(lab.switch_on(h2), Err(Error::AddressInUse { .. })));
+    cluster.set_address("h2", first);
+    cluster.done(lab.switch_on(h2));
+    until_reaches(&cluster, "h2", "h1");
+    assert_eq!(cluster.done(Lab::open(lab.place.clone())).hosts[0].address(), second);
+    cluster.down();
+}
+
+#[test]
+fn a_clock_offset_reaches_the_running_processes_of_one_host() {
+    let cluster = TestCluster::hosts(2, 1);
+    cluster.set_clock("h1", Offset::ZERO);
+    let mut perl = cluster.done(cluster.host("h1").command("perl"));
+    // Prints the time for each line of input.
+    perl.args(["-nle", "$| = 1; print time"]);
+    let mut perl = perl.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(perl.stdout.take().unwrap()).lines();
+    let now = || UNIX_EPOCH.elapsed().unwrap().as_secs().cast_signed();
+    for (offset, seconds) in [("+180d", 180 * 86400), ("-2h", -7200), ("90s", 90), ("0", 0)] {
+        cluster.set_clock("h1", offset.parse().unwrap());
+        // A coarse clock may still show the previous second.
+        let before = now() - 1;
+        writeln!(perl.stdin.as_ref().unwrap()).unwrap();
+        let shown: i64 = lines.next().unwrap().unwrap().parse().unwrap();
+        assert!((before..=now()).contains(&(shown - seconds)), "{offset}: {shown}");
+    }
+    perl.wait().unwrap();
+    assert!(cluster.done(cluster.host("h2").command("true")).get_envs().all(|(name, _)| name != "LD_PRELOAD"));
+    for text in ["", "d", "5", "+1y", "1.5h", "99999999999999d"] {
+        assert!(text.parse::<Offset>().is_err(), "{text}");
+    }
+    cluster.down();
+}
+
+#[test]
+fn a_suspended_host_neither_runs_nor_answers() {
+    let cluster = TestCluster::hosts(2, 1);
+    serve(&cluster, "h1");
+    let host = cluster.host("h1");
+    cluster.suspend("h1");
+    cluster.heal();
+    assert!(cluster.done(cluster.lab.is_suspended(host)));
+    assert!(!reaches(&cluster, "h1", "h1"), "its server still runs");
+    let mut ping = cluster.done(cluster.host("h2").command("busybox"));
+    assert!(roster_tests::lab::run(ping.args(["ping", "-c1", "-W1", &host.address().to_string()])).is_err());
+    cluster.resume("h1");
+    until_reaches(&cluster, "h2", "h1");
+    cluster.suspend("h1");
+    cluster.down();
+}
+
+#[test]
+fn a_disk_is_reverted_to_its_latest_snapshot() {
+    let cluster = TestCluster::hosts(1, 1);
+    let host = cluster.host("h1");
+    assert!(matches!(cluster.lab.snapshot(host), Err(Error::On(_))));
+    cluster.kill("h1");
+    assert!(matches!(cluster.lab.revert(host), Err(Error::NoSnapshot(_))));
+    cluster.snapshot("h1");
+    fs::write(host.data.join("before"), "").unwrap();
+    cluster.snapshot("h1");
+    for _ in 0..2 {
+        fs::rename(host.data.join("before"), host.data.join("after")).unwrap();
+        cluster.revert("h1");
+        assert!(host.data.join("before").exists() && !host.data.join("after").exists());
+    }
     cluster.down();
 }
 

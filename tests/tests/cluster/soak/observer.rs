@@ -112,7 +112,7 @@ impl<'a> Observer<'a> {
         }
         let client = self.cluster.done(self.cluster.lab.operator());
         for host in &self.cluster.lab.hosts {
-            answering_slot(&client, host.address, version).map_err(|error| format!("{}: {error}", host.name))?;
+            answering_slot(&client, host.address(), version).map_err(|error| format!("{}: {error}", host.name))?;
         }
         Ok(())
     }
