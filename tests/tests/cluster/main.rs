@@ -14,6 +14,7 @@ mod hosts;
 mod images_direct;
 mod images_shared;
 mod jobs;
+mod lab_vms;
 mod leaderless;
 mod linearizable;
 mod membership;

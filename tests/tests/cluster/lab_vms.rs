@@ -1,0 +1,28 @@
+//! What happens to VMs in a lab: new addresses, long breaks, wrong clocks, snapshots and cold starts.
+//!
+//! `tests/run` runs those that `.config/nextest.toml` selects, and `tests/run --all lab_vms::` all of them.
+
+/// Declares two tests for each function, which takes the number of controllers.
+macro_rules! with_one_and_three_controllers {
+    ($($test:ident),+ $(,)?) => {$(
+        mod $test {
+            #[test]
+            fn one_controller() {
+                super::$test(1);
+            }
+
+            #[test]
+            fn three_controllers() {
+                super::$test(3);
+            }
+        }
+    )+};
+}
+
+mod addresses;
+mod backups;
+mod clocks;
+mod cold_start;
+mod commands;
+mod shop;
+mod snapshots;
