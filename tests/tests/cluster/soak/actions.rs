@@ -5,7 +5,7 @@ use std::{fs, time::Duration};
 use nix::sys::signal::Signal;
 use roster_tests::{
     drive::{Rctl, is_running, pid},
-    lab::{Daemon, cluster::TestCluster, is_alive},
+    lab::{Daemon, Offset, cluster::TestCluster, is_alive},
     rng::Rng,
     wait,
 };
@@ -14,7 +14,7 @@ use serde_json::Value;
 use super::{
     application::{Behavior, REPLICAS, write_project},
     commands::{TIMEOUT, attempt, list, remove_stacks, retry, stacks, until_listed, until_service},
-    faults,
+    faults, hypervisor,
     observer::{Observer, in_background, served_slot},
 };
 use crate::{
@@ -49,6 +49,11 @@ pub(super) enum Action {
     Rename,
     Prune,
     Restore,
+    NewAddress,
+    ClockStep,
+    Suspend,
+    LongBreak,
+    Revert,
 }
 
 impl Action {
@@ -62,6 +67,7 @@ impl Action {
         all.extend(NEVER_UP.map(Self::FailedUpdate));
         all.extend([Self::CrashLoop, Self::UnhealthyOnOneNode, Self::DependencyDown, Self::Kill, Self::Scale]);
         all.extend([Self::Drain, Self::MoveVolume, Self::Rename, Self::Prune, Self::Restore, Self::KillWithoutLeader]);
+        all.extend([Self::NewAddress, Self::ClockStep, Self::Suspend, Self::LongBreak, Self::Revert]);
         all
     }
 }
@@ -110,6 +116,16 @@ impl<'a> Soak<'a> {
             Action::Rename => self.rename_writer(),
             Action::Prune => self.prune(),
             Action::Restore => self.restore(),
+            Action::NewAddress => hypervisor::change_address(self.cluster, &mut self.rng),
+            Action::ClockStep => hypervisor::step_clock(self.cluster, &mut self.rng),
+            Action::Suspend => hypervisor::suspend_all(self.cluster, &mut self.rng),
+            Action::LongBreak => {
+                hypervisor::long_break(self.cluster, &mut self.rng);
+                self.verify();
+                // The other actions need clocks that agree with the times of containers and files.
+                self.cluster.set_all_clocks(Offset::ZERO);
+            }
+            Action::Revert => self.revert_worker(),
         }
         self.verify();
     }
@@ -310,6 +326,22 @@ impl<'a> Soak<'a> {
         retry(cluster, &["container", "rm", "-f", "-v", "plain"]);
         retry(cluster, &["system", "prune", "--all", "--volumes", "--force"]);
         self.scale(REPLICAS);
+    }
+
+    /// Reverts a host to a snapshot from before an update. It has neither a controller nor the writer's data, which
+    /// would need a manual repair.
+    fn revert_worker(&mut self) {
+        let (cluster, owner) = (self.cluster, owner(self.cluster, VOLUME));
+        let host = &cluster.lab.hosts.iter().find(|host| !host.has_controller && host.name != owner).unwrap().name;
+        eprintln!("    reverting {host}");
+        cluster.kill(host);
+        cluster.snapshot(host);
+        cluster.start(host);
+        self.verify();
+        self.apply_working_version();
+        cluster.kill(host);
+        cluster.revert(host);
+        cluster.start(host);
     }
 
     /// Restores a backup from before a volume move. The writes since the move must survive.
