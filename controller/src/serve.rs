@@ -17,7 +17,7 @@ use tonic::{
 };
 use tower::{
     layer::util::{Identity, Stack},
-    util::{Either, option_layer},
+    util::{Either, MapResponseLayer, option_layer},
 };
 
 use crate::{
@@ -82,7 +82,8 @@ pub(crate) struct Middleware {
     pub(crate) forward: Option<Forward>,
 }
 
-type Layers = Stack<Either<Forward, Identity>, AuthStack>;
+type Layers = Stack<MapResponseLayer<fn(HttpResponse) -> HttpResponse>, Stack<Either<Forward, Identity>, AuthStack>>;
+type HttpResponse = http::Response<tonic::body::Body>;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
@@ -189,6 +190,14 @@ impl Services {
             .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
             .layer(self.ways_in.auth)
             .layer(option_layer(self.ways_in.forward))
+            .layer(MapResponseLayer::new(with_date as _))
             .add_routes(self.routes)
     }
+}
+
+/// Clients compute ages from the `date` header. hyper caches its own, which stands still after the clock is set back.
+fn with_date(mut response: HttpResponse) -> HttpResponse {
+    let date = httpdate::fmt_http_date(std::time::SystemTime::now());
+    response.headers_mut().insert(http::header::DATE, date.parse().expect("a date is visible ASCII"));
+    response
 }
