@@ -102,7 +102,7 @@ pub enum RunError {
     NoPeer(std::path::PathBuf),
     #[error("the controller's identity cannot be used")]
     Tls(#[source] roster_tls::TlsError),
-    #[error("the store failed and the controller stops; containers keep running")]
+    #[error("the controller cannot continue with its store; containers keep running")]
     Store(#[source] Arc<Fault>),
     #[error("cannot continue to serve metrics")]
     Metrics(#[source] std::io::Error),

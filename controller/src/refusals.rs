@@ -1,6 +1,6 @@
 //! Why this controller last refused each member, for status commands. Kept in memory only.
 //!
-//! Callers record only names from certificates that the cluster's CA signed.
+//! Callers record only the names of known nodes, or names from certificates that the cluster's CA signed.
 
 use std::{
     collections::HashMap,

@@ -130,7 +130,7 @@ pub enum Fault {
     #[error("entry {index} of the log has a kind this version does not know; use the version that wrote it")]
     UnknownKind { index: u64 },
     #[error(
-        "the leader knows that this controller had the log up to entry {known}, but it ends at entry {last}: its data directory was replaced by an older one. Remove this controller from the cluster and join it again with an empty data directory"
+        "the leader knows that this controller had the log up to entry {known}, but it ends at entry {last}: its data directory was replaced by an older one, as when a VM is reverted to a snapshot. Run `rctl cluster remove NAME` on another controller. On this host, stop roster-controller, move its data directory (by default /var/lib/roster/controller) away, start it, and run `rctl cluster join TOKEN --controller`"
     )]
     Forgotten { known: u64, last: u64 },
     #[error("raft cannot continue")]

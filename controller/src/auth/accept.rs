@@ -8,7 +8,7 @@ use std::{
 };
 
 use futures::{Stream, StreamExt};
-use roster_tls::{AcceptError, Accepted, Certificate};
+use roster_tls::{AcceptError, Accepted, Certificate, Role};
 use roster_util::error::chain;
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -107,6 +107,7 @@ async fn handshake(
     let Accepted { stream, certificate } = match shaken {
         Ok(Ok(accepted)) => accepted,
         Ok(Err(error)) => {
+            record_clock_difference(cluster, address, &error);
             let ours = error.certificate.as_ref().filter(|der| own.identity().signer_of(der).is_some());
             let ours = ours.and_then(|der| Certificate::read(der).ok());
             log_refused(address, &error, ours.and_then(|certificate| record_refusal(cluster, &certificate)));
@@ -138,6 +139,24 @@ async fn handshake(
     };
     let caller = Caller { who, address: Some(address) };
     Some(AcceptedStream::tls(stream, caller, place, tokio::time::sleep(stays)))
+}
+
+/// A host whose clock is far off rejects this controller's certificate before it presents its own, so only its address
+/// suggests which member it is.
+fn record_clock_difference(cluster: &Cluster, address: SocketAddr, error: &AcceptError) {
+    let alert = error.source.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
+    if alert != Some(&rustls::Error::AlertReceived(rustls::AlertDescription::CertificateExpired)) {
+        return;
+    }
+    let (state, ip) = (cluster.read(), address.ip().to_canonical());
+    let at_address = state.nodes.values().filter(|node| node.description.tunnel.is_some_and(|it| it == ip));
+    for node in at_address.filter(|node| !state.node_is_ready(&node.id)) {
+        let reason = format!(
+            "by the clock of the host at {ip}, the controller's certificate has expired or is not valid yet: compare \
+             `date -u` on both hosts, and correct the wrong clock"
+        );
+        cluster.refusals().record_connection(Role::Agent, node.id.as_str(), reason);
+    }
 }
 
 /// Records and returns why a certificate that the cluster's CA signed is refused, if it is.

@@ -267,7 +267,10 @@ impl ClusterView {
 
     /// The warnings that need an operator's attention.
     fn collect_warnings(&self, status: &wire::ClusterStatus, by_leader: bool, now: Timestamp) -> Vec<String> {
-        let problem = |it: &ControllerView| Some(format!("controller {}: {}", it.name, it.problem.as_ref()?));
+        let problem = |it: &ControllerView| {
+            let (subject, problem) = (format!("controller {}", it.name), it.problem.as_ref()?);
+            Some(if problem.starts_with(&subject) { problem.clone() } else { format!("{subject}: {problem}") })
+        };
         let mut warnings: Vec<String> = self.controllers.iter().filter_map(problem).collect();
         let voters: Vec<_> = self.controllers.iter().filter(|controller| controller.role == "voter").collect();
         let gone = voters

@@ -59,6 +59,8 @@ fn clocks_that_were_ahead_by_hours_are_corrected(controllers: u8) {
 fn certificates_from_the_future_are_replaced(controllers: u8) {
     let cluster = shop::up_with(controllers, |cluster| cluster.set_all_clocks(Offset::days(100)));
     cluster.set_all_clocks(Offset::ZERO);
+    let token = retry(&cluster, &["token", "create", "--role", "controller"]);
+    assert!(token.contains("within ") && !token.contains("within 0ms"), "rctl uses the corrected time: {token}");
     reboot(&cluster);
     shop::until_recovered(&cluster);
     retry(&Laptop::new(&cluster), &["exec", "shop/db", "true"]);
@@ -78,6 +80,18 @@ fn the_leaders_clock_jumps_ahead_and_back(controllers: u8) {
     retry(&laptop, &["ps"]);
     shop::until_recovered(&cluster);
     reboot(&cluster);
+    shop::until_recovered(&cluster);
+    cluster.down();
+}
+
+#[test]
+fn an_agents_wrong_clock_is_named() {
+    let cluster = shop::up(1);
+    cluster.kill("h3");
+    cluster.set_clock("h3", Offset::days(-3000));
+    cluster.start("h3");
+    until_prints(&cluster, &["why", "h3"], "correct the wrong clock");
+    cluster.set_clock("h3", Offset::ZERO);
     shop::until_recovered(&cluster);
     cluster.down();
 }
