@@ -96,9 +96,9 @@ pub struct Config {
     #[arg(long, value_name = "DURATION", env = "ROSTER_CONTROLLER_HEARTBEAT", default_value = "1s", value_parser = heartbeat_period)]
     pub heartbeat: Duration,
 
-    /// The controller has restarted within its process, as after `rctl cluster recover`, which is not a cold start.
+    /// This is the controller's first start since the host booted, and it has kept its role. Not a flag.
     #[arg(skip)]
-    pub has_changed_role: bool,
+    pub is_after_boot: bool,
 
     /// How often to replicate and garbage-collect the nodes' images (1s to 24h)
     ///

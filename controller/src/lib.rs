@@ -120,12 +120,22 @@ enum Next {
 /// return.
 pub async fn run(config: Config, listeners: Listeners, shutdown: CancellationToken) -> Result<(), RunError> {
     private_directory(&config.data_dir).map_err(RunError::DataDir)?;
-    let mut config = Arc::new(config);
+    let mut config = Arc::new(Config { is_after_boot: is_first_start(&config.socket), ..config });
     while run_once(&config, &listeners, &shutdown).await? == Next::Again {
         tracing::info!("the controller restarts in its new role");
-        Arc::make_mut(&mut config).has_changed_role = true;
+        Arc::make_mut(&mut config).is_after_boot = false;
     }
     Ok(())
+}
+
+/// Creates a marker file next to the socket, in a directory that a reboot empties. Returns whether it was missing.
+fn is_first_start(socket: &std::path::Path) -> bool {
+    match std::fs::File::create_new(socket.with_extension("started")) {
+        Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => return false,
+        Err(error) => tracing::warn!(%error, "cannot record this start: every restart counts as a cold start"),
+        Ok(_) => {}
+    }
+    true
 }
 
 /// Runs the controller once, in the role that the data directory records.
@@ -326,9 +336,9 @@ async fn serve(
 ) -> Result<JoinSet<Result<(), RunError>>, RunError> {
     let sessions = Arc::new(Sessions::default());
     let broker = Arc::new(Broker::new(sessions.clone(), cluster.leadership(), cluster.watch()));
-    let liveness = Arc::new(match config.has_changed_role {
-        true => Liveness::new(config.heartbeat),
-        false => Liveness::at_startup(config.heartbeat),
+    let liveness = Arc::new(match config.is_after_boot {
+        false => Liveness::new(config.heartbeat),
+        true => Liveness::after_boot(config.heartbeat),
     });
     let peers = match &local.here {
         LocalRole::Member(_, peers) => Some(peers.clone()),

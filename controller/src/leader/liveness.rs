@@ -94,8 +94,8 @@ impl Liveness {
         Self { period, heard: Mutex::default(), cold_start: watch::Sender::new(None) }
     }
 
-    /// For a controller whose process has just started, possibly before the other hosts.
-    pub fn at_startup(period: Duration) -> Self {
+    /// For a controller whose host has just booted, possibly before the other hosts.
+    pub fn after_boot(period: Duration) -> Self {
         Self { cold_start: watch::Sender::new(Some(Instant::now())), ..Self::new(period) }
     }
 

@@ -1,4 +1,4 @@
-//! Detects a cold start: this controller has started or resumed, and leads without having followed another leader
+//! Detects a cold start: this controller's host has booted or resumed, and it has not followed another leader
 //! since. When only the leader's host fails, its successor was a follower, so that is never a cold start.
 
 use std::{convert::Infallible, time::Duration};

@@ -141,7 +141,7 @@ async fn one_of_many_is_called_down_at_once_and_suspicions_hold_it_up_for_a_peri
 
 #[tokio::test(start_paused = true)]
 async fn only_nodes_that_were_silent_since_a_cold_start_are_awaited() {
-    let (liveness, nodes) = (Liveness::at_startup(PERIOD), ready(["vm1", "vm2"]));
+    let (liveness, nodes) = (Liveness::after_boot(PERIOD), ready(["vm1", "vm2"]));
     let awaited = || [0, 1].map(|index: usize| liveness.is_awaited(&nodes[index].id));
     liveness.heard(&nodes[0].id);
     assert_eq!(awaited(), [false, true]);
