@@ -187,8 +187,8 @@ impl Handlers for HostHandlers {
         self.examiner.examine().await
     }
 
-    async fn make_probe_image(&self, name: String) -> Result<Vec<ImageInfo>, Failure> {
-        Ok(self.reported(&[examine::make_probe_image(&self.images, name).await?]))
+    async fn make_program_image(&self, path: &str, name: String) -> Result<Vec<ImageInfo>, Failure> {
+        Ok(self.reported(&[examine::make_program_image(&self.images, path, name).await?]))
     }
 
     async fn faults(&self, order: fault_order::Order) -> Result<wire::FaultAnswer, Failure> {

@@ -50,6 +50,7 @@ const fn row(name: &'static str, kind: Kind, callers: Callers, action: &'static 
 const METHODS: &[Method] = &[
     row("Builds/Build", Kind::Once, Operators, "build images"),
     row("Checks/Examine", Kind::Agents, Operators, "check the cluster"),
+    row("Checks/MakeGeneratorImage", Kind::Agents, Operators, "run experiments"),
     row("Checks/MakeProbeImage", Kind::Agents, Operators, "check the cluster"),
     row("Cluster/Status", Kind::Overview, Viewers, "see the cluster's status"),
     row("Cluster/Promote", Kind::Change, Admins, "promote or demote controllers"),

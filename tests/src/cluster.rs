@@ -33,6 +33,8 @@ pub struct Cluster {
     /// Name of the cgroup parent and the nft table, and the prefix of link names.
     pub name: String,
     pub netns: Netns,
+    /// The agent looks for its other programs next to this file.
+    pub agent_program: PathBuf,
     root: TempDir,
     run: Tmpfs,
     /// A separate file system for one daemon's data directory.
@@ -122,7 +124,8 @@ impl Cluster {
         cluster.up()
     }
 
-    fn up(mut self) -> Self {
+    /// Starts an [empty](Self::empty) cluster as [`Self::start`] does.
+    pub fn up(mut self) -> Self {
         let cluster = &mut self;
         cluster.start_controller();
         cluster.start_agent();
@@ -142,6 +145,7 @@ impl Cluster {
         Self {
             name: format!("rt{}x{number}", std::process::id()),
             netns: Netns::new().expect("root may make network namespaces"),
+            agent_program: bin("roster-agent"),
             root: TempDir::with_prefix("roster-test-").expect("a temporary directory"),
             run: Tmpfs::new(RUN_MOUNT_FLAGS, "mode=0755").expect("root may mount"),
             disk: None,
@@ -190,7 +194,7 @@ impl Cluster {
     fn spawn(&self, program: &str, arguments: &[String]) -> Child {
         let log = File::options().create(true).append(true).open(self.path(&format!("{program}.log"))).expect("a log");
         self.netns
-            .command(bin(program))
+            .command(if program == "roster-agent" { self.agent_program.clone() } else { bin(program) })
             .args(arguments)
             .stdin(Stdio::null())
             .stdout(log.try_clone().expect("a second handle"))

@@ -1,4 +1,4 @@
-//! The agent's part in `rctl cluster check`.
+//! The agent's part in `rctl cluster check`, and the images of the probe and the load generator.
 
 use std::{
     env, io,
@@ -9,7 +9,7 @@ use std::{
 
 use roster_agent_image::{Image, ImageStore, Wanted};
 use roster_agent_network::Network;
-use roster_model::{probe::PROGRAM, time::Timestamp};
+use roster_model::time::Timestamp;
 use roster_proto::wire;
 use roster_util::{disk_space, error::chain};
 
@@ -48,19 +48,22 @@ impl Examiner {
     }
 }
 
-pub(super) async fn make_probe_image(images: &ImageStore, name: String) -> Result<Image, Failure> {
+pub(super) async fn make_program_image(images: &ImageStore, path: &str, name: String) -> Result<Image, Failure> {
     let own = env::current_exe().map_err(|error| Failure::Unavailable(format!("cannot find own program: {error}")))?;
-    let program = own.with_file_name(PROGRAM.trim_start_matches('/'));
-    let layer = layer(&program)
+    let file_name = path.trim_start_matches('/');
+    let program = own.with_file_name(file_name);
+    let layer = layer(&program, file_name)
         .await
         .map_err(|error| Failure::Precondition(format!("cannot read {}: {error}", program.display())))?;
     // With a fixed time, nodes with the same program make the same image.
     let created = Timestamp(0).to_string();
-    let wanted = Wanted { name, message: String::new(), author: String::new(), created, changes: Vec::new() };
+    let entrypoint = wire::image_change::Change::Entrypoint(wire::StringList { values: vec![path.to_owned()] });
+    let changes = vec![wire::ImageChange { change: Some(entrypoint) }];
+    let wanted = Wanted { name, message: String::new(), author: String::new(), created, changes };
     Ok(images.import(wanted, io::Cursor::new(layer)).await?)
 }
 
-async fn layer(program: &Path) -> io::Result<Vec<u8>> {
+async fn layer(program: &Path, file_name: &str) -> io::Result<Vec<u8>> {
     let data = tokio::fs::read(program).await?;
     let mut header = tar::Header::new_gnu();
     header.set_size(data.len() as u64);
@@ -69,6 +72,6 @@ async fn layer(program: &Path) -> io::Result<Vec<u8>> {
     header.set_gid(0);
     header.set_mtime(0);
     let mut archive = tar::Builder::new(Vec::new());
-    archive.append_data(&mut header, PROGRAM.trim_start_matches('/'), &data[..])?;
+    archive.append_data(&mut header, file_name, &data[..])?;
     archive.into_inner()
 }

@@ -99,8 +99,12 @@ pub trait Handlers: Send + Sync + 'static {
     /// Measures the host for `rctl cluster check`.
     fn examine(&self) -> impl Future<Output = Result<wire::HostState, Failure>> + Send;
 
-    /// Makes the image for the containers of `rctl cluster check`.
-    fn make_probe_image(&self, name: String) -> impl Future<Output = Result<Vec<ImageInfo>, Failure>> + Send;
+    /// Makes an image whose only file, `path`, is the program of that name next to the agent.
+    fn make_program_image(
+        &self,
+        path: &str,
+        name: String,
+    ) -> impl Future<Output = Result<Vec<ImageInfo>, Failure>> + Send;
 
     /// Starts or stops a fault and returns the active faults. Neither depends on this agent afterwards.
     fn faults(&self, order: fault_order::Order) -> impl Future<Output = Result<wire::FaultAnswer, Failure>> + Send;

@@ -14,6 +14,7 @@ use roster_agent_image::{Archive, ImageError, is_same_reference};
 use roster_model::{
     assignment::Assignment,
     id::TaskId,
+    probe,
     report::{ImageInfo, LogLine},
     task::Desired,
 };
@@ -132,7 +133,8 @@ async fn produce<S: Handlers>(
             _ = answer.send(part(answer_part::Part::Host(services.examine().await?))).await;
             return Ok(());
         }
-        request::Request::ProbeImage(name) => services.make_probe_image(name).await?,
+        request::Request::ProbeImage(name) => services.make_program_image(probe::PROGRAM, name).await?,
+        request::Request::GeneratorImage(name) => services.make_program_image(probe::GENERATOR, name).await?,
         request::Request::ImageSave(save) => return produce_archive(services, save, answer).await,
         request::Request::ImageOffer(offer) => return produce_offer(services, offer, answer).await,
         request::Request::ImageTag(tag) => services.tag(&tag.reference, &tag.name).await?,

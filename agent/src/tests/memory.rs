@@ -436,7 +436,7 @@ impl Handlers for MemoryServices {
         Err(Failure::Precondition("this node has no host".to_owned()))
     }
 
-    async fn make_probe_image(&self, _: String) -> Result<Vec<ImageInfo>, Failure> {
+    async fn make_program_image(&self, _: &str, _: String) -> Result<Vec<ImageInfo>, Failure> {
         Err(Failure::Precondition("this node has no host".to_owned()))
     }
 

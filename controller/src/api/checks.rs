@@ -55,13 +55,23 @@ impl Checks for ChecksApi {
 
     async fn make_probe_image(&self, request: Request<wire::ProbeImageRequest>) -> Reply<wire::ProbeImageResponse> {
         let wire::ProbeImageRequest { node, name } = request.into_inner();
-        let node = NodeId::new(node).map_err(invalid_id)?;
-        self.broker.ask(&node, request::Request::ProbeImage(name)).await?.images().await?;
-        Ok(Response::new(wire::ProbeImageResponse {}))
+        self.make_image(node, request::Request::ProbeImage(name)).await
+    }
+
+    async fn make_generator_image(&self, request: Request<wire::ProbeImageRequest>) -> Reply<wire::ProbeImageResponse> {
+        let wire::ProbeImageRequest { node, name } = request.into_inner();
+        self.make_image(node, request::Request::GeneratorImage(name)).await
     }
 }
 
 impl ChecksApi {
+    async fn make_image(&self, node: String, request: request::Request) -> Reply<wire::ProbeImageResponse> {
+        let node = NodeId::new(node).map_err(invalid_id)?;
+        let image = self.broker.ask(&node, request).await?.images().await?.pop();
+        let image = image.ok_or_else(|| Status::internal(format!("node {node} reported no image")))?;
+        Ok(Response::new(wire::ProbeImageResponse { id: image.id }))
+    }
+
     async fn controller(&self, id: PeerId) -> Result<wire::HostState, Status> {
         let Some(peers) = self.peers.as_ref().filter(|_| id != self.cluster.me()) else {
             return examine(self.data_dir.clone()).await;

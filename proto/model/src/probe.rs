@@ -13,6 +13,8 @@ use serde::{Deserialize, Serialize};
 
 /// The program's path in its image.
 pub const PROGRAM: &str = "/roster-probe";
+/// The load generator's path in its image, which nodes make in the same way.
+pub const GENERATOR: &str = "/roster-load";
 pub const RUN: &str = "run";
 pub const IDLE: &str = "idle";
 /// Followed by the path of the script that the kernel executes. The program then exits at once.

@@ -9,6 +9,7 @@ mod docker_fields;
 mod exit_reasons;
 mod experiments;
 mod full_disk;
+mod generator_image;
 mod gpus;
 mod habits;
 mod health;

@@ -13,7 +13,7 @@ use roster_tests::{
     lab::run,
 };
 
-const PROGRAMS: [&str; 5] = ["roster-controller", "roster-agent", "roster-shim", "roster-probe", "rctl"];
+const PROGRAMS: [&str; 6] = ["roster-controller", "roster-agent", "roster-shim", "roster-probe", "roster-load", "rctl"];
 /// These are set by the systemd units, or manually for experiments, so they are in no configuration file.
 const NOT_CONFIGURED: [&str; 4] =
     ["ROSTER_CGROUP_PARENT", "ROSTER_SHIM", "ROSTER_CONTROLLER", "ROSTER_CONTROLLER_WAIT"];

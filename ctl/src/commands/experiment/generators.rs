@@ -5,20 +5,17 @@ use std::{fmt, time::Duration};
 use futures::future::try_join_all;
 use jiff::Timestamp;
 use roster_client::{Client, ConnectOptions, Transport, all, lookup};
-use roster_compose::experiment::Http;
 use roster_experiment::{
     Second, Stage,
     line::{End, Line},
     merged,
 };
-use roster_model::task::Task;
+use roster_experiment_file::Http;
+use roster_model::{probe::GENERATOR, task::Task};
 use roster_proto::wire::{self, live_client::LiveClient};
 
 use super::cells::GENERATORS;
 use crate::{commands::live, error::Error};
-
-/// The program's path in the image that rctl builds.
-pub(super) const PROGRAM: &str = "/roster-load";
 
 /// That of `roster-load`.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -155,7 +152,7 @@ impl Generators {
 }
 
 fn arguments(http: &Http) -> Vec<String> {
-    let mut words = vec![PROGRAM.to_owned(), "--json".to_owned()];
+    let mut words = vec![GENERATOR.to_owned(), "--json".to_owned()];
     words.extend(http.urls.iter().map(|(url, _)| url.clone()));
     words.extend(http.urls.iter().map(|(_, weight)| format!("--weights={weight}")));
     words.extend(http.timeout.iter().map(|timeout| format!("--timeout={}ms", timeout.as_millis().max(1))));

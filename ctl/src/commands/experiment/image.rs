@@ -1,27 +1,74 @@
-//! The load generator's image: a single program, packaged by rctl and sent to the nodes.
+//! The load generator's image: a single program, which the nodes supply, or else rctl uploads.
 
-use std::{env, fs, path::PathBuf};
+use std::{collections::BTreeSet, env, fs, path::Path};
 
 use bytes::Bytes;
-use roster_client::{Client, all};
-use roster_model::report::ImageInfo;
-use roster_proto::wire;
+use futures::future::try_join_all;
+use roster_client::{Client, ConnectOptions, Transport, all};
+use roster_model::{probe::GENERATOR, report::ImageInfo};
+use roster_proto::wire::{self, checks_client::ChecksClient};
 use serde_json::json;
+use tonic::{Code, Status};
 
-use super::generators::PROGRAM;
 use crate::{
     commands::image_archive::{self, hex},
     error::Error,
 };
 
-/// Environment variable with the generator's path, if it is not next to rctl.
+/// Environment variable with the path of a generator to use instead of the nodes' own.
 const VARIABLE: &str = "ROSTER_LOAD";
 
-/// Sends the image to the nodes that lack it, and returns its name.
-pub(super) async fn provide(client: &mut Client, nodes: &[String]) -> Result<String, Error> {
-    let path = program()?;
-    let program = fs::read(&path).map_err(|error| Error::io(format!("cannot read {}", path.display()), error))?;
-    let name = format!("roster-load:{}", &hex(&program)[..12]);
+/// Ensures that the nodes have the image, and returns its name.
+pub(super) async fn provide(client: &mut Client, options: &ConnectOptions, nodes: &[String]) -> Result<String, Error> {
+    if let Some(path) = env::var_os(VARIABLE) {
+        return upload(client, Path::new(&path), nodes).await;
+    }
+    let status = match make_on_nodes(&roster_client::connected(options).await?, nodes).await {
+        Ok(name) => return Ok(name),
+        Err(status) => status,
+    };
+    let reason = match status.code() {
+        Code::Unimplemented => "the controller's release is too old",
+        // A controller denies remote users the calls that it does not know.
+        Code::PermissionDenied => "the controller's release is too old, or you lack the operator role",
+        // An agent is too old, or lacks the program.
+        Code::InvalidArgument | Code::FailedPrecondition => status.message(),
+        _ => return Err(status.into()),
+    };
+    let own = env::current_exe().map_err(|error| Error::io("cannot determine the path of rctl", error))?;
+    let path = own.with_file_name("roster-load");
+    if !path.is_file() {
+        return Err(Error::Refused(format!(
+            "the nodes cannot supply the load generator ({reason}), and there is no {}: upgrade the cluster, or set \
+             {VARIABLE} to the path of a roster-load that runs on the nodes",
+            path.display()
+        )));
+    }
+    upload(client, &path, nodes).await
+}
+
+/// Each node makes the image from its own program, so the one name works on all architectures.
+async fn make_on_nodes(transport: &Transport, nodes: &[String]) -> Result<String, Status> {
+    let make = |node: &str, name: &str| {
+        let request = wire::ProbeImageRequest { node: node.to_owned(), name: name.to_owned() };
+        let mut client = ChecksClient::new(transport.clone());
+        async move { client.make_generator_image(request).await.map(|response| response.into_inner().id) }
+    };
+    // The name depends on the images' IDs, so that it never refers to a copy from before an upgrade.
+    let ids = BTreeSet::from_iter(try_join_all(nodes.iter().map(|node| make(node, ""))).await?);
+    let name = image_name(String::from_iter(ids).as_bytes());
+    try_join_all(nodes.iter().map(|node| make(node, &name))).await?;
+    Ok(name)
+}
+
+fn image_name(content: &[u8]) -> String {
+    format!("roster-load:{}", &hex(content)[..12])
+}
+
+/// Sends an image of the program at `path` to the nodes that lack it.
+async fn upload(client: &mut Client, path: &Path, nodes: &[String]) -> Result<String, Error> {
+    let program = fs::read(path).map_err(|error| Error::io(format!("cannot read {}", path.display()), error))?;
+    let name = image_name(&program);
     let request = wire::ListImagesRequest { nodes: nodes.to_vec() };
     let there: Vec<ImageInfo> = all(client.list_images(request).await?.into_inner().images)?;
     let has_it = |node: &String| {
@@ -38,25 +85,9 @@ pub(super) async fn provide(client: &mut Client, nodes: &[String]) -> Result<Str
     Ok(name)
 }
 
-fn program() -> Result<PathBuf, Error> {
-    if let Some(path) = env::var_os(VARIABLE) {
-        return Ok(path.into());
-    }
-    let own = env::current_exe().map_err(|error| Error::io("cannot determine the path of rctl", error))?;
-    let beside = own.with_file_name("roster-load");
-    match beside.is_file() {
-        true => Ok(beside),
-        false => Err(Error::Refused(format!(
-            "the load generator is missing: there is no {}. Install it there or set its path in {VARIABLE}, or use your \
-             own generator with `load: {{image: ..., command: ...}}`",
-            beside.display()
-        ))),
-    }
-}
-
 fn archive(name: &str, program: &[u8]) -> std::io::Result<Bytes> {
-    let layer = image_archive::tar(&[(PROGRAM.trim_start_matches('/'), program, 0o755)])?;
-    let config = json!({"architecture": architecture(program), "os": "linux", "config": {"Entrypoint": [PROGRAM]}});
+    let layer = image_archive::tar(&[(GENERATOR.trim_start_matches('/'), program, 0o755)])?;
+    let config = json!({"architecture": architecture(program), "os": "linux", "config": {"Entrypoint": [GENERATOR]}});
     image_archive::archive(name, &image_archive::config(config, &layer), &layer)
 }
 
