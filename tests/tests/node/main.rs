@@ -25,3 +25,4 @@ mod plain;
 #[path = "../../released/records.rs"]
 mod records;
 mod released_json;
+mod standalone;

@@ -15,14 +15,22 @@ use roster_model::{
 
 use crate::state::{ClusterState, Service};
 
-/// The first constraint that the node does not meet.
-pub(super) fn unmet<'a>(placement: &'a Placement, node: &Node, has_controller: bool) -> Option<&'a Constraint> {
-    placement.constraints.iter().find(|constraint| !constraint.is_met(node, has_controller))
+/// The first constraint that the node does not meet. A standalone host, before `rctl cluster init`, has both roles: it
+/// runs the controller, and it is the only place for the services of workers.
+pub(super) fn unmet<'a>(
+    placement: &'a Placement,
+    node: &Node,
+    has_controller: bool,
+    is_standalone: bool,
+) -> Option<&'a Constraint> {
+    let is_met = |it: &Constraint| it.is_met(node, has_controller) || is_standalone && it.is_met(node, true);
+    placement.constraints.iter().find(|constraint| !is_met(constraint))
 }
 
 pub(super) fn allows(state: &ClusterState, service: &Service, node: &Node) -> bool {
     let placement = &service.spec.placement;
-    placement.constraints.is_empty() || unmet(placement, node, state.has_controller(node)).is_none()
+    placement.constraints.is_empty()
+        || unmet(placement, node, state.has_controller(node), state.controllers.is_empty()).is_none()
 }
 
 /// Filters the nodes to those that exist and meet the service's constraints.

@@ -69,6 +69,7 @@ pub(super) struct Hosts {
 struct Host {
     node: Arc<Node>,
     has_controller: bool,
+    is_standalone: bool,
     /// Whether a pass has changed the reservations, so that they are no longer those of the node's tasks.
     is_modified: bool,
     nano_cpus: u64,
@@ -155,11 +156,11 @@ impl Hosts {
     pub(super) fn updated(&self, state: &ClusterState) -> Self {
         let reusable = if self.services.ptr_eq(&state.services) { self.hosts.as_slice() } else { &[] };
         let host = |(place, node): (usize, &Arc<Node>)| {
-            let has_controller = state.has_controller(node);
+            let (has_controller, is_standalone) = (state.has_controller(node), state.controllers.is_empty());
             if let Some(host) = reusable.get(place).filter(|host| !host.is_modified && Arc::ptr_eq(&host.node, node)) {
-                return Host { has_controller, ..host.clone() };
+                return Host { has_controller, is_standalone, ..host.clone() };
             }
-            let mut host = Host::new(node, has_controller);
+            let mut host = Host::new(node, has_controller, is_standalone);
             for task in state.tasks_on(&node.id) {
                 let service = state.services.get(&task.service);
                 if let Some(ask) =
@@ -351,10 +352,11 @@ impl Hosts {
 }
 
 impl Host {
-    fn new(node: &Arc<Node>, has_controller: bool) -> Self {
+    fn new(node: &Arc<Node>, has_controller: bool, is_standalone: bool) -> Self {
         Self {
             node: Arc::clone(node),
             has_controller,
+            is_standalone,
             is_modified: false,
             nano_cpus: 0,
             memory: 0,

@@ -56,6 +56,11 @@ pub fn simulate(nodes: Vec<SimulatedNode>, stack: StackSpec) -> Result<ClusterSt
     let runtimes: BTreeSet<String> = specs().filter_map(|spec| spec.runtime.clone()).collect();
     let devices: BTreeSet<String> = specs().flat_map(|spec| spec.rights.cdi.iter().cloned()).collect();
     let mut state = ClusterState::default();
+    if !nodes.iter().any(|node| node.manager) {
+        // Without any controller, the nodes would count as standalone, and have both roles.
+        let controller = controller(PeerId(1), &NodeId::of_host("dedicated-controller"));
+        state.controllers.insert(controller.id, Arc::new(controller));
+    }
     for (node, number) in nodes.into_iter().zip(1..) {
         if node.manager {
             let controller = controller(PeerId(number), &node.name);

@@ -49,7 +49,7 @@ fn data(host: &Host, ask: &Requirements<'_>) -> Option<RejectReason> {
 
 /// Checked second, because an unmet constraint is not temporary either.
 fn constraint(host: &Host, ask: &Requirements<'_>) -> Option<RejectReason> {
-    let unmet = placement::unmet(ask.placement, &host.node, host.has_controller)?;
+    let unmet = placement::unmet(ask.placement, &host.node, host.has_controller, host.is_standalone)?;
     let has = unmet.attribute.of(&host.node, host.has_controller).filter(|_| unmet.equal);
     Some(RejectReason::Constraint { constraint: unmet.to_string(), has: has.map(str::to_owned) })
 }

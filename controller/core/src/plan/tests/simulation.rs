@@ -32,6 +32,12 @@ fn stack(replicas: u32, constraint: &str) -> StackSpec {
 }
 
 #[test]
+fn a_cluster_of_workers_has_no_place_for_a_managers_service() {
+    let state = simulate(nodes(3).split_off(1), stack(1, "node.role == manager")).expect("the stack is valid");
+    assert_eq!(unplaced(&state).len(), 1);
+}
+
+#[test]
 fn unplaced_replicas_are_reported_with_a_cause() {
     let state = simulate(nodes(3), stack(9, "node.role == worker")).expect("it is taken");
     let on = |node: &str| state.tasks_on(&node_id(node)).count();
