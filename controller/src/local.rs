@@ -200,6 +200,7 @@ impl Local {
             agent_token: founded.agent_token.to_string(),
             address: first.address,
             other_addresses,
+            not_listening: self.config.listen.is_none(),
         })
     }
 }

@@ -12,6 +12,7 @@ use crate::data_dir::{DataDirError, Join, Step};
 
 impl Local {
     pub(super) async fn join_cluster(self, request: wire::JoinRequest) -> Result<wire::JoinResponse, LocalError> {
+        let not_listening = self.config.listen.is_none();
         let token: Token = request.token.parse()?;
         if token.role != Role::Controller {
             return Err(LocalError::AgentToken);
@@ -22,7 +23,13 @@ impl Local {
         {
             self.try_addresses(token.addresses.clone())?;
             let (peer, address) = (peers.me().id.0, peers.own_address());
-            return Ok(wire::JoinResponse { cluster: token.cluster.clone(), peer, address, was_member: true });
+            return Ok(wire::JoinResponse {
+                cluster: token.cluster.clone(),
+                peer,
+                address,
+                was_member: true,
+                not_listening,
+            });
         }
         self.refuse_unless_blank("join").await?;
         let (name, address) = (self.name(&request.name)?, self.address(&request.address, &token.addresses).await?);
@@ -47,6 +54,6 @@ impl Local {
         tracing::info!(cluster, %name, %peer, "joining a cluster");
         self.close_store().await;
         self.life.request_restart();
-        Ok(wire::JoinResponse { cluster, peer: peer.0, address, was_member: false })
+        Ok(wire::JoinResponse { cluster, peer: peer.0, address, was_member: false, not_listening })
     }
 }

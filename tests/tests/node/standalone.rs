@@ -15,3 +15,15 @@ services:
     cluster.until_running(2);
     cluster.down();
 }
+
+#[test]
+fn init_warns_if_the_controller_does_not_listen() {
+    for arguments in [vec![], vec!["--listen=127.0.0.1:7640".to_owned()]] {
+        let mut cluster = Cluster::empty();
+        cluster.start_controller_with(&arguments);
+        let output = cluster.ok(&["cluster", "init", "--no-agent", "--advertise", "127.0.0.1:7640"]);
+        assert_eq!(output.contains("--listen ADDR:PORT"), arguments.is_empty(), "{output}");
+        assert_eq!(output.contains("Other hosts reach it"), !arguments.is_empty(), "{output}");
+        cluster.kill_controller();
+    }
+}

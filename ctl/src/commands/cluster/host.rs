@@ -37,10 +37,10 @@ pub(super) async fn init(args: Init, options: &ConnectOptions) -> Result<Outcome
     let mut client = LocalClient::new(controller.clone());
     let request =
         wire::InitRequest { name: args.name.unwrap_or_default(), address: args.advertise.unwrap_or_default() };
-    let wire::InitResponse { cluster, controller_token, agent_token, address, other_addresses } =
+    let wire::InitResponse { cluster, controller_token, agent_token, address, other_addresses, not_listening } =
         client.init(request).await?.into_inner();
     let mut out = format!("Started cluster {cluster}, with this host's controller as the first.\n");
-    out += &address_line(&address);
+    out += &address_line(&address, not_listening);
     if let Some(example) = other_addresses.first() {
         let _ = writeln!(
             out,
@@ -74,7 +74,13 @@ pub(super) async fn init(args: Init, options: &ConnectOptions) -> Result<Outcome
 }
 
 /// Empty for a controller of an earlier release, which does not report its address.
-fn address_line(address: &str) -> String {
+fn address_line(address: &str, not_listening: bool) -> String {
+    if not_listening {
+        return format!(
+            "Warning: other hosts cannot reach it at {address}, because it listens on no TCP port. Restart \
+             roster-controller with --listen ADDR:PORT, or with ROSTER_CONTROLLER_LISTEN in /etc/roster/roster.env.\n"
+        );
+    }
     if address.is_empty() { String::new() } else { format!("Other hosts reach it at {address}.\n") }
 }
 
@@ -258,7 +264,7 @@ async fn join_controller(args: Join, token: &Token, options: &ConnectOptions) ->
         address: args.advertise.unwrap_or_default(),
         spare: args.spare,
     };
-    let wire::JoinResponse { cluster, peer, address, was_member } = match client.join(request).await {
+    let wire::JoinResponse { cluster, peer, address, was_member, not_listening } = match client.join(request).await {
         Err(status) if status.code() == Code::Unavailable => return Err(with_address_hint(status.into(), token)),
         response => response?.into_inner(),
     };
@@ -276,7 +282,7 @@ async fn join_controller(args: Join, token: &Token, options: &ConnectOptions) ->
     write_out(&format!(
         "This host's controller joins cluster {cluster} as {peer:016x}. {next}; `rctl cluster status` shows its \
          progress.\n{}",
-        address_line(&address)
+        address_line(&address, not_listening)
     ))?;
     Ok(Outcome::Done)
 }
