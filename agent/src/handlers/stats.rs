@@ -28,7 +28,7 @@ pub(super) async fn measure(
 }
 
 fn read_usage(seen: &Seen, host: Option<usage::Host>) -> io::Result<wire::Usage> {
-    let stats = seen.cgroup.stats();
+    let stats = seen.cgroup.basic_stats();
     let counts = (stats.cpu.usage.total, blocks(&stats));
     // Read the processes only if the cgroups lack a value.
     let processes = if counts.0.is_none() || counts.1.is_none() { all(seen)?.0 } else { Vec::new() };
@@ -58,7 +58,7 @@ fn read_usage(seen: &Seen, host: Option<usage::Host>) -> io::Result<wire::Usage>
 
 /// The container's CPU time in nanoseconds.
 pub(super) fn cpu_time(seen: &Seen) -> io::Result<u64> {
-    match seen.cgroup.stats().cpu.usage.total {
+    match seen.cgroup.basic_stats().cpu.usage.total {
         Some(time) => Ok(time),
         None => Ok(times(&all(seen)?.0)),
     }

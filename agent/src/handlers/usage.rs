@@ -49,9 +49,11 @@ pub(super) async fn tell(runtime: &LinuxRuntime, measure: &wire::Measure) -> wir
 fn used(seen: &Seen, measure: Measure) -> Figure {
     let (value, missing) = match measure {
         Measure::Cpu => (stats::cpu_time(seen).ok(), "its processes cannot be read"),
-        Measure::Memory => (stats::used(&seen.cgroup.stats()), "this host's kernel does not count containers' memory"),
+        Measure::Memory => {
+            (stats::used(&seen.cgroup.basic_stats()), "this host's kernel does not count containers' memory")
+        }
         Measure::Pressure => {
-            let waited = seen.cgroup.stats().cpu.psi.map(|psi| psi.some.total);
+            let waited = seen.cgroup.basic_stats().cpu.psi.map(|psi| psi.some.total);
             (
                 waited,
                 "this host's kernel does not report CPU pressure (PSI): boot it with psi=1 and cgroup v2, or measure cpu",

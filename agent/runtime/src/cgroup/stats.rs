@@ -136,10 +136,36 @@ pub struct PressureShare {
     pub total: u64,
 }
 
+/// The prefixes of the files that [`CgroupDirs::basic_stats`] skips.
+const DETAIL_FILES: [&str; 8] = [
+    "cpuacct.usage_",
+    "memory.events",
+    "memory.failcnt",
+    "memory.kmem.",
+    "memory.max_usage",
+    "memory.memsw.",
+    "memory.peak",
+    "memory.swap.",
+];
+
 impl CgroupDirs {
     pub fn stats(&self) -> Stats {
-        let read = |file: &str| self.0.iter().find_map(|dir| fs::read_to_string(dir.join(file)).ok());
-        let files = Files { read: &read, page_sizes: self.page_sizes() };
+        self.read_stats(&[], self.page_sizes())
+    }
+
+    /// For frequent sampling: without huge pages, swap, kernel memory, peaks, failure counts and per-CPU times.
+    pub fn basic_stats(&self) -> Stats {
+        self.read_stats(&DETAIL_FILES, Vec::new())
+    }
+
+    fn read_stats(&self, skipped: &[&str], page_sizes: Vec<String>) -> Stats {
+        let read = |file: &str| {
+            if skipped.iter().any(|prefix| file.starts_with(*prefix)) {
+                return None;
+            }
+            self.0.iter().find_map(|dir| fs::read_to_string(dir.join(file)).ok())
+        };
+        let files = Files { read: &read, page_sizes };
         let mut stats = if self.is_v2() { v2::stats(&files) } else { v1::stats(&files) };
         stats.pids = Pids { current: files.number("pids.current"), limit: files.number("pids.max") };
         stats
