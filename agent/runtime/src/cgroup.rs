@@ -38,7 +38,7 @@ pub use dirs::{CgroupDirs, JoinHandles, OutOfMemory};
 pub use hierarchies::Hierarchies;
 pub use memory_watch::MemoryWatch;
 pub use quota::Quota;
-pub use stats::{Pressure, Stats};
+pub use stats::{BlkioEntry, Pressure, Stats};
 
 /// The parent cgroup that the runtime CLI uses if a config has no cgroup path or a relative one.
 pub const OWN_PARENT: &str = "/roster-runtime";

@@ -1,5 +1,7 @@
 //! The resource usage of the whole host, from proc_stat(5) and proc_meminfo(5).
 
+mod devices;
+
 use std::fs;
 
 use roster_proto::wire::usage;
@@ -61,11 +63,14 @@ impl Memory {
 
 pub(super) fn usage() -> Option<usage::Host> {
     let (cpu, memory) = (CpuTimes::read()?, Memory::read()?);
+    let (disk_busy, network_busy) = devices::busy_times();
     Some(usage::Host {
         cpu_total: cpu.total,
         cpu_unavailable: cpu.unavailable,
         memory: memory.used,
         memory_total: memory.total,
+        disk_busy,
+        network_busy,
     })
 }
 

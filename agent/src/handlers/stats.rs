@@ -7,7 +7,7 @@ use std::{fs, io, path::Path};
 
 use roster_agent_containers::linux::{LinuxRuntime, Seen};
 use roster_proto::wire::{self, container_answer::Answer, usage};
-use roster_runtime::cgroup::Stats;
+use roster_runtime::cgroup::{BlkioEntry, Stats};
 use roster_shim::clock::BootTime;
 use tokio::sync::mpsc;
 
@@ -23,13 +23,16 @@ pub(super) async fn measure(
     tasks: Vec<String>,
     answers: mpsc::Sender<wire::ContainerAnswer>,
 ) -> Result<(), Failure> {
-    let host = host::usage();
+    // Reading a link speed waits for the kernel's RTNL lock.
+    let host = tokio::task::spawn_blocking(host::usage)
+        .await
+        .map_err(|error| Failure::Unavailable(format!("reading the host's usage failed: {error}")))?;
     of_each(runtime, tasks, answers, move |seen| read_usage(seen, host).map(|usage| Answer::Usage(usage.into()))).await
 }
 
 fn read_usage(seen: &Seen, host: Option<usage::Host>) -> io::Result<wire::Usage> {
     let stats = seen.cgroup.basic_stats();
-    let counts = (stats.cpu.usage.total, blocks(&stats));
+    let counts = (stats.cpu.usage.total, stats.blkio.io_service_bytes_recursive.as_deref().map(blocks));
     // Read the processes only if the cgroups lack a value.
     let processes = if counts.0.is_none() || counts.1.is_none() { all(seen)?.0 } else { Vec::new() };
     let limit = stats.memory.usage.limit.unwrap_or(u64::MAX);
@@ -44,6 +47,8 @@ fn read_usage(seen: &Seen, host: Option<usage::Host>) -> io::Result<wire::Usage>
         memory_limit: limit.min(host.map_or(u64::MAX, |host| host.memory_total)),
         network: network(seen),
         block: counts.1.or_else(|| blocks_of(&processes)),
+        block_operations: stats.blkio.io_serviced_recursive.as_deref().map(blocks),
+        io_stalled: stats.blkio.psi.as_ref().map(|psi| psi.some.total),
         pids: stats.pids.current,
         pids_limit: stats.pids.limit,
         cpu_pressure: pressure(&stats.cpu.psi),
@@ -72,11 +77,10 @@ pub(super) fn used(stats: &Stats) -> Option<u64> {
     Some(usage.saturating_sub(idle.copied().unwrap_or(0)))
 }
 
-fn blocks(stats: &Stats) -> Option<usage::Traffic> {
-    let entries = stats.blkio.io_service_bytes_recursive.as_ref()?;
+fn blocks(entries: &[BlkioEntry]) -> usage::Traffic {
     let sum =
         |op: &str| entries.iter().filter(|entry| entry.op.eq_ignore_ascii_case(op)).map(|entry| entry.value).sum();
-    Some(usage::Traffic { r#in: sum("read"), out: sum("write") })
+    usage::Traffic { r#in: sum("read"), out: sum("write") }
 }
 
 /// Usage of the container's own disk. `None`: it is being removed.
