@@ -178,13 +178,16 @@ impl Stage {
 /// The resources used during a step.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Usage {
-    /// Without the generators.
+    /// Without the built-in generators.
     pub replicas: Vec<ReplicaUsage>,
     /// The nodes that ran a replica or a generator.
     pub nodes: Vec<NodeUsage>,
+    /// The usage without load: before the run and, if something was just as saturated then, also after the step.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub baselines: Vec<Usage>,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ReplicaUsage {
     pub service: String,
     /// `web.2`
@@ -198,9 +201,24 @@ pub struct ReplicaUsage {
     /// The peak, in bytes.
     pub memory: Option<u64>,
     pub memory_limit: Option<u64>,
+    /// Whether it belongs to the load service.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_load: bool,
+    /// Bytes read and written per second.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_rate: Option<f64>,
+    /// Bytes received and sent per second.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network_rate: Option<f64>,
+    /// The highest fraction that it used of any of its block I/O limits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub io_limit_used: Option<f64>,
+    /// The fraction of the time in which some of its processes waited for I/O.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub io_pressure: Option<f64>,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NodeUsage {
     pub name: String,
     /// The fraction of its CPU time that was unavailable: used by any process that is not niced, or by the hypervisor.
@@ -210,6 +228,12 @@ pub struct NodeUsage {
     /// The peak, in bytes.
     pub memory: u64,
     pub memory_total: u64,
+    /// The fraction of the time in which its busiest disk had requests in flight.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_busy: Option<f64>,
+    /// The fraction of the link speed that its busiest network interface used in one direction.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network_busy: Option<f64>,
 }
 
 /// The results of one second, summed over all generators.

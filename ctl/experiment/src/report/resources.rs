@@ -17,7 +17,12 @@ pub(super) fn write(page: &mut Page, grid: &Grid) {
         return;
     }
     page.heading(2, "Bottleneck");
-    page.text(&sentences.join(" "));
+    let text = sentences.join(" ");
+    page.text(&text);
+    let steps = grid.places().flat_map(|(_, place)| &place.runs).flat_map(|run| limiting_steps(run));
+    if let Some(unmeasured) = bottleneck::unmeasured(steps).filter(|unmeasured| !text.contains(unmeasured.as_str())) {
+        page.text(&format!("{unmeasured}."));
+    }
     page.special(
         "quiet",
         "For each service, its busiest replica at the highest load of a run, as the median of the runs. replicas.csv and \
@@ -29,12 +34,12 @@ pub(super) fn write(page: &mut Page, grid: &Grid) {
         services.extend(service_rows(place).into_iter().map(|row| [vec![name.clone()], row].concat()));
         nodes.extend(node_rows(place).into_iter().map(|row| [vec![name.clone()], row].concat()));
     }
-    let figures = ["CPUs", "Of its CPU limit", "Throttled", "Memory"].map(number);
+    let figures = ["CPUs", "Of its CPU limit", "Throttled", "Memory", "Disk/s", "Network/s"].map(number);
     let columns =
         [words("Configuration"), words("Service")].into_iter().chain(figures).chain([words("Ran on")]).collect();
     page.table(&Table { caption: "Usage by service".to_owned(), columns, rows: services });
     page.folded("Usage by node", |page| {
-        let figures = ["CPUs busy", "By the experiment", "Memory"].map(number);
+        let figures = ["CPUs busy", "By the experiment", "Memory", "Disk busy", "Of its link speed"].map(number);
         let columns = [words("Configuration"), words("Node")].into_iter().chain(figures).collect();
         page.table(&Table { caption: "Usage by node".to_owned(), columns, rows: nodes });
     });
@@ -71,6 +76,8 @@ fn service_rows(place: &CellRuns) -> Vec<Vec<String>> {
             typical(&runs, |it| Some((it.cpus / it.cpu_limit?).min(1.0)), share),
             typical(&runs, |it| it.throttled, share),
             typical(&runs, |it| Some(it.memory? as f64), bytes),
+            typical(&runs, |it| it.disk_rate, bytes),
+            typical(&runs, |it| it.network_rate, bytes),
             Vec::from_iter(nodes).join(", "),
         ]
     };
@@ -85,6 +92,8 @@ fn node_rows(place: &CellRuns) -> Vec<Vec<String>> {
             typical(&runs, |it| Some(it.busy), share),
             typical(&runs, |it| Some(it.own), share),
             typical(&runs, |it| Some(it.memory as f64), bytes),
+            typical(&runs, |it| it.disk_busy, share),
+            typical(&runs, |it| it.network_busy, share),
         ]
     };
     nodes.into_iter().map(row).collect()

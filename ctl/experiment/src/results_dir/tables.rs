@@ -64,14 +64,21 @@ pub(super) fn seconds(to: &mut dyn Write, experiment: &Experiment, runs: &[RunSt
 }
 
 pub(super) fn replicas(to: &mut dyn Write, runs: &[RunStats]) -> io::Result<()> {
-    Row::new(to).value("run,step,service,replica,node,cpus,cpu_limit,throttled,memory,memory_limit")?.end()?;
+    Row::new(to)
+        .value("run,step,service,replica,node,cpus,cpu_limit,throttled,memory,memory_limit")?
+        .value("is_load,cpus_without_load,disk_bytes_per_second,network_bytes_per_second,io_limit_used,io_pressure")?
+        .end()?;
     for run in runs {
         for (index, step) in run.steps.iter().enumerate() {
             for it in &step.usage.replicas {
                 let mut row = Row::new(to);
                 row.value(run.number)?.value(index + 1)?.text(&it.service)?.text(&it.name)?.text(&it.node)?;
                 row.value(it.cpus)?.option(it.cpu_limit)?.option(it.throttled)?;
-                row.option(it.memory)?.option(it.memory_limit)?.end()?;
+                row.option(it.memory)?.option(it.memory_limit)?.value(it.is_load)?;
+                let idle = step.usage.baselines.iter().flat_map(|usage| &usage.replicas);
+                row.option(idle.filter(|idle| idle.name == it.name).map(|idle| idle.cpus).reduce(f64::min))?;
+                row.option(it.disk_rate)?.option(it.network_rate)?;
+                row.option(it.io_limit_used)?.option(it.io_pressure)?.end()?;
             }
         }
     }
@@ -79,13 +86,19 @@ pub(super) fn replicas(to: &mut dyn Write, runs: &[RunStats]) -> io::Result<()> 
 }
 
 pub(super) fn nodes(to: &mut dyn Write, runs: &[RunStats]) -> io::Result<()> {
-    Row::new(to).value("run,step,node,cpu_busy,cpu_by_experiment,memory,memory_total")?.end()?;
+    Row::new(to)
+        .value("run,step,node,cpu_busy,cpu_by_experiment,memory,memory_total")?
+        .value("cpu_busy_without_load,disk_busy,network_busy")?
+        .end()?;
     for run in runs {
         for (index, step) in run.steps.iter().enumerate() {
             for it in &step.usage.nodes {
                 let mut row = Row::new(to);
                 row.value(run.number)?.value(index + 1)?.text(&it.name)?;
-                row.value(it.busy)?.value(it.own)?.value(it.memory)?.value(it.memory_total)?.end()?;
+                row.value(it.busy)?.value(it.own)?.value(it.memory)?.value(it.memory_total)?;
+                let idle = step.usage.baselines.iter().flat_map(|usage| &usage.nodes);
+                row.option(idle.filter(|idle| idle.name == it.name).map(|idle| idle.busy).reduce(f64::min))?;
+                row.option(it.disk_busy)?.option(it.network_busy)?.end()?;
             }
         }
     }

@@ -1,5 +1,6 @@
 //! Tests of the crate's public API, as `rctl experiment` uses it.
 
+mod bottleneck;
 mod explanations;
 mod report;
 mod results_dir;

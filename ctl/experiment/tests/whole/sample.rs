@@ -63,10 +63,18 @@ pub(crate) fn with_usage(mut run: Run, services: &[(&str, f64)]) -> Run {
             cpu_limit: Some(1.0),
             throttled: Some((cpus - 0.8).max(0.0)),
             memory: Some(48 << 20),
-            memory_limit: None,
+            ..ReplicaUsage::default()
         };
-        let node = NodeUsage { name: "vm1".to_owned(), busy: 0.4, own: 0.3, memory: 2 << 30, memory_total: 16 << 30 };
-        step.usage = Usage { replicas: services.iter().map(replica).collect(), nodes: vec![node] };
+        let node = NodeUsage {
+            name: "vm1".to_owned(),
+            busy: 0.4,
+            own: 0.3,
+            memory: 2 << 30,
+            memory_total: 16 << 30,
+            ..NodeUsage::default()
+        };
+        step.usage =
+            Usage { replicas: services.iter().map(replica).collect(), nodes: vec![node], baselines: Vec::new() };
     }
     run
 }

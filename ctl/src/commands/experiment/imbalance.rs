@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use roster_client::ConnectOptions;
 use roster_proto::wire;
 
-use super::cells::GENERATORS;
 use crate::error::Error;
 
 /// The ratio of CPU time between two replicas from which an imbalance is reported.
@@ -15,13 +14,13 @@ const IMBALANCE_RATIO: f64 = 1.5;
 const MIN_CPU_NANOS: u64 = 1_000_000_000;
 
 /// Describes imbalances in CPU time since the stack started.
-pub(super) async fn remarks(options: &ConnectOptions, stack: &str) -> Result<Vec<String>, Error> {
+pub(super) async fn remarks(options: &ConnectOptions, stack: &str, load_service: &str) -> Result<Vec<String>, Error> {
     let (mut containers, _) = roster_client::containers(options).await?;
     let used = containers.stats(wire::StatsRequest { targets: vec![stack.to_owned()] }).await?.into_inner();
-    Ok(uneven(&used.tasks))
+    Ok(uneven(&used.tasks, load_service))
 }
 
-fn uneven(tasks: &[wire::TaskUsage]) -> Vec<String> {
+fn uneven(tasks: &[wire::TaskUsage], load_service: &str) -> Vec<String> {
     let mut services: BTreeMap<&str, Vec<(u64, &str)>> = BTreeMap::new();
     for task in tasks {
         let name = task.task.as_ref().map(|task| task.name.as_str());
@@ -29,7 +28,7 @@ fn uneven(tasks: &[wire::TaskUsage]) -> Vec<String> {
             services.entry(&task.service).or_default().push((cpu, name));
         }
     }
-    services.retain(|service, _| service.rsplit('/').next() != Some(GENERATORS));
+    services.retain(|service, _| service.rsplit('/').next() != Some(load_service));
     services.into_values().filter_map(|replicas| unevenness(&replicas)).collect()
 }
 
@@ -66,7 +65,7 @@ mod tests {
             used("wheel", &[4_000, 3_000]),
             used("worker", &[0, 5_000]),
         ];
-        let reported = uneven(&tasks.concat());
+        let reported = uneven(&tasks.concat(), "roster-load");
         assert_eq!(
             reported,
             ["web.1 used 3.2 times as much CPU time as web.2", "worker.2 did all the work, and worker.1 next to none"]

@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use roster_compose::experiment::MAX_RATE;
 use roster_experiment::{Experiment, Pace, Search, Stage, Step, line::SATURATED_GENERATOR, ramp_rates};
+use roster_experiment_file::MAX_RATE;
+use tokio::time::sleep;
 
 use super::{
     generators::{Generators, Level},
@@ -100,7 +101,8 @@ impl Measuring<'_> {
 
     /// Measures one step during which the replicas are counted. It cannot be repeated: it has changed the stack.
     pub(super) async fn timeline(&mut self, level: &Level, length: Duration) -> Result<(), Error> {
-        let (measured, replicas) = tokio::join!(self.step(level, length, 0), self.sampler.replicas(length));
+        let (measured, mut replicas) = tokio::join!(self.step(level, length, 0), self.sampler.replicas(sleep(length)));
+        replicas.values_mut().for_each(|counts| counts.resize(length.as_secs() as usize, None));
         let (step, remarks) = measured?;
         self.found.steps.push(Step { replicas, ..step });
         self.note(remarks);
@@ -126,8 +128,14 @@ impl Measuring<'_> {
         let again = if attempt > 1 { ", again because the generator was late" } else { "" };
         self.progress.now(&format!("step {number}: {level}{again}"));
         let sending = self.generators.send(level, length, self.seed(number));
-        let sampling = async { Ok(self.sampler.usage(length).await) };
-        let (measured, usage) = tokio::try_join!(sending, sampling)?;
+        // Sampling ends before the wait for the last responses, which would lower the means.
+        let sampling = async { Ok(self.sampler.usage(sleep(length)).await) };
+        let (measured, mut usage) = tokio::try_join!(sending, sampling)?;
+        if let Ok(usage) = &mut usage {
+            // The built-in generators measure their own thread, in `busy`.
+            usage.replicas.retain(|replica| !replica.is_load);
+            self.sampler.add_baselines(usage).await;
+        }
 
         let limit = self.experiment.limit.as_ref();
         // Users who think for long may send nothing.

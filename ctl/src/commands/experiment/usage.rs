@@ -1,6 +1,6 @@
 //! Samples the stack's resource usage and its number of replicas while a step is running.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, pin::pin, time::Duration};
 
 use roster_client::{Client, ConnectOptions, Transport, all, lookup};
 use roster_experiment::{NodeUsage, ReplicaUsage, Usage};
@@ -9,68 +9,125 @@ use roster_model::{
     task::{Desired, Task},
 };
 use roster_proto::wire::{self, containers_client::ContainersClient};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
 
-use super::cells::GENERATORS;
 use crate::error::Error;
 
 /// About how long the generators take to start. The first sample is taken then.
 const START_DELAY: Duration = Duration::from_millis(400);
-const INTERVAL: Duration = Duration::from_secs(1);
+/// An agent's work per sample grows with its containers, so the interval does too, which bounds its CPU usage.
+const INTERVAL_PER_CONTAINER: Duration = Duration::from_millis(100);
+const MIN_INTERVAL: Duration = Duration::from_millis(500);
+const BASELINE_DURATION: Duration = Duration::from_secs(1);
+/// These bound the memory, however long a load runs and however often its containers are replaced.
+const MAX_CONTAINERS: usize = 20_000;
+const MAX_COUNTED_SECONDS: u64 = 7 * 24 * 60 * 60;
+/// A capacity that is exceeded by more than this factor does not apply, such as the link speed of an emulated device.
+const MAX_UTILIZATION: f64 = 1.25;
 /// A sample is skipped after this long, as when a fault has cut off a node.
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The CFS period in microseconds, unless the spec sets one.
 const CPU_PERIOD: u64 = 100_000;
 
+/// For each service, the replicas that are up in each second. `None`: no controller responded within that second.
+type ReplicaCounts = BTreeMap<String, Vec<Option<u32>>>;
+
 pub(super) struct Sampler<'a> {
     client: Client,
     containers: ContainersClient<Transport>,
     stack: &'a StackSpec,
+    load_service: String,
+    baseline: Option<Usage>,
 }
 
 impl<'a> Sampler<'a> {
-    pub(super) async fn new(options: &ConnectOptions, stack: &'a StackSpec) -> Result<Self, Error> {
+    /// Also measures the usage without load, so the stack must be up, and the load not yet started.
+    pub(super) async fn new(options: &ConnectOptions, stack: &'a StackSpec, load_service: &str) -> Result<Self, Error> {
         let (containers, client) = roster_client::containers(options).await?;
-        Ok(Self { client, containers, stack })
+        let mut sampler = Self { client, containers, stack, load_service: load_service.to_owned(), baseline: None };
+        sampler.baseline = sampler.measure_baseline().await;
+        Ok(sampler)
     }
 
-    /// The usage during the next `length`. Fails only if there is none at all, with the last sample's error.
-    pub(super) async fn usage(&self, length: Duration) -> Result<Usage, String> {
-        let (start, mut containers) = (Instant::now(), self.containers.clone());
-        let (mut spans, mut error) = (BTreeMap::new(), "the step was too short".to_owned());
-        let mut next = Some(start + START_DELAY.min(length / 2));
-        while let Some(at) = next {
-            sleep_until(at).await;
-            let request = wire::StatsRequest { targets: vec![self.stack.name.to_string()] };
-            match timeout(SAMPLE_TIMEOUT, containers.stats(request)).await {
-                Ok(Ok(response)) => {
-                    let wire::StatsResponse { tasks, mut failures } = response.into_inner();
-                    error = failures.pop().unwrap_or(error);
-                    tasks.into_iter().for_each(|task| Span::note(&mut spans, task));
-                }
-                Ok(Err(status)) => error = status.message().to_owned(),
-                Err(_) => error = "the nodes did not respond in time".to_owned(),
-            }
-            let end = start + length;
-            next = (Instant::now() < end).then(|| (Instant::now() + INTERVAL).min(end));
+    /// Samples until `work` completes. The load must have ended by then.
+    pub(super) async fn during<T>(&self, work: impl Future<Output = T>) -> (T, Result<Usage, String>, ReplicaCounts) {
+        let end = CancellationToken::new();
+        let work = async {
+            let output = work.await;
+            end.cancel();
+            output
+        };
+        let (output, mut usage, replicas) =
+            tokio::join!(work, self.usage(end.cancelled()), self.replicas(end.cancelled()));
+        if let Ok(usage) = &mut usage {
+            self.add_baselines(usage).await;
         }
-        let usage = summarize(&spans.into_values().collect::<Vec<_>>(), self.stack);
-        if usage.replicas.is_empty() { Err(error) } else { Ok(usage) }
+        (output, usage, replicas)
     }
 
-    /// For each service, the replicas that are up in each second of the next `length`. `None`: no controller responded
-    /// within that second.
-    pub(super) async fn replicas(&self, length: Duration) -> BTreeMap<String, Vec<Option<u32>>> {
-        let services = self.stack.services.keys().filter(|service| service.as_str() != GENERATORS);
-        let mut counts: BTreeMap<String, Vec<_>> = services.map(|service| (service.to_string(), Vec::new())).collect();
+    /// The usage until `end`, while the load service runs. Fails only if there is none at all, with the last error.
+    pub(super) async fn usage(&self, end: impl Future<Output = ()>) -> Result<Usage, String> {
+        let (mut spans, mut error) = (BTreeMap::new(), "the load was too short to sample".to_owned());
+        let mut end = pin!(end);
+        let (mut pause, mut has_ended) = (START_DELAY, false);
+        while !has_ended {
+            has_ended = timeout(pause, end.as_mut()).await.is_ok();
+            let wire::StatsResponse { tasks, mut failures } = self.sample().await;
+            error = failures.pop().unwrap_or(error);
+            pause = interval(&tasks);
+            // The time before the load service starts and after it exits would lower the means.
+            if tasks.iter().any(|task| task.service.rsplit('/').next() == Some(self.load_service.as_str())) {
+                tasks.into_iter().for_each(|task| Span::note(&mut spans, task));
+            }
+        }
+        summarize(&spans, self.stack, &self.load_service).ok_or(error)
+    }
+
+    /// Adds the usage without load. The load must have ended.
+    pub(super) async fn add_baselines(&self, usage: &mut Usage) {
+        usage.baselines.extend(self.baseline.clone());
+        // A service may have been busy in the first baseline only because it was still starting.
+        if usage.is_saturated_without_load() {
+            usage.baselines.extend(self.measure_baseline().await);
+        }
+    }
+
+    /// `None` if no container could be sampled. The report says so if a step has no baseline.
+    async fn measure_baseline(&self) -> Option<Usage> {
+        let mut spans = BTreeMap::new();
+        for pause in [Duration::ZERO, BASELINE_DURATION] {
+            sleep(pause).await;
+            self.sample().await.tasks.into_iter().for_each(|task| Span::note(&mut spans, task));
+        }
+        summarize(&spans, self.stack, &self.load_service)
+    }
+
+    async fn sample(&self) -> wire::StatsResponse {
+        let request = wire::StatsRequest { targets: vec![self.stack.name.to_string()] };
+        let failure = match timeout(SAMPLE_TIMEOUT, self.containers.clone().stats(request)).await {
+            Ok(Ok(response)) => return response.into_inner(),
+            Ok(Err(status)) => status.message().to_owned(),
+            Err(_) => "the nodes did not respond in time".to_owned(),
+        };
+        wire::StatsResponse { tasks: Vec::new(), failures: vec![failure] }
+    }
+
+    /// Counts the replicas until `end`, except those of the load service.
+    pub(super) async fn replicas(&self, end: impl Future<Output = ()>) -> ReplicaCounts {
+        let services = self.stack.services.keys().filter(|service| service.as_str() != self.load_service);
+        let mut counts: ReplicaCounts = services.map(|service| (service.to_string(), Vec::new())).collect();
         let start = Instant::now() + START_DELAY;
-        for second in 0..length.as_secs() {
-            sleep_until(start + Duration::from_secs(second)).await;
+        let mut end = pin!(end);
+        for second in 0..MAX_COUNTED_SECONDS {
+            if timeout_at(start + Duration::from_secs(second), end.as_mut()).await.is_ok() {
+                break;
+            }
             let request = wire::ListTasksRequest {
                 filter: Some(lookup::by_stack(Some(self.stack.name.to_string()))),
                 all: false,
             };
-            let listed = timeout(INTERVAL, roster_client::tasks(&self.client, request)).await;
+            let listed = timeout(Duration::from_secs(1), roster_client::tasks(&self.client, request)).await;
             let tasks: Option<Vec<Task>> = listed.ok().and_then(Result::ok).and_then(|listed| all(listed.tasks).ok());
             for (service, counts) in &mut counts {
                 let serves = |task: &&Task| {
@@ -84,6 +141,13 @@ impl<'a> Sampler<'a> {
         }
         counts
     }
+}
+
+/// The time until the next sample, which the node with the most containers determines.
+fn interval(tasks: &[wire::TaskUsage]) -> Duration {
+    let mut containers: BTreeMap<&str, u32> = BTreeMap::new();
+    tasks.iter().for_each(|task| *containers.entry(&task.node).or_default() += 1);
+    MIN_INTERVAL.max(INTERVAL_PER_CONTAINER * containers.into_values().max().unwrap_or(0))
 }
 
 /// The first and the last sample of one container.
@@ -101,6 +165,9 @@ struct Span {
 impl Span {
     fn note(spans: &mut BTreeMap<String, Self>, sample: wire::TaskUsage) {
         let wire::TaskUsage { task: Some(task), service, node, usage: Some(usage) } = sample else { return };
+        if spans.len() >= MAX_CONTAINERS && !spans.contains_key(&task.task) {
+            return;
+        }
         let service = service.rsplit('/').next().unwrap_or_default().to_owned();
         let new = || Self { service, name: task.name, node, first: usage, last: usage, memory: None, host_memory: 0 };
         let span = spans.entry(task.task).or_insert_with(new);
@@ -117,16 +184,45 @@ impl Span {
     fn ratio(&self, counter: fn(&wire::Usage) -> Option<u64>, per: fn(&wire::Usage) -> Option<u64>) -> Option<f64> {
         Some(rounded(self.growth(counter)? / self.growth(per).filter(|growth| *growth > 0.0)?))
     }
+
+    fn per_second(&self, counter: fn(&wire::Usage) -> Option<u64>) -> Option<f64> {
+        Some(rounded(self.growth(counter)? * 1e6 / self.growth(|usage| Some(usage.at)).filter(|micros| *micros > 0.0)?))
+    }
+
+    /// The fraction of the time that a counter of microseconds accounts for.
+    fn time_share(&self, counter: fn(&wire::Usage) -> Option<u64>) -> Option<f64> {
+        utilization(self.ratio(counter, |usage| Some(usage.at))?)
+    }
+
+    /// Agents report the sum over all devices, so it is compared with the sum of the devices' limits.
+    fn io_limit_used(&self, resources: &Resources) -> Option<f64> {
+        let used = |limits: &BTreeMap<PathBuf, u64>, rate: Option<f64>| {
+            let limit = limits.values().copied().reduce(u64::saturating_add)?;
+            utilization(rate? / limit as f64)
+        };
+        let limits = &resources.controls.block;
+        let all = [
+            used(&limits.read_bps, self.per_second(|usage| Some(usage.block?.r#in))),
+            used(&limits.write_bps, self.per_second(|usage| Some(usage.block?.out))),
+            used(&limits.read_iops, self.per_second(|usage| Some(usage.block_operations?.r#in))),
+            used(&limits.write_iops, self.per_second(|usage| Some(usage.block_operations?.out))),
+        ];
+        all.into_iter().flatten().reduce(f64::max)
+    }
+}
+
+fn utilization(fraction: f64) -> Option<f64> {
+    (fraction <= MAX_UTILIZATION).then(|| rounded(fraction.min(1.0)))
 }
 
 fn rounded(value: f64) -> f64 {
     (value * 10_000.0).round() / 10_000.0
 }
 
-fn summarize(spans: &[Span], stack: &StackSpec) -> Usage {
+/// `None` if no container was sampled twice.
+fn summarize(spans: &BTreeMap<String, Span>, stack: &StackSpec, load_service: &str) -> Option<Usage> {
     let replica = |span: &Span| {
-        let (_, spec) =
-            stack.services.iter().find(|(name, _)| name.as_str() == span.service && span.service != GENERATORS)?;
+        let (_, spec) = stack.services.iter().find(|(name, _)| name.as_str() == span.service)?;
         Some(ReplicaUsage {
             service: span.service.clone(),
             name: span.name.clone(),
@@ -136,10 +232,15 @@ fn summarize(spans: &[Span], stack: &StackSpec) -> Usage {
             throttled: span.ratio(|usage| Some(usage.throttling?.throttled), |usage| Some(usage.throttling?.periods)),
             memory: span.memory,
             memory_limit: spec.task.resources.limits.memory,
+            is_load: span.service == load_service,
+            disk_rate: span.per_second(|usage| usage.block.map(|bytes| bytes.r#in.saturating_add(bytes.out))),
+            network_rate: span.per_second(|usage| usage.network.map(|bytes| bytes.r#in.saturating_add(bytes.out))),
+            io_limit_used: span.io_limit_used(&spec.task.resources),
+            io_pressure: span.time_share(|usage| usage.io_stalled),
         })
     };
     let mut by_node: BTreeMap<&str, Vec<&Span>> = BTreeMap::new();
-    spans.iter().for_each(|span| by_node.entry(&span.node).or_default().push(span));
+    spans.values().for_each(|span| by_node.entry(&span.node).or_default().push(span));
     let node = |(name, spans): (&str, Vec<&Span>)| {
         let total = |usage: &wire::Usage| Some(usage.host?.cpu_total);
         let longest = spans.iter().max_by_key(|span| span.last.at.saturating_sub(span.first.at))?;
@@ -150,11 +251,14 @@ fn summarize(spans: &[Span], stack: &StackSpec) -> Usage {
             own: rounded(own / longest.growth(total)?),
             memory: longest.host_memory,
             memory_total: longest.last.host?.memory_total,
+            disk_busy: longest.time_share(|usage| usage.host?.disk_busy),
+            network_busy: longest.time_share(|usage| usage.host?.network_busy),
         })
     };
-    let mut replicas: Vec<ReplicaUsage> = spans.iter().filter_map(replica).collect();
+    let mut replicas: Vec<ReplicaUsage> = spans.values().filter_map(replica).collect();
     replicas.sort_by(|a, b| a.name.cmp(&b.name));
-    Usage { replicas, nodes: by_node.into_iter().filter_map(node).collect() }
+    let nodes = by_node.into_iter().filter_map(node).collect();
+    (!replicas.is_empty()).then_some(Usage { replicas, nodes, baselines: Vec::new() })
 }
 
 /// In CPUs.
@@ -162,3 +266,6 @@ fn cpu_limit(Resources { limits, controls, .. }: &Resources) -> Option<f64> {
     let quota = controls.cpu_quota.map(|quota| quota as f64 / controls.cpu_period.unwrap_or(CPU_PERIOD) as f64);
     limits.nano_cpus.map(|nanos| nanos as f64 / 1e9).or(quota)
 }
+
+#[cfg(test)]
+mod tests;

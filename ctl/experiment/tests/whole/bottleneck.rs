@@ -1,0 +1,78 @@
+//! Which resources a report lists as saturated, ignores, or says were not measured.
+
+use roster_experiment::{Kind, Run, Step, Usage, summary};
+
+use crate::{
+    report::page,
+    sample::{Sample, experiment, with_usage},
+};
+
+fn run(services: &[(&str, f64)]) -> Run {
+    with_usage(Sample::new(1).rates(1, &[], 700.0, &[800.0]), services)
+}
+
+fn usage(services: &[(&str, f64)]) -> Usage {
+    run(services).steps.remove(0).usage
+}
+
+#[track_caller]
+fn assert_summary(usage: &Usage, expected: &str) {
+    let mut run = run(&[]);
+    run.steps[0].usage = usage.clone();
+    let text = summary(&experiment(&[]), &[run]);
+    assert!(text.contains(expected), "{expected:?} is missing in:\n{text}");
+}
+
+#[test]
+fn what_is_just_as_saturated_without_load_is_ignored() {
+    let mut loaded = usage(&[("batch", 1.0), ("web", 0.2)]);
+    // Only one of two clock ticks was counted in the baseline.
+    loaded.baselines.push(usage(&[("batch", 0.5), ("web", 0.0)]));
+    loaded.baselines[0].replicas[0].throttled = Some(1.0);
+    let ignored = "Ignored, because it is just as saturated without load: batch uses 100 % of its CPU limit.";
+    assert_summary(&loaded, &format!("load, nothing is saturated by the load. {ignored}"));
+    loaded.replicas[1].cpus = 0.97;
+    assert_summary(&loaded, &format!("load, web uses 97 % of its CPU limit. {ignored}"));
+}
+
+#[test]
+fn a_service_that_was_starting_in_the_first_baseline_is_not_ignored() {
+    let mut loaded = usage(&[("web", 1.0)]);
+    loaded.baselines.push(usage(&[("web", 1.0)]));
+    assert!(loaded.is_saturated_without_load());
+    loaded.baselines.push(usage(&[("web", 0.1)]));
+    assert!(!loaded.is_saturated_without_load());
+    assert_summary(&loaded, "load, web uses 100 % of its CPU limit.\n");
+}
+
+#[test]
+fn everything_that_is_saturated_is_listed() {
+    let mut loaded = usage(&[("db", 0.9), ("web", 0.99)]);
+    (loaded.replicas[0].io_limit_used, loaded.replicas[0].io_pressure) = (Some(1.0), Some(0.9));
+    (loaded.replicas[1].disk_rate, loaded.replicas[1].io_pressure) = (Some(1e6), Some(0.6));
+    (loaded.nodes[0].disk_busy, loaded.nodes[0].network_busy) = (Some(0.95), Some(0.94));
+    assert_summary(
+        &loaded,
+        "load, web uses 99 % of its CPU limit; db uses 90 % of its CPU limit; db uses 100 % of its block I/O limit; \
+         a disk of node vm1 is busy 95 % of the time; web waits for disk I/O 60 % of the time; \
+         node vm1 uses 94 % of its network link speed.\n",
+    );
+}
+
+#[test]
+fn an_unused_disk_is_not_listed_and_missing_measurements_are() {
+    let mut loaded = usage(&[("web", 0.2)]);
+    loaded.baselines.push(usage(&[("web", 0.0)]));
+    (loaded.replicas[0].disk_rate, loaded.nodes[0].disk_busy) = (Some(0.0), Some(1.0));
+    assert_summary(&loaded, "connection pool. Not measured: I/O pressure on vm1; network link utilization on vm1.\n");
+}
+
+#[test]
+fn the_load_service_can_be_the_bottleneck() {
+    let mut usage = usage(&[("bench", 0.99), ("db", 0.2)]);
+    usage.replicas[0].is_load = true;
+    let run = Run { kind: Kind::Own, steps: vec![Step { usage, ..Step::default() }], ..run(&[]) };
+    let page = page(&experiment(&[]), &[run]);
+    assert!(page.contains("Under load, the load service bench uses 99 % of its CPU limit."), "{page}");
+    assert!(page.contains("Not measured: "), "{page}");
+}
