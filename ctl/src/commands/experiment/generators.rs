@@ -27,8 +27,7 @@ const MAX_SECONDS: usize = 10_000_000;
 pub(super) struct Generators {
     client: LiveClient<Transport>,
     tasks: Vec<Task>,
-    /// The arguments common to all steps.
-    arguments: Vec<String>,
+    http: Http,
     /// The longest latency that can meet the limit.
     bound: Duration,
 }
@@ -93,11 +92,20 @@ impl Generators {
         }
         let bound = http.limit.iter().flat_map(|limit| &limit.latency).map(|bound| bound.micros).max();
         let bound = bound.map(Duration::from_micros).or(http.timeout).unwrap_or(DEFAULT_TIMEOUT);
-        Ok(Self { client: roster_client::live(options).await?, tasks, arguments: arguments(http), bound })
+        Ok(Self { client: roster_client::live(options).await?, tasks, http: http.clone(), bound })
     }
 
     pub(super) fn count(&self) -> usize {
         self.tasks.len()
+    }
+
+    /// For each URL, a single generator that requests only that URL.
+    pub(super) fn per_url(&self) -> impl Iterator<Item = (&str, Self)> {
+        self.http.urls.iter().map(move |(url, _)| {
+            let http = Http { urls: vec![(url.clone(), 1)], ..self.http.clone() };
+            let tasks = self.tasks.iter().take(1).cloned().collect();
+            (url.as_str(), Self { client: self.client.clone(), tasks, http, bound: self.bound })
+        })
     }
 
     /// Runs all generators concurrently, each with an equal share of the load.
@@ -105,7 +113,7 @@ impl Generators {
         let begun = Timestamp::now();
         let sending = self.tasks.iter().enumerate().filter_map(|(index, task)| {
             let seed = format!("--seed={}", seed.wrapping_add(index as u64));
-            let words = [self.arguments.clone(), self.share(level, length, index)?, vec![seed]].concat();
+            let words = [arguments(&self.http), self.share(level, length, index)?, vec![seed]].concat();
             let output = live::output(self.client.clone(), task.id.to_string(), words);
             Some(async move { output.await.map(|output| (output, task)) })
         });

@@ -1,6 +1,9 @@
 //! The load steps of a run.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use roster_experiment::{Experiment, Pace, Search, Stage, Step, line::SATURATED_GENERATOR, ramp_rates};
 use roster_experiment_file::MAX_RATE;
@@ -24,6 +27,9 @@ const WARM_UP_FACTOR: f64 = 0.7;
 const MAX_STEP_FACTOR: u32 = 6;
 /// How often a step is tried while the generator's lateness may have decided it.
 const TRIES: u32 = 3;
+/// The check of a URL sends one request in this time, and pauses as long before it tries again.
+const CHECK_DURATION: Duration = Duration::from_millis(100);
+const MIN_CHECKS: u32 = 5;
 
 pub(super) struct Measuring<'a> {
     pub(super) generators: Generators,
@@ -48,6 +54,7 @@ impl Measuring<'_> {
     /// Finds the highest rate that meets the limit. The warm-up is discarded, but determines the starting rate.
     pub(super) async fn capacity(&mut self) -> Result<(), Error> {
         let Some(limit) = &self.experiment.limit else { return Ok(()) };
+        self.check_urls().await?;
         let begun = Instant::now();
         let mut near = FIRST_RATE;
         for rate in ramp_rates(FIRST_RATE) {
@@ -59,7 +66,7 @@ impl Measuring<'_> {
             }
             near = rate;
         }
-        self.warm_up(&Level::Rate(near * WARM_UP_FACTOR), begun).await?;
+        self.finish_warm_up(&Level::Rate(near * WARM_UP_FACTOR), begun.elapsed()).await?;
         let mut search = Search::from(near * SEARCH_START_FACTOR);
         while let Some(rate) = search.rate().filter(|rate| *rate <= MAX_RATE) {
             let needed = Duration::from_secs_f64(limit.needed() as f64 / rate);
@@ -92,9 +99,7 @@ impl Measuring<'_> {
     }
 
     pub(super) async fn stages(&mut self, stages: &[Stage]) -> Result<(), Error> {
-        if let Some(rate) = stages.first().map(|stage| stage.from).filter(|rate| *rate > 0.0) {
-            self.warm_up(&Level::Rate(rate), Instant::now()).await?;
-        }
+        self.warm_up(&Level::Rate(stages.first().map_or(0.0, |stage| stage.from)), Instant::now()).await?;
         let length = Duration::from_secs_f64(stages.iter().map(|stage| stage.seconds).sum());
         self.timeline(&Level::Stages(stages.to_vec()), length).await
     }
@@ -171,9 +176,34 @@ impl Measuring<'_> {
         }
     }
 
-    /// Runs the rest of the warm-up that started at `begun`.
+    /// Fails if a URL never responds successfully. Requests are sent one at a time and before any load, so overload
+    /// cannot be the cause.
+    async fn check_urls(&self) -> Result<(), Error> {
+        let level = Level::Rate(1.0 / CHECK_DURATION.as_secs_f64());
+        for (url, generator) in self.generators.per_url() {
+            self.progress.now(&format!("checking {url}"));
+            let request = async || -> Result<Vec<String>, Error> {
+                match generator.send(&level, CHECK_DURATION, self.seed(0)).await {
+                    Ok(measured) => Ok(measured.seconds.into_iter().flat_map(|it| it.errors.into_keys()).collect()),
+                    // The generator exits without a measurement if it cannot resolve the name.
+                    Err(Error::Refused(reason)) => Ok(vec![reason]),
+                    Err(error) => Err(error),
+                }
+            };
+            check_url(url, self.pace.warm_up.max(self.pace.step), request).await?;
+        }
+        Ok(())
+    }
+
+    /// Checks the URLs, and runs the rest of the warm-up that started at `begun`.
     pub(super) async fn warm_up(&self, level: &Level, begun: Instant) -> Result<(), Error> {
-        let left = self.pace.warm_up.saturating_sub(begun.elapsed());
+        let elapsed = begun.elapsed();
+        self.check_urls().await?;
+        self.finish_warm_up(level, elapsed).await
+    }
+
+    async fn finish_warm_up(&self, level: &Level, elapsed: Duration) -> Result<(), Error> {
+        let left = self.pace.warm_up.saturating_sub(elapsed);
         let sends_any =
             !matches!(level, Level::Rate(rate) if rate * left.as_secs_f64() < self.generators.count() as f64);
         if left > PROBE_DURATION && sends_any {
@@ -186,5 +216,52 @@ impl Measuring<'_> {
     /// The seed for the intervals between requests: different for each step, but the same when the run is repeated.
     fn seed(&self, step: usize) -> u64 {
         self.experiment.seed.wrapping_add(u64::from(self.number) << 32).wrapping_add((step as u64) << 16)
+    }
+}
+
+/// Repeats `request`, which returns its errors, until it has none: a service without a healthcheck may still be starting.
+async fn check_url(
+    url: &str,
+    timeout: Duration,
+    mut request: impl AsyncFnMut() -> Result<Vec<String>, Error>,
+) -> Result<(), Error> {
+    let (begun, mut sent, mut reasons) = (Instant::now(), 0, BTreeSet::<String>::new());
+    while sent < MIN_CHECKS || begun.elapsed() < timeout {
+        let errors = request().await?;
+        if errors.is_empty() {
+            return Ok(());
+        }
+        reasons.extend(errors);
+        sent += 1;
+        sleep(CHECK_DURATION).await;
+    }
+    Err(Error::Refused(format!(
+        "all {sent} requests to {url} failed, even without load: {}. Check the URL's service name, container port and \
+         path, and give a service that starts slowly a healthcheck",
+        Vec::from_iter(reasons).join(", ")
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The requests fail with these errors, and then succeed.
+    async fn check(errors: &[&str], timeout: Duration) -> Result<(), Error> {
+        let mut errors = errors.iter().map(|error| (*error).to_owned());
+        check_url("http://web/nope", timeout, async || Ok(Vec::from_iter(errors.next()))).await
+    }
+
+    #[tokio::test]
+    async fn a_url_that_always_fails_is_named_with_its_errors() {
+        let errors = ["refused", "refused", "status 404", "status 404", "status 404"];
+        let error = check(&errors, Duration::ZERO).await.unwrap_err().to_string();
+        let expected = "all 5 requests to http://web/nope failed, even without load: refused, status 404. ";
+        assert!(error.starts_with(expected), "{error}");
+    }
+
+    #[tokio::test]
+    async fn a_service_that_starts_slowly_passes_the_check() {
+        assert!(check(&["refused"; 6], Duration::MAX).await.is_ok());
     }
 }
