@@ -31,6 +31,7 @@ pub mod report;
 pub mod rolling;
 pub mod roster;
 pub mod runtimes;
+pub mod sampling;
 pub mod service;
 pub mod spread;
 pub mod subnets;

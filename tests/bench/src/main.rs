@@ -8,7 +8,7 @@ use roster_bench::{
     orchestrators::{self, System, Workload},
     outage, page, ports, probes, recovery,
     report::{Aim, Row, print},
-    roster, runtimes, subnets, volume_moves, wireguard,
+    roster, runtimes, sampling, subnets, volume_moves, wireguard,
 };
 use roster_tests::{
     cluster::Cluster,
@@ -16,7 +16,7 @@ use roster_tests::{
     lab::cluster::programs,
 };
 
-const BENCHES: [&str; 33] = [
+const BENCHES: [&str; 34] = [
     "apply",
     "network",
     "scale",
@@ -48,6 +48,7 @@ const BENCHES: [&str; 33] = [
     "crashes",
     "load",
     "probes",
+    "sampling",
     "docker",
     "ui",
 ];
@@ -141,6 +142,7 @@ fn bench(arguments: &Arguments) -> Result<(), String> {
             "probes" => probes::measure(arguments.rounds.map(usize::from))?,
             "docker" if arguments.no_peers || !dockerd::is_installed() => Vec::new(),
             "docker" => docker_cli::measure(arguments.rounds.map(usize::from))?,
+            "sampling" => on_one_host(sampling::measure, rounds(sampling::ROUNDS))?,
             "ui" => page::measure()?,
             "overlay" => clusters::overlay(effort)?,
             "encrypted" => clusters::encrypted(effort)?,
