@@ -6,11 +6,15 @@
 //!
 //! The rules match all traffic to and from other hosts: that of the host itself, its containers and the tunnel.
 //! Loopback, the container bridge and port 22 are exempt, and so is IPv6 neighbour discovery, without which port 22
-//! would be unreachable.
+//! would be unreachable. A link's rules match only the tunnel's outgoing packets.
 
 mod delay;
 
-use std::{io, net::IpAddr, time::Duration};
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr},
+    time::Duration,
+};
 
 use roster_model::{
     fault::{MILLION, Slowness},
@@ -24,18 +28,26 @@ use super::{NetworkConfig, NetworkError, nft};
 
 /// Minimum burst of a rate limit, in bytes: the kernel passes on packets of up to 64 KiB.
 const MIN_BURST: u64 = 128 << 10;
+/// The fast path's shortcut bypasses these rules, except for packets with a priority. Qdiscs treat 8 like none.
+const AVOID_SHORTCUT: &str = "meta priority none meta priority set 0:8";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NetworkFault {
     /// Drops all traffic between this host and these addresses. Empty: all other hosts.
     Cut(Vec<IpAddr>),
     Slow(Slowness),
+    /// Degrades what the tunnel, VXLAN or WireGuard, sends to this UDP port of each peer.
+    Link {
+        peers: Vec<Ipv4Addr>,
+        port: u16,
+        slowness: Slowness,
+    },
 }
 
 impl NetworkFault {
     fn delay(&self) -> Option<Duration> {
         match self {
-            Self::Slow(Slowness { delay, .. }) if !delay.is_zero() => Some(*delay),
+            Self::Slow(slowness) | Self::Link { slowness, .. } if !slowness.delay.is_zero() => Some(slowness.delay),
             _ => None,
         }
     }
@@ -58,71 +70,89 @@ impl Faults {
 
     /// Checks whether the kernel would accept the fault. Leaves no lasting change.
     pub async fn check(&self, id: &FaultId, what: &NetworkFault, lasts: Duration) -> Result<(), NetworkError> {
-        let mut may_exist = self.may_exist.lock().await;
-        if self.prepare_delay(&mut may_exist, id, what).await? {
-            delay::clear().await?;
-        }
-        nft::check(&self.fault_rules(id, what, lasts)).await.map_err(|source| self.fault_error(id, source))
+        self.load(id, what, lasts, true).await
     }
 
     /// Starts the fault. Calling this again restarts its timeout.
     pub async fn begin(&self, id: &FaultId, what: &NetworkFault, lasts: Duration) -> Result<(), NetworkError> {
-        let mut may_exist = self.may_exist.lock().await;
-        let prepared = self.prepare_delay(&mut may_exist, id, what).await?;
-        *may_exist = true;
-        let begun = nft::load(&self.fault_rules(id, what, lasts)).await;
-        if begun.is_err() && prepared {
-            delay::clear().await?;
-        }
-        begun.map_err(|source| self.fault_error(id, source))
+        self.load(id, what, lasts, false).await
     }
 
-    /// Installs the delay qdiscs if the fault needs them. Returns whether it did.
-    async fn prepare_delay(
+    async fn load(
         &self,
-        may_exist: &mut bool,
         id: &FaultId,
         what: &NetworkFault,
-    ) -> Result<bool, NetworkError> {
-        let Some(delay) = what.delay() else { return Ok(false) };
-        let on = self.active_faults(may_exist).await?;
-        if on.iter().any(|(known, _)| known == id) {
-            return Ok(false);
+        lasts: Duration,
+        dry_run: bool,
+    ) -> Result<(), NetworkError> {
+        let mut may_exist = self.may_exist.lock().await;
+        let (mut band, mut is_only_delay) = (None, false);
+        if what.delay().is_some() {
+            let active = self.active_faults(&mut may_exist, None).await?;
+            let is_free = |band: &u8| active.iter().all(|(other, used)| other == id || *used != Some(*band));
+            band = Some(delay::BANDS.filter(is_free).min().ok_or(DelayError::TooMany)?);
+            is_only_delay = active.iter().all(|(_, band)| band.is_none());
         }
-        if on.iter().any(|(_, delays)| *delays) {
-            return Err(DelayError::Twice.into());
+        *may_exist |= !dry_run;
+        let loaded: Result<(), NetworkError> = async {
+            if let Some((band, delay)) = band.zip(what.delay()) {
+                delay::prepare(&self.bridge, band, delay).await?;
+            }
+            let rules = rules(&self.fault_table(id), &self.bridge, what, band, lasts);
+            let loaded = if dry_run { nft::check(&rules).await } else { nft::load(&rules).await };
+            loaded.map_err(|source| self.fault_error(id, source))
         }
-        delay::prepare(&self.bridge, delay).await?;
-        Ok(true)
+        .await;
+        if is_only_delay && (dry_run || loaded.is_err()) {
+            delay::clear().await?;
+        }
+        loaded
+    }
+
+    /// Atomically restarts the timeout, unless the fault has expired. The rules stay, because a new rate limit would
+    /// allow another burst.
+    pub async fn renew(&self, id: &FaultId, lasts: Duration) -> Result<(), NetworkError> {
+        let _turn = self.may_exist.lock().await;
+        if !self.table_of(id).await?.is_some_and(|table| has_elements(&table)) {
+            return Ok(());
+        }
+        let table = self.fault_table(id);
+        let batch = format!("flush set inet {table} on\nadd element inet {table} on {}\n", elements(lasts));
+        nft::load(&batch).await.map_err(|source| self.fault_error(id, source))
     }
 
     /// Stops the fault. Does nothing if it is not active.
     pub async fn end(&self, id: &FaultId) -> Result<(), NetworkError> {
-        let _turn = self.may_exist.lock().await;
-        match self.table_of(id).await? {
-            Some(table) => self.remove_fault(id, &table).await,
-            None => Ok(()),
-        }
+        self.active_faults(&mut *self.may_exist.lock().await, Some(id)).await.map(drop)
     }
 
     /// Lists the active faults and removes the leftovers of expired ones.
     pub async fn list(&self) -> Result<Vec<FaultId>, NetworkError> {
-        let on = self.active_faults(&mut *self.may_exist.lock().await).await?;
+        let on = self.active_faults(&mut *self.may_exist.lock().await, None).await?;
         Ok(on.into_iter().map(|(id, _)| id).collect())
     }
 
-    /// Lists the active faults, each with whether it delays packets, and removes expired ones.
-    async fn active_faults(&self, may_exist: &mut bool) -> Result<Vec<(FaultId, bool)>, NetworkError> {
-        let mut on = Vec::new();
-        if !*may_exist {
+    /// Removes the expired faults and `ending`. Lists the others, each with the band of its delay.
+    async fn active_faults(
+        &self,
+        may_exist: &mut bool,
+        ending: Option<&FaultId>,
+    ) -> Result<Vec<(FaultId, Option<u8>)>, NetworkError> {
+        let (mut on, mut removed_delay) = (Vec::new(), false);
+        if !*may_exist && ending.is_none() {
             return Ok(on);
         }
         for id in self.fault_ids().await? {
-            match self.table_of(&id).await? {
-                Some(table) if has_elements(&table) => on.push((id, marks(&table))),
-                Some(table) => self.remove_fault(&id, &table).await?,
-                None => {}
+            let Some(table) = self.table_of(&id).await? else { continue };
+            if has_elements(&table) && ending != Some(&id) {
+                on.push((id, delay_band(&table)));
+            } else {
+                nft::load(&removal(&self.fault_table(&id))).await.map_err(|source| self.fault_error(&id, source))?;
+                removed_delay |= delay_band(&table).is_some();
             }
+        }
+        if removed_delay && on.iter().all(|(_, band)| band.is_none()) {
+            delay::clear().await?;
         }
         *may_exist = !on.is_empty();
         Ok(on)
@@ -132,14 +162,6 @@ impl Faults {
     pub(super) async fn end_all(&self) -> Result<(), NetworkError> {
         for id in self.fault_ids().await? {
             self.end(&id).await?;
-        }
-        Ok(())
-    }
-
-    async fn remove_fault(&self, id: &FaultId, table: &[Value]) -> Result<(), NetworkError> {
-        nft::load(&removal(&self.fault_table(id))).await.map_err(|source| self.fault_error(id, source))?;
-        if marks(table) {
-            delay::clear().await?;
         }
         Ok(())
     }
@@ -164,10 +186,6 @@ impl Faults {
         Ok(listed.iter().filter_map(id).collect())
     }
 
-    fn fault_rules(&self, id: &FaultId, what: &NetworkFault, lasts: Duration) -> String {
-        rules(&self.fault_table(id), &self.bridge, what, lasts)
-    }
-
     fn fault_prefix(&self) -> String {
         format!("{}_fault_", self.table)
     }
@@ -185,10 +203,14 @@ fn has_elements(table: &[Value]) -> bool {
     table.iter().any(|object| object.pointer("/set/elem").is_some())
 }
 
-/// Whether the table's rules modify packets, which they do only to mark them for a delay.
-fn marks(table: &[Value]) -> bool {
-    let expressions = |object: &Value| object.pointer("/rule/expr").and_then(Value::as_array).cloned();
-    table.iter().filter_map(expressions).flatten().any(|expression| expression.get("mangle").is_some())
+/// The band into which the table's rules direct packets.
+fn delay_band(table: &[Value]) -> Option<u8> {
+    let mut expressions = table.iter().filter_map(|object| object.pointer("/rule/expr")?.as_array()).flatten();
+    expressions.find_map(|expression| match expression.pointer("/mangle/key/meta/key")?.as_str()? {
+        // Earlier releases select their only band with a mark.
+        "mark" => Some(*delay::BANDS.start()),
+        _ => u8::from_str_radix(expression["mangle"]["value"].as_str()?.strip_prefix(delay::HANDLE)?, 16).ok(),
+    })
 }
 
 /// Removes the table whether it exists or not.
@@ -196,25 +218,41 @@ fn removal(table: &str) -> String {
     format!("add table inet {table}\ndelete table inet {table}\n")
 }
 
-fn rules(table: &str, bridge: &str, what: &NetworkFault, lasts: Duration) -> String {
-    let timeout = format!("{}ms", lasts.as_millis().max(1));
-    let (from, mut to) = (effect(what, "saddr"), effect(what, "daddr"));
-    if what.delay().is_some() {
-        to += &format!("  meta mark set {}\n", delay::MARK);
-    }
+fn elements(lasts: Duration) -> String {
+    format!("{{ ipv4 timeout {0}ms, ipv6 timeout {0}ms }}", lasts.as_millis().max(1))
+}
+
+fn rules(table: &str, bridge: &str, what: &NetworkFault, band: Option<u8>, lasts: Duration) -> String {
+    let elements = elements(lasts);
+    let classify =
+        band.map_or(AVOID_SHORTCUT.to_owned(), |band| format!("meta priority set {}{band:x}", delay::HANDLE));
+    let outgoing = |slowness: &Slowness| [vec![classify.clone()], loss_and_rate(slowness)].concat();
+    let lines = match what {
+        NetworkFault::Cut(from) => [cut(from, "saddr"), cut(from, "daddr")],
+        NetworkFault::Slow(slowness) => [loss_and_rate(slowness), outgoing(slowness)],
+        NetworkFault::Link { peers, port, slowness } => {
+            let lines = peers.iter().flat_map(|peer| {
+                outgoing(slowness).into_iter().map(move |line| format!("ip daddr {peer} udp dport {port} {line}"))
+            });
+            [Vec::new(), lines.collect()]
+        }
+    };
+    let [from, to] = lines.map(|lines| lines.iter().map(|line| format!("  {line}\n")).collect::<String>());
+    // A packet enters only one band. The chain of the longest delay runs last, so that its choice applies.
+    let priority = 350 + what.delay().unwrap_or_default().as_micros().min(1 << 30);
     let neighbours = "icmpv6 type { nd-router-solicit, nd-router-advert, nd-neighbor-solicit, nd-neighbor-advert }";
     let anew = removal(table);
     format!(
         "\
 {anew}table inet {table} {{
- set on {{ type nf_proto; flags timeout; elements = {{ ipv4 timeout {timeout}, ipv6 timeout {timeout} }}; }}
+ set on {{ type nf_proto; flags timeout; elements = {elements}; }}
  chain arriving {{ type filter hook prerouting priority -350;
   meta nfproto != @on accept
   iifname {{ \"lo\", \"{bridge}\" }} accept
   tcp dport 22 accept
   {neighbours} accept
 {from} }}
- chain leaving {{ type filter hook postrouting priority 350;
+ chain leaving {{ type filter hook postrouting priority {priority};
   meta nfproto != @on accept
   oifname {{ \"lo\", \"{bridge}\" }} accept
   tcp sport 22 accept
@@ -225,33 +263,31 @@ fn rules(table: &str, bridge: &str, what: &NetworkFault, lasts: Duration) -> Str
     )
 }
 
-/// The rules that apply the fault, matching the other hosts' addresses as `side` (`saddr` or `daddr`).
-fn effect(what: &NetworkFault, side: &str) -> String {
-    let lines = match what {
-        NetworkFault::Cut(from) if from.is_empty() => vec!["drop".to_owned()],
-        NetworkFault::Cut(from) => {
-            let of = |family: &str, is_six: bool| {
-                let addresses: Vec<String> =
-                    from.iter().filter(|address| address.is_ipv6() == is_six).map(ToString::to_string).collect();
-                (!addresses.is_empty()).then(|| format!("{family} {side} {{ {} }} drop", addresses.join(", ")))
-            };
-            [of("ip", false), of("ip6", true)].into_iter().flatten().collect()
-        }
-        NetworkFault::Slow(Slowness { loss, rate, .. }) => {
-            let loss = match *loss {
-                0 => None,
-                MILLION.. => Some("drop".to_owned()),
-                some => Some(format!("numgen random mod {MILLION} < {some} drop")),
-            };
-            let rate = rate.map(|bits| {
-                let bytes = (bits / 8).max(1);
-                let burst = (bytes / 8).clamp(MIN_BURST, u32::MAX.into());
-                format!("limit rate over {bytes} bytes/second burst {burst} bytes drop")
-            });
-            [loss, rate].into_iter().flatten().collect()
-        }
+/// The rules of a partition, matching the other hosts' addresses as `side` (`saddr` or `daddr`).
+fn cut(from: &[IpAddr], side: &str) -> Vec<String> {
+    if from.is_empty() {
+        return vec!["drop".to_owned()];
+    }
+    let rule = |family: &str, is_ipv6: bool| {
+        let addresses: Vec<String> =
+            from.iter().filter(|address| address.is_ipv6() == is_ipv6).map(ToString::to_string).collect();
+        (!addresses.is_empty()).then(|| format!("{family} {side} {{ {} }} drop", addresses.join(", ")))
     };
-    lines.into_iter().map(|line| format!("  {line}\n")).collect()
+    [rule("ip", false), rule("ip6", true)].into_iter().flatten().collect()
+}
+
+fn loss_and_rate(slowness: &Slowness) -> Vec<String> {
+    let loss = match slowness.loss {
+        0 => None,
+        MILLION.. => Some("drop".to_owned()),
+        some => Some(format!("numgen random mod {MILLION} < {some} drop")),
+    };
+    let rate = slowness.rate.map(|bits| {
+        let bytes = (bits / 8).max(1);
+        let burst = (bytes / 8).clamp(MIN_BURST, u32::MAX.into());
+        format!("limit rate over {bytes} bytes/second burst {burst} bytes drop")
+    });
+    [loss, rate].into_iter().flatten().collect()
 }
 
 #[cfg(test)]

@@ -167,7 +167,7 @@ fn kill(process: Identity) -> io::Result<()> {
 impl From<NetworkError> for Failure {
     fn from(error: NetworkError) -> Self {
         match error {
-            NetworkError::Delay(DelayError::NoNetem | DelayError::Twice) => Failure::Precondition(error.to_string()),
+            NetworkError::Delay(DelayError::NoNetem | DelayError::TooMany) => Failure::Precondition(error.to_string()),
             _ => Failure::Unavailable(error.to_string()),
         }
     }

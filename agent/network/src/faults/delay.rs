@@ -1,46 +1,41 @@
-//! Delays outgoing packets with netem (tc-netem(8)), in a separate band that only marked packets enter.
+//! Delays outgoing packets with netem (tc-netem(8)). Each delay has its own band of a prio qdisc.
 //!
-//! A fault's rules set the mark while the fault is active, so the kernel also ends the delay. The leftover band has no
-//! effect, and the agent's next check removes it.
+//! While a fault is active, its rules set the packets' priority to the band's class, so the kernel also ends the delay.
+//! A leftover band has no effect, and the agent removes the qdiscs after the last delay.
 //!
 //! Guarantees: a device that has a custom qdisc keeps it, and the fault is refused.
 
-use std::{collections::BTreeSet, fs, io, process::Stdio, time::Duration};
+use std::{collections::BTreeSet, fs, io, ops::RangeInclusive, process::Stdio, time::Duration};
 
 use serde_json::Value;
 use tokio::{io::AsyncWriteExt, process::Command};
 
-/// The packet mark. `HANDLE`, with the same number, identifies the prio qdisc.
-pub(super) const MARK: &str = "0xf10a";
-const HANDLE: &str = "f10a:";
+/// Identifies the prio qdisc.
+pub(super) const HANDLE: &str = "f10a:";
+/// The bands for delays. The first three match the kernel's default, pfifo_fast, and prio has at most 16.
+pub(super) const BANDS: RangeInclusive<u8> = 4..=16;
 const ROUTES: &str = "/proc/thread-self/net/route";
 
 #[derive(Debug, thiserror::Error)]
 pub enum DelayError {
     #[error("this kernel has no netem (sch_netem), so packets cannot be delayed: use a loss or a rate instead")]
     NoNetem,
-    #[error("another fault already delays this host's packets: end that one first (`rctl fault end`)")]
-    Twice,
+    #[error("{} faults already delay this host's packets: end one first (`rctl fault end`)", BANDS.count())]
+    TooMany,
     #[error("cannot run tc: {0}; install the package iproute2")]
     Run(#[source] io::Error),
     #[error("tc refused: {0}")]
     Refused(String),
 }
 
-/// Installs the qdiscs on every device that routes to other hosts, or on none if that fails.
-pub(super) async fn prepare(bridge: &str, delay: Duration) -> Result<(), DelayError> {
-    // Remove any qdiscs left by an agent that died before it started the fault.
-    clear().await?;
+/// Sets the band's delay on every device that routes to other hosts. The other bands keep their packets.
+pub(super) async fn prepare(bridge: &str, band: u8, delay: Duration) -> Result<(), DelayError> {
     let routes = fs::read_to_string(ROUTES).map_err(DelayError::Run)?;
-    let made = tc(&["-batch", "-"], &bands(&devices(&routes, bridge), delay)).await;
-    if let Err(error) = made {
-        clear().await?;
-        return Err(match error {
-            DelayError::Refused(text) if text.contains("qdisc kind is unknown") => DelayError::NoNetem,
-            error => error,
-        });
+    let batch = bands(&devices(&routes, bridge), &prepared().await?, band, delay);
+    match tc(&["-batch", "-"], &batch).await {
+        Err(DelayError::Refused(text)) if text.contains("qdisc kind is unknown") => Err(DelayError::NoNetem),
+        result => result.map(drop),
     }
-    Ok(())
 }
 
 /// Removes the qdiscs. Each device reverts to the kernel's default qdisc.
@@ -64,15 +59,15 @@ fn devices<'a>(routes: &'a str, bridge: &str) -> BTreeSet<&'a str> {
     names.filter(|name| *name != bridge && *name != "lo").collect()
 }
 
-/// The tc batch that installs the qdiscs. The first three bands match the kernel's default, pfifo_fast.
-fn bands(devices: &BTreeSet<&str>, delay: Duration) -> String {
+/// The tc batch that installs the qdiscs. The `prepared` devices have the prio qdisc, possibly with fewer bands.
+fn bands(devices: &BTreeSet<&str>, prepared: &[String], band: u8, delay: Duration) -> String {
     let micros = delay.as_micros();
     let of = |device: &&str| {
+        let verb = if prepared.iter().any(|name| name == device) { "change" } else { "add" };
         format!(
             "\
-qdisc add dev {device} root handle {HANDLE} prio bands 4 priomap 1 2 2 2 1 2 0 0 1 1 1 1 1 1 1 1
-qdisc add dev {device} parent {HANDLE}4 netem delay {micros}us limit 100000
-filter add dev {device} parent {HANDLE} protocol all prio 1 handle {MARK} fw classid {HANDLE}4
+qdisc {verb} dev {device} root handle {HANDLE} prio bands 16 priomap 1 2 2 2 1 2 0 0 1 1 1 1 1 1 1 1
+qdisc replace dev {device} parent {HANDLE}{band:x} netem delay {micros}us limit 100000
 "
         )
     };
@@ -99,13 +94,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_marked_packets_are_delayed() {
+    fn only_one_band_is_delayed() {
         let routes = "Iface Destination Gateway\neth0 00000000 0100000A\neth0 0000000A 0\nroster0 00002A0A 0\n";
         let expected = "\
-qdisc add dev eth0 root handle f10a: prio bands 4 priomap 1 2 2 2 1 2 0 0 1 1 1 1 1 1 1 1
-qdisc add dev eth0 parent f10a:4 netem delay 50000us limit 100000
-filter add dev eth0 parent f10a: protocol all prio 1 handle 0xf10a fw classid f10a:4
+qdisc add dev eth0 root handle f10a: prio bands 16 priomap 1 2 2 2 1 2 0 0 1 1 1 1 1 1 1 1
+qdisc replace dev eth0 parent f10a:c netem delay 50000us limit 100000
 ";
-        assert_eq!(bands(&devices(routes, "roster0"), Duration::from_millis(50)), expected);
+        assert_eq!(bands(&devices(routes, "roster0"), &[], 12, Duration::from_millis(50)), expected);
     }
 }

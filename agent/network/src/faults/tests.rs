@@ -1,7 +1,7 @@
 use super::*;
 
 fn text(what: &NetworkFault) -> String {
-    rules("roster_fault_3f9a", "roster0", what, Duration::from_secs(30))
+    rules("roster_fault_3f9a", "roster0", what, None, Duration::from_secs(30))
 }
 
 #[test]

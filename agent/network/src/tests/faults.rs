@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use roster_model::{fault::Slowness, id::FaultId};
+use roster_model::{fault::Slowness, id::FaultId, remote::TUNNEL_PORT};
 use roster_util::testing::skip;
 
 use super::*;
 use crate::NetworkFault;
 
 const LASTS: Duration = Duration::from_millis(700);
+const HOUR: Duration = Duration::from_secs(3600);
 
 fn fault(id: &str) -> FaultId {
     id.parse().unwrap()
@@ -69,10 +70,10 @@ fn packets_are_late_for_a_while() {
             assert!(!run("tc qdisc show").contains("f10a"));
             return skip("needs a kernel with netem");
         }
-        network.faults().begin(&fault("1a"), &late, 10 * LASTS).await.unwrap();
+        network.faults().begin(&fault("1a"), &late, HOUR).await.unwrap();
+        network.faults().check(&fault("2b"), &late, LASTS).await.unwrap();
         assert!(took() >= delay);
-        let twice = network.faults().check(&fault("2b"), &late, LASTS).await.unwrap_err();
-        assert!(twice.to_string().contains("already"), "{twice}");
+        network.faults().renew(&fault("1a"), LASTS).await.unwrap();
         until("is fast again", || took() < delay).await;
         assert!(run("tc qdisc show").contains("f10a"), "nobody has looked yet");
         assert_eq!(network.faults().list().await.unwrap(), []);
@@ -97,5 +98,76 @@ fn faults_end_early_and_go_with_the_network() {
         network.faults().begin(&fault("3c"), &lossy, hour).await.unwrap();
         network.remove().await.unwrap();
         assert_eq!(run("nft list tables"), "");
+    });
+}
+
+fn link(peer: Ipv4Addr, slowness: Slowness) -> NetworkFault {
+    NetworkFault::Link { peers: vec![peer], port: TUNNEL_PORT, slowness }
+}
+
+#[test]
+fn a_renewal_keeps_the_rules_and_does_not_restart_an_expired_link() {
+    on_a_host(|dir| async move {
+        let network = Network::open(config(&dir)).await.unwrap();
+        let (faults, id) = (network.faults(), fault("1a"));
+        faults.begin(&id, &link(NEIGHBOUR, Slowness { rate: Some(8_000), ..Slowness::default() }), HOUR).await.unwrap();
+        let table = || run("nft --handle list table inet roster_fault_1a");
+        let without_elements = || table().lines().filter(|line| line.contains("handle")).collect::<String>();
+        let before = without_elements();
+        faults.renew(&id, 2 * HOUR).await.unwrap();
+        assert!(table().contains("timeout 2h"), "{}", table());
+        assert_eq!(without_elements(), before);
+        faults.renew(&id, LASTS).await.unwrap();
+        until("has expired", || !table().contains("expires")).await;
+        faults.renew(&id, HOUR).await.unwrap();
+        assert_eq!(faults.list().await.unwrap(), []);
+    });
+}
+
+/// The neighbour has two addresses, and so stands for two peers.
+#[test]
+fn each_link_has_its_own_delay_in_each_direction() {
+    on_a_host(|dir| async move {
+        let network = Network::open(config(&dir)).await.unwrap();
+        let there = neighbour(&dir).await;
+        let delayed =
+            |peer, millis| link(peer, Slowness { delay: Duration::from_millis(millis), ..Slowness::default() });
+        let near = (WIRE, NEIGHBOUR);
+        let far = (Ipv4Addr::new(198, 51, 100, 3), Ipv4Addr::new(198, 51, 100, 4));
+        run(&format!("ip address add {}/24 dev wire", far.0));
+        within(&there, move || run(&format!("ip address add {}/24 dev eth0", far.1)));
+        fs::create_dir(dir.join("there")).unwrap();
+        for (id, (own, peer), millis) in [("1a", near, 20), ("2b", far, 60), ("3c", far, 5)] {
+            match network.faults().begin(&fault(id), &delayed(peer, millis), HOUR).await {
+                Err(NetworkError::Delay(DelayError::NoNetem)) => return skip("needs a kernel with netem"),
+                result => result.unwrap(),
+            }
+            let back = delayed(own, millis);
+            hosts::as_agent(&there, &dir.join("there"), move |network| async move {
+                network.faults().begin(&fault(id), &back, HOUR).await.unwrap();
+            });
+        }
+        // No round trip may be too fast. A busy machine makes some too slow, so one in time is enough.
+        let takes = |(own, peer): (Ipv4Addr, Ipv4Addr), port: u16, millis: u128| {
+            let client = UdpSocket::bind((own, port)).unwrap();
+            let server = within(&there, move || UdpSocket::bind((peer, port)).unwrap());
+            let begun = Instant::now();
+            for (from, to) in [(&client, &server), (&server, &client)] {
+                to.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+                from.send_to(b"x", to.local_addr().unwrap()).unwrap();
+                to.recv(&mut [0]).unwrap();
+            }
+            let took = begun.elapsed().as_millis();
+            assert!(took >= millis, "{took} ms to {peer}");
+            took < millis + 20
+        };
+        until("takes 40 ms", || takes(near, TUNNEL_PORT, 40)).await;
+        until("takes the longer delay", || takes(far, TUNNEL_PORT, 120)).await;
+        until("spares other ports", || takes(far, 80, 0)).await;
+        network.faults().end(&fault("1a")).await.unwrap();
+        until("is delayed only on the way back", || takes(near, TUNNEL_PORT, 20)).await;
+        until("keeps the other link", || takes(far, TUNNEL_PORT, 120)).await;
+        network.remove().await.unwrap();
+        assert!(!run("tc qdisc show").contains("f10a"));
     });
 }
