@@ -119,6 +119,7 @@ const METHODS: &[Method] = &[
     row("Enroll/Enroll", Kind::Change, Anyone, "join the cluster"),
     row("Enroll/Renew", Kind::Change, Members, "renew a certificate"),
     row("Faults/Begin", Kind::Change, Operators, "start faults"),
+    row("Faults/Renew", Kind::Agents, Operators, "renew faults"),
     row("Faults/End", Kind::Agents, Operators, "stop faults"),
     row("Faults/List", Kind::Read, Viewers, "see faults"),
     row("Files/List", Kind::Read, Discoverers, "see the names of secrets and configs"),

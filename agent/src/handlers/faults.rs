@@ -51,6 +51,9 @@ impl Faults {
         match order {
             Order::Begin(fault) => self.begin(fault).await?,
             Order::End(id) => self.end(&known(&id)?).await?,
+            Order::Renew(wire::RenewFaultRequest { id, lasts }) => {
+                self.network.faults().renew(&known(&id)?, Duration::from_micros(lasts)).await?;
+            }
             Order::List(_) => {}
         }
         let mut ids: Vec<String> = self.network.faults().list().await?.into_iter().map(Into::into).collect();
@@ -70,6 +73,15 @@ impl Faults {
                 Later::Disturb(NetworkFault::Cut(from.iter().map(address).collect::<Result<_, _>>()?))
             }
             What::Slow(slow) => Later::Disturb(NetworkFault::Slow(slow.try_into().map_err(|error| invalid(&error))?)),
+            // A link cannot block the response, so it is in effect by then.
+            What::Link(wire::LinkOrder { peers, port, slow }) => {
+                let link = NetworkFault::Link {
+                    peers: peers.into_iter().map(Into::into).collect(),
+                    port: u16::try_from(port).map_err(|error| invalid(&error))?,
+                    slowness: slow.unwrap_or_default().try_into().map_err(|error| invalid(&error))?,
+                };
+                return Ok(self.network.faults().begin(&id, &link, lasts).await?);
+            }
             What::Kill(daemon) => {
                 let daemon = kill_fault::Daemon::try_from(daemon).map_err(|_| unknown())?;
                 Later::Kill(find(daemon.try_into().map_err(|error| invalid(&error))?)?)

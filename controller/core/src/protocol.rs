@@ -64,6 +64,9 @@ pub const STABLE_ADDRESSES: u32 = 6;
 /// The version that added `Command::AwaitNodes` and `Command::CorrectTimes`.
 pub const COLD_START: u32 = 6;
 
+/// The version that added the faults `Link` and `Drain`, and `Command::RenewFault`.
+pub const LINKS: u32 = 6;
+
 /// The version that a controller needs in order to store a spec with this feature.
 pub fn needed_for(feature: Feature) -> u32 {
     match feature {

@@ -8,12 +8,15 @@ use std::{
 };
 
 use futures::future::join_all;
-use roster_controller_core::state::{
-    ClusterState,
-    command::{Command, FaultEnd, Refusal},
+use roster_controller_core::{
+    protocol::LINKS,
+    state::{
+        ClusterState,
+        command::{Command, FaultEnd, Refusal},
+    },
 };
 use roster_model::{
-    fault::{Fault, LIMIT, USUAL_LIMIT, What},
+    fault::{Fault, LIMIT, Side, Slowness, USUAL_LIMIT, What, first_linked, peers},
     feature::Feature,
     id::{FaultId, NodeId},
     node::NodeState,
@@ -56,6 +59,10 @@ impl Faults for Api {
         let state = self.cluster.read();
         // For a retried request, the first attempt's fault applies. Nothing is killed twice.
         let known = state.faults.get(&fault.id).filter(|known| known.lasts());
+        if let (What::Drain { node }, None) = (&fault.what, known) {
+            let text = format!("cannot drain {node}, which is not active: `rctl node activate {node}`");
+            return Err(Status::failed_precondition(text));
+        }
         let is_due = !again || known.is_some();
         let fault = known.map_or(fault, |known| Fault::clone(known));
         if is_due {
@@ -64,19 +71,42 @@ impl Faults for Api {
         Ok(Response::new(wire::BeginFaultResponse { fault: Some(fault.into()) }))
     }
 
+    async fn renew(&self, request: Request<wire::RenewFaultRequest>) -> Reply<wire::RenewFaultResponse> {
+        let request = request.into_inner();
+        let (id, lasts) = (FaultId::new(request.id.clone()).map_err(invalid_id)?, Duration::from_micros(request.lasts));
+        let fault = self.cluster.read().faults.get(&id).cloned();
+        let fault = fault.ok_or_else(|| Status::not_found(format!("fault {id} has ended: see `rctl events`")))?;
+        let is_link = matches!(fault.what, What::Link { slowness: Some(_), .. });
+        if !is_link || !(Duration::from_secs(1)..=USUAL_LIMIT).contains(&lasts) {
+            return Err(Status::invalid_argument("only a slowed link can be renewed, for a second to ten minutes"));
+        }
+        let until = self.cluster.now().plus(lasts);
+        change(&self.cluster, None, Command::RenewFault { fault: id.clone(), until }).await?;
+        let (nodes, mut failures) = (fault.what.agents(), Vec::new());
+        let answers = order_all(&self.broker, nodes.clone(), fault_order::Order::Renew(request)).await;
+        for (node, answer) in nodes.into_iter().zip(answers) {
+            match answer {
+                Ok(active) if active.contains(&id.to_string()) => {}
+                Ok(_) => return Err(Status::not_found(format!("fault {id} has ended on node {node}"))),
+                Err(error) => failures.push(error.to_string()),
+            }
+        }
+        Ok(Response::new(wire::RenewFaultResponse { failures }))
+    }
+
     async fn end(&self, request: Request<wire::EndFaultsRequest>) -> Reply<wire::EndFaultsResponse> {
         let by = caller(&request);
         let wanted = named(&self.cluster.read(), &request.into_inner().ids)?;
-        let asked = wanted.iter().map(|fault| order(&self.broker, fault.what.node(), end(&fault.id)));
+        let asked = wanted.iter().map(|fault| order_all(&self.broker, fault.what.agents(), end(&fault.id)));
         let mut response = wire::EndFaultsResponse::default();
         let mut ended = BTreeSet::new();
-        for (fault, answer) in wanted.iter().zip(join_all(asked).await) {
-            match answer {
-                Ok(_) => {
+        for (fault, answers) in wanted.iter().zip(join_all(asked).await) {
+            match answers.into_iter().find_map(Result::err) {
+                None => {
                     ended.insert(fault.id.clone());
                     response.ended.push(Fault::clone(fault).into());
                 }
-                Err(error) => response.failures.push(format!(
+                Some(error) => response.failures.push(format!(
                     "fault {} ({}) is still active, and expires at {}: {error}",
                     fault.id, fault.what, fault.until
                 )),
@@ -93,27 +123,41 @@ impl Faults for Api {
         let nodes: BTreeSet<&NodeId> = state.faults.values().map(|fault| fault.what.node()).collect();
         let is_silent = |node: &&&NodeId| state.nodes.get(**node).is_none_or(|node| node.state == NodeState::Down);
         let silent = nodes.iter().filter(is_silent).map(ToString::to_string).collect();
-        Ok(Response::new(wire::ListFaultsResponse { faults: reported(&state), silent }))
+        let supports_links = state.controllers_support(LINKS);
+        Ok(Response::new(wire::ListFaultsResponse { faults: reported(&state), silent, supports_links }))
     }
 }
 
 impl Api {
-    /// Sends the fault to its node. If the node refuses, the fault never started. If there is no response, it may have
-    /// started: the leader checks later.
+    /// Sends the fault to its nodes. If one refuses, the fault is ended on the others. If there is no response, it may
+    /// have started, and stays recorded.
     async fn carry_out(&self, state: &ClusterState, fault: &Fault) -> Result<(), Status> {
-        let node = fault.what.node();
-        let refused = match to_node(state, fault, self.cluster.now()) {
-            Ok(begin) => match order(&self.broker, node, fault_order::Order::Begin(begin)).await {
-                Ok(_) => return Ok(()),
-                Err(OrderError::Refused(error)) => Status::from(error),
-                Err(OrderError::Unheard(node)) => {
-                    let text =
-                        format!("node {node} did not answer; the fault may be active: check `rctl fault ls` shortly");
-                    return Err(Status::unavailable(text));
+        let (mut asked, mut begun, mut refused, mut silent) = (Vec::new(), BTreeSet::new(), None, None);
+        for node in fault.what.agents() {
+            match to_node(state, fault, node, self.cluster.now()) {
+                Ok(begin) => {
+                    asked.push(async move { (node, order(&self.broker, node, fault_order::Order::Begin(begin)).await) })
                 }
-            },
-            Err(refused) => refused,
-        };
+                Err(status) => refused = Some(status),
+            }
+        }
+        let answers = if refused.is_none() { join_all(asked).await } else { Vec::new() };
+        for (node, answer) in answers {
+            match answer {
+                Ok(_) => _ = begun.insert(node),
+                Err(OrderError::Refused(error)) => refused = Some(Status::from(error)),
+                Err(OrderError::Unheard(_)) => silent = Some(node),
+            }
+        }
+        if refused.is_some() {
+            let answers = order_all(&self.broker, begun.clone(), end(&fault.id)).await;
+            silent = silent.or(begun.into_iter().zip(answers).find_map(|(node, it)| it.is_err().then_some(node)));
+        }
+        if let Some(node) = silent {
+            let text = format!("node {node} did not answer; the fault may be active: check `rctl fault ls` shortly");
+            return Err(Status::unavailable(text));
+        }
+        let Some(refused) = refused else { return Ok(()) };
         let (faults, why) = ([fault.id.clone()].into(), refused.message().to_owned());
         change(&self.cluster, None, Command::EndFaults { faults, end: FaultEnd::Refused(why) }).await?;
         Err(refused)
@@ -122,7 +166,7 @@ impl Api {
 
 /// The active faults, ordered by expiry.
 pub(super) fn reported(state: &ClusterState) -> Vec<wire::Fault> {
-    let mut faults: Vec<&Arc<Fault>> = state.faults.values().filter(|fault| fault.lasts()).collect();
+    let mut faults: Vec<&Arc<Fault>> = state.faults.values().filter(|fault| fault.is_listed()).collect();
     faults.sort_by_key(|fault| fault.until);
     faults.into_iter().map(|fault| Fault::clone(fault).into()).collect()
 }
@@ -150,6 +194,15 @@ async fn order(broker: &Arc<Broker>, node: &NodeId, order: fault_order::Order) -
     }
 }
 
+async fn order_all(
+    broker: &Arc<Broker>,
+    nodes: BTreeSet<&NodeId>,
+    request: fault_order::Order,
+) -> Vec<Result<Vec<String>, OrderError>> {
+    let asked: Vec<_> = nodes.into_iter().map(|node| order(broker, node, request.clone())).collect();
+    join_all(asked).await
+}
+
 fn end(id: &FaultId) -> fault_order::Order {
     fault_order::Order::End(id.to_string())
 }
@@ -157,7 +210,7 @@ fn end(id: &FaultId) -> fault_order::Order {
 /// Finds faults by id or id prefix. Without ids, returns all active faults.
 fn named(state: &ClusterState, ids: &[String]) -> Result<Vec<Arc<Fault>>, Status> {
     if ids.is_empty() {
-        return Ok(state.faults.values().filter(|fault| fault.lasts()).cloned().collect());
+        return Ok(state.faults.values().filter(|fault| fault.is_listed()).cloned().collect());
     }
     let mut found = BTreeMap::new();
     for id in ids {
@@ -188,7 +241,7 @@ fn planned(
     let lasts = Duration::from_micros(lasts);
     let what = meant(state, fault.ok_or_else(|| Status::invalid_argument("field fault: is missing"))?)?;
     let begins = match what {
-        What::Squeeze { .. } => now,
+        What::Squeeze { .. } | What::Drain { .. } | What::Link { slowness: Some(_), .. } => now,
         _ => now.plus(HEAD_START),
     };
     let (limit, most) = match long {
@@ -206,10 +259,14 @@ fn planned(
         _ if lasts > limit => return Err(Status::invalid_argument(format!("a fault lasts for {most}"))),
         _ => {}
     }
-    let node = what.node();
-    if !state.node_knows(node, Feature::Faults) {
+    if matches!(what, What::Link { .. } | What::Drain { .. }) {
+        all_know(state, LINKS, "does not support this fault")?;
+    }
+    let feature = if matches!(what, What::Link { slowness: Some(_), .. }) { Feature::Links } else { Feature::Faults };
+    if let Some(node) = what.agents().into_iter().find(|node| !state.node_knows(node, feature)) {
         return Err(Status::failed_precondition(format!(
-            "node {node} runs an agent that does not know faults yet: upgrade it"
+            "node {node} runs an agent that does not know {} yet: upgrade it",
+            feature.name()
         )));
     }
     Ok(Fault { id: minted(id)?, what, by, since: begins, until: begins.plus(lasts) })
@@ -240,6 +297,12 @@ fn meant(state: &ClusterState, wanted: Wanted) -> Result<What, Status> {
             let node = task.node.clone().ok_or_else(|| Status::failed_precondition("the task has no node"))?;
             What::Squeeze { node, task: task.id.clone(), name: task.name(), squeeze }
         }
+        Wanted::Link(wire::LinkFault { side, other, slow }) => {
+            let sides = [side, other].map(|name| Side::select(&name, state.nodes.values().map(|node| &**node)));
+            let node = first_linked(&sides).map_err(|error| Status::failed_precondition(error.to_string()))?.clone();
+            What::Link { node, sides, slowness: slow.map(Slowness::try_from).transpose().map_err(malformed)? }
+        }
+        Wanted::Drain(name) => What::Drain { node: node(name)? },
         Wanted::Kill(kill) => {
             let daemon = kill.daemon().try_into().map_err(malformed)?;
             What::Kill { node: node(kill.node)?, daemon }
@@ -258,13 +321,27 @@ fn minted(request: Option<&str>) -> Result<FaultId, Status> {
 }
 
 /// Builds the node's order. It uses durations instead of timestamps, because the hosts' clocks differ.
-fn to_node(state: &ClusterState, fault: &Fault, now: Timestamp) -> Result<wire::FaultToBegin, Status> {
+fn to_node(state: &ClusterState, fault: &Fault, node: &NodeId, now: Timestamp) -> Result<wire::FaultToBegin, Status> {
     let micros = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
     let what = match &fault.what {
-        What::Cut { node, from } => {
+        What::Cut { from, .. } => {
             let from = from.as_ref().map(|from| between(state, node, from)).transpose()?.unwrap_or_default();
             fault_to_begin::What::Cut(wire::CutOrder { from })
         }
+        What::Link { sides, slowness: None, .. } => {
+            let from = peers(sides, node).into_iter().map(|peer| between(state, node, peer));
+            fault_to_begin::What::Cut(wire::CutOrder { from: from.collect::<Result<Vec<_>, _>>()?.concat() })
+        }
+        What::Link { sides, slowness: Some(slowness), .. } => {
+            let address = |peer: &NodeId| {
+                let address = state.nodes.get(peer).and_then(|peer| peer.description.tunnel).map(u32::from);
+                address.ok_or_else(|| Status::failed_precondition(format!("node {peer} has no overlay address")))
+            };
+            let peers = peers(sides, node).into_iter().map(address).collect::<Result<_, _>>()?;
+            let port = state.settings.overlay_port.into();
+            fault_to_begin::What::Link(wire::LinkOrder { peers, port, slow: Some((*slowness).into()) })
+        }
+        What::Drain { .. } => return Err(Status::internal("no agent applies a drain")),
         What::Slow { slowness, .. } => fault_to_begin::What::Slow((*slowness).into()),
         What::Squeeze { .. } => match fault.what.clone().into() {
             wire::fault::What::Squeeze(task) => fault_to_begin::What::Squeeze(task),

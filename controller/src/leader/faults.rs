@@ -1,7 +1,8 @@
 //! Records the end of injected faults. They expire automatically when their time is up, or disappear from their node,
 //! for example after a reboot.
 //!
-//! Not here: ending them. The kernel and the shims do that, so that it needs no controller.
+//! Not here: ending them. The kernel and the shims do that, so that it needs no controller. Only a
+//! drain ends when its end is recorded.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -11,7 +12,7 @@ use roster_controller_core::state::{
     command::{Command, FaultEnd},
 };
 use roster_model::{
-    fault::Fault,
+    fault::{Fault, What},
     id::{FaultId, NodeId},
     time::Timestamp,
 };
@@ -72,7 +73,9 @@ impl Faults {
         let now = self.cluster.now();
         // A more recent fault may not have reached its node yet.
         let known = |fault: &&Arc<Fault>| now.since(fault.since) > FAULT_ORDER_TIMEOUT && fault.until > now;
-        let faults: Vec<&Arc<Fault>> = state.faults.values().filter(known).collect();
+        // No agent has a drain, and a link that one node has lost is still active on the others.
+        let has_one_agent = |fault: &&Arc<Fault>| !matches!(fault.what, What::Link { .. } | What::Drain { .. });
+        let faults: Vec<&Arc<Fault>> = state.faults.values().filter(has_one_agent).filter(known).collect();
         let nodes: BTreeSet<&NodeId> = faults.iter().map(|fault| fault.what.node()).collect();
         let asked = nodes.into_iter().map(async |node| {
             let list = Request::Fault(wire::FaultOrder { order: Some(Order::List(wire::FaultsHere {})) });

@@ -22,7 +22,7 @@ Examples:
   rctl fault kill vm2 controller")]
     Kill(KillFault),
 
-    /// Partition a node from all other nodes, or from one
+    /// Partition a node from all other nodes, or two nodes or groups from each other
     #[command(after_help = "\
 Packets are dropped in both directions, as if the cable were unplugged. Port 22 and traffic within the node are \
 unaffected: its containers still reach each other, and `rctl` works there if it has the only controller. The partition \
@@ -30,7 +30,8 @@ expires in the node's kernel, even if no daemon is running.
 
 Examples:
   rctl fault cut vm3 --for 30s
-  rctl fault cut vm3 vm2 --for 30s        only between these two")]
+  rctl fault cut vm3 vm2 --for 30s        only between these two
+  rctl fault cut site=a site=b --for 30s  between the nodes with these labels")]
     Cut(Cut),
 
     /// Degrade a node's network: packet loss, limited bandwidth, delay
@@ -38,10 +39,14 @@ Examples:
 Loss and rate apply to incoming and outgoing traffic, delay only to outgoing traffic. Traffic within the node and port \
 22 are unaffected. Packets that exceed the rate are dropped.
 
+With OTHER, only the containers' traffic between the two sides is affected. Delay, loss and rate then apply to each \
+pair of nodes, in each direction.
+
 Examples:
   rctl fault slow vm2 --loss 5% --for 1m
   rctl fault slow vm2 --rate 1mbit --for 1m
-  rctl fault slow vm2 --delay 50ms --for 1m")]
+  rctl fault slow vm2 --delay 50ms --for 1m
+  rctl fault slow site=a site=b --delay 20ms --for 5m")]
     Slow(Slow),
 
     /// Throttle a replica's CPU, or freeze it
@@ -86,10 +91,10 @@ pub enum Daemon {
 
 #[derive(Debug, Args)]
 pub struct Cut {
-    /// The node
+    /// The node; with OTHER, also LABEL=VALUE
     #[arg(value_name = "NODE", add = ArgValueCompleter::new(complete::nodes))]
     pub node: String,
-    /// Partition it from this node only
+    /// Partition it only from this node, or from those with LABEL=VALUE
     #[arg(value_name = "OTHER", add = ArgValueCompleter::new(complete::nodes))]
     pub from: Option<String>,
     #[command(flatten)]
@@ -99,9 +104,12 @@ pub struct Cut {
 #[derive(Debug, Args)]
 #[group(id = "slowness", required = true, multiple = true, args = ["delay", "loss", "rate"])]
 pub struct Slow {
-    /// The node
+    /// The node; with OTHER, also LABEL=VALUE
     #[arg(value_name = "NODE", add = ArgValueCompleter::new(complete::nodes))]
     pub node: String,
+    /// Degrade only the link to this node, or to those with LABEL=VALUE
+    #[arg(value_name = "OTHER", add = ArgValueCompleter::new(complete::nodes))]
+    pub other: Option<String>,
     /// Delay each outgoing packet, such as by 50ms; needs a kernel with netem
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub delay: Option<Duration>,

@@ -28,10 +28,10 @@ pub(super) async fn run(args: cli::Fault, options: &ConnectOptions) -> Result<Ou
             let kill = wire::KillFault { node: target, daemon: daemon.into() };
             (Wanted::Kill(kill), FaultDuration { lasts: Duration::ZERO, long: false })
         }
-        cli::Fault::Cut(Cut { node, from, lasting }) => (Wanted::Cut(wire::CutFault { node, from }), lasting),
-        cli::Fault::Slow(Slow { node, delay, loss, rate, lasting }) => {
+        cli::Fault::Cut(Cut { node, from, lasting }) => (network_fault(node, from, None)?, lasting),
+        cli::Fault::Slow(Slow { node, other, delay, loss, rate, lasting }) => {
             let slowness = Slowness { delay: delay.unwrap_or_default(), loss: loss.unwrap_or_default(), rate };
-            (Wanted::Slow(wire::SlowFault { node, ..slowness.into() }), lasting)
+            (network_fault(node, other, Some(slowness))?, lasting)
         }
         cli::Fault::Squeeze(Squeeze { target, cpus, freeze, lasting }) => {
             (Wanted::Squeeze(wire::SqueezeFault { target, nano_cpus: cpus.unwrap_or_default(), freeze }), lasting)
@@ -39,9 +39,41 @@ pub(super) async fn run(args: cli::Fault, options: &ConnectOptions) -> Result<Ou
         cli::Fault::Ls(listing) => return ls(&listing, &mut roster_client::faults(options).await?).await,
         cli::Fault::End(args) => return end(args, &mut roster_client::faults(options).await?).await,
     };
-    let fault = begin(&mut roster_client::faults(options).await?, wanted, lasting).await?;
+    let mut faults = roster_client::faults(options).await?;
+    if matches!(wanted, Wanted::Link(_)) {
+        require_links(&mut faults).await?;
+    }
+    let fault = begin(&mut faults, wanted, lasting).await?;
     write_out(&fault::begun(&fault))?;
     Ok(Outcome::Done)
+}
+
+/// The request for `slow`, or without `slowness` for `cut`, in a form that earlier controllers know if there is one.
+pub(super) fn network_fault(side: String, other: Option<String>, slowness: Option<Slowness>) -> Result<Wanted, Error> {
+    let has_label = other.iter().chain([&side]).any(|side| side.contains('='));
+    Ok(match (other, slowness) {
+        (None, _) if has_label => {
+            return Err(Error::Usage(format!("the label {side} needs a second side: add a node or LABEL=VALUE")));
+        }
+        (Some(other), _) if has_label || slowness.is_some() => {
+            Wanted::Link(wire::LinkFault { side, other, slow: slowness.map(Into::into) })
+        }
+        (_, Some(slowness)) => Wanted::Slow(wire::SlowFault { node: side, ..slowness.into() }),
+        (from, None) => Wanted::Cut(wire::CutFault { node: side, from }),
+    })
+}
+
+/// Whether all controllers support links, and drains that expire.
+pub(super) async fn supports_links(faults: &mut Faults) -> Result<bool, Error> {
+    match faults.list(wire::ListFaultsRequest {}).await {
+        Err(status) if status.code() == tonic::Code::Unimplemented => Ok(false),
+        response => Ok(response?.into_inner().supports_links),
+    }
+}
+
+pub(super) async fn require_links(faults: &mut Faults) -> Result<(), Error> {
+    let text = "a controller runs a release that does not support links between nodes: upgrade all controllers first";
+    if supports_links(faults).await? { Ok(()) } else { Err(Error::Refused(text.to_owned())) }
 }
 
 /// Injects a fault and returns it with its expiry time. It may not have taken effect yet.

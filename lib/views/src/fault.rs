@@ -10,7 +10,7 @@ pub struct FaultView {
     pub kind: &'static str,
     /// A description for humans.
     pub what: String,
-    /// The affected node.
+    /// The affected node; for a link, one of its first side.
     pub node: String,
     /// The affected task; only for `squeeze`.
     pub task: Option<String>,
@@ -25,8 +25,9 @@ pub struct FaultView {
 impl FaultView {
     pub fn new(fault: &Fault, is_silent: bool) -> Self {
         let (kind, squeezed) = match &fault.what {
-            What::Cut { .. } => ("cut", None),
-            What::Slow { .. } => ("slow", None),
+            What::Cut { .. } | What::Link { slowness: None, .. } => ("cut", None),
+            What::Slow { .. } | What::Link { .. } => ("slow", None),
+            What::Drain { .. } => ("drain", None),
             What::Squeeze { task, name, .. } => ("squeeze", Some((task.to_string(), name.clone()))),
             What::Kill { .. } => ("kill", None),
         };

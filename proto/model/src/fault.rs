@@ -2,12 +2,13 @@
 //!
 //! Every fault expires automatically: see `proto/roster/v1/faults.proto`.
 
-use std::{fmt, time::Duration};
+use std::{collections::BTreeSet, fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
     id::{FaultId, NodeId, TaskId},
+    node::{Node, NodeState},
     time::Timestamp,
     units::Cpus,
 };
@@ -52,6 +53,60 @@ pub enum What {
         node: NodeId,
         daemon: Daemon,
     },
+    /// Degrades the overlay between two groups of nodes, which may overlap. Without `slowness`, partitions them.
+    Link {
+        /// A node of the first side. Events and earlier clients can name only one.
+        node: NodeId,
+        sides: [Side; 2],
+        slowness: Option<Slowness>,
+    },
+    /// The node is drained until the leader ends the fault, or a user sets its availability.
+    Drain {
+        node: NodeId,
+    },
+}
+
+/// One end of a link.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Side {
+    /// A node, or `LABEL=VALUE`.
+    pub name: String,
+    pub nodes: BTreeSet<NodeId>,
+}
+
+impl Side {
+    /// Selects the node of this name, or the Ready nodes with this label.
+    pub fn select<'a>(name: &str, nodes: impl IntoIterator<Item = &'a Node>) -> Self {
+        let selected = nodes.into_iter().filter(|node| match name.split_once('=') {
+            Some((label, value)) => {
+                node.state == NodeState::Ready && node.all_labels().get(label).is_some_and(|its| *its == value)
+            }
+            None => node.id.as_str() == name,
+        });
+        Self { name: name.to_owned(), nodes: selected.map(|node| node.id.clone()).collect() }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidLink {
+    #[error("{0} is neither a node nor the label of a Ready node: see `rctl node ls`")]
+    EmptySide(String),
+    #[error("both sides are only the node {0}: a link needs two nodes")]
+    OneNode(NodeId),
+}
+
+/// Checks that every node of a link has a peer, and returns the first node.
+pub fn first_linked(sides: &[Side; 2]) -> Result<&NodeId, InvalidLink> {
+    let [one, other] =
+        sides.each_ref().map(|side| side.nodes.first().ok_or_else(|| InvalidLink::EmptySide(side.name.clone())));
+    let (node, _) = (one?, other?);
+    if peers(sides, node).is_empty() { Err(InvalidLink::OneNode(node.clone())) } else { Ok(node) }
+}
+
+/// The nodes at the other end of a link from `node`.
+pub fn peers<'a>([one, other]: &'a [Side; 2], node: &NodeId) -> BTreeSet<&'a NodeId> {
+    let directions = [(one, other), (other, one)].into_iter().filter(|(from, _)| from.nodes.contains(node));
+    directions.flat_map(|(_, to)| &to.nodes).filter(|peer| *peer != node).collect()
 }
 
 /// Network degradation of a host. Loss and rate apply in each direction, the delay only to outgoing packets.
@@ -82,15 +137,34 @@ impl Fault {
     pub fn lasts(&self) -> bool {
         self.until > self.since
     }
+
+    /// A drain is shown as its node's availability instead, which earlier clients can read too.
+    pub fn is_listed(&self) -> bool {
+        self.lasts() && !matches!(self.what, What::Drain { .. })
+    }
 }
 
 impl What {
     /// The node on which the fault is injected.
     pub fn node(&self) -> &NodeId {
         match self {
-            Self::Cut { node, .. } | Self::Slow { node, .. } | Self::Squeeze { node, .. } | Self::Kill { node, .. } => {
-                node
-            }
+            Self::Cut { node, .. }
+            | Self::Slow { node, .. }
+            | Self::Squeeze { node, .. }
+            | Self::Kill { node, .. }
+            | Self::Link { node, .. }
+            | Self::Drain { node } => node,
+        }
+    }
+
+    /// The nodes whose agents apply the fault.
+    pub fn agents(&self) -> BTreeSet<&NodeId> {
+        match self {
+            // One side of a partition drops the packets of both directions.
+            Self::Link { sides: [one, _], slowness: None, .. } => one.nodes.iter().collect(),
+            Self::Link { sides: [one, other], .. } => one.nodes.union(&other.nodes).collect(),
+            Self::Drain { .. } => BTreeSet::new(),
+            _ => [self.node()].into(),
         }
     }
 }
@@ -108,6 +182,11 @@ impl fmt::Display for What {
             }
             Self::Squeeze { name, squeeze: Squeeze::Frozen, .. } => write!(f, "{name} frozen"),
             Self::Kill { node, daemon } => write!(f, "{daemon} of {node} killed"),
+            Self::Link { sides: [one, other], slowness, .. } => match slowness {
+                Some(slowness) => write!(f, "link between {} and {} slowed down ({slowness})", one.name, other.name),
+                None => write!(f, "{} cut off from {}", one.name, other.name),
+            },
+            Self::Drain { node } => write!(f, "{node} drained"),
         }
     }
 }

@@ -31,6 +31,8 @@ pub enum Feature {
     Ipv6,
     /// Publishing ports on a host's IPv6 address.
     Ipv6Ports,
+    /// Faults that degrade the overlay between groups of nodes. No spec requires it.
+    Links,
     /// User-defined networks, and all name resolution settings other than the container's own hostname.
     Networks,
     /// Reaching containers on other hosts. No spec requires it.
@@ -65,7 +67,7 @@ pub enum Feature {
 
 impl Feature {
     /// Sorted by name.
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 27] = [
         Self::Autoscale,
         Self::AvailableSingletons,
         Self::Builds,
@@ -77,6 +79,7 @@ impl Feature {
         Self::Hooks,
         Self::Ipv6,
         Self::Ipv6Ports,
+        Self::Links,
         Self::Networks,
         Self::Overlay,
         Self::Placement,
@@ -108,6 +111,7 @@ impl Feature {
             Self::Hooks => "hooks",
             Self::Ipv6 => "ipv6",
             Self::Ipv6Ports => "ipv6_ports",
+            Self::Links => "links",
             Self::Networks => "networks",
             Self::Overlay => "overlay",
             Self::Placement => "placement",

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use roster_model::{
-    fault::{Daemon, Fault, MILLION, Slowness, Squeeze, What},
+    fault::{Daemon, Fault, MILLION, Side, Slowness, Squeeze, What, peers},
     time::Timestamp,
 };
 
@@ -15,7 +15,12 @@ twin_enum!(wire::kill_fault::Daemon, Daemon, "daemon", { Agent <=> Agent, Contro
 impl From<Fault> for wire::Fault {
     fn from(fault: Fault) -> Self {
         let Fault { id, what, by, since, until } = fault;
-        Self { id: id.into(), by, since: since.into(), until: until.into(), what: Some(what.into()) }
+        let side = |side: &Side| wire::LinkSide {
+            name: side.name.clone(),
+            nodes: side.nodes.iter().map(ToString::to_string).collect(),
+        };
+        let sides = if let What::Link { sides, .. } = &what { sides.iter().map(side).collect() } else { Vec::new() };
+        Self { id: id.into(), by, since: since.into(), until: until.into(), sides, what: Some(what.into()) }
     }
 }
 
@@ -23,9 +28,19 @@ impl TryFrom<wire::Fault> for Fault {
     type Error = ConvertError;
     fn try_from(fault: wire::Fault) -> Result<Self, ConvertError> {
         let what = fault.what.ok_or_else(|| ConvertError::missing("what"))?;
+        let side = |side: &wire::LinkSide| {
+            let nodes: Result<_, ConvertError> = side.nodes.iter().map(|node| name("sides.nodes", node)).collect();
+            nodes.map(|nodes| Side { name: side.name.clone(), nodes })
+        };
+        let sides = if let [one, other] = &fault.sides[..] { Some([side(one)?, side(other)?]) } else { None };
+        let what = match (What::try_from(what)?, sides) {
+            (What::Cut { node, .. }, Some(sides)) => What::Link { node, sides, slowness: None },
+            (What::Slow { node, slowness }, Some(sides)) => What::Link { node, sides, slowness: Some(slowness) },
+            (what, _) => what,
+        };
         Ok(Self {
             id: name("id", &fault.id)?,
-            what: what.try_into()?,
+            what,
             by: fault.by,
             since: Timestamp(fault.since),
             until: Timestamp(fault.until),
@@ -37,7 +52,14 @@ impl From<What> for Told {
     fn from(what: What) -> Self {
         match what {
             What::Cut { node, from } => Self::Cut(wire::CutFault { node: node.into(), from: from.map(Into::into) }),
-            What::Slow { node, slowness } => Self::Slow(wire::SlowFault { node: node.into(), ..slowness.into() }),
+            What::Link { node, sides, slowness: None } => {
+                let from = peers(&sides, &node).first().map(ToString::to_string);
+                Self::Cut(wire::CutFault { node: node.into(), from })
+            }
+            What::Drain { node } => Self::Drain(node.into()),
+            What::Slow { node, slowness } | What::Link { node, slowness: Some(slowness), .. } => {
+                Self::Slow(wire::SlowFault { node: node.into(), ..slowness.into() })
+            }
             What::Squeeze { node, task, name, squeeze } => {
                 let (nano_cpus, freeze) = match squeeze {
                     Squeeze::Cpus(nano) => (nano, false),
@@ -67,6 +89,7 @@ impl TryFrom<Told> for What {
                 squeeze: squeeze(task.nano_cpus, task.freeze)?,
                 name: task.name,
             },
+            Told::Drain(node) => Self::Drain { node: name("drain", &node)? },
             Told::Kill(kill) => Self::Kill {
                 node: name("kill.node", &kill.node)?,
                 daemon: enumeration::<wire::kill_fault::Daemon, _>("kill.daemon", kill.daemon)?,
@@ -123,7 +146,11 @@ mod tests {
             name: "web.1".to_owned(),
             squeeze,
         };
+        let sides = || ["a", "b"].map(|node| Side { name: format!("site={node}"), nodes: [name(node)].into() });
         for what in [
+            What::Link { node: name("a"), sides: sides(), slowness: None },
+            What::Link { node: name("a"), sides: sides(), slowness: Some(slowness) },
+            What::Drain { node: name("a") },
             What::Cut { node: name("a"), from: None },
             What::Cut { node: name("a"), from: Some(name("b")) },
             What::Slow { node: name("a"), slowness },

@@ -17,6 +17,7 @@ mod jobs;
 mod lab_vms;
 mod leaderless;
 mod linearizable;
+mod links;
 mod membership;
 mod operations;
 mod order;

@@ -120,7 +120,7 @@ impl ClusterState {
 
     fn raise_bases(&mut self, version: Version, command: &Command) {
         match command {
-            // These change neither specs nor nodes.
+            // These change neither specs nor nodes, except for a fault that drains, which raises the bases itself.
             Command::Report { .. }
             | Command::InitCluster { .. }
             | Command::PutController { .. }
@@ -138,6 +138,7 @@ impl ClusterState {
             | Command::PutUser { .. }
             | Command::RemoveUser { .. }
             | Command::BeginFault { .. }
+            | Command::RenewFault { .. }
             | Command::SetUnmeasured { .. }
             | Command::EndFaults { .. }
             | Command::KeepIncidents { .. }
@@ -314,6 +315,10 @@ impl<'a> Edit<'a> {
                 Ok(())
             }
             Command::BeginFault { fault } => self.begin_fault(fault),
+            Command::RenewFault { fault, until } => {
+                self.renew_fault(fault, *until);
+                Ok(())
+            }
             Command::EndFaults { faults, end } => {
                 self.end_faults(faults, end);
                 Ok(())

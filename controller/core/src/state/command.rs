@@ -270,9 +270,14 @@ pub enum Command {
         gone: BTreeSet<VolumeName>,
     },
 
-    /// Records a fault before it is sent to its node. Ignored if it already exists.
+    /// Records a fault before it is sent to its node. Ignored if it already exists, or drains an inactive node.
     BeginFault {
         fault: Box<Fault>,
+    },
+    /// Changes when a fault expires. Ignored if it has ended.
+    RenewFault {
+        fault: FaultId,
+        until: Timestamp,
     },
     /// Ends faults; those that have already ended are skipped.
     EndFaults {

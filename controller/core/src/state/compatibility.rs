@@ -4,6 +4,7 @@ use std::{ops::RangeInclusive, sync::Arc};
 
 use roster_model::{
     cause::{Cause, RejectReason, Rejection, StopReason},
+    fault::What,
     spec::{ServiceSpec, TaskSpec},
     task::{Desired, PastRuns},
 };
@@ -13,8 +14,8 @@ use super::{
     settings::{is_default_pool, is_default_renewal},
 };
 use crate::protocol::{
-    ANONYMOUS_VOLUMES, COLD_START, DATA, FEATURES, LATE_RENEWAL, MOVES, PAST_RUNS, PLAIN, PROBES, RESOURCE_CONDITIONS,
-    STABLE_ADDRESSES, SUBNET_POOL, needed_for,
+    ANONYMOUS_VOLUMES, COLD_START, DATA, FEATURES, LATE_RENEWAL, LINKS, MOVES, PAST_RUNS, PLAIN, PROBES,
+    RESOURCE_CONDITIONS, STABLE_ADDRESSES, SUBNET_POOL, needed_for,
 };
 
 impl ClusterState {
@@ -61,6 +62,7 @@ impl ClusterState {
             (self.security.grants.values().any(|grant| grant.logical_time.is_some()), LATE_RENEWAL),
             (self.brake.as_ref().is_some_and(|brake| brake.cold_start || brake.original_since.is_some()), COLD_START),
             (self.holds_cause(|cause| matches!(cause, Cause::Braked { cold_start: true, .. })), COLD_START),
+            (self.faults.values().any(|fault| matches!(fault.what, What::Link { .. } | What::Drain { .. })), LINKS),
             (needs_plain, PLAIN),
             (needs_moves, MOVES),
             (!is_default_pool(&self.settings.subnet_pool), SUBNET_POOL),

@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use roster_controller_core::world::{World, node_id};
-use roster_model::node::{Capacity, NodeDescription};
+use roster_model::node::{Availability, Capacity, NodeDescription};
 
 use super::*;
 
@@ -10,7 +10,15 @@ fn world() -> World {
     for (node, own) in [("a", "10.0.0.1"), ("b", "10.0.0.2")] {
         // Both nodes have a container bridge with the same address.
         let addresses = vec![own.to_owned(), "172.17.0.1".to_owned()];
-        world.describe(node, NodeDescription { addresses, ..NodeDescription::default() });
+        world.describe(
+            node,
+            NodeDescription {
+                addresses,
+                tunnel: own.parse().ok(),
+                labels: [("site".to_owned(), "x".to_owned())].into(),
+                ..NodeDescription::default()
+            },
+        );
     }
     let old = NodeDescription { hostname: "old".to_owned(), capacity: Capacity::default(), ..Default::default() };
     world.apply(Command::RegisterNode { node: node_id("old"), description: old.into() });
@@ -62,7 +70,7 @@ fn only_what_leads_to_the_other_side_is_cut() {
     let fault = plan(&world, cut("a", Some("b")), 30, false).expect("planned");
     // The order is half a second late, which does not extend the fault.
     let now = fault.since.plus(HEAD_START);
-    let order = to_node(&world.state, &fault, now).expect("an order");
+    let order = to_node(&world.state, &fault, &node_id("a"), now).expect("an order");
     assert_eq!((order.after, order.lasts), (0, 29_500_000));
     assert_eq!(order.what, Some(fault_to_begin::What::Cut(wire::CutOrder { from: vec!["10.0.0.2".to_owned()] })));
 }
@@ -97,4 +105,61 @@ fn faults_are_listed_until_they_end() {
         format!("fault {} begins: agent of a killed (by ann)", kill.id),
     ];
     assert!(events.ends_with(&expected), "{events:?}");
+}
+
+fn link(side: &str, other: &str) -> Wanted {
+    let slow = Some(wire::SlowFault { loss: 5, ..Default::default() });
+    Wanted::Link(wire::LinkFault { side: side.to_owned(), other: other.to_owned(), slow })
+}
+
+#[test]
+fn each_node_of_a_link_slows_the_tunnel_to_its_peers() {
+    let world = world();
+    for (side, other) in [("a", "b"), ("a", "site=x"), ("site=x", "a"), ("site=x", "site=x")] {
+        let fault = plan(&world, link(side, other), 30, false).unwrap();
+        let peers = |node: &NodeId| match to_node(&world.state, &fault, node, world.now).unwrap().what {
+            Some(fault_to_begin::What::Link(order)) => order.peers,
+            other => panic!("{other:?}"),
+        };
+        assert_eq!(fault.what.agents().into_iter().map(peers).collect::<Vec<_>>(), [[0x0a00_0002_u32], [0x0a00_0001]]);
+    }
+    for (other, reason) in [("a", "needs two nodes"), ("site=y", "site=y is neither"), ("old", "does not know links")] {
+        let error = plan(&world, link("a", other), 30, false).unwrap_err();
+        assert!(error.contains(reason), "{error}");
+    }
+}
+
+#[test]
+fn a_renewal_has_no_event_and_a_link_excludes_old_controllers() {
+    let mut world = world();
+    let fault = plan(&world, link("a", "b"), 30, false).unwrap();
+    world.apply(Command::BeginFault { fault: Box::new(fault.clone()) });
+    let (events, until) = (world.state.events().count(), fault.until.plus(USUAL_LIMIT));
+    world.apply(Command::RenewFault { fault: fault.id.clone(), until });
+    assert_eq!(world.state.events().count(), events);
+    let restored = ClusterState::decode(&world.state.encode()).unwrap();
+    assert_eq!(reported(&restored), [wire::Fault::from(Fault { until, ..fault })]);
+    assert_eq!(restored.joinable_protocols(&(1..=LINKS)), LINKS..=LINKS);
+}
+
+#[test]
+fn a_drain_expires_but_never_undoes_that_of_a_user() {
+    use Availability::{Active, Drain, Pause};
+    for (before, during, after) in
+        [(Active, None, Active), (Drain, None, Drain), (Active, Some(Drain), Drain), (Active, Some(Pause), Pause)]
+    {
+        let mut world = world();
+        let availability = |world: &World| world.state.nodes[&node_id("a")].availability;
+        let fault = plan(&world, Wanted::Drain("a".to_owned()), 30, false).unwrap();
+        world.set_availability("a", before);
+        world.apply(Command::BeginFault { fault: Box::new(fault.clone()) });
+        assert_eq!(availability(&world), Drain);
+        if let Some(during) = during {
+            world.set_availability("a", during);
+        }
+        let base = world.state.plan_base;
+        world.apply(Command::EndFaults { faults: [fault.id].into(), end: FaultEnd::Time });
+        assert_eq!(availability(&world), after);
+        assert_eq!(world.state.plan_base != base, after == Active);
+    }
 }

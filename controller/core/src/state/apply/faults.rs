@@ -4,8 +4,10 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use roster_model::{
     fault::{Fault, What},
-    id::FaultId,
+    id::{FaultId, NodeId},
+    node::Availability,
     report::Subject,
+    time::Timestamp,
 };
 
 use super::Edit;
@@ -16,7 +18,9 @@ use crate::state::{
 
 impl Edit<'_> {
     pub(super) fn begin_fault(&mut self, fault: &Fault) -> Result<(), Refusal> {
-        if self.state.faults.contains_key(&fault.id) {
+        let is_drain = matches!(fault.what, What::Drain { .. });
+        let availability = self.state.nodes.get(fault.what.node()).map(|node| node.current_availability());
+        if self.state.faults.contains_key(&fault.id) || (is_drain && availability != Some(Availability::Active)) {
             return Ok(());
         }
         if self.state.faults.len() >= MAX_FAULTS {
@@ -28,7 +32,33 @@ impl Edit<'_> {
         let until = if fault.lasts() { format!(" until {until}") } else { String::new() };
         self.emit_fault(what, format!("fault {id} begins: {what}{until} (by {by})"));
         self.state.faults.insert(id.clone(), Arc::new(fault.clone()));
+        self.apply_drain_fault(what, Availability::Drain);
         Ok(())
+    }
+
+    pub(super) fn renew_fault(&mut self, id: &FaultId, until: Timestamp) {
+        if let Some(fault) = self.state.faults.get_mut(id) {
+            Arc::make_mut(fault).until = until;
+            self.changed = true;
+        }
+    }
+
+    fn apply_drain_fault(&mut self, what: &What, availability: Availability) {
+        if let What::Drain { node } = what {
+            self.put_availability(node, availability);
+            (self.state.plan_base, self.state.intent_base) = (self.version, self.version);
+        }
+    }
+
+    /// Keeps the expiry of a drain from undoing what a user has done to the node since.
+    pub(super) fn forget_drain_fault(&mut self, node: &NodeId) {
+        let what = What::Drain { node: node.clone() };
+        let id = self.state.faults.values().find(|fault| fault.what == what).map(|fault| fault.id.clone());
+        if let Some(id) = id {
+            self.state.faults.remove(&id);
+            self.changed = true;
+            self.emit_fault(&what, format!("fault {id} was overridden by a user: {what}"));
+        }
     }
 
     pub(super) fn end_faults(&mut self, faults: &BTreeSet<FaultId>, end: &FaultEnd) {
@@ -45,6 +75,7 @@ impl Edit<'_> {
                 FaultEnd::Refused(why) => format!("fault {id} did not begin: {what}: {why}"),
             };
             self.emit_fault(what, words);
+            self.apply_drain_fault(what, Availability::Active);
         }
     }
 

@@ -149,8 +149,20 @@ impl Edit<'_> {
     }
 
     pub(super) fn set_availability(&mut self, id: &NodeId, availability: Availability) -> Result<(), Refusal> {
-        let node = self.state.nodes.get(id).ok_or_else(|| Refusal::NoSuchNode(id.clone()))?;
-        if node.availability != availability {
+        if !self.state.nodes.contains_key(id) {
+            return Err(Refusal::NoSuchNode(id.clone()));
+        }
+        self.forget_drain_fault(id);
+        self.put_availability(id, availability);
+        // Pausing does not end the maintenance; it applies afterwards.
+        if availability != Availability::Pause {
+            self.end_maintenance(id, "it was ended by hand");
+        }
+        Ok(())
+    }
+
+    pub(super) fn put_availability(&mut self, id: &NodeId, availability: Availability) {
+        if let Some(node) = self.state.nodes.get(id).filter(|node| node.availability != availability) {
             let mut next = Node::clone(node);
             next.availability = availability;
             self.put_node(next);
@@ -163,11 +175,6 @@ impl Edit<'_> {
                 Availability::Drain => format!("node {id} is being drained: its tasks are moved away"),
             });
         }
-        // Pausing does not end the maintenance; it applies afterwards.
-        if availability != Availability::Pause {
-            self.end_maintenance(id, "it was ended by hand");
-        }
-        Ok(())
     }
 
     pub(super) fn set_node_labels(
@@ -222,6 +229,7 @@ impl Edit<'_> {
         }
         self.changed = true;
         self.state.nodes.remove(id);
+        self.forget_drain_fault(id);
         self.forget_copies_on(id);
         self.emit_node(id, || match data.is_empty() {
             true => format!("node {id} is removed"),

@@ -28,7 +28,7 @@ use crate::state::command::Command;
 /// The commands that neither stop nor place a container, nor change where data is. To the planner, `Autoscale` is the
 /// same as `Scale`.
 const NOT_SIMULATED: &str = "\
-    SetUnmeasured CreateNetwork RemoveNetwork BeginFault EndFaults KeepIncidents CreateFile RemoveFiles UseFilesKey \
+    SetUnmeasured CreateNetwork RemoveNetwork RenewFault KeepIncidents CreateFile RemoveFiles UseFilesKey \
     InitCluster PutController SetControllerSilent SetSpares DismissController RemoveController SetAuthorities \
     PutToken RevokeToken UseToken PutGrant ReadmitNode PutUser RemoveUser NoteCopies ForgetContainers Autoscale";
 

@@ -6,6 +6,7 @@ use proptest::{prelude::*, sample::select};
 use roster_model::{
     cause::Cause,
     container::Container,
+    fault::{Fault, What},
     id::{ServiceId, VolumeName},
     node::{Availability, Capacity, NodeState},
     spec::{
@@ -19,7 +20,7 @@ use super::{super::acts::NODES, hosts::App, simulation::Simulation};
 use crate::{
     state::{
         MoveStep,
-        command::{Command, ContainerChange, Findings, Outcome, RolloutAction},
+        command::{Command, ContainerChange, FaultEnd, Findings, Outcome, RolloutAction},
         settings::Settings,
     },
     world::{connection, node_id, service_id},
@@ -88,6 +89,8 @@ pub(super) enum ReplicaAction {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum NodeAction {
     Set(Availability),
+    /// The drain of an experiment begins, and the previous one expires.
+    DrainFault,
     Exclude,
     Maintain,
     PowerOff,
@@ -134,6 +137,7 @@ pub(super) fn action() -> impl Strategy<Value = Action> {
             .prop_map(N::Set),
         select(
             &[
+                N::DrainFault,
                 N::Exclude,
                 N::Maintain,
                 N::PowerOff,
@@ -314,6 +318,13 @@ fn on_node(simulation: &mut Simulation, name: &str, action: NodeAction) {
     let (Simulation { world, hosts, .. }, node) = (&mut *simulation, node_id(name));
     let command = match action {
         NodeAction::Set(availability) => Command::SetAvailability { node, availability },
+        NodeAction::DrainFault => {
+            let faults = world.state.faults.keys().cloned().collect();
+            world.apply(Command::EndFaults { faults, end: FaultEnd::Time });
+            let (id, since, until) = ("1a".parse().unwrap(), world.now, world.now.plus(Duration::from_secs(60)));
+            let fault = Fault { id, what: What::Drain { node }, by: "admin".to_owned(), since, until };
+            Command::BeginFault { fault: Box::new(fault) }
+        }
         NodeAction::Exclude => {
             Command::SetNodeLabels { node, put: [("excluded".to_owned(), "yes".to_owned())].into(), remove: Vec::new() }
         }
