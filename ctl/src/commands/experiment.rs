@@ -10,10 +10,12 @@ mod generators;
 mod image;
 mod imbalance;
 mod isolation;
+mod links;
 mod measuring;
 mod nodes;
 mod progress;
 mod report;
+mod undo;
 mod usage;
 
 use std::{

@@ -15,6 +15,6 @@ pub(super) use self::{
     copy::run as copy,
     debug::run as debug,
     exec::{must_be_at_terminal, run as exec},
-    output::output,
+    output::{output, output_tail},
     run::run,
 };

@@ -1,20 +1,20 @@
 //! Injects the scheduled faults while the load is running.
 
-use std::{cell::RefCell, collections::BTreeSet};
+use std::{cell::RefCell, time::Duration};
 
-use futures::future::{join_all, try_join_all};
+use futures::future::try_join_all;
 use jiff::Timestamp;
 use roster_client::{Client, ConnectOptions, all, lookup};
-use roster_compose::experiment::{Fault, NODE_OF, PlannedFault, Shape};
 use roster_experiment::{Cell, Incident, InjectedFault, Kind, Run};
-use roster_model::{incident, node::Availability, task::Task, units::HumanDuration};
+use roster_experiment_file::{Fault, NODE_OF, PlannedFault, Shape};
+use roster_model::{fault::Slowness, incident, task::Task, units::HumanDuration};
 use roster_proto::wire::{self, begin_fault_request::Fault as Wanted};
 use tokio::time::Instant;
 
-use super::generators::Level;
+pub(super) use super::undo::Undo;
+use super::{generators::Level, links};
 use crate::{
-    cli::FaultDuration,
-    commands::{fault, node_list},
+    commands::{fault, live},
     error::Error,
     render::usage::escaped_lines,
 };
@@ -23,6 +23,10 @@ use crate::{
 const SHARE: f64 = 0.7;
 /// How far the leader's clock may be behind this machine's.
 const CLOCK_SKEW_MICROS: u64 = 2_000_000;
+/// A run waits for its `exec` actions, so they must end.
+const EXEC_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+/// How much of a failed command's output is shown.
+const EXEC_OUTPUT_BYTES: usize = 2048;
 
 /// The load of a run with faults, from the cell's approximate throughput without faults; `None` if that is unknown.
 pub(super) fn level(cell: &Cell, before: &[Run], shape: &Shape) -> Option<Level> {
@@ -38,115 +42,99 @@ pub(super) fn level(cell: &Cell, before: &[Run], shape: &Shape) -> Option<Level>
         Shape::Users { think, .. } => {
             held.filter_map(|step| step.users).max().map(|count| Level::Users { count, think: *think })
         }
-        Shape::Stages(_) => None,
+        Shape::Stages(stages) => Some(Level::Stages(stages.clone())),
     }
-}
-
-/// The nodes that an experiment has drained. Unlike the other faults, a drain does not expire.
-#[derive(Debug, Default)]
-pub(super) struct Drained(RefCell<BTreeSet<String>>);
-
-impl Drained {
-    async fn drain(&self, client: &Client, node: &str) -> Result<(), Error> {
-        let nodes = node_list::listed(&mut client.clone()).await?.nodes;
-        if nodes.iter().any(|known| known.id.as_str() == node && known.availability != Availability::Active) {
-            return Err(Error::Refused(format!(
-                "cannot drain {node}, which is not active: `rctl node activate {node}`"
-            )));
-        }
-        // Before the request, which may take effect although its response is never awaited.
-        if nodes.iter().any(|known| known.id.as_str() == node) {
-            self.0.borrow_mut().insert(node.to_owned());
-        }
-        set_availability(client, node, wire::node::Availability::Drain).await
-    }
-
-    async fn activate(&self, client: &Client, node: &str) -> Result<(), Error> {
-        let activated = set_availability(client, node, wire::node::Availability::Active).await;
-        activated.map_err(|error| {
-            Error::Refused(format!("{node} is still drained ({error}): `rctl node activate {node}`"))
-        })?;
-        self.0.borrow_mut().remove(node);
-        Ok(())
-    }
-
-    /// Ends the drains that an interrupted run has left. Tries them all, and returns the first error.
-    pub(super) async fn activate_all(&self, client: &Client) -> Result<(), Error> {
-        let nodes = self.0.borrow().clone();
-        join_all(nodes.iter().map(|node| self.activate(client, node))).await.into_iter().collect()
-    }
-}
-
-async fn set_availability(client: &Client, node: &str, availability: wire::node::Availability) -> Result<(), Error> {
-    let request = wire::SetAvailabilityRequest { node: node.to_owned(), availability: availability.into() };
-    client.clone().set_availability(request).await?;
-    Ok(())
 }
 
 pub(super) struct Injector<'a> {
     pub(super) client: &'a Client,
     pub(super) options: &'a ConnectOptions,
     pub(super) stack: &'a str,
-    pub(super) drained: &'a Drained,
+    pub(super) undo: &'a Undo,
 }
 
 impl Injector<'_> {
-    /// Injects each fault at its offset from now, and returns them in that order.
-    pub(super) async fn inject(&self, planned: &[PlannedFault]) -> Result<Vec<InjectedFault>, Error> {
+    /// Injects each fault at its offset from now. Once it has begun, adds it to `injected`, which stays sorted by time.
+    pub(super) async fn inject(
+        &self,
+        planned: &[PlannedFault],
+        injected: &RefCell<Vec<InjectedFault>>,
+    ) -> Result<(), Error> {
         let begun = Instant::now();
-        let mut injected = try_join_all(planned.iter().map(async |fault| {
+        let injections = planned.iter().map(async |fault| {
             tokio::time::sleep_until(begun + fault.at).await;
             let at = Timestamp::now();
-            self.inject_one(fault).await.map(|text| InjectedFault { at, text, incidents: Vec::new() })
-        }))
-        .await?;
-        injected.sort_by_key(|fault| fault.at);
-        Ok(injected)
+            let record = |text: String| {
+                let mut injected = injected.borrow_mut();
+                injected.push(InjectedFault { at, text, incidents: Vec::new() });
+                injected.sort_by_key(|fault| fault.at);
+            };
+            self.inject_one(fault, record).await
+        });
+        try_join_all(injections).await.map(drop)
     }
 
-    /// Injects one fault and returns its description. Only for a drain does this wait until the fault is over.
-    async fn inject_one(&self, fault: &PlannedFault) -> Result<String, Error> {
-        let Self { stack, options, .. } = *self;
-        let replica = |name: &str| format!("{stack}/{name}");
+    /// Injects one fault and records its description. Only for `drain` and `exec` does this wait until it is over.
+    async fn inject_one(&self, fault: &PlannedFault, record: impl FnOnce(String)) -> Result<(), Error> {
+        let Self { client, stack, options, undo } = *self;
+        let qualified = |name: &str| format!("{stack}/{name}");
         let lasts = HumanDuration(fault.lasts);
         let (what, wanted) = match &fault.what {
             Fault::Kill(name) => {
-                let request = wire::KillRequest { targets: vec![replica(name)], signal: String::new() };
+                let request = wire::KillRequest { targets: vec![qualified(name)], signal: String::new() };
                 let answer = roster_client::containers(options).await?.0.kill(request).await?.into_inner();
-                return match &answer.failures[..] {
-                    [] => Ok(format!("kill {name}")),
-                    failures => Err(Error::Refused(escaped_lines(failures))),
-                };
+                if !answer.failures.is_empty() {
+                    return Err(Error::Refused(escaped_lines(&answer.failures)));
+                }
+                record(format!("kill {name}"));
+                return Ok(());
+            }
+            Fault::Scale { service, to } => {
+                client.clone().scale(wire::ScaleRequest { replicas: [(qualified(service), *to)].into() }).await?;
+                record(format!("scale {service} to {to}"));
+                return Ok(());
+            }
+            Fault::Exec { replica, command } => {
+                record(format!("exec {replica} {}", command.join(" ")));
+                return exec(options, &qualified(replica), command).await;
             }
             Fault::Drain(node) => {
                 let node = node_of(node, stack, options).await?;
-                self.drained.drain(self.client, &node).await?;
-                tokio::time::sleep(fault.lasts).await;
-                self.drained.activate(self.client, &node).await?;
-                return Ok(format!("drain {node} for {lasts}"));
+                let begun = || record(format!("drain {node} for {lasts}"));
+                return undo.drain(client, options, &node, fault.lasts, begun).await;
             }
-            Fault::Cut(node) => {
-                let node = node_of(node, stack, options).await?;
-                (format!("cut {node}"), Wanted::Cut(wire::CutFault { node, from: None }))
-            }
-            Fault::Slow { node, delay, loss, rate } => {
-                let node = node_of(node, stack, options).await?;
-                let delay = delay.map_or(0, |delay| u64::try_from(delay.as_micros()).unwrap_or(u64::MAX));
-                let (loss, rate) = (loss.unwrap_or_default(), rate.unwrap_or_default());
-                (format!("slow {node}"), Wanted::Slow(wire::SlowFault { node, delay, loss, rate }))
-            }
+            Fault::Cut { side, other } => self.network_fault(side, other.as_deref(), None).await?,
+            Fault::Slow { side, other, shaping } => match links::slowness(shaping) {
+                None => return Ok(()),
+                slowness => self.network_fault(side, other.as_deref(), slowness).await?,
+            },
             Fault::Squeeze { replica: name, nano_cpus } => {
-                let squeeze = wire::SqueezeFault { target: replica(name), nano_cpus: *nano_cpus, freeze: false };
+                let squeeze = wire::SqueezeFault { target: qualified(name), nano_cpus: *nano_cpus, freeze: false };
                 (format!("squeeze {name}"), Wanted::Squeeze(squeeze))
             }
             Fault::Freeze(name) => {
-                let freeze = wire::SqueezeFault { target: replica(name), nano_cpus: 0, freeze: true };
+                let freeze = wire::SqueezeFault { target: qualified(name), nano_cpus: 0, freeze: true };
                 (format!("freeze {name}"), Wanted::Squeeze(freeze))
             }
         };
-        let lasting = FaultDuration { lasts: fault.lasts, long: true };
-        fault::begin(&mut roster_client::faults(options).await?, wanted, lasting).await?;
-        Ok(format!("{what} for {lasts}"))
+        undo.begin(options, wanted, fault.lasts).await?;
+        record(format!("{what} for {lasts}"));
+        Ok(())
+    }
+
+    /// The description and the request of a `cut` or `slow`.
+    async fn network_fault(
+        &self,
+        side: &str,
+        other: Option<&str>,
+        slowness: Option<Slowness>,
+    ) -> Result<(String, Wanted), Error> {
+        let mut sides = Vec::new();
+        for side in [side].into_iter().chain(other) {
+            sides.push(node_of(side, self.stack, self.options).await?);
+        }
+        let text = format!("{} {}", if slowness.is_some() { "slow" } else { "cut" }, sides.join(" "));
+        Ok((text, fault::network_fault(sides.remove(0), sides.pop(), slowness)?))
     }
 
     /// Adds each failure of a replica to the last fault before it.
@@ -170,7 +158,18 @@ impl Injector<'_> {
     }
 }
 
-/// Resolves a node name (`vm3`) or `node of web.2`.
+async fn exec(options: &ConnectOptions, replica: &str, command: &[String]) -> Result<(), Error> {
+    let client = roster_client::live(options).await?;
+    let running = live::output_tail(client, replica.to_owned(), command.to_vec(), EXEC_OUTPUT_BYTES);
+    let output = tokio::time::timeout(EXEC_TIMEOUT, running).await.map_err(|_| {
+        Error::Refused(format!("`exec` in {replica} did not exit within {}", HumanDuration(EXEC_TIMEOUT)))
+    })??;
+    let Some(failure) = output.failure else { return Ok(()) };
+    let text = format!("`exec` failed: {failure}\n{}", String::from_utf8_lossy(&output.stdout));
+    Err(Error::Refused(escaped_lines(&text.lines().map(str::to_owned).collect::<Vec<_>>())))
+}
+
+/// Resolves `node of web.2`. Node names and labels are returned unchanged.
 async fn node_of(name: &str, stack: &str, options: &ConnectOptions) -> Result<String, Error> {
     let Some(replica) = name.strip_prefix(NODE_OF) else { return Ok(name.to_owned()) };
     let filter = lookup::by_task(&format!("{stack}/{}", replica.trim()));

@@ -1,7 +1,8 @@
 //! The nodes of an experiment: which ones generate the load, and their description for the report.
 
+mod targets;
+
 use roster_client::Client;
-use roster_compose::experiment::{Fault, NODE_OF, PlannedFault};
 use roster_model::node::{Availability, Node, NodeState};
 use serde_json::{Value, json};
 
@@ -48,22 +49,6 @@ impl Nodes {
     pub(super) fn unusable(&self) -> Vec<String> {
         let names = self.all.iter().map(|node| node.id.to_string());
         names.filter(|name| !self.services.contains(name) && !self.generators.contains(name)).collect()
-    }
-
-    /// Rejects faults that cannot be injected, which would otherwise fail in the experiment's last runs.
-    pub(super) fn check(&self, faults: &[PlannedFault]) -> Result<(), Error> {
-        for fault in faults {
-            let (Fault::Cut(node) | Fault::Slow { node, .. } | Fault::Drain(node)) = &fault.what else { continue };
-            let is_drain = matches!(fault.what, Fault::Drain(_));
-            let is_named = !node.starts_with(NODE_OF);
-            if is_drain && (!self.are_apart || self.generators.contains(node)) {
-                let advice = "set `load.from` to other nodes";
-                return Err(Error::Refused(format!("`drain: {node}` could stop a load generator: {advice}")));
-            } else if is_named && !self.services.contains(node) && !self.generators.contains(node) {
-                return Err(Error::Refused(format!("`faults`: {node} is not an active node: see `rctl node ls`")));
-            }
-        }
-        Ok(())
     }
 
     /// A description of the hosts that changes only when the hosts do.

@@ -15,9 +15,19 @@ pub(in crate::commands) struct ProgramOutput {
 
 /// Runs a program until it exits. Dropping the future kills the program.
 pub(in crate::commands) async fn output(
+    client: LiveClient<Transport>,
+    task: String,
+    args: Vec<String>,
+) -> Result<ProgramOutput, Error> {
+    output_tail(client, task, args, usize::MAX).await
+}
+
+/// Like [`output()`], but keeps only the last `limit` bytes of each stream.
+pub(in crate::commands) async fn output_tail(
     mut client: LiveClient<Transport>,
     task: String,
     args: Vec<String>,
+    limit: usize,
 ) -> Result<ProgramOutput, Error> {
     let name = args.first().cloned().unwrap_or_default();
     let program = wire::Program { args, ..Default::default() };
@@ -35,6 +45,9 @@ pub(in crate::commands) async fn output(
                 return Ok(ProgramOutput { stdout, failure });
             }
             Output::Taken(_) | Output::Detached(_) => {}
+        }
+        for stream in [&mut stdout, &mut stderr] {
+            stream.drain(..stream.len().saturating_sub(limit));
         }
     }
 }

@@ -1,0 +1,146 @@
+//! Holds an experiment's links as short faults that are renewed, so that they expire if rctl is killed.
+
+use std::{collections::BTreeSet, convert::Infallible, time::Duration};
+
+use futures::future::try_join_all;
+use roster_client::{Client, ConnectOptions, Faults};
+use roster_experiment_file::{Definition, Fault as Action, Link, NODE_OF, Shaping};
+use roster_model::{
+    fault::{Fault, Side, Slowness},
+    feature::Feature,
+    node::{Availability, Node, NodeState},
+};
+use roster_proto::wire::{self, begin_fault_request::Fault as Wanted};
+use tokio::time::{Instant, sleep};
+
+use super::undo::Undo;
+use crate::{
+    commands::{distribution::warn_of, fault, node_list},
+    error::Error,
+    render::usage::escaped_lines,
+};
+
+const LEASE: Duration = Duration::from_secs(50);
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
+/// A partitioned node gets no renewals, and must have reconnected before the lease ends.
+pub(super) const MAX_CUT: Duration = Duration::from_secs(30);
+
+/// `None` if the shaping has no effect, as for the baseline of a varied delay.
+pub(super) fn slowness(shaping: &Shaping) -> Option<Slowness> {
+    let (delay, loss) = (shaping.delay.unwrap_or_default(), shaping.loss.unwrap_or_default());
+    Some(Slowness { delay, loss, rate: shaping.rate }).filter(|slowness| *slowness != Slowness::default())
+}
+
+/// Runs `work` with the links in effect, and fails if one was not. Afterwards, ends everything in `undo`.
+pub(super) async fn hold<T>(
+    options: &ConnectOptions,
+    client: &Client,
+    links: &[Link],
+    undo: &Undo,
+    work: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    let result: Result<T, Error> = async {
+        let (faults, mut held) = (roster_client::faults(options).await?, Vec::new());
+        for link in links {
+            let Some(slowness) = slowness(&link.shaping) else { continue };
+            let [side, other] = link.between.clone();
+            held.push(undo.begin(options, fault::network_fault(side, Some(other), Some(slowness))?, LEASE).await?);
+        }
+        let renewals = try_join_all(held.iter().map(|link| keep_renewing(&faults, link)));
+        let value = tokio::select! {
+            value = work => value?,
+            Err(error) = renewals => return Err(error),
+        };
+        // Nodes never renew an expired link, so this proves that there was no gap.
+        try_join_all(held.iter().map(|link| renew(faults.clone(), link))).await?;
+        Ok(value)
+    }
+    .await;
+    let ended = undo.end_all(client, options).await;
+    result.and_then(|value| ended.map(|()| value))
+}
+
+async fn keep_renewing(faults: &Faults, link: &Fault) -> Result<Infallible, Error> {
+    loop {
+        sleep(RENEWAL_INTERVAL).await;
+        renew(faults.clone(), link).await?;
+    }
+}
+
+/// Retries until all nodes confirm, because a partition or an election may be part of the experiment.
+async fn renew(mut faults: Faults, link: &Fault) -> Result<(), Error> {
+    let deadline = Instant::now() + LEASE;
+    let reason = loop {
+        let request = wire::RenewFaultRequest { id: link.id.to_string(), lasts: LEASE.as_secs() * 1_000_000 };
+        let failures = match tokio::time::timeout(2 * RENEWAL_INTERVAL, faults.renew(request)).await {
+            Ok(Ok(response)) => response.into_inner().failures,
+            Ok(Err(status)) if status.code() == tonic::Code::NotFound => break status.message().to_owned(),
+            Ok(Err(status)) => vec![Error::from(status).to_string()],
+            Err(_) => vec!["the controller does not respond".to_owned()],
+        };
+        if failures.is_empty() {
+            return Ok(());
+        } else if Instant::now() >= deadline {
+            break escaped_lines(&failures);
+        }
+        sleep(Duration::from_secs(1)).await;
+    };
+    Err(Error::Refused(format!("cannot keep the {}, so the run is invalid: {reason}", link.what)))
+}
+
+/// Refuses links and faults that the daemons or their kernels do not support.
+pub(super) async fn check_support(
+    options: &ConnectOptions,
+    client: &Client,
+    definitions: &[&Definition],
+) -> Result<(), Error> {
+    let (mut slowed, mut needs_links, mut drains) = (Vec::new(), false, false);
+    for definition in definitions {
+        slowed.extend(definition.links.iter().map(|link| (&link.between[0], Some(&link.between[1]), &link.shaping)));
+        for planned in &definition.faults {
+            match &planned.what {
+                Action::Slow { side, other, shaping } => slowed.push((side, other.as_ref(), shaping)),
+                Action::Cut { side, other } => {
+                    needs_links |= matches!(fault::network_fault(side.clone(), other.clone(), None)?, Wanted::Link(_));
+                }
+                Action::Drain(_) => drains = true,
+                _ => {}
+            }
+        }
+    }
+    let mut faults = roster_client::faults(options).await?;
+    if needs_links || slowed.iter().any(|(_, other, _)| other.is_some()) {
+        fault::require_links(&mut faults).await?;
+    } else if drains && !fault::supports_links(&mut faults).await? {
+        warn_of(&[
+            "these controllers cannot end a drain: if rctl is killed during one, run `rctl node activate`".to_owned()
+        ]);
+    }
+    let (nodes, mut delayed) = (node_list::listed(&mut client.clone()).await?.nodes, BTreeSet::new());
+    for (side, other, shaping) in slowed {
+        for node in nodes.iter().filter(|node| other.into_iter().chain([side]).any(|side| may_select(side, node))) {
+            if other.is_some() && !node.description.features.iter().any(|name| name == Feature::Links.name()) {
+                return Err(Error::Refused(format!(
+                    "the agent of node {} does not support links: upgrade it",
+                    node.id
+                )));
+            }
+            delayed.extend(shaping.delay.filter(|delay| !delay.is_zero()).map(|_| node.id.to_string()));
+        }
+    }
+    // Only an attempt shows whether a node has netem and no custom qdisc. This one delays by a microsecond.
+    let undo = Undo::default();
+    for node in delayed {
+        let probe = Wanted::Slow(wire::SlowFault { node, delay: 1, ..Default::default() });
+        undo.begin(options, probe, Duration::from_secs(1)).await?;
+        undo.end_all(client, options).await?;
+    }
+    Ok(())
+}
+
+fn may_select(side: &str, node: &Node) -> bool {
+    match side.starts_with(NODE_OF) {
+        true => node.state == NodeState::Ready && node.current_availability() == Availability::Active,
+        false => !Side::select(side, [node]).nodes.is_empty(),
+    }
+}
