@@ -22,7 +22,12 @@ fn load(text: &str) -> Vec<(String, String)> {
 fn daemons_accept(text: &str) -> bool {
     ["roster-controller", "roster-agent"].into_iter().all(|program| {
         // An invalid log filter stops a daemon right after it has parsed its arguments.
-        let output = Command::new(bin(program)).envs(load(text)).env("ROSTER_LOG", "[").output().expect("it is built");
+        let mut command = Command::new(bin(program));
+        command.envs(load(text)).env("ROSTER_LOG", "[");
+        // The daemons record their error there.
+        let run = tempfile::tempdir().expect("a directory");
+        command.env("ROSTER_RUN_DIR", run.path()).env("ROSTER_CONTROLLER_SOCKET", run.path().join("controller.sock"));
+        let output = command.output().expect("it is built");
         let printed = String::from_utf8_lossy(&output.stderr);
         printed.contains("--log") && !printed.contains("invalid value")
     })
