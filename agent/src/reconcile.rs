@@ -128,6 +128,8 @@ pub struct Reconciler<R> {
     /// began.
     moment: u64,
     ports: Ports,
+    /// See [`Ports::lack_routes`].
+    awaiting_routes: BTreeSet<TaskId>,
     /// Whether a write to the ledger is in progress. `written` is the set written last.
     writing: bool,
     written: Option<Arc<AssignmentSet>>,
@@ -185,6 +187,7 @@ impl<R: Runtime> Reconciler<R> {
             sharers: BTreeMap::new(),
             moment: 0,
             ports: Ports::default(),
+            awaiting_routes: BTreeSet::new(),
             writing: false,
             work: JoinSet::new(),
             changes: mpsc::channel(CHANGES),
@@ -377,7 +380,11 @@ impl<R: Runtime> Reconciler<R> {
             // The journal lacks the start if the disk was reverted or the last writes were lost.
             local.facts.started = local.facts.started.or_else(|| set.as_ref()?.started.get(task).copied());
         }
+        let lacks_routes = (wanted.zip(set.as_ref()).filter(|_| local.facts.started.is_none()))
+            .is_some_and(|(assignment, set)| self.ports.lack_routes(assignment, set, &self.parts.remote.borrow()));
+        self.awaiting_routes.extend(lacks_routes.then(|| task.clone()));
         let context = PlanContext {
+            lacks_routes,
             authoritative: self.current.authoritative,
             leased: self.leased.is_some_and(|until| until > BootTime::now()),
             leader_lost: *self.parts.leader_lost.borrow(),

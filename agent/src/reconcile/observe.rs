@@ -38,7 +38,10 @@ impl<R: Runtime> Reconciler<R> {
         };
         match event {
             Event::Finished { step, number, took, result } => self.handle_step(&step, number, took, &result),
-            Event::Published { step, took, result } => self.handle_published(step, took, result),
+            Event::Published { step, took, result } => {
+                self.handle_published(step, took, result);
+                self.note_routes();
+            }
             Event::Ended { task, ended } => self.handle_exit(&task, ended),
             Event::Begun { task } => {
                 if let Some(local) = self.tasks.get_mut(&task) {

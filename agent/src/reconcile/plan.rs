@@ -56,6 +56,8 @@ pub struct PlanContext {
     pub leader_lost: Option<BootTime>,
     /// See [`has_superseded_container`].
     pub has_superseded: bool,
+    /// The routes from the planned task to other hosts are about to be installed.
+    pub lacks_routes: bool,
     /// The state of the container whose namespaces the planned task shares.
     pub partner: Partner,
 }
@@ -298,6 +300,7 @@ fn make(assignment: &Assignment, networks: &Networks, context: PlanContext, Loca
     // The end of each of these conditions triggers another plan.
     if assignment.spec.singleton && !context.leased && !facts.is_restarting
         || context.partner == Partner::Waits
+        || context.lacks_routes
         || context.has_superseded && context.authoritative
     {
         return REST;

@@ -1,6 +1,7 @@
 //! This host's published ports and DNS names, which are always updated together.
 
 use std::{
+    collections::BTreeSet,
     net::Ipv4Addr,
     sync::{Arc, Weak},
 };
@@ -8,8 +9,8 @@ use std::{
 use roster_agent_containers::{Exposure, Runtime};
 use roster_model::{
     assignment::{Assignment, AssignmentSet},
-    id::Version,
-    remote::Remote,
+    id::{NetworkName, Version},
+    remote::{Remote, Standing},
     task::Desired,
 };
 use roster_shim::clock::BootTime;
@@ -25,6 +26,9 @@ pub(super) struct Ports {
     pub(super) basis: Option<Basis>,
     /// The version of the remote state that is published or being published.
     pub(super) version: Version,
+    /// The networks that had ready replicas on other hosts in the last finished update, and in the latest one.
+    routed: BTreeSet<NetworkName>,
+    routing: BTreeSet<NetworkName>,
     pub(super) busy: bool,
     pub(super) failures: u32,
     pub(super) retry_at: Option<BootTime>,
@@ -55,6 +59,13 @@ impl Ports {
         self.basis = None;
     }
 
+    /// Whether the task's first connections would be refused, because this host is new to one of its networks and does
+    /// not route to the other hosts' replicas yet. False if publishing is failing.
+    pub(super) fn lack_routes(&self, assignment: &Assignment, set: &AssignmentSet, remote: &Remote) -> bool {
+        let mut new = assignment.addresses.keys().filter(|network| !self.routed.contains(*network));
+        self.failures == 0 && new.any(|network| remote_networks(set, remote).any(|other| other == network))
+    }
+
     /// Whether the ports are about to forward to this container. False if publishing is failing, because the container
     /// is healthy regardless.
     pub(super) fn are_awaited(&self, assignment: &Assignment, address: Option<Ipv4Addr>) -> bool {
@@ -67,7 +78,19 @@ impl Ports {
     }
 }
 
+/// This host's networks that have a ready replica on another host, with duplicates.
+fn remote_networks<'a>(set: &'a AssignmentSet, remote: &'a Remote) -> impl Iterator<Item = &'a NetworkName> {
+    let ready = remote.replicas.values().filter(|replica| replica.standing == Standing::Ready);
+    ready.flat_map(|replica| replica.addresses.keys()).filter(|network| set.networks.contains_key(*network))
+}
+
 impl<R: Runtime> Reconciler<R> {
+    /// Plans again for the tasks that waited for an update to end.
+    pub(super) fn note_routes(&mut self) {
+        self.ports.routed.clone_from(&self.ports.routing);
+        self.dirty.append(&mut self.awaiting_routes);
+    }
+
     /// Updates the ports unless an update is in progress. This is called again when that one finishes.
     pub(super) fn publish(&mut self) {
         let Some(set) = &self.current.set else { return };
@@ -83,7 +106,9 @@ impl<R: Runtime> Reconciler<R> {
             return self.report_applied();
         }
         self.ports.basis = Some(Basis::new(set, &remote));
+        self.ports.routing = BTreeSet::from_iter(remote_networks(set, &remote)).into_iter().cloned().collect();
         let Some(step) = plan::publish(set, &remote, &self.tasks, self.ports.published.as_ref()) else {
+            self.note_routes();
             return self.report_applied();
         };
         let Step::Publish { behind, .. } = &step else { return };

@@ -316,8 +316,9 @@ async fn assign(
         {
             let mut next = for_protocol(protocol, state.assignment_set(&session.node));
             state.add_restart_policies(&mut next);
-            if sent.as_ref().is_some_and(|sent| stops_more(sent, &next)) {
-                // The node must route its ports and DNS names to the replacements before it stops its own tasks.
+            if sent.as_ref().is_some_and(|sent| stops_more(sent, &next) || joins_network(sent, &next)) {
+                // The node must route its ports and DNS names to the replacements before it stops its own tasks, and
+                // must know a network's other replicas before it starts a client of them.
                 let has_heard = others_told.wait_for(|reported| *reported >= state.version);
                 let _one_way_or_the_other = tokio::time::timeout(ROUTE_UPDATE_TIMEOUT, has_heard).await;
             }
@@ -341,6 +342,10 @@ async fn assign(
         previous = state;
         states.changed().await.map_err(|_| Status::unavailable("the controller's store stopped: connect again"))?;
     }
+}
+
+fn joins_network(sent: &AssignmentSet, next: &AssignmentSet) -> bool {
+    next.networks.keys().any(|network| !sent.networks.contains_key(network))
 }
 
 fn stops_more(sent: &AssignmentSet, next: &AssignmentSet) -> bool {

@@ -372,3 +372,38 @@ services:
     assert!(tasks.len() == 1 && is_running(&tasks[0]), "{tasks:?}");
     cluster.down();
 }
+
+#[test]
+fn the_first_container_of_a_network_on_a_host_reaches_other_hosts_at_once() {
+    let cluster = TestCluster::up(3, 1);
+    // The jobs alternate between two hosts, so that each is the only member of the network on its host.
+    let mut spec = "name: shop
+services:
+  web:
+    image: roster-hello
+    init: true
+    healthcheck: {test: 'wget -q -O - http://127.0.0.1:8080/', interval: 1s}
+    deploy: {placement: {constraints: [node.hostname == h1]}}
+"
+    .to_owned();
+    for job in 0..10 {
+        let after = match job {
+            0 => "web: {condition: service_healthy}".to_owned(),
+            _ => format!("job{}: {{condition: service_completed_successfully}}", job - 1),
+        };
+        spec += &format!(
+            "  job{job}:
+    image: roster-hello
+    command: wget -q -O - http://web:8080/
+    restart: 'no'
+    depends_on: {{{after}}}
+    deploy: {{mode: replicated-job, placement: {{constraints: [node.hostname == h{}]}}}}
+",
+            2 + job % 2
+        );
+    }
+    cluster.apply(&spec);
+    let tasks = cluster.all_tasks();
+    assert_eq!(tasks.iter().filter(|task| task["state"] == "Complete").count(), 10, "{tasks:#?}");
+    cluster.down();
+}
