@@ -22,14 +22,14 @@ use super::{
 };
 
 #[derive(Debug)]
-pub(super) struct Context<'a> {
+pub struct Context<'a> {
     pub(super) source: &'a Sources,
     pub(super) diagnostics: &'a mut Diagnostics,
 }
 
 /// A mapping whose keys were checked against a [`Section`].
 #[derive(Debug)]
-pub(super) struct Fields<'n> {
+pub struct Fields<'n> {
     entries: Vec<&'n Entry>,
 }
 
@@ -39,12 +39,12 @@ impl<'n> Fields<'n> {
         Self { entries: entries.iter().collect() }
     }
 
-    pub(super) fn entry(&self, key: &str) -> Option<&'n Entry> {
+    pub fn entry(&self, key: &str) -> Option<&'n Entry> {
         self.entries.iter().copied().find(|entry| entry.key == key)
     }
 
     /// A key with a null value counts as absent.
-    pub(super) fn get(&self, key: &str) -> Option<&'n Node> {
+    pub fn get(&self, key: &str) -> Option<&'n Node> {
         self.entry(key).map(|entry| &entry.value).filter(|node| !node.is_null())
     }
 
@@ -59,11 +59,11 @@ impl<'n> Fields<'n> {
 }
 
 impl<'a> Context<'a> {
-    pub(super) fn error(&mut self, span: Span, message: impl Into<String>) -> &mut Problem {
+    pub fn error(&mut self, span: Span, message: impl Into<String>) -> &mut Problem {
         self.diagnostics.error(&self.source.of(span).source, span, message)
     }
 
-    pub(super) fn warning(&mut self, span: Span, message: impl Into<String>) -> &mut Problem {
+    pub fn warning(&mut self, span: Span, message: impl Into<String>) -> &mut Problem {
         self.diagnostics.warning(&self.source.of(span).source, span, message)
     }
 
@@ -111,7 +111,7 @@ impl<'a> Context<'a> {
         Some(Fields { entries: known })
     }
 
-    pub(super) fn mapping<'n>(&mut self, node: &'n Node, what: &str) -> Option<&'n [Entry]> {
+    pub fn mapping<'n>(&mut self, node: &'n Node, what: &str) -> Option<&'n [Entry]> {
         match &node.value {
             Value::Mapping(entries) => Some(entries),
             Value::Told => None,
@@ -131,7 +131,7 @@ impl<'a> Context<'a> {
         }
     }
 
-    pub(super) fn list<'n>(&mut self, node: &'n Node, key: &str) -> Option<&'n [Node]> {
+    pub fn list<'n>(&mut self, node: &'n Node, key: &str) -> Option<&'n [Node]> {
         match &node.value {
             Value::Sequence(items) => Some(items),
             Value::Told => None,
@@ -143,17 +143,17 @@ impl<'a> Context<'a> {
         }
     }
 
-    pub(super) fn text<'n>(&mut self, node: &'n Node, key: &str) -> Option<&'n str> {
+    pub fn text<'n>(&mut self, node: &'n Node, key: &str) -> Option<&'n str> {
         self.text_of(node, format_args!("`{key}` must be a string"))
     }
 
     /// Reads a list item that must be a string.
-    pub(super) fn item<'n>(&mut self, node: &'n Node, key: &str) -> Option<&'n str> {
+    pub fn item<'n>(&mut self, node: &'n Node, key: &str) -> Option<&'n str> {
         self.text_of(node, format_args!("an item of `{key}` must be a string"))
     }
 
     /// Reads a string for a key that also accepts a list.
-    pub(super) fn text_or_list<'n>(&mut self, node: &'n Node, key: &str) -> Option<&'n str> {
+    pub fn text_or_list<'n>(&mut self, node: &'n Node, key: &str) -> Option<&'n str> {
         self.text_of(node, format_args!("`{key}` must be a string or a list"))
     }
 
@@ -169,7 +169,7 @@ impl<'a> Context<'a> {
     }
 
     /// Reads a non-empty string.
-    pub(super) fn word<'n>(&mut self, node: &'n Node, key: &str) -> Option<&'n str> {
+    pub fn word<'n>(&mut self, node: &'n Node, key: &str) -> Option<&'n str> {
         let text = self.text(node, key)?;
         if text.is_empty() {
             self.error(node.span, format!("`{key}` is empty")).help(format!("write a value, or remove `{key}`"));
@@ -178,7 +178,7 @@ impl<'a> Context<'a> {
         Some(text)
     }
 
-    pub(super) fn texts(&mut self, node: &Node, key: &str) -> Option<Vec<String>> {
+    pub fn texts(&mut self, node: &Node, key: &str) -> Option<Vec<String>> {
         let items = self.list(node, key)?;
         Some(items.iter().filter_map(|item| self.item(item, key)).map(str::to_owned).collect())
     }
@@ -203,7 +203,7 @@ impl<'a> Context<'a> {
         }
     }
 
-    pub(super) fn integer(&mut self, node: &Node, key: &str, range: RangeInclusive<u64>) -> Option<u64> {
+    pub fn integer(&mut self, node: &Node, key: &str, range: RangeInclusive<u64>) -> Option<u64> {
         let text = self.text(node, key)?;
         let value = units::integer(text);
         let fitting = value.and_then(|value| u64::try_from(value).ok()).filter(|value| range.contains(value));
@@ -218,7 +218,7 @@ impl<'a> Context<'a> {
         fitting
     }
 
-    pub(super) fn duration(&mut self, node: &Node, key: &str) -> Option<Duration> {
+    pub fn duration(&mut self, node: &Node, key: &str) -> Option<Duration> {
         let text = self.text(node, key)?;
         self.parsed(node.span, text, key, "duration", units::duration(text))
     }
@@ -237,7 +237,7 @@ impl<'a> Context<'a> {
         }
     }
 
-    pub(super) fn parsed<T>(
+    pub fn parsed<T>(
         &mut self,
         span: Span,
         text: &str,
@@ -262,7 +262,7 @@ impl<'a> Context<'a> {
     }
 
     /// Reads one of a fixed set of values.
-    pub(super) fn choice<T: Clone>(&mut self, node: &Node, key: &str, choices: &[(&str, T)]) -> Option<T> {
+    pub fn choice<T: Clone>(&mut self, node: &Node, key: &str, choices: &[(&str, T)]) -> Option<T> {
         let text = self.text(node, key)?;
         if let Some((_, value)) = choices.iter().find(|(name, _)| *name == text) {
             return Some(value.clone());
@@ -277,7 +277,7 @@ impl<'a> Context<'a> {
 
     /// Reads a path on the machine where `rctl` runs and makes it absolute, resolving `~` and `..` lexically. A
     /// relative path is relative to the directory of the file that contains it.
-    pub(super) fn host_path(&mut self, span: Span, text: &str) -> Option<PathBuf> {
+    pub fn host_path(&mut self, span: Span, text: &str) -> Option<PathBuf> {
         if units::is_windows_path(text) {
             let message = format!("{} is a Windows path, but containers run on Linux", quoted(text));
             self.error(span, message).help("write the path on the node, like /srv/data");
@@ -301,7 +301,7 @@ impl<'a> Context<'a> {
     }
 
     /// `KEY=VALUE` lists and `KEY: VALUE` mappings. A value is `None` when only the key is written.
-    pub(super) fn pairs<'n>(&mut self, node: &'n Node, key: &str) -> Vec<(String, Option<&'n str>, Span)> {
+    pub fn pairs<'n>(&mut self, node: &'n Node, key: &str) -> Vec<(String, Option<&'n str>, Span)> {
         match &node.value {
             Value::Mapping(entries) => entries
                 .iter()

@@ -68,36 +68,6 @@ pub(super) const BUILD: Section = Section {
     ],
 };
 
-/// Top-level keys of an experiment file, which is not a Compose file.
-pub(super) const EXPERIMENT: Section = Section {
-    name: "the experiment",
-    path: "",
-    known: &["spec", "vary", "load", "faults", "repetitions", "warm_up", "step", "fault_run"],
-    later: &[],
-};
-
-pub(super) const LOAD: Section = Section {
-    name: "`load`",
-    path: "",
-    known: &[
-        "url", "urls", "limit", "rate", "users", "think", "stages", "timeout", "from", "method", "headers", "body",
-        "image", "command",
-    ],
-    later: &[],
-};
-
-pub(super) const WEIGHTED_URL: Section =
-    Section { name: "an item of `urls`", path: "", known: &["url", "weight"], later: &[] };
-
-pub(super) const STAGE: Section = Section { name: "a stage", path: "", known: &["rate", "ramp", "for"], later: &[] };
-
-pub(super) const FAULT: Section = Section {
-    name: "a fault",
-    path: "",
-    known: &["at", "for", "kill", "cut", "slow", "delay", "loss", "rate", "squeeze", "cpus", "freeze", "drain"],
-    later: &[],
-};
-
 pub(super) const ROOT: Section = Section {
     name: "the file",
     path: "",

@@ -1,5 +1,5 @@
 //! Reads a [Compose](https://github.com/compose-spec/compose-spec) file into a `StackSpec`; [`load`] is the entry
-//! point. [`experiment`] reads experiment files with the same parser and error reporting.
+//! point. [`reader`] lets other YAML formats use the same parser and error reporting.
 //!
 //! Pipeline: text (`files`) -> trees with spans (`yaml`) -> one merged, interpolated tree (`resolve`) -> fields, each
 //! read by the module for its topic, with every key checked against the specification's lists (`keys`).
@@ -34,7 +34,6 @@ mod docker_api;
 mod env_file;
 mod environment;
 mod expand;
-pub mod experiment;
 mod files;
 mod gpus;
 mod health;
@@ -57,6 +56,7 @@ mod print;
 mod problem;
 mod profiles;
 mod project;
+pub mod reader;
 mod resolve;
 mod rights;
 mod schedule;
@@ -220,7 +220,7 @@ pub fn quoted_word(word: &str) -> String {
 /// Parses any YAML into plain data, reporting errors in the same format as for a Compose file.
 pub fn document(name: &str, text: &str) -> Result<serde_json::Value, Problems> {
     let mut diagnostics = Diagnostics::default();
-    let root = yaml::parse(&Source::new(name, text), &mut diagnostics);
+    let root = yaml::parse(&Source::new(name, text), yaml::EMPTY_HELP, &mut diagnostics);
     let (root, _) = diagnostics.finish(root)?;
     Ok(json::value(&root))
 }
@@ -323,7 +323,7 @@ fn model(given: Given, options: &Options, diagnostics: &mut Diagnostics) -> Opti
     let documents = parsed.into_iter().collect::<Option<Vec<_>>>()?.concat();
     // If there are several files, some may contain only comments.
     if let Some(first) = first.filter(|_| documents.is_empty()) {
-        yaml::refuse_empty(&first, resolver.diagnostics);
+        yaml::refuse_empty(&first, yaml::EMPTY_HELP, resolver.diagnostics);
         return None;
     }
     // Resolve the name first, because the rest of the files may refer to it.

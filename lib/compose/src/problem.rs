@@ -59,7 +59,7 @@ impl Problem {
         Self { severity, message: one_line(&message), location: None, excerpt: None, related: None, help: None }
     }
 
-    pub(super) fn help(&mut self, text: impl Into<String>) -> &mut Self {
+    pub fn help(&mut self, text: impl Into<String>) -> &mut Self {
         self.help = Some(one_line(&text.into()));
         self
     }
@@ -139,7 +139,7 @@ pub(super) struct Place {
 
 /// A range of positions. The end is exclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Span {
+pub struct Span {
     pub(super) start: Place,
     pub(super) end: Place,
 }
@@ -283,7 +283,7 @@ fn one_line(text: &str) -> String {
 }
 
 /// Formats a value for a message: quoted, on one line, and truncated.
-pub(super) fn quoted(value: &str) -> String {
+pub fn quoted(value: &str) -> String {
     let mut text: String = value.chars().take(QUOTE_WIDTH).flat_map(char::escape_debug).collect();
     if value.chars().count() > QUOTE_WIDTH {
         text.push('…');

@@ -22,12 +22,14 @@ pub(super) const MAX_EXPANDED: usize = 16 << 20;
 const MAX_REPARSED: usize = 4 << 20;
 /// Memory overhead of a node, in addition to its text.
 const NODE_COST: usize = 32;
+/// The hint for a Compose file without content.
+pub(super) const EMPTY_HELP: &str = "a Compose file begins with `services:`";
 
 #[derive(Clone, Debug)]
-pub(super) struct Node {
-    pub(super) span: Span,
+pub struct Node {
+    pub span: Span,
     pub(super) mark: Mark,
-    pub(super) value: Value,
+    pub value: Value,
 }
 
 /// How a node is merged with the corresponding value of an earlier file.
@@ -42,7 +44,7 @@ pub(super) enum Mark {
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Value {
+pub enum Value {
     Null,
     Scalar {
         text: String,
@@ -56,10 +58,10 @@ pub(super) enum Value {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Entry {
-    pub(super) key: String,
-    pub(super) key_span: Span,
-    pub(super) value: Node,
+pub struct Entry {
+    pub key: String,
+    pub key_span: Span,
+    pub value: Node,
 }
 
 impl Node {
@@ -67,7 +69,7 @@ impl Node {
         Self { span, mark: Mark::Merge, value }
     }
 
-    pub(super) fn is_null(&self) -> bool {
+    pub fn is_null(&self) -> bool {
         matches!(self.value, Value::Null)
     }
 
@@ -118,8 +120,8 @@ impl Node {
     }
 }
 
-/// Parses a file that must contain exactly one document.
-pub(super) fn parse(source: &Source, diagnostics: &mut Diagnostics) -> Option<Node> {
+/// Parses a file that must contain exactly one document. `if_empty` is the hint for a file without one.
+pub(super) fn parse(source: &Source, if_empty: &str, diagnostics: &mut Diagnostics) -> Option<Node> {
     let mut documents = documents(source, diagnostics)?.into_iter();
     let root = documents.next();
     if let Some(second) = documents.next() {
@@ -128,14 +130,14 @@ pub(super) fn parse(source: &Source, diagnostics: &mut Diagnostics) -> Option<No
             .help("put it into a file of its own, or remove the `---`");
     }
     if root.is_none() {
-        refuse_empty(source.name(), diagnostics);
+        refuse_empty(source.name(), if_empty, diagnostics);
     }
     root
 }
 
 /// Reports a file that has no document where one is required.
-pub(super) fn refuse_empty(name: &str, diagnostics: &mut Diagnostics) {
-    diagnostics.general(format!("{name} has no content")).help("a Compose file begins with `services:`");
+pub(super) fn refuse_empty(name: &str, help: &str, diagnostics: &mut Diagnostics) {
+    diagnostics.general(format!("{name} has no content")).help(help);
 }
 
 /// Parses all documents; a file with only comments has none. Returns `None` after a fatal error, which is in

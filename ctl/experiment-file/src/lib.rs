@@ -4,20 +4,39 @@
 
 use std::{
     path::{Path, PathBuf},
-    rc::Rc,
     time::Duration,
 };
 
+use roster_compose::{
+    Problem, Problems,
+    reader::{Context, Document, Entry, Fields, Keys, Node, Span, Value, quoted},
+};
 use roster_experiment::{Bound, Limit, MAX_URLS, MAX_USERS, Stage};
 use roster_model::fault;
 
-use super::{
-    context::{Context, Fields, clean},
-    files,
-    keys::{EXPERIMENT, FAULT, LOAD, STAGE, WEIGHTED_URL},
-    problem::{Diagnostics, Problem, Problems, Span, quoted},
-    sources::Sources,
-    yaml::{self, Entry, Node},
+const EXPERIMENT: Keys = Keys {
+    name: "the experiment",
+    known: &["spec", "vary", "load", "faults", "repetitions", "warm_up", "step", "fault_run"],
+    hints: &[],
+};
+
+const LOAD: Keys = Keys {
+    name: "`load`",
+    known: &[
+        "url", "urls", "limit", "rate", "users", "think", "stages", "timeout", "from", "method", "headers", "body",
+        "image", "command",
+    ],
+    hints: &[],
+};
+
+const WEIGHTED_URL: Keys = Keys { name: "an item of `urls`", known: &["url", "weight"], hints: &[] };
+
+const STAGE: Keys = Keys { name: "a stage", known: &["rate", "ramp", "for"], hints: &[] };
+
+const FAULT: Keys = Keys {
+    name: "a fault",
+    known: &["at", "for", "kill", "cut", "slow", "delay", "loss", "rate", "squeeze", "cpus", "freeze", "drain"],
+    hints: &[],
 };
 
 /// Maximum requests per second; no generator can send more.
@@ -110,20 +129,12 @@ pub enum Fault {
 /// # Errors
 /// All errors in the file.
 pub fn read(path: &Path) -> Result<(Definition, Vec<Problem>), Problems> {
-    let mut diagnostics = Diagnostics::default();
-    let read = files::spec(path, &mut diagnostics).and_then(|source| {
-        let directory = std::path::absolute(path).ok().and_then(|path| path.parent().map(clean)).unwrap_or_default();
-        let mut sources = Sources::default();
-        let source = sources.add(source, &directory, &Rc::default()).source;
-        let root = yaml::parse(&source, &mut diagnostics)?;
-        let mut context = Context { source: &sources, diagnostics: &mut diagnostics };
-        definition(&mut context, &root, source.text())
-    });
-    diagnostics.finish(read)
+    let document = Document::open(path, "an experiment file needs `spec` and `load`")?;
+    document.read(|context, root| definition(context, &root, document.text()))
 }
 
 fn definition(context: &mut Context<'_>, root: &Node, text: &str) -> Option<Definition> {
-    let fields = context.fields(root, &EXPERIMENT)?;
+    let fields = EXPERIMENT.fields(context, root)?;
     let spec = needed(context, &fields, root, "spec", "name the Compose file: `spec: compose.yaml`")
         .and_then(|node| Some((node.span, context.word(node, "spec")?)))
         .and_then(|(span, path)| context.host_path(span, path));
@@ -213,7 +224,7 @@ fn vary(context: &mut Context<'_>, node: &Node) -> Vec<(String, Vec<String>)> {
 }
 
 fn load(context: &mut Context<'_>, node: &Node) -> Option<(Load, Option<(String, String)>)> {
-    let fields = context.fields(node, &LOAD)?;
+    let fields = LOAD.fields(context, node)?;
     let from = fields.get("from").and_then(|node| label(context, node));
     if let Some(image) = fields.get("image") {
         for key in ["url", "urls", "limit", "rate", "users", "think", "stages", "timeout", "method", "headers", "body"]
@@ -225,10 +236,10 @@ fn load(context: &mut Context<'_>, node: &Node) -> Option<(Load, Option<(String,
         }
         let command = match fields.get("command") {
             None => None,
-            Some(node) if matches!(node.value, yaml::Value::Sequence(_)) => Some(context.texts(node, "command")?),
+            Some(node) if matches!(node.value, Value::Sequence(_)) => Some(context.texts(node, "command")?),
             Some(node) => {
                 let text = context.text_or_list(node, "command")?;
-                Some(context.parsed(node.span, text, "command", "command", super::command_words(text))?)
+                Some(context.parsed(node.span, text, "command", "command", roster_compose::command_words(text))?)
             }
         };
         return Some((Load::Own { image: context.word(image, "image")?.to_owned(), command }, from));
@@ -321,8 +332,8 @@ fn urls(context: &mut Context<'_>, fields: &Fields<'_>, load: &Node) -> Option<V
         context.error(entry.key_span, "`url` cannot be used with `urls`").help("move it into the list");
     }
     let weighted = |item: &Node| {
-        let yaml::Value::Mapping(_) = item.value else { return Some((url(context, item)?, 1)) };
-        let fields = context.fields(item, &WEIGHTED_URL)?;
+        let Value::Mapping(_) = item.value else { return Some((url(context, item)?, 1)) };
+        let fields = WEIGHTED_URL.fields(context, item)?;
         let weight = fields.get("weight").map_or(Some(1), |node| context.integer(node, "weight", 1..=MAX_WEIGHT));
         let node = needed(context, &fields, item, "url", HELP)?;
         Some((url(context, node)?, u32::try_from(weight?).ok()?))
@@ -345,7 +356,7 @@ fn url(context: &mut Context<'_>, node: &Node) -> Option<String> {
 /// A list, or a single value as a list of one.
 fn items(node: &Node) -> &[Node] {
     match &node.value {
-        yaml::Value::Sequence(items) => items,
+        Value::Sequence(items) => items,
         _ => std::slice::from_ref(node),
     }
 }
@@ -408,7 +419,7 @@ fn stages(context: &mut Context<'_>, node: &Node) -> Option<Vec<Stage>> {
     let items = context.list(node, "stages")?;
     let mut stages: Vec<Stage> = Vec::new();
     for item in items {
-        let Some(fields) = context.fields(item, &STAGE) else { continue };
+        let Some(fields) = STAGE.fields(context, item) else { continue };
         let lasts = needed(context, &fields, item, "for", "give the stage's duration: `for: 30s`");
         let lasts = lasts.and_then(|node| positive(context, node, "for"));
         let rates = match (fields.get("rate"), fields.get("ramp")) {
@@ -432,7 +443,7 @@ fn stages(context: &mut Context<'_>, node: &Node) -> Option<Vec<Stage>> {
 
 fn planned_fault(context: &mut Context<'_>, node: &Node) -> Option<PlannedFault> {
     const KINDS: &str = "write one of kill, cut, slow, squeeze, freeze and drain, as in `{at: 20s, kill: web.1}`";
-    let fields = context.fields(node, &FAULT)?;
+    let fields = FAULT.fields(context, node)?;
     let at = needed(context, &fields, node, "at", "give the time since the start of the measurement: `at: 20s`")?;
     let at = context.duration(at, "at")?;
     let kinds: Vec<&str> = ["kill", "cut", "slow", "squeeze", "freeze", "drain"]
