@@ -1,16 +1,46 @@
-use std::fs;
+mod custom_loads;
+mod expansion;
+mod faults_and_links;
+mod patterns;
+
+use std::{fs, time::Duration};
+
+use roster_experiment::Stage;
 
 use super::*;
 
-fn read_text(text: &str) -> Result<Definition, String> {
+/// Reads a file. Its directory is removed from `spec`, and is `DIR` in errors.
+fn open(content: impl AsRef<[u8]>) -> Result<(ExperimentFile, Vec<Problem>), String> {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("shop.experiment.yaml");
-    fs::write(&path, text).unwrap();
-    let read = read(&path).map(|(definition, warnings)| {
-        assert_eq!(warnings, []);
-        Definition { spec: definition.spec.strip_prefix(directory.path()).unwrap().to_owned(), ..definition }
-    });
-    read.map_err(|problems| problems.to_string().replace(&*directory.path().to_string_lossy(), "DIR"))
+    fs::write(&path, content).unwrap();
+    let (mut file, warnings) = ExperimentFile::read(&path)
+        .map_err(|problems| problems.to_string().replace(&*directory.path().to_string_lossy(), "DIR"))?;
+    file.spec = file.spec.iter().map(|spec| spec.strip_prefix(directory.path()).unwrap().to_owned()).collect();
+    Ok((file, warnings))
+}
+
+fn read_with(text: &str, variables: &[(&str, &str)]) -> Result<Definition, String> {
+    let (file, warnings) = open(text)?;
+    assert_eq!(warnings, []);
+    let variables = variables.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect();
+    let (definition, warnings) = file.definition(&variables).map_err(|problems| problems.to_string())?;
+    assert_eq!(warnings, []);
+    Ok(definition)
+}
+
+fn read_text(text: &str) -> Result<Definition, String> {
+    read_with(text, &[])
+}
+
+/// Asserts that the file has exactly one error, on its last line and with a hint.
+#[track_caller]
+fn assert_refused(text: &str, expected: &str) {
+    let error = open(text).unwrap_err();
+    let location = format!("shop.experiment.yaml:{}:", text.lines().count());
+    for part in [expected, location.as_str(), "= help: ", "\n1 error;"] {
+        assert!(error.contains(part), "{part:?} is not in:\n{error}");
+    }
 }
 
 const WHOLE: &str = "\
@@ -36,8 +66,17 @@ repetitions: 3
 fn a_whole_file_is_read_however_it_was_saved() {
     let definition = read_text(WHOLE).unwrap();
     insta::assert_debug_snapshot!(definition);
-    for saved in [WHOLE.replace('\n', "\r\n"), format!("\u{feff}{WHOLE}"), WHOLE.trim_end().to_owned()] {
-        assert_eq!(Definition { text: WHOLE.to_owned(), ..read_text(&saved).unwrap() }, definition);
+    for saved in [
+        WHOLE.replace('\n', "\r"),
+        WHOLE.replace('\n', "\r\n"),
+        format!("\u{feff}{WHOLE}"),
+        WHOLE.trim_end().to_owned(),
+    ] {
+        assert_eq!(read_text(&saved).unwrap(), definition);
+        let (file, _) = open(&saved).unwrap();
+        assert_eq!(file.text.trim_end(), WHOLE.trim_end());
+        assert_eq!(file.spec, [PathBuf::from("shop.yaml")]);
+        assert_eq!(format!("{:?}", file.vary), r#"[("web", ["1", "2", "4"]), ("IMAGE", ["shop:1", "shop:2"])]"#);
     }
 }
 
@@ -49,7 +88,8 @@ fn a_short_file_is_enough() {
     );
     let own = read_text("{spec: shop.yaml, load: {image: k6, command: run 'a b.js'}}").unwrap();
     let command = Some(vec!["run".to_owned(), "a b.js".to_owned()]);
-    assert_eq!(own.load, Load::Own { image: "k6".to_owned(), command });
+    let generator = Generator::Image { image: "k6".to_owned(), command };
+    assert_eq!(own.load, Load::Own(OwnLoad { generator, timeout: None, collect: Vec::new() }));
 }
 
 #[test]
@@ -117,4 +157,21 @@ faults: [{at: 1s, drain: vm1}]
 ";
     insta::assert_snapshot!(read_text(wrong).unwrap_err());
     insta::assert_snapshot!(read_text("spec: a.yaml\nload:\n  url: http://web/\n  rate: 5\n  users: 5\n").unwrap_err());
+}
+
+#[test]
+fn other_encodings_and_empty_files_are_refused() {
+    let utf16: Vec<u8> = format!("\u{feff}{WHOLE}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    assert!(open(utf16).unwrap_err().contains("save the file in UTF-8"));
+    assert!(open(b"spec: a.yaml\r\n# caf\xe9\r\n").unwrap_err().contains("not valid UTF-8 (line 2)"));
+    assert!(open("# nothing\n").unwrap_err().contains("needs `spec` and `load`"));
+}
+
+#[test]
+fn a_released_file_keeps_its_meaning() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/released/5a6555b/results/experiment.yaml");
+    let definition = read_text(&fs::read_to_string(path).unwrap()).unwrap();
+    assert_eq!(definition.faults[0].what, Fault::Kill("web.1".to_owned()));
+    assert_eq!((definition.repetitions, definition.fault_run), (Some(2), Some(Duration::from_secs(4))));
+    assert!(matches!(definition.load, Load::Http(http) if http.shape == Shape::Rates(vec![20.0, 40.0])));
 }

@@ -489,7 +489,14 @@ fn yaml_help(source: &Source, at: Place, info: &str) -> &'static str {
     let line = source.text()[line_start..].lines().next().unwrap_or_default();
     if line.chars().take_while(|c| c.is_whitespace()).any(|c| c == '\t') {
         "YAML does not allow tabs for indentation: use spaces"
+    } else if line.split_once("${").is_some_and(|(before, _)| is_unquoted_in_brackets(before)) {
+        "inside brackets or braces, a value with a variable needs quotes: \"${NAME}\""
     } else {
         "check the indentation, and that quotes and brackets are closed; a value with `: ` or ` #` in it needs quotes"
     }
+}
+
+/// Whether the text after this start of a line appears to be in a flow collection, and outside quotes.
+fn is_unquoted_in_brackets(before: &str) -> bool {
+    before.contains(['[', '{']) && before.matches(['"', '\'']).count().is_multiple_of(2)
 }
