@@ -1,27 +1,40 @@
-//! Lets a command clean up after Ctrl-C or SIGTERM. Not after SIGHUP, which would undo nohup.
+//! Lets a command clean up after Ctrl-C, SIGTERM, or the loss of its terminal.
 
+use std::{mem::MaybeUninit, ptr};
+
+use futures::future::select_all;
+use nix::libc;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::error::Error;
 
 /// From its creation on, the signals no longer terminate rctl.
-pub(super) struct Interrupt([Signal; 2]);
+pub(super) struct Interrupt(Vec<Signal>);
 
 impl Interrupt {
     pub(super) fn listen() -> Result<Self, Error> {
-        let listen = |kind| signal(kind).map_err(|error| Error::io("cannot listen for signals", error));
-        Ok(Self([listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?]))
+        let hangup = (!ignores_hangup()).then(SignalKind::hangup);
+        let signals = [SignalKind::interrupt(), SignalKind::terminate()].into_iter().chain(hangup).map(signal);
+        signals.collect::<Result<_, _>>().map(Self).map_err(|error| Error::io("cannot listen for signals", error))
     }
 
     /// `None` if a signal arrives, or has arrived since the last call. The signals are polled first, so that a nested
     /// wait does not print its own message about them.
     pub(super) async fn or<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
-        let [interrupt, terminate] = &mut self.0;
         tokio::select! {
             biased;
-            _ = interrupt.recv() => None,
-            _ = terminate.recv() => None,
+            _ = select_all(self.0.iter_mut().map(|signal| Box::pin(signal.recv()))) => None,
             done = work => Some(done),
         }
+    }
+}
+
+/// Whether rctl runs under nohup, which a handler would undo.
+fn ignores_hangup() -> bool {
+    let mut action = MaybeUninit::<libc::sigaction>::zeroed();
+    // SAFETY: without a new action, sigaction only writes the current one, and all zeros are a valid action too.
+    unsafe {
+        libc::sigaction(libc::SIGHUP, ptr::null(), action.as_mut_ptr()) == 0
+            && action.assume_init().sa_sigaction == libc::SIG_IGN
     }
 }
