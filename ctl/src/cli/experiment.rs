@@ -17,12 +17,24 @@ FILE specifies the Compose file, the parameters to vary, the load, and the limit
 can have `rate: [100, 200]`, closed-loop `users: 50` with `think: 1s`, or `stages` with ramps and spikes. `urls` mixes \
 several URLs by weight. The report names the bottleneck.
 
+The load can also be any tool or batch job that is a service of the Compose files:
+
+  spec: [db.yaml, bench.yaml]
+  vary: {db: [1, 2], CLIENTS: [8, 32]}
+  load: {service: bench}
+  metrics:
+    tps: {match: 'tps = ([0-9.]+)'}
+
+Without `metrics`, its run time is measured, and `scaling: strong` or `weak` gives speed-up and efficiency. `faults` \
+lists timed actions, and `links` adds delay, loss or a bandwidth limit between groups of nodes.
+
 Each run uses its own stack, which is removed afterwards. Ctrl-C stops the experiment and removes what it created; run \
 the same command again to resume.
 
-Set ROSTER_LOAD to the path of the load generator if it is not installed next to rctl.
+The nodes supply the built-in generator. Set ROSTER_LOAD to the path of another build to use that instead.
 
-Exit codes: 3 if a `rate`, `users` or `stages` did not meet the `limit`.
+Exit codes: 1 if the first run fails. 3 if a later run of your own load fails, a metric misses its `min` or `max`, or a \
+`rate`, `users` or `stages` does not meet the `limit`.
 
 Examples:
   rctl experiment run shop.experiment.yaml

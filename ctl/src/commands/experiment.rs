@@ -1,18 +1,24 @@
 //! `experiment`: measures the throughput of a service over several runs, and writes a report.
 //!
-//! rctl drives the experiment and keeps all its state in the results directory. The controllers know only the stack of
-//! the current run.
+//! rctl drives the experiment and keeps all its state in the results directory. The controllers know only its [`lock`]
+//! and the stack of the current run.
 
 mod cells;
+mod collect;
+mod custom_load;
 mod driver;
 mod faults;
 mod generators;
 mod image;
 mod imbalance;
+mod inputs;
 mod isolation;
 mod links;
+mod load_service;
+mod lock;
 mod measuring;
 mod nodes;
+mod output;
 mod progress;
 mod report;
 mod undo;
@@ -25,13 +31,15 @@ use std::{
     time::Duration,
 };
 
-use roster_client::{Client, ConnectOptions};
-use roster_compose::experiment::{self, Definition, Http, Load, Shape};
-use roster_experiment::{Cell, Experiment, Kind, Pace, Planned, ResultsDir, ResultsDirError, Run};
+use roster_client::ConnectOptions;
+use roster_experiment::{Cell, Experiment, Input, Kind, Pace, Planned, ResultsDir, ResultsDirError, Run, SECONDS};
+use roster_experiment_file::{Definition, ExperimentFile, Http, Load, Shape};
 use roster_model::{id::StackName, units::HumanDuration};
 
-use self::{cells::Cells, driver::Driver, faults::Drained, isolation::Deployed, nodes::Nodes, progress::Progress};
-use super::{build, distribution::warn_of, interrupt::Interrupt, warn};
+use self::{
+    cells::Cells, driver::Driver, isolation::Deployed, lock::Lock, nodes::Nodes, progress::Progress, undo::Undo,
+};
+use super::{distribution::warn_of, interrupt::Interrupt, warn};
 use crate::{
     cli::{self, RunExperiment},
     error::{Error, Outcome},
@@ -66,7 +74,7 @@ fn refused(error: ResultsDirError) -> Error {
 /// The content of the experiment and Compose files, validated before a controller is contacted.
 struct Plan {
     name: String,
-    definition: Definition,
+    file: ExperimentFile,
     stack: StackName,
     cells: Cells,
     pace: Pace,
@@ -75,26 +83,18 @@ struct Plan {
 
 impl Plan {
     fn read(args: &RunExperiment) -> Result<Self, Error> {
-        let (definition, warnings) = experiment::read(&args.file)?;
+        let (file, warnings) = ExperimentFile::read(&args.file)?;
         warn(&warnings);
         let name = name(&args.file);
         let stack = cells::stack_name(&name);
-        let cells = Cells::read(&definition, stack.as_str())?;
+        let cells = Cells::read(&file, stack.as_str())?;
         let directory = args.output.clone().unwrap_or_else(|| PathBuf::from(format!("{name}.results")));
-        let pace = pace(&definition, args.quick);
-        Ok(Self { name, definition, stack, cells, pace, directory })
-    }
-
-    /// The HTTP load; `None` if the user's own generator sends the requests.
-    fn http(&self) -> Option<&Http> {
-        match &self.definition.load {
-            Load::Http(http) => Some(http),
-            Load::Own { .. } => None,
-        }
+        let pace = pace(cells.common(), args.quick);
+        Ok(Self { name, file, stack, cells, pace, directory })
     }
 
     fn kind(&self) -> Kind {
-        match self.http().map(|http| &http.shape) {
+        match http(self.cells.common()).map(|http| &http.shape) {
             None => Kind::Own,
             Some(Shape::Search) => Kind::Capacity,
             Some(Shape::Rates(_)) => Kind::Rates,
@@ -103,49 +103,62 @@ impl Plan {
         }
     }
 
-    fn experiment(&self, args: &RunExperiment, nodes: &Nodes) -> Result<Experiment, Error> {
-        let file = &self.definition.spec;
-        let spec =
-            fs::read_to_string(file).map_err(|error| Error::io(format!("cannot read {}", file.display()), error))?;
+    fn experiment(&self, args: &RunExperiment, nodes: &Nodes, inputs: Vec<Input>) -> Result<Experiment, Error> {
+        let read = |file: &PathBuf| {
+            fs::read_to_string(file).map_err(|error| Error::io(format!("cannot read {}", file.display()), error))
+        };
+        let spec = self.file.spec.iter().map(read).collect::<Result<Vec<_>, _>>()?.join("\n---\n");
+        let common = self.cells.common();
         Ok(Experiment {
             name: self.name.clone(),
             command: command(args, &self.directory),
-            file: self.definition.text.clone(),
+            file: self.file.text.clone(),
             spec,
             vary: self.cells.vary.clone(),
-            url: self
-                .http()
+            url: http(common)
                 .iter()
                 .flat_map(|http| &http.urls)
                 .map(|(url, _)| url.as_str())
                 .collect::<Vec<_>>()
                 .join(", "),
-            limit: self.http().and_then(|http| http.limit.clone()),
+            limit: http(common).and_then(|http| http.limit.clone()),
             repetitions: self.pace.repetitions,
             quick: args.quick,
             // A resumed experiment keeps its seed, and so its order of runs.
             seed: ResultsDir::read(&self.directory).map_or_else(|_| rand::random(), |(before, _)| before.seed),
             environment: nodes.environment(),
+            metrics: common.metrics.iter().map(|pattern| pattern.metric.clone()).collect(),
+            scaling: common.scaling,
+            inputs,
         })
     }
 
     /// All runs of the experiment.
     fn runs(&self, seed: u64) -> Vec<Planned> {
-        let cells: Vec<Cell> = self.cells.stacks.iter().map(|(cell, ..)| cell.clone()).collect();
-        let with_faults = !self.definition.faults.is_empty();
+        let cells: Vec<Cell> = self.cells.all.iter().map(|it| it.cell.clone()).collect();
+        let with_faults = !self.cells.common().faults.is_empty();
         roster_experiment::runs(&cells, self.kind(), self.pace.repetitions, with_faults, seed)
     }
 
     /// The estimated duration of a run.
     fn time_of(&self, run: &Planned) -> Duration {
         let steps = |count: usize| self.pace.step.mul_f64(count as f64);
-        let listed = match self.http().map(|http| &http.shape) {
+        let listed = match http(&self.cells.get(&run.cell).definition).map(|http| &http.shape) {
             None | Some(Shape::Search) => Duration::ZERO,
             Some(Shape::Rates(rates)) => steps(rates.len()),
             Some(Shape::Users { counts, .. }) => steps(counts.len()),
             Some(Shape::Stages(stages)) => Duration::from_secs_f64(stages.iter().map(|stage| stage.seconds).sum()),
         };
-        self.pace.of(run.kind, listed)
+        // The runs of a custom load, whose length is not known, count equally in the remaining time.
+        self.pace.of(run.kind, listed).max(Duration::from_secs(1))
+    }
+}
+
+/// `None` if the user's own generator sends the requests.
+fn http(definition: &Definition) -> Option<&Http> {
+    match &definition.load {
+        Load::Http(http) => Some(http),
+        Load::Own(_) => None,
     }
 }
 
@@ -178,70 +191,112 @@ fn command(args: &RunExperiment, directory: &Path) -> String {
 async fn measure(args: &RunExperiment, connect_options: &ConnectOptions) -> Result<Outcome, Error> {
     let mut plan = Plan::read(args)?;
     let mut client = roster_client::control(connect_options).await?;
-    let nodes = Nodes::choose(&mut client, plan.definition.from.as_ref()).await?;
-    nodes.check(&plan.definition.faults)?;
-    plan.cells.confine(&nodes.services, &nodes.unusable())?;
+    let nodes = Nodes::choose(&mut client, plan.cells.common().from.as_ref()).await?;
     check_isolation(&plan.cells, &Deployed::read(&client, connect_options).await?)?;
-    let experiment = plan.experiment(args, &nodes)?;
+    // The inputs do not include the nodes and the built-in generator, whose changes the report only notes.
+    let inputs = inputs::resolve(&mut plan.cells, &mut client, connect_options).await?;
+    plan.cells.confine(&nodes.services, &nodes.unusable())?;
+    plan.cells.all.iter().try_for_each(|it| nodes.check(&it.definition, &it.loaded.stack))?;
+    let experiment = plan.experiment(args, &nodes, inputs)?;
     let (mut directory, mut runs) = ResultsDir::open(&plan.directory, &experiment).map_err(refused)?;
+
     let planned = plan.runs(experiment.seed);
     let left: Vec<&Planned> = planned.iter().filter(|planned| !planned.is_done(&runs)).collect();
-    let mut progress = Progress::new(left.iter().map(|run| plan.time_of(run)).sum());
     anstream::eprintln!("{}", announced(&plan, &left, planned.len(), &nodes));
     if !left.is_empty() {
-        provide(&mut plan, &mut client, &nodes, connect_options).await?;
-    }
-    let Definition { load, faults, .. } = &plan.definition;
-    let mut driver = Driver {
-        client,
-        connect_options,
-        experiment: &experiment,
-        load,
-        faults,
-        pace: plan.pace,
-        drained: Drained::default(),
-    };
-    if !left.is_empty() {
-        // Remove any stack left by an rctl that was killed during the experiment.
-        driver.clear(plan.stack.as_str()).await?;
-    }
-    // Not `runs.len()`, which includes the excluded runs that are repeated.
-    for (done, next) in (planned.len() - left.len()..).zip(left) {
-        let stack = plan.cells.stack(&next.cell);
-        let Some(run) = Interrupt::listen()?.or(driver.run(next, &runs, stack, &progress)).await else {
-            progress.now("removing the stack");
-            driver.clear(plan.stack.as_str()).await?;
-            progress.erase();
-            anstream::eprintln!(
+        let definitions: Vec<_> = plan.cells.all.iter().map(|it| &it.definition).collect();
+        links::check_support(connect_options, &client, &definitions).await?;
+        let generator = match http(plan.cells.common()) {
+            Some(_) => Some(image::provide(&mut client, connect_options, &nodes.generators).await?),
+            None => None,
+        };
+        plan.cells.add_load(generator.as_deref())?;
+        plan.cells.sent.upload(&mut client, connect_options).await?;
+        let driver = Driver {
+            client,
+            connect_options,
+            experiment: &experiment,
+            nodes: &nodes,
+            directory: &plan.directory,
+            pace: plan.pace,
+            undo: Undo::default(),
+        };
+        let mut interrupt = Interrupt::listen()?;
+        let lock = Lock::take(connect_options, &plan.stack, &plan.directory, experiment.seed).await?;
+        let mut progress = Progress::new(left.iter().map(|run| plan.time_of(run)).sum());
+        let ended = interrupt.or(run_all(&plan, &driver, &planned, &mut directory, &mut runs, &mut progress)).await;
+        clean_up(&driver, &plan.stack, lock, &progress).await;
+        if ended.transpose()?.is_none() {
+            let done = planned.iter().filter(|planned| planned.is_done(&runs)).count();
+            progress.print(&format!(
                 "Stopped after {done} of {}. Run the same command to resume.",
                 runs_text(planned.len())
-            );
+            ));
             return Ok(Outcome::Detached);
-        };
-        let run = match run {
-            Ok(run) => run,
-            Err(error) => {
-                progress.erase();
-                // The original error matters more than a leftover stack, which the next run removes.
-                if let Err(left) = driver.clear(plan.stack.as_str()).await {
-                    anstream::eprintln!("cannot clean up after the stack {}: {left}", plan.stack);
-                }
-                return Err(error);
-            }
-        };
-        directory.add(&run).map_err(refused)?;
-        directory.publish().map_err(refused)?;
-        let what = format!("run {} of {}  {}  {}", done + 1, planned.len(), plan.cells.name(&run.cell), result(&run));
-        progress.done(&what, &run.doubts, plan.time_of(next));
-        runs.push(run);
+        }
     }
     report::tell(&experiment, &runs, &directory.publish().map_err(refused)?)
+}
+
+/// Runs and records those of `planned` that have no valid result among `runs`.
+async fn run_all(
+    plan: &Plan,
+    driver: &Driver<'_>,
+    planned: &[Planned],
+    directory: &mut ResultsDir,
+    runs: &mut Vec<Run>,
+    progress: &mut Progress,
+) -> Result<(), Error> {
+    // An rctl that was killed may have left its stack.
+    driver.clear(plan.stack.as_str()).await?;
+    let left: Vec<&Planned> = planned.iter().filter(|planned| !planned.is_done(runs)).collect();
+    // Not `runs.len()`, which includes the excluded runs that are repeated.
+    for (number, next) in (planned.len() - left.len() + 1..).zip(left) {
+        let run = driver.run(next, runs, plan.cells.get(&next.cell), progress).await?;
+        directory.add(&run).map_err(refused)?;
+        directory.publish().map_err(refused)?;
+        let what = format!(
+            "run {number} of {}  {}  {}",
+            planned.len(),
+            plan.cells.name(&run.cell),
+            result(driver.experiment, &run)
+        );
+        runs.push(run);
+        let run = &runs[runs.len() - 1];
+        progress.now("removing the stack");
+        let cleared = driver.clear(plan.stack.as_str()).await;
+        progress.done(&what, run, plan.time_of(next));
+        cleared?;
+        // A failure under faults may be the finding, and not a mistake in the files.
+        if run.kind == Kind::Own && runs.iter().all(|run| !run.doubts.is_empty()) {
+            return Err(Error::Refused(format!(
+                "the first run failed, so the experiment stops: correct the files, and run the same command again. The \
+                 output is in {}",
+                plan.directory.join(format!("runs/{}", run.number)).display()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Only warns, because the experiment's own result or error matters more than what the next invocation removes.
+async fn clean_up(driver: &Driver<'_>, stack: &StackName, lock: Option<Lock>, progress: &Progress) {
+    progress.now("removing the stack");
+    let cleared = driver.clear(stack.as_str()).await;
+    let released = match lock {
+        Some(mut lock) => lock.release().await,
+        None => Ok(()),
+    };
+    progress.erase();
+    for error in [cleared, released].into_iter().filter_map(Result::err) {
+        progress.warn(&format!("cannot clean up after the stack {stack}: {error}"));
+    }
 }
 
 /// Checks every combination before the first run, and before the results directory is tied to these files.
 fn check_isolation(cells: &Cells, deployed: &Deployed) -> Result<(), Error> {
     let mut warnings = BTreeSet::new();
-    for (_, stack, _) in &cells.stacks {
+    for stack in cells.all.iter().map(|it| &it.loaded.stack) {
         deployed.refuse_conflicts(stack)?;
         warnings.extend(deployed.warnings(stack));
     }
@@ -249,28 +304,9 @@ fn check_isolation(cells: &Cells, deployed: &Deployed) -> Result<(), Error> {
     Ok(())
 }
 
-/// Builds the services' images, sends their files, and adds the load generators to each stack.
-async fn provide(
-    plan: &mut Plan,
-    client: &mut Client,
-    nodes: &Nodes,
-    connect_options: &ConnectOptions,
-) -> Result<(), Error> {
-    let from = plan.definition.from.as_ref();
-    let generators = match &plan.definition.load {
-        Load::Http(_) => cells::generators(&image::provide(client, &nodes.generators).await?, from),
-        Load::Own { image, command } => cells::own_generator(image, command.as_ref()),
-    };
-    plan.cells.sent.upload(client, connect_options).await?;
-    for (_, stack, builds) in &mut plan.cells.stacks {
-        build::services(stack, builds, &build::Choices::default(), true, connect_options).await?;
-        cells::add(stack, generators.clone(), from)?;
-    }
-    Ok(())
-}
-
 fn announced(plan: &Plan, left: &[&Planned], all: usize, nodes: &Nodes) -> String {
     let time: Duration = left.iter().map(|run| plan.time_of(run)).sum();
+    let time = if plan.kind() == Kind::Own { String::new() } else { format!(", about {}", HumanDuration(time)) };
     let from = match nodes.are_apart {
         true => format!("load from {}", nodes.generators.join(", ")),
         false => {
@@ -281,10 +317,10 @@ fn announced(plan: &Plan, left: &[&Planned], all: usize, nodes: &Nodes) -> Strin
     match (left.len(), all - left.len()) {
         (0, 1) => format!("the run is done already; results in {directory}"),
         (0, _) => format!("all {all} runs are done already; results in {directory}"),
-        (left, 0) => format!("{}, about {}; {from}; results in {directory}", runs_text(left), HumanDuration(time)),
+        (left, 0) => format!("{}{time}; {from}; results in {directory}", runs_text(left)),
         (left, _) => {
             let are = if left == 1 { "is" } else { "are" };
-            format!("{left} of {all} runs {are} left, about {}; {from}; results in {directory}", HumanDuration(time))
+            format!("{left} of {all} runs {are} left{time}; {from}; results in {directory}")
         }
     }
 }
@@ -294,11 +330,15 @@ fn runs_text(count: usize) -> String {
 }
 
 /// A short summary of a run's result.
-fn result(run: &Run) -> String {
+fn result(experiment: &Experiment, run: &Run) -> String {
     match (run.kind, run.capacity) {
         (Kind::Capacity, Some(capacity)) => format!("{capacity:.0} requests per second"),
         (Kind::Capacity, None) => "the limit was missed at every rate".to_owned(),
-        (Kind::Own, _) => run.output.as_ref().map(|output| output.ending.clone()).unwrap_or_default(),
+        (Kind::Own | Kind::OwnFaults, _) => {
+            let name = experiment.metrics.first().map_or(SECONDS, |metric| &metric.name);
+            let faults = if run.kind == Kind::OwnFaults { " with faults" } else { "" };
+            run.metrics.get(name).map_or_else(|| "failed".to_owned(), |value| format!("{name} {value:.2}")) + faults
+        }
         (Kind::Faults | Kind::Stages, _) => {
             let seconds = || run.steps.iter().flat_map(|step| &step.seconds);
             let failed: u64 = seconds().flat_map(|second| second.errors.values()).sum();

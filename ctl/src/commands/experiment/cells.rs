@@ -1,35 +1,45 @@
 //! The cells of an experiment: one stack for each combination of the varied values.
 
-use std::{collections::BTreeMap, path::Path};
+use std::collections::BTreeMap;
 
-use roster_compose::{Builds, Options, experiment::Definition};
+use roster_compose::{Loaded, Options};
 use roster_experiment::{Cell, Varied, cells};
+use roster_experiment_file::{Definition, ExperimentFile, Load};
 use roster_model::{
     id::{ServiceName, StackName},
-    spec::{Attribute, Connection, Constraint, Mode, NetworkMode, RestartCondition, ServiceSpec, StackSpec},
+    spec::{Attribute, Constraint, Mode, ServiceSpec, StackSpec},
 };
 
-use super::isolation::{self, LABEL};
+use super::{
+    isolation::{self, LABEL},
+    load_service::{self, GENERATORS},
+};
 use crate::{commands::sent_files::SentFiles, error::Error};
 
 /// More combinations would take unreasonably long.
 const MAX_CELLS: usize = 500;
-/// The name of the load generator service.
-pub(super) const GENERATORS: &str = "roster-load";
-
 /// The key of `vary` for the number of nodes.
 const NODES: &str = "nodes";
 
 #[derive(Debug)]
 pub(super) struct Cells {
     pub(super) vary: Vec<Varied>,
-    pub(super) stacks: Vec<(Cell, StackSpec, Builds)>,
+    pub(super) all: Vec<Combination>,
     pub(super) sent: SentFiles,
+}
+
+/// The experiment file and the Compose files with one cell's values.
+#[derive(Debug)]
+pub(super) struct Combination {
+    pub(super) cell: Cell,
+    pub(super) definition: Definition,
+    pub(super) loaded: Loaded,
+    pub(super) load_service: ServiceName,
 }
 
 impl Cells {
     /// Reads the Compose file once for each combination, so that errors are reported before anything runs.
-    pub(super) fn read(definition: &Definition, stack: &str) -> Result<Self, Error> {
+    pub(super) fn read(file: &ExperimentFile, stack: &str) -> Result<Self, Error> {
         let environment = Options::process_environment();
         let read = |variables: BTreeMap<String, String>| {
             let options = Options {
@@ -37,10 +47,16 @@ impl Cells {
                 environment: environment.clone().into_iter().chain(variables).collect(),
                 ..Options::default()
             };
-            roster_compose::load(&[&definition.spec], &options)
+            roster_compose::load(&file.spec, &options)
         };
-        let firsts: BTreeMap<_, _> =
-            definition.vary.iter().map(|(name, values)| (name.clone(), values[0].clone())).collect();
+        let files = file.spec.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(" and ");
+        // Which names are counts is known only once the files are read.
+        let firsts: BTreeMap<_, _> = (file.vary.iter())
+            .flat_map(|(name, values)| {
+                let names = [name.clone(), count_variable(name, false), count_variable(name, name == NODES)];
+                names.map(|name| (name, values[0].clone()))
+            })
+            .collect();
         let first = read(firsts.clone())?;
         crate::commands::warn(&first.warnings);
         let is_service = |name: &str| first.stack.services.keys().any(|service| service.as_str() == name);
@@ -53,7 +69,7 @@ impl Cells {
             };
             name == NODES && !is_service(name) && values.iter().take(MAX_CELLS).all(is_same) && is_same(&"0".to_owned())
         };
-        let vary: Vec<Varied> = definition
+        let vary: Vec<Varied> = file
             .vary
             .iter()
             .map(|(name, values)| Varied {
@@ -69,32 +85,36 @@ impl Cells {
                 format!("`vary` has more than {MAX_CELLS} combinations of values; split it into several experiments");
             return Err(Error::Usage(text));
         }
-        let (mut stacks, mut sent) = (Vec::new(), SentFiles::default());
+        let (mut all, mut sent) = (Vec::new(), SentFiles::default());
         for cell in cells(&vary) {
-            let values = || vary.iter().zip(&cell);
-            let variables = values().filter(|(varied, _)| !varied.is_replicas);
-            let mut loaded = read(variables.map(|(varied, value)| (varied.name.clone(), value.clone())).collect())?;
-            for (varied, value) in values().filter(|(varied, _)| varied.is_replicas) {
+            let variables = variables(&vary, &cell);
+            let (definition, warnings) = file.definition(&variables)?;
+            if all.is_empty() {
+                crate::commands::warn(&warnings);
+            }
+            let mut loaded = read(variables)?;
+            for (varied, value) in vary.iter().zip(&cell).filter(|(varied, _)| varied.is_replicas) {
                 scale(&mut loaded.stack, &varied.name, value)?;
             }
+            let load_service = match &definition.load {
+                Load::Http(_) => load_service::default_name(),
+                Load::Own(load) => load_service::prepare_custom(&mut loaded.stack, load)?,
+            };
             sent.pack(&mut loaded)?;
             isolation::use_own_names(&mut loaded.stack).map_err(|invalid| {
-                Error::Usage(format!(
-                    "{}: a name is too long for the experiment's prefix: {invalid}",
-                    definition.spec.display()
-                ))
+                Error::Usage(format!("{files}: a name is too long for the experiment's prefix: {invalid}"))
             })?;
-            stacks.push((cell, loaded.stack, loaded.builds));
+            all.push(Combination { cell, definition, loaded, load_service });
         }
-        let this = Self { vary, stacks, sent };
-        match this.without_effect(&definition.spec) {
+        let this = Self { vary, all, sent };
+        match this.without_effect(&files) {
             Some(text) => Err(Error::Usage(text)),
             None => Ok(this),
         }
     }
 
     /// Finds a variable that has no effect. A mistyped name would vary nothing and waste hours.
-    fn without_effect(&self, file: &Path) -> Option<String> {
+    fn without_effect(&self, file: &str) -> Option<String> {
         let mut variables = self.vary.iter().enumerate().filter(|(_, varied)| !varied.is_replicas && !varied.is_nodes);
         let idle = variables.find(|(at, varied)| {
             let others = |cell: &Cell| {
@@ -102,18 +122,19 @@ impl Cells {
                 others.remove(*at);
                 others
             };
-            let (first, stack, builds) = &self.stacks[0];
-            let same = |(cell, other, its): &(Cell, StackSpec, Builds)| {
-                others(cell) != others(first) || (other, its) == (stack, builds)
+            let first = &self.all[0];
+            let same = |other: &Combination| {
+                others(&other.cell) != others(&first.cell)
+                    || other.definition == first.definition
+                        && (&other.loaded.stack, &other.loaded.builds) == (&first.loaded.stack, &first.loaded.builds)
             };
-            varied.values.len() > 1 && self.stacks.iter().all(same)
+            varied.values.len() > 1 && self.all.iter().all(same)
         });
         idle.map(|(_, varied)| {
             format!(
                 "`vary`: {name} is neither a service of {file} nor a variable that changes anything in it: write a \
-                 service's name, or use ${{{name}}} in the file",
+                 service's name, or use ${{{name}}} there or in the experiment file",
                 name = varied.name,
-                file = file.display(),
             )
         })
     }
@@ -121,7 +142,7 @@ impl Cells {
     /// Confines each stack to the first of `nodes`, if their number varies. `unusable` nodes may become usable later.
     pub(super) fn confine(&mut self, nodes: &[String], unusable: &[String]) -> Result<(), Error> {
         let Some(at) = self.vary.iter().position(|varied| varied.is_nodes) else { return Ok(()) };
-        for (cell, stack, _) in &mut self.stacks {
+        for Combination { cell, loaded, .. } in &mut self.all {
             let Some(count) = cell[at].parse().ok().filter(|count| (1..=nodes.len()).contains(count)) else {
                 return Err(Error::Usage(format!(
                     "`vary`: {:?} is not a possible number of nodes: write 1 to {}; the services can run on {}",
@@ -135,16 +156,34 @@ impl Cells {
                 equal: false,
                 value: node.clone(),
             });
-            for service in stack.services.values_mut() {
+            for (_, service) in loaded.stack.services.iter_mut().filter(|(name, _)| name.as_str() != GENERATORS) {
                 service.placement.constraints.extend(unused.clone());
             }
         }
         Ok(())
     }
 
-    pub(super) fn stack(&self, cell: &Cell) -> &StackSpec {
-        let (_, stack, _) = self.stacks.iter().find(|(its, ..)| its == cell).expect("there is one for each cell");
-        stack
+    /// Completes the stacks. `generator` is the built-in generator's image, if that sends the load.
+    pub(super) fn add_load(&mut self, generator: Option<&str>) -> Result<(), Error> {
+        for Combination { definition, loaded: Loaded { stack, .. }, load_service: name, .. } in &mut self.all {
+            if let Some(image) = generator {
+                load_service::add_built_in(stack, image, definition.from.as_ref())?;
+            }
+            load_service::reserve_nodes(stack, name, definition.from.as_ref());
+            for service in stack.services.values_mut() {
+                service.labels.insert(LABEL.to_owned(), String::new());
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn get(&self, cell: &Cell) -> &Combination {
+        self.all.iter().find(|it| it.cell == *cell).expect("there is one for each cell")
+    }
+
+    /// For the settings that are the same in all combinations.
+    pub(super) fn common(&self) -> &Definition {
+        &self.all[0].definition
     }
 
     /// `web=4 IMAGE=shop:2`
@@ -152,6 +191,18 @@ impl Cells {
         let values = self.vary.iter().zip(cell).map(|(varied, value)| format!("{}={value}", varied.name));
         values.collect::<Vec<_>>().join(" ")
     }
+}
+
+/// The variables that a cell sets in the experiment file and the Compose files.
+fn variables(vary: &[Varied], cell: &Cell) -> BTreeMap<String, String> {
+    let name = |it: &Varied| {
+        if it.is_replicas || it.is_nodes { count_variable(&it.name, it.is_nodes) } else { it.name.clone() }
+    };
+    vary.iter().map(name).zip(cell.iter().cloned()).collect()
+}
+
+fn count_variable(name: &str, is_nodes: bool) -> String {
+    if is_nodes { "ROSTER_NODES".to_owned() } else { format!("ROSTER_REPLICAS_{}", name.replace(['-', '.'], "_")) }
 }
 
 fn scale(stack: &mut StackSpec, service: &str, count: &str) -> Result<(), Error> {
@@ -172,63 +223,6 @@ fn scale(stack: &mut StackSpec, service: &str, count: &str) -> Result<(), Error>
             "`vary`: {service} has `mode: global`, so the number of nodes decides how many replicas it has"
         ))),
     }
-}
-
-/// Idle load generators that wait for commands: one on each node with the label, or a single one without a label.
-pub(super) fn generators(image: &str, from: Option<&(String, String)>) -> ServiceSpec {
-    let mut generators = ServiceSpec::of_image(image, 1);
-    generators.task.command = Some(vec!["--idle".to_owned()]);
-    generators.task.stop_grace_period = std::time::Duration::ZERO;
-    if from.is_some() {
-        generators.mode = Mode::Global;
-    }
-    generators
-}
-
-/// The user's own generator, which runs once.
-pub(super) fn own_generator(image: &str, command: Option<&Vec<String>>) -> ServiceSpec {
-    let mut generator = ServiceSpec::of_image(image, 1);
-    generator.task.command = command.cloned();
-    generator.restart.condition = RestartCondition::Never;
-    generator
-}
-
-/// Adds the load generators to the stack. The nodes with the label are reserved for them.
-pub(super) fn add(
-    stack: &mut StackSpec,
-    mut generators: ServiceSpec,
-    from: Option<&(String, String)>,
-) -> Result<(), Error> {
-    let name = ServiceName::new(GENERATORS).expect("it is one");
-    if stack.services.contains_key(&name) {
-        return Err(Error::Usage(format!(
-            "the Compose file has a service {GENERATORS}, but that name is reserved for the load generators"
-        )));
-    }
-    if let Some((label, value)) = from {
-        let constraint = |equal| Constraint { attribute: Attribute::Label(label.clone()), equal, value: value.clone() };
-        generators.placement.constraints.push(constraint(true));
-        for service in stack.services.values_mut() {
-            service.placement.constraints.push(constraint(false));
-        }
-    }
-    let mut networks: Vec<Connection> = Vec::new();
-    for connection in stack.services.values().flat_map(|service| &service.task.networks) {
-        if !networks.iter().any(|known| known.network == connection.network) {
-            let plain = Connection { aliases: Default::default(), address: None, ..connection.clone() };
-            networks.push(plain);
-        }
-    }
-    networks.sort_by(|one, other| one.network.cmp(&other.network));
-    if networks.is_empty() && stack.services.values().all(|service| service.task.network == NetworkMode::Host) {
-        generators.task.network = NetworkMode::Host;
-    }
-    generators.task.networks = networks;
-    stack.services.insert(name, generators);
-    for service in stack.services.values_mut() {
-        service.labels.insert(LABEL.to_owned(), String::new());
-    }
-    Ok(())
 }
 
 /// The name of the experiment's stacks, chosen so that they cannot be mistaken for the real stack.

@@ -1,17 +1,20 @@
 //! One run of an experiment: deploys a fresh stack, applies the load, and cleans up.
 
 use std::{
+    cell::RefCell,
     collections::BTreeSet,
+    future::pending,
+    path::Path,
     time::{Duration, Instant},
 };
 
 use jiff::Timestamp;
 use roster_client::{Client, ConnectOptions, all, apply::Wanted, converge::Goal, lookup};
-use roster_compose::experiment::{Load, PlannedFault, Shape};
-use roster_experiment::{Event, Experiment, InjectedFault, Kind, Output, Pace, Planned, Run};
+use roster_experiment::{Event, Experiment, InjectedFault, Kind, Pace, Planned, Run, Step};
+use roster_experiment_file::{Http, Load, OwnLoad, PlannedFault, Shape};
 use roster_model::{
-    id::{ServiceName, Version},
-    report::{self, LogLine, ServiceView},
+    id::Version,
+    report::{self, ServiceView},
     spec::StackSpec,
     task::Task,
     time,
@@ -19,13 +22,18 @@ use roster_model::{
 use roster_proto::wire;
 
 use super::{
-    cells::GENERATORS,
-    faults::{self, Drained, Injector},
+    cells::Combination,
+    custom_load::CustomLoad,
+    faults::{self, Injector},
     generators::{Generators, Level},
-    imbalance,
+    imbalance, inputs,
     isolation::{self, Deployed, LABEL},
+    links,
+    load_service::{GENERATORS, without_load},
     measuring::{Findings, Measuring},
+    nodes::Nodes,
     progress::Progress,
+    undo::Undo,
     usage::Sampler,
 };
 use crate::{
@@ -35,183 +43,247 @@ use crate::{
     render::table::clean,
 };
 
-/// Timeout for a stack to come up, or to be removed.
+/// Timeout for a stack to be removed, and the default for it to come up.
 const STACK_TIMEOUT: Duration = Duration::from_secs(3 * 60);
 /// A replica without a healthcheck counts as up after running this long.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
-/// Poll interval while waiting for the user's generator to exit.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How many bytes are kept from the end of the generator's output.
-const MAX_OUTPUT_BYTES: usize = 1 << 20;
 
 pub(super) struct Driver<'a> {
     pub(super) client: Client,
     pub(super) connect_options: &'a ConnectOptions,
     pub(super) experiment: &'a Experiment,
-    pub(super) load: &'a Load,
-    pub(super) faults: &'a [PlannedFault],
+    pub(super) nodes: &'a Nodes,
+    pub(super) directory: &'a Path,
     pub(super) pace: Pace,
-    pub(super) drained: Drained,
+    pub(super) undo: Undo,
 }
 
 impl Driver<'_> {
-    /// `before`: the earlier runs, from which a run with faults derives its rate.
+    /// Leaves the stack deployed. `before`: the earlier runs, from which a run with faults derives its rate.
     pub(super) async fn run(
-        &mut self,
+        &self,
         planned: &Planned,
         before: &[Run],
-        stack: &StackSpec,
+        combination: &Combination,
         progress: &Progress,
     ) -> Result<Run, Error> {
-        let number = u32::try_from(before.len()).unwrap_or(u32::MAX) + 1;
-        let name = stack.name.as_str();
+        let Combination { definition, loaded, load_service, .. } = combination;
+        let (stack, name, options) = (&loaded.stack, loaded.stack.name.as_str(), self.connect_options);
         progress.now("starting the stack");
-        // An experiment takes hours, in which other stacks may be deployed.
-        Deployed::read(&self.client, self.connect_options).await?.refuse_conflicts(stack)?;
-        let mut faults = Vec::new();
-        let (begun, found, output) = match self.load {
-            Load::Http(http) => {
-                self.deploy(stack).await?;
-                let mut measuring = Measuring {
-                    generators: Generators::find(&self.client, self.connect_options, name, http).await?,
-                    sampler: Sampler::new(self.connect_options, stack).await?,
-                    experiment: self.experiment,
-                    pace: self.pace,
-                    number,
-                    progress,
-                    found: Findings::default(),
-                };
-                let begun = Timestamp::now();
-                match &http.shape {
-                    shape if planned.kind == Kind::Faults => match faults::level(&planned.cell, before, shape) {
-                        Some(level) => faults = self.with_faults(&mut measuring, &level, name).await?,
-                        None => measuring.found.doubts.push("its throughput without faults is not known".to_owned()),
-                    },
-                    Shape::Search => measuring.capacity().await?,
-                    Shape::Rates(rates) => {
-                        measuring.levels(&rates.iter().copied().map(Level::Rate).collect::<Vec<_>>()).await?
-                    }
-                    Shape::Users { counts, think } => {
-                        let levels = counts.iter().map(|count| Level::Users { count: *count, think: *think });
-                        measuring.levels(&levels.collect::<Vec<_>>()).await?;
-                    }
-                    Shape::Stages(stages) => measuring.stages(stages).await?,
-                }
-                (begun, measuring.found, None)
-            }
-            Load::Own { .. } => {
-                // The generator starts only once the other services are up.
-                let mut others = stack.clone();
-                others.services.remove(&ServiceName::new(GENERATORS).expect("it is one"));
-                self.deploy(&others).await?;
-                let begun = Timestamp::now();
-                progress.now("running the generator");
-                (begun, Findings::default(), Some(self.run_own(stack).await?))
-            }
-        };
-        let mut remarks = found.remarks;
-        // Replicas that started late have done less work, which says nothing about load balancing.
-        if !matches!(planned.kind, Kind::Faults | Kind::Stages) {
-            remarks.extend(imbalance::remarks(self.connect_options, name).await?);
+        // An experiment takes hours, in which other stacks may be deployed and images replaced.
+        Deployed::read(&self.client, options).await?.refuse_conflicts(stack)?;
+        if let Some(input) = self.experiment.inputs.iter().find(|input| input.cell == planned.cell) {
+            inputs::check_images(input, stack, options).await?;
         }
-        let mut events = self.events(name, begun).await?;
-        events.extend(faults.iter().map(|fault| Event { at: fault.at, text: fault.text.clone() }));
-        events.sort_by_key(|event| event.at);
-        progress.now("removing the stack");
-        self.clear(name).await?;
-        Ok(Run {
-            number,
+        let timeout = definition.start_timeout.unwrap_or(STACK_TIMEOUT);
+        match &definition.load {
+            Load::Http(_) => self.deploy(stack, timeout).await?,
+            Load::Own(_) => self.deploy(&without_load(stack, load_service), timeout).await?,
+        }
+        let mut run = Run {
+            number: before.last().map_or(0, |run| run.number) + 1,
             repetition: planned.repetition,
             cell: planned.cell.clone(),
             kind: planned.kind,
-            begun,
-            steps: found.steps,
-            capacity: found.capacity,
-            events,
-            faults,
-            output,
-            doubts: found.doubts,
-            remarks,
-        })
+            begun: Timestamp::now(),
+            steps: Vec::new(),
+            capacity: None,
+            metrics: Default::default(),
+            events: Vec::new(),
+            faults: Vec::new(),
+            output: None,
+            doubts: Vec::new(),
+            remarks: Vec::new(),
+        };
+        let load = async {
+            match &definition.load {
+                Load::Http(http) => self.send_requests(&mut run, before, combination, http, progress).await,
+                Load::Own(load) => self.run_custom_load(&mut run, combination, load, progress).await,
+            }
+        };
+        links::hold(options, &self.client, &definition.links, &self.undo, load).await?;
+        if let Err(error) = self.injector(name).add_incidents(&mut run.faults).await {
+            run.remarks.push(format!("the phases of the recoveries are not known: {error}"));
+        }
+        // Replicas that started late have done less work, which says nothing about load balancing.
+        if !matches!(planned.kind, Kind::Faults | Kind::OwnFaults | Kind::Stages) {
+            run.remarks.extend(imbalance::remarks(options, name, load_service.as_str()).await?);
+        }
+        if let Some(remark) = self.unused_nodes(combination).await? {
+            progress.warn(&remark);
+            run.remarks.push(remark);
+        }
+        run.events = self.events(name, run.begun).await?;
+        run.events.extend(run.faults.iter().map(|fault| Event { at: fault.at, text: fault.text.clone() }));
+        run.events.sort_by_key(|event| event.at);
+        Ok(run)
     }
 
-    /// Measures at one level until all faults have ended, plus the recovery time.
+    async fn send_requests(
+        &self,
+        run: &mut Run,
+        before: &[Run],
+        combination: &Combination,
+        http: &Http,
+        progress: &Progress,
+    ) -> Result<(), Error> {
+        let (stack, planned) = (&combination.loaded.stack, &combination.definition.faults);
+        let mut measuring = Measuring {
+            generators: Generators::find(&self.client, self.connect_options, stack.name.as_str(), http).await?,
+            sampler: Sampler::new(self.connect_options, stack, GENERATORS).await?,
+            experiment: self.experiment,
+            pace: self.pace,
+            number: run.number,
+            progress,
+            found: Findings::default(),
+        };
+        match &http.shape {
+            shape if run.kind == Kind::Faults => match faults::level(&run.cell, before, shape) {
+                Some(level) => {
+                    run.faults = self.with_faults(&mut measuring, &level, planned, stack.name.as_str()).await?
+                }
+                None => measuring.found.doubts.push("its throughput without faults is not known".to_owned()),
+            },
+            Shape::Search => measuring.capacity().await?,
+            Shape::Rates(rates) => {
+                measuring.levels(&rates.iter().copied().map(Level::Rate).collect::<Vec<_>>()).await?
+            }
+            Shape::Users { counts, think } => {
+                let levels = counts.iter().map(|count| Level::Users { count: *count, think: *think });
+                measuring.levels(&levels.collect::<Vec<_>>()).await?;
+            }
+            Shape::Stages(stages) => measuring.stages(stages).await?,
+        }
+        Findings { steps: run.steps, capacity: run.capacity, doubts: run.doubts, remarks: run.remarks } =
+            measuring.found;
+        Ok(())
+    }
+
+    async fn run_custom_load(
+        &self,
+        run: &mut Run,
+        combination: &Combination,
+        load: &OwnLoad,
+        progress: &Progress,
+    ) -> Result<(), Error> {
+        let Combination { definition, loaded, load_service, .. } = combination;
+        let sampler = Sampler::new(self.connect_options, &loaded.stack, load_service.as_str()).await?;
+        progress.now(&format!("running {load_service}"));
+        self.apply(&loaded.stack).await?;
+        let load = CustomLoad { client: &self.client, options: self.connect_options, combination, load };
+        let mut replicas = load.until_started(definition.start_timeout.unwrap_or(STACK_TIMEOUT)).await?;
+        if replicas.failure.is_none() {
+            let planned = if run.kind == Kind::OwnFaults { &definition.faults[..] } else { &[] };
+            let (begun, injected) = (Timestamp::now(), RefCell::default());
+            let inject = async {
+                self.injector(loaded.stack.name.as_str()).inject(planned, &injected).await?;
+                pending().await
+            };
+            let work = async {
+                tokio::select! {
+                    exited = load.until_exited() => exited,
+                    failed = inject => failed,
+                }
+            };
+            let (exited, usage, counts) = sampler.during(work).await;
+            (replicas, run.faults) = (exited?, injected.take());
+            if run.faults.len() < planned.len() && replicas.failure.is_none() {
+                run.doubts.push(format!("{load_service} exited before all `faults` were due: let it run longer"));
+            }
+            run.remarks.extend(usage.as_ref().err().map(|error| format!("the resource usage is not known: {error}")));
+            run.steps.push(Step { begun, usage: usage.unwrap_or_default(), replicas: counts, ..Step::default() });
+        }
+        progress.now("saving the output");
+        load.record(replicas, &self.directory.join(format!("runs/{}", run.number)), run).await
+    }
+
+    fn injector<'a>(&'a self, stack: &'a str) -> Injector<'a> {
+        Injector { client: &self.client, options: self.connect_options, stack, undo: &self.undo }
+    }
+
+    /// A remark if the stack ran on fewer nodes than its combination says.
+    async fn unused_nodes(&self, combination: &Combination) -> Result<Option<String>, Error> {
+        let varied = self.experiment.vary.iter().zip(&combination.cell).find(|(varied, _)| varied.is_nodes);
+        let Some(allowed) = varied.and_then(|(_, count)| count.parse::<usize>().ok()) else { return Ok(None) };
+        let filter = Some(lookup::by_stack(Some(combination.loaded.stack.name.to_string())));
+        let mut tasks: Vec<Task> =
+            all(roster_client::tasks(&self.client, wire::ListTasksRequest { filter, all: true }).await?.tasks)?;
+        // Set-up jobs and the load do not count, unless there is nothing else, as with a batch job.
+        let services = &combination.loaded.stack.services;
+        let is_measured = |task: &Task| {
+            task.service.name != combination.load_service && services.get(&task.service.name).is_some_and(|it| !it.job)
+        };
+        if tasks.iter().any(is_measured) {
+            tasks.retain(is_measured);
+        }
+        let is_used =
+            |node: &&String| tasks.iter().filter_map(|task| task.node.as_ref()).any(|it| it.as_str() == *node);
+        let used = self.nodes.services.iter().filter(is_used).count();
+        Ok((used < allowed).then(|| {
+            format!(
+                "the stack used only {used} of its {allowed} nodes: check its replicas, shared volumes and constraints"
+            )
+        }))
+    }
+
+    /// Measures at one level until all faults have ended, plus the recovery time, or until the stages end.
     async fn with_faults(
         &self,
         measuring: &mut Measuring<'_>,
         level: &Level,
+        planned: &[PlannedFault],
         stack: &str,
     ) -> Result<Vec<InjectedFault>, Error> {
-        measuring.warm_up(level, Instant::now()).await?;
-        let last = self.faults.iter().map(|fault| fault.at + fault.lasts).max().unwrap_or_default();
-        let length = last.max(self.pace.faulted) + self.pace.recovery;
-        let injector = Injector { client: &self.client, options: self.connect_options, stack, drained: &self.drained };
-        let ((), mut faults) = tokio::try_join!(measuring.timeline(level, length), injector.inject(self.faults))?;
+        let length = match level {
+            Level::Stages(stages) => measuring.warm_up_for_stages(stages).await?,
+            _ => {
+                measuring.warm_up(level, Instant::now()).await?;
+                let last = planned.iter().map(|fault| fault.at + fault.lasts).max().unwrap_or_default();
+                last.max(self.pace.faulted) + self.pace.recovery
+            }
+        };
+        let (injector, injected) = (self.injector(stack), RefCell::default());
+        tokio::try_join!(measuring.timeline(level, length), injector.inject(planned, &injected))?;
         // With faults, the limit may be missed.
         for step in &mut measuring.found.steps {
             (step.held, step.inconclusive) = (None, false);
         }
-        if let Err(error) = injector.add_incidents(&mut faults).await {
-            measuring.found.remarks.push(format!("the phases of the recoveries are not known: {error}"));
-        }
-        Ok(faults)
+        Ok(injected.take())
     }
 
-    async fn apply(&mut self, stack: &StackSpec) -> Result<(Version, report::StackPlan), Error> {
+    async fn apply(&self, stack: &StackSpec) -> Result<(Version, report::StackPlan), Error> {
         let wanted = Wanted::File(stack.clone().into());
-        apply::plan_and_apply(&mut self.client, &wanted, false, true, async |_| {}).await
+        apply::plan_and_apply(&mut self.client.clone(), &wanted, false, true, async |_| {}).await
     }
 
-    async fn deploy(&mut self, stack: &StackSpec) -> Result<(), Error> {
+    async fn deploy(&self, stack: &StackSpec, timeout: Duration) -> Result<(), Error> {
+        if stack.services.is_empty() {
+            return Ok(());
+        }
         let carried = self.apply(stack).await?;
-        let waiting = Waiting { detach: false, timeout: STACK_TIMEOUT, settle: Some(SETTLE_TIME) };
-        match apply::converged(&mut self.client, carried, waiting, true).await {
+        let waiting = Waiting { detach: false, timeout, settle: Some(SETTLE_TIME) };
+        match apply::converged(&mut self.client.clone(), carried, waiting, true).await {
             Ok(_) => Ok(()),
             // The summary's advice applies only to stacks that are kept.
             Err(Error::NotConverged { details, .. }) => {
                 let name = &stack.name;
-                Err(Error::Refused(format!("the stack {name} did not come up, and was removed:{details}")))
+                Err(Error::Refused(format!(
+                    "the stack {name} did not come up, and was removed:{details}\nIf it needs more time, set `start_timeout`."
+                )))
             }
             Err(error) => Err(error),
         }
     }
 
-    /// Runs the user's own generator until it exits, successfully or not.
-    async fn run_own(&mut self, stack: &StackSpec) -> Result<Output, Error> {
-        self.apply(stack).await?;
-        let filter = lookup::by_service(&format!("{}/{GENERATORS}", stack.name));
-        let ended = loop {
-            let request = wire::ListTasksRequest { filter: Some(filter.clone()), all: false };
-            let tasks: Vec<Task> = all(roster_client::tasks(&self.client, request).await?.tasks)?;
-            match tasks.into_iter().find(|task| task.status.state.is_terminal()) {
-                Some(task) => break task,
-                None => tokio::time::sleep(POLL_INTERVAL).await,
-            }
-        };
-        let request = wire::LogsRequest { filter: Some(lookup::by_task(ended.id.as_str())), ..Default::default() };
-        let mut lines = self.client.logs(request).await?.into_inner();
-        let mut text = Vec::new();
-        while let Some(line) = lines.message().await? {
-            let line = LogLine::try_from(line)?;
-            text.extend_from_slice(&line.line);
-            if !line.partial {
-                text.push(b'\n');
-            }
-            text.drain(..text.len().saturating_sub(MAX_OUTPUT_BYTES));
-        }
-        let ending = ended.status.cause.map_or_else(|| ended.status.state.to_string(), |cause| cause.to_string());
-        Ok(Output { ending, text: String::from_utf8_lossy(&text).into_owned() })
-    }
-
     /// Undoes what a run has done to the cluster.
-    pub(super) async fn clear(&mut self, stack: &str) -> Result<(), Error> {
-        let activated = self.drained.activate_all(&self.client).await;
+    pub(super) async fn clear(&self, stack: &str) -> Result<(), Error> {
+        let ended = self.undo.end_all(&self.client, self.connect_options).await;
         let removed = self.remove(stack).await;
-        activated.and(removed)
+        ended.and(removed)
     }
 
     /// Removes the stack if it exists, and the volumes of earlier runs.
-    async fn remove(&mut self, stack: &str) -> Result<(), Error> {
+    async fn remove(&self, stack: &str) -> Result<(), Error> {
         let filter = lookup::by_stack(Some(stack.to_owned()));
         let services = match roster_client::services(
             &self.client,
@@ -232,11 +304,11 @@ impl Driver<'_> {
         }
         let gone: BTreeSet<_> = services.into_iter().map(|view| view.id).collect();
         if !gone.is_empty() {
-            let answer = self.client.remove_stack(wire::RemoveStackRequest { stack: stack.to_owned() }).await?;
+            let answer = self.client.clone().remove_stack(wire::RemoveStackRequest { stack: stack.to_owned() }).await?;
             let goal =
                 Goal { version: Version(answer.into_inner().version), services: BTreeSet::new(), gone: gone.clone() };
             let waiting = Waiting { detach: false, timeout: STACK_TIMEOUT, settle: None };
-            converge::wait(&mut self.client, goal, waiting, true).await?;
+            converge::wait(&mut self.client.clone(), goal, waiting, true).await?;
         }
         let mut volumes = roster_client::volumes(self.connect_options).await?;
         let mut found = volume::listed(&mut volumes, Vec::new(), false).await?;
@@ -251,10 +323,10 @@ impl Driver<'_> {
         Ok(())
     }
 
-    async fn events(&mut self, stack: &str, since: Timestamp) -> Result<Vec<Event>, Error> {
+    async fn events(&self, stack: &str, since: Timestamp) -> Result<Vec<Event>, Error> {
         let filter = Some(lookup::by_stack(Some(stack.to_owned())));
         let request = wire::EventsRequest { follow: false, filter, after: None, since: None };
-        let mut stream = self.client.events(request).await?.into_inner();
+        let mut stream = self.client.clone().events(request).await?.into_inner();
         let since = time::Timestamp(u64::try_from(since.as_microsecond()).unwrap_or_default());
         let mut events = Vec::new();
         while let Some(event) = stream.message().await? {

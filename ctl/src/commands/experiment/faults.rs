@@ -11,8 +11,7 @@ use roster_model::{fault::Slowness, incident, task::Task, units::HumanDuration};
 use roster_proto::wire::{self, begin_fault_request::Fault as Wanted};
 use tokio::time::Instant;
 
-pub(super) use super::undo::Undo;
-use super::{generators::Level, links};
+use super::{generators::Level, links, undo::Undo};
 use crate::{
     commands::{fault, live},
     error::Error,

@@ -14,7 +14,7 @@ use roster_experiment_file::Http;
 use roster_model::{probe::GENERATOR, task::Task};
 use roster_proto::wire::{self, live_client::LiveClient};
 
-use super::cells::GENERATORS;
+use super::load_service::GENERATORS;
 use crate::{commands::live, error::Error};
 
 /// That of `roster-load`.

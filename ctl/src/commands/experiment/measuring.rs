@@ -99,9 +99,14 @@ impl Measuring<'_> {
     }
 
     pub(super) async fn stages(&mut self, stages: &[Stage]) -> Result<(), Error> {
-        self.warm_up(&Level::Rate(stages.first().map_or(0.0, |stage| stage.from)), Instant::now()).await?;
-        let length = Duration::from_secs_f64(stages.iter().map(|stage| stage.seconds).sum());
+        let length = self.warm_up_for_stages(stages).await?;
         self.timeline(&Level::Stages(stages.to_vec()), length).await
+    }
+
+    /// Returns the total length of the stages.
+    pub(super) async fn warm_up_for_stages(&self, stages: &[Stage]) -> Result<Duration, Error> {
+        self.warm_up(&Level::Rate(stages.first().map_or(0.0, |stage| stage.from)), Instant::now()).await?;
+        Ok(Duration::from_secs_f64(stages.iter().map(|stage| stage.seconds).sum()))
     }
 
     /// Measures one step during which the replicas are counted. It cannot be repeated: it has changed the stack.

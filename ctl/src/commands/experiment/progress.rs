@@ -5,9 +5,16 @@ use std::{
     time::{Duration, Instant},
 };
 
+use roster_experiment::Run;
 use roster_model::units::HumanDuration;
 
-use crate::render::style::{BUSY, FAINT};
+use crate::render::{
+    style::{BUSY, FAINT},
+    table::clean,
+};
+
+/// How much of a failed load's output is printed.
+const LAST_LINES: usize = 10;
 
 pub(super) struct Progress {
     is_terminal: bool,
@@ -25,26 +32,36 @@ impl Progress {
     /// Replaces the transient status line.
     pub(super) fn now(&self, text: &str) {
         if self.is_terminal {
-            // ECMA-48: erase the line.
-            anstream::eprint!("\r\x1b[2K{FAINT}{text}{FAINT:#}");
-            // A failed write to the terminal is no reason to stop measuring.
-            let _ = io::stderr().flush();
+            // ECMA-48: erase the line. A lost terminal must not keep rctl from cleaning up.
+            let _ = write!(anstream::stderr(), "\r\x1b[2K{FAINT}{text}{FAINT:#}");
         }
     }
 
     pub(super) fn erase(&self) {
-        if self.is_terminal {
-            anstream::eprint!("\r\x1b[2K");
-        }
+        self.now("");
     }
 
-    pub(super) fn done(&mut self, what: &str, doubts: &[String], took: Duration) {
+    /// Prints a line that stays. Like [`Self::now`], it ignores a lost terminal.
+    pub(super) fn print(&self, line: &str) {
         self.erase();
+        let _ = writeln!(anstream::stderr(), "{line}");
+    }
+
+    pub(super) fn warn(&self, text: &str) {
+        self.print(&format!("{BUSY}warning:{BUSY:#} {text}"));
+    }
+
+    pub(super) fn done(&mut self, what: &str, run: &Run, took: Duration) {
         self.expected += took;
         self.left = self.left.saturating_sub(took);
-        anstream::eprintln!("{what}{}", self.remaining_text());
-        for doubt in doubts {
-            anstream::eprintln!("    {BUSY}excluded:{BUSY:#} {doubt}");
+        self.print(&format!("{what}{}", self.remaining_text()));
+        for doubt in &run.doubts {
+            self.print(&format!("    {BUSY}excluded:{BUSY:#} {doubt}"));
+        }
+        let output = run.output.iter().filter(|_| !run.doubts.is_empty());
+        let lines: Vec<&str> = output.flat_map(|output| output.text.lines()).collect();
+        for line in &lines[lines.len().saturating_sub(LAST_LINES)..] {
+            self.print(&format!("    | {}", clean(line)));
         }
     }
 

@@ -1,7 +1,5 @@
 use std::{fs, path::PathBuf};
 
-use roster_compose::experiment::read;
-
 use super::*;
 
 const SHOP: &str = "\
@@ -12,28 +10,42 @@ services:
 networks: {front: {}, back: {}}
 ";
 
+const BENCH: &str = "\
+services:
+  fill: {image: db}
+  bench:
+    image: db
+    command: [bench, '${ROSTER_REPLICAS_web}', '${ROSTER_NODES}']
+    depends_on: {fill: {condition: service_completed_successfully}}
+  worker: {image: db, depends_on: [bench], deploy: {placement: {constraints: [node.labels.role == load]}}}
+";
+
 fn cells(vary: &str) -> Result<Cells, String> {
+    read(&format!("spec: shop.yaml\nvary: {vary}\nload: {{url: 'http://web/', rate: 1, from: role=load}}\n"))
+}
+
+fn read(text: &str) -> Result<Cells, String> {
     let directory = tempfile::tempdir().unwrap();
     let at = |name: &str| -> PathBuf { directory.path().join(name) };
     fs::write(at("shop.yaml"), SHOP).unwrap();
-    let text = format!("spec: shop.yaml\nvary: {vary}\nload: {{url: 'http://web/', rate: 1}}\n");
+    fs::write(at("bench.yaml"), BENCH).unwrap();
     fs::write(at("shop.experiment.yaml"), text).unwrap();
-    let (definition, _) = read(&at("shop.experiment.yaml")).unwrap();
-    Cells::read(&definition, "shop-experiment").map_err(|error| error.to_string())
+    let (file, _) = ExperimentFile::read(&at("shop.experiment.yaml")).unwrap();
+    Cells::read(&file, "shop-experiment").map_err(|error| error.to_string())
 }
 
 #[test]
 fn there_is_a_stack_for_each_combination() {
     let cells = cells("{web: [1, 4], TAG: [1, 2]}").unwrap();
-    let reported = |(cell, stack, _): &(Cell, StackSpec, Builds)| {
+    let reported = |Combination { cell, loaded: Loaded { stack, .. }, .. }: &Combination| {
         let web = &stack.services[&ServiceName::new("web").unwrap()];
         format!("{}: {} {:?}", cells.name(cell), web.task.image, web.mode)
     };
-    let all: Vec<String> = cells.stacks.iter().map(reported).collect();
+    let all: Vec<String> = cells.all.iter().map(reported).collect();
     assert_eq!(all.len(), 4);
     assert_eq!(all[1], "web=1 TAG=2: shop:2 Replicated { replicas: 1 }");
     assert_eq!(all[2], "web=4 TAG=1: shop:1 Replicated { replicas: 4 }");
-    assert!(cells.stacks.iter().all(|(_, stack, _)| stack.name.as_str() == "shop-experiment"));
+    assert!(cells.all.iter().all(|it| it.loaded.stack.name.as_str() == "shop-experiment"));
 }
 
 #[test]
@@ -52,16 +64,16 @@ fn invalid_vary_entries_are_rejected_before_anything_runs() {
 
 #[test]
 fn generators_join_every_network_and_get_dedicated_nodes() {
-    let (_, mut stack, _) = cells("{web: [1]}").unwrap().stacks.remove(0);
-    let from = ("role".to_owned(), "load".to_owned());
-    add(&mut stack, generators("roster-load:1", Some(&from)), Some(&from)).unwrap();
+    let mut cells = cells("{web: [1]}").unwrap();
+    cells.add_load(Some("roster-load:1")).unwrap();
+    let stack = &cells.all[0].loaded.stack;
     let of = |name: &str| &stack.services[&ServiceName::new(name).unwrap()];
     let networks: Vec<&str> = of(GENERATORS).task.networks.iter().map(|it| it.network.as_str()).collect();
     assert_eq!(networks, ["shop-experiment_back", "shop-experiment_default", "shop-experiment_front"]);
     assert!(stack.services.values().all(|service| service.labels.contains_key(LABEL)));
     assert!(of(GENERATORS).mode == Mode::Global && of(GENERATORS).placement.constraints[0].equal);
     assert!(["web", "db", "agent"].iter().all(|name| !of(name).placement.constraints[0].equal));
-    assert!(add(&mut stack, generators("roster-load:1", None), None).is_err(), "the name is taken");
+    assert!(cells.add_load(Some("roster-load:1")).is_err(), "the name is taken");
 }
 
 #[test]
@@ -82,9 +94,31 @@ fn nodes_confine_every_service_to_the_first_ones() {
     let mut cells = self::cells("{nodes: [1, 3]}").unwrap();
     cells.confine(&nodes, &[]).unwrap();
     let constraints = |index: usize| -> Vec<String> {
-        let services = cells.stacks[index].1.services.values();
+        let services = cells.all[index].loaded.stack.services.values();
         services.flat_map(|service| &service.placement.constraints).map(|it| it.value.clone()).collect()
     };
     assert_eq!(constraints(0), ["vm2", "vm3"].repeat(3));
     assert!(constraints(1).is_empty());
+}
+
+#[test]
+fn a_load_service_gets_the_counts_and_starts_after_its_set_up_and_before_its_workers() {
+    let text = "spec: [shop.yaml, bench.yaml]\nvary: {web: [4], nodes: [2]}\nload: {service: bench, from: role=load}";
+    let mut cells = read(text).unwrap();
+    cells.add_load(None).unwrap();
+    let Combination { loaded, load_service, .. } = &cells.all[0];
+    let service = |name: &str| &loaded.stack.services[&ServiceName::new(name).unwrap()];
+    assert_eq!(service("bench").task.command.as_deref().unwrap(), ["bench", "4", "2"]);
+    assert!(service("fill").job && !service("db").job);
+    let on_load_nodes = |name| service(name).placement.constraints.iter().all(|it| it.equal);
+    assert_eq!(["bench", "worker", "fill"].map(on_load_nodes), [true, true, false]);
+    let first = load_service::without_load(&loaded.stack, load_service);
+    assert_eq!(first.services.keys().map(ServiceName::as_str).collect::<Vec<_>>(), ["agent", "db", "fill", "web"]);
+    assert!(read(&text.replace("service: bench", "service: bnech")).unwrap_err().contains("no service \"bnech\""));
+}
+
+#[test]
+fn a_variable_may_be_used_only_by_the_experiment_file() {
+    let cells = read("spec: shop.yaml\nvary: {PAGE: [a, b]}\nload: {url: 'http://web/${PAGE}', rate: 1}").unwrap();
+    assert!(matches!(&cells.all[1].definition.load, Load::Http(http) if http.urls[0].0 == "http://web/b"));
 }

@@ -9,7 +9,7 @@ use roster_model::{
 };
 
 use super::{
-    super::{cells::GENERATORS, links::MAX_CUT},
+    super::{links::MAX_CUT, load_service::GENERATORS},
     Nodes,
 };
 use crate::error::Error;

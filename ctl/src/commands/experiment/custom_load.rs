@@ -1,0 +1,173 @@
+//! A load that is the user's own service: waits for its replicas, and turns their output into a run's metrics.
+
+use std::{collections::BTreeMap, fs, io, path::Path, time::Duration};
+
+use roster_client::{Client, ConnectOptions, all, lookup};
+use roster_experiment::{Best, Output, Run, SECONDS};
+use roster_experiment_file::{Generator, OwnLoad, Pattern};
+use roster_model::{
+    cause::Cause,
+    spec::{Mode, ServiceSpec},
+    task::{Task, TaskState},
+    units::HumanDuration,
+};
+use roster_proto::wire;
+use tokio::time::{Instant, sleep};
+
+use super::{
+    cells::Combination,
+    collect,
+    output::{Scanner, TAIL_BYTES},
+};
+use crate::{error::Error, render::table::clean};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const SERVICE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Longer, because earlier releases ran `load.image` without a limit.
+const IMAGE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+
+pub(super) struct CustomLoad<'a> {
+    pub(super) client: &'a Client,
+    pub(super) options: &'a ConnectOptions,
+    pub(super) combination: &'a Combination,
+    pub(super) load: &'a OwnLoad,
+}
+
+/// The load's tasks at the end of a wait.
+pub(super) struct Replicas {
+    tasks: Vec<Task>,
+    /// Why the run has failed.
+    pub(super) failure: Option<String>,
+}
+
+impl CustomLoad<'_> {
+    pub(super) async fn until_started(&self, timeout: Duration) -> Result<Replicas, Error> {
+        self.wait(|task| task.status.started.is_some() || has_succeeded(task), "start", "start_timeout", timeout).await
+    }
+
+    pub(super) async fn until_exited(&self) -> Result<Replicas, Error> {
+        let default =
+            if matches!(self.load.generator, Generator::Service(_)) { SERVICE_TIMEOUT } else { IMAGE_TIMEOUT };
+        self.wait(has_succeeded, "exit", "load.timeout", self.load.timeout.unwrap_or(default)).await
+    }
+
+    /// Also ends when one replica fails, because the others may be waiting for it.
+    async fn wait(
+        &self,
+        is_done: fn(&Task) -> bool,
+        verb: &str,
+        key: &str,
+        timeout: Duration,
+    ) -> Result<Replicas, Error> {
+        let Combination { loaded, load_service, .. } = self.combination;
+        let filter = lookup::by_service(&format!("{}/{load_service}", loaded.stack.name));
+        let expected = match self.spec().mode {
+            Mode::Replicated { replicas } => replicas as usize,
+            Mode::Global => 1,
+        };
+        let begun = Instant::now();
+        loop {
+            let request = wire::ListTasksRequest { filter: Some(filter.clone()), all: false };
+            let tasks: Vec<Task> = all(roster_client::tasks(self.client, request).await?.tasks)?;
+            let pending = tasks.iter().find(|task| !is_done(task));
+            let failure = if let Some(failed) = tasks.iter().find(|task| has_failed(task)) {
+                Some(format!("{}: {}", failed.name(), status(failed)))
+            } else if pending.is_none() && tasks.len() >= expected {
+                None
+            } else if begun.elapsed() >= timeout {
+                let name =
+                    pending.map_or_else(|| load_service.to_string(), |it| format!("{} ({})", it.name(), status(it)));
+                Some(format!("{name} did not {verb} within {}, the limit of `{key}`", HumanDuration(timeout)))
+            } else {
+                sleep(POLL_INTERVAL).await;
+                continue;
+            };
+            return Ok(Replicas { tasks, failure });
+        }
+    }
+
+    /// Saves the replicas' output and files in `directory`, and gives `run` its metrics or the reasons to exclude it.
+    pub(super) async fn record(&self, replicas: Replicas, directory: &Path, run: &mut Run) -> Result<(), Error> {
+        let Replicas { mut tasks, failure } = replicas;
+        recreate(directory).map_err(|error| Error::io(format!("cannot create {}", directory.display()), error))?;
+        // The output that explains a failure comes last, where it is shown.
+        tasks.sort_by_key(|task| (has_failed(task), !has_succeeded(task), task.slot.clone()));
+        run.doubts.extend(failure.clone());
+        let patterns = &self.combination.definition.metrics;
+        let (mut text, mut metrics) = (String::new(), BTreeMap::new());
+        for task in tasks.iter().filter(|task| task.status.started.is_some() || has_succeeded(task)) {
+            let (name, mut scanner) = (task.name(), Scanner::new(patterns));
+            let saved = scanner.save(self.client, task, &directory.join(format!("{name}.log"))).await;
+            let copied =
+                collect::copy(self.options, self.spec(), task, &self.load.collect, &directory.join(&name)).await;
+            run.doubts.extend(saved.err().map(|error| clean(&format!("cannot save the output of {name}: {error}"))));
+            run.doubts.extend(copied.err().map(|error| clean(&format!("cannot collect the files of {name}: {error}"))));
+            if scanner.may_be_truncated(self.spec().log_limits) {
+                run.remarks.push(format!("the output of {name} may lack its beginning: raise its `logging.options`"));
+            }
+            if tasks.len() > 1 {
+                text += &format!("--- {name}\n");
+            }
+            text += &scanner.tail(TAIL_BYTES / tasks.len());
+            if run.doubts.is_empty() {
+                run.doubts.extend(add_metrics(&mut metrics, task, patterns, scanner.values).err());
+            }
+        }
+        if run.doubts.is_empty() {
+            run.metrics = metrics;
+        }
+        let last = tasks.last().filter(|task| task.status.state.is_terminal());
+        let code = last.and_then(|task| task.status.cause.as_ref()).map(Cause::exit_code);
+        run.output = Some(Output { ending: last.map(status).or(failure).unwrap_or_default(), text, code });
+        Ok(())
+    }
+
+    fn spec(&self) -> &ServiceSpec {
+        &self.combination.loaded.stack.services[&self.combination.load_service]
+    }
+}
+
+/// An interrupted run may have left files under the same number.
+fn recreate(directory: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(directory) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => fs::create_dir_all(directory),
+    }
+}
+
+/// Adds one replica's values: throughputs are summed, and of latencies and times the worst counts.
+fn add_metrics(
+    metrics: &mut BTreeMap<String, f64>,
+    task: &Task,
+    patterns: &[Pattern],
+    values: Vec<Option<Result<f64, String>>>,
+) -> Result<(), String> {
+    let mut add = |name: &str, best, value: f64| {
+        let combine = |total: &mut f64| *total = if best == Best::Low { total.max(value) } else { *total + value };
+        metrics.entry(name.to_owned()).and_modify(combine).or_insert(value);
+    };
+    let replica = task.name();
+    // Both times are from the same node, so differences between the nodes' clocks do not matter.
+    let times = task.status.started.zip(task.status.finished).filter(|(started, finished)| started <= finished);
+    let (started, finished) = times.ok_or_else(|| format!("the run time of {replica} is not known"))?;
+    add(SECONDS, Best::Low, finished.since(started).as_secs_f64());
+    for (Pattern { metric, .. }, value) in patterns.iter().zip(values) {
+        let value = value.unwrap_or_else(|| Err("no line of the output matches".to_owned()));
+        let explain =
+            |why| clean(&format!("the metric {0} of {replica}: {why}; check `metrics.{0}.match`", metric.name));
+        add(&metric.name, metric.best, value.map_err(explain)?);
+    }
+    Ok(())
+}
+
+fn has_succeeded(task: &Task) -> bool {
+    task.status.state == TaskState::Complete
+}
+
+fn has_failed(task: &Task) -> bool {
+    task.status.state.is_terminal() && !has_succeeded(task)
+}
+
+fn status(task: &Task) -> String {
+    clean(&task.status.cause.as_ref().map_or_else(|| task.status.state.to_string(), Cause::to_string))
+}
