@@ -1,0 +1,45 @@
+//! Applies the patterns of `docs/load-tools.md` to the tools' real output, which is saved in `tools/`.
+
+use std::{collections::BTreeMap, fs, path::Path};
+
+use roster_experiment_file::ExperimentFile;
+
+const MANUAL: &str = include_str!("../../../docs/load-tools.md");
+
+#[track_caller]
+fn assert_metrics(tool: &str, output: &str, expected: &[(&str, f64)]) {
+    let (_, section) = MANUAL.split_once(&format!("\n## {tool}\n")).expect("the tool's section");
+    let metrics = section.split("```").find_map(|block| block.strip_prefix("yaml")).expect("a YAML block");
+    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{tool}.experiment.yaml"));
+    fs::write(&path, format!("spec: compose.yaml\nload: {{service: bench}}{metrics}")).unwrap();
+    let (definition, _) = ExperimentFile::read(&path).unwrap().0.definition(&BTreeMap::new()).unwrap();
+
+    assert_eq!(definition.metrics.len(), expected.len());
+    for (pattern, (name, expected)) in definition.metrics.iter().zip(expected) {
+        assert_eq!(pattern.metric.name, *name);
+        let last = output.rsplit(['\n', '\r']).find_map(|line| pattern.value(line));
+        let value = last.unwrap_or_else(|| panic!("{name} has no match")).unwrap_or_else(|error| panic!("{error}"));
+        assert!((value - expected).abs() < 1e-9, "{name} is {value} instead of {expected}");
+    }
+}
+
+#[test]
+fn pgbench() {
+    assert_metrics("pgbench", include_str!("tools/pgbench.txt"), &[("tps", 727.166657), ("latency", 11.002)]);
+}
+
+#[test]
+fn wrk() {
+    assert_metrics("wrk", include_str!("tools/wrk.txt"), &[("rps", 3182.78), ("p50", 0.374), ("p99", 3.32)]);
+}
+
+#[test]
+fn redis_benchmark() {
+    let expected = [("get", 40404.04), ("set", 45454.55), ("get_p50", 0.631)];
+    assert_metrics("redis-benchmark", include_str!("tools/redis-benchmark.txt"), &expected);
+}
+
+#[test]
+fn locust() {
+    assert_metrics("Locust", include_str!("tools/locust.txt"), &[("rps", 137.37), ("failed", 7.44), ("p95", 15.0)]);
+}
