@@ -15,6 +15,7 @@ pub mod cluster;
 pub mod docker_api;
 pub mod dockerd;
 pub mod drive;
+pub mod experiment;
 pub mod lab;
 pub mod leftovers;
 pub mod names;

@@ -2,6 +2,7 @@
 //! writes. If qemu or the kernel is unavailable, the test prints that it was skipped.
 
 mod data;
+mod experiment;
 
 use std::{collections::BTreeSet, os::fd::OwnedFd};
 

@@ -12,6 +12,7 @@ use nix::{
 use roster_tests::{
     cluster::Cluster,
     drive::{Output, Rctl},
+    experiment::{Experiment, number},
     wait,
 };
 
@@ -85,7 +86,7 @@ fn rates_are_measured_and_held_against_the_limit() {
 fn an_experiment_that_was_stopped_goes_on() {
     let lab = Lab::start();
     let own = "vary: {web: [1, 2]}\nrepetitions: 1\n\
-               load: {image: roster-hello, command: [sh, -c, 'wget -q -O - http://web:8080/; test -e /none']}\n";
+               load: {image: roster-hello, command: [sh, -c, 'wget -q -O - http://web:8080/']}\n";
     let mut running = lab.command(own);
     let child = running.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("rctl starts");
     wait::until("the first run to be over", || {
@@ -103,7 +104,7 @@ fn an_experiment_that_was_stopped_goes_on() {
         "{rest:?}"
     );
     let report = lab.result("report.html");
-    assert!(report.contains("exited with code 1") && report.contains("web.1\n"), "{report}");
+    assert!(report.contains("exited with code 0") && report.contains("web.1\n"), "{report}");
     let again = lab.run(own);
     assert!(again.code == 0 && again.stderr.contains("all 2 runs are done already"), "{again:?}");
 
@@ -209,6 +210,32 @@ fn a_step_in_the_load_is_followed_by_autoscaling() {
     }
     assert!(lab.result("report.html").contains("Replicas that are up"));
     lab.cluster.down();
+}
+
+#[test]
+fn actions_are_checked_first_and_run_during_stages() {
+    let cluster = Cluster::start();
+    let experiment = Experiment::new(&cluster, "results");
+    cluster.spec(
+        "services: {web: {image: roster-hello, init: true, x-readiness: {x-tcp: {port: 8080}, interval: 100ms}}}",
+    );
+    let load = "spec: spec.yaml\nwarm_up: 500ms\nload: {url: 'http://web:8080/', stages: [{rate: 5, for: 6s}]}";
+    experiment.run(
+        &format!("{load}\nvary: {{web: [1, 2]}}\nfaults: [{{at: 1s, kill: web.2}}]"),
+        1,
+        &["there is no web.2"],
+    );
+    assert!(!cluster.ok(&["events"]).contains("test-experiment") && !experiment.results.0.exists());
+
+    let faults = "faults: [{at: 0s, exec: web.1, command: [rm, /www/index.html]}, {at: 1s, scale: web, to: 2}]";
+    experiment.run(&format!("{load}\n{faults}"), 0, &[]);
+    let counts = experiment.results.table("counts.csv");
+    let scaled = counts.iter().find(|row| row["service"] == "web" && row["replicas"] == "2");
+    // Seconds count from 1, so the fifth begins 3 s after the action.
+    assert!(scaled.is_some_and(|row| row["run"] == "2" && number(&row["second"]) <= 5.0), "{counts:?}");
+    let steps = experiment.results.table("steps.csv");
+    assert!(steps[0]["reasons"].is_empty() && steps[1]["reasons"].contains("404"), "{steps:?}");
+    cluster.down();
 }
 
 /// Reads a cell of the table's last row. No earlier cell in that row may contain a comma.

@@ -7,6 +7,7 @@ mod debug;
 mod docker_api;
 mod docker_fields;
 mod exit_reasons;
+mod experiment_runs;
 mod experiments;
 mod full_disk;
 mod generator_image;

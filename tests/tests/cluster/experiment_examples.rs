@@ -1,0 +1,61 @@
+//! The example experiments, each run with the command in its file.
+
+use std::process::Command;
+
+use roster_tests::{
+    cluster::repository,
+    drive::Output,
+    experiment::{Results, number, number_after},
+    lab::cluster::programs,
+};
+
+fn with_results(example: &str, check: impl FnOnce(&Results)) {
+    let directory = tempfile::tempdir().unwrap();
+    let results = Results(directory.path().join("results"));
+    let mut command = Command::new(repository().join("deploy/examples/run-in-lab"));
+    command.args([example, "--quick", "-o"]).arg(&results.0).env("ROSTER_BIN", programs());
+    let output = Output::from(command.output().unwrap());
+    eprintln!("{}{}", output.stderr, output.stdout);
+    assert_eq!(output.code, 0);
+    check(&results);
+}
+
+#[test]
+fn pgbench_is_limited_by_the_cpu_limit_of_the_database() {
+    with_results("pgbench", |results| {
+        for run in results.table("runs.csv") {
+            assert_eq!(number(&run["tps"]), number_after(&results.log(&run, "bench.1"), "tps = "));
+        }
+        assert!(results.mean("tps", "CPUS", "0.2") > 2.0 * results.mean("tps", "CPUS", "0.05"));
+        let report = results.text("report.html");
+        assert!(report.contains(", db uses ") || report.contains("db is throttled by its CPU limit"));
+
+        let script = "import pandas; print(pandas.read_csv('runs.csv').tps.dtype)";
+        let pandas = Command::new("/usr/bin/python3").args(["-c", script]).current_dir(&results.0).output().unwrap();
+        assert_eq!(pandas.stdout, b"float64\n", "{pandas:?}");
+    });
+}
+
+#[test]
+fn the_batch_job_is_faster_with_more_workers() {
+    with_results("batch", |results| {
+        for run in results.table("runs.csv") {
+            let log = results.log(&run, "job.1");
+            assert!(log.lines().count() == 16 && log.contains(&format!("worker.{}", run["vary.worker"])), "{log}");
+        }
+        assert!(results.mean("seconds", "worker", "1") > 2.0 * results.mean("seconds", "worker", "8"));
+        let report = results.text("report.html").to_lowercase();
+        assert!(report.contains("speed-up") && report.contains("efficiency"));
+    });
+}
+
+#[test]
+fn the_custom_autoscaler_follows_the_load() {
+    with_results("custom-autoscaler", |results| {
+        let mut counts = results.table("counts.csv");
+        counts.retain(|row| row["run"] == "1" && row["service"] == "web" && !row["replicas"].is_empty());
+        let counts: Vec<f64> = counts.iter().map(|row| number(&row["replicas"])).collect();
+        assert!(counts.iter().any(|count| *count > counts[0] && *count > counts[counts.len() - 1]), "{counts:?}");
+        assert!(results.text("report.html").to_lowercase().contains("replica-seconds"));
+    });
+}

@@ -1,0 +1,53 @@
+//! What an experiment requires of its nodes, and in which state it leaves them.
+
+use nix::sys::signal::Signal;
+use roster_tests::{drive::Rctl, experiment::Experiment, lab::cluster::TestCluster, wait};
+
+const JOB: &str = "spec: spec.yaml\nload: {image: roster-hello, command: ['true']}";
+
+#[test]
+fn unused_nodes_get_a_remark_and_delays_need_netem() {
+    let cluster = TestCluster::up(2, 1);
+    cluster.spec(
+        "services: {web: {image: roster-hello, init: true, volumes: ['data:/data'], deploy: {replicas: 2}}}\n\
+         volumes: {data: }",
+    );
+    let delayed = Experiment::new(&cluster, "delayed");
+    let file = format!("{JOB}\nlinks: [{{between: [h1, h2], delay: 20ms}}]");
+    let mut tc = cluster.done(cluster.host("h1").command("unshare"));
+    if tc.args("--net tc qdisc add dev lo root netem".split(' ')).status().unwrap().success() {
+        delayed.run(&file, 0, &[]);
+    } else {
+        delayed.run(&file, 1, &["netem"]);
+        assert!(!cluster.ok(&["events"]).contains("test-experiment/web"));
+    }
+    delayed.assert_cleaned_up();
+
+    // The shared volume keeps both replicas on one node.
+    let (confined, remark) = (Experiment::new(&cluster, "confined"), "used only 1 of its 2 nodes");
+    confined.run(&format!("{JOB}\nvary: {{nodes: [2]}}"), 0, &[remark]);
+    assert!(confined.results.text("report.html").contains(remark));
+    cluster.down();
+}
+
+#[test]
+fn a_killed_experiment_leaves_no_node_drained() {
+    let cluster = TestCluster::up(3, 1);
+    cluster.ok(&["node", "label", "h3", "role=load"]);
+    cluster.spec("services: {web: {image: roster-hello, init: true}}");
+    let running = Experiment::new(&cluster, "results").spawn(
+        "spec: spec.yaml\nwarm_up: 500ms\nstep: 1s\nload: {url: 'http://web:8080/', rate: 5, from: role=load}\n\
+         faults: [{at: 0s, for: 12s, drain: h2}]",
+    );
+    let until_h2_is = |availability: &str| {
+        wait::within(wait::TIMEOUT * 2, &format!("h2 to have the availability {availability}"), || {
+            let nodes = cluster.json(&["node", "ls", "-o", "json"]);
+            let found = nodes.iter().any(|node| node["name"] == "h2" && node["availability"] == availability);
+            if found { Ok(()) } else { Err(nodes) }
+        });
+    };
+    until_h2_is("Drain");
+    assert_eq!(running.stop(Signal::SIGKILL), None);
+    until_h2_is("Active");
+    cluster.down();
+}
