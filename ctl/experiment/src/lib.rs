@@ -24,8 +24,8 @@ pub use self::{
     latency::Latency,
     measured::merged,
     record::{
-        Bound, Cell, Event, Experiment, Incident, InjectedFault, Kind, Limit, NodeUsage, Output, ReplicaUsage, Run,
-        Second, Stage, Step, Usage, Varied,
+        Best, Bound, Cell, Event, Experiment, Incident, InjectedFault, Input, Kind, Limit, Metric, NodeUsage, Output,
+        ReplicaUsage, Run, SECONDS, Scaling, Second, Stage, Step, Usage, Varied,
     },
     report::{compare, summary},
     results_dir::{ResultsDir, ResultsDirError},

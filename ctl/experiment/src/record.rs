@@ -1,11 +1,14 @@
 //! The data that an experiment records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::latency::Latency;
+
+/// The metric that every run of a custom load has: its run time.
+pub const SECONDS: &str = "seconds";
 
 /// Settings shared by all runs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -27,6 +30,74 @@ pub struct Experiment {
     pub seed: u64,
     /// Hosts, kernels, CPUs, versions, images: anything a reader may want to compare.
     pub environment: serde_json::Value,
+    /// As declared, without [`SECONDS`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub metrics: Vec<Metric>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scaling: Option<Scaling>,
+    /// One for each cell. Empty in the results of earlier releases.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub inputs: Vec<Input>,
+}
+
+impl Experiment {
+    /// The declared metrics, followed by [`SECONDS`].
+    pub(crate) fn all_metrics(&self) -> impl Iterator<Item = Metric> {
+        self.metrics.iter().cloned().chain([Metric::seconds()])
+    }
+
+    /// The ID of each image, by name. An image that is built for each cell may have several.
+    pub(crate) fn images(&self) -> BTreeMap<&str, BTreeSet<&str>> {
+        let mut images: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+        for (name, id) in self.inputs.iter().flat_map(|input| &input.images) {
+            images.entry(name).or_default().insert(id);
+        }
+        images
+    }
+}
+
+/// A number that each run of a custom load reports.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Metric {
+    pub name: String,
+    pub unit: Option<String>,
+    pub best: Best,
+    /// Inclusive limits for the median of a cell's runs.
+    pub min: Option<f64>,
+    pub max: Option<f64>,
+}
+
+impl Metric {
+    pub(crate) fn seconds() -> Self {
+        Self { name: SECONDS.to_owned(), unit: Some("s".to_owned()), best: Best::Low, min: None, max: None }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Best {
+    High,
+    Low,
+}
+
+/// Whether a batch job's problem size is fixed (strong), or grows with the number of workers (weak).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Scaling {
+    Strong,
+    Weak,
+}
+
+/// What the runs of one cell deploy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Input {
+    pub cell: Cell,
+    /// The resolved Compose text. It may contain passwords, so reports must not show it.
+    pub stack: String,
+    /// Each image's ID, by name.
+    pub images: BTreeMap<String, String>,
+    /// Covers everything that is deployed, including files and secrets.
+    pub digest: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,10 +142,12 @@ pub enum Kind {
     Users,
     /// A rate that changes over time.
     Stages,
-    /// A constant load while faults were injected and removed.
+    /// A constant load, or stages, while faults were injected and removed.
     Faults,
     /// The user's custom generator, which reports its own results.
     Own,
+    /// A custom generator while faults were injected.
+    OwnFaults,
 }
 
 /// One run, on a fresh stack, from deployment to removal.
@@ -93,12 +166,15 @@ pub struct Run {
     /// lowest did.
     pub capacity: Option<f64>,
     pub events: Vec<Event>,
-    /// Set only with [`Kind::Faults`].
+    /// Set only with [`Kind::Faults`] and [`Kind::OwnFaults`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub faults: Vec<InjectedFault>,
-    /// Set only with [`Kind::Own`].
+    /// Set only with a custom generator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<Output>,
+    /// A custom generator's results, including [`SECONDS`]. Empty if it failed, and in the results of earlier releases.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub metrics: BTreeMap<String, f64>,
     /// Reasons why the measurements may be wrong. A run that has any is excluded from the statistics.
     pub doubts: Vec<String>,
     /// Observations that may explain the measurements. They do not exclude the run.
@@ -111,7 +187,17 @@ pub struct Run {
 pub struct Output {
     /// The exit status: `exited with code 0`.
     pub ending: String,
+    /// The end of the output.
     pub text: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub code: Option<i32>,
+}
+
+impl Output {
+    /// Earlier releases stored the exit code only as part of `ending`.
+    pub(crate) fn exit_code(&self) -> Option<i32> {
+        self.code.or_else(|| self.ending.strip_prefix("exited with code ")?.parse().ok())
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -156,7 +242,7 @@ pub struct Step {
     /// Empty in the results of earlier releases.
     #[serde(default)]
     pub usage: Usage,
-    /// For each service, the number of replicas that were up in each second. Only in runs with stages or faults.
+    /// For each service, the number of replicas that were up in each second. Only with stages, faults or a custom load.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub replicas: BTreeMap<String, Vec<Option<u32>>>,
 }

@@ -17,11 +17,11 @@ mod users;
 use self::page::{Page, Table, number, words};
 pub use self::{comparison::compare, summary::summary};
 use crate::{
-    Experiment, Run,
+    Experiment,
     answer::{answer, missing, question},
     bottleneck,
     grid::Grid,
-    run_stats::{RunStats, percentiles},
+    run_stats::RunStats,
 };
 
 /// More sentences about bottlenecks than this appear only in their section.
@@ -57,6 +57,9 @@ pub(crate) fn report(experiment: &Experiment, runs: &[RunStats], notes: &[String
     });
     page.heading(2, "Environment");
     environment::write(&mut page, &experiment.environment);
+    let row = |(name, ids): (&str, _)| vec![name.to_owned(), Vec::from_iter(ids).join(", ")];
+    let rows = experiment.images().into_iter().map(row).collect();
+    page.section(3, &Table { caption: "Image IDs".to_owned(), columns: vec![words("Image"), words("ID")], rows });
     page.finish()
 }
 
@@ -106,9 +109,4 @@ fn message_rows<'a>(grid: &'a Grid, of: impl Fn(&'a RunStats) -> &'a [String]) -
     }
     rows.sort_by_key(|(run, _)| *run);
     rows.into_iter().map(|(_, row)| row).collect()
-}
-
-fn figures(experiment: &Experiment, runs: &[Run]) -> Vec<RunStats> {
-    let percentiles = percentiles(experiment);
-    runs.iter().map(|run| RunStats::new(run, &percentiles)).collect()
 }

@@ -4,11 +4,13 @@
 //! tools; edits to them are lost when they are regenerated.
 
 use std::{
+    fs,
     io::{self, BufWriter, Write},
     path::{Path, PathBuf},
 };
 
 use roster_util::atomic::{self, Durability};
+use serde_json::json;
 
 mod csv;
 mod error;
@@ -17,11 +19,11 @@ mod results;
 mod tables;
 
 pub use self::error::ResultsDirError;
-use self::results::{Kept, Results};
+use self::results::{PRIVATE, Results};
 use crate::{
-    Experiment, Run,
+    Experiment, Input, Run,
     report::report,
-    run_stats::{RunStats, percentiles},
+    run_stats::{RunStats, figures, percentiles},
 };
 
 #[derive(Debug)]
@@ -30,8 +32,7 @@ pub struct ResultsDir {
     results: Results,
     experiment: Experiment,
     figures: Vec<RunStats>,
-    /// For each time the experiment was resumed in a different environment, the number of runs before that point.
-    moved: Vec<usize>,
+    notes: Vec<String>,
 }
 
 impl ResultsDir {
@@ -39,25 +40,28 @@ impl ResultsDir {
     /// lock.
     ///
     /// The command and the environment may differ from the stored ones; the values given here replace them.
+    /// If no stored run is valid, anything may differ, and the experiment then starts again.
     pub fn open(dir: &Path, experiment: &Experiment) -> Result<(Self, Vec<Run>), ResultsDirError> {
-        let (mut results, Kept { experiment: before, runs, mut moved }) = Results::open(dir)?;
-        if let Some(before) = &before {
-            let differs = differences(before, experiment);
-            if !differs.is_empty() {
+        let (mut results, mut kept) = Results::open(dir)?;
+        let differs = kept.experiment.as_ref().map(|before| differences(before, experiment)).unwrap_or_default();
+        let replaced = kept.experiment.take_if(|_| !differs.is_empty());
+        if let Some(before) = &replaced {
+            if kept.runs.iter().any(Run::is_valid) {
                 return Err(ResultsDirError::Other { dir: dir.to_owned(), differs });
             }
-            if before.environment != experiment.environment {
-                moved.push(runs.len());
-            }
-        }
-        if before.as_ref() != Some(experiment) {
+            remove_files(dir, before, &std::mem::take(&mut kept).runs)?;
+            results.restart(experiment)?;
+        } else if kept.experiment.as_ref() != Some(experiment) {
             results.begin(experiment)?;
+            kept.resume(experiment.clone());
         }
-        let percentiles = percentiles(experiment);
-        let figures = runs.iter().map(|run| RunStats::new(run, &percentiles)).collect();
-        let directory = Self { dir: dir.to_owned(), results, experiment: experiment.clone(), figures, moved };
+        let (figures, notes) = (figures(experiment, &kept.runs), kept.notes);
+        let directory = Self { dir: dir.to_owned(), results, experiment: experiment.clone(), figures, notes };
         directory.describe()?;
-        Ok((directory, runs))
+        if replaced.is_some() {
+            directory.publish()?;
+        }
+        Ok((directory, kept.runs))
     }
 
     /// Reads the results without locking, so it works while another process is writing.
@@ -77,25 +81,31 @@ impl ResultsDir {
         self.write("runs.csv", |to| tables::runs(to, &self.experiment, &self.figures))?;
         self.write("steps.csv", |to| tables::steps(to, &self.experiment, &self.figures))?;
         self.write("seconds.csv", |to| tables::seconds(to, &self.experiment, &self.figures))?;
+        self.write("counts.csv", |to| tables::counts(to, &self.figures))?;
         self.write("replicas.csv", |to| tables::replicas(to, &self.figures))?;
         self.write("nodes.csv", |to| tables::nodes(to, &self.figures))?;
         self.write("events.json", |to| tables::events(to, &self.figures))?;
         self.write("latency.hlog", |to| hlog::write(to, &self.results, &self.figures))?;
-        let report = report(&self.experiment, &self.figures, &self.notes());
+        let report = report(&self.experiment, &self.figures, &self.notes);
         self.write("report.html", |to| to.write_all(report.as_bytes()))?;
         Ok(self.dir.join("report.html"))
     }
 
-    fn notes(&self) -> Vec<String> {
-        let note = |runs: &usize| {
-            let runs = self.figures.get(runs.checked_sub(1)?)?.number;
-            Some(format!("The environment changed after run {runs}: earlier and later runs may not be comparable."))
-        };
-        self.moved.iter().filter_map(note).collect()
+    /// Why the runs before and after resuming may not be comparable. The report has these sentences too.
+    pub fn notes(&self) -> &[String] {
+        &self.notes
     }
 
-    /// Writes the experiment file, the Compose file and the environment.
+    /// Writes the inputs and the environment.
     fn describe(&self) -> Result<(), ResultsDirError> {
+        let mut images = Vec::new();
+        for (index, input) in self.experiment.inputs.iter().enumerate() {
+            self.write_with_mode(&stack_file(index), PRIVATE, |to| to.write_all(input.stack.as_bytes()))?;
+            let names = self.experiment.vary.iter().map(|varied| varied.name.as_str());
+            let vary: serde_json::Value = names.zip(input.cell.clone()).collect();
+            images.push(json!({ "stack": stack_file(index), "vary": vary, "images": input.images }));
+        }
+        self.write("images.json", |to| writeln!(to, "{:#}", json!(images)))?;
         self.write("experiment.yaml", |to| to.write_all(self.experiment.file.as_bytes()))?;
         self.write("spec.yaml", |to| to.write_all(self.experiment.spec.as_bytes()))?;
         self.write("environment.json", |to| {
@@ -104,10 +114,21 @@ impl ResultsDir {
         })
     }
 
-    /// Replaces a file atomically. No fsync: a file lost in a crash can be regenerated.
     fn write(&self, name: &str, fill: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> Result<(), ResultsDirError> {
+        self.write_with_mode(name, 0o666, fill)
+    }
+
+    /// Replaces a file atomically. No fsync: a file lost in a crash can be regenerated.
+    fn write_with_mode(
+        &self,
+        name: &str,
+        mode: u32,
+        fill: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> Result<(), ResultsDirError> {
         let path = self.dir.join(name);
-        let written = atomic::write_with(&path, 0o666, Durability::ProcessCrash, |file| {
+        let parent = path.parent().unwrap_or(&self.dir);
+        fs::create_dir_all(parent).map_err(|source| ResultsDirError::io("create", parent, source))?;
+        let written = atomic::write_with(&path, mode, Durability::ProcessCrash, |file| {
             let mut file = BufWriter::new(file);
             fill(&mut file)?;
             file.flush()
@@ -116,8 +137,25 @@ impl ResultsDir {
     }
 }
 
+fn stack_file(index: usize) -> String {
+    format!("stacks/{}.yaml", index + 1)
+}
+
+/// Removes the files of a replaced experiment that the next one might not overwrite. The user's own files stay.
+fn remove_files(dir: &Path, experiment: &Experiment, runs: &[Run]) -> Result<(), ResultsDirError> {
+    // An interrupted run has output but no record.
+    let outputs = (1..=runs.len() + 1).map(|number| format!("runs/{number}"));
+    for path in outputs.chain((0..experiment.inputs.len()).map(stack_file)).map(|name| dir.join(name)) {
+        let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+        if let Some(error) = removed.err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
+            return Err(ResultsDirError::io("remove", &path, error));
+        }
+    }
+    Ok(())
+}
+
 /// Names the settings in which the two experiments differ.
-fn differences(before: &Experiment, now: &Experiment) -> Vec<&'static str> {
+fn differences(before: &Experiment, now: &Experiment) -> Vec<String> {
     let all = [
         ("the name", before.name == now.name),
         ("the experiment file", before.file == now.file),
@@ -129,5 +167,18 @@ fn differences(before: &Experiment, now: &Experiment) -> Vec<&'static str> {
         ("--quick", before.quick == now.quick),
         ("the seed", before.seed == now.seed),
     ];
-    all.into_iter().filter_map(|(what, same)| (!same).then_some(what)).collect()
+    let mut differs: Vec<String> = all.iter().filter(|(_, same)| !same).map(|(what, _)| (*what).to_owned()).collect();
+    let images = now.images();
+    let changed = before.images().into_iter().filter(|(name, ids)| images.get(name).is_some_and(|now| now != ids));
+    differs.extend(changed.map(|(name, _)| format!("the image {name}")));
+    // Any difference above also changes the stacks or their digests.
+    if differs.is_empty() {
+        let changed = |(index, input): (usize, &Input)| match now.inputs.get(index) {
+            Some(now) if now == input => None,
+            Some(now) if now.stack == input.stack => Some("a file, config or secret that the stack uses".to_owned()),
+            _ => Some(format!("a variable or included file (the earlier stack is in {})", stack_file(index))),
+        };
+        differs.extend(before.inputs.iter().enumerate().find_map(changed));
+    }
+    differs
 }

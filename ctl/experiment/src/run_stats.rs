@@ -26,6 +26,7 @@ pub(crate) struct RunStats {
     pub(crate) events: Vec<Event>,
     pub(crate) faults: Vec<InjectedFault>,
     pub(crate) output: Option<Output>,
+    pub(crate) metrics: BTreeMap<String, f64>,
     pub(crate) doubts: Vec<String>,
     pub(crate) remarks: Vec<String>,
     pub(crate) steps: Vec<StepStats>,
@@ -67,6 +68,18 @@ pub(crate) fn percentiles(experiment: &Experiment) -> Vec<f64> {
     all
 }
 
+pub(crate) fn figures(experiment: &Experiment, runs: &[Run]) -> Vec<RunStats> {
+    let percentiles = percentiles(experiment);
+    runs.iter().map(|run| RunStats::new(run, &percentiles)).collect()
+}
+
+impl Run {
+    /// Whether the run counts as a result. Unlike `doubts`, this includes what only the statistics show.
+    pub fn is_valid(&self) -> bool {
+        RunStats::new(self, &[50.0]).doubts.is_empty()
+    }
+}
+
 impl RunStats {
     pub(crate) fn new(run: &Run, percentiles: &[f64]) -> Self {
         let mut figures = Self {
@@ -79,12 +92,28 @@ impl RunStats {
             events: run.events.clone(),
             faults: run.faults.clone(),
             output: run.output.clone(),
+            metrics: run.metrics.clone(),
             doubts: run.doubts.clone(),
             remarks: run.remarks.clone(),
             steps: run.steps.iter().map(|step| StepStats::new(step, percentiles)).collect(),
         };
         figures.doubts.extend(unsteady(&figures, percentiles));
+        if figures.doubts.is_empty() {
+            figures.doubts.extend(figures.failure());
+        }
         figures
+    }
+
+    /// Recognises the failed runs that earlier releases stored as valid.
+    fn failure(&self) -> Option<String> {
+        if let Some(output) = &self.output {
+            let has_failed = output.exit_code().map_or(self.metrics.is_empty(), |code| code != 0);
+            return has_failed.then(|| format!("the generator failed: {}", output.ending));
+        }
+        let ((sent, failed), last) = (self.requests(), &self.steps.last()?.requests);
+        // Timeouts are a result: the service is too slow.
+        (self.kind == Kind::Capacity && sent > 0 && failed == sent && !last.errors.contains_key("timeout"))
+            .then(|| format!("every request failed ({})", last.reasons()))
     }
 
     /// The lowest rate above the capacity that certainly missed the limit.
@@ -173,7 +202,7 @@ pub(crate) fn unsteady(run: &RunStats, percentiles: &[f64]) -> Option<String> {
         Kind::Capacity => Some(step.rate) == run.capacity,
         // Above the limit, latency is expected to keep rising.
         Kind::Rates | Kind::Users => step.held != Some(false),
-        Kind::Stages | Kind::Faults | Kind::Own => false,
+        Kind::Stages | Kind::Faults | Kind::Own | Kind::OwnFaults => false,
     };
     run.steps.iter().filter(reported).find_map(|step| {
         let seconds: Vec<f64> =

@@ -8,7 +8,6 @@ use std::time::Duration;
 use rand::{SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 
 use super::{Cell, Kind, Run, Varied};
-use crate::run_stats::RunStats;
 
 /// A planned run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,17 +46,19 @@ pub fn cells(vary: &[Varied]) -> Vec<Cell> {
     })
 }
 
-/// Plans all runs. Fault runs come last because their rate depends on the capacity measured before.
+/// Plans all runs. The built-in generator's fault runs come last, because their rate depends on the measured capacity.
 pub fn runs(cells: &[Cell], kind: Kind, repetitions: u32, with_faults: bool, seed: u64) -> Vec<Planned> {
     let mut random = StdRng::seed_from_u64(seed);
-    let mut shuffled = |repetition, kind| {
-        let mut cells = cells.to_vec();
-        cells.shuffle(&mut random);
-        cells.into_iter().map(move |cell| Planned { repetition, cell, kind }).collect::<Vec<_>>()
+    let mut shuffled = |repetition, kinds: &[Kind]| {
+        let planned = |&kind| cells.iter().map(move |cell| Planned { repetition, cell: cell.clone(), kind });
+        let mut runs: Vec<Planned> = kinds.iter().flat_map(planned).collect();
+        runs.shuffle(&mut random);
+        runs
     };
-    let mut runs: Vec<Planned> = (1..=repetitions).flat_map(|repetition| shuffled(repetition, kind)).collect();
-    if with_faults {
-        runs.extend(shuffled(1, Kind::Faults));
+    let kinds: &[Kind] = if with_faults && kind == Kind::Own { &[kind, Kind::OwnFaults] } else { &[kind] };
+    let mut runs: Vec<Planned> = (1..=repetitions).flat_map(|repetition| shuffled(repetition, kinds)).collect();
+    if with_faults && kind != Kind::Own {
+        runs.extend(shuffled(1, &[Kind::Faults]));
     }
     runs
 }
@@ -66,7 +67,7 @@ impl Planned {
     /// Whether a valid result exists for this run. An excluded run does not count, so it is retried.
     pub fn is_done(&self, runs: &[Run]) -> bool {
         let is_it = |run: &&Run| run.repetition == self.repetition && run.cell == self.cell && run.kind == self.kind;
-        runs.iter().filter(is_it).any(|run| RunStats::new(run, &[50.0]).doubts.is_empty())
+        runs.iter().filter(is_it).any(Run::is_valid)
     }
 }
 
@@ -78,7 +79,7 @@ impl Pace {
             Kind::Rates | Kind::Users | Kind::Stages => listed,
             Kind::Faults => self.faulted + self.recovery,
             // The duration of a custom generator is unknown.
-            Kind::Own => return STACK_OVERHEAD + self.faulted,
+            Kind::Own | Kind::OwnFaults => return Duration::ZERO,
         };
         STACK_OVERHEAD + self.warm_up + measuring
     }

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use super::{differences, figures, page::Page, results};
+use super::{differences, page::Page, results};
 use crate::{
     Experiment, Run, Varied,
     answer::{answer, missing, within},
     grid::Grid,
     number::times,
-    run_stats::RunStats,
+    run_stats::{RunStats, figures},
     statistics::Verdict,
 };
 

@@ -24,11 +24,20 @@ pub(super) fn write(page: &mut Page, experiments: &[(Experiment, Vec<Run>)], nam
     row("Repetitions", of(|experiment| experiment.repetitions.to_string()));
     row("Experiment file", own_lines(&of(|experiment| experiment.file.clone())));
     row("Compose file", own_lines(&of(|experiment| experiment.spec.clone())));
+    // Neither the stacks nor their digests are shown, because they may reveal passwords.
+    let inputs = all.iter().map(|experiment| match &experiment.inputs {
+        inputs if inputs.is_empty() => "not recorded",
+        inputs if *inputs == all[0].inputs || all[0].inputs.is_empty() => "see stacks/",
+        _ => "different: see stacks/",
+    });
+    row("Resolved inputs", inputs.map(str::to_owned).collect());
     let environments: Vec<BTreeMap<String, String>> = all
         .iter()
         .map(|experiment| {
             let mut leaves = BTreeMap::new();
             flatten(String::new(), &experiment.environment, &mut leaves);
+            let images = experiment.images().into_iter();
+            leaves.extend(images.map(|(name, ids)| (format!("Image {name}"), Vec::from_iter(ids).join(", "))));
             leaves
         })
         .collect();

@@ -92,6 +92,11 @@ impl Page {
         self.add(format_args!("</tbody>\n</table>\n</div>"))
     }
 
+    /// A table with its caption as a heading, or nothing if it has no rows.
+    pub(super) fn section(&mut self, level: u8, table: &Table) -> &mut Self {
+        if table.rows.is_empty() { self } else { self.heading(level, &table.caption).table(table) }
+    }
+
     /// A collapsed section for details that few readers need.
     pub(super) fn folded(&mut self, summary: &str, fill: impl FnOnce(&mut Self)) -> &mut Self {
         self.add(format_args!("<details>\n<summary>{}</summary>", Text(summary)));

@@ -2,7 +2,7 @@
 
 use unicode_width::UnicodeWidthStr;
 
-use super::{faults, figures};
+use super::faults;
 use crate::{
     Experiment, Kind, Run,
     answer::{answer, between, missing},
@@ -10,6 +10,7 @@ use crate::{
     grid::Grid,
     number::counted,
     outage,
+    run_stats::figures,
 };
 
 /// The same answer as the report's, and a small table, as plain text.

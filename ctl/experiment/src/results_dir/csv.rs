@@ -34,11 +34,12 @@ impl<'a> Row<'a> {
     }
 
     /// Writes untrusted text. Text that a spreadsheet would treat as a formula is prefixed with an apostrophe (CSV
-    /// injection).
+    /// injection), and control characters become spaces.
     pub(super) fn text(&mut self, text: &str) -> io::Result<&mut Self> {
-        let formula = text.starts_with(['=', '+', '-', '@', '\t', '\r']) && !is_number(text);
-        let text = if formula { format!("'{text}") } else { text.to_owned() };
-        if text.contains([',', '"', '\n', '\r']) {
+        let text = text.replace(|c: char| c.is_control() && !matches!(c, '\n' | '\t'), " ");
+        let formula = text.trim_start().starts_with(['=', '+', '-', '@']) && !is_number(&text);
+        let text = if formula { format!("'{text}") } else { text };
+        if text.contains([',', '"', '\n']) {
             return self.value(format_args!("\"{}\"", text.replace('"', "\"\"")));
         }
         self.value(text)

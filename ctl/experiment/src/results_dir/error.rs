@@ -11,7 +11,7 @@ pub enum ResultsDirError {
         "{} holds the results of another experiment; what differs: {}. Choose another directory for this one",
         .dir.display(), .differs.join(", ")
     )]
-    Other { dir: PathBuf, differs: Vec<&'static str> },
+    Other { dir: PathBuf, differs: Vec<String> },
     #[error("another process is writing to {}: wait until it exits, or choose another directory", .0.display())]
     Locked(PathBuf),
     #[error("{} contains files that are not experiment results: choose an empty or new directory", .0.display())]

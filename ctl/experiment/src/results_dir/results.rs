@@ -4,6 +4,7 @@
 use std::{
     fs::{self, File, TryLockError},
     io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write},
+    os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
 };
 
@@ -13,6 +14,8 @@ use super::ResultsDirError;
 use crate::{Experiment, Run};
 
 const NAME: &str = "results.jsonl";
+/// The mode of files with resolved stacks, which may contain passwords.
+pub(super) const PRIVATE: u32 = 0o600;
 /// The file's prefix, which identifies a results directory.
 const FILE_PREFIX: &[u8] = br#"{"experiment":{"#;
 
@@ -21,6 +24,8 @@ const FILE_PREFIX: &[u8] = br#"{"experiment":{"#;
 enum Line<E, R> {
     /// Repeated when the experiment is resumed with a different command or environment.
     Experiment(E),
+    /// Replaces an experiment that had no valid run. All earlier lines are ignored.
+    Restart(E),
     Run(R),
 }
 
@@ -29,6 +34,8 @@ enum Line<E, R> {
 pub(super) struct Results {
     path: PathBuf,
     file: File,
+    /// Offset after which the runs belong to the current experiment.
+    start: u64,
     /// Offset of the end of the last complete line.
     end: u64,
 }
@@ -39,8 +46,29 @@ pub(super) struct Kept {
     /// `None` if the directory is new, or a crash left no complete line.
     pub(super) experiment: Option<Experiment>,
     pub(super) runs: Vec<Run>,
-    /// For each time the experiment was resumed in a different environment, the number of runs before that point.
-    pub(super) moved: Vec<usize>,
+    /// Warnings about the times that the experiment was resumed.
+    pub(super) notes: Vec<String>,
+    /// See [`Results::start`].
+    start: u64,
+}
+
+impl Kept {
+    pub(super) fn resume(&mut self, experiment: Experiment) {
+        if let (Some(before), Some(Run { number, .. })) = (&self.experiment, self.runs.last()) {
+            if before.environment != experiment.environment {
+                self.notes.push(format!(
+                    "The environment changed after run {number}: earlier and later runs may not be comparable."
+                ));
+            }
+            if before.inputs.is_empty() && !experiment.inputs.is_empty() {
+                self.notes.push(format!(
+                    "The inputs up to run {number} cannot be compared with the current ones: an earlier release did not \
+                     record the resolved stacks and images."
+                ));
+            }
+        }
+        self.experiment = Some(experiment);
+    }
 }
 
 impl Results {
@@ -51,7 +79,8 @@ impl Results {
         if !path.try_exists().map_err(failed)? && has_other_files(dir)? {
             return Err(ResultsDirError::Foreign(dir.to_owned()));
         }
-        let file = File::options().create(true).truncate(false).read(true).write(true).open(&path).map_err(failed)?;
+        let file = File::options().create(true).truncate(false).read(true).write(true).mode(PRIVATE).open(&path);
+        let file = file.map_err(failed)?;
         match file.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => return Err(ResultsDirError::Locked(dir.to_owned())),
@@ -61,7 +90,7 @@ impl Results {
         if kept.experiment.is_none() && has_other_files(dir)? {
             return Err(ResultsDirError::Foreign(dir.to_owned()));
         }
-        Ok((Self { path, file, end }, kept))
+        Ok((Self { path, file, start: kept.start, end }, kept))
     }
 
     pub(super) fn begin(&mut self, experiment: &Experiment) -> Result<(), ResultsDirError> {
@@ -69,6 +98,12 @@ impl Results {
         // Sync the directory so that the new file's entry is durable.
         let dir = self.path.parent().expect("the file has a parent directory");
         File::open(dir).and_then(|dir| dir.sync_all()).map_err(|error| ResultsDirError::io("write", dir, error))
+    }
+
+    pub(super) fn restart(&mut self, experiment: &Experiment) -> Result<(), ResultsDirError> {
+        self.append(&Line::<_, &Run>::Restart(experiment))?;
+        self.start = self.end;
+        Ok(())
     }
 
     pub(super) fn add(&mut self, run: &Run) -> Result<(), ResultsDirError> {
@@ -95,7 +130,7 @@ impl Results {
     where
         R: for<'de> Deserialize<'de>,
     {
-        (&self.file).seek(SeekFrom::Start(0))?;
+        (&self.file).seek(SeekFrom::Start(self.start))?;
         let mut lines = Lines::new(&self.file);
         while let Some(line) = lines.next()? {
             if let Line::Run(run) = serde_json::from_slice::<Line<IgnoredAny, R>>(line)? {
@@ -138,11 +173,9 @@ fn load(file: &File, path: &Path) -> Result<Option<(Kept, u64)>, ResultsDirError
             Ok(Line::Run(_)) => {
                 return Err(damaged(lines.number, "the run does not belong to this experiment".to_owned()));
             }
-            Ok(Line::Experiment(experiment)) => {
-                if kept.experiment.as_ref().is_some_and(|before| before.environment != experiment.environment) {
-                    kept.moved.push(kept.runs.len());
-                }
-                kept.experiment = Some(experiment);
+            Ok(Line::Experiment(experiment)) => kept.resume(experiment),
+            Ok(Line::Restart(experiment)) => {
+                kept = Kept { experiment: Some(experiment), start: lines.end, ..Kept::default() }
             }
             Err(error) => return Err(damaged(lines.number, error.to_string())),
         }

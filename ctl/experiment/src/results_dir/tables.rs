@@ -1,4 +1,4 @@
-//! Exports the results as `runs.csv`, `steps.csv`, `seconds.csv`, `replicas.csv`, `nodes.csv` and `events.json`.
+//! Exports the results as CSV files and `events.json`.
 
 use std::io::{self, Write};
 
@@ -7,22 +7,31 @@ use serde::Serialize;
 
 use super::csv::Row;
 use crate::{
-    Experiment, Kind,
-    run_stats::{Requests, RunStats, percentiles},
+    Experiment, Kind, Output,
+    run_stats::{Requests, RunStats, StepStats, percentiles},
 };
 
 pub(super) fn runs(to: &mut dyn Write, experiment: &Experiment, runs: &[RunStats]) -> io::Result<()> {
+    let fixed = ["run,repetition,kind", "begun,capacity,steps,sent,errors,doubts", "exit_code,valid"];
     let mut row = Row::new(to);
-    row.value("run,repetition,kind")?;
-    varied(&mut row, experiment)?;
-    row.value("begun,capacity,steps,sent,errors,doubts")?.end()?;
+    varied(row.value(fixed[0])?, experiment)?;
+    row.value(fixed[1])?;
+    for metric in experiment.all_metrics() {
+        let is_taken = fixed.iter().flat_map(|names| names.split(',')).any(|name| name == metric.name);
+        row.text(&format!("{}{}", if is_taken { "metric." } else { "" }, metric.name))?;
+    }
+    row.value(fixed[2])?.end()?;
     for run in runs {
         let (sent, errors) = run.requests();
         let mut row = Row::new(to);
         row.value(run.number)?.value(run.repetition)?.value(kind(run.kind))?;
         cell(&mut row, run)?;
         row.value(run.begun)?.option(run.capacity.map(rounded))?.value(run.steps.len())?.value(sent)?.value(errors)?;
-        row.text(&run.doubts.join("; "))?.end()?;
+        row.text(&run.doubts.join("; "))?;
+        for metric in experiment.all_metrics() {
+            row.option(run.metrics.get(&metric.name))?;
+        }
+        row.option(run.output.as_ref().and_then(Output::exit_code))?.value(run.doubts.is_empty())?.end()?;
     }
     Ok(())
 }
@@ -55,8 +64,33 @@ pub(super) fn seconds(to: &mut dyn Write, experiment: &Experiment, runs: &[RunSt
             for (second, figures) in step.seconds.iter().enumerate() {
                 let mut row = Row::new(to);
                 row.value(run.number)?.value(index + 1)?.value(second + 1)?;
-                row.value(after(step.begun, second))?.value(rounded(step.rate))?;
+                row.value(after(step.begun, second))?.value(rounded(target_rate(step, second as f64)))?;
                 requests(&mut row, figures)?.end()?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The mean rate that was asked for in one second of a step.
+fn target_rate(step: &StepStats, second: f64) -> f64 {
+    let (mut start, mut requests) = (0.0, 0.0);
+    for stage in &step.stages {
+        let (from, to) = ((second - start).max(0.0), (second + 1.0 - start).min(stage.seconds));
+        if from < to {
+            requests += (to - from) * (stage.from + (stage.to - stage.from) * from.midpoint(to) / stage.seconds);
+        }
+        start += stage.seconds;
+    }
+    if step.stages.is_empty() { step.rate } else { requests }
+}
+
+pub(super) fn counts(to: &mut dyn Write, runs: &[RunStats]) -> io::Result<()> {
+    Row::new(to).value("run,second,service,replicas")?.end()?;
+    for run in runs {
+        for (service, counts) in run.steps.iter().flat_map(|step| &step.replicas) {
+            for (second, count) in counts.iter().enumerate() {
+                Row::new(to).value(run.number)?.value(second + 1)?.text(service)?.option(*count)?.end()?;
             }
         }
     }
@@ -134,6 +168,7 @@ fn kind(kind: Kind) -> &'static str {
         Kind::Stages => "stages",
         Kind::Faults => "faults",
         Kind::Own => "own",
+        Kind::OwnFaults => "own_faults",
     }
 }
 

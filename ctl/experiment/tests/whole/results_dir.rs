@@ -138,7 +138,9 @@ fn other_tools_read_the_tables_and_the_histograms() {
     let dir = tempfile::tempdir().unwrap();
     let (_, runs) = filled(dir.path());
     let read = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap();
-    assert!(read("runs.csv").starts_with("run,repetition,kind,vary.web,begun,capacity,steps,sent,errors,doubts\r\n"));
+    assert!(read("runs.csv").starts_with(
+        "run,repetition,kind,vary.web,begun,capacity,steps,sent,errors,doubts,seconds,exit_code,valid\r\n"
+    ));
     for (name, rows) in [("runs.csv", 3), ("steps.csv", 3), ("seconds.csv", 3)] {
         let table = read(name);
         let columns: Vec<usize> = table.lines().map(|line| line.split(',').count()).collect();
@@ -183,7 +185,10 @@ fn a_directory_of_5a6555ba_is_resumed_and_gives_the_same_tables() {
     directory.publish().unwrap();
     for name in fs::read_dir(&recorded).unwrap().map(|entry| entry.unwrap().file_name()) {
         let [then, now] = [&*recorded, dir.path()].map(|dir| fs::read_to_string(dir.join(&name)).unwrap());
-        // The report is for people, and may change.
-        assert!(name == "report.html" || then == now, "{name:?} was:\n{then}\nand is:\n{now}");
+        // Tables may gain columns at the end. The report is for people, and may change.
+        let is_extended = name.to_string_lossy().ends_with(".csv")
+            && then.lines().count() == now.lines().count()
+            && then.lines().zip(now.lines()).all(|(then, now)| now.starts_with(&format!("{then},")));
+        assert!(name == "report.html" || then == now || is_extended, "{name:?} was:\n{then}\nand is:\n{now}");
     }
 }

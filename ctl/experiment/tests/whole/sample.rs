@@ -33,6 +33,9 @@ pub(crate) fn experiment(vary: &[(&str, &[&str])]) -> Experiment {
         repetitions: 6,
         quick: false,
         seed: 7,
+        metrics: Vec::new(),
+        scaling: None,
+        inputs: Vec::new(),
         environment: json!({
             "roster": "0.1.0",
             "nodes": [
@@ -190,6 +193,7 @@ impl Sample {
             events: Vec::new(),
             faults: Vec::new(),
             output: None,
+            metrics: BTreeMap::new(),
             doubts: Vec::new(),
             remarks: Vec::new(),
         }
