@@ -6,7 +6,7 @@ use crate::{
     Kind, Usage,
     grid::{CellRuns, Grid, Series},
     line::SATURATED_GENERATOR,
-    number::{capitalized, counted, listed, share},
+    number::{capitalized, listed, share},
     run_stats::{RunStats, StepStats},
     statistics::median,
 };
@@ -211,14 +211,12 @@ fn of_series(grid: &Grid, series: &Series) -> Vec<String> {
         series.places.iter().filter_map(|place| Some((place, Finding::new(place)?))).collect();
     let groups: Vec<_> = found.chunk_by(|a, b| a.1.saturated.keys().eq(b.1.saturated.keys())).collect();
     let sentence = |(index, group): (usize, &&[(&CellRuns, Finding)])| {
-        let counts: Vec<u32> = group.iter().filter_map(|(place, _)| place.count).collect();
+        let counts: Vec<f64> = group.iter().filter_map(|(place, _)| place.count).collect();
         let range = grid.axis.zip(counts.first().zip(counts.last())).map(|(axis, (first, last))| {
             if index > 0 && index + 1 == groups.len() && first != last {
-                return format!("from {} on", counted(*first, axis.unit()));
+                return format!("from {} on", axis.list(&[*first]));
             }
-            let mut names: Vec<String> = counts.iter().map(u32::to_string).collect();
-            names[counts.len() - 1] = counted(*last, axis.unit());
-            format!("with {}", listed(&names))
+            format!("with {}", axis.list(&counts))
         });
         let with = (!series.name.is_empty()).then(|| format!("with {}", series.name));
         let lead: Vec<String> = with.into_iter().chain(range).collect();

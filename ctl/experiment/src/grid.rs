@@ -1,67 +1,92 @@
 //! Groups runs for comparison: one series per combination of the other varied parameters, ordered by the number of
-//! replicas or, if that does not vary, of nodes.
+//! replicas, or else of nodes, or else by a numeric variable.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::{
-    Experiment, Kind, Varied,
-    number::{counted, rate},
+    Best, Experiment, Kind, Metric, Varied,
+    number::{capitalized, counted, listed, significant},
     run_stats::RunStats,
     statistics::{Interval, Median, Ratio, median, ratio},
 };
 
+/// The parameter that a comparison adds, whose values are the experiments' names.
+pub(crate) const EXPERIMENT: &str = "experiment";
+
 #[derive(Debug)]
 pub(crate) struct Grid<'a> {
     pub(crate) axis: Option<Scaled<'a>>,
+    /// What the cells' values are. `None`: the capacity that the built-in generator found.
+    pub(crate) metric: Option<Metric>,
     pub(crate) series: Vec<Series<'a>>,
 }
 
-/// What is counted along the horizontal axis.
+/// The parameter on the horizontal axis.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Scaled<'a> {
-    /// Of this service.
-    Replicas(&'a str),
-    Nodes,
+pub(crate) struct Scaled<'a>(&'a Varied);
+
+/// Splits `20ms` into its number and its unit.
+fn numeric(value: &str) -> Option<(f64, &str)> {
+    let (number, unit) = value.split_at(value.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(value.len()));
+    Some((number.parse().ok()?, unit))
 }
 
-impl Scaled<'_> {
-    /// `replica`, `node`
-    pub(crate) fn unit(self) -> &'static str {
-        match self {
-            Self::Replicas(_) => "replica",
-            Self::Nodes => "node",
-        }
+impl<'a> Scaled<'a> {
+    /// Whether the values are different numbers with the same unit.
+    fn is_numeric(self) -> bool {
+        let unit = |value: &'a String| numeric(value).map(|(_, unit)| unit);
+        let Varied { name, values, .. } = self.0;
+        name != EXPERIMENT
+            && self.counts().len() == values.len()
+            && values.iter().all(|it| unit(it) == unit(&values[0]))
+    }
+
+    /// `replica`, `node`, or `None` for a variable.
+    pub(crate) fn unit(self) -> Option<&'static str> {
+        self.0.is_replicas.then_some("replica").or(self.0.is_nodes.then_some("node"))
     }
 
     /// ` of web`, to follow a number of units.
     pub(crate) fn of(self) -> String {
-        match self {
-            Self::Replicas(service) => format!(" of {service}"),
-            Self::Nodes => String::new(),
-        }
+        if self.0.is_replicas { format!(" of {}", self.0.name) } else { String::new() }
     }
 
-    /// `replicas of web`, `nodes`
+    /// `replicas of web`, `nodes`, `CPUS`
     pub(crate) fn title(self) -> String {
-        format!("{}s{}", self.unit(), self.of())
+        self.unit().map_or_else(|| self.0.name.clone(), |unit| format!("{unit}s{}", self.of()))
     }
 
-    /// All counts that the experiment asks for, in ascending order.
-    pub(crate) fn counts(self, experiment: &Experiment) -> Vec<u32> {
-        let is_it = |varied: &&Varied| match self {
-            Self::Replicas(service) => varied.is_replicas && varied.name == service,
-            Self::Nodes => varied.is_nodes,
-        };
-        let values = experiment.vary.iter().filter(is_it).flat_map(|varied| &varied.values);
-        values.filter_map(|value| value.parse().ok()).collect::<BTreeSet<u32>>().into_iter().collect()
+    /// `Replicas`, `Nodes`, `CPUS`
+    pub(crate) fn column(self) -> String {
+        self.unit().map_or_else(|| self.title(), |unit| format!("{}s", capitalized(unit)))
     }
 
-    /// `web × 4`, `4 nodes`
-    pub(crate) fn short(self, count: u32) -> String {
-        match self {
-            Self::Replicas(service) => format!("{service} × {count}"),
-            Self::Nodes => counted(count, "node"),
+    /// All values that the experiment asks for, in ascending order.
+    pub(crate) fn counts(self) -> Vec<f64> {
+        let mut counts: Vec<f64> = self.0.values.iter().filter_map(|value| Some(numeric(value)?.0)).collect();
+        counts.sort_by(f64::total_cmp);
+        counts.dedup();
+        counts
+    }
+
+    /// A value as the experiment file has it.
+    pub(crate) fn label(self, count: f64) -> String {
+        let written = self.0.values.iter().find(|value| numeric(value).is_some_and(|(number, _)| number == count));
+        written.cloned().unwrap_or_default()
+    }
+
+    /// `1 and 2 replicas`, `CPUS 0.05 and 0.2`
+    pub(crate) fn list(self, counts: &[f64]) -> String {
+        let labels = listed(&counts.iter().map(|count| self.label(*count)).collect::<Vec<_>>());
+        match self.unit() {
+            Some(unit) => format!("{labels} {unit}{}", if counts == [1.0] { "" } else { "s" }),
+            None => format!("{} {labels}", self.0.name),
         }
+    }
+
+    /// `web × 4`, `4 nodes`, `CPUS 0.2`
+    pub(crate) fn short(self, count: f64) -> String {
+        if self.0.is_replicas { format!("{} × {count}", self.0.name) } else { self.list(&[count]) }
     }
 }
 
@@ -76,36 +101,71 @@ pub(crate) struct Series<'a> {
 }
 
 /// All runs of one cell.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct CellRuns<'a> {
-    /// The number of replicas or nodes. `None` if there is no axis.
-    pub(crate) count: Option<u32>,
+    /// The number of replicas or nodes, or the variable's value. `None` if there is no axis.
+    pub(crate) count: Option<f64>,
     pub(crate) runs: Vec<&'a RunStats>,
+    /// The kind of the runs that give the cell's values.
+    pub(crate) kind: Kind,
+    /// The name of [`Grid::metric`].
+    metric: Option<String>,
 }
 
 impl<'a> Grid<'a> {
+    /// The grid of the main result: the first metric of a custom load, or else the capacity.
     pub(crate) fn new(experiment: &'a Experiment, runs: &'a [RunStats]) -> Self {
+        Self::per_metric(experiment, runs).next().unwrap_or_else(|| Self::with_metric(experiment, runs, None))
+    }
+
+    /// One grid for each metric of a custom load, or none if no run has metrics.
+    pub(crate) fn per_metric(experiment: &'a Experiment, runs: &'a [RunStats]) -> impl Iterator<Item = Self> {
+        let metrics = experiment.all_metrics().filter(|_| runs.iter().any(|run| !run.metrics.is_empty()));
+        metrics.map(|metric| Self::with_metric(experiment, runs, Some(metric)))
+    }
+
+    pub(crate) fn with_metric(experiment: &'a Experiment, runs: &'a [RunStats], metric: Option<Metric>) -> Self {
         let vary = &experiment.vary;
         let first =
             |is_it: fn(&Varied) -> bool| vary.iter().position(|varied| is_it(varied) && varied.values.len() > 1);
         let axis = first(|varied| varied.is_replicas).or_else(|| first(|varied| varied.is_nodes));
+        let axis = axis.or_else(|| first(|varied| Scaled(varied).is_numeric()));
         let others: Vec<usize> = (0..vary.len()).filter(|at| Some(*at) != axis && vary[*at].values.len() > 1).collect();
-        let mut sorted: BTreeMap<Vec<usize>, BTreeMap<Option<u32>, Vec<&RunStats>>> = BTreeMap::new();
+        let mut sorted: BTreeMap<Vec<usize>, BTreeMap<Option<u64>, Vec<&RunStats>>> = BTreeMap::new();
         for run in runs {
             let place = |at: &usize| vary[*at].values.iter().position(|value| *value == run.cell[*at]);
             // Runs with an unknown value sort last.
             let key = others.iter().map(|at| place(at).unwrap_or(usize::MAX)).collect();
-            let replicas = axis.and_then(|at| run.cell[at].parse().ok());
-            sorted.entry(key).or_default().entry(replicas).or_default().push(run);
+            // Floats that are not negative sort in the same order as their bit patterns.
+            let count = axis.and_then(|at| Some(numeric(&run.cell[at])?.0.to_bits()));
+            sorted.entry(key).or_default().entry(count).or_default().push(run);
         }
         let series = sorted.into_iter().map(|(key, places)| {
             let first = places.values().flatten().next();
             let name = first.map(|run| name(vary, &others, &run.cell)).unwrap_or_default();
-            let places = places.into_iter().map(|(count, runs)| CellRuns { count, runs }).collect();
-            Series { key, name, places }
+            let places = places.into_iter().map(|(count, runs)| CellRuns {
+                count: count.map(f64::from_bits),
+                runs,
+                kind: if metric.is_some() { Kind::Own } else { Kind::Capacity },
+                metric: metric.as_ref().map(|metric| metric.name.clone()),
+            });
+            Series { key, name, places: places.collect() }
         });
-        let scaled = |at: usize| if vary[at].is_nodes { Scaled::Nodes } else { Scaled::Replicas(&vary[at].name) };
-        Self { axis: axis.map(scaled), series: series.collect() }
+        Self { axis: axis.map(|at| Scaled(&vary[at])), series: series.collect(), metric }
+    }
+
+    /// What the values are, for an axis or a column.
+    pub(crate) fn title(&self) -> String {
+        self.metric.as_ref().map_or_else(|| "Requests per second".to_owned(), Metric::title)
+    }
+
+    pub(crate) fn best(&self) -> Best {
+        self.metric.as_ref().map_or(Best::High, |metric| metric.best)
+    }
+
+    /// Whether any run, valid or not, is of the kind that gives values.
+    pub(crate) fn is_measured(&self) -> bool {
+        self.places().any(|(_, place)| place.runs.iter().any(|run| run.kind == place.kind))
     }
 
     pub(crate) fn places(&self) -> impl Iterator<Item = (&Series<'a>, &CellRuns<'a>)> {
@@ -139,53 +199,74 @@ impl<'a> Grid<'a> {
     }
 }
 
+impl<'a> Series<'a> {
+    /// The counts whose value is known and positive, with their runs.
+    pub(crate) fn measured(&self) -> impl DoubleEndedIterator<Item = (f64, &CellRuns<'a>)> {
+        let is_known = |place: &&CellRuns| place.median().is_some_and(|it| it.value > 0.0) && !place.is_lower_bound();
+        self.places.iter().filter(is_known).filter_map(|place| Some((place.count.filter(|it| *it > 0.0)?, place)))
+    }
+}
+
 impl CellRuns<'_> {
-    /// The capacities of the valid runs. A run that met the limit at no rate counts as 0.
-    pub(crate) fn capacities(&self) -> Vec<f64> {
-        self.trusted().map(|run| run.capacity.unwrap_or(0.0)).collect()
+    /// The same cell, with the values of a custom load's fault runs.
+    pub(crate) fn with_faults(&self) -> Self {
+        Self { kind: Kind::OwnFaults, ..self.clone() }
+    }
+
+    /// A run that met the limit at no rate has a capacity of 0.
+    pub(crate) fn value(&self, run: &RunStats) -> Option<f64> {
+        self.metric.as_ref().map_or(run.capacity.or(Some(0.0)), |name| run.metrics.get(name).copied())
+    }
+
+    /// The values of the valid runs.
+    pub(crate) fn values(&self) -> Vec<f64> {
+        self.trusted().filter_map(|run| self.value(run)).collect()
     }
 
     /// For each valid run, the next higher rate, which missed the limit. The true capacity lies between the two. `None`
-    /// if a run has no such rate.
+    /// if a run has no such rate. A metric is exact, so it is its own upper bound.
     fn missed(&self) -> Option<Vec<f64>> {
+        if self.metric.is_some() {
+            return Some(self.values());
+        }
         let next = |run: &RunStats| run.missed().or((!run.is_lower_bound()).then(|| run.capacity.unwrap_or(0.0)));
         self.trusted().map(next).collect()
     }
 
     /// Whether the median is only a lower bound, because a run at or below it is.
     pub(crate) fn is_lower_bound(&self) -> bool {
-        let mut capacities = self.capacities();
+        let mut capacities = self.values();
         capacities.sort_by(f64::total_cmp);
         let Some(middle) = capacities.get(capacities.len() / 2) else { return false };
         self.trusted().any(|run| run.is_lower_bound() && run.capacity.unwrap_or(0.0) <= *middle)
     }
 
     /// `2,310`, `at least 57`
-    pub(crate) fn capacity_text(&self) -> Option<String> {
+    pub(crate) fn median_text(&self) -> Option<String> {
         let at_least = if self.is_lower_bound() { "at least " } else { "" };
-        Some(format!("{at_least}{}", rate(self.capacity()?.value)))
+        Some(format!("{at_least}{}", significant(self.median()?.value)))
     }
 
-    /// The valid capacity runs.
+    /// The valid runs of its kind.
     pub(crate) fn trusted(&self) -> impl Iterator<Item = &RunStats> {
         let runs = self.runs.iter().copied();
-        runs.filter(|run| run.kind == Kind::Capacity && run.doubts.is_empty())
+        runs.filter(|run| run.kind == self.kind && run.doubts.is_empty())
     }
 
-    pub(crate) fn capacity(&self) -> Option<Median> {
-        let held = median(&self.capacities())?;
+    pub(crate) fn median(&self) -> Option<Median> {
+        let held = median(&self.values())?;
         let interval = held.interval.zip(self.missed().and_then(|missed| median(&missed)?.interval));
         Some(Median { interval: interval.map(|(held, missed)| Interval { low: held.low, high: missed.high }), ..held })
     }
 
-    /// The ratio of this cell's capacity to `other`'s. Lower bounds have none.
+    /// The ratio of this cell's median to `other`'s. Lower bounds and negative values have none.
     pub(crate) fn ratio(&self, other: &CellRuns) -> Option<Ratio> {
-        if self.is_lower_bound() || other.is_lower_bound() {
+        if [self, other].iter().any(|it| it.is_lower_bound() || it.values().iter().any(|value| *value < 0.0)) {
             return None;
         }
-        let held = ratio(&self.capacities(), &other.capacities())?;
-        let least = other.missed().and_then(|missed| ratio(&self.capacities(), &missed)?.interval);
-        let most = self.missed().and_then(|missed| ratio(&missed, &other.capacities())?.interval);
+        let held = ratio(&self.values(), &other.values())?;
+        let least = other.missed().and_then(|missed| ratio(&self.values(), &missed)?.interval);
+        let most = self.missed().and_then(|missed| ratio(&missed, &other.values())?.interval);
         let interval = least.zip(most).map(|(least, most)| Interval { low: least.low, high: most.high });
         Some(Ratio { interval, ..held })
     }

@@ -6,6 +6,7 @@ mod grid;
 pub mod histogram;
 mod html;
 mod latency;
+mod limits;
 pub mod line;
 mod measured;
 mod number;
@@ -18,10 +19,12 @@ mod results_dir;
 mod run_stats;
 mod schedule;
 mod search;
+mod speedup;
 pub mod statistics;
 
 pub use self::{
     latency::Latency,
+    limits::missed_combinations,
     measured::merged,
     record::{
         Best, Bound, Cell, Event, Experiment, Incident, InjectedFault, Input, Kind, Limit, Metric, NodeUsage, Output,

@@ -10,6 +10,15 @@ pub(crate) fn rate(value: f64) -> String {
     grouped(&trimmed(value, digits))
 }
 
+/// Like [`rate`], but with three significant digits below 1 too: `0.00412`.
+pub(crate) fn significant(value: f64) -> String {
+    if value.abs() >= 1.0 {
+        rate(value)
+    } else {
+        trimmed(value, (2.0 - value.abs().log10().floor()).min(15.0) as usize)
+    }
+}
+
 pub(crate) fn count(value: u64) -> String {
     grouped(&value.to_string())
 }
@@ -37,6 +46,7 @@ pub(crate) fn times(value: f64) -> String {
     let digits = match value {
         10.0.. => 0,
         2.0.. => 1,
+        ..0.1 => return significant(value),
         _ => 2,
     };
     trimmed(value, digits)

@@ -8,7 +8,7 @@ mod shape;
 mod tests;
 
 pub(crate) use self::{draw::draw, scale::Scale};
-use crate::number::{rate, time};
+use crate::number::{significant, time};
 
 /// Index of a colour and marker shape. Marks with the same style belong to the same series.
 pub(crate) type Style = usize;
@@ -39,7 +39,17 @@ impl Axis {
     /// A linear axis from zero.
     pub(crate) fn counting(name: impl Into<String>, highest: f64) -> Self {
         let (scale, ticks) = Scale::from_zero(highest);
-        Self { name: name.into(), scale, ticks: ticks.into_iter().map(|tick| (tick, rate(tick))).collect() }
+        Self { name: name.into(), scale, ticks: ticks.into_iter().map(|tick| (tick, significant(tick))).collect() }
+    }
+
+    /// A linear axis that includes zero and all values. With negative values, it is symmetric.
+    pub(crate) fn spanning(name: impl Into<String>, values: &[f64]) -> Self {
+        let mut axis = Self::counting(name, values.iter().map(|value| value.abs()).fold(0.0, f64::max));
+        if let (Scale::Linear { from, to }, true) = (&mut axis.scale, values.iter().any(|value| *value < 0.0)) {
+            *from = -*to;
+            axis.ticks.extend(axis.ticks.clone().into_iter().skip(1).map(|(tick, _)| (-tick, significant(-tick))));
+        }
+        axis
     }
 
     /// A logarithmic axis for these microseconds.
@@ -67,6 +77,8 @@ pub(crate) enum Mark {
     Point { style: Style, at: (f64, f64), kind: Point, aside: f64 },
     /// A labelled horizontal reference line.
     Level { y: f64, text: String },
+    /// The reference line of ideal scaling.
+    Ideal { from: (f64, f64), to: (f64, f64) },
     /// A vertical event marker.
     Moment { x: f64, text: String },
 }

@@ -71,6 +71,22 @@ impl Metric {
     pub(crate) fn seconds() -> Self {
         Self { name: SECONDS.to_owned(), unit: Some("s".to_owned()), best: Best::Low, min: None, max: None }
     }
+
+    /// `tps`, `run time`
+    pub(crate) fn label(&self) -> &str {
+        if self.name == SECONDS { "run time" } else { &self.name }
+    }
+
+    /// `tps`, `latency (ms)`, `Run time (s)`
+    pub(crate) fn title(&self) -> String {
+        let name = if self.name == SECONDS { "Run time" } else { &self.name };
+        self.unit.as_ref().map_or_else(|| name.to_owned(), |unit| format!("{name} ({unit})"))
+    }
+
+    /// `12.3 ms`
+    pub(crate) fn quantity(&self, value: impl std::fmt::Display) -> String {
+        self.unit.as_ref().map_or_else(|| value.to_string(), |unit| format!("{value} {unit}"))
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

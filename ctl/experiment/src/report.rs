@@ -1,5 +1,6 @@
 //! Presents an experiment's results: a self-contained HTML page, and a short summary for the terminal.
 
+mod batch;
 mod capacity;
 mod comparison;
 mod differences;
@@ -11,6 +12,7 @@ mod page;
 mod resources;
 mod stages;
 mod summary;
+mod tables;
 mod timeline;
 mod users;
 
@@ -46,7 +48,7 @@ pub(crate) fn report(experiment: &Experiment, runs: &[RunStats], notes: &[String
     if (1..=MAX_HEADLINE_BOTTLENECKS).contains(&bottlenecks.len()) {
         page.special("cause", &bottlenecks.join(" "));
     }
-    results(&mut page, experiment, runs, notes);
+    results(&mut page, experiment, runs, notes, true);
     page.heading(2, "How to reproduce");
     page.code(&experiment.command);
     page.folded("Experiment file", |page| {
@@ -64,13 +66,24 @@ pub(crate) fn report(experiment: &Experiment, runs: &[RunStats], notes: &[String
 }
 
 /// Plots, tables and excluded runs: the sections shared by single reports and comparisons.
-fn results(page: &mut Page, experiment: &Experiment, runs: &[RunStats], notes: &[String]) {
+///
+/// `has_same_limit`: whether all runs were measured against the limit of `experiment`.
+fn results(page: &mut Page, experiment: &Experiment, runs: &[RunStats], notes: &[String], has_same_limit: bool) {
     let grid = Grid::new(experiment, runs);
-    capacity::write(page, experiment, &grid, runs);
+    capacity::write(page, experiment, &grid, true);
+    batch::write(page, experiment, runs);
+    page.section(2, &tables::metric_limits(experiment, runs));
+    if has_same_limit {
+        page.section(2, &tables::misses(experiment, &grid));
+    }
     users::write(page, experiment, &grid);
     resources::write(page, &grid);
+    for other in Grid::per_metric(experiment, runs).skip(1) {
+        capacity::write(page, experiment, &other, false);
+    }
     latency::write(page, experiment, &grid);
     stages::write(page, experiment, &grid);
+    page.section(2, &tables::replica_seconds(&grid)).section(2, &tables::metrics_with_faults(experiment, runs));
     faults::write(page, experiment, &grid);
     output::write(page, &grid);
     doubts(page, &grid, notes);

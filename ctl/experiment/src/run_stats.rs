@@ -125,7 +125,7 @@ impl RunStats {
     /// Whether the true capacity may be much higher: no rate near it certainly missed the limit.
     pub(crate) fn is_lower_bound(&self) -> bool {
         let is_far = |missed: f64| self.capacity.is_some_and(|capacity| missed > capacity * MAX_GAP);
-        !self.steps.is_empty() && self.missed().is_none_or(is_far)
+        self.kind == Kind::Capacity && !self.steps.is_empty() && self.missed().is_none_or(is_far)
     }
 
     pub(crate) fn requests(&self) -> (u64, u64) {

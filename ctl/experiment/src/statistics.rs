@@ -12,7 +12,7 @@ mod steady;
 pub use self::{
     median::{Median, median},
     ratio::{Ratio, Verdict, ratio},
-    scalability::{Fit, Law},
+    scalability::{Fit, Law, serial_fraction},
     steady::halves,
 };
 

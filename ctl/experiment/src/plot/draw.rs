@@ -202,6 +202,12 @@ impl Canvas {
                     Text(text)
                 ));
             }
+            Mark::Ideal { from, to } => {
+                let (path, x, y) =
+                    (self.path([*from, *to].into_iter()), self.across(to.0) - 10.0, self.down(to.1) - 6.0);
+                self.add(format_args!("<path class=\"level\" d=\"{path}\"/>"));
+                self.add(format_args!("<text class=\"end halo\" x=\"{x:.1}\" y=\"{y:.1}\">ideal</text>"));
+            }
             // Event markers are drawn together, underneath all other marks.
             Mark::Moment { .. } => {}
         }

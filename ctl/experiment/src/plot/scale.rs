@@ -17,7 +17,7 @@ pub(crate) enum Scale {
 impl Scale {
     /// A linear scale from zero to a round value of at least `highest`, with its ticks.
     pub(crate) fn from_zero(highest: f64) -> (Self, Vec<f64>) {
-        let highest = if highest > 0.0 { highest } else { 1.0 };
+        let highest = if highest > f64::MIN_POSITIVE { highest } else { 1.0 };
         let step = round_step(highest / 5.0);
         let steps = (highest / step - 1e-9).ceil();
         (Self::Linear { from: 0.0, to: steps * step }, (0..=steps as u32).map(|at| f64::from(at) * step).collect())

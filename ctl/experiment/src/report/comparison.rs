@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use super::{differences, page::Page, results};
 use crate::{
-    Experiment, Run, Varied,
+    Experiment, Metric, Run, Varied,
     answer::{answer, missing, within},
-    grid::Grid,
+    grid::{EXPERIMENT, Grid},
     number::times,
     run_stats::{RunStats, figures},
     statistics::Verdict,
@@ -46,11 +46,11 @@ pub fn compare(experiments: &[(Experiment, Vec<Run>)]) -> String {
         page.special("note", note);
     }
     differences::write(&mut page, experiments, &names);
-    results(&mut page, &joined, &all, &[]);
+    results(&mut page, &joined, &all, &[], experiments.iter().all(|(it, _)| it.limit == joined.limit));
     page.finish()
 }
 
-/// Compares the others' capacity with the first's, at the highest replica count that both measured. `None` if nothing
+/// Compares the others' main result with the first's, at the highest replica count that both measured. `None` if nothing
 /// is comparable.
 fn verdict(joined: &Experiment, runs: &[RunStats]) -> Option<String> {
     let grid = Grid::new(joined, runs);
@@ -65,8 +65,14 @@ fn verdict(joined: &Experiment, runs: &[RunStats]) -> Option<String> {
             _ => String::new(),
         };
         let (other, first, within) = (&other.name, &first.name, within(&ratio));
-        Some(match ratio.verdict() {
-            Verdict::CannotTell => {
+        Some(match (ratio.verdict(), grid.metric.as_ref().map(Metric::label)) {
+            (Verdict::CannotTell, Some(metric)) => {
+                format!("{with}the runs do not show whether {other} and {first} differ in {metric}{within}.")
+            }
+            (_, Some(metric)) => {
+                format!("{with}{other} has {} times the {metric} of {first}{within}.", times(ratio.value))
+            }
+            (Verdict::CannotTell, None) => {
                 format!("{with}the runs do not show whether {other} sustains more than {first}{within}.")
             }
             _ => format!("{with}{other} sustains {} times as much as {first}{within}.", times(ratio.value)),
@@ -92,6 +98,16 @@ fn names(experiments: &[(Experiment, Vec<Run>)]) -> Vec<String> {
 /// Merges the experiments into one that varies all of their parameters. `None` if there are no experiments.
 fn joined(experiments: &[(Experiment, Vec<Run>)], names: &[String]) -> Option<Experiment> {
     let mut joined = experiments.first()?.0.clone();
+    for (other, _) in experiments {
+        joined.scaling = joined.scaling.filter(|scaling| other.scaling == Some(*scaling));
+        joined.metrics.retain_mut(|metric| {
+            // Only the limits that all experiments share apply to all runs.
+            if !other.metrics.contains(metric) {
+                (metric.min, metric.max) = (None, None);
+            }
+            other.metrics.iter().any(|it| it.name == metric.name && it.unit == metric.unit)
+        });
+    }
     let mut vary: Vec<Varied> = Vec::new();
     for varied in experiments.iter().flat_map(|(experiment, _)| &experiment.vary) {
         match vary.iter_mut().find(|known| known.name == varied.name) {
@@ -108,7 +124,7 @@ fn joined(experiments: &[(Experiment, Vec<Run>)], names: &[String]) -> Option<Ex
         let mut seen = BTreeSet::new();
         varied.values.retain(|value| seen.insert(value.clone()));
     }
-    vary.push(Varied { name: "experiment".to_owned(), is_replicas: false, is_nodes: false, values: names.to_vec() });
+    vary.push(Varied { name: EXPERIMENT.to_owned(), is_replicas: false, is_nodes: false, values: names.to_vec() });
     joined.vary = vary;
     Some(joined)
 }

@@ -2,7 +2,7 @@
 
 use super::{
     page::{Page, Table, number, words},
-    timeline,
+    stages, timeline,
 };
 use crate::{
     Experiment, Kind,
@@ -13,15 +13,21 @@ use crate::{
 };
 
 pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid) {
-    let runs = timeline::runs_of(grid, Kind::Faults);
-    if !runs.is_empty() {
-        page.heading(2, "Fault runs");
-    }
-    for (title, run) in runs {
-        page.heading(3, &title);
-        summary(page, run);
-        timeline::write(page, experiment, run);
-    }
+    timeline::write_all(page, experiment, grid, Kind::Faults, "Fault runs", summary);
+    timeline::write_all(page, experiment, grid, Kind::OwnFaults, "Fault runs", actions);
+}
+
+/// A custom load reports no single requests, so only the times of its faults are known.
+fn actions(page: &mut Page, run: &RunStats) {
+    let begun = run.steps.first().map_or(run.begun, |step| step.begun);
+    let rows = run.faults.iter().map(|it| vec![it.text.clone(), format!("{:.1}", timeline::since(begun, it.at))]);
+    let columns = vec![words("Action"), number("Second")];
+    page.table(&Table { caption: format!("Actions of run {}", run.number), columns, rows: rows.collect() });
+    recoveries(page, run);
+}
+
+fn or_dash(text: Option<String>) -> String {
+    text.unwrap_or_else(|| "–".to_owned())
 }
 
 /// `kill web.1`
@@ -44,11 +50,11 @@ fn length(outage: &Outage) -> Option<String> {
 }
 
 fn summary(page: &mut Page, run: &RunStats) {
+    stages::summary(page, run);
     let outages = outage::of(run);
     if outages.is_empty() {
         return;
     }
-    let or_dash = |text: Option<String>| text.unwrap_or_else(|| "–".to_owned());
     let row = |outage: &Outage| {
         vec![name(outage), format!("{:.0}", outage.at), count(outage.failed), or_dash(length(outage))]
     };
@@ -58,7 +64,10 @@ fn summary(page: &mut Page, run: &RunStats) {
         columns,
         rows: outages.iter().map(row).collect(),
     });
+    recoveries(page, run);
+}
 
+fn recoveries(page: &mut Page, run: &RunStats) {
     let incidents =
         || run.faults.iter().flat_map(|fault| fault.incidents.iter().map(move |incident| (fault, incident)));
     let Some((_, first)) = incidents().next() else { return };

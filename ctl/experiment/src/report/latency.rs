@@ -29,7 +29,7 @@ pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid) {
          missing where there were too few requests to estimate it."
     );
     if grid.axis.is_none() {
-        // No replica count varies, so all lines fit into one plot.
+        // Each series has one cell, so all lines fit into one plot.
         let curves: Vec<Curve> =
             grid.places().map(|(series, place)| Curve { name: series.name.clone(), place }).collect();
         page.figure(&[plot(experiment, &curves, "")], &caption);
@@ -39,7 +39,7 @@ pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid) {
         if !series.name.is_empty() {
             page.heading(3, &format!("With {}", series.name));
         }
-        let count = |place: &CellRuns| place.count.map(|count| format!("× {count}")).unwrap_or_default();
+        let count = |place: &CellRuns| grid.axis.zip(place.count).map(|(axis, at)| axis.short(at)).unwrap_or_default();
         let curves: Vec<Curve> = series.places.iter().map(|place| Curve { name: count(place), place }).collect();
         page.figure(&[plot(experiment, &curves, &series.name)], &caption);
     }

@@ -26,8 +26,8 @@ pub(super) struct Table {
 
 #[derive(Debug)]
 pub(super) struct Column {
-    name: String,
-    number: bool,
+    pub(super) name: String,
+    pub(super) number: bool,
 }
 
 pub(super) fn words(name: impl Into<String>) -> Column {

@@ -13,28 +13,11 @@ use crate::{
 };
 
 pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid) {
-    let runs = timeline::runs_of(grid, Kind::Stages);
-    if !runs.is_empty() {
-        page.heading(2, "Load over time");
-    }
-    let mut shown = Vec::new();
-    for (title, run) in runs {
-        let fill = |page: &mut Page| {
-            summary(page, run);
-            timeline::write(page, experiment, run);
-        };
-        // Repetitions mostly look alike.
-        if shown.contains(&&run.cell) {
-            page.folded(&title, fill);
-        } else {
-            shown.push(&run.cell);
-            fill(page.heading(3, &title));
-        }
-    }
+    timeline::write_all(page, experiment, grid, Kind::Stages, "Load over time", summary);
 }
 
-fn summary(page: &mut Page, run: &RunStats) {
-    let Some(step) = run.steps.first() else { return };
+pub(super) fn summary(page: &mut Page, run: &RunStats) {
+    let Some(step) = run.steps.first().filter(|step| !step.stages.is_empty()) else { return };
     let mut columns = vec![number("Seconds"), number("Requests per second"), number("Failed")];
     for (service, _) in reaction::scaled(step) {
         columns.extend([words(format!("Replicas of {service}")), number("Time to react"), number("Overshoot")]);

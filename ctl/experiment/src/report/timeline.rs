@@ -18,15 +18,40 @@ use crate::{
 /// Fraction of the seconds that may have too few requests for a percentile before a lower percentile is shown instead.
 const MAX_MISSING_FRACTION: f64 = 0.2;
 
-/// The runs of this kind in execution order, each with its heading.
-pub(super) fn runs_of<'a>(grid: &Grid<'a>, kind: Kind) -> Vec<(String, &'a RunStats)> {
+/// A section with the summary and the timeline of each run of this kind, in execution order.
+pub(super) fn write_all(
+    page: &mut Page,
+    experiment: &Experiment,
+    grid: &Grid,
+    kind: Kind,
+    heading: &str,
+    summary: fn(&mut Page, &RunStats),
+) {
     let mut runs = Vec::new();
     for (series, place) in grid.places() {
         let of_kind = place.runs.iter().filter(|run| run.kind == kind);
         runs.extend(of_kind.map(|run| (format!("Run {}: {}", run.number, grid.name(series, place)), *run)));
     }
     runs.sort_by_key(|(_, run)| run.number);
-    runs
+    if !runs.is_empty() {
+        page.heading(2, heading);
+    }
+    let mut shown = Vec::new();
+    for (title, run) in runs {
+        let fill = |page: &mut Page| {
+            summary(page, run);
+            write(page, experiment, run);
+        };
+        if !run.doubts.is_empty() {
+            page.folded(&format!("{title} (excluded)"), fill);
+        } else if shown.contains(&&run.cell) {
+            // Repetitions mostly look alike.
+            page.folded(&title, fill);
+        } else {
+            shown.push(&run.cell);
+            fill(page.heading(3, &title));
+        }
+    }
 }
 
 /// The run's seconds, each with its offset from the start of the measurement.
@@ -39,33 +64,36 @@ fn seconds(run: &RunStats) -> Vec<(f64, &Requests)> {
     of.collect()
 }
 
-fn since(beginning: Timestamp, at: Timestamp) -> f64 {
+pub(super) fn since(beginning: Timestamp, at: Timestamp) -> f64 {
     at.duration_since(beginning).as_secs_f64()
 }
 
-pub(super) fn write(page: &mut Page, experiment: &Experiment, run: &RunStats) {
+fn write(page: &mut Page, experiment: &Experiment, run: &RunStats) {
     let seconds = seconds(run);
-    let (Some(first), Some((last, _))) = (run.steps.first(), seconds.last()) else {
+    let Some(first) = run.steps.first() else {
         page.text("Nothing was measured.");
         return;
     };
+    // A custom load has replica counts, but no requests.
+    let counted = first.replicas.values().map(Vec::len).fold(1, usize::max);
+    let end = seconds.last().map_or(counted as f64, |(last, _)| 1.0 + last);
     let events: Vec<(f64, &str)> =
         run.events.iter().map(|event| (since(first.begun, event.at), event.text.as_str())).collect();
-    let scale = Scale::Linear { from: 0.0, to: last + 1.0 };
-    let (_, ticks) = Scale::from_zero(last + 1.0);
+    let scale = Scale::Linear { from: 0.0, to: end };
+    let (_, ticks) = Scale::from_zero(end);
     let axis = |named: bool| Axis {
         name: if named { "Seconds".to_owned() } else { String::new() },
         scale,
-        ticks: ticks.iter().filter(|tick| **tick <= last + 1.0).map(|tick| (*tick, rate(*tick))).collect(),
+        ticks: ticks.iter().filter(|tick| **tick <= end).map(|tick| (*tick, rate(*tick))).collect(),
     };
     // Events outside the measured period do not fit in the plots; the table still lists them.
     let moments = |named: bool| -> Vec<Mark> {
-        let numbered = events.iter().enumerate().filter(|(_, (x, _))| (0.0..=last + 1.0).contains(x));
+        let numbered = events.iter().enumerate().filter(|(_, (x, _))| (0.0..=end).contains(x));
         let text = |at: usize| if named { (at + 1).to_string() } else { String::new() };
         numbered.map(|(at, (x, _))| Mark::Moment { x: *x, text: text(at) }).collect()
     };
     let percentile = percentile(experiment, &seconds);
-    let replicas = replicas(first, axis(true), moments(false), run.number);
+    let replicas = replicas(first, axis(true), moments(seconds.is_empty()), run.number);
     let plots = [
         requests(&seconds, axis(false), moments(true), run.number),
         latencies(experiment, percentile, &seconds, axis(replicas.is_none()), moments(false), run.number),
@@ -77,12 +105,18 @@ pub(super) fn write(page: &mut Page, experiment: &Experiment, run: &RunStats) {
             .then(|| format!("One second has too few requests to estimate p{wanted}.")),
     ];
     let caption = &caption.into_iter().flatten().collect::<Vec<_>>().join(" ");
-    page.figure(&plots.into_iter().chain(replicas).collect::<Vec<_>>(), caption);
+    let plots: Vec<Plot> = plots.into_iter().filter(|_| !seconds.is_empty()).chain(replicas).collect();
+    if !plots.is_empty() {
+        page.figure(&plots, caption);
+    }
     if !events.is_empty() {
         let rows = events.iter().enumerate();
         let rows = rows.map(|(at, (x, text))| vec![(at + 1).to_string(), format!("{x:.1}"), (*text).to_owned()]);
         let columns = vec![number("Event"), number("Second"), words("What happened")];
         page.table(&Table { caption: format!("Events of run {}", run.number), columns, rows: rows.collect() });
+    }
+    if seconds.is_empty() {
+        return;
     }
     let caption = format!("Run {}, second by second", run.number);
     page.folded(&caption, |page| {
@@ -161,7 +195,7 @@ fn replicas(step: &StepStats, x: Axis, mut marks: Vec<Mark>, run: u32) -> Option
     }
     let mut y = Axis::counting("Replicas that are up", f64::from(most?));
     y.ticks.retain(|(tick, _)| tick.fract() == 0.0);
-    let title = format!("Replicas in each second of run {run}; the table below has the values");
+    let title = format!("Replicas in each second of run {run}; counts.csv has the values");
     Some(Plot { title, x, y, marks, names, low: true })
 }
 

@@ -9,6 +9,8 @@ use super::{Interval, sorted};
 const BOOTSTRAP_SAMPLES: usize = 500;
 /// Minimum runs per replica count for a confidence band. With fewer, the bootstrap samples are too similar.
 const MIN_RUNS: usize = 5;
+/// The relative error up to which Amdahl's law describes a point.
+const AMDAHL_TOLERANCE: f64 = 0.05;
 
 /// C(N) = λN / (1 + σ(N−1) + κN(N−1))
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -56,6 +58,17 @@ impl Law {
         let [base, contention, coherency] = best.0;
         Some(Self { one: 1.0 / base, contention: contention / base, coherency: coherency / base })
     }
+}
+
+/// Amdahl's serial fraction, from one (workers, speed-up) point per count. `None` unless the law describes the points.
+pub fn serial_fraction(points: &[(f64, f64)]) -> Option<f64> {
+    // Amdahl's law is the case κ = 0. It has two parameters, so it would pass through any two points.
+    let ([base, serial, _], _) = least_squares(points, &[0, 1]).filter(|_| points.len() > 2)?;
+    let law = Law { one: 1.0 / base, contention: serial / base, coherency: 0.0 };
+    let is_close = |&(workers, speedup): &(f64, f64)| {
+        workers >= 1.0 && (law.at(workers) / speedup - 1.0).abs() <= AMDAHL_TOLERANCE
+    };
+    ((0.0..=1.0).contains(&law.contention) && points.iter().all(is_close)).then_some(law.contention)
 }
 
 impl Fit {

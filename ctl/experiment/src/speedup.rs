@@ -1,0 +1,82 @@
+//! The speed-up and efficiency of a batch job.
+
+use crate::{
+    Best, Experiment, Metric, Scaling,
+    grid::{CellRuns, Grid, Series},
+    number::{capitalized, share, times},
+    run_stats::RunStats,
+    statistics::{Interval, Ratio, serial_fraction},
+};
+
+/// Ordinary scatter does not explain a higher efficiency.
+const MAX_PLAUSIBLE_EFFICIENCY: f64 = 1.2;
+
+/// One cell, relative to the lowest count of its series that has a result.
+pub(crate) struct Speedup<'a> {
+    pub(crate) place: &'a CellRuns<'a>,
+    pub(crate) count: f64,
+    pub(crate) speedup: Ratio,
+    pub(crate) efficiency: Ratio,
+}
+
+impl Scaling {
+    pub(crate) fn speedup_name(self) -> &'static str {
+        match self {
+            Self::Strong => "speed-up",
+            Self::Weak => "scaled speed-up",
+        }
+    }
+}
+
+/// The job's times: the first metric if lower is better, because a job may time itself, or else `seconds`.
+pub(crate) fn run_times<'a>(experiment: &'a Experiment, runs: &'a [RunStats]) -> Grid<'a> {
+    let declared = experiment.metrics.first().filter(|metric| metric.best == Best::Low);
+    Grid::with_metric(experiment, runs, Some(declared.cloned().unwrap_or_else(Metric::seconds)))
+}
+
+/// Empty unless two counts have a result.
+pub(crate) fn speedups<'a>(series: &'a Series, scaling: Scaling) -> Vec<Speedup<'a>> {
+    let measured: Vec<_> = series.measured().collect();
+    let [(lowest, baseline), _, ..] = measured[..] else { return Vec::new() };
+    let speedups = measured.into_iter().filter_map(|(count, place)| {
+        let Ratio { value, interval } = baseline.ratio(place)?;
+        let interval = interval.filter(|it| count != lowest && it.high.is_finite());
+        let factors = match scaling {
+            Scaling::Strong => [1.0, lowest / count],
+            Scaling::Weak => [count / lowest, 1.0],
+        };
+        let [speedup, efficiency] = factors.map(|factor| Ratio {
+            value: value * factor,
+            interval: interval.map(|it| Interval { low: it.low * factor, high: it.high * factor }),
+        });
+        Some(Speedup { place, count, speedup, efficiency })
+    });
+    speedups.collect()
+}
+
+/// The result of each series at its highest count.
+pub(crate) fn sentences(experiment: &Experiment, runs: &[RunStats]) -> Vec<String> {
+    let grid = run_times(experiment, runs);
+    let sentence = |series: &Series| {
+        let scaling = experiment.scaling?;
+        let all = speedups(series, scaling);
+        let (baseline, last) = (grid.axis?.short(all.first()?.count), all.last()?);
+        let points: Vec<_> = all.iter().map(|it| (it.count, it.speedup.value)).collect();
+        let serial = serial_fraction(&points).filter(|_| scaling == Scaling::Strong);
+        let serial = serial.map(|serial| format!(" Amdahl's serial fraction is about {:.1} %.", 100.0 * serial));
+        let (with, name) = (capitalized(grid.with(series, last.place).trim_start()), scaling.speedup_name());
+        let (speedup, efficiency) = (times(last.speedup.value), share(last.efficiency.value));
+        let text = format!("{with}, the {name} over {baseline} is {speedup}, and the efficiency {efficiency}.");
+        Some(text + &serial.unwrap_or_default())
+    };
+    grid.series.iter().filter_map(sentence).collect()
+}
+
+pub(crate) fn superlinear_hint(efficiencies: impl IntoIterator<Item = f64>) -> Option<String> {
+    let highest = efficiencies.into_iter().reduce(f64::max).filter(|highest| *highest > MAX_PLAUSIBLE_EFFICIENCY)?;
+    Some(format!(
+        "An efficiency of {} is well above 100 %. The runs with the lowest count were probably disturbed, or short of \
+         memory or cache. Check them before you rely on any ratio to them.",
+        share(highest)
+    ))
+}
