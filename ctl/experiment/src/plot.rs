@@ -7,7 +7,10 @@ mod shape;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use self::{draw::draw, scale::Scale};
+pub(crate) use self::{
+    draw::{draw, standalone},
+    scale::Scale,
+};
 use crate::number::{significant, time};
 
 /// Index of a colour and marker shape. Marks with the same style belong to the same series.
@@ -17,7 +20,7 @@ pub(crate) const STYLES: usize = 8;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Plot {
-    /// Alternative text for screen readers.
+    /// Alternative text for screen readers: the name, a semicolon, and where to find the values.
     pub(crate) title: String,
     pub(crate) x: Axis,
     pub(crate) y: Axis,
@@ -26,6 +29,12 @@ pub(crate) struct Plot {
     /// Series labels, placed at the ends of the lines if they fit, otherwise above the plot.
     pub(crate) names: Vec<Name>,
     pub(crate) low: bool,
+}
+
+impl Plot {
+    pub(crate) fn name(&self) -> &str {
+        self.title.rsplit_once(';').map_or(&self.title, |(name, _)| name)
+    }
 }
 
 #[derive(Clone, Debug)]

@@ -16,6 +16,8 @@ mod tables;
 mod timeline;
 mod users;
 
+use std::collections::BTreeMap;
+
 use self::page::{Page, Table, number, words};
 pub use self::{comparison::compare, summary::summary};
 use crate::{
@@ -26,11 +28,12 @@ use crate::{
     run_stats::RunStats,
 };
 
+pub(crate) const REPORT_FILE: &str = "report.html";
 /// More sentences about bottlenecks than this appear only in their section.
 const MAX_HEADLINE_BOTTLENECKS: usize = 4;
 
-/// Renders the HTML report. `notes` are warnings that cannot be derived from the runs.
-pub(crate) fn report(experiment: &Experiment, runs: &[RunStats], notes: &[String]) -> String {
+/// Renders the HTML report and its plots, by path. `notes` are warnings that cannot be derived from the runs.
+pub(crate) fn report(experiment: &Experiment, runs: &[RunStats], notes: &[String]) -> BTreeMap<String, String> {
     let mut page = Page::new(&experiment.name);
     page.heading(1, &experiment.name);
     if experiment.quick {
@@ -62,7 +65,9 @@ pub(crate) fn report(experiment: &Experiment, runs: &[RunStats], notes: &[String
     let row = |(name, ids): (&str, _)| vec![name.to_owned(), Vec::from_iter(ids).join(", ")];
     let rows = experiment.images().into_iter().map(row).collect();
     page.section(3, &Table { caption: "Image IDs".to_owned(), columns: vec![words("Image"), words("ID")], rows });
-    page.finish()
+    let mut files = page.plot_files();
+    files.insert(REPORT_FILE.to_owned(), page.finish());
+    files
 }
 
 /// Plots, tables and excluded runs: the sections shared by single reports and comparisons.

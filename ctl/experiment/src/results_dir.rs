@@ -22,7 +22,7 @@ pub use self::error::ResultsDirError;
 use self::results::{PRIVATE, Results};
 use crate::{
     Experiment, Input, Run,
-    report::report,
+    report::{REPORT_FILE, report},
     run_stats::{RunStats, figures, percentiles},
 };
 
@@ -86,9 +86,10 @@ impl ResultsDir {
         self.write("nodes.csv", |to| tables::nodes(to, &self.figures))?;
         self.write("events.json", |to| tables::events(to, &self.figures))?;
         self.write("latency.hlog", |to| hlog::write(to, &self.results, &self.figures))?;
-        let report = report(&self.experiment, &self.figures, &self.notes);
-        self.write("report.html", |to| to.write_all(report.as_bytes()))?;
-        Ok(self.dir.join("report.html"))
+        for (name, text) in report(&self.experiment, &self.figures, &self.notes) {
+            self.write(&name, |to| to.write_all(text.as_bytes()))?;
+        }
+        Ok(self.dir.join(REPORT_FILE))
     }
 
     /// Why the runs before and after resuming may not be comparable. The report has these sentences too.
@@ -145,7 +146,8 @@ fn stack_file(index: usize) -> String {
 fn remove_files(dir: &Path, experiment: &Experiment, runs: &[Run]) -> Result<(), ResultsDirError> {
     // An interrupted run has output but no record.
     let outputs = (1..=runs.len() + 1).map(|number| format!("runs/{number}"));
-    for path in outputs.chain((0..experiment.inputs.len()).map(stack_file)).map(|name| dir.join(name)) {
+    let plots = report(experiment, &figures(experiment, runs), &[]).into_keys();
+    for path in outputs.chain(plots).chain((0..experiment.inputs.len()).map(stack_file)).map(|name| dir.join(name)) {
         let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
         if let Some(error) = removed.err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
             return Err(ResultsDirError::io("remove", &path, error));

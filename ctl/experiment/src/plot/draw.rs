@@ -26,6 +26,20 @@ pub(crate) fn draw(plot: &Plot, stacked: &[Plot]) -> String {
     format!("{wide}\n{narrow}\n")
 }
 
+/// Draws the plot as an SVG document with this style sheet. It has no caption, so a legend explains its marks.
+pub(crate) fn standalone(plot: &Plot, style: &str) -> String {
+    let mut canvas = Canvas::new(plot, std::slice::from_ref(plot), "wide", 640.0, if plot.low { 240.0 } else { 370.0 });
+    canvas.contents(plot);
+    canvas.legend(&plot.marks);
+    let (width, height, title) = (canvas.width + 24.0, canvas.height + 24.0, Text(plot.name()));
+    format!(
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{width}\" height=\"{height}\" viewBox=\"0 0 {width} {height}\">\n\
+         <title>{title}</title>\n<style>\n{style}</style>\n<rect width=\"{width}\" height=\"{height}\" fill=\"#fff\"/>\n\
+         <g class=\"plot\" font-family=\"Helvetica, Arial, sans-serif\" transform=\"translate(12 12)\">\n{}</g>\n</svg>\n",
+        canvas.out
+    )
+}
+
 struct Canvas {
     class: &'static str,
     width: f64,
@@ -71,13 +85,44 @@ impl Canvas {
         }
     }
 
-    fn draw(mut self, plot: &Plot) -> String {
+    fn contents(&mut self, plot: &Plot) {
         self.axes(&plot.x, &plot.y);
         self.moments(&plot.marks);
         for mark in &plot.marks {
             self.mark(mark);
         }
         self.names(&plot.names);
+    }
+
+    /// Adds a row below the plot that names the kinds of marks in it.
+    fn legend(&mut self, marks: &[Mark]) {
+        let has = |is_it: fn(&Mark) -> bool| marks.iter().any(is_it);
+        let has_runs = has(|it| matches!(it, Mark::Point { kind: Point::Run, .. }));
+        let has_intervals = has(|it| matches!(it, Mark::Point { kind: Point::Median(Some(_)), .. }));
+        let [run, median] = [2.6, 5.0].map(|radius| shape::path(0, 0.0, 0.0, radius));
+        let entries = [
+            (has_runs, "run", run.as_str(), "run"),
+            (has(|it| matches!(it, Mark::Point { .. })), "median", &median, "median"),
+            (has_intervals, "line", "M0 -6v12", "confidence interval"),
+            (
+                has(|it| matches!(it, Mark::Point { kind: Point::AtLeast, .. })),
+                "bound",
+                "M0 5v-11m-3 3l3 -3l3 3",
+                "lower bound",
+            ),
+            (has_runs && has(|it| matches!(it, Mark::Line { .. })), "line", "M-7 0h14", "USL fit"),
+            (has(|it| matches!(it, Mark::Moment { .. })), "moment", "M0 -7v15", "event"),
+        ];
+        let (mut x, y) = (self.left, self.height + 12.0);
+        for (_, class, path, text) in entries.into_iter().filter(|entry| entry.0) {
+            self.add(format_args!("<g transform=\"translate({x:.1} {y})\"><path class=\"{class} s7\" d=\"{path}\"/>"));
+            self.add(format_args!("<text x=\"12\" y=\"4\">{text}</text></g>"));
+            (x, self.height) = (x + width(text) + 32.0, y + 8.0);
+        }
+    }
+
+    fn draw(mut self, plot: &Plot) -> String {
+        self.contents(plot);
         format!(
             "<svg class=\"plot {}\" viewBox=\"0 0 {} {:.0}\" role=\"img\">\n<title>{}</title>\n{}</svg>",
             self.class,

@@ -1,19 +1,21 @@
 //! Building blocks of the HTML pages. All input text is escaped.
 
-use std::fmt::Write;
+use std::{collections::BTreeMap, fmt::Write};
 
 use crate::{
     html::Text,
-    plot::{Plot, draw},
+    plot::{Plot, draw, standalone},
 };
 
 const STYLE: &str = include_str!("style.css");
+const PLOT_STYLE: &str = include_str!("plot.css");
 
 /// A self-contained HTML file without external resources or scripts.
 #[derive(Debug)]
 pub(super) struct Page {
     title: String,
     body: String,
+    plots: Vec<Plot>,
 }
 
 /// The first column is the row header.
@@ -40,7 +42,7 @@ pub(super) fn number(name: impl Into<String>) -> Column {
 
 impl Page {
     pub(super) fn new(title: &str) -> Self {
-        Self { title: title.to_owned(), body: String::new() }
+        Self { title: title.to_owned(), body: String::new(), plots: Vec::new() }
     }
 
     /// Writing to a string cannot fail.
@@ -68,6 +70,11 @@ impl Page {
 
     /// One or more plots with a shared caption.
     pub(super) fn figure(&mut self, plots: &[Plot], caption: &str) -> &mut Self {
+        for mut plot in plots.iter().cloned() {
+            // In a figure, only the lowest plot needs the title of the shared axis.
+            plot.x.name.clone_from(&plots[plots.len() - 1].x.name);
+            self.plots.push(plot);
+        }
         let drawn: String = plots.iter().map(|plot| draw(plot, plots)).collect();
         self.add(format_args!("<figure>\n{drawn}<figcaption>{}</figcaption>\n</figure>", Text(caption)))
     }
@@ -104,6 +111,24 @@ impl Page {
         self.add(format_args!("</details>"))
     }
 
+    /// Each plot as an SVG document, by its path in the results directory.
+    pub(super) fn plot_files(&self) -> BTreeMap<String, String> {
+        // Few programs but browsers support CSS variables or `paint-order`. The first declarations are the light theme's.
+        let colours = STYLE.split([';', '{']).filter_map(|declaration| declaration.trim().split_once(": "));
+        let style = format!("{PLOT_STYLE}.plot .halo {{ stroke: none; }}\n");
+        let style = colours.fold(style, |style, (name, colour)| style.replace(&format!("var({name})"), colour));
+        let mut files = BTreeMap::new();
+        for plot in &self.plots {
+            let words = plot.name().split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+            let mut name = format!("plots/{:.100}", words.collect::<Vec<_>>().join("-").to_lowercase());
+            if files.contains_key(&format!("{name}.svg")) {
+                name = format!("{name}_{}", files.len() + 1);
+            }
+            files.insert(name + ".svg", standalone(plot, &style));
+        }
+        files
+    }
+
     pub(super) fn finish(&self) -> String {
         format!(
             "<!DOCTYPE html>\n\
@@ -113,7 +138,7 @@ impl Page {
              <meta http-equiv=\"Content-Security-Policy\" content=\"default-src 'none'; style-src 'unsafe-inline'\">\n\
              <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
              <title>{}</title>\n\
-             <style>\n{STYLE}</style>\n\
+             <style>\n{STYLE}{PLOT_STYLE}</style>\n\
              </head>\n\
              <body>\n\
              <main>\n{}</main>\n\
