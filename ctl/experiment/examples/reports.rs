@@ -3,11 +3,11 @@
 
 use std::{error::Error, fs, path::PathBuf};
 
-use roster_experiment::{Experiment, ResultsDir, Run, compare, summary};
+use roster_experiment::{Experiment, ResultsDir, Run, Scaling, compare, summary};
 
 #[path = "../tests/whole/sample.rs"]
 mod sample;
-use sample::{Sample, experiment, limit_of, with_usage};
+use sample::{Sample, batch, benchmark, experiment, limit_of, with_usage};
 
 fn main() -> Result<(), Box<dyn Error>> {
     let dir = PathBuf::from(std::env::args_os().nth(1).ok_or("usage: reports DIR")?);
@@ -19,6 +19,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         ("categories", &categories()),
         ("rates", &rates()),
         ("stages", &stages()),
+        ("benchmark", &benchmark(&[("CPUS", &["0.05", "0.2"])], true)),
+        ("series", &benchmark(&[("db", &["1", "2", "4", "8"]), ("CPUS", &["0.05", "0.2"])], false)),
+        ("strong", &batch(Scaling::Strong, &["1", "2", "4", "8"], |workers| 10.0 + 90.0 / workers)),
+        ("weak", &batch(Scaling::Weak, &["1", "2", "4", "8"], |workers| 20.0 + workers)),
     ];
     for (name, (experiment, runs)) in all {
         let (mut directory, before) = ResultsDir::open(&dir.join(name), experiment)?;

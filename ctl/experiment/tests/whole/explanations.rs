@@ -8,7 +8,7 @@ use crate::{
 };
 
 #[track_caller]
-fn has(text: &str, words: &str) {
+pub(crate) fn has(text: &str, words: &str) {
     assert!(text.contains(words), "{words:?} is missing in:\n{text}");
 }
 

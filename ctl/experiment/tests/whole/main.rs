@@ -2,6 +2,8 @@
 
 mod bottleneck;
 mod explanations;
+mod inputs;
+mod metrics;
 mod report;
 mod results_dir;
 mod sample;

@@ -7,8 +7,8 @@ use hdrhistogram::Histogram;
 use jiff::{SignedDuration, Timestamp};
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use roster_experiment::{
-    Bound, Event, Experiment, Incident, InjectedFault, Kind, Latency, Limit, NodeUsage, ReplicaUsage, Run, Second,
-    Stage, Step, Usage, Varied,
+    Best, Bound, Event, Experiment, Incident, InjectedFault, Kind, Latency, Limit, Metric, NodeUsage, Output,
+    ReplicaUsage, Run, SECONDS, Scaling, Second, Stage, Step, Usage, Varied,
 };
 use serde_json::json;
 
@@ -80,6 +80,55 @@ pub(crate) fn with_usage(mut run: Run, services: &[(&str, f64)]) -> Run {
             Usage { replicas: services.iter().map(replica).collect(), nodes: vec![node], baselines: Vec::new() };
     }
     run
+}
+
+/// Runs of a custom load. `values` gives a cell's metrics and then its seconds, which scatter by 2.5 % around that median.
+/// Faults double them.
+fn custom_runs(experiment: &Experiment, with_faults: bool, values: impl Fn(&[f64]) -> Vec<f64>) -> Vec<Run> {
+    let mut sample = Sample::new(1);
+    let cells = roster_experiment::cells(&experiment.vary);
+    let runs = roster_experiment::runs(&cells, Kind::Own, 6, with_faults, 7).into_iter().map(|planned| {
+        let cell: Vec<f64> = planned.cell.iter().map(|it| it.trim_end_matches("ms").parse().unwrap()).collect();
+        let mut run = Run { cell: planned.cell, ..sample.run(planned.repetition, &[], planned.kind) };
+        let mut factor = 0.965 + 0.01 * f64::from(run.repetition);
+        let mut counts = vec![Some(2), None, Some(2), Some(2)];
+        if run.kind == Kind::OwnFaults {
+            let (at, text) = (run.begun + SignedDuration::from_millis(2500), "scale db to 5".to_owned());
+            run.events.push(Event { at, text: text.clone() });
+            run.faults.push(InjectedFault { at, text, incidents: Vec::new() });
+            (factor, counts[3]) = (2.0 * factor, Some(5));
+        }
+        let names = experiment.metrics.iter().map(|metric| metric.name.clone()).chain([SECONDS.to_owned()]);
+        run.metrics = names.zip(values(&cell).into_iter().map(|value| value * factor)).collect();
+        run.output = Some(Output { ending: "exited with code 0".to_owned(), text: "done".to_owned(), code: Some(0) });
+        let replicas = [("db".to_owned(), counts)].into();
+        run.steps.push(Step { rate: 1.0, begun: run.begun, replicas, ..Step::default() });
+        let mut run = with_usage(run, &[("db", 0.98)]);
+        run.steps[0].rate = 0.0;
+        run
+    });
+    runs.collect()
+}
+
+/// A database benchmark whose throughput is 4,000 times the product of the varied values.
+pub(crate) fn benchmark(vary: &[(&str, &[&str])], with_faults: bool) -> (Experiment, Vec<Run>) {
+    let metrics = vec![
+        Metric { name: "tps".to_owned(), unit: None, best: Best::High, min: Some(300.0), max: None },
+        Metric { name: "latency".to_owned(), unit: Some("s".to_owned()), best: Best::Low, min: None, max: Some(0.002) },
+    ];
+    let experiment = Experiment { url: String::new(), limit: None, metrics, ..experiment(vary) };
+    let runs = custom_runs(&experiment, with_faults, |cell| {
+        let tps = 4000.0 * cell.iter().product::<f64>();
+        vec![tps, 1.0 / tps, 60.0]
+    });
+    (experiment, runs)
+}
+
+pub(crate) fn batch(scaling: Scaling, workers: &[&str], seconds: fn(f64) -> f64) -> (Experiment, Vec<Run>) {
+    let experiment =
+        Experiment { url: String::new(), limit: None, scaling: Some(scaling), ..experiment(&[("worker", workers)]) };
+    let runs = custom_runs(&experiment, false, |cell| vec![seconds(cell[0])]);
+    (experiment, runs)
 }
 
 pub(crate) struct Sample {
