@@ -12,15 +12,14 @@ use crate::{
 };
 
 pub(super) fn runs(to: &mut dyn Write, experiment: &Experiment, runs: &[RunStats]) -> io::Result<()> {
-    let fixed = ["run,repetition,kind", "begun,capacity,steps,sent,errors,doubts", "exit_code,valid"];
     let mut row = Row::new(to);
-    varied(row.value(fixed[0])?, experiment)?;
-    row.value(fixed[1])?;
+    row.value("run,repetition,kind")?;
+    varied(&mut row, experiment)?;
+    row.value("begun,capacity,steps,sent,errors,doubts")?;
     for metric in experiment.all_metrics() {
-        let is_taken = fixed.iter().flat_map(|names| names.split(',')).any(|name| name == metric.name);
-        row.text(&format!("{}{}", if is_taken { "metric." } else { "" }, metric.name))?;
+        row.text(&metric.name)?;
     }
-    row.value(fixed[2])?.end()?;
+    row.value("exit_code,valid")?.end()?;
     for run in runs {
         let (sent, errors) = run.requests();
         let mut row = Row::new(to);

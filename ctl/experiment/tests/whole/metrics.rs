@@ -130,18 +130,18 @@ fn each_plot_is_a_file_with_its_own_styles_and_titles() {
 #[test]
 fn runs_csv_has_numbers_and_a_tools_output_stays_text() {
     let (mut experiment, mut runs) = benchmark(&[], false);
-    experiment.metrics[1].name = "errors".to_owned();
-    runs[0].metrics = [("tps", 1234.56789), ("errors", -2.0), ("seconds", 1.5)].map(|(k, v)| (k.to_owned(), v)).into();
+    experiment.metrics[1].name = "offset".to_owned();
+    runs[0].metrics = [("tps", 1234.56789), ("offset", -2.0), ("seconds", 1.5)].map(|(k, v)| (k.to_owned(), v)).into();
     let text = "\r=1+1<script>\u{1b}[2J\0";
     runs[1].metrics.clear();
     runs[1].doubts.push(text.to_owned());
     runs[1].output = Some(roster_experiment::Output { ending: text.to_owned(), text: text.to_owned(), code: Some(7) });
     let dir = published(&experiment, &runs[..2]);
     let (table, page) = (read(&dir, "runs.csv"), read(&dir, "report.html"));
-    has(&table, ",errors,doubts,tps,metric.errors,seconds,exit_code,valid\r\n");
+    has(&table, ",errors,doubts,tps,offset,seconds,exit_code,valid\r\n");
     has(&table, ",,1234.56789,-2,1.5,0,true\r\n");
     has(&table, ",' =1+1<script> [2J ,,,,7,false\r\n");
-    has(&read(&dir, "plots/errors-s.svg"), ">-2</text>");
+    has(&read(&dir, "plots/offset-s.svg"), ">-2</text>");
     has(&page, "=1+1&lt;script&gt; [2J ");
     assert!(!page.contains("<script") && !summary(&experiment, &runs).contains('\u{1b}'));
     has(&read(&dir, "counts.csv"), "run,second,service,replicas\r\n1,1,db,2\r\n1,2,db,\r\n");
