@@ -116,7 +116,7 @@ fn custom(context: &mut Context<'_>, fields: &Fields<'_>, kind: &str) -> Option<
 }
 
 fn collected_path(context: &mut Context<'_>, node: &Node) -> Option<String> {
-    const HELP: &str = "write the absolute path of a file or directory in the container, like /out";
+    const HELP: &str = "write the absolute path of a directory in the container, like /out";
     let text = context.item(node, "collect")?;
     let is_valid = text.starts_with('/') && std::path::Path::new(text).file_name().is_some();
     context.parsed(

@@ -88,7 +88,7 @@ pub(crate) fn answer(experiment: &Experiment, runs: &[RunStats]) -> Vec<String> 
 /// A sentence on how many runs are missing, or `None` if the experiment is complete.
 pub(crate) fn missing(experiment: &Experiment, runs: &[RunStats]) -> Option<String> {
     let cells: usize = experiment.vary.iter().map(|varied| varied.values.len()).product();
-    let has_faults = |run: &RunStats| run.kind == Kind::OwnFaults;
+    let has_faults = |run: &RunStats| run.kind == Kind::CustomFaults;
     let wanted = cells * experiment.repetitions as usize * if runs.iter().any(has_faults) { 2 } else { 1 };
     let repeated = runs.iter().filter(|run| run.kind != Kind::Faults);
     let mut done: Vec<_> = repeated.map(|run| (&run.cell, run.repetition, has_faults(run))).collect();

@@ -102,7 +102,7 @@ pub(crate) fn limiting_steps(run: &RunStats) -> impl Iterator<Item = &StepStats>
         Kind::Capacity => step.rate >= run.capacity.unwrap_or(0.0),
         Kind::Rates | Kind::Users | Kind::Own => highest.is_some_and(|highest| std::ptr::eq(*step, highest)),
         // The load or the replicas change within the step, so its means say little.
-        Kind::Stages | Kind::Faults | Kind::OwnFaults => false,
+        Kind::Stages | Kind::Faults | Kind::CustomFaults => false,
     };
     run.steps.iter().filter(is_limiting).filter(|step| run.doubts.is_empty() && !step.usage.replicas.is_empty())
 }

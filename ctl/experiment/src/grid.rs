@@ -210,7 +210,7 @@ impl<'a> Series<'a> {
 impl CellRuns<'_> {
     /// The same cell, with the values of a custom load's fault runs.
     pub(crate) fn with_faults(&self) -> Self {
-        Self { kind: Kind::OwnFaults, ..self.clone() }
+        Self { kind: Kind::CustomFaults, ..self.clone() }
     }
 
     /// A run that met the limit at no rate has a capacity of 0.

@@ -74,6 +74,9 @@ pub(crate) fn misses(experiment: &Experiment, place: &CellRuns) -> Vec<Miss> {
 pub(crate) fn errors_sentence(experiment: &Experiment, grid: &Grid) -> Option<String> {
     grid.places().find_map(|(series, place)| {
         let (rate, errors) = misses(experiment, place).into_iter().find_map(|miss| Some((miss.rate, miss.errors?)))?;
-        Some(format!("Errors missed the limit{}: at {rate} requests per second, {errors}.", grid.with(series, place)))
+        Some(format!(
+            "The error rate exceeded the limit{}: at {rate} requests per second, {errors}.",
+            grid.with(series, place)
+        ))
     })
 }

@@ -163,7 +163,7 @@ pub enum Kind {
     /// The user's custom generator, which reports its own results.
     Own,
     /// A custom generator while faults were injected.
-    OwnFaults,
+    CustomFaults,
 }
 
 /// One run, on a fresh stack, from deployment to removal.
@@ -182,7 +182,7 @@ pub struct Run {
     /// lowest did.
     pub capacity: Option<f64>,
     pub events: Vec<Event>,
-    /// Set only with [`Kind::Faults`] and [`Kind::OwnFaults`].
+    /// Set only with [`Kind::Faults`] and [`Kind::CustomFaults`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub faults: Vec<InjectedFault>,
     /// Set only with a custom generator.

@@ -40,16 +40,17 @@ impl ResultsDir {
     /// lock.
     ///
     /// The command and the environment may differ from the stored ones; the values given here replace them.
-    /// If no stored run is valid, anything may differ, and the experiment then starts again.
+    /// If no stored run is valid, anything but the name may differ, and the experiment then starts again.
     pub fn open(dir: &Path, experiment: &Experiment) -> Result<(Self, Vec<Run>), ResultsDirError> {
         let (mut results, mut kept) = Results::open(dir)?;
         let differs = kept.experiment.as_ref().map(|before| differences(before, experiment)).unwrap_or_default();
         let replaced = kept.experiment.take_if(|_| !differs.is_empty());
         if let Some(before) = &replaced {
-            if kept.runs.iter().any(Run::is_valid) {
+            if before.name != experiment.name || kept.runs.iter().any(Run::is_valid) {
                 return Err(ResultsDirError::Other { dir: dir.to_owned(), differs });
             }
             remove_files(dir, before, &std::mem::take(&mut kept).runs)?;
+            kept.notes.extend(keep_output(dir)?);
             results.restart(experiment)?;
         } else if kept.experiment.as_ref() != Some(experiment) {
             results.begin(experiment)?;
@@ -142,14 +143,22 @@ fn stack_file(index: usize) -> String {
     format!("stacks/{}.yaml", index + 1)
 }
 
-/// Removes the files of a replaced experiment that the next one might not overwrite. The user's own files stay.
+/// Renames the output of a replaced experiment, if there is any, and returns a note that says so.
+fn keep_output(dir: &Path) -> Result<Option<String>, ResultsDirError> {
+    let unused = (1..u32::MAX).map(|number| format!("failed-runs-{number}")).find(|name| !dir.join(name).exists());
+    let (runs, name) = (dir.join("runs"), unused.unwrap_or_default());
+    match fs::rename(&runs, dir.join(&name)) {
+        Ok(()) => Ok(Some(format!("The output of failed runs with earlier inputs is in {name}."))),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(ResultsDirError::io("rename", &runs, error)),
+    }
+}
+
+/// Removes the generated files of a replaced experiment that the next one might not overwrite. The user's own files stay.
 fn remove_files(dir: &Path, experiment: &Experiment, runs: &[Run]) -> Result<(), ResultsDirError> {
-    // An interrupted run has output but no record.
-    let outputs = (1..=runs.len() + 1).map(|number| format!("runs/{number}"));
     let plots = report(experiment, &figures(experiment, runs), &[]).into_keys();
-    for path in outputs.chain(plots).chain((0..experiment.inputs.len()).map(stack_file)).map(|name| dir.join(name)) {
-        let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
-        if let Some(error) = removed.err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
+    for path in plots.chain((0..experiment.inputs.len()).map(stack_file)).map(|name| dir.join(name)) {
+        if let Some(error) = fs::remove_file(&path).err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
             return Err(ResultsDirError::io("remove", &path, error));
         }
     }

@@ -202,7 +202,7 @@ pub(crate) fn unsteady(run: &RunStats, percentiles: &[f64]) -> Option<String> {
         Kind::Capacity => Some(step.rate) == run.capacity,
         // Above the limit, latency is expected to keep rising.
         Kind::Rates | Kind::Users => step.held != Some(false),
-        Kind::Stages | Kind::Faults | Kind::Own | Kind::OwnFaults => false,
+        Kind::Stages | Kind::Faults | Kind::Own | Kind::CustomFaults => false,
     };
     run.steps.iter().filter(reported).find_map(|step| {
         let seconds: Vec<f64> =

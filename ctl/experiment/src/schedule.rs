@@ -55,8 +55,12 @@ pub fn runs(cells: &[Cell], kind: Kind, repetitions: u32, with_faults: bool, see
         runs.shuffle(&mut random);
         runs
     };
-    let kinds: &[Kind] = if with_faults && kind == Kind::Own { &[kind, Kind::OwnFaults] } else { &[kind] };
+    let kinds: &[Kind] = if with_faults && kind == Kind::Own { &[kind, Kind::CustomFaults] } else { &[kind] };
     let mut runs: Vec<Planned> = (1..=repetitions).flat_map(|repetition| shuffled(repetition, kinds)).collect();
+    // The first run shows whether the files are right, which a run with faults cannot.
+    if let Some(first) = runs.iter().position(|run| run.kind == kind) {
+        runs.swap(0, first);
+    }
     if with_faults && kind != Kind::Own {
         runs.extend(shuffled(1, &[Kind::Faults]));
     }
@@ -79,7 +83,7 @@ impl Pace {
             Kind::Rates | Kind::Users | Kind::Stages => listed,
             Kind::Faults => self.faulted + self.recovery,
             // The duration of a custom generator is unknown.
-            Kind::Own | Kind::OwnFaults => return Duration::ZERO,
+            Kind::Own | Kind::CustomFaults => return Duration::ZERO,
         };
         STACK_OVERHEAD + self.warm_up + measuring
     }

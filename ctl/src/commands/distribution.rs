@@ -36,7 +36,9 @@ pub(super) async fn report_distribution(
 }
 
 pub(super) fn warn_of(problems: &[String]) {
-    problems.iter().for_each(|problem| anstream::eprintln!("{BUSY}warning:{BUSY:#} {problem}"));
+    use std::io::Write;
+    // `eprintln` would panic on a lost terminal, during the cleanup after SIGHUP.
+    problems.iter().for_each(|problem| _ = writeln!(anstream::stderr(), "{BUSY}warning:{BUSY:#} {problem}"));
 }
 
 /// The warning for unreachable nodes, which do not learn about the moved tags.

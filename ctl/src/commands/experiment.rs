@@ -199,6 +199,7 @@ async fn measure(args: &RunExperiment, connect_options: &ConnectOptions) -> Resu
     plan.cells.all.iter().try_for_each(|it| nodes.check(&it.definition, &it.loaded.stack))?;
     let experiment = plan.experiment(args, &nodes, inputs)?;
     let (mut directory, mut runs) = ResultsDir::open(&plan.directory, &experiment).map_err(refused)?;
+    warn_of(directory.notes());
 
     let planned = plan.runs(experiment.seed);
     let left: Vec<&Planned> = planned.iter().filter(|planned| !planned.is_done(&runs)).collect();
@@ -267,8 +268,7 @@ async fn run_all(
         let cleared = driver.clear(plan.stack.as_str()).await;
         progress.done(&what, run, plan.time_of(next));
         cleared?;
-        // A failure under faults may be the finding, and not a mistake in the files.
-        if run.kind == Kind::Own && runs.iter().all(|run| !run.doubts.is_empty()) {
+        if run.kind == Kind::Own && !runs.iter().any(Run::is_valid) {
             return Err(Error::Refused(format!(
                 "the first run failed, so the experiment stops: correct the files, and run the same command again. The \
                  output is in {}",
@@ -334,9 +334,9 @@ fn result(experiment: &Experiment, run: &Run) -> String {
     match (run.kind, run.capacity) {
         (Kind::Capacity, Some(capacity)) => format!("{capacity:.0} requests per second"),
         (Kind::Capacity, None) => "the limit was missed at every rate".to_owned(),
-        (Kind::Own | Kind::OwnFaults, _) => {
+        (Kind::Own | Kind::CustomFaults, _) => {
             let name = experiment.metrics.first().map_or(SECONDS, |metric| &metric.name);
-            let faults = if run.kind == Kind::OwnFaults { " with faults" } else { "" };
+            let faults = if run.kind == Kind::CustomFaults { " with faults" } else { "" };
             run.metrics.get(name).map_or_else(|| "failed".to_owned(), |value| format!("{name} {value:.2}")) + faults
         }
         (Kind::Faults | Kind::Stages, _) => {

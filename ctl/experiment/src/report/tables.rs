@@ -38,7 +38,7 @@ pub(super) fn misses(experiment: &Experiment, grid: &Grid) -> Table {
 
 pub(super) fn metrics_with_faults(experiment: &Experiment, runs: &[RunStats]) -> Table {
     let mut rows = Vec::new();
-    for grid in Grid::per_metric(experiment, runs).filter(|_| runs.iter().any(|run| run.kind == Kind::OwnFaults)) {
+    for grid in Grid::per_metric(experiment, runs).filter(|_| runs.iter().any(|run| run.kind == Kind::CustomFaults)) {
         for (series, place) in grid.places() {
             let faulted = place.with_faults();
             let mut row = vec![grid.name(series, place), grid.title()];
@@ -59,7 +59,7 @@ pub(super) fn replica_seconds(grid: &Grid) -> Table {
     for (series, place) in grid.places() {
         let mut sums: BTreeMap<(&str, &String), Vec<f64>> = BTreeMap::new();
         for run in place.runs.iter().filter(|run| run.doubts.is_empty()) {
-            let faults = if matches!(run.kind, Kind::Faults | Kind::OwnFaults) { ", with faults" } else { "" };
+            let faults = if matches!(run.kind, Kind::Faults | Kind::CustomFaults) { ", with faults" } else { "" };
             for (service, counts) in run.steps.iter().flat_map(|step| &step.replicas) {
                 // A second without a sample counts like the one before it.
                 let Some(mut last) = counts.iter().flatten().next().copied() else { continue };

@@ -94,6 +94,11 @@ impl Results {
     }
 
     pub(super) fn begin(&mut self, experiment: &Experiment) -> Result<(), ResultsDirError> {
+        // A file from an earlier release is readable by all, and the inputs may contain passwords.
+        if self.end > 0 && !experiment.inputs.is_empty() {
+            let restricted = self.file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(PRIVATE));
+            restricted.map_err(|error| ResultsDirError::io("restrict", &self.path, error))?;
+        }
         self.append(&Line::<_, &Run>::Experiment(experiment))?;
         // Sync the directory so that the new file's entry is durable.
         let dir = self.path.parent().expect("the file has a parent directory");

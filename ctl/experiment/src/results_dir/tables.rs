@@ -167,7 +167,7 @@ fn kind(kind: Kind) -> &'static str {
         Kind::Stages => "stages",
         Kind::Faults => "faults",
         Kind::Own => "own",
-        Kind::OwnFaults => "own_faults",
+        Kind::CustomFaults => "custom_faults",
     }
 }
 

@@ -65,7 +65,10 @@ fn changed_inputs_take_over_a_directory_without_valid_runs() {
     let corrected = experiment(&[("web", &["1", "2"]), ("db", &["1", "2"])]);
     let (mut directory, before) = ResultsDir::open(dir.path(), &corrected).unwrap();
     assert_eq!((before.len(), read(&dir, "runs.csv").lines().count()), (0, 1));
-    assert_eq!(["runs", "stacks", "plots"].map(|it| fs::read_dir(dir.path().join(it)).unwrap().count()), [0, 0, 1]);
+    assert_eq!(
+        ["failed-runs-1", "stacks", "plots"].map(|it| fs::read_dir(dir.path().join(it)).unwrap().count()),
+        [1, 0, 1]
+    );
     let run = Sample::new(1).rates(1, &["1", "2"], 700.0, &[50.0]);
     directory.add(&run).unwrap();
     directory.publish().unwrap();

@@ -162,14 +162,14 @@ fn the_report_says_whether_errors_or_latency_missed_the_limit() {
     let experiment = experiment(&[]);
     let slow = [Sample::new(1).rates(1, &[], 300.0, &[600.0])];
     has(&page(&experiment, &slow), "<td>p99 was ");
-    assert!(!summary(&experiment, &slow).contains("Errors missed"));
+    assert!(!summary(&experiment, &slow).contains("The error rate"));
 
     let mut failing = [Sample::new(1).rates(1, &[], 9000.0, &[600.0])];
     let step = &mut failing[0].steps[0];
     (step.held, step.seconds[0].sent) = (Some(false), 600);
     step.seconds[0].errors.insert("status 404".to_owned(), 60);
     has(&page(&experiment, &failing), "<td>–</td><td>10 % of the requests failed (status 404: 60)</td>");
-    has(&summary(&experiment, &failing), "Errors missed the limit: at 600 requests per second, 10 %");
+    has(&summary(&experiment, &failing), "The error rate exceeded the limit: at 600 requests per second, 10 %");
 
     (failing[0].kind, failing[0].steps[0].seconds[0].sent) = (Kind::Capacity, 60);
     assert!(!failing[0].is_valid());

@@ -92,7 +92,7 @@ fn custom_runs(experiment: &Experiment, with_faults: bool, values: impl Fn(&[f64
         let mut run = Run { cell: planned.cell, ..sample.run(planned.repetition, &[], planned.kind) };
         let mut factor = 0.965 + 0.01 * f64::from(run.repetition);
         let mut counts = vec![Some(2), None, Some(2), Some(2)];
-        if run.kind == Kind::OwnFaults {
+        if run.kind == Kind::CustomFaults {
             let (at, text) = (run.begun + SignedDuration::from_millis(2500), "scale db to 5".to_owned());
             run.events.push(Event { at, text: text.clone() });
             run.faults.push(InjectedFault { at, text, incidents: Vec::new() });

@@ -51,19 +51,19 @@ impl Cells {
         };
         let files = file.spec.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(" and ");
         // Which names are counts is known only once the files are read.
-        let firsts: BTreeMap<_, _> = (file.vary.iter())
+        let first_values: BTreeMap<_, _> = (file.vary.iter())
             .flat_map(|(name, values)| {
                 let names = [name.clone(), count_variable(name, false), count_variable(name, name == NODES)];
                 names.map(|name| (name, values[0].clone()))
             })
             .collect();
-        let first = read(firsts.clone())?;
+        let first = read(first_values.clone())?;
         crate::commands::warn(&first.warnings);
         let is_service = |name: &str| first.stack.services.keys().any(|service| service.as_str() == name);
         // A service or a variable of that name takes precedence, as in earlier releases.
         let is_nodes = |name: &str, values: &[String]| {
             let is_same = |value: &String| {
-                let variables = firsts.clone().into_iter().chain([(NODES.to_owned(), value.clone())]);
+                let variables = first_values.clone().into_iter().chain([(NODES.to_owned(), value.clone())]);
                 read(variables.collect())
                     .is_ok_and(|other| (&other.stack, &other.builds) == (&first.stack, &first.builds))
             };

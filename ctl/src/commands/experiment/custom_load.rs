@@ -25,6 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const SERVICE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Longer, because earlier releases ran `load.image` without a limit.
 const IMAGE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// The replicas ran concurrently if they started within this time, or within a quarter of their run time.
+const START_TOLERANCE: Duration = Duration::from_secs(5);
 
 pub(super) struct CustomLoad<'a> {
     pub(super) client: &'a Client,
@@ -38,6 +40,8 @@ pub(super) struct Replicas {
     tasks: Vec<Task>,
     /// Why the run has failed.
     pub(super) failure: Option<String>,
+    /// The time from the first replica to the last, by this machine's clock.
+    pub(super) spread: Duration,
 }
 
 impl CustomLoad<'_> {
@@ -65,10 +69,11 @@ impl CustomLoad<'_> {
             Mode::Replicated { replicas } => replicas as usize,
             Mode::Global => 1,
         };
-        let begun = Instant::now();
+        let (begun, mut first) = (Instant::now(), None);
         loop {
             let request = wire::ListTasksRequest { filter: Some(filter.clone()), all: false };
             let tasks: Vec<Task> = all(roster_client::tasks(self.client, request).await?.tasks)?;
+            first = first.or(tasks.iter().any(is_done).then(Instant::now));
             let pending = tasks.iter().find(|task| !is_done(task));
             let failure = if let Some(failed) = tasks.iter().find(|task| has_failed(task)) {
                 Some(format!("{}: {}", failed.name(), status(failed)))
@@ -82,13 +87,19 @@ impl CustomLoad<'_> {
                 sleep(POLL_INTERVAL).await;
                 continue;
             };
-            return Ok(Replicas { tasks, failure });
+            return Ok(Replicas { tasks, failure, spread: first.map_or(Duration::ZERO, |at| at.elapsed()) });
         }
     }
 
     /// Saves the replicas' output and files in `directory`, and gives `run` its metrics or the reasons to exclude it.
-    pub(super) async fn record(&self, replicas: Replicas, directory: &Path, run: &mut Run) -> Result<(), Error> {
-        let Replicas { mut tasks, failure } = replicas;
+    pub(super) async fn record(
+        &self,
+        replicas: Replicas,
+        start_spread: Duration,
+        directory: &Path,
+        run: &mut Run,
+    ) -> Result<(), Error> {
+        let Replicas { mut tasks, failure, .. } = replicas;
         recreate(directory).map_err(|error| Error::io(format!("cannot create {}", directory.display()), error))?;
         // The output that explains a failure comes last, where it is shown.
         tasks.sort_by_key(|task| (has_failed(task), !has_succeeded(task), task.slot.clone()));
@@ -112,6 +123,15 @@ impl CustomLoad<'_> {
             if run.doubts.is_empty() {
                 run.doubts.extend(add_metrics(&mut metrics, task, patterns, scanner.values).err());
             }
+        }
+        if start_spread > START_TOLERANCE
+            && metrics.get(SECONDS).is_some_and(|it| start_spread.as_secs_f64() > it / 4.0)
+        {
+            run.doubts.push(format!(
+                "the load's replicas started {} apart, so their metrics cannot be combined: a node had to fetch the \
+                 image, or they do not fit on the nodes together",
+                HumanDuration(start_spread)
+            ));
         }
         if run.doubts.is_empty() {
             run.metrics = metrics;

@@ -3,11 +3,12 @@
 use std::{
     cell::RefCell,
     collections::BTreeSet,
-    future::pending,
     path::Path,
+    pin::pin,
     time::{Duration, Instant},
 };
 
+use futures::{FutureExt, future::FusedFuture};
 use jiff::Timestamp;
 use roster_client::{Client, ConnectOptions, all, apply::Wanted, converge::Goal, lookup};
 use roster_experiment::{Event, Experiment, InjectedFault, Kind, Pace, Planned, Run, Step};
@@ -106,7 +107,7 @@ impl Driver<'_> {
             run.remarks.push(format!("the phases of the recoveries are not known: {error}"));
         }
         // Replicas that started late have done less work, which says nothing about load balancing.
-        if !matches!(planned.kind, Kind::Faults | Kind::OwnFaults | Kind::Stages) {
+        if !matches!(planned.kind, Kind::Faults | Kind::CustomFaults | Kind::Stages) {
             run.remarks.extend(imbalance::remarks(options, name, load_service.as_str()).await?);
         }
         if let Some(remark) = self.unused_nodes(combination).await? {
@@ -172,29 +173,35 @@ impl Driver<'_> {
         self.apply(&loaded.stack).await?;
         let load = CustomLoad { client: &self.client, options: self.connect_options, combination, load };
         let mut replicas = load.until_started(definition.start_timeout.unwrap_or(STACK_TIMEOUT)).await?;
+        let start_spread = replicas.spread;
         if replicas.failure.is_none() {
-            let planned = if run.kind == Kind::OwnFaults { &definition.faults[..] } else { &[] };
+            let planned = if run.kind == Kind::CustomFaults { &definition.faults[..] } else { &[] };
             let (begun, injected) = (Timestamp::now(), RefCell::default());
-            let inject = async {
-                self.injector(loaded.stack.name.as_str()).inject(planned, &injected).await?;
-                pending().await
-            };
+            let injector = self.injector(loaded.stack.name.as_str());
+            let mut inject = pin!(injector.inject(planned, &injected).fuse());
             let work = async {
                 tokio::select! {
                     exited = load.until_exited() => exited,
-                    failed = inject => failed,
+                    Err(error) = &mut inject => Err(error),
                 }
             };
             let (exited, usage, counts) = sampler.during(work).await;
-            (replicas, run.faults) = (exited?, injected.take());
-            if run.faults.len() < planned.len() && replicas.failure.is_none() {
-                run.doubts.push(format!("{load_service} exited before all `faults` were due: let it run longer"));
+            replicas = exited?;
+            let all_begun = injected.borrow().len() == planned.len();
+            match replicas.failure {
+                None if !all_begun => {
+                    run.doubts.push(format!("{load_service} exited before all `faults` were due: let it run longer"))
+                }
+                // An `exec` may still fail.
+                None if !inject.is_terminated() => inject.await?,
+                _ => {}
             }
+            run.faults = injected.take();
             run.remarks.extend(usage.as_ref().err().map(|error| format!("the resource usage is not known: {error}")));
             run.steps.push(Step { begun, usage: usage.unwrap_or_default(), replicas: counts, ..Step::default() });
         }
         progress.now("saving the output");
-        load.record(replicas, &self.directory.join(format!("runs/{}", run.number)), run).await
+        load.record(replicas, start_spread, &self.directory.join(format!("runs/{}", run.number)), run).await
     }
 
     fn injector<'a>(&'a self, stack: &'a str) -> Injector<'a> {

@@ -104,7 +104,10 @@ impl Injector<'_> {
             }
             Fault::Cut { side, other } => self.network_fault(side, other.as_deref(), None).await?,
             Fault::Slow { side, other, shaping } => match links::slowness(shaping) {
-                None => return Ok(()),
+                None => {
+                    record(format!("slow {side}, without effect"));
+                    return Ok(());
+                }
                 slowness => self.network_fault(side, other.as_deref(), slowness).await?,
             },
             Fault::Squeeze { replica: name, nano_cpus } => {

@@ -39,8 +39,7 @@ pub(super) fn tell(experiment: &Experiment, runs: &[Run], report: &Path) -> Resu
         })
     };
     let custom = || runs.iter().filter(|run| run.output.is_some() && !is_repeated(run));
-    let (failed, missed) =
-        (custom().filter(|run| !run.doubts.is_empty()).count(), missed_combinations(experiment, runs));
+    let (failed, missed) = (custom().filter(|run| !run.is_valid()).count(), missed_combinations(experiment, runs));
     if failed > 0 {
         return Err(Error::Missed(format!(
             "{failed} of {} runs failed; the same command repeats them",
