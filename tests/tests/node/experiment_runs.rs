@@ -227,3 +227,31 @@ fn results_of_5a6555ba_are_reported() {
         assert_eq!(now, before, "{name}");
     }
 }
+
+#[test]
+fn a_set_up_job_runs_once_and_a_crashing_worker_is_reported() {
+    let cluster = Cluster::start();
+    let experiment = Experiment::new(&cluster, "results");
+    let spec = "services:
+  fill: {image: roster-hello, command: sh -c 'echo row >> /data/rows; exit CODE', volumes: ['data:/data']}
+  worker:
+    image: roster-hello
+    init: true
+    command: sh -c 'mkdir /data/crashed && exit 7; touch /data/restarted; exec sleep inf'
+    volumes: ['data:/data']
+    depends_on: [bench]
+  bench:
+    image: roster-hello
+    init: true
+    command: sh -c 'until [ -e /data/restarted ]; do sleep 0.1; done; echo tps $$(wc -l < /data/rows)'
+    volumes: ['data:/data']
+    depends_on: {fill: {condition: service_completed_successfully}}
+volumes: {data: {}}
+";
+    cluster.spec(&spec.replace("CODE", "2"));
+    experiment.run(BENCH, 1, &["fill.1", "is Failed", "exited with code 2"]);
+    cluster.spec(&spec.replace("CODE", "0"));
+    experiment.run(BENCH, 0, &["worker.1 exited and restarted"]);
+    assert_eq!(number(&experiment.results.table("runs.csv")[0]["tps"]), 1.0);
+    cluster.down();
+}

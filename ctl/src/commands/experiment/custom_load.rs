@@ -77,6 +77,8 @@ impl CustomLoad<'_> {
             let pending = tasks.iter().find(|task| !is_done(task));
             let failure = if let Some(failed) = tasks.iter().find(|task| has_failed(task)) {
                 Some(format!("{}: {}", failed.name(), status(failed)))
+            } else if let Some(restarted) = tasks.iter().find(|task| task.replaces.is_some()) {
+                Some(format!("{} was restarted", restarted.name()))
             } else if pending.is_none() && tasks.len() >= expected {
                 None
             } else if begun.elapsed() >= timeout {

@@ -19,6 +19,7 @@ use roster_model::{
     spec::StackSpec,
     task::Task,
     time,
+    units::HumanDuration,
 };
 use roster_proto::wire;
 
@@ -96,6 +97,7 @@ impl Driver<'_> {
             doubts: Vec::new(),
             remarks: Vec::new(),
         };
+        let since = roster_client::now();
         let load = async {
             match &definition.load {
                 Load::Http(http) => self.send_requests(&mut run, before, combination, http, progress).await,
@@ -110,7 +112,11 @@ impl Driver<'_> {
         if !matches!(planned.kind, Kind::Faults | Kind::CustomFaults | Kind::Stages) {
             run.remarks.extend(imbalance::remarks(options, name, load_service.as_str()).await?);
         }
-        if let Some(remark) = self.unused_nodes(combination).await? {
+        let filter = Some(lookup::by_stack(Some(name.to_owned())));
+        let tasks: Vec<Task> =
+            all(roster_client::tasks(&self.client, wire::ListTasksRequest { filter, all: true }).await?.tasks)?;
+        let restarts = restarts(&tasks, since).filter(|_| run.faults.is_empty());
+        for remark in restarts.into_iter().chain(self.unused_nodes(combination, tasks)) {
             progress.warn(&remark);
             run.remarks.push(remark);
         }
@@ -209,12 +215,9 @@ impl Driver<'_> {
     }
 
     /// A remark if the stack ran on fewer nodes than its combination says.
-    async fn unused_nodes(&self, combination: &Combination) -> Result<Option<String>, Error> {
+    fn unused_nodes(&self, combination: &Combination, mut tasks: Vec<Task>) -> Option<String> {
         let varied = self.experiment.vary.iter().zip(&combination.cell).find(|(varied, _)| varied.is_nodes);
-        let Some(allowed) = varied.and_then(|(_, count)| count.parse::<usize>().ok()) else { return Ok(None) };
-        let filter = Some(lookup::by_stack(Some(combination.loaded.stack.name.to_string())));
-        let mut tasks: Vec<Task> =
-            all(roster_client::tasks(&self.client, wire::ListTasksRequest { filter, all: true }).await?.tasks)?;
+        let allowed: usize = varied?.1.parse().ok()?;
         // Set-up jobs and the load do not count, unless there is nothing else, as with a batch job.
         let services = &combination.loaded.stack.services;
         let is_measured = |task: &Task| {
@@ -226,11 +229,11 @@ impl Driver<'_> {
         let is_used =
             |node: &&String| tasks.iter().filter_map(|task| task.node.as_ref()).any(|it| it.as_str() == *node);
         let used = self.nodes.services.iter().filter(is_used).count();
-        Ok((used < allowed).then(|| {
+        (used < allowed).then(|| {
             format!(
                 "the stack used only {used} of its {allowed} nodes: check its replicas, shared volumes and constraints"
             )
-        }))
+        })
     }
 
     /// Measures at one level until all faults have ended, plus the recovery time, or until the stages end.
@@ -275,7 +278,8 @@ impl Driver<'_> {
             Err(Error::NotConverged { details, .. }) => {
                 let name = &stack.name;
                 Err(Error::Refused(format!(
-                    "the stack {name} did not come up, and was removed:{details}\nIf it needs more time, set `start_timeout`."
+                    "the stack {name} did not come up, and was removed (`start_timeout` is {}):{details}",
+                    HumanDuration(timeout)
                 )))
             }
             Err(error) => Err(error),
@@ -346,4 +350,11 @@ impl Driver<'_> {
         }
         Ok(events)
     }
+}
+
+/// A remark if replicas have failed under the load. That may be the finding, so it does not exclude the run.
+fn restarts(tasks: &[Task], since: time::Timestamp) -> Option<String> {
+    let restarted = tasks.iter().filter(|task| task.past.last_restart.is_some_and(|at| at >= since));
+    let names = Vec::from_iter(restarted.map(Task::name).collect::<BTreeSet<_>>()).join(", ");
+    (!names.is_empty()).then(|| format!("{names} exited and restarted during the run: see events.json"))
 }

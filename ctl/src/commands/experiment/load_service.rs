@@ -56,10 +56,17 @@ pub(super) fn prepare_custom(stack: &mut StackSpec, load: &OwnLoad) -> Result<Se
     if let Mode::Replicated { replicas: replicas @ 0 } = &mut service.mode {
         *replicas = 1;
     }
-    let (name, dependencies) = (name.clone(), service.depends_on.clone());
-    // The set-up is deployed without the load, and must still be awaited and not be restarted.
-    for (other, spec) in &mut stack.services {
-        spec.job |= dependencies.get(other).is_some_and(|it| it.condition == Condition::Completed);
+    let name = name.clone();
+    let first = without_load(stack, &name);
+    let later = stack.services.iter().filter(|(name, _)| !first.services.contains_key(*name));
+    let awaited = later.flat_map(|(_, spec)| &spec.depends_on).filter(|(_, it)| it.condition == Condition::Completed);
+    let set_up: BTreeSet<ServiceName> = awaited.map(|(name, _)| name.clone()).collect();
+    // They are deployed before the services whose `depends_on` makes them jobs. A retry could load data twice.
+    for (_, job) in stack.services.iter_mut().filter(|(name, _)| set_up.contains(*name)) {
+        job.job = true;
+        if job.restart.condition != RestartCondition::OnFailure {
+            job.restart.condition = RestartCondition::Never;
+        }
     }
     collect::add_volumes(stack, &name, &load.collect)?;
     Ok(name)

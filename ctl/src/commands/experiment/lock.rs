@@ -7,6 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use nix::unistd::{User, getuid};
 use roster_client::{ConnectOptions, Transport};
 use roster_experiment::ResultsDir;
 use roster_model::{id::StackName, time::Timestamp};
@@ -95,7 +96,9 @@ impl Holder {
         let host =
             nix::unistd::gethostname().map_err(|error| Error::io("cannot read the host's name", error.into()))?;
         let user = env::var("SUDO_USER").or_else(|_| env::var("USER"));
-        let user = user.unwrap_or_else(|_| format!("user {}", nix::unistd::getuid()));
+        let user = user.unwrap_or_else(|_| {
+            User::from_uid(getuid()).ok().flatten().map_or_else(|| format!("user {}", getuid()), |it| it.name)
+        });
         let resolved = directory.canonicalize();
         Ok(Self {
             user: format!("{user} on {}", host.display()),
