@@ -54,6 +54,7 @@ pub(super) enum Action {
     Suspend,
     LongBreak,
     Revert,
+    SlowLink,
 }
 
 impl Action {
@@ -67,7 +68,7 @@ impl Action {
         all.extend(NEVER_UP.map(Self::FailedUpdate));
         all.extend([Self::CrashLoop, Self::UnhealthyOnOneNode, Self::DependencyDown, Self::Kill, Self::Scale]);
         all.extend([Self::Drain, Self::MoveVolume, Self::Rename, Self::Prune, Self::Restore, Self::KillWithoutLeader]);
-        all.extend([Self::NewAddress, Self::ClockStep, Self::Suspend, Self::LongBreak, Self::Revert]);
+        all.extend([Self::NewAddress, Self::ClockStep, Self::Suspend, Self::LongBreak, Self::Revert, Self::SlowLink]);
         all
     }
 }
@@ -124,6 +125,11 @@ impl<'a> Soak<'a> {
                 self.verify();
                 // The other actions need clocks that agree with the times of containers and files.
                 self.cluster.set_all_clocks(Offset::ZERO);
+            }
+            Action::SlowLink => {
+                let other = self.rng.pick(&self.cluster.lab.hosts[1..]).name.as_str();
+                retry(self.cluster, &["fault", "slow", "h1", other, "--loss", "20%", "--for", "3s"]);
+                until_listed(self.cluster, "the fault to expire", &["fault", "ls"], <[Value]>::is_empty);
             }
             Action::Revert => self.revert_worker(),
         }

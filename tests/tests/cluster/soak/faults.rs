@@ -13,7 +13,7 @@ use roster_tests::{
 };
 
 use super::{
-    commands::{TIMEOUT, attempt},
+    commands::TIMEOUT,
     observer::{container_pids, in_background},
 };
 use crate::sleepers;
@@ -27,8 +27,6 @@ enum Fault {
     FreezeController,
     Partition(Cut),
     PacketLoss,
-    /// Packet loss on the overlay to this host, injected by Roster itself.
-    SlowLink(String),
     /// Kills the container process with this index, modulo their number on all hosts.
     KillProcess(usize),
 }
@@ -39,7 +37,7 @@ impl Fault {
         let host = rng.pick(&cluster.lab.hosts).name.as_str();
         let controller = *rng.pick(&cluster.lab.controllers().collect::<Vec<_>>());
         let others: Vec<&Host> = cluster.lab.hosts.iter().filter(|other| other.name != host).collect();
-        match rng.roll(10) {
+        match rng.roll(9) {
             0 => (host, Self::PowerCut),
             1 => (host, Self::Kill(Daemon::Agent)),
             2 | 3 => (&controller.name, Self::Kill(Daemon::Controller)),
@@ -47,7 +45,6 @@ impl Fault {
             5 => (host, Self::Partition(Cut::FromAll(host.to_owned()))),
             6 => (host, Self::Partition(Cut::Between(host.to_owned(), rng.pick(&others).name.clone()))),
             7 => (host, Self::PacketLoss),
-            8 => (host, Self::SlowLink(rng.pick(&others).name.clone())),
             _ => (host, Self::KillProcess(rng.roll(1000))),
         }
     }
@@ -61,10 +58,6 @@ impl Fault {
             Self::PacketLoss => {
                 let slowness = Slowness { delay: None, rate: None, loss: Some(20) };
                 cluster.done(cluster.lab.slow(cluster.host(host), &slowness));
-            }
-            // Another fault may prevent this one. It expires by itself.
-            Self::SlowLink(other) => {
-                _ = attempt(cluster, &["fault", "slow", host, other, "--loss", "20%", "--for", "2s"])
             }
             Self::KillProcess(index) => {
                 if let Some(pid) = container_pids(cluster).iter().cycle().nth(*index) {
@@ -80,7 +73,7 @@ impl Fault {
             Self::PowerCut | Self::Kill(_) => cluster.start(host),
             Self::FreezeController => cluster.signal(host, Daemon::Controller, Signal::SIGCONT),
             Self::Partition(_) | Self::PacketLoss => cluster.heal(),
-            Self::SlowLink(_) | Self::KillProcess(_) => {}
+            Self::KillProcess(_) => {}
         }
     }
 }
