@@ -75,10 +75,11 @@ impl Resource {
         }
     }
 
-    fn describe(self, name: &str, value: &str) -> String {
+    fn describe(self, names: &[String], value: &str) -> String {
+        let (name, nodes) = (listed(names), if names.len() > 1 { "nodes" } else { "node" });
         match self {
             Self::CpuLimit => format!("{name} uses {value} of its CPU limit"),
-            Self::NodeCpu => format!("the CPUs of node {name} are {value} busy"),
+            Self::NodeCpu => format!("the CPUs of {nodes} {name} are {value} busy"),
             Self::Throttling => format!("{name} is throttled by its CPU limit in {value} of its CFS periods"),
             Self::Generator => format!("the load generator uses {value} of a CPU"),
             Self::OneCpu => format!("{name} uses {value} of one CPU, which is its limit if it is single-threaded"),
@@ -89,7 +90,7 @@ impl Resource {
             Self::MemoryLimit => format!("{name} uses {value} of its memory limit"),
             Self::NodeMemory => format!("node {name} uses {value} of its memory"),
             Self::SharedNodeCpu => format!(
-                "the CPUs of node {name} are {value} busy, mostly with processes other than the stack's containers there"
+                "the CPUs of {nodes} {name} are {value} busy, mostly with processes other than the stack's containers there"
             ),
         }
     }
@@ -255,10 +256,15 @@ fn list_resources<'a>(cells: impl Iterator<Item = &'a Utilization>) -> Option<St
     }
     let mut ranges: Vec<(&Key, (f64, f64))> = ranges.into_iter().collect();
     ranges.sort_by(|(a, (_, a_most)), (b, (_, b_most))| a.0.cmp(&b.0).then(b_most.total_cmp(a_most)));
-    let clauses = ranges.into_iter().map(|((resource, name), (least, most))| {
+    // Nodes that share a hypervisor are usually busy together, which one clause can say.
+    let groups = ranges.chunk_by(|a, b| a.0.0 == b.0.0 && matches!(a.0.0, Resource::NodeCpu | Resource::SharedNodeCpu));
+    let clauses = groups.map(|group| {
+        let ((resource, _), (_, most)) = group[0];
+        let least = group.iter().map(|(_, (least, _))| *least).fold(most, f64::min);
+        let names: BTreeSet<String> = group.iter().map(|((_, name), _)| name.clone()).collect();
         let (least, most) = (share(least), share(most));
         let range = if least == most { most } else { format!("{} to {most}", least.trim_end_matches(" %")) };
-        resource.describe(name, &range)
+        resource.describe(&Vec::from_iter(names), &range)
     });
     clauses.reduce(|text, clause| format!("{text}; {clause}"))
 }

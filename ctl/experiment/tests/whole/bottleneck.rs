@@ -1,6 +1,6 @@
 //! Which resources a report lists as saturated, ignores, or says were not measured.
 
-use roster_experiment::{Kind, Run, Step, Usage, summary};
+use roster_experiment::{Kind, NodeUsage, Run, Step, Usage, summary};
 
 use crate::{
     report::page,
@@ -75,4 +75,12 @@ fn the_load_service_can_be_the_bottleneck() {
     let page = page(&experiment(&[]), &[run]);
     assert!(page.contains("Under load, the load service bench uses 99 % of its CPU limit."), "{page}");
     assert!(page.contains("Not measured: "), "{page}");
+}
+
+#[test]
+fn busy_nodes_share_one_clause() {
+    let mut loaded = usage(&[("web", 0.1)]);
+    let node = |(name, busy): (&str, f64)| NodeUsage { name: name.to_owned(), busy, own: busy, ..NodeUsage::default() };
+    loaded.nodes = [("vm1", 0.9), ("vm2", 0.96)].map(node).into();
+    assert_summary(&loaded, "the CPUs of nodes vm1 and vm2 are 90 to 96 % busy.");
 }
