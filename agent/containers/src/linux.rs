@@ -359,6 +359,10 @@ impl Runtime for LinuxRuntime {
         let containers = self.containers.clone();
         let mut all = blocking(move || containers.list()).await?;
         let attached = self.network.attached().await.map_err(|error| no_network("list networks", &error))?;
+        // An agent that was killed while it kept a container has left the network behind, so the step must be repeated.
+        for observed in all.iter_mut().filter(|it| it.phase == Phase::Kept && attached.contains(&it.task)) {
+            observed.phase = Phase::Broken;
+        }
         let known: BTreeSet<TaskId> = all.iter().map(|observed| observed.task.clone()).collect();
         // Skip the networks of build steps, which the builder removes itself.
         let alone = attached.into_iter().filter(|task| !known.contains(task) && !super::build_steps::is_step(task));

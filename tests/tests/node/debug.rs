@@ -100,9 +100,13 @@ fn what_failed_last_is_kept_until_the_next_failure_and_goes_with_its_service() {
 
     // The kept container also survives a crash of the agent and of the controller.
     cluster.kill_agent();
+    // As if the agent had been killed before it removed the container's network namespace.
+    let namespace = cluster.path("agent-run").join("netns").join(&directory[0]);
+    fs::create_dir_all(namespace.parent().unwrap()).and_then(|()| fs::write(&namespace, "")).expect("ours");
     cluster.kill_controller();
     cluster.start_controller();
     cluster.start_agent();
+    wait::until("the namespace to be removed", || if namespace.exists() { Err(&namespace) } else { Ok(()) });
     until_kept(&cluster, "/left", "1\nmore\n");
     assert_eq!(cluster.until_running(1)[0]["id"], running, "nothing was restarted");
 
