@@ -269,7 +269,7 @@ impl<'a> Soak<'a> {
         cluster.lab.controllers().for_each(|host| cluster.signal(&host.name, Daemon::Controller, Signal::SIGKILL));
         roster_tests::cluster::signal(replica, Signal::SIGKILL);
         wait::until("the killed process to exit", || if is_alive(replica) { Err(replica) } else { Ok(()) });
-        self.observer.until_serving(self.version, REPLICAS);
+        wait::within(TIMEOUT, "its agent to restart it", || self.observer.check_ports(self.version, REPLICAS));
         cluster.lab.controllers().for_each(|host| cluster.start(&host.name));
     }
 

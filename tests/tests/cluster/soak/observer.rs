@@ -105,7 +105,7 @@ impl<'a> Observer<'a> {
         });
     }
 
-    fn check_ports(&self, version: u32, count: usize) -> Result<(), String> {
+    pub(super) fn check_ports(&self, version: u32, count: usize) -> Result<(), String> {
         let slots = self.serving(version);
         if slots.len() != count {
             return Err(format!("the slots {slots:?} serve version {version}"));
