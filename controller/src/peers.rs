@@ -180,9 +180,9 @@ impl Peers {
         self.0.address_problem.send_replace(problem);
     }
 
-    /// Why the link to the peer currently fails.
-    pub(crate) fn connection_error(&self, peer: PeerId) -> Option<String> {
-        self.0.links().get(&peer)?.error()
+    /// Why the link to the peer currently fails, if it has been down for at least `down_for`.
+    pub(crate) fn connection_error(&self, peer: PeerId, down_for: Duration) -> Option<String> {
+        self.0.links().get(&peer)?.error(down_for)
     }
 
     /// Whether this controller was removed from the cluster, according to another one that refused its certificate for

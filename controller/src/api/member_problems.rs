@@ -1,6 +1,6 @@
 //! Why a controller or a node is refused or unreachable.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use roster_controller_core::state::ClusterState;
 use roster_model::id::{NodeId, PeerId};
@@ -48,7 +48,7 @@ pub(super) fn controller_problem(
     let unreachable = || {
         // Without a leader there are no heartbeats, so only a probe shows that a controller does not respond.
         let is_silent = controller.answers.map_or(has_leader, |answers| !answers);
-        let error = peers.connection_error(id).filter(|_| controller.answers != Some(true));
+        let error = peers.connection_error(id, Duration::ZERO).filter(|_| controller.answers != Some(true));
         let cause = error.or_else(|| is_silent.then(|| format!("it does not respond at {}", controller.address)))?;
         Some(format!("{cause}. Check `systemctl status roster-controller` there, or {RECONNECT_ADVICE}"))
     };

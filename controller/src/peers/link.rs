@@ -56,8 +56,8 @@ pub(super) struct Link {
 #[derive(Default)]
 struct Flow {
     bytes: AtomicUsize,
-    /// A stream is open and accepts messages.
-    open: AtomicBool,
+    /// Since when there has been no stream; `None` while one is open and accepts messages.
+    closed_since: watch::Sender<Option<Instant>>,
     /// A message was dropped since the peer was last reported unreachable.
     dropped: AtomicBool,
     /// Notified when there is a message to send but no open stream.
@@ -69,7 +69,7 @@ struct Flow {
 impl Link {
     pub(super) fn start(shared: Arc<Shared>, peer: PeerId) -> Self {
         let (queue, messages) = mpsc::channel(QUEUED_MESSAGES);
-        let flow = Arc::new(Flow::default());
+        let flow = Arc::new(Flow { closed_since: watch::Sender::new(Some(Instant::now())), ..Flow::default() });
         let stopping = shared.stopping.clone();
         let runtime = shared.runtime.clone();
         let task =
@@ -78,15 +78,16 @@ impl Link {
         Self { queue, flow }
     }
 
-    /// The last error, unless the link has worked or been idle since.
-    pub(super) fn error(&self) -> Option<String> {
+    /// The last error, if there has been no stream for at least `closed_for` and the link is not idle.
+    pub(super) fn error(&self, closed_for: Duration) -> Option<String> {
+        let closed_since = (*self.flow.closed_since.borrow())?;
         let (at, error) = self.flow.error.borrow().clone()?;
-        (at.elapsed() < HEALTHY_AFTER).then_some(error)
+        (closed_since.elapsed() >= closed_for && at.elapsed() < HEALTHY_AFTER).then_some(error)
     }
 
     /// Queues the message, or drops it.
     pub(super) fn offer(&self, message: Bytes) {
-        if !self.flow.open.load(Ordering::Acquire) {
+        if self.flow.closed_since.borrow().is_some() {
             self.flow.wanted.notify_one();
             return;
         }
@@ -118,7 +119,7 @@ impl Task {
             let Some(channel) = self.connect().await else { continue };
             let begun = Instant::now();
             let ended = self.send_messages(channel).await;
-            self.flow.open.store(false, Ordering::Release);
+            self.flow.closed_since.send_replace(Some(Instant::now()));
             self.forget_queued();
             self.report_unreachable();
             if begun.elapsed() > HEALTHY_AFTER {
@@ -177,7 +178,7 @@ impl Task {
         let mut client = RaftClient::new(channel);
         let call = client.messages(ReceiverStream::new(body));
         tokio::pin!(call);
-        self.flow.open.store(true, Ordering::Release);
+        self.flow.closed_since.send_replace(None);
         let mut reported = 0;
         loop {
             let mut frame = tokio::select! {

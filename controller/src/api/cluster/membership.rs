@@ -101,8 +101,8 @@ impl ClusterApi {
         let matched = if own { raft.commit } else { progress.map_or(0, |progress| progress.matched) };
         let now = self.cluster.now().0;
         let last_heard = heard.and_then(|(_, at)| at.duration_since(UNIX_EPOCH).ok());
-        let cannot_connect =
-            !own && self.peers.as_ref().is_some_and(|peers| peers.connection_error(known.id).is_some());
+        let cannot_connect = !own
+            && self.peers.as_ref().is_some_and(|peers| peers.connection_error(known.id, REACHABLE_WITHIN).is_some());
         let mut controller = wire::Controller {
             id: known.id.0,
             name: known.name.to_string(),
