@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use roster_proto::wire::{self, agent_message::Message, dispatch_client::DispatchClient};
+use tokio_stream::StreamExt;
 
 use super::{of, three};
-use crate::harness::{Agent, hello, nodes, within};
+use crate::harness::{hello, nodes, within};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unreachable_controller_is_explained_with_and_without_a_leader() {
@@ -31,7 +32,11 @@ async fn an_unreachable_controller_is_explained_with_and_without_a_leader() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_controller_lists_a_session_that_the_leader_refused() {
     let (members, _) = three().await;
-    drop(Agent::join_by(members[0].channel.clone(), "vm1").await);
+    // Refusals are listed only for nodes that are not Ready, so this agent registers but never sends Settled.
+    let current = wire::AgentMessage { message: Some(Message::Hello(hello("vm1"))) };
+    let messages = tokio_stream::once(current).chain(tokio_stream::pending());
+    let session = DispatchClient::new(members[0].channel.clone()).session(messages).await.expect("a session");
+    session.into_inner().message().await.expect("the node is registered");
     let outdated = wire::AgentMessage { message: Some(Message::Hello(wire::Hello { protocol: 0, ..hello("vm1") })) };
     for asked in &members {
         let refusal = within("the refusal", async {
@@ -44,7 +49,7 @@ async fn every_controller_lists_a_session_that_the_leader_refused() {
                     }
                 }
                 let listed = nodes(&asked.control()).await.ok();
-                if let Some(refusal) = listed.and_then(|listed| listed.connections["vm1"].refusal.clone()) {
+                if let Some(refusal) = listed.and_then(|listed| listed.connections.get("vm1")?.refusal.clone()) {
                     break refusal;
                 }
                 tokio::time::sleep(Duration::from_millis(100)).await;
