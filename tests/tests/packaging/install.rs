@@ -204,6 +204,9 @@ fn every_line_of_the_configuration_file_can_be_used_as_it_stands() {
     for program in ["roster-controller", "roster-agent"] {
         let mut command = Command::new(bin(program));
         command.envs(configured().into_iter().map(|(name, (value, _))| (name, value)));
+        // The daemons record their error in these paths, which by default are those of this host's own daemons.
+        let run = tempfile::tempdir().expect("a directory");
+        command.env("ROSTER_RUN_DIR", run.path()).env("ROSTER_CONTROLLER_SOCKET", run.path().join("controller.sock"));
         // The log filter is checked first after the configuration is parsed, so an invalid one stops the program before
         // it starts anything.
         let output = command.env("ROSTER_LOG", "[").output().expect("it is built");
