@@ -17,7 +17,8 @@ with_one_and_three_controllers!(
     join_repairs_addresses_without_discovery,
 );
 
-/// A daemon that searches sends several queries within this time.
+/// A daemon that searches sends several queries within this time. Tests that expect no query wait this long,
+/// because there is no event to wait for.
 const QUERY_WINDOW: Duration = Duration::from_secs(5);
 
 /// Counts the datagrams that the host sends to the discovery ports, until it is switched off.
