@@ -18,14 +18,15 @@ const AGENT_DATA: &str = "/var/lib/roster/agent";
 pub enum Cluster {
     /// Install Roster on hosts over SSH, join them into a cluster, and check it
     #[command(after_help = "\
-The hosts need Debian or Ubuntu, and a user who may use sudo. rctl uses your ssh with its configuration, checks all \
+The hosts need systemd, Linux 5.12 or newer, and a user who may use sudo. rctl uses your ssh with its configuration, checks all \
 hosts before it changes any, and saves the new cluster as the current context. Run it again to continue after an \
 interruption; a host that is set up already, or belongs to another cluster, is not changed.
 
 Examples:
   rctl cluster up lab@vm1 lab@vm2 lab@vm3 lab@vm4      three controllers, an agent on each host
   rctl cluster up --dry-run lab@vm1 lab@vm2
-  rctl cluster up --name lab --package roster_0.3.0_amd64.deb root@10.0.0.1")]
+  rctl cluster up --name lab --package roster_0.3.0_amd64.deb root@10.0.0.1
+  rctl cluster up --package ~/Downloads/roster lab@vm1  a release: each host gets its artifact")]
     Up(Up),
 
     /// Verify the cluster from end to end, with short-lived containers
@@ -488,17 +489,22 @@ ROSTER_CONFIG). They contain the controllers' addresses; --at overrides those.
 Examples:
   rctl context set lab --from ann.json --use
   rctl context set lab --at 10.0.0.1,10.0.0.2,10.0.0.3
+  rctl context set lab --at ssh://lab@vm1,ssh://lab@vm2     log in to the controllers' hosts
+  rctl context set lab --at ssh://ann@gateway/10.0.0.1      through a jump host
   rctl context set lab --refresh         fetch the current addresses and a new certificate")]
     Set {
         /// The context's name: letters, digits, dots, dashes and underscores
         #[arg(value_parser = context::valid_name, add = ArgValueCompleter::new(complete::contexts))]
         name: String,
-        /// The controllers' addresses, as HOST:PORT or unix:///PATH, separated by commas
+        /// The controllers' addresses, as HOST:PORT, ssh://USER@HOST or unix:///PATH, separated by commas
         #[arg(long, value_name = "ENDPOINT", value_delimiter = ',')]
         at: Vec<String>,
         /// The credentials file from `rctl user add`
         #[arg(long = "from", value_name = "FILE", value_hint = ValueHint::FilePath)]
         from: Option<PathBuf>,
+        /// Have ssh read this file instead of ~/.ssh/config
+        #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+        ssh_config: Option<PathBuf>,
         /// Fetch the controllers' current addresses and a new certificate
         #[arg(long)]
         refresh: bool,

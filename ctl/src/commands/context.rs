@@ -33,7 +33,9 @@ pub(super) async fn run(args: Command, options: ConnectOptions) -> Result<Outcom
             warn(&options.variables, &name);
         }
         Command::Show { name, output } => show(name, &output)?,
-        Command::Set { name, at, from, refresh, select } => set(name, at, from, refresh, select, options).await?,
+        Command::Set { name, at, from, ssh_config, refresh, select } => {
+            set(name, at, from, ssh_config, refresh, select, options).await?;
+        }
         Command::Rm { name } => {
             let mut config = Config::load()?;
             config.forget(&name)?;
@@ -53,6 +55,7 @@ fn view(name: &str, context: &Context, config: &Config) -> Result<ContextView, E
             Some(file) => Some(Config::directory()?.join(file)),
             None => None,
         },
+        ssh_config: context.ssh_config.clone(),
         cluster: None,
         user: None,
         role: None,
@@ -133,6 +136,7 @@ async fn set(
     name: String,
     at: Vec<String>,
     from: Option<PathBuf>,
+    ssh_config: Option<PathBuf>,
     refresh: bool,
     select: bool,
     options: ConnectOptions,
@@ -147,6 +151,9 @@ async fn set(
     for endpoint in &at {
         endpoint.parse::<Endpoint>().map_err(|error| Error::Usage(error.to_string()))?;
     }
+    let find =
+        |file: PathBuf| file.canonicalize().map_err(|it| Error::io(format!("cannot find {}", file.display()), it));
+    let ssh_config = ssh_config.map(find).transpose()?;
     if let Some(from) = from {
         let identity = Identity::read(&from).map_err(|error| Error::Usage(error.to_string()))?;
         let identity = identity.ok_or_else(|| Error::Usage(format!("there is no file {}", from.display())))?;
@@ -156,6 +163,7 @@ async fn set(
     if !at.is_empty() {
         context.endpoints = at;
     }
+    context.ssh_config = ssh_config.or(context.ssh_config.take());
     if select {
         config.current = Some(name.clone());
     }
@@ -172,12 +180,17 @@ async fn set(
 async fn refresh(name: &str, options: ConnectOptions) -> Result<(), Error> {
     let options =
         ConnectOptions { context: Some(name.to_owned()), endpoints: Vec::new(), credentials: None, ..options };
-    let status = cluster::status(&mut roster_client::cluster(&options).await?).await?;
+    let transport = roster_client::connected(&options).await?;
+    let status = cluster::status(&mut roster_client::cluster_over(transport.clone())).await?;
     let addresses: Vec<String> = status.controllers.into_iter().map(|controller| controller.address).collect();
     let mut config = Config::load()?;
     if let Some(mut identity) = options.identity()? {
         let tls = roster_tls::client_config(&identity).map_err(|error| Error::Usage(error.to_string()))?;
-        let channel = roster_tls::connect(&addresses, tls).await.map_err(|error| Error::Refused(error.to_string()))?;
+        // The controllers' own addresses may be unreachable from here.
+        let channel = match transport.authenticated_channel().await {
+            Some(channel) => channel,
+            None => roster_tls::connect(&addresses, tls).await.map_err(|error| Error::Refused(error.to_string()))?,
+        };
         identity = roster_tls::renew(channel, &identity).await.map_err(|error| Error::Refused(error.to_string()))?;
         identity.controllers.clone_from(&addresses);
         config.keep(name, &identity)?;

@@ -38,6 +38,9 @@ pub struct Context {
     /// The credentials file, relative to the directory of the configuration unless it is absolute.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials: Option<PathBuf>,
+    /// What ssh reads instead of `~/.ssh/config` for the `ssh://` endpoints.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ssh_config: Option<PathBuf>,
 }
 
 impl Config {
@@ -163,7 +166,8 @@ mod tests {
     fn what_is_written_reads_back() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("roster/config.yaml");
-        let context = Context { endpoints: vec!["10.0.0.1:7640".to_owned()], credentials: Some("lab.json".into()) };
+        let endpoints = vec!["10.0.0.1:7640".to_owned(), "ssh://lab@vm1".to_owned()];
+        let context = Context { endpoints, credentials: Some("lab.json".into()), ssh_config: Some("/ssh".into()) };
         let config = Config { current: Some("lab".to_owned()), contexts: [("lab".to_owned(), context)].into() };
         write_private(&path, serde_saphyr::to_string(&config).unwrap().as_bytes()).unwrap();
         assert_eq!(Config::read(&path).unwrap(), config);

@@ -1,15 +1,21 @@
 //! The address of a controller, and how to connect to it.
 
-use std::{error::Error as _, fmt, io, path::Path, str::FromStr, sync::Arc, time::Duration};
+use std::{error::Error as _, fmt, io, path::Path, str::FromStr, time::Duration};
 
 use roster_util::error::chain;
-use rustls::ClientConfig;
 use tonic::transport::{self, Channel};
 
+use crate::{Target, ssh::Login};
+
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// If an endpoint has not connected after this long, the next one is tried in parallel.
+const STAGGER: Duration = Duration::from_millis(200);
+/// The same for an SSH login, which takes longer.
+const SSH_STAGGER: Duration = Duration::from_secs(2);
 
 /// The controllers' default port.
 const PORT: u16 = 7640;
+const LOOPBACK: &str = "127.0.0.1";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Endpoint {
@@ -19,12 +25,16 @@ pub enum Endpoint {
     Plain(String),
     /// HOST:PORT, with mutual TLS.
     Tls(String),
+    /// The same through SSH: `ssh://[USER@]HOST[:PORT]/ADDRESS`. The default address is that host's own controller.
+    Ssh { login: String, address: String },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidEndpoint {
     #[error("endpoint {0:?} is not valid: write HOST:PORT, or unix:///PATH for a controller on this host")]
     Unreadable(String),
+    #[error("endpoint {0:?} is not valid: write ssh://[USER@]HOST[:PORT], and for a jump host add /CONTROLLER[:PORT]")]
+    Ssh(String),
     #[error(
         "endpoint {0:?} would go over the network without encryption: write HOST:PORT, and use a context that has \
          credentials (`rctl context ls`)"
@@ -40,6 +50,16 @@ impl FromStr for Endpoint {
         if let Some(path) = text.strip_prefix("unix:") {
             let path = path.strip_prefix("//").unwrap_or(path);
             return if path.starts_with('/') { Ok(Self::Unix(path.to_owned())) } else { Err(unreadable()) };
+        }
+        if let Some(route) = text.strip_prefix("ssh://") {
+            let (login, address) = route.split_once('/').unwrap_or((route, ""));
+            let address = host_and_port(if address.is_empty() { LOOPBACK } else { address });
+            let is_plain = |c: char| !c.is_whitespace() && !c.is_control();
+            return match address.filter(|_| !login.is_empty() && !login.starts_with('-') && login.chars().all(is_plain))
+            {
+                Some((host, port)) => Ok(Self::Ssh { login: login.to_owned(), address: format!("{host}:{port}") }),
+                None => Err(InvalidEndpoint::Ssh(text.to_owned())),
+            };
         }
         if let Some(address) = text.strip_prefix("http://") {
             let (host, port) = host_and_port(address.trim_end_matches('/')).ok_or_else(unreadable)?;
@@ -74,6 +94,8 @@ impl fmt::Display for Endpoint {
             Self::Unix(path) => write!(f, "unix://{path}"),
             Self::Plain(address) => write!(f, "http://{address}"),
             Self::Tls(address) => f.write_str(address),
+            Self::Ssh { login, address } if *address == format!("{LOOPBACK}:{PORT}") => write!(f, "ssh://{login}"),
+            Self::Ssh { login, address } => write!(f, "ssh://{login}/{address}"),
         }
     }
 }
@@ -90,14 +112,22 @@ pub(super) struct Failure {
 }
 
 impl Endpoint {
-    pub(super) async fn dial(self, tls: Option<Arc<ClientConfig>>) -> Result<Channel, Failure> {
+    pub(super) async fn dial(self, target: &Target) -> Result<Channel, Failure> {
         let fail = |reason: String| Failure { endpoint: self.clone(), not_root: false, passes: false, reason };
-        match (&self, tls) {
+        match (&self, target.tls.clone()) {
             (Self::Tls(address), Some(tls)) => {
                 let connected = roster_tls::connect(std::slice::from_ref(address), tls).await;
                 connected.map_err(|error| Failure { passes: error.passes(), ..fail(chain(&error)) })
             }
-            (Self::Tls(_), None) => Err(fail("there are no credentials for this endpoint".to_owned())),
+            // No failure counts as transient, because repeated failed logins get a client banned.
+            (Self::Ssh { login, address }, Some(tls)) => {
+                let login = Login::new(&ssh_destination(login), target.ssh_config.as_deref()).await;
+                let connected = async { login?.tunnel(address, tls).await };
+                connected.await.map_err(|error| fail(error.to_string()))
+            }
+            (Self::Tls(_) | Self::Ssh { .. }, None) => {
+                Err(fail("there are no credentials for this endpoint".to_owned()))
+            }
             (Self::Unix(_) | Self::Plain(_), _) => transport::Endpoint::from_shared(self.to_string())
                 .map_err(|error| fail(chain(&error)))?
                 .connect_timeout(CONNECT_TIMEOUT)
@@ -111,17 +141,34 @@ impl Endpoint {
     }
 }
 
+/// ssh reads a port only in a URI, and an IPv6 address without brackets only outside one.
+fn ssh_destination(login: &str) -> String {
+    let is_uri = login.matches(':').count() == 1 || login.contains('[');
+    if is_uri { format!("ssh://{login}") } else { login.to_owned() }
+}
+
 impl Endpoint {
+    /// The controller on the host that ssh calls `destination`.
+    pub fn on_ssh_host(destination: &str, port: u16) -> Self {
+        let login = destination.strip_prefix("ssh://").unwrap_or(destination).to_owned();
+        Self::Ssh { login, address: format!("{LOOPBACK}:{port}") }
+    }
+
+    /// How long a connection attempt runs alone, before the next endpoint is tried too.
+    pub(super) fn stagger(&self) -> Duration {
+        if matches!(self, Self::Ssh { .. }) { SSH_STAGGER } else { STAGGER }
+    }
+
     /// Whether the endpoint uses mutual authentication.
     pub fn is_authenticated(&self) -> bool {
-        matches!(self, Self::Tls(_))
+        matches!(self, Self::Tls(_) | Self::Ssh { .. })
     }
 
     /// The socket's directory is created when a controller or agent first starts, so without it none was ever set up.
     fn may_be_installed(&self) -> bool {
         match self {
             Self::Unix(path) => Path::new(path).parent().is_some_and(Path::is_dir),
-            Self::Plain(_) | Self::Tls(_) => true,
+            Self::Plain(_) | Self::Tls(_) | Self::Ssh { .. } => true,
         }
     }
 }
@@ -146,4 +193,27 @@ fn innermost(error: &transport::Error) -> String {
         next = source.source();
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ssh_endpoints_keep_the_login_and_the_address_apart() {
+        for (text, destination, controller) in [
+            ("ssh://vm1", "vm1", "127.0.0.1:7640"),
+            ("ssh://lab@vm1:2222", "ssh://lab@vm1:2222", "127.0.0.1:7640"),
+            ("ssh://lab@fd00::1/127.0.0.1:7000", "lab@fd00::1", "127.0.0.1:7000"),
+            ("ssh://ann@gateway/10.0.0.1:7640", "ann@gateway", "10.0.0.1:7640"),
+        ] {
+            let endpoint: Endpoint = text.parse().unwrap();
+            assert_eq!(endpoint.to_string(), text);
+            let Endpoint::Ssh { login, address } = endpoint else { panic!("{text}") };
+            assert_eq!((ssh_destination(&login).as_str(), address.as_str()), (destination, controller));
+        }
+        for text in ["ssh://", "ssh://-oProxyCommand=x", "ssh://a b", "ssh://vm1/-x y", "ssh://vm1/a:b"] {
+            assert_eq!(text.parse::<Endpoint>(), Err(InvalidEndpoint::Ssh(text.to_owned())));
+        }
+    }
 }

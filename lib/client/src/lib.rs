@@ -2,6 +2,7 @@
 //!
 //! * [`ConnectOptions`] and the stored [`context`]s select the controllers and the credentials.
 //! * The generated gRPC clients run over a [`Transport`], which fails over to any controller that responds.
+//!   An [`Endpoint`] can lead through [`ssh`].
 //! * [`lookup`] turns a name that a user typed into a filter.
 //! * [`logs`] follows logs across reconnections, and [`live`](mod@live) opens a session in a container.
 //! * [`apply`] plans and applies a stack, and [`converge`] waits until the cluster matches it.
@@ -21,6 +22,7 @@ pub mod logs;
 pub mod lookup;
 mod notice;
 pub mod reconnect;
+pub mod ssh;
 mod target;
 mod transport;
 

@@ -50,6 +50,7 @@ pub struct Variables {
 pub struct Target {
     pub endpoints: Vec<Endpoint>,
     pub tls: Option<Arc<ClientConfig>>,
+    pub ssh_config: Option<PathBuf>,
     pub stale: bool,
     pub request_timeout: Duration,
     pub on_notice: Option<fn(Notice)>,
@@ -107,7 +108,7 @@ impl ConnectOptions {
         let Variables { endpoints, context, credentials } = &self.variables;
         let in_use = context.as_ref().or(config.current.as_ref()).filter(|name| *name != LOCAL);
         let known = |name: Option<&String>| match name.map(String::as_str) {
-            Some(LOCAL) => Ok(Context { endpoints: vec![LOCAL_ENDPOINT.to_owned()], credentials: None }),
+            Some(LOCAL) => Ok(Context { endpoints: vec![LOCAL_ENDPOINT.to_owned()], ..Context::default() }),
             Some(name) => config.resolved(name),
             None => Ok(Context::default()),
         };
@@ -165,7 +166,10 @@ impl ConnectOptions {
 
     /// Resolves `choice` to endpoints and a TLS configuration.
     pub fn target(&self) -> Result<Target, Error> {
-        let Choice { mut endpoints, listed_in, credentials, context, warning } = self.choice(&Config::load()?)?;
+        let config = Config::load()?;
+        let Choice { mut endpoints, listed_in, credentials, context, warning } = self.choice(&config)?;
+        let named = context.as_ref().or(self.context.as_ref());
+        let ssh_config = named.and_then(|name| config.contexts.get(name)?.ssh_config.clone());
         if let (true, Some(file)) = (endpoints.is_empty(), listed_in) {
             endpoints = parsed(&read(&file)?.controllers)?;
         }
@@ -174,7 +178,7 @@ impl ConnectOptions {
         }
         let asked = endpoints.iter().any(Endpoint::is_authenticated);
         let identity = credentials.filter(|_| asked).map(|file| identity(&file)).transpose()?;
-        Ok(Target { context: context.filter(|_| asked), warning, ..self.target_at(endpoints, identity)? })
+        Ok(Target { context: context.filter(|_| asked), warning, ssh_config, ..self.target_at(endpoints, identity)? })
     }
 
     /// This host's controller, regardless of the current context.
@@ -210,6 +214,7 @@ impl ConnectOptions {
         Ok(Target {
             endpoints,
             tls,
+            ssh_config: None,
             stale: self.stale,
             request_timeout: self.request_timeout,
             on_notice: self.on_notice,

@@ -40,8 +40,6 @@ use tower::ServiceExt;
 use super::{Endpoint, Notice, Target, clock, endpoint::Failure};
 use crate::Error;
 
-/// If an endpoint has not connected after this long, the next one is tried in parallel.
-const STAGGER: Duration = Duration::from_millis(200);
 /// The initial and the maximum backoff between attempts.
 const BACKOFF: std::ops::RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_secs(1);
 /// After this long without a connection, tell the user what rctl is waiting for.
@@ -110,6 +108,12 @@ impl Transport {
             pause = (pause * 2).min(*BACKOFF.end());
         }
     }
+
+    /// The open connection, if it presents the credentials.
+    pub async fn authenticated_channel(&self) -> Option<Channel> {
+        let open = self.0.connection.lock().await.open.clone()?;
+        open.endpoint.is_authenticated().then_some(open.channel)
+    }
 }
 
 fn connect_error(failures: &[Failure]) -> Error {
@@ -168,13 +172,15 @@ impl Shared {
         let mut waiting = order.filter(|index| !useless.contains(index)).collect::<Vec<_>>().into_iter();
         let mut tried = FuturesUnordered::new();
         let mut failures = Vec::new();
+        let mut stagger = Duration::ZERO;
         loop {
             if let Some(index) = waiting.next() {
-                let dialled = endpoints[index].clone().dial(self.target.tls.clone());
+                stagger = endpoints[index].stagger();
+                let dialled = endpoints[index].clone().dial(&self.target);
                 tried.push(async move { (index, dialled.await) });
             }
             let more = waiting.len() > 0;
-            let turn = async { if more { sleep(STAGGER).await } else { std::future::pending().await } };
+            let turn = async { if more { sleep(stagger).await } else { std::future::pending().await } };
             tokio::select! {
                 ended = tried.next() => match ended {
                     Some((index, Ok(channel))) => return Ok((index, channel)),

@@ -13,7 +13,11 @@ use rustls::{
     ClientConfig,
     pki_types::{ServerName, UnixTime},
 };
-use tokio::{net::TcpStream, task::JoinSet};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::{TcpStream, UnixStream},
+    task::JoinSet,
+};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tonic::transport::{Channel, Endpoint, Uri};
 
@@ -109,6 +113,23 @@ pub async fn connect_to(
             }
         }
     });
+    endpoint().connect_with_connector(connector).await.map_err(ConnectError::Channel)
+}
+
+/// Like [`connect`], over a `stream` that already leads to the controller at `address`. The channel cannot reconnect.
+pub async fn connect_over(
+    address: &str,
+    stream: UnixStream,
+    config: Arc<ClientConfig>,
+) -> Result<Channel, ConnectError> {
+    let mut stream = Some(TokioIo::new(handshake(address, stream, config).await?));
+    let connector = tower::service_fn(move |_: Uri| {
+        std::future::ready(stream.take().ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected)))
+    });
+    endpoint().connect_with_connector(connector).await.map_err(ConnectError::Channel)
+}
+
+fn endpoint() -> Endpoint {
     // https only sets the scheme in requests; the connector does the TLS.
     Endpoint::from_static("https://controller.roster")
         .initial_stream_window_size(STREAM_WINDOW)
@@ -116,9 +137,6 @@ pub async fn connect_to(
         .http2_keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_INTERVAL)
         .keep_alive_while_idle(true)
-        .connect_with_connector(connector)
-        .await
-        .map_err(ConnectError::Channel)
 }
 
 async fn dial_named(
@@ -165,20 +183,27 @@ pub async fn dial(addresses: &[String], config: Arc<ClientConfig>) -> Result<Tls
 }
 
 async fn dial_one(address: String, config: Arc<ClientConfig>) -> Result<TlsStream<TcpStream>, ConnectError> {
-    let handshake = async {
+    let connect = async {
         if address.rsplit_once(':').is_none_or(|(host, port)| host.is_empty() || port.parse::<u16>().is_err()) {
             return Err(ConnectError::Address(address.clone()));
         }
         let tcp = TcpStream::connect(&address).await.and_then(|stream| tune(&stream).map(|()| stream));
         let tcp = tcp.map_err(|source| ConnectError::Tcp { address: address.clone(), source })?;
-        let name = ServerName::try_from(SERVER_NAME).expect("a constant that is a DNS name");
-        let tls = TlsConnector::from(config).connect(name, tcp).await;
-        tls.map_err(|source| explain(address.clone(), source))
+        handshake(&address, tcp, config).await
     };
-    match tokio::time::timeout(CONNECT_TIMEOUT, handshake).await {
+    match tokio::time::timeout(CONNECT_TIMEOUT, connect).await {
         Ok(done) => done,
         Err(_) => Err(ConnectError::Silent { address }),
     }
+}
+
+async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
+    address: &str,
+    stream: S,
+    config: Arc<ClientConfig>,
+) -> Result<TlsStream<S>, ConnectError> {
+    let name = ServerName::try_from(SERVER_NAME).expect("a constant that is a DNS name");
+    TlsConnector::from(config).connect(name, stream).await.map_err(|source| explain(address.to_owned(), source))
 }
 
 /// Translates a certificate error from rustls into a message for users.
@@ -222,10 +247,18 @@ fn outside_validity(problem: &str, limit: UnixTime, now: UnixTime) -> String {
 pub fn tune(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let seconds = u32::try_from(KEEPALIVE_INTERVAL.as_secs()).unwrap_or(1);
-    let timeout = u32::try_from(USER_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
     setsockopt(stream, sockopt::KeepAlive, &true)?;
-    setsockopt(stream, sockopt::TcpKeepIdle, &seconds)?;
     setsockopt(stream, sockopt::TcpKeepInterval, &seconds)?;
-    setsockopt(stream, sockopt::TcpUserTimeout, &timeout)?;
+    #[cfg(target_os = "linux")]
+    {
+        setsockopt(stream, sockopt::TcpKeepIdle, &seconds)?;
+        setsockopt(stream, sockopt::TcpUserTimeout, &u32::try_from(USER_TIMEOUT.as_millis()).unwrap_or(u32::MAX))?;
+    }
+    // Without a user timeout, keepalives cover an idle connection, and HTTP/2 pings one with unacknowledged data.
+    #[cfg(target_os = "macos")]
+    {
+        setsockopt(stream, sockopt::TcpKeepAlive, &seconds)?;
+        setsockopt(stream, sockopt::TcpKeepCount, &u32::try_from(USER_TIMEOUT.as_secs()).unwrap_or(u32::MAX))?;
+    }
     Ok(())
 }

@@ -37,6 +37,7 @@ mod secrets;
 mod sent_files;
 mod slow_disk;
 mod soak;
+mod ssh_route;
 mod stand_in_images;
 mod troubleshooting;
 mod ui;

@@ -6,6 +6,7 @@ fn config(in_use: Option<&str>) -> Config {
     let context = |endpoints: &[&str], credentials: Option<&str>| Context {
         endpoints: endpoints.iter().map(ToString::to_string).collect(),
         credentials: credentials.map(PathBuf::from),
+        ssh_config: None,
     };
     Config {
         current: in_use.map(str::to_owned),
