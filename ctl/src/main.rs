@@ -64,9 +64,11 @@ fn main() -> ExitCode {
 extern "C" fn on_broken_pipe(_signal: std::ffi::c_int) {
     // SAFETY: rctl never closes its standard output and error.
     let streams = [1, 2].map(|number| unsafe { BorrowedFd::borrow_raw(number) });
-    let mut streams = streams.map(|stream| PollFd::new(stream, PollFlags::empty()));
+    let mut streams = streams.map(|stream| PollFd::new(stream, PollFlags::POLLOUT));
     let looked = poll(&mut streams, PollTimeout::ZERO);
-    let is_gone = |stream: &PollFd<'_>| stream.revents().is_some_and(|found| found.contains(PollFlags::POLLERR));
+    // Linux reports a pipe without a reader as an error. macOS reports a hangup, and only if an event is requested.
+    let closed = PollFlags::POLLERR | PollFlags::POLLHUP;
+    let is_gone = |stream: &PollFd<'_>| stream.revents().is_some_and(|found| found.intersects(closed));
     if looked.is_ok() && streams.iter().any(is_gone) {
         terminal::restore();
         // SAFETY: only the default disposition is restored.

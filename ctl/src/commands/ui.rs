@@ -14,6 +14,8 @@ use crate::{
 };
 
 const DEFAULT_PORT: u16 = 7680;
+/// Opens an address in the default browser.
+const OPENER: &str = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
 
 pub(super) async fn run(args: Ui, options: &ConnectOptions) -> Result<Outcome, Error> {
     if let Some(directory) = &args.experiments {
@@ -73,7 +75,7 @@ fn ssh_command(port: u16) -> Option<String> {
 
 async fn open(address: String) {
     let program = env::var("BROWSER").ok().filter(|program| !program.is_empty());
-    let mut command = Command::new(program.as_deref().unwrap_or("xdg-open"));
+    let mut command = Command::new(program.as_deref().unwrap_or(OPENER));
     // Its own process group, so that Ctrl-C does not close the browser.
     command.arg(address).process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     if !command.status().await.is_ok_and(|status| status.success()) {
