@@ -2,6 +2,28 @@
 # What the scripts here and tests/run share: finding Rust, building, and installing what is missing. Sourced; the caller
 # has `die` and stands in the checkout.
 
+# shellcheck disable=SC2034
+PROGRAMS=(roster-controller roster-agent roster-shim roster-probe roster-runtime rctl roster-load)
+
+workspace_version() { sed -n '/^\[workspace.package\]/,/^$/s/^version = "\(.*\)"/\1/p' "$1"; }
+
+# is_at_least VERSION MINIMUM
+is_at_least() { [ "$(printf '%s\n' "$1" "$2" | sort -V | head -n 1)" = "$2" ]; }
+
+# Debian's name for the CPU that a program is for.
+elf_architecture() {
+    case $(LC_ALL=C readelf --file-header "$1") in
+        *X86-64*) echo amd64 ;;
+        *AArch64*) echo arm64 ;;
+        *) dpkg --print-architecture ;;
+    esac
+}
+
+# The oldest glibc with which all of the programs start, or nothing if they are static.
+needed_glibc() {
+    LC_ALL=C readelf --version-info "$@" | sed -n 's/.*Name: GLIBC_\([0-9.]*\) .*/\1/p' | sort -V | tail -n 1
+}
+
 # The one who called sudo, unless that was root.
 caller() { [ "$(id -u)" -eq 0 ] && [ "${SUDO_USER:-root}" != root ] && printf '%s' "$SUDO_USER"; }
 
@@ -26,22 +48,46 @@ give_back() {
     [ ! -e "$1" ] || [ -z "$(find "$1" -user root -print -quit)" ] || chown -R "$user": "$1"
 }
 
-# cargo with these words, as the caller where the checkout is theirs.
+# cargo, or the wrapper in $cargo, with these words, as the caller where the checkout is theirs.
 cargo_as_caller() {
     local user
     find_rust
     if user=$(caller) && [ "$(stat -c %U .)" = "$user" ]; then
         give_back target
-        runuser -u "$user" -- env HOME="$(home_of "$user")" cargo "$@"
+        runuser -u "$user" -- env HOME="$(home_of "$user")" "${cargo:-cargo}" "$@"
     else
-        cargo "$@"
+        "${cargo:-cargo}" "$@"
     fi
+}
+
+# MiB that new processes can use, with swap, and within the limit of a container that this runs in.
+available_memory() {
+    local limit
+    limit=$(cat /sys/fs/cgroup/memory.max 2> /dev/null) || limit=max
+    awk -v limit="$limit" '/^(MemAvailable|SwapFree):/ { free += $2 * 1024 }
+        END { printf "%d\n", (limit != "max" && limit < free ? limit : free) / 1048576 }' /proc/meminfo
+}
+
+# limit_jobs PROFILE: runs no more compilers at once than fit into memory, unless the user has chosen a number.
+limit_jobs() {
+    local needed=1400 available jobs
+    [ "$1" != release ] || needed=2300
+    [ -z "${CARGO_BUILD_JOBS:-}" ] && [ -r /proc/meminfo ] || return 0
+    available=$(available_memory) jobs=$((available / needed))
+    if [ "$jobs" -eq 0 ]; then
+        # After a complete build there is usually nothing to compile.
+        [ -e "target/$1/rctl" ] || die "the build needs $needed MiB of memory, but $available MiB are available:" \
+            "install a release instead (docs/installing.md), add swap, or try anyway with CARGO_BUILD_JOBS=1"
+        jobs=1
+    fi
+    [ "$jobs" -ge "$(nproc)" ] || export CARGO_BUILD_JOBS=$jobs
 }
 
 # cargo build with these words. On a terminal, one line shows the progress instead of a line for each crate; elsewhere
 # only warnings and errors are printed.
 build_with_progress() {
     local line count=0 began=$SECONDS
+    [[ ! $* =~ --profile\ ([^ ]+) ]] || limit_jobs "${BASH_REMATCH[1]}"
     CARGO_TERM_COLOR=never cargo_as_caller build "$@" 2>&1 | {
         while IFS= read -r line; do
             [ ! -t 2 ] || printf '\r\033[K' >&2

@@ -1,13 +1,26 @@
 #cloud-config
-# A VM with this user data installs Roster at its first boot, and its agent joins the cluster. Replace TOKEN with the
-# output of `rctl token create --role agent --quiet`, and URL with a place from which the VM can download the package.
+# A Debian or Ubuntu VM with this user data installs Roster at its first boot, and its agent joins the cluster. Replace
+# TOKEN with the output of `rctl token create --role agent --quiet`, and URL with that of a release's directory.
 package_update: true
 packages: [curl, nftables]
 write_files:
   - path: /etc/roster/join-token
     permissions: "0600"
     content: TOKEN
-runcmd:
-  - curl --fail --location --retry 5 --output /var/tmp/roster.deb URL
-  - apt-get install --yes /var/tmp/roster.deb
-  - rm /var/tmp/roster.deb
+  - path: /var/lib/cloud/scripts/per-instance/install-roster
+    permissions: "0755"
+    content: |
+      #!/bin/sh -e
+      release=URL
+      directory=$(mktemp -d) && cd "$directory"
+      trap 'rm -r "$directory"' EXIT
+      curl --fail --location --retry 5 --remote-name "$release/SHA256SUMS"
+      package=$(grep -o -m 1 "roster_.*_$(dpkg --print-architecture).deb" SHA256SUMS)
+      curl --fail --location --retry 5 --remote-name "$release/$package"
+      sha256sum --check --ignore-missing SHA256SUMS
+      # Automatic updates may hold apt's locks at this time.
+      for _ in $(seq 60); do
+          apt-get install --yes "./$package" && exit
+          sleep 10
+      done
+      exit 1

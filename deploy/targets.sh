@@ -1,0 +1,66 @@
+# shellcheck shell=bash disable=SC2034
+# The platforms of a release, and the toolchains that build for them. Sourced after common.sh, in the checkout.
+
+declare -A TRIPLES=(
+    [linux-amd64]=x86_64-unknown-linux-gnu
+    [linux-arm64]=aarch64-unknown-linux-gnu
+    [macos-amd64]=x86_64-apple-darwin
+    [macos-arm64]=aarch64-apple-darwin
+)
+# conda-forge has the standard library of all targets in this version.
+CONDA_RUST=1.94.0
+ZIG_PACKAGES=(cargo-zigbuild==0.24.1 ziglang==0.17.1)
+
+# use_target TARGET: installs what is missing, and sets up the environment, so call it in a subshell. Sets $triple, and
+# $cargo to the command whose `build` and `check` work for the target.
+use_target() {
+    triple=${TRIPLES[$1]} cargo=cargo
+    find_rust
+    need_compiler
+    case $1 in
+        "linux-$(dpkg --print-architecture)") install_missing ;;
+        linux-*) use_cross_gcc "${1#linux-}" ;;
+        macos-*) use_zig ;;
+    esac
+    use_standard_library
+}
+
+# Debian's gcc, because zig cannot link the static programs. The emulator runs the new programs for their manual pages.
+use_cross_gcc() {
+    local cpu=${triple%%-*} name=${triple//-/_}
+    need "$cpu-linux-gnu-gcc" "gcc-${cpu/_/-}-linux-gnu"
+    [ -e "/usr/$cpu-linux-gnu/lib/libc.a" ] || missing+=("libc6-dev-$1-cross")
+    need "qemu-$cpu-static" qemu-user-static
+    install_missing
+    export "CARGO_TARGET_${name^^}_LINKER=$cpu-linux-gnu-gcc" "CC_$name=$cpu-linux-gnu-gcc"
+    export ROSTER_EMULATOR=qemu-$cpu-static QEMU_LD_PREFIX=/usr/$cpu-linux-gnu STRIP=$cpu-linux-gnu-strip
+}
+
+# zig compiles and links for macOS without Apple's SDK.
+use_zig() {
+    local directory=$PWD/target/tools/zig
+    python3 -c 'import ensurepip' 2> /dev/null || missing+=(python3-venv)
+    install_missing
+    if [ ! -x "$directory/bin/cargo-zigbuild" ]; then
+        echo "Installing zig into target/tools"
+        python3 -m venv "$directory" || die "cannot create a Python environment in $directory"
+        "$directory/bin/pip" install --quiet "${ZIG_PACKAGES[@]}" || die "pip cannot install ${ZIG_PACKAGES[*]}"
+    fi
+    PATH=$directory/bin:$PATH cargo=cargo-zigbuild
+}
+
+# A Rust from conda-forge leaves the user's own toolchain unchanged, and works where that is not from rustup.
+use_standard_library() {
+    local directory=$PWD/target/tools/rust packages=("${TRIPLES[@]/#/rust-std-}")
+    [ ! -d "$(rustc --print target-libdir --target "$triple")" ] || return 0
+    if command -v micromamba > /dev/null; then
+        if [ ! -d "$directory/lib/rustlib/$triple" ]; then
+            echo "Installing Rust $CONDA_RUST from conda-forge into target/tools"
+            micromamba create -q -y -p "$directory" -c conda-forge "rust=$CONDA_RUST" "${packages[@]/%/=$CONDA_RUST}" \
+                > /dev/null || die "micromamba cannot install Rust $CONDA_RUST"
+        fi
+        PATH=$directory/bin:$PATH
+    else
+        rustup target add "$triple" || die "Rust's standard library for $triple is missing: install rustup or micromamba"
+    fi
+}
