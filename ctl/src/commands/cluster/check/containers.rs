@@ -213,9 +213,10 @@ impl Prober<'_> {
     fn diagnosis(&self, check: Check, host: Host<'_>) -> (String, String) {
         let (name, description) = (host.name(), &host.node.description);
         let allow = |port: u32, protocol: &str| {
+            let ufw = on(name, &format!("ufw allow {port}/{protocol}"));
             format!(
-                "allow the port in all firewalls between the hosts; {}",
-                on(name, &format!("ufw allow {port}/{protocol}"))
+                "allow the port in all firewalls between the hosts; {ufw}, or with firewalld: firewall-cmd --permanent \
+                 --add-port={port}/{protocol} && firewall-cmd --reload"
             )
         };
         match check {
@@ -240,7 +241,9 @@ impl Prober<'_> {
                 let port = self.started.published_port.unwrap_or_default();
                 let command = on(name, "ufw route allow in on roster0 && ufw route allow out on roster0");
                 let fix = format!(
-                    "allow forwarded traffic; {command}. If a cloud firewall blocks the port on purpose, add --skip {}",
+                    "allow forwarded traffic; {command}, or with firewalld: firewall-cmd --permanent --zone=trusted \
+                     --change-interface=roster0 && firewall-cmd --reload. If a cloud firewall blocks the port on \
+                     purpose, add --skip {}",
                     check.name()
                 );
                 (format!("the published TCP port {port} does not forward to the replicas"), fix)
