@@ -52,8 +52,9 @@ pub struct Upgrade {
 
 #[derive(Debug, Args)]
 pub struct Remote {
-    /// The Debian package to install [default: the newest in target/debian, where deploy/deb puts it]
-    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    /// What to install: a release's directory or URL, or one .deb or tarball [default: rctl's own release; in a
+    /// checkout, what deploy/release or deploy/deb has built last]
+    #[arg(long, value_name = "PATH|URL", value_hint = ValueHint::AnyPath)]
     pub package: Option<PathBuf>,
     /// Have ssh read this file instead of ~/.ssh/config; `node add`, and `cluster upgrade` without hosts, remember it
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]

@@ -4,7 +4,7 @@ use std::{path::Path, time::Duration};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use roster_client::{
-    Client, ConnectOptions, Transport, Variables, all,
+    Client, ConnectOptions, Endpoint, Transport, Variables, all,
     context::{Config, LOCAL},
 };
 use roster_model::node::Node;
@@ -13,10 +13,10 @@ use roster_tls::{Identity, Role};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    inventory::Inventory,
+    inventory::{Inventory, KnownHost},
     ssh::{Ssh, SshError, log_in_all},
 };
-use crate::{error::Error, render::problem};
+use crate::{commands::write_out, error::Error, render::problem};
 
 /// A firewall that drops packets must not hold up the fallback to SSH for long.
 const DIRECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,7 +30,7 @@ pub(super) struct Access {
     pub(super) options: ConnectOptions,
     transport: Transport,
     /// Empty if the controllers are reached directly.
-    pub(super) tunnels: Vec<Ssh>,
+    tunnels: Vec<Ssh>,
 }
 
 impl Access {
@@ -64,6 +64,28 @@ impl Access {
             }
         }
         Ok(Self { transport: roster_client::connected(&options).await?, options, tunnels })
+    }
+
+    /// Lets other commands use SSH too, if this one needed it. A context that has such a route gets new controllers.
+    pub(super) fn save_route(&self, name: &str, inventory: &Inventory) -> Result<(), Error> {
+        let endpoint = |host: &KnownHost| Some(Endpoint::on_ssh_host(&host.destination, host.controller_port?));
+        let mut route: Vec<String> = inventory.hosts.iter().filter_map(endpoint).map(|it| it.to_string()).collect();
+        let mut config = Config::load()?;
+        let Some(context) = config.contexts.get_mut(name) else { return Ok(()) };
+        let (saved, others): (Vec<_>, Vec<_>) = context.endpoints.drain(..).partition(|it| route.contains(it));
+        if saved.is_empty() {
+            if self.tunnels.is_empty() {
+                return Ok(());
+            }
+            write_out(&format!(
+                "This machine reaches the controllers only over SSH, so context {name} now uses {}.\n",
+                route.join(", ")
+            ))?;
+        }
+        route.extend(others);
+        context.endpoints = route;
+        context.ssh_config = inventory.ssh_config.clone().or(context.ssh_config.take());
+        Ok(config.store()?)
     }
 
     pub(super) fn cluster(&self) -> ClusterClient<Transport> {

@@ -10,6 +10,8 @@ use super::{
     survey::{Survey, is_too_old},
 };
 
+pub(super) const NO_PACKAGE: &str = "there is no package to install: name a release's directory or URL with --package, or build one with deploy/release";
+
 /// The cluster that the hosts are to belong to.
 #[derive(Debug, Default)]
 pub(super) struct Existing {
@@ -62,6 +64,7 @@ pub(super) fn problems(hosts: &[Survey], steps: &[Steps], cluster: &Existing) ->
         let starts_cluster = index == 0 && cluster.id.is_none();
         let found = membership_problem(host, cluster.id.as_deref())
             .or_else(|| member_problem(host, steps, cluster))
+            .or_else(|| host.kernel_problem.clone().filter(|_| steps.agent))
             .or_else(|| steps.install.then(|| package_problem(host)).flatten())
             .or_else(|| {
                 (steps.agent || steps.controller).then(|| join_problem(host, starts_cluster, cluster)).flatten()
@@ -74,10 +77,7 @@ pub(super) fn problems(hosts: &[Survey], steps: &[Steps], cluster: &Existing) ->
 
 pub(super) fn membership_problem(host: &Survey, cluster: Option<&str>) -> Option<String> {
     if !host.is_supported {
-        return Some(format!(
-            "it runs {}, but the package needs Debian or Ubuntu with systemd; deploy/install works on other systems",
-            host.system
-        ));
+        return Some(format!("it runs {} without systemd; deploy/install works on such a system", host.system));
     }
     if let Some(other) = host.clusters().find(|its| Some(*its) != cluster) {
         return Some(format!(
@@ -102,18 +102,18 @@ fn member_problem(host: &Survey, steps: &Steps, cluster: &Existing) -> Option<St
 
 pub(super) fn package_problem(host: &Survey) -> Option<String> {
     let Some(package) = &host.package else {
-        return Some(
-            "there is no package to install: build one with deploy/deb, or name one with --package".to_owned(),
-        );
+        return Some(host.missing_package.clone().unwrap_or_else(|| NO_PACKAGE.to_owned()));
     };
     let version = &package.build.version;
     Some(if package.name != "roster" {
         format!("the package is {}, not roster: build the right one with deploy/deb", package.name)
     } else if package.architecture != host.architecture {
         let (built, own) = (&package.architecture, &host.architecture);
-        format!("its architecture is {own}, but the package is for {built}: run deploy/deb on an {own} machine")
+        format!("its architecture is {own}, but the package is for {built}: name a whole release with --package")
     } else if let Some(libc) = &package.needs_libc {
-        format!("the package needs libc {libc}, which is newer than that of {}: run deploy/deb there", host.system)
+        format!("the package needs glibc {libc}, which {} lacks: releases need 2.34 or newer", host.system)
+    } else if host.lacks_nft && !package.installs_dependencies {
+        "nft is missing: install the package nftables there".to_owned()
     } else if is_too_old(&package.build.version) {
         format!("the package's version, {version}, cannot be set up over SSH: build a current one with deploy/deb")
     } else if package.is_downgrade {
@@ -170,11 +170,17 @@ pub(super) fn candidates(host: &Survey, hosts: &[Survey]) -> Vec<String> {
     host.addresses.iter().filter(is_unique).map(|address| format!("{address}:{}", host.controller_port)).collect()
 }
 
-/// `result`: what `scripts/reach.sh` has reported. Where no controller listens yet, a refused connection shows that
-/// packets pass in both directions.
-pub(super) fn is_reached(host: &Survey, target: &str, result: Option<&str>, cluster: &Existing) -> bool {
+/// `result`: what `scripts/reach.sh` has reported. `listening`: the candidates at which a program accepts connections.
+/// Elsewhere, a refused connection is the only sign that packets pass in both directions.
+pub(super) fn is_reached(
+    host: &Survey,
+    target: &str,
+    result: Option<&str>,
+    cluster: &Existing,
+    listening: &[String],
+) -> bool {
     if cluster.addresses.iter().all(|address| address != target) {
-        return result.is_some();
+        return if listening.iter().any(|it| it == target) { result == Some("accepted") } else { result.is_some() };
     }
     let is_own = target.parse().is_ok_and(|target: SocketAddrV4| host.addresses.contains(target.ip()));
     result == Some("accepted") && (!is_own || host.controller.is_some())
@@ -192,7 +198,7 @@ pub(super) fn addresses(
         hosts.iter().zip(reached).filter(|(_, its)| !its.contains(address)).map(|(host, _)| &*host.name).collect()
     };
     let explained = |address: &String| format!("{address} is not reached from {}", blocked(address).join(", "));
-    let fix = "allow that TCP port and UDP port 7640 in the firewalls, or see \"Hosts behind NAT\" in the manual";
+    let fix = "allow TCP ports 7640 and 7641 and UDP ports 7638 to 7640 in the firewalls, or see \"Hosts behind NAT\" in the manual";
     let unreached = cluster.addresses.iter().filter(|address| !blocked(address).is_empty());
     let mut problems: Vec<String> = unreached.map(|it| format!("the controller at {}; {fix}", explained(it))).collect();
     let (mut chosen, mut first) = (Vec::new(), cluster.addresses.first().cloned());

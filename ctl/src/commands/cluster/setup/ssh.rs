@@ -7,14 +7,18 @@ use std::{
     collections::BTreeMap,
     io::{self, IsTerminal},
     net::{Ipv4Addr, SocketAddr, TcpListener},
-    path::{Path, PathBuf},
+    path::Path,
     process::{self, Stdio},
     time::Duration,
 };
 
 use futures::{StreamExt, stream};
+use roster_client::ssh::Login;
 use tempfile::TempDir;
-use tokio::{io::AsyncWriteExt, process::Command};
+use tokio::{
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    process::Command,
+};
 
 use crate::prompt;
 
@@ -26,16 +30,22 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 const SSH_FAILED: i32 = 255;
 /// Held on a host while it is being changed.
 const LOCK: &str = "/run/roster-setup.lock";
+/// With -k, sudo always reads the password, which would otherwise reach the command.
+const SUDO: &str = "sudo -k -S -p ''";
+/// Printed once sudo has read the password. sudo-rs would otherwise consume the input that follows it.
+const ELEVATED: &str = "roster-setup-elevated";
 const SETTINGS_READER: &str = include_str!("../../../../../deploy/systemd/settings.sh");
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SshError {
-    #[error("cannot run ssh: {0}; is an OpenSSH client installed?")]
-    Start(#[from] io::Error),
+    #[error(transparent)]
+    Client(#[from] roster_client::ssh::SshError),
+    #[error("cannot exchange data with ssh: {0}")]
+    Io(#[from] io::Error),
     #[error("cannot listen on 127.0.0.1: {0}")]
     LocalPort(io::Error),
-    #[error("ssh failed: {said}\n`ssh {destination}` must log in from this machine")]
-    Connection { destination: String, said: String },
+    #[error("the host did not run the script: its login shell and sudo must pass standard input on")]
+    NotRun,
     #[error("{0}")]
     Command(String),
     #[error("no result after {} minutes", COMMAND_TIMEOUT.as_secs() / 60)]
@@ -56,9 +66,10 @@ pub(super) enum SshError {
 pub(super) struct Results(BTreeMap<String, String>);
 
 impl Results {
-    pub(super) fn parse(output: &str) -> Self {
+    fn parse(output: &str) -> Result<Self, SshError> {
         let pairs = output.lines().filter_map(|line| line.split_once('='));
-        Self(pairs.map(|(key, value)| (key.to_owned(), value.trim().to_owned())).collect())
+        let results = Self(pairs.map(|(key, value)| (key.to_owned(), value.trim().to_owned())).collect());
+        if results.get("script").is_some() { Ok(results) } else { Err(SshError::NotRun) }
     }
 
     /// An empty value counts as absent.
@@ -81,7 +92,9 @@ pub(super) struct Ssh {
     pub(super) server_address: Option<Ipv4Addr>,
     /// The address of this machine, or of its jump host, as the host sees it.
     pub(super) client_address: Option<Ipv4Addr>,
-    config: Option<PathBuf>,
+    /// cloud-init had not finished at the login.
+    pub(super) is_booting: bool,
+    login: Login,
     /// Has the control socket.
     directory: TempDir,
     privilege: Privilege,
@@ -99,7 +112,7 @@ pub(super) async fn log_in_all(
 ) -> Vec<Result<(Ssh, Results), SshError>> {
     let mut logins = parallel(destinations.iter().map(|it| Ssh::log_in(it, config, false))).await;
     for (login, destination) in logins.iter_mut().zip(destinations) {
-        if matches!(login, Err(SshError::Connection { .. })) && io::stdin().is_terminal() {
+        if matches!(login, Err(SshError::Client(_))) && io::stdin().is_terminal() {
             *login = Ssh::log_in(destination, config, true).await;
         }
     }
@@ -124,12 +137,15 @@ impl Ssh {
             destination: destination.to_owned(),
             server_address: None,
             client_address: None,
-            config: config.map(Path::to_owned),
+            is_booting: false,
+            login: Login::new(destination, config).await?,
             directory: TempDir::with_prefix("rctl-")?,
             privilege: Privilege::Login,
         };
         let script = script(include_str!("scripts/login.sh"), &[]);
-        let results = Results::parse(&ssh.execute(ssh.command(&[], may_ask).arg("sh"), &[script.as_bytes()]).await?);
+        let results =
+            Results::parse(&ssh.execute(ssh.command(&[], may_ask).arg("sh"), None, script.as_bytes()).await?)?;
+        ssh.is_booting = results.get("booting").is_some();
         ssh.server_address = results.get("server_address").and_then(|address| address.parse().ok());
         ssh.client_address = results.get("client_address").and_then(|address| address.parse().ok());
         Ok((ssh, results))
@@ -156,8 +172,10 @@ impl Ssh {
     }
 
     async fn try_password(&mut self, password: String) -> Result<(), SshError> {
+        // The input ends after the password, so that sudo does not wait for a second attempt.
+        let input = format!("{password}\n");
         self.privilege = Privilege::SudoWithPassword(password);
-        match self.as_root("true", &[]).await {
+        match self.execute(self.command(&[], false).arg(format!("{SUDO} true")), None, input.as_bytes()).await {
             Err(SshError::Command(said)) => Err(SshError::SudoRefused(said)),
             result => result.map(drop),
         }
@@ -165,73 +183,63 @@ impl Ssh {
 
     /// Runs a script as root, with the inputs as variables.
     pub(super) async fn run(&self, text: &str, inputs: &[(&str, &str)]) -> Result<Results, SshError> {
-        Ok(Results::parse(&self.as_root("sh", script(text, inputs).as_bytes()).await?))
+        Results::parse(&self.as_root("sh", script(text, inputs).as_bytes()).await?)
     }
 
     /// `path` must need no quotes.
     pub(super) async fn upload(&self, path: &'static str, data: &[u8]) -> Result<(), SshError> {
-        self.as_root(&format!("flock {LOCK} install -m 644 /dev/stdin {path}"), data).await.map(drop)
+        self.as_root(&format!("flock {LOCK} tee {path} > /dev/null"), data).await.map(drop)
     }
 
     /// Returns a local address that leads to a port on the host's loopback interface.
     pub(super) async fn forward(&self, port: u16) -> Result<SocketAddr, SshError> {
         let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|listener| listener.local_addr());
         let local = free.map_err(SshError::LocalPort)?;
-        let options = ["-O", "forward", "-L", &format!("{local}:127.0.0.1:{port}")];
-        self.execute(&mut self.command(&options, false), &[]).await.map(|_| local)
+        let options = ["-oClearAllForwardings=no", "-O", "forward", "-L", &format!("{local}:127.0.0.1:{port}")];
+        self.execute(&mut self.command(&options, false), None, &[]).await.map(|_| local)
     }
 
+    /// `command` must have no single quotes.
     async fn as_root(&self, command: &str, input: &[u8]) -> Result<String, SshError> {
-        let (sudo, password) = match &self.privilege {
-            Privilege::Login => ("", String::new()),
-            Privilege::Sudo => ("sudo -n", String::new()),
-            // With -k, sudo always reads the password, which would otherwise reach the command.
-            Privilege::SudoWithPassword(password) => ("sudo -k -S -p ''", format!("{password}\n")),
+        let (command, password) = match &self.privilege {
+            Privilege::Login => (command.to_owned(), None),
+            Privilege::Sudo => (format!("sudo -n {command}"), None),
+            Privilege::SudoWithPassword(password) => {
+                (format!("{SUDO} sh -c 'echo {ELEVATED}; exec {command}'"), Some(password.as_str()))
+            }
         };
-        self.execute(self.command(&[], false).arg(format!("{sudo} {command}")), &[password.as_bytes(), input]).await
+        self.execute(self.command(&[], false).arg(command), password, input).await
     }
 
     fn command(&self, options: &[&str], may_ask: bool) -> Command {
-        let mut command = Command::new("ssh");
-        if let Some(config) = &self.config {
-            command.arg("-F").arg(config);
-        }
-        command.arg("-S").arg(self.directory.path().join("socket")).arg("-T");
-        command.args([
-            "-oControlMaster=auto",
-            "-oControlPersist=30m",
-            "-oConnectTimeout=20",
-            "-oServerAliveInterval=15",
-        ]);
-        command.arg("-oRemoteCommand=none");
-        if !may_ask {
-            command.arg("-oBatchMode=yes");
-            // Without a terminal, the ssh for a jump host cannot prompt either. Nor does Ctrl-C reach it: rctl decides
-            // which commands may be interrupted.
-            // SAFETY: setsid(2) is async-signal-safe and allocates nothing.
-            unsafe { command.pre_exec(|| Ok(nix::unistd::setsid().map(drop)?)) };
-        }
-        command.args(options).arg("--").arg(&self.destination);
-        command
+        let socket = self.directory.path().join("socket");
+        let shared = ["-S", &socket.to_string_lossy(), "-oControlMaster=auto", "-oControlPersist=30m"];
+        self.login.command(&[&shared, options].concat(), may_ask)
     }
 
-    async fn execute(&self, command: &mut Command, input: &[&[u8]]) -> Result<String, SshError> {
-        let mut child =
-            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
+    async fn execute(&self, command: &mut Command, password: Option<&str>, input: &[u8]) -> Result<String, SshError> {
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
         let mut stdin = child.stdin.take().expect("it is piped");
-        let write = async move {
-            for part in input {
-                stdin.write_all(part).await?;
+        let mut stdout = BufReader::new(child.stdout.take().expect("it is piped"));
+        let exchange = async move {
+            let mut printed = Vec::new();
+            if let Some(password) = password {
+                stdin.write_all(format!("{password}\n").as_bytes()).await?;
+                while !printed.trim_ascii_end().ends_with(ELEVATED.as_bytes())
+                    && stdout.read_until(b'\n', &mut printed).await? > 0
+                {}
             }
-            io::Result::Ok(())
+            let write = async move { stdin.write_all(input).await };
+            let (written, read) = tokio::join!(write, stdout.read_to_end(&mut printed));
+            written.and(read).map(|_| String::from_utf8_lossy(&printed).into_owned())
         };
-        let done = tokio::time::timeout(COMMAND_TIMEOUT, async { tokio::join!(write, child.wait_with_output()) });
-        let (written, output) = done.await.map_err(|_| SshError::Timeout)?;
+        let done = tokio::time::timeout(COMMAND_TIMEOUT, async { tokio::join!(exchange, child.wait_with_output()) });
+        let (printed, output) = done.await.map_err(|_| SshError::Timeout)?;
         let output = output?;
         let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
         match output.status.code() {
-            Some(0) => Ok(written.map(|()| String::from_utf8_lossy(&output.stdout).into_owned())?),
-            Some(SSH_FAILED) => Err(SshError::Connection { destination: self.destination.clone(), said }),
+            Some(0) => Ok(printed?),
+            Some(SSH_FAILED) => Err(self.login.failed(&output.stderr).into()),
             _ if said.is_empty() => Err(SshError::Command(output.status.to_string())),
             _ => Err(SshError::Command(said)),
         }
@@ -247,10 +255,14 @@ impl Drop for Ssh {
 }
 
 /// The braces make the shell read the whole script before it runs any of it, so that half a script does nothing.
+/// Its first result therefore shows that all of it has arrived.
 fn script(text: &str, inputs: &[(&str, &str)]) -> String {
     let inputs = inputs.iter().chain(&[("lock", LOCK)]);
     let inputs: String = inputs.map(|(name, value)| format!("{name}='{}'\n", value.replace('\'', r"'\''"))).collect();
-    format!("{{\n{inputs}{SETTINGS_READER}{}{text}}} < /dev/null\n", include_str!("scripts/common.sh"))
+    format!(
+        "{{\nprintf '\\nscript=whole\\n'\n{inputs}{SETTINGS_READER}{}{text}}} < /dev/null\n",
+        include_str!("scripts/common.sh")
+    )
 }
 
 #[cfg(test)]
@@ -258,7 +270,8 @@ mod tests {
     use super::*;
 
     fn run(script: &str) -> String {
-        String::from_utf8(process::Command::new("sh").args(["-c", script]).output().unwrap().stdout).unwrap()
+        let printed = process::Command::new("sh").args(["-c", script]).output().unwrap().stdout;
+        String::from_utf8(printed).unwrap().replacen("\nscript=whole\n", "", 1)
     }
 
     #[test]
@@ -272,5 +285,6 @@ mod tests {
         let whole = script("echo first\necho second\n", &[]);
         assert_eq!(run(&whole), "first\nsecond\n");
         assert_eq!(run(whole.split("echo second").next().unwrap()), "");
+        assert!(matches!(Results::parse(""), Err(SshError::NotRun)));
     }
 }

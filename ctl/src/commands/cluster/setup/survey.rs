@@ -7,14 +7,18 @@ use roster_model::{id::NodeId, time::Timestamp};
 use roster_tls::Certificate;
 
 use super::{
-    package::Package,
+    artifact::Format,
     ssh::{self, Results, Ssh, SshError, parallel},
 };
-use crate::{error::Error, render::table::clean};
+use crate::{
+    error::Error,
+    render::{problem, table::clean},
+};
 
 /// What VirtualBox and QEMU give every VM on its NAT interface, where no other VM reaches it.
 const VM_NAT_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 15);
 const CONTROLLER_PORT: u16 = 7640;
+const SCRIPT: &str = concat!(include_str!("../../../../../deploy/kernel.sh"), include_str!("scripts/survey.sh"));
 
 /// What `scripts/survey.sh` reports.
 #[derive(Clone, Debug, Default)]
@@ -23,10 +27,19 @@ pub(super) struct Survey {
     /// The name of its node and its controller.
     pub(super) name: String,
     pub(super) system: String,
-    /// It has apt and systemd. Otherwise nothing below is known.
+    /// It has systemd. Otherwise nothing below is known.
     pub(super) is_supported: bool,
     pub(super) machine_id: String,
     pub(super) architecture: String,
+    /// Why its kernel cannot run the agent.
+    pub(super) kernel_problem: Option<String>,
+    /// The version; empty with another C library.
+    pub(super) glibc: String,
+    pub(super) has_apt: bool,
+    pub(super) lacks_nft: bool,
+    /// One that drops incoming traffic by default.
+    pub(super) firewall: Option<Firewall>,
+    pub(super) bridge: String,
     /// The best first: usually the one at which ssh arrived.
     pub(super) addresses: Vec<Ipv4Addr>,
     /// Without default routes and Roster's own.
@@ -52,12 +65,28 @@ pub(super) struct Survey {
     pub(super) is_unpackaged: bool,
     /// Its controller has services, but belongs to no cluster.
     pub(super) is_standalone: bool,
+    /// What Roster was installed from, perhaps incompletely.
+    pub(super) format: Option<Format>,
     pub(super) installed: Option<Build>,
     /// A daemon has been running since before the installed package.
     pub(super) is_outdated: bool,
     pub(super) controller: Option<Member>,
     pub(super) agent_cluster: Option<String>,
     pub(super) package: Option<Offered>,
+    /// Why none of the given packages is for this host.
+    pub(super) missing_package: Option<String>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Firewall {
+    Ufw,
+    Firewalld,
+    Iptables,
+    /// The chains that drop packets, each as FAMILY TABLE CHAIN.
+    Nftables {
+        input: Vec<String>,
+        forward: Vec<String>,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,10 +123,12 @@ pub(super) struct Member {
 /// The package, as this host sees it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Offered {
+    pub(super) location: String,
     pub(super) name: String,
     pub(super) architecture: String,
     pub(super) build: Build,
     pub(super) is_downgrade: bool,
+    pub(super) installs_dependencies: bool,
     /// The version of libc that it needs, if the host's is older.
     pub(super) needs_libc: Option<String>,
 }
@@ -106,7 +137,7 @@ impl Survey {
     fn new(ssh: &Ssh, results: &Results) -> Self {
         let get = |key| results.get(key).map(clean);
         let (text, is) = (|key| get(key).unwrap_or_default(), |key| results.get(key).is_some());
-        let build = |version, digest| Some(Build { version: get(version)?, digest: text(digest) });
+        let chains = |key| text(key).split_terminator(',').map(str::to_owned).collect();
         let mut addresses: Vec<Ipv4Addr> = text("addresses").split(' ').filter_map(|it| it.parse().ok()).collect();
         addresses.sort_by_key(|address| (*address == VM_NAT_ADDRESS, Some(*address) != ssh.server_address));
         let port = get("listen").and_then(|listen| listen.rsplit_once(':')?.1.parse().ok());
@@ -124,6 +155,17 @@ impl Survey {
             is_supported: is("supported"),
             machine_id: text("machine_id"),
             architecture: text("architecture"),
+            kernel_problem: get("kernel_problem"),
+            glibc: text("glibc"),
+            has_apt: is("apt"),
+            lacks_nft: is("lacks_nft"),
+            firewall: results.get("firewall").map(|name| match name {
+                "ufw" => Firewall::Ufw,
+                "firewalld" => Firewall::Firewalld,
+                "iptables" => Firewall::Iptables,
+                _ => Firewall::Nftables { input: chains("input_chains"), forward: chains("forward_chains") },
+            }),
+            bridge: text("bridge"),
             addresses,
             routes: text("routes").split(' ').filter_map(Route::parse).collect(),
             remote_addresses: text("dns_servers")
@@ -142,18 +184,22 @@ impl Survey {
             busy_ports: get("busy_ports"),
             is_unpackaged: is("unpackaged"),
             is_standalone: is("standalone"),
-            installed: build("version", "build"),
+            format: results.get("format").map(|name| if name == "deb" { Format::Deb } else { Format::Tarball }),
+            installed: get("version").map(|version| Build { version, digest: text("build") }),
             is_outdated: is("outdated"),
             controller: get("controller_cluster").map(|cluster| Member { cluster, id }),
             agent_cluster: get("agent_cluster"),
-            package: build("package_version", "package_build").map(|build| Offered {
-                name: text("package_name"),
-                architecture: text("package_architecture"),
-                build,
+            package: None,
+            missing_package: None,
+        }
+    }
 
-                is_downgrade: is("package_downgrades"),
-                needs_libc: get("package_needs_libc"),
-            }),
+    /// The formats that it can install, the best first. It keeps its format, because they use different directories.
+    pub(super) fn formats(&self) -> &'static [Format] {
+        match (self.format, self.has_apt) {
+            (Some(Format::Deb), _) => &[Format::Deb],
+            (None, true) => &[Format::Deb, Format::Tarball],
+            (Some(Format::Tarball), _) | (None, false) => &[Format::Tarball],
         }
     }
 
@@ -181,18 +227,27 @@ pub(super) fn is_too_old(version: &str) -> bool {
 pub(super) async fn survey_all(
     destinations: &[String],
     ssh_config: Option<&Path>,
-    package: Option<&Package>,
 ) -> Result<(Vec<Ssh>, Vec<Survey>), Error> {
     anstream::eprintln!("Checking {}", destinations.join(", "));
-    let head = package.map(Package::head).unwrap_or_default();
     let survey = async |connected: Result<Ssh, SshError>| {
         let ssh = connected?;
-        let results = ssh.run(include_str!("scripts/survey.sh"), &[("package_head", &head)]).await?;
-        let survey = Survey::new(&ssh, &results);
+        if ssh.is_booting {
+            wait_for_cloud_init(&ssh).await?;
+        }
+        let survey = Survey::new(&ssh, &ssh.run(SCRIPT, &[]).await?);
         Ok((ssh, survey))
     };
     let results = parallel(ssh::connect_all(destinations, ssh_config).await.into_iter().map(survey)).await;
     Ok(all_or_errors(destinations.iter().zip(results), UNCHANGED)?.into_iter().unzip())
+}
+
+async fn wait_for_cloud_init(ssh: &Ssh) -> Result<(), SshError> {
+    anstream::eprintln!("{}: waiting for cloud-init", ssh.destination);
+    if ssh.run(include_str!("scripts/cloud_init.sh"), &[]).await?.get("unfinished").is_some() {
+        let warning = format!("warning: {}: cloud-init has not finished in 10 minutes; continuing", ssh.destination);
+        anstream::eprintln!("{}", problem(&warning));
+    }
+    Ok(())
 }
 
 pub(super) const UNCHANGED: &str = "no host was changed, because of these problems";

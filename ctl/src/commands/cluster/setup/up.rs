@@ -8,9 +8,10 @@ use roster_proto::wire::{self, controller::Role};
 
 use super::{
     access::{self, Access, until},
+    firewall,
     inventory::Inventory,
-    package::Package,
     plan::{self, Existing, Steps},
+    release::{self, Packages},
     repair,
     ssh::{Ssh, SshError, parallel},
     subnets::{self, Subnets},
@@ -28,7 +29,7 @@ const STOPPED: &str = "the setup has stopped; the same command continues it afte
 const TOKEN_LIFETIME: u64 = 30 * 60 * 1_000_000;
 
 struct Setup {
-    package: Option<Package>,
+    packages: Packages,
     connections: Vec<Ssh>,
     hosts: Vec<Survey>,
     context: Option<String>,
@@ -51,9 +52,8 @@ pub(in crate::commands) async fn up(args: Up, options: &ConnectOptions) -> Resul
         return Err(Error::Usage(format!("--controllers {controllers} needs at least as many hosts")));
     }
     let prepare = async {
-        let package = Package::find(args.remote.package.clone())?;
-        let (connections, mut hosts) =
-            survey_all(&args.hosts, args.remote.ssh_config.as_deref(), package.as_ref()).await?;
+        let packages = Packages::find(args.remote.package.clone())?;
+        let (connections, mut hosts) = survey_all(&args.hosts, args.remote.ssh_config.as_deref()).await?;
         let first = &hosts[0];
         let requested = args.name.as_deref().or(options.context.as_deref());
         let known = access::context_of(first.clusters().next(), requested)?;
@@ -70,22 +70,22 @@ pub(in crate::commands) async fn up(args: Up, options: &ConnectOptions) -> Resul
         }
         let access = if known.is_some() { Some(Access::open(&options, &inventory).await?) } else { None };
         let (context, controllers) = (Some(context), Controllers::Total(controllers));
-        Ok(Some(Setup { package, connections, hosts, context, inventory, options, access, controllers }))
+        Ok(Some(Setup { packages, connections, hosts, context, inventory, options, access, controllers }))
     };
     run(prepare, &args.remote).await
 }
 
 pub(in crate::commands) async fn add(args: AddNodes, options: &ConnectOptions) -> Result<Outcome, Error> {
     let prepare = async {
-        let package = Package::find(args.remote.package.clone())?;
+        let packages = Packages::find(args.remote.package.clone())?;
         let context = access::selected_context(options)?;
         let options = context.as_ref().map_or_else(|| options.clone(), |name| access::with_context(options, name));
         let mut inventory = Inventory::load(context.as_deref())?;
         inventory.use_ssh_config(args.remote.ssh_config.as_ref())?;
         let access = Some(Access::open(&options, &inventory).await?);
-        let (connections, hosts) = survey_all(&args.hosts, inventory.ssh_config.as_deref(), package.as_ref()).await?;
+        let (connections, hosts) = survey_all(&args.hosts, inventory.ssh_config.as_deref()).await?;
         let controllers = if args.controller { Controllers::OnEveryHost } else { Controllers::Total(0) };
-        Ok(Some(Setup { package, connections, hosts, context, inventory, options, access, controllers }))
+        Ok(Some(Setup { packages, connections, hosts, context, inventory, options, access, controllers }))
     };
     run(prepare, &args.remote).await
 }
@@ -94,6 +94,7 @@ pub(in crate::commands) async fn add(args: AddNodes, options: &ConnectOptions) -
 async fn run(prepare: impl Future<Output = Result<Option<Setup>, Error>>, remote: &Remote) -> Result<Outcome, Error> {
     let work = async {
         let Some(mut setup) = prepare.await? else { return Ok(ControlFlow::Break(Outcome::Changes)) };
+        setup.packages.offer(&setup.connections, &mut setup.hosts, false).await?;
         let (steps, addresses) = setup.plan().await?;
         let subnets = subnets::choose(&setup.hosts, setup.current_pool().await?);
         let is_complete = steps.iter().all(|steps| *steps == Steps::default());
@@ -127,18 +128,39 @@ impl Setup {
         let steps = plan::steps(&self.hosts, &cluster, controllers);
         refuse(&plan::problems(&self.hosts, &steps, &cluster), UNCHANGED)?;
 
-        let new = self.hosts.iter().zip(&steps).filter(|(_, steps)| steps.controller);
-        let candidates = new.flat_map(|(host, _)| plan::candidates(host, &self.hosts));
-        let targets: Vec<String> = candidates.chain(cluster.addresses.clone()).collect();
+        let reached = self.reached(&steps, &cluster).await?;
+        let addresses = plan::addresses(&self.hosts, &steps, &cluster, &reached).map_err(|mut problems| {
+            problems.extend(Some(firewall::advice(self.hosts.iter())).filter(|advice| !advice.is_empty()));
+            refusal(&problems, UNCHANGED)
+        });
+        Ok((steps, addresses?))
+    }
+
+    /// By host, which of the cluster's and the new controllers' possible addresses it can connect to.
+    async fn reached(&self, steps: &[Steps], cluster: &Existing) -> Result<Vec<BTreeSet<String>>, Error> {
+        let hosts = || self.connections.iter().zip(&self.hosts);
+        let new = || hosts().zip(steps).filter(|(_, steps)| steps.controller).map(|(host, _)| host);
+        let candidates = |(_, host): (&Ssh, &Survey)| plan::candidates(host, &self.hosts);
+        let listen = async |is_on: bool| {
+            let on_host = async |(ssh, host): (&Ssh, &Survey)| {
+                let port = if is_on { host.controller_port.to_string() } else { String::new() };
+                let results = ssh.run(include_str!("scripts/listen.sh"), &[("port", &port)]).await?;
+                Ok(if results.get("listens").is_some() { candidates((ssh, host)) } else { Vec::new() })
+            };
+            let results = parallel(new().map(on_host)).await;
+            all_or_errors(new().map(|(ssh, _)| &ssh.destination).zip(results), UNCHANGED).map(|it| it.concat())
+        };
+
+        let listening = listen(true).await?;
+        let targets: Vec<String> = new().flat_map(candidates).chain(cluster.addresses.clone()).collect();
         let reach = async |(ssh, host): (&Ssh, &Survey)| {
             let results = ssh.run(include_str!("scripts/reach.sh"), &[("targets", &targets.join(" "))]).await?;
-            let is_reached = |target: &&String| plan::is_reached(host, target, results.get(target), &cluster);
+            let is_reached = |it: &&String| plan::is_reached(host, it, results.get(it), cluster, &listening);
             Ok(targets.iter().filter(is_reached).cloned().collect::<BTreeSet<_>>())
         };
-        let reached = parallel(self.connections.iter().zip(&self.hosts).map(reach)).await;
-        let reached = all_or_errors(self.hosts.iter().map(|host| &host.destination).zip(reached), UNCHANGED)?;
-        let addresses = plan::addresses(&self.hosts, &steps, &cluster, &reached);
-        Ok((steps, addresses.map_err(|problems| refusal(&problems, UNCHANGED))?))
+        let reached = parallel(hosts().map(reach)).await;
+        listen(false).await?;
+        all_or_errors(self.hosts.iter().map(|host| &host.destination).zip(reached), UNCHANGED)
     }
 
     async fn existing(&mut self) -> Result<Existing, Error> {
@@ -204,18 +226,12 @@ impl Setup {
         if let (Some(context), Some(_)) = (&self.context, &self.access) {
             let _ = writeln!(text, "The cluster is that of context {context}.");
         }
-        if let Some(package) = &self.package {
-            let is_other = |(host, steps): (&Survey, &Steps)| !steps.install && host.differs_from_package();
-            if steps.iter().any(|steps| steps.install) {
-                let _ = writeln!(text, "The package is {}.", package.path.display());
-            }
-            if self.hosts.iter().zip(steps).any(is_other) {
-                let _ = writeln!(
-                    text,
-                    "Some hosts run another build than the package: `rctl cluster upgrade` installs it."
-                );
-            }
+        let with = |step: fn(&Steps) -> bool| self.hosts.iter().zip(steps).filter(move |(_, steps)| step(steps));
+        text += &release::describe(with(|it| it.install).map(|(host, _)| host));
+        if with(|it| !it.install).any(|(host, _)| host.differs_from_package()) {
+            text += "Some hosts run another build than the package: `rctl cluster upgrade` installs it.\n";
         }
+        text += &firewall::advice(with(|it| it.agent).map(|(host, _)| host));
         text
     }
 
@@ -229,10 +245,8 @@ impl Setup {
         self.inventory.store()?;
         let with = |step: fn(&Steps) -> bool| (0..steps.len()).filter(move |index| step(&steps[*index]));
 
-        if let Some(package) = &self.package {
-            let install = async |index: usize| package.install(&self.connections[index]).await;
-            self.on_hosts(with(|it| it.install), ["installing the package", "installed"], install).await?;
-        }
+        let install = async |index: usize| self.packages.install(&self.connections[index], &self.hosts[index]).await;
+        self.on_hosts(with(|it| it.install), ["installing the package", "installed"], install).await?;
         if let Some(subnet) = subnets.bridge {
             let setting = format!("ROSTER_SUBNET={subnet}");
             let inputs = [("settings", setting.as_str())];
@@ -337,15 +351,7 @@ impl Setup {
         let Some(context) = &self.context else { return Ok(()) };
         let status = access.status().await?;
         access::update_context(context, &status)?;
-        if let Some(Ssh { destination, .. }) = access.tunnels.first() {
-            let config =
-                self.inventory.ssh_config.as_ref().map(|it| format!(" -F {}", it.display())).unwrap_or_default();
-            let warning = format!(
-                "warning: this machine reaches the controllers only over SSH. For other commands, open TCP port 7640, or \
-                 run:\n    ssh{config} -f -N -L 7640:127.0.0.1:7640 {destination}\n    rctl context set {context} --at 127.0.0.1:7640"
-            );
-            anstream::eprintln!("{}", problem(&warning));
-        }
+        access.save_route(context, &self.inventory)?;
         write_out(&format!("Cluster {} is up. Its context is {context}.\n", status.cluster))
     }
 }

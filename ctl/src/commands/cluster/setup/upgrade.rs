@@ -12,8 +12,8 @@ use roster_proto::wire::{self, controller::Role};
 use super::{
     access::{self, Access, until},
     inventory::Inventory,
-    package::Package,
     plan,
+    release::{self, Packages},
     ssh::{Ssh, SshError},
     survey::{Survey, UNCHANGED, refusal, refuse, survey_all},
 };
@@ -34,7 +34,7 @@ const MAINTENANCE: Duration = Duration::from_secs(60 * 60);
 const SHORTEST_MAINTENANCE: Duration = Duration::from_secs(1);
 
 struct Rollout {
-    package: Package,
+    packages: Packages,
     connections: Vec<Ssh>,
     hosts: Vec<Survey>,
     context: String,
@@ -57,6 +57,7 @@ pub(in crate::commands) async fn run(args: Upgrade, options: &ConnectOptions) ->
         return Ok(if has_work { Outcome::Changes } else { Outcome::Done });
     }
     let access = rollout.connect(options).await?;
+    access.save_route(&rollout.context, &rollout.inventory)?;
     if has_work {
         rollout.check_cluster(&access).await?;
         backup::backup(&args.backup.map_or_else(|| rollout.backup_file(), Ok)?, &mut access.cluster()).await?;
@@ -79,9 +80,10 @@ pub(in crate::commands) async fn run(args: Upgrade, options: &ConnectOptions) ->
 
 impl Rollout {
     async fn prepare(args: &Upgrade, options: &ConnectOptions) -> Result<Self, Error> {
-        let missing =
-            || Error::Usage("there is no package: build one with deploy/deb, or name one with --package".to_owned());
-        let package = Package::find(args.remote.package.clone())?.ok_or_else(missing)?;
+        let mut packages = Packages::find(args.remote.package.clone())?;
+        if packages.is_empty() {
+            return Err(Error::Usage(plan::NO_PACKAGE.to_owned()));
+        }
         let open = |context: &str| {
             let mut inventory = Inventory::load(Some(context))?;
             inventory.use_ssh_config(args.remote.ssh_config.as_ref())?;
@@ -102,13 +104,13 @@ impl Rollout {
                     || status.controllers.iter().any(|it| it.name == host.name)
             });
             let destinations: Vec<String> = inventory.hosts.iter().map(|host| host.destination.clone()).collect();
-            let (connections, hosts) =
-                survey_all(&destinations, inventory.ssh_config.as_deref(), Some(&package)).await?;
+            let (connections, mut hosts) = survey_all(&destinations, inventory.ssh_config.as_deref()).await?;
+            packages.offer(&connections, &mut hosts, true).await?;
             refuse(&problems(&hosts, Some(&status.cluster)), UNCHANGED)?;
-            Self { package, connections, hosts, context, inventory, access: Some(access) }
+            Self { packages, connections, hosts, context, inventory, access: Some(access) }
         } else {
-            let (connections, hosts) =
-                survey_all(&args.hosts, args.remote.ssh_config.as_deref(), Some(&package)).await?;
+            let (connections, mut hosts) = survey_all(&args.hosts, args.remote.ssh_config.as_deref()).await?;
+            packages.offer(&connections, &mut hosts, true).await?;
             let cluster = hosts.iter().flat_map(Survey::clusters).next();
             refuse(&problems(&hosts, cluster), UNCHANGED)?;
             let known = access::context_of(cluster, options.context.as_deref())?;
@@ -119,7 +121,7 @@ impl Rollout {
             hosts.iter().for_each(|host| inventory.remember(host, false));
             let options = access::with_context(options, &context);
             let access = if known.is_some() { Some(Access::open(&options, &inventory).await?) } else { None };
-            Self { package, connections, hosts, context, inventory, access }
+            Self { packages, connections, hosts, context, inventory, access }
         };
         Ok(rollout)
     }
@@ -140,7 +142,7 @@ impl Rollout {
             };
             table.row([&*host.destination, &host.name, version, &plan].map(Into::into));
         }
-        format!("{}The package is {}, and the context {}.\n", table.render(), self.package.path.display(), self.context)
+        format!("{}{}The context is {}.\n", table.render(), release::describe(self.hosts.iter()), self.context)
     }
 
     async fn connect(&mut self, options: &ConnectOptions) -> Result<Access, Error> {
@@ -225,7 +227,7 @@ impl Rollout {
 
         progress("installing the package");
         let install = async {
-            self.package.install(ssh).await?;
+            self.packages.install(ssh, host).await?;
             if host.controller.is_some() {
                 ssh.run(include_str!("scripts/caught_up.sh"), &[]).await?;
             }

@@ -69,7 +69,7 @@ fn an_interruption_after_any_step_leads_to_the_same_cluster() {
 
 #[test]
 fn every_problem_is_reported_at_once() {
-    let mut hosts = fresh(14);
+    let mut hosts = fresh(17);
     let package = |host: &mut Survey, change: fn(&mut Offered)| change(host.package.as_mut().unwrap());
     (hosts[1].is_supported, hosts[1].system) = (false, "Alpine".into());
     hosts[2].agent_cluster = Some("theirs".into());
@@ -82,6 +82,9 @@ fn every_problem_is_reported_at_once() {
     package(&mut hosts[9], |it| it.needs_libc = Some("2.39".into()));
     package(&mut hosts[10], |it| it.is_downgrade = true);
     hosts[11].is_standalone = true;
+    hosts[14].kernel_problem = Some("Roster needs a newer kernel".into());
+    hosts[15].lacks_nft = true;
+    (hosts[16].package, hosts[16].missing_package) = (None, Some("it needs another architecture".into()));
     let known =
         KnownHost { name: "old".into(), destination: "old".into(), machine_id: "id14".into(), ..Default::default() };
     let cluster =
@@ -124,10 +127,17 @@ fn controllers_get_addresses_on_one_network_that_all_hosts_reach() {
 fn a_running_controller_must_accept_the_connection_and_be_another_host() {
     let (host, running) = (&fresh(1)[0], ["10.0.0.9:7640", "10.0.2.15:7640"]);
     let cluster = Existing { addresses: running.map(Into::into).into(), ..Default::default() };
-    assert!(is_reached(host, "10.0.0.8:7640", Some("refused"), &cluster));
-    assert!(is_reached(host, running[0], Some("accepted"), &cluster));
-    assert!(!is_reached(host, running[0], Some("refused"), &cluster));
-    assert!(!is_reached(host, running[1], Some("accepted"), &cluster));
+    assert!(is_reached(host, "10.0.0.8:7640", Some("refused"), &cluster, &[]));
+    assert!(is_reached(host, running[0], Some("accepted"), &cluster, &[]));
+    assert!(!is_reached(host, running[0], Some("refused"), &cluster, &[]));
+    assert!(!is_reached(host, running[1], Some("accepted"), &cluster, &[]));
+}
+
+#[test]
+fn a_refusal_in_front_of_a_listener_comes_from_a_firewall() {
+    let (host, listening) = (&fresh(1)[0], ["10.0.0.8:7640".to_owned()]);
+    assert!(is_reached(host, &listening[0], Some("accepted"), &Existing::default(), &listening));
+    assert!(!is_reached(host, &listening[0], Some("refused"), &Existing::default(), &listening));
 }
 
 #[test]

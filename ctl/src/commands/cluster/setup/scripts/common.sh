@@ -1,8 +1,11 @@
-# shellcheck shell=sh disable=SC2154
+# shellcheck shell=sh disable=SC2034,SC2154
 # Precedes every script that rctl runs on a host. rctl sets the script's inputs as variables, and reads its results from
 # lines of the form KEY=VALUE.
 set -eu
-export LC_ALL=C PATH=/usr/sbin:/usr/bin:/sbin:/bin
+export LC_ALL=C PATH=/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/bin
+# Where deploy/install notes what it has installed from a tarball.
+tarball_share=/usr/local/share/roster
+listener=roster-setup-listener.service
 
 # setting NAME: prints a setting of the daemons, or nothing.
 setting() (
@@ -33,3 +36,24 @@ take_lock() {
 }
 
 has_services() { [ -n "$(local_rctl --request-timeout 1s services --quiet 2> /dev/null)" ]; }
+
+# is_bound PROTOCOL STATE PORT
+is_bound() { cat "/proc/net/$1" "/proc/net/${1}6" 2> /dev/null | grep -q "^ *[0-9]*: [0-9A-F]*:$(printf %04X "$3") [0-9A-F:]* $2"; }
+
+stop_listener() { ! systemctl --quiet is-active "$listener" || systemctl stop "$listener"; }
+
+# Prints nothing with another C library.
+glibc_version() { getconf GNU_LIBC_VERSION 2> /dev/null | cut -d' ' -f2; }
+
+# The output goes to $log, because writing to a connection that has closed would end the installation halfway.
+begin_installation() {
+    take_lock
+    log=$(mktemp)
+    trap 'rm -f "$log" "$package"' EXIT
+    trap '' HUP PIPE
+}
+
+fail_with_log() {
+    tail -n 25 "$log" >&2
+    exit 1
+}

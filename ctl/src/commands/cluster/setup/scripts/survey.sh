@@ -1,17 +1,27 @@
 # shellcheck shell=sh disable=SC2154
-# Describes the host and, given $package_head, whether the package is compatible. Changes nothing.
+# Describes the host, and changes nothing of its own. deploy/kernel.sh precedes this script.
 
 # See take_lock.
 [ ! -e "$lock" ] || flock "$lock" true
 
 echo "system=$(sed -n 's/^PRETTY_NAME=//p' /etc/os-release 2> /dev/null | tr -d '"')"
 echo "hostname=$(uname -n)"
-command -v apt-get > /dev/null && [ -d /run/systemd/system ] || exit 0
+[ -d /run/systemd/system ] || exit 0
+# An interrupted run may have left it.
+stop_listener
 echo supported=yes
+echo "kernel_problem=$(kernel_problem)"
+echo "glibc=$(glibc_version)"
+command -v nft > /dev/null || echo lacks_nft=yes
 echo "node=$(setting ROSTER_NODE)"
 echo "machine_id=$(cat /etc/machine-id)"
-echo "architecture=$(dpkg --print-architecture)"
-echo "addresses=$(hostname -I)"
+if command -v apt-get > /dev/null; then
+    echo apt=yes
+    echo "architecture=$(dpkg --print-architecture)"
+else
+    echo "architecture=$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')"
+fi
+echo "addresses=$(hostname -I 2> /dev/null || ip -o -4 address show scope global | awk -F '[ /]+' '{ printf "%s ", $4 }')"
 echo "advertise=$(setting ROSTER_CONTROLLER_ADVERTISE)"
 echo "agent_advertise=$(setting ROSTER_ADVERTISE)"
 echo "clock=$(date +%s)"
@@ -19,6 +29,7 @@ echo "listen=$(setting ROSTER_CONTROLLER_LISTEN)"
 
 bridge=$(setting ROSTER_BRIDGE)
 bridge=${bridge:-roster0}
+echo "bridge=$bridge"
 [ -e "/sys/class/net/$bridge" ] || [ -n "$(setting ROSTER_SUBNET)" ] || echo bridge_unset=yes
 echo "routes=$(awk -v own="$bridge" 'NR > 1 && $1 != own { printf "%s/%s/%s ", $2, $8, $3 }' /proc/net/route)"
 # The same files as in agent/network/src/resolv_conf.rs.
@@ -37,37 +48,52 @@ echo "agent_cluster=$(identity "$agent" cluster)"
 echo "agent_certificate=$(grep -s -m 1 'BEGIN CERTIFICATE' "$agent/identity/identity.json" \
     | sed 's/.*BEGIN CERTIFICATE-----//; s/-----END.*//; s/\\n//g')"
 
-# is_bound PROTOCOL STATE PORT
-is_bound() { cat "/proc/net/$1" "/proc/net/${1}6" 2> /dev/null | grep -q "^ *[0-9]*: [0-9A-F]*:$(printf %04X "$3") [0-9A-F:]* $2"; }
+# dropping_chains HOOK: the nftables chains for IPv4 that drop by default, each as FAMILY TABLE CHAIN and a comma.
+dropping_chains() {
+    nft list chains 2> /dev/null | awk -v hook="hook $1 " '
+        $1 == "table" { family = $2; table = $3 }
+        $1 == "chain" { chain = $2 }
+        family ~ /^(ip|inet)$/ && index($0, hook) && /policy drop/ { printf "%s %s %s,", family, table, chain }'
+}
+if ufw status 2> /dev/null | grep -q '^Status: active'; then
+    echo firewall=ufw
+elif systemctl --quiet is-active firewalld; then
+    echo firewall=firewalld
+elif iptables -S INPUT 2> /dev/null | grep -qE '^-P INPUT DROP|^-A INPUT -j (DROP|REJECT)'; then
+    echo firewall=iptables
+elif [ -n "$(dropping_chains input)" ]; then
+    echo firewall=nftables
+    echo "input_chains=$(dropping_chains input)"
+    echo "forward_chains=$(dropping_chains forward)"
+fi
 
-version=$(dpkg-query --show --showformat='${db:Status-Status} ${Version}' roster 2> /dev/null || true)
-case $version in
-    '' | not-installed* | config-files*)
-        version='' ports=''
-        ! is_bound tcp 0A 7640 || ports="$ports 7640/tcp"
-        ! is_bound udp 07 7640 || ports="$ports 7640/udp"
-        ! is_bound tcp 0A 7641 || ports="$ports 7641/tcp"
-        echo "busy_ports=$ports"
-        ! grep -q ' /run/roster/controller.sock$' /proc/net/unix || echo unpackaged=yes
-        ;;
-    installed*)
-        echo "version=${version#* }"
-        echo "build=$(dpkg-query --control-show roster md5sums | md5sum)"
-        ! rctl cluster join --help | grep -q -- '--at ' || echo repairable=yes
-        [ -z "$(outdated_units)" ] || echo outdated=yes
-        [ -e "$controller/identity/identity.json" ] || ! has_services || echo standalone=yes
-        ;;
+format='' version=''
+status=$(dpkg-query --show --showformat='${db:Status-Status} ${Version}' roster 2> /dev/null || true)
+case $status in
+    '' | not-installed* | config-files*) ;;
+    installed*) format=deb version=${status#* } build=$(dpkg-query --control-show roster md5sums | md5sum) ;;
+    *) format=deb ;;
 esac
-[ ! -f /etc/systemd/system/roster-agent.service ] || echo unpackaged=yes
+if [ -z "$format" ] && [ -e "$tarball_share/uninstall" ]; then
+    format=tarball
+    [ ! -e "$tarball_share/VERSION" ] || version=$(cat "$tarball_share/VERSION")
+    build=$(cat "$tarball_share/checksum" 2> /dev/null || echo unknown)
+elif [ -f /etc/systemd/system/roster-agent.service ]; then
+    echo unpackaged=yes
+fi
+echo "format=$format"
 
-[ -n "$package_head" ] || exit 0
-control() { printf %s "$package_head" | base64 -d | dpkg-deb --ctrl-tarfile - | tar -xO "./$1"; }
-fields=$(control control)
-field() { printf '%s\n' "$fields" | sed -n "s/^$1: //p"; }
-echo "package_name=$(field Package)"
-echo "package_version=$(field Version)"
-echo "package_architecture=$(field Architecture)"
-echo "package_build=$(control md5sums | md5sum)"
-dpkg --compare-versions "$(field Version)" ge "${version#* }" || echo package_downgrades=yes
-libc=$(field Depends | sed -n 's/.*libc6 (>= \([^)]*\)).*/\1/p')
-dpkg --compare-versions "$(getconf GNU_LIBC_VERSION | cut -d' ' -f2)" ge "$libc" || echo "package_needs_libc=$libc"
+if [ -z "$format" ]; then
+    ports=''
+    ! is_bound tcp 0A 7640 || ports="$ports 7640/tcp"
+    ! is_bound udp 07 7640 || ports="$ports 7640/udp"
+    ! is_bound tcp 0A 7641 || ports="$ports 7641/tcp"
+    echo "busy_ports=$ports"
+    ! grep -q ' /run/roster/controller.sock$' /proc/net/unix || echo unpackaged=yes
+elif [ -n "$version" ]; then
+    echo "version=$version"
+    echo "build=$build"
+    ! rctl cluster join --help | grep -q -- '--at ' || echo repairable=yes
+    [ -z "$(outdated_units)" ] || echo outdated=yes
+    [ -e "$controller/identity/identity.json" ] || ! has_services || echo standalone=yes
+fi

@@ -1,0 +1,82 @@
+//! The commands that open a host's firewall for Roster. Does no I/O.
+
+use std::fmt::Write;
+
+use super::survey::{Firewall, Survey};
+
+/// Container traffic between hosts, and discovery.
+const UDP_PORTS: (u16, u16) = (7638, 7640);
+const IMAGE_PORT: u16 = 7641;
+
+/// The commands for all of the hosts that have a firewall, or nothing.
+pub(super) fn advice<'a>(hosts: impl Iterator<Item = &'a Survey>) -> String {
+    let mut text = String::new();
+    for host in hosts {
+        let Some(firewall) = &host.firewall else { continue };
+        let _ = writeln!(text, "{} has a firewall. Unless it is open for Roster, run there as root:", host.destination);
+        text.extend(commands(firewall, host.controller_port, &host.bridge).iter().map(|it| format!("    {it}\n")));
+    }
+    text
+}
+
+/// They allow the daemons' ports, forwarding for containers, and their queries to the host's DNS server.
+fn commands(firewall: &Firewall, controller: u16, bridge: &str) -> Vec<String> {
+    let (first, last) = UDP_PORTS;
+    match firewall {
+        Firewall::Ufw => vec![
+            format!("ufw allow {controller},{IMAGE_PORT}/tcp"),
+            format!("ufw allow {first}:{last}/udp"),
+            format!("ufw route allow in on {bridge}"),
+            format!("ufw route allow out on {bridge}"),
+            format!("ufw allow in on {bridge} to any port 53"),
+        ],
+        Firewall::Firewalld => vec![
+            format!("firewall-cmd --permanent --add-port={controller}/tcp --add-port={IMAGE_PORT}/tcp"),
+            format!("firewall-cmd --permanent --add-port={first}-{last}/udp"),
+            format!("firewall-cmd --permanent --zone=trusted --change-interface={bridge}"),
+            "firewall-cmd --reload".to_owned(),
+        ],
+        Firewall::Iptables => vec![
+            format!("iptables -I INPUT -p tcp -m multiport --dports {controller},{IMAGE_PORT} -j ACCEPT"),
+            format!("iptables -I INPUT -p udp --dport {first}:{last} -j ACCEPT"),
+            format!("iptables -I INPUT -i {bridge} -p udp --dport 53 -j ACCEPT"),
+            format!("iptables -I FORWARD -i {bridge} -j ACCEPT"),
+            format!("iptables -I FORWARD -o {bridge} -j ACCEPT"),
+            "# then add them to the rules that are loaded at boot".to_owned(),
+        ],
+        Firewall::Nftables { input, forward } => {
+            let incoming = [
+                format!("tcp dport {controller}"),
+                format!("tcp dport {IMAGE_PORT}"),
+                format!("udp dport {first}-{last}"),
+                format!("iifname {bridge} udp dport 53"),
+            ];
+            let forwarded = [format!("iifname {bridge}"), format!("oifname {bridge}")];
+            let input = input.iter().flat_map(|chain| incoming.iter().map(move |rule| (chain, rule)));
+            let forward = forward.iter().flat_map(|chain| forwarded.iter().map(move |rule| (chain, rule)));
+            let rules = input.chain(forward).map(|(chain, rule)| format!("nft insert rule {chain} {rule} accept"));
+            rules.chain(["# then add them to /etc/nftables.conf".to_owned()]).collect()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_host_gets_all_commands_for_its_own_firewall() {
+        let nftables =
+            Firewall::Nftables { input: vec!["inet filter input".into()], forward: vec!["inet filter forward".into()] };
+        let firewalls =
+            [Some(Firewall::Ufw), None, Some(Firewall::Firewalld), Some(Firewall::Iptables), Some(nftables)];
+        let host = |(index, firewall)| Survey {
+            destination: format!("vm{index}"),
+            controller_port: 7640,
+            bridge: "roster0".into(),
+            firewall,
+            ..Default::default()
+        };
+        insta::assert_snapshot!(advice(firewalls.into_iter().enumerate().map(host).collect::<Vec<_>>().iter()));
+    }
+}
