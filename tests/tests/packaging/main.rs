@@ -7,4 +7,5 @@ mod package;
 mod quickstart;
 #[path = "../../released/records.rs"]
 mod records;
+mod release;
 mod settings;

@@ -52,7 +52,7 @@ fn an_installed_package_does_the_main_job_and_goes_without_a_trace() {
 #[test]
 fn volumes_survive_every_kind_of_purge_and_are_used_again() {
     let printed = on_a_host("purge");
-    assert!(printed.ends_with("volumes survived 3 purges\n"), "{printed}");
+    assert!(printed.ends_with("volumes survived 4 purges\n"), "{printed}");
 }
 
 /// A workstation needs no daemon.
@@ -78,12 +78,13 @@ fn rctl_alone_is_a_package() {
 }
 
 /// Applies a stack with the given rctl binary.
-fn apply_with(rctl: &Path) {
+fn apply_with(rctl: &Path) -> Cluster {
     let cluster = Cluster::start();
     let spec = cluster.spec("name: i\nservices:\n  web: {image: roster-hello, init: true}\n");
     let mut rctl = cluster.netns.command(rctl);
     let printed = run(rctl.arg("--endpoint").arg(cluster.endpoint()).arg("apply").arg(spec));
     assert!(printed.as_ref().is_ok_and(|text| text.contains("1 up")), "{printed:?}");
+    cluster
 }
 
 /// cargo refuses to build a crate that requires a newer Rust than the installed one.
@@ -128,5 +129,15 @@ fn cargo_installs_rctl_from_the_repository() {
     cargo.arg("--root").arg(dir.path()).env("CARGO_TARGET_DIR", separate_target_dir());
     run(&mut cargo).unwrap_or_else(|error| panic!("{error}"));
 
-    apply_with(&dir.path().join("bin/rctl"));
+    let rctl = dir.path().join("bin/rctl");
+    let cluster = apply_with(&rctl);
+
+    // There is no load generator beside this rctl.
+    let (file, results) = (cluster.path("i.experiment.yaml"), cluster.path("results"));
+    let load = "vary: {web: [1]}\nload: {url: 'http://web:8080/', rate: [20]}\nrepetitions: 1\nwarm_up: 1s\nstep: 1s";
+    std::fs::write(&file, format!("spec: {}\n{load}\n", cluster.spec_file().display())).expect("ours");
+    let mut experiment = cluster.netns.command(rctl);
+    experiment.args(["--endpoint", &cluster.endpoint(), "experiment", "run"]).arg(file).arg("-o").arg(&results);
+    run(&mut experiment).unwrap_or_else(|error| panic!("{error}"));
+    assert!(std::fs::read_to_string(results.join("steps.csv")).expect("a result").contains("\n1,1,"));
 }
