@@ -3,6 +3,7 @@
 //! A container needs only its unpacked layers from the image store and, in bridge mode, a namespace from the network.
 //! So each of the three can be used and tested without the others.
 
+mod apparmor;
 pub mod bundle;
 pub mod containers;
 pub mod devices;

@@ -3,6 +3,7 @@
 //! Needs root and busybox (Debian's busybox-static), but no network. Each test has its own directories and cgroup
 //! parent.
 
+mod apparmor;
 mod crashes;
 mod disks;
 mod ends;

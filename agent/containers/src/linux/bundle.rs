@@ -72,6 +72,8 @@ pub struct Contents<'a> {
     /// The host uses cgroup v2, so the container may see its own subtree.
     pub cgroup2: bool,
     pub platform: Platform,
+    /// The default AppArmor profile is loaded.
+    pub default_apparmor: bool,
     /// The spec's devices, resolved on this node.
     pub devices: &'a HostDevices,
     /// Further container edits from CDI specs.
@@ -178,7 +180,7 @@ fn build(contents: &Contents<'_>) -> Result<Spec, BundleError> {
         .rlimits(limits::rlimits(task)?)
         .oom_score_adj(task.kernel.oom_score_adj.unwrap_or(0))
         .build()?;
-    process.set_apparmor_profile(rights.apparmor.clone());
+    process.set_apparmor_profile(rights::apparmor(rights, contents.default_apparmor));
     let mut resources = limits::resources(&task.resources, contents.devices)?;
     let device_rules = rights::device_rules(rights, contents.devices)?;
     resources.set_devices(Some(device_rules).filter(|rules| !rules.is_empty()));

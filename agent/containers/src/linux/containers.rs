@@ -54,6 +54,7 @@ use roster_shim::{
 use tokio::sync::{Notify, Semaphore, watch};
 
 use super::{
+    apparmor::DefaultProfile,
     bundle::ANNOTATION_STOP_SIGNAL,
     disk::{self, Disks, private_dir},
     etc,
@@ -117,6 +118,7 @@ pub struct Containers {
     pub(super) config: ContainersConfig,
     hierarchies: Hierarchies,
     shim: ShimBinary,
+    apparmor: DefaultProfile,
     disks: Disks,
     trash: Trash,
     volumes: Arc<Volumes>,
@@ -177,6 +179,7 @@ impl Containers {
             config,
             hierarchies,
             shim,
+            apparmor: DefaultProfile::new(),
             disks,
             trash,
             volumes: Arc::new(volumes),

@@ -12,6 +12,10 @@ use oci_spec::runtime::Process;
 use super::procfs;
 use crate::error::{StartError, Step};
 
+/// The agent's default profile. It restricts nothing, so a process runs without it if it is unavailable: the
+/// healthchecks of a running container must not fail because the profile was unloaded.
+pub const DEFAULT_APPARMOR_PROFILE: &str = "roster-default";
+
 const APPARMOR_ENABLED: &str = "/sys/module/apparmor/parameters/enabled";
 /// The kernel creates this directory only if SELinux is enabled.
 const SELINUX: &str = "/sys/fs/selinux";
@@ -27,7 +31,7 @@ pub fn set_exec_labels(process: &Process) -> Result<(), StartError> {
     if let Some(profile) = asked(process.apparmor_profile()) {
         match fs::read_to_string(APPARMOR_ENABLED) {
             Ok(enabled) if enabled.starts_with('Y') => apply_apparmor_profile(profile)?,
-            _ if profile == "unconfined" => {}
+            _ if profile == "unconfined" || profile == DEFAULT_APPARMOR_PROFILE => {}
             _ => return Err(absent("AppArmor profile", profile, APPARMOR_ENABLED)),
         }
     }
@@ -54,6 +58,7 @@ fn apply_apparmor_profile(profile: &str) -> Result<(), StartError> {
         result => return result.step(what),
     }
     match procfs::write_own("attr/exec", &wish) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound && profile == DEFAULT_APPARMOR_PROFILE => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             Err(StartError::impossible(what(), "it is not loaded on this host: see apparmor_parser(8)"))
         }
@@ -78,6 +83,11 @@ mod tests {
             assert_eq!(in_child(|| failure(set_exec_labels(&process(field, "")))), "");
         }
         assert_eq!(in_child(|| failure(set_exec_labels(&process("apparmorProfile", "unconfined")))), "");
+    }
+
+    #[test]
+    fn the_default_profile_is_optional() {
+        assert_eq!(in_child(|| failure(set_exec_labels(&process("apparmorProfile", DEFAULT_APPARMOR_PROFILE)))), "");
     }
 
     #[test]

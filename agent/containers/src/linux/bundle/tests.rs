@@ -61,6 +61,7 @@ fn spec_with(image: &ImageConfiguration, task: TaskSpec, devices: &HostDevices) 
         cgroup: "/roster/t1".into(),
         cgroup2: false,
         platform: Platform { kernel: (6, 1) },
+        default_apparmor: false,
         devices,
         cdi: &Edits::default(),
         volumes: &[("/data".into(), "/volumes/shop_data/data".into())].into(),

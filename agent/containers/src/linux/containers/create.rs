@@ -49,7 +49,8 @@ impl Containers {
         let assignment = &*without_absent_sockets(assignment);
         let _permit = self.starts.acquire().await.expect("the semaphore is never closed");
         let kept = self.files.ready(&assignment.spec.files).map_err(not_ready)?;
-        let spec = self.spec(assignment, image, &network, &volumes, &kept)?;
+        let default_apparmor = self.apparmor.ensure_loaded().await;
+        let spec = self.spec(assignment, image, &network, &volumes, &kept, default_apparmor)?;
         let files = etc::Files::of_host(assignment, &network).map_err(|error| failed("read /etc".to_owned(), error))?;
         let (this, assignment, address) = (self.clone(), assignment.clone(), network.address());
         let started = blocking(move || {
@@ -86,6 +87,7 @@ impl Containers {
         network: &Network<'_>,
         volumes: &Ready,
         kept: &[(PathBuf, PathBuf)],
+        default_apparmor: bool,
     ) -> Result<oci_spec::runtime::Spec, RuntimeError> {
         let dir = self.layer_dir(&assignment.task);
         let impossible = |error| RuntimeError { cause: cause(error), transient: false };
@@ -103,6 +105,7 @@ impl Containers {
             cgroup: self.group(&assignment.task),
             cgroup2: self.hierarchies.is_v2(),
             platform: Platform::of_host(),
+            default_apparmor,
             devices: &devices,
             cdi: &cdi,
             volumes: &volumes.sources,

@@ -38,6 +38,7 @@ impl Containers {
             tokio::time::sleep(timeout).await;
             return Ok(Probed { code: None, output: String::new() });
         }
+        self.apparmor.ensure_loaded().await;
         let call = Call::Exec {
             bundle: self.bundle(task).0,
             cgroup: self.cgroup(task)?.0,
@@ -155,6 +156,7 @@ impl Containers {
         input: LiveInput,
         output: LiveOutput,
     ) -> Result<(), LiveError> {
+        self.apparmor.ensure_loaded().await;
         if self.kept_bundle(task).is_some() {
             return self.run_in_kept(task, program, input, output).await;
         }
