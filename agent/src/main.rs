@@ -30,7 +30,8 @@ use roster_agent_builder::Builder;
 use roster_agent_containers::{
     cdi::Cdi,
     linux::{
-        LinuxConfig, LinuxRuntime,
+        LinuxConfig, LinuxRuntime, MINIMUM_KERNEL,
+        bundle::Platform,
         containers::{ContainersConfig, kept::layers_in_use},
         shim_beside,
     },
@@ -55,6 +56,11 @@ type Failure = Box<dyn std::error::Error>;
 enum StartError {
     #[error("must run as root, because it creates namespaces, cgroups and network links: use sudo")]
     NotRoot,
+    #[error(
+        "this host runs Linux {}.{}, but Roster needs Linux {}.{} or newer: install a newer kernel and reboot",
+        running.0, running.1, MINIMUM_KERNEL.0, MINIMUM_KERNEL.1
+    )]
+    OldKernel { running: (u32, u32) },
     #[error("another agent uses {}: stop it, or choose another --run-dir", .0.display())]
     Locked(PathBuf),
     #[error("cannot lock {}: {source}", path.display())]
@@ -242,6 +248,10 @@ async fn sweep(flags: &Flags, purge: bool, stop_only: bool, grace: Option<Durati
 
 impl Host {
     async fn open(flags: &Flags) -> Result<Self, Failure> {
+        let running = Platform::of_host().kernel;
+        if running < MINIMUM_KERNEL {
+            return Err(StartError::OldKernel { running }.into());
+        }
         let (data_dir, run_dir) = (flags.data_dir.clone(), flags.run_dir.clone());
         let places = RegistryConfig::new(&flags.insecure_registries, &flags.registry_mirrors)
             .trusting(&flags.registry_authorities)?;

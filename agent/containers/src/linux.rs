@@ -63,6 +63,9 @@ use self::{
 use super::{Ended, Exposure, Observed, Phase, Prepared, Probed, Runtime, RuntimeError, Started};
 use crate::{cdi::Cdi, secrets::Files};
 
+/// The major and minor version of the oldest kernel that can run containers: the first with mount_setattr(2).
+pub const MINIMUM_KERNEL: (u32, u32) = (5, 12);
+
 /// How long to wait for secrets and configs, which arrive separately from the assignment set that names them.
 const SECRETS_TIMEOUT: Duration = Duration::from_secs(1);
 

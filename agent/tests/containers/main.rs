@@ -15,6 +15,7 @@ mod kernel;
 mod leases;
 mod leftovers;
 mod limits;
+mod old_kernel;
 mod released;
 mod rights;
 mod sharing;
