@@ -28,6 +28,8 @@ use crate::{
 /// Prefixes of the extended attributes that are neither copied nor removed: the label that the host's policy assigns,
 /// XFS's second view of the ACLs, and btrfs's storage settings.
 const LOCAL_XATTRS: [&[u8]; 3] = [b"security.selinux", b"trusted.SGI_ACL_", b"btrfs."];
+/// Free bytes that are enough for any extended attribute, which has at most 64 KiB, and its metadata.
+const XATTR_SPACE: u64 = 1 << 20;
 
 pub(crate) fn read(node: &Node, stat: &FileStat) -> Result<Attributes> {
     let (accessed, modified) = times(stat);
@@ -55,12 +57,29 @@ pub(crate) fn apply(node: &Node, wanted: &Attributes) -> Result<FileStat> {
     }
     // File systems round times and ignore some modes without an error.
     let stat = node.stat()?;
-    if (stat.st_mode, stat.st_uid, stat.st_gid, times(&stat).1)
-        != (wanted.mode, wanted.uid, wanted.gid, wanted.modified)
-    {
-        return Err(SyncError::NotPreserved { path: node.path.clone() });
-    }
+    verify(node, "owner", (wanted.uid, wanted.gid), (stat.st_uid, stat.st_gid), |(uid, gid)| format!("{uid}:{gid}"))?;
+    verify(node, "mode", wanted.mode, stat.st_mode, |mode| format!("{:04o}", mode & 0o7777))?;
+    verify(node, "modification time", wanted.modified, times(&stat).1, format_time)?;
     Ok(stat)
+}
+
+fn verify<T: PartialEq>(
+    node: &Node,
+    attribute: &'static str,
+    wanted: T,
+    stored: T,
+    show: fn(T) -> String,
+) -> Result<()> {
+    if wanted == stored {
+        return Ok(());
+    }
+    Err(SyncError::NotPreserved { path: node.path.clone(), attribute, wanted: show(wanted), stored: show(stored) })
+}
+
+/// RFC 3339, or seconds since 1970 for a time that has no four-digit year.
+fn format_time(time: Time) -> String {
+    let date = jiff::Timestamp::new(time.seconds, time.nanoseconds as i32);
+    date.map_or_else(|_| format!("@{}", time.seconds), |date| date.to_string())
 }
 
 fn times(stat: &FileStat) -> (Time, Time) {
@@ -97,8 +116,14 @@ fn apply_xattrs(node: &Node, wanted: &[Xattr]) -> Result<bool> {
         has_changed = true;
     }
     for new in wanted.iter().filter(|new| !is_local(&new.name) && !existing.contains(new)) {
-        xattr::set_deref(node.proc_path(), OsStr::from_bytes(&new.name), &new.value)
-            .context("set an extended attribute of", &node.path)?;
+        match xattr::set_deref(node.proc_path(), OsStr::from_bytes(&new.name), &new.value) {
+            // ENOSPC means either a full disk, or that the file system's limit for one file is exceeded.
+            Err(error) if error.kind() == ErrorKind::StorageFull && node.free_space()? >= XATTR_SPACE => {
+                let name = String::from_utf8_lossy(&new.name).into_owned();
+                return Err(SyncError::XattrTooLarge { path: node.path.clone(), name, size: new.value.len() });
+            }
+            result => result.context("set an extended attribute of", &node.path)?,
+        }
         has_changed = true;
     }
     Ok(has_changed)

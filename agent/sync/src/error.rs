@@ -22,8 +22,18 @@ pub enum SyncError {
     Changed { path: PathBuf },
     #[error("cannot copy {}: its path or its extended attributes are too large", path.display())]
     TooLarge { path: PathBuf },
-    #[error("cannot copy {}: the target's file system does not preserve its owner, mode or time", path.display())]
-    NotPreserved { path: PathBuf },
+    #[error(
+        "cannot copy {}: the new node's file system has no room for its extended attribute {name} of {size} bytes \
+         (ext4 allows about 4 KiB per file); remove the attribute, or choose another node",
+        path.display()
+    )]
+    XattrTooLarge { path: PathBuf, name: String, size: usize },
+    #[error(
+        "cannot copy {}: the new node's file system stores its {attribute} {wanted} as {stored}; change the \
+         {attribute}, or choose another node",
+        path.display()
+    )]
+    NotPreserved { path: PathBuf, attribute: &'static str, wanted: String, stored: String },
     #[error("the copy differs from the listing of the source; another program may have changed it")]
     DigestMismatch,
     #[error("the source uses version {sender} of the copy protocol and the target {receiver}; upgrade the older node")]

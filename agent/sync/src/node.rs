@@ -12,7 +12,10 @@ use nix::{
     errno::Errno,
     fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, open, openat2},
     libc,
-    sys::stat::{FileStat, Mode, SFlag, fstat, fstatat},
+    sys::{
+        stat::{FileStat, Mode, SFlag, fstat, fstatat},
+        statvfs::fstatvfs,
+    },
 };
 
 use crate::error::{Context, Result, SyncError};
@@ -66,6 +69,12 @@ impl Node {
 
     pub(crate) fn stat(&self) -> Result<FileStat> {
         fstat(&self.file).context("inspect", &self.path)
+    }
+
+    /// The available bytes of its file system.
+    pub(crate) fn free_space(&self) -> Result<u64> {
+        let disk = fstatvfs(&self.file).context("measure the free space of", &self.path)?;
+        Ok(disk.blocks_available().saturating_mul(disk.fragment_size()))
     }
 
     pub(crate) fn stat_entry(&self, name: &Path) -> Result<Option<FileStat>> {

@@ -7,7 +7,7 @@ use std::{
     thread::{self, JoinHandle},
 };
 
-use nix::{sys::statvfs::fstatvfs, unistd::syncfs};
+use nix::unistd::syncfs;
 
 use crate::{
     error::{Context, Result, SyncError},
@@ -39,7 +39,7 @@ impl Disk {
         let bytes = bytes + OVERHEAD;
         let allowance = match &self.allowance {
             Some((last, allowance)) if Arc::ptr_eq(last, root) && *allowance >= bytes => *allowance,
-            _ => free_space(root)?.saturating_sub(self.reserve).min(bytes + SPACE_INTERVAL),
+            _ => root.free_space()?.saturating_sub(self.reserve).min(bytes + SPACE_INTERVAL),
         };
         let left = allowance.checked_sub(bytes).ok_or_else(|| SyncError::DiskFull { path: path.to_owned() })?;
         self.allowance = Some((root.clone(), left));
@@ -71,11 +71,6 @@ impl Drop for Disk {
         // A sync is still running only if the transfer has already failed.
         let _ = self.await_background_sync();
     }
-}
-
-fn free_space(root: &Node) -> Result<u64> {
-    let disk = fstatvfs(&root.file).context("measure the free space of", &root.path)?;
-    Ok(disk.blocks_available().saturating_mul(disk.fragment_size()))
 }
 
 fn sync(root: &Node) -> Result<()> {

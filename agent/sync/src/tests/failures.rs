@@ -79,6 +79,8 @@ fn a_missing_root_is_not_copied_as_an_empty_one() {
 }
 
 mod as_root {
+    use std::time::{Duration, UNIX_EPOCH};
+
     use super::*;
     use crate::tests::support::Mount;
 
@@ -100,6 +102,36 @@ mod as_root {
         fs::create_dir_all(trees.source.join("a/b/c")).unwrap();
         let errors = Transfer::new(&[&trees], never_complete()).fail(FINAL);
         assert!(matches!(errors, (SyncError::DiskFull { .. }, SyncError::DiskFull { .. })), "{errors:?}");
+    }
+
+    /// Copies one file from tmpfs to ext4, and returns the sender's error after the file's name.
+    fn fail_on_ext4(prepare: impl FnOnce(&std::path::Path)) -> String {
+        let trees = Trees::new();
+        let _source = Mount::tmpfs(&trees.source, "size=1m");
+        let _target = Mount::small_ext4(&trees.outside.join("image"), &trees.target);
+        fs::write(trees.source.join("file"), "content").unwrap();
+        prepare(&trees.source.join("file"));
+        let error = Transfer::new(&[&trees], never_complete()).fail(FINAL).0.to_string();
+        error.split_once("target/file: ").unwrap_or_else(|| panic!("{error}")).1.to_owned()
+    }
+
+    #[test]
+    fn a_large_extended_attribute_is_not_reported_as_a_full_disk() {
+        assert_eq!(
+            fail_on_ext4(|file| xattr::set(file, "trusted.large", &[1; 8000]).unwrap()),
+            "the new node's file system has no room for its extended attribute trusted.large of 8000 bytes (ext4 \
+             allows about 4 KiB per file); remove the attribute, or choose another node"
+        );
+    }
+
+    #[test]
+    fn a_time_that_the_target_cannot_store_is_named() {
+        let year_2040 = UNIX_EPOCH + Duration::from_secs(2_208_988_800);
+        assert_eq!(
+            fail_on_ext4(|file| fs::File::open(file).unwrap().set_modified(year_2040).unwrap()),
+            "the new node's file system stores its modification time 2040-01-01T00:00:00Z as 2038-01-19T03:14:07Z; \
+             change the modification time, or choose another node"
+        );
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::{
     io::{self, ErrorKind},
     os::unix::fs::{FileExt, FileTypeExt, MetadataExt},
     path::{Path, PathBuf},
+    process::Command,
     sync::{Arc, mpsc},
     thread::{self, JoinHandle},
     time::Duration,
@@ -204,6 +205,19 @@ impl Mount {
     pub(super) fn tmpfs(path: &Path, options: &str) -> Self {
         Self::private_namespace();
         mount(Some("tmpfs"), path, Some("tmpfs"), MsFlags::empty(), Some(options)).unwrap();
+        Self(path.to_owned())
+    }
+
+    /// An ext4 file system of 16 MiB in the file `image`. Its inodes of 128 bytes hold no time after 2038.
+    pub(super) fn small_ext4(image: &Path, path: &Path) -> Self {
+        Self::private_namespace();
+        for command in [
+            Command::new("mkfs.ext4").args(["-q", "-I", "128"]).arg(image).arg("16M"),
+            Command::new("mount").args(["-o", "loop"]).args([image, path]),
+        ] {
+            let output = command.output().unwrap();
+            assert!(output.status.success(), "{command:?}: {output:?}");
+        }
         Self(path.to_owned())
     }
 
