@@ -11,6 +11,7 @@
 //! The state uses persistent maps, so a reader cheaply keeps a consistent copy while the log advances. The scenarios in
 //! `src/plan/scenarios`, with their output in `src/plan/tests/snapshots`, show what the planner does.
 
+mod message_pack;
 pub mod plan;
 pub mod protocol;
 pub mod state;

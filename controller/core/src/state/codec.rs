@@ -21,6 +21,7 @@ use super::{
     VolumeCopy, VolumeMove, brake::Departed, command::Entry, controllers::ControllerInfo, index::Index,
     networks::Addresses, requests::Answered, settings::Settings, stable_addresses::Reservation, timeline::Timeline,
 };
+use crate::message_pack;
 
 const SNAPSHOT_MAGIC: &[u8] = b"roster-state";
 const SNAPSHOT_FORMAT: u8 = 1;
@@ -243,8 +244,7 @@ impl Entry {
 }
 
 fn write(bytes: &mut Vec<u8>, value: &impl Serialize) {
-    rmp_serde::encode::write_named(bytes, value)
-        .expect("writing to memory cannot fail, and paths come from the wire as UTF-8");
+    message_pack::write(bytes, value).expect("writing to memory cannot fail, and paths come from the wire as UTF-8");
 }
 
 fn read<T: DeserializeOwned>(what: &'static str, known: u8, bytes: &[u8]) -> Result<T, CodecError> {
@@ -252,7 +252,7 @@ fn read<T: DeserializeOwned>(what: &'static str, known: u8, bytes: &[u8]) -> Res
     if found != known {
         return Err(CodecError::UnknownFormat { what, found, known });
     }
-    let value = rmp_serde::from_read(&mut body).map_err(|source| CodecError::Damaged { what, source })?;
+    let value = message_pack::read(&mut body).map_err(|source| CodecError::Damaged { what, source })?;
     match body.len() {
         0 => Ok(value),
         extra => Err(CodecError::TrailingBytes { what, extra }),

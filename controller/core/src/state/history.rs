@@ -11,6 +11,7 @@ use roster_model::{
 use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
+use crate::message_pack;
 
 /// The zstd level. Specs are small and repetitive.
 const LEVEL: i32 = 3;
@@ -54,7 +55,8 @@ impl Record {
                 *source = FileSource::Kept { revision: std::mem::take(revision) };
             }
         }
-        let bytes = rmp_serde::to_vec_named(&stack).map_err(io::Error::other)?;
+        let mut bytes = Vec::new();
+        message_pack::write(&mut bytes, &stack).map_err(io::Error::other)?;
         Ok(Self { by, again, spec: zstd::encode_all(&*bytes, LEVEL)?.into() })
     }
 }
@@ -62,7 +64,7 @@ impl Record {
 impl Revision {
     pub fn stack(&self) -> io::Result<StackSpec> {
         let bytes = zstd::decode_all(&*self.record.spec)?;
-        rmp_serde::from_slice(&bytes).map_err(io::Error::other)
+        message_pack::read(&mut bytes.as_slice()).map_err(io::Error::other)
     }
 
     pub(super) fn is_same(&self, record: &Record, configs: &BTreeMap<FileId, Arc<Sealed>>) -> bool {

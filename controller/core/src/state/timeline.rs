@@ -9,6 +9,7 @@ use roster_model::{cause::Cause, id::Version, report::Event, time::Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, EVENT_PACKS_KEPT, EVENTS_KEPT};
+use crate::message_pack;
 
 /// The zstd level. Events are very repetitive.
 const LEVEL: i32 = 3;
@@ -41,7 +42,8 @@ pub struct Forgotten {
 impl Pack {
     fn of(events: &Vector<Arc<Event>>) -> Self {
         let plain: Vec<&Event> = events.iter().map(Arc::as_ref).collect();
-        let bytes = rmp_serde::to_vec_named(&plain).expect("writing to memory cannot fail");
+        let mut bytes = Vec::new();
+        message_pack::write(&mut bytes, &plain).expect("writing to memory cannot fail");
         Self {
             version: events.last().map_or(Version(0), |event| event.version),
             until: events.iter().map(|event| event.at).max().unwrap_or_default(),
@@ -50,7 +52,8 @@ impl Pack {
     }
 
     pub fn events(&self) -> io::Result<Vec<Event>> {
-        rmp_serde::from_slice(&zstd::decode_all(&*self.bytes)?).map_err(io::Error::other)
+        let bytes = zstd::decode_all(&*self.bytes)?;
+        message_pack::read(&mut bytes.as_slice()).map_err(io::Error::other)
     }
 }
 
