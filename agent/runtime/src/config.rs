@@ -33,10 +33,22 @@ pub fn parse(json: &[u8]) -> serde_json::Result<Spec> {
 /// Calls `warn` for what is skipped as the OCI spec requires: unknown capabilities.
 pub fn parse_warning(json: &[u8], warn: impl FnMut(&str)) -> serde_json::Result<Spec> {
     let config: Config = match case_folding::corrected(json)? {
-        Some(corrected) => serde_json::from_value(corrected)?,
+        Some(corrected) => from_corrected(&corrected)?,
         None => serde_json::from_slice(json)?,
     };
     Ok(config.into_spec(warn))
+}
+
+/// Parses the corrected JSON as text, because `from_value` would compile a second deserializer for the whole spec.
+fn from_corrected(corrected: &Value) -> serde_json::Result<Config> {
+    let text = serde_json::to_string_pretty(corrected)?;
+    serde_json::from_slice(text.as_bytes()).map_err(|error| {
+        // The error's position is not a position in the user's file, so the message quotes the line instead.
+        let message = error.to_string();
+        let message = message.rsplit_once(" at line ").map_or(message.as_str(), |(message, _)| message);
+        let line = text.lines().nth(error.line().saturating_sub(1)).unwrap_or_default();
+        serde_json::Error::custom(format!("{message} near `{}`", line.trim()))
+    })
 }
 
 /// Parses the file of `exec --process`. `user` defaults to root, as in other runtimes; config.json requires it.
@@ -366,6 +378,12 @@ mod tests {
         assert_eq!(read(&in_capitals(&config)), usual);
         let process = |config: &Value| parse_process(config.to_string().as_bytes(), |_| {}).expect("read");
         assert_eq!(process(&in_capitals(&config["process"])), process(&config["process"]));
+    }
+
+    #[test]
+    fn an_error_after_case_correction_quotes_the_field() {
+        let error = parse(br#"{"Hostname": 7}"#).expect_err("refused");
+        assert_eq!(error.to_string(), "invalid type: integer `7`, expected a string near `\"hostname\": 7`");
     }
 
     #[test]
