@@ -14,6 +14,7 @@ use roster_agent_containers::{cdi::Cdi, linux::containers::kept::KEPT, secrets::
 use roster_agent_image::{Mirror, Registry};
 use roster_agent_network::{Network, Subnet, Warnings};
 use roster_model::{
+    id::collect::CollectBTree,
     id::{InvalidId, NodeId},
     remote::TunnelKey,
     spec::rules,
@@ -324,8 +325,8 @@ impl Flags {
             controller: self.controller.clone(),
             data_dir: self.data_dir.clone(),
             run_dir: self.run_dir.clone(),
-            labels: self.labels.iter().cloned().collect(),
-            runtimes: self.runtimes.iter().map(|(name, _)| name.clone()).collect(),
+            labels: self.labels.iter().cloned().collect_map(),
+            runtimes: self.runtimes.iter().map(|(name, _)| name.clone()).collect_set(),
             bridge: self.bridge.clone(),
             subnet: self.subnet,
             advertise: self.advertise,

@@ -11,6 +11,7 @@ use futures::future::join_all;
 use roster_controller_core::state::{ClusterState, Directory, Presence, command::Findings};
 use roster_model::{
     feature::Feature,
+    id::collect::CollectBTree,
     id::{NodeId, ServiceId, VolumeName},
     report::NodeVolume,
     spec::{ServiceSpec, StackSpec},
@@ -92,7 +93,7 @@ pub(crate) async fn of_stack(
         let sources = spec.pinned_sources().filter(|source| with_paths && spec.is_single() && holder(source).is_none());
         sources.map(|source| ((id.clone(), source.to_owned()), None)).collect::<Vec<_>>()
     };
-    let sources: Sources = stack.services.iter().flat_map(unplaced).collect();
+    let sources: Sources = stack.services.iter().flat_map(unplaced).collect_map();
     let (mut found, directories) = tokio::join!(unrecorded(broker, state, stack), directories(broker, state, &sources));
     found.directories = directories.directories;
     found
@@ -126,7 +127,7 @@ async fn unrecorded(broker: &Arc<Broker>, state: &ClusterState, stack: &StackSpe
 /// The records of these sources that change according to the nodes' responses.
 pub(crate) async fn directories(broker: &Arc<Broker>, state: &ClusterState, sources: &Sources) -> Findings {
     let mut found = Findings::default();
-    let paths: BTreeSet<String> = sources.keys().map(|(_, source)| source.display().to_string()).collect();
+    let paths: BTreeSet<String> = sources.keys().map(|(_, source)| source.display().to_string()).collect_set();
     let answers = inspect_paths(broker, state, paths.into_iter().collect()).await;
     for ((id, source), holder) in sources {
         let presence = |listed: &BTreeMap<PathBuf, Presence>, node: &NodeId| match listed.get(source) {
@@ -135,7 +136,7 @@ pub(crate) async fn directories(broker: &Arc<Broker>, state: &ClusterState, sour
             // An older agent only reports that the path exists.
             None => Presence::Empty,
         };
-        let answers = answers.iter().map(|(listed, node)| (node.clone(), presence(listed, node))).collect();
+        let answers = answers.iter().map(|(listed, node)| (node.clone(), presence(listed, node))).collect_map();
         let before = state.services.get(id).and_then(|service| service.directories.get(source));
         let next = before.unwrap_or(&Directory::default()).updated(holder.as_ref(), &answers);
         if before != Some(&next) {

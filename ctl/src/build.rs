@@ -23,6 +23,7 @@ pub use roster_compose::build_spec::Named;
 use roster_compose::build_spec::{BuildSpec, Dockerfile};
 use roster_dockerfile::Instruction;
 use roster_model::{
+    id::collect::CollectBTree,
     report::ImageInfo,
     spec::{KernelSettings, Names, NetworkMode},
 };
@@ -85,7 +86,7 @@ fn unused<'r>(recipe: &'r BuildSpec, file: &roster_dockerfile::Dockerfile) -> Ve
         .iter()
         .flat_map(|stage| &stage.instructions)
         .flat_map(|located| if let Instruction::Arg(args) = &located.instruction { &args[..] } else { &[] });
-    let known: BTreeSet<&str> = file.globals.iter().chain(of_stages).map(|arg| arg.name.as_str()).collect();
+    let known: BTreeSet<&str> = file.globals.iter().chain(of_stages).map(|arg| arg.name.as_str()).collect_set();
     // An ARG name that contains a variable could expand to any of them.
     if known.iter().any(|name| name.contains('$')) {
         return Vec::new();
@@ -158,7 +159,7 @@ async fn attempt(
         no_cache: recipe.no_cache,
         pull: recipe.pull,
         platform: recipe.platform.clone(),
-        secrets: recipe.secrets.iter().map(|(id, secret)| (id.clone(), Bytes::from(secret.clone()))).collect(),
+        secrets: recipe.secrets.iter().map(|(id, secret)| (id.clone(), Bytes::from(secret.clone()))).collect_map(),
         context: digest,
         ssh: agents.ids(),
         contexts: named.announced,

@@ -10,7 +10,7 @@ use std::{
 
 use roster_agent_image::{BuiltLayer, Digest};
 use roster_dockerfile::{Ignore, MountKind, RunMount, RunStep, Source};
-use roster_model::spec::NetworkMode;
+use roster_model::{id::collect::CollectBTree, spec::NetworkMode};
 use serde_json::json;
 use tokio::sync::OwnedMutexGuard;
 
@@ -78,7 +78,7 @@ impl Build {
         let mut held = Held { run_dir, _cache_locks: caches, caches: Vec::new(), sockets: Vec::new() };
         let mut order = Order {
             args: step.args.clone(),
-            env: step.env.iter().chain(&step.proxies).map(|(name, value)| (name.clone(), value.clone())).collect(),
+            env: step.env.iter().chain(&step.proxies).map(|(name, value)| (name.clone(), value.clone())).collect_map(),
             dir: step.dir.clone(),
             user: step.user.clone(),
             surroundings: match step.offline {

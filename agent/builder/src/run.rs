@@ -29,6 +29,7 @@ use roster_agent_image::safe_path::Root;
 use roster_agent_network::Network;
 use roster_model::{
     assignment::Assignment,
+    id::collect::CollectBTree,
     id::{Slot, TaskId},
     spec::{Mount, NetworkMode, Propagation, Rights, TaskSpec, TmpfsOptions},
     task::Desired,
@@ -231,7 +232,7 @@ impl Builder {
         let mut spec = TaskSpec::of_image("build");
         spec.entrypoint = Some(order.args);
         spec.environment = order.env;
-        spec.environment_unset = SERVICE_VARIABLES.map(str::to_owned).into();
+        spec.environment_unset = SERVICE_VARIABLES.map(str::to_owned).into_iter().collect_set();
         spec.working_dir = Some(order.dir);
         spec.user = Some(order.user).filter(|user| !user.is_empty());
         spec.hostname = Some("build".to_owned());
@@ -253,11 +254,11 @@ impl Builder {
             ports: Vec::new(),
             paused: false,
             shares_with: None,
-            identities: [].into(),
+            identities: Default::default(),
             log_limits: Default::default(),
             restarts: 0,
             restart_policy: None,
-            depends_on: [].into(),
+            depends_on: Default::default(),
             volumes: BTreeMap::new(),
             addresses: BTreeMap::new(),
         }

@@ -16,6 +16,7 @@ use futures::{
 };
 use roster_agent_image::{Building, BuiltLayer, Digest, ImageError, host_platform};
 use roster_dockerfile::{Action, Base, Graph, Named, Options, Platform, Problem, Settings, StageState, Step};
+use roster_model::id::collect::CollectBTree;
 use roster_proto::wire::{self, build_context::From as Origin, build_event::Event, build_question::Question};
 use serde_json::{Map, Value, json};
 use tokio::{
@@ -158,12 +159,18 @@ fn prepared(
         };
         Ok((name.clone(), led))
     });
-    let contexts = contexts.collect::<Result<_, _>>()?;
+    let contexts = contexts.try_collect_map()?;
     let surroundings = RunOptions::read(order.surroundings.clone().unwrap_or_default()).map_err(plain)?;
     let graph = Graph::new(file, Options { target, args: order.args.clone(), platform, contexts })?;
     Ok(Build {
         stages: graph.bases.iter().map(|_| OnceCell::new()).collect(),
-        contexts: order.contexts.keys().cloned().chain([String::new()]).map(|name| (name, OnceCell::new())).collect(),
+        contexts: order
+            .contexts
+            .keys()
+            .cloned()
+            .chain([String::new()])
+            .map(|name| (name, OnceCell::new()))
+            .collect_map(),
         surroundings,
         builder,
         building,

@@ -10,6 +10,8 @@ use std::{
     sync::Arc,
 };
 
+use roster_model::id::collect::CollectBTree;
+
 use crate::{
     conntrack::v4,
     directory::{Directory, Replica},
@@ -29,7 +31,7 @@ pub(crate) fn replaceable(directory: &Directory, unresponsive: &BTreeSet<Ipv4Add
     let replaceable = others.into_iter().filter(|replica| {
         replica.addresses.iter().all(|(network, _)| served.contains(&(network, &replica.service, replica.ready)))
     });
-    replaceable.flat_map(|replica| &replica.addresses).map(|(_, address)| *address).collect()
+    replaceable.flat_map(|replica| &replica.addresses).map(|(_, address)| *address).collect_set()
 }
 
 /// Excludes the [`replaceable`] replicas from virtual IPs and `dnsrr` responses.

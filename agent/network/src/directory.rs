@@ -1,13 +1,10 @@
 //! The service directory: the local and remote containers on this host's networks, and the backends of each service.
 //! Pure data, built by the reconciler.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::Ipv4Addr,
-    sync::Arc,
-};
+use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
 use roster_model::{
+    id::collect::CollectBTree,
     id::{NetworkName, NodeId, ServiceId},
     network::{NetworkSettings, NetworkView},
     remote::TunnelKey,
@@ -140,7 +137,7 @@ impl Directory {
                 let stands_for = endpoint.address.map_or_else(|| among(&backends), |address| vec![address]);
                 zone.hosts.extend(endpoint.address.map(|address| (address, service.name.as_str().into())));
                 let aliases = endpoint.aliases.iter().map(|alias| alias.to_ascii_lowercase());
-                for name in aliases.chain([service.name.to_string()]).collect::<BTreeSet<_>>() {
+                for name in aliases.chain([service.name.to_string()]).collect_set() {
                     zone.add(format!("tasks.{name}").into(), service, among(&running), false);
                     zone.add(name.into(), service, stands_for.clone(), endpoint.address.is_some());
                 }

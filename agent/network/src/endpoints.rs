@@ -8,6 +8,7 @@ use std::{
 
 use roster_model::{
     assignment::Assignment,
+    id::collect::CollectBTree,
     id::{NetworkName, ServiceId},
     network::{Endpoint, NetworkSettings, NetworkView},
 };
@@ -62,7 +63,7 @@ fn own_names(assignment: &Assignment, view: &NetworkView) -> Vec<String> {
     let Some(own) = view.services.get_key_value(service).filter(|(_, it)| it.single && it.address.is_some()) else {
         return Vec::new();
     };
-    let mut names: BTreeSet<String> = service_names(own).map(str::to_ascii_lowercase).collect();
+    let mut names: BTreeSet<String> = service_names(own).map(str::to_ascii_lowercase).collect_set();
     let others = view.services.iter().filter(|(other, _)| other.stack == service.stack && *other != service);
     let overridden = settings.links.keys().chain(settings.extra_hosts.iter().map(|host| &host.name));
     for taken in others.flat_map(service_names).chain(overridden.map(String::as_str)).chain(["localhost"]) {

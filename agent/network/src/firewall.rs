@@ -10,7 +10,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use roster_model::spec::Protocol;
+use roster_model::{id::collect::CollectBTree, spec::Protocol};
 use tokio::sync::{Mutex, watch};
 use tracing::warn;
 
@@ -130,7 +130,7 @@ impl Firewall {
         let rules = &mut *self.rules.lock().await;
         rules.shared.start_position = nft::nat::start_position(remote_hosts);
         let is_needed = remote_hosts.own.is_some() || rules.hosts.is_some();
-        let hosts = TunnelPeers { port: remote_hosts.port, hosts: remote_hosts.hosts.keys().copied().collect() };
+        let hosts = TunnelPeers { port: remote_hosts.port, hosts: remote_hosts.hosts.keys().copied().collect_set() };
         if !is_needed || rules.hosts.as_ref() == Some(&hosts) {
             return Ok(());
         }

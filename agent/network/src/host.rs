@@ -1,7 +1,7 @@
 //! The host's own addresses and routes.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     fs, io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
 };
@@ -11,6 +11,7 @@ use nix::{
     net::if_::InterfaceFlags,
 };
 use roster_model::{
+    id::collect::CollectBTree,
     subnet::{Claim, ClaimKind, Subnet},
     subnet6::Route6,
 };
@@ -39,7 +40,7 @@ pub fn addresses(own_bridge: &str) -> Result<Vec<String>, HostError> {
     let macs: BTreeMap<&str, [u8; 6]> = interfaces
         .iter()
         .filter_map(|interface| Some((&*interface.interface_name, interface.address?.as_link_addr()?.addr()?)))
-        .collect();
+        .collect_map();
     let routes = fs::read_to_string(ROUTES).map_err(|source| HostError { what: "its routes", source })?;
     let uplink = uplink(&routes);
     let mut addresses: Vec<(bool, Ipv4Addr)> = interfaces
@@ -80,7 +81,7 @@ pub fn claims(own_bridge: &str, own_subnet: Subnet) -> Result<Vec<Claim>, HostEr
         device: own_bridge.to_owned(),
     };
     let others = claims_of(&routes).filter(|claim| claim.device != own_bridge);
-    Ok(others.chain([own]).collect::<BTreeSet<_>>().into_iter().collect())
+    Ok(others.chain([own]).collect_set().into_iter().collect())
 }
 
 /// The host's IPv6 routes, limited to addresses that could be assigned to a network.
@@ -91,7 +92,7 @@ pub fn routes6(own_bridge: &str) -> Result<Vec<Route6>, HostError> {
         routes => routes.map_err(|source| HostError { what: "its IPv6 routes", source })?,
     };
     let others = routes6_of(&routes).filter(|route| route.device != own_bridge);
-    Ok(others.collect::<BTreeSet<_>>().into_iter().collect())
+    Ok(others.collect_set().into_iter().collect())
 }
 
 /// Parses the hexadecimal fields of proc_net(5): destination, prefix length and, last, the device.

@@ -10,6 +10,8 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
+use roster_model::id::collect::CollectBTree;
+
 use super::{
     conntrack::{self, Flow},
     delete_flows, ipv6_addresses,
@@ -65,7 +67,7 @@ impl Pool {
     }
 
     pub(super) fn in_use(&self) -> BTreeSet<Ipv4Addr> {
-        self.taken.keys().copied().collect()
+        self.taken.keys().copied().collect_set()
     }
 
     pub(super) fn used(&self) -> usize {

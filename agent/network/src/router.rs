@@ -36,6 +36,7 @@ use std::{
 };
 
 use roster_model::{
+    id::collect::CollectBTree,
     id::{NetworkName, TaskId},
     network::NetworkSettings,
     subnet6::Subnet6,
@@ -195,12 +196,12 @@ impl Router {
             return Ok(());
         }
         let unrouted = self.reconcile(&mut routing).await?;
-        let own: BTreeSet<_> = directory.networks.values().flat_map(|view| &view.settings.subnets).collect();
+        let own = directory.networks.values().flat_map(|view| &view.settings.subnets).collect_set();
         let (own, others): (Unrouted, Unrouted) = unrouted.into_iter().partition(|(subnet, _)| own.contains(subnet));
         for (_, error) in others.iter().filter(|(subnet, _)| !routing.unrouted.contains(subnet)) {
             warn!("some ports that the cluster publishes are not served on this host: {}", Chain(error));
         }
-        routing.unrouted = others.into_iter().map(|(subnet, _)| subnet).collect();
+        routing.unrouted = others.into_iter().map(|(subnet, _)| subnet).collect_set();
         NetworkError::all(own.into_iter().map(|(_, error)| error).collect())
     }
 
@@ -254,7 +255,7 @@ impl Router {
         let networks = routing.networks();
         let ways = tunnel::ways(&routing.directory.remote_hosts, networks.values());
         self.update_tunnel(router, routing, &ways).await;
-        let subnets: BTreeSet<Subnet> = networks.values().flat_map(|settings| &settings.subnets).copied().collect();
+        let subnets: BTreeSet<Subnet> = networks.values().flat_map(|settings| &settings.subnets).copied().collect_set();
         let unrouted = self.route_networks(router, &networks).await?;
         let directory = backends::filter_directory(&routing.directory, &routing.unresponsive_addresses());
         let rules = Rules::new(router.uplink, networks.values(), &directory.targets(), &routing.directory.remote_hosts);
@@ -324,7 +325,7 @@ impl Router {
             }
             // An adopted router may have the zones of any networks.
             if router.zones.is_empty() || !router.zones.keys().eq(zones.keys()) {
-                files.keep_zones(&zones.keys().collect())?;
+                files.keep_zones(&zones.keys().collect_set())?;
             }
             Ok(())
         };
@@ -344,7 +345,7 @@ impl Router {
             .names()
             .clients()
             .map_err(NetworkError::file("read DNS settings from", self.config.router_directory()))?;
-        Ok(clients.into_iter().map(|(task, client)| (task, client.networks)).collect())
+        Ok(clients.into_iter().map(|(task, client)| (task, client.networks)).collect_map())
     }
 
     /// Adopts the existing router and its containers, or creates a new router.

@@ -40,7 +40,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
-use roster_model::spec::Protocol;
+use roster_model::{id::collect::CollectBTree, spec::Protocol};
 
 pub(super) use self::ruleset::Ruleset;
 use self::{
@@ -91,7 +91,7 @@ impl Scope {
         let mut rules = self.base();
         rules.fixed.extend(hosts.map(|hosts| self.strangers(hosts)));
         let served = canonical(ports).into_iter().filter(|port| !port.backends.is_empty());
-        rules.ports = Some(served.map(|port| (port.key, Action::dnat(&port.backends, port.affinity))).collect());
+        rules.ports = Some(served.map(|port| (port.key, Action::dnat(&port.backends, port.affinity))).collect_map());
         rules
     }
 
@@ -147,7 +147,7 @@ add rule ip6 {table} postrouting oifname != \"{bridge}\" ip6 saddr {uplink} masq
                 rules.push((Port { dispatch: Dispatch::Loopback, ..port }, Action::Redirect(relay)));
             }
         }
-        Ruleset { ports: Some(rules.into_iter().collect()), ..self.base6() }
+        Ruleset { ports: Some(rules.into_iter().collect_map()), ..self.base6() }
     }
 
     fn strangers(&self, TunnelPeers { port, hosts }: &TunnelPeers) -> String {

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, fs, io};
 
 use nix::unistd::{SysconfVar, sysconf};
 use roster_agent_containers::linux::{LinuxRuntime, Seen};
+use roster_model::id::collect::CollectBTree;
 use roster_proto::wire::{self, container_answer::Answer};
 use roster_shim::clock::BootTime;
 use tokio::sync::mpsc;
@@ -27,7 +28,7 @@ fn read_processes(seen: &Seen) -> io::Result<wire::Processes> {
     // Without a passwd file, the container's users have no names.
     let passwd = passwd(seen).unwrap_or_default();
     let ids = fs::read_to_string(format!("/proc/{}/uid_map", seen.init.pid)).unwrap_or_default();
-    let inside: BTreeMap<u32, u32> = found.iter().map(|process| (process.pid, process.inside)).collect();
+    let inside: BTreeMap<u32, u32> = found.iter().map(|process| (process.pid, process.inside)).collect_map();
     let units = Units::of_host();
     let reported = |process: &Process| {
         let uid = uid_inside(&ids, process.uid).unwrap_or(process.uid);

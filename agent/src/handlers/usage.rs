@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use roster_agent_containers::linux::{LinuxRuntime, Seen};
-use roster_model::id::TaskId;
+use roster_model::{id::TaskId, id::collect::CollectBTree};
 use roster_proto::wire::{self, autoscale::Measure, task_figure::Figure};
 use roster_shim::clock::BootTime;
 use roster_util::error::Chain;
@@ -15,9 +15,9 @@ use super::{
 
 pub(super) async fn tell(runtime: &LinuxRuntime, measure: &wire::Measure) -> wire::Figures {
     let asked = measure.tasks.iter().filter_map(|task| Some((TaskId::new(task.task.as_str()).ok()?, task.measure())));
-    let asked: BTreeMap<TaskId, Measure> = asked.collect();
+    let asked: BTreeMap<TaskId, Measure> = asked.collect_map();
     let counted: BTreeSet<TaskId> =
-        asked.iter().filter(|(_, measure)| **measure == Measure::Requests).map(|(task, _)| task.clone()).collect();
+        asked.iter().filter(|(_, measure)| **measure == Measure::Requests).map(|(task, _)| task.clone()).collect_set();
     let requests = runtime.count_requests(&counted).await;
     let requests = requests.map_err(|error| format!("requests cannot be counted: {}", Chain(&error)));
     // A task that is not running has no measurement, which is not an error.

@@ -12,6 +12,7 @@ use roster_agent_containers::{Ended, Observed, Phase, Runtime, RuntimeError};
 use roster_model::{
     assignment::AssignmentSet,
     id::TaskId,
+    id::collect::CollectBTree,
     task::{Health, Readiness, TaskStatus},
 };
 use roster_shim::clock::{self, BootTime};
@@ -166,8 +167,8 @@ impl<R: Runtime> Reconciler<R> {
                 local.facts.oom_kills = local.facts.oom_kills.max(*oom_kills);
             }
         }
-        let frozen: BTreeSet<TaskId> = found.iter().filter(|one| one.frozen).map(|one| one.task.clone()).collect();
-        let mut found: BTreeMap<TaskId, Phase> = found.into_iter().map(|one| (one.task, one.phase)).collect();
+        let frozen: BTreeSet<TaskId> = found.iter().filter(|one| one.frozen).map(|one| one.task.clone()).collect_set();
+        let mut found: BTreeMap<TaskId, Phase> = found.into_iter().map(|one| (one.task, one.phase)).collect_map();
         for (task, local) in &mut self.tasks {
             let phase = found.remove(task);
             let settled = self.upkeep.get(task).is_some_and(|upkeep| upkeep.changed <= began);

@@ -29,6 +29,7 @@ use roster_agent_containers::{Exposure, Phase, Started};
 use roster_model::{
     assignment::{Assignment, AssignmentSet},
     cause::{Cause, StopReason},
+    id::collect::CollectBTree,
     id::{NetworkName, TaskId},
     network::NetworkView,
     remote::Remote,
@@ -108,7 +109,7 @@ pub fn plan(view: View<'_>) -> Plan {
     let Some(set) = view.set else { return plan };
     plan.steps.extend(publish(set, view.remote, view.tasks, view.published));
     let nothing = Local::default();
-    let ids: BTreeSet<&TaskId> = set.tasks.keys().chain(view.tasks.keys()).collect();
+    let ids: BTreeSet<&TaskId> = set.tasks.keys().chain(view.tasks.keys()).collect_set();
     for id in ids {
         let local = view.tasks.get(id).unwrap_or(&nothing);
         let context = PlanContext { partner: Partner::of(set.tasks.get(id), view.tasks), ..view.footing };

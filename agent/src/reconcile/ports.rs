@@ -9,6 +9,7 @@ use std::{
 use roster_agent_containers::{Exposure, Runtime};
 use roster_model::{
     assignment::{Assignment, AssignmentSet},
+    id::collect::CollectBTree,
     id::{NetworkName, Version},
     remote::{Remote, Standing},
     task::Desired,
@@ -106,7 +107,7 @@ impl<R: Runtime> Reconciler<R> {
             return self.report_applied();
         }
         self.ports.basis = Some(Basis::new(set, &remote));
-        self.ports.routing = BTreeSet::from_iter(remote_networks(set, &remote)).into_iter().cloned().collect();
+        self.ports.routing = remote_networks(set, &remote).into_iter().cloned().collect_set();
         let Some(step) = plan::publish(set, &remote, &self.tasks, self.ports.published.as_ref()) else {
             self.note_routes();
             return self.report_applied();

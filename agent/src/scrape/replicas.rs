@@ -8,6 +8,7 @@ use prometheus_client::{
     metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
 };
 use roster_model::{
+    id::collect::CollectBTree,
     id::{NodeId, TaskId},
     task::{Desired, Health, TaskStatus},
 };
@@ -78,7 +79,7 @@ impl<S: Handlers> Source<S> {
             let restarts = status.local_restarts.as_ref().map_or(it.restarts, |local| local.failures);
             Some((labels, Replica { restarts, status, usage }))
         });
-        Replicas(replicas.collect())
+        Replicas(replicas.collect_map())
     }
 
     async fn usages(&self, tasks: Vec<String>) -> BTreeMap<String, wire::Usage> {
@@ -92,7 +93,7 @@ impl<S: Handlers> Source<S> {
             Answer::Usage(usage) => Some((answer.task, *usage)),
             _ => None,
         };
-        std::iter::from_fn(|| answers.try_recv().ok()).filter_map(usage).collect()
+        std::iter::from_fn(|| answers.try_recv().ok()).filter_map(usage).collect_map()
     }
 }
 

@@ -11,6 +11,7 @@ use std::{
 };
 
 use roster_discovery::{AGENT_PORT, CONTROLLER_PORT, Hint, Hints, Participant, Search, interfaces};
+use roster_model::id::collect::CollectBTree;
 use roster_proto::wire;
 use roster_util::atomic::{self, Durability};
 use serde::{Deserialize, Serialize};
@@ -131,7 +132,7 @@ impl<S> Sessions<S> {
         };
         let session = LastSession {
             interface: interfaces.iter().find(|it| Some(it.address) == source).map(|it| it.interface.clone()),
-            controllers: reported.iter().cloned().map(controller).collect(),
+            controllers: reported.iter().cloned().map(controller).collect_map(),
         };
         let mut last = self.discovery.last_session();
         if *last != session {

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ::raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState};
-use roster_model::id::PeerId;
+use roster_model::{id::PeerId, id::collect::CollectBTree};
 
 use super::{error::MembersError, status::PeerProgress};
 
@@ -54,7 +54,7 @@ pub(super) struct Members<'a> {
 impl Members<'_> {
     /// Validates the changes and converts them for raft. Several changes at once go through a joint configuration.
     pub(super) fn check(&self, changes: &[MemberChange]) -> Result<ConfChangeV2, MembersError> {
-        let mut voters: BTreeSet<_> = self.conf.voters.iter().copied().map(PeerId).collect();
+        let mut voters = self.conf.voters.iter().copied().map(PeerId).collect_set();
         let before = voters.clone();
         let mut named = BTreeSet::new();
         let mut singles = Vec::new();

@@ -8,6 +8,7 @@ use std::{
 
 use futures::future::{join, join_all};
 use roster_model::{
+    id::collect::CollectBTree,
     id::{NodeId, PeerId},
     time::Timestamp,
 };
@@ -49,7 +50,7 @@ impl Checks for ChecksApi {
         let nodes: Vec<NodeId> = state.nodes.keys().filter(|node| state.node_is_ready(node)).cloned().collect();
         let nodes = nodes.into_iter().map(async |node| (node.to_string(), timed(self.node(&node)).await));
         let (controllers, nodes) = join(join_all(controllers), join_all(nodes)).await;
-        let (controllers, nodes) = (controllers.into_iter().collect(), nodes.into_iter().collect());
+        let (controllers, nodes) = (controllers.into_iter().collect_map(), nodes.into_iter().collect_map());
         Ok(Response::new(wire::ExamineResponse { controllers, nodes }))
     }
 

@@ -15,6 +15,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use roster_controller_core::state::command::{Command, ContainerChange};
 use roster_model::{
+    id::collect::CollectBTree,
     id::{ServiceId, TaskId},
     task::Task,
 };
@@ -52,7 +53,7 @@ impl Containers for Api {
         let state = self.cluster.read();
         all_know(&state, CONTAINERS, "cannot do this")?;
         let tasks = targets::running(&state, &targets)?;
-        let tasks: BTreeSet<TaskId> = tasks.iter().map(|task| task.id.clone()).collect();
+        let tasks: BTreeSet<TaskId> = tasks.iter().map(|task| task.id.clone()).collect_set();
         let changed = change(&self.cluster, id, Command::SetPaused { tasks: tasks.clone(), paused }).await?;
         let response = pause::until(&self.cluster, &tasks, paused, changed.version).await?;
         Ok(Response::new(response))

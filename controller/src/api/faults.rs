@@ -18,6 +18,7 @@ use roster_controller_core::{
 use roster_model::{
     fault::{Fault, LIMIT, Side, Slowness, USUAL_LIMIT, What, first_linked, peers},
     feature::Feature,
+    id::collect::CollectBTree,
     id::{FaultId, NodeId},
     node::NodeState,
     time::Timestamp,
@@ -120,7 +121,7 @@ impl Faults for Api {
 
     async fn list(&self, request: Request<wire::ListFaultsRequest>) -> Reply<wire::ListFaultsResponse> {
         let state = read(&self.cluster, &request).await?;
-        let nodes: BTreeSet<&NodeId> = state.faults.values().map(|fault| fault.what.node()).collect();
+        let nodes: BTreeSet<&NodeId> = state.faults.values().map(|fault| fault.what.node()).collect_set();
         let is_silent = |node: &&&NodeId| state.nodes.get(**node).is_none_or(|node| node.state == NodeState::Down);
         let silent = nodes.iter().filter(is_silent).map(ToString::to_string).collect();
         let supports_links = state.controllers_support(LINKS);
@@ -158,7 +159,7 @@ impl Api {
             return Err(Status::unavailable(text));
         }
         let Some(refused) = refused else { return Ok(()) };
-        let (faults, why) = ([fault.id.clone()].into(), refused.message().to_owned());
+        let (faults, why) = ([fault.id.clone()].into_iter().collect_set(), refused.message().to_owned());
         change(&self.cluster, None, Command::EndFaults { faults, end: FaultEnd::Refused(why) }).await?;
         Err(refused)
     }
@@ -364,7 +365,7 @@ fn between(state: &ClusterState, node: &NodeId, other: &NodeId) -> Result<Vec<St
         let description = state.nodes.get(node).map(|node| &node.description);
         let tunnel = description.and_then(|node| node.tunnel).map(|address| address.to_string());
         let all = description.into_iter().flat_map(|node| node.addresses.iter().cloned()).chain(tunnel);
-        all.collect::<BTreeSet<String>>()
+        all.collect_set()
     };
     let theirs: Vec<String> = addresses(other).difference(&addresses(node)).cloned().collect();
     match theirs.is_empty() {

@@ -9,6 +9,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use roster_controller_core::state::{ClusterState, Service};
 use roster_model::{
+    id::collect::CollectBTree,
     id::{InvalidId, NodeId, ServiceId, ServiceName, Slot, StackName, TaskId},
     task::Task,
 };
@@ -211,7 +212,7 @@ fn resolve_stack(state: &ClusterState, name: &str) -> Result<StackName, FilterEr
     if services(state).any(|service| service.stack == stack) {
         return Ok(stack);
     }
-    let stacks: BTreeSet<&StackName> = services(state).map(|service| &service.stack).collect();
+    let stacks: BTreeSet<&StackName> = services(state).map(|service| &service.stack).collect_set();
     Err(not_found("stack", name, stacks.into_iter().map(ToString::to_string)))
 }
 

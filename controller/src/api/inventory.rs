@@ -14,7 +14,10 @@ use roster_controller_core::{
     plan::{Clock, service_view},
     state::ClusterState,
 };
-use roster_model::{id::ServiceId, node::Node, service_state::Assessment, spec::docker_api::Access, task::Task};
+use roster_model::{
+    id::ServiceId, id::collect::CollectBTree, node::Node, service_state::Assessment, spec::docker_api::Access,
+    task::Task,
+};
 use roster_proto::wire::{self, inventory_change::Change, inventory_server::Inventory};
 use tokio::{sync::mpsc, time::MissedTickBehavior};
 use tonic::{Request, Response, Status};
@@ -130,7 +133,7 @@ fn changes<'a>(
         .into_iter()
         .chain(of_tasks.map(|task| &task.service))
         .chain(outdated)
-        .collect();
+        .collect_set();
     let managers = (!nodes.is_empty() || !before.controllers.ptr_eq(&after.controllers)).then(|| {
         let managers = after.nodes.values().filter(|node| after.has_controller(node));
         Change::Managers(wire::StringList { values: managers.map(|node| node.id.to_string()).collect() })

@@ -16,6 +16,7 @@ use std::{
 use futures::future::join_all;
 use roster_controller_core::state::ClusterState;
 use roster_model::{
+    id::collect::CollectBTree,
     id::{ServiceId, TaskId},
     task::{Task, TaskState},
     time::Timestamp,
@@ -63,7 +64,7 @@ pub(super) fn seen(seen: BTreeMap<String, wire::LogPosition>) -> Result<BTreeMap
         let task: String = task;
         Ok((task.parse().map_err(invalid_id)?, Position { nanos, lines }))
     };
-    seen.into_iter().map(position).collect()
+    seen.into_iter().map(position).try_collect_map()
 }
 
 #[derive(Clone)]
@@ -146,7 +147,7 @@ impl Logs {
         let mut route_acks = JoinSet::new();
         let there = self.started(&self.cluster.read())?;
         let shares = self.shares(&there).await;
-        let there: BTreeSet<TaskId> = there.into_iter().map(|task| task.id.clone()).collect();
+        let there: BTreeSet<TaskId> = there.into_iter().map(|task| task.id.clone()).collect_set();
         loop {
             let over = self.is_over();
             let state = states.borrow_and_update().clone();

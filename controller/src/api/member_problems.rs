@@ -3,7 +3,10 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use roster_controller_core::state::ClusterState;
-use roster_model::id::{NodeId, PeerId};
+use roster_model::{
+    id::collect::CollectBTree,
+    id::{NodeId, PeerId},
+};
 use roster_proto::{RECONNECT_ADVICE, wire};
 use roster_tls::Role;
 
@@ -12,7 +15,7 @@ use crate::{cluster::Cluster, peers::Peers};
 /// The nodes that are Down and that this controller has refused, with the reasons.
 pub(super) fn refused_nodes(cluster: &Cluster, state: &ClusterState) -> BTreeMap<String, String> {
     let down = state.nodes.keys().filter(|node| !state.node_is_ready(node));
-    down.filter_map(|node| Some((node.to_string(), cluster.refusals().last(Role::Agent, node.as_str())?))).collect()
+    down.filter_map(|node| Some((node.to_string(), cluster.refusals().last(Role::Agent, node.as_str())?))).collect_map()
 }
 
 /// Each node's refusal and certificate expiry. With `peers`, a follower also asks the leader, because only the leader
@@ -34,7 +37,7 @@ pub(super) async fn node_connections(
         refusal: refused.get(node.as_str()).filter(|_| !state.node_is_ready(node)).cloned(),
         certificate_expires: state.certificate_expiry(node).map(|at| at.0),
     };
-    state.nodes.keys().map(|node| (node.to_string(), connection(node))).collect()
+    state.nodes.keys().map(|node| (node.to_string(), connection(node))).collect_map()
 }
 
 /// The most specific problem of `controller` that this controller knows; empty if there is none.

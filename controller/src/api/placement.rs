@@ -12,6 +12,7 @@ use roster_controller_core::{
 };
 use roster_model::{
     cause::Cause,
+    id::collect::CollectBTree,
     id::{NodeId, ServiceId},
     node::Capacity,
     spec::{Mode, StackSpec},
@@ -54,7 +55,7 @@ impl Scheduler for Api {
         let services = services(&state, &request.into_inner().names)?;
         let plan = self.rebalancing(state, services).await?;
         // The other services are already as balanced as possible.
-        let services: BTreeSet<ServiceId> = plan.moves.iter().map(|it| it.service.clone()).collect();
+        let services: BTreeSet<ServiceId> = plan.moves.iter().map(|it| it.service.clone()).collect_set();
         let changed = change(&self.cluster, id, Command::Rebalance { services }).await?;
         Ok(Response::new(wire::RebalanceResponse { version: changed.version.0, plan: Some(plan_to_wire(plan)) }))
     }
@@ -96,7 +97,7 @@ fn services(state: &ClusterState, names: &[String]) -> Result<BTreeSet<ServiceId
     let lasts =
         |id: &&ServiceId| state.services.get(*id).is_some_and(|service| service.is_applied() && !service.removing);
     if names.is_empty() {
-        return Ok(state.services.keys().filter(lasts).cloned().collect());
+        return Ok(state.services.keys().filter(lasts).cloned().collect_set());
     }
     let mut services = BTreeSet::new();
     for (selection, name) in targets::selections(state, names)?.iter().zip(names) {
@@ -111,7 +112,7 @@ fn services(state: &ClusterState, names: &[String]) -> Result<BTreeSet<ServiceId
 
 /// For each node, the future time from which replicas are rebalanced onto it.
 pub(super) fn settling(state: &ClusterState, clock: &Clock) -> BTreeMap<String, u64> {
-    plan::settling(state, clock).into_iter().map(|(node, at)| (node.to_string(), at.0)).collect()
+    plan::settling(state, clock).into_iter().map(|(node, at)| (node.to_string(), at.0)).collect_map()
 }
 
 fn pretended(nodes: Vec<wire::PretendedNode>) -> Result<Vec<SimulatedNode>, Status> {

@@ -14,6 +14,7 @@ use roster_controller_core::{
 };
 use roster_model::{
     choice::Choice,
+    id::collect::CollectBTree,
     id::{NodeId, ServiceId},
     spec::{Mode, StackSpec},
 };
@@ -62,7 +63,7 @@ fn command(state: &ClusterState, change: Change) -> Result<(Command, BTreeSet<Se
     Ok(match change {
         Change::Scale(request) => {
             let replicas = replicas(request)?;
-            let services = replicas.keys().cloned().collect();
+            let services = replicas.keys().cloned().collect_set();
             (Command::Scale { replicas }, services)
         }
         Change::Restart(service) => {
@@ -76,7 +77,7 @@ fn command(state: &ClusterState, change: Change) -> Result<(Command, BTreeSet<Se
             let live = state.tasks_on(&node).filter(|task| !task.status.state.is_terminal());
             let is_global = |service: &&Arc<Service>| service.spec.mode == Mode::Global;
             let global = state.services.values().filter(is_global).map(|service| &service.id);
-            let services = live.map(|task| &task.service).chain(global).cloned().collect();
+            let services = live.map(|task| &task.service).chain(global).cloned().collect_set();
             (Command::SetAvailability { node, availability }, services)
         }
     })
@@ -111,5 +112,5 @@ pub(super) async fn choices_of(
 }
 
 fn to_wire<K: ToString>(choices: BTreeMap<K, Choice>) -> BTreeMap<String, wire::Choice> {
-    choices.into_iter().map(|(key, choice)| (key.to_string(), choice.into())).collect()
+    choices.into_iter().map(|(key, choice)| (key.to_string(), choice.into())).collect_map()
 }

@@ -6,7 +6,7 @@ use roster_controller_core::state::{
     ClusterState,
     command::{Command, RolloutAction},
 };
-use roster_model::id::ServiceId;
+use roster_model::{id::ServiceId, id::collect::CollectBTree};
 use roster_proto::wire::{self, change_rollout_request::Action};
 use tonic::{Request, Response, Status};
 
@@ -60,7 +60,7 @@ fn services(state: &ClusterState, target: &str) -> Result<BTreeSet<ServiceId>, S
         return Err(Status::invalid_argument(message));
     }
     let mut services: BTreeSet<ServiceId> =
-        state.services.keys().filter(|id| selection.has_service(id)).cloned().collect();
+        state.services.keys().filter(|id| selection.has_service(id)).cloned().collect_set();
     if services.len() > 1 {
         let updates = |id: &ServiceId| {
             let service = state.services.get(id);

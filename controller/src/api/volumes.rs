@@ -13,6 +13,7 @@ use std::{
 use futures::future::join_all;
 use roster_controller_core::state::{ClusterState, command::Command};
 use roster_model::{
+    id::collect::CollectBTree,
     id::{NodeId, VolumeName},
     report::NodeVolume,
     spec::VolumeSpec,
@@ -90,13 +91,15 @@ impl Volumes for Api {
             false => change(&self.cluster, None, to_remove).await?.version,
         };
         if !copies.is_empty() {
-            let discard = Command::DiscardCopies { copies: copies.into_iter().collect(), expired: false };
+            let discard = Command::DiscardCopies { copies: copies.into_iter().collect_set(), expired: false };
             version = change(&self.cluster, None, discard).await?.version;
         }
         let state = self.cluster.read();
         // Volumes that are still in use were given up only on the nodes where they are lost.
-        let gone: BTreeSet<VolumeName> =
-            named.into_iter().filter(|name| state.volumes.get(name).is_some_and(|volume| volume.removing)).collect();
+        let gone: BTreeSet<VolumeName> = named
+            .into_iter()
+            .filter(|name| state.volumes.get(name).is_some_and(|volume| volume.removing))
+            .collect_set();
         let mut of_nodes: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
         for volume in gone.iter().filter_map(|name| state.volumes.get(name)) {
             for node in volume.all_nodes().into_iter().filter(|node| state.node_is_ready(node)) {
@@ -172,7 +175,7 @@ impl Volumes for Api {
             });
             Some((node.to_string(), missing?))
         });
-        let paths = join_all(asked).await.into_iter().flatten().collect();
+        let paths = join_all(asked).await.into_iter().flatten().collect_map();
         let created = survey::created(&self.broker, &self.cluster.read(), find_created).await;
         Ok(Response::new(wire::MissingPathsResponse { paths, created }))
     }

@@ -6,7 +6,7 @@ use roster_controller_core::{
     plan::{Clock, service_view},
     state::{ClusterState, Service},
 };
-use roster_model::{id::Version, task::Task};
+use roster_model::{id::Version, id::collect::CollectBTree, task::Task};
 use roster_proto::wire;
 use tokio::sync::mpsc;
 use tonic::Status;
@@ -80,7 +80,7 @@ pub(super) fn next_runs(state: &ClusterState, selection: &Selection, clock: &Clo
         let next = service_view(state, &service.id, clock)?.runs?.next?;
         Some((service.id.to_string(), next.0))
     };
-    jobs.filter_map(next).collect()
+    jobs.filter_map(next).collect_map()
 }
 
 fn store_stopped() -> Status {

@@ -8,7 +8,7 @@
 //! absent: retries and deadlines; the caller applies its own or waits for its user.
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::HashMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -16,7 +16,7 @@ use std::{
 use bytes::Bytes;
 use roster_controller_core::state::ClusterState;
 use roster_controller_raft::Leadership;
-use roster_model::id::NodeId;
+use roster_model::{id::NodeId, id::collect::CollectBTree};
 use roster_proto::wire;
 use tokio::sync::{mpsc, watch};
 
@@ -50,7 +50,7 @@ pub enum AskError {
 /// The errors of several nodes combined. Messages are deduplicated, because a node may have been queried for many
 /// tasks.
 #[derive(Debug, thiserror::Error)]
-#[error("{}", .0.iter().map(ToString::to_string).collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().join("; "))]
+#[error("{}", .0.iter().map(ToString::to_string).collect_set().into_iter().collect::<Vec<_>>().join("; "))]
 pub struct AskErrors(pub Vec<AskError>);
 
 /// One part of an agent's response.

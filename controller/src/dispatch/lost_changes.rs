@@ -6,7 +6,10 @@ use std::{
 };
 
 use roster_controller_core::state::command::{Command, Findings};
-use roster_model::id::{NodeId, Version};
+use roster_model::{
+    id::collect::CollectBTree,
+    id::{NodeId, Version},
+};
 
 use super::Dispatcher;
 use crate::cluster::{ChangeError, Cluster};
@@ -31,7 +34,8 @@ impl InitialGenerations {
         let mut recorded = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let term = Some(*cluster.leadership().borrow()).filter(|it| it.is_self)?.term;
         if recorded.0 != term {
-            *recorded = (term, cluster.read().nodes.values().map(|node| (node.id.clone(), node.generation)).collect());
+            *recorded =
+                (term, cluster.read().nodes.values().map(|node| (node.id.clone(), node.generation)).collect_map());
         }
         Some(recorded)
     }
@@ -49,7 +53,8 @@ impl Dispatcher {
         if !is_lost || !state.records_lost_changes() {
             return Ok(());
         }
-        let found = Findings { lost_generations: [(id.clone(), seen)].into(), ..Findings::default() };
+        let found =
+            Findings { lost_generations: [(id.clone(), seen)].into_iter().collect_map(), ..Findings::default() };
         self.commit(id, Command::NoteFindings { found }).await
     }
 }

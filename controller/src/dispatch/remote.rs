@@ -15,6 +15,7 @@ use imbl::{OrdMap, ordmap::DiffItem};
 use roster_controller_core::state::{ClusterState, Network};
 use roster_model::{
     feature::Feature,
+    id::collect::CollectBTree,
     id::{NetworkName, NodeId, ServiceId, TaskId, Version},
     network::NetworkSettings,
     node::NodeState,
@@ -83,7 +84,7 @@ impl Overview {
             Some((node.id.clone(), Host { address, silent, key }))
         });
         let (port, encrypted) = (state.settings.overlay_port, state.overlay_is_encrypted());
-        let hosts = Hosts { own: None, own_key: None, others: hosts.collect(), port, encrypted };
+        let hosts = Hosts { own: None, own_key: None, others: hosts.collect_map(), port, encrypted };
         if *self.hosts != hosts {
             self.hosts = Arc::new(hosts);
         }
@@ -173,7 +174,7 @@ impl SentView {
             // The set of relevant replicas has changed, including among the unchanged ones.
             self.own = own;
             self.overview.replicas.clear();
-            diff.gone = self.replicas.keys().filter(|task| !now.replicas.contains_key(*task)).cloned().collect();
+            diff.gone = self.replicas.keys().filter(|task| !now.replicas.contains_key(*task)).cloned().collect_set();
         }
         for change in self.overview.replicas.diff(&now.replicas) {
             let (task, replica) = match change {
@@ -219,7 +220,7 @@ impl SentView {
 
     fn forget(&mut self, everywhere: Version, diff: &mut RemoteDiff) {
         let forgotten = self.leaving.iter().filter(|(_, since)| **since <= everywhere);
-        diff.forgotten = forgotten.map(|(task, _)| task.clone()).collect();
+        diff.forgotten = forgotten.map(|(task, _)| task.clone()).collect_set();
         self.leaving.retain(|_, since| *since > everywhere);
         self.forgotten.extend(diff.forgotten.iter().cloned());
     }
@@ -262,7 +263,7 @@ pub(super) async fn tell(
     let mut reported = SentView::default();
     loop {
         let state = states.borrow_and_update().clone();
-        let own = state.networks_on(&session.node).into_iter().cloned().collect();
+        let own = state.networks_on(&session.node).into_iter().cloned().collect_set();
         let reached = *everywhere.borrow_and_update();
         let diff = reported.next(&session.node, dispatcher.overviews.of(&state), own, reached);
         drop(state);

@@ -13,6 +13,7 @@ use roster_model::{
     assignment::AssignmentSet,
     cause::StopReason,
     feature::Feature,
+    id::collect::CollectBTree,
     id::{NodeId, PeerId, Version},
     node::{NodeDescription, NodeState},
     task::{Desired, TaskReport},
@@ -325,7 +326,7 @@ async fn assign(
             let message = match &sent {
                 None => {
                     let tasks = state.tasks_on(&session.node);
-                    let started = tasks.filter_map(|task| Some((task.id.clone(), task.status.started?))).collect();
+                    let started = tasks.filter_map(|task| Some((task.id.clone(), task.status.started?))).collect_map();
                     wire::controller_message::Message::Set(AssignmentSet { started, ..next.clone() }.into())
                 }
                 Some(sent) => wire::controller_message::Message::Diff(sent.diff_to(&next).into()),

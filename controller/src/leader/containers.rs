@@ -13,6 +13,7 @@ use roster_controller_core::{
 };
 use roster_model::{
     container::Container,
+    id::collect::CollectBTree,
     id::{ServiceId, Slot, VolumeName},
 };
 use roster_proto::wire::{self, container_request::Request};
@@ -44,7 +45,7 @@ async fn lead(cluster: &Cluster, broker: &Arc<Broker>) -> Result<(), Stopped> {
         let done = join_all(pending.map(|(service, container)| delete(&state, broker, &service.id, container))).await;
         deleted.extend(done.into_iter().flatten().map(|id| (id, Instant::now())));
         let due = deleted.iter().filter(|(_, since)| since.elapsed() >= LINGER);
-        let services: BTreeSet<ServiceId> = due.map(|(id, _)| id.clone()).collect();
+        let services: BTreeSet<ServiceId> = due.map(|(id, _)| id.clone()).collect_set();
         if !services.is_empty()
             && let Err(error) = cluster.change(Command::ForgetContainers { services }).await
         {

@@ -18,6 +18,7 @@ use roster_controller_core::state::{
 use roster_model::{
     assignment::VolumeIdentity,
     feature::Feature,
+    id::collect::CollectBTree,
     id::{NodeId, ServiceId, Version, VolumeName},
     node::Availability,
 };
@@ -92,9 +93,8 @@ impl Data {
             self.anonymous(state, &mut known.specs),
         );
         let mut directories = std::mem::take(&mut found.directories).into_iter();
-        let next_batch = || {
-            Some(BTreeMap::from_iter(directories.by_ref().take(MAX_SERVICES_PER_COMMAND))).filter(|it| !it.is_empty())
-        };
+        let next_batch =
+            || Some(directories.by_ref().take(MAX_SERVICES_PER_COMMAND).collect_map()).filter(|it| !it.is_empty());
         let batches: Vec<_> =
             std::iter::from_fn(next_batch).map(|directories| Findings { directories, ..Findings::default() }).collect();
         (found.renamed, found.anonymous) = (renamed, anonymous);
@@ -116,7 +116,7 @@ impl Data {
         sent.retain(|node, _| state.node_is_ready(node) && state.node_knows(node, Feature::VolumeIdentity));
         let changed = identities(state).into_iter().filter(|(node, wanted)| sent.get(node) != Some(wanted));
         let tell = async |(node, wanted): (NodeId, BTreeMap<VolumeName, VolumeIdentity>)| {
-            let volumes = wanted.iter().map(|(name, identity)| (name.to_string(), (*identity).into())).collect();
+            let volumes = wanted.iter().map(|(name, identity)| (name.to_string(), (*identity).into())).collect_map();
             survey::ask_briefly(&self.broker, &node, Asked::Identify(wire::VolumeIdentities { volumes })).await?;
             Some((node, wanted))
         };
@@ -128,7 +128,7 @@ impl Data {
         let renamed = reported.iter().chain(&older).flat_map(|(node, volumes)| {
             volumes.iter().filter_map(|(name, it)| Some((node.clone(), name.clone(), it.abandoned_before?)))
         });
-        let renamed = renamed.collect();
+        let renamed = renamed.collect_set();
         sent.extend(reported);
         renamed
     }

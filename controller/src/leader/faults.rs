@@ -13,6 +13,7 @@ use roster_controller_core::state::{
 };
 use roster_model::{
     fault::{Fault, What},
+    id::collect::CollectBTree,
     id::{FaultId, NodeId},
     time::Timestamp,
 };
@@ -76,7 +77,7 @@ impl Faults {
         // No agent has a drain, and a link that one node has lost is still active on the others.
         let has_one_agent = |fault: &&Arc<Fault>| !matches!(fault.what, What::Link { .. } | What::Drain { .. });
         let faults: Vec<&Arc<Fault>> = state.faults.values().filter(has_one_agent).filter(known).collect();
-        let nodes: BTreeSet<&NodeId> = faults.iter().map(|fault| fault.what.node()).collect();
+        let nodes: BTreeSet<&NodeId> = faults.iter().map(|fault| fault.what.node()).collect_set();
         let asked = nodes.into_iter().map(async |node| {
             let list = Request::Fault(wire::FaultOrder { order: Some(Order::List(wire::FaultsHere {})) });
             let answer = async { self.broker.ask(node, list).await?.faults().await };
@@ -89,10 +90,10 @@ impl Faults {
             let there = answered.iter().flatten().find(|(node, _)| *node == fault.what.node());
             there.is_some_and(|(_, there)| there.iter().all(|id| id != fault.id.as_str()))
         };
-        faults.iter().filter(gone).map(|fault| fault.id.clone()).collect()
+        faults.iter().filter(gone).map(|fault| fault.id.clone()).collect_set()
     }
 }
 
 fn over(state: &ClusterState, now: Timestamp) -> BTreeSet<FaultId> {
-    state.faults.values().filter(|fault| fault.until <= now).map(|fault| fault.id.clone()).collect()
+    state.faults.values().filter(|fault| fault.until <= now).map(|fault| fault.id.clone()).collect_set()
 }

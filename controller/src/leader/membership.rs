@@ -16,7 +16,7 @@ use std::{
 };
 
 use roster_controller_raft::RaftStatus;
-use roster_model::id::PeerId;
+use roster_model::{id::PeerId, id::collect::CollectBTree};
 use roster_util::error::chain;
 use tokio::time::Instant;
 
@@ -126,7 +126,7 @@ impl Membership {
     fn silences(&self, term: &mut Term, raft: &RaftStatus, now: Instant) -> BTreeMap<PeerId, Duration> {
         let others = raft.voters.iter().chain(&raft.learners).copied().filter(|peer| *peer != raft.id);
         let before = std::mem::take(&mut term.members);
-        term.members = others.map(|peer| (peer, before.get(&peer).copied().unwrap_or(now))).collect();
+        term.members = others.map(|peer| (peer, before.get(&peer).copied().unwrap_or(now))).collect_map();
         let silence = |(peer, since): (&PeerId, &Instant)| {
             let heard = self.peers.heard(*peer).map(|(heard, _)| Instant::from_std(heard));
             // A controller with a different history responds, but does not vote.
@@ -134,7 +134,7 @@ impl Membership {
             let silence = now.saturating_duration_since(heard.unwrap_or(*since));
             (heard.is_some() || silence >= SILENT).then_some((*peer, silence))
         };
-        term.members.iter().filter_map(silence).collect()
+        term.members.iter().filter_map(silence).collect_map()
     }
 }
 

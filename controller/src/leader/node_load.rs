@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use roster_controller_core::state::command::Command;
-use roster_model::{id::NodeId, node::Node, spec::MILLI};
+use roster_model::{id::NodeId, id::collect::CollectBTree, node::Node, spec::MILLI};
 use roster_util::error::chain;
 use tokio::time::Instant;
 
@@ -51,7 +51,7 @@ impl NodeLoad {
                 };
                 (busy != node.busy).then(|| (node.id.clone(), busy))
             };
-            let nodes: BTreeMap<NodeId, u8> = state.nodes.values().filter_map(changed).collect();
+            let nodes: BTreeMap<NodeId, u8> = state.nodes.values().filter_map(changed).collect_map();
             if nodes.is_empty() {
                 continue;
             }

@@ -10,6 +10,7 @@ use std::{
 };
 
 use roster_model::{
+    id::collect::CollectBTree,
     id::{NodeId, TaskId},
     spec::MILLI,
 };
@@ -94,7 +95,7 @@ impl UsageStore {
             };
             Some((task, course))
         });
-        known.tasks = next.collect();
+        known.tasks = next.collect_map();
     }
 
     pub(super) fn of_task(&self, node: &NodeId, task: &TaskId, now: Instant) -> UsageSample {

@@ -9,6 +9,7 @@ use std::{
 use futures::future::join_all;
 use roster_controller_core::state::{ClusterState, VolumeCopy, command::Command};
 use roster_model::{
+    id::collect::CollectBTree,
     id::{NodeId, TaskId, Version, VolumeName},
     report::CopyRole,
     task::TaskState,
@@ -122,7 +123,12 @@ fn expired(state: &ClusterState, uptimes: &mut Uptimes, now: Instant) -> BTreeSe
         }
     }
     let is_over = |copy: &&VolumeCopy| uptimes.get(&copy.name).is_some_and(|(_, since)| now - *since >= copy.keep);
-    moves.into_values().filter(|copies| copies.iter().all(is_over)).flatten().map(|copy| copy.name.clone()).collect()
+    moves
+        .into_values()
+        .filter(|copies| copies.iter().all(is_over))
+        .flatten()
+        .map(|copy| copy.name.clone())
+        .collect_set()
 }
 
 /// The tasks that are up with the volume; `None` if its node, or a service that should run with it, is not up.

@@ -14,7 +14,10 @@ use std::{
 use futures::future::join_all;
 use roster_controller_core::state::{ClusterState, Holder, controllers::ControllerInfo};
 use roster_controller_raft::OpenError;
-use roster_model::id::{PeerId, Version};
+use roster_model::{
+    id::collect::CollectBTree,
+    id::{PeerId, Version},
+};
 use roster_proto::wire;
 
 use super::{Local, LocalError, LocalRole};
@@ -31,7 +34,7 @@ impl Local {
         let LocalRole::Member(cluster, peers) = &self.here else { return Err(LocalError::NoMember) };
         refuse_with_leader(cluster)?;
         let Plan { lost, kept } = plan(cluster, peers, &lost).await?;
-        let by_name = |all: BTreeMap<PeerId, String>| all.into_values().collect::<BTreeSet<_>>().into_iter().collect();
+        let by_name = |all: BTreeMap<PeerId, String>| all.into_values().collect_set().into_iter().collect();
         Ok(wire::RecoveryPlan { lost: by_name(lost), kept: by_name(kept) })
     }
 
@@ -49,7 +52,7 @@ impl Local {
         self.close_store().await;
         let home = self.home.clone();
         let recovered =
-            tokio::task::spawn_blocking(move || recover_store(home.dir(), lost.into_keys().collect())).await;
+            tokio::task::spawn_blocking(move || recover_store(home.dir(), lost.into_keys().collect_set())).await;
         // Restart even after a failure, because the store is closed.
         self.life.request_restart();
         let version = recovered??;
@@ -75,20 +78,20 @@ fn has_leader(state: &ClusterState, leader: PeerId) -> LocalError {
 async fn plan(cluster: &Cluster, peers: &Peers, named: &[String]) -> Result<Plan, LocalError> {
     let (state, me) = (cluster.read(), peers.me().id);
     let others = || state.controllers.values().filter(|other| other.id != me);
-    let names = || others().map(|other| other.name.to_string()).collect::<BTreeSet<_>>();
+    let names = || others().map(|other| other.name.to_string()).collect_set();
     if let Some(unknown) = named.iter().find(|named| !others().any(|other| is(other, named))) {
         return Err(LocalError::NotAnother { named: unknown.clone(), others: listed(names()) });
     }
     let (lost, rest): (Vec<_>, Vec<_>) = others().partition(|other| named.iter().any(|named| is(other, named)));
     let answers = join_all(rest.iter().map(|other| peers.ask(other.id))).await;
     let by_name = |others: &[&std::sync::Arc<ControllerInfo>]| {
-        others.iter().map(|other| (other.id, other.name.to_string())).collect::<BTreeMap<_, _>>()
+        others.iter().map(|other| (other.id, other.name.to_string())).collect_map()
     };
     let silent = rest.iter().zip(&answers).filter(|(_, answer)| answer.is_none());
-    let silent: BTreeSet<String> = silent.map(|(other, _)| other.name.to_string()).collect();
+    let silent: BTreeSet<String> = silent.map(|(other, _)| other.name.to_string()).collect_set();
     if !silent.is_empty() {
         let all = lost.iter().map(|other| other.name.to_string()).chain(silent.iter().cloned());
-        return Err(LocalError::AlsoSilent { silent: listed(silent.clone()), all: listed(all.collect()) });
+        return Err(LocalError::AlsoSilent { silent: listed(silent.clone()), all: listed(all.collect_set()) });
     }
     let own = cluster.raft_status().commit;
     for (other, answer) in rest.iter().zip(answers.into_iter().flatten()) {

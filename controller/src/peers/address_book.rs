@@ -9,7 +9,7 @@ use std::{
     time::{Instant, SystemTime},
 };
 
-use roster_model::id::PeerId;
+use roster_model::{id::PeerId, id::collect::CollectBTree};
 use tokio::sync::Notify;
 
 use super::LocalPeer;
@@ -88,7 +88,7 @@ impl AddressBook {
     }
 
     pub(super) fn announced(&self) -> BTreeMap<PeerId, Announced> {
-        self.pages().entries.iter().map(|(peer, entry)| (*peer, entry.announced.clone())).collect()
+        self.pages().entries.iter().map(|(peer, entry)| (*peer, entry.announced.clone())).collect_map()
     }
 
     /// The peers' announced addresses, if they changed since the edition `seen`. Updates `seen`.

@@ -1,6 +1,6 @@
 //! The metrics of services and nodes. Only the leader exports them, so that a sum counts each once.
 
-use std::{collections::BTreeMap, fmt, time::Duration};
+use std::{fmt, time::Duration};
 
 use prometheus_client::{
     encoding::{DescriptorEncoder, EncodeMetric},
@@ -12,6 +12,7 @@ use roster_controller_core::{
 };
 use roster_model::{
     id::ServiceId,
+    id::collect::CollectBTree,
     incident::Incident,
     node::{Node, NodeState},
     report::{RunState, ServiceView},
@@ -39,7 +40,7 @@ pub(super) fn encode(state: &ClusterState, clock: &Clock, encoder: &mut Descript
 
     let is_known = |incident: &&Incident| state.services.get(&incident.service).is_some_and(|it| it.is_applied());
     let incidents = state.incidents.iter().map(|incident| &**incident).filter(is_known);
-    let latest: BTreeMap<_, _> = incidents.filter(|it| it.sum.is_some()).map(|it| (&it.service, it)).collect();
+    let latest = incidents.filter(|it| it.sum.is_some()).map(|it| (&it.service, it)).collect_map();
     let phases = latest.into_iter().flat_map(|(service, incident)| {
         incident.steps.named().into_iter().chain([("sum", incident.sum)]).filter_map(|(phase, micros)| {
             Some((labels(service, Some(("phase", phase))), Duration::from_micros(micros?).as_secs_f64()))

@@ -9,6 +9,7 @@ use std::{
 
 use regex::{Captures, Regex};
 use roster_compose::reader::{Context, Node, Span, Value, quoted};
+use roster_model::id::collect::CollectBTree;
 
 /// Matches `${name}`, where `name` may end in a modifier such as `:-1`, and `$name`.
 static REFERENCE: LazyLock<Regex> =
@@ -35,7 +36,7 @@ const MAX_INSERTED: usize = 8 << 20;
 
 /// Makes the readers skip the scalars that have variables, and refuses variables in [`CONSTANT_KEYS`].
 pub(crate) fn defer(context: &mut Context<'_>, root: &mut Node, vary: &[(String, Vec<String>)]) {
-    let varied: BTreeSet<&str> = vary.iter().map(|(name, _)| name.as_str()).collect();
+    let varied: BTreeSet<&str> = vary.iter().map(|(name, _)| name.as_str()).collect_set();
     let is_variable = |name: &str| varied.contains(name) || is_reserved(name);
     visit(root, "", &mut |key, span, text| {
         let mut has_variable = false;

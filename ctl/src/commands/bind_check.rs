@@ -8,6 +8,7 @@ use std::{
 
 use roster_client::ConnectOptions;
 use roster_model::{
+    id::collect::CollectBTree,
     report::{SlotAction, StackPlan},
     spec::{Mount, StackSpec},
 };
@@ -26,7 +27,7 @@ pub(super) async fn warn(stack: &StackSpec, plan: &StackPlan, directory: &Path, 
     }
     let paths =
         mounted.iter().map(|(node, paths)| (node.clone(), wire::PathList { paths: paths.keys().cloned().collect() }));
-    let request = wire::MissingPathsRequest { paths: paths.collect(), find_created: Vec::new() };
+    let request = wire::MissingPathsRequest { paths: paths.collect_map(), find_created: Vec::new() };
     let Ok(mut client) = roster_client::volumes(options).await else { return };
     let Ok(answer) = client.missing(request).await else { return };
     for text in format_warnings(&mounted, &answer.into_inner().paths) {
@@ -67,7 +68,7 @@ fn format_warnings(mounted: &Mounted, missing: &BTreeMap<String, wire::PathList>
     }
     let reported = |(path, nodes): (&str, Vec<&str>)| {
         let services = nodes.iter().filter_map(|node| mounted.get(*node)?.get(path)).flatten();
-        let services: BTreeSet<&str> = services.map(String::as_str).collect();
+        let services: BTreeSet<&str> = services.map(String::as_str).collect_set();
         let services: Vec<&str> = services.into_iter().collect();
         format!(
             "{path} is on this machine, but not on {}, where {} would not find it\n = help: send it with `x-send: true` or `rctl apply --send-files`; for data, use a named volume",

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use roster_model::id::collect::CollectBTree;
+
 use super::write_out;
 use crate::{
     cli::{Config, Document},
@@ -18,7 +20,7 @@ pub(super) fn run(args: &Config) -> Result<Outcome, Error> {
     } else if args.services {
         services.keys().map(|name| format!("{name}\n")).collect()
     } else if args.images {
-        let images: BTreeSet<&str> = services.values().map(|service| service.task.image.as_str()).collect();
+        let images: BTreeSet<&str> = services.values().map(|service| service.task.image.as_str()).collect_set();
         images.into_iter().map(|image| format!("{image}\n")).collect()
     } else {
         let format = match args.output {

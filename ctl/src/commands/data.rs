@@ -6,6 +6,7 @@ use futures::future::join_all;
 use roster_client::ConnectOptions;
 use roster_model::{
     id::Slot,
+    id::collect::CollectBTree,
     report::{ServiceAction, ServicePlan, StackPlan},
     spec::{Mount, StackSpec, TaskSpec},
 };
@@ -41,7 +42,7 @@ pub(super) async fn warn_of_images<'a>(
 ) -> Vec<&'a ServicePlan> {
     let task = |service: &ServicePlan| stack.services.get(&service.service.name).map(|spec| &spec.task);
     let images: BTreeSet<&str> =
-        services.iter().filter_map(|service| task(service)).map(|it| it.image.as_str()).collect();
+        services.iter().filter_map(|service| task(service)).map(|it| it.image.as_str()).collect_set();
     if images.is_empty() {
         return Vec::new();
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use roster_client::Client;
 use roster_model::{
     id::NodeId,
+    id::collect::CollectBTree,
     node::{Node, NodeState},
     report::ImageInfo,
 };
@@ -22,7 +23,7 @@ pub(super) async fn report_distribution(
     client: &mut Client,
 ) -> Result<(), Error> {
     warn_of(problems);
-    let has_it: BTreeSet<&NodeId> = images.iter().map(|image| &image.node).collect();
+    let has_it: BTreeSet<&NodeId> = images.iter().map(|image| &image.node).collect_set();
     let nodes = node_list::listed(client).await?.nodes;
     let without = nodes.iter().filter(|node| !has_it.contains(&node.id));
     let (ready, away): (Vec<&Node>, Vec<&Node>) = without.partition(|node| node.state == NodeState::Ready);
@@ -49,7 +50,7 @@ fn unreachable_warning(away: &[&Node], images: &[ImageInfo]) -> String {
     let again: BTreeSet<String> = tags
         .filter(|(name, _)| !name.contains('@'))
         .map(|(name, image)| format!("rctl image tag {} {name}", short(&image.id)))
-        .collect();
+        .collect_set();
     format!(
         "{} could not be reached, so {they} {go} on using any older image of that name. When {are} Ready: {}",
         names.join(", "),

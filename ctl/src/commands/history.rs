@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 
 use roster_client::{Client, ConnectOptions, all, apply::Wanted};
-use roster_model::report::{Revision, ServiceView, StackPlan};
+use roster_model::{
+    id::collect::CollectBTree,
+    report::{Revision, ServiceView, StackPlan},
+};
 use roster_proto::wire;
 use roster_views::history::{DifferenceInfo, RevisionInfo};
 use tonic::{Code, Status};
@@ -61,7 +64,7 @@ pub(super) async fn diff(args: Diff, client: &mut Client) -> Result<Outcome, Err
 /// The name of the only stack; an error unless there is exactly one.
 async fn only_stack(client: &mut Client, typed: &str) -> Result<String, Error> {
     let services: Vec<ServiceView> = all(roster_client::services(client, Default::default()).await?.services)?;
-    let mut stacks: BTreeSet<String> = services.iter().map(|view| view.id.stack.to_string()).collect();
+    let mut stacks: BTreeSet<String> = services.iter().map(|view| view.id.stack.to_string()).collect_set();
     match (stacks.pop_first(), stacks.is_empty()) {
         (Some(stack), true) => Ok(stack),
         _ => Err(Error::Usage(format!("which stack? Write `rctl diff STACK {typed}`"))),
@@ -71,6 +74,6 @@ async fn only_stack(client: &mut Client, typed: &str) -> Result<String, Error> {
 pub(super) async fn roll_back(args: Rollback, client: &mut Client, options: &ConnectOptions) -> Result<Outcome, Error> {
     let wanted = Wanted::Earlier(wire::EarlierStack { stack: args.stack, revision: args.revision.unwrap_or_default() });
     let carried = apply::plan_and_apply(client, &wanted, args.prune, args.quiet, async |_| {}).await?;
-    let services = carried.1.services.iter().map(|it| it.service.clone()).collect();
+    let services = carried.1.services.iter().map(|it| it.service.clone()).collect_set();
     force::updates(args.force, services, options, apply::converged(client, carried, args.waiting, args.quiet)).await
 }

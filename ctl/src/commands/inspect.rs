@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use roster_client::{Client, ConnectOptions, Networks, all, lookup};
 use roster_model::{
     id::NetworkName,
+    id::collect::CollectBTree,
     node::Node,
     report::{NetworkInfo, ServiceView},
     spec::NetworkSpec,
@@ -129,7 +130,7 @@ pub(super) async fn compose_file(name: &str, options: &ConnectOptions) -> Result
 async fn own_networks(client: &Networks, stack: &str) -> Result<BTreeMap<NetworkName, NetworkSpec>, Error> {
     let networks: Vec<NetworkInfo> = all(roster_client::all_networks(client).await?.networks)?;
     let own = networks.into_iter().filter(|network| network.stack.as_ref().is_some_and(|it| it.as_str() == stack));
-    Ok(own.map(|network| (network.name, network.spec)).collect())
+    Ok(own.map(|network| (network.name, network.spec)).collect_map())
 }
 
 /// Maps `NotFound` to `None`; other errors remain errors.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use roster_client::{Client, all};
-use roster_model::{id::NodeId, node::Node, task::Task};
+use roster_model::{id::NodeId, id::collect::CollectBTree, node::Node, task::Task};
 use roster_proto::wire;
 use roster_views::node::Load;
 
@@ -17,7 +17,7 @@ pub(super) async fn listed(client: &mut Client) -> Result<Listed, Error> {
         Some((node.id.clone(), Load { tasks: load.tasks, nano_cpus: load.nano_cpus, memory: load.memory }))
     });
     Ok(Listed {
-        load: load.collect(),
+        load: load.collect_map(),
         nodes,
         brake: answer.brake,
         faults: answer.faults,
@@ -29,7 +29,7 @@ pub(super) async fn listed(client: &mut Client) -> Result<Listed, Error> {
 /// Warnings that say why the nodes that these tasks wait for are Down.
 pub(super) async fn problems_behind(client: &mut Client, tasks: &[Task]) -> String {
     let awaited: BTreeSet<&NodeId> =
-        tasks.iter().filter_map(|task| task.status.cause.as_ref()?.silent_node()).collect();
+        tasks.iter().filter_map(|task| task.status.cause.as_ref()?.silent_node()).collect_set();
     if awaited.is_empty() {
         return String::new();
     }

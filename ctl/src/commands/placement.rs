@@ -3,7 +3,10 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use roster_client::{ConnectOptions, converge::Goal};
-use roster_model::id::{ServiceId, Version};
+use roster_model::{
+    id::collect::CollectBTree,
+    id::{ServiceId, Version},
+};
 use roster_proto::wire;
 use roster_views::placement::{RebalancingView, SimulationView};
 
@@ -24,7 +27,7 @@ pub(super) async fn rebalance(args: Rebalance, options: &ConnectOptions) -> Resu
         (Some(Version(answer.version)), answer.plan.unwrap_or_default())
     };
     let view = RebalancingView::new(plan);
-    let services: BTreeSet<ServiceId> = view.moves.iter().filter_map(|it| it.service.parse().ok()).collect();
+    let services: BTreeSet<ServiceId> = view.moves.iter().filter_map(|it| it.service.parse().ok()).collect_set();
     write_out(&args.output.output.document(&view).unwrap_or_else(|| placement::rebalancing(&view, args.dry_run)))?;
     match version {
         Some(version) if !services.is_empty() && args.waiting.detach => converge::print_detached(version),
@@ -69,7 +72,7 @@ fn simulated_nodes(args: &Simulate) -> Vec<wire::PretendedNode> {
             name: format!("node{number:0width$}"),
             nano_cpus: in_turn(&args.cpus, place).unwrap_or_default(),
             memory: in_turn(&args.memory, place).unwrap_or_default(),
-            labels: labels.collect(),
+            labels: labels.collect_map(),
             manager: number <= args.managers,
             architecture: args.arch.clone(),
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use roster_client::{Client, ConnectOptions, all, converge::Goal, lookup};
 use roster_model::{
+    id::collect::CollectBTree,
     id::{ServiceId, Version},
     report::{RolloutHold, ServiceView},
 };
@@ -40,7 +41,7 @@ async fn change(client: &mut Client, target: &str, action: Action) -> Result<(Ve
         name.parse::<ServiceId>()
             .map_err(|error| Error::Refused(format!("invalid response from the controller: {error}")))
     };
-    Ok((Version(answer.version), answer.services.iter().map(service).collect::<Result<_, _>>()?))
+    Ok((Version(answer.version), answer.services.iter().map(service).try_collect_set()?))
 }
 
 /// Resumes or undoes an update, and waits for the result.
@@ -65,7 +66,7 @@ async fn go(
 async fn status(args: RolloutStatus, client: &mut Client) -> Result<Outcome, Error> {
     let name = &args.target.target;
     let (version, before) = target_services(client, name).await?;
-    let services: BTreeSet<ServiceId> = before.iter().map(|view| view.id.clone()).collect();
+    let services: BTreeSet<ServiceId> = before.iter().map(|view| view.id.clone()).collect_set();
     let output = args.output.output;
     let is_document = output.document(&()).is_some();
     let mut end = Ok(Outcome::Done);

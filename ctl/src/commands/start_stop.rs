@@ -8,6 +8,7 @@ use std::{
 use futures::future::try_join_all;
 use roster_client::{Client, ConnectOptions, Containers, Transport, all, converge::Goal, lookup};
 use roster_model::{
+    id::collect::CollectBTree,
     id::{ServiceId, StackName, Version},
     report::ServiceView,
 };
@@ -57,7 +58,7 @@ async fn wait_until_up(
     let parse = |name: &String| {
         name.parse().map_err(|error| Error::Refused(format!("invalid response from the controller: {error}")))
     };
-    let mut services: BTreeSet<ServiceId> = change.services.iter().map(parse).collect::<Result<_, _>>()?;
+    let mut services: BTreeSet<ServiceId> = change.services.iter().map(parse).try_collect_set()?;
     let mut failures = Failures::default();
     if services.iter().any(|id| id.stack == StackName::of_containers()) {
         for view in plain::listed(&client, true).await? {

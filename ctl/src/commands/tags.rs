@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use roster_client::Client;
 use roster_compose::Loaded;
+use roster_model::id::collect::CollectBTree;
 use roster_proto::wire;
 use tonic::Code;
 
@@ -21,7 +22,7 @@ pub(super) async fn look_up(loaded: &mut Loaded, pull: bool, client: &mut Client
     let images = images.map(|(name, service)| (name.to_string(), service.task.image.clone()));
     let mut request = wire::ResolveImagesRequest {
         stack: loaded.stack.name.to_string(),
-        images: images.collect(),
+        images: images.collect_map(),
         settled: loaded.settled.iter().map(ToString::to_string).collect(),
         logins: BTreeMap::new(),
     };

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use roster_client::{ConnectOptions, Volumes, all};
 use roster_model::{
+    id::collect::CollectBTree,
     id::{ServiceId, VolumeName},
     report::VolumeView,
     spec::FileSystem,
@@ -139,7 +140,7 @@ async fn create(args: CreateVolume, client: &mut Volumes) -> Result<(), Error> {
         return Err(Error::Usage("--opt: both type and device are needed, as in type=nfs and device=:/srv".to_owned()));
     }
     let file_system = (!options.is_empty()).then(|| file_system.into());
-    let labels: BTreeMap<String, String> = labels.into_iter().collect();
+    let labels: BTreeMap<String, String> = labels.into_iter().collect_map();
     let spec = wire::VolumeSpec { file_system, labels, external: false };
     client.create(wire::CreateVolumeRequest { name: name.clone(), spec: Some(spec) }).await?;
     write_out(&format!("{name}\n"))

@@ -9,6 +9,7 @@ use roster_client::{Client, ConnectOptions, all, lookup};
 use roster_model::{
     choice::Choice,
     id::ServiceId,
+    id::collect::CollectBTree,
     report::{Event, Revision, Subject},
     task::Task,
 };
@@ -77,7 +78,7 @@ where
     let autoscales = known.services.iter().any(|view| view.spec.autoscale.is_some());
     known.events = events(client, filter, autoscales).await?;
     let asked_about = known.tasks.iter().map(|task| &task.service);
-    let services = asked_about.chain(known.services.iter().map(|view| &view.id)).cloned().collect();
+    let services = asked_about.chain(known.services.iter().map(|view| &view.id)).cloned().collect_set();
     known.revision = revision(client, services).await?;
     write_out(&format.document(&WhyView::from(&known)).unwrap_or_else(|| why::why(&known, now())))?;
     let node_problems = problems_behind(client, &known.tasks).await;
@@ -105,7 +106,7 @@ async fn choices(client: &mut Client, filter: wire::Filter) -> Result<BTreeMap<S
 }
 
 fn chosen(choices: BTreeMap<String, wire::Choice>) -> Result<BTreeMap<String, Choice>, Error> {
-    choices.into_iter().map(|(task, choice)| Ok((task, Choice::try_from(choice)?))).collect()
+    choices.into_iter().map(|(task, choice)| Ok((task, Choice::try_from(choice)?))).try_collect_map()
 }
 
 /// The last revision that changed one of these services, or else the stack's last revision.

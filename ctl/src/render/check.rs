@@ -1,7 +1,8 @@
 //! The report of `cluster check`: a line for each check, and below it what was skipped or has failed.
 
-use std::{collections::BTreeSet, fmt::Write};
+use std::fmt::Write;
 
+use roster_model::id::collect::CollectBTree;
 use roster_views::check::{Finding, Report, Status};
 
 use super::{
@@ -13,8 +14,7 @@ use super::{
 pub fn report(report: &Report, wide: bool) -> String {
     let mut out = String::new();
     for findings in report.findings.chunk_by(|one, other| one.check == other.check) {
-        let hosts =
-            |status| findings.iter().filter(|it| it.status == status).map(|it| &it.host).collect::<BTreeSet<_>>();
+        let hosts = |status| findings.iter().filter(|it| it.status == status).map(|it| &it.host).collect_set();
         let (failed, passed) = (hosts(Status::Failed), hosts(Status::Passed));
         let (style, word, count) = match (failed.len(), passed.len()) {
             (0, _) if !hosts(Status::Warning).is_empty() => (BUSY, "warning", hosts(Status::Warning).len()),

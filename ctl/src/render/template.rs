@@ -6,6 +6,7 @@
 
 use std::str::FromStr;
 
+use roster_model::id::collect::CollectBTree;
 use serde_json::Value;
 use unicode_width::UnicodeWidthStr;
 
@@ -141,7 +142,7 @@ pub fn get<'a>(value: &'a Value, name: &str) -> Option<&'a Value> {
 /// The error for an unknown field, which lists the available ones.
 pub(super) fn no_such(name: &str, among: &[Value]) -> String {
     let fields: std::collections::BTreeSet<&str> =
-        among.iter().filter_map(Value::as_object).flat_map(|fields| fields.keys()).map(String::as_str).collect();
+        among.iter().filter_map(Value::as_object).flat_map(|fields| fields.keys()).map(String::as_str).collect_set();
     match fields.is_empty() {
         true => format!("there is no field {name:?} here"),
         false => format!("there is no field {name:?}: there are {}", fields.into_iter().collect::<Vec<_>>().join(", ")),

@@ -7,6 +7,7 @@ use std::{
 
 use roster_model::{
     id::ServiceName,
+    id::collect::CollectBTree,
     spec::{IpcMode, KernelSettings, NetworkMode, ServiceSpec},
 };
 
@@ -170,7 +171,7 @@ pub(super) fn check(
     left_out: &LeftOut,
     builds: &mut Builds,
 ) {
-    let built: BTreeSet<ServiceName> = builds.keys().cloned().collect();
+    let built: BTreeSet<ServiceName> = builds.keys().cloned().collect_set();
     for (service, recipe) in &mut *builds {
         for named in recipe.contexts.values_mut() {
             let Named::Service(from) = named else { continue };
@@ -238,5 +239,5 @@ pub(super) fn arguments(context: &mut Context<'_>, node: &Node) -> BTreeMap<Stri
 fn labels(context: &mut Context<'_>, fields: &Fields<'_>) -> BTreeMap<String, String> {
     let Some(node) = fields.get("labels") else { return BTreeMap::new() };
     let pairs = context.pairs(node, "labels").into_iter();
-    pairs.map(|(name, value, _)| (name, value.unwrap_or_default().to_owned())).collect()
+    pairs.map(|(name, value, _)| (name, value.unwrap_or_default().to_owned())).collect_map()
 }

@@ -7,6 +7,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use roster_model::id::collect::CollectBTree;
+
 use super::{
     Options,
     context::{Context, Fields, clean},
@@ -82,7 +84,7 @@ fn own(context: &mut Context<'_>, node: &Node) -> BTreeMap<String, Option<String
 /// Reads `label_file`, which has the syntax of an env file.
 pub(super) fn labels(context: &mut Context<'_>, node: &Node) -> BTreeMap<String, String> {
     let files = listed(context, node, "label_file");
-    files.into_iter().take(MAX_ENV_FILES).flat_map(|file| load(context, &file, &|_| None)).collect()
+    files.into_iter().take(MAX_ENV_FILES).flat_map(|file| load(context, &file, &|_| None)).collect_map()
 }
 
 struct EnvFile {

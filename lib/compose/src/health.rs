@@ -2,9 +2,12 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use roster_model::spec::{
-    HTTP_STATUSES, HealthTest, Healthcheck, HttpProbe, MAX_PROBE_ITEMS, MIN_NETWORK_PROBE_INTERVAL, NetworkProbe,
-    ProbeProtocol,
+use roster_model::{
+    id::collect::CollectBTree,
+    spec::{
+        HTTP_STATUSES, HealthTest, Healthcheck, HttpProbe, MAX_PROBE_ITEMS, MIN_NETWORK_PROBE_INTERVAL, NetworkProbe,
+        ProbeProtocol,
+    },
 };
 
 use super::{
@@ -134,7 +137,7 @@ fn headers(context: &mut Context<'_>, node: &Node) -> Option<BTreeMap<String, St
         context.fit(entry.key_span, HttpProbe::check_header(&entry.key, value))?;
         Some((entry.key.clone(), value.to_owned()))
     };
-    let headers = entries.iter().take(MAX_PROBE_ITEMS).filter_map(header).collect();
+    let headers = entries.iter().take(MAX_PROBE_ITEMS).filter_map(header).collect_map();
     refuse_many(context, node, "headers", entries.len());
     Some(headers)
 }

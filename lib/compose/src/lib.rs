@@ -20,6 +20,7 @@ use std::{
 };
 
 use roster_model::{
+    id::collect::CollectBTree,
     id::{ServiceName, StackName},
     spec::{StackSpec, sharing},
 };
@@ -110,7 +111,7 @@ impl Options {
     /// This process's environment, without the variables that are not UTF-8.
     pub fn process_environment() -> BTreeMap<String, String> {
         let text = |(name, value): (OsString, OsString)| Some((name.into_string().ok()?, value.into_string().ok()?));
-        std::env::vars_os().filter_map(text).collect()
+        std::env::vars_os().filter_map(text).collect_map()
     }
 }
 

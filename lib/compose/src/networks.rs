@@ -9,6 +9,7 @@ use std::{
 };
 
 use roster_model::{
+    id::collect::CollectBTree,
     id::{NetworkName, ServiceName, StackName},
     spec::{Connection, DEFAULT_NETWORK, EndpointMode, NetworkMode, NetworkSpec, ServiceSpec, naming},
 };
@@ -38,7 +39,7 @@ pub(super) fn resolve(
     services: &mut BTreeMap<ServiceName, ServiceSpec>,
 ) -> BTreeMap<NetworkName, NetworkSpec> {
     let declared = declared::read(context, entry(root, "networks"), stack);
-    let names: BTreeSet<ServiceName> = services.keys().cloned().collect();
+    let names: BTreeSet<ServiceName> = services.keys().cloned().collect_set();
     let mut used = BTreeMap::new();
     let mut containers = BTreeMap::new();
     let written = match entry(root, "services").map(|entry| &entry.value.value) {

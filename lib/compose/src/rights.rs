@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use roster_model::{
     id::ServiceName,
+    id::collect::CollectBTree,
     seccomp::Profile,
     spec::{Device, IpcMode, PidMode, Rights, Seccomp, rules},
 };
@@ -26,8 +27,8 @@ pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> Rights {
     let mut rights = Rights {
         privileged: fields.get("privileged").and_then(|node| context.boolean(node, "privileged")).unwrap_or(false),
         group_add: words(context, fields, "group_add", |text| rules::group(text).map(|()| text.to_owned())),
-        cap_add: words(context, fields, "cap_add", rules::capability).into_iter().collect(),
-        cap_drop: words(context, fields, "cap_drop", rules::capability).into_iter().collect(),
+        cap_add: words(context, fields, "cap_add", rules::capability).into_iter().collect_set(),
+        cap_drop: words(context, fields, "cap_drop", rules::capability).into_iter().collect_set(),
         device_rules: words(context, fields, "device_cgroup_rules", |text| {
             rules::device_rule(text).map(|()| text.to_owned())
         }),

@@ -11,6 +11,7 @@ use std::{
 };
 
 use roster_model::{
+    id::collect::CollectBTree,
     id::{FileName, ServiceName, StackName},
     spec::{Content, FileId, FileKind, FileMount, FileSource, MAX_FILE, ServiceSpec},
 };
@@ -124,7 +125,7 @@ pub(super) fn resolve(
     builds: &mut Builds,
 ) -> BTreeMap<FileId, FileSource> {
     let declared = [FileKind::Config, FileKind::Secret].map(|kind| (kind, declared(context, root, kind, stack)));
-    let declared = BTreeMap::from(declared);
+    let declared = declared.into_iter().collect_map();
     let mut used = BTreeMap::new();
     for (service, spec) in services {
         for mount in &mut spec.task.files {
@@ -250,7 +251,7 @@ fn declared<'n>(
         return BTreeMap::new();
     };
     let entries = context.mapping(node, &format!("`{}`", key(kind))).unwrap_or_default();
-    entries.iter().map(|entry| (entry.key.clone(), declaration(context, entry, kind, stack))).collect()
+    entries.iter().map(|entry| (entry.key.clone(), declaration(context, entry, kind, stack))).collect_map()
 }
 
 fn declaration<'n>(

@@ -1,7 +1,8 @@
 //! Reads one service, including all keys that have no module of their own.
 
-use roster_model::spec::{
-    EndpointMode, Mode, Names, NetworkMode, STOP_GRACE_PERIOD, ServiceSpec, TaskSpec, UpdateOrder, rules,
+use roster_model::{
+    id::collect::CollectBTree,
+    spec::{EndpointMode, Mode, Names, NetworkMode, STOP_GRACE_PERIOD, ServiceSpec, TaskSpec, UpdateOrder, rules},
 };
 
 use super::{
@@ -136,7 +137,7 @@ pub(super) fn read(context: &mut Context<'_>, entry: &Entry) -> Option<Service> 
         restart: deploy.restart,
         update: deploy.update,
         labels: deploy.labels,
-        extensions: fields.extensions().filter(|entry| !OWN.contains(&entry.key.as_str())).map(extension).collect(),
+        extensions: fields.extensions().filter(|entry| !OWN.contains(&entry.key.as_str())).map(extension).collect_map(),
         depends_on: depends.on,
         task,
     };

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use roster_model::{
+    id::collect::CollectBTree,
     id::{SLOT_PLACEHOLDER, ServiceName, StackName, VolumeName},
     spec::{FileSystem, Mount, ServiceSpec, VolumeSpec},
 };
@@ -109,7 +110,7 @@ type Declared = BTreeMap<String, Option<(String, VolumeSpec)>>;
 fn declared(context: &mut Context<'_>, root: &Node, stack: &StackName) -> Declared {
     let Some(node) = child(root, "volumes").filter(|node| !node.is_null()) else { return Declared::new() };
     let entries = context.mapping(node, "`volumes`").unwrap_or_default();
-    entries.iter().map(|entry| (entry.key.clone(), volume(context, entry, stack))).collect()
+    entries.iter().map(|entry| (entry.key.clone(), volume(context, entry, stack))).collect_map()
 }
 
 fn volume(context: &mut Context<'_>, entry: &Entry, stack: &StackName) -> Option<(String, VolumeSpec)> {

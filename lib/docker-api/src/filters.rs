@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use roster_model::id::collect::CollectBTree;
 use serde::Deserialize;
 
 use crate::error::{Error, Result};
@@ -38,7 +39,7 @@ impl Filters {
             Values::List(values) => Ok((name, values)),
             Values::Set(values) => Ok((name, values.into_keys().collect())),
         };
-        let filters = Self(parsed.into_iter().flatten().map(filter).collect::<Result<_>>()?);
+        let filters = Self(parsed.into_iter().flatten().map(filter).try_collect_map()?);
         for name in BOOLEANS {
             let is_invalid =
                 |value: &&String| !["0", "1", "false", "true"].iter().any(|it| it.eq_ignore_ascii_case(value));

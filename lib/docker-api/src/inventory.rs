@@ -12,6 +12,7 @@ use std::{
 use imbl::OrdMap;
 use roster_client::Transport;
 use roster_model::{
+    id::collect::CollectBTree,
     id::{NetworkName, NodeId, ServiceId, TaskId},
     node::Node,
     report::{NetworkInfo, ServiceView},
@@ -176,7 +177,7 @@ impl Snapshot {
             Change::RemovedService(id) => _ = self.services.remove(&id.parse::<ServiceId>()?),
             Change::RemovedNode(id) => _ = self.nodes.remove(&id.parse::<NodeId>()?),
             Change::RemovedNetwork(name) => _ = self.networks.remove(&name.parse::<NetworkName>()?),
-            Change::Managers(nodes) => self.managers = Arc::new(nodes.values.into_iter().collect()),
+            Change::Managers(nodes) => self.managers = Arc::new(nodes.values.into_iter().collect_set()),
         }
         Ok(())
     }

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use roster_model::{
     cause::Cause,
+    id::collect::CollectBTree,
     id::{NodeId, ServiceId, ServiceName, Slot, StackName, TaskId},
     report::{NetworkInfo, ServiceView},
     spec::{
@@ -65,7 +66,7 @@ pub(crate) fn service_named(name: &str, namespace: Option<&String>) -> Result<Se
 /// The labels, plus that of the stack.
 pub(crate) fn with_namespace(labels: &BTreeMap<String, String>, stack: Option<&StackName>) -> BTreeMap<String, String> {
     let namespace = stack.filter(|stack| stack.as_str() != NO_STACK && **stack != StackName::of_containers());
-    namespace.map(|stack| (NAMESPACE.to_owned(), stack.to_string())).into_iter().chain(labels.clone()).collect()
+    namespace.map(|stack| (NAMESPACE.to_owned(), stack.to_string())).into_iter().chain(labels.clone()).collect_map()
 }
 
 /// Finds an object by its full ID, its name, or a unique prefix of its ID, in that order. `key` gives ID and name.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use roster_model::id::collect::CollectBTree;
 use serde::Serialize;
 
 use crate::{
@@ -115,7 +116,7 @@ impl Platform {
 impl Graph {
     pub fn new(mut file: Dockerfile, options: Options) -> Result<Self, Problem> {
         let budget = Budget::default();
-        let mut globals: BTreeMap<String, String> = options.platform.variables().collect();
+        let mut globals: BTreeMap<String, String> = options.platform.variables().collect_map();
         for arg in &file.globals {
             let value = match (options.args.get(&arg.name), &arg.default) {
                 (Some(given), _) => Some(given.clone()),

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use roster_model::id::collect::CollectBTree;
 use serde::Serialize;
 
 use crate::{
@@ -125,7 +126,7 @@ impl StageState {
     pub fn of_image(settings: Settings) -> Self {
         let pair =
             |variable: &String| variable.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let variables = settings.env.iter().filter_map(pair).collect();
+        let variables = settings.env.iter().filter_map(pair).collect_map();
         Self { settings, variables, has_command: false }
     }
 }

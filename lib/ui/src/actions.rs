@@ -11,6 +11,7 @@ use roster_client::{
 };
 use roster_model::{
     id::Version,
+    id::collect::CollectBTree,
     report::{FilePlan, NetworkPlan, ServicePlan},
 };
 use roster_proto::wire::{
@@ -85,9 +86,9 @@ async fn call(app: &App, action: Action) -> Result<Call> {
             let wanted = Wanted::Earlier(wire::EarlierStack { stack, revision });
             Call::Apply { wanted, prune: false, warnings: Vec::new() }
         }
-        Action::Scale { service, replicas } => {
-            Call::Change(Change::Scale(wire::ScaleRequest { replicas: [(service, replicas)].into() }))
-        }
+        Action::Scale { service, replicas } => Call::Change(Change::Scale(wire::ScaleRequest {
+            replicas: [(service, replicas)].into_iter().collect_map(),
+        })),
         Action::Restart { service } => Call::Change(Change::Restart(service)),
         Action::Resume { service } => rollout(service, change_rollout_request::Action::Resume),
         Action::Undo { service } => rollout(service, change_rollout_request::Action::Undo),

@@ -11,7 +11,7 @@ use axum::{
     Json,
     extract::{Query, State},
 };
-use roster_model::time::Timestamp;
+use roster_model::{id::collect::CollectBTree, time::Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -53,7 +53,7 @@ async fn reports(app: &App) -> Result<BTreeMap<String, (PathBuf, SystemTime)>> {
     let searched = tokio::task::spawn_blocking(move || {
         let found = search(&root, DEPTH).map_err(|error| format!("cannot read {}: {error}", root.display()))?;
         let name = |path: &Path| path.strip_prefix(&root).unwrap_or(path).to_string_lossy().into_owned();
-        Ok::<_, String>(found.into_iter().map(|report| (name(&report.0), report)).collect())
+        Ok::<_, String>(found.into_iter().map(|report| (name(&report.0), report)).collect_map())
     });
     searched.await.map_err(Error::internal)?.map_err(Error::internal)
 }

@@ -10,6 +10,7 @@ use roster_client::{all, now};
 use roster_model::{
     choice::Choice,
     fault::Fault,
+    id::collect::CollectBTree,
     incident::Incident,
     node::{Node, NodeState},
     report::{Event, ImageInfo, NetworkInfo, Revision, ServiceView, VolumeView},
@@ -63,7 +64,7 @@ pub(crate) async fn choices(
 ) -> Result<Json<BTreeMap<String, ChoiceView>>> {
     let choices = app.control().choices(wire::ChoicesRequest { filter: filter.into() }).await?.into_inner().choices;
     let view = |(task, choice)| Ok((task, ChoiceView::from(&Choice::try_from(choice)?)));
-    choices.into_iter().map(view).collect::<Result<_>>().map(Json)
+    choices.into_iter().map(view).try_collect_map().map(Json)
 }
 
 pub(crate) async fn revisions(State(app): Shared, Query(filter): Query<Filter>) -> Result<Json<Vec<RevisionInfo>>> {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roster_model::{subnet::Subnet, time::Timestamp, units::HumanDuration};
+use roster_model::{id::collect::CollectBTree, subnet::Subnet, time::Timestamp, units::HumanDuration};
 use roster_proto::wire;
 use serde::Serialize;
 
@@ -304,12 +304,12 @@ impl ClusterView {
             ));
         }
         warnings.extend(refusal_warnings(self.refused_nodes.iter()));
-        let releases: std::collections::BTreeSet<_> = self
+        let releases = self
             .controllers
             .iter()
             .map(|controller| &controller.release)
             .filter(|release| !release.is_empty())
-            .collect();
+            .collect_set();
         if releases.len() > 1 {
             let all: Vec<_> = releases.into_iter().map(String::as_str).collect();
             warnings.push(format!("the controllers run different releases ({}): finish the upgrade", all.join(", ")));

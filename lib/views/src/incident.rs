@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roster_model::incident::Incident;
+use roster_model::{id::collect::CollectBTree, incident::Incident};
 use serde::Serialize;
 
 use crate::task::Why;
@@ -74,9 +74,12 @@ impl From<&[Incident]> for IncidentsView {
         let known = known(incidents);
         let of = |percent: u8| {
             let value = |values: &[u64]| percentile(values, percent).map(milliseconds);
-            (format!("p{percent}"), known.iter().map(|(name, values)| (*name, value(values))).collect())
+            (format!("p{percent}"), known.iter().map(|(name, values)| (*name, value(values))).collect_map())
         };
-        Self { incidents: incidents.iter().map(IncidentView::from).collect(), percentiles: PERCENTILES.map(of).into() }
+        Self {
+            incidents: incidents.iter().map(IncidentView::from).collect(),
+            percentiles: PERCENTILES.map(of).into_iter().collect_map(),
+        }
     }
 }
 
@@ -94,7 +97,7 @@ impl From<&Incident> for IncidentView {
                 id: successor.task.to_string(),
                 node: successor.node.as_ref().map(ToString::to_string),
             }),
-            milliseconds: columns(incident).map(|(name, took)| (name, took.map(milliseconds))).collect(),
+            milliseconds: columns(incident).map(|(name, took)| (name, took.map(milliseconds))).collect_map(),
         }
     }
 }

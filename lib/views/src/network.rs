@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
-use roster_model::{report::NetworkInfo, task::Task};
+use roster_model::{id::collect::CollectBTree, report::NetworkInfo, task::Task};
 use serde::Serialize;
 
 #[derive(Debug, Serialize)]
@@ -35,7 +35,7 @@ impl From<&NetworkInfo> for NetworkView {
             labels: network.spec.labels.clone(),
             addresses: network.addresses,
             used: network.taken,
-            services: network.services.iter().map(|(id, address)| (id.to_string(), text(address))).collect(),
+            services: network.services.iter().map(|(id, address)| (id.to_string(), text(address))).collect_map(),
             created: network.created.to_string(),
             ipv6: network.spec.ipv6.map(|subnet| subnet.to_string()),
         }
@@ -61,8 +61,8 @@ impl NetworkDocument {
         let node = |task: &Task| Some((name(task), task.node.as_ref()?.to_string()));
         Self {
             network: network.into(),
-            tasks: tasks.iter().map(|task| (name(task), address(task))).collect(),
-            nodes: tasks.iter().filter_map(node).collect(),
+            tasks: tasks.iter().map(|task| (name(task), address(task))).collect_map(),
+            nodes: tasks.iter().filter_map(node).collect_map(),
             behind: behind.to_vec(),
         }
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use roster_model::{
+    id::collect::CollectBTree,
     node::{Node, NodeState},
     time::Timestamp,
 };
@@ -58,7 +59,7 @@ pub struct NodeView {
 
 impl NodeView {
     pub fn new(node: &Node, load: Load) -> Self {
-        let labels = node.all_labels().into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+        let labels = node.all_labels().into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect_map();
         let description = node.description.clone();
         Self {
             name: node.id.to_string(),

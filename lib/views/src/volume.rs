@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roster_model::report::VolumeView;
+use roster_model::{id::collect::CollectBTree, report::VolumeView};
 use serde::Serialize;
 
 #[derive(Debug, Serialize)]
@@ -43,14 +43,14 @@ impl From<&VolumeView> for VolumeDocument {
         Self {
             name: view.name.to_string(),
             driver: "local",
-            driver_opts: options.filter(|(_, value)| !value.is_empty()).collect(),
+            driver_opts: options.filter(|(_, value)| !value.is_empty()).collect_map(),
             labels: view.spec.labels.clone(),
             stack: view.stack.as_ref().map(ToString::to_string),
             services: view.services.iter().map(ToString::to_string).collect(),
             nodes: view.nodes.iter().map(ToString::to_string).collect(),
             unknown_on: view.unknown().map(|here| here.node.to_string()).collect(),
-            mountpoints: view.here.iter().map(|here| (here.node.to_string(), here.path.clone())).collect(),
-            size: view.here.iter().filter_map(|here| Some((here.node.to_string(), here.bytes?))).collect(),
+            mountpoints: view.here.iter().map(|here| (here.node.to_string(), here.path.clone())).collect_map(),
+            size: view.here.iter().filter_map(|here| Some((here.node.to_string(), here.bytes?))).collect_map(),
             created: (view.created.0 != 0).then(|| view.created.to_string()),
             moving_to: view.moving_to.as_ref().map(ToString::to_string),
             copy_of: view.copy.as_ref().map(|copy| copy.of.to_string()),

@@ -6,6 +6,7 @@ use roster_model::{
     cause::{Cause, Rejection},
     choice::Choice,
     id::ServiceId,
+    id::collect::CollectBTree,
     node::{Availability, Node, NodeState},
     report::{Event, Revision, ServiceAction, ServicePlan, ServiceView, SlotAction, SlotPlan},
     task::Task,
@@ -177,7 +178,7 @@ impl From<&KnownNode> for NodeWhy {
             node: NodeView::with_connection(&known.node, known.load, known.connection.as_ref()),
             message: known.state(),
             on_it: known.on_it().map(|task| PlacedTask::new(task, &known.choices)).collect(),
-            not_on_it: known.not_on_it().into_iter().map(|(service, why)| (service.to_string(), why)).collect(),
+            not_on_it: known.not_on_it().into_iter().map(|(service, why)| (service.to_string(), why)).collect_map(),
             events: known.events.iter().map(EventView::from).collect(),
         }
     }
@@ -194,7 +195,7 @@ impl KnownNode {
         if (self.node.state, self.node.current_availability()) != (NodeState::Ready, Availability::Active) {
             return BTreeMap::new();
         }
-        let here: BTreeSet<&ServiceId> = self.on_it().map(|task| &task.service).collect();
+        let here: BTreeSet<&ServiceId> = self.on_it().map(|task| &task.service).collect_set();
         let mut absent = BTreeMap::new();
         for task in self.tasks.iter().filter(|task| !here.contains(&task.service)) {
             if let Some(why) = self.why_not(task) {

@@ -12,6 +12,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    id::collect::CollectBTree,
     id::{NetworkName, ServiceId, ServiceName, Slot, TaskId, Version, VolumeName},
     network::{NetworkDiff, NetworkView},
     spec::{FileId, FileSystem, LogLimits, Protocol, RestartPolicy, TaskSpec, is_default},
@@ -132,7 +133,7 @@ impl AssignmentSet {
     /// The secrets and configs that the tasks need, by revision.
     pub fn files(&self) -> BTreeMap<&str, &FileId> {
         let mounts = self.tasks.values().flat_map(|task| &task.spec.files);
-        mounts.map(|mount| (mount.revision.as_str(), &mount.file)).collect()
+        mounts.map(|mount| (mount.revision.as_str(), &mount.file)).collect_map()
     }
 
     pub fn diff_to(&self, next: &AssignmentSet) -> AssignmentDiff {

@@ -7,6 +7,7 @@ use std::{collections::BTreeSet, fmt, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    id::collect::CollectBTree,
     id::{FaultId, NodeId, TaskId},
     node::{Node, NodeState},
     time::Timestamp,
@@ -83,7 +84,7 @@ impl Side {
             }
             None => node.id.as_str() == name,
         });
-        Self { name: name.to_owned(), nodes: selected.map(|node| node.id.clone()).collect() }
+        Self { name: name.to_owned(), nodes: selected.map(|node| node.id.clone()).collect_set() }
     }
 }
 
@@ -106,7 +107,7 @@ pub fn first_linked(sides: &[Side; 2]) -> Result<&NodeId, InvalidLink> {
 /// The nodes at the other end of a link from `node`.
 pub fn peers<'a>([one, other]: &'a [Side; 2], node: &NodeId) -> BTreeSet<&'a NodeId> {
     let directions = [(one, other), (other, one)].into_iter().filter(|(from, _)| from.nodes.contains(node));
-    directions.flat_map(|(_, to)| &to.nodes).filter(|peer| *peer != node).collect()
+    directions.flat_map(|(_, to)| &to.nodes).filter(|peer| *peer != node).collect_set()
 }
 
 /// Network degradation of a host. Loss and rate apply in each direction, the delay only to outgoing packets.
@@ -161,10 +162,10 @@ impl What {
     pub fn agents(&self) -> BTreeSet<&NodeId> {
         match self {
             // One side of a partition drops the packets of both directions.
-            Self::Link { sides: [one, _], slowness: None, .. } => one.nodes.iter().collect(),
-            Self::Link { sides: [one, other], .. } => one.nodes.union(&other.nodes).collect(),
+            Self::Link { sides: [one, _], slowness: None, .. } => one.nodes.iter().collect_set(),
+            Self::Link { sides: [one, other], .. } => one.nodes.union(&other.nodes).collect_set(),
             Self::Drain { .. } => BTreeSet::new(),
-            _ => [self.node()].into(),
+            _ => [self.node()].into_iter().collect_set(),
         }
     }
 }

@@ -11,6 +11,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    id::collect::CollectBTree,
     id::{NetworkName, ServiceId},
     subnet::Subnet,
     subnet6::Subnet6,
@@ -81,7 +82,7 @@ impl NetworkView {
                 .iter()
                 .filter(|(id, endpoint)| had(id) != Some(*endpoint))
                 .map(|(id, endpoint)| (id.clone(), endpoint.clone()))
-                .collect(),
+                .collect_map(),
             remove: before.into_iter().flat_map(|before| before.services.keys()).filter(gone).cloned().collect(),
         }
     }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use roster_model::{
     fault::{Daemon, Fault, MILLION, Side, Slowness, Squeeze, What, peers},
+    id::collect::CollectBTree,
     time::Timestamp,
 };
 
@@ -29,7 +30,8 @@ impl TryFrom<wire::Fault> for Fault {
     fn try_from(fault: wire::Fault) -> Result<Self, ConvertError> {
         let what = fault.what.ok_or_else(|| ConvertError::missing("what"))?;
         let side = |side: &wire::LinkSide| {
-            let nodes: Result<_, ConvertError> = side.nodes.iter().map(|node| name("sides.nodes", node)).collect();
+            let nodes: Result<_, ConvertError> =
+                side.nodes.iter().map(|node| name("sides.nodes", node)).try_collect_set();
             nodes.map(|nodes| Side { name: side.name.clone(), nodes })
         };
         let sides = if let [one, other] = &fault.sides[..] { Some([side(one)?, side(other)?]) } else { None };

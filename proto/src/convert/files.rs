@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, fmt, path::PathBuf};
 
 use roster_model::{
+    id::collect::CollectBTree,
     report::{FilePlan, FileView},
     spec::{Content, FileId, FileKind, FileMount, FileSource},
     time::Timestamp,
@@ -63,7 +64,7 @@ pub(super) fn from_wire(files: Vec<wire::StackFile>) -> Result<BTreeMap<FileId, 
         };
         Ok((id(file.kind, &file.name).map_err(|error| error.within("files"))?, source))
     };
-    files.into_iter().map(file).collect()
+    files.into_iter().map(file).try_collect_map()
 }
 
 impl From<FileMount> for wire::FileMount {

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, path::PathBuf};
 
-use roster_model::spec::{BlockIo, Controls, KernelSettings, MemorySwap, Ulimit};
+use roster_model::{
+    id::collect::CollectBTree,
+    spec::{BlockIo, Controls, KernelSettings, MemorySwap, Ulimit},
+};
 
 use super::{ConvertError, optional, spec::path_text};
 use crate::wire;
@@ -11,7 +14,7 @@ impl From<KernelSettings> for wire::KernelSettings {
     fn from(kernel: KernelSettings) -> Self {
         let ulimit = |limit: Ulimit| wire::kernel_settings::Ulimit { soft: limit.soft, hard: limit.hard };
         Self {
-            ulimits: kernel.ulimits.into_iter().map(|(name, limit)| (name, ulimit(limit))).collect(),
+            ulimits: kernel.ulimits.into_iter().map(|(name, limit)| (name, ulimit(limit))).collect_map(),
             sysctls: kernel.sysctls,
             shm_size: kernel.shm_size,
             oom_score_adj: kernel.oom_score_adj,
@@ -23,7 +26,7 @@ impl From<wire::KernelSettings> for KernelSettings {
     fn from(kernel: wire::KernelSettings) -> Self {
         let ulimit = |limit: wire::kernel_settings::Ulimit| Ulimit { soft: limit.soft, hard: limit.hard };
         Self {
-            ulimits: kernel.ulimits.into_iter().map(|(name, limit)| (name, ulimit(limit))).collect(),
+            ulimits: kernel.ulimits.into_iter().map(|(name, limit)| (name, ulimit(limit))).collect_map(),
             sysctls: kernel.sysctls,
             shm_size: kernel.shm_size,
             oom_score_adj: kernel.oom_score_adj,
@@ -68,18 +71,18 @@ impl TryFrom<wire::Controls> for Controls {
 }
 
 fn texts<T>(map: BTreeMap<PathBuf, T>) -> BTreeMap<String, T> {
-    map.into_iter().map(|(path, value)| (path_text(path), value)).collect()
+    map.into_iter().map(|(path, value)| (path_text(path), value)).collect_map()
 }
 
 fn paths<T>(map: BTreeMap<String, T>) -> BTreeMap<PathBuf, T> {
-    map.into_iter().map(|(path, value)| (path.into(), value)).collect()
+    map.into_iter().map(|(path, value)| (path.into(), value)).collect_map()
 }
 
 impl From<BlockIo> for wire::BlockIo {
     fn from(block: BlockIo) -> Self {
         Self {
             weight: block.weight.map(Into::into),
-            device_weights: block.device_weights.into_iter().map(|(path, w)| (path_text(path), w.into())).collect(),
+            device_weights: block.device_weights.into_iter().map(|(path, w)| (path_text(path), w.into())).collect_map(),
             read_bps: texts(block.read_bps),
             write_bps: texts(block.write_bps),
             read_iops: texts(block.read_iops),
@@ -100,7 +103,7 @@ impl TryFrom<wire::BlockIo> for BlockIo {
                 .device_weights
                 .into_iter()
                 .map(|(path, number)| Ok((path.into(), weight(number)?)))
-                .collect::<Result<_, ConvertError>>()?,
+                .try_collect_map::<_, _, ConvertError>()?,
             read_bps: paths(block.read_bps),
             write_bps: paths(block.write_bps),
             read_iops: paths(block.read_iops),

@@ -8,6 +8,7 @@ use std::{
 };
 
 use roster_model::{
+    id::collect::CollectBTree,
     id::{InvalidId, NetworkName, ServiceId},
     network::{Endpoint, NetworkDiff, NetworkSettings, NetworkView},
     report::{FieldChange, NetworkInfo, NetworkPlan},
@@ -52,11 +53,11 @@ pub(super) fn addresses<K>(field: &str, values: BTreeMap<String, String>) -> Res
 where
     K: FromStr<Err = InvalidId> + Ord,
 {
-    values.into_iter().map(|(key, value)| Ok((name(field, &key)?, address(field, &value)?))).collect()
+    values.into_iter().map(|(key, value)| Ok((name(field, &key)?, address(field, &value)?))).try_collect_map()
 }
 
 pub(super) fn texts<K: Into<String>>(values: BTreeMap<K, Ipv4Addr>) -> BTreeMap<String, String> {
-    values.into_iter().map(|(key, value)| (key.into(), value.to_string())).collect()
+    values.into_iter().map(|(key, value)| (key.into(), value.to_string())).collect_map()
 }
 
 fn subnet6(value: &str) -> Result<Subnet6, ConvertError> {
@@ -86,7 +87,7 @@ impl TryFrom<wire::NetworkSpec> for NetworkSpec {
             subnet: spec.subnet.map(|value| subnet("subnet", &value)).transpose()?,
             gateway: spec.gateway.map(|value| address("gateway", &value)).transpose()?,
             ip_range: spec.ip_range.map(|value| subnet("ip_range", &value)).transpose()?,
-            reserved: reserved.collect::<Result<_, ConvertError>>()?,
+            reserved: reserved.try_collect_map::<_, _, ConvertError>()?,
             internal: spec.internal,
             mtu: spec.mtu,
             ipv6: spec.ipv6.as_deref().map(subnet6).transpose()?,
@@ -111,7 +112,7 @@ impl TryFrom<wire::Connection> for Connection {
     fn try_from(connection: wire::Connection) -> Result<Self, ConvertError> {
         Ok(Self {
             network: name("network", &connection.network)?,
-            aliases: connection.aliases.into_iter().collect(),
+            aliases: connection.aliases.into_iter().collect_set(),
             address: connection.address.map(|ip| address("address", &ip)).transpose()?,
             gateway_priority: connection.gateway_priority,
         })
@@ -133,7 +134,7 @@ impl From<Names> for wire::Names {
             dns: names.dns.into_iter().map(|ip| ip.to_string()).collect(),
             dns_search: names.dns_search,
             dns_options: names.dns_options,
-            links: names.links.into_iter().map(|(alias, service)| (alias, service.into())).collect(),
+            links: names.links.into_iter().map(|(alias, service)| (alias, service.into())).collect_map(),
         }
     }
 }
@@ -155,7 +156,7 @@ impl TryFrom<wire::Names> for Names {
             dns: names.dns.iter().map(|ip| any_address("dns", ip)).collect::<Result<_, _>>()?,
             dns_search: names.dns_search,
             dns_options: names.dns_options,
-            links: links.collect::<Result<_, ConvertError>>()?,
+            links: links.try_collect_map::<_, _, ConvertError>()?,
         })
     }
 }
@@ -196,7 +197,7 @@ impl TryFrom<wire::NetworkView> for NetworkDiff {
     fn try_from(view: wire::NetworkView) -> Result<Self, ConvertError> {
         let endpoint = |endpoint: wire::network_view::Endpoint| {
             let address = endpoint.address.map(|ip| address("services.address", &ip)).transpose()?;
-            let aliases = endpoint.aliases.into_iter().collect();
+            let aliases = endpoint.aliases.into_iter().collect_set();
             let (affinity, single) = (endpoint.affinity, endpoint.single);
             Ok((name("services", &endpoint.service)?, Endpoint { address, aliases, affinity, single }))
         };
@@ -209,7 +210,7 @@ impl TryFrom<wire::NetworkView> for NetworkDiff {
                 mtu: view.mtu,
                 ipv6: view.ipv6.as_deref().map(subnet6).transpose()?,
             },
-            put: view.services.into_iter().map(endpoint).collect::<Result<_, ConvertError>>()?,
+            put: view.services.into_iter().map(endpoint).try_collect_map::<_, _, ConvertError>()?,
             remove: view.gone.iter().map(|id| name("gone", id)).collect::<Result<_, _>>()?,
         })
     }
@@ -230,7 +231,7 @@ pub(super) fn views(
     let views: Vec<NetworkDiff> = list(field, views)?;
     let whole =
         |diff: NetworkDiff| (diff.network, Arc::new(NetworkView { settings: diff.settings, services: diff.put }));
-    Ok(views.into_iter().map(whole).collect())
+    Ok(views.into_iter().map(whole).collect_map())
 }
 
 impl From<Claim> for wire::Claim {
@@ -312,7 +313,7 @@ impl From<NetworkInfo> for wire::Network {
             created: info.created.into(),
             addresses: info.addresses,
             taken: info.taken,
-            services: info.services.into_iter().map(|(id, ip)| (id.into(), text(ip))).collect(),
+            services: info.services.into_iter().map(|(id, ip)| (id.into(), text(ip))).collect_map(),
         }
     }
 }
@@ -333,7 +334,7 @@ impl TryFrom<wire::Network> for NetworkInfo {
             created: Timestamp(network.created),
             addresses: network.addresses,
             taken: network.taken,
-            services: network.services.into_iter().map(service).collect::<Result<_, ConvertError>>()?,
+            services: network.services.into_iter().map(service).try_collect_map::<_, _, ConvertError>()?,
         })
     }
 }

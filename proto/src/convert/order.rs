@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use roster_model::{
     id::ServiceName,
+    id::collect::CollectBTree,
     spec::{Condition, Dependency},
 };
 
@@ -33,5 +34,5 @@ pub(super) fn dependencies(
         let dependency = Dependency { condition, restart: dependency.restart, required: !dependency.optional };
         Ok((name("depends_on", &key)?, dependency))
     };
-    map.into_iter().map(dependency).collect()
+    map.into_iter().map(dependency).try_collect_map()
 }

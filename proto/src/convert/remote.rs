@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use roster_model::{
+    id::collect::CollectBTree,
     id::{NodeId, TaskId, Version},
     network::NetworkDiff,
     remote::{Host, Hosts, RemoteDiff, RemoteReplica, Standing, TunnelKey},
@@ -101,12 +102,12 @@ impl TryFrom<wire::Remote> for RemoteDiff {
             Ok(Hosts {
                 own: hosts.own.map(|ip| address("hosts.own", &ip)).transpose()?,
                 own_key: hosts.own_key.map(tunnel_key).transpose()?,
-                others: hosts.others.into_iter().map(host).collect::<Result<_, ConvertError>>()?,
+                others: hosts.others.into_iter().map(host).try_collect_map::<_, _, ConvertError>()?,
                 port: port("hosts.port", hosts.port)?,
                 encrypted: hosts.encrypted,
             })
         };
-        let tasks = |field, tasks: Vec<String>| tasks.iter().map(|task| name(field, task)).collect::<Result<_, _>>();
+        let tasks = |field, tasks: Vec<String>| tasks.iter().map(|task| name(field, task)).try_collect_set();
         let networks: Vec<NetworkDiff> = list("networks", remote.networks)?;
         let replica = |replica: wire::remote::Replica| {
             let task = name("replicas.task", &replica.task)?;
@@ -124,9 +125,9 @@ impl TryFrom<wire::Remote> for RemoteDiff {
         };
         Ok(Self {
             hosts: remote.hosts.map(hosts).transpose()?,
-            networks: networks.into_iter().map(|network| (network.network, network.settings)).collect(),
-            left: remote.left.iter().map(|network| name("left", network)).collect::<Result<_, _>>()?,
-            replicas: remote.replicas.into_iter().map(replica).collect::<Result<_, ConvertError>>()?,
+            networks: networks.into_iter().map(|network| (network.network, network.settings)).collect_map(),
+            left: remote.left.iter().map(|network| name("left", network)).try_collect_set()?,
+            replicas: remote.replicas.into_iter().map(replica).try_collect_map::<_, _, ConvertError>()?,
             gone: tasks("gone", remote.gone)?,
             version: Version(remote.version),
             forgotten: tasks("forgotten", remote.forgotten)?,

@@ -2,6 +2,7 @@
 
 use roster_model::{
     id::ServiceName,
+    id::collect::CollectBTree,
     spec::{Device, IpcMode, PidMode, Rights, Seccomp},
 };
 
@@ -75,8 +76,8 @@ impl TryFrom<wire::Rights> for Rights {
         Ok(Self {
             privileged: rights.privileged,
             group_add: rights.group_add,
-            cap_add: rights.cap_add.into_iter().collect(),
-            cap_drop: rights.cap_drop.into_iter().collect(),
+            cap_add: rights.cap_add.into_iter().collect_set(),
+            cap_drop: rights.cap_drop.into_iter().collect_set(),
             no_new_privileges: rights.no_new_privileges,
             seccomp: match rights.seccomp {
                 None => Seccomp::Default,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use roster_model::{
     assignment::{Assignment, AssignmentDiff, AssignmentSet},
     id::Version,
+    id::collect::CollectBTree,
     spec::TaskSpec,
     time::Timestamp,
 };
@@ -56,7 +57,7 @@ impl TryFrom<wire::Assignment> for Assignment {
             log_limits: assignment.log_limits.map(Into::into).unwrap_or_default(),
             restarts: assignment.restarts,
             restart_policy: optional("restart_policy", assignment.restart_policy)?,
-            depends_on: assignment.depends_on.iter().map(|it| name("depends_on", it)).collect::<Result<_, _>>()?,
+            depends_on: assignment.depends_on.iter().map(|it| name("depends_on", it)).try_collect_set()?,
         })
     }
 }
@@ -68,7 +69,7 @@ impl From<AssignmentSet> for wire::AssignmentSet {
             tasks: set.tasks.into_values().map(Into::into).collect(),
             kept: set.kept.into_iter().map(Into::into).collect(),
             networks: whole_views(set.networks),
-            started: set.started.into_iter().map(|(task, at)| (task.into(), at.into())).collect(),
+            started: set.started.into_iter().map(|(task, at)| (task.into(), at.into())).collect_map(),
         }
     }
 }
@@ -80,10 +81,10 @@ impl TryFrom<wire::AssignmentSet> for AssignmentSet {
         let started = set.started.iter().map(|(task, at)| name("started", task).map(|task| (task, Timestamp(*at))));
         Ok(Self {
             generation: Version(set.generation),
-            tasks: tasks.into_iter().map(|assignment| (assignment.task.clone(), assignment)).collect(),
-            kept: set.kept.iter().map(|id| name("kept", id)).collect::<Result<_, _>>()?,
+            tasks: tasks.into_iter().map(|assignment| (assignment.task.clone(), assignment)).collect_map(),
+            kept: set.kept.iter().map(|id| name("kept", id)).try_collect_set()?,
             networks: views("networks", set.networks)?,
-            started: started.collect::<Result<_, _>>()?,
+            started: started.try_collect_map()?,
         })
     }
 }

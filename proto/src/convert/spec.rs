@@ -4,6 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use roster_model::{
     assignment::PublishedPort,
+    id::collect::CollectBTree,
     spec::{
         ExposedPort, FailureAction, Limits, LogLimits, Mode, Mount, Names, NetworkMode, Placement, Plain, Port,
         Propagation, Protocol, Reservations, Resources, RestartCondition, RestartPolicy, ServiceSpec, StackSpec,
@@ -27,10 +28,10 @@ impl From<StackSpec> for wire::StackSpec {
     fn from(stack: StackSpec) -> Self {
         Self {
             name: stack.name.into(),
-            services: stack.services.into_iter().map(|(name, service)| (name.into(), service.into())).collect(),
+            services: stack.services.into_iter().map(|(name, service)| (name.into(), service.into())).collect_map(),
             volumes: volumes::to_wire(stack.volumes),
             files: files::to_wire(stack.files),
-            networks: stack.networks.into_iter().map(|(name, network)| (name.into(), network.into())).collect(),
+            networks: stack.networks.into_iter().map(|(name, network)| (name.into(), network.into())).collect_map(),
         }
     }
 }
@@ -45,11 +46,11 @@ impl TryFrom<wire::StackSpec> for StackSpec {
                 let service = nested(&format!("services.{key}"), service)?;
                 Ok((name("services", &key)?, service))
             })
-            .collect::<Result<_, ConvertError>>()?;
+            .try_collect_map::<_, _, ConvertError>()?;
         let network = |(key, network): (String, wire::NetworkSpec)| {
             Ok((name("networks", &key)?, nested(&format!("networks.{key}"), network)?))
         };
-        let networks = stack.networks.into_iter().map(network).collect::<Result<_, ConvertError>>()?;
+        let networks = stack.networks.into_iter().map(network).try_collect_map::<_, _, ConvertError>()?;
         Ok(Self {
             name: name("name", &stack.name)?,
             services,
@@ -72,7 +73,7 @@ impl From<ServiceSpec> for wire::ServiceSpec {
             update: Some(spec.update.into()),
             labels: spec.labels,
             extensions: spec.extensions,
-            depends_on: spec.depends_on.into_iter().map(|(name, it)| (name.into(), it.into())).collect(),
+            depends_on: spec.depends_on.into_iter().map(|(name, it)| (name.into(), it.into())).collect_map(),
             task: Some(spec.task.into()),
             endpoint_mode: wire::EndpointMode::from(spec.endpoint_mode).into(),
             affinity: spec.affinity,
@@ -82,7 +83,7 @@ impl From<ServiceSpec> for wire::ServiceSpec {
             canary: spec.canary,
             autoscale: spec.autoscale.map(Into::into),
             job: spec.job,
-            pins: spec.pins.into_iter().map(|(source, pin)| (source.display().to_string(), pin)).collect(),
+            pins: spec.pins.into_iter().map(|(source, pin)| (source.display().to_string(), pin)).collect_map(),
             log_limits: log_limits(spec.log_limits),
             expose: spec.expose.iter().map(ToString::to_string).collect(),
         }
@@ -112,9 +113,9 @@ impl TryFrom<wire::ServiceSpec> for ServiceSpec {
             canary: spec.canary,
             autoscale: optional("autoscale", spec.autoscale)?,
             job: spec.job,
-            pins: spec.pins.into_iter().map(|(source, pin)| (source.into(), pin)).collect(),
+            pins: spec.pins.into_iter().map(|(source, pin)| (source.into(), pin)).collect_map(),
             log_limits: spec.log_limits.map(Into::into).unwrap_or_default(),
-            expose: spec.expose.iter().map(|port| exposed(port)).collect::<Result<_, _>>()?,
+            expose: spec.expose.iter().map(|port| exposed(port)).try_collect_set()?,
         })
     }
 }
@@ -182,7 +183,7 @@ impl TryFrom<wire::TaskSpec> for TaskSpec {
             entrypoint: spec.entrypoint.map(|list| list.values),
             command: spec.command.map(|list| list.values),
             environment: spec.environment,
-            environment_unset: spec.environment_unset.into_iter().collect(),
+            environment_unset: spec.environment_unset.into_iter().collect_set(),
             working_dir: spec.working_dir,
             user: spec.user,
             hostname: spec.hostname,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use roster_model::{
     assignment::VolumeIdentity,
+    id::collect::CollectBTree,
     id::{NodeId, Version, VolumeName},
     report::{CopyRole, CopyView, DirectoryPin, NodeVolume, VolumePin, VolumeView},
     spec::{FileSystem, VolumeSpec},
@@ -39,11 +40,11 @@ impl From<wire::VolumeSpec> for VolumeSpec {
 
 /// Converts a map that is keyed by volume name.
 pub(super) fn to_wire<D, W: From<D>>(volumes: BTreeMap<VolumeName, D>) -> BTreeMap<String, W> {
-    volumes.into_iter().map(|(name, volume)| (name.into(), volume.into())).collect()
+    volumes.into_iter().map(|(name, volume)| (name.into(), volume.into())).collect_map()
 }
 
 pub(super) fn from_wire<W, D: From<W>>(volumes: BTreeMap<String, W>) -> Result<BTreeMap<VolumeName, D>, ConvertError> {
-    volumes.into_iter().map(|(key, volume)| Ok((name("volumes", &key)?, volume.into()))).collect()
+    volumes.into_iter().map(|(key, volume)| Ok((name("volumes", &key)?, volume.into()))).try_collect_map()
 }
 
 pub(super) fn nodes(names: &[String]) -> Result<Vec<NodeId>, ConvertError> {

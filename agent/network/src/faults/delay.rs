@@ -7,6 +7,7 @@
 
 use std::{collections::BTreeSet, fs, io, ops::RangeInclusive, process::Stdio, time::Duration};
 
+use roster_model::id::collect::CollectBTree;
 use serde_json::Value;
 use tokio::{io::AsyncWriteExt, process::Command};
 
@@ -56,7 +57,7 @@ async fn prepared() -> Result<Vec<String>, DelayError> {
 /// The devices that the host's routes use, except the container bridge and loopback.
 fn devices<'a>(routes: &'a str, bridge: &str) -> BTreeSet<&'a str> {
     let names = routes.lines().skip(1).filter_map(|line| line.split_whitespace().next());
-    names.filter(|name| *name != bridge && *name != "lo").collect()
+    names.filter(|name| *name != bridge && *name != "lo").collect_set()
 }
 
 /// The tc batch that installs the qdiscs. The `prepared` devices have the prio qdisc, possibly with fewer bands.

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, io, net::Ipv4Addr};
 
+use roster_model::id::collect::CollectBTree;
 use tracing::{info, warn};
 
 use super::{OpenRouter, Router, Routing, failover_rules};
@@ -12,14 +13,14 @@ impl Router {
     pub(super) fn track_remote_containers(&self, routing: &mut Routing, previous: &RemoteHosts) {
         let routes = &routing.directory.remote_hosts.ways;
         self.release(previous.ways.keys().copied().filter(|address| !routes.contains_key(address)));
-        let peers: BTreeSet<_> = routes.values().copied().collect();
+        let peers = routes.values().copied().collect_set();
         let down = routing
             .directory
             .remote_hosts
             .hosts
             .iter()
             .filter(|(address, host)| host.silent && peers.contains(address));
-        let down = down.map(|(address, _)| *address).collect();
+        let down = down.map(|(address, _)| *address).collect_set();
         routing.liveness.set_peers(peers, down);
         if !routes.is_empty() {
             self.has_peers.notify_one();
@@ -86,7 +87,7 @@ impl Router {
             .names()
             .clients()
             .map_err(NetworkError::file("read DNS settings from", self.config.router_directory()))?;
-        let local: BTreeSet<_> = local.into_values().flat_map(|client| client.addresses).collect();
+        let local = local.into_values().flat_map(|client| client.addresses).collect_set();
         let routing = self.routing.lock().await;
         addresses
             .retain(|address| !local.contains(address) && !routing.directory.remote_hosts.ways.contains_key(address));
@@ -97,7 +98,7 @@ impl Router {
     pub(crate) async fn failed_addresses(&self) -> BTreeSet<Ipv4Addr> {
         let routing = self.routing.lock().await;
         let directory = backends::filter_directory(&routing.directory, &routing.unresponsive_addresses());
-        let backends = directory.targets().into_values().flat_map(|target| target.containers).collect();
+        let backends = directory.targets().into_values().flat_map(|target| target.containers).collect_set();
         &routing.addresses_on(routing.liveness.failed()) - &backends
     }
 
@@ -121,7 +122,7 @@ impl Routing {
             return BTreeSet::new();
         }
         let routes = self.directory.remote_hosts.ways.iter();
-        routes.filter(|(_, host)| hosts.contains(host)).map(|(address, _)| *address).collect()
+        routes.filter(|(_, host)| hosts.contains(host)).map(|(address, _)| *address).collect_set()
     }
 
     fn exchange_probes(&mut self) -> io::Result<()> {

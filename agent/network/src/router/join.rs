@@ -9,6 +9,7 @@ use std::{
 use netlink_packet_route::route::RouteScope;
 use nix::errno::Errno;
 use roster_model::{
+    id::collect::CollectBTree,
     id::{NetworkName, ServiceName, TaskId},
     network::NetworkSettings,
     spec::Names,
@@ -96,7 +97,7 @@ impl Router {
             addresses: endpoints.iter().map(|endpoint| endpoint.address).collect(),
             networks: endpoints.iter().map(|endpoint| (endpoint.network.clone(), settings(endpoint))).collect(),
             internal: endpoints.iter().all(|endpoint| endpoint.settings.internal),
-            links: names.links.iter().map(link).collect(),
+            links: names.links.iter().map(link).collect_map(),
             servers: match names.dns.is_empty() {
                 true => self.config.dns.iter().copied().map(Into::into).collect(),
                 false => names.dns.clone(),

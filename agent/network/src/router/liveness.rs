@@ -10,6 +10,8 @@ use std::{
     net::Ipv4Addr,
 };
 
+use roster_model::id::collect::CollectBTree;
+
 /// Rounds without a reply after which a host is unresponsive.
 const UNRESPONSIVE: usize = 4;
 /// Rounds without a reply after which all other peers are probed too. Hosts often fail together, and a pending
@@ -47,7 +49,7 @@ impl Liveness {
     }
 
     pub(super) fn unresponsive(&self) -> BTreeSet<Ipv4Addr> {
-        self.missed.iter().filter(|(_, missed)| **missed >= UNRESPONSIVE).map(|(host, _)| *host).collect()
+        self.missed.iter().filter(|(_, missed)| **missed >= UNRESPONSIVE).map(|(host, _)| *host).collect_set()
     }
 
     /// Returns the destination of each probe to send. `contacted`: the hosts that have recently got new connections.
@@ -56,7 +58,7 @@ impl Liveness {
         self.missed.values_mut().for_each(|missed| *missed = FAILED.min(*missed + 1));
         let limit = |host| if self.down.contains(host) { FAILED_IF_DOWN } else { FAILED };
         self.failed =
-            self.missed.iter().filter(|(host, missed)| **missed >= limit(*host)).map(|(host, _)| *host).collect();
+            self.missed.iter().filter(|(host, missed)| **missed >= limit(*host)).map(|(host, _)| *host).collect_set();
         let has_suspect = self.missed.values().any(|missed| *missed == SUSPECT);
         for host in self.peers.intersection(if has_suspect { &self.peers } else { contacted }) {
             self.missed.entry(*host).or_default();

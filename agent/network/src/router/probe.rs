@@ -12,7 +12,7 @@ use std::{
 };
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
-use roster_model::id::NodeId;
+use roster_model::{id::NodeId, id::collect::CollectBTree};
 
 use super::{Router, TunnelError};
 use crate::{NetworkError, blocking, ipv6_addresses, netns};
@@ -44,21 +44,22 @@ impl Router {
                 return Ok(None);
             };
             // Hosts without containers have no tunnel yet.
-            let with_containers: BTreeSet<&Ipv4Addr> = remote_hosts.ways.values().collect();
+            let with_containers: BTreeSet<&Ipv4Addr> = remote_hosts.ways.values().collect_set();
             let expected = remote_hosts.hosts.iter().filter(|(ip, host)| !host.silent && with_containers.contains(ip));
-            let hosts: BTreeMap<Ipv4Addr, NodeId> = expected.map(|(ip, host)| (*ip, host.node.clone())).collect();
+            let hosts: BTreeMap<Ipv4Addr, NodeId> = expected.map(|(ip, host)| (*ip, host.node.clone())).collect_map();
             let failed = NetworkError::file("use the network namespace of", self.config.router_directory());
             (hosts, remote_hosts.port, router.netns.file.try_clone().map_err(failed)?, tunnel.index())
         };
         if hosts.is_empty() || !ipv6_addresses::has_ipv6() {
             return Ok(None);
         }
-        let asked: BTreeSet<Ipv4Addr> = hosts.keys().copied().collect();
+        let asked: BTreeSet<Ipv4Addr> = hosts.keys().copied().collect_set();
         let answered = blocking(move || echo(&netns, tunnel, &asked)).await;
         let answered = answered.map_err(NetworkError::file("probe other hosts through", super::tunnel::DEVICE))?;
         let mut routing = self.routing.lock().await;
         let missed = hosts.keys().filter(|host| !answered.contains(host));
-        routing.missed = missed.map(|host| (*host, routing.missed.get(host).map_or(1, |count| count + 1))).collect();
+        routing.missed =
+            missed.map(|host| (*host, routing.missed.get(host).map_or(1, |count| count + 1))).collect_map();
         let silent = routing.missed.iter().filter(|(_, count)| **count >= MAX_MISSED);
         Ok(warning(silent.filter_map(|(host, _)| Some((host, hosts.get(host)?))), port))
     }
@@ -91,7 +92,7 @@ fn echo(netns: &File, tunnel: u32, hosts: &BTreeSet<Ipv4Addr>) -> io::Result<BTr
         let _ = socket.send_to(&ECHO, SocketAddrV6::new(ipv6_addresses::next_hop(*host), 0, 0, tunnel));
     }
     let by_hop: BTreeMap<IpAddr, Ipv4Addr> =
-        hosts.iter().map(|host| (ipv6_addresses::next_hop(*host).into(), *host)).collect();
+        hosts.iter().map(|host| (ipv6_addresses::next_hop(*host).into(), *host)).collect_map();
     let deadline = Instant::now() + PROBE_TIMEOUT;
     let mut answered = BTreeSet::new();
     let mut buffer = [0; 64];

@@ -12,7 +12,7 @@ use std::{
     fmt::Write,
 };
 
-use roster_model::id::TaskId;
+use roster_model::{id::TaskId, id::collect::CollectBTree};
 
 use super::{OpenRouter, Router};
 use crate::{
@@ -36,17 +36,17 @@ impl Router {
         let mut routing = self.routing.lock().await;
         let joined = |task: &&TaskId| routing.joined.contains_key(*task);
         let interface = |task: &TaskId| (ifname::veth(&self.config.bridge, task), task.clone());
-        let by_interface: BTreeMap<String, TaskId> = tasks.iter().filter(joined).map(interface).collect();
+        let by_interface: BTreeMap<String, TaskId> = tasks.iter().filter(joined).map(interface).collect_map();
         let Some(router) = &mut routing.router else { return Ok(BTreeMap::new()) };
         let failed = |source| NetworkError::RouterRules { source };
-        let wanted: Counted = by_interface.keys().cloned().collect();
+        let wanted: Counted = by_interface.keys().cloned().collect_set();
         router.count_at(wanted).await.map_err(failed)?;
         if by_interface.is_empty() {
             return Ok(BTreeMap::new());
         }
         let counters = nft::counters(&router.netfilter, NFPROTO_INET, TABLE);
         let counters = counters.map_err(|error| failed(NftError::Kernel(error)))?.into_iter();
-        Ok(counters.filter_map(|(name, packets)| Some((by_interface.get(&name)?.clone(), packets))).collect())
+        Ok(counters.filter_map(|(name, packets)| Some((by_interface.get(&name)?.clone(), packets))).collect_map())
     }
 }
 

@@ -36,7 +36,7 @@ use std::{
     net::{IpAddr, Ipv4Addr},
 };
 
-use roster_model::network::NetworkSettings;
+use roster_model::{id::collect::CollectBTree, network::NetworkSettings};
 
 use self::family::Range;
 pub(crate) use self::{
@@ -215,7 +215,7 @@ impl Table {
         own: Option<IpAddr>,
         remote_hosts: &RemoteHosts,
     ) -> Self {
-        let hosts = remote_hosts.hosts.keys().copied().collect();
+        let hosts = remote_hosts.hosts.keys().copied().collect_set();
         let (together, internal, targets) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
         let (gateways, start_position) = (BTreeSet::new(), nat::start_position(remote_hosts));
         Self { spelling, host, uplink, together, internal, gateways, targets, own, hosts, start_position }

@@ -8,6 +8,7 @@ use std::{
 use netlink_packet_route::route::RouteType;
 use roster_model::{
     id::NetworkName,
+    id::collect::CollectBTree,
     network::NetworkSettings,
     subnet6::{Route6, Subnet6},
 };
@@ -28,7 +29,7 @@ impl Router {
         networks: &BTreeMap<NetworkName, NetworkSettings>,
     ) -> Result<Unrouted, NetworkError> {
         let mut unrouted = Unrouted::new();
-        let subnets: BTreeSet<Subnet> = networks.values().flat_map(|settings| &settings.subnets).copied().collect();
+        let subnets: BTreeSet<Subnet> = networks.values().flat_map(|settings| &settings.subnets).copied().collect_set();
         for subnet in subnets.difference(&router.subnets.clone()) {
             match self.route(router, *subnet).await {
                 Ok(()) => _ = router.subnets.insert(*subnet),
@@ -55,7 +56,7 @@ impl Router {
         let routes = self.netlink.routes().await.map_err(NetworkError::netlink("list the host's routes"))?;
         let routes = routes.iter().filter(|route| route.interface == bridge);
         let subnets = routes.filter_map(|route| Subnet::new(route.address, route.prefix).ok());
-        Ok(subnets.filter(|subnet| *subnet != self.config.subnet).collect())
+        Ok(subnets.filter(|subnet| *subnet != self.config.subnet).collect_set())
     }
 
     /// Routes this subnet to the router, where addresses without a container are unreachable.

@@ -16,7 +16,7 @@ use std::{
 };
 
 use nix::errno::Errno;
-use roster_model::{network::NetworkSettings, remote::TunnelKey};
+use roster_model::{id::collect::CollectBTree, network::NetworkSettings, remote::TunnelKey};
 use rtnetlink::RouteMessageBuilder;
 
 use super::{
@@ -290,7 +290,7 @@ impl Tunnel {
         if is_renewed {
             wireguard.set_key(own).await?;
         }
-        let now: BTreeMap<_, _> = remote_hosts.hosts.iter().filter_map(|(ip, host)| Some((*ip, host.key?))).collect();
+        let now = remote_hosts.hosts.iter().filter_map(|(ip, host)| Some((*ip, host.key?))).collect_map();
         if self.keys.is_empty() {
             // Hosts may have left, or changed their keys, while no agent ran.
             for former in wireguard.keys().await?.iter().filter(|key| !now.values().any(|known| known == *key)) {

@@ -7,6 +7,8 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
+use roster_model::id::collect::CollectBTree;
+
 /// Microseconds, by the file that they were read from.
 type BusyTimes = BTreeMap<PathBuf, u64>;
 
@@ -41,7 +43,7 @@ fn disks(class: &Path) -> BusyTimes {
     /// The field with the busy time in milliseconds: see the kernel's Documentation/block/stat.rst.
     const IO_TICKS: usize = 9;
     let busy = |file: PathBuf| number(&file, IO_TICKS).map(|millis| (file, millis.saturating_mul(1000)));
-    hardware(class).into_iter().map(|disk| disk.join("stat")).filter_map(busy).collect()
+    hardware(class).into_iter().map(|disk| disk.join("stat")).filter_map(busy).collect_map()
 }
 
 fn interfaces(class: &Path) -> BusyTimes {

@@ -11,6 +11,7 @@ use roster_agent_containers::{Exposure, Phase};
 use roster_agent_network::{Directory, Host, Publication, RemoteHosts, Replica};
 use roster_model::{
     assignment::{Assignment, AssignmentSet, PublishedPort},
+    id::collect::CollectBTree,
     id::{Slot, TaskId},
     network::{NetworkSettings, NetworkView},
     remote::{Remote, Standing},
@@ -70,7 +71,7 @@ pub fn publish(
     };
     let here = set.tasks.values().flat_map(|assignment| &assignment.ports);
     let all = here.chain(remote.replicas.values().flat_map(|replica| &replica.ports));
-    let affine: BTreeSet<PortKey> = all.filter(|port| port.affinity).map(key).collect();
+    let affine: BTreeSet<PortKey> = all.filter(|port| port.affinity).map(key).collect_set();
     let ports = ports.into_iter().map(|(key, backends)| Publication {
         host_ip: key.0,
         port: key.1,
@@ -113,9 +114,9 @@ fn remote_hosts(
         let (silent, key) = (host.silent, host.key);
         (host.address, Host { node: node.clone(), silent, key })
     });
-    remote_hosts.hosts = others.collect();
+    remote_hosts.hosts = others.collect_map();
     // After an address has moved to this host, an outdated remote entry would replace the local container's route.
-    let local: BTreeSet<_> = set.tasks.values().flat_map(|assignment| &assignment.addresses).collect();
+    let local = set.tasks.values().flat_map(|assignment| &assignment.addresses).collect_set();
     for replica in remote.replicas.values().filter(|it| !it.addresses.iter().any(|address| local.contains(&address))) {
         let Some(host) = remote.hosts.others.get(&replica.node).map(|host| host.address) else { continue };
         let here = replica.addresses.iter().filter(|(network, _)| set.networks.contains_key(*network));

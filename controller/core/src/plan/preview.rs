@@ -10,6 +10,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use roster_model::{
     cause::Cause,
+    id::collect::CollectBTree,
     id::{ServiceId, Slot, StackName, Version},
     report::{FieldChange, ServiceAction, ServicePlan, SlotAction, SlotPlan, StackPlan},
     spec::{ServiceSpec, StackSpec},
@@ -50,7 +51,7 @@ pub fn dry_run(
     settle(&mut after, Some(&stack.name), now);
     let listed = |service: &&Arc<Service>| service.id.stack == stack.name && service.is_applied();
     let ids: BTreeSet<&ServiceId> =
-        state.services.values().chain(asked.services.values()).filter(listed).map(|service| &service.id).collect();
+        state.services.values().chain(asked.services.values()).filter(listed).map(|service| &service.id).collect_set();
     let comparison = Comparison { before: state, asked: &asked, after: &after, stack: Some(stack), now };
     let plan = StackPlan {
         networks: spec_diff::networks(state, &asked, &stack.name),
@@ -163,7 +164,7 @@ impl Comparison<'_> {
         }
         let wanted =
             service.map_or(DesiredSlots::First(0), |service| DesiredSlots::of(self.asked, service, &self.now.into()));
-        let mut slots: BTreeSet<Slot> = wanted.slots().into_iter().collect();
+        let mut slots: BTreeSet<Slot> = wanted.slots().into_iter().collect_set();
         slots.extend(self.before.slots_of(id).filter(|slot| self.lives(id, slot)).cloned());
         slots.into_iter().map(|slot| self.slot(service, id, slot, &wanted)).collect()
     }
@@ -257,7 +258,7 @@ pub(super) fn all_at_once(state: &mut ClusterState, stack: Option<&StackName>) {
 /// for that. Returns true if the state changed.
 pub(super) fn simulate_agents(state: &mut ClusterState, now: Timestamp) -> bool {
     let nodes: Vec<_> = state.nodes.keys().filter(|node| state.node_is_ready(node)).cloned().collect();
-    let end: BTreeSet<ServiceId> = state.services.values().flat_map(|it| it.awaited_completions()).collect();
+    let end: BTreeSet<ServiceId> = state.services.values().flat_map(|it| it.awaited_completions()).collect_set();
     let mut news = false;
     for node in nodes {
         let reported = |task: &Arc<Task>| match &task.desired {

@@ -8,6 +8,7 @@ use std::{
 use roster_model::{
     cause::Cause,
     feature::Feature,
+    id::collect::CollectBTree,
     id::{ControllerName, NodeId, PeerId, Slot, Version},
     node::{Capacity, NodeDescription},
     spec::{StackSpec, TaskSpec, VolumeSpec},
@@ -53,8 +54,8 @@ pub fn simulate(nodes: Vec<SimulatedNode>, stack: StackSpec) -> Result<ClusterSt
     let stack = standalone(stack);
     let specs = || stack.services.values().map(|service| &service.task);
     // Every simulated node has all runtimes and devices that the stack needs.
-    let runtimes: BTreeSet<String> = specs().filter_map(|spec| spec.runtime.clone()).collect();
-    let devices: BTreeSet<String> = specs().flat_map(|spec| spec.rights.cdi.iter().cloned()).collect();
+    let runtimes: BTreeSet<String> = specs().filter_map(|spec| spec.runtime.clone()).collect_set();
+    let devices: BTreeSet<String> = specs().flat_map(|spec| spec.rights.cdi.iter().cloned()).collect_set();
     let mut state = ClusterState::default();
     if !nodes.iter().any(|node| node.manager) {
         // Without any controller, the nodes would count as standalone, and have both roles.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use roster_model::{
+    id::collect::CollectBTree,
     id::{NetworkName, StackName},
     report::{FilePlan, NetworkPlan, ServiceAction},
     spec::NetworkSpec,
@@ -24,7 +25,7 @@ pub fn network_differences(
     was: &BTreeMap<NetworkName, NetworkSpec>,
     is: &BTreeMap<NetworkName, NetworkSpec>,
 ) -> Vec<NetworkPlan> {
-    let names: BTreeSet<&NetworkName> = was.keys().chain(is.keys()).collect();
+    let names: BTreeSet<&NetworkName> = was.keys().chain(is.keys()).collect_set();
     names.into_iter().filter_map(|name| network_plan(name, was.get(name), is.get(name))).collect()
 }
 
@@ -43,7 +44,7 @@ fn network_plan(name: &NetworkName, was: Option<&NetworkSpec>, is: Option<&Netwo
 pub(super) fn files(before: &ClusterState, after: &ClusterState, stack: &StackName) -> Vec<FilePlan> {
     let own = |state: &ClusterState| {
         let own = state.files.values().filter(|file| file.stack.as_ref() == Some(stack));
-        own.map(|file| (file.id.clone(), file.revision.clone())).collect::<BTreeMap<_, _>>()
+        own.map(|file| (file.id.clone(), file.revision.clone())).collect_map()
     };
     let (mut was, is) = (own(before), own(after));
     let mut plans = Vec::new();

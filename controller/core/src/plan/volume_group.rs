@@ -8,6 +8,7 @@ use std::{
 use roster_model::{
     cause::RejectReason,
     feature::Feature,
+    id::collect::CollectBTree,
     id::{NodeId, ServiceId, Slot, VolumeName},
     spec::{Mode, TaskSpec},
     task::Task,
@@ -137,8 +138,7 @@ impl<'a> VolumeGroup<'a> {
 
     /// What the disruption budgets of the group's services wait for before its replicas may stop.
     pub fn waits_for(&self, clock: &Clock) -> Option<String> {
-        let serving: BTreeSet<_> =
-            self.tasks().filter(|task| self.state.is_up(task)).map(|task| &task.service).collect();
+        let serving = self.tasks().filter(|task| self.state.is_up(task)).map(|task| &task.service).collect_set();
         serving.into_iter().find_map(|id| {
             let slots: Vec<_> = self.members.iter().filter(|it| it.service.id == *id).map(|it| &it.slot).collect();
             let budget =
@@ -150,14 +150,14 @@ impl<'a> VolumeGroup<'a> {
     /// The images that the replicas need on the new node.
     pub fn images(&self) -> BTreeSet<String> {
         let services = self.members.iter().map(|member| member.service).filter(|service| service.is_applied());
-        services.flat_map(|service| service.task_spec().images()).map(ToString::to_string).collect()
+        services.flat_map(|service| service.task_spec().images()).map(ToString::to_string).collect_set()
     }
 
     /// The data of each service that stays behind.
     pub fn left_behind(&self) -> BTreeMap<&'a ServiceId, Vec<String>> {
         let left =
             self.members.iter().map(|member| (&member.service.id, self.state.local_data_warnings(member.service)));
-        left.filter(|(_, data)| !data.is_empty()).collect()
+        left.filter(|(_, data)| !data.is_empty()).collect_map()
     }
 }
 

@@ -40,6 +40,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use roster_model::{
     cause::Cause,
+    id::collect::CollectBTree,
     id::{NetworkName, NodeId, ServiceId, TaskId, Version},
     node::Node,
     report::{Event, Subject},
@@ -367,7 +368,7 @@ impl<'a> Edit<'a> {
             let is_same = before.stops_before().eq(service.stops_before()) && before.directories == service.directories;
             if self.state.tracks_data() && !is_same || before.spec.log_limits != service.spec.log_limits {
                 let live = self.state.tasks_of(&service.id).filter(|task| !task.status.state.is_terminal());
-                let nodes: BTreeSet<NodeId> = live.filter_map(|task| task.node.clone()).collect();
+                let nodes: BTreeSet<NodeId> = live.filter_map(|task| task.node.clone()).collect_set();
                 nodes.iter().for_each(|node| self.raise_generation(node));
             }
         }

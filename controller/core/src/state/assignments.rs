@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, path::Path, sync::Arc};
 use roster_model::{
     assignment::{Assignment, AssignmentSet},
     container::Container,
+    id::collect::CollectBTree,
     id::{NodeId, ServiceName, Version},
     node::Node,
     spec::{
@@ -22,8 +23,8 @@ impl ClusterState {
         let node = self.nodes.get(id);
         let generation = node.map_or(Version(0), |node| node.generation);
         let assignment = |task: &Arc<Task>| Some((task.id.clone(), self.assignment(node?, task)?));
-        let tasks = self.tasks_on(id).filter_map(assignment).collect();
-        let kept = self.index.kept_on(id).cloned().collect();
+        let tasks = self.tasks_on(id).filter_map(assignment).collect_map();
+        let kept = self.index.kept_on(id).cloned().collect_set();
         AssignmentSet { generation, tasks, kept, networks: self.views_of(id), ..AssignmentSet::default() }
     }
 
@@ -58,10 +59,14 @@ impl ClusterState {
             ports: self.ports_of(task),
             paused: task.paused,
             shares_with: task.shares_with.clone(),
-            volumes: self.volumes_of(&spec, &task.slot).filter_map(mounted).collect(),
+            volumes: self.volumes_of(&spec, &task.slot).filter_map(mounted).collect_map(),
             addresses: task.addresses.clone(),
-            identities: self.volumes_of(&spec, &task.slot).filter_map(identity).collect(),
-            depends_on: if self.tracks_data() { service.stops_before().cloned().collect() } else { BTreeSet::new() },
+            identities: self.volumes_of(&spec, &task.slot).filter_map(identity).collect_map(),
+            depends_on: if self.tracks_data() {
+                service.stops_before().cloned().collect_set()
+            } else {
+                BTreeSet::new()
+            },
             log_limits: service.spec.log_limits,
             restarts: task.attempt,
             // See `add_restart_policies`.

@@ -7,6 +7,7 @@ use std::{
 };
 
 use roster_model::{
+    id::collect::CollectBTree,
     id::{NodeId, Slot},
     task::Task,
 };
@@ -56,7 +57,7 @@ impl Directory {
         };
         let answered = answers.iter().filter(|(_, other)| has_same(**other)).map(|(node, _)| node);
         let silent = self.nodes.iter().filter(|node| presence == self.presence && !answers.contains_key(*node));
-        Self { holder: holder.cloned(), presence, nodes: answered.chain(silent).chain(holder).cloned().collect() }
+        Self { holder: holder.cloned(), presence, nodes: answered.chain(silent).chain(holder).cloned().collect_set() }
     }
 
     /// Whether the node should have the data. A missing source is then not created, or the service would start without
@@ -110,7 +111,7 @@ impl ClusterState {
             let may_move = service.directories.get(*source).is_some_and(|record| record.nodes.len() > 1);
             !is_pinned(source) || may_move && !service.spec.pins.contains_key(*source)
         };
-        let sources: BTreeSet<&Path> = service.spec.task.writable_sources().filter(stays).collect();
+        let sources: BTreeSet<&Path> = service.spec.task.writable_sources().filter(stays).collect_set();
         let sources = sources.into_iter().map(|source| format!("{} (unless it is shared storage)", source.display()));
         anonymous.then(|| "its anonymous volumes".to_owned()).into_iter().chain(sources).collect()
     }

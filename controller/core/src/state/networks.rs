@@ -15,6 +15,7 @@ use std::{
 use imbl::{OrdMap, OrdSet};
 use roster_model::{
     cause::Cause,
+    id::collect::CollectBTree,
     id::{NetworkName, NodeId, ServiceId, Slot, StackName, TaskId},
     network::{Endpoint, NetworkSettings, NetworkView},
     node::NodeState,
@@ -184,12 +185,12 @@ pub(super) fn endpoints(service: &Service) -> BTreeMap<&NetworkName, Endpoint> {
     let name = service.container.as_ref().map(|container| container.name.as_str().to_ascii_lowercase());
     let endpoint = |connection: &Connection| Endpoint {
         address: service.addresses.get(&connection.network).copied(),
-        aliases: connection.aliases.iter().cloned().chain(name.clone()).collect(),
+        aliases: connection.aliases.iter().cloned().chain(name.clone()).collect_set(),
         affinity: service.spec.affinity,
         // Set in `views_of`, because these endpoints decide the nodes' generations, on which all releases must agree.
         single: false,
     };
-    service.task_spec().networks.iter().map(|connection| (&connection.network, endpoint(connection))).collect()
+    service.task_spec().networks.iter().map(|connection| (&connection.network, endpoint(connection))).collect_map()
 }
 
 impl ClusterState {
@@ -221,7 +222,7 @@ impl ClusterState {
                 None => self.dynamic_address(network, service, slot, task),
             }
         };
-        spec.networks.iter().map(|connection| Ok((connection.network.clone(), address(connection)?))).collect()
+        spec.networks.iter().map(|connection| Ok((connection.network.clone(), address(connection)?))).try_collect_map()
     }
 
     /// The replica's reserved address if the network still allows it, or else a free one.
@@ -301,7 +302,7 @@ impl ClusterState {
             let name = self.task_spec(task)?.dns_network(&task.service.stack)?;
             self.networks.get(&name).map(|network| &network.name)
         };
-        self.tasks_on(node).flat_map(|task| task.addresses.keys().chain(as_guest(task))).collect()
+        self.tasks_on(node).flat_map(|task| task.addresses.keys().chain(as_guest(task))).collect_set()
     }
 
     /// The networks that the node needs, each with all services on it.
@@ -313,7 +314,7 @@ impl ClusterState {
             .map(|network| {
                 (network.name.clone(), NetworkView { settings: network.settings(), services: BTreeMap::new() })
             })
-            .collect();
+            .collect_map();
         if !views.is_empty() {
             for service in self.services.values() {
                 for (network, mut endpoint) in endpoints(service) {
@@ -326,7 +327,7 @@ impl ClusterState {
                 }
             }
         }
-        views.into_iter().map(|(name, view)| (name, Arc::new(view))).collect()
+        views.into_iter().map(|(name, view)| (name, Arc::new(view))).collect_map()
     }
 
     /// Every service that is on the network, or has tasks that are. Host-network services count, because its gateway is
@@ -352,7 +353,7 @@ impl ClusterState {
             created: network.created,
             addresses: network.capacity(),
             taken: self.addresses.count(&network.name),
-            services: users.map(|it| (it.id.clone(), it.addresses.get(&network.name).copied())).collect(),
+            services: users.map(|it| (it.id.clone(), it.addresses.get(&network.name).copied())).collect_map(),
         }
     }
 }

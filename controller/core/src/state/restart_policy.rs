@@ -6,6 +6,7 @@ use imbl::ordmap::DiffItem;
 use roster_model::{
     assignment::AssignmentSet,
     id::ServiceId,
+    id::collect::CollectBTree,
     spec::{Condition, RestartCondition, RestartPolicy},
 };
 
@@ -54,7 +55,7 @@ impl ClusterState {
             DiffItem::Update { old, new } => [old.1, new.1],
         });
         let affected: BTreeSet<ServiceId> =
-            changed.flat_map(|service| service.awaited_completions().chain([service.id.clone()])).collect();
+            changed.flat_map(|service| service.awaited_completions().chain([service.id.clone()])).collect_set();
         let mut assignments = set.tasks.values().filter(|it| affected.contains(&it.service));
         before.allows_local_restarts() != self.allows_local_restarts()
             || assignments.any(|it| it.restart_policy != self.local_restart_policy(&it.service))

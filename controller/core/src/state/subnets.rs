@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
-use roster_model::subnet::{Claim, Subnet};
+use roster_model::{
+    id::collect::CollectBTree,
+    subnet::{Claim, Subnet},
+};
 
 use super::{ClusterState, settings::SUBNET_PREFIX};
 
@@ -27,7 +30,7 @@ fn free_subnets(state: &ClusterState) -> impl Iterator<Item = Subnet> + use<> {
     let number = |address: Ipv4Addr| u32::from(address) >> (32 - SUBNET_PREFIX);
     let pool = number(state.settings.subnet_pool.network())..number(state.settings.subnet_pool.last()) + 1;
     let covered = |subnet: Subnet| number(subnet.network()).max(pool.start)..(number(subnet.last()) + 1).min(pool.end);
-    let used: BTreeSet<u32> = state.networks.values().flat_map(|network| covered(network.subnet)).collect();
+    let used: BTreeSet<u32> = state.networks.values().flat_map(|network| covered(network.subnet)).collect_set();
     let claims: Vec<Claim> = state.nodes.values().flat_map(|node| &node.description.claims).cloned().collect();
     let candidates = [false, true].into_iter().flat_map(move |shadows| pool.clone().map(move |it| (shadows, it)));
     candidates.filter(move |(_, number)| !used.contains(number)).filter_map(move |(shadows, number)| {

@@ -7,6 +7,7 @@ use std::{
 
 use roster_model::{
     assignment::VolumeIdentity,
+    id::collect::CollectBTree,
     id::{NodeId, ServiceId, Slot, StackName, Version, VolumeName},
     spec::{TaskSpec, VolumeSpec},
     task::Task,
@@ -60,7 +61,7 @@ impl Volume {
 
     /// Every node that has data under its name.
     pub fn all_nodes(&self) -> BTreeSet<&NodeId> {
-        self.nodes.keys().chain(&self.per_node).collect()
+        self.nodes.keys().chain(&self.per_node).collect_set()
     }
 
     pub fn has_data(&self) -> bool {

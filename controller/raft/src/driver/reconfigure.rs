@@ -12,7 +12,7 @@ use ::raft::{
     INVALID_ID,
     eraftpb::{ConfChangeV2, Entry, EntryType},
 };
-use roster_model::{id::PeerId, machine::Machine};
+use roster_model::{id::PeerId, id::collect::CollectBTree, machine::Machine};
 use tokio::sync::oneshot;
 
 use super::{Driver, send};
@@ -214,7 +214,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
             return BTreeMap::new();
         }
         let others = self.node.raft.prs().iter().filter(|(peer, _)| **peer != self.id());
-        others.map(|(peer, progress)| (PeerId(*peer), PeerProgress::new(progress, self.is_active(*peer)))).collect()
+        others.map(|(peer, progress)| (PeerId(*peer), PeerProgress::new(progress, self.is_active(*peer)))).collect_map()
     }
 
     pub(crate) fn current_status(&self) -> RaftStatus {

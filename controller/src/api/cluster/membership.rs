@@ -16,7 +16,7 @@ use roster_controller_core::{
     },
 };
 use roster_controller_raft::RaftStatus;
-use roster_model::{id::PeerId, subnet::Subnet};
+use roster_model::{id::PeerId, id::collect::CollectBTree, subnet::Subnet};
 use roster_proto::wire;
 use tonic::{Request, Response, Status};
 
@@ -138,7 +138,8 @@ impl ClusterApi {
         if !vote && !self.has_answered(asked.as_deref()) {
             self.refuse_quorum_loss(&target, "demoting").await?;
         }
-        change(&self.cluster, asked, Command::SetSpares { spares: [(target.id, !vote)].into() }).await?;
+        change(&self.cluster, asked, Command::SetSpares { spares: [(target.id, !vote)].into_iter().collect_map() })
+            .await?;
         let name = &target.name;
         let why = if vote {
             format!("controller {name} has not caught up yet: it becomes a voter as soon as it has")
@@ -288,7 +289,7 @@ fn check_quorum_without(target: &ControllerInfo, raft: &RaftStatus, verb: &str) 
         return Ok(());
     }
     let refuse = |words: String| Err(Status::failed_precondition(words));
-    let left: BTreeSet<PeerId> = raft.voters.iter().copied().filter(|voter| *voter != target.id).collect();
+    let left: BTreeSet<PeerId> = raft.voters.iter().copied().filter(|voter| *voter != target.id).collect_set();
     if left.is_empty() {
         return refuse(format!("{} is the only controller with a vote: promote another one first", target.name));
     }

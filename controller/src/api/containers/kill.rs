@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use roster_model::task::Task;
+use roster_model::{id::collect::CollectBTree, task::Task};
 use roster_proto::wire::{self, container_answer::Answer, container_request::Request};
 use tonic::Status;
 
@@ -27,7 +27,7 @@ pub(super) async fn kill(
         return Err(Status::invalid_argument("field signal: the name is too long for a signal"));
     }
     let signal = if signal.is_empty() { KILL.to_owned() } else { signal };
-    let names: BTreeMap<String, String> = tasks.iter().map(|task| (task.id.to_string(), task.name())).collect();
+    let names: BTreeMap<String, String> = tasks.iter().map(|task| (task.id.to_string(), task.name())).collect_map();
     let request = |tasks| Request::Signal(wire::SignalContainers { tasks, signal: signal.clone() });
     let mut response = wire::KillResponse::default();
     let mut errors = Vec::new();

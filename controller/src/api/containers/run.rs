@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use roster_controller_core::state::{ClusterState, OneOff, command::Command};
 use roster_model::{
+    id::collect::CollectBTree,
     id::{ServiceId, ServiceName, Slot},
     spec::{
         EndpointMode, HealthTest, Healthcheck, Mode, Mount, Placement, RestartCondition, RestartPolicy, ServiceSpec,
@@ -44,7 +45,7 @@ pub(super) fn command(
     let mut spec = once(&service.spec, request)?;
     choose_volumes(state, &mut spec.task, replica)?;
     // Validate as for an apply: the user's overrides are checked like the rest of the spec.
-    let volumes = spec.task.volumes().map(|volume| (volume.clone(), VolumeSpec::default())).collect();
+    let volumes = spec.task.volumes().map(|volume| (volume.clone(), VolumeSpec::default())).collect_map();
     let services = BTreeMap::from([(name.clone(), spec)]);
     let stack = StackSpec { volumes, ..StackSpec::of_services(of.stack.clone(), services) };
     let spec =

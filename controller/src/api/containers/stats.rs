@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use roster_controller_core::state::ClusterState;
-use roster_model::{id::TaskId, task::Task};
+use roster_model::{id::TaskId, id::collect::CollectBTree, task::Task};
 use roster_proto::wire::{self, container_answer::Answer, container_request::Request};
 use tonic::Status;
 
@@ -39,7 +39,7 @@ pub(super) fn tasks(state: &ClusterState, names: &[String]) -> Result<Vec<Arc<Ta
 }
 
 pub(super) async fn measure(broker: &Arc<Broker>, tasks: &[Arc<Task>]) -> wire::StatsResponse {
-    let by_id: BTreeMap<&str, &Arc<Task>> = tasks.iter().map(|task| (task.id.as_str(), task)).collect();
+    let by_id: BTreeMap<&str, &Arc<Task>> = tasks.iter().map(|task| (task.id.as_str(), task)).collect_map();
     let mut response = wire::StatsResponse::default();
     for (node, answers) in ask_all(broker, tasks, |tasks| Request::Measure(wire::MeasureContainers { tasks })).await {
         match answers {

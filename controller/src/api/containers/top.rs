@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use futures::StreamExt;
-use roster_model::{id::NodeId, task::Task};
+use roster_model::{id::NodeId, id::collect::CollectBTree, task::Task};
 use roster_proto::wire::{self, container_answer::Answer, container_request::Request};
 use tokio::sync::mpsc;
 use tonic::Status;
@@ -28,7 +28,7 @@ pub(super) async fn send(broker: Arc<Broker>, tasks: Vec<Arc<Task>>, replies: Re
 async fn of_node(broker: &Arc<Broker>, node: &NodeId, ids: Vec<String>, tasks: &[Arc<Task>], replies: &Replies) {
     let named = |task: &&Arc<Task>| ids.iter().any(|id| *id == task.id.as_str());
     let mut open: BTreeMap<String, wire::TaskName> =
-        tasks.iter().filter(named).map(|task| (task.id.to_string(), name_of(task))).collect();
+        tasks.iter().filter(named).map(|task| (task.id.to_string(), name_of(task))).collect_map();
     let failed = match forward_processes(broker, node, ids, &mut open, replies).await {
         Ok(()) => "the agent reported nothing for this task".to_owned(),
         Err(error) => error.to_string(),

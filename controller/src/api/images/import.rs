@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use roster_controller_core::state::ClusterState;
-use roster_model::{feature::Feature, id::NodeId};
+use roster_model::{feature::Feature, id::NodeId, id::collect::CollectBTree};
 use tonic::Status;
 
 use super::share::kind;
@@ -17,7 +17,7 @@ pub(super) fn importers(state: &ClusterState, mut nodes: Vec<NodeId>) -> Result<
             "no node's agent can import a file system as an image yet: upgrade one",
         ));
     }
-    let kinds: BTreeSet<String> = nodes.iter().map(|node| kind(state, node.as_str())).collect();
+    let kinds: BTreeSet<String> = nodes.iter().map(|node| kind(state, node.as_str())).collect_set();
     if kinds.len() > 1 {
         let kinds: Vec<String> = kinds.into_iter().collect();
         let text = format!(

@@ -7,7 +7,7 @@ use std::{
 
 use futures::future::join_all;
 use roster_controller_core::state::{ClusterState, Service};
-use roster_model::id::NodeId;
+use roster_model::{id::NodeId, id::collect::CollectBTree};
 use roster_proto::wire::{self, failure::Kind, request::Request};
 use tonic::Status;
 
@@ -80,7 +80,7 @@ async fn refuse_needed(
     others: Vec<&NodeId>,
     reference: &str,
 ) -> Result<(), Status> {
-    let (images, holders) = (lost.keys().collect(), BTreeSet::from_iter(lost.values().flatten().copied()));
+    let (images, holders) = (lost.keys().collect_set(), lost.values().flatten().copied().collect_set());
     let (here, elsewhere) =
         tokio::join!(resolve::look(broker, Vec::from_iter(holders), &images), resolve::look(broker, others, &images));
     let (mut services, mut containers) = (BTreeSet::new(), BTreeSet::new());

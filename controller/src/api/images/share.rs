@@ -17,6 +17,7 @@ use roster_controller_core::state::ClusterState;
 use roster_model::{
     feature::Feature,
     id::NodeId,
+    id::collect::CollectBTree,
     node::{Availability, Node, NodeState},
 };
 use roster_proto::wire::{self, request::Request};
@@ -71,7 +72,7 @@ impl Sharing<'_> {
         }
         let mut all = Shared::default();
         for ((kind, id), there) in alike {
-            let names: BTreeSet<String> = there.iter().flat_map(|image| image.names.clone()).collect();
+            let names: BTreeSet<String> = there.iter().flat_map(|image| image.names.clone()).collect_set();
             let shared = self.one(&kind, &id, names.into_iter().collect(), there).await;
             all.images.extend(shared.images);
             all.problems.extend(shared.problems);
@@ -143,7 +144,7 @@ impl Sharing<'_> {
 
 /// The nodes that receive a new archive. It may contain an image for each architecture.
 pub(super) fn keepers(state: &ClusterState) -> Vec<NodeId> {
-    let kinds: BTreeSet<&String> = state.nodes.values().map(|node| &node.description.architecture).collect();
+    let kinds: BTreeSet<&String> = state.nodes.values().map(|node| &node.description.architecture).collect_set();
     // Choose different nodes each time, so that disks fill evenly.
     let lot = format!("{:x}", rand::random::<u64>());
     kinds.into_iter().flat_map(|kind| lacking(state, kind, &[], Reach::OnDemand, &lot)).collect()
@@ -205,7 +206,7 @@ fn is_called(image: &wire::ImageInfo, names: &[String]) -> bool {
         let tagged = name.rsplit('/').next().is_some_and(|last| last.contains(':'));
         if tagged { name.to_owned() } else { format!("{name}:latest") }
     };
-    let known: BTreeSet<String> = image.names.iter().map(|name| bare(name)).collect();
+    let known: BTreeSet<String> = image.names.iter().map(|name| bare(name)).collect_set();
     names.iter().all(|name| known.contains(&bare(name)))
 }
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use futures::future::join_all;
-use roster_model::{id::TaskId, task::Task};
+use roster_model::{id::TaskId, id::collect::CollectBTree, task::Task};
 use roster_proto::wire;
 
 use super::{Logs, Source};
@@ -14,13 +14,13 @@ impl Logs {
     /// A replica's last lines come from its newest container. Older containers supply the rest only if that one has too
     /// few.
     pub(super) async fn shares(&self, tasks: &[Arc<Task>]) -> BTreeMap<TaskId, Option<u64>> {
-        let Some(tail) = self.query.tail else { return tasks.iter().map(|task| (task.id.clone(), None)).collect() };
+        let Some(tail) = self.query.tail else { return tasks.iter().map(|task| (task.id.clone(), None)).collect_map() };
         let mut replicas: BTreeMap<_, Vec<&Arc<Task>>> = BTreeMap::new();
         for task in tasks {
             replicas.entry((&task.service, task.name())).or_default().push(task);
         }
         let shares = join_all(replicas.into_values().map(|tasks| self.share(tasks, tail))).await;
-        shares.into_iter().flatten().collect()
+        shares.into_iter().flatten().collect_map()
     }
 
     /// Splits `tail` across one replica's tasks, which are given oldest first.

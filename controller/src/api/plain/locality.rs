@@ -8,6 +8,7 @@ use std::{
 
 use roster_controller_core::state::{ClusterState, Presence};
 use roster_model::{
+    id::collect::CollectBTree,
     id::{NodeId, VolumeName},
     spec::TaskSpec,
 };
@@ -31,14 +32,13 @@ impl Locations {
         for name in spec.volumes().filter(|name| name.is_of_replica()) {
             // A container that uses the volume shows where it is even while that node is Down.
             let users = state.volume_users().get(name);
-            let mut nodes: BTreeSet<_> =
-                users.iter().filter_map(|(it, _)| Some(it.container.as_ref()?.node.clone())).collect();
+            let mut nodes = users.iter().filter_map(|(it, _)| Some(it.container.as_ref()?.node.clone())).collect_set();
             if nodes.is_empty() {
                 nodes = on_nodes(broker, state, std::slice::from_ref(name), false)
                     .await
                     .into_iter()
                     .map(|it| it.node)
-                    .collect();
+                    .collect_set();
             }
             found.anonymous.extend((!nodes.is_empty()).then(|| (name.clone(), nodes)));
         }
@@ -54,7 +54,7 @@ impl Locations {
         chosen: Option<&NodeId>,
         client_hostname: &str,
     ) -> Result<Vec<NodeId>, String> {
-        let mut allowed: Nodes<'_> = state.nodes.keys().collect();
+        let mut allowed: Nodes<'_> = state.nodes.keys().collect_set();
         for (name, nodes) in &self.anonymous {
             if let Some(chosen) = chosen.filter(|chosen| !nodes.contains(chosen)) {
                 return Err(format!(
@@ -73,7 +73,7 @@ impl Locations {
             allowed.retain(|node| nodes.is_empty() || nodes.contains(node));
         }
         if let Some(local) = local.filter(|local| allowed.contains(local) && spec.data_sources().next().is_some()) {
-            allowed = [local].into();
+            allowed = [local].into_iter().collect_set();
         }
         Ok(state.nodes.keys().filter(|node| !allowed.contains(node)).cloned().collect())
     }
@@ -99,7 +99,7 @@ impl Locations {
         }
         // Another container may not have written to the directory yet, or its node may be Down.
         let users = state.containers().filter(|(it, _)| !it.removing && it.spec.task.sources().any(|it| it == source));
-        let nodes: Nodes<'_> = users.map(|(_, container)| &container.node).collect();
+        let nodes: Nodes<'_> = users.map(|(_, container)| &container.node).collect_set();
         match state.nodes.keys().find(|node| self.paths.iter().all(|(_, other)| other != *node)) {
             Some(silent) if nodes.is_empty() && local.is_none() => {
                 Err(format!("{path} may be on {silent}, which does not respond; choose a node with --node"))
@@ -110,7 +110,7 @@ impl Locations {
 
     fn nodes_with(&self, source: &Path, presence: Presence) -> Nodes<'_> {
         let nodes = self.paths.iter().filter(|(paths, _)| *paths.get(source).unwrap_or(&Presence::Files) == presence);
-        nodes.map(|(_, node)| node).collect()
+        nodes.map(|(_, node)| node).collect_set()
     }
 
     /// Warns of each directory that has no files on the container's node, but does on another.

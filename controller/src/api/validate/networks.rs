@@ -1,8 +1,9 @@
 //! Validates networks and containers' DNS settings.
 
-use std::collections::BTreeSet;
-
-use roster_model::spec::{NetworkMode, NetworkSpec, ServiceSpec, TaskSpec, naming};
+use roster_model::{
+    id::collect::CollectBTree,
+    spec::{NetworkMode, NetworkSpec, ServiceSpec, TaskSpec, naming},
+};
 
 use super::{MAX_ITEMS, Problems};
 
@@ -25,7 +26,7 @@ impl Problems {
         self.require(connections.is_empty() || spec.task.network == NetworkMode::Bridge, &at, || {
             "cannot be used with network_mode: leave out one of them".to_owned()
         });
-        let names: BTreeSet<_> = connections.iter().map(|connection| &connection.network).collect();
+        let names = connections.iter().map(|connection| &connection.network).collect_set();
         self.require(names.len() == connections.len(), &at, || "names a network twice".to_owned());
         for connection in connections {
             self.most(&at, connection.aliases.len(), MAX_ITEMS);

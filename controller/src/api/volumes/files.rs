@@ -11,6 +11,7 @@ use roster_controller_core::state::{
     command::{Command, Refusal},
 };
 use roster_model::{
+    id::collect::CollectBTree,
     id::{NodeId, VolumeName},
     node::Availability,
     spec::VolumeSpec,
@@ -61,7 +62,7 @@ pub(super) async fn source(
                 return Err(refused(Refusal::NoSuchVolume(name.clone())));
             }
             let per_node = recorded.into_iter().flat_map(|volume| volume.per_node.iter().cloned());
-            here.into_iter().map(|here| here.node).chain(per_node).collect::<BTreeSet<_>>().into_iter().collect()
+            here.into_iter().map(|here| here.node).chain(per_node).collect_set().into_iter().collect()
         }
     };
     let is_local = state.volumes.get(name).is_none_or(|volume| volume.spec.is_local());

@@ -13,6 +13,7 @@ use roster_controller_core::{
 use roster_model::{
     cause::StopReason,
     feature::Feature,
+    id::collect::CollectBTree,
     id::{NodeId, ServiceId, Slot, VolumeName},
     task::{Desired, TaskState},
 };
@@ -158,7 +159,7 @@ fn revert(state: &ClusterState, copy: &VolumeCopy) -> Result<(wire::VolumeMove, 
         let lacking = || cannot(&copy.of, format!("it is used together with {name}, which has no copy from that time"));
         found.map(|other| other.name.clone()).ok_or_else(lacking)
     };
-    let copies = group.volumes.iter().map(sibling).collect::<Result<_, _>>()?;
+    let copies = group.volumes.iter().map(sibling).try_collect_set()?;
     let (restored_copy, restored_since) = (copy.name.to_string(), copy.since.into());
     Ok((wire::VolumeMove { restored_copy, restored_since, ..described(&group, &copy.node) }, copies))
 }
@@ -166,7 +167,7 @@ fn revert(state: &ClusterState, copy: &VolumeCopy) -> Result<(wire::VolumeMove, 
 fn described(group: &VolumeGroup<'_>, to: &NodeId) -> wire::VolumeMove {
     let left = |(service, data): (_, Vec<String>)| format!("{service} leaves behind {}", data.join(", "));
     let awaited = group.awaited_task().map(|task| format!("the move waits until {} has exited", task.name()));
-    let replicas: BTreeSet<String> = group.tasks().map(|task| replica(&task.service, &task.slot)).collect();
+    let replicas: BTreeSet<String> = group.tasks().map(|task| replica(&task.service, &task.slot)).collect_set();
     wire::VolumeMove {
         volumes: group.volumes.iter().map(ToString::to_string).collect(),
         from: group.node.to_string(),
@@ -208,7 +209,7 @@ pub(super) fn view(api: &Api, state: &ClusterState, moved: &VolumeMove) -> wire:
         passes: progress.passes,
         reason,
         replicas: moved.stopped.iter().map(|(service, slot)| replica(service, slot)).collect(),
-        not_up: moved.stopped.iter().filter(|_| phase == Phase::Done).filter_map(not_up).collect(),
+        not_up: moved.stopped.iter().filter(|_| phase == Phase::Done).filter_map(not_up).collect_map(),
         blocked: phase == Phase::Copying && progress.is_blocked,
         settling: phase == Phase::Done && moved.stopped.iter().any(is_settling),
         old_copies: left.map(|copy| copy.name.to_string()).collect(),

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use roster_controller_core::state::{ClusterState, Volume, VolumeCopy, VolumeUse, VolumeUsers};
 use roster_model::{
+    id::collect::CollectBTree,
     id::{ServiceId, StackName, VolumeName},
     report::{CopyView, NodeVolume, VolumeView},
     spec::VolumeSpec,
@@ -17,7 +18,7 @@ pub(super) fn all(state: &ClusterState, names: &[VolumeName], here: Vec<NodeVolu
     let users = state.volume_users();
     let recorded = state.volumes.values().filter(|volume| wanted(&volume.name));
     let mut views: BTreeMap<VolumeName, VolumeView> =
-        recorded.map(|volume| (volume.name.clone(), recorded_view(state, &users, volume))).collect();
+        recorded.map(|volume| (volume.name.clone(), recorded_view(state, &users, volume))).collect_map();
     views.extend(state.volume_copies.values().filter(|it| wanted(&it.name)).map(|it| (it.name.clone(), copy_view(it))));
     for found in here {
         let view = views.entry(found.name.clone()).or_insert_with(|| unrecorded_view(&users, &found.name));

@@ -6,7 +6,7 @@ use std::{
 };
 
 use roster_controller_core::state::ClusterState;
-use roster_model::{feature::Feature, id::NodeId};
+use roster_model::{feature::Feature, id::NodeId, id::collect::CollectBTree};
 use roster_proto::wire::{self, image_answer, request::Request};
 use tokio::sync::OwnedMutexGuard;
 
@@ -31,7 +31,8 @@ impl Search {
     /// Returns `None` once the node was redirected to a source and has finished. Otherwise returns the search lock, so
     /// that the caller can try another way.
     pub(super) async fn direct(&self, place: &SharedSearch, replies: &Replies) -> Option<OwnedMutexGuard<Vec<NodeId>>> {
-        let mut refused: BTreeSet<NodeId> = self.request.failed.iter().filter_map(|node| node.parse().ok()).collect();
+        let mut refused: BTreeSet<NodeId> =
+            self.request.failed.iter().filter_map(|node| node.parse().ok()).collect_set();
         let mut changes = place.sources.watch();
         let (mut turn, mut look) = (None, SearchScope::Known);
         loop {

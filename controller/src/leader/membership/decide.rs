@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 use imbl::OrdMap;
 use roster_controller_core::state::{command::Command, controllers::ControllerInfo};
 use roster_controller_raft::{MemberChange, RaftStatus};
-use roster_model::id::PeerId;
+use roster_model::{id::PeerId, id::collect::CollectBTree};
 
 use crate::peers::Announced;
 
@@ -169,7 +169,7 @@ impl View<'_> {
             known.is_some_and(|known| known.spare && !known.leaving) && self.is_caught_up(**peer)
         };
         let spare = self.raft.learners.iter().find(spare)?;
-        Some(Move::Propose(Command::SetSpares { spares: [(dead, true), (*spare, false)].into() }))
+        Some(Move::Propose(Command::SetSpares { spares: [(dead, true), (*spare, false)].into_iter().collect_map() }))
     }
 }
 

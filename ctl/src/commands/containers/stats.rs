@@ -7,6 +7,7 @@ use std::{
 };
 
 use roster_client::{ConnectOptions, Containers};
+use roster_model::id::collect::CollectBTree;
 use roster_proto::wire;
 use roster_views::container::{self, UsageView};
 use tokio::time::{MissedTickBehavior, interval};
@@ -48,7 +49,7 @@ async fn sample_loop(args: Stats, mut containers: Containers) -> Result<Outcome,
         let mut views: Vec<UsageView> = answer.tasks.iter().map(|task| UsageView::new(task, &before)).collect();
         views.sort_by(|a, b| (&a.stack, &a.name, &a.id).cmp(&(&b.stack, &b.name, &b.id)));
         let only = |task: wire::TaskUsage| Some((task.task?.task, task.usage?));
-        before = answer.tasks.into_iter().filter_map(only).collect();
+        before = answer.tasks.into_iter().filter_map(only).collect_map();
         // The first sample has no rates yet.
         if !first || screen.in_place {
             screen.show(&views, &answer.failures)?;

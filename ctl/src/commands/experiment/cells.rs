@@ -6,6 +6,7 @@ use roster_compose::{Loaded, Options};
 use roster_experiment::{Cell, Varied, cells};
 use roster_experiment_file::{Definition, ExperimentFile, Load};
 use roster_model::{
+    id::collect::CollectBTree,
     id::{ServiceName, StackName},
     spec::{Attribute, Constraint, Mode, ServiceSpec, StackSpec},
 };
@@ -44,19 +45,19 @@ impl Cells {
         let read = |variables: BTreeMap<String, String>| {
             let options = Options {
                 project_name: Some(stack.to_owned()),
-                environment: environment.clone().into_iter().chain(variables).collect(),
+                environment: environment.clone().into_iter().chain(variables).collect_map(),
                 ..Options::default()
             };
             roster_compose::load(&file.spec, &options)
         };
         let files = file.spec.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(" and ");
         // Which names are counts is known only once the files are read.
-        let first_values: BTreeMap<_, _> = (file.vary.iter())
+        let first_values = (file.vary.iter())
             .flat_map(|(name, values)| {
                 let names = [name.clone(), count_variable(name, false), count_variable(name, name == NODES)];
                 names.map(|name| (name, values[0].clone()))
             })
-            .collect();
+            .collect_map();
         let first = read(first_values.clone())?;
         crate::commands::warn(&first.warnings);
         let is_service = |name: &str| first.stack.services.keys().any(|service| service.as_str() == name);
@@ -64,7 +65,7 @@ impl Cells {
         let is_nodes = |name: &str, values: &[String]| {
             let is_same = |value: &String| {
                 let variables = first_values.clone().into_iter().chain([(NODES.to_owned(), value.clone())]);
-                read(variables.collect())
+                read(variables.collect_map())
                     .is_ok_and(|other| (&other.stack, &other.builds) == (&first.stack, &first.builds))
             };
             name == NODES && !is_service(name) && values.iter().take(MAX_CELLS).all(is_same) && is_same(&"0".to_owned())
@@ -198,7 +199,7 @@ fn variables(vary: &[Varied], cell: &Cell) -> BTreeMap<String, String> {
     let name = |it: &Varied| {
         if it.is_replicas || it.is_nodes { count_variable(&it.name, it.is_nodes) } else { it.name.clone() }
     };
-    vary.iter().map(name).zip(cell.iter().cloned()).collect()
+    vary.iter().map(name).zip(cell.iter().cloned()).collect_map()
 }
 
 fn count_variable(name: &str, is_nodes: bool) -> String {

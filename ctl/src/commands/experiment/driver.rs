@@ -15,6 +15,7 @@ use roster_experiment::{Event, Experiment, InjectedFault, Kind, Pace, Planned, R
 use roster_experiment_file::{Http, Load, OwnLoad, PlannedFault, Shape};
 use roster_model::{
     id::Version,
+    id::collect::CollectBTree,
     report::{self, ServiceView},
     spec::StackSpec,
     task::Task,
@@ -313,7 +314,7 @@ impl Driver<'_> {
                 foreign.id.name
             )));
         }
-        let gone: BTreeSet<_> = services.into_iter().map(|view| view.id).collect();
+        let gone = services.into_iter().map(|view| view.id).collect_set();
         if !gone.is_empty() {
             let answer = self.client.clone().remove_stack(wire::RemoveStackRequest { stack: stack.to_owned() }).await?;
             let goal =
@@ -355,6 +356,6 @@ impl Driver<'_> {
 /// A remark if replicas have failed under the load. That may be the finding, so it does not exclude the run.
 fn restarts(tasks: &[Task], since: time::Timestamp) -> Option<String> {
     let restarted = tasks.iter().filter(|task| task.past.last_restart.is_some_and(|at| at >= since));
-    let names = Vec::from_iter(restarted.map(Task::name).collect::<BTreeSet<_>>()).join(", ");
+    let names = Vec::from_iter(restarted.map(Task::name).collect_set()).join(", ");
     (!names.is_empty()).then(|| format!("{names} exited and restarted during the run: see events.json"))
 }

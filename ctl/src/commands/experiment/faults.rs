@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use roster_client::{Client, ConnectOptions, all, lookup};
 use roster_experiment::{Cell, Incident, InjectedFault, Kind, Run};
 use roster_experiment_file::{Fault, NODE_OF, PlannedFault, Shape};
-use roster_model::{fault::Slowness, incident, task::Task, units::HumanDuration};
+use roster_model::{fault::Slowness, id::collect::CollectBTree, incident, task::Task, units::HumanDuration};
 use roster_proto::wire::{self, begin_fault_request::Fault as Wanted};
 use tokio::time::Instant;
 
@@ -89,7 +89,10 @@ impl Injector<'_> {
                 return Ok(());
             }
             Fault::Scale { service, to } => {
-                client.clone().scale(wire::ScaleRequest { replicas: [(qualified(service), *to)].into() }).await?;
+                client
+                    .clone()
+                    .scale(wire::ScaleRequest { replicas: [(qualified(service), *to)].into_iter().collect_map() })
+                    .await?;
                 record(format!("scale {service} to {to}"));
                 return Ok(());
             }

@@ -1,11 +1,11 @@
 //! The load generator's image: a single program, which the nodes supply, or else rctl uploads.
 
-use std::{collections::BTreeSet, env, fs, path::Path};
+use std::{env, fs, path::Path};
 
 use bytes::Bytes;
 use futures::future::try_join_all;
 use roster_client::{Client, ConnectOptions, Transport, all};
-use roster_model::{probe::GENERATOR, report::ImageInfo};
+use roster_model::{id::collect::CollectBTree, probe::GENERATOR, report::ImageInfo};
 use roster_proto::wire::{self, checks_client::ChecksClient};
 use serde_json::json;
 use tonic::{Code, Status};
@@ -55,7 +55,7 @@ async fn make_on_nodes(transport: &Transport, nodes: &[String]) -> Result<String
         async move { client.make_generator_image(request).await.map(|response| response.into_inner().id) }
     };
     // The name depends on the images' IDs, so that it never refers to a copy from before an upgrade.
-    let ids = BTreeSet::from_iter(try_join_all(nodes.iter().map(|node| make(node, ""))).await?);
+    let ids = try_join_all(nodes.iter().map(|node| make(node, ""))).await?.into_iter().collect_set();
     let name = image_name(String::from_iter(ids).as_bytes());
     try_join_all(nodes.iter().map(|node| make(node, &name))).await?;
     Ok(name)

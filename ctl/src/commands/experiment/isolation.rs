@@ -12,6 +12,7 @@ use std::{
 
 use roster_client::{Client, ConnectOptions};
 use roster_model::{
+    id::collect::CollectBTree,
     id::{InvalidId, NetworkName, StackName, VolumeName},
     report::{ServiceView, VolumeView},
     spec::{FileId, FileSource, Mount, StackSpec, Storage, TaskSpec, VolumeSpec},
@@ -102,7 +103,7 @@ pub(super) struct Deployed {
 impl Deployed {
     pub(super) async fn read(client: &Client, options: &ConnectOptions) -> Result<Self, Error> {
         let volumes = volume::listed(&mut roster_client::volumes(options).await?, Vec::new(), false).await?;
-        let volumes = volumes.into_iter().map(|volume| (volume.name.clone(), volume)).collect();
+        let volumes = volumes.into_iter().map(|volume| (volume.name.clone(), volume)).collect_map();
         Ok(Self { services: plain::listed(client, true).await?, volumes })
     }
 
@@ -120,7 +121,7 @@ impl Deployed {
                 "service {service} can write to {storage}, which is not reset between runs and keeps the changes"
             ))
         };
-        self.written(stack).filter(|(_, storage)| !is_own(storage)).map(warning).collect()
+        self.written(stack).filter(|(_, storage)| !is_own(storage)).map(warning).collect_set()
     }
 
     fn written<'a>(&'a self, stack: &'a StackSpec) -> impl Iterator<Item = (&'a str, Storage<'a>)> {
@@ -162,7 +163,7 @@ impl Deployed {
             .services
             .iter()
             .flat_map(|(service, spec)| dns_names(service.as_str(), &spec.task).map(move |it| (it, service)));
-        let own: BTreeMap<_, _> = own.collect();
+        let own = own.collect_map();
         self.others(stack).find_map(|other| {
             let name = other.container.as_ref().map_or(other.id.name.as_str(), |container| container.name.as_str());
             let (&(network, name), service) =

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use roster_experiment_file::{Generator, OwnLoad};
 use roster_model::{
     id::ServiceName,
+    id::collect::CollectBTree,
     spec::{Attribute, Condition, Connection, Constraint, Mode, NetworkMode, RestartCondition, ServiceSpec, StackSpec},
 };
 
@@ -60,7 +61,7 @@ pub(super) fn prepare_custom(stack: &mut StackSpec, load: &OwnLoad) -> Result<Se
     let first = without_load(stack, &name);
     let later = stack.services.iter().filter(|(name, _)| !first.services.contains_key(*name));
     let awaited = later.flat_map(|(_, spec)| &spec.depends_on).filter(|(_, it)| it.condition == Condition::Completed);
-    let set_up: BTreeSet<ServiceName> = awaited.map(|(name, _)| name.clone()).collect();
+    let set_up: BTreeSet<ServiceName> = awaited.map(|(name, _)| name.clone()).collect_set();
     // They are deployed before the services whose `depends_on` makes them jobs. A retry could load data twice.
     for (_, job) in stack.services.iter_mut().filter(|(name, _)| set_up.contains(*name)) {
         job.job = true;

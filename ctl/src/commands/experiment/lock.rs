@@ -10,7 +10,7 @@ use std::{
 use nix::unistd::{User, getuid};
 use roster_client::{ConnectOptions, Transport};
 use roster_experiment::ResultsDir;
-use roster_model::{id::StackName, time::Timestamp};
+use roster_model::{id::StackName, id::collect::CollectBTree, time::Timestamp};
 use roster_proto::wire::{self, files_client::FilesClient};
 use roster_views::time::ago;
 use tonic::Code;
@@ -110,7 +110,7 @@ impl Holder {
     fn labels(&self) -> BTreeMap<String, String> {
         let directory = self.directory.display().to_string();
         let labels = [("user", &self.user), ("directory", &directory), ("seed", &self.seed)];
-        labels.map(|(name, value)| (name.to_owned(), value.clone())).into()
+        labels.map(|(name, value)| (name.to_owned(), value.clone())).into_iter().collect_map()
     }
 
     fn from_labels(labels: &BTreeMap<String, String>) -> Self {

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, path::PathBuf, pin::pin, time::Duration};
 use roster_client::{Client, ConnectOptions, Transport, all, lookup};
 use roster_experiment::{NodeUsage, ReplicaUsage, Usage};
 use roster_model::{
+    id::collect::CollectBTree,
     spec::{Resources, StackSpec},
     task::{Desired, Task},
 };
@@ -116,7 +117,7 @@ impl<'a> Sampler<'a> {
     /// Counts the replicas until `end`, except those of the load service.
     pub(super) async fn replicas(&self, end: impl Future<Output = ()>) -> ReplicaCounts {
         let services = self.stack.services.keys().filter(|service| service.as_str() != self.load_service);
-        let mut counts: ReplicaCounts = services.map(|service| (service.to_string(), Vec::new())).collect();
+        let mut counts: ReplicaCounts = services.map(|service| (service.to_string(), Vec::new())).collect_map();
         let start = Instant::now() + START_DELAY;
         let mut end = pin!(end);
         for second in 0..MAX_COUNTED_SECONDS {

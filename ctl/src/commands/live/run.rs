@@ -8,7 +8,10 @@ use std::{collections::BTreeMap, time::Duration};
 
 use roster_client::{Client, ConnectOptions, Containers, Transport, converge::Goal, lookup};
 use roster_compose::command_words;
-use roster_model::id::{ServiceId, ServiceName, Version};
+use roster_model::{
+    id::collect::CollectBTree,
+    id::{ServiceId, ServiceName, Version},
+};
 use roster_proto::{call, wire};
 
 use super::{
@@ -118,7 +121,7 @@ fn request(args: &Run) -> Result<wire::RunRequest, Error> {
         let (name, value) = variable.split_once('=').unwrap_or((&variable, ""));
         (name.to_owned(), value.to_owned())
     };
-    let env: BTreeMap<String, String> = environment(&process.env)?.into_iter().map(pair).collect();
+    let env: BTreeMap<String, String> = environment(&process.env)?.into_iter().map(pair).collect_map();
     let words = |values: Vec<String>| wire::StringList { values };
     Ok(wire::RunRequest {
         service: args.service.clone(),
@@ -144,7 +147,7 @@ async fn forget(client: &mut Client, id: &ServiceId) -> Result<(), Error> {
         Err(status) => return Err(status.into()),
     };
     let goal =
-        Goal { version: Version(version), services: Default::default(), gone: [id.clone()].into_iter().collect() };
+        Goal { version: Version(version), services: Default::default(), gone: [id.clone()].into_iter().collect_set() };
     let waiting = Waiting { detach: false, timeout: REMOVE_TIMEOUT, settle: None };
     converge::wait(client, goal, waiting, true).await.map(drop)
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use roster_model::{
+    id::collect::CollectBTree,
     id::{NetworkName, NodeId},
     node::Node,
     report::ServiceView,
@@ -116,7 +117,7 @@ impl Known {
         if !behind.iter().any(|task| task.is_up()) {
             reasons.push(format!("but no replica behind it is up: see `rctl why {whom}`"));
         }
-        let nodes: BTreeSet<&NodeId> = self.replicas(asker).chain(behind).flat_map(|task| &task.node).collect();
+        let nodes: BTreeSet<&NodeId> = self.replicas(asker).chain(behind).flat_map(|task| &task.node).collect_set();
         let warnings = self.warnings.iter().filter(|(node, _)| nodes.contains(node));
         reasons.extend(warnings.map(|(node, warning)| format!("node {node}: {warning}")));
         Finding { found: true, reasons }

@@ -10,6 +10,7 @@ use std::{
 use roster_client::{Client, ConnectOptions, all};
 use roster_model::{
     cause::{Cause, RejectReason},
+    id::collect::CollectBTree,
     id::{ServiceId, Slot, TaskId},
     node::Availability as Wanted,
     report::ServiceView,
@@ -40,7 +41,7 @@ const MAX_TASKS_SHOWN: usize = 5;
 
 pub(super) async fn drain(args: Drain, options: &ConnectOptions) -> Result<Outcome, Error> {
     let client = &mut roster_client::control(options).await?;
-    let names: BTreeSet<String> = args.nodes.nodes.iter().cloned().collect();
+    let names: BTreeSet<String> = args.nodes.nodes.iter().cloned().collect_set();
     let services = services(client).await?;
     let tasks = begin(client, &names).await?;
     let spoken = names.iter().cloned().collect::<Vec<_>>().join(", ");
@@ -64,13 +65,13 @@ pub(super) async fn drain(args: Drain, options: &ConnectOptions) -> Result<Outco
         return Ok(Outcome::Detached);
     }
     let mut departure = DrainTracker {
-        forced: if args.force { tasks.iter().map(|task| task.id.clone()).collect() } else { BTreeSet::new() },
-        leaving: tasks.into_iter().map(|task| ((task.service.clone(), task.slot.clone()), task)).collect(),
+        forced: if args.force { tasks.iter().map(|task| task.id.clone()).collect_set() } else { BTreeSet::new() },
+        leaving: tasks.into_iter().map(|task| ((task.service.clone(), task.slot.clone()), task)).collect_map(),
         looping: services
             .iter()
             .filter(|it| it.assessment.problem == Some(Problem::CrashLooping))
             .map(|it| it.id.clone())
-            .collect(),
+            .collect_set(),
         services,
         ..DrainTracker::default()
     };
@@ -183,7 +184,7 @@ impl DrainTracker {
 
     /// Reports the new nodes of the replicas that are no longer among `left`. Returns whether any has yet to come up.
     async fn follow(&mut self, client: &Client, left: &[Task]) -> Result<bool, Error> {
-        let here: BTreeSet<_> = left.iter().map(|task| (&task.service, &task.slot)).collect();
+        let here = left.iter().map(|task| (&task.service, &task.slot)).collect_set();
         let has_left = |task: &&Task| !here.contains(&(&task.service, &task.slot));
         let away: Vec<Task> = self.leaving.values().filter(has_left).cloned().collect();
         self.not_up.clear();
@@ -197,7 +198,7 @@ impl DrainTracker {
                 Err(status) if status.code() == tonic::Code::NotFound => Vec::new(),
                 Err(status) => return Err(status.into()),
             };
-            let current: BTreeMap<&Slot, &Task> = current.iter().map(|task| (&task.slot, task)).collect();
+            let current: BTreeMap<&Slot, &Task> = current.iter().map(|task| (&task.slot, task)).collect_map();
             for gone in replicas {
                 if let Some(news) = self.outcome(gone, current.get(&gone.slot).copied()) {
                     anstream::eprintln!("{} {}", full_name(gone), clean(&news));

@@ -12,6 +12,7 @@ use roster_client::{Client, ConnectOptions};
 use roster_compose::{Loaded, SentMount};
 use roster_model::{
     id::ServiceId,
+    id::collect::CollectBTree,
     spec::{Mount, TaskSpec},
 };
 use roster_proto::wire;
@@ -50,7 +51,7 @@ pub(in crate::commands) async fn exclude_data(
         Err(status) => return Err(status.into()),
     };
     let services = plain::listed(client, true).await?.into_iter();
-    let services = services.map(|view| (view.id.clone(), (view.title(), view.spec.task))).collect();
+    let services = services.map(|view| (view.id.clone(), (view.title(), view.spec.task))).collect_map();
     warn_of(&Deployed { services, created }.exclude(loaded));
     Ok(())
 }

@@ -8,6 +8,7 @@ use std::{
 use roster_client::ConnectOptions;
 use roster_model::{
     cause::Cause,
+    id::collect::CollectBTree,
     id::{NodeId, ServiceId},
     report::{CopyRole, VolumeView},
     task::Task,
@@ -27,7 +28,7 @@ pub(in crate::commands) fn waiting(tasks: &[Task]) -> Waiting {
     let waits = |task: &&Task| {
         matches!(task.status.cause, Some(Cause::VolumeMissing { .. } | Cause::NodeDown { volume: Some(_), .. }))
     };
-    tasks.iter().filter(waits).filter_map(|task| Some((task.service.clone(), task.node.clone()?))).collect()
+    tasks.iter().filter(waits).filter_map(|task| Some((task.service.clone(), task.node.clone()?))).collect_set()
 }
 
 pub(in crate::commands) async fn print(waiting: &Waiting, options: &ConnectOptions) {

@@ -12,7 +12,10 @@ use futures::TryStreamExt;
 use http_body_util::BodyExt;
 use roster_archive::{Root, Target, unpack};
 use roster_compose::build_spec::{BuildSpec, Dockerfile};
-use roster_model::spec::{NetworkMode, docker_api::Access};
+use roster_model::{
+    id::collect::CollectBTree,
+    spec::{NetworkMode, docker_api::Access},
+};
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_util::io::{StreamReader, SyncIoBridge};
@@ -71,7 +74,7 @@ fn recipe(query: &Query, directory: &Path) -> Result<BuildSpec> {
         let parsed =
             serde_json::from_str::<Option<BTreeMap<String, Option<String>>>>(query.get(name).unwrap_or("null"));
         let parsed = parsed.map_err(|error| Error::invalid(format!("{name}: {error}")))?;
-        Ok::<_, Error>(parsed.into_iter().flatten().filter_map(|(name, value)| Some((name, value?))).collect())
+        Ok::<_, Error>(parsed.into_iter().flatten().filter_map(|(name, value)| Some((name, value?))).collect_map())
     };
     let text = |name| query.get(name).unwrap_or_default().to_owned();
     Ok(BuildSpec {

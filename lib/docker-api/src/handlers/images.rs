@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use futures::{StreamExt, TryStreamExt, future::ready, stream};
 use http::StatusCode;
 use http_body_util::BodyExt;
+use roster_model::id::collect::CollectBTree;
 use roster_proto::wire::{self, image_pushed::Pushed, load_image_request::Part};
 use serde_json::{Value, json};
 
@@ -137,8 +138,7 @@ pub(crate) async fn prune(request: Request) -> Result<Response> {
     let all = !request.query.filters(&["dangling"])?.flag("dangling", true);
     let pruned =
         request.api.library().prune(wire::PruneImagesRequest { nodes: Vec::new(), all }).await?.into_inner().nodes;
-    let ids: std::collections::BTreeSet<_> =
-        pruned.iter().flat_map(|node| &node.images).map(|image| &image.id).collect();
+    let ids = pruned.iter().flat_map(|node| &node.images).map(|image| &image.id).collect_set();
     let deleted: Vec<Value> = ids.iter().map(|id| json!({"Deleted": id})).collect();
     response::json(
         json!({"ImagesDeleted": deleted, "SpaceReclaimed": pruned.iter().map(|node| node.bytes).sum::<u64>()}),
@@ -171,7 +171,7 @@ pub(crate) async fn load(mut request: Request) -> Result<Response> {
         [] => vec![format!("Loaded image ID: {}\n", image.id)],
         names => names.iter().map(|name| format!("Loaded image: {}\n", familiar(name))).collect(),
     };
-    let lines: std::collections::BTreeSet<String> = images.iter().flat_map(line).collect();
+    let lines: std::collections::BTreeSet<String> = images.iter().flat_map(line).collect_set();
     Ok(response::bytes(
         StatusCode::OK,
         JSON,

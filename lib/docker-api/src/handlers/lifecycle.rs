@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use http::StatusCode;
-use roster_model::{cause::Cause, spec::TaskSpec, task::TaskState};
+use roster_model::{cause::Cause, id::collect::CollectBTree, spec::TaskSpec, task::TaskState};
 use roster_proto::wire::{self, update_container_request::Change};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
@@ -35,7 +35,7 @@ pub(crate) async fn create(mut request: Request) -> Result<Response> {
     let create = wire::CreateContainerRequest {
         name: name.clone(),
         spec: Some(creation.spec.into()),
-        volumes: creation.volumes.into_iter().map(|(name, spec)| (name.into(), spec.into())).collect(),
+        volumes: creation.volumes.into_iter().map(|(name, spec)| (name.into(), spec.into())).collect_map(),
         node: Some(request.node()?.into()),
         auto_remove: creation.auto_remove,
         publish_all: creation.publish_all,

@@ -2,6 +2,7 @@
 
 use http::StatusCode;
 use roster_model::{
+    id::collect::CollectBTree,
     id::{NetworkName, ServiceId},
     spec::{Connection, DEFAULT_NETWORK, Mode, NetworkMode, ServiceSpec},
 };
@@ -125,7 +126,7 @@ async fn put(request: &Request, id: &ServiceId, mut service: Service, version: O
         service: id.to_string(),
         spec: Some(service.spec.into()),
         version,
-        volumes: service.volumes.into_iter().map(|(name, spec)| (name.into(), spec.into())).collect(),
+        volumes: service.volumes.into_iter().map(|(name, spec)| (name.into(), spec.into())).collect_map(),
     };
     for _ in 1..MAX_ATTEMPTS {
         match control.put_service(put.clone()).await {
@@ -142,9 +143,9 @@ async fn pin_image(request: &Request, id: &ServiceId, spec: &mut ServiceSpec) ->
     let (mut control, image) = (request.api.control(), spec.task.image.clone());
     let resolve = wire::ResolveImagesRequest {
         stack: id.stack.to_string(),
-        images: [(id.name.to_string(), image.clone())].into(),
+        images: [(id.name.to_string(), image.clone())].into_iter().collect_map(),
         settled: Vec::new(),
-        logins: [(image, login.clone())].into(),
+        logins: [(image, login.clone())].into_iter().collect_map(),
     };
     for wire::PrivateImage { pinned, nodes, .. } in control.resolve_images(resolve).await?.into_inner().private {
         control

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, time::Duration};
 
 use roster_model::{
     id::NetworkName,
+    id::collect::CollectBTree,
     spec::{
         Connection, Device, ExposedPort, ExtraHost, HealthTest, Healthcheck, IpcMode, MemorySwap, Mount, NetworkMode,
         PidMode, Port, RestartCondition, RestartPolicy, Seccomp, ServiceSpec, TaskSpec, Ulimit, rules,
@@ -200,7 +201,7 @@ fn ports(host: &mut Fields) -> Result<Vec<Port>> {
 pub(super) fn ulimits(fields: &mut Fields) -> Result<BTreeMap<String, Ulimit>> {
     let limit = |it: &mut Fields, key| Ok::<_, Error>(u64::try_from(it.get::<i64>(key)?).ok());
     let read = |it: &mut Fields| Ok((it.get("Name")?, Ulimit { soft: limit(it, "Soft")?, hard: limit(it, "Hard")? }));
-    Ok(fields.list("Ulimits", read)?.into_iter().collect())
+    Ok(fields.list("Ulimits", read)?.into_iter().collect_map())
 }
 
 fn kernel(task: &mut TaskSpec, host: &mut Fields) -> Result<()> {
@@ -232,7 +233,7 @@ fn resources(task: &mut TaskSpec, host: &mut Fields) -> Result<()> {
     let block = &mut controls.block;
     block.weight = host.positive("BlkioWeight")?;
     block.device_weights =
-        host.list("BlkioWeightDevice", |it| Ok((it.get("Path")?, it.get("Weight")?)))?.into_iter().collect();
+        host.list("BlkioWeightDevice", |it| Ok((it.get("Path")?, it.get("Weight")?)))?.into_iter().collect_map();
     for (key, rates) in [
         ("BlkioDeviceReadBps", &mut block.read_bps),
         ("BlkioDeviceWriteBps", &mut block.write_bps),
@@ -246,7 +247,7 @@ fn resources(task: &mut TaskSpec, host: &mut Fields) -> Result<()> {
 
 pub(super) fn capabilities(fields: &mut Fields, key: &str) -> Result<std::collections::BTreeSet<String>> {
     let names = fields.words(key)?.unwrap_or_default();
-    names.iter().map(|name| rules::capability(name).map_err(|error| fields.wrong(key, error))).collect()
+    names.iter().map(|name| rules::capability(name).map_err(|error| fields.wrong(key, error))).try_collect_set()
 }
 
 fn rights(task: &mut TaskSpec, host: &mut Fields) -> Result<()> {
@@ -319,7 +320,7 @@ fn networks(task: &mut TaskSpec, mode: &str, config: &mut Fields, network: FindN
 }
 
 pub(crate) fn endpoint(network: NetworkName, fields: &mut Fields) -> Result<Connection> {
-    let aliases = fields.get::<Vec<String>>("Aliases")?.iter().map(|alias| alias.to_ascii_lowercase()).collect();
+    let aliases = fields.get::<Vec<String>>("Aliases")?.iter().map(|alias| alias.to_ascii_lowercase()).collect_set();
     let address = fields.object("IPAMConfig", |ipam| {
         ipam.set::<String>("IPv4Address")?
             .map(|text| text.parse().map_err(|error| ipam.wrong("IPv4Address", error)))

@@ -4,6 +4,7 @@ use std::{path::Path, time::Duration};
 
 use roster_model::{
     id::FileName,
+    id::collect::CollectBTree,
     spec::{
         Connection, EndpointMode, FailureAction, FileId, FileKind, FileMount, Mode, NetworkMode, Placement, Port,
         Protocol, RestartCondition, RestartPolicy, Seccomp, ServiceSpec, TaskSpec, UpdateOrder, UpdatePolicy, WHOLE,
@@ -164,7 +165,8 @@ fn networks(task: &mut TaskSpec, fields: &mut Fields, network: FindNetwork<'_>) 
             task.network = NetworkMode::Host;
             continue;
         }
-        let (network, aliases) = (network(&target)?, aliases.iter().map(|alias| alias.to_ascii_lowercase()).collect());
+        let (network, aliases) =
+            (network(&target)?, aliases.iter().map(|alias| alias.to_ascii_lowercase()).collect_set());
         task.networks.retain(|known| known.network != network);
         task.networks.push(Connection { network, aliases, address: None, gateway_priority: 0 });
     }

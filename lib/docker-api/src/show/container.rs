@@ -8,6 +8,7 @@ use std::{
 
 use roster_model::{
     cause::Cause,
+    id::collect::CollectBTree,
     id::{Slot, VolumeName},
     spec::{ExposedPort, HealthTest, Healthcheck, Mount, NetworkMode, RestartCondition, TaskSpec},
     task::Health,
@@ -217,7 +218,7 @@ impl Shown<'_> {
         let of_image = self.image.config["ExposedPorts"].as_object().into_iter().flat_map(Map::keys);
         let published = self.spec().ports.iter().map(|port| ExposedPort { port: port.target, protocol: port.protocol });
         let own = self.container.service.spec.expose.iter().copied();
-        of_image.filter_map(|port| ExposedPort::parse(port)).flatten().chain(published).chain(own).collect()
+        of_image.filter_map(|port| ExposedPort::parse(port)).flatten().chain(published).chain(own).collect_set()
     }
 
     /// The exposed ports of a running container, each with its addresses and ports on the host.
@@ -230,7 +231,7 @@ impl Shown<'_> {
                 .collect()
         };
         let is_reachable = self.container.state().is_running() && self.spec().network == NetworkMode::Bridge;
-        self.exposed().into_iter().filter(|_| is_reachable).map(|port| (port, bindings(&port))).collect()
+        self.exposed().into_iter().filter(|_| is_reachable).map(|port| (port, bindings(&port))).collect_map()
     }
 
     pub(crate) fn networks(&self) -> Map<String, Value> {

@@ -6,6 +6,7 @@ use imbl::ordmap::DiffItem;
 use roster_model::{
     cause::Cause,
     id::NodeId,
+    id::collect::CollectBTree,
     task::{Desired, TaskStatus},
     time::Timestamp,
 };
@@ -30,7 +31,14 @@ pub(crate) struct Event {
 
 impl Event {
     fn new(kind: &'static str, action: &str, id: String, name: String, at: Timestamp) -> Self {
-        Self { kind, action: action.to_owned(), id, attributes: [("name".to_owned(), name)].into(), at, node: None }
+        Self {
+            kind,
+            action: action.to_owned(),
+            id,
+            attributes: [("name".to_owned(), name)].into_iter().collect_map(),
+            at,
+            node: None,
+        }
     }
 
     pub(crate) fn scope(&self) -> &'static str {
@@ -74,8 +82,8 @@ pub(crate) fn between(before: &Snapshot, after: &Snapshot, now: Timestamp) -> Ve
     for (old, new) in before.services.diff(&after.services).map(versions) {
         events.extend(of_service(old, new, now));
         let [old, new] = [old, new].map(|service| service.map(Service::containers).unwrap_or_default());
-        let known: BTreeMap<&str, &Container> = old.iter().map(|container| (container.id(), container)).collect();
-        let stays: BTreeMap<&str, &Container> = new.iter().map(|container| (container.id(), container)).collect();
+        let known: BTreeMap<&str, &Container> = old.iter().map(|container| (container.id(), container)).collect_map();
+        let stays: BTreeMap<&str, &Container> = new.iter().map(|container| (container.id(), container)).collect_map();
         for container in &new {
             events.extend(of_container(known.get(container.id()).copied(), container, now));
         }
@@ -161,7 +169,7 @@ fn ending(container: &Container, status: &TaskStatus, desired: &Desired, now: Ti
 
 fn container_event(container: &Container, action: &str, at: Timestamp) -> Event {
     let mut event = Event::new("container", action, container.id().to_owned(), container.name(), at);
-    event.attributes = container.labels().into_iter().chain(event.attributes).collect();
+    event.attributes = container.labels().into_iter().chain(event.attributes).collect_map();
     event.attributes.insert("image".to_owned(), container.image().to_owned());
     Event { node: container.node().cloned(), ..event }
 }

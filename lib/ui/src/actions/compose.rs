@@ -1,7 +1,7 @@
 //! Reads a pasted Compose file as `rctl apply -` does, but without builds, sent files and registry logins.
 
 use roster_compose::Options;
-use roster_model::spec::StackSpec;
+use roster_model::{id::collect::CollectBTree, spec::StackSpec};
 use roster_proto::wire;
 
 use crate::{
@@ -27,7 +27,7 @@ pub(super) async fn load(app: &App, text: String, project_name: Option<String>) 
     let services = &mut loaded.stack.services;
     let request = wire::ResolveImagesRequest {
         stack: loaded.stack.name.to_string(),
-        images: services.iter().map(|(name, spec)| (name.to_string(), spec.task.image.clone())).collect(),
+        images: services.iter().map(|(name, spec)| (name.to_string(), spec.task.image.clone())).collect_map(),
         settled: loaded.settled.iter().map(ToString::to_string).collect(),
         ..Default::default()
     };

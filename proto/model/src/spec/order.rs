@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt};
 use serde::{Deserialize, Serialize};
 
 use super::{HealthTest, ServiceSpec, rules::RuleError};
-use crate::id::ServiceName;
+use crate::{id::ServiceName, id::collect::CollectBTree};
 
 /// Maximum number of cycles to report, and of services to list per cycle.
 const MAX_TOLD: usize = 10;
@@ -86,7 +86,7 @@ pub fn problems(
             }
         }
     }
-    let specs = services.iter().collect();
+    let specs = services.iter().collect_map();
     found.extend(cycles(&specs).iter().filter_map(|circle| cycle_error(services, circle)));
     found
 }

@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
+use roster_model::id::collect::CollectBTree;
+
 use super::{
     Range, Table,
     edit::{Edit, Element, What},
@@ -168,7 +170,7 @@ table {ip} {TABLE} {{
         let (old, new) = (self.sharing_one(), next.sharing_one());
         edit(What::Delete("self", old.difference(&new).copied().map(Element::Twice).collect()));
         edit(What::Add("self", new.difference(&old).copied().map(Element::Twice).collect()));
-        let [old, new] = [self, next].map(|table| table.targets.keys().copied().collect::<BTreeSet<_>>());
+        let [old, new] = [self, next].map(|table| table.targets.keys().copied().collect_set());
         edit(What::Delete("virtual", old.difference(&new).copied().map(Element::One).collect()));
         edit(What::Add("virtual", new.difference(&old).copied().map(Element::One).collect()));
         // An address keeps its chain and its elements while it has backends; `nft::nat` explains why.
@@ -192,13 +194,17 @@ table {ip} {TABLE} {{
 
     /// The virtual addresses that have backends.
     fn served(&self) -> BTreeSet<IpAddr> {
-        self.targets.iter().filter(|(_, target)| !target.containers.is_empty()).map(|(address, _)| *address).collect()
+        self.targets
+            .iter()
+            .filter(|(_, target)| !target.containers.is_empty())
+            .map(|(address, _)| *address)
+            .collect_set()
     }
 
     /// Containers that may reach themselves through a virtual address (hairpin).
     fn sharing_one(&self) -> BTreeSet<IpAddr> {
         let containers = self.targets.values().flat_map(|target| &target.containers);
-        containers.copied().filter(|address| *address != self.host).collect()
+        containers.copied().filter(|address| *address != self.host).collect_set()
     }
 }
 

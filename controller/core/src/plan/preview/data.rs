@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 use roster_model::{
+    id::collect::CollectBTree,
     id::{NodeId, Slot, VolumeName},
     report::{DirectoryPin, SlotAction, SlotPlan, VolumePin},
     spec::{Mode, Mount, StackSpec, Storage, UpdateOrder},
@@ -26,7 +27,7 @@ pub(super) fn pins(
     let slots = slots.filter(|_| service.spec.mode != Mode::Global);
     // A set, because one volume or directory may be mounted at several targets.
     let pins: BTreeSet<Pin<'_>> =
-        slots.flat_map(|slot| volumes::pins(after, service, service.task_spec(), slot)).collect();
+        slots.flat_map(|slot| volumes::pins(after, service, service.task_spec(), slot)).collect_set();
     let (mut volumes, mut directories) = (Vec::new(), Vec::new());
     for Pin { data, nodes } in pins {
         let nodes: Vec<NodeId> = nodes.into_iter().cloned().collect();
@@ -100,7 +101,7 @@ pub(super) fn shared_by_replicas(old: Option<&Service>, new: &Service) -> Vec<St
             .task
             .writable_volumes()
             .filter(|it| !it.is_template() && service.spec.max_replicas() > Some(1))
-            .collect()
+            .collect_set()
     }
     let warning = |name| {
         format!(
@@ -181,7 +182,7 @@ pub(super) fn warnings(state: &ClusterState, service: &Service, file: Option<&St
         let is_sole_writer = spec.is_single() || spec.mode == Mode::Global;
         let volumes = spec.task.writable_volumes().map(|name| format!("volume {name}"));
         let sources = spec.task.writable_sources().map(|source| source.display().to_string());
-        let mut written: BTreeSet<String> = volumes.chain(sources).filter(|_| is_sole_writer).collect();
+        let mut written: BTreeSet<String> = volumes.chain(sources).filter(|_| is_sole_writer).collect_set();
         written.extend(service.has_anonymous_volumes().then(|| "its anonymous volumes".to_owned()));
         if !written.is_empty() {
             warnings.push(format!(

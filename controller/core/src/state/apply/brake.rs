@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use roster_model::{id::NodeId, node::NodeState};
+use roster_model::{id::NodeId, id::collect::CollectBTree, node::NodeState};
 
 use super::Edit;
 use crate::state::brake::{Brake, COLD_START_WAIT, WINDOW, too_many};
@@ -13,7 +13,7 @@ impl Edit<'_> {
         let earlier = self.state.brake.as_ref();
         let held = earlier.into_iter().flat_map(|brake| &brake.nodes);
         let nodes: BTreeSet<NodeId> =
-            silent.iter().filter(|id| self.state.node_is_ready(id)).chain(held).cloned().collect();
+            silent.iter().filter(|id| self.state.node_is_ready(id)).chain(held).cloned().collect_set();
         if nodes.is_empty() {
             return;
         }
@@ -47,7 +47,7 @@ impl Edit<'_> {
         }
         let time = self.state.settings.brake_for;
         let until = (time > 0).then(|| at.plus(Duration::from_micros(time)));
-        let nodes: BTreeSet<NodeId> = self.state.departed.keys().cloned().chain(awaited).collect();
+        let nodes: BTreeSet<NodeId> = self.state.departed.keys().cloned().chain(awaited).collect_set();
         let count = nodes.len();
         self.state.brake = Some(Brake { since: at, until, nodes, cold_start: false, original_since: None });
         self.emit_cluster(|| {

@@ -11,6 +11,7 @@ use std::{
 use roster_model::{
     cause::{Cause, StopReason},
     feature::Feature,
+    id::collect::CollectBTree,
     id::{NodeId, ServiceId, TaskId, Version},
     task::{Desired, Task, TaskState, TaskStatus},
 };
@@ -35,7 +36,7 @@ impl Edit<'_> {
             .iter()
             .filter_map(removed)
             .filter_map(|id| self.state.tasks.get(&id).map(|task| task.service.clone()))
-            .collect();
+            .collect_set();
         changes.iter().for_each(|change| self.change(change));
         thinned.iter().for_each(|service| self.drop_unused_specs(service));
         // The earlier spec outlives its last task, but the networks and files that only its tasks needed do not.

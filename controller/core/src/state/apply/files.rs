@@ -4,6 +4,7 @@
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use roster_model::{
+    id::collect::CollectBTree,
     id::{ServiceId, StackName},
     report::Subject,
     spec::{FileId, FileSource, Sealed, ServiceSpec, StackSpec},
@@ -109,8 +110,7 @@ impl Edit<'_> {
                 is_current || used.is_some_and(|used| used.contains(revision))
             };
             if !file.contents.keys().all(|revision| is_kept(revision)) {
-                let contents: BTreeMap<_, _> =
-                    file.contents.iter().filter(|(revision, _)| is_kept(revision)).map(clone).collect();
+                let contents = file.contents.iter().filter(|(revision, _)| is_kept(revision)).map(clone).collect_map();
                 changes.push(StoredFile { contents, ..StoredFile::clone(file) });
             }
         }
@@ -150,7 +150,7 @@ impl Edit<'_> {
             id: id.clone(),
             stack: stack.cloned(),
             revision: sealed.revision.clone(),
-            contents: BTreeMap::from([(sealed.revision.clone(), Arc::new(sealed.clone()))]),
+            contents: [(sealed.revision.clone(), Arc::new(sealed.clone()))].into_iter().collect_map(),
             created: self.at,
             updated: self.at,
             labels: labels.clone(),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use roster_model::{
     id::StackName,
+    id::collect::CollectBTree,
     spec::{FileKind, FileSource, StackSpec},
     time::Timestamp,
 };
@@ -19,7 +20,7 @@ impl Edit<'_> {
             .iter()
             .filter(|(id, source)| id.kind == FileKind::Config && !matches!(source, FileSource::External));
         let content = |id| Some((Clone::clone(id), Arc::clone(self.state.files.get(id)?.sealed()?)));
-        let configs = own.filter_map(|(id, _)| content(id)).collect();
+        let configs = own.filter_map(|(id, _)| content(id)).collect_map();
         let before = self.state.history.get(&stack.name);
         let last = before.and_then(|history| history.revisions.last());
         if last.is_some_and(|last| last.is_same(record, &configs)) {

@@ -1,8 +1,8 @@
 //! Stores resolved failures (incidents) for later inspection.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
-use roster_model::incident::Incident;
+use roster_model::{id::collect::CollectBTree, incident::Incident};
 
 use super::Edit;
 use crate::state::INCIDENTS_KEPT;
@@ -10,7 +10,7 @@ use crate::state::INCIDENTS_KEPT;
 impl Edit<'_> {
     /// Skips incidents that are already stored, because two leaders may report the same one.
     pub(super) fn keep_incidents(&mut self, incidents: &[Incident]) {
-        let known: BTreeSet<_> = self.state.incidents.iter().map(|incident| (&incident.task, incident.at)).collect();
+        let known = self.state.incidents.iter().map(|incident| (&incident.task, incident.at)).collect_set();
         let is_new = |incident: &&Incident| !known.contains(&(&incident.task, incident.at));
         let new: Vec<Arc<Incident>> = incidents.iter().filter(is_new).cloned().map(Arc::new).collect();
         self.changed |= !new.is_empty();

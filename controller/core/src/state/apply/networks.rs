@@ -6,6 +6,7 @@ use std::{
 };
 
 use roster_model::{
+    id::collect::CollectBTree,
     id::{NetworkName, NodeId, ServiceId, StackName},
     report::Subject,
     spec::{Connection, EndpointMode, NetworkSpec, StackSpec},
@@ -20,7 +21,7 @@ impl Edit<'_> {
     /// Stores the networks that the stack's services use; the Compose file may declare more.
     pub(super) fn put_networks(&mut self, stack: &StackSpec) -> Result<(), Refusal> {
         let connections = stack.services.values().flat_map(|service| &service.task.networks);
-        let used: BTreeSet<&NetworkName> = connections.map(|connection| &connection.network).collect();
+        let used: BTreeSet<&NetworkName> = connections.map(|connection| &connection.network).collect_set();
         let mut search = SubnetSearch::default();
         for (name, spec) in stack.networks.iter().filter(|(name, _)| used.contains(name)) {
             self.put_network(name, spec, Some(&stack.name), &mut search)?;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use roster_model::{
+    id::collect::CollectBTree,
     id::{ServiceId, ServiceName, StackName},
     spec::{ServiceSpec, order},
 };
@@ -35,7 +36,7 @@ impl Edit<'_> {
     pub(super) fn refuse_cycles(&self, stack: &StackName) -> Result<(), Refusal> {
         let services = self.services_of(stack).into_iter().filter_map(|id| self.state.services.get(&id));
         let specs: BTreeMap<&ServiceName, &ServiceSpec> =
-            services.filter(|service| !service.removing).map(|service| (&service.id.name, &service.spec)).collect();
+            services.filter(|service| !service.removing).map(|service| (&service.id.name, &service.spec)).collect_map();
         match order::cycles(&specs).first() {
             None => Ok(()),
             Some(circle) => Err(Refusal::Limit(format!(

@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use roster_model::{
+    id::collect::CollectBTree,
     id::{NodeId, Slot, Version},
     spec::Mode,
     task::Task,
@@ -32,7 +33,7 @@ impl Edit<'_> {
         for volume in volumes.iter().filter(|volume| volume.epoch.is_none()) {
             let mut next = Volume { epoch: Some(FIRST_EPOCH), ..Volume::clone(volume) };
             if let Some(holders) = real_holders(self.state, volume) {
-                next.per_node = next.nodes.keys().filter(|node| !holders.contains(*node)).cloned().collect();
+                next.per_node = next.nodes.keys().filter(|node| !holders.contains(*node)).cloned().collect_set();
                 next.nodes.retain(|node, _| holders.contains(node));
             }
             self.put_volume(next);
@@ -57,7 +58,7 @@ fn real_holders(state: &ClusterState, volume: &Volume) -> Option<BTreeSet<NodeId
     let last = users.iter().flat_map(|service| {
         state.slots_of(&service.id).filter_map(|slot| state.tasks_in(&service.id, slot).rfind(ran)?.node.clone())
     });
-    let holders: BTreeSet<NodeId> = last.filter(|node| volume.nodes.contains_key(node)).collect();
+    let holders: BTreeSet<NodeId> = last.filter(|node| volume.nodes.contains_key(node)).collect_set();
     let only_global = !users.is_empty() && users.iter().all(|service| service.spec.mode == Mode::Global);
     (only_global || !holders.is_empty()).then_some(holders)
 }

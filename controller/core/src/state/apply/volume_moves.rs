@@ -7,6 +7,7 @@ use std::{
 
 use roster_model::{
     cause::StopReason,
+    id::collect::CollectBTree,
     id::{NodeId, Version, VolumeName},
     report::CopyRole,
     task::Task,
@@ -32,7 +33,7 @@ impl Edit<'_> {
                 "there are {MAX_VOLUMES} copies of volumes: `rctl volume rm` removes some"
             )));
         }
-        let Some(moved) = self.new_move(volumes.iter().map(|name| (name, None)).collect(), to, options)? else {
+        let Some(moved) = self.new_move(volumes.iter().map(|name| (name, None)).collect_map(), to, options)? else {
             return Ok(());
         };
         for (name, volume) in &moved.volumes {
@@ -54,7 +55,7 @@ impl Edit<'_> {
         if let Some(unfinished) = &unfinished {
             self.abort(VolumeMove::clone(unfinished), "it was reverted");
         }
-        let volumes = copies.iter().map(|copy| (&copy.of, Some(&**copy))).collect();
+        let volumes = copies.iter().map(|copy| (&copy.of, Some(&**copy))).collect_map();
         let Some(mut moved) = self.new_move(volumes, &first.node, options)? else { return Ok(()) };
         match unfinished {
             Some(unfinished) => {
@@ -165,7 +166,7 @@ impl Edit<'_> {
         let role = if moved.is_revert { CopyRole::Kept } else { CopyRole::Old };
         for (name, part) in &moved.volumes {
             let Some(volume) = self.state.volumes.get(name) else { continue };
-            let nodes = BTreeMap::from([(moved.to.clone(), Hold::Filled)]);
+            let nodes = [(moved.to.clone(), Hold::Filled)].into_iter().collect_map();
             self.put_volume(Volume { nodes, epoch: Some(moved.epoch), ..Volume::clone(volume) });
             self.state.volume_copies.remove(&part.incoming);
             let old = self.new_copy(&moved, name, &part.old, (&moved.from, part.old_epoch), role);

@@ -8,6 +8,7 @@ use std::{
 
 use roster_model::{
     cause::{Cause, StopReason},
+    id::collect::CollectBTree,
     id::{NodeId, ServiceId, Slot, StackName, Version, VolumeName},
     report::{CopyRole, Subject},
     spec::{StackSpec, VolumeSpec},
@@ -222,7 +223,7 @@ impl Edit<'_> {
             return Err(Refusal::Stale { base, now: self.state.version });
         }
         let volume = self.state.volumes.get(name).cloned().ok_or_else(|| Refusal::NoSuchVolume(name.clone()))?;
-        let nodes = BTreeMap::from([(node.clone(), Hold::Filled)]);
+        let nodes = [(node.clone(), Hold::Filled)].into_iter().collect_map();
         let next = Volume { nodes, per_node: BTreeSet::new(), epoch: mark.or(volume.epoch), ..Volume::clone(&volume) };
         if next == *volume {
             return Ok(());
@@ -307,7 +308,7 @@ impl Edit<'_> {
             let begins = !ended && self.state.node_is_ready(node) && (!is_tracked || task.desired == Desired::Run);
             if is_tracked && matches!(task.slot, Slot::Node(_)) {
                 if begins && !volume.per_node.contains(node) {
-                    let per_node = volume.per_node.iter().chain([node]).cloned().collect();
+                    let per_node = volume.per_node.iter().chain([node]).cloned().collect_set();
                     self.put_volume(Volume { per_node, ..Volume::clone(&volume) });
                 }
                 continue;
