@@ -235,7 +235,7 @@ impl Handlers for HostHandlers {
     }
 
     async fn resolve(&self, asked: wire::ImageResolve) -> Result<String, Failure> {
-        let wire::ImageResolve { reference, credentials, download } = asked;
+        let wire::ImageResolve { reference, credentials, download, .. } = asked;
         Ok(self.images.remote_digest(&reference, credentials.map(Into::into), download).await?)
     }
 

@@ -76,7 +76,7 @@ impl ImageStore {
             Some(Origin::Pulled(digest)) => (false, digest.to_string()),
             None => (false, String::new()),
         };
-        Some(wire::ImageSeen { reference: reference.to_owned(), given, digest })
+        Some(wire::ImageSeen { reference: reference.to_owned(), given, digest, architectures: Vec::new() })
     }
 
     /// Returns the digest of the manifest that the name currently resolves to at its registry. `download` uses GET

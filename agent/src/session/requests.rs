@@ -147,7 +147,7 @@ async fn produce<S: Handlers>(
         request::Request::ImageResolve(asked) => {
             let reference = asked.reference.clone();
             let digest = services.resolve(asked).await?;
-            let images = vec![wire::ImageSeen { reference, given: false, digest }];
+            let images = vec![wire::ImageSeen { reference, digest, ..Default::default() }];
             _ = answer.send(part(answer_part::Part::ImagesSeen(wire::ImagesSeen { images }))).await;
             return Ok(());
         }

@@ -122,7 +122,7 @@ pub(super) async fn load(
     if header.import.is_some() {
         nodes = import::importers(state, nodes)?;
     }
-    let load = wire::ImageLoad { base: String::new(), import: header.import };
+    let load = wire::ImageLoad { import: header.import, ..Default::default() };
     let (images, errors) = reported(relay(broker, &nodes, &load, data(archive)).await?);
     // If the user did not choose the nodes, other nodes can replace those that failed.
     if !errors.is_empty() && (reach != Reach::OnDemand || images.is_empty()) {
@@ -216,7 +216,7 @@ pub(crate) async fn copy(
     }));
     // If the image cannot be sent, fail before any node is asked to load it.
     let first = first(from, &mut pieces).await?;
-    let load = wire::ImageLoad { base: base.to_owned(), import: None };
+    let load = wire::ImageLoad { base: base.to_owned(), ..Default::default() };
     relay(broker, to, &load, stream::once(ready(Ok(first))).chain(pieces)).await
 }
 

@@ -277,6 +277,13 @@ pub enum RejectReason {
         /// The node's actual value.
         has: Option<String>,
     },
+    /// The image has no variant that the node's CPU can run.
+    WrongArchitecture {
+        /// The node's architecture.
+        has: String,
+        /// The architectures that the image is for.
+        image: Vec<String>,
+    },
     /// The node already has the service's maximum number of replicas per node.
     MostReplicas {
         most: u32,
@@ -505,6 +512,9 @@ impl fmt::Display for RejectReason {
             RejectReason::Constraint { constraint, has: None } => write!(f, "does not meet {constraint}"),
             RejectReason::Constraint { constraint, has: Some(has) } => {
                 write!(f, "does not meet {constraint}: it has {has}")
+            }
+            RejectReason::WrongArchitecture { has, image } => {
+                write!(f, "has the architecture {has}, but the image is only for {}", image.join(", "))
             }
             RejectReason::MostReplicas { most: 1 } => {
                 write!(f, "has a replica of it already, and max_replicas_per_node is 1")

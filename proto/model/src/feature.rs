@@ -27,6 +27,8 @@ pub enum Feature {
     Gpus,
     /// `post_start` and `pre_stop`.
     Hooks,
+    /// Reporting the CPU architectures of images. No spec requires it.
+    ImageArchitectures,
     /// IPv6, which hosts also use to probe each other's reachability. No spec requires it.
     Ipv6,
     /// Publishing ports on a host's IPv6 address.
@@ -67,7 +69,7 @@ pub enum Feature {
 
 impl Feature {
     /// Sorted by name.
-    pub const ALL: [Self; 27] = [
+    pub const ALL: [Self; 28] = [
         Self::Autoscale,
         Self::AvailableSingletons,
         Self::Builds,
@@ -77,6 +79,7 @@ impl Feature {
         Self::Faults,
         Self::Gpus,
         Self::Hooks,
+        Self::ImageArchitectures,
         Self::Ipv6,
         Self::Ipv6Ports,
         Self::Links,
@@ -109,6 +112,7 @@ impl Feature {
             Self::Faults => "faults",
             Self::Gpus => "gpus",
             Self::Hooks => "hooks",
+            Self::ImageArchitectures => "image_architectures",
             Self::Ipv6 => "ipv6",
             Self::Ipv6Ports => "ipv6_ports",
             Self::Links => "links",

@@ -13,6 +13,7 @@
 //! The Raft log, snapshots and the agent's ledger store these types with their Rust field and variant names. Renaming a
 //! field or a variant therefore changes a released format; see `CONTRIBUTING.md`.
 
+pub mod architecture;
 pub mod assignment;
 pub mod cause;
 pub mod choice;

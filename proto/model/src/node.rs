@@ -5,11 +5,12 @@ use std::{collections::BTreeMap, fmt, net::Ipv4Addr};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    architecture::normalize,
     id::{NodeId, Version},
     remote::TunnelKey,
     spec::{
         TaskSpec,
-        placement::{Attribute, Constraint, architecture},
+        placement::{Attribute, Constraint},
     },
     subnet::Claim,
     subnet6::Route6,
@@ -186,7 +187,7 @@ impl Constraint {
     pub fn is_met(&self, node: &Node, has_controller: bool) -> bool {
         let value = self.attribute.of(node, has_controller).unwrap_or_default();
         let is_same = match self.attribute {
-            Attribute::Architecture => architecture(value) == architecture(&self.value),
+            Attribute::Architecture => normalize(value) == normalize(&self.value),
             _ => value.eq_ignore_ascii_case(&self.value),
         };
         is_same == self.equal

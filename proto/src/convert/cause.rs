@@ -176,7 +176,13 @@ impl From<Rejection> for wire::Rejection {
     fn from(rejection: Rejection) -> Self {
         use wire::rejection::{Down, Draining, HostPort, Paused, Reason, Shortage, UnmetConstraint, VolumeElsewhere};
         let (mut directory, disk_full) = (None, rejection.reason == RejectReason::DiskFull);
+        let mut architecture = None;
         let reason = match rejection.reason {
+            RejectReason::WrongArchitecture { has, image } => {
+                let constraint = format!("the image's architecture ({})", image.join(", "));
+                architecture = Some(wire::rejection::WrongArchitecture { has: has.clone(), image });
+                Reason::Constraint(UnmetConstraint { constraint, has: Some(has) })
+            }
             RejectReason::DiskFull => {
                 Reason::Constraint(UnmetConstraint { constraint: "having free disk space".to_owned(), has: None })
             }
@@ -206,7 +212,7 @@ impl From<Rejection> for wire::Rejection {
             RejectReason::Constraint { constraint, has } => Reason::Constraint(UnmetConstraint { constraint, has }),
             RejectReason::MostReplicas { most } => Reason::MostReplicas(most),
         };
-        Self { node: rejection.node.into(), reason: Some(reason), directory, disk_full }
+        Self { node: rejection.node.into(), reason: Some(reason), directory, disk_full, architecture }
     }
 }
 
@@ -217,6 +223,9 @@ impl TryFrom<wire::Rejection> for Rejection {
         let node = name("node", &rejection.node)?;
         if let Some(DirectoryPin { source, nodes }) = optional("directory", rejection.directory)? {
             return Ok(Self { node, reason: RejectReason::DirectoryElsewhere { source, nodes } });
+        }
+        if let Some(wire::rejection::WrongArchitecture { has, image }) = rejection.architecture {
+            return Ok(Self { node, reason: RejectReason::WrongArchitecture { has, image } });
         }
         let reason = match rejection.reason.ok_or_else(|| ConvertError::missing("reason"))? {
             _ if rejection.disk_full => RejectReason::DiskFull,

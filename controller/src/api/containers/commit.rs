@@ -43,7 +43,7 @@ pub(super) async fn commit(api: &Api, request: wire::CommitRequest) -> Result<Sh
     let own = wire::ImageInfo { node: node.to_string(), ..Default::default() };
     let mut nodes = share::lacking(state, &kind, &[own], reach, &name);
     nodes.insert(0, node.clone());
-    let load = wire::ImageLoad { base, import: None };
+    let load = wire::ImageLoad { base, ..Default::default() };
     let answers = images::relay(broker, &nodes, &load, stream::once(ready(Ok(first))).chain(archive)).await?;
     let (there, errors) = images::reported(answers);
     let Some(id) = there.first().map(|image| image.id.clone()) else { return Err(AskErrors(errors).into()) };

@@ -246,7 +246,11 @@ async fn ask(
 ) -> RegistryLookup {
     let Some(node) = able(state).choose(&mut rand::rng()).copied() else { return RegistryLookup::Nothing };
     let ask = |credentials, download| {
-        ask_node(broker, node, wire::ImageResolve { reference: image.to_owned(), credentials, download })
+        ask_node(
+            broker,
+            node,
+            wire::ImageResolve { reference: image.to_owned(), credentials, download, architectures: false },
+        )
     };
     let Some(login) = login else { return ask(None, false).await };
     if let public @ RegistryLookup::Digest(_) = ask(None, true).await {

@@ -22,6 +22,14 @@ pub struct Placement {
     pub max_replicas_per_node: u32,
 }
 
+impl Placement {
+    /// The CPU architecture that a constraint asks for, as Compose's `platform` does.
+    pub fn architecture(&self) -> Option<&str> {
+        let constraint = self.constraints.iter().find(|it| it.attribute == Attribute::Architecture && it.equal);
+        constraint.map(|constraint| constraint.value.as_str())
+    }
+}
+
 /// `node.labels.disk == ssd`
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Constraint {
@@ -73,19 +81,6 @@ impl PlacementError {
 
 const LABEL: &str = "node.labels.";
 const OWN_LABEL: &str = "engine.labels.";
-
-/// Normalizes an architecture name, because the kernel, Go and users spell them differently.
-pub(crate) fn architecture(name: &str) -> String {
-    let name = name.to_ascii_lowercase();
-    match name.as_str() {
-        "amd64" | "x86-64" => "x86_64".to_owned(),
-        "arm64" => "aarch64".to_owned(),
-        "386" | "x86" | "i386" | "i486" | "i586" => "i686".to_owned(),
-        "loong64" => "loongarch64".to_owned(),
-        _ if name.starts_with("armv") && name.ends_with('l') => "arm".to_owned(),
-        _ => name,
-    }
-}
 
 impl FromStr for Attribute {
     type Err = PlacementError;

@@ -273,6 +273,7 @@ pub(super) fn causes() -> Vec<Cause> {
                 RejectReason::VolumeElsewhere { volume: volume(), nodes: vec![node()] },
                 RejectReason::Constraint { constraint: "node.id == a".into(), has: Some("b".into()) },
                 RejectReason::MostReplicas { most: 2 },
+                RejectReason::WrongArchitecture { has: "aarch64".into(), image: vec!["x86_64".into()] },
                 RejectReason::DirectoryElsewhere { source: "/srv".into(), nodes: vec![node()] },
             ]
             .map(|reason| Rejection { node: node(), reason })
