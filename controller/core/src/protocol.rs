@@ -67,6 +67,9 @@ pub const COLD_START: u32 = 6;
 /// The version that added the faults `Link` and `Drain`, and `Command::RenewFault`.
 pub const LINKS: u32 = 6;
 
+/// The version that added the CPU architectures of services' images.
+pub const IMAGE_ARCHITECTURES: u32 = 6;
+
 /// The version that a controller needs in order to store a spec with this feature.
 pub fn needed_for(feature: Feature) -> u32 {
     match feature {

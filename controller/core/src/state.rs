@@ -50,6 +50,7 @@ use std::{
 
 use imbl::{OrdMap, Vector};
 use roster_model::{
+    architecture::Architectures,
     assignment::PublishedPort,
     container::Container,
     fault::Fault,
@@ -206,6 +207,10 @@ pub struct Service {
     /// Read it through [`ClusterState::last_node`].
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub last_nodes: OrdMap<u32, LastNode>,
+    /// The CPU architectures that its images are known to be for, by image reference. They are not in the spec, so that
+    /// learning them replaces no task.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub image_architectures: BTreeMap<String, Architectures>,
 }
 
 /// A job's position in its schedule.
@@ -259,6 +264,7 @@ impl Service {
             container: None,
             volume_templates: BTreeMap::new(),
             last_nodes: OrdMap::new(),
+            image_architectures: BTreeMap::new(),
         }
     }
 
@@ -275,6 +281,18 @@ impl Service {
     /// The task spec that new tasks run.
     pub fn task_spec(&self) -> &TaskSpec {
         &self.spec.task
+    }
+
+    /// The images of its tasks, of its latest spec and of the spec that a rollback restores. May repeat an image.
+    pub fn task_images(&self) -> impl Iterator<Item = &String> {
+        let earlier = self.rollout.earlier.iter().map(|earlier| &earlier.spec.task.image);
+        self.specs.values().map(|spec| &spec.image).chain(earlier)
+    }
+
+    /// The architectures that a node needs one of for a task with this spec. `None` if they are unknown, or if the user
+    /// has chosen the nodes' architecture, for example because they emulate the image's.
+    pub fn required_architectures(&self, spec: &TaskSpec) -> Option<&Architectures> {
+        self.image_architectures.get(&spec.image).filter(|_| self.spec.placement.architecture().is_none())
     }
 
     /// Whether this is a job whose current spec has not run yet and waits for the next run.

@@ -102,6 +102,13 @@ impl World {
         if settled == Outcome::Unchanged { registered } else { settled }
     }
 
+    /// Records that the image is for these architectures.
+    pub fn note_architectures(&mut self, image: &str, architectures: &[&str]) -> Outcome {
+        let image_architectures = [(image.to_owned(), architectures.iter().map(ToString::to_string).collect())].into();
+        let found = crate::state::command::Findings { image_architectures, ..Default::default() };
+        self.apply(Command::NoteFindings { found })
+    }
+
     pub fn set_node(&mut self, node: &str, state: NodeState) -> Outcome {
         let id = node_id(node);
         match state {

@@ -158,7 +158,12 @@ fn runs_as_wanted(state: &ClusterState, service: &Service, unfit: &ServiceSlots)
         Some(replicas) => replicas as usize,
         None => {
             let takes = |node: &&Arc<Node>| is_schedulable(node) && placement::allows(state, service, node);
-            state.nodes.values().filter(takes).count()
+            let (skipped, used): (Vec<_>, Vec<_>) =
+                state.nodes.values().filter(takes).partition(|node| placement::skips(state, service, node));
+            if skipped.iter().any(|node| state.tasks_in(&service.id, &Slot::Node(node.id.clone())).any(lives)) {
+                return false;
+            }
+            used.len()
         }
     };
     let tasks = state.tasks_now(&service.id);

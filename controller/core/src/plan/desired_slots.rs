@@ -181,6 +181,7 @@ fn wants_global(state: &ClusterState, service: &Service, id: &NodeId) -> bool {
         _ if last.is_some_and(has_run) && placement::allows(state, service, node) => true,
         (_, Availability::Drain) => false,
         (NodeState::Down, _) => lives(),
+        _ if placement::skips(state, service, node) => false,
         (NodeState::Ready, Availability::Active) => placement::allows(state, service, node),
         (NodeState::Ready, Availability::Pause) => {
             let crashed = |last: &Arc<Task>| last.desired == Desired::Run && last.status.state != TaskState::Rejected;

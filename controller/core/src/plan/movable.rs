@@ -18,7 +18,8 @@ use crate::state::{ClusterState, Service};
 
 /// Whether moving replicas would spread the service more evenly, assuming that they may move and that they fit.
 pub(super) fn is_uneven(state: &ClusterState, service: &Service) -> bool {
-    let takes = |node: &Node| is_schedulable(node) && placement::allows(state, service, node);
+    let runs = |node: &Node| placement::runs_image(service, service.task_spec(), node);
+    let takes = |node: &Node| is_schedulable(node) && placement::allows(state, service, node) && runs(node);
     let several = service.replicas().is_some_and(|replicas| replicas > 1);
     several && Spread::of(state, service, |node| takes(node).then_some(())).next().is_some()
 }

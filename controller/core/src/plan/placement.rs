@@ -6,10 +6,11 @@ use std::{
 };
 
 use roster_model::{
+    architecture::runs_any,
     cause::StopReason,
     id::{NodeId, ServiceId, Slot},
     node::{Availability, Node, NodeState},
-    spec::{Constraint, Placement},
+    spec::{Constraint, Placement, TaskSpec},
     task::{Desired, Task},
 };
 
@@ -33,6 +34,19 @@ pub(super) fn allows(state: &ClusterState, service: &Service, node: &Node) -> bo
         || unmet(placement, node, state.has_controller(node), state.controllers.is_empty()).is_none()
 }
 
+/// Whether the node's CPU can run the spec's image. Unlike a constraint, this only decides where new tasks go: it evicts
+/// no replica, and does not change which nodes count as having its data.
+pub(super) fn runs_image(service: &Service, spec: &TaskSpec, node: &Node) -> bool {
+    service.required_architectures(spec).is_none_or(|image| runs_any(&node.description.architecture, image))
+}
+
+/// Whether a global service skips the node because of its architecture. If no allowed node can run the image, none is
+/// skipped, so that the service has pending tasks that say why.
+pub(super) fn skips(state: &ClusterState, service: &Service, node: &Node) -> bool {
+    let runs = |node: &Node| runs_image(service, service.task_spec(), node);
+    !runs(node) && state.nodes.values().any(|other| runs(other) && allows(state, service, other))
+}
+
 /// Filters the nodes to those that exist and meet the service's constraints.
 pub(super) fn allowed<'a>(
     state: &ClusterState,
@@ -48,7 +62,8 @@ pub(super) fn admits(state: &ClusterState, task: &Task, node: &NodeId) -> bool {
     let of_others = |other: &&Arc<Task>| other.service == task.service && other.slot != task.slot;
     let slots: BTreeSet<&Slot> = state.tasks_on(&node.id).filter(of_others).map(|other| &other.slot).collect();
     let most = service.spec.placement.max_replicas_per_node;
-    allows(state, service, node) && (most == 0 || slots.len() < most as usize)
+    let runs = state.task_spec(task).is_none_or(|spec| runs_image(service, spec, node));
+    runs && allows(state, service, node) && (most == 0 || slots.len() < most as usize)
 }
 
 /// Whether the service has constraints or a per-node replica limit.

@@ -17,6 +17,7 @@ use std::{
 
 use imbl::OrdMap;
 use roster_model::{
+    architecture::Architectures,
     assignment::PublishedPort,
     cause::{Cause, RejectReason},
     feature::Feature,
@@ -42,6 +43,8 @@ pub(super) struct Requirements<'a> {
     only: Option<&'a NodeId>,
     slot: &'a Slot,
     placement: &'a Placement,
+    /// The node must be able to run one of them. `None`: any CPU architecture.
+    architectures: Option<&'a Architectures>,
     resources: &'a Resources,
     ports: &'a [PublishedPort],
     /// An OCI runtime other than Roster's own.
@@ -119,6 +122,7 @@ impl<'a> Requirements<'a> {
             only,
             slot,
             placement: &service.spec.placement,
+            architectures: service.required_architectures(spec),
             resources: &spec.resources,
             ports,
             runtime: spec.runtime.as_deref(),

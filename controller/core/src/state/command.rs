@@ -9,6 +9,7 @@ use std::{
 };
 
 use roster_model::{
+    architecture::Architectures,
     cause::{Cause, StopReason},
     container::Container,
     fault::Fault,
@@ -411,6 +412,9 @@ pub struct Findings {
     /// Generations in the nodes' ledgers that come from changes which this state lacks.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub lost_generations: BTreeMap<NodeId, Version>,
+    /// The CPU architectures that images are for, by image reference.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub image_architectures: BTreeMap<String, Architectures>,
 }
 
 impl Findings {

@@ -14,8 +14,8 @@ use super::{
     settings::{is_default_pool, is_default_renewal},
 };
 use crate::protocol::{
-    ANONYMOUS_VOLUMES, COLD_START, DATA, FEATURES, LATE_RENEWAL, LINKS, MOVES, PAST_RUNS, PLAIN, PROBES,
-    RESOURCE_CONDITIONS, STABLE_ADDRESSES, SUBNET_POOL, needed_for,
+    ANONYMOUS_VOLUMES, COLD_START, DATA, FEATURES, IMAGE_ARCHITECTURES, LATE_RENEWAL, LINKS, MOVES, PAST_RUNS, PLAIN,
+    PROBES, RESOURCE_CONDITIONS, STABLE_ADDRESSES, SUBNET_POOL, needed_for,
 };
 
 impl ClusterState {
@@ -53,7 +53,13 @@ impl ClusterState {
             || self.tasks.values().any(|task| task.status.oom_kills > 0)
             || self
                 .holds_cause(|cause| matches!(cause, Cause::NoNode { rejections } if rejections.iter().any(is_full)));
+        let is_foreign = |rejection: &Rejection| matches!(rejection.reason, RejectReason::WrongArchitecture { .. });
+        let needs_architectures = self.services.values().any(|service| !service.image_architectures.is_empty())
+            || self.holds_cause(
+                |cause| matches!(cause, Cause::NoNode { rejections } if rejections.iter().any(is_foreign)),
+            );
         let needed = [
+            (needs_architectures, IMAGE_ARCHITECTURES),
             (needs_conditions, RESOURCE_CONDITIONS),
             (needs_features, FEATURES),
             (self.tasks.values().any(|task| task.past != PastRuns::default()), PAST_RUNS),

@@ -1,6 +1,7 @@
 //! Scheduler filters: whether a node can take a task.
 
 use roster_model::{
+    architecture::runs_any,
     cause::RejectReason,
     node::{Availability, NodeState},
 };
@@ -15,6 +16,7 @@ use crate::{
 pub(super) fn rejection(host: &Host, ask: &Requirements<'_>) -> Option<RejectReason> {
     data(host, ask)
         .or_else(|| constraint(host, ask))
+        .or_else(|| architecture(host, ask))
         .or_else(|| state(host))
         .or_else(|| agent(host, ask))
         .or_else(|| runtime(host, ask))
@@ -26,7 +28,7 @@ pub(super) fn rejection(host: &Host, ask: &Requirements<'_>) -> Option<RejectRea
 
 /// Whether the node passes all permanent checks, ignoring its state and the other tasks on it.
 pub(super) fn suits(host: &Host, ask: &Requirements<'_>) -> bool {
-    [data, constraint, agent, runtime, device].iter().all(|check| check(host, ask).is_none())
+    [data, constraint, architecture, agent, runtime, device].iter().all(|check| check(host, ask).is_none())
 }
 
 /// Whether the node passes all checks, ignoring that it is paused, drained or under maintenance.
@@ -52,6 +54,12 @@ fn constraint(host: &Host, ask: &Requirements<'_>) -> Option<RejectReason> {
     let unmet = placement::unmet(ask.placement, &host.node, host.has_controller, host.is_standalone)?;
     let has = unmet.attribute.of(&host.node, host.has_controller).filter(|_| unmet.equal);
     Some(RejectReason::Constraint { constraint: unmet.to_string(), has: has.map(str::to_owned) })
+}
+
+fn architecture(host: &Host, ask: &Requirements<'_>) -> Option<RejectReason> {
+    let has = &host.node.description.architecture;
+    let image = ask.architectures.filter(|image| !runs_any(has, image))?;
+    Some(RejectReason::WrongArchitecture { has: has.clone(), image: image.iter().cloned().collect() })
 }
 
 pub(super) fn state(host: &Host) -> Option<RejectReason> {

@@ -2,7 +2,7 @@
 //! with its result.
 //!
 //! ```text
-//! node NAME [cpus=N] [memory=SIZE] [labels=KEY:VALUE,...]      an agent registers
+//! node NAME [cpus=N] [memory=SIZE] [labels=KEY:VALUE,...] [arch=NAME]      an agent registers
 //! node-down NAME | node-up NAME         its heartbeats stop, or come again
 //! pause NAME | drain NAME | activate NAME | fence NAME | rm NAME [force] | release-brake
 //! cold-start NAME... | rebooted SLOT    these nodes are not back; the replica's host is back without its container
@@ -31,6 +31,7 @@
 //! step VOLUME [resume|abort]             the next phase of its move; or the reaction to a failure
 //! survey SERVICE NODE:PRESENCE...        what the nodes say they have at its pinned sources
 //! image-volumes SERVICE                  a node says that a replica has an anonymous volume
+//! architectures IMAGE NAME...            the CPU architectures that the image is found to be for
 //! protocol N                             the only controller speaks this version
 //! volume NAME | events TEXT              its record; the events that contain the text
 //! tasks | addresses | view SERVICE | status SERVICE | why SERVICE | wake | preview SERVICE [KEY=VALUE]...
@@ -169,6 +170,10 @@ impl Stage {
             ("image-volumes", [name]) => {
                 let found = Findings { anonymous: [service_id(name)].into(), ..Findings::default() };
                 self.command(Command::NoteFindings { found });
+            }
+            ("architectures", [image, names @ ..]) => {
+                let outcome = self.world.note_architectures(image, names);
+                self.tell(outcome);
             }
             ("protocol", [number]) => self.command(Command::PutController {
                 id: PeerId(1),

@@ -24,6 +24,10 @@ scenarios! {
     address_upgrade
     anonymous_volumes
     anonymous_volumes_return
+    architecture
+    architecture_global
+    architecture_update
+    architecture_volumes
     autoscale
     brake
     brake_by_hand

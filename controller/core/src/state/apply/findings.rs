@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use roster_model::id::{NodeId, Version, VolumeName};
+use roster_model::{
+    architecture::Architectures,
+    id::{NodeId, Version, VolumeName},
+};
 
 use super::Edit;
 use crate::state::{Hold, Service, Volume, command::Findings};
@@ -10,6 +13,9 @@ use crate::state::{Hold, Service, Volume, command::Findings};
 impl Edit<'_> {
     pub(super) fn note_findings(&mut self, found: &Findings) {
         found.volumes.iter().for_each(|(name, nodes)| self.adopt_volume(name, nodes));
+        if !found.image_architectures.is_empty() {
+            self.note_architectures(&found.image_architectures);
+        }
         for (id, directories) in &found.directories {
             let Some(service) = self.state.services.get(id) else { continue };
             let mut next = Service::clone(service);
@@ -38,6 +44,19 @@ impl Edit<'_> {
                 self.changed = true;
                 self.state.abandoned.remove(&key);
                 self.refresh_assignments(name, node);
+            }
+        }
+    }
+
+    /// Also drops the entries of images that a service no longer has.
+    fn note_architectures(&mut self, found: &BTreeMap<String, Architectures>) {
+        for service in self.state.services.clone().values().filter(|service| service.container.is_none()) {
+            let entry = |image: &String| {
+                Some((image.clone(), found.get(image).or(service.image_architectures.get(image))?.clone()))
+            };
+            let image_architectures = service.task_images().filter_map(entry).collect();
+            if image_architectures != service.image_architectures {
+                self.put_service(Service { image_architectures, ..Service::clone(service) });
             }
         }
     }

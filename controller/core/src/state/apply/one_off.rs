@@ -18,10 +18,11 @@ impl Edit<'_> {
         if self.state.services.contains_key(id) {
             return Err(Refusal::ServiceExists(id.clone()));
         }
+        let image_architectures = service.image_architectures.clone();
         let spec = self.with_contents(id, spec)?;
         let service = Service::new(id.clone(), spec.into_owned(), self.version, self.at);
         let published = BTreeMap::from([(self.version, Vec::new())]);
-        self.put_service(Service { one_off: Some(one_off.clone()), published, ..service });
+        self.put_service(Service { one_off: Some(one_off.clone()), published, image_architectures, ..service });
         self.refuse_beyond_limits()?;
         self.emit_service(id, || format!("{id} is to run once, for {of}"));
         Ok(())

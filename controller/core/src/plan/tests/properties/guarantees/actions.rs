@@ -8,7 +8,7 @@ use roster_model::{
     container::Container,
     fault::{Fault, What},
     id::{ServiceId, VolumeName},
-    node::{Availability, Capacity, NodeState},
+    node::{Availability, Capacity, NodeDescription, NodeState},
     spec::{
         Condition, Dependency, FailureAction, HealthTest, Healthcheck, Mount, Plain, RestartCondition, ServiceSpec,
         UpdateOrder, UpdatePolicy, VolumeSpec,
@@ -46,6 +46,8 @@ pub(super) enum Action {
     /// All clocks are stepped by this many seconds, and back.
     ClockStep(i64),
     Rebalancing(bool),
+    /// The images of all services are found to have a variant for the arm64 node, or to lack it.
+    ArmVariants(bool),
     Service(&'static str, ServiceAction),
     /// Applies to one of the service's running containers.
     Replica(&'static str, usize, ReplicaAction),
@@ -160,6 +162,7 @@ pub(super) fn action() -> impl Strategy<Value = Action> {
         1 => Just(Action::Rename),
         1 => prop_oneof![node().prop_map(Action::ColdStart), select(&[-7_200, 8_640_000][..]).prop_map(Action::ClockStep)],
         1 => select(&[Action::RemoveStack, Action::ReleaseBrake, Action::Rebalancing(false), Action::Rebalancing(true)][..]),
+        1 => any::<bool>().prop_map(Action::ArmVariants),
         4 => (service(), for_service).prop_map(|(service, action)| Action::Service(service, action)),
         3 => (service(), 0..3_usize, for_replica).prop_map(|(service, index, action)| Action::Replica(service, index, action)),
         7 => (node(), for_node).prop_map(|(node, action)| Action::Node(node, action)),
@@ -227,6 +230,7 @@ pub(super) fn repair(simulation: &mut Simulation) {
         on_service(simulation, service_id(service), ServiceAction::Rollout(RolloutAction::Resume));
     }
     apply_file(simulation);
+    perform(simulation, Action::ArmVariants(true));
     simulation.run(900);
     simulation.file.keys().for_each(|service| simulation.checker().check_repaired(&service_id(service)));
 }
@@ -259,6 +263,12 @@ pub(super) fn perform(simulation: &mut Simulation, action: Action) {
         Action::Rebalancing(rebalance) => {
             let settings = Settings { rebalance, ..simulation.world.state.settings.clone() };
             simulation.world.apply(Command::Configure { settings });
+        }
+        Action::ArmVariants(exist) => {
+            let architectures: &[&str] = if exist { &["aarch64", "x86_64"] } else { &["x86_64"] };
+            for app in App::ALL {
+                simulation.world.note_architectures(&app.image(), architectures);
+            }
         }
         Action::Service(name, action) => on_service(simulation, service_id(current_name(simulation, name)), action),
         Action::Replica(name, index, action) => {
@@ -339,7 +349,11 @@ fn on_node(simulation: &mut Simulation, name: &str, action: NodeAction) {
         NodeAction::PowerOn => {
             hosts.off.remove(&node);
             simulation.run_agents();
-            return drop(simulation.world.register(name, Capacity { nano_cpus: 1_000_000_000, memory: 1 << 30 }));
+            let capacity = Capacity { nano_cpus: 1_000_000_000, memory: 1 << 30 };
+            let architecture = if name == NODES[2] { "aarch64" } else { "x86_64" }.to_owned();
+            return drop(
+                simulation.world.describe(name, NodeDescription { capacity, architecture, ..Default::default() }),
+            );
         }
         NodeAction::FillDisk => {
             let Some(mut description) = world.state.nodes.get(&node).map(|it| it.description.clone()) else { return };

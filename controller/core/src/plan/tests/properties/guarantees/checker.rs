@@ -40,7 +40,10 @@ impl Checker<'_> {
         let is_allowed = spec.placement.constraints.is_empty() || !node.labels.contains_key("excluded");
         let is_active =
             node.availability == Availability::Active && node.maintenance.is_none() && node.disk_pressure().is_none();
-        is_allowed && is_active && !self.hosts.off.contains(&node.id)
+        let mut known =
+            self.world.state.services.values().filter_map(|it| it.image_architectures.get(&spec.task.image));
+        let has_variant = known.all(|image| image.contains(&node.description.architecture));
+        is_allowed && has_variant && is_active && !self.hosts.off.contains(&node.id)
     }
 
     /// Roster has chosen to stop a container that served.

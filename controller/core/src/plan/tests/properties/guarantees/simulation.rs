@@ -134,6 +134,9 @@ impl Simulation {
 
     fn start(&mut self, task: &Task, node: &NodeId) {
         let spec = self.world.state.task_spec(task).unwrap();
+        let image = self.world.state.services[&task.service].image_architectures.get(&spec.image);
+        let architecture = &self.world.state.nodes[node].description.architecture;
+        assert!(image.is_none_or(|it| it.contains(architecture)), "{} cannot run on {node}", task.name());
         let app = App::ALL.into_iter().find(|app| app.image() == spec.image).unwrap();
         let container = Container {
             task: task.id.clone(),
