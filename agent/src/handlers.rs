@@ -230,13 +230,25 @@ impl Handlers for HostHandlers {
         Ok(self.reported(image.as_slice()))
     }
 
-    fn look(&self, references: &[String]) -> Vec<wire::ImageSeen> {
-        references.iter().filter_map(|reference| self.images.origin(reference)).collect()
+    async fn look(&self, references: &[String]) -> Vec<wire::ImageSeen> {
+        let mut seen = Vec::new();
+        for reference in references {
+            seen.extend(self.images.describe(reference).await.unwrap_or_else(|error| {
+                // One damaged image must not hide the others.
+                tracing::warn!(reference, "cannot read the image's architecture: {}", error.describe());
+                self.images.origin(reference)
+            }));
+        }
+        seen
     }
 
-    async fn resolve(&self, asked: wire::ImageResolve) -> Result<String, Failure> {
-        let wire::ImageResolve { reference, credentials, download, .. } = asked;
-        Ok(self.images.remote_digest(&reference, credentials.map(Into::into), download).await?)
+    async fn resolve(&self, asked: wire::ImageResolve) -> Result<wire::ImageSeen, Failure> {
+        let (reference, credentials) = (asked.reference, asked.credentials.map(Into::into));
+        let (digest, architectures) = match asked.architectures {
+            true => self.images.remote_architectures(&reference, credentials).await?,
+            false => (self.images.remote_digest(&reference, credentials, asked.download).await?, Vec::new()),
+        };
+        Ok(wire::ImageSeen { reference, given: false, digest, architectures })
     }
 
     async fn inspect(&self, reference: &str) -> Result<wire::ImageDetails, Failure> {
@@ -280,8 +292,8 @@ impl Handlers for HostHandlers {
         Ok(())
     }
 
-    async fn load(&self, archive: Archive) -> Result<Vec<ImageInfo>, Failure> {
-        let images = self.images.load(StreamReader::new(archive)).await?;
+    async fn load(&self, archive: Archive, node_architectures: Vec<String>) -> Result<Vec<ImageInfo>, Failure> {
+        let images = self.images.load_own_variants(StreamReader::new(archive), node_architectures).await?;
         Ok(self.reported(&images))
     }
 

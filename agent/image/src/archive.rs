@@ -23,13 +23,14 @@ use tar::EntryType;
 
 use super::{
     compression::decompress,
+    config::stated_architecture,
     digest::{Digest, HashingReader},
     error::ImageError,
     import::{Blob, Import},
     index::Origin,
     limits::Limits,
     manifest::{self, Document, digest_of, select_platform},
-    platform::{self, Host, host_architecture},
+    platform::{self, Host, host_architecture, is_for_others},
     reference::Name,
     safe_path::EntryPath,
     store::Store,
@@ -44,8 +45,14 @@ const LINKS: usize = 8;
 /// The annotation in which containerd and Docker store the full image name in an OCI layout.
 const NAME_ANNOTATION: &str = "io.containerd.image.name";
 
-/// Reads a whole archive and imports its images into the store. Blocks.
-pub(super) fn load(store: Arc<Store>, origin: Option<Origin>, input: impl Read) -> Result<Vec<Digest>, ImageError> {
+/// Reads a whole archive and imports its images into the store, except those that are only for other architectures
+/// among `nodes`. Blocks.
+pub(super) fn load(
+    store: Arc<Store>,
+    origin: Option<Origin>,
+    nodes: &[String],
+    input: impl Read,
+) -> Result<Vec<Digest>, ImageError> {
     let mut import = Import::begin(store, origin)?;
     let spool = Spool::fill(import.staging(), input, &import.store().limits.clone())?;
     let has = |name: &str| spool.files.contains_key(name);
@@ -57,8 +64,12 @@ pub(super) fn load(store: Arc<Store>, origin: Option<Origin>, input: impl Read) 
     }
     let limits = import.store().limits.clone();
     let listed = if has("manifest.json") { DockerImage::read_all(&spool, &limits)? } else { Vec::new() };
-    let indexed = if has_layout { IndexedImage::read_all(&spool, &listed, &limits)? } else { Vec::new() };
-    add_images(&mut import, &spool, listed, indexed)?;
+    let (indexed, has_skipped) =
+        if has_layout { IndexedImage::read_all(&spool, &listed, nodes, &limits)? } else { (Vec::new(), false) };
+    if listed.is_empty() && indexed.is_empty() && !has_skipped {
+        return Err(ImageError::bad(PLACE, "it contains no image"));
+    }
+    add_images(&mut import, &spool, listed, indexed, nodes)?;
     spool.remove()?;
     import.commit()
 }
@@ -295,10 +306,8 @@ fn add_images(
     spool: &Spool,
     listed: Vec<DockerImage>,
     mut indexed: Vec<IndexedImage>,
+    nodes: &[String],
 ) -> Result<(), ImageError> {
-    if listed.is_empty() && indexed.is_empty() {
-        return Err(ImageError::bad(PLACE, "it contains no image"));
-    }
     for image in listed {
         let names = image.names()?;
         let config = spool.document(&image.config)?;
@@ -306,22 +315,22 @@ fn add_images(
         // The same image in the index.json may have more names, such as its manifest's digest.
         let (same, rest): (Vec<_>, Vec<_>) = indexed.into_iter().partition(|indexed| indexed.id == Some(id));
         indexed = rest;
-        if same.is_empty() && is_of_another_platform(&config, &names, &indexed) {
+        if is_skipped(&config, nodes) || same.is_empty() && is_of_another_platform(&config, &names, &indexed) {
             continue;
         }
         let known = same.iter().flat_map(IndexedImage::names).collect();
         add_listed(import, spool, &image, config, merged(known, names))?;
     }
-    indexed.iter().try_for_each(|image| add_indexed(import, spool, image))
+    indexed.iter().try_for_each(|image| add_indexed(import, spool, image, nodes))
+}
+
+fn is_skipped(config: &[u8], nodes: &[String]) -> bool {
+    stated_architecture(config).is_some_and(|image| is_for_others(&image, nodes))
 }
 
 /// Whether this image is for another architecture, and index.json has this host's image under the same names.
 fn is_of_another_platform(config: &[u8], names: &[Name], indexed: &[IndexedImage]) -> bool {
-    #[derive(Deserialize)]
-    struct Built {
-        architecture: Option<String>,
-    }
-    let built = serde_json::from_slice::<Built>(config).ok().and_then(|built| built.architecture);
+    let built = stated_architecture(config);
     let named = |name: &Name| indexed.iter().any(|indexed| indexed.name.as_ref() == Some(name));
     built.is_some_and(|built| built != host_architecture()) && !names.is_empty() && names.iter().all(named)
 }
@@ -372,8 +381,21 @@ struct IndexedImage {
 }
 
 impl IndexedImage {
-    /// Images that are also in `listed` need not have a manifest for this host's platform.
-    fn read_all(spool: &Spool, listed: &[DockerImage], limits: &Limits) -> Result<Vec<Self>, ImageError> {
+    /// Images that are also in `listed` need not have a manifest for this host's platform, nor do those for other
+    /// `nodes`. Also returns whether there is one for other nodes.
+    fn read_all(
+        spool: &Spool,
+        listed: &[DockerImage],
+        nodes: &[String],
+        limits: &Limits,
+    ) -> Result<(Vec<Self>, bool), ImageError> {
+        let mut has_skipped = false;
+        let suits_others = |offered: &[String]| {
+            offered
+                .iter()
+                .filter_map(|it| it.strip_prefix("linux/")?.split('/').next())
+                .any(|it| is_for_others(it, nodes))
+        };
         let descriptors = manifest::listed(&spool.document("index.json")?, "index.json")?;
         // Descriptors with the same name belong to one image. Unnamed ones are either platforms of one image, or
         // several images for this host's platform.
@@ -395,6 +417,7 @@ impl IndexedImage {
             match platform::best(&platforms, Host::this(), PLACE) {
                 Ok(best) => images.extend(best.into_iter().map(|descriptor| (None, vec![descriptor]))),
                 Err(_) if !images.is_empty() || !listed.is_empty() => {}
+                Err(ImageError::NoPlatform { offered, .. }) if suits_others(&offered) => has_skipped = true,
                 Err(error) => return Err(error),
             }
         }
@@ -409,10 +432,11 @@ impl IndexedImage {
                     found.push(Self { name, manifest, digest, id });
                 }
                 Err(ImageError::NoPlatform { .. }) if name.as_ref().is_some_and(|name| known.contains(name)) => {}
+                Err(ImageError::NoPlatform { offered, .. }) if suits_others(&offered) => has_skipped = true,
                 Err(error) => return Err(error),
             }
         }
-        Ok(found)
+        Ok((found, has_skipped))
     }
 
     fn names(&self) -> Vec<Name> {
@@ -454,9 +478,12 @@ fn find_manifest(
     Err(ImageError::bad(PLACE, "its indexes are nested too deep"))
 }
 
-fn add_indexed(import: &mut Import, spool: &Spool, indexed: &IndexedImage) -> Result<(), ImageError> {
+fn add_indexed(import: &mut Import, spool: &Spool, indexed: &IndexedImage, nodes: &[String]) -> Result<(), ImageError> {
     let (config_name, _) = spool.blob(indexed.manifest.config())?;
     let config = spool.document(&config_name)?;
+    if is_skipped(&config, nodes) {
+        return Ok(());
+    }
     let layers = indexed.manifest.layers();
     let mut image = import.image(config, layers.len(), &config_name)?;
     for layer in layers {

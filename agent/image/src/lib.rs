@@ -203,8 +203,18 @@ impl ImageStore {
     /// Imports all images of a docker-archive or OCI-layout tar (plain or compressed), or none. From a multi-platform
     /// OCI index it takes the image for this host.
     pub async fn load(&self, archive: impl AsyncRead + Send + Unpin) -> Result<Vec<Image>, ImageError> {
+        self.load_own_variants(archive, Vec::new()).await
+    }
+
+    /// Like `load`, for an archive that is sent to nodes of these architectures: skips the images that are only for the
+    /// others.
+    pub async fn load_own_variants(
+        &self,
+        archive: impl AsyncRead + Send + Unpin,
+        nodes: Vec<String>,
+    ) -> Result<Vec<Image>, ImageError> {
         let mut images = Vec::new();
-        for id in peers::load(&self.store, Some(Origin::Given), pieces(archive)).await? {
+        for id in peers::load(&self.store, Some(Origin::Given), nodes, pieces(archive)).await? {
             images.extend(self.image(id).await?);
         }
         Ok(images)

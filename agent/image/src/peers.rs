@@ -181,7 +181,7 @@ async fn load_relayed(
 ) -> Result<Option<Digest>, ImageError> {
     let pieces = stream::once(future::ready(Ok(first))).chain(pieces(rest));
     // No origin is recorded: only the nodes that got the image first know whether a user supplied it.
-    load(store, None, pieces).await?;
+    load(store, None, Vec::new(), pieces).await?;
     store.find(&store.index(), reference)
 }
 
@@ -202,15 +202,16 @@ fn pieces(rest: Streaming<wire::ImageAnswer>) -> impl Stream<Item = Result<Bytes
     })
 }
 
-/// Imports all images of a streamed archive, or none.
+/// Imports all images of a streamed archive, or none. For `nodes`, see [`archive::load`].
 pub(super) async fn load(
     store: &Arc<Store>,
     origin: Option<Origin>,
+    nodes: Vec<String>,
     pieces: impl Stream<Item = Result<Bytes, ImageError>>,
 ) -> Result<Vec<Digest>, ImageError> {
     let (writer, reader) = pipe::pipe();
     let store = store.clone();
-    let loading = blocking(move || archive::load(store, origin, reader));
+    let loading = blocking(move || archive::load(store, origin, &nodes, reader));
     let (loaded, ()) = futures::join!(loading, writer.send(pieces));
     loaded
 }

@@ -3,7 +3,10 @@
 //! The order is containerd's: the host's own architecture before an older compatible one, and the baseline variant
 //! first, because it is the best tested. A variant that needs instructions that the CPU lacks is rejected.
 
+use std::{fs, path::Path};
+
 use oci_spec::image::{Descriptor, Platform};
+use roster_model::architecture::{Architectures, normalize, runs};
 
 use super::error::ImageError;
 
@@ -117,6 +120,32 @@ pub(super) fn best<'d>(
     Ok(ranked.into_iter().filter(|(rank, _)| *rank == lowest).map(|(_, descriptor)| descriptor).collect())
 }
 
+/// The architectures of an index's Linux images. Empty if an entry has no platform, because any host may select it.
+pub(super) fn architectures(descriptors: &[Descriptor]) -> Architectures {
+    let platforms: Option<Vec<&Platform>> = descriptors.iter().map(|it| it.platform().as_ref()).collect();
+    let linux = platforms.into_iter().flatten().filter(|platform| platform.os().to_string() == "linux");
+    linux.map(|platform| normalize(&platform.architecture().to_string())).collect()
+}
+
+/// Whether an image of this architecture is for one of the `nodes`' architectures, and not for this host's.
+pub(super) fn is_for_others(image: &str, nodes: &[String]) -> bool {
+    !runs(host_architecture(), image) && nodes.iter().any(|node| runs(node, image))
+}
+
+/// Where the kernel lists the interpreters of foreign programs.
+pub(super) const BINFMT_MISC: &str = "/proc/sys/fs/binfmt_misc";
+
+/// Whether QEMU or Rosetta is registered in `binfmt_misc` for programs of this architecture.
+pub(super) fn is_emulated(binfmt_misc: &Path, architecture: &str) -> bool {
+    let is_enabled = |name: &str| fs::read(binfmt_misc.join(name)).is_ok_and(|entry| entry.starts_with(b"enabled"));
+    match normalize(architecture).as_str() {
+        "x86_64" => is_enabled("qemu-x86_64") || is_enabled("rosetta"),
+        "i686" => is_enabled("qemu-i386"),
+        // The name comes from an image, and becomes part of a path.
+        other => !other.contains('/') && is_enabled(&format!("qemu-{other}")),
+    }
+}
+
 fn shown(platform: &Platform) -> String {
     let variant = platform.variant().as_ref().map(|variant| format!("/{variant}")).unwrap_or_default();
     format!("{}/{}{variant}", platform.os(), platform.architecture())
@@ -145,6 +174,16 @@ mod tests {
         let all: Vec<&Descriptor> = descriptors.iter().collect();
         let host = Host { architecture: host.0, variant: host.1 };
         best(&all, host, "web").ok().map(|found| shown(found[0].platform().as_ref().unwrap()))
+    }
+
+    #[test]
+    fn only_enabled_interpreters_count_as_emulation() {
+        let directory = tempfile::tempdir().unwrap();
+        for (name, status) in [("qemu-aarch64", "enabled"), ("qemu-riscv64", "disabled"), ("rosetta", "enabled")] {
+            fs::write(directory.path().join(name), format!("{status}\ninterpreter /usr/bin/{name}\n")).unwrap();
+        }
+        let emulated = ["arm64", "amd64", "riscv64", "s390x"].map(|it| is_emulated(directory.path(), it));
+        assert_eq!(emulated, [true, true, false, false]);
     }
 
     #[test]

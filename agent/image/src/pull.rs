@@ -11,10 +11,12 @@ use std::{sync::Arc, time::Duration};
 
 use oci_spec::image::{Descriptor, ImageManifest};
 use reqwest::header::{ACCEPT, HeaderMap, HeaderValue};
+use roster_model::architecture::{Architectures, normalize};
 
 use super::{
     blob::Download,
     blocking,
+    config::stated_architecture,
     digest::Digest,
     downloads,
     error::ImageError,
@@ -22,6 +24,7 @@ use super::{
     index::Origin,
     manifest::{Document, digest_of, select_platform},
     pipe::pipe,
+    platform,
     reference::{Name, NameVersion},
     registry::{self, Credentials, Registries},
     store::Store,
@@ -77,6 +80,25 @@ pub(super) async fn resolve(
         }
     }
     Ok(Digest::of(&Pull { name, store, registries }.fetch_manifest(&reference, expected).await?))
+}
+
+/// Like [`resolve`], and also returns the architectures that the image is for; none if that is unknown.
+pub(super) async fn architectures(
+    store: &Arc<Store>,
+    name: &Name,
+    credentials: Option<Credentials>,
+) -> Result<(Digest, Architectures), ImageError> {
+    let own = credentials.is_some().then(|| store.registries.with(credentials));
+    let pull = Pull { name, store, registries: own.as_ref().unwrap_or(&store.registries) };
+    let (reference, expected) = manifest_reference(name);
+    let (bytes, place) = (pull.fetch_manifest(&reference, expected).await?, name.familiar());
+    let architectures = match Document::parse(&bytes, &format!("the manifest of {place}"), &store.limits)? {
+        Document::Index(index) => platform::architectures(index.manifests()),
+        Document::Manifest(manifest) => {
+            stated_architecture(&pull.config(manifest.config()).await?).iter().map(|it| normalize(it)).collect()
+        }
+    };
+    Ok((Digest::of(&bytes), architectures))
 }
 
 /// The tag or digest by which the manifest is requested, and the digest that it must have.

@@ -1,5 +1,6 @@
 //! Tags: setting them, and resolving them locally and at their registries.
 
+use roster_model::architecture::{normalize, runs};
 use roster_proto::wire;
 
 use super::{
@@ -7,6 +8,7 @@ use super::{
     digest::Digest,
     error::ImageError,
     index::{Index, Origin},
+    platform::{BINFMT_MISC, host_architecture, is_emulated},
     pull,
     reference::Name,
     registry::Credentials,
@@ -77,6 +79,28 @@ impl ImageStore {
             None => (false, String::new()),
         };
         Some(wire::ImageSeen { reference: reference.to_owned(), given, digest, architectures: Vec::new() })
+    }
+
+    /// Like [`Self::origin`], with the image's architecture, and this host's if it emulates that.
+    pub async fn describe(&self, reference: &str) -> Result<Option<wire::ImageSeen>, ImageError> {
+        let Some(mut seen) = self.origin(reference) else { return Ok(None) };
+        let Some(image) = self.resolve(reference).await? else { return Ok(None) };
+        let (architecture, host) = (image.config.architecture().to_string(), host_architecture());
+        seen.architectures.push(normalize(&architecture));
+        if !runs(host, &architecture) && is_emulated(BINFMT_MISC.as_ref(), &architecture) {
+            seen.architectures.push(normalize(host));
+        }
+        Ok(Some(seen))
+    }
+
+    /// Returns the digest that the name currently resolves to at its registry, and the image's architectures.
+    pub async fn remote_architectures(
+        &self,
+        reference: &str,
+        credentials: Option<Credentials>,
+    ) -> Result<(String, Vec<String>), ImageError> {
+        let (digest, architectures) = pull::architectures(&self.store, &Name::parse(reference)?, credentials).await?;
+        Ok((digest.to_string(), architectures.into_iter().collect()))
     }
 
     /// Returns the digest of the manifest that the name currently resolves to at its registry. `download` uses GET

@@ -138,11 +138,11 @@ pub trait Handlers: Send + Sync + 'static {
         names: &[String],
     ) -> impl Future<Output = Result<Vec<ImageInfo>, Failure>> + Send;
 
-    /// The origins of those images that are on this node.
-    fn look(&self, references: &[String]) -> Vec<wire::ImageSeen>;
+    /// The origins and architectures of those images that are on this node.
+    fn look(&self, references: &[String]) -> impl Future<Output = Vec<wire::ImageSeen>> + Send;
 
-    /// The digest that a reference currently resolves to at its registry.
-    fn resolve(&self, asked: wire::ImageResolve) -> impl Future<Output = Result<String, Failure>> + Send;
+    /// The digest that a reference currently resolves to at its registry and, if asked for, its architectures.
+    fn resolve(&self, asked: wire::ImageResolve) -> impl Future<Output = Result<wire::ImageSeen, Failure>> + Send;
 
     fn inspect(&self, reference: &str) -> impl Future<Output = Result<wire::ImageDetails, Failure>> + Send;
 
@@ -163,7 +163,11 @@ pub trait Handlers: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Vec<wire::ImageKept>, Failure>> + Send;
 
     /// Stores every image of the archive and returns them.
-    fn load(&self, archive: Archive) -> impl Future<Output = Result<Vec<ImageInfo>, Failure>> + Send;
+    fn load(
+        &self,
+        archive: Archive,
+        node_architectures: Vec<String>,
+    ) -> impl Future<Output = Result<Vec<ImageInfo>, Failure>> + Send;
 
     /// Creates an image from a file system archive.
     fn import(

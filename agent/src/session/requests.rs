@@ -140,14 +140,12 @@ async fn produce<S: Handlers>(
         request::Request::ImageTag(tag) => services.tag(&tag.reference, &tag.name).await?,
         request::Request::ImageName(asked) => services.settle_names(&asked.image, &asked.names).await?,
         request::Request::ImageLook(asked) => {
-            let seen = wire::ImagesSeen { images: services.look(&asked.references) };
+            let seen = wire::ImagesSeen { images: services.look(&asked.references).await };
             _ = answer.send(part(answer_part::Part::ImagesSeen(seen))).await;
             return Ok(());
         }
         request::Request::ImageResolve(asked) => {
-            let reference = asked.reference.clone();
-            let digest = services.resolve(asked).await?;
-            let images = vec![wire::ImageSeen { reference, digest, ..Default::default() }];
+            let images = vec![services.resolve(asked).await?];
             _ = answer.send(part(answer_part::Part::ImagesSeen(wire::ImagesSeen { images }))).await;
             return Ok(());
         }
@@ -173,7 +171,7 @@ async fn produce<S: Handlers>(
             let archive = archive(uploads, id).await?;
             let loaded = match load.import {
                 Some(import) => services.import(import, archive).await,
-                None => services.load(archive).await,
+                None => services.load(archive, load.node_architectures).await,
             };
             match lacks {
                 // The base may still be present under another name, so report it only if the load fails.

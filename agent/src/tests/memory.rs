@@ -464,11 +464,11 @@ impl Handlers for MemoryServices {
         Ok(Vec::new())
     }
 
-    fn look(&self, _: &[String]) -> Vec<wire::ImageSeen> {
+    async fn look(&self, _: &[String]) -> Vec<wire::ImageSeen> {
         Vec::new()
     }
 
-    async fn resolve(&self, asked: wire::ImageResolve) -> Result<String, Failure> {
+    async fn resolve(&self, asked: wire::ImageResolve) -> Result<wire::ImageSeen, Failure> {
         Err(Failure::NotFound(asked.reference))
     }
 
@@ -492,7 +492,7 @@ impl Handlers for MemoryServices {
         Err(Failure::NotFound(offer.reference))
     }
 
-    async fn load(&self, mut archive: Archive) -> Result<Vec<ImageInfo>, Failure> {
+    async fn load(&self, mut archive: Archive, _: Vec<String>) -> Result<Vec<ImageInfo>, Failure> {
         let mut size = 0;
         while let Some(chunk) = futures::StreamExt::next(&mut archive).await {
             size += chunk.map_err(|error| Failure::Unavailable(error.to_string()))?.len() as u64;

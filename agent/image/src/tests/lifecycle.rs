@@ -242,6 +242,33 @@ async fn a_repeated_layer_may_be_a_link_to_its_first_occurrence() {
 }
 
 #[tokio::test]
+async fn a_variant_for_other_nodes_does_not_replace_this_hosts() {
+    let ours = ImageSource::hello("multi:latest");
+    let mut other = ImageSource::new("multi:latest", vec![Tar::new().file("wrong", "platform").finish()]);
+    other.config["architecture"] = json!("s390x");
+    let fixture = Fixture::new();
+    let load = async |archive: Vec<u8>, second: &str| {
+        let nodes = vec![std::env::consts::ARCH.to_owned(), second.to_owned()];
+        let loaded = fixture.store.load_own_variants(&archive[..], nodes).await.unwrap();
+        loaded.into_iter().map(|image| image.id).collect::<Vec<_>>()
+    };
+    let architectures = async || fixture.store.describe("multi").await.unwrap().unwrap().architectures;
+    assert_eq!(load(docker_archive(std::slice::from_ref(&ours)), "s390x").await, [ours.id()]);
+
+    let mut layout = Layout::new();
+    let only = for_platform(layout.image(&other, plain), "linux", "s390x");
+    let with_platform = layout.add(named(only, "multi")).finish();
+    for archive in [docker_archive(std::slice::from_ref(&other)), oci_archive(&other, plain), with_platform] {
+        assert!(load(archive, "s390x").await.is_empty());
+    }
+    assert_eq!(architectures().await, [std::env::consts::ARCH]);
+
+    // With no node of its architecture, an image is stored anyway: for emulation, or for a node that joins later.
+    assert_eq!(load(docker_archive(std::slice::from_ref(&other)), "riscv64").await, [other.id()]);
+    assert_eq!(architectures().await[0], "s390x");
+}
+
+#[tokio::test]
 async fn of_several_platforms_this_hosts_is_taken() {
     let ours = ImageSource::hello("multi:latest");
     let mut other = ImageSource::new("multi:latest", vec![Tar::new().file("wrong", "platform").finish()]);

@@ -191,6 +191,27 @@ async fn pull_refused(script: Script) -> ImageError {
 }
 
 #[tokio::test]
+async fn a_registry_tells_the_architectures_of_an_index_and_of_a_single_image() {
+    let (fixture, mut script) = (Fixture::new(), Script::default());
+    let mut source = ImageSource::hello("web");
+    source.config["architecture"] = json!("arm64");
+    let manifest = script.image(&source).to_string();
+    let entry = json!({"mediaType": MANIFEST, "digest": Digest::of(b"other").to_string(), "size": 5});
+    let platforms = [("linux", "amd64"), ("linux", "arm64"), ("windows", "386"), ("unknown", "unknown")];
+    let entries = platforms.map(|(os, architecture)| for_platform(entry.clone(), os, architecture));
+    let index = json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": entries}).to_string();
+    let digest = Digest::of(manifest.as_bytes()).to_string();
+    script.manifest(&digest, manifest, MANIFEST);
+    script.manifest("latest", index.clone(), INDEX);
+    let (reference, _script) = script.serve().await;
+    let (found, architectures) = fixture.store.remote_architectures(&reference, None).await.unwrap();
+    assert_eq!(found, Digest::of(index.as_bytes()).to_string());
+    assert_eq!(architectures, ["aarch64", "x86_64"]);
+    let (_, architectures) = fixture.store.remote_architectures(&format!("{reference}@{digest}"), None).await.unwrap();
+    assert_eq!(architectures, ["aarch64"]);
+}
+
+#[tokio::test]
 async fn of_a_registrys_platforms_this_hosts_is_pulled_and_found_by_both_digests() {
     let fixture = Fixture::new();
     let mut script = Script::default();
