@@ -37,7 +37,10 @@ mod watch;
 
 use std::{future::Future, ops::RangeInclusive, sync::Arc, time::Duration};
 
-use roster_controller_core::state::{ClusterState, MAX_NODE_LABELS, command::Command};
+use roster_controller_core::state::{
+    ClusterState, MAX_NODE_LABELS,
+    command::{Command, Findings},
+};
 use roster_model::{
     id::{NodeId, ServiceId, StackName, Version},
     spec::StackSpec,
@@ -128,8 +131,7 @@ impl Control for Api {
     async fn plan(&self, request: Request<wire::PlanRequest>) -> Reply<wire::PlanResponse> {
         let state = read(&self.cluster, &request).await?;
         let (metadata, extensions, request) = request.into_parts();
-        // Host paths may contain secrets.
-        let with_paths = !files::is_viewer(&extensions);
+        let is_trusted = !files::is_viewer(&extensions);
         let stack = match request.earlier {
             Some(earlier) => version_gate::known_to_all(&state, history::earlier(&state, &earlier)?.0)?,
             None => {
@@ -138,7 +140,7 @@ impl Control for Api {
                 self.vault.seal(&state, stack, true).await?
             }
         };
-        let found = crate::survey::of_stack(&self.broker, &state, &stack, with_paths).await;
+        let found = self.findings(&state, &stack, is_trusted).await;
         Ok(Response::new(self.plan_of(state, stack, request.prune, found, request.choices).await?))
     }
 
@@ -165,7 +167,7 @@ impl Control for Api {
         };
         let record = history::record(&state, &stack, by, again)?;
         let (prune, base) = (request.prune, request.base.map(Version));
-        let found = crate::survey::of_stack(&self.broker, &state, &stack, true).await;
+        let found = self.findings(&state, &stack, true).await;
         let command = Command::PutStack { stack: stack.clone(), prune, base, record, found: Box::new(found.clone()) };
         // Run both concurrently, so that the rollout does not wait for the plan that describes it.
         let plan = self.plan_of(state, stack, prune, found, false);
@@ -358,6 +360,7 @@ impl Control for Api {
 
     async fn load_image(&self, request: Request<Streaming<wire::LoadImageRequest>>) -> Reply<wire::LoadImageResponse> {
         let loaded = images::load(&self.cluster.read(), &self.broker, request.into_inner()).await?;
+        images::architectures::note_new_image(&self.cluster, &self.broker).await;
         Ok(Response::new(wire::LoadImageResponse { images: loaded.images, problems: loaded.problems }))
     }
 
@@ -375,6 +378,7 @@ impl Control for Api {
         let state = self.cluster.read();
         let nodes = images::nodes(&state, &nodes)?;
         let images = images::pull(&state, &self.broker, &nodes, reference, credentials).await?;
+        images::architectures::note_new_image(&self.cluster, &self.broker).await;
         Ok(Response::new(wire::PullImageResponse { images }))
     }
 
@@ -412,6 +416,16 @@ impl Control for Api {
 }
 
 impl Api {
+    /// What the nodes know about the stack's data and images. An untrusted caller learns nothing about host paths, which
+    /// may contain secrets, and does not make the nodes contact a registry.
+    async fn findings(&self, state: &ClusterState, stack: &StackSpec, is_trusted: bool) -> Findings {
+        let (data, image_architectures) = tokio::join!(
+            crate::survey::of_stack(&self.broker, state, stack, is_trusted),
+            images::architectures::of_stack(state, &self.broker, stack, is_trusted),
+        );
+        Findings { image_architectures, ..data }
+    }
+
     async fn change(&self, id: Option<String>, command: Command) -> Reply<wire::ChangeResponse> {
         let changed = change(&self.cluster, id, command).await?;
         Ok(Response::new(wire::ChangeResponse { version: changed.version.0 }))

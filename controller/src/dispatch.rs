@@ -10,7 +10,7 @@
 pub mod broker;
 mod duplicate;
 mod files;
-mod images;
+pub(crate) mod images;
 mod leader;
 mod leaderless_session;
 mod lost_changes;

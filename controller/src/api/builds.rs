@@ -7,7 +7,7 @@ use std::{cmp::Reverse, time::Duration};
 
 use bytes::Bytes;
 use roster_controller_core::state::ClusterState;
-use roster_model::{feature::Feature, id::NodeId};
+use roster_model::{architecture::runs_any, feature::Feature, id::NodeId};
 use roster_proto::wire::{
     self, build_event::Event, build_request, build_response::Part as Reply, builds_server::Builds,
     request::Request as AgentRequest,
@@ -68,6 +68,7 @@ impl Builds for Api {
             let sharing = Sharing { state: &state, broker: &broker, reach, base: &result.base, refused: Vec::new() };
             let kind = share::kind(&state, node.as_str());
             let Shared { images, problems } = sharing.one(&kind, &result.image, order.names, Vec::new()).await;
+            images::architectures::note_new_image(&cluster, &broker).await;
             // The caller may have disconnected by now.
             _ = replies.send(Ok(reply(Reply::Images(wire::BuildImages { images, problems })))).await;
             Ok(())
@@ -96,7 +97,8 @@ fn reply(part: Reply) -> wire::BuildResponse {
 }
 
 /// The Ready nodes that can build, in rendezvous hash order by project name, so that few projects move when a node
-/// joins or leaves.
+/// joins or leaves. Those that can run the images of the project's stack come first: if a new node changed the
+/// architecture of a service's image, the service could no longer run where its data is.
 fn candidates(state: &ClusterState, node: &str, project: &str, platform: &str) -> Result<Vec<NodeId>, Status> {
     let named = if node.is_empty() { Vec::new() } else { vec![node.to_owned()] };
     let mut nodes = images::nodes(state, &named)?;
@@ -112,7 +114,12 @@ fn candidates(state: &ClusterState, node: &str, project: &str, platform: &str) -
     if nodes.is_empty() {
         return Err(Status::failed_precondition(format!("no node that is Ready can build for {platform}")));
     }
-    nodes.sort_by_cached_key(|node| Reverse(weight(node, project)));
+    let stack = state.services.values().filter(|service| service.id.stack.as_str() == project);
+    let images: Vec<_> = stack.filter_map(|service| service.required_architectures(service.task_spec())).collect();
+    nodes.sort_by_cached_key(|node| {
+        let kind = share::kind(state, node.as_str());
+        (images.iter().filter(|image| !runs_any(&kind, image)).count(), Reverse(weight(node, project)))
+    });
     Ok(nodes)
 }
 
@@ -184,6 +191,20 @@ mod tests {
     use roster_model::node::{Capacity, NodeDescription};
 
     use super::*;
+
+    #[test]
+    fn a_stack_is_rebuilt_for_the_architecture_that_it_has() {
+        let mut world = World::default();
+        for (node, architecture) in [("amd", "x86_64"), ("arm", "aarch64")] {
+            world.describe(node, NodeDescription { architecture: architecture.to_owned(), ..Default::default() });
+        }
+        world.put(&[("db", roster_model::spec::ServiceSpec::of_image("db:1", 1))], false);
+        let stack = roster_controller_core::world::service_id("db").stack;
+        for (node, architecture) in [("amd", "x86_64"), ("arm", "aarch64")] {
+            world.note_architectures("db:1", &[architecture]);
+            assert_eq!(candidates(&world.state, "", stack.as_str(), "").expect("two")[0], node_id(node));
+        }
+    }
 
     #[test]
     fn only_agents_that_can_build_are_asked() {

@@ -1,6 +1,7 @@
 //! Image operations. Each call runs on the named nodes, or on all Ready nodes if none is named. The exception is images
 //! that users load or build, which a few nodes store for the whole cluster ([`share`]).
 
+pub(crate) mod architectures;
 mod import;
 pub(super) mod remove;
 pub(super) mod resolve;
@@ -18,11 +19,14 @@ use futures::{
     stream,
 };
 use roster_controller_core::state::ClusterState;
-use roster_model::{id::NodeId, node::NodeState};
+use roster_model::{architecture::runs_any, id::NodeId, node::NodeState};
 use roster_proto::wire::{self, load_image_request::Part, request::Request};
 use tonic::{Status, Streaming};
 
-use self::share::{Reach, Shared, Sharing};
+use self::{
+    architectures::Registry,
+    share::{Reach, Shared, Sharing},
+};
 use super::{filter::resolve_node, history::previous_images, validate::image_reference_allowed};
 use crate::dispatch::{
     broker::{Answer, AskError, AskErrors, Broker, Part as Said, Upload},
@@ -56,7 +60,8 @@ pub(super) fn nodes(state: &ClusterState, names: &[String]) -> Result<Vec<NodeId
     Ok(nodes)
 }
 
-/// Pulls on one node per architecture first, so that the others can fetch the layers from it.
+/// Pulls on one node per architecture first, so that the others can fetch the layers from it. Skips the
+/// architectures that the image is not for, unless that leaves none.
 pub(super) async fn pull(
     state: &ClusterState,
     broker: &Arc<Broker>,
@@ -72,6 +77,13 @@ pub(super) async fn pull(
     let mut alike: BTreeMap<String, Vec<&NodeId>> = BTreeMap::new();
     for node in nodes {
         alike.entry(share::kind(state, node.as_str())).or_default().push(node);
+    }
+    if alike.len() > 1
+        && let Registry::Lists(image) =
+            architectures::ask_registry(state, broker, &reference, credentials.clone()).await
+        && alike.keys().any(|kind| runs_any(kind, &image))
+    {
+        alike.retain(|kind, _| runs_any(kind, &image));
     }
     let mut answers = Answers::new();
     for nodes in alike.into_values() {
@@ -122,8 +134,21 @@ pub(super) async fn load(
     if header.import.is_some() {
         nodes = import::importers(state, nodes)?;
     }
-    let load = wire::ImageLoad { import: header.import, ..Default::default() };
+    // Nodes that are Down count too: their variant must not take its name from the others' variant.
+    let meant: BTreeSet<String> = match reach {
+        Reach::Named => nodes.iter().map(|node| share::kind(state, node.as_str())).collect(),
+        Reach::OnDemand | Reach::Everyone => architectures::of_nodes(state).into_iter().cloned().collect(),
+    };
+    let is_mixed = meant.len() > 1;
+    let load =
+        wire::ImageLoad { base: String::new(), import: header.import, node_architectures: Vec::from_iter(meant) };
     let (images, errors) = reported(relay(broker, &nodes, &load, data(archive)).await?);
+    if is_mixed && images.is_empty() && errors.is_empty() {
+        return Err(Status::failed_precondition(
+            "no node with the archive's CPU architecture is Ready: start one and load the archive again; \
+             `rctl node ls -o wide` shows the nodes' architectures",
+        ));
+    }
     // If the user did not choose the nodes, other nodes can replace those that failed.
     if !errors.is_empty() && (reach != Reach::OnDemand || images.is_empty()) {
         return Err(AskErrors(errors).into());

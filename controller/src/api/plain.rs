@@ -35,11 +35,15 @@ use super::{
     Api,
     containers::targets,
     filter::{Selection, resolve_node},
+    images::{architectures, share},
     validate::{image_reference_allowed, validated},
     version_gate::{all_know, all_support},
 };
 use crate::{
-    dispatch::broker::Broker,
+    dispatch::{
+        broker::Broker,
+        images::{inspect, variants_for},
+    },
     status::{invalid_id, malformed},
 };
 
@@ -102,12 +106,20 @@ pub(super) async fn creation(
     all_support(&state, spec.features())?;
     let cannot = |why: String| Status::failed_precondition(format!("cannot create the container: {why}"));
     let data = locality::Locations::find(&api.broker, &state, &spec.task).await;
+    let is_mixed = architectures::is_mixed(&state);
+    let variants = match is_mixed && node.is_none() {
+        true => architectures::on_nodes(&state, &api.broker, &image).await,
+        false => None,
+    };
     // Containers that were created while the nodes responded count for the placement.
     let state = api.cluster.read();
     let excluded = data.excluded_nodes(&state, &spec.task, node.as_ref(), &request.client_hostname).map_err(cannot)?;
     spec.placement.constraints.extend(excluded.iter().map(|node| Constraint { equal: false, ..on_node(node) }));
     let hint = if excluded.is_empty() { "" } else { " (its mounts restrict the nodes; --node chooses another)" };
-    let node = node_for(&state, &service, &spec).map_err(|cause| cannot(format!("{cause}{hint}")))?;
+    let node = node_for(&state, &service, &spec, variants).map_err(|cause| cannot(format!("{cause}{hint}")))?;
+    if is_mixed {
+        spec.task.image = variant_id(api, &state, &image, &node).await?;
+    }
     let warnings = data.warnings(&spec.task, &node);
     spec.placement.constraints = vec![on_node(&node)];
     let name = match request.name {
@@ -138,13 +150,25 @@ async fn details(api: &Api, image: &str, node: Option<&NodeId>) -> Result<wire::
         return Ok(details);
     }
     api.found(image, "").await.map(|(_, details)| details).map_err(|status| match status.code() {
-        Code::NotFound => {
-            let mut status = Status::not_found(format!("No such image: {image}"));
-            status.metadata_mut().insert(call::NO_IMAGE, MetadataValue::from_static("yes"));
-            status
-        }
+        Code::NotFound => no_such_image(image),
         _ => status,
     })
+}
+
+/// The ID of the image's variant for this node, preferably of the one that it has.
+async fn variant_id(api: &Api, state: &ClusterState, image: &str, node: &NodeId) -> Result<String, Status> {
+    let found = inspect(&api.broker, state.nodes.keys().filter(|node| state.node_is_ready(node)), image).await;
+    let variant = variants_for(state, node, found).into_iter().min_by_key(|(holder, _)| holder != node);
+    let missing =
+        || no_such_image(&format!("{image} for {}, the architecture of {node}", share::kind(state, node.as_str())));
+    variant.and_then(|(_, details)| details.image).map(|image| image.id).ok_or_else(missing)
+}
+
+/// The error on which a client pulls the image.
+fn no_such_image(image: &str) -> Status {
+    let mut status = Status::not_found(format!("No such image: {image}"));
+    status.metadata_mut().insert(call::NO_IMAGE, MetadataValue::from_static("yes"));
+    status
 }
 
 /// Derived from the request ID, so that a retry returns the container that the first attempt created.

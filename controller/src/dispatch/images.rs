@@ -1,8 +1,8 @@
 //! Provides images to nodes whose tasks need them. A node fetches an image from another node that has it or is fetching
 //! it ([`direct`]), or has it relayed by this controller. If no node has it, one node pulls it from its registry.
 //!
-//! Guarantees: a node gets only the images that its tasks, builds and pulls need, and none for another architecture. If
-//! no source is found, the node is told to pull, as if there were no other nodes. Deliberately absent: a persistent
+//! Guarantees: a node gets only the images that its tasks, builds and pulls need, and of several variants under one name
+//! the one for its architecture. If no source is found, the node is told to pull, as if there were no other nodes. Deliberately absent: a persistent
 //! record of which node has which image; the nodes are queried instead.
 
 pub(super) mod direct;
@@ -18,7 +18,12 @@ use bytes::Bytes;
 use futures::future::join_all;
 use rand::seq::SliceRandom;
 use roster_controller_core::state::ClusterState;
-use roster_model::{feature::Feature, id::NodeId, task::TaskState};
+use roster_model::{
+    architecture::{normalize, runs},
+    feature::Feature,
+    id::NodeId,
+    task::TaskState,
+};
 use roster_proto::wire::{self, image_answer, request::Request};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
@@ -27,7 +32,7 @@ use tonic::Status;
 use self::sources::Sources;
 use super::{
     Dispatcher,
-    broker::{Answer, Part},
+    broker::{Answer, Broker, Part},
     session::check_origin,
 };
 use crate::{forward::Origin, status::invalid_id};
@@ -185,31 +190,66 @@ impl Search {
             runs && state.task_spec(task).is_some_and(|spec| spec.needs_image(reference))
         });
         let likely: BTreeSet<&NodeId> = running.filter_map(|task| task.node.as_ref()).chain(known).collect();
-        likely.into_iter().filter(|node| self.is_able(&state, node)).cloned().collect()
+        let is_alike = |node| self.any_architecture || architecture(&state, node) == architecture(&state, &self.node);
+        likely.into_iter().filter(|node| self.is_able(&state, node) && is_alike(*node)).cloned().collect()
     }
 
     /// Nodes that report having the image.
     async fn holders(&self) -> Vec<NodeId> {
         let state = self.dispatcher.cluster.read();
-        let asked = state.nodes.keys().filter(|node| self.is_able(&state, node)).map(|node| self.has_it(node));
-        agreed(join_all(asked).await.into_iter().flatten().collect())
+        let others = state.nodes.keys().filter(|node| self.is_able(&state, node));
+        let mut found = inspect(&self.dispatcher.broker, others, &self.request.reference).await;
+        if !self.any_architecture {
+            found = variants_for(&state, &self.node, found);
+        }
+        agreed(found.into_iter().filter_map(|(node, details)| Some((node, details.image?))).collect())
     }
 
     fn is_able(&self, state: &ClusterState, node: &NodeId) -> bool {
-        *node != self.node
-            && state.node_is_ready(node)
-            && state.node_knows(node, Feature::Builds)
-            && (self.any_architecture || architecture(state, node) == architecture(state, &self.node))
+        *node != self.node && state.node_is_ready(node) && state.node_knows(node, Feature::Builds)
     }
+}
 
-    async fn has_it(&self, node: &NodeId) -> Option<(NodeId, wire::ImageInfo)> {
-        let inspect = wire::ImageInspect { reference: self.request.reference.clone() };
-        let asked = async { self.dispatcher.broker.ask(node, Request::ImageInspect(inspect)).await.ok()?.next().await };
-        match tokio::time::timeout(RESPONSE_TIMEOUT, asked).await {
-            Ok(Some(Ok(Part::ImageDetails(details)))) => Some((node.clone(), details.image?)),
-            _ => None,
-        }
+/// Asks the nodes for the image. Omits those that lack it or do not respond in time.
+pub(crate) async fn inspect<'a>(
+    broker: &Arc<Broker>,
+    nodes: impl Iterator<Item = &'a NodeId>,
+    reference: &str,
+) -> Vec<(NodeId, wire::ImageDetails)> {
+    let mut asked = Vec::new();
+    for node in nodes {
+        let inspect = Request::ImageInspect(wire::ImageInspect { reference: reference.to_owned() });
+        asked.push(async move {
+            let answer = async { broker.ask(node, inspect).await.ok()?.next().await };
+            match tokio::time::timeout(RESPONSE_TIMEOUT, answer).await {
+                Ok(Some(Ok(Part::ImageDetails(details)))) => Some((node.clone(), details)),
+                _ => None,
+            }
+        });
     }
+    join_all(asked).await.into_iter().flatten().collect()
+}
+
+/// Of the images that nodes have under one name, those that suit `node` best: the ones for its architecture, wherever
+/// they are; else the compatible ones on nodes like it; else the others on such nodes, which need emulation.
+pub(crate) fn variants_for(
+    state: &ClusterState,
+    node: &NodeId,
+    found: Vec<(NodeId, wire::ImageDetails)>,
+) -> Vec<(NodeId, wire::ImageDetails)> {
+    let own = architecture(state, node).unwrap_or_default();
+    let rank = |(holder, details): &(NodeId, wire::ImageDetails)| {
+        let holder = architecture(state, holder).unwrap_or_default();
+        let config: serde_json::Value = serde_json::from_slice(&details.config).unwrap_or_default();
+        let image = config["architecture"].as_str().filter(|name| !name.is_empty()).unwrap_or(&holder);
+        match normalize(image) == normalize(&own) {
+            true => Some(0),
+            false => (holder == own).then(|| if runs(&own, image) { 1 } else { 2 }),
+        }
+    };
+    let ranked: Vec<_> = found.into_iter().filter_map(|it| Some((rank(&it)?, it))).collect();
+    let best = ranked.iter().map(|(rank, _)| *rank).min();
+    ranked.into_iter().filter(|(rank, _)| Some(*rank) == best).map(|(_, it)| it).collect()
 }
 
 /// A node that was offline may still have an older image with that name. The image that most nodes have wins; on a tie,
@@ -265,7 +305,34 @@ fn answer(answer: image_answer::Answer) -> wire::ImageAnswer {
 
 #[cfg(test)]
 mod tests {
+    use roster_controller_core::world::{World, node_id};
+    use roster_model::node::NodeDescription;
+
     use super::*;
+
+    #[test]
+    fn a_node_gets_the_variant_for_its_architecture() {
+        let mut world = World::default();
+        for (node, architecture) in [("amd", "x86_64"), ("arm1", "aarch64"), ("arm2", "aarch64"), ("new", "aarch64")] {
+            world.describe(node, NodeDescription { architecture: architecture.to_owned(), ..Default::default() });
+        }
+        let sources = |found: &[(&str, &str)]| {
+            let details = |(node, architecture): &(&str, &str)| {
+                let config = format!(r#"{{"architecture": "{architecture}"}}"#).into();
+                (node_id(node), wire::ImageDetails { config, ..Default::default() })
+            };
+            let variants = variants_for(&world.state, &node_id("new"), found.iter().map(details).collect());
+            variants.iter().map(|(node, _)| node.to_string()).collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!(sources(&[("amd", "amd64"), ("arm1", "arm64"), ("arm2", "amd64")]), "arm1");
+        assert_eq!(sources(&[("amd", "amd64")]), "");
+        assert_eq!(sources(&[("amd", "")]), "");
+        // It was loaded before the first arm64 node joined.
+        assert_eq!(sources(&[("amd", "arm64")]), "amd");
+        assert_eq!(sources(&[("arm1", "arm"), ("arm2", "amd64")]), "arm1");
+        // A user has loaded it there for emulation.
+        assert_eq!(sources(&[("amd", "amd64"), ("arm2", "amd64")]), "arm2");
+    }
 
     #[test]
     fn the_image_that_most_nodes_have_is_the_one_that_is_meant() {

@@ -1,6 +1,6 @@
 //! Maintains the images that users loaded or built, which may not be in any registry: an image that stays on only one
 //! node for a while is copied to another, and one that only drained nodes have is copied at once. Also has nodes
-//! garbage-collect old images when their disks fill up.
+//! garbage-collect old images when their disks fill up, and keeps the recorded architectures of services' images current.
 //!
 //! Guarantees: one image is copied at a time, and without a drain only after two checks found it on one node, so that a
 //! flapping node triggers nothing; a node is never told to remove one of the last two copies. Deliberately absent: a
@@ -13,20 +13,24 @@ use std::{
 };
 
 use futures::future::join_all;
-use roster_controller_core::state::ClusterState;
+use roster_controller_core::{protocol::IMAGE_ARCHITECTURES, state::ClusterState};
 use roster_model::{feature::Feature, id::NodeId, node::Availability};
 use roster_proto::wire::{self, request::Request};
 use tokio::time::{Instant, sleep_until};
 
 use super::{Stopped, whenever_leading};
 use crate::{
-    api::images::{self, share},
+    api::images::{self, architectures, share},
     cluster::Cluster,
     dispatch::broker::{AskError, Broker, Part},
 };
 
 /// Timeout for a node to list its images and remove old ones.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// State changes come in bursts, and one lookup of architectures per burst is enough.
+const MIN_LOOKUP_INTERVAL: Duration = Duration::from_millis(500);
+/// The nodes' images change without any change of the state.
+const MAX_LOOKUP_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub struct Images {
@@ -48,6 +52,22 @@ struct Copy {
     names: BTreeSet<String>,
 }
 
+/// The parts of the state whose change makes a lookup of architectures necessary.
+#[derive(Debug, PartialEq, Eq)]
+struct LookupInputs {
+    /// The Ready nodes, with whether each reports architectures.
+    nodes: Vec<(NodeId, bool)>,
+    can_record: bool,
+}
+
+impl LookupInputs {
+    fn new(state: &ClusterState) -> Self {
+        let ready = state.nodes.keys().filter(|node| state.node_is_ready(node));
+        let nodes = ready.map(|node| (node.clone(), state.node_knows(node, Feature::ImageArchitectures))).collect();
+        Self { nodes, can_record: state.controllers_support(IMAGE_ARCHITECTURES) }
+    }
+}
+
 impl Images {
     pub fn new(cluster: Cluster, broker: Arc<Broker>, every: Duration) -> Self {
         Self { cluster, broker, every }
@@ -55,7 +75,34 @@ impl Images {
 
     /// Runs whenever this controller is the leader, until the store stops.
     pub async fn run(self) {
-        whenever_leading(&self.cluster, || self.keep()).await;
+        whenever_leading(&self.cluster, || async {
+            tokio::try_join!(self.keep(), self.track_architectures()).map(drop)
+        })
+        .await;
+    }
+
+    /// An apply records the architectures of its images. This covers what happens later: a node joins or returns, or
+    /// the cluster is upgraded.
+    async fn track_architectures(&self) -> Result<(), Stopped> {
+        let (mut states, mut inputs) = (self.cluster.watch(), None);
+        let (mut refreshed, mut asked_registries) = (Instant::now(), Instant::now());
+        loop {
+            let state = states.borrow_and_update().clone();
+            let now = Some(LookupInputs::new(&state));
+            let may_ask = now != inputs || asked_registries.elapsed() >= self.every;
+            let is_due = now != inputs || refreshed.elapsed() >= MAX_LOOKUP_INTERVAL;
+            if is_due && architectures::affect_placement(&state) {
+                architectures::refresh(&self.cluster, &self.broker, may_ask).await;
+                refreshed = Instant::now();
+                asked_registries = if may_ask { refreshed } else { asked_registries };
+            }
+            inputs = now;
+            drop(state);
+            tokio::time::sleep(MIN_LOOKUP_INTERVAL).await;
+            if let Ok(changed) = tokio::time::timeout(MAX_LOOKUP_INTERVAL, states.changed()).await {
+                changed.map_err(|_| Stopped)?;
+            }
+        }
     }
 
     async fn keep(&self) -> Result<(), Stopped> {

@@ -187,9 +187,14 @@ impl Agent {
     }
 
     pub(crate) async fn join_by(channel: Channel, node: &str) -> Self {
+        Self::join_with(channel, hello(node)).await
+    }
+
+    pub(crate) async fn join_with(channel: Channel, hello: wire::Hello) -> Self {
+        let node = &hello.node.clone();
         let mut dispatch = DispatchClient::new(channel.clone());
         let (messages, stream) = mpsc::channel(16);
-        send(&messages, wire::agent_message::Message::Hello(hello(node))).await;
+        send(&messages, wire::agent_message::Message::Hello(hello)).await;
         let session = dispatch.session(ReceiverStream::new(stream)).await.expect("a session").into_inner();
         let mut agent = Self {
             dispatch,

@@ -80,7 +80,10 @@ pub(super) async fn create(
     };
     let created = match containers.create(request.clone()).await {
         Err(status) if status.metadata().contains_key(call::NO_IMAGE) => {
-            anstream::eprintln!("No node has the image {image}; pulling it.");
+            match &settings.node {
+                Some(node) => anstream::eprintln!("No node has the image {image} for {node}; pulling it."),
+                None => anstream::eprintln!("No node has the image {image}; pulling it."),
+            }
             let nodes = settings.node.iter().cloned().collect();
             registry::pull(
                 &client,

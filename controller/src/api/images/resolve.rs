@@ -15,6 +15,7 @@ use futures::future::join_all;
 use rand::seq::IndexedRandom;
 use roster_controller_core::state::ClusterState;
 use roster_model::{
+    architecture::{Architectures, normalize},
     feature::Feature,
     id::{NodeId, ServiceId, ServiceName, StackName},
     node::NodeState,
@@ -32,7 +33,7 @@ use crate::{
 /// Timeout for the nodes to list their images, which they do from memory.
 const NODE_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a registry lookup. The apply waits for it.
-const REGISTRY_TIMEOUT: Duration = Duration::from_secs(4);
+pub(super) const REGISTRY_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The nodes' combined information about a tagged image.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,6 +42,17 @@ pub(super) struct Seen {
     pub(super) given: bool,
     /// The digests that the tag resolved to when nodes pulled it.
     digests: BTreeSet<String>,
+    /// The nodes that have it, with the architectures that each reports. An older agent reports none.
+    pub(super) holders: BTreeMap<NodeId, Architectures>,
+    /// The nodes that said whether they have it.
+    pub(super) responded: Arc<BTreeSet<NodeId>>,
+}
+
+impl Seen {
+    /// Whether the image comes from the nodes, and not from a registry. A copy from another node has no origin.
+    pub(super) fn is_local(&self, image: &str) -> bool {
+        self.given || is_id(image) || self.is_here && self.digests.is_empty() && !has_digest(image)
+    }
 }
 
 /// The result of a registry lookup.
@@ -151,7 +163,7 @@ fn is_id(image: &str) -> bool {
     image.starts_with("sha256:") || (image.len() >= 12 && image.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
-fn has_digest(image: &str) -> bool {
+pub(super) fn has_digest(image: &str) -> bool {
     image.contains('@')
 }
 
@@ -222,12 +234,19 @@ pub(super) async fn look(
     if references.is_empty() {
         return seen;
     }
-    let answers = nodes.into_iter().map(|node| {
-        let look = Request::ImageLook(wire::ImageLook { references: references.clone() });
-        async move { tokio::time::timeout(NODE_QUERY_TIMEOUT, seen_by(broker, node, look)).await }
-    });
-    for image in join_all(answers).await.into_iter().filter_map(|answer| answer.ok()?.ok()).flatten() {
+    let answers =
+        nodes.into_iter().map(|node| {
+            let look = Request::ImageLook(wire::ImageLook { references: references.clone() });
+            async move {
+                Some((node, tokio::time::timeout(NODE_QUERY_TIMEOUT, seen_by(broker, node, look)).await.ok()?.ok()?))
+            }
+        });
+    let answers: Vec<_> = join_all(answers).await.into_iter().flatten().collect();
+    let responded: Arc<BTreeSet<NodeId>> = Arc::new(answers.iter().map(|(node, _)| NodeId::clone(node)).collect());
+    seen.values_mut().for_each(|seen| seen.responded = responded.clone());
+    for (node, image) in answers.into_iter().flat_map(|(node, images)| images.into_iter().map(move |it| (node, it))) {
         if let Some(seen) = seen.get_mut(&image.reference) {
+            seen.holders.insert(node.clone(), image.architectures.iter().map(|it| normalize(it)).collect());
             seen.is_here = true;
             seen.given |= image.given;
             seen.digests.extend(Some(image.digest).filter(|digest| !digest.is_empty()));
@@ -316,11 +335,11 @@ mod tests {
     use super::*;
 
     fn pulled(digest: &str) -> Seen {
-        Seen { is_here: true, given: false, digests: [digest.to_owned()].into() }
+        Seen { is_here: true, given: false, digests: [digest.to_owned()].into(), ..Seen::default() }
     }
 
     fn given() -> Seen {
-        Seen { is_here: true, given: true, digests: BTreeSet::new() }
+        Seen { is_here: true, given: true, ..Seen::default() }
     }
 
     #[test]
