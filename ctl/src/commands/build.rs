@@ -8,6 +8,7 @@ use roster_compose::{
     build_spec::{self, BuildSpec, Dockerfile, Named},
 };
 use roster_model::{
+    architecture::normalize,
     id::ServiceName,
     spec::{ExtraHost, KernelSettings, NetworkMode, StackSpec, Ulimit, naming, rules},
 };
@@ -60,6 +61,11 @@ pub(super) async fn services(
             {
                 *named = Named::Image(image.clone());
             }
+        }
+        // As in Docker Compose, the service's `platform` is also the one to build for.
+        let architecture = stack.services.get(service).and_then(|spec| spec.placement.architecture());
+        if let Some(architecture) = architecture.filter(|_| recipe.platform.is_empty()) {
+            recipe.platform = format!("linux/{}", normalize(architecture));
         }
         recipe.args.extend(choices.args.clone());
         recipe.no_cache |= choices.no_cache;
