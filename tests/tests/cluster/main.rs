@@ -1,5 +1,6 @@
 //! Whole clusters of several controllers and many hosts, with the real binaries, in a lab.
 
+mod architectures;
 mod autoscale;
 mod backup_example;
 mod check;
