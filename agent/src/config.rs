@@ -14,7 +14,7 @@ use roster_agent_containers::{cdi::Cdi, linux::containers::kept::KEPT, secrets::
 use roster_agent_image::{Mirror, Registry};
 use roster_agent_network::{Network, Subnet, Warnings};
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{InvalidId, NodeId},
     remote::TunnelKey,
     spec::rules,

@@ -38,6 +38,7 @@ use roster_agent_containers::{
 };
 use roster_agent_image::{ImageStore, PeerReachability, RegistryCaError, RegistryConfig};
 use roster_agent_network::{Network, NetworkConfig, dns};
+use roster_model::collect::CollectBTree;
 use roster_runtime::cgroup::Hierarchies;
 use roster_util::{
     error::Chain,
@@ -291,7 +292,7 @@ impl Host {
             cgroup_parent: flags.cgroup_parent.clone(),
             node: flags.node()?,
             shim: flags.shim.clone().map_or_else(shim_beside, Ok).map_err(StartError::NoShim)?,
-            runtimes: flags.runtimes.iter().cloned().collect(),
+            runtimes: flags.runtimes.iter().cloned().collect_map(),
             cdi: Arc::new(Cdi::new(flags.cdi_spec_dirs.clone())),
             disk: flags.container_disk,
             keep_failed: flags.keep_failed,

@@ -10,8 +10,8 @@ use std::{
 use futures::future::join_all;
 use roster_controller_core::state::{ClusterState, Directory, Presence, command::Findings};
 use roster_model::{
+    collect::CollectBTree,
     feature::Feature,
-    id::collect::CollectBTree,
     id::{NodeId, ServiceId, VolumeName},
     report::NodeVolume,
     spec::{ServiceSpec, StackSpec},

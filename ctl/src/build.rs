@@ -23,7 +23,7 @@ pub use roster_compose::build_spec::Named;
 use roster_compose::build_spec::{BuildSpec, Dockerfile};
 use roster_dockerfile::Instruction;
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     report::ImageInfo,
     spec::{KernelSettings, Names, NetworkMode},
 };

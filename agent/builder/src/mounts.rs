@@ -10,7 +10,7 @@ use std::{
 
 use roster_agent_image::{BuiltLayer, Digest};
 use roster_dockerfile::{Ignore, MountKind, RunMount, RunStep, Source};
-use roster_model::{id::collect::CollectBTree, spec::NetworkMode};
+use roster_model::{collect::CollectBTree, spec::NetworkMode};
 use serde_json::json;
 use tokio::sync::OwnedMutexGuard;
 

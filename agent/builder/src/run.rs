@@ -29,7 +29,7 @@ use roster_agent_image::safe_path::Root;
 use roster_agent_network::Network;
 use roster_model::{
     assignment::Assignment,
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{Slot, TaskId},
     spec::{Mount, NetworkMode, Propagation, Rights, TaskSpec, TmpfsOptions},
     task::Desired,

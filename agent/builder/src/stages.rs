@@ -16,7 +16,7 @@ use futures::{
 };
 use roster_agent_image::{Building, BuiltLayer, Digest, ImageError, host_platform};
 use roster_dockerfile::{Action, Base, Graph, Named, Options, Platform, Problem, Settings, StageState, Step};
-use roster_model::id::collect::CollectBTree;
+use roster_model::collect::CollectBTree;
 use roster_proto::wire::{self, build_context::From as Origin, build_event::Event, build_question::Question};
 use serde_json::{Map, Value, json};
 use tokio::{

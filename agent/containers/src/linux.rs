@@ -34,6 +34,7 @@ use roster_archive::Root;
 use roster_model::{
     assignment::{Assignment, VolumeIdentity},
     cause::Cause,
+    collect::CollectBTree,
     fault::Squeeze,
     id::{NodeId, ServiceId, TaskId, VolumeName},
     report::NodeVolume,
@@ -367,7 +368,7 @@ impl Runtime for LinuxRuntime {
         for observed in all.iter_mut().filter(|it| it.phase == Phase::Kept && attached.contains(&it.task)) {
             observed.phase = Phase::Broken;
         }
-        let known: BTreeSet<TaskId> = all.iter().map(|observed| observed.task.clone()).collect();
+        let known: BTreeSet<TaskId> = all.iter().map(|observed| observed.task.clone()).collect_set();
         // Skip the networks of build steps, which the builder removes itself.
         let alone = attached.into_iter().filter(|task| !known.contains(task) && !super::build_steps::is_step(task));
         all.extend(alone.map(|task| Observed { task, phase: Phase::Broken, frozen: false, oom_kills: 0 }));

@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use roster_model::id::collect::CollectBTree;
+use roster_model::collect::CollectBTree;
 
 use crate::{
     conntrack::v4,

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NetworkName, NodeId, ServiceId},
     network::{NetworkSettings, NetworkView},
     remote::TunnelKey,

@@ -8,7 +8,7 @@ use std::{
 
 use roster_model::{
     assignment::Assignment,
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NetworkName, ServiceId},
     network::{Endpoint, NetworkSettings, NetworkView},
 };

@@ -10,7 +10,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use roster_model::{id::collect::CollectBTree, spec::Protocol};
+use roster_model::{collect::CollectBTree, spec::Protocol};
 use tokio::sync::{Mutex, watch};
 use tracing::warn;
 

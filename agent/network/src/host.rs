@@ -11,7 +11,7 @@ use nix::{
     net::if_::InterfaceFlags,
 };
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     subnet::{Claim, ClaimKind, Subnet},
     subnet6::Route6,
 };

@@ -10,7 +10,7 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-use roster_model::id::collect::CollectBTree;
+use roster_model::collect::CollectBTree;
 
 use super::{
     conntrack::{self, Flow},

@@ -36,7 +36,7 @@ use std::{
 };
 
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NetworkName, TaskId},
     network::NetworkSettings,
     subnet6::Subnet6,

@@ -40,7 +40,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
-use roster_model::{id::collect::CollectBTree, spec::Protocol};
+use roster_model::{collect::CollectBTree, spec::Protocol};
 
 pub(super) use self::ruleset::Ruleset;
 use self::{

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fs, io};
 
 use nix::unistd::{SysconfVar, sysconf};
 use roster_agent_containers::linux::{LinuxRuntime, Seen};
-use roster_model::id::collect::CollectBTree;
+use roster_model::collect::CollectBTree;
 use roster_proto::wire::{self, container_answer::Answer};
 use roster_shim::clock::BootTime;
 use tokio::sync::mpsc;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use roster_agent_containers::linux::{LinuxRuntime, Seen};
-use roster_model::{id::TaskId, id::collect::CollectBTree};
+use roster_model::{collect::CollectBTree, id::TaskId};
 use roster_proto::wire::{self, autoscale::Measure, task_figure::Figure};
 use roster_shim::clock::BootTime;
 use roster_util::error::Chain;

@@ -11,8 +11,8 @@ use std::{
 use roster_agent_containers::{Ended, Observed, Phase, Runtime, RuntimeError};
 use roster_model::{
     assignment::AssignmentSet,
+    collect::CollectBTree,
     id::TaskId,
-    id::collect::CollectBTree,
     task::{Health, Readiness, TaskStatus},
 };
 use roster_shim::clock::{self, BootTime};

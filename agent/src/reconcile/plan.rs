@@ -29,7 +29,7 @@ use roster_agent_containers::{Exposure, Phase, Started};
 use roster_model::{
     assignment::{Assignment, AssignmentSet},
     cause::{Cause, StopReason},
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NetworkName, TaskId},
     network::NetworkView,
     remote::Remote,

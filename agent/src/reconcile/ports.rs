@@ -9,7 +9,7 @@ use std::{
 use roster_agent_containers::{Exposure, Runtime};
 use roster_model::{
     assignment::{Assignment, AssignmentSet},
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NetworkName, Version},
     remote::{Remote, Standing},
     task::Desired,

@@ -11,7 +11,7 @@ use std::{
 };
 
 use roster_discovery::{AGENT_PORT, CONTROLLER_PORT, Hint, Hints, Participant, Search, interfaces};
-use roster_model::id::collect::CollectBTree;
+use roster_model::collect::CollectBTree;
 use roster_proto::wire;
 use roster_util::atomic::{self, Durability};
 use serde::{Deserialize, Serialize};

@@ -13,6 +13,7 @@ use futures::StreamExt;
 use roster_agent_image::{Archive, ImageError, is_same_reference};
 use roster_model::{
     assignment::Assignment,
+    collect::CollectBTree,
     id::TaskId,
     probe,
     report::{ImageInfo, LogLine},
@@ -155,13 +156,13 @@ async fn produce<S: Handlers>(
             return Ok(());
         }
         request::Request::ImagePrune(prune) => {
-            let in_use = images_in_use(wanted).into_iter().chain(prune.in_use).collect();
+            let in_use = images_in_use(wanted).into_iter().chain(prune.in_use).collect_set();
             let pruned = services.prune(prune.all, in_use).await?;
             _ = answer.send(part(answer_part::Part::Pruned(pruned))).await;
             return Ok(());
         }
         request::Request::ImageCare(care) => {
-            let in_use = images_in_use(wanted).into_iter().chain(care.in_use).collect();
+            let in_use = images_in_use(wanted).into_iter().chain(care.in_use).collect_set();
             let kept = wire::ImagesKept { images: services.care(in_use, care.surplus).await? };
             _ = answer.send(part(answer_part::Part::ImagesKept(kept))).await;
             return Ok(());
@@ -222,7 +223,7 @@ fn check_removal<S: Handlers>(
     wire::ImageRemoveCheck { reference, needed }: wire::ImageRemoveCheck,
 ) -> Result<wire::ImagesSeen, Failure> {
     let in_use = images_in_use(wanted);
-    let lost = services.lost_by_removal(&reference, in_use.iter().cloned().chain(needed).collect())?;
+    let lost = services.lost_by_removal(&reference, in_use.iter().cloned().chain(needed).collect_set())?;
     if !lost.is_disjoint(&in_use) {
         return Err(ImageError::InUse { reference }.into());
     }
@@ -236,7 +237,7 @@ fn images_in_use(wanted: &Wanted) -> BTreeSet<String> {
         .filter(|assignment| assignment.desired == Desired::Run)
         .flat_map(|assignment| assignment.spec.images())
         .map(str::to_owned)
-        .collect()
+        .collect_set()
 }
 
 async fn produce_logs<S: Handlers>(

@@ -52,6 +52,7 @@ use imbl::{OrdMap, Vector};
 use roster_model::{
     architecture::Architectures,
     assignment::PublishedPort,
+    collect::CollectBTree,
     container::Container,
     fault::Fault,
     feature::Feature,
@@ -242,7 +243,7 @@ impl Service {
             id,
             version,
             spec_version: version,
-            specs: BTreeMap::from([(version, Arc::new(spec.task.clone()))]),
+            specs: [(version, Arc::new(spec.task.clone()))].into_iter().collect_map(),
             spec,
             ports: Vec::new(),
             published: BTreeMap::new(),
@@ -411,7 +412,7 @@ impl ClusterState {
         let running = self.tasks_of(&service.id).filter(|task| !task.status.state.is_terminal());
         let earlier = service.rollout.needed();
         let running = running.map(|task| task.spec_version);
-        let versions: BTreeSet<Version> = latest.into_iter().chain(earlier).chain(running).collect();
+        let versions: BTreeSet<Version> = latest.into_iter().chain(earlier).chain(running).collect_set();
         versions.into_iter().filter_map(|version| service.specs.get(&version))
     }
 

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ::raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState};
-use roster_model::{id::PeerId, id::collect::CollectBTree};
+use roster_model::{collect::CollectBTree, id::PeerId};
 
 use super::{error::MembersError, status::PeerProgress};
 

@@ -8,7 +8,7 @@ use std::{
 
 use futures::future::{join, join_all};
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NodeId, PeerId},
     time::Timestamp,
 };

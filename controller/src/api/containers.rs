@@ -15,7 +15,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use roster_controller_core::state::command::{Command, ContainerChange};
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{ServiceId, TaskId},
     task::Task,
 };

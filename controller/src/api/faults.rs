@@ -16,9 +16,9 @@ use roster_controller_core::{
     },
 };
 use roster_model::{
+    collect::CollectBTree,
     fault::{Fault, LIMIT, Side, Slowness, USUAL_LIMIT, What, first_linked, peers},
     feature::Feature,
-    id::collect::CollectBTree,
     id::{FaultId, NodeId},
     node::NodeState,
     time::Timestamp,

@@ -9,7 +9,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use roster_controller_core::state::{ClusterState, Service};
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{InvalidId, NodeId, ServiceId, ServiceName, Slot, StackName, TaskId},
     task::Task,
 };

@@ -15,8 +15,7 @@ use roster_controller_core::{
     state::ClusterState,
 };
 use roster_model::{
-    id::ServiceId, id::collect::CollectBTree, node::Node, service_state::Assessment, spec::docker_api::Access,
-    task::Task,
+    collect::CollectBTree, id::ServiceId, node::Node, service_state::Assessment, spec::docker_api::Access, task::Task,
 };
 use roster_proto::wire::{self, inventory_change::Change, inventory_server::Inventory};
 use tokio::{sync::mpsc, time::MissedTickBehavior};

@@ -16,7 +16,7 @@ use std::{
 use futures::future::join_all;
 use roster_controller_core::state::ClusterState;
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{ServiceId, TaskId},
     task::{Task, TaskState},
     time::Timestamp,

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use roster_controller_core::state::ClusterState;
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NodeId, PeerId},
 };
 use roster_proto::{RECONNECT_ADVICE, wire};

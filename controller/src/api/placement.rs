@@ -12,7 +12,7 @@ use roster_controller_core::{
 };
 use roster_model::{
     cause::Cause,
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NodeId, ServiceId},
     node::Capacity,
     spec::{Mode, StackSpec},

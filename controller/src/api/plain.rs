@@ -16,6 +16,7 @@ use roster_controller_core::{
     },
 };
 use roster_model::{
+    collect::CollectBTree,
     container::Container,
     id::{ContainerId, ContainerName, NodeId, ServiceId, StackName, VolumeName},
     spec::{
@@ -97,7 +98,7 @@ pub(super) async fn creation(
     let (service, given) = (id.service(), volumes(request.volumes)?);
     let named = without_inherited_volumes(spec.clone());
     let volumes =
-        named.task.volumes().map(|name| (name.clone(), given.get(name).cloned().unwrap_or_default())).collect();
+        named.task.volumes().map(|name| (name.clone(), given.get(name).cloned().unwrap_or_default())).collect_map();
     let services = BTreeMap::from([(service.name.clone(), named)]);
     let checked = validated(StackSpec { volumes, ..StackSpec::of_services(service.stack.clone(), services) });
     let volumes = checked.map_err(|invalid| invalid.of_container(&service.name))?.volumes;
@@ -192,8 +193,8 @@ fn on_node(node: &NodeId) -> Constraint {
 fn publish_exposed(spec: &mut ServiceSpec, config: &[u8], host_mode: bool) {
     let config: serde_json::Value = serde_json::from_slice(config).unwrap_or_default();
     let of_image = config["config"]["ExposedPorts"].as_object().into_iter().flat_map(|ports| ports.keys());
-    let exposed: BTreeSet<_> =
-        of_image.filter_map(|port| ExposedPort::parse(port)).flatten().chain(spec.expose.clone()).collect();
+    let exposed =
+        of_image.filter_map(|port| ExposedPort::parse(port)).flatten().chain(spec.expose.clone()).collect_set();
     for ExposedPort { port: target, protocol } in exposed {
         if !spec.task.ports.iter().any(|port| (port.target, port.protocol) == (target, protocol)) {
             spec.task.ports.push(Port { target, published: None, host_ip: None, protocol, host_mode });
@@ -202,7 +203,10 @@ fn publish_exposed(spec: &mut ServiceSpec, config: &[u8], host_mode: bool) {
 }
 
 pub(super) fn volumes(given: BTreeMap<String, wire::VolumeSpec>) -> Result<BTreeMap<VolumeName, VolumeSpec>, Status> {
-    given.into_iter().map(|(name, spec)| Ok((VolumeName::new(name).map_err(invalid_id)?, spec.into()))).collect()
+    given
+        .into_iter()
+        .map(|(name, spec)| Ok((VolumeName::new(name).map_err(invalid_id)?, spec.into())))
+        .try_collect_map()
 }
 
 pub(super) fn update(state: &ClusterState, request: wire::UpdateContainerRequest) -> Result<Command, Status> {
@@ -214,7 +218,10 @@ pub(super) fn update(state: &ClusterState, request: wire::UpdateContainerRequest
             let mut spec = ServiceSpec::of_image("any", 1);
             spec.task.networks.push(connection.try_into().map_err(malformed)?);
             let connection = spec.task.networks[0].clone();
-            let stack = StackSpec::of_services(service.id.stack.clone(), [(service.id.name.clone(), spec)].into());
+            let stack = StackSpec::of_services(
+                service.id.stack.clone(),
+                [(service.id.name.clone(), spec)].into_iter().collect_map(),
+            );
             validated(stack).map_err(|invalid| invalid.of_container(&service.id.name))?;
             ContainerChange::Connect(connection)
         }

@@ -14,7 +14,7 @@ use roster_controller_core::{
 };
 use roster_model::{
     choice::Choice,
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NodeId, ServiceId},
     spec::{Mode, StackSpec},
 };

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use roster_controller_core::state::{ClusterState, command::Command};
 use roster_model::{
+    collect::CollectBTree,
     id::{NetworkName, ServiceId, VolumeName},
     spec::{DEFAULT_NETWORK, FileSource, NetworkSpec, ServiceSpec, StackSpec, VolumeSpec},
 };
@@ -54,10 +55,10 @@ fn whole_stack(
 ) -> StackSpec {
     let others = state.services.values().filter(|it| it.id.stack == id.stack && it.is_applied() && !it.removing);
     let services = others.map(|other| (other.id.name.clone(), other.spec.clone())).chain([(id.name.clone(), spec)]);
-    let mut stack = StackSpec::of_services(id.stack.clone(), services.collect());
+    let mut stack = StackSpec::of_services(id.stack.clone(), services.collect_map());
     let owner = Some(&id.stack);
     let networks = state.networks.values().filter(|network| network.stack.as_ref() == owner);
-    stack.networks = networks.map(|network| (network.name.clone(), network.spec.clone())).collect();
+    stack.networks = networks.map(|network| (network.name.clone(), network.spec.clone())).collect_map();
     for task in stack.services.values().map(|service| &service.task) {
         let used = task.networks.iter().map(|connection| &connection.network);
         let is_missing =

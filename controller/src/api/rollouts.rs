@@ -6,7 +6,7 @@ use roster_controller_core::state::{
     ClusterState,
     command::{Command, RolloutAction},
 };
-use roster_model::{id::ServiceId, id::collect::CollectBTree};
+use roster_model::{collect::CollectBTree, id::ServiceId};
 use roster_proto::wire::{self, change_rollout_request::Action};
 use tonic::{Request, Response, Status};
 

@@ -13,7 +13,7 @@ use std::{
 use futures::future::join_all;
 use roster_controller_core::state::{ClusterState, command::Command};
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NodeId, VolumeName},
     report::NodeVolume,
     spec::VolumeSpec,

@@ -6,7 +6,7 @@ use roster_controller_core::{
     plan::{Clock, service_view},
     state::{ClusterState, Service},
 };
-use roster_model::{id::Version, id::collect::CollectBTree, task::Task};
+use roster_model::{collect::CollectBTree, id::Version, task::Task};
 use roster_proto::wire;
 use tokio::sync::mpsc;
 use tonic::Status;

@@ -16,7 +16,7 @@ use std::{
 use bytes::Bytes;
 use roster_controller_core::state::ClusterState;
 use roster_controller_raft::Leadership;
-use roster_model::{id::NodeId, id::collect::CollectBTree};
+use roster_model::{collect::CollectBTree, id::NodeId};
 use roster_proto::wire;
 use tokio::sync::{mpsc, watch};
 

@@ -7,7 +7,7 @@ use std::{
 
 use roster_controller_core::state::command::{Command, Findings};
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NodeId, Version},
 };
 

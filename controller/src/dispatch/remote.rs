@@ -14,8 +14,8 @@ use std::{
 use imbl::{OrdMap, ordmap::DiffItem};
 use roster_controller_core::state::{ClusterState, Network};
 use roster_model::{
+    collect::CollectBTree,
     feature::Feature,
-    id::collect::CollectBTree,
     id::{NetworkName, NodeId, ServiceId, TaskId, Version},
     network::NetworkSettings,
     node::NodeState,

@@ -12,8 +12,8 @@ use roster_controller_core::state::{ClusterState, Security, command::Command, co
 use roster_model::{
     assignment::AssignmentSet,
     cause::StopReason,
+    collect::CollectBTree,
     feature::Feature,
-    id::collect::CollectBTree,
     id::{NodeId, PeerId, Version},
     node::{NodeDescription, NodeState},
     task::{Desired, TaskReport},

@@ -12,8 +12,8 @@ use roster_controller_core::{
     state::{ClusterState, Service, command::Command},
 };
 use roster_model::{
+    collect::CollectBTree,
     container::Container,
-    id::collect::CollectBTree,
     id::{ServiceId, Slot, VolumeName},
 };
 use roster_proto::wire::{self, container_request::Request};

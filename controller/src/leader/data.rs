@@ -17,8 +17,8 @@ use roster_controller_core::state::{
 };
 use roster_model::{
     assignment::VolumeIdentity,
+    collect::CollectBTree,
     feature::Feature,
-    id::collect::CollectBTree,
     id::{NodeId, ServiceId, Version, VolumeName},
     node::Availability,
 };

@@ -12,8 +12,8 @@ use roster_controller_core::state::{
     command::{Command, FaultEnd},
 };
 use roster_model::{
+    collect::CollectBTree,
     fault::{Fault, What},
-    id::collect::CollectBTree,
     id::{FaultId, NodeId},
     time::Timestamp,
 };

@@ -16,7 +16,7 @@ use std::{
 };
 
 use roster_controller_raft::RaftStatus;
-use roster_model::{id::PeerId, id::collect::CollectBTree};
+use roster_model::{collect::CollectBTree, id::PeerId};
 use roster_util::error::chain;
 use tokio::time::Instant;
 

@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use roster_controller_core::state::command::Command;
-use roster_model::{id::NodeId, id::collect::CollectBTree, node::Node, spec::MILLI};
+use roster_model::{collect::CollectBTree, id::NodeId, node::Node, spec::MILLI};
 use roster_util::error::chain;
 use tokio::time::Instant;
 

@@ -10,7 +10,7 @@ use std::{
 };
 
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NodeId, TaskId},
     spec::MILLI,
 };

@@ -9,7 +9,7 @@ use std::{
 use futures::future::join_all;
 use roster_controller_core::state::{ClusterState, VolumeCopy, command::Command};
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NodeId, TaskId, Version, VolumeName},
     report::CopyRole,
     task::TaskState,

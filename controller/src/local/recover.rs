@@ -15,7 +15,7 @@ use futures::future::join_all;
 use roster_controller_core::state::{ClusterState, Holder, controllers::ControllerInfo};
 use roster_controller_raft::OpenError;
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{PeerId, Version},
 };
 use roster_proto::wire;

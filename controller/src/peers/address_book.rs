@@ -9,7 +9,7 @@ use std::{
     time::{Instant, SystemTime},
 };
 
-use roster_model::{id::PeerId, id::collect::CollectBTree};
+use roster_model::{collect::CollectBTree, id::PeerId};
 use tokio::sync::Notify;
 
 use super::LocalPeer;

@@ -11,8 +11,8 @@ use roster_controller_core::{
     state::ClusterState,
 };
 use roster_model::{
+    collect::CollectBTree,
     id::ServiceId,
-    id::collect::CollectBTree,
     incident::Incident,
     node::{Node, NodeState},
     report::{RunState, ServiceView},

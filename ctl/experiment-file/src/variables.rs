@@ -9,7 +9,7 @@ use std::{
 
 use regex::{Captures, Regex};
 use roster_compose::reader::{Context, Node, Span, Value, quoted};
-use roster_model::id::collect::CollectBTree;
+use roster_model::collect::CollectBTree;
 
 /// Matches `${name}`, where `name` may end in a modifier such as `:-1`, and `$name`.
 static REFERENCE: LazyLock<Regex> =

@@ -8,7 +8,7 @@ use std::{
 
 use roster_client::ConnectOptions;
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     report::{SlotAction, StackPlan},
     spec::{Mount, StackSpec},
 };

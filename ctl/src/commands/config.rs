@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use roster_model::id::collect::CollectBTree;
+use roster_model::collect::CollectBTree;
 
 use super::write_out;
 use crate::{

@@ -5,8 +5,8 @@ use std::{collections::BTreeSet, path::Path, time::Duration};
 use futures::future::join_all;
 use roster_client::ConnectOptions;
 use roster_model::{
+    collect::CollectBTree,
     id::Slot,
-    id::collect::CollectBTree,
     report::{ServiceAction, ServicePlan, StackPlan},
     spec::{Mount, StackSpec, TaskSpec},
 };

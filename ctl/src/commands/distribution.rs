@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use roster_client::Client;
 use roster_model::{
+    collect::CollectBTree,
     id::NodeId,
-    id::collect::CollectBTree,
     node::{Node, NodeState},
     report::ImageInfo,
 };

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use roster_client::{Client, ConnectOptions, all, apply::Wanted};
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     report::{Revision, ServiceView, StackPlan},
 };
 use roster_proto::wire;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use roster_client::{Client, ConnectOptions, Networks, all, lookup};
 use roster_model::{
+    collect::CollectBTree,
     id::NetworkName,
-    id::collect::CollectBTree,
     node::Node,
     report::{NetworkInfo, ServiceView},
     spec::NetworkSpec,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use roster_client::{Client, all};
-use roster_model::{id::NodeId, id::collect::CollectBTree, node::Node, task::Task};
+use roster_model::{collect::CollectBTree, id::NodeId, node::Node, task::Task};
 use roster_proto::wire;
 use roster_views::node::Load;
 

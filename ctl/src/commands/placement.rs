@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use roster_client::{ConnectOptions, converge::Goal};
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{ServiceId, Version},
 };
 use roster_proto::wire;

@@ -3,7 +3,9 @@
 mod spec;
 
 use roster_client::{Client, ConnectOptions, Containers, Transport, all};
-use roster_model::{cause::Cause, container::Container, id::ServiceId, report::ServiceView, task::Task};
+use roster_model::{
+    cause::Cause, collect::CollectBTree, container::Container, id::ServiceId, report::ServiceView, task::Task,
+};
 use roster_proto::{
     call,
     wire::{self, update_container_request::Change},
@@ -71,7 +73,7 @@ pub(super) async fn create(
     let request = wire::CreateContainerRequest {
         name: process.name.clone(),
         spec: Some(service.into()),
-        volumes: volumes.into_iter().map(|(name, spec)| (name.into(), spec.into())).collect(),
+        volumes: volumes.into_iter().map(|(name, spec)| (name.into(), spec.into())).collect_map(),
         node: settings.node.clone(),
         auto_remove: process.rm,
         publish_all: settings.publish_all,

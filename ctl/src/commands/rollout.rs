@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use roster_client::{Client, ConnectOptions, all, converge::Goal, lookup};
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{ServiceId, Version},
     report::{RolloutHold, ServiceView},
 };

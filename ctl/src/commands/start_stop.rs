@@ -8,7 +8,7 @@ use std::{
 use futures::future::try_join_all;
 use roster_client::{Client, ConnectOptions, Containers, Transport, all, converge::Goal, lookup};
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{ServiceId, StackName, Version},
     report::ServiceView,
 };

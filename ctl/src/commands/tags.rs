@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use roster_client::Client;
 use roster_compose::Loaded;
-use roster_model::id::collect::CollectBTree;
+use roster_model::collect::CollectBTree;
 use roster_proto::wire;
 use tonic::Code;
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use roster_client::{ConnectOptions, Volumes, all};
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{ServiceId, VolumeName},
     report::VolumeView,
     spec::FileSystem,

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use roster_client::{Client, ConnectOptions, all, lookup};
 use roster_model::{
     choice::Choice,
+    collect::CollectBTree,
     id::ServiceId,
-    id::collect::CollectBTree,
     report::{Event, Revision, Subject},
     task::Task,
 };

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use roster_model::id::collect::CollectBTree;
+use roster_model::collect::CollectBTree;
 use roster_views::check::{Finding, Report, Status};
 
 use super::{

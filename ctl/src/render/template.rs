@@ -6,7 +6,7 @@
 
 use std::str::FromStr;
 
-use roster_model::id::collect::CollectBTree;
+use roster_model::collect::CollectBTree;
 use serde_json::Value;
 use unicode_width::UnicodeWidthStr;
 

@@ -6,8 +6,8 @@ use std::{
 };
 
 use roster_model::{
+    collect::CollectBTree,
     id::ServiceName,
-    id::collect::CollectBTree,
     spec::{IpcMode, KernelSettings, NetworkMode, ServiceSpec},
 };
 

@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use roster_model::id::collect::CollectBTree;
+use roster_model::collect::CollectBTree;
 
 use super::{
     Options,

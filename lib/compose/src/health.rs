@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     spec::{
         HTTP_STATUSES, HealthTest, Healthcheck, HttpProbe, MAX_PROBE_ITEMS, MIN_NETWORK_PROBE_INTERVAL, NetworkProbe,
         ProbeProtocol,

@@ -20,7 +20,7 @@ use std::{
 };
 
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{ServiceName, StackName},
     spec::{StackSpec, sharing},
 };

@@ -9,7 +9,7 @@ use std::{
 };
 
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NetworkName, ServiceName, StackName},
     spec::{Connection, DEFAULT_NETWORK, EndpointMode, NetworkMode, NetworkSpec, ServiceSpec, naming},
 };

@@ -4,8 +4,8 @@
 use std::path::PathBuf;
 
 use roster_model::{
+    collect::CollectBTree,
     id::ServiceName,
-    id::collect::CollectBTree,
     seccomp::Profile,
     spec::{Device, IpcMode, PidMode, Rights, Seccomp, rules},
 };

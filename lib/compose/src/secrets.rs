@@ -11,7 +11,7 @@ use std::{
 };
 
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{FileName, ServiceName, StackName},
     spec::{Content, FileId, FileKind, FileMount, FileSource, MAX_FILE, ServiceSpec},
 };

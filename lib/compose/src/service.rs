@@ -1,7 +1,7 @@
 //! Reads one service, including all keys that have no module of their own.
 
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     spec::{EndpointMode, Mode, Names, NetworkMode, STOP_GRACE_PERIOD, ServiceSpec, TaskSpec, UpdateOrder, rules},
 };
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{SLOT_PLACEHOLDER, ServiceName, StackName, VolumeName},
     spec::{FileSystem, Mount, ServiceSpec, VolumeSpec},
 };

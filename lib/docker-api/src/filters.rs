@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roster_model::id::collect::CollectBTree;
+use roster_model::collect::CollectBTree;
 use serde::Deserialize;
 
 use crate::error::{Error, Result};

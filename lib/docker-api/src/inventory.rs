@@ -12,7 +12,7 @@ use std::{
 use imbl::OrdMap;
 use roster_client::Transport;
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NetworkName, NodeId, ServiceId, TaskId},
     node::Node,
     report::{NetworkInfo, ServiceView},

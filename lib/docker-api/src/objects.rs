@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use roster_model::{
     cause::Cause,
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NodeId, ServiceId, ServiceName, Slot, StackName, TaskId},
     report::{NetworkInfo, ServiceView},
     spec::{

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roster_model::id::collect::CollectBTree;
+use roster_model::collect::CollectBTree;
 use serde::Serialize;
 
 use crate::{

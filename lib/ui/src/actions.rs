@@ -10,8 +10,8 @@ use roster_client::{
     apply::{Wanted, apply_plan, request_plan},
 };
 use roster_model::{
+    collect::CollectBTree,
     id::Version,
-    id::collect::CollectBTree,
     report::{FilePlan, NetworkPlan, ServicePlan},
 };
 use roster_proto::wire::{

@@ -11,7 +11,7 @@ use axum::{
     Json,
     extract::{Query, State},
 };
-use roster_model::{id::collect::CollectBTree, time::Timestamp};
+use roster_model::{collect::CollectBTree, time::Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::{

@@ -9,8 +9,8 @@ use axum::{
 use roster_client::{all, now};
 use roster_model::{
     choice::Choice,
+    collect::CollectBTree,
     fault::Fault,
-    id::collect::CollectBTree,
     incident::Incident,
     node::{Node, NodeState},
     report::{Event, ImageInfo, NetworkInfo, Revision, ServiceView, VolumeView},

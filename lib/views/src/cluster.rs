@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roster_model::{id::collect::CollectBTree, subnet::Subnet, time::Timestamp, units::HumanDuration};
+use roster_model::{collect::CollectBTree, subnet::Subnet, time::Timestamp, units::HumanDuration};
 use roster_proto::wire;
 use serde::Serialize;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roster_model::{id::collect::CollectBTree, incident::Incident};
+use roster_model::{collect::CollectBTree, incident::Incident};
 use serde::Serialize;
 
 use crate::task::Why;

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
-use roster_model::{id::collect::CollectBTree, report::NetworkInfo, task::Task};
+use roster_model::{collect::CollectBTree, report::NetworkInfo, task::Task};
 use serde::Serialize;
 
 #[derive(Debug, Serialize)]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     node::{Node, NodeState},
     time::Timestamp,
 };

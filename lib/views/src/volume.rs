@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roster_model::{id::collect::CollectBTree, report::VolumeView};
+use roster_model::{collect::CollectBTree, report::VolumeView};
 use serde::Serialize;
 
 #[derive(Debug, Serialize)]

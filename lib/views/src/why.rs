@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use roster_model::{
     cause::{Cause, Rejection},
     choice::Choice,
+    collect::CollectBTree,
     id::ServiceId,
-    id::collect::CollectBTree,
     node::{Availability, Node, NodeState},
     report::{Event, Revision, ServiceAction, ServicePlan, ServiceView, SlotAction, SlotPlan},
     task::Task,

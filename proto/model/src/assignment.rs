@@ -12,7 +12,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NetworkName, ServiceId, ServiceName, Slot, TaskId, Version, VolumeName},
     network::{NetworkDiff, NetworkView},
     spec::{FileId, FileSystem, LogLimits, Protocol, RestartPolicy, TaskSpec, is_default},

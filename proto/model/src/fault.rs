@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, fmt, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{FaultId, NodeId, TaskId},
     node::{Node, NodeState},
     time::Timestamp,

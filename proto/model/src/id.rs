@@ -5,8 +5,6 @@
 //!
 //! Clones share their string, because states, plans and views repeat the same few names thousands of times.
 
-pub mod collect;
-
 use std::{fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};

@@ -17,6 +17,7 @@ pub mod architecture;
 pub mod assignment;
 pub mod cause;
 pub mod choice;
+pub mod collect;
 pub mod container;
 pub mod fault;
 pub mod feature;

@@ -11,7 +11,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NetworkName, ServiceId},
     subnet::Subnet,
     subnet6::Subnet6,

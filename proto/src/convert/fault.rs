@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use roster_model::{
+    collect::CollectBTree,
     fault::{Daemon, Fault, MILLION, Side, Slowness, Squeeze, What, peers},
-    id::collect::CollectBTree,
     time::Timestamp,
 };
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fmt, path::PathBuf};
 
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     report::{FilePlan, FileView},
     spec::{Content, FileId, FileKind, FileMount, FileSource},
     time::Timestamp,

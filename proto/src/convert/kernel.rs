@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, path::PathBuf};
 
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     spec::{BlockIo, Controls, KernelSettings, MemorySwap, Ulimit},
 };
 

@@ -8,7 +8,7 @@ use std::{
 };
 
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{InvalidId, NetworkName, ServiceId},
     network::{Endpoint, NetworkDiff, NetworkSettings, NetworkView},
     report::{FieldChange, NetworkInfo, NetworkPlan},

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use roster_model::{
+    collect::CollectBTree,
     id::ServiceName,
-    id::collect::CollectBTree,
     spec::{Condition, Dependency},
 };
 

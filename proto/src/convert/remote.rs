@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NodeId, TaskId, Version},
     network::NetworkDiff,
     remote::{Host, Hosts, RemoteDiff, RemoteReplica, Standing, TunnelKey},

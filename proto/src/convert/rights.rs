@@ -1,8 +1,8 @@
 //! Wire conversions for container privileges.
 
 use roster_model::{
+    collect::CollectBTree,
     id::ServiceName,
-    id::collect::CollectBTree,
     spec::{Device, IpcMode, PidMode, Rights, Seccomp},
 };
 

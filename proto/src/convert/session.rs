@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use roster_model::{
     assignment::{Assignment, AssignmentDiff, AssignmentSet},
+    collect::CollectBTree,
     id::Version,
-    id::collect::CollectBTree,
     spec::TaskSpec,
     time::Timestamp,
 };

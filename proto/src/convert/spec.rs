@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use roster_model::{
     assignment::PublishedPort,
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     spec::{
         ExposedPort, FailureAction, Limits, LogLimits, Mode, Mount, Names, NetworkMode, Placement, Plain, Port,
         Propagation, Protocol, Reservations, Resources, RestartCondition, RestartPolicy, ServiceSpec, StackSpec,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use roster_model::{
     assignment::VolumeIdentity,
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NodeId, Version, VolumeName},
     report::{CopyRole, CopyView, DirectoryPin, NodeVolume, VolumePin, VolumeView},
     spec::{FileSystem, VolumeSpec},

@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeSet, fs, io, ops::RangeInclusive, process::Stdio, time::Duration};
 
-use roster_model::id::collect::CollectBTree;
+use roster_model::collect::CollectBTree;
 use serde_json::Value;
 use tokio::{io::AsyncWriteExt, process::Command};
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, io, net::Ipv4Addr};
 
-use roster_model::id::collect::CollectBTree;
+use roster_model::collect::CollectBTree;
 use tracing::{info, warn};
 
 use super::{OpenRouter, Router, Routing, failover_rules};

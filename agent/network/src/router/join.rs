@@ -9,7 +9,7 @@ use std::{
 use netlink_packet_route::route::RouteScope;
 use nix::errno::Errno;
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NetworkName, ServiceName, TaskId},
     network::NetworkSettings,
     spec::Names,

@@ -10,7 +10,7 @@ use std::{
     net::Ipv4Addr,
 };
 
-use roster_model::id::collect::CollectBTree;
+use roster_model::collect::CollectBTree;
 
 /// Rounds without a reply after which a host is unresponsive.
 const UNRESPONSIVE: usize = 4;

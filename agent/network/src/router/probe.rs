@@ -12,7 +12,7 @@ use std::{
 };
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
-use roster_model::{id::NodeId, id::collect::CollectBTree};
+use roster_model::{collect::CollectBTree, id::NodeId};
 
 use super::{Router, TunnelError};
 use crate::{NetworkError, blocking, ipv6_addresses, netns};

@@ -12,7 +12,7 @@ use std::{
     fmt::Write,
 };
 
-use roster_model::{id::TaskId, id::collect::CollectBTree};
+use roster_model::{collect::CollectBTree, id::TaskId};
 
 use super::{OpenRouter, Router};
 use crate::{

@@ -36,7 +36,7 @@ use std::{
     net::{IpAddr, Ipv4Addr},
 };
 
-use roster_model::{id::collect::CollectBTree, network::NetworkSettings};
+use roster_model::{collect::CollectBTree, network::NetworkSettings};
 
 use self::family::Range;
 pub(crate) use self::{

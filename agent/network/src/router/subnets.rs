@@ -7,8 +7,8 @@ use std::{
 
 use netlink_packet_route::route::RouteType;
 use roster_model::{
+    collect::CollectBTree,
     id::NetworkName,
-    id::collect::CollectBTree,
     network::NetworkSettings,
     subnet6::{Route6, Subnet6},
 };

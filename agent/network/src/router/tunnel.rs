@@ -16,7 +16,7 @@ use std::{
 };
 
 use nix::errno::Errno;
-use roster_model::{id::collect::CollectBTree, network::NetworkSettings, remote::TunnelKey};
+use roster_model::{collect::CollectBTree, network::NetworkSettings, remote::TunnelKey};
 use rtnetlink::RouteMessageBuilder;
 
 use super::{

@@ -7,7 +7,7 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-use roster_model::id::collect::CollectBTree;
+use roster_model::collect::CollectBTree;
 
 /// Microseconds, by the file that they were read from.
 type BusyTimes = BTreeMap<PathBuf, u64>;

@@ -11,7 +11,7 @@ use roster_agent_containers::{Exposure, Phase};
 use roster_agent_network::{Directory, Host, Publication, RemoteHosts, Replica};
 use roster_model::{
     assignment::{Assignment, AssignmentSet, PublishedPort},
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{Slot, TaskId},
     network::{NetworkSettings, NetworkView},
     remote::{Remote, Standing},

@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use roster_model::{
     cause::Cause,
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{ServiceId, Slot, StackName, Version},
     report::{FieldChange, ServiceAction, ServicePlan, SlotAction, SlotPlan, StackPlan},
     spec::{ServiceSpec, StackSpec},

@@ -7,8 +7,8 @@ use std::{
 
 use roster_model::{
     cause::Cause,
+    collect::CollectBTree,
     feature::Feature,
-    id::collect::CollectBTree,
     id::{ControllerName, NodeId, PeerId, Slot, Version},
     node::{Capacity, NodeDescription},
     spec::{StackSpec, TaskSpec, VolumeSpec},

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NetworkName, StackName},
     report::{FilePlan, NetworkPlan, ServiceAction},
     spec::NetworkSpec,

@@ -7,8 +7,8 @@ use std::{
 
 use roster_model::{
     cause::RejectReason,
+    collect::CollectBTree,
     feature::Feature,
-    id::collect::CollectBTree,
     id::{NodeId, ServiceId, Slot, VolumeName},
     spec::{Mode, TaskSpec},
     task::Task,

@@ -40,7 +40,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use roster_model::{
     cause::Cause,
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NetworkName, NodeId, ServiceId, TaskId, Version},
     node::Node,
     report::{Event, Subject},

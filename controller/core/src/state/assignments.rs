@@ -4,8 +4,8 @@ use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 use roster_model::{
     assignment::{Assignment, AssignmentSet},
+    collect::CollectBTree,
     container::Container,
-    id::collect::CollectBTree,
     id::{NodeId, ServiceName, Version},
     node::Node,
     spec::{

@@ -7,7 +7,7 @@ use std::{
 };
 
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NodeId, Slot},
     task::Task,
 };

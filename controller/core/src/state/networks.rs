@@ -15,7 +15,7 @@ use std::{
 use imbl::{OrdMap, OrdSet};
 use roster_model::{
     cause::Cause,
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NetworkName, NodeId, ServiceId, Slot, StackName, TaskId},
     network::{Endpoint, NetworkSettings, NetworkView},
     node::NodeState,

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use imbl::ordmap::DiffItem;
 use roster_model::{
     assignment::AssignmentSet,
+    collect::CollectBTree,
     id::ServiceId,
-    id::collect::CollectBTree,
     spec::{Condition, RestartCondition, RestartPolicy},
 };
 

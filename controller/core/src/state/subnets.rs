@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     subnet::{Claim, Subnet},
 };
 

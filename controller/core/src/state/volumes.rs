@@ -7,7 +7,7 @@ use std::{
 
 use roster_model::{
     assignment::VolumeIdentity,
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NodeId, ServiceId, Slot, StackName, Version, VolumeName},
     spec::{TaskSpec, VolumeSpec},
     task::Task,

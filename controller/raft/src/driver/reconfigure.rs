@@ -12,7 +12,7 @@ use ::raft::{
     INVALID_ID,
     eraftpb::{ConfChangeV2, Entry, EntryType},
 };
-use roster_model::{id::PeerId, id::collect::CollectBTree, machine::Machine};
+use roster_model::{collect::CollectBTree, id::PeerId, machine::Machine};
 use tokio::sync::oneshot;
 
 use super::{Driver, send};

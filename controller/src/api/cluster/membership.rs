@@ -16,7 +16,7 @@ use roster_controller_core::{
     },
 };
 use roster_controller_raft::RaftStatus;
-use roster_model::{id::PeerId, id::collect::CollectBTree, subnet::Subnet};
+use roster_model::{collect::CollectBTree, id::PeerId, subnet::Subnet};
 use roster_proto::wire;
 use tonic::{Request, Response, Status};
 

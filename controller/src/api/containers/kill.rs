@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use roster_model::{id::collect::CollectBTree, task::Task};
+use roster_model::{collect::CollectBTree, task::Task};
 use roster_proto::wire::{self, container_answer::Answer, container_request::Request};
 use tonic::Status;
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use roster_controller_core::state::{ClusterState, OneOff, command::Command};
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{ServiceId, ServiceName, Slot},
     spec::{
         EndpointMode, HealthTest, Healthcheck, Mode, Mount, Placement, RestartCondition, RestartPolicy, ServiceSpec,

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use roster_controller_core::state::ClusterState;
-use roster_model::{id::TaskId, id::collect::CollectBTree, task::Task};
+use roster_model::{collect::CollectBTree, id::TaskId, task::Task};
 use roster_proto::wire::{self, container_answer::Answer, container_request::Request};
 use tonic::Status;
 

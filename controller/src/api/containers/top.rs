@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use futures::StreamExt;
-use roster_model::{id::NodeId, id::collect::CollectBTree, task::Task};
+use roster_model::{collect::CollectBTree, id::NodeId, task::Task};
 use roster_proto::wire::{self, container_answer::Answer, container_request::Request};
 use tokio::sync::mpsc;
 use tonic::Status;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use roster_controller_core::state::ClusterState;
-use roster_model::{feature::Feature, id::NodeId, id::collect::CollectBTree};
+use roster_model::{collect::CollectBTree, feature::Feature, id::NodeId};
 use tonic::Status;
 
 use super::share::kind;

@@ -7,7 +7,7 @@ use std::{
 
 use futures::future::join_all;
 use roster_controller_core::state::{ClusterState, Service};
-use roster_model::{id::NodeId, id::collect::CollectBTree};
+use roster_model::{collect::CollectBTree, id::NodeId};
 use roster_proto::wire::{self, failure::Kind, request::Request};
 use tonic::Status;
 

@@ -15,9 +15,9 @@ use std::{
 use futures::future::join_all;
 use roster_controller_core::state::ClusterState;
 use roster_model::{
+    collect::CollectBTree,
     feature::Feature,
     id::NodeId,
-    id::collect::CollectBTree,
     node::{Availability, Node, NodeState},
 };
 use roster_proto::wire::{self, request::Request};

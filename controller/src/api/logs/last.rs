@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use futures::future::join_all;
-use roster_model::{id::TaskId, id::collect::CollectBTree, task::Task};
+use roster_model::{collect::CollectBTree, id::TaskId, task::Task};
 use roster_proto::wire;
 
 use super::{Logs, Source};

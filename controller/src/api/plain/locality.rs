@@ -8,7 +8,7 @@ use std::{
 
 use roster_controller_core::state::{ClusterState, Presence};
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NodeId, VolumeName},
     spec::TaskSpec,
 };

@@ -1,7 +1,7 @@
 //! Validates networks and containers' DNS settings.
 
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     spec::{NetworkMode, NetworkSpec, ServiceSpec, TaskSpec, naming},
 };
 

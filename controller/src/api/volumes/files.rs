@@ -11,7 +11,7 @@ use roster_controller_core::state::{
     command::{Command, Refusal},
 };
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NodeId, VolumeName},
     node::Availability,
     spec::VolumeSpec,

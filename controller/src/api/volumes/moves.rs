@@ -12,8 +12,8 @@ use roster_controller_core::{
 };
 use roster_model::{
     cause::StopReason,
+    collect::CollectBTree,
     feature::Feature,
-    id::collect::CollectBTree,
     id::{NodeId, ServiceId, Slot, VolumeName},
     task::{Desired, TaskState},
 };

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use roster_controller_core::state::{ClusterState, Volume, VolumeCopy, VolumeUse, VolumeUsers};
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{ServiceId, StackName, VolumeName},
     report::{CopyView, NodeVolume, VolumeView},
     spec::VolumeSpec,

@@ -6,7 +6,7 @@ use std::{
 };
 
 use roster_controller_core::state::ClusterState;
-use roster_model::{feature::Feature, id::NodeId, id::collect::CollectBTree};
+use roster_model::{collect::CollectBTree, feature::Feature, id::NodeId};
 use roster_proto::wire::{self, image_answer, request::Request};
 use tokio::sync::OwnedMutexGuard;
 

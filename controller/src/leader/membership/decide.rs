@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 use imbl::OrdMap;
 use roster_controller_core::state::{command::Command, controllers::ControllerInfo};
 use roster_controller_raft::{MemberChange, RaftStatus};
-use roster_model::{id::PeerId, id::collect::CollectBTree};
+use roster_model::{collect::CollectBTree, id::PeerId};
 
 use crate::peers::Announced;
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use roster_client::{ConnectOptions, Containers};
-use roster_model::id::collect::CollectBTree;
+use roster_model::collect::CollectBTree;
 use roster_proto::wire;
 use roster_views::container::{self, UsageView};
 use tokio::time::{MissedTickBehavior, interval};

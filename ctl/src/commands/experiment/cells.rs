@@ -6,7 +6,7 @@ use roster_compose::{Loaded, Options};
 use roster_experiment::{Cell, Varied, cells};
 use roster_experiment_file::{Definition, ExperimentFile, Load};
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{ServiceName, StackName},
     spec::{Attribute, Constraint, Mode, ServiceSpec, StackSpec},
 };

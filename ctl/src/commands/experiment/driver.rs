@@ -14,8 +14,8 @@ use roster_client::{Client, ConnectOptions, all, apply::Wanted, converge::Goal, 
 use roster_experiment::{Event, Experiment, InjectedFault, Kind, Pace, Planned, Run, Step};
 use roster_experiment_file::{Http, Load, OwnLoad, PlannedFault, Shape};
 use roster_model::{
+    collect::CollectBTree,
     id::Version,
-    id::collect::CollectBTree,
     report::{self, ServiceView},
     spec::StackSpec,
     task::Task,

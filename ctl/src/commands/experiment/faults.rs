@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use roster_client::{Client, ConnectOptions, all, lookup};
 use roster_experiment::{Cell, Incident, InjectedFault, Kind, Run};
 use roster_experiment_file::{Fault, NODE_OF, PlannedFault, Shape};
-use roster_model::{fault::Slowness, id::collect::CollectBTree, incident, task::Task, units::HumanDuration};
+use roster_model::{collect::CollectBTree, fault::Slowness, incident, task::Task, units::HumanDuration};
 use roster_proto::wire::{self, begin_fault_request::Fault as Wanted};
 use tokio::time::Instant;
 

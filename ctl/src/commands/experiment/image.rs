@@ -5,7 +5,7 @@ use std::{env, fs, path::Path};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use roster_client::{Client, ConnectOptions, Transport, all};
-use roster_model::{id::collect::CollectBTree, probe::GENERATOR, report::ImageInfo};
+use roster_model::{collect::CollectBTree, probe::GENERATOR, report::ImageInfo};
 use roster_proto::wire::{self, checks_client::ChecksClient};
 use serde_json::json;
 use tonic::{Code, Status};

@@ -12,7 +12,7 @@ use std::{
 
 use roster_client::{Client, ConnectOptions};
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{InvalidId, NetworkName, StackName, VolumeName},
     report::{ServiceView, VolumeView},
     spec::{FileId, FileSource, Mount, StackSpec, Storage, TaskSpec, VolumeSpec},

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use roster_experiment_file::{Generator, OwnLoad};
 use roster_model::{
+    collect::CollectBTree,
     id::ServiceName,
-    id::collect::CollectBTree,
     spec::{Attribute, Condition, Connection, Constraint, Mode, NetworkMode, RestartCondition, ServiceSpec, StackSpec},
 };
 

@@ -10,7 +10,7 @@ use std::{
 use nix::unistd::{User, getuid};
 use roster_client::{ConnectOptions, Transport};
 use roster_experiment::ResultsDir;
-use roster_model::{id::StackName, id::collect::CollectBTree, time::Timestamp};
+use roster_model::{collect::CollectBTree, id::StackName, time::Timestamp};
 use roster_proto::wire::{self, files_client::FilesClient};
 use roster_views::time::ago;
 use tonic::Code;

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, path::PathBuf, pin::pin, time::Duration};
 use roster_client::{Client, ConnectOptions, Transport, all, lookup};
 use roster_experiment::{NodeUsage, ReplicaUsage, Usage};
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     spec::{Resources, StackSpec},
     task::{Desired, Task},
 };

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, time::Duration};
 use roster_client::{Client, ConnectOptions, Containers, Transport, converge::Goal, lookup};
 use roster_compose::command_words;
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{ServiceId, ServiceName, Version},
 };
 use roster_proto::{call, wire};

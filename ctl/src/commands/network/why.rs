@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NetworkName, NodeId},
     node::Node,
     report::ServiceView,

@@ -10,7 +10,7 @@ use std::{
 use roster_client::{Client, ConnectOptions, all};
 use roster_model::{
     cause::{Cause, RejectReason},
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{ServiceId, Slot, TaskId},
     node::Availability as Wanted,
     report::ServiceView,

@@ -11,8 +11,8 @@ use std::{
 use roster_client::{Client, ConnectOptions};
 use roster_compose::{Loaded, SentMount};
 use roster_model::{
+    collect::CollectBTree,
     id::ServiceId,
-    id::collect::CollectBTree,
     spec::{Mount, TaskSpec},
 };
 use roster_proto::wire;

@@ -8,7 +8,7 @@ use std::{
 use roster_client::ConnectOptions;
 use roster_model::{
     cause::Cause,
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NodeId, ServiceId},
     report::{CopyRole, VolumeView},
     task::Task,

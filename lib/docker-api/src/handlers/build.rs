@@ -13,7 +13,7 @@ use http_body_util::BodyExt;
 use roster_archive::{Root, Target, unpack};
 use roster_compose::build_spec::{BuildSpec, Dockerfile};
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     spec::{NetworkMode, docker_api::Access},
 };
 use serde_json::json;

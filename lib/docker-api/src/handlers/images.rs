@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use futures::{StreamExt, TryStreamExt, future::ready, stream};
 use http::StatusCode;
 use http_body_util::BodyExt;
-use roster_model::id::collect::CollectBTree;
+use roster_model::collect::CollectBTree;
 use roster_proto::wire::{self, image_pushed::Pushed, load_image_request::Part};
 use serde_json::{Value, json};
 

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use http::StatusCode;
-use roster_model::{cause::Cause, id::collect::CollectBTree, spec::TaskSpec, task::TaskState};
+use roster_model::{cause::Cause, collect::CollectBTree, spec::TaskSpec, task::TaskState};
 use roster_proto::wire::{self, update_container_request::Change};
 use serde_json::json;
 use tokio::time::{sleep, timeout};

@@ -2,7 +2,7 @@
 
 use http::StatusCode;
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NetworkName, ServiceId},
     spec::{Connection, DEFAULT_NETWORK, Mode, NetworkMode, ServiceSpec},
 };

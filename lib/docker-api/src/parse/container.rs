@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, time::Duration};
 
 use roster_model::{
+    collect::CollectBTree,
     id::NetworkName,
-    id::collect::CollectBTree,
     spec::{
         Connection, Device, ExposedPort, ExtraHost, HealthTest, Healthcheck, IpcMode, MemorySwap, Mount, NetworkMode,
         PidMode, Port, RestartCondition, RestartPolicy, Seccomp, ServiceSpec, TaskSpec, Ulimit, rules,

@@ -3,8 +3,8 @@
 use std::{path::Path, time::Duration};
 
 use roster_model::{
+    collect::CollectBTree,
     id::FileName,
-    id::collect::CollectBTree,
     spec::{
         Connection, EndpointMode, FailureAction, FileId, FileKind, FileMount, Mode, NetworkMode, Placement, Port,
         Protocol, RestartCondition, RestartPolicy, Seccomp, ServiceSpec, TaskSpec, UpdateOrder, UpdatePolicy, WHOLE,

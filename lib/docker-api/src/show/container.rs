@@ -8,7 +8,7 @@ use std::{
 
 use roster_model::{
     cause::Cause,
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{Slot, VolumeName},
     spec::{ExposedPort, HealthTest, Healthcheck, Mount, NetworkMode, RestartCondition, TaskSpec},
     task::Health,

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use imbl::ordmap::DiffItem;
 use roster_model::{
     cause::Cause,
+    collect::CollectBTree,
     id::NodeId,
-    id::collect::CollectBTree,
     task::{Desired, TaskStatus},
     time::Timestamp,
 };

@@ -1,7 +1,7 @@
 //! Reads a pasted Compose file as `rctl apply -` does, but without builds, sent files and registry logins.
 
 use roster_compose::Options;
-use roster_model::{id::collect::CollectBTree, spec::StackSpec};
+use roster_model::{collect::CollectBTree, spec::StackSpec};
 use roster_proto::wire;
 
 use crate::{

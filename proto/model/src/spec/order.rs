@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt};
 use serde::{Deserialize, Serialize};
 
 use super::{HealthTest, ServiceSpec, rules::RuleError};
-use crate::{id::ServiceName, id::collect::CollectBTree};
+use crate::{collect::CollectBTree, id::ServiceName};
 
 /// Maximum number of cycles to report, and of services to list per cycle.
 const MAX_TOLD: usize = 10;

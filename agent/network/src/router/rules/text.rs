@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
-use roster_model::id::collect::CollectBTree;
+use roster_model::collect::CollectBTree;
 
 use super::{
     Range, Table,

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NodeId, Slot, VolumeName},
     report::{DirectoryPin, SlotAction, SlotPlan, VolumePin},
     spec::{Mode, Mount, StackSpec, Storage, UpdateOrder},

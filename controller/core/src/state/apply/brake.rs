@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use roster_model::{id::NodeId, id::collect::CollectBTree, node::NodeState};
+use roster_model::{collect::CollectBTree, id::NodeId, node::NodeState};
 
 use super::Edit;
 use crate::state::brake::{Brake, COLD_START_WAIT, WINDOW, too_many};

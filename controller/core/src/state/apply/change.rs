@@ -10,8 +10,8 @@ use std::{
 
 use roster_model::{
     cause::{Cause, StopReason},
+    collect::CollectBTree,
     feature::Feature,
-    id::collect::CollectBTree,
     id::{NodeId, ServiceId, TaskId, Version},
     task::{Desired, Task, TaskState, TaskStatus},
 };

@@ -4,7 +4,7 @@
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{ServiceId, StackName},
     report::Subject,
     spec::{FileId, FileSource, Sealed, ServiceSpec, StackSpec},

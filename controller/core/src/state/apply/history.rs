@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use roster_model::{
+    collect::CollectBTree,
     id::StackName,
-    id::collect::CollectBTree,
     spec::{FileKind, FileSource, StackSpec},
     time::Timestamp,
 };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use roster_model::{id::collect::CollectBTree, incident::Incident};
+use roster_model::{collect::CollectBTree, incident::Incident};
 
 use super::Edit;
 use crate::state::INCIDENTS_KEPT;

@@ -6,7 +6,7 @@ use std::{
 };
 
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NetworkName, NodeId, ServiceId, StackName},
     report::Subject,
     spec::{Connection, EndpointMode, NetworkSpec, StackSpec},

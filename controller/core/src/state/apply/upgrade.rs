@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use roster_model::{
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NodeId, Slot, Version},
     spec::Mode,
     task::Task,

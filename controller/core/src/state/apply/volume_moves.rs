@@ -7,7 +7,7 @@ use std::{
 
 use roster_model::{
     cause::StopReason,
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NodeId, Version, VolumeName},
     report::CopyRole,
     task::Task,

@@ -8,7 +8,7 @@ use std::{
 
 use roster_model::{
     cause::{Cause, StopReason},
-    id::collect::CollectBTree,
+    collect::CollectBTree,
     id::{NodeId, ServiceId, Slot, StackName, Version, VolumeName},
     report::{CopyRole, Subject},
     spec::{StackSpec, VolumeSpec},
