@@ -53,7 +53,8 @@ impl Login {
     pub async fn new(destination: &str, config: Option<&Path>) -> Result<Self, SshError> {
         let mut login =
             Self { destination: destination.to_owned(), config: config.map(Path::to_owned), defaults: Vec::new() };
-        let output = login.command(&["-G"], false).stdin(Stdio::null()).output().await?;
+        // Not in batch mode, in which Debian's ssh has other defaults.
+        let output = login.command(&["-G"], true).stdin(Stdio::null()).output().await?;
         if !output.status.success() {
             return Err(login.failed(&output.stderr));
         }
