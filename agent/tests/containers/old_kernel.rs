@@ -12,7 +12,7 @@ fn the_error_names_the_running_kernel_and_the_minimum() {
     let output = agent.arg("--data-dir").arg(&data).arg("--run-dir").arg(run).output().expect("it runs");
     let log = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{log}");
-    assert!(log.contains("this host runs Linux 2.6."), "{log}");
+    assert!(log.contains("this host runs Linux 2.6,"), "{log}");
     assert!(log.contains("needs Linux 5.12 or newer: install a newer kernel and reboot"), "{log}");
     assert!(!data.exists(), "the agent changed the host before the check");
 }

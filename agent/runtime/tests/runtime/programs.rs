@@ -2,10 +2,7 @@
 
 use std::{
     fs,
-    os::{
-        fd::AsRawFd,
-        unix::{fs::PermissionsExt, process::CommandExt},
-    },
+    os::{fd::AsRawFd, unix::process::CommandExt},
     process::Stdio,
 };
 
@@ -77,6 +74,8 @@ fn program_of_i386() -> Vec<u8> {
 #[test]
 #[cfg(target_arch = "x86_64")]
 fn a_program_of_32_bits_runs_under_the_default_profile() {
+    use std::os::unix::fs::PermissionsExt;
+
     let mut bundle = Bundle::new(&["/old"]);
     fs::write(bundle.image("old"), program_of_i386()).expect("written");
     fs::set_permissions(bundle.image("old"), fs::Permissions::from_mode(0o755)).expect("made executable");
