@@ -50,7 +50,7 @@ impl Builds for Api {
         };
         let order = checked(begin.order.unwrap_or_default())?;
         let state = self.cluster.read();
-        let nodes = candidates(&state, &begin.node, &begin.project, &order.platform)?;
+        let nodes = candidates(&state, &begin.node, &begin.project, &order.platform, &order.names)?;
         let (answer, upload) = self.begin_build(&nodes, &order).await?;
         let node = answer.node().clone();
         tracing::info!(%caller, %node, names = ?order.names, "building an image");
@@ -97,9 +97,15 @@ fn reply(part: Reply) -> wire::BuildResponse {
 }
 
 /// The Ready nodes that can build, in rendezvous hash order by project name, so that few projects move when a node
-/// joins or leaves. Those that can run the images of the project's stack come first: if a new node changed the
-/// architecture of a service's image, the service could no longer run where its data is.
-fn candidates(state: &ClusterState, node: &str, project: &str, platform: &str) -> Result<Vec<NodeId>, Status> {
+/// joins or leaves. Those that can run the stack's current image of these `names` come first, because the service could
+/// otherwise no longer run where its data is. Then come those that can run most of its other images.
+fn candidates(
+    state: &ClusterState,
+    node: &str,
+    project: &str,
+    platform: &str,
+    names: &[String],
+) -> Result<Vec<NodeId>, Status> {
     let named = if node.is_empty() { Vec::new() } else { vec![node.to_owned()] };
     let mut nodes = images::nodes(state, &named)?;
     nodes.retain(|node| state.node_knows(node, Feature::Builds));
@@ -115,10 +121,14 @@ fn candidates(state: &ClusterState, node: &str, project: &str, platform: &str) -
         return Err(Status::failed_precondition(format!("no node that is Ready can build for {platform}")));
     }
     let stack = state.services.values().filter(|service| service.id.stack.as_str() == project);
-    let images: Vec<_> = stack.filter_map(|service| service.required_architectures(service.task_spec())).collect();
+    let is_rebuilt = |image: &str| image.split_once('@').is_some_and(|(name, _)| names.iter().any(|it| it == name));
+    let images: Vec<_> = stack
+        .filter_map(|it| Some((is_rebuilt(&it.task_spec().image), it.required_architectures(it.task_spec())?)))
+        .collect();
     nodes.sort_by_cached_key(|node| {
         let kind = share::kind(state, node.as_str());
-        (images.iter().filter(|image| !runs_any(&kind, image)).count(), Reverse(weight(node, project)))
+        let foreign = || images.iter().filter(|(_, image)| !runs_any(&kind, image));
+        (foreign().any(|(is_rebuilt, _)| *is_rebuilt), foreign().count(), Reverse(weight(node, project)))
     });
     Ok(nodes)
 }
@@ -202,8 +212,16 @@ mod tests {
         let stack = roster_controller_core::world::service_id("db").stack;
         for (node, architecture) in [("amd", "x86_64"), ("arm", "aarch64")] {
             world.note_architectures("db:1", &[architecture]);
-            assert_eq!(candidates(&world.state, "", stack.as_str(), "").expect("two")[0], node_id(node));
+            assert_eq!(candidates(&world.state, "", stack.as_str(), "", &[]).expect("two")[0], node_id(node));
         }
+
+        // The service's own image counts for more than those of all others.
+        let spec = |image| roster_model::spec::ServiceSpec::of_image(image, 1);
+        world.put(&[("db", spec("db:1")), ("cache", spec("db:1")), ("web", spec("web@sha256:1"))], false);
+        world.note_architectures("db:1", &["aarch64"]);
+        world.note_architectures("web@sha256:1", &["x86_64"]);
+        let nodes = candidates(&world.state, "", stack.as_str(), "", &["web".to_owned()]).expect("two");
+        assert_eq!(nodes[0], node_id("amd"));
     }
 
     #[test]
@@ -217,18 +235,18 @@ mod tests {
         });
         world.set_node("old", roster_model::node::NodeState::Ready);
         for project in ["a", "b", "c", "d"] {
-            assert_eq!(candidates(&world.state, "", project, "").expect("one"), [node_id("new")]);
+            assert_eq!(candidates(&world.state, "", project, "", &[]).expect("one"), [node_id("new")]);
         }
-        let refused = candidates(&world.state, "old", "a", "").expect_err("it cannot");
+        let refused = candidates(&world.state, "old", "a", "", &[]).expect_err("it cannot");
         assert!(refused.message().contains("upgrade it"), "{refused}");
 
         let features = roster_model::feature::Feature::ALL.map(|feature| feature.name().to_owned()).to_vec();
         world.describe("arm", NodeDescription { architecture: "aarch64".to_owned(), features, ..Default::default() });
         for project in ["a", "b", "c", "d"] {
-            let node = candidates(&world.state, "", project, "linux/arm64/v8").expect("one");
+            let node = candidates(&world.state, "", project, "linux/arm64/v8", &[]).expect("one");
             assert_eq!(node, [node_id("arm")]);
         }
-        let refused = candidates(&world.state, "", "a", "riscv64").expect_err("there is none");
+        let refused = candidates(&world.state, "", "a", "riscv64", &[]).expect_err("there is none");
         assert_eq!(refused.message(), "no node that is Ready can build for riscv64");
     }
 }
