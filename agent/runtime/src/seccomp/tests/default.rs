@@ -5,7 +5,6 @@ use std::{
     io,
     os::unix::process::CommandExt,
     process::Command,
-    str::FromStr,
     time::{Duration, Instant},
 };
 
@@ -14,11 +13,7 @@ use oci_spec::runtime::Capability;
 
 use super::effect::{Ended, outcome, under};
 use crate::{
-    seccomp::{
-        Filter,
-        abi::{NATIVE, OTHER},
-        compile, default_profile,
-    },
+    seccomp::{Filter, compile, default_profile},
     sys,
 };
 
@@ -40,7 +35,11 @@ fn call(number: libc::c_long, arg: u64) -> impl FnOnce() -> libc::c_long {
 #[test]
 #[cfg(target_arch = "x86_64")]
 fn every_name_is_one_of_a_system_call() {
+    use std::str::FromStr;
+
     use oci_spec::runtime::Capability::*;
+
+    use crate::seccomp::abi::{NATIVE, OTHER};
     let all = [
         Bpf,
         DacReadSearch,

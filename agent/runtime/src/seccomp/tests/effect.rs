@@ -7,8 +7,8 @@ use nix::{
 };
 use serde_json::json;
 
-use super::{Filter, compile, filter};
-use crate::{seccomp::default_profile, sys};
+use super::{Filter, filter};
+use crate::sys;
 
 /// The exit code of a child that could not load its filter; larger than any errno.
 const NOT_LOADED: i32 = 200;
@@ -172,7 +172,7 @@ fn foreign_calls_get_an_error_and_are_not_taken_for_native_ones() {
 #[test]
 #[cfg(target_arch = "x86_64")]
 fn programs_of_32_bits_run_under_the_default_profile_without_a_way_around_it() {
-    let filter = compile(&default_profile(&std::collections::HashSet::new())).unwrap();
+    let filter = super::compile(&crate::seccomp::default_profile(&std::collections::HashSet::new())).unwrap();
     let has_answer = || i32::from(getpid_of_i386() != libc::c_long::from(std::process::id() as i32));
     assert_eq!(under(&filter, has_answer), Ended::Code(0));
     const SOCKETCALL: i64 = 102;
