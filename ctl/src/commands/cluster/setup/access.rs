@@ -71,6 +71,7 @@ impl Access {
         let endpoint = |host: &KnownHost| Some(Endpoint::on_ssh_host(&host.destination, host.controller_port?));
         let mut route: Vec<String> = inventory.hosts.iter().filter_map(endpoint).map(|it| it.to_string()).collect();
         let mut config = Config::load()?;
+        let direct = identity(&config, name).map(|it| it.controllers).unwrap_or_default();
         let Some(context) = config.contexts.get_mut(name) else { return Ok(()) };
         let (saved, others): (Vec<_>, Vec<_>) = context.endpoints.drain(..).partition(|it| route.contains(it));
         if saved.is_empty() {
@@ -78,13 +79,17 @@ impl Access {
                 return Ok(());
             }
             write_out(&format!(
-                "This machine reaches the controllers only over SSH, so context {name} now uses {}.\n",
+                "This machine reaches the controllers only over SSH, so context {name} now uses {}.\nOther commands \
+                 need a login without a prompt: a key, or a connection that ControlMaster keeps open.\n",
                 route.join(", ")
             ))?;
         }
-        route.extend(others);
+        // Endpoints override the addresses in the credentials, which may work from another network.
+        route.extend(if saved.is_empty() && others.is_empty() { direct } else { others });
         context.endpoints = route;
-        context.ssh_config = inventory.ssh_config.clone().or(context.ssh_config.take());
+        if !self.tunnels.is_empty() {
+            context.ssh_config = inventory.ssh_config.clone().or(context.ssh_config.take());
+        }
         Ok(config.store()?)
     }
 
