@@ -10,7 +10,8 @@ use super::{
     survey::{Survey, is_too_old},
 };
 
-pub(super) const NO_PACKAGE: &str = "there is no package to install: name a release's directory or URL with --package, or build one with deploy/release";
+pub(super) const NO_PACKAGE: &str =
+    "there is no package to install: name a release's directory or URL with --package, or build one with deploy/deb";
 
 /// The cluster that the hosts are to belong to.
 #[derive(Debug, Default)]
@@ -112,8 +113,8 @@ pub(super) fn package_problem(host: &Survey) -> Option<String> {
         format!("its architecture is {own}, but the package is for {built}: name a whole release with --package")
     } else if let Some(libc) = &package.needs_libc {
         format!("the package needs glibc {libc}, which {} lacks: releases need 2.34 or newer", host.system)
-    } else if host.lacks_nft && !package.installs_dependencies {
-        "nft is missing: install the package nftables there".to_owned()
+    } else if let Some(missing) = host.missing_dependencies.as_ref().filter(|_| !package.installs_dependencies) {
+        format!("the tarball needs these packages, which are missing there: {missing}")
     } else if is_too_old(&package.build.version) {
         format!("the package's version, {version}, cannot be set up over SSH: build a current one with deploy/deb")
     } else if package.is_downgrade {

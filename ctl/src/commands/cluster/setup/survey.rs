@@ -36,8 +36,9 @@ pub(super) struct Survey {
     /// The version; empty with another C library.
     pub(super) glibc: String,
     pub(super) has_apt: bool,
-    pub(super) lacks_nft: bool,
-    /// One that drops incoming traffic by default.
+    /// The packages that a tarball needs and the host lacks.
+    pub(super) missing_dependencies: Option<String>,
+    /// One that drops incoming or forwarded traffic by default.
     pub(super) firewall: Option<Firewall>,
     pub(super) bridge: String,
     /// The best first: usually the one at which ssh arrived.
@@ -158,7 +159,7 @@ impl Survey {
             kernel_problem: get("kernel_problem"),
             glibc: text("glibc"),
             has_apt: is("apt"),
-            lacks_nft: is("lacks_nft"),
+            missing_dependencies: get("missing_dependencies"),
             firewall: results.get("firewall").map(|name| match name {
                 "ufw" => Firewall::Ufw,
                 "firewalld" => Firewall::Firewalld,

@@ -83,7 +83,7 @@ fn every_problem_is_reported_at_once() {
     package(&mut hosts[10], |it| it.is_downgrade = true);
     hosts[11].is_standalone = true;
     hosts[14].kernel_problem = Some("Roster needs a newer kernel".into());
-    hosts[15].lacks_nft = true;
+    hosts[15].missing_dependencies = Some("nftables tar".into());
     (hosts[16].package, hosts[16].missing_package) = (None, Some("it needs another architecture".into()));
     let known =
         KnownHost { name: "old".into(), destination: "old".into(), machine_id: "id14".into(), ..Default::default() };

@@ -12,7 +12,11 @@ stop_listener
 echo supported=yes
 echo "kernel_problem=$(kernel_problem)"
 echo "glibc=$(glibc_version)"
-command -v nft > /dev/null || echo lacks_nft=yes
+missing=''
+for pair in nft=nftables tar=tar gzip=gzip; do
+    command -v "${pair%=*}" > /dev/null || missing="$missing ${pair#*=}"
+done
+echo "missing_dependencies=$missing"
 echo "node=$(setting ROSTER_NODE)"
 echo "machine_id=$(cat /etc/machine-id)"
 if command -v apt-get > /dev/null; then
@@ -59,9 +63,9 @@ if ufw status 2> /dev/null | grep -q '^Status: active'; then
     echo firewall=ufw
 elif systemctl --quiet is-active firewalld; then
     echo firewall=firewalld
-elif iptables -S INPUT 2> /dev/null | grep -qE '^-P INPUT DROP|^-A INPUT -j (DROP|REJECT)'; then
+elif iptables -S 2> /dev/null | grep -qE '^-P (INPUT|FORWARD) DROP|^-A (INPUT|FORWARD) -j (DROP|REJECT)'; then
     echo firewall=iptables
-elif [ -n "$(dropping_chains input)" ]; then
+elif [ -n "$(dropping_chains input)$(dropping_chains forward)" ]; then
     echo firewall=nftables
     echo "input_chains=$(dropping_chains input)"
     echo "forward_chains=$(dropping_chains forward)"
@@ -74,7 +78,7 @@ case $status in
     installed*) format=deb version=${status#* } build=$(dpkg-query --control-show roster md5sums | md5sum) ;;
     *) format=deb ;;
 esac
-if [ -z "$format" ] && [ -e "$tarball_share/uninstall" ]; then
+if [ -z "$format" ] && [ -e "$tarball_share/uninstall" ] && [ -e /usr/local/bin/rctl ]; then
     format=tarball
     [ ! -e "$tarball_share/VERSION" ] || version=$(cat "$tarball_share/VERSION")
     build=$(cat "$tarball_share/checksum" 2> /dev/null || echo unknown)
