@@ -76,7 +76,7 @@ limit_jobs() {
     available=$(available_memory) jobs=$((available / needed))
     if [ "$jobs" -eq 0 ]; then
         # After a complete build there is usually nothing to compile.
-        [ -e "target/$1/rctl" ] || die "the build needs $needed MiB of memory, but $available MiB are available:" \
+        [ -e "target/${triple:+$triple/}$1/rctl" ] || die "the build needs $needed MiB of memory, but $available MiB are available:" \
             "install a release instead (docs/installing.md), add swap, or try anyway with CARGO_BUILD_JOBS=1"
         jobs=1
     fi

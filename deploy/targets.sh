@@ -61,6 +61,7 @@ use_standard_library() {
         fi
         PATH=$directory/bin:$PATH
     else
-        rustup target add "$triple" || die "Rust's standard library for $triple is missing: install rustup or micromamba"
+        cargo=rustup cargo_as_caller target add "$triple" \
+            || die "Rust's standard library for $triple is missing: install rustup or micromamba"
     fi
 }

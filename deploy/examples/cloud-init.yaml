@@ -20,7 +20,9 @@ write_files:
       sha256sum --check --ignore-missing SHA256SUMS
       # Automatic updates may hold apt's locks at this time.
       for _ in $(seq 60); do
-          apt-get install --yes "./$package" && exit
+          LC_ALL=C apt-get install --yes "./$package" 2> errors && exit
+          cat errors >&2
+          grep -q 'Could not get lock' errors || break
           sleep 10
       done
       exit 1
