@@ -114,7 +114,9 @@ impl Bundle {
                 symlink(target, root.join(link)).expect("linked");
             }
             let mounts = self.config["mounts"].as_array_mut().expect("mounts");
-            for place in ["/usr/lib", "/usr/lib64", "/usr/bin/perl"] {
+            // arm64 has its loader in /usr/lib.
+            let loader = Some("/usr/lib64").filter(|directory| Path::new(directory).exists());
+            for place in ["/usr/lib", "/usr/bin/perl"].into_iter().chain(loader) {
                 let options = ["rbind", "ro"];
                 mounts.push(json!({ "destination": place, "type": "bind", "source": place, "options": options }));
             }
