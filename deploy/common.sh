@@ -71,7 +71,8 @@ available_memory() {
 # limit_jobs PROFILE: runs no more compilers at once than fit into memory, unless the user has chosen a number.
 limit_jobs() {
     local needed=1400 available jobs
-    [ "$1" != release ] || needed=2300
+    [ "$1" != release ] || needed=2400
+    [ "$1" != release ] || [ -z "${ROSTER_EMULATOR:-}" ] || needed=3300
     [ -z "${CARGO_BUILD_JOBS:-}" ] && [ -r /proc/meminfo ] || return 0
     available=$(available_memory) jobs=$((available / needed))
     if [ "$jobs" -eq 0 ]; then
