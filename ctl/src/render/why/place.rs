@@ -36,7 +36,7 @@ pub(super) fn places<'a>(out: &mut String, replicas: impl Iterator<Item = (&'a s
 /// Summarizes the nodes that none of the replicas is on.
 fn others(choice: &Choice, taken: &[&str]) -> Option<String> {
     // If a single requirement decides the node, it rules out all others, so there is nothing to add.
-    if matches!(choice.reason, ChoiceReason::Global | ChoiceReason::Partner { .. } | ChoiceReason::Volume { .. }) {
+    if matches!(choice.reason, ChoiceReason::Partner { .. } | ChoiceReason::Volume { .. }) {
         return None;
     }
     let able: Vec<&str> = choice.able.iter().map(|node| node.as_str()).filter(|node| !taken.contains(node)).collect();

@@ -45,6 +45,12 @@ impl Hosts {
                 Some(reason) => rejections.push(Rejection { node: host.node.id.clone(), reason }),
             }
         }
+        // A global service's spec does not show that it skips these nodes.
+        if matches!(ask.slot, Slot::Node(_)) {
+            let skipped =
+                |host: &Host| Some(Rejection { reason: filter::architecture(host, ask)?, node: host.node.id.clone() });
+            rejections.extend(self.hosts.iter().filter_map(skipped).take(MAX_REJECTIONS));
+        }
         rejections.truncate(MAX_REJECTIONS);
         let reason = self.reason(state, ask, task, place, &able)?;
         let able = able.into_iter().take(MAX_REJECTIONS).filter_map(|place| self.hosts.get(place));

@@ -56,7 +56,7 @@ fn constraint(host: &Host, ask: &Requirements<'_>) -> Option<RejectReason> {
     Some(RejectReason::Constraint { constraint: unmet.to_string(), has: has.map(str::to_owned) })
 }
 
-fn architecture(host: &Host, ask: &Requirements<'_>) -> Option<RejectReason> {
+pub(super) fn architecture(host: &Host, ask: &Requirements<'_>) -> Option<RejectReason> {
     let has = &host.node.description.architecture;
     let image = ask.architectures.filter(|image| !runs_any(has, image))?;
     Some(RejectReason::WrongArchitecture { has: has.clone(), image: image.iter().cloned().collect() })
