@@ -107,7 +107,7 @@ impl<R: Runtime> Reconciler<R> {
             return self.report_applied();
         }
         self.ports.basis = Some(Basis::new(set, &remote));
-        self.ports.routing = remote_networks(set, &remote).into_iter().cloned().collect_set();
+        self.ports.routing = remote_networks(set, &remote).cloned().collect_set();
         let Some(step) = plan::publish(set, &remote, &self.tasks, self.ports.published.as_ref()) else {
             self.note_routes();
             return self.report_applied();
