@@ -16,7 +16,7 @@ pub enum Error {
     NoneReachable(Vec<String>),
     #[error(
         "cannot reach any controller:\n  {}\nIf their addresses have changed, run `rctl context set {context} --at ADDRESS \
-         --refresh` with the new address of one of them.", .failures.join("\n  ")
+         --refresh` with the new address of one of them. If only SSH reaches them, use `--at ssh://USER@HOST`.", .failures.join("\n  ")
     )]
     ContextUnreachable { context: String, failures: Vec<String> },
     #[error("only root may use the controller at {endpoint}: use sudo")]

@@ -36,8 +36,8 @@ pub enum SshError {
     Start(#[from] io::Error),
     #[error("ssh failed: {said}\n`{command}` must log in from this machine")]
     Login { command: String, said: String },
-    #[error("{said}; `{command}` must log in without a prompt, and reach the controller from there")]
-    Tunnel { command: String, said: String },
+    #[error("{said}; `{command}` must log in without a prompt, and reach a controller of the cluster at {address}")]
+    Tunnel { command: String, address: String, said: String },
 }
 
 /// How to log in to one host.
@@ -114,12 +114,12 @@ impl Login {
                 // A connection master that ssh has started can keep the pipe open.
                 timeout(EXIT_TIMEOUT, stderr.read_to_end(&mut said)).await.unwrap_or(Ok(0))?;
                 let said = String::from_utf8_lossy(&said).lines().map(str::trim).collect::<Vec<_>>().join(", ");
-                if said.is_empty() { chain(&error) } else { said }
+                if said.is_empty() { chain(&error) } else { said.trim_end_matches('.').to_owned() }
             }
             Ok(Err(error)) => chain(&error),
             Err(_) => format!("no response within {} s", TUNNEL_TIMEOUT.as_secs()),
         };
-        Err(SshError::Tunnel { command: self.for_user(), said })
+        Err(SshError::Tunnel { command: self.for_user(), address: address.to_owned(), said })
     }
 }
 

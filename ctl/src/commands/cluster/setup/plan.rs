@@ -110,7 +110,8 @@ pub(super) fn package_problem(host: &Survey) -> Option<String> {
         format!("the package is {}, not roster: build the right one with deploy/deb", package.name)
     } else if package.architecture != host.architecture {
         let (built, own) = (&package.architecture, &host.architecture);
-        format!("its architecture is {own}, but the package is for {built}: name a whole release with --package")
+        let location = &package.location;
+        format!("its architecture is {own}, but the package is for {built} ({location}): name a release that has {own}")
     } else if let Some(libc) = &package.needs_libc {
         format!("the package needs glibc {libc}, which {} lacks: releases need 2.34 or newer", host.system)
     } else if let Some(missing) = host.missing_dependencies.as_ref().filter(|_| !package.installs_dependencies) {

@@ -103,7 +103,8 @@ impl Packages {
             let location = release.location(&name);
             let index = self.loaded.iter().position(|it| it.location == location).unwrap_or(self.loaded.len());
             if index == self.loaded.len() {
-                let data = release.read(&name, package::MAX_BYTES).await?;
+                let needed_by = |error| Error::Refused(format!("{} needs {name}: {error}", host.destination));
+                let data = release.read(&name, package::MAX_BYTES).await.map_err(needed_by)?;
                 self.loaded.push(Package::new(location, data, Some(checksum))?);
             }
             chosen.push(Some(index));
@@ -200,7 +201,8 @@ async fn download(url: &str, max_bytes: u64) -> Result<Vec<u8>, Error> {
 /// What `deploy/deb` or `deploy/release` has built last, below the working directory or in rctl's own checkout.
 fn built() -> Option<PathBuf> {
     let own = env::current_exe().ok().and_then(|own| own.ancestors().nth(2).map(Path::to_owned));
-    let targets = [PathBuf::from("target")].into_iter().chain(own);
+    // Elsewhere, as in /tmp, other users could have put files.
+    let targets = [PathBuf::from("target")].into_iter().chain(own.filter(|directory| directory.ends_with("target")));
     let directories = targets.flat_map(|target| [target.join("debian"), target.join("dist")]);
     let build = |file: fs::DirEntry| {
         let (path, modified) = (file.path(), file.metadata().and_then(|it| it.modified()).ok()?);

@@ -215,7 +215,8 @@ impl Setup {
             let words: Vec<String> =
                 [install, controller, steps.agent.then(|| "join the agent".to_owned())].into_iter().flatten().collect();
             let words = if words.is_empty() { "nothing to do".to_owned() } else { words.join(", ") };
-            table.row([&host.destination, &host.name, &host.system, &words].map(Into::into));
+            let system = format!("{}, {}", host.system, host.architecture);
+            table.row([&host.destination, &host.name, &system, &words].map(Into::into));
         }
         let mut text = table.render();
         for (what, subnet) in [("subnet pool", subnets.pool), ("bridge subnet of new hosts", subnets.bridge)] {

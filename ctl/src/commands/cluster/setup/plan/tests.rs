@@ -17,6 +17,7 @@ fn fresh(count: u8) -> Vec<Survey> {
         addresses: vec![[10, 0, 2, 15].into(), [172, 16, 0, number].into(), [192, 168, 56, number].into()],
         controller_port: 7640,
         package: Some(Offered {
+            location: "roster.deb".into(),
             name: "roster".into(),
             architecture: "amd64".into(),
             build: build(),
