@@ -192,6 +192,10 @@ fn image_archive(layer: &Path) -> Vec<u8> {
     {
         let mut header = tar::Header::new_gnu();
         header.set_size(data.len() as u64);
+        header.set_mode(0o644);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_mtime(0);
         archive.append_data(&mut header, name, data).expect("archived");
     }
     archive.into_inner().expect("finished")
