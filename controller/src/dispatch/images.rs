@@ -230,8 +230,8 @@ pub(crate) async fn inspect<'a>(
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-/// Of the images that nodes have under one name, those that suit `node` best: the ones for its architecture, wherever
-/// they are; else the compatible ones on nodes like it; else the others on such nodes, which need emulation.
+/// Selects the best variants of an image for `node`. In order of preference: its own architecture on any node, a
+/// compatible architecture on nodes with the same CPU architecture, and a variant that such nodes emulate.
 pub(crate) fn variants_for(
     state: &ClusterState,
     node: &NodeId,
