@@ -62,7 +62,7 @@ pub use self::timeline::{Events, Incidents};
 pub use self::values::{Moment, Revisions, Since, Tail};
 use self::values::{duration, replicas};
 pub use self::volume::{CreateVolume, ExportVolume, ImportVolume, MoveLimits, MoveVolume, RemoveVolumes, Volume};
-use crate::complete;
+use crate::{complete, render::Format};
 
 const EXAMPLES: &str = "\
 Cluster selection (the first of these that is set applies):
@@ -90,7 +90,7 @@ Examples:
 Exit codes:
   0    success
   1    an error, which is printed
-  2    `plan`, or --dry-run of a command that uses SSH: there are changes to apply
+  2    `plan`, or --dry-run of `apply` or of a command that uses SSH: there are changes to apply
   3    applied, but did not converge in time, or `cluster check` failed; the cause is printed
   130  Ctrl-C stopped the wait, not the change
 `exec` and `run` exit with the code of the program they ran; see their --help.";
@@ -488,6 +488,18 @@ pub struct Apply {
     /// Print neither the plan nor progress
     #[arg(short, long)]
     pub quiet: bool,
+    /// Only show the plan, as `rctl plan` does; exit with 2 if there are changes
+    #[arg(long, conflicts_with = "quiet")]
+    pub dry_run: bool,
+    /// The output format of --dry-run
+    #[arg(short, long, value_enum, requires = "dry_run", value_name = "FORMAT")]
+    pub output: Option<Format>,
+}
+
+impl Apply {
+    pub fn into_plan(self) -> Plan {
+        Plan { spec: self.spec, output: Output { output: self.output.unwrap_or(Format::Table) } }
+    }
 }
 
 #[derive(Debug, Args)]

@@ -257,3 +257,20 @@ fn what_follows_the_image_belongs_to_the_program() {
         assert_eq!((process.tty, process.command.join(" ").as_str()), (tty, expected), "{line}");
     }
 }
+
+fn parsed(line: &str) -> crate::cli::Command {
+    parse(words(line)).unwrap_or_else(|error| panic!("{line}: {error}")).command
+}
+
+#[test]
+fn apply_with_dry_run_is_plan() {
+    for options in ["", "--prune -p shop -o json a.yaml"] {
+        let crate::cli::Command::Apply(apply) = parsed(&format!("apply --dry-run {options}")) else {
+            panic!("not an apply: {options}");
+        };
+        assert!(apply.dry_run);
+        let plan = crate::cli::Command::Plan(apply.into_plan());
+        assert_eq!(format!("{plan:?}"), format!("{:?}", parsed(&format!("plan {options}"))));
+    }
+    assert!(parse(words("apply -o json")).is_err());
+}
