@@ -105,6 +105,8 @@ pub(super) const WORDS: &[(&str, Answer)] = &[
     ("drain", Same("node drain")),
     ("cordon", Same("node pause")),
     ("uncordon", Same("node activate")),
+    ("node cordon", Same("node pause")),
+    ("node uncordon", Same("node activate")),
     ("label node", Same("node label")),
     // Changes without an exact equivalent: print a hint, never run them.
     ("up", Say("`rctl apply` deploys spec.yaml or compose.yaml; `rctl apply FILE` uses another file")),
@@ -169,6 +171,8 @@ pub(super) const WORDS: &[(&str, Answer)] = &[
     // Docker's other objects and maintenance commands.
     ("secrets", Same("secret ls")),
     ("configs", Same("config ls")),
+    ("secret inspect", Say("`rctl secret ls --filter name={NAME}` shows its size and users, but never its content")),
+    ("config inspect", Say("`rctl config ls --filter name={NAME}` shows its size and users")),
     ("system info", Same("cluster status")),
     ("system events", Same("events")),
     // Hosts and controllers.
@@ -194,6 +198,12 @@ pub(super) const WORDS: &[(&str, Answer)] = &[
     ("backup", Say("use `rctl cluster backup FILE`")),
     ("restore", Say("use `rctl cluster restore FILE`")),
     ("use", Say("use `rctl context use {NAME}`")),
+];
+
+/// Options of other tools that an rctl command lacks: the command, the option's spellings, and the hint to print.
+pub(super) const OPTIONS: &[(&str, &[&str], &str)] = &[
+    ("scale", &["--replicas"], "use `rctl scale SERVICE=N`"),
+    ("ps", &["-w", "--watch"], "`watch rctl ps` repeats the list, `rctl events -f` follows changes"),
 ];
 
 /// Finds the longest entry that is a prefix of `typed`, and returns its word count and action.

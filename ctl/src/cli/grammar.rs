@@ -130,13 +130,12 @@ pub fn parse(mut words: Vec<OsString>) -> Result<Cli, Error> {
     for _ in 0..MAX_STEPS {
         let error = match grammar.clone().try_get_matches_from(&words) {
             Ok(matches) => return Cli::from_arg_matches(&matches),
-            Err(error) if error.kind() == ErrorKind::InvalidSubcommand => error,
-            Err(error) if is_docker_host(&error) => {
-                let text =
-                    "there is no `-H`: use `--endpoint HOST:PORT` with `--credentials FILE`, or `--context NAME`\n";
-                return Err(Error::raw(ErrorKind::UnknownArgument, text));
+            // `config` takes an unknown subcommand for a file, which then conflicts with the next word.
+            Err(error) if matches!(error.kind(), ErrorKind::InvalidSubcommand | ErrorKind::ArgumentConflict) => error,
+            Err(error) => {
+                let name = words.get(command_begins(&grammar, &words));
+                return Err(option_hint(&error, name).unwrap_or_else(|| trim_suggestions(error)));
             }
-            Err(error) => return Err(trim_suggestions(error)),
         };
         let at = command_begins(&grammar, &words);
         if words[at..].first().is_some_and(|word| word == "help") {
@@ -159,8 +158,16 @@ pub fn parse(mut words: Vec<OsString>) -> Result<Cli, Error> {
     Err(Error::raw(ErrorKind::InvalidSubcommand, "there is no such command: `rctl --help` lists the commands\n"))
 }
 
-fn is_docker_host(error: &Error) -> bool {
-    matches!(error.get(ContextKind::InvalidArg), Some(ContextValue::String(option)) if option == "-H")
+/// Names the equivalent if the command `name` was given another tool's option.
+fn option_hint(error: &Error, name: Option<&OsString>) -> Option<Error> {
+    let Some(ContextValue::String(option)) = error.get(ContextKind::InvalidArg) else { return None };
+    let hint = if option == "-H" {
+        "use `--endpoint HOST:PORT` with `--credentials FILE`, or `--context NAME`"
+    } else {
+        let name = name?.to_str()?;
+        aliases::OPTIONS.iter().find(|(command, options, _)| *command == name && options.contains(&option.as_str()))?.2
+    };
+    Some(Error::raw(ErrorKind::UnknownArgument, format!("there is no `{option}`: {hint}\n")))
 }
 
 /// The index of the command's first word, after the program name and any global options.

@@ -274,3 +274,23 @@ fn apply_with_dry_run_is_plan() {
     }
     assert!(parse(words("apply -o json")).is_err());
 }
+
+#[test]
+fn options_and_subcommands_of_other_tools_name_the_equivalent() {
+    for (line, expected) in [
+        ("scale --replicas 3 web", "there is no `--replicas`: use `rctl scale SERVICE=N`"),
+        ("--context lab scale --replicas=3 web", "`rctl scale SERVICE=N`"),
+        ("ps -w", "`watch rctl ps`"),
+        ("get pods --watch", "`watch rctl ps`"),
+        ("services -w", "unexpected argument '-w'"),
+        ("secret inspect key", "`rctl secret ls --filter name=key`"),
+        ("config inspect site", "`rctl config ls --filter name=site`"),
+        ("config --images --services", "cannot be used with"),
+    ] {
+        let error = parse(words(line)).expect_err(line).to_string();
+        assert!(error.contains(expected), "{line}: {error}");
+    }
+    for (alias, same) in [("node cordon h1", "node pause h1"), ("node uncordon h1", "node activate h1")] {
+        assert_eq!(format!("{:?}", parsed(alias)), format!("{:?}", parsed(same)));
+    }
+}
