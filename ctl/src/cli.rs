@@ -353,6 +353,7 @@ Examples:
   rctl rm hello/web      one service
   rctl rm -f db          a container, even if it is running
   rctl rm $(rctl ps -aq -f status=exited)")]
+    #[command(alias = "remove")]
     Rm(Rm),
 
     /// Manage the hosts that run containers

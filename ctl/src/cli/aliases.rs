@@ -86,7 +86,6 @@ pub(super) const WORDS: &[(&str, Answer)] = &[
     // Changes with an exact rctl equivalent.
     ("pull", Same("image pull")),
     ("rmi", Same("image rm")),
-    ("image remove", Same("image rm")),
     ("container run", Same("run")),
     ("container create", Same("create")),
     ("container start", Same("start")),
@@ -128,7 +127,6 @@ pub(super) const WORDS: &[(&str, Answer)] = &[
     ("down", Say("`rctl rm STACK` removes a stack with all its containers")),
     ("destroy", Say("`rctl rm {NAME}` removes a stack or a service with its containers")),
     ("delete", Say("`rctl rm {NAME}` removes a stack or a service with its containers")),
-    ("remove", Say("`rctl rm {NAME}` removes a stack or a service with its containers")),
     ("service rm", Say("`rctl rm STACK/SERVICE` removes one service, `rctl rm STACK` the whole stack")),
     ("stack rm", Say("`rctl rm {NAME}` removes the stack with its containers")),
     ("load", Say("use `rctl image load FILE`, or `docker save IMAGE | rctl image load -`")),
@@ -192,7 +190,6 @@ pub(super) const WORDS: &[(&str, Answer)] = &[
     ),
     ("node promote", Say("use `rctl cluster promote {NAME}`")),
     ("node demote", Say("use `rctl cluster demote {NAME}`")),
-    ("node remove", Say("use `rctl node rm {NAME}`")),
     ("promote", Say("use `rctl cluster promote {NAME}`")),
     ("demote", Say("use `rctl cluster demote {NAME}`")),
     ("backup", Say("use `rctl cluster backup FILE`")),

@@ -121,6 +121,7 @@ Its certificate is rejected from then on. For a running controller, prefer `rctl
 Examples:
   rctl cluster remove vm3
   rctl cluster remove 9f3c51d2a7e80b44 --yes      by id, if several have the same name")]
+    #[command(alias = "rm")]
     Remove {
         #[command(flatten)]
         controller: Controller,
@@ -400,6 +401,7 @@ Examples:
     Ls(Listing),
     /// Revoke a token; machines that joined with it stay
     #[command(after_help = "Examples:\n  rctl token revoke k3f9x2ab")]
+    #[command(alias = "rm", alias = "remove")]
     Revoke {
         /// The token's id in `rctl token ls`
         #[arg(required = true, add = ArgValueCompleter::new(complete::tokens))]
@@ -448,6 +450,7 @@ Examples:
     Ls(Listing),
     /// Remove users and revoke their certificates
     #[command(after_help = "Examples:\n  rctl user rm ann")]
+    #[command(alias = "remove")]
     Rm {
         /// The users' names
         #[arg(required = true, add = ArgValueCompleter::new(complete::users))]
@@ -514,6 +517,7 @@ Examples:
     },
     /// Delete a context and its credentials from this machine
     #[command(after_help = "Examples:\n  rctl context rm lab")]
+    #[command(alias = "remove")]
     Rm {
         /// The context's name in `rctl context ls`
         #[arg(add = ArgValueCompleter::new(complete::contexts))]

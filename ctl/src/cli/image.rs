@@ -159,6 +159,7 @@ respond. The other images are still removed.
 Examples:
   rctl image rm shop:1.4
   rctl image rm --node vm5 shop:1.2 shop:1.3")]
+    #[command(alias = "remove")]
     Rm {
         /// The images, by name or id
         #[arg(required = true, value_name = "IMAGE", add = ArgValueCompleter::new(complete::images))]

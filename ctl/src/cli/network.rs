@@ -66,6 +66,7 @@ Examples:
 
     /// Remove networks created with `rctl network create`
     #[command(after_help = "Examples:\n  rctl network rm web")]
+    #[command(alias = "remove")]
     Rm {
         /// The networks' names
         #[arg(required = true, value_name = "NETWORK", add = ArgValueCompleter::new(complete::networks))]

@@ -114,6 +114,7 @@ To rejoin, a host needs a new token (`rctl token create`).
 Examples:
   rctl node drain vm1 && rctl node rm vm1
   rctl node rm vm7 --force          a host that has just died")]
+    #[command(alias = "remove")]
     Rm(RemoveNodes),
 }
 

@@ -105,6 +105,7 @@ pub struct Force {
 pub enum Container {
     /// Remove containers, but never a service or a stack
     #[command(after_help = "Examples:\n  rctl container rm db\n  rctl container rm -f -v 3fa9c2")]
+    #[command(alias = "remove")]
     Rm {
         /// Kill them if they are running
         #[arg(short, long)]

@@ -34,6 +34,7 @@ Examples:
 
     /// Remove secrets or configs that no service uses
     #[command(after_help = "Examples:\n  rctl secret rm db_password\n  rctl config rm nginx.conf")]
+    #[command(alias = "remove")]
     Rm {
         /// The names of the secrets or configs
         #[arg(required = true, value_name = "NAME", add = ArgValueCompleter::new(complete::kept))]

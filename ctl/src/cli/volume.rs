@@ -56,6 +56,7 @@ unresponsive node: a service that is waiting for it starts with an empty volume.
 Examples:
   rctl volume rm shop_data
   rctl volume rm --force shop_data       its node is permanently lost")]
+    #[command(alias = "remove")]
     Rm(RemoveVolumes),
 
     /// Remove the volumes that no service uses

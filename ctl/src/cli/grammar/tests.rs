@@ -294,3 +294,14 @@ fn options_and_subcommands_of_other_tools_name_the_equivalent() {
         assert_eq!(format!("{:?}", parsed(alias)), format!("{:?}", parsed(same)));
     }
 }
+
+#[test]
+fn every_removal_accepts_rm_and_remove() {
+    let mut left = vec![command()];
+    while let Some(command) = left.pop() {
+        let find = |name: &str| command.find_subcommand(name).map(Command::get_name);
+        let removal = find("revoke").or(find("remove")).or(find("rm"));
+        assert_eq!((find("rm"), find("remove")), (removal, removal), "{}", command.get_name());
+        left.extend(command.get_subcommands().cloned());
+    }
+}
