@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use clap_complete::ArgValueCompleter;
 
-use super::Listing;
+use super::{Document, Listing};
 use crate::{complete, render::Template};
 
 #[derive(Debug, Args)]
@@ -96,6 +96,10 @@ Examples:
         /// Format the output with a template over the default output's fields, such as '{{.Config.Cmd}}'
         #[arg(long, value_name = "TEMPLATE")]
         format: Option<Template>,
+        /// The output format
+        #[arg(short, long, value_enum, default_value_t = Document::Json, conflicts_with = "format")]
+        #[arg(value_name = "FORMAT")]
+        output: Document,
     },
     /// Show the build history of an image
     #[command(after_help = "Examples:\n  rctl image history shop:1.4")]

@@ -27,8 +27,8 @@ use crate::{
 pub(super) async fn run(args: Image, client: &mut Client, options: &ConnectOptions) -> Result<Outcome, Error> {
     match args {
         Image::Tag { reference, name } => library::tag(reference, name, options).await?,
-        Image::Inspect { reference, node, format } => {
-            library::inspect(reference, node, &Shape { format }, options).await?;
+        Image::Inspect { reference, node, format, output } => {
+            library::inspect(reference, node, &Shape { format }, output, options).await?;
         }
         Image::History { reference } => library::history(reference, options).await?,
         Image::Save { reference, output, node } => library::save(reference, output, node, options).await?,

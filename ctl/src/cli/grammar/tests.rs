@@ -305,3 +305,11 @@ fn every_removal_accepts_rm_and_remove() {
         left.extend(command.get_subcommands().cloned());
     }
 }
+
+#[test]
+fn image_inspect_takes_an_output_format() {
+    for (options, expected) in [("", "Json"), ("--format {{.Id}}", "Json"), ("-o json", "Json"), ("-o yaml", "Yaml")] {
+        let command = format!("{:?}", parsed(&format!("image inspect shop:1 {options}")));
+        assert!(command.contains(&format!("output: {expected}")), "{command}");
+    }
+}

@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 
 use super::report;
 use crate::{
-    cli::Shape,
+    cli::{Document, Shape},
     commands::{containers::files, distribution::warn_of, print_shaped, write_out},
     error::Error,
     render::{
@@ -53,6 +53,7 @@ pub(super) async fn inspect(
     reference: String,
     node: Option<String>,
     shape: &Shape,
+    output: Document,
     options: &ConnectOptions,
 ) -> Result<(), Error> {
     let (image, config, layers) = details(reference, node, options).await?;
@@ -74,7 +75,11 @@ pub(super) async fn inspect(
     if shape.format.is_some() {
         return print_shaped(shape, &[document]);
     }
-    write_out(&Format::Json.document(&document).unwrap_or_default())
+    let format = match output {
+        Document::Json => Format::Json,
+        Document::Yaml => Format::Yaml,
+    };
+    write_out(&format.document(&document).unwrap_or_default())
 }
 
 /// Prints the last step first, like Docker.
