@@ -25,9 +25,10 @@ pub(super) async fn run(args: Token, options: &ConnectOptions) -> Result<Outcome
                 write_out(&format!("{token}\n"))?;
                 return Ok(Outcome::Done);
             }
-            let until = view.map(|view| cluster::token_limits(&view, now())).unwrap_or_default();
+            let limits = view.map(|view| cluster::token_limits(&view, now())).unwrap_or_default();
             write_out(&format!(
-                "Run this as root on the host that joins{until}:\n    rctl cluster join {token} {flag}\nThe token is not shown again.\n"
+                "Run this as root on the host that joins:\n    rctl cluster join {token} {flag}\n\
+                 The token is not shown again.\n{limits}"
             ))?;
         }
         Token::Ls(listing) => {

@@ -503,7 +503,8 @@ fn tokens_and_users() {
     };
     let tokens = [token("k3f9x2ab", "controller", 1), token("m4t5z6cd", "agent", 99)];
     insta::assert_snapshot!("tokens", plain(&cluster::tokens(&tokens, NOW).render()));
-    assert_eq!(cluster::token_limits(&tokens[0], NOW), ", once, within 23h0m");
+    assert_eq!(cluster::token_limits(&tokens[0], NOW), "It is valid for 1 host, and expires in 23h0m.\n");
+    assert_eq!(cluster::token_limits(&tokens[1], NOW), "It is valid for 99 hosts, and expires in 23h0m.\n");
     let user = |name: &str, role: &str, expires| wire::UserView {
         name: name.to_owned(),
         role: role.to_owned(),

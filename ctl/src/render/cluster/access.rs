@@ -20,10 +20,11 @@ pub fn tokens(tokens: &[wire::TokenView], now: Timestamp) -> Table {
     table
 }
 
-/// The token's remaining uses and lifetime, as part of a sentence.
+/// The token's remaining uses and lifetime, as a line of text.
 pub fn token_limits(token: &wire::TokenView, now: Timestamp) -> String {
-    let times = if token.uses_left == 1 { "once".to_owned() } else { format!("{} times", token.uses_left) };
-    format!(", {times}, within {}", HumanDuration(Timestamp(token.expires).since(now)))
+    let hosts = if token.uses_left == 1 { "host" } else { "hosts" };
+    let lifetime = HumanDuration(Timestamp(token.expires).since(now));
+    format!("It is valid for {} {hosts}, and expires in {lifetime}.\n", token.uses_left)
 }
 
 pub fn users(users: &[wire::UserView], now: Timestamp) -> Table {

@@ -60,7 +60,7 @@ fn certificates_from_the_future_are_replaced(controllers: u8) {
     let cluster = shop::up_with(controllers, |cluster| cluster.set_all_clocks(Offset::days(100)));
     cluster.set_all_clocks(Offset::ZERO);
     let token = retry(&cluster, &["token", "create", "--role", "controller"]);
-    assert!(token.contains("within ") && !token.contains("within 0ms"), "rctl uses the corrected time: {token}");
+    assert!(token.contains("expires in ") && !token.contains("in 0ms"), "rctl uses the corrected time: {token}");
     reboot(&cluster);
     shop::until_recovered(&cluster);
     retry(&Laptop::new(&cluster), &["exec", "shop/db", "true"]);
