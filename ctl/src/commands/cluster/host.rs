@@ -122,11 +122,11 @@ async fn adopt_agent(token: &str, agent: &AgentDir, controller: &Transport) -> R
 }
 
 pub(super) async fn join(args: Join, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let (wanted, flag) = if args.what.agent { (Role::Agent, "--agent") } else { (Role::Controller, "--controller") };
     let token = match &args.token {
         Some(token) => token.clone(),
-        None => read_token(args.token_file.as_deref().expect("clap requires one of them"))?,
+        None => read_token(args.token_file.as_deref().expect("clap requires one of them"), wanted)?,
     };
-    let (wanted, flag) = if args.what.agent { (Role::Agent, "--agent") } else { (Role::Controller, "--controller") };
     if token.role != wanted {
         return Err(Error::Usage(format!(
             "this token is for a{} {role}: use it with --{role}, or create another with `rctl token create --role \
@@ -138,15 +138,22 @@ pub(super) async fn join(args: Join, options: &ConnectOptions) -> Result<Outcome
     if args.what.agent { join_agent(args, &token, options).await } else { join_controller(args, &token, options).await }
 }
 
-fn read_token(file: &Path) -> Result<Token, Error> {
+/// Reads a file that has only a token, or the output of `token create` or `cluster init`. The latter has a token for
+/// each role.
+fn read_token(file: &Path, role: Role) -> Result<Token, Error> {
     let unreadable = |error| Error::io(format!("cannot read the token from {}", file.display()), error);
     let source: Box<dyn Read> =
         if file == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(file).map_err(unreadable)?) };
     let mut data = Vec::new();
     source.take(MAX_TOKEN_FILE).read_to_end(&mut data).map_err(unreadable)?;
-    // A token is printable ASCII. The rest is line ends, a byte order mark, or the other half of UTF-16.
-    let text: String = data.into_iter().filter(u8::is_ascii_graphic).map(char::from).collect();
-    text.parse().map_err(|error| Error::Usage(format!("{}: {error}", file.display())))
+    // A token is printable ASCII. This drops a byte order mark, and the other half of UTF-16.
+    data.retain(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace());
+    let text = String::from_utf8_lossy(&data);
+    let tokens = text.split_whitespace().filter_map(|word| word.parse::<Token>().ok());
+    // The whole text comes first, because a token may be wrapped over several lines.
+    let whole = text.split_whitespace().collect::<String>().parse::<Token>();
+    let token = whole.or_else(|error| tokens.min_by_key(|token| token.role != role).ok_or(error));
+    token.map_err(|error| Error::Usage(format!("{}: {error}", file.display())))
 }
 
 async fn join_agent(args: Join, token: &Token, options: &ConnectOptions) -> Result<Outcome, Error> {
@@ -345,16 +352,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_file_may_have_any_encoding_and_line_ending() {
+    fn a_token_file_may_have_any_encoding_line_ending_and_surrounding_text() {
         let token = Token::mint("abcdefghijklmnop", Role::Agent, [7; 32], vec!["10.0.0.1:7640".to_owned()]).to_string();
         let file = tempfile::NamedTempFile::new().unwrap();
         let read = |data: &[u8]| {
             std::fs::write(&file, data).unwrap();
-            read_token(file.path()).map(|token| token.to_string()).map_err(|error| error.to_string())
+            read_token(file.path(), Role::Agent).map(|token| token.to_string()).map_err(|error| error.to_string())
         };
         let windows = format!("\u{feff}{token}\r\n");
         let utf16: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        for data in [token.as_bytes(), windows.as_bytes(), &utf16] {
+        let wrapped = format!("{}\n{}\n", &token[..80], &token[80..]);
+        let created = format!("Run this as root:\n    rctl cluster join {token} --agent\nIt is valid for 1 host.\n");
+        let both = format!("rctl cluster join {} --controller\n{created}", token.replace(".agent.", ".controller."));
+        for data in
+            [token.as_bytes(), windows.as_bytes(), &utf16, wrapped.as_bytes(), created.as_bytes(), both.as_bytes()]
+        {
             assert_eq!(read(data).as_ref(), Ok(&token));
         }
         assert!(read(b"TOKEN").unwrap_err().starts_with(&*file.path().to_string_lossy()));
