@@ -129,8 +129,8 @@ pub fn settings(settings: &wire::ClusterSettings) -> String {
 
 fn state_cell(state: State) -> Cell {
     match state {
-        State::Leads => Cell::styled("leads", GOOD),
-        State::Follows => Cell::styled("follows", GOOD),
+        State::Leads => Cell::styled("leader", GOOD),
+        State::Follows => Cell::styled("follower", GOOD),
         State::Up => Cell::styled("up", GOOD),
         State::Unhealthy => Cell::styled("unhealthy", BAD),
         State::Unreachable => Cell::styled("unreachable", BAD),
@@ -200,7 +200,7 @@ mod tests {
         let mut status = four();
         status.controllers[1].matched = 0;
         status.controllers.push(wire::Controller { matched: 0, ..controller(5, Role::Learner) });
-        assert_eq!(rows(&status), ["h1 leads 0", "h2 follows -", "h3 follows 2", "h4 follows 2", "h5 follows -"]);
+        assert_eq!(rows(&status), ["h1 leader 0", "h2 follower -", "h3 follower 2", "h4 follower 2", "h5 follower -"]);
     }
 
     #[test]
