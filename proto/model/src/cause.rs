@@ -328,17 +328,11 @@ impl fmt::Display for Cause {
             }
             Cause::NoNode { rejections } => {
                 write!(f, "no node can take it: ")?;
-                // Nodes that lack the same data are listed once, with a count.
-                let (mut lacking, mut separator) = (Vec::new(), "");
-                for Rejection { node, reason } in rejections {
-                    if !reason.is_data() {
-                        write!(f, "{separator}{node} {reason}")?;
-                    } else if !lacking.contains(&reason) {
-                        lacking.push(reason);
-                        match rejections.iter().filter(|other| other.reason == *reason).count() - 1 {
-                            0 => write!(f, "{separator}{node} {reason}")?,
-                            more => write!(f, "{separator}{node} (and {more} more) {reason}")?,
-                        }
+                let mut separator = "";
+                for (node, more, reason) in group_by_reason(rejections) {
+                    match more {
+                        0 => write!(f, "{separator}{node} {reason}")?,
+                        more => write!(f, "{separator}{node} (and {more} more) {reason}")?,
                     }
                     separator = "; ";
                 }
@@ -472,6 +466,29 @@ impl RejectReason {
     }
 }
 
+/// Each distinct reason, with its first node and the number of further nodes. Nodes that fail the same constraint are
+/// one group, whose actual value is omitted unless they all have it.
+fn group_by_reason(rejections: &[Rejection]) -> Vec<(&NodeId, usize, RejectReason)> {
+    let is_same = |one: &RejectReason, other: &RejectReason| match (one, other) {
+        (RejectReason::Constraint { constraint: a, .. }, RejectReason::Constraint { constraint: b, .. }) => a == b,
+        _ => one == other,
+    };
+    let mut groups: Vec<(&NodeId, usize, RejectReason)> = Vec::new();
+    for Rejection { node, reason } in rejections {
+        let Some((_, more, shared)) = groups.iter_mut().find(|group| is_same(&group.2, reason)) else {
+            groups.push((node, 0, reason.clone()));
+            continue;
+        };
+        *more += 1;
+        if *shared != *reason
+            && let RejectReason::Constraint { has, .. } = shared
+        {
+            *has = None;
+        }
+    }
+    groups
+}
+
 /// Whether the task's volumes are split so that no node has all of them.
 fn are_apart(rejections: &[Rejection]) -> bool {
     let volume = |rejection: &Rejection| match &rejection.reason {
@@ -594,5 +611,28 @@ impl fmt::Display for StopReason {
             StopReason::Severed => "the container whose namespaces it shares ended",
             StopReason::Requested => "requested by a user",
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_are_grouped_by_reason() {
+        let message = |reasons: [RejectReason; 3]| {
+            let nodes = ["a", "b", "c"].into_iter().map(NodeId::of_host);
+            let rejections = nodes.zip(reasons).map(|(node, reason)| Rejection { node, reason }).collect();
+            Cause::NoNode { rejections }.to_string()
+        };
+        let disk = |has: &str| RejectReason::Constraint { constraint: "disk == ssd".into(), has: Some(has.into()) };
+        assert_eq!(
+            message([disk("hdd"), RejectReason::Down, disk("hdd")]),
+            "no node can take it: a (and 1 more) does not meet disk == ssd: it has hdd; b is down"
+        );
+        assert_eq!(
+            message([disk("hdd"), disk("tape"), disk("hdd")]),
+            "no node can take it: a (and 2 more) does not meet disk == ssd"
+        );
     }
 }

@@ -267,7 +267,7 @@ fn services_run_on_the_nodes_that_they_ask_for() {
     // No node matches: the plan reports that before anything is changed.
     let foreign = format!("name: far\nservices:\n{}", service("far", "platform: linux/s390x"));
     let plan = cluster.rctl(&["plan", &cluster.spec(&foreign).to_string_lossy()]);
-    let why = "no node can take it: h1 does not meet node.platform.arch == s390x: it has x86_64; h2 does not";
+    let why = "no node can take it: h1 (and 2 more) does not meet node.platform.arch == s390x: it has x86_64";
     assert!(plan.stdout.contains(why), "{plan:?}");
     cluster.ok(&["apply", "--detach", &cluster.spec(&foreign).to_string_lossy()]);
     let line = "  h3  does not meet node.platform.arch == s390x: it has x86_64";

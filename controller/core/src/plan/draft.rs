@@ -465,7 +465,14 @@ fn weight(change: &Change) -> usize {
         | Change::HoldUpdate { .. }
         | Change::Balanced { .. } => None,
     };
-    1 + cause.map_or(0, |cause| cause.to_string().len() / CAUSE_UNIT)
+    let length = match cause {
+        // The message groups the nodes, but the change stores each of them.
+        Some(Cause::NoNode { rejections }) => {
+            rejections.iter().map(|it| format!("{} {}; ", it.node, it.reason).len()).sum::<usize>()
+        }
+        _ => cause.map_or(0, |cause| cause.to_string().len()),
+    };
+    1 + length / CAUSE_UNIT
 }
 
 /// Generates task ids of ten letters and digits from a seed.
