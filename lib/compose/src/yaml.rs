@@ -245,8 +245,7 @@ impl<'a> Builder<'a> {
                 }
                 let at = self.source.last_text(place(self.source, *error.marker()));
                 if let Some(span) = no_break_space(self.source, at) {
-                    let message = "this is a no-break space (U+00A0), which YAML does not treat as a space";
-                    return Err(self.stop(span, message, "write an ordinary space in its place"));
+                    return Err(self.refuse_no_break_space(span));
                 }
                 let message = format!("this is not valid YAML: {}", error.info());
                 let help = yaml_help(self.source, at, error.info());
@@ -318,6 +317,11 @@ impl<'a> Builder<'a> {
         self.stop(span, message, "a Compose file never needs this depth; flatten this value")
     }
 
+    fn refuse_no_break_space(&mut self, span: Span) -> Stop {
+        let message = "this is a no-break space (U+00A0), which YAML does not treat as a space";
+        self.stop(span, message, "write an ordinary space in its place")
+    }
+
     fn open(&mut self, anchor: usize) {
         if anchor != 0 {
             self.anchors.insert(anchor, None);
@@ -387,6 +391,10 @@ impl<'a> Builder<'a> {
                 (Event::MappingEnd, _) => break,
                 pair => pair,
             };
+            // Indentation with no-break spaces is often valid YAML, in which they become part of the key.
+            if matches!(&event, Event::Scalar(text, ScalarStyle::Plain, ..) if text.starts_with('\u{a0}')) {
+                return Err(self.refuse_no_break_space(Span { start: key_span.start, end: key_span.start }));
+            }
             let is_merge = matches!(&event, Event::Scalar(text, ScalarStyle::Plain, ..) if text == "<<");
             let key = self.node(event, key_span, depth + 1)?;
             let (event, span) = self.next()?;
