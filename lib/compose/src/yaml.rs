@@ -497,6 +497,8 @@ fn yaml_help(source: &Source, at: Place, info: &str) -> &'static str {
     let line = source.text()[line_start..].lines().next().unwrap_or_default();
     if line.chars().take_while(|c| c.is_whitespace()).any(|c| c == '\t') {
         "YAML does not allow tabs for indentation: use spaces"
+    } else if line.trim_start().starts_with("```") {
+        "this is a Markdown code fence: remove the lines that begin with ```, and any text outside them"
     } else if line.split_once("${").is_some_and(|(before, _)| is_unquoted_in_brackets(before)) {
         "inside brackets or braces, a value with a variable needs quotes: \"${NAME}\""
     } else {

@@ -1,0 +1,5 @@
+```yaml
+services:
+  web:
+    image: nginx
+```
