@@ -18,6 +18,7 @@ pub mod etcd;
 pub mod failover;
 pub mod generators;
 pub mod images;
+pub mod logs;
 pub mod orchestrators;
 pub mod outage;
 pub mod overlay;

@@ -4,7 +4,7 @@ use std::{path::Path, process::ExitCode};
 
 use clap::Parser;
 use roster_bench::{
-    churn, clusters, crash_loop, docker_cli, environment, etcd, generators, images,
+    churn, clusters, crash_loop, docker_cli, environment, etcd, generators, images, logs,
     orchestrators::{self, System, Workload},
     outage, page, ports, probes, recovery,
     report::{Aim, Row, print},
@@ -16,7 +16,7 @@ use roster_tests::{
     lab::cluster::programs,
 };
 
-const BENCHES: [&str; 34] = [
+const BENCHES: [&str; 35] = [
     "apply",
     "network",
     "scale",
@@ -49,6 +49,7 @@ const BENCHES: [&str; 34] = [
     "load",
     "probes",
     "sampling",
+    "logs",
     "docker",
     "ui",
 ];
@@ -143,6 +144,7 @@ fn bench(arguments: &Arguments) -> Result<(), String> {
             "docker" if arguments.no_peers || !dockerd::is_installed() => Vec::new(),
             "docker" => docker_cli::measure(arguments.rounds.map(usize::from))?,
             "sampling" => on_one_host(sampling::measure, rounds(sampling::ROUNDS))?,
+            "logs" => logs::measure(dockerd(arguments)?.as_ref(), rounds(logs::ROUNDS))?,
             "ui" => page::measure()?,
             "overlay" => clusters::overlay(effort)?,
             "encrypted" => clusters::encrypted(effort)?,

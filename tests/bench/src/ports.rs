@@ -2,7 +2,6 @@
 
 use std::{path::Path, thread::sleep, time::Duration};
 
-use nix::{time::clock_getcpuclockid, unistd::Pid};
 use roster_tests::{
     drive::Rctl,
     lab::{Daemon, cluster::TestCluster},
@@ -13,7 +12,7 @@ use crate::{
     median_of,
     report::{Aim, Row},
     service::{self, Client, PUBLISHED},
-    weight::CpuTime,
+    weight::{CpuTime, cpu_seconds},
 };
 
 pub const ROUNDS: usize = 11;
@@ -67,8 +66,7 @@ fn cost(programs: &Path, other_ports: &str, rounds: usize) -> Result<[f64; 2], S
 
 /// The process's CPU time in seconds, once it has stopped growing.
 fn cpu_when_quiet(pid: u32) -> Result<f64, String> {
-    let clock = clock_getcpuclockid(Pid::from_raw(pid.cast_signed())).map_err(|error| format!("the agent: {error}"))?;
-    let read = || clock.now().ok().map(|time| Duration::from(time).as_secs_f64());
+    let read = || cpu_seconds(pid).ok();
     let quiet = wait_for(|| {
         let before = read()?;
         sleep(QUIET_PERIOD);

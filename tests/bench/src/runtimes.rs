@@ -139,7 +139,7 @@ fn back_to_back(work: impl Fn() -> Result<(), String>) -> Result<[f64; 2], Strin
 }
 
 /// Milliseconds of CPU time of all descendants that have been waited for, which includes the containers.
-fn children_cpu() -> Result<f64, String> {
+pub fn children_cpu() -> Result<f64, String> {
     let usage = getrusage(UsageWho::RUSAGE_CHILDREN).map_err(|error| format!("getrusage: {error}"))?;
     Ok((usage.user_time() + usage.system_time()).num_microseconds() as f64 / 1e3)
 }

@@ -5,6 +5,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use nix::{time::clock_getcpuclockid, unistd::Pid};
+
 const MIB: f64 = 1024.0 * 1024.0;
 
 fn rollup(pid: u32, field: &str) -> Option<f64> {
@@ -39,6 +41,13 @@ impl CpuTime {
         let seconds = |index: usize| Some(fields.get(index)?.parse::<f64>().ok()? / USER_HZ);
         Some(Self { own: seconds(11)? + seconds(12)?, children: seconds(13)? + seconds(14)? })
     }
+}
+
+/// The CPU time of a process without its children, from its CPU clock, which is more precise than the ticks in `/proc`.
+pub fn cpu_seconds(pid: u32) -> Result<f64, String> {
+    let time = clock_getcpuclockid(Pid::from_raw(pid.cast_signed())).and_then(|clock| clock.now());
+    time.map(|time| Duration::from(time).as_secs_f64())
+        .map_err(|error| format!("the CPU time of process {pid}: {error}"))
 }
 
 /// CPU usage of these processes during `over`, in percent of one core.
