@@ -55,7 +55,7 @@ fn failed(what: &str) -> impl Fn(io::Error) -> String + '_ {
 }
 
 /// Runs the command and returns its duration in seconds.
-fn timed(command: &mut Command) -> Result<f64, String> {
+pub fn timed(command: &mut Command) -> Result<f64, String> {
     let began = Instant::now();
     run(command)?;
     Ok(began.elapsed().as_secs_f64())

@@ -37,6 +37,7 @@ pub mod service;
 pub mod spread;
 pub mod subnets;
 pub mod swarms;
+pub mod usage_history;
 pub mod volume_moves;
 pub mod web_server;
 pub mod weight;

@@ -8,7 +8,7 @@ use roster_bench::{
     orchestrators::{self, System, Workload},
     outage, page, ports, probes, recovery,
     report::{Aim, Row, print},
-    roster, runtimes, sampling, subnets, volume_moves, wireguard,
+    roster, runtimes, sampling, subnets, usage_history, volume_moves, wireguard,
 };
 use roster_tests::{
     cluster::Cluster,
@@ -16,7 +16,7 @@ use roster_tests::{
     lab::cluster::programs,
 };
 
-const BENCHES: [&str; 35] = [
+const BENCHES: [&str; 36] = [
     "apply",
     "network",
     "scale",
@@ -49,6 +49,7 @@ const BENCHES: [&str; 35] = [
     "load",
     "probes",
     "sampling",
+    "usage-history",
     "logs",
     "docker",
     "ui",
@@ -144,6 +145,7 @@ fn bench(arguments: &Arguments) -> Result<(), String> {
             "docker" if arguments.no_peers || !dockerd::is_installed() => Vec::new(),
             "docker" => docker_cli::measure(arguments.rounds.map(usize::from))?,
             "sampling" => on_one_host(sampling::measure, rounds(sampling::ROUNDS))?,
+            "usage-history" => usage_history::measure(rounds(usage_history::ROUNDS))?,
             "logs" => logs::measure(dockerd(arguments)?.as_ref(), rounds(logs::ROUNDS))?,
             "ui" => page::measure()?,
             "overlay" => clusters::overlay(effort)?,

@@ -7,7 +7,7 @@ use std::{
 
 use nix::{time::clock_getcpuclockid, unistd::Pid};
 
-const MIB: f64 = 1024.0 * 1024.0;
+pub const MIB: f64 = 1024.0 * 1024.0;
 
 fn rollup(pid: u32, field: &str) -> Option<f64> {
     let text = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).ok()?;
