@@ -172,7 +172,9 @@ pub(super) struct Entry {
     pub(super) flow: Flow,
     filter: Filter,
     family: u8,
-    /// Includes the ID, because another flow may have the same tuple by the time of deletion.
+    /// The reply tuple and the ID, because the client may reuse its port before the deletion. The ID is a hash of the
+    /// original tuple and the entry's memory address, so the next flow often has the same one. Only the reply tuple
+    /// shows that this flow has another backend.
     key: Vec<DefaultNla>,
 }
 
@@ -207,7 +209,7 @@ pub(super) fn scan(
                 && let Some(flow) = Flow::read(entry).filter(&which)
             {
                 let copy = |kind| Some(DefaultNla::new(nesting(kind), attribute(entry, kind)?.to_vec()));
-                let key = [CTA_TUPLE_ORIG, CTA_ZONE, CTA_ID].into_iter().filter_map(copy).collect();
+                let key = [CTA_TUPLE_REPLY, CTA_ZONE, CTA_ID].into_iter().filter_map(copy).collect();
                 entries.push(Entry { flow, filter, family, key });
             }
         })?;
@@ -254,5 +256,5 @@ pub(super) fn v4(address: IpAddr) -> Ipv4Addr {
 }
 
 fn nesting(kind: u16) -> u16 {
-    if kind == CTA_TUPLE_ORIG { kind | NLA_F_NESTED } else { kind }
+    if kind == CTA_TUPLE_REPLY { kind | NLA_F_NESTED } else { kind }
 }

@@ -15,6 +15,7 @@ use super::{
     networks::Stage,
     *,
 };
+use crate::{conntrack::Filter, netfilter::Netfilter};
 
 const LOCAL_WEB: [u8; 4] = [10, 201, 1, 12];
 const SERVICE: [u8; 4] = [10, 201, 1, 200];
@@ -310,6 +311,32 @@ fn a_reused_address_keeps_the_connections_of_its_next_container() {
         let is_tracked = || of_kernel(&cluster.router, "nf_conntrack").contains("src=10.201.1.12 ");
         cluster.run(until("the entries to be deleted", || !is_tracked())).await;
         assert_reset(local.0).await;
+    });
+}
+
+#[test]
+fn a_connection_that_reuses_a_client_port_after_the_scan_keeps_its_entry() {
+    on_a_host(|dir| async move {
+        let network = Network::open(config(&dir)).await.unwrap();
+        let (old, new) = (attach(&network, "old").await, attach(&network, "new").await);
+        serve(&old.netns, 90, "old");
+        let client = neighbour(&dir).await;
+        let socket = Netfilter::open().unwrap();
+        // Several rounds, because both entries have the same ID only if the kernel reuses the first one's memory.
+        for port in 40_000..40_010_u16 {
+            let range = format!("{port} {port}");
+            within(&client, move || fs::write("/proc/sys/net/ipv4/ip_local_port_range", range).unwrap());
+            network.publish(&[tcp(8080, &[(old.address, 90)])]).await.unwrap();
+            assert_eq!(within(&client, || ask(WIRE, 8080)).unwrap().0, "old");
+            until("the port to be free", || !of_kernel(&client, "tcp").contains(&format!(":{port:04X} "))).await;
+            network.publish(&[tcp(8080, &[(new.address, 90)])]).await.unwrap();
+            let stale = conntrack::scan(&socket, Filter::Tcp, false, |flow| flow.from.1 == port).unwrap();
+            assert_eq!(stale.len(), 1);
+
+            let line = Line::open(&client, &new.netns, (WIRE, 8080));
+            assert_eq!(conntrack::delete(&socket, &stale).unwrap(), 0, "the new connection lost its entry");
+            line.converse();
+        }
     });
 }
 
