@@ -5,6 +5,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "types",
         "control",
         "containers",
+        "history",
         "live",
         "builds",
         "library",

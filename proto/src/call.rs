@@ -25,6 +25,8 @@ pub const RETRY_ELSEWHERE: &str = "elsewhere";
 /// The call may have taken effect: retry only with the same request ID.
 pub const RETRY_SAME_ID: &str = "same-id";
 
+/// On the response to `Logs`: the controller finds past logs, and knows all fields of the request.
+pub const LOG_HISTORY: &str = "roster-log-history";
 /// With NOT_FOUND: a similar name exists, and the message suggests it.
 pub const SIMILAR_NAME: &str = "roster-similar-name";
 /// Marks the `NOT_FOUND` for a new container whose image no node has.

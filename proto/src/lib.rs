@@ -12,6 +12,7 @@ pub mod call;
 pub mod convert;
 pub mod methods;
 pub mod paging;
+pub mod pattern;
 pub mod retry;
 
 /// The versions of the agent protocol that a controller serves: its own and the earlier ones that it still supports.

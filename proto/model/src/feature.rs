@@ -25,6 +25,8 @@ pub enum Feature {
     Faults,
     /// Devices that CDI files describe.
     Gpus,
+    /// Finding the logs of ended containers, filtering lines, and samples of resource usage. No spec requires it.
+    History,
     /// `post_start` and `pre_stop`.
     Hooks,
     /// Reporting the CPU architectures of images. No spec requires it.
@@ -69,7 +71,7 @@ pub enum Feature {
 
 impl Feature {
     /// Sorted by name.
-    pub const ALL: [Self; 28] = [
+    pub const ALL: [Self; 29] = [
         Self::Autoscale,
         Self::AvailableSingletons,
         Self::Builds,
@@ -78,6 +80,7 @@ impl Feature {
         Self::DirectImages,
         Self::Faults,
         Self::Gpus,
+        Self::History,
         Self::Hooks,
         Self::ImageArchitectures,
         Self::Ipv6,
@@ -111,6 +114,7 @@ impl Feature {
             Self::DirectImages => "direct_images",
             Self::Faults => "faults",
             Self::Gpus => "gpus",
+            Self::History => "history",
             Self::Hooks => "hooks",
             Self::ImageArchitectures => "image_architectures",
             Self::Ipv6 => "ipv6",

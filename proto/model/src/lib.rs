@@ -19,6 +19,7 @@ pub mod cause;
 pub mod choice;
 pub mod collect;
 pub mod container;
+pub mod event;
 pub mod fault;
 pub mod feature;
 pub mod id;

@@ -8,6 +8,7 @@ use crate::{
     assignment::PublishedPort,
     cause::Cause,
     container::Container,
+    event::{Action, Severity},
     id::{ControllerName, NetworkName, NodeId, ServiceId, ServiceName, Slot, StackName, TaskId, Version, VolumeName},
     service_state::{Assessment, Problem, ServiceState},
     spec::{FileId, NetworkSpec, ServiceSpec, VolumeSpec, docker_api::Access},
@@ -351,6 +352,76 @@ pub struct Event {
     /// For example `web.2 is Running on vm1`.
     pub message: String,
     pub cause: Option<Cause>,
+    /// Who requested the change, as `ROLE/NAME`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// `None`, like `user` and `node`, if a controller of an earlier release was a member at the time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub action: Option<Action>,
+    /// The node of the task that it is about.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<NodeId>,
+}
+
+impl Event {
+    /// An event without a cause, user, action or node.
+    pub fn new(version: Version, at: Timestamp, subject: Subject, message: String) -> Self {
+        Self { version, at, subject, message, cause: None, user: None, action: None, node: None }
+    }
+
+    /// The node that it is about, or that it happened on.
+    pub fn location(&self) -> Option<&NodeId> {
+        if let Subject::Node { node } = &self.subject { Some(node) } else { self.node.as_ref() }
+    }
+
+    pub fn severity(&self) -> Severity {
+        use Action::{
+            Brake, Down, Fail, Fault, Fence, GiveUp, Lost, NotReady, Oom, Rollback, Skip, Unhealthy, Wait, Warn,
+        };
+        let is_stuck = |cause: &Cause| {
+            cause.silent_node().is_some()
+                || matches!(cause, Cause::NoNode { .. } | Cause::NetworkFull { .. } | Cause::VolumeMissing { .. })
+        };
+        let is_failure = |cause: &Cause| match cause {
+            Cause::Exited { code } => *code != 0,
+            _ => matches!(cause, Cause::Signaled { .. } | Cause::OomKilled { .. } | Cause::Unhealthy { .. }),
+        };
+        match (self.action, &self.cause) {
+            // Only an automatic rollback has a cause.
+            (Some(Down | Fail | GiveUp | Lost | Oom | Unhealthy), _) | (Some(Rollback), Some(_)) => Severity::Error,
+            (Some(Brake | Fault | Fence | NotReady | Skip | Warn), _) => Severity::Warning,
+            (Some(Wait) | None, Some(cause)) if is_stuck(cause) => Severity::Warning,
+            (None, Some(cause)) if is_failure(cause) => Severity::Error,
+            _ => Severity::Info,
+        }
+    }
+
+    /// The message, followed by the cause as formatted by `words`.
+    pub fn text(&self, words: impl FnOnce(&Cause) -> String) -> String {
+        let cause = match &self.cause {
+            None => return self.message.clone(),
+            Some(Cause::Stopped { reason }) => reason.to_string(),
+            Some(cause) => words(cause),
+        };
+        match self.message.strip_suffix("waits") {
+            Some(who) if cause.starts_with("waits") || cause.starts_with("restarts") => format!("{who}{cause}"),
+            _ if self.message.ends_with(&cause) => self.message.clone(),
+            _ => format!("{}: {cause}", self.message),
+        }
+    }
+
+    /// Whether its text, subject, user, action or node contains `search`, which must be in lower case.
+    pub fn contains(&self, search: &str) -> bool {
+        let has = |text: &str| text.to_lowercase().contains(search);
+        search.is_empty()
+            || has(&self.text(Cause::to_string))
+            || has(&self.subject.to_string())
+            || matches!(&self.subject, Subject::Task { task, .. } if has(task.as_str()))
+            || [self.user.as_deref(), self.action.map(Action::name), self.node.as_ref().map(NodeId::as_str)]
+                .into_iter()
+                .flatten()
+                .any(has)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -375,6 +446,20 @@ pub enum Subject {
     },
     /// The cluster as a whole.
     Cluster,
+}
+
+/// The kind and the name; a task is named by its replica.
+impl std::fmt::Display for Subject {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Stack { stack } => write!(f, "stack {stack}"),
+            Self::Service { service } => write!(f, "service {service}"),
+            Self::Task { service, slot, .. } => write!(f, "task {service}.{slot}"),
+            Self::Node { node } => write!(f, "node {node}"),
+            Self::Controller { controller } => write!(f, "controller {controller}"),
+            Self::Cluster => write!(f, "cluster"),
+        }
+    }
 }
 
 /// The current state of a network.

@@ -1,6 +1,7 @@
 //! Wire conversions for reports to users: services, plans, events, images and log lines.
 
 use roster_model::{
+    event::Action,
     id::Version,
     report::{
         Event, FieldChange, ImageInfo, LogLine, LogStream, Paused, Revision, RolledBack, RolloutHold, ServiceAction,
@@ -277,12 +278,18 @@ impl TryFrom<wire::SlotPlan> for SlotPlan {
 impl From<Event> for wire::Event {
     fn from(event: Event) -> Self {
         Self {
+            severity: event.severity().name().to_owned(),
+            user: event.user.unwrap_or_default(),
+            action: event.action.map_or("", Action::name).to_owned(),
+            node: event.node.map(Into::into).unwrap_or_default(),
             version: event.version.into(),
             at: event.at.into(),
             subject: Some(event.subject.into()),
             message: event.message,
             cause: event.cause.map(Into::into),
             number: 0,
+            repeats: 0,
+            first_at: 0,
         }
     }
 }
@@ -296,6 +303,10 @@ impl TryFrom<wire::Event> for Event {
             subject: required("subject", event.subject)?,
             message: event.message,
             cause: optional("cause", event.cause)?,
+            user: Some(event.user).filter(|user| !user.is_empty()),
+            // An action of a later release counts as none.
+            action: Action::named(&event.action),
+            node: (!event.node.is_empty()).then(|| name("node", &event.node)).transpose()?,
         })
     }
 }
@@ -361,19 +372,6 @@ impl TryFrom<wire::ImageInfo> for ImageInfo {
             created: image.created,
             labels: image.labels,
         })
-    }
-}
-
-impl From<LogLine> for wire::LogLine {
-    fn from(line: LogLine) -> Self {
-        Self {
-            task: line.task.into(),
-            name: line.name,
-            nanos: line.nanos,
-            stream: wire::log_line::Stream::from(line.stream).into(),
-            line: line.line.into(),
-            partial: line.partial,
-        }
     }
 }
 

@@ -460,13 +460,13 @@ impl TryFrom<wire::UpdatePolicy> for UpdatePolicy {
 }
 
 pub(super) fn log_limits(limits: LogLimits) -> Option<wire::LogLimits> {
-    let LogLimits { max_size, max_files } = limits;
-    (limits != LogLimits::default()).then_some(wire::LogLimits { max_size, max_files })
+    let LogLimits { max_size, max_files, journald } = limits;
+    (limits != LogLimits::default()).then_some(wire::LogLimits { max_size, max_files, journald })
 }
 
 impl From<wire::LogLimits> for LogLimits {
-    fn from(wire::LogLimits { max_size, max_files }: wire::LogLimits) -> Self {
-        Self { max_size, max_files }
+    fn from(wire::LogLimits { max_size, max_files, journald }: wire::LogLimits) -> Self {
+        Self { max_size, max_files, journald }
     }
 }
 

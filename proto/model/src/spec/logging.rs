@@ -1,16 +1,19 @@
-//! The size limits of a container's log.
+//! The size limits of a container's log, and where else its lines go.
 
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-/// `logging.options`
+/// `logging`
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogLimits {
     /// Bytes at which the current file is rotated.
     pub max_size: u64,
     /// Number of files, including the current one.
     pub max_files: u32,
+    /// Lines also go to the host's journal.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub journald: bool,
 }
 
 impl LogLimits {
@@ -21,6 +24,6 @@ impl LogLimits {
 
 impl Default for LogLimits {
     fn default() -> Self {
-        Self { max_size: 10 << 20, max_files: 3 }
+        Self { max_size: 10 << 20, max_files: 3, journald: false }
     }
 }

@@ -35,7 +35,10 @@ pub(super) fn map(spec: &ServiceSpec) -> Mapping {
     let mut out = Mapping::default();
     container::put(&mut out, task, pins);
     out.put("expose", Entry::strings(expose));
-    if *log_limits != LogLimits::default() {
+    if log_limits.journald {
+        out.put("logging.driver", "journald");
+    }
+    if (LogLimits { journald: false, ..*log_limits }) != LogLimits::default() {
         out.put("logging.options.max-size", Entry::size(log_limits.max_size));
         out.put("logging.options.max-file", log_limits.max_files);
     }

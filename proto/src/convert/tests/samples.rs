@@ -61,7 +61,7 @@ pub(super) fn full_spec() -> ServiceSpec {
     let second = Some(Duration::from_secs(1));
     ServiceSpec {
         expose: Default::default(),
-        log_limits: roster_model::spec::LogLimits { max_size: 1 << 20, max_files: 5 },
+        log_limits: roster_model::spec::LogLimits { max_size: 1 << 20, max_files: 5, journald: true },
         mode: Mode::Replicated { replicas: 3 },
         restart: RestartPolicy {
             condition: RestartCondition::OnFailure,
