@@ -70,6 +70,12 @@ pub const LINKS: u32 = 6;
 /// The version that added the CPU architectures of services' images.
 pub const IMAGE_ARCHITECTURES: u32 = 6;
 
+/// The version that added the user, action and node of events.
+pub const EVENT_FIELDS: u32 = 6;
+
+/// The version that added the log driver `journald`.
+pub const JOURNALD: u32 = 6;
+
 /// The version that a controller needs in order to store a spec with this feature.
 pub fn needed_for(feature: Feature) -> u32 {
     match feature {

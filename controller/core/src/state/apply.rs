@@ -41,6 +41,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use roster_model::{
     cause::Cause,
     collect::CollectBTree,
+    event::Action,
     id::{NetworkName, NodeId, ServiceId, TaskId, Version},
     node::Node,
     report::{Event, Subject},
@@ -55,6 +56,7 @@ use super::{
     networks::endpoints,
     requests::Answered,
 };
+use crate::protocol::EVENT_FIELDS;
 
 /// The result of applying a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,7 +87,7 @@ impl ClusterState {
 
     fn apply_once(&mut self, version: Version, entry: &Entry) -> Applied {
         let mut next = self.clone();
-        let mut edit = Edit::new(&mut next, version, entry.at);
+        let mut edit = Edit { user: entry.user.as_deref(), ..Edit::new(&mut next, version, entry.at) };
         let result = edit.command(&entry.command);
         if !self.tracks_data() && edit.state.tracks_data() {
             edit.begin_tracking_data();
@@ -208,6 +210,7 @@ struct Edit<'a> {
     state: &'a mut ClusterState,
     version: Version,
     at: Timestamp,
+    user: Option<&'a str>,
     events: Vec<Event>,
     changed: bool,
     silent: bool,
@@ -217,7 +220,8 @@ struct Edit<'a> {
 
 impl<'a> Edit<'a> {
     fn new(state: &'a mut ClusterState, version: Version, at: Timestamp) -> Self {
-        Self { state, version, at, events: Vec::new(), changed: false, silent: false, renamed: BTreeSet::new() }
+        let (events, renamed) = (Vec::new(), BTreeSet::new());
+        Self { state, version, at, user: None, events, changed: false, silent: false, renamed }
     }
 
     fn command(&mut self, command: &Command) -> Result<(), Refusal> {
@@ -446,31 +450,48 @@ impl<'a> Edit<'a> {
         self.drop_unused_files();
     }
 
-    fn emit(&mut self, subject: Subject, message: impl FnOnce() -> String, cause: Option<&Cause>) {
-        if !self.silent {
-            let event =
-                Event { version: self.version, at: self.at, subject, message: message(), cause: cause.cloned() };
-            self.events.push(event);
+    fn emit(&mut self, action: Action, subject: Subject, message: impl FnOnce() -> String, cause: Option<&Cause>) {
+        if self.silent {
+            return;
         }
+        let mut event = Event { cause: cause.cloned(), ..Event::new(self.version, self.at, subject, message()) };
+        if self.state.controllers_support(EVENT_FIELDS) {
+            event.action = Some(action);
+            event.user = self.user.map(str::to_owned);
+        }
+        self.events.push(event);
     }
 
-    fn emit_service(&mut self, service: &ServiceId, message: impl FnOnce() -> String) {
-        self.emit(Subject::Service { service: service.clone() }, message, None);
+    fn emit_service(&mut self, action: Action, service: &ServiceId, message: impl FnOnce() -> String) {
+        self.emit(action, Subject::Service { service: service.clone() }, message, None);
     }
 
-    fn emit_service_with_cause(&mut self, service: &ServiceId, message: String, cause: &Cause) {
-        self.emit(Subject::Service { service: service.clone() }, || message, Some(cause));
+    fn emit_service_with_cause(&mut self, action: Action, service: &ServiceId, message: String, cause: &Cause) {
+        self.emit(action, Subject::Service { service: service.clone() }, || message, Some(cause));
     }
 
-    fn emit_node(&mut self, node: &NodeId, message: impl FnOnce() -> String) {
-        self.emit(Subject::Node { node: node.clone() }, message, None);
+    fn emit_node(&mut self, action: Action, node: &NodeId, message: impl FnOnce() -> String) {
+        self.emit(action, Subject::Node { node: node.clone() }, message, None);
     }
 
-    fn emit_task(&mut self, task: &Task, message: impl FnOnce() -> String) {
+    fn emit_task(&mut self, action: Action, task: &Task, message: impl FnOnce() -> String) {
+        self.emit_task_with_cause(action, task, message, task.status.cause.as_ref());
+    }
+
+    fn emit_task_with_cause(
+        &mut self,
+        action: Action,
+        task: &Task,
+        message: impl FnOnce() -> String,
+        cause: Option<&Cause>,
+    ) {
         if self.silent {
             return;
         }
         let subject = Subject::Task { task: task.id.clone(), service: task.service.clone(), slot: task.slot.clone() };
-        self.emit(subject, message, task.status.cause.as_ref());
+        self.emit(action, subject, message, cause);
+        if let Some(event) = self.events.last_mut().filter(|event| event.action.is_some()) {
+            event.node = task.node.clone();
+        }
     }
 }

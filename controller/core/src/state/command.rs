@@ -38,12 +38,15 @@ pub struct Entry {
     /// The client's idempotency key: a repeated request has no effect and gets the original outcome.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<String>,
+    /// Who requested it, as `ROLE/NAME`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
     pub command: Command,
 }
 
 impl Entry {
     pub fn new(at: Timestamp, command: Command) -> Self {
-        Self { at, request: None, command }
+        Self { at, request: None, user: None, command }
     }
 }
 

@@ -14,8 +14,8 @@ use super::{
     settings::{is_default_pool, is_default_renewal},
 };
 use crate::protocol::{
-    ANONYMOUS_VOLUMES, COLD_START, DATA, FEATURES, IMAGE_ARCHITECTURES, LATE_RENEWAL, LINKS, MOVES, PAST_RUNS, PLAIN,
-    PROBES, RESOURCE_CONDITIONS, STABLE_ADDRESSES, SUBNET_POOL, needed_for,
+    ANONYMOUS_VOLUMES, COLD_START, DATA, FEATURES, IMAGE_ARCHITECTURES, JOURNALD, LATE_RENEWAL, LINKS, MOVES,
+    PAST_RUNS, PLAIN, PROBES, RESOURCE_CONDITIONS, STABLE_ADDRESSES, SUBNET_POOL, needed_for,
 };
 
 impl ClusterState {
@@ -24,7 +24,8 @@ impl ClusterState {
         self.controllers.values().all(|controller| controller.protocol >= protocol)
     }
 
-    /// The protocol versions in `own` that a new controller may join with.
+    /// The protocol versions in `own` that a new controller may join with. The fields of events do not count, because
+    /// a controller that drops them only shows less.
     pub fn joinable_protocols(&self, own: &RangeInclusive<u32>) -> RangeInclusive<u32> {
         let is_new = |spec: &ServiceSpec| !spec.features().is_empty() || !spec.task.environment_unset.is_empty();
         let needs_features = !self.volumes.is_empty()
@@ -70,6 +71,7 @@ impl ClusterState {
             (self.holds_cause(|cause| matches!(cause, Cause::Braked { cold_start: true, .. })), COLD_START),
             (self.faults.values().any(|fault| matches!(fault.what, What::Link { .. } | What::Drain { .. })), LINKS),
             (needs_plain, PLAIN),
+            (self.services.values().any(|service| service.spec.log_limits.journald), JOURNALD),
             (needs_moves, MOVES),
             (!is_default_pool(&self.settings.subnet_pool), SUBNET_POOL),
             (self.stable_addresses, STABLE_ADDRESSES),

@@ -132,7 +132,7 @@ impl ClusterState {
 
 #[cfg(test)]
 mod tests {
-    use roster_model::{id::Slot, report::Subject};
+    use roster_model::{event::Action, id::Slot, report::Subject};
 
     use super::*;
 
@@ -149,6 +149,9 @@ mod tests {
             },
             message: format!("web.{} is Running on vm{}", number % 100, number % 5),
             cause: None,
+            user: None,
+            action: Some(Action::Start),
+            node: format!("vm{}", number % 5).parse().ok(),
         }
     }
 

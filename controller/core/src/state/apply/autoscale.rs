@@ -1,6 +1,6 @@
 //! Autoscaling: records the replica counts that the leader derives from the measured load.
 
-use roster_model::{id::ServiceId, report::Scaled};
+use roster_model::{event::Action, id::ServiceId, report::Scaled};
 
 use super::Edit;
 use crate::state::Service;
@@ -15,7 +15,7 @@ impl Edit<'_> {
         }
         let scaled = Scaled { replicas: to, at: self.at, why: why.to_owned() };
         self.put_service(Service { scaled: Some(scaled), ..Service::clone(service) });
-        self.emit_service(id, || format!("{id}: {from} → {to} replicas: {why}"));
+        self.emit_service(Action::Scale, id, || format!("{id}: {from} → {to} replicas: {why}"));
     }
 
     pub(super) fn set_unmeasured(&mut self, id: &ServiceId, why: Option<&str>) {
@@ -26,7 +26,7 @@ impl Edit<'_> {
             return;
         }
         self.put_service(Service { unmeasured: why.map(str::to_owned), ..Service::clone(service) });
-        self.emit_service(id, || match why {
+        self.emit_service(if why.is_some() { Action::Warn } else { Action::Resume }, id, || match why {
             Some(why) => format!("{id}'s load cannot be told, and not followed: {why}"),
             None => format!("{id}'s load can be told again"),
         });

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use roster_model::{collect::CollectBTree, id::NodeId, node::NodeState};
+use roster_model::{collect::CollectBTree, event::Action, id::NodeId, node::NodeState};
 
 use super::Edit;
 use crate::state::brake::{Brake, COLD_START_WAIT, WINDOW, too_many};
@@ -24,7 +24,9 @@ impl Edit<'_> {
         self.state.departed.clear();
         self.changed = true;
         self.set_nodes_down(silent);
-        self.emit_cluster(|| format!("cold start: replicas wait for {count} of {total} nodes to return"));
+        self.emit_cluster(Action::Brake, || {
+            format!("cold start: replicas wait for {count} of {total} nodes to return")
+        });
     }
 
     /// Records that a node outside maintenance is no longer Ready, and engages the brake if too many are gone.
@@ -50,7 +52,7 @@ impl Edit<'_> {
         let nodes: BTreeSet<NodeId> = self.state.departed.keys().cloned().chain(awaited).collect_set();
         let count = nodes.len();
         self.state.brake = Some(Brake { since: at, until, nodes, cold_start: false, original_since: None });
-        self.emit_cluster(|| {
+        self.emit_cluster(Action::Brake, || {
             let until = until.map(|until| format!(" until {until}")).unwrap_or_default();
             format!("the brake engages{until}: {count} nodes vanished within a minute, so nothing is moved off them")
         });
@@ -83,7 +85,7 @@ impl Edit<'_> {
             self.changed = true;
             // These departures are handled: one more lost node must not engage the brake again.
             self.state.departed.clear();
-            self.emit_cluster(|| format!("the brake is released: {why}"));
+            self.emit_cluster(Action::Resume, || format!("the brake is released: {why}"));
         }
     }
 

@@ -11,6 +11,7 @@ use std::{
 use roster_model::{
     cause::{Cause, StopReason},
     collect::CollectBTree,
+    event::Action,
     feature::Feature,
     id::{NodeId, ServiceId, TaskId, Version},
     task::{Desired, Task, TaskState, TaskStatus},
@@ -107,7 +108,7 @@ impl Edit<'_> {
             container: self.state.services.get(service).and_then(|it| Some(it.container.as_ref()?.name.clone())),
         };
         if task.status.cause.is_some() {
-            self.emit_task(&task, || format!("{} waits", task.name()));
+            self.emit_task(Action::Wait, &task, || format!("{} waits", task.name()));
         }
         self.put_task(task);
     }
@@ -128,7 +129,7 @@ impl Edit<'_> {
         next.node = Some(node.clone());
         next.shares_with = shares_with.cloned();
         next.status = TaskStatus::new(TaskState::Assigned, self.at);
-        self.emit_task(&next, || format!("{} is assigned to {node}", next.name()));
+        self.emit_task(Action::Assign, &next, || format!("{} is assigned to {node}", next.name()));
         self.emit_data_left(&next, node);
         self.create_replica_volumes(&next);
         self.begin(&next);
@@ -148,7 +149,9 @@ impl Edit<'_> {
         };
         let left = self.state.local_data(service);
         if !left.is_empty() && self.state.tracks_data() {
-            self.emit_task(task, || format!("{} leaves data on {former}: {}", task.name(), left.join(", ")));
+            self.emit_task(Action::Warn, task, || {
+                format!("{} leaves data on {former}: {}", task.name(), left.join(", "))
+            });
         }
     }
 
@@ -172,7 +175,7 @@ impl Edit<'_> {
         }
         let mut next = Task::clone(task);
         next.status.cause = Some(cause.clone());
-        self.emit_task(&next, || format!("{} waits", next.name()));
+        self.emit_task(Action::Wait, &next, || format!("{} waits", next.name()));
         self.put_task(next);
     }
 
@@ -192,7 +195,7 @@ impl Edit<'_> {
         if next.node.is_none() {
             self.end(&mut next, TaskState::Shutdown, Cause::Stopped { reason: reason.clone() });
         }
-        self.emit_task(&next, || format!("{} is to stop: {}", next.name(), logged(reason)));
+        self.emit_task(Action::Stop, &next, || format!("{} is to stop: {}", next.name(), logged(reason)));
         self.put_task(next);
     }
 
@@ -206,7 +209,7 @@ impl Edit<'_> {
             next.desired = Desired::Stop(StopReason::Moved);
         }
         self.end(&mut next, TaskState::Orphaned, cause.clone());
-        self.emit_task(&next, || format!("{} is given up with its node", next.name()));
+        self.emit_task(Action::Lost, &next, || format!("{} is given up with its node", next.name()));
         self.put_task(next);
     }
 
@@ -217,7 +220,7 @@ impl Edit<'_> {
         }
         let mut next = Task::clone(task);
         next.status.cause = Some(cause.clone());
-        self.emit_task(&next, || format!("{} is not restarted again", next.name()));
+        self.emit_task(Action::GiveUp, &next, || format!("{} is not restarted again", next.name()));
         self.put_task(next);
     }
 
@@ -241,7 +244,7 @@ impl Edit<'_> {
             self.drop_unused_networks();
             self.drop_unused_files();
             self.forget_history(&id.stack);
-            self.emit_service(id, || format!("{id} is removed"));
+            self.emit_service(Action::Remove, id, || format!("{id} is removed"));
         }
     }
 

@@ -5,6 +5,7 @@
 use std::{sync::Arc, time::Duration};
 
 use roster_model::{
+    event::Action,
     fault::Fault,
     node::{Maintenance, Node},
     time::Timestamp,
@@ -57,7 +58,9 @@ impl Edit<'_> {
         }
         self.state.departed = before.departed.iter().map(|(node, at)| (node.clone(), correct(*at))).collect();
         if self.changed {
-            self.emit_cluster(|| "the leader's clock has changed: ages and deadlines were adjusted".to_owned());
+            self.emit_cluster(Action::Warn, || {
+                "the leader's clock has changed: ages and deadlines were adjusted".to_owned()
+            });
         }
     }
 }

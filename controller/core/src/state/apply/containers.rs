@@ -12,6 +12,7 @@ use std::{
 use roster_model::{
     cause::StopReason,
     container::Container,
+    event::Action,
     id::{ContainerName, NetworkName, ServiceId, VolumeName},
     spec::{Connection, DEFAULT_NETWORK, NetworkMode, NetworkSpec, ServiceSpec, VolumeSpec},
     task::Task,
@@ -57,7 +58,9 @@ impl Edit<'_> {
         let service = Service::new(id.clone(), spec.clone(), self.version, self.at);
         self.put_service(Service { stopped: true, container: Some(container.clone()), ..service });
         self.connect_container(&id, &spec.task.networks)?;
-        self.emit_service(&id, || format!("container {} is created on {}", container.name, container.node));
+        self.emit_service(Action::Create, &id, || {
+            format!("container {} is created on {}", container.name, container.node)
+        });
         Ok(())
     }
 
@@ -99,7 +102,7 @@ impl Edit<'_> {
         for task in self.state.tasks_of(&service.id).cloned().collect::<Vec<_>>() {
             self.put_task(Task { container: Some(name.clone()), ..Task::clone(&task) });
         }
-        self.emit_service(&service.id, || format!("container {} is renamed to {name}", container.name));
+        self.emit_service(Action::Update, &service.id, || format!("container {} is renamed to {name}", container.name));
         Ok(())
     }
 
@@ -156,7 +159,7 @@ impl Edit<'_> {
         let auto_remove = next.spec.task.plain.is_some_and(|plain| plain.auto_remove);
         next.container.iter_mut().for_each(|container| container.remove_volumes = volumes || auto_remove);
         (next.removing, next.stopped, next.version, next.updated_at) = (true, true, self.version, self.at);
-        self.emit_service(id, || format!("{} is removed", next.title()));
+        self.emit_service(Action::Remove, id, || format!("{} is removed", next.title()));
         self.put_service(next);
     }
 

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use roster_model::{
+    event::Action,
     id::{ControllerName, PeerId},
     report::Subject,
 };
@@ -47,7 +48,7 @@ impl Edit<'_> {
             silent_since: None,
             joined: self.at,
         });
-        self.emit_controller(name, || format!("controller {name} joins"));
+        self.emit_controller(Action::Join, name, || format!("controller {name} joins"));
         Ok(())
     }
 
@@ -67,10 +68,14 @@ impl Edit<'_> {
         }
         let name = &before.name;
         if before.address != address {
-            self.emit_controller(name, || format!("controller {name} is at {address}, before at {}", before.address));
+            self.emit_controller(Action::Update, name, || {
+                format!("controller {name} is at {address}, before at {}", before.address)
+            });
         }
         if before.release != release {
-            self.emit_controller(name, || format!("controller {name} runs {release}, before {}", before.release));
+            self.emit_controller(Action::Update, name, || {
+                format!("controller {name} runs {release}, before {}", before.release)
+            });
         }
         self.set_controller(next);
         Ok(())
@@ -83,7 +88,7 @@ impl Edit<'_> {
         }
         let silent_since = silent.then_some(self.at);
         self.set_controller(ControllerInfo { silent_since, ..ControllerInfo::clone(&before) });
-        self.emit_controller(&before.name, || match silent {
+        self.emit_controller(if silent { Action::Down } else { Action::Ready }, &before.name, || match silent {
             true => format!("controller {} does not answer", before.name),
             false => format!("controller {} answers again", before.name),
         });
@@ -106,7 +111,7 @@ impl Edit<'_> {
             if after.spare != before.spare {
                 let (name, role) = (after.name.clone(), if after.spare { "a spare" } else { "a voter" });
                 self.set_controller(ControllerInfo::clone(after));
-                self.emit_controller(&name, || format!("controller {name} is to be {role}"));
+                self.emit_controller(Action::Update, &name, || format!("controller {name} is to be {role}"));
             }
         }
         Ok(())
@@ -122,7 +127,7 @@ impl Edit<'_> {
             return Err(Refusal::LastVoter);
         }
         self.set_controller(ControllerInfo { leaving: true, ..ControllerInfo::clone(&before) });
-        self.emit_controller(&before.name, || format!("controller {} is to leave", before.name));
+        self.emit_controller(Action::Remove, &before.name, || format!("controller {} is to leave", before.name));
         Ok(())
     }
 
@@ -131,7 +136,7 @@ impl Edit<'_> {
         self.revoke(Holder::Controller(gone.name.to_string()))?;
         self.state.controllers.remove(&id);
         self.changed = true;
-        self.emit_controller(&gone.name, || format!("controller {} has left the cluster", gone.name));
+        self.emit_controller(Action::Remove, &gone.name, || format!("controller {} has left the cluster", gone.name));
         Ok(())
     }
 
@@ -158,7 +163,7 @@ impl Edit<'_> {
         if self.state.settings != *settings {
             self.changed = true;
             self.state.settings = settings.clone();
-            self.emit(Subject::Cluster, || "the cluster's settings were changed".to_owned(), None);
+            self.emit(Action::Update, Subject::Cluster, || "the cluster's settings were changed".to_owned(), None);
         }
         Ok(())
     }
@@ -168,7 +173,7 @@ impl Edit<'_> {
         self.state.controllers.insert(controller.id, Arc::new(controller));
     }
 
-    fn emit_controller(&mut self, controller: &ControllerName, message: impl FnOnce() -> String) {
-        self.emit(Subject::Controller { controller: controller.clone() }, message, None);
+    fn emit_controller(&mut self, action: Action, controller: &ControllerName, message: impl FnOnce() -> String) {
+        self.emit(action, Subject::Controller { controller: controller.clone() }, message, None);
     }
 }

@@ -3,10 +3,10 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use roster_model::{
+    event::Action,
     fault::{Fault, What},
     id::{FaultId, NodeId},
     node::Availability,
-    report::Subject,
     time::Timestamp,
 };
 
@@ -85,12 +85,9 @@ impl Edit<'_> {
             What::Squeeze { task, .. } => self.state.tasks.get(task),
             _ => None,
         };
-        let subject = match task {
-            Some(task) => {
-                Subject::Task { task: task.id.clone(), service: task.service.clone(), slot: task.slot.clone() }
-            }
-            None => Subject::Node { node: what.node().clone() },
-        };
-        self.emit(subject, || words, None);
+        match task.cloned() {
+            Some(task) => self.emit_task_with_cause(Action::Fault, &task, || words, None),
+            None => self.emit_node(Action::Fault, what.node(), || words),
+        }
     }
 }

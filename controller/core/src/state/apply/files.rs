@@ -5,6 +5,7 @@ use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use roster_model::{
     collect::CollectBTree,
+    event::Action,
     id::{ServiceId, StackName},
     report::Subject,
     spec::{FileId, FileSource, Sealed, ServiceSpec, StackSpec},
@@ -91,7 +92,7 @@ impl Edit<'_> {
             let stack = file.stack.clone();
             self.changed = true;
             self.state.files.remove(id);
-            self.emit_file(stack.as_ref(), || format!("{id} is removed"));
+            self.emit_file(Action::Remove, stack.as_ref(), || format!("{id} is removed"));
         }
         Ok(())
     }
@@ -118,7 +119,7 @@ impl Edit<'_> {
             self.changed = true;
             if file.contents.is_empty() {
                 self.state.files.remove(&file.id);
-                self.emit_file(file.stack.as_ref(), || format!("{} is removed", file.id));
+                self.emit_file(Action::Remove, file.stack.as_ref(), || format!("{} is removed", file.id));
             } else {
                 self.state.files.insert(file.id.clone(), Arc::new(file));
             }
@@ -156,7 +157,7 @@ impl Edit<'_> {
             labels: labels.clone(),
         };
         self.state.files.insert(id.clone(), Arc::new(file));
-        self.emit_file(stack, || format!("{id} is created"));
+        self.emit_file(Action::Create, stack, || format!("{id} is created"));
         Ok(())
     }
 
@@ -168,7 +169,7 @@ impl Edit<'_> {
         self.changed = true;
         let mut next = StoredFile { revision: sealed.revision.clone(), updated: self.at, ..known.clone() };
         next.contents.entry(sealed.revision.clone()).or_insert_with(|| Arc::new(sealed.clone()));
-        self.emit_file(known.stack.as_ref(), || format!("{} is changed", known.id));
+        self.emit_file(Action::Update, known.stack.as_ref(), || format!("{} is changed", known.id));
         self.state.files.insert(known.id.clone(), Arc::new(next));
         Ok(())
     }
@@ -185,9 +186,9 @@ impl Edit<'_> {
         )))
     }
 
-    fn emit_file(&mut self, stack: Option<&StackName>, message: impl FnOnce() -> String) {
+    fn emit_file(&mut self, action: Action, stack: Option<&StackName>, message: impl FnOnce() -> String) {
         let subject = stack.map_or(Subject::Cluster, |stack| Subject::Stack { stack: stack.clone() });
-        self.emit(subject, message, None);
+        self.emit(action, subject, message, None);
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use roster_model::{
     architecture::Architectures,
+    event::Action,
     id::{NodeId, Version, VolumeName},
 };
 
@@ -29,7 +30,7 @@ impl Edit<'_> {
             self.changed = true;
             self.state.lost_changes.detected = Some(self.at);
             self.keep_copies_before(*generation);
-            self.emit_node(node, || {
+            self.emit_node(Action::Warn, node, || {
                 format!("the controllers' state is older than what node {node} has seen: later changes are lost")
             });
         }
@@ -76,7 +77,9 @@ impl Edit<'_> {
             None => next.per_node.extend(found.keys().cloned()),
         }
         let nodes: Vec<&str> = found.keys().map(NodeId::as_str).collect();
-        self.emit_volume(next.stack.as_ref(), || format!("volume {name} has data on {} already", nodes.join(", ")));
+        self.emit_volume(Action::Warn, next.stack.as_ref(), || {
+            format!("volume {name} has data on {} already", nodes.join(", "))
+        });
         self.put_volume(next);
     }
 }

@@ -2,6 +2,7 @@
 
 use roster_model::{
     cause::Cause,
+    event::Action,
     id::NodeId,
     node::{Maintenance, Node, NodeState},
     time::Timestamp,
@@ -23,7 +24,7 @@ impl Edit<'_> {
         self.put_node(next);
         // The tasks' causes name the old end time.
         self.forget_causes(id, |cause| matches!(cause, Cause::InMaintenance { .. }));
-        self.emit_node(id, || {
+        self.emit_node(Action::Maintenance, id, || {
             format!("node {id} is under maintenance until {until}: it keeps its tasks, even if it does not answer")
         });
         Ok(())
@@ -36,7 +37,7 @@ impl Edit<'_> {
         let next = Node { maintenance: None, ..Node::clone(node) };
         self.put_node(next);
         self.forget_causes(id, |cause| matches!(cause, Cause::InMaintenance { .. }));
-        self.emit_node(id, || {
+        self.emit_node(Action::Maintenance, id, || {
             let silent = if silent { ", and it does not answer" } else { "" };
             format!("the maintenance of node {id} is over: {why}{silent}")
         });

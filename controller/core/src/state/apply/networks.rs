@@ -7,6 +7,7 @@ use std::{
 
 use roster_model::{
     collect::CollectBTree,
+    event::Action,
     id::{NetworkName, NodeId, ServiceId, StackName},
     report::Subject,
     spec::{Connection, EndpointMode, NetworkSpec, StackSpec},
@@ -211,7 +212,7 @@ impl Edit<'_> {
             ),
             (false, _) => "what containers on different hosts send each other is no longer encrypted".to_owned(),
         };
-        self.emit(Subject::Cluster, || message, None);
+        self.emit(if now { Action::Update } else { Action::Warn }, Subject::Cluster, || message, None);
     }
 
     /// Raises the generation of the nodes on networks that changed, so that they receive new assignments.

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use roster_model::{
     cause::Cause,
+    event::Action,
     id::{NodeId, Version},
     node::{Availability, Node, NodeDescription, NodeState},
     spec::Placement,
@@ -37,10 +38,10 @@ impl Edit<'_> {
             // Controllers of earlier releases have no such event.
             let is_told = self.state.tracks_data();
             for warning in description.warnings.iter().filter(|warning| is_told && !known.contains(warning)) {
-                self.emit_node(id, || format!("node {id} has a warning: {warning}"));
+                self.emit_node(Action::Warn, id, || format!("node {id} has a warning: {warning}"));
             }
             if has_recovered {
-                self.emit_node(id, || format!("the disk of node {id} is no longer full"));
+                self.emit_node(Action::Ready, id, || format!("the disk of node {id} is no longer full"));
             }
             self.clear_placement_causes(self.placed_on(id));
         }
@@ -65,7 +66,7 @@ impl Edit<'_> {
             off: false,
             busy: 0,
         });
-        self.emit_node(id, || format!("node {id} has joined"));
+        self.emit_node(Action::Join, id, || format!("node {id} has joined"));
         Ok(())
     }
 
@@ -103,7 +104,7 @@ impl Edit<'_> {
         self.put_node(next);
         match state {
             NodeState::Ready => {
-                self.emit_node(id, || format!("node {id} is Ready"));
+                self.emit_node(Action::Ready, id, || format!("node {id} is Ready"));
                 // The node is reachable again, so its tasks no longer wait for it.
                 self.forget_causes(id, |cause| {
                     cause.silent_node().is_some() || matches!(cause, Cause::Dependencies { .. })
@@ -112,7 +113,7 @@ impl Edit<'_> {
             }
             NodeState::Down => {
                 let expected = self.state.nodes.get(id).is_some_and(|node| node.maintenance.is_some());
-                self.emit_node(id, || {
+                self.emit_node(if expected { Action::Maintenance } else { Action::Down }, id, || {
                     let stay = if expected { "; under maintenance, it keeps its tasks" } else { "" };
                     format!("node {id} is Down: it no longer answers{stay}")
                 });
@@ -130,7 +131,7 @@ impl Edit<'_> {
             let mut next = Node::clone(node);
             next.fenced = true;
             self.put_node(next);
-            self.emit_node(id, || format!("every lease of node {id} has run out"));
+            self.emit_node(Action::Fence, id, || format!("every lease of node {id} has run out"));
         }
         Ok(())
     }
@@ -143,7 +144,7 @@ impl Edit<'_> {
         if !node.off {
             let next = Node { fenced: true, off: true, ..Node::clone(node) };
             self.put_node(next);
-            self.emit_node(id, || format!("node {id} is fenced: people say that it is off"));
+            self.emit_node(Action::Fence, id, || format!("node {id} is fenced: people say that it is off"));
         }
         Ok(())
     }
@@ -169,7 +170,12 @@ impl Edit<'_> {
             if availability != Availability::Drain {
                 self.forget_causes(id, |cause| matches!(cause, Cause::NoNode { .. }));
             }
-            self.emit_node(id, || match availability {
+            let action = match availability {
+                Availability::Active => Action::Activate,
+                Availability::Pause => Action::Pause,
+                Availability::Drain => Action::Drain,
+            };
+            self.emit_node(action, id, || match availability {
                 Availability::Active => format!("node {id} takes tasks again"),
                 Availability::Pause => format!("node {id} is paused: it takes no new tasks"),
                 Availability::Drain => format!("node {id} is being drained: its tasks are moved away"),
@@ -203,7 +209,7 @@ impl Edit<'_> {
         if next.labels != node.labels {
             self.put_node(next);
             self.clear_placement_causes(self.placed_on(id));
-            self.emit_node(id, || format!("the labels of node {id} have changed"));
+            self.emit_node(Action::Update, id, || format!("the labels of node {id} have changed"));
         }
         Ok(())
     }
@@ -231,7 +237,7 @@ impl Edit<'_> {
         self.state.nodes.remove(id);
         self.forget_drain_fault(id);
         self.forget_copies_on(id);
-        self.emit_node(id, || match data.is_empty() {
+        self.emit_node(Action::Remove, id, || match data.is_empty() {
             true => format!("node {id} is removed"),
             false => format!("node {id} is removed with the only copy of {}", some_of(&data)),
         });
@@ -286,7 +292,9 @@ impl Edit<'_> {
         // The event shows the task's cause.
         task.status.cause = Some(restarts.cause.clone());
         let times = if added == 1 { "once".to_owned() } else { format!("{added} times") };
-        self.emit_task(task, || format!("{} was restarted {times} on {node} while it had no leader", task.name()));
+        self.emit_task(Action::Fail, task, || {
+            format!("{} was restarted {times} on {node} while it had no leader", task.name())
+        });
     }
 
     /// Applies the new information in a task report. Reports may arrive late, twice, or for tasks that are long gone.
@@ -314,20 +322,26 @@ impl Edit<'_> {
         next.status = status;
         self.put_task(next.clone());
         if before.state != next.status.state {
-            self.emit_task(&next, || format!("{} is {} on {node}", next.name(), next.status.state));
+            self.emit_task(state_action(&next.status), &next, || {
+                format!("{} is {} on {node}", next.name(), next.status.state)
+            });
         } else if before.paused != next.status.paused {
             let verb = if next.status.paused { "stands still" } else { "goes on" };
-            self.emit_task(&next, || format!("{} {verb} on {node}", next.name()));
+            self.emit_task(if next.status.paused { Action::Pause } else { Action::Resume }, &next, || {
+                format!("{} {verb} on {node}", next.name())
+            });
         } else if before.health != next.status.health && next.status.health != Health::None {
-            self.emit_task(&next, || format!("{} is {} on {node}", next.name(), next.status.health));
+            self.emit_task(health_action(next.status.health), &next, || {
+                format!("{} is {} on {node}", next.name(), next.status.health)
+            });
         }
         if oom_kills > before.oom_kills {
-            self.emit_task(&next, || {
+            self.emit_task(Action::Oom, &next, || {
                 format!("a process of {} was killed on {node}: out of memory ({oom_kills} in total)", next.name())
             });
         }
-        if let Some(change) = readiness_change(&before, &next.status) {
-            self.emit_task(&next, || format!("{} {change} on {node}", next.name()));
+        if let Some((action, change)) = readiness_change(&before, &next.status) {
+            self.emit_task(action, &next, || format!("{} {change} on {node}", next.name()));
         }
     }
 }
@@ -337,8 +351,31 @@ fn stores_resource_conditions(state: &ClusterState) -> bool {
     state.controllers_support(RESOURCE_CONDITIONS)
 }
 
+/// The action of the event for a task that has entered this status.
+fn state_action(status: &TaskStatus) -> Action {
+    match status.state {
+        TaskState::New | TaskState::Pending | TaskState::Assigned | TaskState::Preparing | TaskState::Starting => {
+            Action::Prepare
+        }
+        TaskState::Running => Action::Start,
+        TaskState::Complete => Action::Complete,
+        TaskState::Failed if matches!(status.cause, Some(Cause::OomKilled { .. })) => Action::Oom,
+        TaskState::Failed | TaskState::Rejected => Action::Fail,
+        TaskState::Shutdown => Action::Stop,
+        TaskState::Orphaned => Action::Lost,
+    }
+}
+
+fn health_action(health: Health) -> Action {
+    match health {
+        Health::Healthy => Action::Healthy,
+        Health::Unhealthy => Action::Unhealthy,
+        Health::None | Health::Starting => Action::Start,
+    }
+}
+
 /// The event for a change in a running task's readiness. A flapping task gets one when that begins and one when it ends.
-fn readiness_change(before: &TaskStatus, next: &TaskStatus) -> Option<&'static str> {
+fn readiness_change(before: &TaskStatus, next: &TaskStatus) -> Option<(Action, &'static str)> {
     if next.state != TaskState::Running {
         return None;
     }
@@ -348,10 +385,12 @@ fn readiness_change(before: &TaskStatus, next: &TaskStatus) -> Option<&'static s
         _ => next.readiness == Readiness::Ready,
     };
     match (before.flapping, next.flapping) {
-        (false, true) => Some("keeps changing between ready and not ready"),
+        (false, true) => Some((Action::NotReady, "keeps changing between ready and not ready")),
         (true, true) => None,
         (false, false) if !has_changed => None,
-        (_, false) => Some(if is_ready(next) { "is ready" } else { "is not ready" }),
+        (_, false) => {
+            Some(if is_ready(next) { (Action::Ready, "is ready") } else { (Action::NotReady, "is not ready") })
+        }
     }
 }
 

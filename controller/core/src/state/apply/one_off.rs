@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use roster_model::{id::ServiceId, spec::ServiceSpec};
+use roster_model::{event::Action, id::ServiceId, spec::ServiceSpec};
 
 use super::Edit;
 use crate::state::{OneOff, Service, command::Refusal};
@@ -24,7 +24,7 @@ impl Edit<'_> {
         let published = BTreeMap::from([(self.version, Vec::new())]);
         self.put_service(Service { one_off: Some(one_off.clone()), published, image_architectures, ..service });
         self.refuse_beyond_limits()?;
-        self.emit_service(id, || format!("{id} is to run once, for {of}"));
+        self.emit_service(Action::Run, id, || format!("{id} is to run once, for {of}"));
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use roster_model::{id::TaskId, task::Task};
+use roster_model::{event::Action, id::TaskId, task::Task};
 
 use super::Edit;
 use crate::state::command::Refusal;
@@ -21,7 +21,7 @@ impl Edit<'_> {
             return Err(Refusal::PausedSingleton(task.name()));
         }
         let next = Task { paused, ..Task::clone(&task) };
-        self.emit_task(&next, || match paused {
+        self.emit_task(if paused { Action::Pause } else { Action::Resume }, &next, || match paused {
             true => format!("{} is to stand still", next.name()),
             false => format!("{} is to go on", next.name()),
         });

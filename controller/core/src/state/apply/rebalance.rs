@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use roster_model::id::ServiceId;
+use roster_model::{event::Action, id::ServiceId};
 
 use super::Edit;
 use crate::state::{Service, command::Refusal};
@@ -16,7 +16,7 @@ impl Edit<'_> {
                 return Err(Refusal::BeingRemoved(id.clone()));
             }
             self.put_service(Service { rebalance: Some(self.at), ..Service::clone(&service) });
-            self.emit_service(id, || format!("{id} is being spread evenly"));
+            self.emit_service(Action::Move, id, || format!("{id} is being spread evenly"));
         }
         Ok(())
     }
@@ -24,7 +24,7 @@ impl Edit<'_> {
     pub(super) fn end_rebalancing(&mut self, id: &ServiceId) {
         if let Some(service) = self.state.services.get(id).filter(|service| service.rebalance.is_some()) {
             self.put_service(Service { rebalance: None, ..Service::clone(service) });
-            self.emit_service(id, || format!("{id} is spread as evenly as it can be"));
+            self.emit_service(Action::Move, id, || format!("{id} is spread as evenly as it can be"));
         }
     }
 }

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use roster_model::{
     cause::StopReason,
+    event::Action,
     id::{ServiceId, TaskId},
     task::{Desired, Task},
 };
@@ -41,7 +42,7 @@ impl Edit<'_> {
         // A job runs now, regardless of its schedule.
         next.runs = next.runs.map(|runs| Runs { latest: Some(self.version), ..runs });
         self.put_service(next);
-        self.emit_service(id, || format!("{id} is being restarted"));
+        self.emit_service(Action::Restart, id, || format!("{id} is being restarted"));
         self.drop_unused_specs(id);
     }
 
@@ -64,7 +65,7 @@ impl Edit<'_> {
         }
         if task.desired == Desired::Run {
             let next = Task { desired: Desired::Stop(StopReason::Restarted), ..Task::clone(&task) };
-            self.emit_task(&next, || format!("{} is to be restarted", next.name()));
+            self.emit_task(Action::Restart, &next, || format!("{} is to be restarted", next.name()));
             self.put_task(next);
         }
         Ok(())

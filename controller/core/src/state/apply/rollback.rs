@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use roster_model::{
     cause::Cause,
+    event::Action,
     id::{ServiceId, TaskId},
     report::{RolledBack, Undone},
     spec::{ServiceSpec, TaskSpec},
@@ -47,7 +48,7 @@ impl Edit<'_> {
                 format!("{id} cannot be rolled back: {refusal}")
             }
         };
-        self.emit_service_with_cause(id, message, cause);
+        self.emit_service_with_cause(Action::Rollback, id, message, cause);
         self.drop_unused_specs(id);
     }
 
@@ -77,7 +78,9 @@ impl Edit<'_> {
             let rollout = Rollout { undone: Some(undone), ..Rollout::default() };
             let back = self.go_back(&service, earlier, rollout).and_then(|()| self.refuse_cycles(&id.stack));
             back.map_err(|refusal| Refusal::CannotUndo { service: id.clone(), why: refusal.to_string() })?;
-            self.emit_service(&id, || format!("{id} goes back to its earlier spec: {by} took its update back"));
+            self.emit_service(Action::Rollback, &id, || {
+                format!("{id} goes back to its earlier spec: {by} took its update back")
+            });
             self.drop_unused_specs(&id);
         }
         self.refuse_beyond_limits()

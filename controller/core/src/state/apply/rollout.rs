@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use roster_model::{
+    event::Action,
     id::ServiceId,
     report::Paused,
     spec::{FailureAction, ServiceSpec},
@@ -115,7 +116,7 @@ impl Edit<'_> {
         let paused = Some(Paused { by: by.to_owned(), at: self.at });
         let rollout = Rollout { paused, ..service.rollout.clone() };
         self.put_service(Service { rollout, ..Service::clone(service) });
-        self.emit_service(id, || format!("{by} paused the rollout of {id}"));
+        self.emit_service(Action::Pause, id, || format!("{by} paused the rollout of {id}"));
     }
 
     /// Holds the update as a canary update without canaries. Unlike a pause, that does not hold back a corrected file.
@@ -123,7 +124,9 @@ impl Edit<'_> {
         let Some(service) = self.state.services.get(id).filter(|service| !service.rollout.canary) else { return };
         let rollout = Rollout { canary: true, ..service.rollout.clone() };
         self.put_service(Service { rollout, ..Service::clone(service) });
-        self.emit_service(id, || format!("the failed update of {id} is on hold, and is no longer retried"));
+        self.emit_service(Action::GiveUp, id, || {
+            format!("the failed update of {id} is on hold, and is no longer retried")
+        });
     }
 
     /// Resumes the rollout. A paused one continues only to its canary hold, and waits there again.
@@ -132,6 +135,6 @@ impl Edit<'_> {
         let canary = service.rollout.canary && service.rollout.paused.is_some();
         let rollout = Rollout { paused: None, canary, ..service.rollout.clone() };
         self.put_service(Service { rollout, ..Service::clone(service) });
-        self.emit_service(id, || format!("{by} resumed the rollout of {id}"));
+        self.emit_service(Action::Resume, id, || format!("{by} resumed the rollout of {id}"));
     }
 }

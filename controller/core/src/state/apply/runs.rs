@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use roster_model::{
+    event::Action,
     id::{ServiceId, Version},
     spec::ServiceSpec,
     time::Timestamp,
@@ -34,7 +35,7 @@ impl Edit<'_> {
             next.published.insert(spec_version, next.ports.clone());
         }
         self.put_service(next);
-        self.emit_service(id, || match missed {
+        self.emit_service(Action::Run, id, || match missed {
             0 => format!("{id} runs, due at {due}{last}"),
             1 => format!("{id} runs, due at {due}; one run before it was missed{last}"),
             _ => format!("{id} runs, due at {due}; {} runs before it were missed{last}", counted(missed)),
@@ -47,7 +48,7 @@ impl Edit<'_> {
         let Some(runs) = service.runs else { return };
         self.put_service(Service { runs: Some(Runs { reckoned: due, ..runs }), ..Service::clone(service) });
         let runs = if count == 1 { "a run".to_owned() } else { format!("{} runs", counted(count)) };
-        self.emit_service(id, || match reason {
+        self.emit_service(Action::Skip, id, || match reason {
             LeftOut::Overlap => format!("{id} leaves out the run of {due}: the last one still goes on"),
             LeftOut::TooLate => {
                 format!("{id} missed {runs}, the last at {due}: that is longer ago than its starting_deadline allows")

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use roster_model::{
+    event::Action,
     id::{ClusterId, NodeId},
     report::Subject,
     time::Timestamp,
@@ -23,7 +24,7 @@ impl Edit<'_> {
         let security = self.edit_security();
         security.cluster = Some(cluster.clone());
         security.authorities = vec![authority.clone()];
-        self.emit_cluster(|| format!("cluster {cluster} is founded"));
+        self.emit_cluster(Action::Create, || format!("cluster {cluster} is founded"));
         Ok(())
     }
 
@@ -39,7 +40,7 @@ impl Edit<'_> {
         security.forget_old_revocations();
         let another = authorities.first().map(|authority| &authority.certificate) != signs.as_ref();
         let count = authorities.len();
-        self.emit_cluster(|| match (another, count) {
+        self.emit_cluster(Action::Update, || match (another, count) {
             (true, _) => format!("another authority signs from now on, {count} are trusted"),
             (false, 1) => "only the authority that signs is trusted from now on".to_owned(),
             (false, _) => format!("{count} authorities are trusted from now on"),
@@ -69,7 +70,9 @@ impl Edit<'_> {
         let token = TokenRecord { role, digest: digest.clone(), created: at, expires, uses_left: uses };
         security.tokens.insert(id.to_owned(), token);
         *self.edit_security() = security;
-        self.emit_cluster(|| format!("join token {id} is made for role {role} until {expires} (uses: {uses})"));
+        self.emit_cluster(Action::Create, || {
+            format!("join token {id} is made for role {role} until {expires} (uses: {uses})")
+        });
         Ok(())
     }
 
@@ -77,7 +80,7 @@ impl Edit<'_> {
         if self.edit_known(|security| security.tokens.contains_key(id)).and_then(|s| s.tokens.remove(id)).is_none() {
             return Err(Refusal::NoSuchToken(id.to_owned()));
         }
-        self.emit_cluster(|| format!("join token {id} is revoked"));
+        self.emit_cluster(Action::Remove, || format!("join token {id} is revoked"));
         Ok(())
     }
 
@@ -103,7 +106,7 @@ impl Edit<'_> {
         let (role, left) = (token.role, token.uses_left);
         self.edit_security().tokens.insert(id.to_owned(), token);
         self.put_grant(&holder, grant);
-        self.emit_cluster(|| format!("{role} {name} is admitted by join token {id} (uses left: {left})"));
+        self.emit_cluster(Action::Join, || format!("{role} {name} is admitted by join token {id} (uses left: {left})"));
         Ok(())
     }
 
@@ -149,7 +152,7 @@ impl Edit<'_> {
         }
         self.put_grant(&holder, grant);
         if !is_retry {
-            self.emit_node(node, || match token {
+            self.emit_node(Action::Join, node, || match token {
                 Some(id) => format!("node {node} proved its key and joined again with join token {id}"),
                 None => format!("node {node} renewed a certificate that had expired or was not valid yet"),
             });
@@ -181,7 +184,7 @@ impl Edit<'_> {
         let user = UserRecord { role, created, expires: grant.expires };
         self.put_grant(&Holder::User(name.to_owned()), grant);
         self.edit_security().users.insert(name.to_owned(), user);
-        self.emit_cluster(|| match before {
+        self.emit_cluster(if before.is_none() { Action::Create } else { Action::Update }, || match before {
             None => format!("user {name} is added as {role}"),
             Some(before) if before.role != role => format!("user {name} is {role} instead of {} now", before.role),
             Some(_) => format!("user {name} has a new certificate"),
@@ -195,7 +198,7 @@ impl Edit<'_> {
         }
         self.revoke(Holder::User(name.to_owned()))?;
         self.edit_security().users.remove(name);
-        self.emit_cluster(|| format!("user {name} is removed"));
+        self.emit_cluster(Action::Remove, || format!("user {name} is removed"));
         Ok(())
     }
 
@@ -236,8 +239,8 @@ impl Edit<'_> {
         known(&self.state.security).then(|| self.edit_security())
     }
 
-    pub(super) fn emit_cluster(&mut self, message: impl FnOnce() -> String) {
-        self.emit(Subject::Cluster, message, None);
+    pub(super) fn emit_cluster(&mut self, action: Action, message: impl FnOnce() -> String) {
+        self.emit(action, Subject::Cluster, message, None);
     }
 }
 

@@ -6,6 +6,7 @@ use std::{
 };
 
 use roster_model::{
+    event::Action,
     id::{ServiceId, StackName, Version},
     report::Subject,
     spec::{Mode, ServiceSpec, StackSpec},
@@ -64,7 +65,9 @@ impl Edit<'_> {
         self.refuse_beyond_limits()?;
         self.refuse_cycles(&stack.name)?;
         for (id, message) in reported {
-            self.emit_service(&id, || message);
+            self.emit_service(if versions.contains_key(&id) { Action::Update } else { Action::Create }, &id, || {
+                message
+            });
             self.drop_unused_specs(&id);
         }
         self.drop_unused_files();
@@ -85,7 +88,12 @@ impl Edit<'_> {
         }
         services.iter().for_each(|id| self.begin_removal(id));
         if self.changed {
-            self.emit(Subject::Stack { stack: stack.clone() }, || format!("{stack} is being removed"), None);
+            self.emit(
+                Action::Remove,
+                Subject::Stack { stack: stack.clone() },
+                || format!("{stack} is being removed"),
+                None,
+            );
         }
         Ok(())
     }
@@ -130,7 +138,7 @@ impl Edit<'_> {
                 next.version = self.version;
                 next.updated_at = self.at;
                 self.put_service(next);
-                self.emit_service(id, || format!("{id} is scaled from {before} to {wanted}"));
+                self.emit_service(Action::Scale, id, || format!("{id} is scaled from {before} to {wanted}"));
             }
             self.set_stopped(id, false);
         }
@@ -153,7 +161,7 @@ impl Edit<'_> {
         next.version = self.version;
         next.updated_at = self.at;
         self.put_service(next);
-        self.emit_service(id, || format!("{id} is being removed"));
+        self.emit_service(Action::Remove, id, || format!("{id} is being removed"));
     }
 
     /// The service with its new spec, and the event message; `None` if nothing changes. Its ports are not allocated

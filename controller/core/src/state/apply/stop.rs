@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use roster_model::{
     cause::StopReason,
+    event::Action,
     id::{ServiceId, TaskId},
     node::{Availability, NodeState},
 };
@@ -20,7 +21,7 @@ impl Edit<'_> {
         self.set_stop_grace(id, grace);
         if !service.stopped {
             self.set_stopped(id, true);
-            self.emit_service(id, || format!("{} is being stopped", service.title()));
+            self.emit_service(Action::Stop, id, || format!("{} is being stopped", service.title()));
         }
         self.stop_tasks(id, &StopReason::Requested);
         Ok(())
@@ -45,7 +46,7 @@ impl Edit<'_> {
             }
             self.stop_tasks(id, &StopReason::Restarted);
         }
-        self.emit_service(id, || format!("{} is being started", service.title()));
+        self.emit_service(Action::Start, id, || format!("{} is being started", service.title()));
         Ok(())
     }
 

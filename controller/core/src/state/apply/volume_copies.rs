@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use roster_model::{
+    event::Action,
     id::{NodeId, Version, VolumeName},
     report::CopyRole,
 };
@@ -55,7 +56,9 @@ impl Edit<'_> {
             }
             self.change_copy_role(name, copy.role, CopyRole::Discarded);
             let stack = self.state.volumes.get(&copy.of).and_then(|volume| volume.stack.clone());
-            self.emit_volume(stack.as_ref(), || format!("the copy {name} on {} is being deleted", copy.node));
+            self.emit_volume(Action::Remove, stack.as_ref(), || {
+                format!("the copy {name} on {} is being deleted", copy.node)
+            });
         }
         Ok(())
     }

@@ -8,6 +8,7 @@ use std::{
 use roster_model::{
     cause::StopReason,
     collect::CollectBTree,
+    event::Action,
     id::{NodeId, Version, VolumeName},
     report::CopyRole,
     task::Task,
@@ -200,7 +201,7 @@ impl Edit<'_> {
         let news = news(&moved);
         for name in moved.volumes.keys() {
             let stack = self.state.volumes.get(name).and_then(|volume| volume.stack.clone());
-            self.emit_volume(stack.as_ref(), || format!("volume {name} {news}"));
+            self.emit_volume(Action::Move, stack.as_ref(), || format!("volume {name} {news}"));
         }
         self.changed = true;
         let id = moved.id;

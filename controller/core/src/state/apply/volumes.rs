@@ -9,6 +9,7 @@ use std::{
 use roster_model::{
     cause::{Cause, StopReason},
     collect::CollectBTree,
+    event::Action,
     id::{NodeId, ServiceId, Slot, StackName, Version, VolumeName},
     report::{CopyRole, Subject},
     spec::{StackSpec, VolumeSpec},
@@ -154,7 +155,7 @@ impl Edit<'_> {
             per_node: BTreeSet::new(),
             kept_for: BTreeSet::new(),
         });
-        self.emit_volume(stack, || format!("volume {name} is created"));
+        self.emit_volume(Action::Create, stack, || format!("volume {name} is created"));
     }
 
     /// Marks all of the volumes, or none, as being removed, so that no service can start using them.
@@ -209,7 +210,9 @@ impl Edit<'_> {
                 self.stop_task(&task.id, &StopReason::Restarted);
             }
         }
-        self.emit_volume(volume.stack.as_ref(), || format!("the data of volume {name} is given up with its nodes"));
+        self.emit_volume(Action::Lost, volume.stack.as_ref(), || {
+            format!("the data of volume {name} is given up with its nodes")
+        });
     }
 
     pub(super) fn set_volume_node(
@@ -238,7 +241,9 @@ impl Edit<'_> {
         self.put_volume(next);
         // An old copy may have data that the adopted directory lacks.
         self.change_old_copies(name, CopyRole::Kept);
-        self.emit_volume(volume.stack.as_ref(), || format!("volume {name} now uses the data on {node}"));
+        self.emit_volume(Action::Update, volume.stack.as_ref(), || {
+            format!("volume {name} now uses the data on {node}")
+        });
         Ok(())
     }
 
@@ -275,7 +280,7 @@ impl Edit<'_> {
             self.change_old_copies(name, CopyRole::Discarded);
             // With `force`, any node may have failed to delete the data. Those that did delete it confirm that at once.
             volume.all_nodes().into_iter().for_each(|node| self.abandon(&volume, node, epoch));
-            self.emit_volume(volume.stack.as_ref(), || format!("volume {name} is removed"));
+            self.emit_volume(Action::Remove, volume.stack.as_ref(), || format!("volume {name} is removed"));
         }
     }
 
@@ -361,8 +366,8 @@ impl Edit<'_> {
         }
     }
 
-    pub(super) fn emit_volume(&mut self, stack: Option<&StackName>, message: impl FnOnce() -> String) {
+    pub(super) fn emit_volume(&mut self, action: Action, stack: Option<&StackName>, message: impl FnOnce() -> String) {
         let subject = stack.map_or(Subject::Cluster, |stack| Subject::Stack { stack: stack.clone() });
-        self.emit(subject, message, None);
+        self.emit(action, subject, message, None);
     }
 }

@@ -300,7 +300,7 @@ fn a_request_that_comes_again_is_answered_and_not_done_again() {
     let mut ask = |request: &str, replicas: u32| {
         let version = Version(state.version.0 + 1);
         let request = Some(request.to_owned());
-        let entry = Entry { at: Timestamp(version.0), request, command: put(&[("web", web(replicas))]) };
+        let entry = Entry { at: Timestamp(version.0), request, user: None, command: put(&[("web", web(replicas))]) };
         let applied = state.apply(version, &entry);
         assert_eq!(state.version, version);
         (applied.version, applied.outcome, state.services.get(&id("web")).map(|s| s.version))
