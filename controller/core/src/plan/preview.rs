@@ -11,6 +11,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use roster_model::{
     cause::Cause,
     collect::CollectBTree,
+    feature::Feature,
     id::{ServiceId, Slot, StackName, Version},
     report::{FieldChange, ServiceAction, ServicePlan, SlotAction, SlotPlan, StackPlan},
     spec::{ServiceSpec, StackSpec},
@@ -114,8 +115,8 @@ impl Comparison<'_> {
             ServiceAction::Remove => Vec::new(),
             _ => to_compose::service_changes(before.map(|s| &s.spec), asked.map(|s| &s.spec)),
         };
-        if before.zip(asked).is_some_and(|(before, asked)| before.stopped && !asked.stopped) {
-            let (before, after) = (Some("stopped".to_owned()), Some("running".to_owned()));
+        if let Some((old, new)) = before.zip(asked).filter(|(old, new)| old.stopped != new.stopped) {
+            let [before, after] = [old, new].map(|it| Some(if it.stopped { "stopped" } else { "running" }.to_owned()));
             fields.push(FieldChange { path: "state".to_owned(), before, after });
         }
         let settled = asked.and_then(|_| self.after.services.get(id));
@@ -136,7 +137,13 @@ impl Comparison<'_> {
         }
         let has_new_limits = before.zip(asked).is_some_and(|(old, new)| old.spec.log_limits != new.spec.log_limits);
         if has_new_limits && slots.iter().any(|slot| slot.action == SlotAction::Keep) {
-            warnings.push(format!("running replicas keep their log limits until `rctl restart {id}`"));
+            warnings.push(format!("running replicas keep their log settings until `rctl restart {id}`"));
+        }
+        if asked.is_some_and(|service| service.spec.log_limits.journald) {
+            let older = self.before.nodes.keys().filter(|node| !self.before.node_knows(node, Feature::History));
+            warnings.extend(
+                older.take(1).map(|node| format!("node {node} runs an earlier release, which ignores `journald`")),
+            );
         }
         ServicePlan {
             service: id.clone(),
@@ -155,15 +162,16 @@ impl Comparison<'_> {
     fn slots(&self, id: &ServiceId) -> Vec<SlotPlan> {
         let service = self.asked.services.get(id);
         // A scheduled job starts only when it is due, and its running tasks continue.
-        if service.is_some_and(|service| service.runs.is_some() && !service.removing) {
+        if service.is_some_and(|service| service.runs.is_some() && !service.removing && !service.stopped) {
             let live = self.before.slots_of(id).filter(|slot| self.lives(id, slot));
             let node = |slot: &Slot| self.before.current_task(id, slot).and_then(|task| task.node.clone());
             let keep =
                 |slot: &Slot| SlotPlan { slot: slot.clone(), action: SlotAction::Keep, node: node(slot), cause: None };
             return live.map(keep).collect();
         }
+        let active = service.filter(|service| !service.stopped && !service.removing);
         let wanted =
-            service.map_or(DesiredSlots::First(0), |service| DesiredSlots::of(self.asked, service, &self.now.into()));
+            active.map_or(DesiredSlots::First(0), |service| DesiredSlots::of(self.asked, service, &self.now.into()));
         let mut slots: BTreeSet<Slot> = wanted.slots().into_iter().collect_set();
         slots.extend(self.before.slots_of(id).filter(|slot| self.lives(id, slot)).cloned());
         slots.into_iter().map(|slot| self.slot(service, id, slot, &wanted)).collect()
@@ -176,7 +184,12 @@ impl Comparison<'_> {
     fn slot(&self, service: Option<&Arc<Service>>, id: &ServiceId, slot: Slot, wanted: &DesiredSlots) -> SlotPlan {
         let before = self.before.current_task(id, &slot);
         let after = self.after.current_task(id, &slot);
-        let current = |task: &&Arc<Task>| service.is_some_and(|service| service.spec_version == task.spec_version);
+        // A held update leaves older replicas alone until it is resumed.
+        let is_held = self.stack.is_none() && service.is_some_and(|service| service.hold().is_some());
+        let current = |task: &&Arc<Task>| match is_held {
+            true => after.is_some_and(|after| after.id == task.id),
+            false => service.is_some_and(|service| service.spec_version == task.spec_version),
+        };
         let moves = |task: &Task| {
             let now = after.and_then(|after| after.node.as_ref());
             task.node.as_ref().zip(now).is_some_and(|(before, after)| before != after)
@@ -184,6 +197,9 @@ impl Comparison<'_> {
         let action = match before {
             _ if !wanted.contains(&slot) => SlotAction::Stop,
             None => SlotAction::Start,
+            Some(_) if self.before.services.get(id).is_some_and(|it| it.stopped) && !self.lives(id, &slot) => {
+                SlotAction::Start
+            }
             Some(task) if current(&task) && task.desired == Desired::Run && !moves(task) => SlotAction::Keep,
             Some(_) => SlotAction::Replace,
         };
