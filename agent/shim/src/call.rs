@@ -13,6 +13,8 @@ pub enum Call {
         bundle: PathBuf,
         logs: PathBuf,
         log_limits: LogLimits,
+        /// The fields of its entries in the host's journal, if it gets any.
+        journal: Option<String>,
         cgroup: Vec<PathBuf>,
         address: Option<Ipv4Addr>,
         /// Keep standard input open.
@@ -56,6 +58,7 @@ impl Call {
                 bundle,
                 logs,
                 log_limits,
+                journal,
                 cgroup,
                 address,
                 stdin,
@@ -71,6 +74,7 @@ impl Call {
                     option("--log-size", log_limits.max_size.to_string().into());
                     option("--log-files", log_limits.max_files.to_string().into());
                 }
+                journal.iter().for_each(|fields| option("--journal", fields.into()));
                 cgroup.iter().for_each(|dir| option("--cgroup", dir.into()));
                 address.iter().for_each(|address| option("--address", address.to_string().into()));
                 if *stdin {
@@ -120,7 +124,7 @@ impl Call {
         let bundle = PathBuf::from(args.next()?);
         let (mut logs, mut address, mut timeout, mut cgroup) = (None, None, None, Vec::new());
         let (mut lease, mut signal, mut grace, mut group) = (None, None, None, None);
-        let (mut partner, mut log_limits) = (None, LogLimits::default());
+        let (mut partner, mut journal, mut log_limits) = (None, None, LogLimits::default());
         let (mut stdin, mut host_pid, mut foreign, mut attended) = (false, false, false, false);
         while let Some(option) = args.next() {
             if option == "--" {
@@ -131,6 +135,7 @@ impl Call {
                 "--logs" => logs = Some(PathBuf::from(value)),
                 "--log-size" => log_limits.max_size = value.to_str()?.parse().ok()?,
                 "--log-files" => log_limits.max_files = value.to_str()?.parse().ok()?,
+                "--journal" => journal = Some(value.into_string().ok()?),
                 "--cgroup" => cgroup.push(PathBuf::from(value)),
                 "--address" => address = Some(value.to_str()?.parse().ok()?),
                 "--group" => group = Some(value.into_string().ok()?),
@@ -157,6 +162,7 @@ impl Call {
                     bundle,
                     logs,
                     log_limits,
+                    journal,
                     cgroup,
                     address,
                     stdin,
@@ -189,7 +195,8 @@ mod tests {
             let run = Call::Run {
                 bundle: "/run/t".into(),
                 logs: "/log/t".into(),
-                log_limits: LogLimits { max_size: 4096, max_files: 2 },
+                log_limits: LogLimits { max_size: 4096, max_files: 2, journald: false },
+                journal: lease.is_some().then(|| "A=b\n".to_owned()),
                 cgroup: vec!["/c/1".into(), "/c/2".into()],
                 address: Some(Ipv4Addr::new(10, 0, 0, 2)),
                 stdin: lease.is_some(),

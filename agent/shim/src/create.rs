@@ -3,9 +3,17 @@
 use std::{os::fd::OwnedFd, path::Path};
 
 use roster_model::{report::LogStream, spec::LogLimits};
-use roster_runtime::cgroup::CgroupDirs;
+use roster_runtime::{
+    cgroup::CgroupDirs,
+    error::{StartError, Step},
+};
 
-use crate::{log_file::LogFile, record::BundleDir, shared_namespaces::Partner};
+use crate::{
+    journal::{self, Journal},
+    log_file::LogFile,
+    record::BundleDir,
+    shared_namespaces::Partner,
+};
 
 /// The pipe ends that the shim keeps.
 pub(crate) struct Streams {
@@ -25,6 +33,8 @@ pub(crate) struct CreateArgs<'a> {
     pub(crate) bundle: &'a BundleDir,
     pub(crate) logs: &'a Path,
     pub(crate) log_limits: LogLimits,
+    /// The fields of its entries in the host's journal, if it gets any.
+    pub(crate) journal: Option<&'a str>,
     pub(crate) cgroup: &'a CgroupDirs,
     pub(crate) stdin: bool,
     pub(crate) host_pid: bool,
@@ -34,6 +44,13 @@ pub(crate) struct CreateArgs<'a> {
 }
 
 impl CreateArgs<'_> {
+    pub(crate) fn open_log(&self) -> Result<LogFile, StartError> {
+        let journal = self.journal.map(|fields| Journal::new(Path::new(journal::SOCKET), fields)).transpose();
+        let journal = journal.step(|| "create a socket for the journal".to_owned())?;
+        let log = LogFile::open(self.logs, self.log_limits);
+        Ok(log.step(|| format!("open the log in {}", self.logs.display()))?.with_journal(journal))
+    }
+
     /// Whether the container has its own pid namespace, so that all its processes die with its init.
     pub(crate) fn has_own_pids(&self) -> bool {
         !self.host_pid && self.partner.is_none_or(|partner| !partner.pid)

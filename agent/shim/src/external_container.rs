@@ -35,7 +35,6 @@ use serde::{Deserialize, Serialize};
 use crate::{
     create::{Begun, CreateArgs, Streams},
     external_runtime::{ExternalRuntime, Places, standard},
-    log_file::LogFile,
     process::pipe,
     record::BundleDir,
     report::ExecReport,
@@ -77,8 +76,7 @@ fn begin(making: &CreateArgs<'_>, runtime: &ExternalRuntime, places: &Places) ->
     let text = serde_json::to_vec(&standard(spec, &root, &ids, &home)?).step(|| "write the bundle".to_owned())?;
     fs::write(places.bundle.join("config.json"), text).step(|| "write the bundle".to_owned())?;
 
-    let log =
-        LogFile::open(making.logs, making.log_limits).step(|| format!("open the log in {}", making.logs.display()))?;
+    let log = making.open_log()?;
     let (outputs, input) = create(making, runtime, places, has_terminal)?;
     let pid = fs::read_to_string(&places.pid_file).step(|| "read the container's process id".to_owned())?;
     let pid = pid.trim().parse().map_err(io::Error::other).step(|| "read the container's process id".to_owned())?;

@@ -29,6 +29,7 @@ mod external_container;
 pub mod external_runtime;
 mod fencing;
 mod hold;
+pub mod journal;
 mod kept;
 pub mod lease;
 mod live;
@@ -64,10 +65,24 @@ pub fn main() -> u8 {
         return 2;
     };
     let result = match call {
-        Call::Run { bundle, logs, log_limits, cgroup, address, stdin, host_pid, partner, foreign, attended, lease } => {
+        Call::Run {
+            bundle,
+            logs,
+            log_limits,
+            journal,
+            cgroup,
+            address,
+            stdin,
+            host_pid,
+            partner,
+            foreign,
+            attended,
+            lease,
+        } => {
             let (bundle, cgroup) = (BundleDir(bundle), CgroupDirs(cgroup));
-            let (bundle, logs, cgroup) = (&bundle, &*logs, &cgroup);
-            let making = CreateArgs { bundle, logs, log_limits, cgroup, stdin, host_pid, partner, foreign, attended };
+            let (bundle, logs, journal, cgroup) = (&bundle, &*logs, journal.as_deref(), &cgroup);
+            let making =
+                CreateArgs { bundle, logs, log_limits, journal, cgroup, stdin, host_pid, partner, foreign, attended };
             run::run(&making, address, lease).inspect_err(|error| {
                 report(&StartReport::Failed(error.clone()));
             })

@@ -14,7 +14,8 @@ use roster_model::{report::LogStream, spec::LogLimits};
 
 use crate::{
     clock,
-    log_format::{Entry, file_name},
+    journal::Journal,
+    log_format::{Entry, ROTATED, file_name},
 };
 
 /// Maximum bytes per entry; longer lines are split, as in the Container Runtime Interface (CRI).
@@ -34,6 +35,7 @@ pub struct LogFile {
     pending: Vec<u8>,
     /// Bytes lost since the last note about a loss.
     lost: u64,
+    journal: Option<Journal>,
 }
 
 impl LogFile {
@@ -42,12 +44,17 @@ impl LogFile {
         let file = append_to(dir, &file_name(0))?;
         let size = file.metadata()?.len();
         let unfinished = [Vec::new(), Vec::new()];
-        Ok(Self { dir: dir.to_owned(), file, size, limits, unfinished, pending: Vec::new(), lost: 0 })
+        Ok(Self { dir: dir.to_owned(), file, size, limits, unfinished, pending: Vec::new(), lost: 0, journal: None })
+    }
+
+    pub(crate) fn with_journal(self, journal: Option<Journal>) -> Self {
+        Self { journal, ..self }
     }
 
     /// Logs output that the container wrote at `nanos`. It need not consist of whole lines.
     pub fn write(&mut self, stream: LogStream, mut bytes: &[u8], nanos: u64) {
         self.note_loss(nanos);
+        self.journal.iter_mut().for_each(Journal::renew_deadline);
         while !bytes.is_empty() {
             let room = MAX_LINE - self.unfinished[stream as usize].len();
             let (piece, partial) = match bytes.iter().take(room + 1).position(|byte| *byte == b'\n') {
@@ -82,7 +89,11 @@ impl LogFile {
             whole = std::mem::take(start);
             &whole
         };
-        Entry { nanos, stream, partial, line }.write(&mut self.pending);
+        let entry = Entry { nanos, stream, partial, line };
+        entry.write(&mut self.pending);
+        if let Some(journal) = &mut self.journal {
+            journal.write(entry);
+        }
     }
 
     fn note_loss(&mut self, nanos: u64) {
@@ -123,6 +134,9 @@ impl LogFile {
     /// Creates the new file first, so that nothing has been renamed if that fails.
     fn rotate(&mut self) -> io::Result<()> {
         let fresh = append_to(&self.dir, NEXT_FILE)?;
+        if self.dir.join(file_name(self.limits.max_files.saturating_sub(1))).exists() {
+            append_to(&self.dir, ROTATED)?;
+        }
         for number in (1..self.limits.max_files).rev() {
             match fs::rename(self.dir.join(file_name(number - 1)), self.dir.join(file_name(number))) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -144,7 +158,7 @@ fn append_to(dir: &Path, name: &str) -> io::Result<File> {
 mod tests {
     use super::*;
 
-    const SMALL: LogLimits = LogLimits { max_size: 100, max_files: 3 };
+    const SMALL: LogLimits = LogLimits { max_size: 100, max_files: 3, journald: false };
 
     fn lines(dir: &Path, number: u32) -> Vec<(bool, Vec<u8>)> {
         let bytes = fs::read(dir.join(file_name(number))).expect("log file");
@@ -184,7 +198,8 @@ mod tests {
         let files: Vec<_> = (0..SMALL.max_files).map(|number| lines(dir.path(), number)).collect();
         assert_eq!(files[0].last().map(|(_, line)| line.clone()), Some(b"line 19".to_vec()));
         assert!(files.iter().all(|lines| !lines.is_empty() && lines.len() <= 2));
-        assert_eq!(fs::read_dir(dir.path()).expect("dir").count(), SMALL.max_files as usize);
+        assert_eq!(fs::read_dir(dir.path()).expect("dir").count(), SMALL.max_files as usize + 1);
+        assert!(dir.path().join(ROTATED).exists());
     }
 
     /// Mounts a private tmpfs for the calling thread, which must exit with the test.
@@ -214,6 +229,7 @@ mod tests {
             lines(logs, 0).into_iter().map(|(_, line)| String::from_utf8_lossy(&line).into_owned()).collect();
         assert!(reported[0].contains("bytes of log were lost here"), "{reported:?}");
         assert_eq!(reported[1..], ["after"]);
+        assert!(!logs.join(ROTATED).exists(), "no file was deleted");
         assert_eq!(lines(logs, 1), kept, "what was written before has moved on as a whole");
     }
 }

@@ -10,6 +10,9 @@ pub fn file_name(number: u32) -> String {
     format!("{number}.log")
 }
 
+/// An empty file that exists once rotation has deleted the log's first lines.
+pub const ROTATED: &str = "rotated";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry<'a> {
     /// Nanoseconds since 1970.

@@ -91,7 +91,7 @@ pub(crate) fn run(
 
 /// Returns once the image's program is executing or waits to be started.
 fn fork_container(making: &CreateArgs<'_>) -> Result<Begun, StartError> {
-    let CreateArgs { bundle, logs, cgroup, .. } = *making;
+    let CreateArgs { bundle, cgroup, .. } = *making;
     let pipe = || pipe().step(|| "create a pipe".to_owned());
     let (out, out_write) = pipe()?;
     let (err, err_write) = pipe()?;
@@ -142,7 +142,7 @@ fn fork_container(making: &CreateArgs<'_>) -> Result<Begun, StartError> {
         sys::Forked::Parent { child, pidfd } => {
             drop((out_write, err_write, ended_write, process, input, cgroup_handles, start));
             // Runs in parallel with the child's setup. On failure this process exits, and the child dies with it.
-            let log = LogFile::open(logs, making.log_limits).step(|| format!("open the log in {}", logs.display()))?;
+            let log = making.open_log()?;
             match handshake(&channel, bundle, child) {
                 Ok(terminal) => {
                     let outputs = match terminal {
@@ -234,6 +234,10 @@ fn supervise(
         if squeezes {
             squeezer.serve()?;
         }
+        // Before the output is copied, which may wait for the journal.
+        if let Some(guard) = guard.as_deref_mut().filter(|_| due && !ended) {
+            guard.act(pidfd)?;
+        }
         watchers.serve(streams)?;
         for (index, (stream, fd)) in streams.outputs.iter().enumerate() {
             if open[index] && !watchers.is_backlogged() {
@@ -248,9 +252,6 @@ fn supervise(
                 making.cgroup.kill()?;
             }
             break status;
-        }
-        if let Some(guard) = guard.as_deref_mut().filter(|_| due) {
-            guard.act(pidfd)?;
         }
     };
     watchers.enforce_timeouts();

@@ -8,14 +8,19 @@ use super::{
     yaml::{Entry, Node, Value},
 };
 
-/// Drivers that keep the log in files on the host, as Roster does.
-const DRIVERS: [&str; 2] = ["json-file", "local"];
+/// Drivers that keep the log in files on the host, as Roster always does.
+const FILE_DRIVERS: [&str; 2] = ["json-file", "local"];
 
 pub(super) fn limits(context: &mut Context<'_>, service: &Fields<'_>) -> LogLimits {
     let (mut limits, logging) = (LogLimits::default(), Fields::of(entries(service.get("logging"))));
-    if let Some(driver) = logging.filled("driver").filter(|driver| !DRIVERS.contains(&text(driver))) {
-        let message = format!("the log driver {} has no effect: the nodes keep all logs", quoted(text(driver)));
-        context.warning(driver.span, message).help("`rctl logs` shows them, and log collectors can use the Docker API");
+    match logging.filled("driver").filter(|driver| !FILE_DRIVERS.contains(&text(driver))) {
+        Some(driver) if text(driver) == "journald" => limits.journald = true,
+        Some(driver) => {
+            let message = format!("the log driver {} has no effect: the nodes keep all logs", quoted(text(driver)));
+            let help = "`rctl logs` shows them; log collectors can use the driver `journald`, or the Docker API";
+            context.warning(driver.span, message).help(help);
+        }
+        None => {}
     }
     let options = entries(logging.get("options"));
     for Entry { key, value, .. } in options {
