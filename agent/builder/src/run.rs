@@ -196,7 +196,7 @@ impl Builder {
 
     /// Forwards the step's output until it exits. A non-zero exit code is an error.
     async fn watch(&self, task: &TaskId, id: u32, events: &mpsc::Sender<wire::BuildEvent>) -> Result<(), String> {
-        let source = LogSource { dir: self.containers.log_dir(task), task: task.clone(), name: String::new() };
+        let source = LogSource { dir: self.containers.log_dir(task), task: task.clone() };
         let stop = CancellationToken::new();
         let query = LogQuery { since: None, until: None, tail: None, follow: true };
         let mut lines = std::pin::pin!(read_logs(source, query, stop.clone()));

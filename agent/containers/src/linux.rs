@@ -59,7 +59,7 @@ use self::{
     },
     failure::{blocking, failed},
     live::{LiveError, LiveInput, LiveOutput},
-    logs::LogSource,
+    logs::{LogIndex, LogSource},
 };
 use super::{Ended, Exposure, Observed, Phase, Prepared, Probed, Runtime, RuntimeError, Started};
 use crate::{cdi::Cdi, secrets::Files};
@@ -117,9 +117,13 @@ impl LinuxRuntime {
         Ok(Self { containers: Arc::new(containers), images, network, withheld: Arc::default() })
     }
 
-    /// The task's log, which outlives its container. `name` labels its lines (`web.2`).
-    pub fn log_source(&self, task: &TaskId, name: String) -> LogSource {
-        LogSource { dir: self.containers.log_dir(task), task: task.clone(), name }
+    /// The task's log, which outlives its container.
+    pub fn log_source(&self, task: &TaskId) -> LogSource {
+        LogSource { dir: self.containers.log_dir(task), task: task.clone() }
+    }
+
+    pub fn log_index(&self) -> Arc<LogIndex> {
+        self.containers.logs.clone()
     }
 
     /// The store of secrets and configs for its containers.

@@ -96,7 +96,7 @@ impl Host {
     }
 
     pub(crate) async fn log(&self, name: &str) -> String {
-        let source = LogSource { dir: self.containers.log_dir(&task(name)), task: task(name), name: name.to_owned() };
+        let source = LogSource { dir: self.containers.log_dir(&task(name)), task: task(name) };
         let stream = std::pin::pin!(read_logs(source, LogQuery::default(), CancellationToken::new()));
         let batches: Vec<_> = stream.collect().await;
         let lines = batches.into_iter().flat_map(|batch| batch.expect("readable log"));

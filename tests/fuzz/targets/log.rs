@@ -7,9 +7,9 @@ use std::{fs, path::Path, sync::LazyLock};
 
 use futures::TryStreamExt;
 use libfuzzer_sys::{arbitrary::{self, Arbitrary}, fuzz_target};
-use roster_agent_containers::linux::logs::{LogQuery, LogSource, read_logs};
+use roster_agent_containers::linux::logs::{Line, LogQuery, LogSource, read_logs};
 use roster_fuzz::Place;
-use roster_model::{id::TaskId, report::{LogLine, LogStream}, time::Timestamp};
+use roster_model::{id::TaskId, report::LogStream, time::Timestamp};
 use roster_shim::LogFile;
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
@@ -36,17 +36,16 @@ fuzz_target!(|log: Log<'_>| {
     }
 });
 
-fn read(directory: &Path, query: LogQuery) -> Vec<LogLine> {
-    let source =
-        LogSource { dir: directory.to_owned(), task: TaskId::new("t").expect("an id"), name: "web.1".to_owned() };
+fn read(directory: &Path, query: LogQuery) -> Vec<Line> {
+    let source = LogSource { dir: directory.to_owned(), task: TaskId::new("t").expect("an id") };
     let lines =
         RUNTIME.block_on(async { read_logs(source, query, CancellationToken::new()).try_collect::<Vec<_>>().await });
     joined(lines.expect("read").concat())
 }
 
 /// Joins the parts of long lines, between which lines of the other stream may appear.
-fn joined(lines: Vec<LogLine>) -> Vec<LogLine> {
-    let mut whole: Vec<LogLine> = Vec::new();
+fn joined(lines: Vec<Line>) -> Vec<Line> {
+    let mut whole: Vec<Line> = Vec::new();
     let mut begun: [Vec<u8>; 2] = Default::default();
     for mut line in lines {
         let begun = &mut begun[line.stream as usize];
@@ -99,11 +98,11 @@ fn found(directory: &Path, since: Option<u64>, until: Option<u64>, tail: u64) {
     let all = read(directory, LogQuery::default());
     let (since, until) = (since.map(Timestamp), until.map(Timestamp));
     let some = read(directory, LogQuery { since, until, ..LogQuery::default() });
-    let wanted = |line: &&LogLine| since.is_none_or(|since| line.nanos >= since.0.saturating_mul(1000));
+    let wanted = |line: &&Line| since.is_none_or(|since| line.nanos >= since.0.saturating_mul(1000));
     // Stop at the first line after `until`: in a real log, all following lines are later too.
     let early =
-        |line: &&LogLine| until.is_none_or(|until| line.nanos <= until.0.saturating_mul(1000).saturating_add(999));
-    let expected: Vec<LogLine> = all.iter().take_while(early).filter(wanted).cloned().collect();
+        |line: &&Line| until.is_none_or(|until| line.nanos <= until.0.saturating_mul(1000).saturating_add(999));
+    let expected: Vec<Line> = all.iter().take_while(early).filter(wanted).cloned().collect();
     assert_eq!(some, expected);
     let last = read(directory, LogQuery { tail: Some(tail), ..LogQuery::default() });
     assert!(all.ends_with(&last), "the last {tail} are none of the last: {last:?} of {all:?}");

@@ -5,7 +5,7 @@
 //! RUN/lease              until when singletons may run
 //! DATA/containers/TASK/  upper and work directory of its overlay, generated /etc files: all it can write to
 //! DATA/disks/TASK        with a disk limit: the file system image that is mounted on the directory above
-//! DATA/logs/TASK/        its log; outlives it
+//! DATA/logs/TASK/        its log, which outlives it: see [`super::logs`]
 //! DATA/volumes/          see [`super::volumes`]
 //! DATA/kept/TASK/        a failed container, kept for inspection: see [`kept`]
 //! DATA/plain/ID/         the files and log of a plain container: see [`plain`]
@@ -30,7 +30,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError, atomic::AtomicU64},
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
@@ -59,6 +59,7 @@ use super::{
     disk::{self, Disks, private_dir},
     etc,
     failure::failed,
+    logs::LogIndex,
     shim_binary::ShimBinary,
     trash::Trash,
     volumes::{VolumeError, Volumes},
@@ -127,7 +128,7 @@ pub struct Containers {
     /// A layer below every image with the standard mount points, so that none has to be created in an upper directory.
     base: PathBuf,
     starts: Semaphore,
-    removals: AtomicU64,
+    pub(super) logs: Arc<LogIndex>,
     /// Per-task locks, held while a container is created or removed.
     busy: Mutex<HashMap<TaskId, Arc<tokio::sync::Mutex<()>>>>,
     /// Kept containers that have an active `rctl debug` session.
@@ -174,6 +175,7 @@ impl Containers {
         let files = Files::new(&config.run_dir);
         let volumes = Volumes::open(&config.data_dir, &config.run_dir, config.node.clone())
             .map_err(failed("remove leftover temporary volume mounts".to_owned()))?;
+        let logs = LogIndex::new(&config.data_dir, ["containers", "kept"].map(|name| config.data_dir.join(name)));
         let starts = Semaphore::new(START_CONCURRENCY);
         let containers = Self {
             config,
@@ -186,7 +188,7 @@ impl Containers {
             files: Arc::new(files),
             base,
             starts,
-            removals: AtomicU64::new(0),
+            logs: Arc::new(logs),
             busy: Mutex::default(),
             inspected: watch::Sender::default(),
             new_api_socket: Notify::new(),

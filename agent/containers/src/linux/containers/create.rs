@@ -1,13 +1,20 @@
 //! Creates and starts a container from an assignment and an unpacked image.
 
-use std::{fs, io, os::unix::fs::PermissionsExt, path::PathBuf, sync::Arc};
+use std::{
+    fs, io,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use roster_model::{
     assignment::Assignment,
     cause::{Cause, StopReason},
     spec::{IpcMode, NetworkMode, PidMode},
 };
-use roster_shim::{Call, LeaseTerms, Partner, external_runtime::ExternalRuntime, lease::LeaseFile, report::cause};
+use roster_shim::{
+    Call, LeaseTerms, Partner, clock, external_runtime::ExternalRuntime, journal, lease::LeaseFile, report::cause,
+};
 
 use super::{Containers, RootImage, plain, sent_files::SentFiles, stop_signal};
 use crate::{
@@ -18,6 +25,7 @@ use crate::{
         disk::private_dir,
         etc,
         failure::{blocking, failed},
+        logs::Label,
         volumes::{Ready, with_declared, without_absent_sockets},
     },
     secrets::FilesError,
@@ -32,6 +40,7 @@ impl Containers {
         image: RootImage<'_>,
         network: Network<'_>,
     ) -> Result<Started, RuntimeError> {
+        let label = Label::new(assignment, clock::now());
         let assignment = &*with_declared(assignment, image.config);
         let lock = self.lock(&assignment.task);
         let _guard = lock.lock().await;
@@ -60,7 +69,7 @@ impl Containers {
             if this.has_traces(&assignment.task) {
                 this.tear_down(&assignment.task)?;
             }
-            let result = this.make(&assignment, &spec, &files, &sent, address);
+            let result = this.make(&assignment, &spec, &files, &sent, &label, address);
             if result.is_ok() && this.has_api_socket(&assignment) {
                 this.new_api_socket.notify_one();
             }
@@ -122,6 +131,7 @@ impl Containers {
         spec: &oci_spec::runtime::Spec,
         files: &etc::Files,
         sent: &SentFiles,
+        label: &Label,
         address: Option<std::net::Ipv4Addr>,
     ) -> Result<Started, RuntimeError> {
         let task = &assignment.task;
@@ -167,13 +177,33 @@ impl Containers {
             }),
             false => None,
         };
+        if plain.is_none() {
+            // The container is more important than finding its log later.
+            self.logs.label(task, label).unwrap_or_else(|error| tracing::warn!(%task, "cannot label its log: {error}"));
+        }
+        let journal = assignment.log_limits.journald.then(|| journal::fields(assignment));
+        if journal.is_some() && !Path::new(journal::SOCKET).exists() {
+            tracing::warn!(%task, "its log driver is journald, but this host has no {}", journal::SOCKET);
+        }
         let (logs, foreign) = (self.log_dir(plain.as_ref().unwrap_or(task)), foreign.is_some());
         let (stdin, host_pid) = (assignment.spec.stdin_open, assignment.spec.rights.pid == PidMode::Host);
         let partner = self.partner(assignment)?;
         let (attended, log_limits) = (assignment.spec.attended, assignment.log_limits);
         let (bundle, cgroup) = (bundle.0, cgroup.0);
-        let call =
-            Call::Run { bundle, logs, log_limits, cgroup, address, stdin, host_pid, partner, foreign, attended, lease };
+        let call = Call::Run {
+            bundle,
+            logs,
+            log_limits,
+            journal,
+            cgroup,
+            address,
+            stdin,
+            host_pid,
+            partner,
+            foreign,
+            attended,
+            lease,
+        };
         let begun = self.shim.run(&call).map(Started::from);
         match partner {
             Some(partner) if begun.is_err() && partner.is_gone() => Err(severed()),

@@ -147,6 +147,10 @@ impl Containers {
         let _guard = lock.lock().await;
         let (this, task) = (self.clone(), task.clone());
         blocking(move || {
+            if let Err(error) = this.logs.note_failure(&task, roster_shim::clock::now()) {
+                tracing::warn!(%task, "cannot mark its log as that of a failure: {error}");
+            }
+            this.logs.note_removal(&task);
             let kept = this.keep_now(&task)?;
             this.evict_kept()?;
             Ok(kept)

@@ -1,11 +1,6 @@
 //! Removes a container, however much of it exists.
 
-use std::{
-    io,
-    path::Path,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{io, path::Path, sync::Arc, time::Duration};
 
 use roster_model::id::TaskId;
 use roster_runtime::sys;
@@ -16,12 +11,9 @@ use crate::{
     linux::{
         disk,
         failure::{blocking, failed},
-        logs,
     },
 };
 
-/// Logs are pruned once per this many removals, because scanning them costs more than a removal.
-const REMOVALS_PER_PRUNE: u64 = 16;
 /// How long the shim of a killed container may take to write its records and exit.
 const SHIM_DEADLINE: Duration = Duration::from_secs(5);
 
@@ -36,17 +28,10 @@ impl Containers {
             if this.is_inspected(&task) {
                 return Err(failed(format!("remove what is kept of task {task}"), "it is in use by `rctl debug`"));
             }
-            let removed = this.tear_down(&task);
-            let due = this.removals.fetch_add(1, Ordering::Relaxed).is_multiple_of(REMOVALS_PER_PRUNE);
-            removed.and(if due { this.prune_logs() } else { Ok(()) })
+            this.logs.note_removal(&task);
+            this.tear_down(&task)
         })
         .await
-    }
-
-    fn prune_logs(&self) -> Result<(), RuntimeError> {
-        let homes = [self.config.run_dir.join("tasks"), self.kept_dir()];
-        logs::prune(&self.config.data_dir.join("logs"), |task| homes.iter().any(|home| home.join(task).exists()))
-            .map_err(|error| failed("delete the oldest logs".to_owned(), error))
     }
 
     /// Whether there is anything to tear down, at a fifth of the syscalls. A path that cannot be checked counts as

@@ -19,7 +19,8 @@ use nix::{
     errno::Errno,
     sys::inotify::{AddWatchFlags, InitFlags, Inotify},
 };
-use roster_model::{id::TaskId, report::LogLine, time::Timestamp};
+use roster_model::{id::TaskId, report::LogStream, time::Timestamp};
+use roster_shim::log_format::ROTATED;
 use tokio::{
     io::unix::AsyncFd,
     runtime::Handle,
@@ -28,7 +29,11 @@ use tokio::{
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tokio_util::sync::CancellationToken;
 
-use super::{Entry, file_name, join::Joiner, tail::start_of_last};
+use super::{
+    Entry, file_name,
+    join::{Joiner, MAX_LINE_BYTES},
+    tail::start_of_last,
+};
 use crate::linux::readiness::register;
 
 /// Number of batches read ahead of the consumer.
@@ -44,19 +49,40 @@ const LONG_LINE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Data longer than this without a newline is discarded as not being a log entry.
 const MAX_ENTRY_BYTES: usize = 1 << 20;
 
-/// A log to read, and the name to label its lines with.
+/// A log to read.
 #[derive(Clone, Debug)]
 pub struct LogSource {
     pub dir: PathBuf,
     pub task: TaskId,
-    /// The replica's name, such as `web.2`.
-    pub name: String,
 }
 
 impl LogSource {
-    fn line(&self, entry: Entry<'_>) -> LogLine {
-        let Entry { nanos, stream, partial, line } = entry;
-        LogLine { task: self.task.clone(), name: self.name.clone(), nanos, stream, line: line.to_vec(), partial }
+    /// Whether rotation has deleted its first lines.
+    pub fn was_rotated(&self) -> bool {
+        self.dir.join(ROTATED).exists()
+    }
+
+    fn error(&self, source: io::Error) -> LogError {
+        match source.kind() {
+            io::ErrorKind::NotFound => LogError::NotFound { task: self.task.clone() },
+            _ => LogError::Read { dir: self.dir.clone(), source },
+        }
+    }
+}
+
+/// A line without its newline, or a part of a very long one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Line {
+    /// Nanoseconds since 1970.
+    pub nanos: u64,
+    pub stream: LogStream,
+    pub partial: bool,
+    pub line: Vec<u8>,
+}
+
+impl From<Entry<'_>> for Line {
+    fn from(Entry { nanos, stream, partial, line }: Entry<'_>) -> Self {
+        Self { nanos, stream, partial, line: line.to_vec() }
     }
 }
 
@@ -90,22 +116,18 @@ pub fn read_logs(
     source: LogSource,
     query: LogQuery,
     stop: CancellationToken,
-) -> impl Stream<Item = Result<Vec<LogLine>, LogError>> + Send + use<> {
+) -> impl Stream<Item = Result<Vec<Line>, LogError>> + Send + use<> {
     let (sender, receiver) = mpsc::channel(BATCHES_AHEAD);
     tokio::spawn(async move {
-        let failed = |source_error: io::Error| match source_error.kind() {
-            io::ErrorKind::NotFound => LogError::NotFound { task: source.task.clone() },
-            _ => LogError::Read { dir: source.dir.clone(), source: source_error },
-        };
         if let Err(error) = send_all(&source, query, stop, &sender).await {
             // If the stream was dropped, the error is not needed either.
-            let _ = sender.send(Err(failed(error))).await;
+            let _ = sender.send(Err(source.error(error))).await;
         }
     });
     ReceiverStream::new(receiver)
 }
 
-type Sender = mpsc::Sender<Result<Vec<LogLine>, LogError>>;
+type Sender = mpsc::Sender<Result<Vec<Line>, LogError>>;
 
 async fn send_all(source: &LogSource, query: LogQuery, stop: CancellationToken, to: &Sender) -> io::Result<()> {
     // Start watching before the first read, so that a write in between wakes the first wait.
@@ -125,6 +147,7 @@ async fn send_all(source: &LogSource, query: LogQuery, stop: CancellationToken, 
             reader = back;
             match batch? {
                 None => break,
+                Some(_) if to.is_closed() => return Ok(()),
                 Some(lines) if lines.is_empty() => {}
                 Some(lines) => {
                     if to.send(Ok(lines)).await.is_err() {
@@ -229,6 +252,9 @@ impl Reader {
         let until = query.until.map_or(u64::MAX, |until| until.0.saturating_mul(1000).saturating_add(999));
         let lengths = files.iter().map(|file| Ok(file.metadata()?.len())).collect::<io::Result<Vec<_>>>()?;
         let pass_over = query.tail.map_or(Ok(0), |tail| keep_last(&mut files, &lengths, tail, until))?;
+        if query.tail.is_none() && since > 0 {
+            skip_earlier(&mut files, since)?;
+        }
         let position = files.back_mut().map_or(Ok(0), File::stream_position)?;
         let left = lengths.last().map_or(0, |length| length.saturating_sub(position));
         let left = (!query.follow).then_some(left);
@@ -237,7 +263,7 @@ impl Reader {
     }
 
     /// Returns `None` at the current end of the log.
-    fn next_batch(&mut self) -> io::Result<Option<Vec<LogLine>>> {
+    fn next_batch(&mut self) -> io::Result<Option<Vec<Line>>> {
         let mut block = vec![0; BLOCK];
         loop {
             if self.past_until {
@@ -290,7 +316,7 @@ impl Reader {
         Ok(())
     }
 
-    fn take_lines(&mut self) -> Vec<LogLine> {
+    fn take_lines(&mut self) -> Vec<Line> {
         let end = self.unfinished.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
         let rest = self.unfinished.split_off(end);
         let whole = std::mem::replace(&mut self.unfinished, rest);
@@ -302,7 +328,7 @@ impl Reader {
         let until = self.until;
         let mut lines = Vec::new();
         while let Some(entry) = entries.next_if(|entry| entry.nanos <= until) {
-            let line = self.joiner.add(entry, |entry| self.source.line(entry));
+            let line = self.joiner.add(entry, |entry| Line::from(entry));
             lines.extend(line.filter(|line| {
                 let is_wanted = line.partial || self.pass_over == 0;
                 self.pass_over -= u64::from(!is_wanted);
@@ -314,10 +340,9 @@ impl Reader {
     }
 
     /// Takes the unfinished lines, for when the reader will not wait for the rest.
-    fn take_parts(&mut self) -> Vec<LogLine> {
-        let (since, source) = (self.since, &self.source);
-        let mut parts = self.joiner.parts(|entry| source.line(entry));
-        parts.retain(|part| part.nanos >= since);
+    fn take_parts(&mut self) -> Vec<Line> {
+        let mut parts = self.joiner.parts(|entry| Line::from(entry));
+        parts.retain(|part| part.nanos >= self.since);
         parts
     }
 }
@@ -365,6 +390,23 @@ fn keep_last(files: &mut VecDeque<File>, lengths: &[u64], lines: u64, until: u64
     files[start.file].seek(SeekFrom::Start(start.offset))?;
     files.drain(..start.file);
     Ok(start.pass_over)
+}
+
+/// Seeks to shortly before the first line written at `since` or later, and drops earlier files. A long line has the time of
+/// its last piece, so the margin holds its other pieces.
+fn skip_earlier(files: &mut VecDeque<File>, since: u64) -> io::Result<()> {
+    let mut margin = 2 * MAX_LINE_BYTES as u64;
+    for index in (0..files.len()).rev() {
+        let earlier = first_after(&files[index], since - 1)?;
+        if earlier > margin {
+            let start = after_newline(&files[index], earlier - margin - 1)?.unwrap_or(0);
+            files[index].seek(SeekFrom::Start(start))?;
+            files.drain(..index);
+            break;
+        }
+        margin -= earlier;
+    }
+    Ok(())
 }
 
 /// Binary search for the offset of the first line written after `until`. Returns the file's end if there is none.

@@ -21,10 +21,10 @@ fn write(dir: &Path, file: u32, numbers: impl IntoIterator<Item = u64>) {
 }
 
 fn source(dir: &Path) -> LogSource {
-    LogSource { dir: dir.to_owned(), task: TaskId::new("t1").expect("id"), name: "web.1".to_owned() }
+    LogSource { dir: dir.to_owned(), task: TaskId::new("t1").expect("id") }
 }
 
-fn numbers(lines: &[LogLine]) -> Vec<u64> {
+fn numbers(lines: &[Line]) -> Vec<u64> {
     lines.iter().map(|line| line.nanos / 1000).collect()
 }
 
@@ -91,7 +91,7 @@ fn write_pieces(dir: &Path, file: u32, from: u64, pieces: &str) {
 async fn texts(dir: &Path, query: LogQuery) -> Vec<String> {
     let stream = std::pin::pin!(read_logs(source(dir), query, CancellationToken::new()));
     let batches: Vec<_> = stream.collect().await;
-    let text = |line: &LogLine| {
+    let text = |line: &Line| {
         let mark = if line.partial { "..." } else { "" };
         format!("{}{mark}@{}", String::from_utf8_lossy(&line.line), line.nanos / 1000)
     };
@@ -128,7 +128,7 @@ async fn a_line_without_end_comes_in_marked_parts() {
     fs::write(dir.path().join(file_name(0)), out).expect("written");
     let tail = LogQuery { tail: Some(1), ..LogQuery::default() };
     let stream = std::pin::pin!(read_logs(source(dir.path()), tail, CancellationToken::new()));
-    let lines: Vec<LogLine> = stream.map(|batch| batch.expect("readable")).collect::<Vec<_>>().await.concat();
+    let lines: Vec<Line> = stream.map(|batch| batch.expect("readable")).collect::<Vec<_>>().await.concat();
     let reported: Vec<_> = lines.iter().map(|line| (line.line.len() / piece.len(), line.partial)).collect();
     assert_eq!(reported, [(64, true), (36, false)]);
 }
@@ -215,4 +215,26 @@ async fn a_missing_log_is_reported() {
     let source = LogSource { dir: dir.path().join("none"), ..source(dir.path()) };
     let mut stream = std::pin::pin!(read_logs(source, LogQuery::default(), CancellationToken::new()));
     assert!(matches!(stream.next().await, Some(Err(LogError::NotFound { .. }))));
+}
+
+#[tokio::test]
+async fn since_skips_most_earlier_lines_but_no_piece_of_a_long_line() {
+    let dir = tempfile::tempdir().expect("tempdir");
+    write(dir.path(), 2, 1..=50_000);
+    write(dir.path(), 1, 50_001..=150_000);
+    let mut pieces = Vec::new();
+    for (nanos, partial) in [(150_001_000, true), (150_002_000, false)] {
+        Entry { nanos, stream: LogStream::Stderr, partial, line: b"piece" }.write(&mut pieces);
+    }
+    fs::write(dir.path().join(file_name(0)), pieces).expect("written");
+    let since = |at| LogQuery { since: Some(Timestamp(at)), ..LogQuery::default() };
+
+    let mut reader = Reader::open(source(dir.path()), since(150_002)).expect("it is there");
+    assert_eq!(reader.files.len(), 2, "the oldest file is not read");
+    assert!(reader.files[0].stream_position().expect("seekable") > 2 << 20);
+    let lines: Vec<Line> = std::iter::from_fn(|| reader.next_batch().expect("readable")).flatten().collect();
+    assert_eq!(lines.iter().map(|line| &line.line[..]).collect::<Vec<_>>(), [b"piecepiece"]);
+    for at in [1, 50_000, 50_001, 149_999] {
+        assert_eq!(all(dir.path(), since(at)).await.len() as u64, 150_002 - at, "since {at}");
+    }
 }
