@@ -22,7 +22,7 @@ use tracing::info;
 /// Number of containers removed concurrently.
 const MAX_CONCURRENT_REMOVALS: usize = 16;
 /// The entries that the agent owns in its data directory (`RUN`: in its run directory). Nothing else there is deleted.
-const DATA: [&str; 12] = [
+const DATA: [&str; 13] = [
     "images",
     "builds",
     "containers",
@@ -30,6 +30,7 @@ const DATA: [&str; 12] = [
     "disks",
     "kept",
     "logs",
+    "history",
     "base",
     "trash",
     "ledger",

@@ -7,6 +7,7 @@ use std::{
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use clap::{Args, Parser, Subcommand};
@@ -18,6 +19,7 @@ use roster_model::{
     id::{InvalidId, NodeId},
     remote::TunnelKey,
     spec::rules,
+    units,
 };
 use roster_proto::AGENT_RUN_DIRECTORY;
 use roster_shim::external_runtime::ExternalRuntime;
@@ -218,6 +220,23 @@ pub struct Flags {
     #[arg(long, global = true, env = "ROSTER_KEEP_FAILED", value_name = "COUNT", default_value_t = KEPT)]
     pub keep_failed: usize,
 
+    /// Disk space for the logs of containers that no longer exist
+    ///
+    /// Above it, the service with the most logs loses its oldest, except for the first of a series of failures. A log
+    /// counts as at least 64k.
+    #[arg(long, global = true, env = "ROSTER_LOG_RETENTION_SIZE", value_name = "SIZE", default_value = "512m", value_parser = units::bytes)]
+    pub log_retention_size: u64,
+
+    /// How long the logs of containers that no longer exist are kept, or `none` for no limit
+    #[arg(long, global = true, env = "ROSTER_LOG_RETENTION_AGE", value_name = "DURATION", default_value = "30d", value_parser = optional_duration)]
+    pub log_retention_age: OptionalDuration,
+
+    /// Time between two samples of the host's and the replicas' resource usage, or `none` for no samples
+    ///
+    /// `rctl stats --since` and the web page show them. They are kept for a day, in at most 10 MiB.
+    #[arg(long, global = true, env = "ROSTER_USAGE_INTERVAL", value_name = "DURATION", default_value = "1m", value_parser = optional_duration)]
+    pub usage_interval: OptionalDuration,
+
     /// A registry that may use an unverified certificate or plain HTTP; may be repeated
     ///
     /// Anyone between this host and the registry can then tamper with the images. Registries on this host's loopback
@@ -263,6 +282,9 @@ pub struct Flags {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Metrics(pub Option<SocketAddr>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OptionalDuration(pub Option<Duration>);
 
 /// The configuration of [`crate::run`].
 #[derive(Clone, Debug)]
@@ -388,6 +410,16 @@ fn metrics(text: &str) -> Result<Metrics, String> {
         Ok(address) if address.ip().is_loopback() => Ok(Metrics(Some(address))),
         Ok(_) => Err("only loopback addresses are allowed, because anyone could read the metrics otherwise".to_owned()),
         Err(_) => Err("write ADDRESS:PORT, such as 127.0.0.1:9641, or none".to_owned()),
+    }
+}
+
+fn optional_duration(text: &str) -> Result<OptionalDuration, String> {
+    if text == "none" {
+        return Ok(OptionalDuration(None));
+    }
+    match units::duration_argument(text)? {
+        duration if duration < Duration::from_secs(1) => Err("write at least 1s, or none".to_owned()),
+        duration => Ok(OptionalDuration(Some(duration))),
     }
 }
 

@@ -5,8 +5,10 @@ mod commit;
 pub mod examine;
 pub mod faults;
 mod files;
+pub mod history;
 mod host;
 mod kept;
+mod logs;
 mod processes;
 mod push;
 mod save;
@@ -19,19 +21,16 @@ mod volumes;
 
 use std::{
     collections::{BTreeSet, HashSet},
+    convert::Infallible,
+    io,
     sync::Arc,
 };
 
 use bytes::Bytes;
-use futures::StreamExt;
 use roster_agent_builder::{BuildInput, Builder, BuilderError};
-use roster_agent_containers::{
-    Runtime,
-    linux::{
-        LinuxRuntime, Seen,
-        live::{LiveError, LiveInput, LiveOutput},
-        logs::{LogError, LogQuery, read_logs},
-    },
+use roster_agent_containers::linux::{
+    LinuxRuntime, Seen,
+    live::{LiveError, LiveInput, LiveOutput},
 };
 use roster_agent_image::{
     Archive, ErrorKind, Found, Image, ImageError, ImageStore, PeerReachability, PeerSource, Wanted, is_same_reference,
@@ -40,24 +39,22 @@ use roster_archive::TreeError;
 use roster_model::{
     assignment::Assignment,
     id::{NodeId, ServiceId, TaskId},
-    report::{ImageInfo, LogLine},
-    time::Timestamp,
+    report::ImageInfo,
 };
 use roster_proto::wire::{
     self, container_answer::Answer, container_request, dispatch_client::DispatchClient, fault_order, live_work::Work,
     volume_request,
 };
 use roster_runtime::error::StartError;
-use roster_shim::clock::boot_time_of;
 use roster_util::error::Chain;
-use tokio::sync::{mpsc, oneshot};
-use tokio_util::{io::StreamReader, sync::CancellationToken};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio_util::io::StreamReader;
 use tonic::transport::Channel;
 
-use self::{examine::Examiner, faults::Faults};
+use self::{examine::Examiner, faults::Faults, history::History};
 use crate::{
-    clock,
     membership::Membership,
+    reconcile,
     session::{Failure, Handlers},
 };
 
@@ -69,6 +66,7 @@ pub struct HostHandlers {
     pub builder: Arc<Builder>,
     pub faults: Faults,
     pub examiner: Examiner,
+    pub history: History,
     pub membership: Arc<Membership>,
     /// Whether this node can get images directly from other nodes.
     pub reach: Arc<PeerReachability>,
@@ -85,43 +83,17 @@ impl Handlers for HostHandlers {
         self.images.set_peer_source(elsewhere);
     }
 
+    async fn keep_history(&self, wanted: watch::Receiver<reconcile::Wanted>) -> Infallible {
+        self.history.keep(&self.runtime, wanted).await
+    }
+
     async fn logs(
         &self,
         task: &TaskId,
-        name: String,
         query: wire::LogQuery,
-        lines: mpsc::Sender<Vec<LogLine>>,
+        batches: mpsc::Sender<wire::LogLines>,
     ) -> Result<(), Failure> {
-        let source = self.runtime.log_source(task, name);
-        let query = LogQuery {
-            since: query.since.map(Timestamp),
-            until: query.until.map(Timestamp),
-            tail: query.tail,
-            follow: query.follow,
-        };
-        let stop = CancellationToken::new();
-        let mut batches = std::pin::pin!(read_logs(source, query, stop.clone()));
-        let forward = async {
-            while let Some(batch) = batches.next().await {
-                if lines.send(batch?).await.is_err() {
-                    break;
-                }
-            }
-            Ok(())
-        };
-        let end = async {
-            tokio::select! {
-                // A container that the runtime no longer knows has also exited.
-                _ = self.runtime.ended(task) => {}
-                () = clock::sleep_until(query.until.map(boot_time_of)) => {}
-            }
-            stop.cancel();
-            std::future::pending::<()>().await;
-        };
-        tokio::select! {
-            result = forward => result,
-            () = end, if query.follow => Ok(()),
-        }
+        logs::send(&self.runtime, task, query, batches).await
     }
 
     async fn containers(
@@ -154,6 +126,17 @@ impl Handlers for HostHandlers {
             }
             container_request::Request::Kept(task) => kept::tell(&self.runtime, task, answers).await,
             container_request::Request::Measure(asked) => stats::measure(&self.runtime, asked.tasks, answers).await,
+            container_request::Request::FindLogs(query) => {
+                send_all(logs::find(&self.runtime, query).await?, answers).await
+            }
+            container_request::Request::ReadUsage(query) => {
+                send_all(self.history.read_usage(query).await?, answers).await
+            }
+            container_request::Request::MeasureHost(_) => {
+                let data_dir = self.history.data_dir.clone();
+                let measure = move || host::counters(&data_dir).ok_or_else(|| io::Error::other("/proc is unreadable"));
+                send_all(vec![Answer::Usage(blocking("measure the host", measure).await?.into())], answers).await
+            }
         }
     }
 
@@ -340,12 +323,31 @@ impl Handlers for HostHandlers {
     }
 }
 
+/// Runs `work` on a blocking thread. `what` completes "cannot ...".
+async fn blocking<T: Send + 'static>(
+    what: &str,
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, Failure> {
+    let result = tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(io::Error::other(error)));
+    result.map_err(|error| Failure::Unavailable(format!("cannot {what}: {error}")))
+}
+
+/// Sends responses that are not about one task.
+async fn send_all(all: Vec<Answer>, answers: mpsc::Sender<wire::ContainerAnswer>) -> Result<(), Failure> {
+    for answer in all {
+        if answers.send(wire::ContainerAnswer { task: String::new(), answer: Some(answer) }).await.is_err() {
+            break;
+        }
+    }
+    Ok(())
+}
+
 /// Sends one response per task, in order. `look` blocks briefly on the kernel.
 async fn of_each(
     runtime: &LinuxRuntime,
     tasks: Vec<String>,
     answers: mpsc::Sender<wire::ContainerAnswer>,
-    look: impl Fn(&Seen) -> std::io::Result<Answer> + Copy + Send + 'static,
+    look: impl Fn(&Seen) -> io::Result<Answer> + Copy + Send + 'static,
 ) -> Result<(), Failure> {
     for task in tasks {
         let id = TaskId::new(task.as_str()).map_err(|error| Failure::Invalid(error.to_string()))?;
@@ -424,16 +426,6 @@ impl From<LiveError> for Failure {
             | LiveError::Start(_)
             | LiveError::Runtime(_) => Failure::Precondition(message),
             LiveError::BrokenOff(_) | LiveError::Io { .. } | LiveError::ShimDied => Failure::Unavailable(message),
-        }
-    }
-}
-
-impl From<LogError> for Failure {
-    fn from(error: LogError) -> Self {
-        let message = Chain(&error).to_string();
-        match error {
-            LogError::NotFound { .. } => Failure::NotFound(message),
-            LogError::Read { .. } => Failure::Unavailable(message),
         }
     }
 }

@@ -3,7 +3,7 @@
 //! * [`session`] receives the set from the leader, and [`ledger`] persists it.
 //! * [`reconcile`] compares the set with the kernel's state and applies the difference.
 //! * [`health`] runs probes, and [`status`] queues task statuses until the controller acknowledges them.
-//! * [`handlers`] serves users' requests for this node, such as logs, exec and images.
+//! * [`handlers`] serves users' requests for this node, such as logs, exec and images. It also keeps the node's history.
 //! * [`docker_api`] serves the Docker Engine API to the containers that mount its socket.
 //! * [`membership`] holds the node's certificate and its cluster's addresses.
 //! * [`shutdown`] stops all containers in dependency order, and [`clean`] removes everything that an agent created.
@@ -31,6 +31,7 @@ pub mod session;
 pub mod shutdown;
 pub mod status;
 pub mod telemetry;
+mod usage_history;
 
 use std::{
     path::Path,
@@ -104,6 +105,10 @@ pub async fn run<R: Runtime, S: Handlers>(
     let (settled_here, settled) = watch::channel(Settled::default());
     let (applied_here, applied) = watch::channel(Version(0));
     let source = scrape::Source { node: config.node.clone(), wanted: wanted_here.clone(), handlers: services.clone() };
+    let history = {
+        let (services, wanted) = (services.clone(), wanted_here.clone());
+        shutdown.run_until_cancelled(async move { services.keep_history(wanted).await })
+    };
     let reconciler = Reconciler::new(Parts {
         runtime,
         statuses: statuses.clone(),
@@ -154,8 +159,8 @@ pub async fn run<R: Runtime, S: Handlers>(
             None => Ok(()),
         }
     };
-    let ((), (), (), scraped) =
-        tokio::join!(reconciler.run(shutdown.clone()), sessions.run(shutdown.clone()), written, scrapes);
+    let ((), (), (), None, scraped) =
+        tokio::join!(reconciler.run(shutdown.clone()), sessions.run(shutdown.clone()), written, history, scrapes);
     info!("agent stopped; its containers keep running");
     scraped.map_err(RunError::MetricsServer)
 }

@@ -21,7 +21,7 @@ use roster_agent::{
     clean::{self, Leftovers},
     config::{Cli, Command, Flags},
     docker_api::Servers,
-    handlers::{HostHandlers, examine::Examiner, faults::Faults},
+    handlers::{HostHandlers, examine::Examiner, faults::Faults, history::History},
     ledger,
     membership::Membership,
     shutdown, telemetry,
@@ -33,6 +33,7 @@ use roster_agent_containers::{
         LinuxConfig, LinuxRuntime, MINIMUM_KERNEL,
         bundle::Platform,
         containers::{ContainersConfig, kept::layers_in_use},
+        logs::Retention,
         shim_beside,
     },
 };
@@ -195,6 +196,11 @@ async fn serve(flags: &Flags) -> Result<(), Failure> {
             network: host.network.clone(),
             data_dir: flags.data_dir.clone(),
             image_port: flags.image_port,
+        },
+        history: History {
+            data_dir: flags.data_dir.clone(),
+            log_retention: Retention { bytes: flags.log_retention_size, age: flags.log_retention_age.0 },
+            usage_interval: flags.usage_interval.0,
         },
         membership: membership.clone(),
         reach: Arc::new(PeerReachability::default()),

@@ -1,5 +1,6 @@
 //! The Prometheus endpoint, on a loopback port.
 
+mod host;
 mod replicas;
 
 use std::{net::SocketAddr, sync::Arc};
@@ -17,6 +18,7 @@ use roster_util::metrics::negotiate;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
+use self::host::Host;
 pub(crate) use self::replicas::Source;
 use crate::{metrics::Metrics, session::Handlers};
 
@@ -44,7 +46,10 @@ pub(crate) async fn serve<S: Handlers>(
         let measured = source.measure(statuses).await;
         let (mut text, mut replicas) = (String::new(), Registry::with_prefix("roster_replica"));
         replicas.register_collector(Box::new(measured));
-        let encoded = [metrics.registry(), &replicas].into_iter().try_for_each(|it| encode_registry(&mut text, it));
+        let mut host = Registry::with_prefix("roster_host");
+        host.register_collector(Box::new(Host { node: source.node.clone(), usage: source.host_usage().await }));
+        let encoded =
+            [metrics.registry(), &replicas, &host].into_iter().try_for_each(|it| encode_registry(&mut text, it));
         encoded.and_then(|()| encode_eof(&mut text)).expect("writing to a string cannot fail");
         let (content_type, text) = negotiate(headers.get(header::ACCEPT).map(HeaderValue::as_bytes), text);
         ([(header::CONTENT_TYPE, content_type)], text)

@@ -3,7 +3,7 @@
 //! On cgroup v1, a container has no cgroups for CPU time and block I/O unless it has such limits (see
 //! [`roster_runtime::cgroup`]). Its processes are then summed individually, each including its exited children.
 
-use std::{fs, io, path::Path};
+use std::{fs, io};
 
 use roster_agent_containers::linux::{LinuxRuntime, Seen};
 use roster_proto::wire::{self, container_answer::Answer, usage};
@@ -30,7 +30,7 @@ pub(super) async fn measure(
     of_each(runtime, tasks, answers, move |seen| read_usage(seen, host).map(|usage| Answer::Usage(usage.into()))).await
 }
 
-fn read_usage(seen: &Seen, host: Option<usage::Host>) -> io::Result<wire::Usage> {
+pub(super) fn read_usage(seen: &Seen, host: Option<usage::Host>) -> io::Result<wire::Usage> {
     let stats = seen.cgroup.basic_stats();
     let counts = (stats.cpu.usage.total, stats.blkio.io_service_bytes_recursive.as_deref().map(blocks));
     // Read the processes only if the cgroups lack a value.
@@ -56,7 +56,7 @@ fn read_usage(seen: &Seen, host: Option<usage::Host>) -> io::Result<wire::Usage>
         io_pressure: pressure(&stats.blkio.psi),
         throttling: throttling.map(|(periods, throttled)| usage::Throttling { periods, throttled }),
         host,
-        files: seen.disk.as_deref().and_then(space),
+        files: seen.disk.as_deref().and_then(host::space),
         at: u64::try_from(BootTime::now().0.as_micros()).unwrap_or(u64::MAX),
     })
 }
@@ -81,14 +81,6 @@ fn blocks(entries: &[BlkioEntry]) -> usage::Traffic {
     let sum =
         |op: &str| entries.iter().filter(|entry| entry.op.eq_ignore_ascii_case(op)).map(|entry| entry.value).sum();
     usage::Traffic { r#in: sum("read"), out: sum("write") }
-}
-
-/// Usage of the container's own disk. `None`: it is being removed.
-fn space(disk: &Path) -> Option<usage::Space> {
-    let stat = nix::sys::statvfs::statvfs(disk).ok()?;
-    let (size, free) = (stat.blocks(), stat.blocks_free());
-    let bytes = |blocks: u64| blocks.saturating_mul(stat.fragment_size());
-    Some(usage::Space { used: bytes(size.saturating_sub(free)), limit: bytes(size) })
 }
 
 /// The processes' total CPU time in nanoseconds.
@@ -119,36 +111,5 @@ fn network(seen: &Seen) -> Option<usage::Traffic> {
     }
     let text = fs::read_to_string(format!("/proc/{pid}/net/dev")).ok()?;
     // If init has exited, its PID may have been reused during the read.
-    seen.init.is_running().then(|| traffic(&text))
-}
-
-fn traffic(dev: &str) -> usage::Traffic {
-    let mut sum = usage::Traffic { r#in: 0, out: 0 };
-    for line in dev.lines() {
-        let Some((name, counters)) = line.split_once(':').filter(|(name, _)| name.trim() != "lo") else { continue };
-        let counters: Vec<u64> = counters.split_whitespace().filter_map(|number| number.parse().ok()).collect();
-        if let [received, _, _, _, _, _, _, _, sent, ..] = counters[..] {
-            sum.r#in = sum.r#in.saturating_add(received);
-            sum.out = sum.out.saturating_add(sent);
-        } else {
-            tracing::debug!(interface = name, "cannot parse the interface's counters");
-        }
-    }
-    sum
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn interfaces_are_added_up() {
-        let dev = "Inter-|   Receive                            |  Transmit\n \
-            face |bytes    packets errs drop fifo frame compressed multicast|bytes    packets errs drop\n    \
-            lo:    9000      10    0    0    0     0          0         0     9000      10    0    0    0     0       0  0\n  \
-            eth0:     100       1    0    0    0     0          0         0      200       2    0    0    0     0       0  0\n  \
-            eth1:       7       1    0    0    0     0          0         0        9       2    0    0    0     0       0  0\n";
-        assert_eq!(traffic(dev), usage::Traffic { r#in: 107, out: 209 });
-        assert_eq!(traffic("eth0: many\n"), usage::Traffic { r#in: 0, out: 0 });
-    }
+    seen.init.is_running().then(|| host::traffic(&text, |name| name != "lo"))
 }

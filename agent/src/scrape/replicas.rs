@@ -66,7 +66,8 @@ impl<S: Handlers> Source<S> {
         let mut assignments: Vec<_> = set.tasks.values().filter(|it| it.desired == Desired::Run).collect();
         // Of two tasks of a slot, the one that is up comes last and wins.
         assignments.sort_by_key(|it| statuses.get(&it.task).is_some_and(TaskStatus::is_up));
-        let usages = self.usages(assignments.iter().map(|it| it.task.to_string()).collect()).await;
+        let tasks = assignments.iter().map(|it| it.task.to_string()).collect();
+        let usages = self.usages(Request::Measure(wire::MeasureContainers { tasks }), assignments.len()).await;
         let replicas = assignments.into_iter().filter_map(|it| {
             let labels = [
                 ("stack", it.service.stack.to_string()),
@@ -82,12 +83,15 @@ impl<S: Handlers> Source<S> {
         Replicas(replicas.collect_map())
     }
 
-    async fn usages(&self, tasks: Vec<String>) -> BTreeMap<String, wire::Usage> {
-        let (sender, mut answers) = mpsc::channel(tasks.len() + 1);
-        if let Err(failure) =
-            self.handlers.containers(Request::Measure(wire::MeasureContainers { tasks }), sender).await
-        {
-            tracing::warn!(?failure, "cannot measure the containers for a scrape");
+    pub(super) async fn host_usage(&self) -> Option<wire::Usage> {
+        self.usages(Request::MeasureHost(Default::default()), 1).await.into_values().next()
+    }
+
+    /// The responses to a request that has at most `count`, by task.
+    async fn usages(&self, request: Request, count: usize) -> BTreeMap<String, wire::Usage> {
+        let (sender, mut answers) = mpsc::channel(count + 1);
+        if let Err(failure) = self.handlers.containers(request, sender).await {
+            tracing::warn!(?failure, "cannot measure resource usage for a scrape");
         }
         let usage = |answer: wire::ContainerAnswer| match answer.answer? {
             Answer::Usage(usage) => Some((answer.task, *usage)),

@@ -1,20 +1,19 @@
 //! The interface for users' requests to a node, apart from running tasks.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, convert::Infallible};
 
 use bytes::Bytes;
 use roster_agent_builder::BuildInput;
 use roster_agent_containers::linux::live::{LiveInput, LiveOutput};
 use roster_agent_image::Archive;
-use roster_model::{
-    id::TaskId,
-    report::{ImageInfo, LogLine},
-};
+use roster_model::{id::TaskId, report::ImageInfo};
 use roster_proto::wire::{
     self, container_request, dispatch_client::DispatchClient, failure, fault_order, live_work::Work, volume_request,
 };
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tonic::transport::Channel;
+
+use crate::reconcile::Wanted;
 
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,14 +34,15 @@ pub trait Handlers: Send + Sync + 'static {
     /// Called when a session with the leader starts, and with `None` when it ends.
     fn connected(&self, controller: Option<DispatchClient<Channel>>);
 
-    /// Sends the log lines that match the query in batches and, with `follow`, new lines until the container exits. The
-    /// lines are labelled with `name`.
+    /// Samples resource usage and deletes old logs, for as long as the agent runs.
+    fn keep_history(&self, wanted: watch::Receiver<Wanted>) -> impl Future<Output = Infallible> + Send;
+
+    /// Sends the log lines that match the query and, with `follow`, new lines until the container exits.
     fn logs(
         &self,
         task: &TaskId,
-        name: String,
         query: wire::LogQuery,
-        lines: mpsc::Sender<Vec<LogLine>>,
+        batches: mpsc::Sender<wire::LogLines>,
     ) -> impl Future<Output = Result<(), Failure>> + Send;
 
     /// Sends a response for each requested container. A failure for one does not block the others.

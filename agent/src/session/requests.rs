@@ -11,14 +11,7 @@ use std::{
 
 use futures::StreamExt;
 use roster_agent_image::{Archive, ImageError, is_same_reference};
-use roster_model::{
-    assignment::Assignment,
-    collect::CollectBTree,
-    id::TaskId,
-    probe,
-    report::{ImageInfo, LogLine},
-    task::Desired,
-};
+use roster_model::{collect::CollectBTree, id::TaskId, probe, report::ImageInfo, task::Desired};
 use roster_proto::wire::{self, answer_part, dispatch_client::DispatchClient, request, volume_request};
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -120,7 +113,7 @@ async fn produce<S: Handlers>(
     answer: &Answer,
 ) -> Result<(), Failure> {
     let images = match request {
-        request::Request::Logs(logs) => return produce_logs(services, wanted, logs, answer).await,
+        request::Request::Logs(logs) => return produce_logs(services, logs, answer).await,
         request::Request::Container(asked) => return produce_containers(services, asked, answer).await,
         request::Request::Volume(asked) => return produce_volumes(services, uploads, id, asked, answer).await,
         request::Request::Live(live) => return live::produce(services, uploads, id, live, answer).await,
@@ -240,26 +233,17 @@ fn images_in_use(wanted: &Wanted) -> BTreeSet<String> {
         .collect_set()
 }
 
-async fn produce_logs<S: Handlers>(
-    services: &S,
-    wanted: &Wanted,
-    logs: wire::TaskLogs,
-    answer: &Answer,
-) -> Result<(), Failure> {
+async fn produce_logs<S: Handlers>(services: &S, logs: wire::TaskLogs, answer: &Answer) -> Result<(), Failure> {
     let task = TaskId::new(logs.task).map_err(|error| Failure::Invalid(error.to_string()))?;
-    // A task that has left the set still has its log, but no longer a name.
-    let assignment = wanted.set.as_ref().and_then(|set| set.tasks.get(&task));
-    let name = assignment.map_or_else(|| task.to_string(), Assignment::name);
-    let (lines, mut produced) = mpsc::channel::<Vec<LogLine>>(ANSWER_PARTS);
+    let (lines, mut produced) = mpsc::channel(ANSWER_PARTS);
     let forward = async {
         while let Some(lines) = produced.recv().await {
-            let lines = wire::LogLines { lines: lines.into_iter().map(Into::into).collect() };
             if answer.send(part(answer_part::Part::Lines(lines))).await.is_err() {
                 return;
             }
         }
     };
-    let (result, ()) = tokio::join!(services.logs(&task, name, logs.query.unwrap_or_default(), lines), forward);
+    let (result, ()) = tokio::join!(services.logs(&task, logs.query.unwrap_or_default(), lines), forward);
     result
 }
 

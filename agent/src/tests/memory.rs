@@ -24,7 +24,7 @@ use roster_model::{
     assignment::Assignment,
     cause::Cause,
     id::TaskId,
-    report::{ImageInfo, LogLine, LogStream},
+    report::ImageInfo,
     spec::{Hook, NetworkMode, TaskSpec},
 };
 use roster_proto::wire::{
@@ -342,26 +342,25 @@ impl MemoryServices {
 impl Handlers for MemoryServices {
     fn connected(&self, _controller: Option<DispatchClient<Channel>>) {}
 
+    async fn keep_history(
+        &self,
+        _: tokio::sync::watch::Receiver<crate::reconcile::Wanted>,
+    ) -> std::convert::Infallible {
+        std::future::pending().await
+    }
+
     async fn logs(
         &self,
         task: &TaskId,
-        name: String,
         query: wire::LogQuery,
-        lines: mpsc::Sender<Vec<LogLine>>,
+        lines: mpsc::Sender<wire::LogLines>,
     ) -> Result<(), Failure> {
         if task.as_str().starts_with("absent") {
             return Err(Failure::NotFound(format!("no log of task {task}")));
         }
         loop {
-            let line = LogLine {
-                task: task.clone(),
-                name: name.clone(),
-                nanos: 1,
-                stream: LogStream::Stdout,
-                line: task.as_str().into(),
-                partial: false,
-            };
-            if lines.send(vec![line]).await.is_err() || !query.follow {
+            let line = wire::LogLine { nanos: 1, line: task.to_string().into(), ..Default::default() };
+            if lines.send(wire::LogLines { lines: vec![line], rotated_before: None }).await.is_err() || !query.follow {
                 return Ok(());
             }
         }

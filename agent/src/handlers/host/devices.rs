@@ -1,4 +1,4 @@
-//! The busy time of the host's disks and network interfaces, from sysfs.
+//! The busy time and throughput of the host's disks and network interfaces, from sysfs.
 
 use std::{
     collections::BTreeMap,
@@ -8,6 +8,7 @@ use std::{
 };
 
 use roster_model::collect::CollectBTree;
+use roster_proto::wire::usage::Traffic;
 
 /// Microseconds, by the file that they were read from.
 type BusyTimes = BTreeMap<PathBuf, u64>;
@@ -37,6 +38,16 @@ pub(super) fn busy_times() -> (Option<u64>, Option<u64>) {
     let mut counters = COUNTERS.lock().unwrap_or_else(PoisonError::into_inner);
     let disk = counters.0.advance(disks(Path::new("/sys/block")));
     (disk, counters.1.advance(interfaces(Path::new("/sys/class/net"))))
+}
+
+/// The bytes that all disks have read and written.
+pub(super) fn transferred() -> Option<Traffic> {
+    /// The fields with those numbers of sectors, which always have 512 bytes.
+    const SECTORS: [usize; 2] = [2, 6];
+    let disks = hardware(Path::new("/sys/block"));
+    let [read, written] =
+        SECTORS.map(|field| disks.iter().filter_map(|disk| number(&disk.join("stat"), field)).sum::<u64>());
+    (!disks.is_empty()).then(|| Traffic { r#in: read.saturating_mul(512), out: written.saturating_mul(512) })
 }
 
 fn disks(class: &Path) -> BusyTimes {
