@@ -23,6 +23,7 @@ pub(crate) mod live;
 mod logs;
 mod member_problems;
 mod networks;
+mod node_history;
 mod node_removal;
 mod pages;
 mod placement;
@@ -57,9 +58,9 @@ use tonic::{Request, Response, Status, Streaming};
 
 use self::{filter::Selection, pages::Pages};
 use crate::{
-    cluster::{ChangeError, Changed, Cluster},
+    cluster::{Cluster, Requester},
     dispatch::{RouteAcks, broker::Broker},
-    forward::{Origin, request_id},
+    forward::{Origin, requester},
     leader::incidents::Incidents,
     peers::Peers,
     status::{invalid_id, malformed, not_read, retry_safe},
@@ -145,8 +146,8 @@ impl Control for Api {
     }
 
     async fn apply(&self, request: Request<wire::ApplyRequest>) -> Reply<wire::ApplyResponse> {
-        let id = request_id(&request)?;
-        let by = request.extensions().get::<Origin>().map_or_else(String::new, |origin| origin.caller.clone());
+        let requester = requester(&request)?;
+        let by = requester.name();
         let request = request.into_inner();
         let state = self.cluster.read();
         let (stack, again) = match request.earlier {
@@ -171,7 +172,7 @@ impl Control for Api {
         let command = Command::PutStack { stack: stack.clone(), prune, base, record, found: Box::new(found.clone()) };
         // Run both concurrently, so that the rollout does not wait for the plan that describes it.
         let plan = self.plan_of(state, stack, prune, found, false);
-        let (plan, changed) = tokio::join!(plan, change(&self.cluster, id, command));
+        let (plan, changed) = tokio::join!(plan, self.cluster.change_for(requester, command));
         let changed = changed?;
         Ok(Response::new(wire::ApplyResponse { version: changed.version.0, plan: plan?.plan }))
     }
@@ -198,20 +199,20 @@ impl Control for Api {
     }
 
     async fn remove_stack(&self, request: Request<wire::RemoveStackRequest>) -> Reply<wire::ChangeResponse> {
-        let id = request_id(&request)?;
+        let requester = requester(&request)?;
         let stack = StackName::new(request.into_inner().stack).map_err(invalid_id)?;
-        self.change(id, Command::RemoveStack { stack }).await
+        self.change(requester, Command::RemoveStack { stack }).await
     }
 
     async fn remove_service(&self, request: Request<wire::RemoveServiceRequest>) -> Reply<wire::ChangeResponse> {
-        let id = request_id(&request)?;
+        let requester = requester(&request)?;
         let service: ServiceId = request.into_inner().service.parse().map_err(invalid_id)?;
-        self.change(id, Command::RemoveService { service }).await
+        self.change(requester, Command::RemoveService { service }).await
     }
 
     async fn scale(&self, request: Request<wire::ScaleRequest>) -> Reply<wire::ChangeResponse> {
-        let id = request_id(&request)?;
-        self.change(id, Command::Scale { replicas: plans::replicas(request.into_inner())? }).await
+        let requester = requester(&request)?;
+        self.change(requester, Command::Scale { replicas: plans::replicas(request.into_inner())? }).await
     }
 
     async fn preview(&self, request: Request<wire::PreviewRequest>) -> Reply<wire::PreviewResponse> {
@@ -281,15 +282,15 @@ impl Control for Api {
     }
 
     async fn set_availability(&self, request: Request<wire::SetAvailabilityRequest>) -> Reply<wire::ChangeResponse> {
-        let id = request_id(&request)?;
+        let requester = requester(&request)?;
         let request = request.into_inner();
         let availability = request.availability().try_into().map_err(malformed)?;
         let node = NodeId::new(request.node).map_err(invalid_id)?;
-        self.change(id, Command::SetAvailability { node, availability }).await
+        self.change(requester, Command::SetAvailability { node, availability }).await
     }
 
     async fn begin_maintenance(&self, request: Request<wire::BeginMaintenanceRequest>) -> Reply<wire::ChangeResponse> {
-        let id = request_id(&request)?;
+        let requester = requester(&request)?;
         let wire::BeginMaintenanceRequest { node, duration } = request.into_inner();
         let node = NodeId::new(node).map_err(invalid_id)?;
         let duration = Duration::from_micros(duration);
@@ -297,18 +298,18 @@ impl Control for Api {
             return Err(Status::invalid_argument("maintenance lasts from a second to 30 days"));
         }
         version_gate::all_know(&self.cluster.read(), version_gate::FEATURES, "does not know maintenance")?;
-        self.change(id, Command::BeginMaintenance { node, until: self.cluster.now().plus(duration) }).await
+        self.change(requester, Command::BeginMaintenance { node, until: self.cluster.now().plus(duration) }).await
     }
 
     async fn fence_node(&self, request: Request<wire::FenceNodeRequest>) -> Reply<wire::ChangeResponse> {
-        let id = request_id(&request)?;
+        let requester = requester(&request)?;
         let node = NodeId::new(request.into_inner().node).map_err(invalid_id)?;
         version_gate::all_know(&self.cluster.read(), version_gate::FEATURES, "does not know how to fence nodes")?;
-        self.change(id, Command::FenceNode { node }).await
+        self.change(requester, Command::FenceNode { node }).await
     }
 
     async fn set_node_labels(&self, request: Request<wire::SetNodeLabelsRequest>) -> Reply<wire::ChangeResponse> {
-        let id = request_id(&request)?;
+        let requester = requester(&request)?;
         let wire::SetNodeLabelsRequest { node, put, remove } = request.into_inner();
         let node = NodeId::new(node).map_err(invalid_id)?;
         if put.is_empty() && remove.is_empty() {
@@ -317,17 +318,17 @@ impl Control for Api {
         if put.len() + remove.len() > MAX_LABELS_CHANGED {
             return Err(Status::invalid_argument(format!("up to {MAX_LABELS_CHANGED} labels can be changed at once")));
         }
-        self.change(id, Command::SetNodeLabels { node, put: put.into_iter().collect(), remove }).await
+        self.change(requester, Command::SetNodeLabels { node, put: put.into_iter().collect(), remove }).await
     }
 
     async fn remove_node(&self, request: Request<wire::RemoveNodeRequest>) -> Reply<wire::ChangeResponse> {
-        let id = request_id(&request)?;
+        let requester = requester(&request)?;
         let wire::RemoveNodeRequest { node, force } = request.into_inner();
         let node = NodeId::new(node).map_err(invalid_id)?;
         if !force {
             node_removal::refuse_last_copies(self, &node).await?;
         }
-        self.change(id, Command::RemoveNode { node, force }).await
+        self.change(requester, Command::RemoveNode { node, force }).await
     }
 
     async fn watch(&self, request: Request<wire::WatchRequest>) -> Reply<Self::WatchStream> {
@@ -350,12 +351,11 @@ impl Control for Api {
     }
 
     async fn logs(&self, request: Request<wire::LogsRequest>) -> Reply<Self::LogsStream> {
-        let request = request.into_inner();
-        let selection = selected(&self.cluster.read(), request.filter)?;
-        let query = request.query.unwrap_or_default();
-        let seen = logs::seen(request.seen)?;
-        let logs = logs::Logs::new(self.cluster.clone(), self.broker.clone(), selection, query, seen);
-        Ok(self.stream(|replies| logs.send(replies)))
+        let (batches, request) = (request.get_ref().batches, request.into_inner());
+        let logs = logs::Logs::new(self.cluster.clone(), self.broker.clone(), request)?;
+        let mut response = self.stream(|replies| logs.send(replies, batches));
+        response.metadata_mut().insert(call::LOG_HISTORY, 1.into());
+        Ok(response)
     }
 
     async fn load_image(&self, request: Request<Streaming<wire::LoadImageRequest>>) -> Reply<wire::LoadImageResponse> {
@@ -426,8 +426,8 @@ impl Api {
         Findings { image_architectures, ..data }
     }
 
-    async fn change(&self, id: Option<String>, command: Command) -> Reply<wire::ChangeResponse> {
-        let changed = change(&self.cluster, id, command).await?;
+    async fn change(&self, requester: Requester, command: Command) -> Reply<wire::ChangeResponse> {
+        let changed = self.cluster.change_for(requester, command).await?;
         Ok(Response::new(wire::ChangeResponse { version: changed.version.0 }))
     }
 }
@@ -446,14 +446,6 @@ pub(crate) fn is_stale<T>(request: &Request<T>) -> Result<bool, Status> {
             call::CONSISTENCY,
             call::STALE
         ))),
-    }
-}
-
-/// Proposes the command, at most once per request id.
-pub(crate) async fn change(cluster: &Cluster, id: Option<String>, command: Command) -> Result<Changed, ChangeError> {
-    match id {
-        Some(id) => cluster.change_for(id, command).await,
-        None => cluster.change(command).await,
     }
 }
 

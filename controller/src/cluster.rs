@@ -32,6 +32,26 @@ pub struct Cluster {
     refusals: Arc<Refusals>,
 }
 
+/// The client that asks for a change.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Requester {
+    /// `ROLE/NAME`, for the change's events.
+    pub user: Option<String>,
+    pub request_id: Option<String>,
+}
+
+impl Requester {
+    /// For the commands of a call that proposes several, which one request id cannot identify.
+    pub fn without_id(&self) -> Self {
+        Self { user: self.user.clone(), request_id: None }
+    }
+
+    /// The user's name, for commands that store it.
+    pub fn name(&self) -> String {
+        self.user.clone().unwrap_or_default()
+    }
+}
+
 /// A command took effect, or nothing had to change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Changed {
@@ -126,9 +146,10 @@ impl Cluster {
         self.propose(Entry::new(at, command)).await
     }
 
-    /// Like `change`, for a client that may retry: every retry gets the outcome of the first request.
-    pub async fn change_for(&self, request: String, command: Command) -> Result<Changed, ChangeError> {
-        self.propose(Entry { at: self.now(), request: Some(request), command }).await
+    /// Like `change`, on behalf of a client. With a request id, every retry gets the outcome of the first request.
+    pub async fn change_for(&self, requester: Requester, command: Command) -> Result<Changed, ChangeError> {
+        let Requester { user, request_id: request } = requester;
+        self.propose(Entry { at: self.now(), request, user, command }).await
     }
 
     async fn propose(&self, entry: Entry) -> Result<Changed, ChangeError> {

@@ -138,7 +138,7 @@ impl Dispatch for Dispatcher {
             }
             let next = match next.map(|part| part.part) {
                 None => Reply::End,
-                Some(Some(wire::answer_part::Part::Lines(lines))) => Reply::Part(Part::Lines(lines.lines)),
+                Some(Some(wire::answer_part::Part::Lines(lines))) => Reply::Part(Part::Lines(lines)),
                 Some(Some(wire::answer_part::Part::Images(images))) => Reply::Part(Part::Images(images.images)),
                 Some(Some(wire::answer_part::Part::Container(answer))) => Reply::Part(Part::Container(answer)),
                 Some(Some(wire::answer_part::Part::Live(output))) => Reply::Part(Part::Live(output)),

@@ -43,7 +43,10 @@ use tonic::{Status, body::Body};
 use tower::{Layer, Service, ServiceExt};
 
 pub use self::peers::{Peers, Unreachable};
-use crate::status::{retry_elsewhere, retry_safe, retry_same_id};
+use crate::{
+    cluster::Requester,
+    status::{retry_elsewhere, retry_safe, retry_same_id},
+};
 
 /// How long a call waits for a leader: one or two elections.
 pub const LEADER_TIMEOUT: Duration = Duration::from_millis(2_500);
@@ -333,8 +336,13 @@ fn fresh_id() -> HeaderValue {
     HeaderValue::from_str(&format!("{:032x}", rand::random::<u128>())).expect("hexadecimal digits")
 }
 
+pub fn requester<T>(request: &tonic::Request<T>) -> Result<Requester, Status> {
+    let user = request.extensions().get::<Origin>().map(|origin| origin.caller.clone());
+    Ok(Requester { user, request_id: request_id(request)? })
+}
+
 /// The request id that the layer or the caller gave a call.
-pub fn request_id<T>(request: &tonic::Request<T>) -> Result<Option<String>, Status> {
+fn request_id<T>(request: &tonic::Request<T>) -> Result<Option<String>, Status> {
     let Some(value) = request.metadata().get(call::REQUEST_ID) else { return Ok(None) };
     let fits =
         |id: &&str| !id.is_empty() && id.len() <= call::MAX_REQUEST_ID && id.bytes().all(|b| b.is_ascii_graphic());

@@ -67,7 +67,7 @@ impl ClusterRpc for ClusterApi {
     }
 
     async fn create_token(&self, request: Request<wire::CreateTokenRequest>) -> Reply<wire::CreateTokenResponse> {
-        self.make_token(request.into_inner()).await
+        self.make_token(request).await
     }
 
     async fn list_tokens(&self, request: Request<wire::ListTokensRequest>) -> Reply<wire::ListTokensResponse> {

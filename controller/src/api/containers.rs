@@ -10,6 +10,7 @@ mod run;
 mod stats;
 pub(super) mod targets;
 mod top;
+mod usage_history;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -23,18 +24,19 @@ use roster_proto::wire::{self, containers_server::Containers};
 use tonic::{Request, Response, Status};
 
 use super::{
-    Api, Reply, ReplyStream, change,
+    Api, Reply, ReplyStream,
     images::share::Shared,
     kept, plain, read,
     version_gate::{CONTAINERS, all_know},
 };
-use crate::forward::request_id;
+use crate::{cluster::Requester, forward::requester};
 
 #[tonic::async_trait]
 impl Containers for Api {
     type DiffStream = ReplyStream<wire::Changes>;
     type ExportStream = ReplyStream<wire::ExportResponse>;
     type TopStream = ReplyStream<wire::TopResponse>;
+    type UsageHistoryStream = ReplyStream<wire::UsageHistoryResponse>;
 
     async fn kill(&self, request: Request<wire::KillRequest>) -> Reply<wire::KillResponse> {
         let wire::KillRequest { targets, signal } = request.into_inner();
@@ -48,13 +50,13 @@ impl Containers for Api {
     }
 
     async fn set_paused(&self, request: Request<wire::SetPausedRequest>) -> Reply<wire::SetPausedResponse> {
-        let id = request_id(&request)?;
+        let requester = requester(&request)?;
         let wire::SetPausedRequest { targets, paused } = request.into_inner();
         let state = self.cluster.read();
         all_know(&state, CONTAINERS, "cannot do this")?;
         let tasks = targets::running(&state, &targets)?;
         let tasks: BTreeSet<TaskId> = tasks.iter().map(|task| task.id.clone()).collect_set();
-        let changed = change(&self.cluster, id, Command::SetPaused { tasks: tasks.clone(), paused }).await?;
+        let changed = self.cluster.change_for(requester, Command::SetPaused { tasks: tasks.clone(), paused }).await?;
         let response = pause::until(&self.cluster, &tasks, paused, changed.version).await?;
         Ok(Response::new(response))
     }
@@ -85,16 +87,23 @@ impl Containers for Api {
     }
 
     async fn stats(&self, request: Request<wire::StatsRequest>) -> Reply<wire::StatsResponse> {
-        let tasks = stats::tasks(&self.cluster.read(), &request.into_inner().targets)?;
-        Ok(Response::new(stats::measure(&self.broker, &tasks).await))
+        let (state, wire::StatsRequest { targets, nodes }) = (self.cluster.read(), request.into_inner());
+        Ok(Response::new(match nodes {
+            true => stats::measure_nodes(&state, &self.broker, &targets).await?,
+            false => stats::measure(&self.broker, &stats::tasks(&state, &targets)?).await,
+        }))
+    }
+
+    async fn usage_history(&self, request: Request<wire::UsageHistoryRequest>) -> Reply<Self::UsageHistoryStream> {
+        usage_history::stream(self, request.into_inner())
     }
 
     async fn run(&self, request: Request<wire::RunRequest>) -> Reply<wire::RunResponse> {
-        let id = request_id(&request)?;
+        let requester = requester(&request)?;
         let state = read(&self.cluster, &request).await?;
         all_know(&state, CONTAINERS, "cannot do this")?;
-        let (service, command) = run::command(&state, request.into_inner(), id.as_deref())?;
-        let changed = change(&self.cluster, id, command).await?;
+        let (service, command) = run::command(&state, request.into_inner(), requester.request_id.as_deref())?;
+        let changed = self.cluster.change_for(requester, command).await?;
         Ok(Response::new(wire::RunResponse { version: changed.version.0, service: service.into() }))
     }
 
@@ -104,10 +113,11 @@ impl Containers for Api {
     }
 
     async fn create(&self, request: Request<wire::CreateContainerRequest>) -> Reply<wire::CreateContainerResponse> {
-        let id = request_id(&request)?;
+        let requester = requester(&request)?;
         plain::all_know_plain(&self.cluster.read())?;
-        let (container, command, warnings) = plain::creation(self, request.into_inner(), id.as_deref()).await?;
-        let changed = change(&self.cluster, id, command).await?;
+        let (container, command, warnings) =
+            plain::creation(self, request.into_inner(), requester.request_id.as_deref()).await?;
+        let changed = self.cluster.change_for(requester, command).await?;
         // For a repeated request, the scheduler may have chosen another node this time.
         let stored = self.cluster.read().services.get(&container.id.service()).and_then(|it| it.container.clone());
         let container = Some(stored.unwrap_or(container).into());
@@ -115,37 +125,39 @@ impl Containers for Api {
     }
 
     async fn start(&self, request: Request<wire::StartRequest>) -> Reply<wire::RestartResponse> {
-        let id = request_id(&request)?;
+        let requester = requester(&request)?;
         let wire::StartRequest { targets, attended, restart, grace } = request.into_inner();
         let grace = grace.map(Duration::from_micros);
-        self.switch(id, &targets, |services| Command::Start { services, attended, restart, grace }).await
+        self.switch(requester, &targets, |services| Command::Start { services, attended, restart, grace }).await
     }
 
     async fn stop(&self, request: Request<wire::StopRequest>) -> Reply<wire::RestartResponse> {
-        let id = request_id(&request)?;
+        let requester = requester(&request)?;
         let wire::StopRequest { targets, grace } = request.into_inner();
-        self.switch(id, &targets, |services| Command::Stop { services, grace: grace.map(Duration::from_micros) }).await
+        self.switch(requester, &targets, |services| Command::Stop { services, grace: grace.map(Duration::from_micros) })
+            .await
     }
 
     async fn update(&self, request: Request<wire::UpdateContainerRequest>) -> Reply<wire::ChangeResponse> {
-        let id = request_id(&request)?;
+        let requester = requester(&request)?;
         let command = plain::update(&self.cluster.read(), request.into_inner())?;
-        self.change(id, command).await
+        self.change(requester, command).await
     }
 
     async fn remove(&self, request: Request<wire::RemoveContainerRequest>) -> Reply<wire::ChangeResponse> {
-        let id = request_id(&request)?;
+        let requester = requester(&request)?;
         let wire::RemoveContainerRequest { container, force, volumes } = request.into_inner();
         let service = plain::find(&self.cluster.read(), &container)?.id.clone();
-        self.change(id, Command::ChangeContainer { service, change: ContainerChange::Remove { force, volumes } }).await
+        self.change(requester, Command::ChangeContainer { service, change: ContainerChange::Remove { force, volumes } })
+            .await
     }
 
     async fn restart(&self, request: Request<wire::RestartRequest>) -> Reply<wire::RestartResponse> {
-        let id = request_id(&request)?;
+        let requester = requester(&request)?;
         let state = self.cluster.read();
         all_know(&state, CONTAINERS, "cannot do this")?;
         let (command, services) = restart::command(&state, &request.into_inner().targets)?;
-        let changed = change(&self.cluster, id, command).await?;
+        let changed = self.cluster.change_for(requester, command).await?;
         Ok(Response::new(wire::RestartResponse { version: changed.version.0, services }))
     }
 }
@@ -160,7 +172,7 @@ impl Api {
     /// Starts or stops the targets.
     async fn switch(
         &self,
-        id: Option<String>,
+        requester: Requester,
         targets: &[String],
         command: impl FnOnce(BTreeSet<ServiceId>) -> Command,
     ) -> Reply<wire::RestartResponse> {
@@ -168,7 +180,7 @@ impl Api {
         plain::all_know_plain(&state)?;
         let ids = plain::switched(&state, targets)?;
         let services = ids.iter().map(ToString::to_string).collect();
-        let changed = change(&self.cluster, id, command(ids)).await?;
+        let changed = self.cluster.change_for(requester, command(ids)).await?;
         Ok(Response::new(wire::RestartResponse { version: changed.version.0, services }))
     }
 }

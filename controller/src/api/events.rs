@@ -1,10 +1,13 @@
 //! Streams stored events, then new ones as they occur. They are read from the state by version, so a reader that is too
 //! slow or reconnects too late gets an error and never misses an event silently.
 
+mod summary;
+
 use std::sync::Arc;
 
 use roster_controller_core::state::{ClusterState, EVENTS_KEPT};
 use roster_model::{
+    event::Severity,
     id::Version,
     report::{Event, Subject},
     time::Timestamp,
@@ -13,12 +16,13 @@ use roster_proto::{call, wire};
 use tokio::sync::{mpsc, watch};
 use tonic::{Request, Status};
 
+use self::summary::Summary;
 use super::{Api, Reply, ReplyStream, filter::Selection, is_stale, read};
 use crate::status::retry_safe;
 
 /// Maps the stored wording of events to the current one. The state keeps the original wording, because it must be
 /// identical on all controllers.
-const REWORDINGS: [(&str, &str); 12] = [
+const REWORDINGS: [(&str, &str); 14] = [
     (" is to stop: ", " is being stopped: "),
     (" is to be restarted", " is being restarted"),
     (" is to stand still", " is being paused"),
@@ -28,6 +32,8 @@ const REWORDINGS: [(&str, &str); 12] = [
     (" is to run once, for ", " runs once, for "),
     (" is to be a ", " becomes a "),
     (" is to leave", " is being removed"),
+    (" is Shutdown on ", " is stopped on "),
+    (" is given up with its node", " is lost with its node"),
     (" has run out", " has expired"),
     ("a newer spec takes its place", "replaced by a newer version"),
     ("it was to be restarted", "restarted on request"),
@@ -36,7 +42,15 @@ const REWORDINGS: [(&str, &str); 12] = [
 pub(super) async fn asked(api: &Api, request: Request<wire::EventsRequest>) -> Reply<ReplyStream<wire::Event>> {
     let stale = is_stale(&request)?;
     let state = read(&api.cluster, &request).await?;
-    let wire::EventsRequest { follow, filter, after, since } = request.into_inner();
+    let wire::EventsRequest { follow, filter, after, since, until, search, severity, group, limit } =
+        request.into_inner();
+    let is_summary = group || limit > 0;
+    if is_summary && (follow || after.is_some()) {
+        return Err(Status::invalid_argument("`group` and `limit` cannot be combined with `follow` or `after`"));
+    }
+    let searches_all = is_summary || until.is_some() || !search.is_empty() || !severity.is_empty();
+    let severity =
+        if severity.is_empty() { Severity::Info } else { severity.parse().map_err(Status::invalid_argument)? };
     let selection = Selection::resolve_past(&state, &filter.unwrap_or_default())?;
     let after = after.map(Version);
     if let Some(after) = after.filter(|after| !stale && *after > state.version) {
@@ -45,72 +59,115 @@ pub(super) async fn asked(api: &Api, request: Request<wire::EventsRequest>) -> R
             state.version
         )));
     }
-    let (from, forgotten) = (From { after, since: since.map(Timestamp) }, state.forgotten_events().at);
-    let mut events = api.stream(|replies| send(api.cluster.watch(), selection, from, follow, replies));
+    let (since, until) = (since.or(searches_all.then_some(0)).map(Timestamp), until.map(Timestamp));
+    let query = Query { selection, after, since, until, search: search.to_lowercase(), severity };
+    let forgotten = state.forgotten_events().at;
+    let mut events = match is_summary {
+        true => api.stream(|replies| summarise(state, query, Summary::new(group, limit), replies)),
+        false => api.stream(|replies| send(api.cluster.watch(), query, follow, replies)),
+    };
     if forgotten > Timestamp(0) {
         events.metadata_mut().insert(call::FORGOTTEN, forgotten.0.into());
     }
     Ok(events)
 }
 
-/// Where a reader's events start, independent of the filter on their subject.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct From {
+#[derive(Clone, Debug, Default)]
+struct Query {
+    selection: Selection,
     /// Only events after this version, without a gap.
-    pub(super) after: Option<Version>,
-    /// Only events from this time on.
-    pub(super) since: Option<Timestamp>,
+    after: Option<Version>,
+    /// Without this and `after`, only the last [`EVENTS_KEPT`] events are searched.
+    since: Option<Timestamp>,
+    until: Option<Timestamp>,
+    /// In lower case.
+    search: String,
+    severity: Severity,
 }
 
-pub(super) async fn send(
+type Replies = mpsc::Sender<Result<wire::Event, Status>>;
+
+impl Query {
+    /// The matching events, oldest first, a batch at a time. Each has its number among the events of its version.
+    fn batches<'a>(&'a self, state: &'a ClusterState) -> impl Iterator<Item = Result<Vec<(Event, u32)>, Status>> + 'a {
+        let is_new = |version: Version| self.after.is_none_or(|seen| version > seen);
+        let last_only = self.after.is_none() && self.since.is_none();
+        let since = self.since.unwrap_or_default();
+        let matching = move |events: &mut dyn Iterator<Item = &Event>, skip: usize| {
+            let mut numbers = Numbers::default();
+            let numbered = events.map(|event| (event, numbers.next(event.version))).skip(skip);
+            let candidates = numbered.filter(|(event, _)| {
+                is_new(event.version)
+                    && (event.at >= since && self.until.is_none_or(|until| event.at <= until))
+                    && event.severity() >= self.severity
+                    && selected(state, &self.selection, event)
+            });
+            candidates
+                .map(|(event, number)| (reworded(event), number))
+                .filter(|(it, _)| it.contains(&self.search))
+                .collect()
+        };
+        let packs = state.packed_events().filter(move |pack| !last_only && is_new(pack.version) && pack.until >= since);
+        let packed = packs.map(move |pack| {
+            let events = pack.events().map_err(|error| Status::internal(format!("old events are damaged: {error}")))?;
+            Ok(matching(&mut events.iter(), 0))
+        });
+        packed.chain(std::iter::once_with(move || {
+            let unseen = state.recent_events().rev().take_while(|event| is_new(event.version)).count();
+            let skip = if last_only { unseen.saturating_sub(EVENTS_KEPT) } else { 0 };
+            Ok(matching(&mut state.recent_events().rev().take(unseen).rev().map(Arc::as_ref), skip))
+        }))
+    }
+}
+
+async fn send(
     mut states: watch::Receiver<Arc<ClusterState>>,
-    selection: Selection,
-    from: From,
+    mut query: Query,
     follow: bool,
-    replies: mpsc::Sender<Result<wire::Event, Status>>,
+    replies: Replies,
 ) -> Result<(), Status> {
-    let (mut seen, since) = (from.after, from.since.unwrap_or_default());
     loop {
         let state = states.borrow_and_update().clone();
         let forgotten = state.forgotten_events().version;
-        if let Some(seen) = seen.filter(|seen| forgotten > *seen) {
+        if let Some(seen) = query.after.filter(|seen| forgotten > *seen) {
             return Err(Status::out_of_range(format!(
                 "events after version {seen} are no longer all kept, only those after {forgotten}: `rctl events --since 0` \
                  shows those"
             )));
         }
-        let is_new = |version: Version| seen.is_none_or(|seen| version > seen);
-        let is_wanted =
-            |event: &Event| is_new(event.version) && event.at >= since && selected(&state, &selection, event);
-        let last_only = seen.is_none() && from.since.is_none();
-        let packs = state.packed_events().filter(|pack| !last_only && is_new(pack.version) && pack.until >= since);
-        for pack in packs {
-            let events = pack.events().map_err(|error| Status::internal(format!("old events are damaged: {error}")))?;
-            let mut numbers = Numbers::default();
-            for event in events {
-                let number = numbers.next(event.version);
-                if is_wanted(&event) && !send_event(&replies, &event, number).await {
+        for batch in query.batches(&state) {
+            for (event, number) in batch? {
+                if replies.send(Ok(wire::Event { number, ..event.into() })).await.is_err() {
                     return Ok(());
                 }
             }
-        }
-        let unseen = state.recent_events().rev().take_while(|event| is_new(event.version)).count();
-        let mut numbers = Numbers::default();
-        for (place, event) in state.recent_events().rev().take(unseen).rev().enumerate() {
-            let number = numbers.next(event.version);
-            let is_late = !last_only || unseen - place <= EVENTS_KEPT;
-            if is_late && is_wanted(event) && !send_event(&replies, event, number).await {
-                return Ok(());
-            }
+            // A search may find nothing in many packs.
+            tokio::task::consume_budget().await;
         }
         if !follow {
             return Ok(());
         }
         // This controller may lag behind the version that the caller saw on another one.
-        seen = seen.max(Some(state.version));
+        query.after = query.after.max(Some(state.version));
         drop(state);
         states.changed().await.map_err(|_| retry_safe("the controller's store stopped: try again"))?;
     }
+}
+
+async fn summarise(
+    state: Arc<ClusterState>,
+    query: Query,
+    mut summary: Summary,
+    replies: Replies,
+) -> Result<(), Status> {
+    let events = tokio::task::spawn_blocking(move || {
+        for batch in query.batches(&state) {
+            batch?.into_iter().for_each(|(event, number)| summary.add(event, number));
+        }
+        Ok::<_, Status>(summary.into_events())
+    });
+    let events = events.await.map_err(|error| Status::internal(format!("searching the events failed: {error}")))??;
+    super::pages::send(events, replies).await
 }
 
 /// Counts the events of each version.
@@ -124,15 +181,14 @@ impl Numbers {
     }
 }
 
-/// Sends one event. Returns false if the caller has disconnected.
-async fn send_event(replies: &mpsc::Sender<Result<wire::Event, Status>>, event: &Event, number: u32) -> bool {
-    replies.send(Ok(wire::Event { number, ..reworded(event).into() })).await.is_ok()
-}
-
 fn reworded(event: &Event) -> Event {
-    let message =
-        REWORDINGS.iter().fold(event.message.clone(), |message, (logged, plain)| message.replace(logged, plain));
-    Event { message, ..event.clone() }
+    let mut event = event.clone();
+    for (logged, plain) in REWORDINGS {
+        if event.message.contains(logged) {
+            event.message = event.message.replace(logged, plain);
+        }
+    }
+    event
 }
 
 fn selected(state: &ClusterState, selection: &Selection, event: &Event) -> bool {
@@ -143,7 +199,7 @@ fn selected(state: &ClusterState, selection: &Selection, event: &Event) -> bool 
         Subject::Node { node } => selection.has_node(node) && !selection.names_services(),
         Subject::Task { task, service, slot } => match state.tasks.get(task) {
             Some(task) => selection.has_task(task),
-            None => selection.has_forgotten_task(task, service, slot),
+            None => selection.has_past_task(task, service, slot, event.node.as_ref()),
         },
     }
 }
@@ -155,13 +211,7 @@ mod tests {
     #[tokio::test]
     async fn reader_that_resumes_too_late_gets_an_error() {
         let mut state = ClusterState::default();
-        let event = |version| Event {
-            version: Version(version),
-            at: Timestamp(version),
-            subject: Subject::Cluster,
-            message: String::new(),
-            cause: None,
-        };
+        let event = |version| Event::new(Version(version), Timestamp(version), Subject::Cluster, String::new());
         let all: Vec<Event> = (1..=103_000).map(event).collect();
         state.tell(&all);
         let forgotten = state.forgotten_events().version;
@@ -169,8 +219,7 @@ mod tests {
         let (_states, states) = watch::channel(Arc::new(state));
         let asked = async |after| {
             let (replies, mut answer) = mpsc::channel(200_000);
-            let from = From { after: Some(after), since: None };
-            let end = send(states.clone(), Selection::default(), from, false, replies).await;
+            let end = send(states.clone(), Query { after: Some(after), ..Query::default() }, false, replies).await;
             let first = answer.recv().await.and_then(|first| first.ok()).map(|first| (first.version, first.number));
             (end.map_err(|status| status.code()), first)
         };

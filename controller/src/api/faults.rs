@@ -31,14 +31,14 @@ use sha2::{Digest, Sha256};
 use tonic::{Request, Response, Status};
 
 use super::{
-    Api, Reply, change,
+    Api, Reply,
     containers::targets,
     read,
     version_gate::{FEATURES, all_know},
 };
 use crate::{
     dispatch::broker::{AskError, Broker},
-    forward::{Origin, request_id},
+    forward::requester,
     leader::faults::FAULT_ORDER_TIMEOUT,
     status::{invalid_id, malformed, refused},
 };
@@ -51,12 +51,14 @@ const ID: usize = 4;
 #[tonic::async_trait]
 impl Faults for Api {
     async fn begin(&self, request: Request<wire::BeginFaultRequest>) -> Reply<wire::BeginFaultResponse> {
-        let (id, by) = (request_id(&request)?, caller(&request));
+        let requester = requester(&request)?;
+        let by = requester.name();
         let state = self.cluster.read();
         all_know(&state, FEATURES, "does not know faults")?;
-        let again = id.as_deref().is_some_and(|id| state.has_answered(id));
-        let fault = planned(&state, request.into_inner(), id.as_deref(), by, self.cluster.now())?;
-        change(&self.cluster, id, Command::BeginFault { fault: Box::new(fault.clone()) }).await?;
+        let id = requester.request_id.as_deref();
+        let again = id.is_some_and(|id| state.has_answered(id));
+        let fault = planned(&state, request.into_inner(), id, by, self.cluster.now())?;
+        self.cluster.change_for(requester, Command::BeginFault { fault: Box::new(fault.clone()) }).await?;
         let state = self.cluster.read();
         // For a retried request, the first attempt's fault applies. Nothing is killed twice.
         let known = state.faults.get(&fault.id).filter(|known| known.lasts());
@@ -82,7 +84,7 @@ impl Faults for Api {
             return Err(Status::invalid_argument("only a slowed link can be renewed, for a second to ten minutes"));
         }
         let until = self.cluster.now().plus(lasts);
-        change(&self.cluster, None, Command::RenewFault { fault: id.clone(), until }).await?;
+        self.cluster.change(Command::RenewFault { fault: id.clone(), until }).await?;
         let (nodes, mut failures) = (fault.what.agents(), Vec::new());
         let answers = order_all(&self.broker, nodes.clone(), fault_order::Order::Renew(request)).await;
         for (node, answer) in nodes.into_iter().zip(answers) {
@@ -96,7 +98,8 @@ impl Faults for Api {
     }
 
     async fn end(&self, request: Request<wire::EndFaultsRequest>) -> Reply<wire::EndFaultsResponse> {
-        let by = caller(&request);
+        let requester = requester(&request)?;
+        let by = requester.name();
         let wanted = named(&self.cluster.read(), &request.into_inner().ids)?;
         let asked = wanted.iter().map(|fault| order_all(&self.broker, fault.what.agents(), end(&fault.id)));
         let mut response = wire::EndFaultsResponse::default();
@@ -114,7 +117,9 @@ impl Faults for Api {
             }
         }
         if !ended.is_empty() {
-            change(&self.cluster, None, Command::EndFaults { faults: ended, end: FaultEnd::By(by) }).await?;
+            self.cluster
+                .change_for(requester.without_id(), Command::EndFaults { faults: ended, end: FaultEnd::By(by) })
+                .await?;
         }
         Ok(Response::new(response))
     }
@@ -160,7 +165,7 @@ impl Api {
         }
         let Some(refused) = refused else { return Ok(()) };
         let (faults, why) = ([fault.id.clone()].into_iter().collect_set(), refused.message().to_owned());
-        change(&self.cluster, None, Command::EndFaults { faults, end: FaultEnd::Refused(why) }).await?;
+        self.cluster.change(Command::EndFaults { faults, end: FaultEnd::Refused(why) }).await?;
         Err(refused)
     }
 }
@@ -170,10 +175,6 @@ pub(super) fn reported(state: &ClusterState) -> Vec<wire::Fault> {
     let mut faults: Vec<&Arc<Fault>> = state.faults.values().filter(|fault| fault.is_listed()).collect();
     faults.sort_by_key(|fault| fault.until);
     faults.into_iter().map(|fault| Fault::clone(fault).into()).collect()
-}
-
-fn caller<T>(request: &Request<T>) -> String {
-    request.extensions().get::<Origin>().map_or_else(String::new, |origin| origin.caller.clone())
 }
 
 #[derive(Debug, thiserror::Error)]

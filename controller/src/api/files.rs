@@ -13,7 +13,7 @@ use super::{
     version_gate::{FEATURES, all_know},
 };
 use crate::{
-    forward::{Origin, request_id},
+    forward::{Origin, requester},
     status::malformed,
 };
 
@@ -32,7 +32,7 @@ impl Files for Api {
     }
 
     async fn create(&self, request: Request<wire::CreateFileRequest>) -> Reply<wire::ChangeResponse> {
-        let id = request_id(&request)?;
+        let requester = requester(&request)?;
         let mut request = request.into_inner();
         let labels = std::mem::take(&mut request.labels);
         if !labels.is_empty() {
@@ -47,14 +47,14 @@ impl Files for Api {
         }
         all_know(&self.cluster.read(), FEATURES, UNKNOWN)?;
         let sealed = self.vault.seal_one(&file, &content).await?;
-        self.change(id, Command::CreateFile { file, sealed, replace, labels }).await
+        self.change(requester, Command::CreateFile { file, sealed, replace, labels }).await
     }
 
     async fn remove(&self, request: Request<wire::RemoveFilesRequest>) -> Reply<wire::ChangeResponse> {
-        let id = request_id(&request)?;
+        let requester = requester(&request)?;
         let files = files::removed(&request.into_inner()).map_err(malformed)?;
         all_know(&self.cluster.read(), FEATURES, UNKNOWN)?;
-        self.change(id, Command::RemoveFiles { files }).await
+        self.change(requester, Command::RemoveFiles { files }).await
     }
 }
 

@@ -149,6 +149,15 @@ impl Selection {
         state.services.get(self.single_service()?).filter(|service| service.container.is_some())
     }
 
+    /// The one service or plain container that is selected by name, or else the selected services of Compose files.
+    pub fn whole_services<'a>(&'a self, state: &'a ClusterState) -> impl Iterator<Item = &'a ServiceId> {
+        let is_meant = |service: &&Arc<Service>| {
+            self.has_service(&service.id)
+                && (self.single_service().is_some() || service.is_applied() && !service.removing)
+        };
+        state.services.values().filter(is_meant).map(|service| &service.id)
+    }
+
     /// Whether the selection is narrower than whole services.
     pub fn narrows_tasks(&self) -> bool {
         self.task.is_some() || self.node.is_some()
@@ -164,15 +173,28 @@ impl Selection {
         self.stack.as_ref().is_none_or(|stack| stack == name) && self.service.is_none() && !self.narrows_tasks()
     }
 
-    /// Whether a task that is no longer in the state is selected. Its node is unknown by then.
-    pub fn has_forgotten_task(&self, task: &TaskId, service: &ServiceId, slot: &Slot) -> bool {
+    /// The one stack that is selected by name, if any.
+    pub fn single_stack(&self) -> Option<&StackName> {
+        self.stack.as_ref()
+    }
+
+    /// The one replica that is selected by name or through a task that the state has, if any.
+    pub fn single_slot<'a>(&'a self, state: &'a ClusterState) -> Option<&'a Slot> {
+        match self.task.as_ref()? {
+            TaskSelection::Slot(_, slot) => Some(slot),
+            TaskSelection::Task(id, _) => state.tasks.get(id).map(|task| &task.slot),
+        }
+    }
+
+    /// Whether a task that may no longer be in the state is selected. `node` is `None` if it is unknown.
+    pub fn has_past_task(&self, task: &TaskId, service: &ServiceId, slot: &Slot, node: Option<&NodeId>) -> bool {
         self.has_service(service)
             && match &self.task {
                 Some(TaskSelection::Task(id, _)) => id == task,
                 Some(TaskSelection::Slot(_, selected)) => selected == slot,
                 None => true,
             }
-            && self.node.is_none()
+            && self.node.as_ref().is_none_or(|selected| node == Some(selected))
     }
 }
 

@@ -6,13 +6,13 @@ use roster_proto::wire::{self, networks_server::Networks};
 use tonic::{Request, Response, Status};
 
 use super::{
-    Api, Reply, ReplyStream, change,
+    Api, Reply, ReplyStream,
     pages::{self, Pages},
     read, validate,
     version_gate::{FEATURES, all_know},
 };
 use crate::{
-    forward::request_id,
+    forward::requester,
     status::{invalid_id, malformed},
 };
 
@@ -38,22 +38,22 @@ impl Networks for Api {
     }
 
     async fn create(&self, request: Request<wire::CreateNetworkRequest>) -> Reply<wire::CreateNetworkResponse> {
-        let id = request_id(&request)?;
+        let requester = requester(&request)?;
         all_know(&self.cluster.read(), FEATURES, UNKNOWN)?;
         let wire::CreateNetworkRequest { name, spec } = request.into_inner();
         let name = NetworkName::new(name).map_err(invalid_id)?;
         let spec = NetworkSpec::try_from(spec.unwrap_or_default()).map_err(malformed)?;
         validate::network_allowed(&spec)
             .map_err(|problem| Status::invalid_argument(format!("network {name}: {problem}")))?;
-        let changed = change(&self.cluster, id, Command::CreateNetwork { name, spec: spec.into() }).await?;
+        let changed = self.cluster.change_for(requester, Command::CreateNetwork { name, spec: spec.into() }).await?;
         Ok(Response::new(wire::CreateNetworkResponse { version: changed.version.0 }))
     }
 
     async fn remove(&self, request: Request<wire::RemoveNetworkRequest>) -> Reply<wire::RemoveNetworkResponse> {
-        let id = request_id(&request)?;
+        let requester = requester(&request)?;
         all_know(&self.cluster.read(), FEATURES, UNKNOWN)?;
         let name = NetworkName::new(request.into_inner().name).map_err(invalid_id)?;
-        let changed = change(&self.cluster, id, Command::RemoveNetwork { name }).await?;
+        let changed = self.cluster.change_for(requester, Command::RemoveNetwork { name }).await?;
         Ok(Response::new(wire::RemoveNetworkResponse { version: changed.version.0 }))
     }
 }

@@ -23,13 +23,13 @@ use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
 use super::{
-    Api, Reply, change, checked_stack,
+    Api, Reply, checked_stack,
     containers::targets,
     read,
     version_gate::{FEATURES, all_know},
 };
 use crate::{
-    forward::request_id,
+    forward::requester,
     status::{invalid_id, refused, retry_safe},
 };
 
@@ -49,14 +49,14 @@ impl Scheduler for Api {
     }
 
     async fn rebalance(&self, request: Request<wire::RebalanceRequest>) -> Reply<wire::RebalanceResponse> {
-        let id = request_id(&request)?;
+        let requester = requester(&request)?;
         let state = self.cluster.read();
         all_know(&state, FEATURES, "cannot spread services evenly")?;
         let services = services(&state, &request.into_inner().names)?;
         let plan = self.rebalancing(state, services).await?;
         // The other services are already as balanced as possible.
         let services: BTreeSet<ServiceId> = plan.moves.iter().map(|it| it.service.clone()).collect_set();
-        let changed = change(&self.cluster, id, Command::Rebalance { services }).await?;
+        let changed = self.cluster.change_for(requester, Command::Rebalance { services }).await?;
         Ok(Response::new(wire::RebalanceResponse { version: changed.version.0, plan: Some(plan_to_wire(plan)) }))
     }
 

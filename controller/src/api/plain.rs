@@ -258,11 +258,7 @@ pub(super) fn switched(state: &ClusterState, names: &[String]) -> Result<BTreeSe
                 "{name} is one replica of a service: name the service, or use `rctl restart {name}` or `rctl scale`"
             )));
         }
-        let is_meant = |service: &&Arc<Service>| {
-            selection.has_service(&service.id)
-                && (selection.single_service().is_some() || service.is_applied() && !service.removing)
-        };
-        found.extend(state.services.values().filter(is_meant).map(|service| service.id.clone()));
+        found.extend(selection.whole_services(state).cloned());
     }
     Ok(found)
 }

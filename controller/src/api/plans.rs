@@ -9,7 +9,7 @@ use roster_controller_core::{
     plan::{choice_of_slots, choices, dry_run, effects},
     state::{
         ClusterState, Service,
-        command::{Command, Findings, Refusal},
+        command::{Command, ContainerChange, Findings, Refusal},
     },
 };
 use roster_model::{
@@ -80,7 +80,38 @@ fn command(state: &ClusterState, change: Change) -> Result<(Command, BTreeSet<Se
             let services = live.map(|task| &task.service).chain(global).cloned().collect_set();
             (Command::SetAvailability { node, availability }, services)
         }
+        Change::Stop(filter) => {
+            let services = whole_services(state, &filter)?.1;
+            (Command::Stop { services: services.clone(), grace: None }, services)
+        }
+        Change::Start(filter) => {
+            let services = whole_services(state, &filter)?.1;
+            (Command::Start { services: services.clone(), attended: false, restart: false, grace: None }, services)
+        }
+        Change::Remove(filter) => {
+            let (selection, services) = whole_services(state, &filter)?;
+            let command = match (selection.single_service().cloned(), selection.single_stack().cloned()) {
+                (Some(service), _) if selection.container(state).is_some() => Command::ChangeContainer {
+                    service,
+                    change: ContainerChange::Remove { force: true, volumes: false },
+                },
+                (Some(service), _) => Command::RemoveService { service },
+                (None, Some(stack)) => Command::RemoveStack { stack },
+                (None, None) => return Err(Status::invalid_argument("name a stack or a service to remove")),
+            };
+            (command, services)
+        }
     })
+}
+
+/// The one service or plain container that the filter names, or the applied services of its stack.
+fn whole_services(state: &ClusterState, filter: &wire::Filter) -> Result<(Selection, BTreeSet<ServiceId>), Status> {
+    let selection = Selection::resolve(state, filter)?;
+    if !selection.names_services() || selection.narrows_tasks() {
+        return Err(Status::invalid_argument("name a stack or a service, but no task or node"));
+    }
+    let services = selection.whole_services(state).cloned().collect_set();
+    Ok((selection, services))
 }
 
 pub(super) fn replicas(request: wire::ScaleRequest) -> Result<BTreeMap<ServiceId, u32>, Status> {

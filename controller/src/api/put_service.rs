@@ -13,13 +13,13 @@ use tonic::{Request, Response, Status};
 
 use super::{Api, Reply, history, plain, validate::validated, version_gate};
 use crate::{
-    forward::{Origin, request_id},
+    forward::requester,
     status::{invalid_id, malformed},
 };
 
 pub(super) async fn put(api: &Api, request: Request<wire::PutServiceRequest>) -> Reply<wire::ChangeResponse> {
-    let request_id = request_id(&request)?;
-    let by = request.extensions().get::<Origin>().map_or_else(String::new, |origin| origin.caller.clone());
+    let requester = requester(&request)?;
+    let by = requester.name();
     let wire::PutServiceRequest { service, spec, version, volumes } = request.into_inner();
     let id: ServiceId = service.parse().map_err(invalid_id)?;
     let spec = spec.ok_or_else(|| Status::invalid_argument("field spec: is missing"))?;
@@ -29,7 +29,7 @@ pub(super) async fn put(api: &Api, request: Request<wire::PutServiceRequest>) ->
     let state = api.cluster.read();
     let stored = state.services.get(&id).filter(|service| !service.removing).map(|service| service.version.0);
     // A repeated request finds the result of its first attempt, and gets that attempt's response.
-    if stored != version && !request_id.as_deref().is_some_and(|id| state.has_answered(id)) {
+    if stored != version && !requester.request_id.as_deref().is_some_and(|id| state.has_answered(id)) {
         return Err(match version {
             None => Status::already_exists(format!("the service {id} already exists")),
             Some(_) => Status::failed_precondition(format!("update out of sequence: {id} has changed; read it again")),
@@ -42,7 +42,7 @@ pub(super) async fn put(api: &Api, request: Request<wire::PutServiceRequest>) ->
     stack.services.retain(|name, _| *name == id.name);
     let found = Box::new(api.findings(&state, &stack, true).await);
     let command = Command::PutStack { stack, prune: false, base: Some(state.version), record, found };
-    let changed = super::change(&api.cluster, request_id, command).await?;
+    let changed = api.cluster.change_for(requester, command).await?;
     Ok(Response::new(wire::ChangeResponse { version: changed.version.0 }))
 }
 

@@ -11,26 +11,26 @@ use roster_proto::wire::{self, change_rollout_request::Action};
 use tonic::{Request, Response, Status};
 
 use super::{
-    Api, Reply, change,
+    Api, Reply,
     filter::Selection,
     images::resolve::refuse_missing,
     version_gate::{FEATURES, all_know},
 };
-use crate::forward::{Origin, request_id};
+use crate::forward::requester;
 
 pub(super) async fn change_rollout(
     api: &Api,
     request: Request<wire::ChangeRolloutRequest>,
 ) -> Reply<wire::ChangeRolloutResponse> {
-    let id = request_id(&request)?;
-    let by = request.extensions().get::<Origin>().map_or_else(String::new, |origin| origin.caller.clone());
+    let requester = requester(&request)?;
+    let by = requester.name();
     let state = api.cluster.read();
     let (command, services) = command(&state, request.get_ref(), by)?;
     if request.get_ref().action() == Action::Undo {
         let specs = state.last_updated(&services).map(|(id, earlier)| (id.clone(), &earlier.spec.task)).collect();
         refuse_missing(&state, &api.broker, specs).await?;
     }
-    let changed = change(&api.cluster, id, command).await?;
+    let changed = api.cluster.change_for(requester, command).await?;
     let services = services.iter().map(ToString::to_string).collect();
     Ok(Response::new(wire::ChangeRolloutResponse { version: changed.version.0, services }))
 }

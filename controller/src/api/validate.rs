@@ -139,7 +139,7 @@ impl Problems {
         }
         self.pairs(&at("deploy.labels"), &service.labels);
         self.count(&at("expose"), service.expose.len());
-        let LogLimits { max_size, max_files } = service.log_limits;
+        let LogLimits { max_size, max_files, .. } = service.log_limits;
         let are_allowed = LogLimits::SIZES.contains(&max_size) && LogLimits::FILES.contains(&max_files);
         self.require(are_allowed, &at("logging.options"), || "allows 1 to 100 files of 1 KiB to 1 TiB".to_owned());
         self.pairs(&at("x-*"), &service.extensions);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 pub(super) use roster_controller_core::protocol::FEATURES;
 use roster_controller_core::{
-    protocol::{DATA, PLAIN, needed_for},
+    protocol::{DATA, JOURNALD, PLAIN, needed_for},
     state::{ClusterState, Service},
 };
 use roster_model::{
@@ -63,6 +63,7 @@ pub(super) fn known_to_all(state: &ClusterState, mut stack: StackSpec) -> Result
             spec.expose.clear();
             spec.log_limits = Default::default();
         }
+        spec.log_limits.journald &= state.controllers_support(JOURNALD);
         // Earlier releases did not store that a service is a job. That alone does not count as a change.
         let stored = state.services.get(&ServiceId::new(stack.name.clone(), name.clone()));
         let is_same =

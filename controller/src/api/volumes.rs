@@ -22,14 +22,14 @@ use roster_proto::wire::{self, volume_answer::Answer, volume_request::Request as
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    Api, Reply, ReplyStream, change,
+    Api, Reply, ReplyStream,
     files::is_viewer,
     validate::validated_volume,
     version_gate::{FEATURES, all_know},
 };
 use crate::{
     dispatch::broker::{AskError, AskErrors, Broker},
-    forward::request_id,
+    forward::requester,
     leader::volume_copies,
     status::invalid_id,
     survey::{self, ask},
@@ -57,16 +57,17 @@ impl Volumes for Api {
     }
 
     async fn create(&self, request: Request<wire::CreateVolumeRequest>) -> Reply<wire::ChangeResponse> {
-        let id = request_id(&request)?;
+        let requester = requester(&request)?;
         let wire::CreateVolumeRequest { name, spec } = request.into_inner();
         let volume = VolumeName::new(name).map_err(invalid_id)?;
         let spec = VolumeSpec { external: false, ..spec.unwrap_or_default().into() };
         validated_volume(&volume, &spec).map_err(Status::invalid_argument)?;
         all_know(&self.cluster.read(), FEATURES, "does not know volumes")?;
-        self.change(id, Command::CreateVolume { volume, spec }).await
+        self.change(requester, Command::CreateVolume { volume, spec }).await
     }
 
     async fn remove(&self, request: Request<wire::RemoveVolumesRequest>) -> Reply<wire::RemoveVolumesResponse> {
+        let requester = requester(&request)?;
         let wire::RemoveVolumesRequest { names, force } = request.into_inner();
         let state = self.cluster.read();
         all_know(&state, FEATURES, "does not know volumes")?;
@@ -88,11 +89,11 @@ impl Volumes for Api {
         let to_remove = Command::BeginRemovingVolumes { volumes: named.clone(), force };
         let mut version = match named.is_empty() {
             true => state.version,
-            false => change(&self.cluster, None, to_remove).await?.version,
+            false => self.cluster.change_for(requester.without_id(), to_remove).await?.version,
         };
         if !copies.is_empty() {
             let discard = Command::DiscardCopies { copies: copies.into_iter().collect_set(), expired: false };
-            version = change(&self.cluster, None, discard).await?.version;
+            version = self.cluster.change_for(requester.without_id(), discard).await?.version;
         }
         let state = self.cluster.read();
         // Volumes that are still in use were given up only on the nodes where they are lost.
@@ -118,15 +119,19 @@ impl Volumes for Api {
             return Err(AskErrors(errors).into());
         }
         if !gone.is_empty() {
-            version = change(&self.cluster, None, Command::ForgetVolumes { volumes: gone }).await?.version;
+            version = self
+                .cluster
+                .change_for(requester.without_id(), Command::ForgetVolumes { volumes: gone })
+                .await?
+                .version;
         }
         volume_copies::settle(&self.cluster, &self.broker, |_| true).await;
         Ok(Response::new(wire::RemoveVolumesResponse { version: version.0 }))
     }
 
     async fn r#move(&self, request: Request<wire::MoveVolumeRequest>) -> Reply<wire::VolumeMove> {
-        let id = request_id(&request)?;
-        Ok(Response::new(moves::begin(self, id, request.into_inner()).await?))
+        let requester = requester(&request)?;
+        Ok(Response::new(moves::begin(self, requester, request.into_inner()).await?))
     }
 
     async fn list_moves(&self, _: Request<wire::ListVolumeMovesRequest>) -> Reply<wire::ListVolumeMovesResponse> {
@@ -136,15 +141,15 @@ impl Volumes for Api {
     }
 
     async fn cancel_move(&self, request: Request<wire::CancelVolumeMoveRequest>) -> Reply<wire::ChangeResponse> {
-        let id = request_id(&request)?;
+        let requester = requester(&request)?;
         let name = VolumeName::new(request.into_inner().name).map_err(invalid_id)?;
         let command = moves::cancellation(&self.cluster.read(), &name)?;
-        self.change(id, command).await
+        self.change(requester, command).await
     }
 
     async fn adopt(&self, request: Request<wire::AdoptVolumeRequest>) -> Reply<wire::ChangeResponse> {
-        let id = request_id(&request)?;
-        self.change(id, adopt::command(&self.cluster.read(), &self.broker, request.into_inner()).await?).await
+        let requester = requester(&request)?;
+        self.change(requester, adopt::command(&self.cluster.read(), &self.broker, request.into_inner()).await?).await
     }
 
     async fn export(&self, request: Request<wire::ExportVolumeRequest>) -> Reply<Self::ExportStream> {

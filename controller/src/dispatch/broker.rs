@@ -56,7 +56,7 @@ pub struct AskErrors(pub Vec<AskError>);
 /// One part of an agent's response.
 #[derive(Debug)]
 pub enum Part {
-    Lines(Vec<wire::LogLine>),
+    Lines(wire::LogLines),
     Images(Vec<wire::ImageInfo>),
     Container(wire::ContainerAnswer),
     Live(wire::LiveOutput),

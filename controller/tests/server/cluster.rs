@@ -142,7 +142,7 @@ async fn the_state_outlives_the_controller() {
 async fn events_are_kept_filtered_and_followed() {
     let controller = Controller::start().await;
     let mut agent = Agent::join(&controller, "vm1").await;
-    let request = wire::EventsRequest { follow: true, filter: None, after: None, since: None };
+    let request = wire::EventsRequest { follow: true, filter: None, ..Default::default() };
     let mut events = controller.control().events(request).await.expect("events").into_inner();
     let joined = within("the first event", events.message()).await.expect("an event").expect("an event");
     assert!(joined.message.contains("vm1"), "{joined:?}");
@@ -159,7 +159,7 @@ async fn events_are_kept_filtered_and_followed() {
         }
     }
     let filter = wire::Filter { stack: Some("hello".to_owned()), ..Default::default() };
-    let request = wire::EventsRequest { follow: false, filter: Some(filter), after: None, since: None };
+    let request = wire::EventsRequest { follow: false, filter: Some(filter), ..Default::default() };
     let mut events = controller.control().events(request).await.expect("events").into_inner();
     while let Some(event) = within("an event", events.message()).await.expect("an event") {
         let subject = event.subject.and_then(|subject| subject.kind);
@@ -175,7 +175,7 @@ async fn events_and_watches_go_on_without_a_gap() {
     controller.apply(stack("hello", &[("web", 3)])).await.expect("applied");
     let seen = agent.work_until(controller.watch("convergence", converged)).await;
     let all = async |after: Option<u64>| {
-        let request = wire::EventsRequest { follow: false, filter: None, after, since: None };
+        let request = wire::EventsRequest { follow: false, filter: None, after, since: None, ..Default::default() };
         let mut stream = controller.control().events(request).await?.into_inner();
         let mut events = Vec::new();
         while let Some(event) = within("an event", stream.message()).await? {
@@ -242,7 +242,7 @@ async fn events_before_the_last_thousand_are_returned_on_request() {
     controller.watch("the assignments", assigned).await;
     let controller = Controller::start_in(controller.stop().await, &[]).await;
     let all = async |after, since| {
-        let request = wire::EventsRequest { follow: false, filter: None, after, since };
+        let request = wire::EventsRequest { follow: false, filter: None, after, since, ..Default::default() };
         let mut stream = controller.control().events(request).await.expect("asked").into_inner();
         let mut events = Vec::new();
         while let Some(event) = within("an event", stream.message()).await.expect("an event") {

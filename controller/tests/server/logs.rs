@@ -18,7 +18,7 @@ fn lines(nanos: &[u64]) -> Part {
         line: nanos.to_string().into_bytes().into(),
         ..Default::default()
     };
-    Part::Lines(wire::LogLines { lines: nanos.iter().map(line).collect() })
+    Part::Lines(wire::LogLines { lines: nanos.iter().map(line).collect(), rotated_before: None })
 }
 
 async fn logs(controller: &Controller, task: Option<&str>, query: wire::LogQuery) -> Streaming<wire::LogLine> {
@@ -33,7 +33,7 @@ async fn logs_after(
 ) -> Streaming<wire::LogLine> {
     let filter =
         wire::Filter { stack: Some("hello".to_owned()), task: task.map(ToOwned::to_owned), ..Default::default() };
-    let request = wire::LogsRequest { filter: Some(filter), query: Some(query), seen };
+    let request = wire::LogsRequest { filter: Some(filter), query: Some(query), seen, ..Default::default() };
     controller.control().logs(request).await.expect("logs").into_inner()
 }
 
@@ -89,7 +89,7 @@ async fn following_joins_a_replacement_and_ends_with_the_service() {
     let second = agent.next_request().await;
     let Some(Request::Logs(asked)) = &second.request else { panic!("not a request for logs: {second:?}") };
     assert_eq!(asked.task, seen.tasks[0].id);
-    assert_eq!(asked.query.expect("a query").tail, None, "every line of a later task is new");
+    assert_eq!(asked.query.clone().expect("a query").tail, None, "every line of a later task is new");
     agent.answer(&second, vec![lines(&[2])]).await.expect("answered");
     assert_eq!(line(&mut stream).await, ("web.1".to_owned(), 2));
 
@@ -135,7 +135,7 @@ async fn following_goes_on_when_the_agent_is_back() {
     let again = agent.next_request().await;
     let Some(Request::Logs(asked)) = &again.request else { panic!("not a request for logs: {again:?}") };
     assert_eq!(
-        asked.query.expect("a query"),
+        asked.query.clone().expect("a query"),
         wire::LogQuery { since: Some(5_000), follow: true, ..Default::default() }
     );
     // The agent resumes at the same microsecond; lines already sent are not repeated.
@@ -158,7 +158,7 @@ async fn a_caller_that_comes_back_goes_on_behind_its_last_line() {
     for _ in 0..2 {
         let request = agent.next_request().await;
         let Some(Request::Logs(asked)) = &request.request else { panic!("not a request for logs: {request:?}") };
-        let query = asked.query.expect("a query");
+        let query = asked.query.clone().expect("a query");
         assert_eq!(query.tail, None, "whatever else there is came meanwhile");
         if asked.task == first {
             assert_eq!(query.since, Some(7_000));

@@ -205,7 +205,7 @@ impl Member {
     }
 
     async fn events(&self) -> Vec<String> {
-        let request = wire::EventsRequest { follow: false, filter: None, after: None, since: None };
+        let request = wire::EventsRequest { follow: false, filter: None, ..Default::default() };
         let mut stream = self.control().events(request).await.expect("events").into_inner();
         let mut events = Vec::new();
         while let Some(event) = within("an event", stream.message()).await.expect("an event") {

@@ -23,11 +23,10 @@ use tonic::{Request, Response, Status};
 use super::{ClusterApi, Reply};
 use crate::{
     api::{
-        change,
         member_problems::{controller_problem, merge_problems, refused_nodes},
         version_gate::{FEATURES, all_know},
     },
-    forward::request_id,
+    forward::requester,
     renewal::yet_to_renew,
     status::{members_not_changed, retry_same_id},
 };
@@ -133,12 +132,13 @@ impl ClusterApi {
         request: Request<wire::ControllerRequest>,
         vote: bool,
     ) -> Reply<wire::ClusterStatus> {
-        let asked = request_id(&request)?;
+        let requester = requester(&request)?;
         let target = self.find(&request.get_ref().controller)?;
-        if !vote && !self.has_answered(asked.as_deref()) {
+        if !vote && !self.has_answered(requester.request_id.as_deref()) {
             self.refuse_quorum_loss(&target, "demoting").await?;
         }
-        change(&self.cluster, asked, Command::SetSpares { spares: [(target.id, !vote)].into_iter().collect_map() })
+        self.cluster
+            .change_for(requester, Command::SetSpares { spares: [(target.id, !vote)].into_iter().collect_map() })
             .await?;
         let name = &target.name;
         let why = if vote {
@@ -150,9 +150,9 @@ impl ClusterApi {
     }
 
     pub(super) async fn remove(&self, request: Request<wire::ControllerRequest>) -> Reply<wire::ClusterStatus> {
-        let asked = request_id(&request)?;
+        let requester = requester(&request)?;
         // The earlier attempt may have been handled by another leader.
-        let again = self.has_answered(asked.as_deref());
+        let again = self.has_answered(requester.request_id.as_deref());
         let target = match self.find(&request.get_ref().controller) {
             Err(_) if again => return Ok(Response::new(self.overview())),
             found => found?,
@@ -160,7 +160,7 @@ impl ClusterApi {
         if !again {
             self.refuse_quorum_loss(&target, "removing").await?;
         }
-        change(&self.cluster, asked, Command::DismissController { id: target.id }).await?;
+        self.cluster.change_for(requester, Command::DismissController { id: target.id }).await?;
         let why = format!("controller {} is still being removed", target.name);
         self.until(&why, |state, _| !state.controllers.contains_key(&target.id)).await
     }
@@ -179,7 +179,7 @@ impl ClusterApi {
     }
 
     pub(super) async fn set(&self, request: Request<wire::ClusterSettings>) -> Reply<wire::ClusterSettings> {
-        let id = request_id(&request)?;
+        let requester = requester(&request)?;
         let asked = request.into_inner();
         let before = self.cluster.read().settings.clone();
         let overlay_port = match u16::try_from(asked.overlay_port) {
@@ -213,12 +213,12 @@ impl ClusterApi {
             rebalance,
             subnet_pool,
         };
-        change(&self.cluster, id, Command::Configure { settings }).await?;
+        self.cluster.change_for(requester, Command::Configure { settings }).await?;
         Ok(Response::new(settings_view(&self.cluster.read().settings)))
     }
 
     pub(super) async fn release(&self, request: Request<wire::ReleaseBrakeRequest>) -> Reply<wire::ClusterStatus> {
-        change(&self.cluster, request_id(&request)?, Command::ReleaseBrake).await?;
+        self.cluster.change_for(requester(&request)?, Command::ReleaseBrake).await?;
         Ok(Response::new(self.overview()))
     }
 

@@ -11,7 +11,7 @@ use roster_tls::{Role, Token, fingerprint};
 use tonic::{Request, Response, Status};
 
 use super::{ClusterApi, Reply};
-use crate::{api::change, forward::request_id, status::refused};
+use crate::{forward::requester, status::refused};
 
 const LIFETIME: Duration = Duration::from_secs(24 * 3600);
 const MAX_LIFETIME: Duration = Duration::from_secs(366 * 24 * 3600);
@@ -19,7 +19,12 @@ const CONTROLLER_USES: u32 = 1;
 const AGENT_USES: u32 = 100;
 
 impl ClusterApi {
-    pub(super) async fn make_token(&self, request: wire::CreateTokenRequest) -> Reply<wire::CreateTokenResponse> {
+    pub(super) async fn make_token(
+        &self,
+        request: Request<wire::CreateTokenRequest>,
+    ) -> Reply<wire::CreateTokenResponse> {
+        // A repeated request gets a new token.
+        let (requester, request) = (requester(&request)?.without_id(), request.into_inner());
         let role = match request.role.as_str() {
             "controller" => TokenRole::Controller,
             "agent" => TokenRole::Agent,
@@ -44,7 +49,7 @@ impl ClusterApi {
         let token = mint(&self.cluster.read(), role)?;
         let (id, digest) = (token.id.clone(), Secret::new(token.secret.digest()));
         let expires = self.cluster.now().plus(lifetime);
-        self.cluster.change(Command::PutToken { id: id.clone(), role, digest, expires, uses }).await?;
+        self.cluster.change_for(requester, Command::PutToken { id: id.clone(), role, digest, expires, uses }).await?;
         let state = self.cluster.read();
         let view = state.security.tokens.get(&id).map(|record| view(&id, record));
         Ok(Response::new(wire::CreateTokenResponse { token: token.to_string(), view }))
@@ -60,9 +65,9 @@ impl ClusterApi {
         &self,
         request: Request<wire::RevokeTokenRequest>,
     ) -> Reply<wire::RevokeTokenResponse> {
-        let asked = request_id(&request)?;
+        let requester = requester(&request)?;
         let id = request.into_inner().id;
-        change(&self.cluster, asked, Command::RevokeToken { id }).await?;
+        self.cluster.change_for(requester, Command::RevokeToken { id }).await?;
         Ok(Response::new(wire::RevokeTokenResponse {}))
     }
 }

@@ -10,8 +10,8 @@ use tonic::{Request, Response, Status};
 
 use super::{ClusterApi, Reply};
 use crate::{
-    api::{change, enroll::USER_LIFETIME},
-    forward::request_id,
+    api::enroll::USER_LIFETIME,
+    forward::requester,
     identity::{credentials, sign},
 };
 
@@ -22,7 +22,7 @@ const MAX_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 impl ClusterApi {
     /// Adds a user. An existing user gets a new certificate and the requested role.
     pub(super) async fn put_user(&self, request: Request<wire::AddUserRequest>) -> Reply<wire::Credentials> {
-        let asked = request_id(&request)?;
+        let requester = requester(&request)?;
         let wire::AddUserRequest { name, role, signing_request, lifetime } = request.into_inner();
         // User names follow the rule for node names; only the error message differs.
         NodeId::new(name.as_str())
@@ -50,7 +50,7 @@ impl ClusterApi {
             return Err(Status::invalid_argument(reported));
         }
         let signed = sign(&self.cluster.read(), &signing_request, certified, &name, lifetime)?;
-        change(&self.cluster, asked, Command::PutUser { name, role, grant: signed.grant }).await?;
+        self.cluster.change_for(requester, Command::PutUser { name, role, grant: signed.grant }).await?;
         Ok(Response::new(credentials(&self.cluster.read(), signed.certificate, 0)))
     }
 
@@ -65,9 +65,9 @@ impl ClusterApi {
     }
 
     pub(super) async fn drop_user(&self, request: Request<wire::RemoveUserRequest>) -> Reply<wire::RemoveUserResponse> {
-        let asked = request_id(&request)?;
+        let requester = requester(&request)?;
         let name = request.into_inner().name;
-        change(&self.cluster, asked, Command::RemoveUser { name }).await?;
+        self.cluster.change_for(requester, Command::RemoveUser { name }).await?;
         Ok(Response::new(wire::RemoveUserResponse {}))
     }
 }

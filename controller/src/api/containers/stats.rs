@@ -1,14 +1,18 @@
-//! Resource usage of containers: one sample, with one request per node.
+//! Resource usage of containers or nodes: one sample, with one request per node.
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use futures::StreamExt;
 use roster_controller_core::state::ClusterState;
 use roster_model::{collect::CollectBTree, id::TaskId, task::Task};
 use roster_proto::wire::{self, container_answer::Answer, container_request::Request};
 use tonic::Status;
 
 use super::targets::{ask_all, name_of, runs, selections};
-use crate::dispatch::broker::Broker;
+use crate::{
+    api::{filter::resolve_node, node_history::ask_nodes},
+    dispatch::broker::Broker,
+};
 
 /// Maximum tasks per response, which is then about two megabytes.
 const MAX_TASKS: usize = 10_000;
@@ -62,4 +66,28 @@ pub(super) async fn measure(broker: &Arc<Broker>, tasks: &[Arc<Task>]) -> wire::
         }
     }
     response
+}
+
+/// Measures the named nodes, or all that are Ready.
+pub(super) async fn measure_nodes(
+    state: &ClusterState,
+    broker: &Arc<Broker>,
+    names: &[String],
+) -> Result<wire::StatsResponse, Status> {
+    let nodes = match names {
+        [] => state.nodes.keys().filter(|node| state.node_is_ready(node)).cloned().collect_set(),
+        names => names.iter().map(|name| resolve_node(state, name)).collect::<Result<_, _>>()?,
+    };
+    let mut response = wire::StatsResponse::default();
+    let answers = ask_nodes(state, broker, nodes.into_iter().collect(), Request::MeasureHost(Default::default()));
+    for (node, answers) in answers.collect::<Vec<_>>().await {
+        match answers.map(|mut answers| answers.pop()) {
+            Ok(Some(Answer::Usage(usage))) => {
+                response.nodes.push(wire::NodeUsage { node: node.to_string(), usage: Some(*usage) });
+            }
+            Ok(_) => response.failures.push(format!("node {node} sent an unexpected response")),
+            Err(reason) => response.failures.push(reason),
+        }
+    }
+    Ok(response)
 }

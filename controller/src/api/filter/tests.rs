@@ -160,7 +160,7 @@ fn removed_objects_are_resolved_from_events() {
         let about = |event: &&std::sync::Arc<roster_model::report::Event>| match &event.subject {
             roster_model::report::Subject::Service { service } => selection.has_service(service),
             roster_model::report::Subject::Task { task, service, slot } => {
-                selection.has_forgotten_task(task, service, slot)
+                selection.has_past_task(task, service, slot, event.node.as_ref())
             }
             _ => false,
         };

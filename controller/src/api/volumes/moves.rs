@@ -21,7 +21,8 @@ use roster_proto::wire::{self, volume_move::Phase};
 use tonic::Status;
 
 use crate::{
-    api::{Api, change, filter::resolve_node, version_gate::all_know},
+    api::{Api, filter::resolve_node, version_gate::all_know},
+    cluster::Requester,
     status::{invalid_id, refused},
     survey,
 };
@@ -33,7 +34,7 @@ const MIN_BITS_PER_SECOND: u64 = 1_000_000;
 
 pub(super) async fn begin(
     api: &Api,
-    id: Option<String>,
+    requester: Requester,
     request: wire::MoveVolumeRequest,
 ) -> Result<wire::VolumeMove, Status> {
     let state = api.cluster.read();
@@ -68,7 +69,7 @@ pub(super) async fn begin(
     if request.dry_run {
         return Ok(described);
     }
-    let id = change(&api.cluster, id, command).await?.version;
+    let id = api.cluster.change_for(requester, command).await?.version;
     if request.force {
         api.volume_moves.force(id);
     }

@@ -71,7 +71,7 @@ async fn read_logs_without_leader(led: bool) {
     assert_eq!(promised, Some(Message::HeartbeatAck(wire::HeartbeatAck { number: 7, lease: 0 })), "nobody can promise");
 
     let line = wire::LogLine { nanos: 1, line: b"why it failed".to_vec().into(), ..Default::default() };
-    let parts = [Part::RequestId(request.id), Part::Lines(wire::LogLines { lines: vec![line] })];
+    let parts = [Part::RequestId(request.id), Part::Lines(wire::LogLines { lines: vec![line], rotated_before: None })];
     let parts = parts.map(|part| wire::AnswerPart { part: Some(part) });
     within("the answer", dispatch.answer(tokio_stream::iter(parts))).await.expect("taken");
     let mut lines = within("the lines", reading).await.expect("no panic").expect("answered").into_inner();

@@ -1,0 +1,85 @@
+//! Asks the nodes for what only they know: past logs and resource usage.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::{StreamExt, stream};
+use roster_controller_core::state::ClusterState;
+use roster_model::{feature::Feature, id::NodeId, node::NodeState};
+use roster_proto::wire::{self, container_answer::Answer, container_request::Request};
+use tonic::Status;
+
+use super::filter::Selection;
+use crate::dispatch::broker::{AskError, Broker};
+
+/// Nodes that are asked at the same time.
+const CONCURRENCY: usize = 64;
+/// A node whose disk hangs must not keep the caller from the other nodes' data.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// Responses that are read from one node; more are ignored.
+const MAX_ANSWERS: usize = 10_000;
+
+/// With `removed`, a name that no longer exists refers to the last object that had it.
+pub(super) fn selection(
+    state: &ClusterState,
+    filter: Option<wire::Filter>,
+    removed: bool,
+) -> Result<Selection, Status> {
+    let resolve = if removed { Selection::resolve_past } else { Selection::resolve };
+    Ok(resolve(state, &filter.unwrap_or_default())?)
+}
+
+/// The stack and the service by which nodes narrow their responses. Empty: all.
+pub(super) fn scope(selection: &Selection) -> (String, String) {
+    let stack = selection.single_stack().map(ToString::to_string).unwrap_or_default();
+    (stack, selection.single_service().map(ToString::to_string).unwrap_or_default())
+}
+
+/// Why a node's data is missing.
+pub(super) fn reason(state: &ClusterState, error: &AskError) -> String {
+    match error {
+        AskError::NoSession(node) => match state.nodes.get(node) {
+            None => format!("node {node} was removed"),
+            Some(it) if it.state == NodeState::Down => format!("node {node} has been Down since {}", it.since),
+            Some(_) => error.to_string(),
+        },
+        _ => error.to_string(),
+    }
+}
+
+/// Each node's responses, or why it has none, in the order of `nodes`.
+pub(super) fn ask_nodes<'a>(
+    state: &'a ClusterState,
+    broker: &'a Arc<Broker>,
+    nodes: Vec<NodeId>,
+    request: Request,
+) -> impl futures::Stream<Item = (NodeId, Result<Vec<Answer>, String>)> + 'a {
+    let one = move |node: NodeId| {
+        let request = request.clone();
+        async move {
+            if !state.node_knows(&node, Feature::History) {
+                return (node.clone(), Err(format!("node {node} runs an earlier release")));
+            }
+            let answers = match tokio::time::timeout(TIMEOUT, collect(broker, &node, request)).await {
+                Ok(answers) => answers.map_err(|error| reason(state, &error)),
+                Err(_) => Err(format!("node {node} did not respond within {} seconds", TIMEOUT.as_secs())),
+            };
+            (node, answers)
+        }
+    };
+    stream::iter(nodes).map(one).buffered(CONCURRENCY)
+}
+
+async fn collect(broker: &Arc<Broker>, node: &NodeId, request: Request) -> Result<Vec<Answer>, AskError> {
+    let request = wire::request::Request::Container(wire::ContainerRequest { request: Some(request) });
+    let (mut response, mut answers) = (broker.ask(node, request).await?, Vec::new());
+    while answers.len() < MAX_ANSWERS
+        && let Some(part) = response.next_container().await
+    {
+        answers.extend(part?.answer);
+    }
+    Ok(answers)
+}
+
+pub(super) fn selected_nodes(state: &ClusterState, selection: &Selection) -> Vec<NodeId> {
+    state.nodes.keys().filter(|node| selection.has_node(node)).cloned().collect()
+}
