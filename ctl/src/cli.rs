@@ -250,14 +250,17 @@ Examples:
 
     /// Show container logs
     #[command(after_help = "\
-TARGET is a service or a whole stack (all replicas, each line prefixed), a replica (web.2) or a task id. Following a \
+TARGET is a service or a whole stack (all replicas, each line prefixed), a replica (web.2) or a task id. The output \
+includes every earlier container whose log the nodes have retained, and a note says what is missing. Following a \
 service includes replicas that start later. When redirected to a file or a pipe, the container's bytes are unchanged.
 
 Examples:
   rctl logs web
   rctl logs -f --tail 10 web db
-  rctl logs --since 5m -t web.2
-  rctl logs --since 2h --until 1h web
+  rctl logs --since 2h --until 1h -t web.2
+  rctl logs --since 12h --grep 'error|panic' -i shop
+  rctl logs --previous web.2               before its last restart
+  rctl logs --first-failure web            how a crash loop began
   rctl logs k3f9x2 --since 2026-01-31T12:00:00Z")]
     Logs(Logs),
 

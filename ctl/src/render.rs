@@ -12,6 +12,7 @@ pub mod kept;
 pub mod list;
 pub mod networks;
 pub mod notice;
+pub mod past_usage;
 pub mod placement;
 pub mod plan;
 pub mod progress;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use clap_complete::ArgValueCompleter;
 
+use super::values::{Moment, moment};
 use super::{Output, Revisions, Shape, Waiting};
 use crate::complete;
 
@@ -70,14 +71,29 @@ its limit is the container's, or else the host's. NETWORK (received / sent) and 
 the container started. FILES is the size of its writable layer if that is limited (storage_opt). PRESSURE is the share \
 of the last ten seconds in which some process waited for CPU / memory / disk, if the kernel measures it (cgroup v2).
 
+Without a TARGET, a table of the nodes follows. Its FILES is the file system of the agent's data directory.
+
+--since prints past usage once. The nodes keep a sample per minute for a day. NETWORK and DISK are then mean rates.
+
 Examples:
-  rctl stats                      every container
+  rctl stats                      every container and node
   rctl stats web db
+  rctl stats --nodes
+  rctl stats --since 12h shop     even if it was removed
   rctl stats --no-stream -o json | jq -r '.[] | select(.cpu_percent > 90) | .name'")]
 pub struct Stats {
     /// Services, stacks, replicas, or task ids or id prefixes [default: all running containers]
     #[arg(value_name = "TARGET", add = ArgValueCompleter::new(complete::targets))]
     pub targets: Vec<String>,
+    /// Show nodes instead of containers; each TARGET is then a node
+    #[arg(long, alias = "hosts")]
+    pub nodes: bool,
+    /// Show past usage since this time: 12h (ago), or 2026-01-31T12:00:00Z
+    #[arg(long, value_name = "WHEN", value_parser = moment)]
+    pub since: Option<Moment>,
+    /// Show past usage only up to this time
+    #[arg(long, value_name = "WHEN", value_parser = moment, requires = "since")]
+    pub until: Option<Moment>,
     /// Measure for one second, print the result and exit
     #[arg(long)]
     pub no_stream: bool,

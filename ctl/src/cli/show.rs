@@ -2,6 +2,7 @@
 
 use clap::{Args, ValueEnum};
 use clap_complete::ArgValueCompleter;
+use roster_proto::pattern::{self, PatternError};
 
 use super::values::{Moment, Tail, moment, tail};
 use crate::{
@@ -98,12 +99,24 @@ pub struct Inspect {
 
 #[derive(Debug, Args)]
 pub struct Logs {
-    /// Stacks, services, replicas, or task ids or id prefixes
+    /// Stacks, services, replicas, or task ids or id prefixes, even removed ones
     #[arg(required = true, value_name = "TARGET", add = ArgValueCompleter::new(complete::targets))]
     pub targets: Vec<String>,
     /// Show the logs of the replica's last failed container
     #[arg(long)]
     pub failed: bool,
+    /// Only each replica's last container that has ended
+    #[arg(short, long, conflicts_with_all = ["failed", "follow"])]
+    pub previous: bool,
+    /// Only the container that began each replica's latest series of failures
+    #[arg(long, conflicts_with_all = ["failed", "follow", "previous"])]
+    pub first_failure: bool,
+    /// Only lines that match this regular expression; the nodes filter them
+    #[arg(short, long, value_name = "PATTERN", value_parser = pattern, allow_hyphen_values = true)]
+    pub grep: Option<String>,
+    /// Let --grep match upper and lower case alike
+    #[arg(short, long, requires = "grep")]
+    pub ignore_case: bool,
     /// Keep printing new lines
     #[arg(short, long)]
     pub follow: bool,
@@ -119,4 +132,8 @@ pub struct Logs {
     /// Prefix each line with its timestamp
     #[arg(short, long)]
     pub timestamps: bool,
+}
+
+fn pattern(text: &str) -> Result<String, PatternError> {
+    pattern::compile(text).map(|_| text.to_owned())
 }

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use clap_complete::ArgValueCompleter;
+use roster_model::event::Severity;
 
 use super::{
     Output, Shape,
@@ -11,14 +12,17 @@ use crate::{complete, render::Filter};
 
 pub(super) const EVENTS: &str = "\
 Shows the last 1000 events, oldest first; with --since, also older ones, including those of removed objects. All \
-controllers retain the last 100000. In JSON, each event has a `cursor`: pass it to --since to get the following \
-events, with no duplicates and no gaps.
+controllers retain the last 100000. An event that repeats within ten minutes is shown once, at its last time and with \
+its count. In JSON, each event has a `cursor`: pass it to --since to get the following events, with no duplicates and \
+no gaps.
 
 Examples:
   rctl events
   rctl events -f --since 1m
+  rctl events --since 12h --severity error
   rctl events --since 2h --until 1h shop    even if the stack was removed
-  rctl events --filter kind=node
+  rctl events --search ann                  what this user did
+  rctl events --filter action=scale
   rctl events -f -o json web
   rctl events -o json --since 4711.2        the events after that cursor";
 
@@ -66,6 +70,15 @@ pub struct Events {
     /// Only events up to this time; --follow stops there
     #[arg(long, value_name = "WHEN", value_parser = moment)]
     pub until: Option<Moment>,
+    /// Only events whose text, subject, user, action or node contains this, in any case
+    #[arg(long, visible_alias = "grep", value_name = "TEXT")]
+    pub search: Option<String>,
+    /// Only events of at least this severity: info, warning or error
+    #[arg(long, value_name = "LEVEL")]
+    pub severity: Option<Severity>,
+    /// Show each repetition [default with --follow, --filter, --format, a cursor, JSON and YAML]
+    #[arg(long)]
+    pub no_group: bool,
     /// Only events with this value, such as kind=node; != excludes. Repeat it to combine filters
     #[arg(long, value_name = "FIELD=VALUE")]
     pub filter: Vec<Filter>,

@@ -3,6 +3,7 @@
 pub(super) mod commit;
 pub(super) mod files;
 pub(super) mod kept;
+mod past_usage;
 pub(super) mod stats;
 pub(super) mod top;
 

@@ -6,7 +6,7 @@ use std::{
 };
 
 use roster_client::{Client, lookup, reconnect::Reconnect};
-use roster_model::{report::Event, time::Timestamp};
+use roster_model::{event::Severity, time::Timestamp};
 use roster_proto::{call, wire};
 use roster_views::event::{Placed, PlacedView};
 use serde::Serialize;
@@ -21,6 +21,8 @@ use crate::{
 
 /// Number of past events shown before following, as in `journalctl -f`.
 const EARLIER: usize = 10;
+/// Number of groups shown without `--since`.
+const LAST: u32 = 1_000;
 
 pub(super) async fn run(mut args: Events, client: &mut Client) -> Result<Outcome, Error> {
     let now = now();
@@ -45,19 +47,37 @@ pub(super) async fn run(mut args: Events, client: &mut Client) -> Result<Outcome
     // Version 0 is the start of the cluster, so no earlier event can be missed.
     let everything = args.since == Some(Since::Place { version: 0, number: 0 });
     let (after, since) = if everything { (None, Some(0)) } else { (reported.resume(), span.since) };
+    let is_cursor = matches!(args.since, Some(Since::Place { .. })) && !everything;
+    let group = for_people
+        && !(args.no_group || args.follow || is_cursor)
+        && args.filter.is_empty()
+        && args.shape.format.is_none();
+    let request = wire::EventsRequest {
+        follow: follow_at_once,
+        after,
+        since,
+        until: span.until,
+        search: args.search.clone().unwrap_or_default(),
+        severity: args.severity.map_or("", Severity::name).to_owned(),
+        group,
+        limit: if group && args.since.is_none() { LAST } else { 0 },
+        filter: None,
+    };
     let (filter, answer) = lookup::first_that_exists(readings, |filter| {
         let mut client = client.clone();
-        let request = wire::EventsRequest { follow: follow_at_once, filter: Some(filter), after, since };
+        let request = wire::EventsRequest { filter: Some(filter), ..request.clone() };
         async move { client.events(request).await }
     })
     .await?;
     let forgotten = answer.metadata().get(call::FORGOTTEN).and_then(|at| at.to_str().ok()?.parse::<u64>().ok());
-    if let Some(forgotten) = forgotten.filter(|forgotten| since.is_some_and(|since| since <= *forgotten)) {
+    if let Some(forgotten) =
+        forgotten.filter(|forgotten| since.or(span.until).is_some_and(|earliest| earliest <= *forgotten))
+    {
         anstream::eprintln!("Events up to {} are no longer kept.", Timestamp(forgotten));
     }
-    let stream = answer.into_inner();
+    let (request, stream) = (wire::EventsRequest { filter: Some(filter), ..request }, answer.into_inner());
     tokio::select! {
-        ended = follow(client.clone(), args, span, earlier, filter, reported, stream) => ended.map(|()| Outcome::Done),
+        ended = follow(client.clone(), args, span, earlier, request, reported, stream) => ended.map(|()| Outcome::Done),
         () = after_time(over) => Ok(Outcome::Done),
         interrupt = tokio::signal::ctrl_c() => {
             interrupt.map_err(|error| Error::io("cannot listen for Ctrl-C", error))?;
@@ -126,7 +146,7 @@ async fn follow(
     args: Events,
     span: Span,
     mut earlier: Option<VecDeque<Placed>>,
-    filter: wire::Filter,
+    request: wire::EventsRequest,
     mut reported: EventCursor,
     mut stream: tonic::Streaming<wire::Event>,
 ) -> Result<(), Error> {
@@ -145,7 +165,7 @@ async fn follow(
                 if span.since.is_some_and(|since| event.at < since) {
                     continue;
                 }
-                let event = Placed { event: Event::try_from(event)?, place };
+                let event = Placed { place, ..Placed::try_from(event)? };
                 match &mut earlier {
                     _ if !is_wanted(&args, &event)? => {}
                     None => print(&args, &event)?,
@@ -184,7 +204,11 @@ async fn follow(
             let follow = args.follow && earlier.is_none();
             // Without a version to resume from, `since` also includes the compressed older events.
             let since = after.is_none().then_some(span.since).flatten().or(anew.then_some(0));
-            let request = wire::EventsRequest { follow, filter: Some(filter.clone()), after, since };
+            // Groups cannot be resumed; those that were already printed are skipped by their positions.
+            let request = match request.group {
+                true => request.clone(),
+                false => wire::EventsRequest { follow, after, since, ..request.clone() },
+            };
             match client.events(request).await {
                 Ok(answer) => break answer.into_inner(),
                 Err(status) => broken = Some(status),
@@ -195,7 +219,7 @@ async fn follow(
 
 /// The event as JSON with every possible field present, for filters and templates.
 fn document(view: &impl Serialize) -> Value {
-    const FIELDS: [&str; 12] = [
+    const FIELDS: [&str; 18] = [
         "at",
         "version",
         "kind",
@@ -208,6 +232,12 @@ fn document(view: &impl Serialize) -> Value {
         "message",
         "cause",
         "cursor",
+        "text",
+        "severity",
+        "action",
+        "user",
+        "count",
+        "first_at",
     ];
     let mut all: serde_json::Map<_, _> = FIELDS.iter().map(|field| ((*field).to_owned(), Value::Null)).collect();
     if let Value::Object(fields) = serde_json::to_value(view).expect("views are plain data") {
@@ -217,6 +247,11 @@ fn document(view: &impl Serialize) -> Value {
 }
 
 fn is_wanted(args: &Events, event: &Placed) -> Result<bool, Error> {
+    // An older controller does not search.
+    let is_found = args.search.as_ref().is_none_or(|search| event.event.contains(&search.to_lowercase()));
+    if !is_found || Some(event.event.severity()) < args.severity {
+        return Ok(false);
+    }
     let document = document(&PlacedView::from(event));
     filter::chosen(&args.filter, &[document]).map(|chosen| chosen == [true]).map_err(Error::Usage)
 }
@@ -230,7 +265,7 @@ fn print(args: &Events, event: &Placed) -> Result<(), Error> {
     }
     let format = args.output.output;
     super::write_out(&match format {
-        Format::Table | Format::Wide => format!("{}\n", list::event(&event.event, format == Format::Wide)),
+        Format::Table | Format::Wide => format!("{}\n", list::event(event, format == Format::Wide)),
         Format::Json => format!("{}\n", serde_json::to_string(&view).expect("views are plain data")),
         Format::Yaml => format!("---\n{}", format.document(&view).unwrap_or_default()),
     })

@@ -10,23 +10,20 @@ use std::{
 
 use anstream::{AutoStream, ColorChoice};
 use anstyle::Style;
-use roster_client::{Client, all, logs::follow, lookup};
-use roster_model::{
-    report::{LogLine, LogStream, ServiceView},
-    time::Timestamp,
-};
-use roster_proto::wire;
+use roster_client::{Client, all, logs::LogReader, lookup};
+use roster_model::{report::ServiceView, time::Timestamp};
+use roster_proto::wire::{self, log_batch::Run, log_line::Stream, logs_request::Attempts};
 
 use self::unfinished::{Place, Unfinished};
 use super::now;
 use crate::{
     cli::{Logs, Moment},
     error::{Error, Outcome},
-    render::style,
+    render::{style, table::clean},
 };
 
-/// Whether the filter selects one task or one plain container, whose lines need no prefix. Otherwise explains empty
-/// output: a service without replicas has no logs, and those of earlier replicas are not kept.
+/// Whether the filter selects one task or one plain container, whose lines need no prefix. Also explains why a service
+/// without replicas has no new lines.
 async fn is_one_container(client: &Client, target: &str, filter: &wire::Filter) -> Result<bool, Error> {
     if filter.task.is_some() {
         return Ok(true);
@@ -34,7 +31,7 @@ async fn is_one_container(client: &Client, target: &str, filter: &wire::Filter) 
     let request = wire::ListServicesRequest { filter: Some(filter.clone()), containers: false };
     let services: Vec<ServiceView> = all(roster_client::services(client, request).await?.services)?;
     if services.iter().all(|view| view.wanted == 0 && view.up == 0 && !view.stopped) {
-        anstream::eprintln!("{target} has no replicas, so there is no output; `rctl scale` starts some");
+        anstream::eprintln!("{target} has no replicas, so there is no new output; `rctl scale` starts some");
     }
     Ok(services.iter().any(|view| view.container.is_some()))
 }
@@ -42,37 +39,46 @@ async fn is_one_container(client: &Client, target: &str, filter: &wire::Filter) 
 pub(super) async fn run(args: Logs, client: &mut Client) -> Result<Outcome, Error> {
     let now = now();
     let micros = |moment: Option<Moment>| moment.map(|moment| moment.micros(now));
-    let query =
-        wire::LogQuery { since: micros(args.since), until: micros(args.until), tail: args.tail, follow: args.follow };
-    if query.since.zip(query.until).is_some_and(|(since, until)| since > until) {
+    let (since, until) = (micros(args.since), micros(args.until));
+    if since.zip(until).is_some_and(|(since, until)| since > until) {
         return Err(Error::Usage("--until is before --since: there can be no line between them".to_owned()));
     }
-    let (mut logs, mut prefixed) = (Vec::new(), args.targets.len() > 1);
+    let pattern = args.grep.map(|pattern| if args.ignore_case { format!("(?i){pattern}") } else { pattern });
+    let attempts = match (args.previous, args.first_failure) {
+        (true, _) => Attempts::Previous,
+        (_, true) => Attempts::FirstFailure,
+        _ => Attempts::All,
+    };
+    let query = Some(wire::LogQuery { since, until, tail: args.tail, follow: args.follow, pattern });
+    let request = wire::LogsRequest { query, attempts: attempts.into(), ..Default::default() };
+    let (mut readers, mut prefixed) = (Vec::new(), args.targets.len() > 1);
     for target in &args.targets {
-        let (filter, answer) = lookup::first_that_exists(lookup::readings(target), |filter| {
-            let mut client = client.clone();
-            async move {
-                client.logs(wire::LogsRequest { filter: Some(filter), query: Some(query), ..Default::default() }).await
-            }
-        })
-        .await?;
-        prefixed |= !is_one_container(client, target, &filter).await?;
-        let request = wire::LogsRequest { filter: Some(filter), query: Some(query), ..Default::default() };
-        logs.push((request, answer.into_inner()));
+        let open = |filter, removed| {
+            let reader =
+                LogReader::open(client.clone(), wire::LogsRequest { filter: Some(filter), removed, ..request.clone() });
+            async move { Ok((reader.await?, removed)) }
+        };
+        let (filter, (reader, is_removed)) = lookup::existing_or_removed(lookup::readings(target), open).await?;
+        prefixed |= if is_removed { filter.task.is_none() } else { !is_one_container(client, target, &filter).await? };
+        readers.push(reader);
     }
+    let is_coloured = |choice| choice != ColorChoice::Never;
     let printer = Mutex::new(Printer {
         prefixed,
         timestamps: args.timestamps,
+        is_coloured: [AutoStream::choice(&io::stdout()), AutoStream::choice(&io::stderr())].map(is_coloured),
         colours: BTreeMap::new(),
         unfinished: Unfinished::default(),
     });
-    let print = |line| {
-        let printed = printer.lock().expect("nobody panics while printing").print(&line);
-        printed.map_err(|error| roster_client::Error::io("cannot print", error))
-    };
-    let followed = logs.into_iter().map(|(request, stream)| follow(client.clone(), request, stream, print));
+    let printed = readers.into_iter().map(async |mut reader| {
+        while let Some(batch) = reader.next().await? {
+            let printed = printer.lock().expect("nobody panics while printing").print(&batch);
+            printed.map_err(|error| roster_client::Error::io("cannot print", error))?;
+        }
+        Ok::<_, roster_client::Error>(())
+    });
     tokio::select! {
-        ended = futures::future::try_join_all(followed) => Ok(ended.map(|_| Outcome::Done)?),
+        ended = futures::future::try_join_all(printed) => Ok(ended.map(|_| Outcome::Done)?),
         interrupt = tokio::signal::ctrl_c() => {
             interrupt.map_err(|error| Error::io("cannot listen for Ctrl-C", error))?;
             Ok(Outcome::Detached)
@@ -84,46 +90,62 @@ pub(super) async fn run(args: Logs, client: &mut Client) -> Result<Outcome, Erro
 struct Printer {
     prefixed: bool,
     timestamps: bool,
+    /// For stdout and stderr.
+    is_coloured: [bool; 2],
     /// The colour of each replica, assigned in the order of their first lines.
     colours: BTreeMap<String, Style>,
     unfinished: Unfinished,
 }
 
 impl Printer {
-    /// A container's stderr goes to rctl's stderr, as in Docker.
-    fn print(&mut self, line: &LogLine) -> io::Result<()> {
-        let coloured = |choice| !matches!(choice, ColorChoice::Never);
-        match line.stream {
-            LogStream::Stdout => {
-                let coloured = coloured(AutoStream::choice(&io::stdout()));
-                self.write(&mut io::stdout().lock(), coloured, line)
-            }
-            LogStream::Stderr => {
-                let coloured = coloured(AutoStream::choice(&io::stderr()));
-                self.write(&mut io::stderr().lock(), coloured, line)
+    /// A container's stderr goes to rctl's stderr, as in Docker. Consecutive lines of one stream take one write.
+    fn print(&mut self, batch: &wire::LogBatch) -> io::Result<()> {
+        for gap in &batch.gaps {
+            anstream::eprintln!("{}note:{:#} {}", style::BUSY, style::BUSY, clean(gap));
+        }
+        let (mut text, mut is_stderr) = (Vec::new(), false);
+        for run in &batch.runs {
+            let prefixes = self.is_coloured.map(|is_coloured| self.prefix(run, is_coloured));
+            for line in &run.lines {
+                if (line.stream() == Stream::Stderr) != is_stderr {
+                    write(is_stderr, &mut text)?;
+                    is_stderr = !is_stderr;
+                }
+                let place = self.unfinished.place(&run.task, is_stderr, line.partial);
+                if place == Place::AfterAnother {
+                    text.push(b'\n');
+                }
+                if place != Place::GoesOn {
+                    text.extend_from_slice(prefixes[usize::from(is_stderr)].as_bytes());
+                    if self.timestamps {
+                        write!(text, "{} ", Timestamp(line.nanos / 1000))?;
+                    }
+                }
+                // The container's bytes stay unchanged; only the prefix is coloured.
+                text.extend_from_slice(&line.line);
+                text.extend((!line.partial).then_some(b'\n'));
             }
         }
+        write(is_stderr, &mut text)
     }
 
-    /// Writes the container's bytes unchanged; only the prefix is coloured.
-    fn write(&mut self, out: &mut impl Write, coloured: bool, line: &LogLine) -> io::Result<()> {
-        let place = self.unfinished.place(line);
-        if place == Place::AfterAnother {
-            out.write_all(b"\n")?;
+    fn prefix(&mut self, run: &Run, is_coloured: bool) -> String {
+        if !self.prefixed {
+            return String::new();
         }
-        if self.prefixed && place != Place::GoesOn {
-            let next = style::REPLICAS[self.colours.len() % style::REPLICAS.len()];
-            let style = *self.colours.entry(line.name.clone()).or_insert(next);
-            let style = if coloured { style } else { Style::new() };
-            write!(out, "{style}{:<10} |{style:#} ", line.name)?;
-        }
-        if self.timestamps && place != Place::GoesOn {
-            write!(out, "{} ", Timestamp(line.nanos / 1000))?;
-        }
-        out.write_all(&line.line)?;
-        if !line.partial {
-            out.write_all(b"\n")?;
-        }
-        out.flush()
+        let next = style::REPLICAS[self.colours.len() % style::REPLICAS.len()];
+        let style = *self.colours.entry(run.name.clone()).or_insert(next);
+        let style = if is_coloured { style } else { Style::new() };
+        format!("{style}{:<10} |{style:#} ", run.name)
     }
+}
+
+/// Writes the text, and clears it.
+fn write(is_stderr: bool, text: &mut Vec<u8>) -> io::Result<()> {
+    match is_stderr {
+        true => io::stderr().write_all(text)?,
+        false => io::stdout().write_all(text).and_then(|()| io::stdout().flush())?,
+    }
+    text.clear();
+    Ok(())
 }

@@ -126,7 +126,7 @@ async fn revision(client: &mut Client, services: BTreeSet<ServiceId>) -> Result<
 /// The most recent events. With `decisions`, they are preceded by the last service-level events, which the replicas'
 /// events would otherwise crowd out.
 async fn events(client: &mut Client, filter: wire::Filter, decisions: bool) -> Result<Vec<Event>, Error> {
-    let request = wire::EventsRequest { follow: false, filter: Some(filter), after: None, since: None };
+    let request = wire::EventsRequest { follow: false, filter: Some(filter), ..Default::default() };
     let mut stream = client.events(request).await?.into_inner();
     let (mut last, mut decided) = (VecDeque::with_capacity(EVENTS + 1), VecDeque::new());
     while let Some(event) = stream.message().await? {

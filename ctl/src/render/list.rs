@@ -5,14 +5,16 @@ use std::collections::BTreeMap;
 use anstyle::Style;
 use roster_model::{
     cause::Cause,
+    event::Severity,
     node::{Availability, Node, NodeState},
-    report::{Event, ImageInfo, RolloutHold, RunState, ServiceView, Subject},
+    report::{ImageInfo, RolloutHold, RunState, ServiceView, Subject},
     service_state::ServiceState,
     task::{Health, Readiness, Task, TaskState},
     time::Timestamp,
     units::{Bytes, Cpus, HumanDuration},
 };
 use roster_proto::wire;
+use roster_views::event::Placed;
 use roster_views::{
     node::Load,
     service,
@@ -351,27 +353,21 @@ pub fn found(images: &[wire::FoundImage], wide: bool) -> Table {
 }
 
 /// One line for an event. Column widths are fixed, because more lines may follow at any time.
-pub fn event(event: &Event, wide: bool) -> String {
+pub fn event(Placed { event, group, .. }: &Placed, wide: bool) -> String {
     let subject = match &event.subject {
-        Subject::Stack { stack } => format!("stack {stack}"),
-        Subject::Service { service } => format!("service {service}"),
-        Subject::Task { service, slot, task } if wide => format!("task {service}.{slot} {task}"),
-        Subject::Task { service, slot, .. } => format!("task {service}.{slot}"),
-        Subject::Node { node } => format!("node {node}"),
-        Subject::Controller { controller } => format!("controller {controller}"),
-        Subject::Cluster => "cluster".to_owned(),
+        Subject::Task { task, .. } if wide => format!("{} {task}", event.subject),
+        subject => subject.to_string(),
     };
-    format!("{FAINT}{}{FAINT:#}  {subject:<24}  {}", event.at, with_cause(event, Cause::to_string))
-}
-
-/// The event's message, followed by its cause as formatted by `words`.
-pub(super) fn with_cause(event: &Event, words: impl FnOnce(&Cause) -> String) -> String {
-    let text = match (event.cause.as_ref().map(words), event.message.strip_suffix("waits")) {
-        (Some(cause), Some(who)) if cause.starts_with("waits") => format!("{who}{cause}"),
-        (Some(cause), _) => format!("{}: {cause}", event.message),
-        (None, _) => event.message.clone(),
+    let severity = event.severity();
+    let style = match severity {
+        Severity::Info => FAINT,
+        Severity::Warning => BUSY,
+        Severity::Error => BAD,
     };
-    super::table::clean(&text)
+    let by = event.user.as_ref().map(|user| format!(" (by {user})")).unwrap_or_default();
+    let repeats = group.map(|(count, first)| format!(" ({count} times since {first})")).unwrap_or_default();
+    let text = super::table::clean(&(event.text(Cause::to_string) + &by + &repeats));
+    format!("{FAINT}{}{FAINT:#}  {style}{:<7}{style:#}  {subject:<24}  {text}", event.at, severity.name())
 }
 
 /// The short form of an id, as in Docker.

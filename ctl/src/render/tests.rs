@@ -233,8 +233,12 @@ fn services_nodes_images_events() {
         subject: Subject::Task { task: "aaaa".parse().unwrap(), service: web(), slot: Slot::Replica(1) },
         message: "web.1 is Failed on vm1".into(),
         cause: Some(Cause::Signaled { signal: 9 }),
+        user: None,
+        action: None,
+        node: None,
     };
-    insta::assert_snapshot!("event", plain(&list::event(&event, false)));
+    let placed = roster_views::event::Placed { group: Some((3, event.at)), event: event.clone(), place: (1, 1) };
+    insta::assert_snapshot!("event", plain(&list::event(&placed, false)));
     insta::assert_snapshot!("event_json", Format::Json.document(&event::EventView::from(&event)).unwrap());
 }
 

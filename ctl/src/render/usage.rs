@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use roster_model::units::HumanDuration;
-use roster_views::container::{ProcessView, UsageView, escaped, tenths};
+use roster_views::container::{NodeUsageView, ProcessView, UsageView, escaped, tenths};
 
 use super::{
     list::bytes,
@@ -45,11 +45,6 @@ pub fn stats(views: &[UsageView], wide: bool) -> Table {
             Table::new(["STACK", "TASK", "NODE", "CPU", "MEMORY", "", "NETWORK", "DISK", "FILES", "PIDS", "PRESSURE"])
         }
     };
-    let dash = || "-".to_owned();
-    let pair = |a: Option<u64>, b: Option<u64>| match (a, b) {
-        (Some(a), Some(b)) => format!("{} / {}", bytes(a), bytes(b)),
-        _ => dash(),
-    };
     for view in views {
         let share = |used: u64| used as f64 / view.memory_limit.max(1) as f64 * 100.0;
         let pressure = view.pressure.as_ref().map(|pressure| {
@@ -76,6 +71,31 @@ pub fn stats(views: &[UsageView], wide: bool) -> Table {
         table.row(head.into_iter().flatten().chain(rest).map(Cell::from));
     }
     table
+}
+
+pub fn node_stats(views: &[NodeUsageView]) -> Table {
+    let mut table = Table::new(["NODE", "CPU", "MEMORY", "", "NETWORK", "DISK", "FILES"]);
+    for view in views {
+        let cells = [
+            view.node.clone(),
+            format!("{} / {} %", view.cpu_percent.map_or_else(dash, percent), u64::from(view.cpus) * 100),
+            pair(view.memory, Some(view.memory_limit)),
+            view.memory.map_or_else(dash, |used| percent(used as f64 / view.memory_limit.max(1) as f64 * 100.0)),
+            pair(view.network_received, view.network_sent),
+            pair(view.disk_read, view.disk_written),
+            pair(view.files_size, view.files_limit),
+        ];
+        table.row(cells.map(Cell::from));
+    }
+    table
+}
+
+fn dash() -> String {
+    "-".to_owned()
+}
+
+fn pair(first: Option<u64>, second: Option<u64>) -> String {
+    first.zip(second).map_or_else(dash, |(first, second)| format!("{} / {}", bytes(first), bytes(second)))
 }
 
 fn percent(share: f64) -> String {

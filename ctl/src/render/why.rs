@@ -85,7 +85,7 @@ pub fn why(known: &Known, now: Timestamp) -> String {
 fn events(out: &mut String, events: &[Event], now: Timestamp) {
     for event in events {
         // Durations are relative to the time of the event.
-        let text = list::with_cause(event, |cause| list::cause(cause, event.at));
+        let text = super::table::clean(&event.text(|cause| list::cause(cause, event.at)));
         let _ = writeln!(out, "{FAINT}{:>6} ago{FAINT:#}  {text}", ago(now, event.at));
     }
 }

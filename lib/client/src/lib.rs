@@ -25,6 +25,7 @@ pub mod reconnect;
 pub mod ssh;
 mod target;
 mod transport;
+pub mod usage;
 
 #[cfg(test)]
 mod tests;

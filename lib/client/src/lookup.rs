@@ -58,3 +58,20 @@ where
     }
     Err(refusal.unwrap_or_else(|| tonic::Status::not_found("nothing was asked for")).into())
 }
+
+/// Like [`first_that_exists`], but then tries each interpretation as the name of something that was removed. `ask` is told
+/// which it is.
+pub async fn existing_or_removed<T, F>(
+    readings: Vec<wire::Filter>,
+    mut ask: impl FnMut(wire::Filter, bool) -> F,
+) -> Result<(wire::Filter, T), crate::Error>
+where
+    F: Future<Output = Result<T, tonic::Status>>,
+{
+    let (count, mut tried) = (readings.len(), 0);
+    first_that_exists([readings.clone(), readings].concat(), |filter| {
+        tried += 1;
+        ask(filter, tried > count)
+    })
+    .await
+}

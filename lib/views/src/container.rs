@@ -112,6 +112,49 @@ impl UsageView {
     }
 }
 
+/// The usage of a whole host. Its counters begin at its boot.
+#[derive(Debug, Serialize)]
+pub struct NodeUsageView {
+    pub node: String,
+    pub cpus: u32,
+    /// 100 is one core; absent until there are two samples.
+    pub cpu_percent: Option<f64>,
+    pub cpu_nanoseconds: Option<u64>,
+    pub memory: Option<u64>,
+    pub memory_limit: u64,
+    pub network_received: Option<u64>,
+    pub network_sent: Option<u64>,
+    pub disk_read: Option<u64>,
+    pub disk_written: Option<u64>,
+    /// The file system of the agent's data directory.
+    pub files_size: Option<u64>,
+    pub files_limit: Option<u64>,
+}
+
+impl NodeUsageView {
+    /// `before`: the previous sample, by node.
+    pub fn new(node: &wire::NodeUsage, before: &BTreeMap<String, wire::Usage>) -> Self {
+        let usage = node.usage.unwrap_or_default();
+        let (network_received, network_sent) = usage.network.map(|it| (it.r#in, it.out)).unzip();
+        let (disk_read, disk_written) = usage.block.map(|it| (it.r#in, it.out)).unzip();
+        let (files_size, files_limit) = usage.files.map(|it| (it.used, it.limit)).unzip();
+        Self {
+            node: node.node.clone(),
+            cpus: usage.host.map_or(0, |host| host.cpus),
+            cpu_percent: before.get(&node.node).and_then(|before| cpu_percent(before, &usage)),
+            cpu_nanoseconds: usage.cpu,
+            memory: usage.memory,
+            memory_limit: usage.memory_limit,
+            network_received,
+            network_sent,
+            disk_read,
+            disk_written,
+            files_size,
+            files_limit,
+        }
+    }
+}
+
 pub fn cpu_percent(before: &wire::Usage, now: &wire::Usage) -> Option<f64> {
     let used = now.cpu?.saturating_sub(before.cpu?);
     let passed = now.at.checked_sub(before.at).filter(|passed| *passed > 0)?;

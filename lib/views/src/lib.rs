@@ -18,6 +18,7 @@ pub mod image;
 pub mod incident;
 pub mod network;
 pub mod node;
+pub mod past_usage;
 pub mod placement;
 pub mod plan;
 pub mod rollout;

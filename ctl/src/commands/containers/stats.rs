@@ -9,9 +9,11 @@ use std::{
 use roster_client::{ConnectOptions, Containers};
 use roster_model::collect::CollectBTree;
 use roster_proto::wire;
-use roster_views::container::{self, UsageView};
+use roster_views::container::{self, NodeUsageView, UsageView};
+use serde::Serialize;
 use tokio::time::{MissedTickBehavior, interval};
 
+use super::past_usage;
 use crate::{
     cli::{Shape, Stats},
     commands::{print_shaped, write_out},
@@ -23,6 +25,9 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(in crate::commands) async fn run(args: Stats, options: &ConnectOptions) -> Result<Outcome, Error> {
     let (containers, _) = roster_client::containers(options).await?;
+    if let Some(since) = args.since {
+        return past_usage::run(&args, since, containers).await;
+    }
     tokio::select! {
         ended = sample_loop(args, containers) => ended,
         interrupt = tokio::signal::ctrl_c() => {
@@ -37,22 +42,41 @@ async fn sample_loop(args: Stats, mut containers: Containers) -> Result<Outcome,
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut screen = Screen::of_stdout(args.output.output, &args.shape);
     let mut before: BTreeMap<String, wire::Usage> = BTreeMap::new();
+    let mut nodes_before: BTreeMap<String, wire::Usage> = BTreeMap::new();
     let mut first = true;
     loop {
         ticks.tick().await;
-        let request = wire::StatsRequest { targets: args.targets.clone() };
-        let answer = match containers.stats(request).await {
+        let request = wire::StatsRequest { targets: args.targets.clone(), nodes: args.nodes };
+        let mut answer = match containers.stats(request).await {
             // The target has been removed.
             Err(status) if status.code() == tonic::Code::NotFound && !first => return Ok(Outcome::Done),
             answer => answer?.into_inner(),
         };
+        if args.nodes && !answer.tasks.is_empty() {
+            return Err(Error::Refused("the leader runs an earlier release, which cannot measure nodes".to_owned()));
+        }
+        let mut notes = answer.failures.clone();
+        if !args.nodes && args.targets.is_empty() && screen.is_table {
+            let nodes = containers.stats(wire::StatsRequest { targets: Vec::new(), nodes: true }).await?.into_inner();
+            answer.nodes = nodes.nodes;
+            notes.extend(nodes.failures.into_iter().filter(|failure| !answer.failures.contains(failure)));
+        }
         let mut views: Vec<UsageView> = answer.tasks.iter().map(|task| UsageView::new(task, &before)).collect();
         views.sort_by(|a, b| (&a.stack, &a.name, &a.id).cmp(&(&b.stack, &b.name, &b.id)));
+        let nodes: Vec<NodeUsageView> =
+            answer.nodes.iter().map(|node| NodeUsageView::new(node, &nodes_before)).collect();
         let only = |task: wire::TaskUsage| Some((task.task?.task, task.usage?));
         before = answer.tasks.into_iter().filter_map(only).collect_map();
+        nodes_before = answer.nodes.into_iter().filter_map(|node| Some((node.node, node.usage?))).collect_map();
         // The first sample has no rates yet.
         if !first || screen.in_place {
-            screen.show(&views, &answer.failures)?;
+            let node_table = usage::node_stats(&nodes).render();
+            let table = || usage::stats(&views, screen.format == Format::Wide).render();
+            match (args.nodes, nodes.is_empty()) {
+                (true, _) => screen.show(&nodes, node_table, &notes)?,
+                (false, true) => screen.show(&views, table(), &notes)?,
+                (false, false) => screen.show(&views, format!("{}\n{node_table}", table()), &notes)?,
+            }
         }
         if args.no_stream && !first {
             return match answer.failures[..] {
@@ -68,6 +92,7 @@ async fn sample_loop(args: Stats, mut containers: Containers) -> Result<Outcome,
 struct Screen<'a> {
     format: Format,
     shape: &'a Shape,
+    is_table: bool,
     in_place: bool,
     drawn: usize,
 }
@@ -75,10 +100,10 @@ struct Screen<'a> {
 impl<'a> Screen<'a> {
     fn of_stdout(format: Format, shape: &'a Shape) -> Self {
         let table = matches!(format, Format::Table | Format::Wide) && shape.format.is_none();
-        Self { format, shape, in_place: table && io::stdout().is_terminal(), drawn: 0 }
+        Self { format, shape, is_table: table, in_place: table && io::stdout().is_terminal(), drawn: 0 }
     }
 
-    fn show(&mut self, views: &[UsageView], failures: &[String]) -> Result<(), Error> {
+    fn show(&mut self, views: &[impl Serialize], table: String, failures: &[String]) -> Result<(), Error> {
         if self.shape.format.is_some() {
             let documents: Vec<_> =
                 views.iter().map(|view| serde_json::to_value(view).expect("views are plain data")).collect();
@@ -87,7 +112,6 @@ impl<'a> Screen<'a> {
         if let Some(document) = self.format.document(&views) {
             return write_out(&document);
         }
-        let table = usage::stats(views, self.format == Format::Wide).render();
         if !self.in_place {
             return write_out(&table);
         }

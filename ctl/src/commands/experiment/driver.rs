@@ -337,7 +337,7 @@ impl Driver<'_> {
 
     async fn events(&self, stack: &str, since: Timestamp) -> Result<Vec<Event>, Error> {
         let filter = Some(lookup::by_stack(Some(stack.to_owned())));
-        let request = wire::EventsRequest { follow: false, filter, after: None, since: None };
+        let request = wire::EventsRequest { follow: false, filter, ..Default::default() };
         let mut stream = self.client.clone().events(request).await?.into_inner();
         let since = time::Timestamp(u64::try_from(since.as_microsecond()).unwrap_or_default());
         let mut events = Vec::new();

@@ -16,7 +16,8 @@ const MIN_CPU_NANOS: u64 = 1_000_000_000;
 /// Describes imbalances in CPU time since the stack started.
 pub(super) async fn remarks(options: &ConnectOptions, stack: &str, load_service: &str) -> Result<Vec<String>, Error> {
     let (mut containers, _) = roster_client::containers(options).await?;
-    let used = containers.stats(wire::StatsRequest { targets: vec![stack.to_owned()] }).await?.into_inner();
+    let used =
+        containers.stats(wire::StatsRequest { targets: vec![stack.to_owned()], nodes: false }).await?.into_inner();
     Ok(uneven(&used.tasks, load_service))
 }
 

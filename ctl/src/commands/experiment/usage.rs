@@ -74,7 +74,7 @@ impl<'a> Sampler<'a> {
         let (mut pause, mut has_ended) = (START_DELAY, false);
         while !has_ended {
             has_ended = timeout(pause, end.as_mut()).await.is_ok();
-            let wire::StatsResponse { tasks, mut failures } = self.sample().await;
+            let wire::StatsResponse { tasks, mut failures, .. } = self.sample().await;
             error = failures.pop().unwrap_or(error);
             pause = interval(&tasks);
             // The time before the load service starts and after it exits would lower the means.
@@ -105,13 +105,13 @@ impl<'a> Sampler<'a> {
     }
 
     async fn sample(&self) -> wire::StatsResponse {
-        let request = wire::StatsRequest { targets: vec![self.stack.name.to_string()] };
+        let request = wire::StatsRequest { targets: vec![self.stack.name.to_string()], nodes: false };
         let failure = match timeout(SAMPLE_TIMEOUT, self.containers.clone().stats(request)).await {
             Ok(Ok(response)) => return response.into_inner(),
             Ok(Err(status)) => status.message().to_owned(),
             Err(_) => "the nodes did not respond in time".to_owned(),
         };
-        wire::StatsResponse { tasks: Vec::new(), failures: vec![failure] }
+        wire::StatsResponse { tasks: Vec::new(), failures: vec![failure], nodes: Vec::new() }
     }
 
     /// Counts the replicas until `end`, except those of the load service.

@@ -1,11 +1,9 @@
 //! Joins the parts of lines that are too long for one message, and keeps another replica's line from being printed in
 //! the middle of one.
 
-use roster_model::{id::TaskId, report::LogLine};
-
 /// For stdout and stderr, the task whose last printed line is incomplete.
 #[derive(Debug, Default)]
-pub(super) struct Unfinished([Option<TaskId>; 2]);
+pub(super) struct Unfinished([Option<String>; 2]);
 
 /// Where to print a line, or part of one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,32 +18,27 @@ pub(super) enum Place {
 
 impl Unfinished {
     /// Call exactly once for each line that is printed.
-    pub(super) fn place(&mut self, line: &LogLine) -> Place {
-        let printed = &mut self.0[line.stream as usize];
+    pub(super) fn place(&mut self, task: &str, is_stderr: bool, is_partial: bool) -> Place {
+        let printed = &mut self.0[usize::from(is_stderr)];
         let place = match printed.take() {
             None => Place::New,
-            Some(task) if task == line.task => Place::GoesOn,
+            Some(other) if other == task => Place::GoesOn,
             Some(_) => Place::AfterAnother,
         };
-        *printed = line.partial.then(|| line.task.clone());
+        *printed = is_partial.then(|| task.to_owned());
         place
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use roster_model::report::LogStream;
-
     use super::*;
 
     #[test]
     fn parts_are_joined_and_other_tasks_start_a_new_line() {
         let mut unfinished = Unfinished::default();
-        let mut place = |task: &str, stream, partial| {
-            let (task, name) = (task.parse().expect("an id"), String::new());
-            unfinished.place(&LogLine { task, name, nanos: 0, stream, line: Vec::new(), partial })
-        };
-        let (out, err) = (LogStream::Stdout, LogStream::Stderr);
+        let mut place = |task, is_stderr, is_partial| unfinished.place(task, is_stderr, is_partial);
+        let (out, err) = (false, true);
         assert_eq!(place("a", out, true), Place::New);
         assert_eq!(place("a", err, false), Place::New, "another stream");
         assert_eq!(place("a", out, true), Place::GoesOn);

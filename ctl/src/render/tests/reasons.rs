@@ -91,6 +91,9 @@ fn why_a_node_has_what_it_has() {
         subject: Subject::Node { node: node("vm1") },
         message: "node vm1 is Ready".into(),
         cause: None,
+        user: None,
+        action: None,
+        node: None,
     };
     let mut known = roster_views::why::KnownNode {
         node: vm1,

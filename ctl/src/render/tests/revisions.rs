@@ -51,6 +51,9 @@ fn what_was_applied_and_what_came_of_it() {
         subject: Subject::Service { service: web() },
         message: message.into(),
         cause,
+        user: None,
+        action: None,
+        node: None,
     };
     let mut tasks = problem();
     tasks.push(task(9, "iiii", TaskState::Running, None));

@@ -56,6 +56,7 @@ async fn respond(filter: wire::Filter, tty: bool, details: bool, request: Reques
         // `all` and negative numbers mean everything.
         tail: parameters.get("tail").and_then(|lines| lines.parse().ok()),
         follow: parameters.flag("follow"),
+        pattern: None,
     };
     let format = Format { tty, outputs, timestamps: parameters.flag("timestamps"), details };
     Ok(response::stream(response::output_type(tty), lines(&request.api, filter, query, format).await?))
@@ -67,7 +68,7 @@ pub(super) async fn lines(
     query: wire::LogQuery,
     format: Format,
 ) -> Result<impl Stream<Item = Result<Bytes>> + use<>> {
-    let request = wire::LogsRequest { filter: Some(filter), query: Some(query), seen: Default::default() };
+    let request = wire::LogsRequest { filter: Some(filter), query: Some(query), ..Default::default() };
     let (lines, snapshots) = (api.control().logs(request).await?.into_inner(), api.inventory.subscribe());
     Ok(lines.filter_map(move |line| {
         ready(match line {
@@ -88,8 +89,11 @@ fn framed(line: &wire::LogLine, format: &Format, snapshot: &Snapshot) -> Option<
         text.put_slice(format!("{} ", show::nanos(line.nanos)).as_bytes());
     }
     if format.details {
-        let (service, run) = snapshot.task(&line.task.parse().ok()?)?;
-        let (node, service, task) = (run.task.node.as_ref().map(node_id)?, service_id(&service.view), task_id(run));
+        // The inventory no longer has the task of an old line.
+        let known = line.task.parse().ok().and_then(|task| snapshot.task(&task));
+        let node = known.and_then(|(_, run)| run.task.node.as_ref().map(node_id)).unwrap_or_default();
+        let service = known.map(|(service, _)| service_id(&service.view)).unwrap_or_default();
+        let task = known.map_or_else(|| line.task.clone(), |(_, run)| task_id(run).to_owned());
         let ids = format!(
             "com.docker.swarm.node.id={node},com.docker.swarm.service.id={service},com.docker.swarm.task.id={task} "
         );

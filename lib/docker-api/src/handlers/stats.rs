@@ -55,7 +55,7 @@ pub(crate) async fn follow(container: Container, request: Request) -> Result<Res
 }
 
 async fn sample(api: &Api, container: &Container) -> Result<Sample> {
-    let stats = api.containers().stats(wire::StatsRequest { targets: vec![container.target()] }).await?;
+    let stats = api.containers().stats(wire::StatsRequest { targets: vec![container.target()], nodes: false }).await?;
     let usage = stats.into_inner().tasks.pop().and_then(|task| task.usage);
     Ok(usage.map(|usage| Sample { at: Some(roster_client::now()), usage }).unwrap_or_default())
 }

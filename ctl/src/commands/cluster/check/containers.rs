@@ -122,7 +122,7 @@ impl Prober<'_> {
 
     /// Reads the limit back from the kernel. Exceeding it would start the OOM killer, which may alert an operator.
     async fn memory_limit(&self, task: &Task) -> Result<Verdict, String> {
-        let request = wire::StatsRequest { targets: vec![task.id.to_string()] };
+        let request = wire::StatsRequest { targets: vec![task.id.to_string()], nodes: false };
         let stats = Containers::new(self.transport.clone()).stats(request).await;
         let stats = stats.map_err(|status| format!("cannot read the memory limit: {}", status.message()))?.into_inner();
         match stats.tasks.iter().flat_map(|task| &task.usage).any(|usage| usage.memory_limit == MEMORY_LIMIT) {

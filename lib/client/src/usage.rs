@@ -1,0 +1,31 @@
+//! Reads past resource usage.
+
+use roster_proto::wire::{UsageHistoryRequest, UsageHistoryResponse};
+use tonic::Status;
+
+use crate::Containers;
+
+/// All series and gaps. If the samples cover less than half of the time range, as in a new cluster, the range begins
+/// at the first, so that the steps are shorter.
+pub async fn history(mut containers: Containers, request: UsageHistoryRequest) -> Result<UsageHistoryResponse, Status> {
+    let all = collect(&mut containers, request.clone()).await?;
+    let times = || all.series.iter().flat_map(|series| series.points.iter().map(|point| (point.at, series.step)));
+    match times().min().zip(times().max()) {
+        Some(((first, step), (last, _)))
+            if last - first < step * u64::from(request.points / 2) && first > request.since =>
+        {
+            collect(&mut containers, UsageHistoryRequest { since: first, ..request }).await
+        }
+        _ => Ok(all),
+    }
+}
+
+async fn collect(containers: &mut Containers, request: UsageHistoryRequest) -> Result<UsageHistoryResponse, Status> {
+    let (mut stream, mut all) =
+        (containers.usage_history(request).await?.into_inner(), UsageHistoryResponse::default());
+    while let Some(UsageHistoryResponse { series, gaps }) = stream.message().await? {
+        all.series.extend(series);
+        all.gaps.extend(gaps);
+    }
+    Ok(all)
+}
