@@ -8,6 +8,7 @@ use prost::Message;
 use roster_client::{
     all,
     apply::{Wanted, apply_plan, request_plan},
+    lookup,
 };
 use roster_model::{
     collect::CollectBTree,
@@ -21,7 +22,7 @@ use roster_views::plan::{PlanView, ServicePlanView};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use self::action::Action;
+use self::action::{Action, Target};
 use crate::{
     app::{App, Shared},
     error::{Error, Result},
@@ -65,6 +66,7 @@ pub(crate) struct Confirmed {
 enum Call {
     Apply { wanted: Wanted, prune: bool, warnings: Vec<String> },
     Change(Change),
+    RemoveContainer(String),
     Kill(String),
     BeginFault(Fault, u32),
     EndFault(String),
@@ -90,6 +92,10 @@ async fn call(app: &App, action: Action) -> Result<Call> {
             replicas: [(service, replicas)].into_iter().collect_map(),
         })),
         Action::Restart { service } => Call::Change(Change::Restart(service)),
+        Action::Stop { target } => Call::Change(Change::Stop(filter(target))),
+        Action::Start { target } => Call::Change(Change::Start(filter(target))),
+        Action::Remove { target: Target::Container { id, .. } } => Call::RemoveContainer(id),
+        Action::Remove { target } => Call::Change(Change::Remove(filter(target))),
         Action::Resume { service } => rollout(service, change_rollout_request::Action::Resume),
         Action::Undo { service } => rollout(service, change_rollout_request::Action::Undo),
         Action::Drain { node } => availability(node, Availability::Drain),
@@ -108,6 +114,24 @@ async fn call(app: &App, action: Action) -> Result<Call> {
     })
 }
 
+fn filter(target: Target) -> wire::Filter {
+    match target {
+        Target::Stack(stack) => lookup::by_stack(Some(stack)),
+        Target::Service(id) | Target::Container { id, .. } => lookup::by_service(&id),
+    }
+}
+
+async fn preview(app: &App, change: Change) -> Result<Vec<ServicePlanView>> {
+    let response = app.control().preview(wire::PreviewRequest { change: Some(change) }).await?;
+    let services: Vec<ServicePlan> = all(response.into_inner().services)?;
+    Ok(services.iter().map(ServicePlanView::from).collect())
+}
+
+/// The full names of the services that the change affects. A stack's name alone could also be that of a service.
+async fn affected(app: &App, change: Change) -> Result<Vec<String>> {
+    Ok(preview(app, change).await?.into_iter().map(|plan| plan.service).collect())
+}
+
 pub(crate) async fn plan(State(app): Shared, Json(action): Json<Action>) -> Result<Json<Plan>> {
     let command = action.command(app.options.context.as_deref());
     Ok(Json(match call(&app, action).await? {
@@ -123,10 +147,9 @@ pub(crate) async fn plan(State(app): Shared, Json(action): Json<Action>) -> Resu
                 base: Some(Base { version: base, spec: digest(&wanted) }),
             }
         }
-        Call::Change(change) => {
-            let response = app.control().preview(wire::PreviewRequest { change: Some(change) }).await?;
-            let services: Vec<ServicePlan> = all(response.into_inner().services)?;
-            Plan { command, services: services.iter().map(ServicePlanView::from).collect(), ..Plan::default() }
+        Call::Change(change) => Plan { command, services: preview(&app, change).await?, ..Plan::default() },
+        Call::RemoveContainer(id) => {
+            Plan { command, services: preview(&app, Change::Remove(lookup::by_service(&id))).await?, ..Plan::default() }
         }
         Call::Kill(_) | Call::BeginFault(..) | Call::EndFault(_) => Plan { command, ..Plan::default() },
     }))
@@ -149,6 +172,22 @@ pub(crate) async fn run(State(app): Shared, Json(Confirmed { action, base }): Js
         Call::Change(Change::Availability(request)) => _ = control.set_availability(request).await?,
         Call::Change(Change::Restart(service)) => {
             app.containers().restart(wire::RestartRequest { targets: vec![service] }).await?;
+        }
+        Call::Change(change @ Change::Stop(_)) => {
+            app.containers().stop(wire::StopRequest { targets: affected(&app, change).await?, grace: None }).await?;
+        }
+        Call::Change(change @ Change::Start(_)) => {
+            let targets = affected(&app, change).await?;
+            app.containers().start(wire::StartRequest { targets, ..Default::default() }).await?;
+        }
+        Call::Change(Change::Remove(wire::Filter { service: Some(service), .. })) => {
+            control.remove_service(wire::RemoveServiceRequest { service }).await?;
+        }
+        Call::Change(Change::Remove(filter)) => {
+            control.remove_stack(wire::RemoveStackRequest { stack: filter.stack.unwrap_or_default() }).await?;
+        }
+        Call::RemoveContainer(container) => {
+            app.containers().remove(wire::RemoveContainerRequest { container, force: true, volumes: false }).await?;
         }
         Call::Kill(replica) => {
             let request = wire::KillRequest { targets: vec![replica], signal: "SIGKILL".to_owned() };

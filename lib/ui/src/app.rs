@@ -49,3 +49,23 @@ impl From<Filter> for Option<wire::Filter> {
         Some(wire::Filter { stack, service, task, node })
     }
 }
+
+/// The time range in the query of a request: the `last` seconds, or `since` and `until` in milliseconds since the epoch.
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+pub(crate) struct Range {
+    last: Option<u64>,
+    since: Option<u64>,
+    until: Option<u64>,
+}
+
+impl Range {
+    /// In microseconds since the epoch, like [`Self::until`].
+    pub(crate) fn since(self) -> Option<u64> {
+        let ago = self.last.map(|seconds| roster_client::now().0.saturating_sub(seconds.saturating_mul(1_000_000)));
+        ago.or(self.since.map(|millis| millis.saturating_mul(1_000)))
+    }
+
+    pub(crate) fn until(self) -> Option<u64> {
+        self.until.map(|millis| millis.saturating_mul(1_000))
+    }
+}

@@ -1,7 +1,7 @@
 //! Serves Roster's web page on loopback, and translates its requests to gRPC calls with the user's credentials.
 //!
 //! The page is in `web/`: ES modules that the browser loads as they are. It holds the cluster's state itself, which
-//! `watch` keeps current over a WebSocket. `reads` answers for the other views, `actions` plans and makes changes,
+//! `watch` keeps current over a WebSocket. `reads` and `usage` answer for the other views, `actions` plans and makes changes,
 //! `logs` and `shell` stream, and `guard` checks every request first.
 //!
 //! Guarantees: the server stores no data of the cluster and decides no rights; the controller does. It changes nothing
@@ -17,6 +17,7 @@ mod logs;
 mod reads;
 mod shell;
 mod socket;
+mod usage;
 mod watch;
 
 use std::{io, sync::Arc};
@@ -58,13 +59,15 @@ impl Server {
             .route("/session", get(reads::session))
             .route("/watch", get(watch::open))
             .route("/logs", get(logs::open))
+            .route("/log-file", get(logs::download))
             .route("/last-lines", get(logs::last_lines))
             .route("/spec", get(reads::spec))
             .route("/choices", get(reads::choices))
             .route("/revisions", get(reads::revisions))
             .route("/events", get(reads::events))
             .route("/incidents", get(reads::incidents))
-            .route("/stats", get(reads::stats))
+            .route("/stats", get(usage::current))
+            .route("/usage", get(usage::past))
             .route("/nodes", get(reads::nodes))
             .route("/cluster", get(reads::cluster))
             .route("/volumes", get(reads::volumes))

@@ -1,98 +1,199 @@
 //! Logs. A browser cannot slow down a WebSocket, so lines are sent in batches of bounded size and rate.
 
 use std::{
-    collections::VecDeque,
+    io::{self, Write},
     sync::{Mutex, PoisonError},
     time::Duration,
 };
 
 use axum::{
     Json,
+    body::Body,
     extract::{Query, State, WebSocketUpgrade},
     response::Response,
 };
-use roster_model::{report::LogLine, time::Timestamp};
-use roster_proto::wire;
-use serde::Serialize;
+use roster_client::logs::LogReader;
+use roster_model::{id::StackName, time::Timestamp};
+use roster_proto::{
+    pattern,
+    wire::{self, log_batch::Run, logs_request::Attempts},
+};
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::{sync::Notify, time::sleep};
 
 use crate::{
-    app::{App, Filter, Shared},
+    app::{App, Filter, Range, Shared},
     error::Result,
     socket,
 };
 
-const BATCH_LINES: usize = 500;
-const BATCH_INTERVAL: Duration = Duration::from_millis(200);
+/// As many as the page keeps.
+const BATCH_LINES: usize = 1_000;
+const BATCH_INTERVAL: Duration = Duration::from_millis(400);
+/// The first batch is sent sooner, so that the view opens quickly.
+const FIRST_BATCH_DELAY: Duration = Duration::from_millis(100);
 /// Longer lines are truncated.
 const LINE_BYTES: usize = 2_000;
-/// How many earlier lines of each replica are shown.
-const TAIL: u64 = 100;
 const LAST_LINES: u64 = 5;
+
+/// The query that selects lines.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Lines {
+    /// Text that a line must contain, in any case.
+    #[serde(default)]
+    search: String,
+    attempt: Option<Attempt>,
+    /// Of each replica.
+    tail: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum Attempt {
+    Previous,
+    FirstFailure,
+}
 
 #[derive(Serialize)]
 pub(crate) struct Line {
+    #[serde(skip)]
+    nanos: u64,
     at: String,
     replica: String,
     text: String,
 }
 
-impl From<LogLine> for Line {
-    fn from(line: LogLine) -> Self {
+impl Line {
+    fn new(run: &Run, line: &wire::LogLine) -> Self {
         let mut text = String::from_utf8_lossy(&line.line[..line.line.len().min(LINE_BYTES)]).into_owned();
         text.extend((line.line.len() > LINE_BYTES).then_some('…'));
-        Self { at: Timestamp(line.nanos / 1_000).to_string(), replica: line.name, text }
+        Self { nanos: line.nanos, at: Timestamp(line.nanos / 1_000).to_string(), replica: replica(run), text }
     }
 }
 
-/// The newest lines that have not been sent yet.
+/// `shop/web.2`, or the name of a plain container.
+fn replica(run: &Run) -> String {
+    match run.stack.is_empty() || run.stack == StackName::of_containers().as_str() {
+        true => run.name.clone(),
+        false => format!("{}/{}", run.stack, run.name),
+    }
+}
+
+fn lines(batch: &wire::LogBatch) -> impl Iterator<Item = Line> {
+    batch.runs.iter().flat_map(|run| run.lines.iter().map(move |line| Line::new(run, line)))
+}
+
+/// What has not been sent yet.
 #[derive(Default, Serialize)]
 struct Batch {
-    lines: VecDeque<Line>,
-    skipped: u64,
+    lines: Vec<Line>,
+    gaps: Vec<String>,
+    /// The number of new lines that were dropped.
+    skipped: usize,
 }
 
-fn request(filter: Filter, tail: u64, follow: bool) -> wire::LogsRequest {
-    let query = wire::LogQuery { tail: Some(tail), follow, ..Default::default() };
-    wire::LogsRequest { filter: filter.into(), query: Some(query), ..Default::default() }
+impl Batch {
+    /// Keeps the newest lines. Those from before `opened` that do not fit only shorten the history.
+    fn trim(&mut self, opened: Timestamp) {
+        self.lines.sort_by_key(|line| line.nanos);
+        let dropped = self.lines.drain(..self.lines.len().saturating_sub(BATCH_LINES));
+        self.skipped += dropped.filter(|line| line.nanos / 1_000 > opened.0).count();
+    }
 }
 
-async fn read(app: &App, request: wire::LogsRequest, mut each: impl FnMut(Line)) -> Result<()> {
-    let stream = app.control().logs(request.clone()).await?.into_inner();
-    let pass = |line: LogLine| {
-        each(line.into());
-        Ok(())
+async fn read(app: &App, filter: Filter, range: Range, lines: Lines, follow: bool) -> Result<LogReader> {
+    let pattern = (!lines.search.is_empty()).then(|| pattern::any_case(&lines.search));
+    let attempts = match lines.attempt {
+        None => Attempts::All,
+        Some(Attempt::Previous) => Attempts::Previous,
+        Some(Attempt::FirstFailure) => Attempts::FirstFailure,
     };
-    Ok(roster_client::logs::follow(app.control(), request, stream, pass).await?)
+    let follow =
+        follow && attempts == Attempts::All && range.until().is_none_or(|until| until > roster_client::now().0);
+    let query = Some(wire::LogQuery { since: range.since(), until: range.until(), tail: lines.tail, follow, pattern });
+    let request = wire::LogsRequest {
+        filter: filter.into(),
+        query,
+        removed: true,
+        attempts: attempts.into(),
+        ..Default::default()
+    };
+    Ok(LogReader::open(app.control(), request).await?)
 }
 
 pub(crate) async fn last_lines(State(app): Shared, Query(filter): Query<Filter>) -> Result<Json<Vec<Line>>> {
-    let mut lines = Vec::new();
-    read(&app, request(filter, LAST_LINES, false), |line| lines.push(line)).await?;
-    Ok(Json(lines))
+    let last = Lines { search: String::new(), attempt: None, tail: Some(LAST_LINES) };
+    let (mut reader, mut all) = (read(&app, filter, Range::default(), last, false).await?, Vec::new());
+    while let Some(batch) = reader.next().await? {
+        all.extend(lines(&batch));
+    }
+    Ok(Json(all))
 }
 
-pub(crate) async fn open(State(app): Shared, Query(filter): Query<Filter>, upgrade: WebSocketUpgrade) -> Response {
-    socket::stream(upgrade, async move |mut page| {
-        let (batch, has_lines) = (Mutex::<Batch>::default(), Notify::new());
-        let lock = || batch.lock().unwrap_or_else(PoisonError::into_inner);
-        let take = || std::mem::take(&mut *lock());
-        let opened = roster_client::now().to_string();
-        let collect = read(&app, request(filter, TAIL, true), |line| {
-            let mut batch = lock();
-            if batch.lines.len() == BATCH_LINES {
-                // Earlier lines that do not fit only shorten the history.
-                let is_new = batch.lines.pop_front().is_some_and(|line| line.at > opened);
-                batch.skipped += u64::from(is_new);
+/// All selected lines as text, each with its time and replica.
+pub(crate) async fn download(
+    State(app): Shared,
+    Query(filter): Query<Filter>,
+    Query(range): Query<Range>,
+    Query(selected): Query<Lines>,
+) -> Result<Body> {
+    let reader = read(&app, filter, range, selected, false).await?;
+    Ok(Body::from_stream(futures::stream::try_unfold(Some(reader), async |reader| {
+        let Some(mut reader) = reader else { return Ok(None) };
+        let mut text = Vec::new();
+        let batch = match reader.next().await {
+            Ok(Some(batch)) => batch,
+            Ok(None) => return Ok(None),
+            // The status was already sent, and the lines so far are still useful.
+            Err(error) => return Ok(Some((format!("[roster: this log is incomplete: {error}]\n").into_bytes(), None))),
+        };
+        batch.gaps.iter().try_for_each(|gap| writeln!(text, "[roster: {gap}]"))?;
+        for run in &batch.runs {
+            let replica = replica(run);
+            for line in &run.lines {
+                write!(text, "{} {replica} | ", Timestamp(line.nanos / 1_000))?;
+                text.extend_from_slice(&line.line);
+                text.push(b'\n');
             }
-            batch.lines.push_back(line);
-            has_lines.notify_one();
-        });
+        }
+        Ok::<_, io::Error>(Some((text, Some(reader))))
+    })))
+}
+
+pub(crate) async fn open(
+    State(app): Shared,
+    Query(filter): Query<Filter>,
+    Query(range): Query<Range>,
+    Query(selected): Query<Lines>,
+    upgrade: WebSocketUpgrade,
+) -> Response {
+    socket::stream(upgrade, async move |mut page| {
+        let (batch, has_lines, opened) = (Mutex::<Batch>::default(), Notify::new(), roster_client::now());
+        let lock = || batch.lock().unwrap_or_else(PoisonError::into_inner);
+        let take = || {
+            let mut batch = std::mem::take(&mut *lock());
+            batch.trim(opened);
+            batch
+        };
+        let collect = async {
+            let mut reader = read(&app, filter, range, selected, true).await?;
+            while let Some(received) = reader.next().await? {
+                let mut batch = lock();
+                batch.lines.extend(lines(&received));
+                batch.gaps.extend(received.gaps);
+                if batch.lines.len() > 2 * BATCH_LINES {
+                    batch.trim(opened);
+                }
+                has_lines.notify_one();
+            }
+            Ok(())
+        };
         let send = async {
+            let mut delay = FIRST_BATCH_DELAY;
             loop {
                 has_lines.notified().await;
-                sleep(BATCH_INTERVAL).await;
+                sleep(std::mem::replace(&mut delay, BATCH_INTERVAL)).await;
                 page.json(take()).await;
             }
         };

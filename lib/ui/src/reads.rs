@@ -13,32 +13,34 @@ use roster_model::{
     fault::Fault,
     incident::Incident,
     node::{Node, NodeState},
-    report::{Event, ImageInfo, NetworkInfo, Revision, ServiceView, VolumeView},
+    report::{ImageInfo, NetworkInfo, Revision, ServiceView, VolumeView},
+    time::Timestamp,
     to_compose,
 };
-use roster_proto::wire;
+use roster_proto::{call, wire};
 use roster_views::{
     cluster::ClusterView,
-    container::UsageView,
-    event::EventView,
+    event::{Placed, PlacedView},
     fault::FaultView,
     history::RevisionInfo,
     image::ImageView,
     incident::IncidentsView,
     network::NetworkView,
     node::{Load, NodeView},
+    time::moment,
     volume::VolumeDocument,
     why::ChoiceView,
 };
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::{
-    app::{Filter, Shared},
+    app::{Filter, Range, Shared},
     error::{Error, Result},
 };
 
-/// The number of recent events and incidents that a view gets.
-const RECENT: usize = 300;
+/// The number of groups of events that a view gets.
+const EVENTS: u32 = 1_000;
 
 fn views<T, V: for<'a> From<&'a T>>(items: &[T]) -> Json<Vec<V>> {
     Json(items.iter().map(V::from).collect())
@@ -72,28 +74,51 @@ pub(crate) async fn revisions(State(app): Shared, Query(filter): Query<Filter>) 
     Ok(views::<Revision, _>(&all(app.control().revisions(request).await?.into_inner().revisions)?))
 }
 
-pub(crate) async fn events(State(app): Shared, Query(filter): Query<Filter>) -> Result<Json<VecDeque<EventView>>> {
-    let request = wire::EventsRequest { filter: filter.into(), ..Default::default() };
-    let (mut stream, mut newest_first) = (app.control().events(request).await?.into_inner(), VecDeque::new());
+#[derive(Deserialize)]
+pub(crate) struct EventSearch {
+    #[serde(default)]
+    search: String,
+    #[serde(default)]
+    severity: String,
+}
+
+/// The last groups of events, newest first, and the time up to which requested events are no longer kept.
+pub(crate) async fn events(
+    State(app): Shared,
+    Query(filter): Query<Filter>,
+    Query(range): Query<Range>,
+    Query(EventSearch { search, severity }): Query<EventSearch>,
+) -> Result<Json<Value>> {
+    let (filter, since, until) = (filter.into(), range.since(), range.until());
+    let request = wire::EventsRequest {
+        filter,
+        since,
+        until,
+        search,
+        severity,
+        group: true,
+        limit: EVENTS,
+        ..Default::default()
+    };
+    let response = app.control().events(request).await?;
+    let forgotten = response.metadata().get(call::FORGOTTEN).and_then(|at| at.to_str().ok()?.parse::<u64>().ok());
+    let forgotten = forgotten.filter(|at| since.is_none_or(|since| since <= *at)).map(|at| moment(Timestamp(at)));
+    let (mut stream, mut events) = (response.into_inner(), VecDeque::new());
     while let Some(event) = stream.message().await? {
-        newest_first.push_front(EventView::from(&Event::try_from(event)?));
-        newest_first.truncate(RECENT);
+        events.push_front(PlacedView::from(&Placed::try_from(event)?));
     }
-    Ok(Json(newest_first))
+    Ok(Json(json!({"has_more": events.len() >= EVENTS as usize, "events": events, "forgotten": forgotten})))
 }
 
-pub(crate) async fn incidents(State(app): Shared, Query(filter): Query<Filter>) -> Result<Json<IncidentsView>> {
-    let request = wire::IncidentsRequest { filter: filter.into(), since: 0 };
-    let incidents: Vec<Incident> = all(app.control().incidents(request).await?.into_inner().incidents)?;
-    Ok(Json(IncidentsView::from(&incidents[incidents.len().saturating_sub(RECENT)..])))
-}
-
-/// One sample of each container's counters, with its time in microseconds. The page computes the rates.
-pub(crate) async fn stats(State(app): Shared, Query(filter): Query<Filter>) -> Result<Json<Value>> {
-    let targets = filter.task.or(filter.service).into_iter().collect();
-    let response = app.containers().stats(wire::StatsRequest { targets }).await?.into_inner();
-    let sample = |task: &wire::TaskUsage| json!({"at": task.usage.map(|usage| usage.at), "usage": UsageView::new(task, &BTreeMap::new())});
-    Ok(Json(json!({"samples": response.tasks.iter().map(sample).collect::<Value>(), "failures": response.failures})))
+pub(crate) async fn incidents(
+    State(app): Shared,
+    Query(filter): Query<Filter>,
+    Query(range): Query<Range>,
+) -> Result<Json<IncidentsView>> {
+    let request = wire::IncidentsRequest { filter: filter.into(), since: range.since().unwrap_or(0) };
+    let mut incidents: Vec<Incident> = all(app.control().incidents(request).await?.into_inner().incidents)?;
+    incidents.retain(|incident| range.until().is_none_or(|until| incident.at.0 <= until));
+    Ok(Json(IncidentsView::from(&incidents[..])))
 }
 
 /// The nodes with their reservations, and the active faults.

@@ -39,6 +39,7 @@ struct Service {
     /// A service of a Compose file, as opposed to a one-off task or a plain container.
     applied: bool,
     job: bool,
+    container: bool,
 }
 
 #[derive(Serialize)]
@@ -84,8 +85,12 @@ fn convert(change: inventory_change::Change) -> Result<Option<Change>> {
     Ok(Some(match change {
         Wire::Service(view) => {
             let view = ServiceView::try_from(*view)?;
+            let mut info = ServiceInfo::new(&view, false);
+            // The spec of a plain container has its image's ID.
+            info.image = view.container.as_ref().map_or(info.image, |container| container.image.clone());
             let service = Service {
-                info: ServiceInfo::new(&view, false),
+                info,
+                container: view.container.is_some(),
                 rollout: rollout::state(&view),
                 applied: view.one_off.is_none() && view.container.is_none(),
                 job: view.spec.job || view.runs.is_some(),

@@ -1,54 +1,11 @@
 // Uses every view and action in a browser. tests/tests/cluster/ui.rs starts this, with a lab of three hosts.
-// With ROSTER_SCREENSHOTS=DIRECTORY, it also saves a picture of each view.
 
 import assert from "node:assert/strict";
-import axe from "axe-core";
-import { ask, launch } from "./browser.js";
+import { readFileSync } from "node:fs";
+import { ask } from "./browser.js";
+import { audit, click, go, open, page, row, run, see, visit } from "./driver.js";
 
 const MARKUP = "<img src=x onerror=alert(1)>";
-const screenshots = process.env.ROSTER_SCREENSHOTS;
-
-const browser = await launch();
-const complaints = [];
-
-async function open(address) {
-  const page = await browser.newPage({ viewport: { width: 1280, height: 800 } });
-  page.setDefaultTimeout(90_000);
-  const origin = new URL(address).host;
-  const check = (url) => new URL(url).host === origin || complaints.push(`a request to ${url}`);
-  page.on("request", (request) => check(request.url()));
-  page.on("websocket", (socket) => check(socket.url()));
-  page.on("pageerror", (error) => complaints.push(error.stack));
-  page.on("console", (message) => /Content Security Policy/.test(message.text()) && complaints.push(message.text()));
-  await page.goto(address);
-  return page;
-}
-
-let page = await open(await ask("ui", "--write"));
-const see = (text, within = "main") => page.locator(within).getByText(text).first().waitFor();
-const click = (name, within = "main") => page.locator(within).getByRole("button", { name, exact: true }).click();
-const row = (...texts) => texts.reduce((rows, text) => rows.filter({ hasText: text }), page.locator("tbody tr")).first().waitFor();
-const go = (path) => page.evaluate((path) => (location.hash = `#/${path}`), path);
-
-/** Checks what is on display, in light at full width and in dark at 400 pixels. */
-async function audit(name) {
-  if (!(await page.evaluate(() => "axe" in window))) await page.evaluate(axe.source);
-  for (const [colorScheme, width] of [["dark", 400], ["light", 1280]]) {
-    await page.emulateMedia({ colorScheme });
-    await page.setViewportSize({ width, height: 800 });
-    const { violations } = await page.evaluate(() => window.axe.run({ iframes: false }));
-    complaints.push(...violations.map(({ id, nodes }) => `${name}, ${colorScheme}: ${id}: ${nodes[0].html} ${nodes[0].failureSummary}`));
-    if (await page.evaluate(() => document.documentElement.scrollWidth > innerWidth)) complaints.push(`${name} is wider than ${width}`);
-    if (screenshots) await page.screenshot({ path: `${screenshots}/${name}-${colorScheme}.png` });
-  }
-  assert.equal(await page.locator("main img, dialog img").count(), 0, `${name} has markup from the cluster`);
-}
-
-async function visit(path, ...texts) {
-  await go(path);
-  for (const text of texts) await see(text);
-  await audit(path.replaceAll(/\W/g, "-"));
-}
 
 /** Confirms the dialog once it shows the texts. */
 async function confirm(...texts) {
@@ -83,6 +40,7 @@ async function apply(text, ...plan) {
 }
 
 async function applyAndViews() {
+  await open(await ask("ui", "--write"));
   await see("Nothing is wrong.");
   await go("apply");
   await page.getByLabel("Compose file").fill(`services: {a: {image: a, "${MARKUP}": 1}}`);
@@ -91,7 +49,7 @@ async function applyAndViews() {
   await see(MARKUP, "dialog .failure");
   await audit("apply-error");
   await page.keyboard.press("Escape");
-  await apply(stack(1), /start web\.4 on h\d/);
+  await apply(stack(1), /start shop\/web\.4 on h\d/);
   await row("shop/web", "4/4");
   await row("shop/api", "3/3");
   await visit("services", "8000->8080/tcp");
@@ -104,10 +62,14 @@ async function applyAndViews() {
   await visit("services/shop/web/logs", "web.1 serves on port 8080", "web.4 serves on port 8080");
   await visit("services/shop/web/events", "shop/web is created");
   await visit("services/shop/web/spec", "x-canary: 1");
-  await visit("replicas/shop/web.1", "Why on this host", "healthy");
-  await visit("hosts", "Leader", "Reserved memory");
-  await visit("hosts/h2", "db.1", "Kernel");
-  await visit("volumes", "shop_data");
+  await visit("replicas/shop/web.1", "Why on this node", "healthy");
+  await visit("nodes", "Leader", "Reserved memory");
+  await visit("nodes/h2", "db.1", "Kernel");
+  await visit("stacks", "shop/worker", "Crash-looping");
+  await visit("stacks/shop", "shop/web.4", "Usage of all replicas");
+  await visit("stacks/shop/logs", "shop/api.1", "error: connection refused");
+  await visit("stacks/shop/revisions", "Revision 1");
+  await visit("volumes", "shop_data", "In use");
   await visit("networks", "shop_default");
   await visit("images", "roster-hello");
   await visit("experiments", "first/report.html");
@@ -143,21 +105,30 @@ async function updates() {
   await go("services/shop/api");
   await click("Scale");
   await page.getByRole("spinbutton", { name: "Replicas" }).fill("5");
-  await see(/start api\.5 on h\d/, "dialog");
+  await see(/start shop\/api\.5 on h\d/, "dialog");
   await audit("scale");
   assert.doesNotMatch(await ask("rctl", "ps", "api"), /api\.5/);
   await confirm("rctl scale shop/api=5");
   await see("5/5");
   await click("Restart");
-  await confirm(/replace api\.5/, "rctl restart shop/api");
+  await confirm(/replace shop\/api\.5/, "rctl restart shop/api");
   // The next apply scales down, and would otherwise remove the replicas that have just been killed or are restarting.
   await ask("rctl", "rollout", "status", "shop/api");
 
   await apply(stack(2), "environment.VERSION");
   await visit("services/shop/web", "Canary", "1/4");
+  await row(/shop\/web\.\d canary/);
+  assert.equal(await page.locator("tbody .tag").count(), 1);
+  // A drain replaces only the replicas on its node.
+  await go("nodes/h3");
+  await click("Drain");
+  await see(/replace shop\/web\.\d/, "dialog");
+  assert.ok((await page.locator("dialog li", { hasText: /replace shop\/web/ }).count()) <= 2);
+  await click("Cancel", "dialog");
+  await go("services/shop/web");
   await click("Resume");
-  await confirm(/replace web\.\d/, "rctl rollout resume shop/web");
-  await see("Running", ".heading");
+  await confirm(/replace shop\/web\.\d/, "rctl rollout resume shop/web");
+  await see("OK", ".heading");
   await visit("services/shop/web/revisions", "Revision 2", "environment.VERSION");
 
   // A plan that has changed since it was shown is not applied.
@@ -166,7 +137,7 @@ async function updates() {
   await ask("rctl", "scale", "shop/db=0");
   await page.locator("dialog .primary").click();
   await see("Check it again.", "dialog");
-  await confirm(/start db\.1/);
+  await confirm(/start shop\/db\.1/);
   await see("revision 1 again");
 
   await apply(stack(3), "environment.VERSION");
@@ -175,8 +146,8 @@ async function updates() {
   await confirm("rctl rollout undo shop/web");
 }
 
-async function hostsAndFaults() {
-  const chips = (host) => page.locator(".host", { has: page.getByRole("link", { name: host, exact: true }) }).locator(".chip");
+async function nodesAndFaults() {
+  const chips = (host) => page.locator(".node", { has: page.getByRole("link", { name: host, exact: true }) }).locator(".chip");
   await go("replicas/shop/db.1");
   await click("Freeze");
   await page.getByRole("spinbutton", { name: "Seconds" }).fill("300");
@@ -187,7 +158,7 @@ async function hostsAndFaults() {
   await see("No active faults.");
 
   for (const [button, command] of [["Drop packets", "rctl fault slow h3 --loss 5% --for 30s"], ["Partition", "rctl fault cut h3 --for 30s"]]) {
-    await go("hosts/h3");
+    await go("nodes/h3");
     await click(button);
     await see(command, "dialog");
     await click("Cancel", "dialog");
@@ -199,17 +170,70 @@ async function hostsAndFaults() {
   await chips("h3").first().waitFor();
   await see("its agent stopped responding");
   await chips("h3").first().waitFor({ state: "detached" });
-  await audit("host-down");
-  await visit("timeline/incidents", /h3 → h\d/);
-  await visit("timeline", "h3");
+  await audit("node-down");
+  await visit("events/incidents", /h3 → h\d/);
+  await visit("events", "h3");
 
-  await go("hosts/h2");
+  await go("nodes/h2");
   await click("Drain");
-  await confirm(/keep db\.1 on h2\s+\(it cannot move\)/, "rctl node drain h2");
+  await confirm(/keep shop\/db\.1 on h2\s+\(it cannot move\)/, "rctl node drain h2");
   await see(/Draining, \d+ left/);
   await click("Activate");
   await confirm("rctl node activate h2");
   await see("Ready", ".heading");
+}
+
+async function jobsContainersAndRemoval() {
+  await apply(`name: blog
+services:
+  web: {image: roster-hello, init: true, command: [sh, -c, "echo ERROR early; seq 1500; exec sleep inf"]}
+  backup: {image: roster-hello, command: [echo, saved], x-schedule: "0 3 1 1 *"}
+`);
+  await go("services/blog/backup");
+  await click("Run now");
+  await confirm("rctl restart blog/backup");
+  await visit("services/blog/backup", "last run", "Complete", "No samples");
+  await visit("services/blog/backup/logs", "saved");
+
+  await go("services/blog/web/logs");
+  await see("These are the last 1,000 lines");
+  const [download] = await Promise.all([page.waitForEvent("download"), click("Download")]);
+  // The partition of h3 may not have ended yet.
+  assert.match(readFileSync(await download.path(), "utf8"), /^(\[roster: .* h3 .*\n)?\S+ blog\/web\.1 \| ERROR early\n(.*\n){1500}$/);
+  await page.getByRole("searchbox").fill("error EARLY");
+  await see("ERROR early", ".log");
+  await page.getByRole("combobox", { name: "Time" }).selectOption("From and to");
+  await page.getByLabel("From", { exact: true }).fill("2019-12-31T00:00");
+  await page.getByLabel("To", { exact: true }).fill("2020-01-01T00:00");
+  await see("No line contains");
+  await audit("log-range");
+  await page.getByRole("combobox", { name: "Time" }).selectOption("All");
+
+  await ask("rctl", "run", "--detach", "--init", "--name", "site", "roster-hello");
+  await visit("services", "Plain containers");
+  await row("site", "roster-hello");
+  await page.getByRole("link", { name: "site" }).click();
+  for (const [button, ...texts] of [["Stop", /stop\s+site on h\d/, "rctl stop site"], ["Start", "rctl start site"], ["Remove", "rctl rm --force site"]]) {
+    await audit(`container-${button}`);
+    await click(button);
+    await confirm(...texts);
+  }
+  await see("does not exist");
+
+  await go("stacks/blog");
+  await click("Stop");
+  await confirm(/stop\s+blog\/web\.1/, "rctl stop blog");
+  await row("blog/web", "Stopped");
+  await click("Start");
+  await confirm(/start\s+blog\/web\.1/, "rctl start blog");
+  await row("blog/web", "1/1");
+  await click("Remove");
+  await see(/stop\s+blog\/web\.1/, "dialog");
+  await audit("remove");
+  assert.match(await ask("rctl", "services"), /blog/);
+  await confirm("rctl rm blog");
+  await see("does not exist");
+  await visit("services/blog/backup/logs", "saved");
 }
 
 async function markupAndFloods() {
@@ -221,7 +245,7 @@ services:
   absent: {image: roster-hello, command: [${quoted}]}
   flood: {image: roster-hello, init: true, command: [sh, -c, "while seq 3000; do sleep 0.3; done"]}
 `);
-  for (const path of ["hosts/h1", "services/odd/text/logs", "services/odd/text/spec", "services/odd/absent"]) await visit(path, MARKUP);
+  for (const path of ["nodes/h1", "services/odd/text/logs", "services/odd/text/spec", "services/odd/absent"]) await visit(path, MARKUP);
   await go("services/odd/flood/logs");
   await see(/\d\d,\d+ lines came too quickly/);
   assert.ok((await page.locator(".log div").count()) <= 1000);
@@ -239,33 +263,23 @@ async function outage() {
 }
 
 async function rights() {
-  const run = () =>
+  const scale = () =>
     page.evaluate(async () => {
       const { call } = await import("/api.js");
       return call("run", { action: { kind: "scale", service: "shop/api", replicas: 9 } }).catch((error) => error.message);
     });
   for (const [options, refusal] of [[["ui"], /read-only/], [["ui-as-viewer", "--write"], /operator/]]) {
     const address = await ask(...options);
-    await page.close();
-    page = await open(address);
+    await open(address);
     await see("Overview");
     await go("services/shop/api");
     await see("api.1");
     assert.equal(await page.locator("main").getByRole("button").count(), 0);
-    assert.match(await run(), refusal);
-    await page.close();
-    page = await open(address);
+    assert.match(await scale(), refusal);
+    await open(address);
     await see("this address was already used");
   }
   assert.doesNotMatch(await ask("rctl", "ps", "api"), /api\.9/);
 }
 
-try {
-  for (const part of [applyAndViews, failuresAndShells, updates, hostsAndFaults, markupAndFloods, outage, rights]) await part();
-  assert.deepEqual(complaints, []);
-} catch (error) {
-  console.error(error, complaints, `\nThe page shows:\n${await page.locator("body").innerText()}`);
-  process.exitCode = 1;
-}
-await browser.close();
-process.exit();
+await run(applyAndViews, failuresAndShells, updates, nodesAndFaults, jobsContainersAndRemoval, markupAndFloods, outage, rights);

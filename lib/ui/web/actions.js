@@ -78,9 +78,26 @@ async function confirm(event) {
 export const actionButton = (label, proposal) =>
   mayWrite() ? html`<button @click=${() => propose(proposal)}>${label}</button>` : nothing;
 
+/**
+ * Stop, start and remove.
+ * @param {string} name @param {Record<string, unknown>} target @param {Service[]} services What the target consists of.
+ */
+export function lifecycleButtons(name, target, services) {
+  const button = (/** @type {string} */ label, /** @type {string} */ effect) =>
+    actionButton(label, { title: `${label} ${name}`, action: { kind: label.toLowerCase(), target }, effect });
+  const isContainer = "container" in target;
+  const left = services.filter((service) => !service.removing);
+  return [
+    left.some((service) => !service.stopped) ? button("Stop", `It stays stopped until it is started. ${isContainer ? "Its files and volumes" : "Volumes"} are kept.`) : nothing,
+    left.some((service) => service.stopped) ? button("Start", "") : nothing,
+    left.length ? button("Remove", isContainer ? "It is killed, and its files and log are deleted. Volumes are kept." : "Its containers are stopped and deleted. Volumes and logs are kept.") : nothing,
+  ];
+}
+
 /** @param {ServicePlan} plan @param {unknown} drained The node that is being drained. */
 function servicePlan(plan, drained) {
-  const name = plan.service.split("/")[1];
+  const known = state.services.get(plan.service);
+  const title = known?.name ?? plan.service;
   const stays = (/** @type {ServicePlan["slots"][0]} */ slot) => slot.action === "keep" && slot.node === drained;
   const slots = plan.slots.filter((slot) => slot.action !== "keep" || slot.cause || stays(slot));
   const rest = plan.slots.length - Math.min(slots.length, MAX_SLOTS);
@@ -92,11 +109,11 @@ function servicePlan(plan, drained) {
     plan.hold?.kind === "paused" ? "The update is paused, until it is resumed." : "",
   ];
   return html`
-    <h3>${plan.service} <small>${plan.action === "unchanged" && slots.length ? "" : plan.action.replaceAll("_", " ")}</small></h3>
+    <h3>${title} <small>${plan.action === "unchanged" && slots.length ? "" : plan.action.replaceAll("_", " ")}</small></h3>
     ${differences(plan.fields)}
     <ul class="slots">
       ${slots.slice(0, MAX_SLOTS).map((slot) => html`
-        <li><b class=${slot.action}>${slot.action}</b> ${name}.${slot.slot}${slot.node ? ` on ${slot.node}` : ""}
+        <li><b class=${slot.action}>${slot.action}</b> ${known?.container ? title : `${title}.${slot.slot}`}${slot.node ? ` on ${slot.node}` : ""}
           ${slot.cause ? `(${why(slot.cause)})` : stays(slot) ? "(it cannot move)" : ""}</li>`)}
       ${rest && slots.length ? html`<li class="note">${rest} more ${slots.length > MAX_SLOTS ? "" : "unchanged"}</li>` : nothing}
     </ul>

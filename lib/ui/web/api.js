@@ -38,6 +38,13 @@ export async function call(path, body) {
   return (await request(`/api/${path}`, session(), body)).json();
 }
 
+/** Saves a response as a file. A link could not send the session. @param {string} path @param {string} name */
+export async function download(path, name) {
+  const href = URL.createObjectURL(await (await request(`/api/${path}`, session())).blob());
+  Object.assign(document.createElement("a"), { href, download: name }).click();
+  setTimeout(() => URL.revokeObjectURL(href), 60_000);
+}
+
 /** Without a session, the server refuses the connection; an empty protocol name would throw. @param {string} path @param {Query} [query] */
 export function socket(path, query = {}) {
   return new WebSocket(`ws://${location.host}/api/${path}?${search(query)}`, ["roster", session() || "none"]);

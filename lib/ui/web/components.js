@@ -1,8 +1,8 @@
 // The elements that several views use.
 
 import { html, nothing } from "./vendor/lit-html.js";
-import { clock, relative, why } from "./format.js";
-import { changed, matches, replicaOf, retain, state } from "./store.js";
+import { relative } from "./format.js";
+import { changed, isCanary, replicaOf, retain, state, titleOf } from "./store.js";
 
 /** How many rows a table shows at first, and adds for each click. */
 const PAGE = 100;
@@ -16,11 +16,23 @@ export const age = (time) => html`<time datetime=${time} title=${new Date(time).
 /** @param {string} id */
 export const serviceLink = (id) => html`<a href="#/services/${id}">${state.services.get(id)?.name ?? id}</a>`;
 
+/** @param {string} name */
+export const stackLink = (name) => html`<a href="#/stacks/${name}">${name}</a>`;
+
 /** @param {Task} task */
-export const replicaLink = (task) => html`<a href="#/replicas/${replicaOf(task)}">${task.name}</a>`;
+export const canaryTag = (task) => (isCanary(task) ? html` <span class="tag">canary</span>` : nothing);
+
+/** @param {Task} task */
+export const replicaLink = (task) => html`<a href="#/replicas/${replicaOf(task)}">${titleOf(task)}</a>${canaryTag(task)}`;
+
+/** For a replica that may no longer exist. @param {string} service @param {string} slot */
+export function slotLink(service, slot) {
+  const known = state.services.get(service);
+  return html`<a href="#/replicas/${service}.${slot}">${known?.container ? known.name : `${service}.${slot}`}</a>`;
+}
 
 /** @param {string | null} name */
-export const hostLink = (name) => (name ? html`<a href="#/hosts/${name}">${name}</a>` : "–");
+export const nodeLink = (name) => (name ? html`<a href="#/nodes/${name}">${name}</a>` : "–");
 
 /** @param {unknown[]} items */
 export const commas = (items) => (items.length ? items.map((item, index) => [index ? ", " : "", item]) : "–");
@@ -78,12 +90,13 @@ export function table(name, rows, columns) {
     shown.count += PAGE;
     changed();
   };
-  const cells = Object.values(columns);
+  // On a narrow screen, each cell shows its column's title.
+  const cells = (/** @type {T} */ row) => Object.entries(columns).map(([title, cell]) => html`<td data-title=${title}>${cell(row)}</td>`);
   return html`
     <div class="table" role="group" aria-label=${name} tabindex="0">
       <table>
         <thead><tr>${Object.keys(columns).map((title) => html`<th scope="col">${title}</th>`)}</tr></thead>
-        <tbody>${rows.slice(0, shown.count).map((row) => html`<tr>${cells.map((cell) => html`<td>${cell(row)}</td>`)}</tr>`)}</tbody>
+        <tbody>${rows.slice(0, shown.count).map((row) => html`<tr>${cells(row)}</tr>`)}</tbody>
       </table>
     </div>
     ${rows.length > shown.count ? html`<button class="more" @click=${more}>Show more of ${rows.length} ${name}</button>` : nothing}`;
@@ -92,12 +105,19 @@ export function table(name, rows, columns) {
 /** Text that may wrap in a table. @param {unknown} text */
 export const prose = (text) => html`<span class="prose">${withCode(text)}</span>`;
 
-/** @param {ClusterEvent[]} events */
-export const eventTable = (events) =>
-  table("events", events.filter((event) => matches(event.message, why(event.cause))), {
-    Time: (event) => html`<time datetime=${event.at} title=${new Date(event.at).toLocaleString()}>${clock(event.at)}</time>`,
-    Event: ({ message, cause }) => prose(cause && !message.includes(cause.message) ? `${message}: ${why(cause)}` : message),
-  });
+/**
+ * @template {string | number} T
+ * @param {string} label @param {[T, string][]} options @param {T} current @param {(value: T) => void} choose
+ */
+export const select = (label, options, current, choose) => html`
+  <label>${label}
+    <select @change=${(/** @type {any} */ event) => choose(options[event.target.selectedIndex][0])}>
+      ${options.map(([value, text]) => html`<option .selected=${value === current}>${text}</option>`)}
+    </select>
+  </label>`;
+
+/** @param {...unknown} controls */
+export const toolbar = (...controls) => html`<div class="toolbar">${controls}</div>`;
 
 /** @param {FieldChange[]} fields */
 export const differences = (fields) => html`

@@ -32,14 +32,21 @@ export function relative(time) {
   return ahead > 500 ? `in ${span(ahead)}` : `${span(ahead)} ago`;
 }
 
-/** The local time of day. @param {string} time */
-export const clock = (time) => new Date(time).toTimeString().slice(0, 8);
+/** The local time, with the date unless that is today. @param {string | number} time */
+export function moment(time) {
+  const date = new Date(time);
+  const day = date.toDateString();
+  return `${day === new Date().toDateString() ? "" : `${day.slice(4, 10)} `}${date.toTimeString().slice(0, 8)}`;
+}
+
+/** @param {string} text */
+export const withLocalTimes = (text) => text.replace(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, (time) => moment(time));
 
 /** @param {number} count @param {string} noun */
 export const plural = (count, noun) => `${String(count).replace(/\B(?=(\d{3})+$)/g, ",")} ${noun}${count === 1 ? "" : "s"}`;
 
 /** A cause, with the times in it as local times. @param {Cause | null} cause */
-export const why = (cause) => cause?.message.replace(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, clock) ?? "";
+export const why = (cause) => withLocalTimes(cause?.message ?? "");
 
 /** An image's name without its digest. @param {string} image */
 export const imageName = (image) => image.replace(/@sha256:.*|(?<=^sha256:.{12}).*/, "");
@@ -57,12 +64,10 @@ export function taskState(task) {
   return ["busy", task.ready === false ? "Not ready" : "Starting"];
 }
 
-/** @type {Record<string, [Tone, string]>} */
-const SERVICE_STATES = {
-  ok: ["good", "Running"], running: ["good", "Running"], starting: ["busy", "Starting"], updating: ["busy", "Updating"],
-  degraded: ["bad", "Degraded"], unschedulable: ["bad", "Unschedulable"], "crash-looping": ["bad", "Crash-looping"],
-  "update-failed": ["bad", "Update failed"], failed: ["bad", "Failed"], scheduled: ["off", "Scheduled"],
-  finished: ["off", "Complete"], stopping: ["off", "Stopping"], stopped: ["off", "Stopped"], removing: ["off", "Removing"],
+/** The states of `rctl services`; the others have the tone "off". @type {Record<string, Tone>} */
+const SERVICE_TONES = {
+  ok: "good", running: "good", starting: "busy", updating: "busy",
+  degraded: "bad", unschedulable: "bad", "crash-looping": "bad", "update-failed": "bad", failed: "bad",
 };
 
 /** @param {Service} service @returns {[Tone, string]} */
@@ -73,10 +78,11 @@ export function serviceState(service) {
     if (service.rollout === "paused") return ["busy", "Update paused"];
     if (service.wanted === 0) return ["off", "No replicas"];
   }
-  return SERVICE_STATES[service.state];
+  const word = service.state === "ok" ? "OK" : service.state.replace(/^./, (first) => first.toUpperCase());
+  return [SERVICE_TONES[service.state] ?? "off", word];
 }
 
-/** @param {Host} node @returns {[Tone, string]} */
+/** @param {ClusterNode} node @returns {[Tone, string]} */
 export function nodeState(node) {
   if (node.maintenance_until) return ["busy", "Maintenance"];
   if (node.state === "Down") return ["bad", "Down"];

@@ -1,14 +1,20 @@
-// The merged log of a service or a replica, which follows replacements.
+// The merged log of a stack, a service or a replica, which follows replacements. The nodes search it.
 
 import { html, nothing } from "./vendor/lit-html.js";
-import { search, socket } from "./api.js";
-import { note } from "./components.js";
-import { clock, plural } from "./format.js";
-import { changed, matches, retain, state } from "./store.js";
+import { download, messageOf, search, socket } from "./api.js";
+import { note, select, toolbar } from "./components.js";
+import { moment, plural, withLocalTimes } from "./format.js";
+import { rangeOptions, rangePicker } from "./range.js";
+import { changed, retain, state } from "./store.js";
 
 /** Older lines are dropped, so that a flood does not grow the page. */
 const MAX_LINES = 1000;
 const RECONNECT_MS = 2000;
+/** The fewest earlier lines that are read of each replica, however many there are. */
+const MIN_TAIL = 20;
+
+/** @type {[string, string][]} */
+const ATTEMPTS = [["", "All"], ["previous", "Previous"], ["first-failure", "First failure"]];
 
 /** Removes terminal escape sequences. @param {string} text */
 // eslint-disable-next-line no-control-regex
@@ -18,6 +24,8 @@ class Log {
   /** @type {LogLine[]} */
   lines = [];
   skipped = 0;
+  /** What is missing, and why. @type {string[]} */
+  gaps = [];
   status = "";
   /** False while the user has scrolled up. New lines then wait in `lines`, and `shown` stays as it is. */
   follows = true;
@@ -30,6 +38,8 @@ class Log {
   /** @param {Query} query */
   constructor(query) {
     this.query = query;
+    /** Once such a log has ended, it is not read again while the user looks at it. */
+    this.isPast = "attempt" in query || "until" in query;
     this.socket = this.connect();
   }
 
@@ -37,10 +47,11 @@ class Log {
     const stream = socket("logs", this.query);
     // A new connection sends the earlier lines again.
     let isFirst = true;
-    [this.skipped, this.endedAt] = [0, 0];
+    [this.skipped, this.endedAt, this.gaps] = [0, 0, []];
     stream.onmessage = (message) => {
-      const { lines = [], skipped = 0, error = "", ended } = JSON.parse(message.data);
+      const { lines = [], gaps = [], skipped = 0, error = "", ended } = JSON.parse(message.data);
       if (ended) this.endedAt = state.version;
+      this.gaps.push(...gaps);
       if (lines.length) {
         const all = isFirst ? lines : this.lines.concat(lines);
         this.lines = all.sort((/** @type {LogLine} */ a, /** @type {LogLine} */ b) => (a.at < b.at ? -1 : +(a.at > b.at))).slice(-MAX_LINES);
@@ -50,7 +61,7 @@ class Log {
       changed();
     };
     const reconnect = () => {
-      if (this.endedAt === state.version && !this.isClosed) setTimeout(reconnect, RECONNECT_MS);
+      if (this.endedAt && (this.endedAt === state.version || this.isPast) && !this.isClosed) setTimeout(reconnect, RECONNECT_MS);
       else if (!this.isClosed) this.socket = this.connect();
     };
     stream.onclose = () => setTimeout(reconnect, RECONNECT_MS);
@@ -71,22 +82,48 @@ class Log {
   }
 }
 
-/** @param {Query} query @param {string} cause Why there may be no lines. */
-export function log(query, cause) {
-  const log = retain(`log ${search(query)}`, () => new Log(query));
+/** The `rctl` command for a log. @param {string} target @param {string} attempt As for `log`. */
+export function logCommand(target, attempt) {
+  if (!ATTEMPTS.some(([known]) => known === attempt)) return `logs${rangeOptions()} ${attempt}`;
+  return `logs${attempt ? ` --${attempt}` : "until" in state.range ? "" : " -f"}${rangeOptions()} ${target}`;
+}
+
+/**
+ * @param {string} base The path of the view.
+ * @param {Query} target
+ * @param {string} attempt One of `ATTEMPTS`, or a task's ID.
+ * @param {{replicas: number, cause?: string, isContainer?: boolean}} facts `cause`: why there may be no lines.
+ */
+export function log(base, target, attempt, { replicas, cause, isContainer }) {
+  const isTask = !ATTEMPTS.some(([known]) => known === attempt);
+  const query = { ...(isTask ? { task: attempt } : { ...target, ...(attempt ? { attempt } : {}) }), ...state.range, search: state.settledSearch };
+  const log = retain(`log ${search(query)}`, () => new Log({ ...query, tail: Math.min(MAX_LINES, Math.max(MIN_TAIL, Math.ceil((10 * MAX_LINES) / (replicas || 1)))) }));
   if (log.follows) {
     log.shown = log.lines;
     queueMicrotask(() => document.querySelector(".log")?.scrollTo(0, 1e9));
   }
+  const save = () =>
+    download(`log-file?${search(query)}`, `${Object.values(target)[0]}.log`.replace("/", "_")).catch((error) => {
+      log.status = messageOf(error);
+      changed();
+    });
+  const attempts = isTask ? ATTEMPTS.concat([[attempt, `Task ${attempt}`]]) : ATTEMPTS;
   const notes = [
-    log.status,
     log.follows ? "" : "Paused: scroll to the end to follow.",
-    log.skipped ? `${plural(log.skipped, "line")} came too quickly to be shown; \`rctl logs\` shows all.` : "",
+    log.lines.length >= MAX_LINES ? `These are the last ${plural(MAX_LINES, "line")}; the download has all.` : "",
+    log.skipped ? `${plural(log.skipped, "line")} came too quickly to be shown.` : "",
   ];
+  const empty = state.settledSearch ? `No line contains “${state.settledSearch}”.` : `No output${cause ? `: ${cause}` : "."}`;
   return html`
+    ${toolbar(
+      rangePicker(),
+      isContainer ? nothing : select("Attempts", attempts, attempt, (chosen) => (location.hash = `${base}/logs/${chosen}`)),
+      html`<button @click=${save}>Download</button>`,
+    )}
+    ${[log.status, ...log.gaps].filter(Boolean).map((text) => html`<p class="warning">${withLocalTimes(text)}</p>`)}
     <div class="log" role="log" aria-live="off" aria-label="Log" tabindex="0" @scroll=${(/** @type {Event} */ event) => log.scrolled(event)}>
-      ${log.shown.filter((line) => matches(line.text, line.replica)).map((line) => html`<div><time>${clock(line.at)}</time> <b>${line.replica}</b> <span>${plain(line.text)}</span></div>`)}
-      ${log.shown.length ? nothing : html`<p class="note">No output yet${cause ? `: ${cause}` : "."}</p>`}
+      ${log.shown.map((line) => html`<div><time>${moment(line.at)}</time> <b>${line.replica}</b> <span>${plain(line.text)}</span></div>`)}
+      ${log.shown.length ? nothing : html`<p class="note">${empty}</p>`}
     </div>
     ${note(notes.join(" "))}`;
 }

@@ -11,19 +11,23 @@ import { overview } from "./views/overview.js";
 
 /** By the first part of the path; a view gets the others. Each is loaded at its first use. @type {Record<string, () => Promise<View>>} */
 const VIEWS = {
+  async stacks() {
+    const { stack, stacks } = await import("./views/stacks.js");
+    return ([name, tab = "", attempt = ""]) => (name ? stack(name, tab, attempt) : stacks());
+  },
   async services() {
     const [{ service }, { services }] = await Promise.all([import("./views/service.js"), import("./views/services.js")]);
-    return ([stack, name, tab = ""]) => (name ? service(`${stack}/${name}`, tab) : services());
+    return ([stack, name, tab = "", attempt = ""]) => (name ? service(`${stack}/${name}`, tab, attempt) : services());
   },
   async replicas() {
     const { replica } = await import("./views/replica.js");
-    return ([stack, name, tab = ""]) => replica(`${stack}/${name}`, tab);
+    return ([stack, name, tab = "", attempt = ""]) => replica(`${stack}/${name}`, tab, attempt);
   },
-  async hosts() {
-    const { host, hosts } = await import("./views/hosts.js");
-    return ([name]) => (name ? host(name) : hosts());
+  async nodes() {
+    const { node, nodes } = await import("./views/nodes.js");
+    return ([name]) => (name ? node(name) : nodes());
   },
-  timeline: async () => (await import("./views/timeline.js")).timeline,
+  events: async () => (await import("./views/events.js")).events,
   volumes: async () => (await import("./views/resources.js")).volumes,
   networks: async () => (await import("./views/resources.js")).networks,
   images: async () => (await import("./views/resources.js")).images,
@@ -48,7 +52,11 @@ function view(name) {
   return loadedViews.get(name) ?? message("Not found", "There is no such view.");
 }
 
-const MENU = ["Overview", "Services", "Hosts", "Timeline", "Volumes", "Networks", "Images", "Faults", "Experiments"];
+const MENU = ["Overview", "Stacks", "Services", "Nodes", "Events", "Volumes", "Networks", "Images", "Faults", "Experiments"];
+
+/** The paths of earlier releases, which may be bookmarked. */
+const FORMER_NAMES = new Map([["hosts", "nodes"], ["timeline", "events"]]);
+const SEARCH_DELAY_MS = 300;
 
 /** @param {string} name @param {string[]} path */
 function content(name, path) {
@@ -65,14 +73,20 @@ function outage() {
 
 /** @param {Event} event */
 function searched(event) {
-  state.search = /** @type {HTMLInputElement} */ (event.target).value;
+  const text = (state.search = /** @type {HTMLInputElement} */ (event.target).value);
   changed();
+  setTimeout(() => {
+    if (state.search !== text) return;
+    state.settledSearch = text;
+    changed();
+  }, SEARCH_DELAY_MS);
 }
 
 const searchField = () => /** @type {HTMLInputElement} */ (document.querySelector("[type=search]"));
 
 function page() {
-  const [name = "overview", ...path] = location.hash.split("/").slice(1).filter(Boolean);
+  const [first = "overview", ...path] = location.hash.split("/").slice(1).filter(Boolean);
+  const name = FORMER_NAMES.get(first) ?? first;
   const section = name === "replicas" ? "services" : name;
   const link = (/** @type {string} */ title) =>
     html`<a href="#/${title.toLowerCase()}" aria-current=${title.toLowerCase() === section ? "page" : nothing}>${title}</a>`;
@@ -81,7 +95,7 @@ function page() {
       <span class="brand"><img src="/icon.svg" alt="" />Roster <small>${state.session.context}</small></span>
       <nav aria-label="Views">${MENU.map(link)}${mayWrite() ? link("Apply") : nothing}</nav>
       ${mayWrite() || !state.version ? nothing : html`<small class="note">read-only</small>`}
-      <input type="search" aria-label="Filter this view" placeholder="Filter  /" @input=${searched} />
+      <input type="search" aria-label="Search this view" placeholder="Search  /" @input=${searched} />
     </header>
     <main tabindex="-1"><div role="status">${outage()}</div>${content(name, path)}</main>
     ${dialog()}`;
@@ -94,14 +108,14 @@ onChange(() => {
 
 addEventListener("hashchange", () => {
   if (location.hash.startsWith("#token=")) return location.reload();
-  state.search = searchField().value = "";
-  if (!document.activeElement?.closest(".tabs")) document.querySelector("main")?.focus({ preventScroll: true });
+  state.search = state.settledSearch = searchField().value = "";
+  if (!document.activeElement?.closest(".tabs, .toolbar")) document.querySelector("main")?.focus({ preventScroll: true });
   scrollTo(0, 0);
   changed();
 });
 
 addEventListener("keydown", (event) => {
-  if (event.key !== "/" || document.activeElement?.closest("input, textarea, dialog")) return;
+  if (event.key !== "/" || document.activeElement?.closest("input, select, textarea, dialog")) return;
   event.preventDefault();
   searchField().focus();
 });

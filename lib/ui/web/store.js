@@ -11,7 +11,7 @@ const empty = () => ({
   services: new Map(),
   /** @type {Map<string, Task>} */
   tasks: new Map(),
-  /** @type {Map<string, Host>} */
+  /** @type {Map<string, ClusterNode>} */
   nodes: new Map(),
 });
 
@@ -27,6 +27,10 @@ export const state = {
   signedOut: "",
   /** The text of the search field. */
   search: "",
+  /** That text once the user has stopped typing, for searches on the server. */
+  settledSearch: "",
+  /** The time range of charts, logs and events: the `last` seconds, or `since` and `until` in milliseconds. @type {Query} */
+  range: {},
 };
 
 export const mayWrite = () => state.session.write && state.access === "operate";
@@ -160,6 +164,15 @@ export const serviceOf = (task) => `${task.stack}/${task.service}`;
 
 /** `STACK/SERVICE.SLOT`, which stays the same when the replica gets a new task. @param {Task} task */
 export const replicaOf = (task) => `${serviceOf(task)}.${task.slot}`;
+
+/** How a replica is shown: with its stack, or as the name of a plain container. @param {Task} task */
+export const titleOf = (task) => (task.container ? task.name : replicaOf(task));
+
+/** @param {Task} task */
+export function isCanary(task) {
+  const service = state.services.get(serviceOf(task));
+  return service?.rollout === "canary" && service.spec_version === task.spec_version;
+}
 
 /** @param {Task} task */
 export const hasEnded = (task) => ["Complete", "Failed", "Rejected", "Shutdown", "Orphaned"].includes(task.state);

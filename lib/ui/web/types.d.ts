@@ -7,13 +7,13 @@ type Query = Record<string, string | number | boolean>;
 interface Cause { kind: string; message: string }
 
 interface Service {
-  name: string; stack: string; service: string; mode: string; state: string; image: string; ports: string[];
+  name: string; stack: string; service: string; mode: string; kind: string; state: string; image: string; ports: string[];
   wanted: number; up: number; updated: number; finished: number; spec_version: number;
-  converged: boolean; removing: boolean; stopped: boolean; applied: boolean; job: boolean;
+  converged: boolean; removing: boolean; stopped: boolean; applied: boolean; job: boolean; container: boolean;
   waits: string | null; updated_at: string;
   rollout: "done" | "updating" | "paused" | "canary" | "rolled_back" | "undone" | "failed";
   autoscale?: { min: number; max: number };
-  runs?: { next: string | null; last: { state: string } | null };
+  runs?: { next: string | null; last: { state: string; began: string; ended: string | null } | null };
 }
 
 interface Task {
@@ -23,21 +23,26 @@ interface Task {
   created: string; since: string; started: string | null; not_before: string | null; replaces: string | null;
 }
 
-interface Host {
+interface ClusterNode {
   name: string; state: string; availability: string; maintenance_until?: string; since: string; addresses: string[];
   tasks: number; cpus: number; reserved_cpus: number; memory: number; reserved_memory: number;
   labels: Record<string, string>; agent_version: string; kernel: string; architecture: string; warnings: string[];
 }
 
-interface Fault { id: string; what: string; node: string; by: string; until: string }
-interface Hosts { nodes: Host[]; faults: Fault[]; rescheduling_paused: boolean }
+interface Fault { id: string; what: string; node: string; by: string; until: string; task?: string }
+interface Nodes { nodes: ClusterNode[]; faults: Fault[]; rescheduling_paused: boolean }
 
 interface Cluster {
   cluster: string | null; leader: string | null; encrypted: boolean;
   controllers: { name: string; address: string; role: string; leader: boolean; reachable: boolean; lag: number | null; release: string }[];
 }
 
-interface ClusterEvent { at: string; message: string; cause: Cause | null; task?: string; service?: string; node?: string }
+interface ClusterEvent {
+  at: string; first_at: string; count: number; text: string; severity: "info" | "warning" | "error"; kind: string;
+  action: string | null; user: string | null; node: string | null;
+  stack?: string; service?: string; slot?: string; task?: string; controller?: string;
+}
+interface Events { events: ClusterEvent[]; has_more: boolean; forgotten: string | null }
 
 interface Incident {
   at: string; name: string; service: string; slot: string; node: string | null; cause: Cause;
@@ -59,10 +64,19 @@ interface Plan {
   networks: { network: string; action: string }[]; files: { name: string; action: string }[];
 }
 
-interface Usage { id: string; cpu_nanoseconds: number | null; memory: number | null; network_received: number | null; network_sent: number | null }
-interface Sample { at: number; usage: Usage }
+/** Counters, except for memory and files. `at` is in microseconds since the node's boot. */
+interface Sample {
+  id: string; at: number; cpu: number; cpus: number; memory: number; memory_limit: number; network: number; disk: number;
+  files: number | null; files_limit: number | null;
+}
+/** Rates, except for memory. `at` is in milliseconds since the epoch. */
+interface Point { at: number; cpu: number; memory: number; network: number; disk: number }
+interface PastUsage { step: number; points: Point[]; gaps: string[] }
 interface LogLine { at: string; replica: string; text: string }
 
-interface Volume { name: string; nodes: string[]; unknown_on: string[]; services: string[]; created: string | null }
+interface Volume {
+  name: string; nodes: string[]; unknown_on: string[]; services: string[]; created: string | null;
+  moving_to: string | null; copy_of: string | null; copy_role: string | null;
+}
 interface Network { name: string; subnet: string; internal: boolean; used: number; addresses: number; services: Record<string, unknown> }
 interface StoredImage { id: string; names: string[]; node: string; size: number }

@@ -10,6 +10,9 @@ pub(crate) enum Action {
     Rollback { stack: String, revision: u32 },
     Scale { service: String, replicas: u32 },
     Restart { service: String },
+    Stop { target: Target },
+    Start { target: Target },
+    Remove { target: Target },
     Resume { service: String },
     Undo { service: String },
     Drain { node: String },
@@ -19,6 +22,26 @@ pub(crate) enum Action {
     Cut { node: String, seconds: u32 },
     Loss { node: String, percent: u8, seconds: u32 },
     EndFault { id: String },
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Target {
+    Stack(String),
+    /// `STACK/SERVICE`
+    Service(String),
+    /// A plain container, whose `id` has the form of a service's.
+    Container {
+        id: String,
+        name: String,
+    },
+}
+
+impl Target {
+    fn name(&self) -> &str {
+        let (Self::Stack(name) | Self::Service(name) | Self::Container { name, .. }) = self;
+        name
+    }
 }
 
 impl Action {
@@ -32,6 +55,10 @@ impl Action {
             Self::Rollback { stack, revision } => format!("rollback {} {revision}", quoted_word(stack)),
             Self::Scale { service, replicas } => format!("scale {}={replicas}", quoted_word(service)),
             Self::Restart { service } => format!("restart {}", quoted_word(service)),
+            Self::Stop { target } => format!("stop {}", quoted_word(target.name())),
+            Self::Start { target } => format!("start {}", quoted_word(target.name())),
+            Self::Remove { target: Target::Container { name, .. } } => format!("rm --force {}", quoted_word(name)),
+            Self::Remove { target } => format!("rm {}", quoted_word(target.name())),
             Self::Resume { service } => format!("rollout resume {}", quoted_word(service)),
             Self::Undo { service } => format!("rollout undo {}", quoted_word(service)),
             Self::Drain { node } => format!("node drain {}", quoted_word(node)),

@@ -1,18 +1,22 @@
 // The active faults.
 
 import { actionButton } from "../actions.js";
-import { age, heading, hostLink, loaded, note, prose, table } from "../components.js";
-import { matches, mayWrite, resource } from "../store.js";
+import { age, heading, nodeLink, loaded, note, prose, replicaLink, table } from "../components.js";
+import { matches, mayWrite, resource, state } from "../store.js";
 
 /** @param {Fault} fault */
 const endButton = ({ id, what }) =>
   actionButton("End", { title: "End the fault", action: { kind: "end_fault", id }, effect: `This ends now, instead of when it expires: ${what}.` });
 
-/** @param {Hosts} hosts */
+/** @param {Nodes} document */
 const faultTable = ({ faults }) =>
   table("active faults", faults.filter((fault) => matches(fault.what, fault.node)), {
     Fault: (fault) => prose(fault.what),
-    Host: (fault) => hostLink(fault.node),
+    Replica: (fault) => {
+      const task = state.tasks.get(fault.task ?? "");
+      return task ? replicaLink(task) : "–";
+    },
+    Node: (fault) => nodeLink(fault.node),
     By: (fault) => fault.by,
     Ends: (fault) => age(fault.until),
     ...(mayWrite() ? { Action: endButton } : {}),
@@ -21,5 +25,5 @@ const faultTable = ({ faults }) =>
 export const faults = () => [
   heading("Faults", "fault ls"),
   loaded(resource("nodes"), faultTable),
-  note(mayWrite() ? "To inject a fault, open a host or a replica." : "Faults are injected with `rctl fault`, or here with `rctl ui --write`."),
+  note(mayWrite() ? "To inject a fault, open a node or a replica." : "Faults are injected with `rctl fault`, or here with `rctl ui --write`."),
 ];

@@ -1,18 +1,23 @@
-// What is wrong, and a box for each host with its replicas.
+// What is wrong now, what went wrong during the last day, and a box for each node with its replicas.
 
 import { html, nothing } from "../vendor/lit-html.js";
-import { age, badge, heading, hostLink, note, prose, replicaLink, section, serviceLink, table, withCode } from "../components.js";
+import { nodeMeters } from "../charts.js";
+import { age, badge, canaryTag, heading, nodeLink, note, replicaLink, section, serviceLink, withCode } from "../components.js";
+import { eventTable, findEvents } from "../events.js";
 import { nodeState, plural, relative, serviceState, taskState, why } from "../format.js";
 import { plain } from "../logs.js";
-import { byName, currentTasks, hasEnded, matches, replicaOf, resource, serviceOf, state } from "../store.js";
+import { byName, currentTasks, hasEnded, matches, replicaOf, resource, serviceOf, state, titleOf } from "../store.js";
 
 const MAX_PROBLEMS = 12;
 /** How many problems come with log lines, each of which takes a request. */
 const MAX_LOGS = 4;
-const RECENT_MS = 10 * 60_000;
-/** Above this number in the whole cluster, a host's box has a count for each service instead of each replica. */
+const RECENT_SECONDS = 24 * 3600;
+const MAX_RECENT = 10;
+/** With more nodes, their boxes show no usage, because that takes a request to each. */
+const MAX_MEASURED = 100;
+/** Above this number in the whole cluster, a node's box has a count for each service instead of each replica. */
 const MAX_NAMED = 150;
-/** A host's box then shows this many of those, the ones that are not up first. */
+/** A node's box then shows this many of those, the ones that are not up first. */
 const MAX_GROUPS = 6;
 
 /** @param {Task} task */
@@ -34,14 +39,15 @@ function serviceProblem(id, service, tasks, withLog) {
   const isAhead = first?.not_before && Date.parse(first.not_before) > Date.now();
   const details = first
     ? html`<p>${replicaLink(first)}: ${withCode(why(first.cause))}${waiting.length > 1 ? `; ${waiting.length - 1} more not up` : ""}
-        ${isAhead ? html` · <b>Next attempt ${relative(first.not_before ?? "")}</b>` : nothing}</p>${withLog ? lastLines(first) : nothing}`
+        ${isAhead ? html` · <b>Next attempt ${relative(first.not_before ?? "")}</b>` : nothing}
+        ${first.total_restarts > 1 && !first.container ? html` · <a href="#/replicas/${replicaOf(first)}/logs/first-failure">First failure</a>` : nothing}</p>${withLog ? lastLines(first) : nothing}`
     : service.waits ? html`<p>${withCode(service.waits)}</p>` : nothing;
-  return problem(serviceState(service), serviceLink(id), `${service.up} of ${service.wanted} up`, details);
+  return problem(serviceState(service), serviceLink(id), service.job ? "" : `${service.up} of ${service.wanted} up`, details);
 }
 
 function problems() {
-  /** @type {Hosts | undefined} */
-  const hosts = resource("nodes").data;
+  /** @type {Nodes | undefined} */
+  const listed = resource("nodes").data;
   /** @type {Cluster | undefined} */
   const cluster = resource("cluster", {}, 5000).data;
   const unreachable = cluster?.controllers.filter((controller) => !controller.reachable) ?? [];
@@ -50,31 +56,30 @@ function problems() {
   const services = [...state.services].filter(([, service]) => rank(service) >= 0).sort(([, a], [, b]) => rank(a) - rank(b));
   const nodes = [...state.nodes.values()];
   const all = [
-    ...(hosts?.rescheduling_paused ? [problem(["bad", "Paused"], "Rescheduling", "too many hosts are down; `rctl cluster release` resumes it")] : []),
-    ...unreachable.map(({ name }) => problem(["bad", "Unreachable"], html`<a href="#/hosts">controller ${name}</a>`, "")),
-    ...nodes.filter((node) => nodeState(node)[0] === "bad").map((node) => problem(nodeState(node), hostLink(node.name), html`its agent stopped responding ${age(node.since)}`)),
+    ...(listed?.rescheduling_paused ? [problem(["bad", "Paused"], "Rescheduling", "too many nodes are down; `rctl cluster release` resumes it")] : []),
+    ...unreachable.map(({ name }) => problem(["bad", "Unreachable"], html`<a href="#/nodes">controller ${name}</a>`, "")),
+    ...nodes.filter((node) => nodeState(node)[0] === "bad").map((node) => problem(nodeState(node), nodeLink(node.name), html`its agent stopped responding ${age(node.since)}`)),
     ...services.map(([id, service], index) => serviceProblem(id, service, tasks.get(id) ?? [], index < MAX_LOGS)),
-    ...(hosts?.faults ?? []).map((fault) => problem(["busy", "Fault"], html`<a href="#/faults">${fault.what}</a>`, `by ${fault.by}, ends ${relative(fault.until)}`)),
+    ...(listed?.faults ?? []).map((fault) => problem(["busy", "Fault"], html`<a href="#/faults">${fault.what}</a>`, `by ${fault.by}, ends ${relative(fault.until)}`)),
   ];
   if (!all.length) return html`<p class="no-problems">${badge(["good", "Nothing is wrong."])}</p>`;
   return section("Needs attention", [
     html`<ul class="problems">${all.slice(0, MAX_PROBLEMS)}</ul>`,
-    all.length > MAX_PROBLEMS ? note(`${all.length - MAX_PROBLEMS} more are under Services and Hosts.`) : nothing,
+    all.length > MAX_PROBLEMS ? note(`${all.length - MAX_PROBLEMS} more are under Services and Nodes.`) : nothing,
   ]);
 }
 
-/** A replica can be replaced faster than anyone could see it fail. */
-function recentFailures() {
-  const isRecent = (/** @type {Task} */ task) => hasEnded(task) && taskState(task)[0] === "bad" && Date.now() - Date.parse(task.since) < RECENT_MS;
-  const newestFirst = [...state.tasks.values()].filter(isRecent).sort((a, b) => (a.since < b.since ? 1 : -1));
-  const failures = [...Map.groupBy(newestFirst, replicaOf).values()].slice(0, 5).map(([newest]) => newest);
-  if (!failures.length) return nothing;
-  return section("Recent failures", table("failures", failures, {
-    Replica: replicaLink,
-    Host: (task) => hostLink(task.node),
-    When: (task) => age(task.since),
-    Cause: (task) => prose(why(task.cause)),
-  }));
+/** A replica can be replaced faster than anyone could see it fail, and mostly nobody is looking. */
+function recentErrors() {
+  const events = findEvents({ last: RECENT_SECONDS, severity: "error" }).data?.events ?? [];
+  if (!events.length) return nothing;
+  // A lost node explains many other errors, so they must not displace it.
+  const shown = new Set(events.filter((event) => event.kind !== "task").slice(0, MAX_RECENT / 2));
+  events.forEach((event) => shown.size < MAX_RECENT && shown.add(event));
+  return section("Errors in the last 24 hours", [
+    eventTable("errors", events.filter((event) => shown.has(event))),
+    html`<p class="note">${events.length > shown.size ? `${events.length - shown.size} more are under` : "What else happened, and who did it, is under"} <a href="#/events">Events</a>.</p>`,
+  ]);
 }
 
 /** @param {Task[]} tasks @param {boolean} named */
@@ -84,34 +89,36 @@ function chips(tasks, named) {
   const chip = (/** @type {Task[]} */ [task, ...others]) => {
     const [tone, word] = taskState(task);
     const [path, text] = others.length ? [`services/${serviceOf(task)}`, `${task.service} × ${others.length + 1}`] : [`replicas/${replicaOf(task)}`, task.name];
-    return html`<a class="chip ${tone}" href="#/${path}" title="${task.stack}: ${word}"><i class="mark ${tone}" role="img" aria-label=${word}></i>${text}</a>`;
+    const stack = task.container ? nothing : html`<small>${task.stack}/</small>`;
+    return html`<a class="chip ${tone}" href="#/${path}" title=${word}><i class="mark ${tone}" role="img" aria-label=${word}></i><span>${stack}${text}</span>${others.length ? nothing : canaryTag(task)}</a>`;
   };
   const shown = named ? groups : groups.slice(0, MAX_GROUPS);
   const rest = tasks.length - shown.flat().length;
-  return html`<div class="chips">${shown.map(chip)}${rest ? html`<a class="chip off" href="#/hosts/${tasks[0].node ?? ""}">${rest} more</a>` : nothing}</div>`;
+  return html`<div class="chips">${shown.map(chip)}${rest ? html`<a class="chip off" href="#/nodes/${tasks[0].node ?? ""}">${rest} more</a>` : nothing}</div>`;
 }
 
 export function overview() {
   const live = currentTasks().filter((task) => !hasEnded(task));
-  const shown = state.search ? live.filter((task) => matches(replicaOf(task), task.name, task.node)) : live;
+  const shown = state.search ? live.filter((task) => matches(titleOf(task), task.node)) : live;
   const byNode = Map.groupBy(shown, (task) => task.node);
   const nodes = [...state.nodes.values()].filter((node) => byNode.has(node.name) || matches(node.name)).sort((a, b) => byName(a.name, b.name));
-  const box = (/** @type {unknown} */ title, /** @type {[Tone, string]} */ status, /** @type {Task[]} */ tasks) => html`
-    <article class="host ${status[0]}">
+  const box = (/** @type {unknown} */ title, /** @type {[Tone, string]} */ status, /** @type {Task[]} */ tasks, /** @type {object | undefined} */ meters) => html`
+    <article class="node ${status[0]}">
       <div><h3>${title}</h3><small>${plural(tasks.length, "replica")}</small>${badge(status)}</div>
+      ${meters ? html`<div class="meters">${Object.entries(meters).map(([name, value]) => html`<span><small>${name}</small>${value}</span>`)}</div>` : nothing}
       ${chips(tasks, shown.length <= MAX_NAMED)}
     </article>`;
   const unplaced = byNode.get(null);
-  const summary = `${plural(state.nodes.size, "host")} · ${plural(state.services.size, "service")} · ${plural(live.filter((task) => task.up).length, "replica")} up`;
+  const summary = `${plural(state.nodes.size, "node")} · ${plural([...state.services.values()].filter((service) => !service.container).length, "service")} · ${plural(live.filter((task) => task.up).length, "replica")} up`;
   return [
     heading("Overview", "ps", html`<span class="note">${summary}</span>`),
     problems(),
-    section("Hosts", html`
-      <div class="hosts">
-        ${nodes.map((node) => box(hostLink(node.name), nodeState(node), byNode.get(node.name) ?? []))}
-        ${unplaced ? box("No host yet", ["busy", "Waiting"], unplaced) : nothing}
+    section("Nodes", html`
+      <div class="nodes">
+        ${nodes.map((node) => box(nodeLink(node.name), nodeState(node), byNode.get(node.name) ?? [], state.nodes.size <= MAX_MEASURED ? nodeMeters(node.name) : undefined))}
+        ${unplaced ? box("No node yet", ["busy", "Waiting"], unplaced, undefined) : nothing}
       </div>
-      ${state.nodes.size ? nothing : note("No host has joined yet: start an agent.")}`),
-    recentFailures(),
+      ${state.nodes.size ? nothing : note("No node has joined yet: start an agent.")}`),
+    recentErrors(),
   ];
 }

@@ -3,11 +3,13 @@
 import { html } from "../vendor/lit-html.js";
 import { actionButton } from "../actions.js";
 import { usage } from "../charts.js";
-import { age, badge, facts, heading, hostLink, note, prose, section, serviceLink, table, tabs } from "../components.js";
+import { badge, canaryTag, facts, heading, nodeLink, note, section, serviceLink, tabs } from "../components.js";
+import { eventBrowser } from "../events.js";
 import { taskState, why } from "../format.js";
-import { log } from "../logs.js";
+import { log, logCommand } from "../logs.js";
 import { shell } from "../shell.js";
-import { replicaOf, resource, serviceOf, state } from "../store.js";
+import { replicaOf, resource, serviceOf, state, titleOf } from "../store.js";
+import { attemptTable } from "./services.js";
 
 /** @param {string} replica */
 const buttons = (replica) => html`
@@ -25,40 +27,35 @@ const buttons = (replica) => html`
     })}
   </div>`;
 
-/** @param {string} name `STACK/SERVICE.SLOT` @param {string} tab */
-export function replica(name, tab) {
+/** @param {Task} task @param {Query} query */
+const summary = (task, query) =>
+  facts([
+    [task.container ? "Container" : "Service", serviceLink(serviceOf(task))],
+    ["Node", task.node && nodeLink(task.node)],
+    ["Address", task.address],
+    ["Health", task.health],
+    ["Readiness", task.ready !== null && (task.ready ? "ready" : "not ready")],
+    ["Restarts", task.total_restarts],
+    ["Why not up", why(task.cause)],
+    ["Why on this node", resource("choices", query).data?.[task.id]?.message],
+  ]);
+
+/** @param {string} name `STACK/SERVICE.SLOT` @param {string} tab @param {string} attempt */
+export function replica(name, tab, attempt) {
   const tasks = [...state.tasks.values()].filter((task) => replicaOf(task) === name).sort((a, b) => (a.created < b.created ? 1 : -1));
-  const [task] = tasks;
-  if (!task) return [heading(name, "ps"), note("There is no such replica. Its service may have been scaled down.")];
-  const query = { task: name };
-  const charts = usage(query);
+  const task = tasks.at(0);
+  const [base, query, title] = [`#/replicas/${name}`, { task: name }, task ? titleOf(task) : name];
   const content = () => {
-    if (tab === "logs") return log(query, why(task.cause));
-    if (tab === "shell") return shell(task, tasks.find((task) => task.state === "Failed"));
-    return [
-      section("Usage", charts),
-      section("Attempts", table("attempts", tasks, {
-        Task: (task) => html`<code>${task.id}</code>`,
-        State: (task) => badge(taskState(task)),
-        Host: (task) => hostLink(task.node),
-        Since: (task) => age(task.since),
-        Cause: (task) => prose(why(task.cause)),
-      })),
-    ];
+    if (tab === "logs") return log(base, query, attempt, { replicas: 1, cause: why(task?.cause ?? null), isContainer: task?.container });
+    if (tab === "events") return eventBrowser(query);
+    if (tab === "shell" && task) return shell(task, tasks.find((task) => task.state === "Failed"));
+    return [section("Usage", usage(query, task?.state === "Running")), task ? section("Last attempts", attemptTable("attempts", tasks)) : ""];
   };
-  const command = { logs: `logs -f ${name}`, shell: `exec -it ${name} sh` }[tab] ?? `why ${name}`;
+  const command = { logs: logCommand(title, attempt), events: `events ${title}`, shell: `exec -it ${title} sh` }[tab] ?? `why ${title}`;
   return [
-    heading(task.name, command, [badge(taskState(task)), task.state === "Running" ? buttons(name) : ""]),
-    facts([
-      ["Service", serviceLink(serviceOf(task))],
-      ["Host", task.node && hostLink(task.node)],
-      ["Address", task.address],
-      ["Health", task.health],
-      ["Readiness", task.ready !== null && (task.ready ? "ready" : "not ready")],
-      ["Why not up", why(task.cause)],
-      ["Why on this host", resource("choices", query).data?.[task.id]?.message],
-    ]),
-    tabs(`#/replicas/${name}`, ["Status", "Logs", "Shell"], tab),
+    heading(title, command, task && [badge(taskState(task)), canaryTag(task), task.state === "Running" ? buttons(name) : ""]),
+    task ? summary(task, query) : note("This replica does not exist. If it was scaled away or removed, its usage, logs and events may still be here."),
+    tabs(base, ["Status", "Logs", "Events", ...(task ? ["Shell"] : [])], tab),
     content(),
   ];
 }

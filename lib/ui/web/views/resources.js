@@ -1,18 +1,28 @@
 // Volumes, networks and images.
 
 import { html } from "../vendor/lit-html.js";
-import { age, commas, heading, hostLink, loaded, meter, prose, serviceLink, table } from "../components.js";
+import { age, badge, commas, heading, nodeLink, loaded, meter, prose, serviceLink, table } from "../components.js";
 import { bytes, imageName } from "../format.js";
 import { byName, matches, resource } from "../store.js";
 
-/** Listing volumes or images asks every host. */
+/** Listing volumes or images asks every node. */
 const MAX_AGE_MS = 10_000;
+
+/** What a move has made a copy for. @type {Record<string, string>} */
+const COPIES = { incoming: "Incoming copy", old: "Old copy", kept: "Kept copy", discarded: "Discarded copy" };
+
+/** @param {Volume} volume */
+function volumeState({ moving_to, copy_of, copy_role, services }) {
+  if (copy_of) return badge([copy_role === "incoming" ? "busy" : "off", `${COPIES[copy_role ?? ""] ?? "Copy"} of ${copy_of}`]);
+  return badge(moving_to ? ["busy", `Moving to ${moving_to}`] : services.length ? ["good", "In use"] : ["off", "Unused"]);
+}
 
 /** @param {Volume[]} volumes */
 const volumeTable = (volumes) =>
   table("volumes", volumes.filter((volume) => matches(volume.name, ...volume.services, ...volume.nodes)), {
     Volume: (volume) => volume.name,
-    "Data on": (volume) => prose(commas([...volume.nodes.map(hostLink), ...volume.unknown_on.map((node) => `${node} (not recorded)`)])),
+    State: volumeState,
+    "Data on": (volume) => prose(commas([...volume.nodes.map(nodeLink), ...volume.unknown_on.map((node) => `${node} (not recorded)`)])),
     "Used by": (volume) => prose(commas(volume.services.map(serviceLink))),
     Created: (volume) => (volume.created ? age(volume.created) : "–"),
   });
@@ -26,7 +36,7 @@ const networkTable = (networks) =>
     Services: (network) => prose(commas(Object.keys(network.services).map(serviceLink))),
   });
 
-/** @param {StoredImage[]} copies One for each image and host. */
+/** @param {StoredImage[]} copies One for each image and node. */
 function imageTable(copies) {
   const names = (/** @type {StoredImage[]} */ same) => [...new Set(same.flatMap((image) => image.names.map(imageName)))].join(", ");
   const images = [...Map.groupBy(copies, (image) => image.id).values()].filter((same) => matches(names(same), same[0].id));
@@ -34,7 +44,7 @@ function imageTable(copies) {
     Image: (same) => prose(names(same) || "(no name)"),
     ID: ([image]) => html`<code>${image.id.slice(7, 19)}</code>`,
     Size: ([image]) => bytes(image.size),
-    Hosts: (same) => prose(commas(same.map((image) => hostLink(image.node)))),
+    Nodes: (same) => prose(commas(same.map((image) => nodeLink(image.node)))),
   });
 }
 

@@ -1,92 +1,79 @@
-// One service: its rollout, replicas, usage, log, revisions and spec.
+// One service or plain container: its rollout, replicas, usage, log, revisions and spec.
 
 import { html, nothing } from "../vendor/lit-html.js";
-import { actionButton } from "../actions.js";
+import { actionButton, lifecycleButtons } from "../actions.js";
 import { usage } from "../charts.js";
-import { age, badge, differences, eventTable, facts, heading, loaded, meter, note, section, tabs } from "../components.js";
+import { age, badge, facts, heading, loaded, meter, note, section, stackLink, tabs } from "../components.js";
+import { eventBrowser } from "../events.js";
 import { imageName, serviceState, why } from "../format.js";
-import { log } from "../logs.js";
+import { log, logCommand } from "../logs.js";
 import { currentTasks, resource, serviceOf, state } from "../store.js";
-import { replicaTable } from "./services.js";
+import { revisions } from "./revisions.js";
+import { attemptTable, progress, replicaTable } from "./services.js";
 
-/** The controller scores every host for each replica to explain its placement. */
+/** The controller scores every node for each replica to explain its placement. */
 const MAX_EXPLAINED = 100;
 
 /** @param {string} id @param {Service} service */
 function buttons(id, service) {
-  if (!service.applied) return nothing;
+  if (service.container) return lifecycleButtons(service.name, { container: { id, name: service.name } }, [service]);
+  if (!service.applied || service.removing) return nothing;
   const scale = { title: `Scale ${id}`, action: { kind: "scale", service: id, replicas: service.wanted }, numbers: { replicas: "Replicas" } };
+  const run = { title: `Run ${id} now`, action: { kind: "restart", service: id }, effect: "It runs once. A schedule continues as before." };
   const isHeld = service.rollout === "canary" || service.rollout === "paused";
   const button = (/** @type {string} */ label, /** @type {string} */ kind) => actionButton(label, { title: `${label} ${id}`, action: { kind, service: id } });
-  return html`
-    <div class="buttons">
-      ${isHeld ? [button("Resume", "resume"), button("Undo", "undo")] : nothing}
-      ${service.mode === "replicated" && !service.autoscale ? actionButton("Scale", scale) : nothing}
-      ${button("Restart", "restart")}
-    </div>`;
+  return [
+    isHeld ? [button("Resume", "resume"), button("Undo", "undo")] : nothing,
+    service.kind === "replicated" && !service.stopped ? actionButton("Scale", scale) : nothing,
+    service.stopped ? nothing : service.job ? actionButton("Run now", run) : button("Restart", "restart"),
+    lifecycleButtons(id, { service: id }, [service]),
+  ];
 }
 
-/** @param {string} id @param {string} stack @param {Revision[]} revisions Oldest first. */
-function history(id, stack, revisions) {
-  const item = (/** @type {Revision} */ revision, /** @type {number} */ index) => {
-    const rollback = {
-      title: `Roll back ${stack} to revision ${revision.revision}`,
-      action: { kind: "rollback", stack, revision: revision.revision },
-      effect: "This applies that revision of the whole stack again.",
-    };
-    const remarks = [index ? "" : "current", revision.again && `revision ${revision.again} again`, revision.rolled_back && "rolled back"];
-    const own = revision.changes.find((change) => change.service === id);
-    return html`
-      <li>
-        <div>
-          <b>Revision ${revision.revision}</b>
-          <span class="note">${age(revision.at)} by ${revision.by}${remarks.filter(Boolean).map((remark) => ` · ${remark}`)}</span>
-          ${index ? actionButton(`Roll back to ${revision.revision}`, rollback) : nothing}
-        </div>
-        ${own?.fields.length ? differences(own.fields) : note(index === revisions.length - 1 ? "The oldest revision that is kept." : "No change to this service.")}
-      </li>`;
-  };
-  return html`<ol class="revisions">${revisions.toReversed().map(item)}</ol>`;
+/** @param {Service} service */
+function summary(service) {
+  const { updated, wanted, autoscale, runs, container, job } = service;
+  return facts([
+    ["Stack", !container && stackLink(service.stack)],
+    ["Mode", container ? "plain container" : service.kind],
+    [runs ? "Runs" : job ? "Progress" : "Up", !container && progress(service)],
+    ["Next run", runs?.next && age(runs.next)],
+    ["Updated", updated < wanted && !job && !service.stopped && meter(updated, wanted, `${updated}/${wanted}`)],
+    ["Image", imageName(service.image)],
+    ["Ports", service.ports.join(", ")],
+    ["Autoscaling", autoscale && `${autoscale.min} to ${autoscale.max} replicas`],
+    ["Status", service.waits],
+  ]);
 }
 
-/** @param {string} id @param {string} tab */
-export function service(id, tab) {
+/** @param {string} id @param {string} tab @param {string} attempt */
+export function service(id, tab, attempt) {
   const service = state.services.get(id);
-  if (!service) return [heading(id, "services"), note("There is no such service. It may have been removed.")];
   const tasks = currentTasks().filter((task) => serviceOf(task) === id);
-  const query = { service: id };
-  // In every tab, so that the history continues.
-  const charts = usage(query);
+  const [base, query, [stack], name] = [`#/services/${id}`, { service: id }, id.split("/"), service?.name ?? id];
   const content = () => {
     switch (tab) {
       case "logs":
-        return log(query, why(tasks.find((task) => task.cause)?.cause ?? null));
+        return log(base, query, attempt, { replicas: tasks.length, cause: why(tasks.find((task) => task.cause)?.cause ?? null), isContainer: service?.container });
       case "revisions":
-        return loaded(resource("revisions", { stack: service.stack }), (revisions) => history(id, service.stack, revisions));
+        return revisions(stack, id);
       case "events":
-        return loaded(resource("events", query), eventTable);
+        return eventBrowser(query);
       case "spec":
         return loaded(resource("spec", query), (text) => html`<pre class="spec">${text}</pre>`);
-      default: {
-        const choices = tasks.length <= MAX_EXPLAINED ? resource("choices", query).data : undefined;
-        return [section("Usage of all replicas", charts), section("Replicas", replicaTable(tasks, choices))];
-      }
     }
+    const charts = section(service?.container ? "Usage" : "Usage of all replicas", usage(query, tasks.some((task) => task.state === "Running")));
+    if (!service) return charts;
+    if (service.job || service.container) {
+      return [section("Last runs", attemptTable("runs", [...state.tasks.values()].filter((task) => serviceOf(task) === id))), charts];
+    }
+    return [charts, section("Replicas", replicaTable(tasks, tasks.length <= MAX_EXPLAINED ? resource("choices", query).data : undefined))];
   };
-  const command = { logs: `logs -f ${id}`, revisions: `history ${service.stack}`, events: `events ${id}`, spec: `inspect ${id}` }[tab];
-  const { up, updated, wanted, autoscale, runs } = service;
+  const command = { logs: logCommand(name, attempt), revisions: `history ${stack}`, events: `events ${name}`, spec: `inspect ${name}` }[tab];
   return [
-    heading(service.name, command ?? `why ${id}`, [badge(serviceState(service)), buttons(id, service)]),
-    facts([
-      ["Up", meter(up, wanted, `${up}/${wanted}`)],
-      ["Updated", updated < wanted && meter(updated, wanted, `${updated}/${wanted}`)],
-      ["Image", imageName(service.image)],
-      ["Ports", service.ports.join(", ")],
-      ["Autoscaling", autoscale && `${autoscale.min} to ${autoscale.max} replicas`],
-      ["Next run", runs?.next && age(runs.next)],
-      ["Progress", service.waits],
-    ]),
-    tabs(`#/services/${id}`, ["Status", "Logs", ...(service.applied ? ["Revisions"] : []), "Events", "Spec"], tab),
+    heading(name, command ?? `why ${name}`, service && [badge(serviceState(service)), html`<div class="buttons">${buttons(id, service)}</div>`]),
+    service ? summary(service) : note("This service does not exist. If it was removed, its usage, logs and events may still be here."),
+    tabs(base, ["Status", "Logs", ...(service?.applied ? ["Revisions"] : []), "Events", ...(service ? ["Spec"] : [])], tab),
     content(),
   ];
 }

@@ -1,31 +1,66 @@
-// The list of services, and the table of replicas that several views show.
+// The list of services and plain containers, and the tables of services and replicas that several views show.
 
-import { age, badge, commas, heading, hostLink, meter, prose, replicaLink, serviceLink, table } from "../components.js";
+import { html, nothing } from "../vendor/lit-html.js";
+import { age, badge, commas, heading, meter, nodeLink, prose, replicaLink, section, serviceLink, table } from "../components.js";
 import { imageName, serviceState, taskState, why } from "../format.js";
-import { byName, matches, replicaOf, state } from "../store.js";
+import { byName, matches, replicaOf, state, titleOf } from "../store.js";
+
+/** How many replicas are up, or for a job how its runs went. @param {Service} service */
+export function progress({ up, wanted, finished, job, runs }) {
+  if (runs) return runs.last ? html`last run ${runs.last.state}, ${age(runs.last.began)}` : "no run yet";
+  return job ? meter(finished, wanted, `${finished}/${wanted} complete`) : meter(up, wanted, `${up}/${wanted}`);
+}
+
+/** @param {(service: Service) => boolean} isListed */
+const rows = (isListed) =>
+  [...state.services].filter(([, service]) => isListed(service) && matches(service.name, service.image)).sort(([, a], [, b]) => byName(a.name, b.name));
+
+/** @param {(service: Service) => boolean} isListed */
+export const serviceTable = (isListed) =>
+  table("services", rows(isListed), {
+    Service: ([id]) => serviceLink(id),
+    State: ([, service]) => badge(serviceState(service)),
+    Mode: ([, service]) => service.kind,
+    Up: ([, service]) => progress(service),
+    Image: ([, service]) => imageName(service.image),
+    Ports: ([, service]) => commas(service.ports),
+    Changed: ([, service]) => age(service.updated_at),
+  });
 
 export function services() {
-  const rows = [...state.services].filter(([, service]) => matches(service.name, service.image)).sort(([, a], [, b]) => byName(a.name, b.name));
+  const containers = rows((service) => service.container);
   return [
     heading("Services", "services"),
-    table("services", rows, {
-      Service: ([id]) => serviceLink(id),
-      State: ([, service]) => badge(serviceState(service)),
-      Up: ([, { up, wanted }]) => meter(up, wanted, `${up}/${wanted}`),
-      Image: ([, service]) => imageName(service.image),
-      Ports: ([, service]) => commas(service.ports),
-      Changed: ([, service]) => age(service.updated_at),
-    }),
+    serviceTable((service) => !service.container),
+    containers.length
+      ? section("Plain containers", table("containers", containers, {
+          Container: ([id]) => serviceLink(id),
+          State: ([, service]) => badge(serviceState(service)),
+          Image: ([, service]) => imageName(service.image),
+          Ports: ([, service]) => commas(service.ports),
+          Changed: ([, service]) => age(service.updated_at),
+        }))
+      : nothing,
   ];
 }
 
-/** @param {Task[]} tasks @param {Record<string, {message: string}>} [choices] Why each is on its host, by ID. */
+/** @param {Task[]} tasks @param {Record<string, {message: string}>} [choices] Why each is on its node, by ID. */
 export const replicaTable = (tasks, choices = {}) =>
-  table("replicas", tasks.filter((task) => matches(replicaOf(task), task.name, task.node, taskState(task)[1])), {
+  table("replicas", tasks.filter((task) => matches(titleOf(task), task.node, taskState(task)[1])), {
     Replica: replicaLink,
     State: (task) => badge(taskState(task)),
-    Host: (task) => hostLink(task.node),
+    Node: (task) => nodeLink(task.node),
     Since: (task) => age(task.since),
     Restarts: (task) => task.total_restarts,
     Why: (task) => prose(why(task.cause) || choices[task.id]?.message),
+  });
+
+/** Tasks that may have ended, newest first, each with a link to its log. @param {string} name @param {Task[]} tasks */
+export const attemptTable = (name, tasks) =>
+  table(name, tasks.toSorted((a, b) => (a.created < b.created ? 1 : -1)), {
+    Task: (task) => (task.started && !task.container ? html`<a href="#/replicas/${replicaOf(task)}/logs/${task.id}" title="Its log"><code>${task.id}</code></a>` : html`<code>${task.id}</code>`),
+    State: (task) => badge(taskState(task)),
+    Node: (task) => nodeLink(task.node),
+    Since: (task) => age(task.since),
+    Cause: (task) => prose(why(task.cause)),
   });

@@ -1,21 +1,26 @@
-// The hosts and controllers, and one host.
+// The nodes and controllers, and one node.
 
 import { html, nothing } from "../vendor/lit-html.js";
 import { actionButton } from "../actions.js";
-import { age, badge, eventTable, facts, heading, hostLink, loaded, meter, note, section, table } from "../components.js";
+import { nodeMeters, usage } from "../charts.js";
+import { age, badge, facts, heading, nodeLink, loaded, note, section, table } from "../components.js";
+import { eventBrowser } from "../events.js";
 import { bytes, nodeState } from "../format.js";
 import { byName, currentTasks, hasEnded, matches, resource, state } from "../store.js";
 import { replicaTable } from "./services.js";
 
-/** @param {Hosts} hosts */
-const hostTable = ({ nodes }) =>
-  table("hosts", nodes.filter((node) => matches(node.name, ...node.addresses)).sort((a, b) => byName(a.name, b.name)), {
-    Host: (node) => hostLink(node.name),
+/** @param {Nodes} document */
+const nodeTable = ({ nodes }) =>
+  table("nodes", nodes.filter((node) => matches(node.name, ...node.addresses)).sort((a, b) => byName(a.name, b.name)), {
+    Node: (node) => nodeLink(node.name),
     State: (node) => [badge(nodeState(node)), node.warnings.length ? html` <span class="note">has warnings</span>` : ""],
     Address: (node) => node.addresses[0],
     Replicas: (node) => node.tasks,
-    "Reserved CPUs": (node) => meter(node.reserved_cpus, node.cpus, `${node.reserved_cpus} of ${node.cpus}`),
-    "Reserved memory": (node) => meter(node.reserved_memory, node.memory, `${bytes(node.reserved_memory)} of ${bytes(node.memory)}`),
+    CPU: (node) => nodeMeters(node.name)?.CPU ?? "–",
+    Memory: (node) => nodeMeters(node.name)?.Memory ?? "–",
+    Disk: (node) => nodeMeters(node.name)?.Disk ?? "–",
+    "Reserved CPUs": (node) => `${node.reserved_cpus} of ${node.cpus}`,
+    "Reserved memory": (node) => `${bytes(node.reserved_memory)} of ${bytes(node.memory)}`,
     Version: (node) => node.agent_version,
   });
 
@@ -30,50 +35,52 @@ const controllerTable = (cluster) =>
     Version: (controller) => controller.release,
   });
 
-export const hosts = () => [
-  heading("Hosts", "node ls"),
-  loaded(resource("nodes"), hostTable),
+export const nodes = () => [
+  heading("Nodes", "node ls"),
+  loaded(resource("nodes"), nodeTable),
   section("Controllers", loaded(resource("cluster", {}, 3000), controllerTable)),
 ];
 
-/** @param {Host} host */
+/** @param {ClusterNode} node */
 function buttons({ name: node, availability }) {
   const numbers = { seconds: "Seconds" };
   return html`
     <div class="buttons">
       ${availability === "Active" ? nothing : actionButton("Activate", { title: `Activate ${node}`, action: { kind: "activate", node }, effect: "It accepts new replicas again." })}
-      ${availability === "Drain" ? nothing : actionButton("Drain", { title: `Drain ${node}`, action: { kind: "drain", node }, effect: "Its replicas move to other hosts, and it gets no new ones." })}
+      ${availability === "Drain" ? nothing : actionButton("Drain", { title: `Drain ${node}`, action: { kind: "drain", node }, effect: "Its replicas move to other nodes, and it gets no new ones." })}
       ${actionButton("Partition", {
         title: `Partition ${node}`,
         action: { kind: "cut", node, seconds: 30 },
         numbers,
-        effect: "All its packets to and from other hosts are dropped, except for SSH. It goes Down, and its replicas are replaced elsewhere.",
+        effect: "All its packets to and from other nodes are dropped, except for SSH. It goes Down, and its replicas are replaced elsewhere.",
       })}
       ${actionButton("Drop packets", {
         title: `Drop packets of ${node}`,
         action: { kind: "loss", node, percent: 5, seconds: 30 },
         numbers: { percent: "Percent", ...numbers },
-        effect: "This share of its packets to and from other hosts is dropped.",
+        effect: "This share of its packets to and from other nodes is dropped.",
       })}
     </div>`;
 }
 
 /** @param {string} name */
-export function host(name) {
+export function node(name) {
   const node = state.nodes.get(name);
-  if (!node) return [heading(name, "node ls"), note("There is no such host. It may have been removed.")];
+  if (!node) return [heading(name, "node ls"), note("There is no such node. It may have been removed.")];
   return [
     heading(name, `node inspect ${name}`, [badge(nodeState(node)), buttons(node)]),
     facts([
       [`${node.state} since`, age(node.since)],
       ["Addresses", node.addresses.join(", ")],
       ["Capacity", `${node.cpus} CPUs, ${bytes(node.memory)}`],
+      ["Disk", nodeMeters(name)?.Disk],
       ["Kernel", `${node.kernel} ${node.architecture}`],
       ["Agent", node.agent_version],
       ["Labels", Object.entries(node.labels).map((label) => label.join("=")).join(", ")],
     ]),
     node.warnings.map((warning) => html`<pre class="warning">${warning}</pre>`),
+    section("Usage", usage({ node: name }, node.state === "Ready")),
     section("Replicas", replicaTable(currentTasks().filter((task) => task.node === name && !hasEnded(task)))),
-    section("Events", loaded(resource("events", { node: name }), eventTable)),
+    section("Events", eventBrowser({ node: name }, false)),
   ];
 }

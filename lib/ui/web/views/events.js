@@ -1,9 +1,11 @@
-// Incidents with the phases of their recovery, and events.
+// Events, and incidents with the phases of their recovery.
 
 import { html } from "../vendor/lit-html.js";
-import { age, badge, eventTable, heading, loaded, prose, table, tabs } from "../components.js";
+import { age, badge, heading, loaded, prose, slotLink, table, tabs, toolbar } from "../components.js";
+import { eventBrowser } from "../events.js";
 import { duration, why } from "../format.js";
-import { matches, resource } from "../store.js";
+import { rangeOptions, rangePicker } from "../range.js";
+import { matches, resource, state } from "../store.js";
 
 const PHASES = ["detect", "decide", "assign", "pull", "start", "ready"];
 
@@ -29,8 +31,8 @@ function incidentTable({ incidents }) {
     html`<p class="legend">${PHASES.map((phase) => html`<span><i class="phase ${phase}"></i>${phase}</span>`)}<span>Bar lengths are on a square-root scale.</span></p>`,
     table("incidents", rows, {
       When: (incident) => age(incident.at),
-      Replica: ({ service, slot, name }) => html`<a href="#/replicas/${service}.${slot}">${name}</a>`,
-      Host: ({ node, successor }) => (successor?.node && successor.node !== node ? `${node} → ${successor.node}` : node),
+      Replica: ({ service, slot }) => slotLink(service, slot),
+      Node: ({ node, successor }) => (successor?.node && successor.node !== node ? `${node} → ${successor.node}` : node),
       "Down for": ({ successor, milliseconds: { sum } }) => (sum !== null ? duration(sum) : successor ? "unknown" : badge(["bad", "Not up yet"])),
       Phases: (incident) => (incident.milliseconds.sum === null ? "" : bar(incident, longest)),
       Cause: (incident) => prose(why(incident.cause)),
@@ -39,8 +41,8 @@ function incidentTable({ incidents }) {
 }
 
 /** @param {string[]} path */
-export const timeline = ([tab = ""]) => [
-  heading("Timeline", tab ? "incidents" : "events"),
-  tabs("#/timeline", ["Events", "Incidents"], tab),
-  tab ? loaded(resource("incidents", {}, 2000), incidentTable) : loaded(resource("events"), eventTable),
+export const events = ([tab = ""]) => [
+  heading("Events", tab ? "incidents" : `events${rangeOptions()}`),
+  tabs("#/events", ["Events", "Incidents"], tab),
+  tab ? [toolbar(rangePicker()), loaded(resource("incidents", state.range, 3000), incidentTable)] : eventBrowser({}),
 ];

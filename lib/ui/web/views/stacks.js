@@ -1,0 +1,62 @@
+// The list of stacks, and one stack with all its services.
+
+import { html } from "../vendor/lit-html.js";
+import { lifecycleButtons } from "../actions.js";
+import { usage } from "../charts.js";
+import { badge, commas, heading, meter, note, prose, section, serviceLink, stackLink, table, tabs } from "../components.js";
+import { eventBrowser } from "../events.js";
+import { serviceState } from "../format.js";
+import { log, logCommand } from "../logs.js";
+import { byName, currentTasks, hasEnded, matches, state } from "../store.js";
+import { revisions } from "./revisions.js";
+import { replicaTable, serviceTable } from "./services.js";
+
+/** @type {Tone[]} */
+const WORST_FIRST = ["bad", "busy", "good", "off"];
+
+const byStack = () => Map.groupBy([...state.services.values()].filter((service) => !service.container), (service) => service.stack);
+
+/** The state of the service that most needs attention. @param {Service[]} services */
+const stackState = (services) => services.map(serviceState).sort(([a], [b]) => WORST_FIRST.indexOf(a) - WORST_FIRST.indexOf(b))[0];
+
+/** @param {Service[]} services */
+function replicasUp(services) {
+  const sum = (/** @type {"up" | "wanted"} */ key) => services.reduce((total, service) => total + (service.job ? 0 : service[key]), 0);
+  return meter(sum("up"), sum("wanted"), `${sum("up")}/${sum("wanted")}`);
+}
+
+export function stacks() {
+  const rows = [...byStack()].filter(([, services]) => matches(...services.map((service) => service.name))).sort(([a], [b]) => byName(a, b));
+  return [
+    heading("Stacks", "services"),
+    table("stacks", rows, {
+      Stack: ([name]) => stackLink(name),
+      State: ([, services]) => badge(stackState(services)),
+      Up: ([, services]) => replicasUp(services),
+      Services: ([, services]) => prose(commas(services.map((service) => serviceLink(service.name)))),
+    }),
+  ];
+}
+
+/** @param {string} name @param {string} tab @param {string} attempt */
+export function stack(name, tab, attempt) {
+  const services = byStack().get(name);
+  const tasks = currentTasks().filter((task) => task.stack === name);
+  const [base, query] = [`#/stacks/${name}`, { stack: name }];
+  const content = () => {
+    if (tab === "logs") return log(base, query, attempt, { replicas: tasks.length });
+    if (tab === "revisions") return revisions(name);
+    if (tab === "events") return eventBrowser(query);
+    const charts = section("Usage of all replicas", usage(query, tasks.some((task) => task.state === "Running")));
+    if (!services) return charts;
+    return [serviceTable((service) => service.stack === name), charts, section("Replicas", replicaTable(tasks.filter((task) => !hasEnded(task))))];
+  };
+  const command = { logs: logCommand(name, attempt), revisions: `history ${name}`, events: `events ${name}` }[tab] ?? `services ${name}`;
+  const buttons = services && html`<div class="buttons">${lifecycleButtons(name, query, services.filter((service) => service.applied))}</div>`;
+  return [
+    heading(name, command, services && [badge(stackState(services)), replicasUp(services), buttons]),
+    services ? "" : note("This stack does not exist. If it was removed, its usage, logs and events may still be here."),
+    tabs(base, ["Status", "Logs", ...(services ? ["Revisions"] : []), "Events"], tab),
+    content(),
+  ];
+}
