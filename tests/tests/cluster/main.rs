@@ -3,6 +3,7 @@
 mod architectures;
 mod autoscale;
 mod backup_example;
+mod bad_night;
 mod check;
 mod clustered_examples;
 mod experiment_examples;

@@ -321,6 +321,24 @@ fn a_container_may_do_what_it_was_granted() {
 }
 
 #[test]
+fn a_grant_applies_to_old_logs_as_to_current_ones() {
+    let cluster = Cluster::start();
+    cluster.apply(&granted("discover"));
+    // The controller then no longer has the first version's task.
+    for version in 1..=6 {
+        let spec = cluster.spec(&granted("discover").replace("'echo hunter2;", &format!("'echo version {version};")));
+        cluster.ok(&["apply", "--settle=0s", &spec.to_string_lossy()]);
+    }
+    let logs = || request(&socket_of_proxy(&cluster), "GET", "/services/a_db/logs?stdout=1&details=1", "");
+    assert_eq!(logs().0, 403);
+    cluster.apply(&granted("view").replace("'echo hunter2;", "'echo version 6;"));
+    let (status, body) = logs();
+    assert!(status == 200 && body.contains("hunter2") && body.contains("version 5"), "{status} {body}");
+    cluster.ok(&["rm", "-v", "a"]);
+    cluster.down();
+}
+
+#[test]
 fn a_reader_gets_the_events_since_it_listed_the_containers() {
     let cluster = Cluster::start();
     for (access, first_event) in [("discover", "a_db.2."), ("view", "a_db.2."), ("operate", "a_db.3.")] {

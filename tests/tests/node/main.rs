@@ -22,6 +22,7 @@ mod live;
 mod networks;
 mod nodes;
 mod observing;
+mod past_logs;
 mod plain;
 #[path = "../../released/records.rs"]
 mod records;

@@ -43,6 +43,8 @@ services:
     let usage = "cpu_seconds_total cpu_throttled_periods_total memory_bytes network_receive_bytes_total \
                  network_transmit_bytes_total disk_read_bytes_total disk_written_bytes_total";
     until(&usage.split_whitespace().map(replica).collect::<Vec<_>>());
+    let host = ["cpu_seconds_total", "cpus", "memory_bytes", "filesystem_used_bytes", "network_receive_bytes_total"];
+    until(&host.map(|name| format!(r#"roster_host_{name}{{node="vm1"}} "#)));
     until(&[replica("healthy") + "1", replica("ready") + "1", replica("restarts") + "0"]);
     until(&[
         service("desired_replicas") + "} 2",
@@ -81,7 +83,10 @@ fn log_limits_apply_to_new_containers() {
     let files = || {
         wait::until("the last line", || cluster.ok(&["logs", "web"]).ends_with("end\n").then_some(()).ok_or("not yet"));
         let log = cluster.path("agent/logs").join(cluster.tasks()[0]["id"].as_str().unwrap());
-        fs::read_dir(log).unwrap().count()
+        fs::read_dir(log)
+            .unwrap()
+            .filter(|file| file.as_ref().unwrap().path().extension() == Some("log".as_ref()))
+            .count()
     };
     cluster.apply(&spec(""));
     assert_eq!(files(), 1);
@@ -94,7 +99,8 @@ fn log_limits_apply_to_new_containers() {
 
     cluster.ok(&["restart", "web"]);
     assert_eq!(files(), 5);
-    let log = cluster.ok(&["logs", cluster.tasks()[0]["id"].as_str().unwrap()]);
+    let Output { stdout: log, stderr, .. } = cluster.rctl(&["logs", cluster.tasks()[0]["id"].as_str().unwrap()]);
+    assert!(stderr.contains("were deleted: its log reached the size limit"), "{stderr}");
     let numbers: Vec<u32> = log.lines().filter_map(|line| line.parse().ok()).collect();
     assert!(numbers.len() >= 4 && numbers[0] > 1 && numbers == (numbers[0]..=40).collect::<Vec<_>>(), "{numbers:?}");
     cluster.down();

@@ -245,6 +245,9 @@ impl<'a> Soak<'a> {
             tasks.iter().any(|task| task["total_restarts"].as_u64() >= Some(2) && !task["last_restart"].is_null())
         });
         self.apply_working_version();
+        // The failed version's containers are gone by now.
+        retry(self.cluster, &["logs", "--since=1h", "--first-failure", "site/web"]);
+        retry(self.cluster, &["stats", "--since=1h", "site"]);
     }
 
     fn update_without_dependency(&mut self) {
