@@ -19,12 +19,15 @@ use prost::Message;
 use roster_model::time::Timestamp;
 use roster_proto::wire::{self, UsagePoint};
 
-const MAX_AGE: Duration = Duration::from_secs(24 * 3600);
+/// The longest time range of a query.
+const MAX_RANGE: Duration = Duration::from_secs(25 * 3600);
 const MAX_BYTES: u64 = 10 << 20;
+/// Enough for a day with some restarts. Files are not deleted by age, because a wrong clock would then delete all.
+const MAX_FILES: usize = 48;
 /// A file is closed at this age or size, and deleted as a whole.
 const FILE_AGE: Duration = Duration::from_secs(3600);
 const FILE_BYTES: u64 = 256 << 10;
-/// A file takes at least one block.
+/// A file takes whole blocks.
 const BLOCK: u64 = 4096;
 
 /// The samples of one moment.
@@ -77,8 +80,6 @@ impl Writer {
         let bytes = frame.encode_length_delimited_to_vec();
         current.file.write_all(&bytes)?;
         current.bytes += bytes.len() as u64;
-        // The age of a file is that of its last sample.
-        current.file.set_modified(std::time::UNIX_EPOCH + Duration::from_micros(at.0))?;
         self.current = Some(current);
         Ok(())
     }
@@ -89,10 +90,9 @@ impl Writer {
         let files = files(&self.directory)?;
         // The last frame may take the new file beyond its size.
         let mut total = 2 * FILE_BYTES;
-        for path in files.values().rev() {
-            let metadata = fs::metadata(path)?;
-            total += metadata.len().next_multiple_of(BLOCK).max(BLOCK);
-            if total > MAX_BYTES || now.since(metadata.modified()?.into()) > MAX_AGE {
+        for (newer, path) in (1..).zip(files.values().rev()) {
+            total += fs::metadata(path)?.len().next_multiple_of(BLOCK);
+            if total > MAX_BYTES || newer >= MAX_FILES {
                 fs::remove_file(path)?;
             }
         }
@@ -118,7 +118,7 @@ pub(crate) fn read(
     interval: Duration,
 ) -> io::Result<Vec<wire::UsageSeries>> {
     let interval = u64::try_from(interval.as_micros()).unwrap_or(u64::MAX);
-    let since = query.since.max(query.until.saturating_sub(Timestamp(0).plus(MAX_AGE + FILE_AGE).0));
+    let since = query.since.max(query.until.saturating_sub(Timestamp(0).plus(MAX_RANGE).0));
     let step =
         query.until.saturating_sub(since).div_ceil(query.points.max(1).into()).div_ceil(interval).max(1) * interval;
     let is_wanted = |name: &str| match name.rsplit_once('.') {

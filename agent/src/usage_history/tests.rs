@@ -50,7 +50,7 @@ fn steps_have_means_and_peaks_of_the_selected_series() {
 
 #[test]
 fn a_day_of_a_hundred_replicas_fits_and_more_is_deleted() {
-    for (replicas, minutes, oldest) in [(100, 27 * 60, 60..180), (1_000, 300, 1..150)] {
+    for (replicas, minutes, oldest) in [(100, 25 * 60, 0..0), (1_000, 300, 1..150)] {
         let directory = tempfile::tempdir().unwrap();
         let mut writer = Writer::new(directory.path().to_owned());
         let points: BTreeMap<_, _> = (0..=replicas).map(|slot| (format!("shop/s{slot}.1"), busy(4_000))).collect();
@@ -75,7 +75,6 @@ fn a_torn_file_keeps_its_earlier_samples() {
     write([0, 1]);
     let torn = File::options().write(true).open(directory.path().join("0")).unwrap();
     torn.set_len(torn.metadata().unwrap().len() - 3).unwrap();
-    torn.set_modified(std::time::UNIX_EPOCH + Duration::from_micros(at(1).0)).unwrap();
     write([2, 3]);
     let series = read(directory.path(), &query(0, 3, 10), MINUTE).unwrap();
     assert_eq!(series[0].points.iter().map(|point| point.cpu.unwrap()).collect::<Vec<_>>(), [0, 2, 3]);
@@ -91,4 +90,15 @@ fn counters_become_rates() {
     assert_eq!((point.cpu, point.received, point.read), (Some(500), Some(100), None));
     // A container that its agent has restarted counts from zero again.
     assert_eq!(rates::between(&usage(0, 9_000_000_000, 0), &usage(1_000_000, 1, 0)).cpu, Some(0));
+}
+
+#[test]
+fn a_clock_that_is_wrong_for_a_moment_deletes_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut writer = Writer::new(directory.path().to_owned());
+    let mut append = |minute| writer.append(at(minute), [("a/b.1".to_owned(), busy(1))].into()).unwrap();
+    [0, 1, 1_000_000, 3].into_iter().for_each(&mut append);
+    assert_eq!(read(directory.path(), &query(0, 3, 10), MINUTE).unwrap()[0].points.len(), 3);
+    (1..100).for_each(|hour| append(hour * 61));
+    assert_eq!(files(directory.path()).unwrap().len(), MAX_FILES);
 }
