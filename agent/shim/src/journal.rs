@@ -54,13 +54,18 @@ impl Journal {
         }
     }
 
-    pub(crate) fn write(&mut self, entry: Entry<'_>) {
+    /// Logs the number of lost lines, if there are any and the journal accepts it.
+    pub(crate) fn note_loss(&mut self) {
         if self.lost > 0 {
-            let note = format!("[roster: {} lines were lost here, the journal did not accept them]", self.lost);
-            if self.send(Entry { stream: LogStream::Stderr, partial: false, line: note.as_bytes(), ..entry }).is_ok() {
+            let note = format!("[roster: the journal did not accept some lines; number lost: {}]", self.lost);
+            if self.send(Entry { nanos: 0, stream: LogStream::Stderr, partial: false, line: note.as_bytes() }).is_ok() {
                 self.lost = 0;
             }
         }
+    }
+
+    pub(crate) fn write(&mut self, entry: Entry<'_>) {
+        self.note_loss();
         if self.lost > 0 || self.send(entry).is_err() {
             self.lost += 1;
         }
@@ -111,15 +116,13 @@ mod tests {
         let socket = UnixDatagram::bind(&path).unwrap();
         write(&mut journal, "one");
         let note = |count| {
-            format!(
-                "A=b\nPRIORITY=3\nMESSAGE=[roster: {count} lines were lost here, the journal did not accept them]\n"
-            )
+            format!("A=b\nPRIORITY=3\nMESSAGE=[roster: the journal did not accept some lines; number lost: {count}]\n")
         };
         assert_eq!(received(&socket), [note(1), "A=b\nPRIORITY=6\nMESSAGE=one\n".to_owned()]);
 
         (0..5_000).for_each(|_| write(&mut journal, "flood"));
         let accepted = received(&socket).len();
-        write(&mut journal, "two");
+        journal.note_loss();
         assert_eq!(received(&socket)[0], note(5_000 - accepted));
     }
 }

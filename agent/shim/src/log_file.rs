@@ -7,6 +7,7 @@
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, Write},
+    os::unix::fs::FileExt,
     path::{Path, PathBuf},
 };
 
@@ -42,9 +43,14 @@ impl LogFile {
     pub fn open(dir: &Path, limits: LogLimits) -> io::Result<Self> {
         fs::create_dir_all(dir)?;
         let file = append_to(dir, &file_name(0))?;
-        let size = file.metadata()?.len();
+        let (size, mut last) = (file.metadata()?.len(), [b'\n']);
+        if size > 0 {
+            file.read_exact_at(&mut last, size - 1)?;
+        }
+        // A power failure may have left half an entry or zeros, which must not swallow the next entry.
+        let pending = if last == *b"\n" { Vec::new() } else { b"\n".to_vec() };
         let unfinished = [Vec::new(), Vec::new()];
-        Ok(Self { dir: dir.to_owned(), file, size, limits, unfinished, pending: Vec::new(), lost: 0, journal: None })
+        Ok(Self { dir: dir.to_owned(), file, size, limits, unfinished, pending, lost: 0, journal: None })
     }
 
     pub(crate) fn with_journal(self, journal: Option<Journal>) -> Self {
@@ -76,6 +82,7 @@ impl LogFile {
         if !self.unfinished[stream as usize].is_empty() {
             self.entry(stream, false, &[], clock::nanos());
         }
+        self.journal.iter_mut().for_each(Journal::note_loss);
         self.flush();
     }
 
@@ -151,7 +158,7 @@ impl LogFile {
 }
 
 fn append_to(dir: &Path, name: &str) -> io::Result<File> {
-    OpenOptions::new().create(true).append(true).open(dir.join(name))
+    OpenOptions::new().create(true).read(true).append(true).open(dir.join(name))
 }
 
 #[cfg(test)]
@@ -200,6 +207,17 @@ mod tests {
         assert!(files.iter().all(|lines| !lines.is_empty() && lines.len() <= 2));
         assert_eq!(fs::read_dir(dir.path()).expect("dir").count(), SMALL.max_files as usize + 1);
         assert!(dir.path().join(ROTATED).exists());
+    }
+
+    #[test]
+    fn a_torn_end_does_not_swallow_the_next_line() {
+        let dir = tempfile::tempdir().expect("tempdir");
+        fs::write(dir.path().join(file_name(0)), [0; 700]).expect("written");
+        LogFile::open(dir.path(), LogLimits::default()).expect("log").write(LogStream::Stdout, b"next\n", 1);
+        let bytes = fs::read(dir.path().join(file_name(0))).expect("log file");
+        let lines: Vec<_> =
+            bytes.split(|byte| *byte == b'\n').filter_map(Entry::parse).map(|entry| entry.line).collect();
+        assert_eq!(lines, [b"next"]);
     }
 
     /// Mounts a private tmpfs for the calling thread, which must exit with the test.
