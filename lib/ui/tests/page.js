@@ -139,6 +139,7 @@ async function updates() {
   await see("Check it again.", "dialog");
   await confirm(/start shop\/db\.1/);
   await see("revision 1 again");
+  assert.match(await ask("rctl", "events", "--filter", "action=rollback"), /shop\/web is updated \(by /);
 
   await apply(stack(3), "environment.VERSION");
   await go("services/shop/web");

@@ -37,7 +37,7 @@ function logLinks({ action, service, slot, task, count }) {
 
 /** @param {ClusterEvent} event */
 function description(event) {
-  const remarks = [event.user && `by ${event.user}`, event.count > 1 && `${plural(event.count, "time")} since ${moment(event.first_at)}`];
+  const remarks = [event.user && !event.text.includes(event.user) && `by ${event.user}`, event.count > 1 && `${plural(event.count, "time")} since ${moment(event.first_at)}`];
   return prose(html`${withCode(withLocalTimes(event.text))} ${remarks.filter(Boolean).map((remark) => html`<span class="tag">${remark}</span> `)}${logLinks(event)}`);
 }
 

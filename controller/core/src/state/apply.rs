@@ -228,6 +228,10 @@ impl<'a> Edit<'a> {
         match command {
             Command::PutStack { stack, prune, base, record, found } => {
                 self.put_stack(stack, *prune, *base)?;
+                if record.as_ref().is_some_and(|record| record.again.is_some()) {
+                    let updates = self.events.iter_mut().filter(|event| event.action == Some(Action::Update));
+                    updates.for_each(|event| event.action = Some(Action::Rollback));
+                }
                 record.iter().for_each(|record| self.remember(stack, record));
                 self.note_findings(found);
                 Ok(())
