@@ -77,14 +77,17 @@ impl Logs {
     pub(super) async fn send(self, replies: Replies, batches: bool) -> Result<(), Status> {
         let mut output = Output::new(replies, batches);
         let Catalog { logs, known, mut gaps, deletions } = self.scope.catalog(&self.cluster, &self.broker).await?;
-        let (reads, is_tail_full) = self.reads(logs).await;
+        let has_deletions = !deletions.is_empty();
+        let (reads, is_tail_full) = self.reads(logs, has_deletions).await;
         gaps.extend(deletions.into_iter().filter(|_| !is_tail_full));
         gaps.into_iter().for_each(|gap| output.gap(gap));
 
         let follow = self.scope.query.follow;
         let (live, mut ended): (Vec<Read>, Vec<Read>) = reads.into_iter().partition(|read| follow && read.log.is_live);
         ended.iter_mut().for_each(|read| read.query.follow = false);
-        let failures = merge::merge(&self.broker, ended, &mut output).await;
+        let mut failures = merge::merge(&self.broker, ended, &mut output).await;
+        // The notes about deletions have already said why these are missing.
+        failures.retain(|(log, error)| !(has_deletions && output.has_gaps() && !log.is_live && is_absent(error)));
         let errors = self.report(failures, known.len() == 1, &mut output);
         output.flush().await;
         match errors.is_empty() {
@@ -95,10 +98,10 @@ impl Logs {
     }
 
     /// How to read each log, and whether each replica has as many lines as the tail asks for.
-    async fn reads(&self, mut logs: Vec<Log>) -> (Vec<Read>, bool) {
+    async fn reads(&self, mut logs: Vec<Log>, must_count: bool) -> (Vec<Read>, bool) {
         let query = &self.scope.query;
         let Some(last_seen) = self.seen.values().map(Position::time).max().filter(|_| query.follow) else {
-            let (mut reads, is_tail_full) = tail::split(&self.broker, logs, query).await;
+            let (mut reads, is_tail_full) = tail::split(&self.broker, logs, query, must_count).await;
             reads.iter_mut().for_each(|read| read.position = self.seen.get(&read.log.task).copied());
             return (reads, is_tail_full);
         };
@@ -120,7 +123,7 @@ impl Logs {
         let (state, mut errors) = (self.cluster.read(), Vec::new());
         let is_named = self.scope.selection.single_task().is_some();
         for (log, error) in failures {
-            let is_absent = matches!(error, AskError::Failed { kind: wire::failure::Kind::NotFound, .. });
+            let is_absent = is_absent(&error);
             // A plain container has no log until its first start.
             if is_absent && log.is_plain {
                 continue;
@@ -176,4 +179,8 @@ impl Logs {
             None => selection.names_services() && !state.services.keys().any(|id| selection.has_service(id)),
         }
     }
+}
+
+fn is_absent(error: &AskError) -> bool {
+    matches!(error, AskError::Failed { kind: wire::failure::Kind::NotFound, .. })
 }

@@ -71,7 +71,7 @@ its limit is the container's, or else the host's. NETWORK (received / sent) and 
 the container started. FILES is the size of its writable layer if that is limited (storage_opt). PRESSURE is the share \
 of the last ten seconds in which some process waited for CPU / memory / disk, if the kernel measures it (cgroup v2).
 
-Without a TARGET, a table of the nodes follows. Its FILES is the file system of the agent's data directory.
+Without a TARGET, a table of the nodes that are Ready follows. Its FILES is the file system of the agent's data directory.
 
 --since prints past usage once. The nodes keep a sample per minute for a day. NETWORK and DISK are then mean rates.
 

@@ -364,7 +364,12 @@ pub fn event(Placed { event, group, .. }: &Placed, wide: bool) -> String {
         Severity::Warning => BUSY,
         Severity::Error => BAD,
     };
-    let by = event.user.as_ref().map(|user| format!(" (by {user})")).unwrap_or_default();
+    let by = event
+        .user
+        .as_ref()
+        .filter(|user| !event.message.contains(*user))
+        .map(|user| format!(" (by {user})"))
+        .unwrap_or_default();
     let repeats = group.map(|(count, first)| format!(" ({count} times since {first})")).unwrap_or_default();
     let text = super::table::clean(&(event.text(Cause::to_string) + &by + &repeats));
     format!("{FAINT}{}{FAINT:#}  {style}{:<7}{style:#}  {subject:<24}  {text}", event.at, severity.name())

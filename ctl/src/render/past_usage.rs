@@ -38,12 +38,14 @@ pub fn tables(all: &[UsageSeries]) -> String {
             Some((first, second)) => format!("{}{unit} / {}{unit}", bytes(first), bytes(second)),
             None => "-".to_owned(),
         };
+        // An update may have changed the limit.
+        let fullest = series.points.iter().max_by_key(|it| it.memory);
         let usage = [
             series.node.clone(),
             percent(mean(|it| it.cpu)),
             percent(peak(|it| it.cpu_peak)),
             chart(series, start..end, |it| it.cpu_peak, LEAST_CPU),
-            pair(peak(|it| it.memory), peak(|it| it.memory_limit), ""),
+            pair(fullest.and_then(|it| it.memory), fullest.and_then(|it| it.memory_limit), ""),
             chart(series, start..end, |it| it.memory, LEAST_MEMORY),
             pair(mean(|it| it.received), mean(|it| it.sent), "/s"),
             pair(mean(|it| it.read), mean(|it| it.written), "/s"),

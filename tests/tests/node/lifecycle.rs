@@ -143,9 +143,9 @@ fn logs_follow_replacements_and_outlive_containers() {
     assert_eq!(cluster.ok(&["logs", id]).trim(), "begun");
     cluster.ok(&["scale", "t=0"]);
     assert_eq!(cluster.rctl(&["ps", "t"]).stderr, "no tasks; `rctl services` shows how many are wanted\n");
-    let nothing = cluster.rctl(&["logs", "t"]);
-    let printed = "t has no replicas, so there is no output; `rctl scale` starts some\n";
-    assert_eq!((nothing.code, nothing.stdout.as_str(), nothing.stderr.as_str()), (0, "", printed));
+    let past = cluster.rctl(&["logs", "t"]);
+    assert_eq!((past.code, past.stdout.matches("begun").count()), (0, 3), "{past:?}");
+    assert!(past.stderr.starts_with("t has no replicas, so there is no new output; `rctl scale` starts some\n"));
     cluster.down();
 }
 

@@ -40,7 +40,7 @@ fn logs_outlive_updates_scaling_removal_and_the_agent() {
     until_lines(&cluster, &["web"], &["web.1 v1", "web.2 v1"]);
     let first = cluster.tasks()[0]["id"].as_str().unwrap().to_owned();
     let refused = cluster.rctl(&["logs", "--previous", "web"]);
-    assert!(refused.code == 1 && refused.stderr.contains("no log is from a container that has ended"), "{refused:?}");
+    assert!(refused.code == 1 && refused.stderr.contains("no log of a container that has ended"), "{refused:?}");
 
     cluster.apply(&web(2, 2));
     until_lines(&cluster, &["--previous", "web"], &["web.1 v1", "web.2 v1"]);
@@ -101,6 +101,8 @@ volumes: {data: {}}
     assert!(output.code == 0 && output.stdout.starts_with("attempt 1\n"), "{output:?}");
     let deleted = format!("node vm1 has deleted {} logs of b/flood from ", 20 - output.stdout.lines().count());
     assert!(output.stderr.contains(&deleted) && output.stderr.contains("RETENTION_SIZE is 1 MiB"), "{output:?}");
+    assert_eq!(output.stderr.lines().count(), 1, "{output:?}");
+    assert_eq!(cluster.rctl(&["logs", "--tail", "1", "flood"]).stderr, "");
     until_lines(&cluster, &["--first-failure", "--grep", "attempt", "flood"], &["attempt 1"]);
     until_lines(&cluster, &["web"], &["web.1 v1", "web.1 v2"]);
     assert_eq!(cluster.rctl(&["logs", "web"]).stderr, "");

@@ -87,6 +87,8 @@ impl Log {
         let (task, service): (TaskId, ServiceId) = (found.task.parse().ok()?, found.service.parse().ok()?);
         let slot = Slot::try_from(found.slot?).ok()?;
         let failure = |at| Failure { at: Timestamp(at), is_first_on_node: found.first_failure, spec: found.spec };
+        // The clock may have been set back while the container ran.
+        let started = Timestamp(found.started.min(found.written));
         Some(Self {
             file: task.clone(),
             task,
@@ -96,8 +98,8 @@ impl Log {
             node: node.clone(),
             is_plain: false,
             is_live: false,
-            started: Timestamp(found.started),
-            not_before: Timestamp(found.started),
+            started,
+            not_before: started,
             ended: Some(Timestamp(found.written)),
             failure: found.failed.map(failure),
         })
@@ -230,7 +232,9 @@ impl Scope {
         let deletions = std::mem::take(&mut catalog.deletions);
         if catalog.logs.is_empty() {
             let reasons: String = catalog.gaps.iter().chain(&deletions).map(|it| format!("; {it}")).collect();
-            return Err(Status::failed_precondition(format!("no log is from a container that {missing}{reasons}")));
+            return Err(Status::failed_precondition(format!(
+                "there is no log of a container that {missing}{reasons}; `rctl why` shows any that could not start"
+            )));
         }
         Ok(())
     }

@@ -17,12 +17,24 @@ use crate::dispatch::broker::Broker;
 const REPLICAS: usize = 32;
 const LOGS: usize = 16;
 
-/// How to read the logs that contribute lines, and whether that is known to make up the tail of each replica.
-pub(super) async fn split(broker: &Arc<Broker>, logs: Vec<Log>, query: &wire::LogQuery) -> (Vec<Read>, bool) {
+/// How to read the logs that contribute lines, and whether that makes up the tail of each replica. Without `must_count`,
+/// the latter may be wrong.
+pub(super) async fn split(
+    broker: &Arc<Broker>,
+    logs: Vec<Log>,
+    query: &wire::LogQuery,
+    must_count: bool,
+) -> (Vec<Read>, bool) {
     let Some(tail) = query.tail else { return (logs.into_iter().map(|log| read(log, query, None)).collect(), false) };
-    let shares = stream::iter(by_replica(logs)).map(|logs| share(broker, logs, query, tail)).buffered(REPLICAS);
-    let shares: Vec<(Vec<Read>, Option<u64>)> = shares.collect().await;
-    let is_full = !shares.is_empty() && shares.iter().all(|(_, lacking)| *lacking == Some(0));
+    let one = |logs: Vec<Log>| async move {
+        // Counting a log costs as much as reading it.
+        match logs.len() == 1 && !must_count {
+            true => (logs.into_iter().map(|log| read(log, query, Some(tail))).collect(), 0),
+            false => share(broker, logs, query, tail).await,
+        }
+    };
+    let shares: Vec<(Vec<Read>, u64)> = stream::iter(by_replica(logs)).map(one).buffered(REPLICAS).collect().await;
+    let is_full = tail == 0 || !shares.is_empty() && shares.iter().all(|(_, lacking)| *lacking == 0);
     (shares.into_iter().flat_map(|(reads, _)| reads).collect(), is_full)
 }
 
@@ -30,18 +42,8 @@ fn read(log: Log, query: &wire::LogQuery, tail: Option<u64>) -> Read {
     Read { log, query: wire::LogQuery { tail, ..query.clone() }, position: None }
 }
 
-/// Splits `tail` across one replica's logs, which are given oldest first. Also returns the number of lines that they lack, if it
-/// is known.
-async fn share(
-    broker: &Arc<Broker>,
-    mut logs: Vec<Log>,
-    query: &wire::LogQuery,
-    tail: u64,
-) -> (Vec<Read>, Option<u64>) {
-    // Counting a log costs as much as reading it.
-    if logs.len() == 1 {
-        return (logs.into_iter().map(|log| read(log, query, Some(tail))).collect(), None);
-    }
+/// Splits `tail` across one replica's logs, which are given oldest first. Also returns the number of lines that they lack.
+async fn share(broker: &Arc<Broker>, mut logs: Vec<Log>, query: &wire::LogQuery, tail: u64) -> (Vec<Read>, u64) {
     let (mut reads, mut left) = (Vec::new(), tail);
     while left > 0 && !logs.is_empty() {
         // The newest log usually suffices, so count few at first.
@@ -56,7 +58,7 @@ async fn share(
     }
     // A live log is followed even if it has no share.
     reads.extend(logs.into_iter().filter(|log| log.is_live).map(|log| read(log, query, Some(0))));
-    (reads, Some(left))
+    (reads, left)
 }
 
 /// Counts the log's lines, up to `most`. Errors are ignored here, because the read that follows reports them.

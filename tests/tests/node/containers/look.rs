@@ -122,7 +122,9 @@ fn stats_are_what_the_kernel_counts() {
     assert_eq!(idle["pressure"].is_object(), v2 && std::path::Path::new("/proc/pressure/cpu").exists(), "{idle:#}");
 
     let table = cluster.ok(&["stats", "--no-stream"]);
+    let (table, nodes) = table.split_once("\n\n").expect("two tables");
     assert!(table.lines().count() == 3 && table.contains("busy.1") && table.contains("64 MiB"), "{table}");
+    assert!(nodes.lines().count() == 2 && nodes.contains("\nvm1 "), "{nodes}");
     assert!(cluster.rctl(&["stats", "nothing"]).stderr.contains("there is no service"));
 
     // Streaming mode prints every second until Ctrl-C.
