@@ -53,6 +53,14 @@ fn as_user(cluster: &TestCluster, credentials: &Path, arguments: &[&str]) -> Out
     command.arg("--credentials").arg(credentials).args(arguments).output().unwrap().into()
 }
 
+/// A container counts as running before it has printed anything.
+fn until_logged(cluster: &TestCluster, target: &str, lines: usize) {
+    wait::until("the first lines", || {
+        let output = cluster.rctl(&["logs", target]);
+        if output.code == 0 && output.stdout.lines().count() >= lines { Ok(()) } else { Err(output) }
+    });
+}
+
 /// `while_down` runs once the replicas of the dead host have been replaced. `directory` gets the credentials of the
 /// operator `ann` and the viewer `bob`.
 fn night(directory: &Path, while_down: impl FnOnce(&TestCluster)) -> TestCluster {
@@ -72,10 +80,12 @@ fn night(directory: &Path, while_down: impl FnOnce(&TestCluster)) -> TestCluster
         });
     };
     until_web_runs(3, 1);
+    until_logged(&cluster, "web", 3);
 
     cluster.kill("h3");
     cluster.until_nodes("Down", &["h3"]);
     until_web_runs(3, 0);
+    until_logged(&cluster, "web", 3);
     while_down(&cluster);
     cluster.start("h3");
     cluster.until_nodes("Ready", &["h1", "h2", "h3"]);
@@ -141,6 +151,7 @@ fn each_cause_is_found_with_one_command() {
     assert_eq!(cluster.json(&["stats", "--no-stream", "--nodes", "-o", "json"]).len(), 3);
 
     let web = id(&cluster.json(&["ps", "web", "-o", "json"])[0]);
+    until_logged(&cluster, &web, 1);
     cluster.ok(&["rm", "--volumes", "shop"]);
     assert_eq!(rctl(&["logs", "--first-failure", "shop/indexer.1"]), format!("{CAUSE}\n"));
     line(&rctl(&["logs", &web]), &["web.1 serves"]);

@@ -95,12 +95,13 @@ volumes: {data: {}}
     cluster.ok(&["apply", "--detach", &cluster.spec(flood).to_string_lossy()]);
     let output = wait::until("the last attempt, and the deletion of earlier ones", || {
         let output = cluster.rctl(&["logs", "--grep", "attempt", "flood.1"]);
-        let is_pruned = output.stdout.ends_with("attempt 20\n") && output.stdout.lines().count() < 8;
+        let left = output.stdout.lines().count();
+        let deleted = format!("node vm1 has deleted {} logs of b/flood from ", 20 - left);
+        let is_pruned = output.stdout.ends_with("attempt 20\n") && left < 8 && output.stderr.contains(&deleted);
         if is_pruned { Ok(output) } else { Err(output) }
     });
     assert!(output.code == 0 && output.stdout.starts_with("attempt 1\n"), "{output:?}");
-    let deleted = format!("node vm1 has deleted {} logs of b/flood from ", 20 - output.stdout.lines().count());
-    assert!(output.stderr.contains(&deleted) && output.stderr.contains("RETENTION_SIZE is 1 MiB"), "{output:?}");
+    assert!(output.stderr.contains("RETENTION_SIZE is 1 MiB"), "{output:?}");
     assert_eq!(output.stderr.lines().count(), 1, "{output:?}");
     assert_eq!(cluster.rctl(&["logs", "--tail", "1", "flood"]).stderr, "");
     until_lines(&cluster, &["--first-failure", "--grep", "attempt", "flood"], &["attempt 1"]);
