@@ -113,7 +113,7 @@ async fn all_cgroup_settings_are_applied() {
     assert_eq!(read(&["cpuset.cpus"]), "0");
     if v2 {
         assert_eq!(read(&["cpu.max"]), "25000 50000");
-        assert_eq!(read(&["cpu.weight"]), "20");
+        assert_eq!(read(&["cpu.weight"]), "59");
     } else {
         assert_eq!((read(&["cpu.cfs_quota_us"]), read(&["cpu.cfs_period_us"])), ("25000".into(), "50000".into()));
         assert_eq!(read(&["cpu.shares"]), "512");
