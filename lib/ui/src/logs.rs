@@ -44,7 +44,7 @@ pub(crate) struct Lines {
     #[serde(default)]
     search: String,
     attempt: Option<Attempt>,
-    /// Of each replica.
+    /// How many of the last lines to read from each replica.
     tail: Option<u64>,
 }
 
