@@ -80,8 +80,11 @@ impl Drop for Tmpfs {
     }
 }
 
-/// Path of a binary under test, from the tests' own build profile.
+/// Path of a binary under test: in the directory `ROSTER_BIN`, or else from the tests' own build profile.
 pub fn bin(name: &str) -> PathBuf {
+    if let Some(directory) = std::env::var_os("ROSTER_BIN") {
+        return Path::new(&directory).join(name);
+    }
     let exe = std::env::current_exe().expect("a test knows its own path");
     let directory = exe.ancestors().find(|path| path.join("roster-controller").exists()).unwrap_or_else(|| {
         panic!(
