@@ -1,29 +1,15 @@
 //! The experiment's question and its answer, as sentences for the report.
 
 use crate::{
-    Best, Experiment, Kind, Limit, Scaling,
+    Best, Experiment, Kind, Scaling,
     grid::{CellRuns, Grid, Scaled, Series},
     limits,
-    number::{counted, percent, rate, significant, time, times},
+    number::{counted, rate, significant, time, times},
     reaction,
     run_stats::{RunStats, StepStats, percentiles},
     speedup,
     statistics::{Median, Ratio, Verdict, median},
 };
-
-/// `p99 under 50 ms and at most 0.1 % errors`
-pub(crate) fn limit(limit: &Limit) -> String {
-    let mut parts: Vec<String> = limit
-        .latency
-        .iter()
-        .map(|bound| format!("p{} under {}", bound.percentile, time(bound.micros as f64)))
-        .collect();
-    parts.push(match limit.errors {
-        0.0 => "no errors".to_owned(),
-        errors => format!("at most {} % errors", percent(errors)),
-    });
-    parts.join(" and ")
-}
 
 pub(crate) fn question(experiment: &Experiment, runs: &[RunStats]) -> String {
     let varied: Vec<String> = experiment
@@ -42,9 +28,11 @@ pub(crate) fn question(experiment: &Experiment, runs: &[RunStats]) -> String {
         }
         _ if has(Kind::Stages) => format!("How does {url} follow a changing load?"),
         None if has(Kind::Users) => format!("What throughput and latency do the users of {url} get?"),
-        Some(kept) if has(Kind::Users) => format!("Does {url} meet {} with the requested users?", limit(kept)),
-        Some(kept) if has(Kind::Rates) => format!("Does {url} meet {} at the requested rates?", limit(kept)),
-        Some(kept) => format!("How many requests per second does {url} sustain with {}?", limit(kept)),
+        Some(kept) if has(Kind::Users) => {
+            format!("Does {url} meet {} with the requested users?", limits::describe(kept))
+        }
+        Some(kept) if has(Kind::Rates) => format!("Does {url} meet {} at the requested rates?", limits::describe(kept)),
+        Some(kept) => format!("How many requests per second does {url} sustain with {}?", limits::describe(kept)),
         None => format!("What is the latency of {url} at the requested rates?"),
     };
     if varied.is_empty() { asked } else { format!("{asked} Varied: {}.", varied.join("; ")) }
@@ -112,7 +100,7 @@ fn best_cell(experiment: &Experiment, grid: &Grid) -> Vec<String> {
     let Some((series, best, most)) = known.max_by(|a, b| (sign * a.2.value).total_cmp(&(sign * b.2.value))) else {
         return vec!["No run is valid: see the excluded runs in the report.".to_owned()];
     };
-    let kept = experiment.limit.as_ref().map(limit).unwrap_or_default();
+    let kept = experiment.limit.as_ref().map(limits::describe).unwrap_or_default();
     let (value, interval) = (best.median_text().unwrap_or_default(), between(&most));
     let result = match (&grid.metric, grid.with(series, best)) {
         (Some(it), with) if with.is_empty() => format!("The {} is {}{interval}", it.label(), it.quantity(value)),
@@ -226,7 +214,7 @@ fn rates(experiment: &Experiment, grid: &Grid) -> Vec<String> {
         .collect();
     vec![match (&experiment.limit, steps.is_empty()) {
         (_, true) => "No run is valid: see the excluded runs in the report.".to_owned(),
-        (Some(kept), _) => held(&limit(kept), grid, &steps),
+        (Some(kept), _) => held(&limits::describe(kept), grid, &steps),
         (None, _) if steps[0].2.users.is_some() => most_users(experiment, grid, &steps),
         (None, _) => slowest(experiment, grid, &steps),
     }]

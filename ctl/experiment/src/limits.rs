@@ -1,7 +1,7 @@
 //! Which cells missed a limit, and why: a metric's `min` or `max`, or the built-in generator's latency or errors.
 
 use crate::{
-    Experiment, Run,
+    Experiment, Limit, Run,
     grid::{CellRuns, Grid},
     number::{percent, rate, time},
     run_stats::{RunStats, StepStats, figures, percentiles},
@@ -10,6 +10,20 @@ use crate::{
 /// The number of combinations whose median, without faults, misses a metric's `min` or `max`.
 pub fn missed_combinations(experiment: &Experiment, runs: &[Run]) -> usize {
     checks(experiment, &figures(experiment, runs)).iter().filter(|check| !check.missed.is_empty()).count()
+}
+
+/// `p99 under 50 ms and at most 0.1 % errors`
+pub(crate) fn describe(limit: &Limit) -> String {
+    let mut parts: Vec<String> = limit
+        .latency
+        .iter()
+        .map(|bound| format!("p{} under {}", bound.percentile, time(bound.micros as f64)))
+        .collect();
+    parts.push(match limit.errors {
+        0.0 => "no errors".to_owned(),
+        errors => format!("at most {} % errors", percent(errors)),
+    });
+    parts.join(" and ")
 }
 
 /// How one cell did against the limits of all metrics.

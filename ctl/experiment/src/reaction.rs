@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use crate::{
     Experiment, Kind, Stage,
-    answer::limit,
     grid::{CellRuns, Grid},
+    limits,
     number::{count, counted, rate},
     run_stats::{Requests, StepStats},
     statistics::median,
@@ -110,7 +110,7 @@ fn of_cell(experiment: &Experiment, place: &CellRuns, with: &str) -> Option<Stri
     ));
     if let Some(kept) = &experiment.limit {
         let met = steps.iter().filter(|step| step.held == Some(true)).count();
-        text.push_str(&format!(" {met} of {} met {}.", counted(steps.len() as u64, "run"), limit(kept)));
+        text.push_str(&format!(" {met} of {} met {}.", counted(steps.len() as u64, "run"), limits::describe(kept)));
     }
     Some(text)
 }

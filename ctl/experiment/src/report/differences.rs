@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::page::{Page, Table, words};
-use crate::{Experiment, Run, answer::limit};
+use crate::{Experiment, Run, limits};
 
 /// Maximum number of rows: more would bury the important ones.
 const MAX_ROWS: usize = 40;
@@ -20,7 +20,7 @@ pub(super) fn write(page: &mut Page, experiments: &[(Experiment, Vec<Run>)], nam
     };
     let of = |value: fn(&Experiment) -> String| all.iter().map(|experiment| value(experiment)).collect::<Vec<_>>();
     row("URL", of(|experiment| experiment.url.clone()));
-    row("Limit", of(|experiment| experiment.limit.as_ref().map(limit).unwrap_or_default()));
+    row("Limit", of(|experiment| experiment.limit.as_ref().map(limits::describe).unwrap_or_default()));
     row("Repetitions", of(|experiment| experiment.repetitions.to_string()));
     row("Experiment file", own_lines(&of(|experiment| experiment.file.clone())));
     row("Compose file", own_lines(&of(|experiment| experiment.spec.clone())));
