@@ -16,6 +16,7 @@ mod signal;
 mod stats;
 mod top;
 mod usage;
+mod volume_messages;
 mod volume_moves;
 mod volumes;
 
@@ -47,6 +48,7 @@ use roster_proto::wire::{
 };
 use roster_runtime::error::StartError;
 use roster_util::error::Chain;
+use roster_util::task::blocking;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::io::StreamReader;
 use tonic::transport::Channel;
@@ -135,7 +137,7 @@ impl Handlers for HostHandlers {
             container_request::Request::MeasureHost(_) => {
                 let data_dir = self.history.data_dir.clone();
                 let measure = move || host::counters(&data_dir).ok_or_else(|| io::Error::other("/proc is unreadable"));
-                send_all(vec![Answer::Usage(blocking("measure the host", measure).await?.into())], answers).await
+                send_all(vec![Answer::Usage(blocking_io("measure the host", measure).await?.into())], answers).await
             }
         }
     }
@@ -324,12 +326,11 @@ impl Handlers for HostHandlers {
 }
 
 /// Runs `work` on a blocking thread. `what` completes "cannot ...".
-async fn blocking<T: Send + 'static>(
+async fn blocking_io<T: Send + 'static>(
     what: &str,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, Failure> {
-    let result = tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(io::Error::other(error)));
-    result.map_err(|error| Failure::Unavailable(format!("cannot {what}: {error}")))
+    blocking(work).await.map_err(|error| Failure::Unavailable(format!("cannot {what}: {error}")))
 }
 
 /// Sends responses that are not about one task.
@@ -352,15 +353,12 @@ async fn of_each(
     for task in tasks {
         let id = TaskId::new(task.as_str()).map_err(|error| Failure::Invalid(error.to_string()))?;
         let seen = runtime.see(&id);
-        let looked = tokio::task::spawn_blocking(move || match seen {
+        let looked = blocking(move || match seen {
             Ok(Some(seen)) => look(&seen).map_err(|error| error.to_string()),
             Ok(None) => Err("it is no longer running".to_owned()),
             Err(error) => Err(error.to_string()),
         });
-        let answer = match looked.await {
-            Ok(answer) => answer.unwrap_or_else(Answer::Refused),
-            Err(error) => return Err(Failure::Unavailable(format!("inspecting {task} failed: {error}"))),
-        };
+        let answer = looked.await.unwrap_or_else(Answer::Refused);
         if answers.send(wire::ContainerAnswer { task, answer: Some(answer) }).await.is_err() {
             break;
         }

@@ -9,6 +9,7 @@ use std::{
 use roster_model::time::Timestamp;
 use roster_proto::wire;
 use roster_util::disk_space;
+use roster_util::task::blocking;
 use tonic::Status;
 
 const SAMPLES: usize = 9;
@@ -20,7 +21,7 @@ pub(crate) async fn examine(data_dir: PathBuf) -> Result<wire::HostState, Status
     let measure = move || {
         measure(&data_dir).map_err(|error| Status::internal(format!("cannot use {}: {error}", data_dir.display())))
     };
-    tokio::task::spawn_blocking(measure).await.map_err(|error| Status::internal(error.to_string()))?
+    blocking(measure).await
 }
 
 fn measure(data_dir: &Path) -> io::Result<wire::HostState> {

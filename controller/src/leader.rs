@@ -33,6 +33,7 @@ use roster_controller_core::{
 };
 use roster_controller_raft::Leadership;
 use roster_util::error::chain;
+use roster_util::task::blocking;
 use tokio::sync::watch;
 
 use crate::{
@@ -114,13 +115,12 @@ impl Reconciler {
             let now = clock.now;
             // With thousands of tasks, planning takes long enough to block the async runtime.
             let mut memory = self.memory.clone();
-            let planned = tokio::task::spawn_blocking(move || {
+            let planned = blocking(move || {
                 let plan = memory.plan(&state, &clock, rand::random());
                 (plan, memory)
             });
             let plan;
-            (plan, self.memory) =
-                planned.await.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()));
+            (plan, self.memory) = planned.await;
             self.metrics.planned(begun.elapsed());
             // Use elapsed time, because the wall clock may be stepped in the meantime.
             let next_wake = plan.next_wake.map(|moment| begun + moment.since(now));

@@ -51,6 +51,7 @@ use roster_controller_core::state::ClusterState;
 use roster_controller_raft::{Alone, Begin, Fault, OpenError, Store, StoreConfig, StoreTask};
 use roster_model::id::PeerId;
 use roster_util::error;
+use roster_util::task::blocking;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -141,11 +142,11 @@ fn is_first_start(socket: &std::path::Path) -> bool {
 /// Runs the controller once, in the role that the data directory records.
 async fn run_once(config: &Arc<Config>, listeners: &Listeners, shutdown: &CancellationToken) -> Result<Next, RunError> {
     let home = config.home();
-    let standing = tokio::task::spawn_blocking({
+    let standing = blocking({
         let home = home.clone();
         move || home.standing()
     });
-    match standing.await.expect("looking at a directory does not panic")? {
+    match standing.await? {
         ClusterRole::Blank if config.wait => wait(config, listeners, shutdown).await,
         standing => run_member(config, home, standing, listeners, shutdown).await,
     }

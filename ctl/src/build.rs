@@ -30,6 +30,7 @@ use roster_model::{
 use roster_proto::wire::{
     self, build_event::Event, build_request, build_response::Part as Reply, builds_client::BuildsClient,
 };
+use roster_util::task::blocking;
 use tokio::sync::mpsc;
 
 pub use self::screen::Screen;
@@ -269,11 +270,4 @@ fn read(recipe: &BuildSpec) -> Result<(String, String, Option<PathBuf>), Error> 
 
 pub fn text_of(file: &Path, bytes: Vec<u8>) -> Result<String, Error> {
     roster_dockerfile::decode(bytes).map_err(|problem| Error::Refused(format!("{}: {problem}", file.display())))
-}
-
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, Error> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result,
-        Err(error) => std::panic::resume_unwind(error.into_panic()),
-    }
 }

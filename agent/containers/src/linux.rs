@@ -44,6 +44,7 @@ use roster_proto::wire::live_work::Work;
 pub use roster_shim::throttle::OrderError;
 use roster_shim::{clock::BootTime, external_runtime::ExternalRuntime};
 use roster_util::error::Chain;
+use roster_util::task::blocking;
 use tokio::{net::TcpStream, sync::Mutex};
 
 pub use self::{
@@ -57,7 +58,7 @@ use self::{
         kept::KeptRecord,
         plain::Opened,
     },
-    failure::{blocking, failed},
+    failure::failed,
     live::{LiveError, LiveInput, LiveOutput},
     logs::{LogIndex, LogSource},
 };
@@ -175,19 +176,19 @@ impl LinuxRuntime {
     /// Throttles or freezes the container for `lasts`. The fault expires even if this agent exits.
     pub async fn squeeze(&self, task: &TaskId, fault: &str, how: Squeeze, lasts: Duration) -> Result<(), OrderError> {
         let (containers, task, fault) = (self.containers.clone(), task.clone(), fault.to_owned());
-        aside(move || containers.squeeze(&task, &fault, how, lasts)).await
+        blocking(move || containers.squeeze(&task, &fault, how, lasts)).await
     }
 
     /// Removes the fault. Does nothing if there is no such fault.
     pub async fn end_squeeze(&self, fault: &str) -> Result<(), OrderError> {
         let (containers, fault) = (self.containers.clone(), fault.to_owned());
-        aside(move || containers.end_squeeze(&fault)).await
+        blocking(move || containers.end_squeeze(&fault)).await
     }
 
     /// The ids of the throttle and freeze faults currently applied to containers.
     pub async fn squeezed(&self) -> Result<Vec<String>, OrderError> {
         let containers = self.containers.clone();
-        aside(move || Ok(containers.squeezed().into_iter().map(|(_, squeezed)| squeezed.id).collect())).await
+        blocking(move || Ok(containers.squeezed().into_iter().map(|(_, squeezed)| squeezed.id).collect())).await
     }
 
     /// Runs an exec, attach, copy or port forwarding session in a container until it finishes.
@@ -254,19 +255,19 @@ impl LinuxRuntime {
     /// Lists the named volumes on this node, or all if `names` is empty. `measure` adds their sizes.
     pub async fn volumes(&self, names: Vec<VolumeName>, measure: bool) -> Result<Vec<NodeVolume>, VolumeError> {
         let containers = self.containers.clone();
-        volumes::blocking(move || containers.volumes().list(&names, measure)).await
+        blocking(move || containers.volumes().list(&names, measure)).await
     }
 
     /// Removes a volume and its files. Does nothing if it does not exist.
     pub async fn remove_volume(&self, name: VolumeName) -> Result<(), VolumeError> {
         let containers = self.containers.clone();
-        volumes::blocking(move || containers.remove_volume(&name)).await
+        blocking(move || containers.remove_volume(&name)).await
     }
 
     /// Marks the volume if it has no mark, and renames abandoned data of the same name.
     pub async fn identify_volume(&self, name: VolumeName, identity: VolumeIdentity) -> Result<(), VolumeError> {
         let containers = self.containers.clone();
-        volumes::blocking(move || containers.volumes().identify(&name, identity)).await
+        blocking(move || containers.volumes().identify(&name, identity)).await
     }
 
     pub fn volume_moves(&self) -> VolumeMoves {
@@ -482,13 +483,6 @@ impl Runtime for LinuxRuntime {
         published.map_err(|error| no_network("publish ports", &error))?;
         arranged.map_err(|error| no_network("bring the networks up to date", &error))
     }
-}
-
-/// Runs `work` on a blocking thread.
-async fn aside<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, OrderError> + Send + 'static,
-) -> Result<T, OrderError> {
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
 fn no_image(image: &str, error: &ImageError) -> RuntimeError {

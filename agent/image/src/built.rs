@@ -11,11 +11,12 @@ use std::{
     sync::Arc,
 };
 
+use roster_util::task::blocking;
 use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
 
 use super::{
-    Image, ImageStore, blocking,
+    Image, ImageStore,
     config::ParsedConfig,
     digest::Digest,
     error::ImageError,

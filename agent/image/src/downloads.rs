@@ -23,9 +23,10 @@ use std::{
 };
 
 use roster_util::disk_space::has_room;
+use roster_util::task::blocking;
 use tokio::sync::OwnedMutexGuard;
 
-use super::{blocking, digest::Digest, error::ImageError};
+use super::{digest::Digest, error::ImageError};
 
 const MAX_AGE: Duration = Duration::from_secs(24 * 3600);
 /// Interval between cleanups of leftover downloads.

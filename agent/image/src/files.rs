@@ -10,11 +10,12 @@ use std::{
     sync::Arc,
 };
 
+use roster_util::task::blocking;
 use serde_json::{Value, json};
 use tokio::io::AsyncRead;
 
 use super::{
-    Image, ImageStore, blocking,
+    Image, ImageStore,
     commit::{Wanted, configuration, tagged},
     digest::Digest,
     error::ImageError,

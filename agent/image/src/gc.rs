@@ -13,9 +13,10 @@ use std::{
 
 use roster_proto::wire;
 use roster_util::disk_space::is_filling;
+use roster_util::task::blocking;
 
 use super::{
-    ImageStore, blocking,
+    ImageStore,
     digest::Digest,
     error::ImageError,
     index::{Index, Origin},

@@ -74,6 +74,7 @@ use futures::{
 };
 use oci_spec::image::ImageConfiguration;
 use roster_model::{id::NodeId, report::ImageInfo, spec::Healthcheck};
+use roster_util::task::blocking;
 use tokio::io::AsyncRead;
 use tokio_util::io::ReaderStream;
 
@@ -345,20 +346,6 @@ pub fn host_platform() -> roster_dockerfile::Platform {
         os: "linux".to_owned(),
         architecture: platform::host_architecture().to_owned(),
         variant: String::new(),
-    }
-}
-
-/// Runs disk work off the async threads. Dropping the future does not stop it.
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, ImageError> + Send + 'static,
-) -> Result<T, ImageError> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result,
-        Err(error) => match error.try_into_panic() {
-            Ok(panic) => std::panic::resume_unwind(panic),
-            // The runtime is shutting down.
-            Err(_) => Err(ImageError::Interrupted { source: None }),
-        },
     }
 }
 

@@ -13,12 +13,13 @@ use futures::{Stream, StreamExt, future, stream};
 use roster_model::id::NodeId;
 use roster_proto::wire::{self, dispatch_client::DispatchClient, image_answer::Answer};
 use roster_util::error::Chain;
+use roster_util::task::blocking;
 use tokio::time::Instant;
 use tonic::{Status, Streaming, transport::Channel};
 use tracing::{debug, info, warn};
 
 use super::{
-    ImageStore, archive, blocking,
+    ImageStore, archive,
     digest::Digest,
     error::ImageError,
     index::Origin,

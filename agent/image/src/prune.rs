@@ -4,9 +4,10 @@ use std::collections::HashSet;
 
 use nix::sys::statvfs::statvfs;
 use roster_model::spec::sent_files;
+use roster_util::task::blocking;
 
 use super::{
-    Image, ImageStore, blocking,
+    Image, ImageStore,
     error::ImageError,
     store::{Store, not_here},
 };

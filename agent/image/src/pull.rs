@@ -12,10 +12,10 @@ use std::{sync::Arc, time::Duration};
 use oci_spec::image::{Descriptor, ImageManifest};
 use reqwest::header::{ACCEPT, HeaderMap, HeaderValue};
 use roster_model::architecture::{Architectures, normalize};
+use roster_util::task::blocking;
 
 use super::{
     blob::Download,
-    blocking,
     config::stated_architecture,
     digest::Digest,
     downloads,

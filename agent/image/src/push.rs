@@ -13,11 +13,12 @@ use std::{
 };
 
 use flate2::{Compression, GzBuilder};
+use roster_util::task::blocking;
 use serde_json::json;
 use tokio::sync::mpsc;
 
 use super::{
-    ImageStore, blocking,
+    ImageStore,
     digest::{Digest, HashingWriter},
     error::ImageError,
     reference::{Name, NameVersion},

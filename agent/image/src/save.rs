@@ -10,10 +10,11 @@ use std::{
     path::PathBuf,
 };
 
+use roster_util::task::blocking;
 use serde_json::json;
 
 use super::{
-    ImageStore, blocking,
+    ImageStore,
     built::{Building, Measured},
     error::ImageError,
     store::not_here,

@@ -2,9 +2,10 @@
 
 use roster_model::architecture::{normalize, runs};
 use roster_proto::wire;
+use roster_util::task::blocking;
 
 use super::{
-    Image, ImageStore, blocking,
+    Image, ImageStore,
     digest::Digest,
     error::ImageError,
     index::{Index, Origin},

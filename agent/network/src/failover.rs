@@ -13,11 +13,12 @@
 use std::{collections::BTreeSet, convert::Infallible, io, net::Ipv4Addr, time::Duration};
 
 use roster_util::error::Chain;
+use roster_util::task::blocking;
 use tokio::time::sleep;
 use tracing::{debug, warn};
 
 use crate::{
-    Network, NetworkError, Publication, backends, blocking,
+    Network, NetworkError, Publication, backends,
     conntrack::{self, Entry, Filter, Flow},
     netfilter::Netfilter,
 };

@@ -67,6 +67,7 @@ use roster_model::{
     spec::{Names, Protocol},
 };
 use roster_util::error::Chain;
+use roster_util::task::blocking;
 use tokio::sync::{Mutex, MutexGuard, Semaphore, watch};
 use tracing::{debug, warn};
 
@@ -341,10 +342,6 @@ async fn delete_flows(end: impl FnOnce() -> io::Result<usize> + Send + 'static) 
             );
         }
     }
-}
-
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    tokio::task::spawn_blocking(work).await.expect("the work does not panic and is not cancelled")
 }
 
 #[cfg(test)]

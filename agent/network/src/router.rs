@@ -42,6 +42,7 @@ use roster_model::{
     subnet6::Subnet6,
 };
 use roster_util::error::Chain;
+use roster_util::task::blocking;
 use rtnetlink::RouteMessageBuilder;
 use tokio::sync::{Mutex, Notify, watch};
 use tracing::warn;
@@ -52,7 +53,7 @@ use self::{
     tunnel::Tunnel,
 };
 use super::{
-    Keyring, NetworkConfig, NetworkError, backends, blocking,
+    Keyring, NetworkConfig, NetworkError, backends,
     bridge::Bridge,
     directory::{Directory, RemoteHosts},
     dns::{Zone, files::Files, process},

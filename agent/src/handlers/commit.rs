@@ -2,7 +2,7 @@
 //!
 //! Guarantees: a container that is paused for the commit is resumed afterwards, even if the caller has disconnected.
 
-use std::{io, sync::Arc};
+use std::sync::Arc;
 
 use roster_agent_containers::{Runtime, RuntimeError, linux::LinuxRuntime};
 use roster_agent_image::{Image, ImageError, ImageStore, Staged, Wanted, layers::Layers};
@@ -10,9 +10,10 @@ use roster_model::id::TaskId;
 use roster_proto::wire;
 use roster_shim::clock;
 use roster_util::error::Chain;
+use roster_util::task::blocking;
 use tokio::sync::mpsc;
 
-use super::files::{Outlet, PART, WALKS};
+use super::files::{WALKS, writer};
 use crate::session::Failure;
 
 pub(super) async fn commit(
@@ -57,15 +58,7 @@ pub(super) async fn commit(
     let staged = staged
         .await
         .map_err(|error| Failure::Unavailable(format!("reading the container's files failed: {error}")))??;
-    let outlet = io::BufWriter::with_capacity(PART, Outlet { task: name, answers });
-    let sent = tokio::task::spawn_blocking(move || staged.send(outlet)).await;
-    match sent.unwrap_or_else(|error| Err(io::Error::other(error))) {
-        // A broken pipe means that the caller has disconnected.
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(Failure::Unavailable(format!("cannot send the image: {error}")))
-        }
-        _ => Ok(()),
-    }
+    super::save::write_archive(move || staged.send(writer(name, answers))).await
 }
 
 async fn stage(
@@ -74,11 +67,11 @@ async fn stage(
     wanted: Wanted,
     layers: Vec<std::path::PathBuf>,
 ) -> Result<Staged, Failure> {
-    let staging = tokio::task::spawn_blocking(move || {
+    blocking(move || {
         let layers = Layers::open(&layers)
             .map_err(|error| Failure::Unavailable(format!("cannot open the container's files: {}", Chain(&error))))?;
         let staged: Result<Staged, ImageError> = images.stage(&base, &wanted, |out| layers.upper(out).map(drop));
         staged.map_err(Failure::from)
-    });
-    staging.await.map_err(|error| Failure::Unavailable(format!("reading the container's files failed: {error}")))?
+    })
+    .await
 }

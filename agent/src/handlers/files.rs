@@ -10,6 +10,8 @@ use roster_agent_containers::linux::LinuxRuntime;
 use roster_agent_image::layers::{Change, Layers};
 use roster_model::id::TaskId;
 use roster_proto::wire::{self, container_answer::Answer, file_change::Kind};
+use roster_util::chunks;
+use roster_util::task::blocking;
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::session::Failure;
@@ -24,8 +26,8 @@ pub(super) const PART: usize = 64 << 10;
 type Answers = mpsc::Sender<wire::ContainerAnswer>;
 
 pub(super) async fn diff(runtime: &LinuxRuntime, task: String, answers: Answers) -> Result<(), Failure> {
-    walk(runtime, task, answers, |layers, out| {
-        let mut changes = Batch { changes: Vec::new(), bytes: 0, out };
+    walk(runtime, task.clone(), |layers| {
+        let mut changes = Batch { changes: Vec::new(), bytes: 0, task, answers };
         layers.changes(&mut |change, path| changes.add(change, path))?;
         changes.send()
     })
@@ -33,61 +35,41 @@ pub(super) async fn diff(runtime: &LinuxRuntime, task: String, answers: Answers)
 }
 
 pub(super) async fn export(runtime: &LinuxRuntime, task: String, answers: Answers) -> Result<(), Failure> {
-    walk(runtime, task, answers, |layers, out| layers.export(io::BufWriter::with_capacity(PART, out))).await
+    walk(runtime, task.clone(), |layers| layers.export(writer(task, answers))).await
 }
 
 /// Runs `work` on a blocking thread. It stops early if the receiver is dropped.
 async fn walk(
     runtime: &LinuxRuntime,
     task: String,
-    answers: Answers,
-    work: impl FnOnce(Layers, Outlet) -> io::Result<()> + Send + 'static,
+    work: impl FnOnce(Layers) -> io::Result<()> + Send + 'static,
 ) -> Result<(), Failure> {
     let id = TaskId::new(task.as_str()).map_err(|error| Failure::Invalid(error.to_string()))?;
     let _permit = WALKS.acquire().await.map_err(|error| Failure::Unavailable(error.to_string()))?;
     let paths = runtime.layers(&id).map_err(|error| Failure::NotFound(error.to_string()))?;
-    let done = tokio::task::spawn_blocking(move || {
-        let layers = Layers::open(&paths)?;
-        work(layers, Outlet { task, answers })
-    });
-    match done.await {
-        Ok(Ok(())) => Ok(()),
-        // The caller has disconnected, so there is no one to report the error to.
-        Ok(Err(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        Ok(Err(error)) => Err(Failure::Unavailable(format!("cannot read the files of {id}: {error}"))),
-        Err(error) => Err(Failure::Unavailable(format!("reading the files of {id} failed: {error}"))),
+    match blocking(move || work(Layers::open(&paths)?)).await {
+        // A broken pipe means that the caller has disconnected.
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            Err(Failure::Unavailable(format!("cannot read the files of {id}: {error}")))
+        }
+        _ => Ok(()),
     }
 }
 
-/// Sends output to the caller, with backpressure.
-pub(super) struct Outlet {
-    pub(super) task: String,
-    pub(super) answers: Answers,
+/// A blocking writer of the response's data about `task`.
+pub(super) fn writer(task: String, answers: Answers) -> io::BufWriter<impl Write> {
+    chunks::writer(answers, PART, move |data| part(&task, Answer::Data(data)))
 }
 
-impl Outlet {
-    fn send(&self, answer: Answer) -> io::Result<()> {
-        let answer = wire::ContainerAnswer { task: self.task.clone(), answer: Some(answer) };
-        self.answers.blocking_send(answer).map_err(|_| io::ErrorKind::BrokenPipe.into())
-    }
-}
-
-impl Write for Outlet {
-    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        let piece = &data[..data.len().min(PART)];
-        self.send(Answer::Data(piece.to_vec().into()))?;
-        Ok(piece.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
+fn part(task: &str, answer: Answer) -> wire::ContainerAnswer {
+    wire::ContainerAnswer { task: task.to_owned(), answer: Some(answer) }
 }
 
 struct Batch {
     changes: Vec<wire::FileChange>,
     bytes: usize,
-    out: Outlet,
+    task: String,
+    answers: Answers,
 }
 
 impl Batch {
@@ -106,6 +88,9 @@ impl Batch {
     fn send(&mut self) -> io::Result<()> {
         self.bytes = 0;
         let changes = std::mem::take(&mut self.changes);
-        if changes.is_empty() { Ok(()) } else { self.out.send(Answer::Changes(wire::Changes { changes })) }
+        if changes.is_empty() {
+            return Ok(());
+        }
+        chunks::send(&self.answers, part(&self.task, Answer::Changes(wire::Changes { changes })))
     }
 }

@@ -15,7 +15,7 @@ use roster_shim::clock;
 use tokio::{sync::watch, time::sleep};
 use tracing::warn;
 
-use super::{blocking, host, stats};
+use super::{blocking_io, host, stats};
 use crate::{
     reconcile::Wanted,
     session::Failure,
@@ -40,7 +40,7 @@ impl History {
         let set = wanted.borrow().set.clone().unwrap_or_default();
         let index = runtime.log_index();
         let adopt = move || set.tasks.values().map(|assignment| index.adopt(assignment)).fold(Ok(()), Result::and);
-        if let Err(failure) = blocking("label the logs of adopted containers", adopt).await {
+        if let Err(failure) = blocking_io("label the logs of adopted containers", adopt).await {
             warn!(?failure);
         }
         tokio::select! {
@@ -57,7 +57,7 @@ impl History {
             // After a boot, the clock may be far ahead until it is synchronised.
             let age = self.log_retention.age.filter(|_| began.elapsed() >= interval);
             let (index, retention) = (runtime.log_index(), Retention { age, ..self.log_retention });
-            if let Err(failure) = blocking("delete old logs", move || index.prune(retention, clock::now())).await {
+            if let Err(failure) = blocking_io("delete old logs", move || index.prune(retention, clock::now())).await {
                 warn!(?failure);
             }
             _ = tokio::time::timeout(interval, runtime.log_index().container_removed()).await;
@@ -98,7 +98,7 @@ impl History {
             return Err(Failure::Precondition("it takes no samples, because ROSTER_USAGE_INTERVAL is none".to_owned()));
         };
         let directory = self.usage_dir();
-        let series = blocking("read the usage history", move || usage_history::read(&directory, &query, interval));
+        let series = blocking_io("read the usage history", move || usage_history::read(&directory, &query, interval));
         Ok(series.await?.into_iter().map(Answer::Series).collect())
     }
 

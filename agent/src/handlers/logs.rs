@@ -134,7 +134,7 @@ fn to_wire(Line { nanos, stream, partial, line }: Line) -> wire::LogLine {
 
 pub(super) async fn find(runtime: &LinuxRuntime, query: wire::FindLogs) -> Result<Vec<Answer>, Failure> {
     let index = runtime.log_index();
-    let wire::FoundLogs { logs, deleted } = super::blocking("list the logs", move || index.find(&query)).await?;
+    let wire::FoundLogs { logs, deleted } = super::blocking_io("list the logs", move || index.find(&query)).await?;
     let pages = logs.chunks(PAGE).map(|logs| wire::FoundLogs { logs: logs.to_vec(), deleted: Vec::new() });
     Ok(pages.chain([wire::FoundLogs { logs: Vec::new(), deleted }]).map(Answer::Logs).collect())
 }

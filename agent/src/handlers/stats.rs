@@ -9,6 +9,7 @@ use roster_agent_containers::linux::{LinuxRuntime, Seen};
 use roster_proto::wire::{self, container_answer::Answer, usage};
 use roster_runtime::cgroup::{BlkioEntry, Stats};
 use roster_shim::clock::BootTime;
+use roster_util::task::blocking;
 use tokio::sync::mpsc;
 
 use super::{
@@ -24,9 +25,7 @@ pub(super) async fn measure(
     answers: mpsc::Sender<wire::ContainerAnswer>,
 ) -> Result<(), Failure> {
     // Reading a link speed waits for the kernel's RTNL lock.
-    let host = tokio::task::spawn_blocking(host::usage)
-        .await
-        .map_err(|error| Failure::Unavailable(format!("reading the host's usage failed: {error}")))?;
+    let host = blocking(host::usage).await;
     of_each(runtime, tasks, answers, move |seen| read_usage(seen, host).map(|usage| Answer::Usage(usage.into()))).await
 }
 

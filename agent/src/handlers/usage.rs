@@ -7,6 +7,7 @@ use roster_model::{collect::CollectBTree, id::TaskId};
 use roster_proto::wire::{self, autoscale::Measure, task_figure::Figure};
 use roster_shim::clock::BootTime;
 use roster_util::error::Chain;
+use roster_util::task::blocking;
 
 use super::{
     host::{CpuTimes, Memory},
@@ -23,7 +24,7 @@ pub(super) async fn tell(runtime: &LinuxRuntime, measure: &wire::Measure) -> wir
     // A task that is not running has no measurement, which is not an error.
     let seen = asked.into_iter().filter_map(|(task, measure)| Some((runtime.see(&task).ok()??, measure)));
     let seen: Vec<(Seen, Measure)> = seen.collect();
-    let looked = tokio::task::spawn_blocking(move || {
+    blocking(move || {
         let figure = |(seen, measure): &(Seen, Measure)| {
             let figure = match measure {
                 Measure::Requests => match &requests {
@@ -42,8 +43,8 @@ pub(super) async fn tell(runtime: &LinuxRuntime, measure: &wire::Measure) -> wir
             memory: Memory::read().map(|memory| memory.used),
             tasks,
         }
-    });
-    looked.await.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()))
+    })
+    .await
 }
 
 fn used(seen: &Seen, measure: Measure) -> Figure {

@@ -19,11 +19,12 @@ use roster_agent_image::{Archive, PeerChannel};
 use roster_model::id::{NodeId, Version, VolumeName};
 use roster_proto::wire::{self, volume_answer::Answer};
 use roster_sync::{Pass, Progress, Sender, SyncError};
+use roster_util::task::blocking;
 use tokio::sync::mpsc;
 
 use super::{
     HostHandlers,
-    volumes::{Answers, output, parse, parsed, wanted},
+    volume_messages::{Answers, output, parse, parsed, wanted},
 };
 use crate::session::Failure;
 
@@ -37,7 +38,7 @@ pub(super) async fn receive(host: &HostHandlers, order: wire::ReceiveVolumes, an
     let (moves, copies) = (host.runtime.volume_moves(), parsed(order.copies)?);
     let reserve = {
         let (moves, copies) = (moves.clone(), copies.clone());
-        blocking(move || moves.check_space(&copies, order.bytes)).await??
+        blocking(move || moves.check_space(&copies, order.bytes)).await?
     };
     for image in &order.images {
         let missing = |why| Failure::Precondition(format!("cannot get image {image}: {why}"));
@@ -53,7 +54,7 @@ pub(super) async fn receive(host: &HostHandlers, order: wire::ReceiveVolumes, an
     let epoch = Version(order.epoch);
     let receiver = blocking(move || moves.receive(&copies, epoch, reserve, Box::new(outgoing), Box::new(incoming)));
     let (received, ()) = tokio::join!(receiver, channel.driver);
-    Ok(received??)
+    Ok(received?)
 }
 
 pub(super) async fn send(
@@ -68,7 +69,7 @@ pub(super) async fn send(
         let (volume, moves) = (wanted(place)?, moves.clone());
         let identity = volume.identity.ok_or_else(|| Failure::Invalid("a volume has no identity".to_owned()))?;
         names.push(volume.name.clone());
-        roots.push(blocking(move || moves.source(&volume.name, identity)).await??);
+        roots.push(blocking(move || moves.source(&volume.name, identity)).await?);
     }
     let channel = PeerChannel::open(&*host.membership, &order.node, &order.addresses, order.ticket).await;
     let channel = channel.map_err(|error| {
@@ -105,7 +106,7 @@ pub(super) async fn send(
                 std::pin::pin!(blocking(move || sender.lock().unwrap_or_else(PoisonError::into_inner).pass(pass)));
             loop {
                 match tokio::time::timeout(PROGRESS_INTERVAL, &mut running).await {
-                    Ok(result) => break result?.map(drop)?,
+                    Ok(result) => break result.map(drop)?,
                     Err(_) => report(done).await,
                 }
             }
@@ -132,7 +133,7 @@ async fn await_no_writer(moves: &VolumeMoves, names: &[VolumeName]) -> Result<()
     for _ in 0..WRITER_CHECKS {
         let (moves, names) = (moves.clone(), names.to_vec());
         let first = move || names.iter().find_map(|name| moves.writer(name).transpose()).transpose();
-        match blocking::<Result<_, VolumeError>>(first).await?? {
+        match blocking::<Result<_, VolumeError>>(first).await? {
             Some(found) => writer = found,
             None => return Ok(()),
         }
@@ -144,12 +145,8 @@ async fn await_no_writer(moves: &VolumeMoves, names: &[VolumeName]) -> Result<()
 pub(super) async fn rename(host: &HostHandlers, order: wire::RenameVolume) -> Result<(), Failure> {
     let (moves, from, to) = (host.runtime.volume_moves(), parse(order.from)?, parse(order.to)?);
     let missing = Failure::NotFound(format!("the data of {from} is missing"));
-    let found = blocking(move || moves.rename(&from, &to, Version(order.epoch), Version(order.new_epoch))).await??;
+    let found = blocking(move || moves.rename(&from, &to, Version(order.epoch), Version(order.new_epoch))).await?;
     if found { Ok(()) } else { Err(missing) }
-}
-
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Failure> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| Failure::Unavailable(format!("its thread failed: {error}")))
 }
 
 /// Ends the sender's thread when its request is dropped.

@@ -13,6 +13,7 @@ use roster_model::{
     time::Timestamp,
 };
 use roster_proto::{call, wire};
+use roster_util::task::blocking;
 use tokio::sync::{mpsc, watch};
 use tonic::{Request, Status};
 
@@ -160,13 +161,13 @@ async fn summarise(
     mut summary: Summary,
     replies: Replies,
 ) -> Result<(), Status> {
-    let events = tokio::task::spawn_blocking(move || {
+    let events = blocking(move || {
         for batch in query.batches(&state) {
             batch?.into_iter().for_each(|(event, number)| summary.add(event, number));
         }
         Ok::<_, Status>(summary.into_events())
-    });
-    let events = events.await.map_err(|error| Status::internal(format!("searching the events failed: {error}")))??;
+    })
+    .await?;
     super::pages::send(events, replies).await
 }
 

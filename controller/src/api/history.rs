@@ -13,6 +13,7 @@ use roster_model::{
     to_compose::service_changes,
 };
 use roster_proto::wire;
+use roster_util::task::blocking;
 use tonic::{Response, Status};
 
 use super::{Reply, version_gate::FEATURES};
@@ -115,8 +116,7 @@ fn history<'a>(state: &'a ClusterState, name: &StackName) -> Result<&'a History,
 
 pub(super) async fn list(state: Arc<ClusterState>, stack: String) -> Reply<wire::RevisionsResponse> {
     // Runs on a blocking thread: decompressing many revisions of a large stack is slow.
-    let listed = tokio::task::spawn_blocking(move || revisions(&state, &stack)).await;
-    let revisions = listed.map_err(|error| Status::internal(format!("listing the revisions failed: {error}")))??;
+    let revisions = blocking(move || revisions(&state, &stack)).await?;
     Ok(Response::new(wire::RevisionsResponse { revisions }))
 }
 

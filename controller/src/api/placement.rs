@@ -19,6 +19,7 @@ use roster_model::{
     task::Task,
 };
 use roster_proto::wire::{self, scheduler_server::Scheduler};
+use roster_util::task::blocking;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
@@ -73,8 +74,7 @@ impl Scheduler for Api {
         let Ok(_turn) = SIMULATION_PERMIT.try_acquire() else {
             return Err(retry_safe("this controller is busy with another simulation: try again"));
         };
-        let simulated = tokio::task::spawn_blocking(move || simulated(nodes, stack, lose, seed)).await;
-        let response = simulated.map_err(|error| Status::internal(format!("the simulation failed: {error}")))??;
+        let response = blocking(move || simulated(nodes, stack, lose, seed)).await?;
         Ok(Response::new(response))
     }
 }
@@ -87,8 +87,7 @@ impl Api {
         services: BTreeSet<ServiceId>,
     ) -> Result<Rebalancing, Status> {
         let now = self.cluster.now();
-        let planned = tokio::task::spawn_blocking(move || plan::rebalanced(&state, &services, now)).await;
-        planned.map_err(|error| Status::internal(format!("planning failed: {error}")))?.map_err(refused)
+        blocking(move || plan::rebalanced(&state, &services, now)).await.map_err(refused)
     }
 }
 

@@ -19,6 +19,7 @@ use roster_model::{
     spec::{Mode, StackSpec},
 };
 use roster_proto::wire::{self, preview_request::Change};
+use roster_util::task::blocking;
 use tonic::Status;
 
 use super::{Api, filter::Selection, rollouts, validate};
@@ -35,12 +36,12 @@ impl Api {
         with_choices: bool,
     ) -> Result<wire::PlanResponse, Status> {
         let now = self.cluster.now();
-        let planned = tokio::task::spawn_blocking(move || {
+        let planned = blocking(move || {
             let (plan, after) = dry_run(&state, &stack, prune, found, now)?;
             let choices = if with_choices { choice_of_slots(&after, &stack.name) } else { BTreeMap::new() };
             Ok::<_, Refusal>((plan, choices))
-        });
-        let planned = planned.await.map_err(|error| Status::internal(format!("planning failed: {error}")))?;
+        })
+        .await;
         let (plan, choices) = planned.map_err(refused)?;
         Ok(wire::PlanResponse { plan: Some(plan.into()), choices: to_wire(choices), knows_probes: true })
     }
@@ -52,8 +53,7 @@ impl Api {
     ) -> Result<wire::PreviewResponse, Status> {
         let change = request.change.ok_or_else(|| Status::invalid_argument("field change: is missing"))?;
         let ((command, services), now) = (command(&state, change)?, self.cluster.now());
-        let planned = tokio::task::spawn_blocking(move || effects(&state, command, &services, now));
-        let planned = planned.await.map_err(|error| Status::internal(format!("planning failed: {error}")))?;
+        let planned = blocking(move || effects(&state, command, &services, now)).await;
         Ok(wire::PreviewResponse { services: planned.map_err(refused)?.into_iter().map(Into::into).collect() })
     }
 }
@@ -133,12 +133,12 @@ pub(super) async fn choices_of(
     state: Arc<ClusterState>,
     selection: Selection,
 ) -> Result<wire::ChoicesResponse, Status> {
-    let chosen = tokio::task::spawn_blocking(move || {
+    let chosen = blocking(move || {
         let services = state.services.keys().filter(|id| selection.has_service(id));
         let tasks = services.flat_map(|id| state.tasks_of(id)).filter(|task| selection.has_task(task));
         choices(&state, tasks)
-    });
-    let chosen = chosen.await.map_err(|error| Status::internal(format!("scoring the nodes failed: {error}")))?;
+    })
+    .await;
     Ok(wire::ChoicesResponse { choices: to_wire(chosen) })
 }
 

@@ -10,12 +10,10 @@ use roster_controller_core::{
 use roster_controller_raft::Store;
 use roster_model::id::PeerId;
 use roster_proto::wire::{self, raft_server::Raft};
+use roster_util::task::blocking;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{
-    Announced, Peers, RESPONSE_TIMEOUT, Shared,
-    incoming::{IncomingError, Partial},
-};
+use super::{Announced, Peers, RESPONSE_TIMEOUT, Shared, incoming::Partial};
 use crate::{examine::examine, status::not_stepped, vault::key::KeyFiles};
 
 /// The gRPC service.
@@ -155,13 +153,5 @@ impl Raft for RaftService {
 }
 
 async fn append(mut partial: Partial, offset: u64, data: Bytes) -> Result<Partial, Status> {
-    blocking(move || partial.append(offset, &data).map(|()| partial)).await
-}
-
-/// Runs `work` on a blocking thread, because it waits for the disk.
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, IncomingError> + Send + 'static,
-) -> Result<T, Status> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|error| Status::internal(format!("receiving a snapshot failed: {error}")))?.map_err(Status::from)
+    blocking(move || partial.append(offset, &data).map(|()| partial)).await.map_err(Status::from)
 }

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use roster_compose::build_spec::Named;
 use roster_proto::wire::{self, build_context::From};
+use roster_util::task::blocking;
 
 use super::{
-    blocking,
     context::{Context, Listing},
     git::{self, Checkout},
 };

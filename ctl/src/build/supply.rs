@@ -9,13 +9,13 @@ use std::{
     },
 };
 
-use bytes::Bytes;
 use futures::FutureExt;
 use roster_proto::wire::{self, build_question::Question, build_request};
+use roster_util::chunks;
+use roster_util::task::blocking;
 use tokio::{sync::mpsc, task::JoinHandle};
 
 use super::{
-    blocking,
     context::{Context, Listing},
     git,
     scope::Scope,
@@ -60,7 +60,7 @@ impl Supply {
         let (counted, allowed) = (sent.clone(), scope.clone());
         let sending = tokio::task::spawn_blocking(move || {
             while let Some(wants) = wanted.blocking_recv() {
-                match supplied(wants, &directories, &allowed, &ChunkWriter { requests: &to, sent: &counted }) {
+                match supplied(wants, &directories, &allowed, &to, &counted) {
                     // If the receiver is gone, the node reports the reason.
                     Err(_) if to.is_closed() => break,
                     sent => sent?,
@@ -143,44 +143,32 @@ fn supplied(
     wants: wire::BuildWantsContext,
     directories: &BTreeMap<String, Listing>,
     scope: &Scope,
-    outlet: &ChunkWriter<'_>,
+    requests: &Requests,
+    sent: &AtomicU64,
 ) -> Result<(), Error> {
     match (wants.git, directories.get(&wants.name)) {
-        (None, Some(listing)) => send(outlet, |out| listing.write(&wants.files, out)),
+        (None, Some(listing)) => send(requests, sent, |out| listing.write(&wants.files, out)),
         (None, None) => Err(Error::Refused("there is no build context to send".to_owned())),
         (Some(wire::GitSource { address, commit, keep_git_dir }), _) => {
             let files = git::fetch(&scope.repository(&address)?, &commit, keep_git_dir)?;
-            send(outlet, |out| Context::whole(&files.directory).write(out))
+            send(requests, sent, |out| Context::whole(&files.directory).write(out))
         }
     }
 }
 
+/// Sends one archive, and counts its bytes in `sent` meanwhile.
 fn send(
-    outlet: &ChunkWriter<'_>,
-    write: impl FnOnce(io::BufWriter<&ChunkWriter<'_>>) -> Result<(), Error>,
+    requests: &Requests,
+    sent: &AtomicU64,
+    write: impl FnOnce(&mut dyn io::Write) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    let written = write(io::BufWriter::with_capacity(CHUNK_BYTES, outlet));
-    outlet.sent.store(0, Ordering::Relaxed);
+    let written = write(&mut chunks::writer(requests.clone(), CHUNK_BYTES, |chunk| {
+        sent.fetch_add(chunk.len() as u64, Ordering::Relaxed);
+        request(build_request::Part::Context(chunk))
+    }));
+    sent.store(0, Ordering::Relaxed);
     written?;
     // Fails only if the call has already finished.
-    _ = outlet.requests.blocking_send(request(build_request::Part::End(wire::BuildContextEnd {})));
+    _ = requests.blocking_send(request(build_request::Part::End(wire::BuildContextEnd {})));
     Ok(())
-}
-
-struct ChunkWriter<'a> {
-    requests: &'a Requests,
-    sent: &'a AtomicU64,
-}
-
-impl io::Write for &ChunkWriter<'_> {
-    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        let piece = &data[..data.len().min(CHUNK_BYTES)];
-        let sent = self.requests.blocking_send(request(build_request::Part::Context(Bytes::copy_from_slice(piece))));
-        self.sent.fetch_add(piece.len() as u64, Ordering::Relaxed);
-        sent.map(|()| piece.len()).map_err(|_| io::ErrorKind::BrokenPipe.into())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
 }

@@ -20,7 +20,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Request, Response, request::Parts};
 use http_body::Frame;
 use roster_model::time::Timestamp;
@@ -30,6 +30,7 @@ use roster_proto::{
     retry::{Replay, RetryPolicy},
 };
 use roster_util::error::chain;
+use roster_util::task::staggered;
 use tokio::{
     sync::Mutex,
     time::{Instant, sleep, timeout_at},
@@ -167,31 +168,19 @@ impl Shared {
 
     /// Connects to the first endpoint that responds. Each gets a head start over the next.
     async fn race(&self, first: usize, useless: &BTreeSet<usize>) -> Result<(usize, Channel), Vec<Failure>> {
-        let endpoints = &self.target.endpoints;
-        let order = (0..endpoints.len()).map(|offset| (first + offset) % endpoints.len());
-        let mut waiting = order.filter(|index| !useless.contains(index)).collect::<Vec<_>>().into_iter();
-        let mut tried = FuturesUnordered::new();
-        let mut failures = Vec::new();
-        let mut stagger = Duration::ZERO;
-        loop {
-            if let Some(index) = waiting.next() {
-                stagger = endpoints[index].stagger();
-                let dialled = endpoints[index].clone().dial(&self.target);
-                tried.push(async move { (index, dialled.await) });
-            }
-            let more = waiting.len() > 0;
-            let turn = async { if more { sleep(stagger).await } else { std::future::pending().await } };
-            tokio::select! {
-                ended = tried.next() => match ended {
-                    Some((index, Ok(channel))) => return Ok((index, channel)),
-                    Some((index, Err(failure))) => failures.push((index, failure)),
-                    None => break,
-                },
-                () = turn => {}
-            }
-        }
-        failures.sort_by_key(|(index, _)| *index);
-        Err(failures.into_iter().map(|(_, failure)| failure).collect())
+        let mut order: Vec<usize> = (0..self.target.endpoints.len()).filter(|index| !useless.contains(index)).collect();
+        order.sort_unstable_by_key(|index| (*index < first % self.target.endpoints.len(), *index));
+        let attempts = order.into_iter().map(|index| {
+            let endpoint = self.target.endpoints[index].clone();
+            (endpoint.stagger(), async move {
+                endpoint.dial(&self.target).await.map(|channel| (index, channel)).map_err(|failure| (index, failure))
+            })
+        });
+        let attempts: Vec<_> = attempts.collect();
+        staggered(attempts).await.map_err(|mut failures| {
+            failures.sort_unstable_by_key(|(index, _)| *index);
+            failures.into_iter().map(|(_, failure)| failure).collect()
+        })
     }
 
     async fn call(&self, request: Request<Body>) -> Result<Response<Body>, Status> {

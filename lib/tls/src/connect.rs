@@ -9,6 +9,7 @@ use std::{
 use hyper_util::rt::TokioIo;
 use nix::sys::socket::{setsockopt, sockopt};
 use roster_model::time::Timestamp;
+use roster_util::task::staggered;
 use rustls::{
     ClientConfig,
     pki_types::{ServerName, UnixTime},
@@ -16,7 +17,6 @@ use rustls::{
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpStream, UnixStream},
-    task::JoinSet,
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tonic::transport::{Channel, Endpoint, Uri};
@@ -155,31 +155,13 @@ async fn dial_named(
 
 /// Opens a TLS stream to the first of `addresses` that `config` trusts.
 pub async fn dial(addresses: &[String], config: Arc<ClientConfig>) -> Result<TlsStream<TcpStream>, ConnectError> {
-    let mut waiting = addresses.iter().cloned();
-    let mut tried = JoinSet::new();
-    let mut errors = Vec::new();
-    loop {
-        if let Some(address) = waiting.next() {
-            tried.spawn(dial_one(address, config.clone()));
-        }
-        // If this attempt fails, the next one starts without waiting for the delay.
-        let more = waiting.len() > 0;
-        let turn = async { if more { tokio::time::sleep(STAGGER).await } else { std::future::pending().await } };
-        tokio::select! {
-            ended = tried.join_next() => match ended {
-                Some(Ok(Ok(stream))) => return Ok(stream),
-                Some(Ok(Err(error))) => errors.push(error),
-                Some(Err(panicked)) => std::panic::resume_unwind(panicked.into_panic()),
-                None => break,
-            },
-            () = turn => {}
-        }
-    }
-    match errors.len() {
-        0 => Err(ConnectError::NoAddress),
-        1 => Err(errors.remove(0)),
-        _ => Err(ConnectError::All(errors)),
-    }
+    let attempts: Vec<_> =
+        addresses.iter().map(|address| (STAGGER, dial_one(address.clone(), config.clone()))).collect();
+    staggered(attempts).await.map_err(|mut errors| match errors.len() {
+        0 => ConnectError::NoAddress,
+        1 => errors.remove(0),
+        _ => ConnectError::All(errors),
+    })
 }
 
 async fn dial_one(address: String, config: Arc<ClientConfig>) -> Result<TlsStream<TcpStream>, ConnectError> {

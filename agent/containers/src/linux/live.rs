@@ -24,6 +24,7 @@ use roster_model::{
 use roster_proto::wire::{self, live_input::Input, live_output::Output};
 use roster_runtime::error::StartError;
 use roster_shim::report::{DETACH, LiveReport, Order};
+use roster_util::task::blocking;
 use tokio::sync::{mpsc, watch};
 
 pub(super) use self::{
@@ -35,7 +36,7 @@ use self::{
     control::{Control, Signals},
     stream::Stream,
 };
-use super::{containers::Containers, failure::blocking, shim_binary::LiveShim};
+use super::{containers::Containers, shim_binary::LiveShim};
 use crate::RuntimeError;
 
 /// Bytes read from a program at a time.

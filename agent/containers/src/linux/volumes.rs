@@ -53,6 +53,7 @@ use roster_model::{
     id::{NodeId, VolumeName},
     spec::{FileSystem, Mount},
 };
+use roster_util::task::blocking;
 
 use self::import::Imports;
 pub(super) use self::{declared::with_declared, sources::without_absent_sockets};
@@ -89,13 +90,6 @@ impl From<VolumeError> for RuntimeError {
             VolumeError::Tree(error) => super::failure::failed("copy a volume's files".to_owned(), error),
         }
     }
-}
-
-pub(super) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, VolumeError> + Send + 'static,
-) -> Result<T, VolumeError> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|error| failed("run on a blocking thread".to_owned())(error.into()))?
 }
 
 fn failed(step: String) -> impl FnOnce(io::Error) -> VolumeError {

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use futures::{Stream, stream};
 use roster_proto::wire::{self, layers_answer::Answer, layers_request::Request};
 use roster_tls::{Identity, dial, node_client_config};
+use roster_util::task::blocking;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{PeerConnection, TransferError};
 use crate::{
-    blocking,
     config::ParsedConfig,
     digest::Digest,
     error::ImageError,
@@ -63,11 +63,11 @@ pub(crate) async fn fetch(
         let place = place.clone();
         let unpacking = blocking(move || {
             let unpacked = import.add_layer(&mut image, reader, None, &place);
-            Ok((import, image, unpacked))
+            (import, image, unpacked)
         });
         let (done, ()) = futures::join!(unpacking, writer.send(pieces(&mut talk)));
         let unpacked;
-        (import, image, unpacked) = done?;
+        (import, image, unpacked) = done;
         if let Err(error) = unpacked {
             *partial = Some(Partial { import, image });
             return Err(error.into());

@@ -2,7 +2,7 @@
 
 use std::{
     collections::HashMap,
-    io::{self, BufWriter, Write},
+    io::{self, Write},
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::{
         Arc, Mutex,
@@ -15,6 +15,7 @@ use bytes::Bytes;
 use roster_model::id::NodeId;
 use roster_proto::wire::{self, layers_answer::Answer, layers_request::Request};
 use roster_tls::{Role, accept, node_server_config};
+use roster_util::chunks;
 use roster_util::error::Chain;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -265,8 +266,8 @@ async fn send_layer<S: AsyncRead + AsyncWrite + Unpin>(
 ) -> Result<(), TransferError> {
     let (outlet, mut pieces) = mpsc::channel(BUFFERED_CHUNKS);
     let written = tokio::task::spawn_blocking(move || {
-        let heartbeat = || put(&outlet, Answer::Waiting(wire::layers_answer::Waiting {}));
-        let mut out = BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(&outlet));
+        let heartbeat = || chunks::send(&outlet, Answer::Waiting(wire::layers_answer::Waiting {}));
+        let mut out = chunks::writer(outlet.clone(), CHUNK_BYTES, Answer::Data);
         match layer {
             Layer::Here(content) => content.write(&mut out)?,
             Layer::Growing(growing) => growing.write(&mut out, &heartbeat)?,
@@ -278,22 +279,6 @@ async fn send_layer<S: AsyncRead + AsyncWrite + Unpin>(
     }
     written.await.unwrap_or_else(|error| Err(io::Error::other(error)))?;
     talk.send_message(&answer(Answer::Done(wire::layers_answer::Done {}))).await
-}
-
-struct ChunkWriter<'o>(&'o mpsc::Sender<Answer>);
-
-impl Write for ChunkWriter<'_> {
-    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        put(self.0, Answer::Data(Bytes::copy_from_slice(data))).map(|()| data.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-fn put(outlet: &mpsc::Sender<Answer>, piece: Answer) -> io::Result<()> {
-    outlet.blocking_send(piece).map_err(|_| io::ErrorKind::BrokenPipe.into())
 }
 
 fn answer(answer: Answer) -> wire::LayersAnswer {

@@ -15,11 +15,12 @@ use roster_model::{
     spec::Names,
     subnet6::Subnet6,
 };
+use roster_util::task::blocking;
 use rtnetlink::RouteMessageBuilder;
 
 use super::{GATEWAY, Router, Routing, host, subnets::destination};
 use crate::{
-    Attachment, NetworkError, blocking,
+    Attachment, NetworkError,
     dns::{self, DnsClient, process},
     endpoints::NetworkEndpoint,
     ifname::{self, CONTAINER_INTERFACE},

@@ -13,9 +13,10 @@ use std::{
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 use roster_model::{collect::CollectBTree, id::NodeId};
+use roster_util::task::blocking;
 
 use super::{Router, TunnelError};
-use crate::{NetworkError, blocking, ipv6_addresses, netns};
+use crate::{NetworkError, ipv6_addresses, netns};
 
 /// Total timeout for all replies.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);

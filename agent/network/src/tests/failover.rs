@@ -8,6 +8,7 @@ use std::{
 };
 
 use roster_model::subnet6::Subnet6;
+use roster_util::task::blocking;
 
 use super::{
     fast_path::{Line, of_kernel},

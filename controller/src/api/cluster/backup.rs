@@ -3,6 +3,7 @@
 
 use roster_proto::wire;
 use roster_util::error::chain;
+use roster_util::task::blocking;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -30,8 +31,7 @@ impl ClusterApi {
             }
             Err(error) => return Err(error.into()),
         };
-        let encoded = tokio::task::spawn_blocking(move || write_backup(&state, now, key.as_ref())).await;
-        let mut rest = encoded.map_err(|error| Status::internal(format!("the backup failed: {error}")))?;
+        let mut rest = blocking(move || write_backup(&state, now, key.as_ref())).await;
         let (pieces, stream) = mpsc::channel(PIECES_AHEAD);
         let shutdown = self.shutdown.clone();
         tokio::spawn(async move {

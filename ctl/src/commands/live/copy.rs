@@ -2,15 +2,16 @@
 
 use std::{
     fs::File,
-    io::{self, BufWriter, Read, Write},
+    io,
     path::{self, Path, PathBuf},
 };
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use roster_archive::{Root, Target, TreeError, pack, pack::means_contents, unpack};
 use roster_client::Transport;
 use roster_model::live::INPUT_WINDOW;
 use roster_proto::wire::{self, live_client::LiveClient, live_input::Input, live_output::Output, live_work::Work};
+use roster_util::{chunks, error::chain};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     sync::{Semaphore, mpsc},
@@ -71,14 +72,7 @@ fn done(exit: &wire::LiveExit) -> Outcome {
 }
 
 fn tree_error(error: TreeError) -> Error {
-    let mut text = error.to_string();
-    let mut next = std::error::Error::source(&error);
-    while let Some(source) = next {
-        text.push_str(": ");
-        text.push_str(&source.to_string());
-        next = source.source();
-    }
-    Error::Refused(text)
+    Error::Refused(chain(&error))
 }
 
 fn join_error(error: tokio::task::JoinError) -> Error {
@@ -126,8 +120,8 @@ fn place(to: &Path, contents: bool) -> Result<(Root, Target), Error> {
 
 async fn unpacked(mut replies: Streaming<wire::LiveResponse>, to: PathBuf, contents: bool) -> Result<Outcome, Error> {
     let (root, target) = place(&to, contents)?;
-    let (pieces, archive) = mpsc::channel(QUEUED_CHUNKS);
-    let archive = Receiver { pieces: archive, current: Bytes::new(), ended: false };
+    let (pieces, mut archive) = mpsc::channel(QUEUED_CHUNKS);
+    let archive = chunks::reader(move || chunks::receive(&mut archive));
     let mut unpacking = tokio::task::spawn_blocking(move || unpack(&root, &target, archive));
     let mut received = Box::pin(async {
         loop {
@@ -170,7 +164,7 @@ fn packed(from: &Path, follow: bool) -> Result<Packed, Error> {
     let absolute = path::absolute(from).map_err(cannot)?;
     let (pieces, archive) = mpsc::channel(QUEUED_CHUNKS);
     let packing = tokio::task::spawn_blocking(move || {
-        let left_out = pack(&whole, &absolute, follow, BufWriter::with_capacity(CHUNK_BYTES as usize, Sender(pieces)))?;
+        let left_out = pack(&whole, &absolute, follow, chunks::writer(pieces, CHUNK_BYTES as usize, |chunk| chunk))?;
         if let Some(words) = left_out.words() {
             anstream::eprintln!("{words}");
         }
@@ -223,43 +217,5 @@ async fn sent(mut call: Call, mut packed: Option<Packed>) -> Result<Outcome, Err
     tokio::select! {
         answered = answered => answered,
         failed = sending => match failed? {},
-    }
-}
-
-/// A blocking writer to a channel.
-struct Sender(mpsc::Sender<Bytes>);
-
-impl Write for Sender {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let piece = &bytes[..bytes.len().min(CHUNK_BYTES as usize)];
-        let sent = self.0.blocking_send(Bytes::copy_from_slice(piece));
-        sent.map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))?;
-        Ok(piece.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-/// A blocking reader from a channel; `None` marks the end.
-struct Receiver {
-    pieces: mpsc::Receiver<Option<Bytes>>,
-    current: Bytes,
-    ended: bool,
-}
-
-impl Read for Receiver {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.current.is_empty() && !self.ended {
-            match self.pieces.blocking_recv() {
-                Some(Some(data)) => self.current = data,
-                Some(None) => self.ended = true,
-                None => return Err(io::ErrorKind::ConnectionAborted.into()),
-            }
-        }
-        let length = self.current.len().min(buffer.len());
-        self.current.copy_to_slice(&mut buffer[..length]);
-        Ok(length)
     }
 }

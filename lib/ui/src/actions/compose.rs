@@ -3,6 +3,7 @@
 use roster_compose::Options;
 use roster_model::{collect::CollectBTree, spec::StackSpec};
 use roster_proto::wire;
+use roster_util::task::blocking;
 
 use crate::{
     app::App,
@@ -12,12 +13,12 @@ use crate::{
 /// Returns the stack, with its tags resolved to digests, and warnings.
 pub(super) async fn load(app: &App, text: String, project_name: Option<String>) -> Result<(StackSpec, Vec<String>)> {
     // The file may name others, such as env files.
-    let loaded = tokio::task::spawn_blocking(move || {
+    let loaded = blocking(move || {
         let options = Options { project_name, environment: Options::process_environment(), ..Options::default() };
         let directory = std::env::current_dir().map_err(Error::internal)?;
         roster_compose::load_input("compose.yaml", text, directory, &options).map_err(Error::invalid)
     });
-    let mut loaded = loaded.await.map_err(Error::internal)??;
+    let mut loaded = loaded.await?;
     if let Some(service) = loaded.builds.keys().next() {
         return Err(Error::invalid(format!("service {service} has `build`, which needs `rctl apply`")));
     }

@@ -15,6 +15,7 @@ use roster_model::{
 use roster_shim::{
     Call, LeaseTerms, Partner, clock, external_runtime::ExternalRuntime, journal, lease::LeaseFile, report::cause,
 };
+use roster_util::task::blocking;
 
 use super::{Containers, RootImage, plain, sent_files::SentFiles, stop_signal};
 use crate::{
@@ -24,7 +25,7 @@ use crate::{
         devices::HostDevices,
         disk::private_dir,
         etc,
-        failure::{blocking, failed},
+        failure::failed,
         logs::Label,
         volumes::{Ready, with_declared, without_absent_sockets},
     },

@@ -16,6 +16,7 @@ use roster_model::{id::TaskId, spec::Hook};
 use roster_proto::wire::{self, live_output::Output};
 use roster_runtime::{cgroup::CgroupDirs, sys};
 use roster_shim::{Call, record::BundleDir, report::cause};
+use roster_util::task::blocking;
 use tokio::{
     net::{TcpSocket, TcpStream},
     sync::mpsc,
@@ -25,7 +26,7 @@ use super::{Containers, kept, unknown};
 use crate::{
     Phase, Probed, RuntimeError,
     linux::{
-        failure::{blocking, failed},
+        failure::failed,
         live::{self, LiveError, LiveInput, LiveOutput},
         shim_binary::Tail,
     },

@@ -35,6 +35,7 @@ use roster_shim::{
     record::{self, BundleDir},
 };
 use roster_util::disk_space::has_room;
+use roster_util::task::blocking;
 use serde::{Deserialize, Serialize};
 
 use super::Containers;
@@ -42,7 +43,7 @@ use crate::{
     Ended, Exit, RuntimeError,
     linux::{
         disk,
-        failure::{blocking, failed},
+        failure::failed,
         live::{self, LiveError, LiveInput, LiveOutput},
     },
 };

@@ -6,15 +6,13 @@ use roster_model::id::TaskId;
 use roster_runtime::{config, sys};
 use roster_shim::clock;
 use roster_shim::{clock::BootTime, lease::LeaseFile, report::cause};
+use roster_util::task::blocking;
 use tracing::warn;
 
 use super::{Containers, Seen, stop_signal, unknown};
 use crate::{
     Ended, Exit, RuntimeError,
-    linux::{
-        failure::{blocking, failed},
-        readiness,
-    },
+    linux::{failure::failed, readiness},
 };
 
 /// Timeout for freezing. A process in disk I/O only freezes once that I/O completes.

@@ -36,6 +36,7 @@ use roster_model::{
 };
 use roster_runtime::sys;
 use roster_shim::record;
+use roster_util::task::blocking;
 use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedMutexGuard;
 
@@ -45,7 +46,7 @@ use crate::{
     linux::{
         disk::{self, private_dir},
         etc,
-        failure::{blocking, failed},
+        failure::failed,
         volumes::{Ready, with_declared, without_absent_sockets},
     },
 };

@@ -4,14 +4,12 @@ use std::{io, path::Path, sync::Arc, time::Duration};
 
 use roster_model::id::TaskId;
 use roster_runtime::sys;
+use roster_util::task::blocking;
 
 use super::{Containers, kept};
 use crate::{
     RuntimeError,
-    linux::{
-        disk,
-        failure::{blocking, failed},
-    },
+    linux::{disk, failure::failed},
 };
 
 /// How long the shim of a killed container may take to write its records and exit.

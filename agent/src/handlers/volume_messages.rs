@@ -1,0 +1,40 @@
+//! Converts the parts of requests and responses about volumes.
+
+use roster_agent_containers::linux::{VolumeError, WantedVolume};
+use roster_archive::TreeError;
+use roster_model::{id::VolumeName, spec::VolumeSpec};
+use roster_proto::wire::{self, volume_answer::Answer};
+use roster_util::error::Chain;
+use tokio::sync::mpsc;
+
+use crate::session::Failure;
+
+pub(super) type Answers = mpsc::Sender<wire::VolumeAnswer>;
+
+pub(super) fn output(answer: Answer) -> wire::VolumeAnswer {
+    wire::VolumeAnswer { answer: Some(answer) }
+}
+
+pub(super) fn parse(name: String) -> Result<VolumeName, Failure> {
+    VolumeName::new(name).map_err(|error| Failure::Invalid(error.to_string()))
+}
+
+pub(super) fn parsed(names: Vec<String>) -> Result<Vec<VolumeName>, Failure> {
+    names.into_iter().map(parse).collect()
+}
+
+pub(super) fn wanted(wire::VolumePlace { name, spec, identity }: wire::VolumePlace) -> Result<WantedVolume, Failure> {
+    let file_system = VolumeSpec::from(spec.unwrap_or_default()).file_system;
+    Ok(WantedVolume { name: parse(name)?, file_system, identity: identity.map(Into::into) })
+}
+
+impl From<VolumeError> for Failure {
+    fn from(error: VolumeError) -> Self {
+        match error {
+            VolumeError::Impossible { .. } | VolumeError::Missing { .. } => Failure::Precondition(error.to_string()),
+            VolumeError::Failed { .. } => Failure::Unavailable(error.to_string()),
+            VolumeError::Tree(error @ TreeError::Archive(_)) => Failure::Invalid(error.to_string()),
+            VolumeError::Tree(error) => Failure::Unavailable(Chain(&error).to_string()),
+        }
+    }
+}
