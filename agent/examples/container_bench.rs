@@ -21,7 +21,6 @@ use roster_model::{
     assignment::Assignment,
     id::{NodeId, ServiceId, ServiceName, Slot, StackName, TaskId},
     spec::{NetworkMode, TaskSpec},
-    task::Desired,
 };
 
 /// Number of containers that are created and removed sequentially.
@@ -117,23 +116,12 @@ impl Bench {
     async fn start(&self, number: usize) -> Result<u32, Box<dyn Error>> {
         let command = ["/bin/sleep", "1000"].map(str::to_owned).to_vec();
         let spec = TaskSpec { command: Some(command), network: NetworkMode::None, ..TaskSpec::of_image("busybox") };
-        let assignment = Assignment {
-            task: task(number)?,
-            service: ServiceId::new(StackName::new("bench")?, ServiceName::new("sleep")?),
-            slot: Slot::Replica(1),
-            desired: Desired::Run,
-            spec: Arc::new(spec),
-            ports: Vec::new(),
-            paused: false,
-            shares_with: None,
-            identities: [].into(),
-            log_limits: Default::default(),
-            restarts: 0,
-            restart_policy: None,
-            depends_on: [].into(),
-            volumes: Default::default(),
-            addresses: [].into(),
-        };
+        let assignment = Assignment::new(
+            task(number)?,
+            ServiceId::new(StackName::new("bench")?, ServiceName::new("sleep")?),
+            Slot::Replica(1),
+            spec,
+        );
         let image = RootImage { config: &self.image, layers: &self.layers, sent_layers: &[] };
         Ok(self.containers.start(&assignment, image, Network::None).await?.pid)
     }

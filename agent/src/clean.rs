@@ -155,7 +155,6 @@ mod tests {
         assignment::Assignment,
         id::{Slot, TaskId},
         spec::TaskSpec,
-        task::Desired,
     };
 
     use super::*;
@@ -166,23 +165,8 @@ mod tests {
         let runtime = Arc::new(MemoryRuntime::default());
         for (name, command) in [("a", "sleep"), ("b", "stubborn")] {
             let spec = TaskSpec { command: Some(vec![command.into()]), ..TaskSpec::of_image("web") };
-            let assignment = Assignment {
-                task: TaskId::new(name).unwrap(),
-                service: "shop/web".parse().unwrap(),
-                slot: Slot::Replica(1),
-                desired: Desired::Run,
-                spec: Arc::new(spec),
-                ports: Vec::new(),
-                paused: false,
-                shares_with: None,
-                identities: [].into(),
-                log_limits: Default::default(),
-                restarts: 0,
-                restart_policy: None,
-                depends_on: [].into(),
-                volumes: Default::default(),
-                addresses: [].into(),
-            };
+            let assignment =
+                Assignment::new(TaskId::new(name).unwrap(), "shop/web".parse().unwrap(), Slot::Replica(1), spec);
             runtime.start(&assignment, &[]).await.unwrap();
         }
         let mut left = Leftovers::default();

@@ -69,9 +69,8 @@ async fn stop<R: Runtime>(runtime: &R, task: &TaskId, pre_stop: &[Hook], grace: 
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
 
-    use roster_model::{id::Slot, spec::TaskSpec, task::Desired};
+    use roster_model::{id::Slot, spec::TaskSpec};
 
     use super::*;
     use crate::tests::memory::MemoryRuntime;
@@ -82,21 +81,13 @@ mod tests {
         for (name, command, depends_on) in services {
             let (command, stop_grace_period) = (Some(vec![(*command).into()]), Duration::from_millis(50));
             let assignment = Assignment {
-                task: TaskId::new(*name).unwrap(),
-                service: format!("shop/{name}").parse().unwrap(),
-                slot: Slot::Replica(1),
-                desired: Desired::Run,
-                spec: Arc::new(TaskSpec { command, stop_grace_period, ..TaskSpec::of_image("web") }),
-                ports: Vec::new(),
-                paused: false,
-                shares_with: None,
-                volumes: [].into(),
-                addresses: [].into(),
-                identities: [].into(),
-                log_limits: Default::default(),
-                restarts: 0,
-                restart_policy: None,
                 depends_on: depends_on.iter().map(|name| name.parse().unwrap()).collect(),
+                ..Assignment::new(
+                    TaskId::new(*name).unwrap(),
+                    format!("shop/{name}").parse().unwrap(),
+                    Slot::Replica(1),
+                    TaskSpec { command, stop_grace_period, ..TaskSpec::of_image("web") },
+                )
             };
             runtime.start(&assignment, &[]).await.unwrap();
             set.tasks.insert(assignment.task.clone(), assignment);

@@ -136,23 +136,7 @@ fn with_healthcheck() -> TaskSpec {
 }
 
 fn assignment(name: &str, desired: Desired, spec: TaskSpec) -> Assignment {
-    Assignment {
-        task: id(name),
-        service: "shop/web".parse().unwrap(),
-        slot: Slot::Replica(1),
-        desired,
-        spec: Arc::new(spec),
-        ports: Vec::new(),
-        paused: false,
-        shares_with: None,
-        identities: [].into(),
-        log_limits: Default::default(),
-        restarts: 0,
-        restart_policy: None,
-        depends_on: [].into(),
-        volumes: Default::default(),
-        addresses: [].into(),
-    }
+    Assignment { desired, ..Assignment::new(id(name), "shop/web".parse().unwrap(), Slot::Replica(1), spec) }
 }
 
 fn run_task(name: &str, spec: TaskSpec) -> Assignment {

@@ -20,4 +20,5 @@ pub mod local_daemons;
 mod prompt;
 mod registry;
 pub mod render;
+mod retry;
 pub mod terminal;

@@ -32,7 +32,6 @@ use roster_model::{
     collect::CollectBTree,
     id::{Slot, TaskId},
     spec::{Mount, NetworkMode, Propagation, Rights, TaskSpec, TmpfsOptions},
-    task::Desired,
 };
 use roster_proto::wire;
 use roster_shim::Exit;
@@ -245,23 +244,7 @@ impl Builder {
         spec.kernel.oom_score_adj = Some(OOM_SCORE);
         spec.resources.limits.memory = self.memory;
         spec.mounts = order.places.into_iter().map(mount).collect();
-        Assignment {
-            task,
-            service: "build/step".parse().expect("both are names"),
-            slot: Slot::Replica(1),
-            desired: Desired::Run,
-            spec: Arc::new(spec),
-            ports: Vec::new(),
-            paused: false,
-            shares_with: None,
-            identities: Default::default(),
-            log_limits: Default::default(),
-            restarts: 0,
-            restart_policy: None,
-            depends_on: Default::default(),
-            volumes: BTreeMap::new(),
-            addresses: BTreeMap::new(),
-        }
+        Assignment::new(task, "build/step".parse().expect("both are names"), Slot::Replica(1), spec)
     }
 }
 

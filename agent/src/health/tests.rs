@@ -1,4 +1,4 @@
-use roster_model::{assignment::Assignment, id::Slot, spec::TaskSpec, task::Desired};
+use roster_model::{assignment::Assignment, id::Slot, spec::TaskSpec};
 use tokio::time::Instant;
 
 use super::*;
@@ -10,23 +10,8 @@ const DEADLINE: Duration = Duration::from_secs(10);
 async fn probed(taken_back: bool) -> (Arc<MemoryRuntime>, TaskId, mpsc::Receiver<Change>) {
     let runtime = Arc::new(MemoryRuntime::default());
     let task = TaskId::new("a").unwrap();
-    let assignment = Assignment {
-        task: task.clone(),
-        service: "shop/web".parse().unwrap(),
-        slot: Slot::Replica(1),
-        desired: Desired::Run,
-        spec: Arc::new(TaskSpec::of_image("web")),
-        ports: Vec::new(),
-        paused: false,
-        shares_with: None,
-        identities: [].into(),
-        log_limits: Default::default(),
-        restarts: 0,
-        restart_policy: None,
-        depends_on: [].into(),
-        volumes: Default::default(),
-        addresses: [].into(),
-    };
+    let assignment =
+        Assignment::new(task.clone(), "shop/web".parse().unwrap(), Slot::Replica(1), TaskSpec::of_image("web"));
     let started = runtime.start(&assignment, &[]).await.unwrap().since_boot;
     let check = Check {
         probe: Probe::Command(vec!["true".into()]),

@@ -1,5 +1,3 @@
-use std::sync::Arc;
-
 use roster_model::{
     assignment::Assignment,
     cause::{Cause, StopReason},
@@ -16,21 +14,8 @@ fn id(name: &str) -> TaskId {
 
 fn set(generation: u64, tasks: &[&str]) -> AssignmentSet {
     let assignment = |name: &&str| Assignment {
-        task: id(name),
-        service: "shop/web".parse().unwrap(),
-        slot: Slot::Replica(1),
         desired: Desired::Stop(StopReason::Updated),
-        spec: Arc::new(TaskSpec::of_image("web")),
-        ports: Vec::new(),
-        paused: false,
-        shares_with: None,
-        identities: [].into(),
-        log_limits: Default::default(),
-        restarts: 0,
-        restart_policy: None,
-        depends_on: [].into(),
-        volumes: Default::default(),
-        addresses: [].into(),
+        ..Assignment::new(id(name), "shop/web".parse().unwrap(), Slot::Replica(1), TaskSpec::of_image("web"))
     };
     let tasks = tasks.iter().map(|name| (id(name), assignment(name))).collect();
     AssignmentSet { generation: Version(generation), tasks, ..AssignmentSet::default() }

@@ -24,7 +24,6 @@ use roster_model::{
     assignment::Assignment,
     id::{NodeId, ServiceId, ServiceName, Slot, StackName, TaskId},
     spec::{NetworkMode, TaskSpec},
-    task::Desired,
 };
 use tokio_stream::StreamExt;
 use tokio_util::sync::CancellationToken;
@@ -195,23 +194,12 @@ pub(crate) fn task(name: &str) -> TaskId {
 }
 
 pub(crate) fn assignment(name: &str, spec: TaskSpec) -> Assignment {
-    Assignment {
-        task: task(name),
-        service: ServiceId::new(StackName::new("shop").expect("id"), ServiceName::new("web").expect("id")),
-        slot: Slot::Replica(2),
-        desired: Desired::Run,
-        spec: Arc::new(spec),
-        ports: Vec::new(),
-        paused: false,
-        shares_with: None,
-        identities: [].into(),
-        log_limits: Default::default(),
-        restarts: 0,
-        restart_policy: None,
-        depends_on: [].into(),
-        volumes: Default::default(),
-        addresses: [].into(),
-    }
+    Assignment::new(
+        task(name),
+        ServiceId::new(StackName::new("shop").expect("id"), ServiceName::new("web").expect("id")),
+        Slot::Replica(2),
+        spec,
+    )
 }
 
 /// A task without network that runs a shell script.

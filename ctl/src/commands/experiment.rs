@@ -43,6 +43,7 @@ use super::{distribution::warn_of, interrupt::Interrupt, warn};
 use crate::{
     cli::{self, RunExperiment},
     error::{Error, Outcome},
+    render::counted,
 };
 
 const DEFAULT_PACE: Pace = Pace {
@@ -231,7 +232,7 @@ async fn measure(args: &RunExperiment, connect_options: &ConnectOptions) -> Resu
             let done = planned.iter().filter(|planned| planned.is_done(&runs)).count();
             progress.print(&format!(
                 "Stopped after {done} of {}. Run the same command to resume.",
-                runs_text(planned.len())
+                counted(planned.len(), "run")
             ));
             return Ok(Outcome::Detached);
         }
@@ -317,16 +318,12 @@ fn announced(plan: &Plan, left: &[&Planned], all: usize, nodes: &Nodes) -> Strin
     match (left.len(), all - left.len()) {
         (0, 1) => format!("the run is done already; results in {directory}"),
         (0, _) => format!("all {all} runs are done already; results in {directory}"),
-        (left, 0) => format!("{}{time}; {from}; results in {directory}", runs_text(left)),
+        (left, 0) => format!("{}{time}; {from}; results in {directory}", counted(left, "run")),
         (left, _) => {
             let are = if left == 1 { "is" } else { "are" };
             format!("{left} of {all} runs {are} left{time}; {from}; results in {directory}")
         }
     }
-}
-
-fn runs_text(count: usize) -> String {
-    if count == 1 { "1 run".to_owned() } else { format!("{count} runs") }
 }
 
 /// A short summary of a run's result.

@@ -6,6 +6,7 @@ use roster_model::collect::CollectBTree;
 use roster_views::check::{Finding, Report, Status};
 
 use super::{
+    counted,
     style::{BAD, BUSY, FAINT, GOOD},
     table::clean,
 };
@@ -22,8 +23,7 @@ pub fn report(report: &Report, wide: bool) -> String {
             (0, passed) => (GOOD, "ok", passed),
             (failed, _) => (BAD, "FAILED", failed),
         };
-        let plural = if count == 1 { "" } else { "s" };
-        let _ = writeln!(out, "{style}{word:<8}{style:#}{:<17}{count} host{plural}", findings[0].check.name());
+        let _ = writeln!(out, "{style}{word:<8}{style:#}{:<17}{}", findings[0].check.name(), counted(count, "host"));
         let shown = findings.iter().filter(|it| it.status != Status::Passed || wide && !it.detail.is_empty());
         let shown: Vec<&Finding> = shown.collect();
         for alike in shown.chunk_by(|one, other| (&one.detail, &one.fix) == (&other.detail, &other.fix)) {

@@ -5,6 +5,7 @@ use std::fmt::Write;
 use roster_views::placement::{AtRestView, MoveView, RebalancingView, SimulationView, UnplacedView};
 
 use super::{
+    counted,
     list::bytes,
     style::{BAD, BUSY},
     table::{Table, clean},
@@ -21,7 +22,7 @@ pub fn rebalancing(view: &RebalancingView, dry_run: bool) -> String {
     if out.is_empty() {
         out += "There are no services.\n";
     } else if dry_run && !view.moves.is_empty() {
-        let _ = writeln!(out, "{} would move.", replicas(view.moves.len()));
+        let _ = writeln!(out, "{} would move.", counted(view.moves.len(), "replica"));
     }
     out
 }
@@ -32,10 +33,6 @@ fn moves(moves: &[MoveView]) -> Table {
         table.row([&it.service, &it.replica, &it.from, &it.to].map(|text| text.as_str().into()));
     }
     table
-}
-
-fn replicas(count: usize) -> String {
-    if count == 1 { "1 replica".to_owned() } else { format!("{count} replicas") }
 }
 
 pub fn simulation(view: &SimulationView) -> String {
@@ -62,7 +59,7 @@ pub fn simulation(view: &SimulationView) -> String {
         0 => out += "No replica moves.\n",
         count => {
             out += &moves(&loss.moves).render();
-            let _ = writeln!(out, "{} moved.", replicas(count));
+            let _ = writeln!(out, "{} moved.", counted(count, "replica"));
         }
     }
     unplaced(&mut out, &loss.unplaced);

@@ -22,6 +22,7 @@ mod identity;
 mod keys;
 mod nodes;
 mod proof;
+mod signatures;
 mod subject;
 #[cfg(test)]
 mod tests;

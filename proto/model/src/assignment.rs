@@ -123,6 +123,27 @@ pub struct DiffMismatch {
 }
 
 impl Assignment {
+    /// A task that should run, with nothing that the controller allocates or looks up: no ports, addresses or volumes.
+    pub fn new(task: TaskId, service: ServiceId, slot: Slot, spec: TaskSpec) -> Self {
+        Self {
+            task,
+            service,
+            slot,
+            desired: Desired::Run,
+            spec: Arc::new(spec),
+            ports: Vec::new(),
+            paused: false,
+            shares_with: None,
+            addresses: BTreeMap::new(),
+            volumes: BTreeMap::new(),
+            identities: BTreeMap::new(),
+            depends_on: BTreeSet::new(),
+            log_limits: LogLimits::default(),
+            restarts: 0,
+            restart_policy: None,
+        }
+    }
+
     /// `web.2`: the replica's name within its stack.
     pub fn name(&self) -> String {
         format!("{}.{}", self.service.name, self.slot)

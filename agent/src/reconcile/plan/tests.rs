@@ -34,11 +34,7 @@ fn at(millis: u64) -> Moment {
 fn assignment(name: &str, desired: Desired) -> Assignment {
     let spec = TaskSpec { stop_grace_period: Duration::from_secs(2), ..TaskSpec::of_image("web") };
     Assignment {
-        task: id(name),
-        service: "shop/web".parse().unwrap(),
-        slot: Slot::Replica(1),
         desired,
-        spec: Arc::new(spec),
         ports: vec![PublishedPort {
             published: 8080,
             target: 80,
@@ -47,14 +43,6 @@ fn assignment(name: &str, desired: Desired) -> Assignment {
             host_mode: false,
             affinity: false,
         }],
-        paused: false,
-        shares_with: None,
-        identities: [].into(),
-        log_limits: Default::default(),
-        restarts: 0,
-        restart_policy: None,
-        depends_on: [].into(),
-        volumes: Default::default(),
-        addresses: [].into(),
+        ..Assignment::new(id(name), "shop/web".parse().unwrap(), Slot::Replica(1), spec)
     }
 }

@@ -13,7 +13,7 @@ use super::super::{file, write_out};
 use crate::{
     cli::Restore,
     error::{Error, Outcome},
-    render::list::bytes,
+    render::{counted, list::bytes},
 };
 
 /// Well below gRPC's 4 MiB message limit, and large enough that the overhead is negligible.
@@ -125,8 +125,8 @@ pub(super) async fn restore(args: Restore, options: &ConnectOptions) -> Result<O
         reported.cluster,
         Timestamp(reported.backed_up_at),
         reported.release,
-        counted(reported.services, "service"),
-        counted(reported.nodes, "node"),
+        counted(reported.services as usize, "service"),
+        counted(reported.nodes as usize, "node"),
         reported.version,
     );
     if reported.without_files {
@@ -143,8 +143,4 @@ pub(super) async fn restore(args: Restore, options: &ConnectOptions) -> Result<O
     }
     write_out(&out)?;
     Ok(Outcome::Done)
-}
-
-fn counted(count: u32, what: &str) -> String {
-    format!("{count} {what}{}", if count == 1 { "" } else { "s" })
 }

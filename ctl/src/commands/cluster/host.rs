@@ -18,13 +18,13 @@ use roster_proto::{
 };
 use roster_tls::{EnrollError, Identity, IdentityDir, KeyAndRequest, Role, Token, enroll_over, enroll_with, prove_key};
 use roster_util::error::chain;
-use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use super::super::{confirm, write_out};
 use crate::{
     cli::{AgentDir, Confirm, Init, Join},
     error::{Error, Outcome},
+    retry::Retry,
 };
 
 /// How long to wait for the controller, which restarts after `init`.
@@ -107,13 +107,11 @@ fn with_address_hint(error: Error, token: &Token) -> Error {
 async fn adopt_agent(token: &str, agent: &AgentDir, controller: &Transport) -> Result<NodeId, Error> {
     let token: Token = token.parse().map_err(|error: roster_tls::InvalidToken| Error::Refused(error.to_string()))?;
     let candidate = Candidate::new(&token, agent)?;
-    let give_up = Instant::now() + RESTART_TIMEOUT;
+    let retry = Retry::new(RESTART_TIMEOUT, RETRY_INTERVAL);
     let identity = loop {
         match candidate.ask_here(candidate.key()?, controller).await {
             // The controller has not restarted or become the leader yet.
-            Err(EnrollError::Refused(status)) if is_resumable(&status) && Instant::now() < give_up => {
-                sleep(RETRY_INTERVAL).await
-            }
+            Err(EnrollError::Refused(status)) if is_resumable(&status) && retry.again().await => {}
             ended => break ended.map_err(refused)?,
         }
     };

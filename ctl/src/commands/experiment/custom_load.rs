@@ -12,14 +12,14 @@ use roster_model::{
     units::HumanDuration,
 };
 use roster_proto::wire;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::{
     cells::Combination,
     collect,
     output::{Scanner, TAIL_BYTES},
 };
-use crate::{error::Error, render::table::clean};
+use crate::{error::Error, render::table::clean, retry::Retry};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const SERVICE_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -69,7 +69,7 @@ impl CustomLoad<'_> {
             Mode::Replicated { replicas } => replicas as usize,
             Mode::Global => 1,
         };
-        let (begun, mut first) = (Instant::now(), None);
+        let (retry, mut first) = (Retry::new(timeout, POLL_INTERVAL), None);
         loop {
             let request = wire::ListTasksRequest { filter: Some(filter.clone()), all: false };
             let tasks: Vec<Task> = all(roster_client::tasks(self.client, request).await?.tasks)?;
@@ -81,13 +81,12 @@ impl CustomLoad<'_> {
                 Some(format!("{} was restarted", restarted.name()))
             } else if pending.is_none() && tasks.len() >= expected {
                 None
-            } else if begun.elapsed() >= timeout {
+            } else if retry.again().await {
+                continue;
+            } else {
                 let name =
                     pending.map_or_else(|| load_service.to_string(), |it| format!("{} ({})", it.name(), status(it)));
                 Some(format!("{name} did not {verb} within {}, the limit of `{key}`", HumanDuration(timeout)))
-            } else {
-                sleep(POLL_INTERVAL).await;
-                continue;
             };
             return Ok(Replicas { tasks, failure, spread: first.map_or(Duration::ZERO, |at| at.elapsed()) });
         }

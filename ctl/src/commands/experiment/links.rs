@@ -11,13 +11,14 @@ use roster_model::{
     node::{Availability, Node, NodeState},
 };
 use roster_proto::wire::{self, begin_fault_request::Fault as Wanted};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::undo::Undo;
 use crate::{
     commands::{distribution::warn_of, fault, node_list},
     error::Error,
     render::usage::escaped_lines,
+    retry::Retry,
 };
 
 const LEASE: Duration = Duration::from_secs(50);
@@ -69,7 +70,7 @@ async fn keep_renewing(faults: &Faults, link: &Fault) -> Result<Infallible, Erro
 
 /// Retries until all nodes confirm, because a partition or an election may be part of the experiment.
 async fn renew(mut faults: Faults, link: &Fault) -> Result<(), Error> {
-    let deadline = Instant::now() + LEASE;
+    let retry = Retry::new(LEASE, Duration::from_secs(1));
     let reason = loop {
         let request = wire::RenewFaultRequest { id: link.id.to_string(), lasts: LEASE.as_secs() * 1_000_000 };
         let failures = match tokio::time::timeout(2 * RENEWAL_INTERVAL, faults.renew(request)).await {
@@ -80,10 +81,9 @@ async fn renew(mut faults: Faults, link: &Fault) -> Result<(), Error> {
         };
         if failures.is_empty() {
             return Ok(());
-        } else if Instant::now() >= deadline {
+        } else if !retry.again().await {
             break escaped_lines(&failures);
         }
-        sleep(Duration::from_secs(1)).await;
     };
     Err(Error::Refused(format!("cannot keep the {}, so the run is invalid: {reason}", link.what)))
 }

@@ -59,7 +59,7 @@ pub(super) async fn drain(args: Drain, options: &ConnectOptions) -> Result<Outco
         return Ok(Outcome::Done);
     }
     if !tasks.is_empty() {
-        anstream::eprintln!("{} to leave", counted(tasks.len()));
+        anstream::eprintln!("{} to leave", task_count(tasks.len()));
     }
     if args.volumes && drain_volumes::move_all(options, &names, &services, &args).await? == Outcome::Detached {
         return Ok(Outcome::Detached);
@@ -287,13 +287,13 @@ fn kept_by(task: &Task) -> Option<&RejectReason> {
     others().next().filter(|_| others().all(RejectReason::is_data))
 }
 
-fn counted(count: usize) -> String {
+fn task_count(count: usize) -> String {
     if count == 1 { "one task".to_owned() } else { format!("{count} tasks") }
 }
 
 fn stays(left: &[Task], services: &[ServiceView], waited: Duration, nodes: &BTreeSet<String>) -> String {
     let is = if left.len() == 1 { "is" } else { "are" };
-    let mut out = format!("{} {is} still there after {}:\n", counted(left.len()), HumanDuration(waited));
+    let mut out = format!("{} {is} still there after {}:\n", task_count(left.len()), HumanDuration(waited));
     for task in left.iter().take(MAX_TASKS_SHOWN) {
         let node = task.node.as_ref().map(ToString::to_string).unwrap_or_default();
         let why = why(task, services);

@@ -1,10 +1,7 @@
-use std::sync::Arc;
-
 use oci_spec::image::{ConfigBuilder, ImageConfigurationBuilder, RootFsBuilder};
 use roster_model::{
     id::{ServiceId, ServiceName, Slot, StackName, TaskId},
     spec::TaskSpec,
-    task::Desired,
 };
 
 use super::*;
@@ -23,23 +20,12 @@ fn image(entrypoint: &[&str], cmd: &[&str], env: &[&str]) -> ImageConfiguration 
 }
 
 fn assignment(spec: TaskSpec) -> Assignment {
-    Assignment {
-        task: TaskId::new("t1").expect("id"),
-        service: ServiceId::new(StackName::new("shop").expect("id"), ServiceName::new("web_x").expect("id")),
-        slot: Slot::Replica(2),
-        desired: Desired::Run,
-        spec: Arc::new(spec),
-        ports: Vec::new(),
-        paused: false,
-        shares_with: None,
-        identities: [].into(),
-        log_limits: Default::default(),
-        restarts: 0,
-        restart_policy: None,
-        depends_on: [].into(),
-        volumes: Default::default(),
-        addresses: [].into(),
-    }
+    Assignment::new(
+        TaskId::new("t1").expect("id"),
+        ServiceId::new(StackName::new("shop").expect("id"), ServiceName::new("web_x").expect("id")),
+        Slot::Replica(2),
+        spec,
+    )
 }
 
 fn spec_of(image: &ImageConfiguration, task: TaskSpec) -> Result<Spec, StartError> {

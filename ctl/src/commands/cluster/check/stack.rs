@@ -21,11 +21,11 @@ use roster_model::{
 use roster_proto::wire::{self, checks_client::ChecksClient};
 use roster_views::check::{Check, Finding};
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tonic::Status;
 
 use super::hosts::{Host, on};
-use crate::{commands::volume, error::Error, render::list};
+use crate::{commands::volume, error::Error, render::list, retry::Retry};
 
 const PREFIX: &str = "roster-check-";
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -155,6 +155,7 @@ impl Stack {
             return Ok(started);
         }
         let (began, filter) = (Instant::now(), Some(lookup::by_stack(Some(self.name.clone()))));
+        let retry = Retry::new(timeout, POLL_INTERVAL);
         let tasks = loop {
             let request = wire::ListTasksRequest { filter: filter.clone(), all: true };
             let tasks: Vec<Task> = all(roster_client::tasks(&self.client, request).await?.tasks)?;
@@ -163,10 +164,9 @@ impl Stack {
                     && began.elapsed() > RETRY_TIME
             };
             let settled = tasks.iter().filter(|task| task.status.state >= TaskState::Running || is_stuck(task)).count();
-            if settled >= hosts.len() * Service::ALL.len() || began.elapsed() > timeout {
+            if settled >= hosts.len() * Service::ALL.len() || !retry.again().await {
                 break tasks;
             }
-            sleep(POLL_INTERVAL).await;
         };
         for service in Service::ALL {
             let tasks: Vec<&Task> = tasks.iter().filter(|task| task.service.name.as_str() == service.name()).collect();
@@ -207,7 +207,7 @@ impl Stack {
     }
 
     async fn remove_stacks(&self) -> Result<(), Error> {
-        let deadline = Instant::now() + REMOVE_TIMEOUT;
+        let retry = Retry::new(REMOVE_TIMEOUT, POLL_INTERVAL);
         loop {
             let services = roster_client::services(&self.client, wire::ListServicesRequest::default()).await?.services;
             let mut services: Vec<ServiceView> = all(services)?;
@@ -218,10 +218,8 @@ impl Stack {
             }
             match services.first() {
                 None => return Ok(()),
-                Some(view) if Instant::now() > deadline => {
-                    return Err(Error::Refused(format!("{} still runs", view.id)));
-                }
-                Some(_) => sleep(POLL_INTERVAL).await,
+                Some(_) if retry.again().await => {}
+                Some(view) => return Err(Error::Refused(format!("{} still runs", view.id))),
             }
         }
     }

@@ -10,13 +10,13 @@ use roster_client::{
 use roster_model::node::Node;
 use roster_proto::wire::{self, cluster_client::ClusterClient};
 use roster_tls::{Identity, Role};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 use super::{
     inventory::{Inventory, KnownHost},
     ssh::{Ssh, SshError, log_in_all},
 };
-use crate::{commands::write_out, error::Error, render::problem};
+use crate::{commands::write_out, error::Error, render::problem, retry::Retry};
 
 /// A firewall that drops packets must not hold up the fallback to SSH for long.
 const DIRECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -112,11 +112,11 @@ impl Access {
 
 /// Polls until `check` succeeds, and fails with its last error.
 pub(super) async fn until<T>(check: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let retry = Retry::new(WAIT_TIMEOUT, POLL_INTERVAL);
     loop {
         let result = timeout(WAIT_TIMEOUT, check()).await;
         match result.unwrap_or_else(|_| Err(Error::Refused("the cluster does not respond".to_owned()))) {
-            Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+            Err(_) if retry.again().await => {}
             result => return result,
         }
     }

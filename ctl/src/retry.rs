@@ -1,0 +1,26 @@
+//! Repeats an operation until it succeeds or a timeout passes.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+/// Paces a loop that polls or retries.
+pub(crate) struct Retry {
+    deadline: Instant,
+    interval: Duration,
+}
+
+impl Retry {
+    pub(crate) fn new(timeout: Duration, interval: Duration) -> Self {
+        Self { deadline: Instant::now() + timeout, interval }
+    }
+
+    /// Waits for the next attempt. `false`, without waiting, once the timeout has passed.
+    pub(crate) async fn again(&self) -> bool {
+        let has_time = Instant::now() < self.deadline;
+        if has_time {
+            sleep(self.interval).await;
+        }
+        has_time
+    }
+}
