@@ -11,13 +11,13 @@ use std::{
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use roster_model::image::{DEFAULT_REGISTRY, ImageName};
 use roster_proto::wire::RegistryLogin;
 use roster_util::atomic::{self, Durability};
 use serde_json::{Map, Value, json};
 
 use crate::error::Error;
 
-pub(crate) const DOCKER_HUB: &str = "docker.io";
 /// Docker Hub's key in that file.
 const DOCKER_HUB_KEY: &str = "https://index.docker.io/v1/";
 /// The user name that marks the secret as an identity token.
@@ -30,21 +30,17 @@ pub(crate) struct Logins {
     config: Map<String, Value>,
 }
 
-/// The registry of an image reference.
-pub(crate) fn of_image(reference: &str) -> &str {
-    match reference.split_once('/') {
-        Some((first, _)) if first.contains(['.', ':']) || first == "localhost" => first,
-        _ => DOCKER_HUB,
-    }
-}
-
 /// The stored credentials for the image's registry, if any.
 pub(crate) fn for_image(reference: &str) -> Result<Option<RegistryLogin>, Error> {
-    Logins::read()?.find(of_image(reference))
+    Logins::read()?.find(ImageName::split(reference).registry())
 }
 
 fn key(registry: &str) -> &str {
-    if matches!(registry, DOCKER_HUB | "index.docker.io" | "registry-1.docker.io") { DOCKER_HUB_KEY } else { registry }
+    if matches!(registry, DEFAULT_REGISTRY | "index.docker.io" | "registry-1.docker.io") {
+        DOCKER_HUB_KEY
+    } else {
+        registry
+    }
 }
 
 /// The host in a key of `auths`, which some programs write with a scheme or a path.
@@ -194,19 +190,6 @@ mod tests {
 
     fn login(user: &str, password: &str) -> RegistryLogin {
         RegistryLogin { user: user.into(), password: password.into(), identity_token: String::new() }
-    }
-
-    #[test]
-    fn the_registry_is_the_first_part_if_that_is_a_host() {
-        for (image, registry) in [
-            ("shop", "docker.io"),
-            ("team/shop:1", "docker.io"),
-            ("ghcr.io/team/shop", "ghcr.io"),
-            ("localhost/shop", "localhost"),
-            ("127.0.0.1:5000/shop:1", "127.0.0.1:5000"),
-        ] {
-            assert_eq!(of_image(image), registry);
-        }
     }
 
     #[test]

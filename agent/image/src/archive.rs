@@ -18,12 +18,12 @@ use std::{
 
 use oci_spec::image::{Descriptor, ImageManifest, MediaType};
 use roster_archive::read::{Entry, TarReader, Trailer, printable};
+use roster_model::image::ImageConfig;
 use serde::Deserialize;
 use tar::EntryType;
 
 use super::{
     compression::decompress,
-    config::stated_architecture,
     digest::{Digest, HashingReader},
     error::ImageError,
     import::{Blob, Import},
@@ -325,12 +325,12 @@ fn add_images(
 }
 
 fn is_skipped(config: &[u8], nodes: &[String]) -> bool {
-    stated_architecture(config).is_some_and(|image| is_for_others(&image, nodes))
+    ImageConfig::from_json(config).architecture.is_some_and(|image| is_for_others(&image, nodes))
 }
 
 /// Whether this image is for another architecture, and index.json has this host's image under the same names.
 fn is_of_another_platform(config: &[u8], names: &[Name], indexed: &[IndexedImage]) -> bool {
-    let built = stated_architecture(config);
+    let built = ImageConfig::from_json(config).architecture;
     let named = |name: &Name| indexed.iter().any(|indexed| indexed.name.as_ref() == Some(name));
     built.is_some_and(|built| built != host_architecture()) && !names.is_empty() && names.iter().all(named)
 }

@@ -50,15 +50,6 @@ impl ParsedConfig {
     }
 }
 
-/// The architecture in a configuration. An image without one counts as being for every host.
-pub(super) fn stated_architecture(config: &[u8]) -> Option<String> {
-    #[derive(Deserialize)]
-    struct Built {
-        architecture: Option<String>,
-    }
-    serde_json::from_slice::<Built>(config).ok()?.architecture.filter(|name| !name.is_empty())
-}
-
 /// The field Docker adds to OCI's configuration (moby, `api/types/container`, HealthConfig).
 #[derive(Debug, Deserialize)]
 struct Extension {

@@ -11,12 +11,14 @@ use std::{sync::Arc, time::Duration};
 
 use oci_spec::image::{Descriptor, ImageManifest};
 use reqwest::header::{ACCEPT, HeaderMap, HeaderValue};
-use roster_model::architecture::{Architectures, normalize};
+use roster_model::{
+    architecture::{Architectures, normalize},
+    image::ImageConfig,
+};
 use roster_util::task::blocking;
 
 use super::{
     blob::Download,
-    config::stated_architecture,
     digest::Digest,
     downloads,
     error::ImageError,
@@ -94,9 +96,11 @@ pub(super) async fn architectures(
     let (bytes, place) = (pull.fetch_manifest(&reference, expected).await?, name.familiar());
     let architectures = match Document::parse(&bytes, &format!("the manifest of {place}"), &store.limits)? {
         Document::Index(index) => platform::architectures(index.manifests()),
-        Document::Manifest(manifest) => {
-            stated_architecture(&pull.config(manifest.config()).await?).iter().map(|it| normalize(it)).collect()
-        }
+        Document::Manifest(manifest) => ImageConfig::from_json(&pull.config(manifest.config()).await?)
+            .architecture
+            .iter()
+            .map(|it| normalize(it))
+            .collect(),
     };
     Ok((Digest::of(&bytes), architectures))
 }

@@ -5,13 +5,12 @@
 
 use std::fmt;
 
+use roster_model::image::{DEFAULT_REGISTRY, DEFAULT_TAG, ImageName};
+
 use super::{digest::Digest, error::ImageError};
 
-pub(super) const DEFAULT_REGISTRY: &str = "docker.io";
 /// The host that serves Docker Hub. Docker uses the same one, so firewalls allow it.
 const DEFAULT_REGISTRY_HOST: &str = "registry-1.docker.io";
-const OFFICIAL: &str = "library/";
-const DEFAULT_TAG: &str = "latest";
 /// The specification's limits on a tag and on a name with its registry.
 const TAG_LENGTH: usize = 128;
 const NAME_LENGTH: usize = 255;
@@ -77,21 +76,12 @@ impl Name {
         if text.is_empty() {
             return Err(bad(text, "it is empty"));
         }
-        let (rest, digest) = match text.split_once('@') {
-            None => (text, None),
-            Some((rest, digest)) => {
-                (rest, Some(digest.parse::<Digest>().map_err(|error| bad(text, &error.to_string()))?))
-            }
-        };
-        let (path, tag) = match rest.rsplit_once(':') {
-            // A colon before the last slash belongs to the registry's port.
-            Some((path, tag)) if !tag.contains('/') => (path, Some(tag)),
-            _ => (rest, None),
-        };
+        let name @ ImageName { tag, digest, .. } = ImageName::split(text);
+        let digest = digest.map(str::parse::<Digest>).transpose().map_err(|error| bad(text, &error.to_string()))?;
         if tag.is_some_and(|tag| !is_tag(tag)) {
             return Err(bad(text, "a tag has 1 to 128 letters, digits, '_', '.' or '-'"));
         }
-        let (registry, repository) = split_registry(path);
+        let (registry, repository) = (name.registry().to_owned(), name.repository());
         if !is_registry(&registry) {
             return Err(bad(text, "its registry is not a host name with an optional port"));
         }
@@ -118,11 +108,7 @@ impl Name {
 
     /// The short form, without Docker Hub's registry and `library/` prefix.
     pub(super) fn familiar(&self) -> String {
-        let whole = self.to_string();
-        match whole.strip_prefix(DEFAULT_REGISTRY).and_then(|rest| rest.strip_prefix('/')) {
-            None => whole,
-            Some(short) => short.strip_prefix(OFFICIAL).filter(|rest| !rest.contains('/')).unwrap_or(short).to_owned(),
-        }
+        ImageName::split(&self.to_string()).familiar()
     }
 
     /// The host that serves the registry, with its port if it has one.
@@ -154,23 +140,6 @@ impl fmt::Display for Name {
             NameVersion::Digest(digest) => write!(f, "@{digest}"),
         }
     }
-}
-
-/// The first part is a registry if it could not be part of a repository's name.
-fn split_registry(path: &str) -> (String, String) {
-    let (registry, repository) = match path.split_once('/') {
-        Some((first, rest))
-            if first.contains(['.', ':']) || first == "localhost" || first.bytes().any(|b| b.is_ascii_uppercase()) =>
-        {
-            (first, rest)
-        }
-        _ => (DEFAULT_REGISTRY, path),
-    };
-    let registry = if registry == "index.docker.io" { DEFAULT_REGISTRY } else { registry };
-    if registry == DEFAULT_REGISTRY && !repository.contains('/') {
-        return (registry.to_owned(), format!("{OFFICIAL}{repository}"));
-    }
-    (registry.to_owned(), repository.to_owned())
 }
 
 fn is_tag(tag: &str) -> bool {

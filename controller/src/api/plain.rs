@@ -19,6 +19,7 @@ use roster_model::{
     collect::CollectBTree,
     container::Container,
     id::{ContainerId, ContainerName, NodeId, ServiceId, StackName, VolumeName},
+    image::{ImageConfig, ImageName},
     spec::{
         Attribute, Constraint, EndpointMode, ExposedPort, Mount, NetworkMode, Placement, Plain, Port, RestartCondition,
         ServiceSpec, StackSpec, VolumeSpec,
@@ -180,7 +181,7 @@ fn new_id(request_id: Option<&str>) -> Result<ContainerId, Status> {
 
 /// `nginx-3fa9c2` for `library/nginx:1`.
 fn default_name(image: &str, id: &ContainerId) -> Result<ContainerName, Status> {
-    let stem = image.split('@').next().and_then(|name| name.rsplit('/').next()?.split(':').next()).unwrap_or_default();
+    let stem = ImageName::split(image).path.rsplit('/').next().unwrap_or_default();
     let named = |stem: &str| ContainerName::new(format!("{stem:.40}-{:.6}", id.as_str()));
     named(stem).or_else(|_| named("container")).map_err(invalid_id)
 }
@@ -191,10 +192,9 @@ fn on_node(node: &NodeId) -> Constraint {
 
 /// Publishes the exposed ports of the spec and of the image, whose configuration is `config`.
 fn publish_exposed(spec: &mut ServiceSpec, config: &[u8], host_mode: bool) {
-    let config: serde_json::Value = serde_json::from_slice(config).unwrap_or_default();
-    let of_image = config["config"]["ExposedPorts"].as_object().into_iter().flat_map(|ports| ports.keys());
+    let of_image = ImageConfig::from_json(config).exposed_ports;
     let exposed =
-        of_image.filter_map(|port| ExposedPort::parse(port)).flatten().chain(spec.expose.clone()).collect_set();
+        of_image.iter().filter_map(|port| ExposedPort::parse(port)).flatten().chain(spec.expose.clone()).collect_set();
     for ExposedPort { port: target, protocol } in exposed {
         if !spec.task.ports.iter().any(|port| (port.target, port.protocol) == (target, protocol)) {
             spec.task.ports.push(Port { target, published: None, host_ip: None, protocol, host_mode });

@@ -22,6 +22,7 @@ use roster_model::{
     architecture::{normalize, runs},
     feature::Feature,
     id::NodeId,
+    image::ImageConfig,
     task::TaskState,
 };
 use roster_proto::wire::{self, image_answer, request::Request};
@@ -240,8 +241,8 @@ pub(crate) fn variants_for(
     let own = architecture(state, node).unwrap_or_default();
     let rank = |(holder, details): &(NodeId, wire::ImageDetails)| {
         let holder = architecture(state, holder).unwrap_or_default();
-        let config: serde_json::Value = serde_json::from_slice(&details.config).unwrap_or_default();
-        let image = config["architecture"].as_str().filter(|name| !name.is_empty()).unwrap_or(&holder);
+        let stated = ImageConfig::from_json(&details.config).architecture;
+        let image = stated.as_deref().unwrap_or(&holder);
         match normalize(image) == normalize(&own) {
             true => Some(0),
             false => (holder == own).then(|| if runs(&own, image) { 1 } else { 2 }),

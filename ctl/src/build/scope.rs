@@ -7,9 +7,10 @@ use std::collections::BTreeSet;
 
 use roster_compose::build_spec::{BuildSpec, Named};
 use roster_dockerfile::{Dockerfile, GitAddress, Graph, Options, Platform};
+use roster_model::image::ImageName;
 
 use super::git;
-use crate::{error::Error, registry};
+use crate::error::Error;
 
 /// `TARGETARCH` can select stages, and the node's architecture is not known here.
 const ARCHITECTURES: [&str; 7] = ["amd64", "arm64", "arm", "386", "riscv64", "ppc64le", "s390x"];
@@ -32,7 +33,7 @@ impl Scope {
             let mut named = roster_dockerfile::Named::Files;
             match context {
                 Named::Image(image) => {
-                    scope.registries.insert(registry::of_image(image).to_owned());
+                    scope.registries.insert(ImageName::split(image).registry().to_owned());
                     named = roster_dockerfile::Named::Image(image.clone());
                 }
                 Named::Git(address) => scope.repositories.extend(git::address(address).map(|address| address.url)),
@@ -44,7 +45,9 @@ impl Scope {
             // The node reports the error, if it occurs with its architecture.
             let Ok(graph) = Graph::new(file.clone(), Options { platform, ..options.clone() }) else { continue };
             let references = graph.references();
-            scope.registries.extend(references.images.iter().map(|image| registry::of_image(image).to_owned()));
+            scope
+                .registries
+                .extend(references.images.iter().map(|image| ImageName::split(image).registry().to_owned()));
             scope.repositories.extend(references.repositories);
         }
         scope
@@ -52,7 +55,7 @@ impl Scope {
 
     /// The error is a warning for the user.
     pub(super) fn check_image(&self, image: &str) -> Result<(), String> {
-        if self.registries.contains(registry::of_image(image)) {
+        if self.registries.contains(ImageName::split(image).registry()) {
             return Ok(());
         }
         Err(format!(

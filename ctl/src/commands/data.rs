@@ -7,11 +7,11 @@ use roster_client::ConnectOptions;
 use roster_model::{
     collect::CollectBTree,
     id::Slot,
+    image::ImageConfig,
     report::{ServiceAction, ServicePlan, StackPlan},
     spec::{Mount, StackSpec, TaskSpec},
 };
 use roster_proto::wire;
-use serde_json::Value;
 
 use crate::render::{style::BUSY, table::clean};
 
@@ -56,7 +56,7 @@ pub(super) async fn warn_of_images<'a>(
             .ok()?
             .into_inner()
             .config;
-        Some((image, declared(&serde_json::from_slice(&config).ok()?)))
+        Some((image, ImageConfig::from_json(&config).volumes))
     });
     let declared: Vec<(&str, Vec<String>)> = join_all(declared).await.into_iter().flatten().collect();
     let mut unknown = Vec::new();
@@ -78,10 +78,6 @@ pub(super) fn print_warnings(service: &ServicePlan) {
 
 fn print_warning(service: &ServicePlan, text: &str) {
     anstream::eprintln!("{BUSY}warning:{BUSY:#} {}: {}", service.service, clean(text));
-}
-
-fn declared(config: &Value) -> Vec<String> {
-    config["config"]["Volumes"].as_object().into_iter().flat_map(|volumes| volumes.keys().cloned()).collect()
 }
 
 /// The warning about one `VOLUME` of the image, if it puts data at risk.

@@ -3,6 +3,8 @@
 //! They are validated here so that errors have a location and appear before anything runs. The agent validates again
 //! where necessary.
 
+use roster_model::image::ImageName;
+
 use super::{context::Context, problem::quoted, typos::nearest, units, yaml::Node};
 use crate::{
     shell_words::{self, Unfinished},
@@ -43,12 +45,11 @@ fn check_image(text: &str) -> Result<(), (&'static str, &'static str)> {
     if text.len() > MAX_IMAGE_NAME {
         return Err(("it is too long", FORM));
     }
-    let (name, digest) = match text.split_once('@') {
-        Some((name, digest)) => (name, Some(digest)),
-        None => match text.strip_prefix("sha256:") {
-            Some(_) => ("image", Some(text)),
-            None => (text, None),
-        },
+    let ImageName { path, tag, digest } = match ImageName::split(text) {
+        ImageName { digest: None, .. } if text.starts_with("sha256:") => {
+            ImageName { path: "image", tag: None, digest: Some(text) }
+        }
+        name => name,
     };
     if let Some(digest) = digest {
         let hex = digest.strip_prefix("sha256:").unwrap_or_default();
@@ -56,11 +57,6 @@ fn check_image(text: &str) -> Result<(), (&'static str, &'static str)> {
             return Err(("its digest is malformed", "a digest is sha256: and 64 lower-case hexadecimal digits"));
         }
     }
-    let slash = name.rfind('/').map_or(0, |at| at + 1);
-    let (path, tag) = match name[slash..].find(':') {
-        Some(colon) => (&name[..slash + colon], Some(&name[slash + colon + 1..])),
-        None => (name, None),
-    };
     if let Some(tag) = tag {
         let good = !tag.is_empty()
             && tag.len() <= MAX_TAG

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roster_model::collect::CollectBTree;
+use roster_model::{collect::CollectBTree, image::ImageName};
 use serde::Serialize;
 
 use crate::{
@@ -28,7 +28,8 @@ pub struct Options {
 impl Options {
     /// Looks up a named context. Image names match with or without the default registry, namespace and tag.
     fn named(&self, name: &str) -> Option<(&String, &Named)> {
-        self.contexts.iter().find(|(known, _)| familiar(known).eq_ignore_ascii_case(familiar(name)))
+        let familiar = |name: &str| ImageName::split(&name.to_ascii_lowercase()).familiar();
+        self.contexts.iter().find(|(known, _)| familiar(known) == familiar(name))
     }
 }
 
@@ -217,13 +218,6 @@ fn expand(
     text: &str,
 ) -> Result<String, String> {
     Expander { escape: file.directives.escape, variables, budget }.word(text)
-}
-
-/// The short form of an image name: `docker.io/library/alpine:latest` becomes `alpine`.
-fn familiar(name: &str) -> &str {
-    let name = name.strip_prefix("docker.io/").unwrap_or(name);
-    let name = name.strip_prefix("library/").unwrap_or(name);
-    name.strip_suffix(":latest").unwrap_or(name)
 }
 
 /// A COPY instruction that copies the entire named context.

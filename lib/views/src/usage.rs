@@ -1,6 +1,9 @@
 //! Disk usage by kind of object.
 
-use roster_model::report::{ImageInfo, ServiceView, VolumeView};
+use roster_model::{
+    image::ImageName,
+    report::{ImageInfo, ServiceView, VolumeView},
+};
 use serde::Serialize;
 
 #[derive(Debug, Serialize)]
@@ -45,6 +48,6 @@ impl DiskUsage {
 fn refers_to(reference: &str, image: &ImageInfo) -> bool {
     match reference.rsplit_once("sha256:") {
         Some((_, digest)) => image.names.iter().chain([&image.id]).any(|name| name.ends_with(digest)),
-        None => image.names.iter().any(|name| name == reference || name.strip_suffix(":latest") == Some(reference)),
+        None => image.names.contains(&ImageName::split(reference).familiar()),
     }
 }

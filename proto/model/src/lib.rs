@@ -6,6 +6,7 @@
 //! * [`id`]: validated names and ids. Holding one proves that it is well-formed.
 //! * [`spec`]: what the user asked for, and the rules that every spec must satisfy. [`to_compose`] maps it back to
 //!   Compose keys, and [`feature`] lists what daemons of earlier releases do not support.
+//! * [`image`]: image references and configurations.
 //! * [`task`], [`node`], [`cause`]: what exists, and why it is in its state.
 //! * [`assignment`], [`remote`], [`network`]: what the controller sends to an agent.
 //! * [`report`], [`incident`], [`choice`]: what the controller reports to clients.
@@ -23,6 +24,7 @@ pub mod event;
 pub mod fault;
 pub mod feature;
 pub mod id;
+pub mod image;
 pub mod incident;
 pub mod live;
 pub mod machine;

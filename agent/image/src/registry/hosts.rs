@@ -3,8 +3,9 @@
 use std::{collections::BTreeSet, path::PathBuf, str::FromStr};
 
 use reqwest::{Certificate, ClientBuilder, Url};
+use roster_model::image::DEFAULT_REGISTRY;
 
-use crate::reference::{DEFAULT_REGISTRY, Name, is_component, is_registry};
+use crate::reference::{Name, is_component, is_registry};
 
 #[derive(Clone, Debug, Default)]
 pub struct RegistryConfig {

@@ -3,14 +3,11 @@
 use std::time::Duration;
 
 use reqwest::{Response, StatusCode, Url, header::LINK};
+use roster_model::image::DEFAULT_REGISTRY;
 use serde::{Deserialize, de::DeserializeOwned};
 
 use super::{Credentials, Purpose, Registries, TLS_TIMEOUT, failed, read, url, write::TRIES};
-use crate::{
-    ImageStore,
-    error::ImageError,
-    reference::{DEFAULT_REGISTRY, Name},
-};
+use crate::{ImageStore, error::ImageError, reference::Name};
 
 const DOCKER_HUB: &str = "https://index.docker.io/v1/search";
 /// The maximum number of results that Docker Hub allows.

@@ -18,6 +18,7 @@ use roster_model::{
     architecture::{Architectures, normalize},
     feature::Feature,
     id::{NodeId, ServiceId, ServiceName, StackName},
+    image::ImageName,
     node::NodeState,
     spec::TaskSpec,
 };
@@ -169,15 +170,11 @@ pub(super) fn has_digest(image: &str) -> bool {
 
 /// The pinned reference as stored in a spec. An omitted tag means `latest`.
 fn pinned(image: &str, digest: &str) -> String {
-    if has_digest(image) {
-        return image.to_owned();
-    }
-    let has_tag = image.rsplit('/').next().is_some_and(|last| last.contains(':'));
-    format!("{image}{}@{digest}", if has_tag { "" } else { ":latest" })
+    if has_digest(image) { image.to_owned() } else { ImageName::split(image).pinned(digest) }
 }
 
 fn is_pinned(image: &str, current: &str) -> bool {
-    current.split_once('@').is_some_and(|(_, digest)| pinned(image, digest) == current)
+    ImageName::split(current).digest.is_some_and(|digest| pinned(image, digest) == current)
 }
 
 fn is_to_be_asked(image: &str, current: Option<&str>, seen: &Seen, settled: bool) -> bool {

@@ -18,6 +18,7 @@ use roster_model::{
     collect::CollectBTree,
     feature::Feature,
     id::NodeId,
+    image::ImageName,
     node::{Availability, Node, NodeState},
 };
 use roster_proto::wire::{self, request::Request};
@@ -200,14 +201,9 @@ pub(super) fn has(images: &[wire::ImageInfo], node: &NodeId) -> bool {
 
 /// Whether the image has all these names. Nodes report names in short form, with a tag.
 fn is_called(image: &wire::ImageInfo, names: &[String]) -> bool {
-    let bare = |name: &str| {
-        let name = name.strip_prefix("docker.io/").unwrap_or(name);
-        let name = name.strip_prefix("library/").unwrap_or(name);
-        let tagged = name.rsplit('/').next().is_some_and(|last| last.contains(':'));
-        if tagged { name.to_owned() } else { format!("{name}:latest") }
-    };
-    let known: BTreeSet<String> = image.names.iter().map(|name| bare(name)).collect_set();
-    names.iter().all(|name| known.contains(&bare(name)))
+    let familiar = |name: &String| ImageName::split(name).familiar();
+    let known: BTreeSet<String> = image.names.iter().map(familiar).collect_set();
+    names.iter().all(|name| known.contains(&familiar(name)))
 }
 
 #[cfg(test)]
