@@ -133,9 +133,10 @@ impl Control for Api {
         let state = read(&self.cluster, &request).await?;
         let (metadata, extensions, request) = request.into_parts();
         let is_trusted = !files::is_viewer(&extensions);
-        let stack = match request.earlier {
-            Some(earlier) => version_gate::known_to_all(&state, history::earlier(&state, &earlier)?.0)?,
-            None => {
+        let stack = match (request.earlier, request.service) {
+            (Some(earlier), _) => version_gate::known_to_all(&state, history::earlier(&state, &earlier)?.0)?,
+            (None, Some(service)) => put_service::stack_to_plan(&state, service)?,
+            (None, None) => {
                 let stack = version_gate::known_to_all(&state, checked_stack(request.stack)?)?;
                 files::refuse_guesses(&Request::from_parts(metadata, extensions, ()), &stack)?;
                 self.vault.seal(&state, stack, true).await?

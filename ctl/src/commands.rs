@@ -1,14 +1,12 @@
 //! One module per command. Each calls the controller, waits if required, and prints the result.
 
 mod apply;
-mod bind_check;
 mod build;
 mod cluster;
 mod config;
 mod containers;
 mod context;
 mod converge;
-mod data;
 mod distribution;
 mod docker_api;
 mod environment;
@@ -16,7 +14,6 @@ mod events;
 mod experiment;
 mod fault;
 mod file;
-mod follow;
 mod force;
 mod history;
 mod image;
@@ -42,7 +39,6 @@ mod secret;
 mod sent_files;
 mod start_stop;
 mod system;
-mod tags;
 mod token;
 mod ui;
 mod upload;

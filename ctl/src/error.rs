@@ -96,6 +96,7 @@ impl From<roster_client::Error> for Error {
             Client::Usage(message) => Error::Usage(message),
             Client::NotFound(message) => Error::NotFound(message),
             Client::Io { what, source } => Error::Io { what, source },
+            Client::Login(error) => Error::Refused(error.to_string()),
             Client::Status(status) => status.into(),
             Client::Response(error) => Error::Answer(error),
             Client::Unreachable { .. }

@@ -35,6 +35,11 @@ pub(crate) fn for_image(reference: &str) -> Result<Option<RegistryLogin>, Error>
     Logins::read()?.find(ImageName::split(reference).registry())
 }
 
+/// [`for_image`], as the client library takes it.
+pub(crate) fn find_login(reference: &str) -> roster_client::images::Login {
+    Ok(for_image(reference)?)
+}
+
 fn key(registry: &str) -> &str {
     if matches!(registry, DEFAULT_REGISTRY | "index.docker.io" | "registry-1.docker.io") {
         DOCKER_HUB_KEY

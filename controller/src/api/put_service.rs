@@ -20,13 +20,9 @@ use crate::{
 pub(super) async fn put(api: &Api, request: Request<wire::PutServiceRequest>) -> Reply<wire::ChangeResponse> {
     let requester = requester(&request)?;
     let by = requester.name();
-    let wire::PutServiceRequest { service, spec, version, volumes } = request.into_inner();
-    let id: ServiceId = service.parse().map_err(invalid_id)?;
-    let spec = spec.ok_or_else(|| Status::invalid_argument("field spec: is missing"))?;
-    let mut spec = ServiceSpec::try_from(spec).map_err(malformed)?;
-    spec.task.plain = None;
-
-    let state = api.cluster.read();
+    let (request, state) = (request.into_inner(), api.cluster.read());
+    let version = request.version;
+    let (id, stack) = stack(&state, request)?;
     let stored = state.services.get(&id).filter(|service| !service.removing).map(|service| service.version.0);
     // A repeated request finds the result of its first attempt, and gets that attempt's response.
     if stored != version && !requester.request_id.as_deref().is_some_and(|id| state.has_answered(id)) {
@@ -35,8 +31,7 @@ pub(super) async fn put(api: &Api, request: Request<wire::PutServiceRequest>) ->
             Some(_) => Status::failed_precondition(format!("update out of sequence: {id} has changed; read it again")),
         });
     }
-    let whole = whole_stack(&state, &id, spec, &plain::volumes(volumes)?);
-    let mut stack = version_gate::known_to_all(&state, validated(whole)?)?;
+    let mut stack = version_gate::known_to_all(&state, validated(stack)?)?;
     let record = history::record(&state, &stack, by, None)?;
     // Applying the others would start those that are stopped, and give them secrets that were replaced meanwhile.
     stack.services.retain(|name, _| *name == id.name);
@@ -44,6 +39,23 @@ pub(super) async fn put(api: &Api, request: Request<wire::PutServiceRequest>) ->
     let command = Command::PutStack { stack, prune: false, base: Some(state.version), record, found };
     let changed = api.cluster.change_for(requester, command).await?;
     Ok(Response::new(wire::ChangeResponse { version: changed.version.0 }))
+}
+
+/// The stack to plan: like the one that [`put`] applies, it has only this service.
+pub(super) fn stack_to_plan(state: &ClusterState, request: wire::PutServiceRequest) -> Result<StackSpec, Status> {
+    let (id, stack) = stack(state, request)?;
+    let mut stack = version_gate::known_to_all(state, validated(stack)?)?;
+    stack.services.retain(|name, _| *name == id.name);
+    Ok(stack)
+}
+
+fn stack(state: &ClusterState, request: wire::PutServiceRequest) -> Result<(ServiceId, StackSpec), Status> {
+    let id: ServiceId = request.service.parse().map_err(invalid_id)?;
+    let spec = request.spec.ok_or_else(|| Status::invalid_argument("field spec: is missing"))?;
+    let mut spec = ServiceSpec::try_from(spec).map_err(malformed)?;
+    spec.task.plain = None;
+    let stack = whole_stack(state, &id, spec, &plain::volumes(request.volumes)?);
+    Ok((id, stack))
 }
 
 /// The service's stack as it is stored, with this spec for the service.

@@ -1,30 +1,30 @@
 //! `apply` and `plan`.
 
-use std::collections::BTreeSet;
-
 use roster_client::{
     Client, ConnectOptions,
     apply::{Wanted, apply_plan, request_plan},
     converge::Goal,
+    images::{self, Purpose},
+    warnings::{self, Findings},
 };
 use roster_compose::{Loaded, Options};
 use roster_model::{
     id::Version,
-    report::{ServiceAction, StackPlan},
+    report::{ServiceAction, ServicePlan, StackPlan},
 };
 use roster_views::plan::PlanView;
 
 use super::{
-    bind_check,
     build::{self, Choices},
-    converge, data, now,
+    converge, now,
     sent_files::{SentFiles, exclude_data},
-    tags, write_out,
+    write_out,
 };
 use crate::{
     cli::{Apply, Plan, SpecFile, Waiting},
     error::{Error, Outcome},
-    render,
+    registry::find_login,
+    render::{self, notice},
 };
 
 /// Maximum number of plans before rctl reports that the cluster keeps changing.
@@ -60,11 +60,11 @@ where
     pack_files(&mut loaded, false, &client, options).await?;
     let choices = Choices { unnamed: true, ..Choices::default() };
     build::services(&mut loaded.stack, &loaded.builds, &choices, false, options).await?;
-    tags::look_up(&mut loaded, false, &mut client).await?;
+    images::pin_file(&client, &mut loaded, Purpose::Plan, find_login, notice::print).await?;
     let wanted = Wanted::File(loaded.stack.clone().into());
     let plan = request_plan(&mut client, &wanted, args.spec.prune).await?;
-    bind_check::warn(&loaded.stack, &plan, &loaded.directory, options).await;
-    data::warn(&loaded.stack, &plan, |_| true, options).await;
+    let transport = options.target()?.connect_lazily();
+    warn(warnings::check(&transport, &loaded.stack, &plan, |_| true, Some(&loaded.directory)).await);
     match args.output.output.document(&PlanView::from(&plan)) {
         Some(document) => write_out(&document)?,
         None => write_out(&render::plan::plan(&plan, now()))?,
@@ -84,24 +84,29 @@ where
     let mut client = connect().await?;
     let sent = pack_files(&mut loaded, args.quiet, &client, options).await?;
     build::services(&mut loaded.stack, &loaded.builds, &Choices::default(), args.quiet, options).await?;
-    tags::look_up(&mut loaded, true, &mut client).await?;
+    images::pin_file(&client, &mut loaded, Purpose::Apply, find_login, notice::print).await?;
     sent.upload(&mut client, options).await?;
     let wanted = Wanted::File(loaded.stack.clone().into());
-    let (mut reported, mut unchecked) = (false, BTreeSet::new());
+    let (transport, mut unchecked) = (options.target()?.connect_lazily(), None);
     let carried = plan_and_apply(&mut client, &wanted, args.spec.prune, args.quiet, async |plan| {
-        if !std::mem::replace(&mut reported, true) {
-            bind_check::warn(&loaded.stack, plan, &loaded.directory, options).await;
-            let left = data::warn(&loaded.stack, plan, data::is_changed, options).await;
-            unchecked.extend(left.into_iter().map(|service| service.service.clone()));
+        if unchecked.is_none() {
+            let findings =
+                warnings::check(&transport, &loaded.stack, plan, warnings::is_changed, Some(&loaded.directory));
+            unchecked = Some(warn(findings.await));
         }
     });
     let (version, plan) = carried.await?;
     let wait = converged(&mut client, (version, plan.clone()), args.waiting, args.quiet);
     let ending = super::force::updates(args.force, Goal::of_plan(version, &plan).services, options, wait).await?;
     // The nodes have pulled their images by now.
-    let unchecked = plan.services.iter().filter(|service| unchecked.contains(&service.service));
-    data::warn_of_images(&loaded.stack, unchecked.collect(), options).await;
+    warn(warnings::check_images(&transport, &loaded.stack, unchecked.unwrap_or_default()).await);
     Ok(ending)
+}
+
+/// Returns the services that could not be checked.
+fn warn(findings: Findings) -> Vec<ServicePlan> {
+    findings.warnings.iter().for_each(notice::print_warning);
+    findings.unchecked
 }
 
 /// Plans and applies, and plans again if the cluster changed in between. `look` sees each plan before it is printed.

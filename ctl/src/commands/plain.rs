@@ -2,7 +2,7 @@
 
 mod spec;
 
-use roster_client::{Client, ConnectOptions, Containers, Transport, all};
+use roster_client::{Client, ConnectOptions, Containers, Transport, all, wait};
 use roster_model::{
     cause::Cause, collect::CollectBTree, container::Container, id::ServiceId, report::ServiceView, task::Task,
 };
@@ -11,7 +11,7 @@ use roster_proto::{
     wire::{self, update_container_request::Change},
 };
 
-use super::{Failures, confirm, follow, registry, unknown, write_out};
+use super::{Failures, confirm, registry, unknown, write_out};
 use crate::{
     cli::{self, Confirm, Create, Process, Rename, Settings, Wait},
     error::{Error, Outcome},
@@ -146,7 +146,7 @@ pub(super) async fn remove(transport: &Transport, id: &ServiceId, force: bool, v
     let request = wire::RemoveContainerRequest { container: id.to_string(), force, volumes };
     let version = Containers::new(transport.clone()).remove(request).await?.into_inner().version;
     if force {
-        follow::stopped(&mut roster_client::control_over(transport.clone()), id, version).await?;
+        wait::stopped(&mut roster_client::control_over(transport.clone()), id, version).await?;
     }
     Ok(())
 }
@@ -172,7 +172,8 @@ pub(super) async fn prune(transport: &Transport, stopped: &[Container]) -> Resul
 /// Waits until the controller knows that the run that began at `version` has ended.
 pub(super) async fn exited(client: &mut Client, id: &ServiceId, version: u64) -> Result<(), Error> {
     let has_ended = |task: &Task| task.status.state.is_terminal() || task.attempt > 0 || task.spec_version.0 > version;
-    follow::until(client, id, version, |_, tasks| tasks.iter().all(has_ended).then_some(())).await.map(drop)
+    wait::until(client, id, version, |_, tasks| tasks.iter().all(has_ended).then_some(())).await?;
+    Ok(())
 }
 
 pub(super) async fn wait(args: Wait, client: &mut Client) -> Result<Outcome, Error> {
@@ -180,7 +181,7 @@ pub(super) async fn wait(args: Wait, client: &mut Client) -> Result<Outcome, Err
     // All at once, because a container with --rm is soon gone.
     let code = async |name: &String| {
         let view = among(&services, name)?.ok_or_else(|| Error::NotFound(format!("there is no container {name}")))?;
-        let last = follow::stopped(&mut client.clone(), &view.id, 0).await?.pop();
+        let last = wait::stopped(&mut client.clone(), &view.id, 0).await?.pop();
         Ok(last.and_then(|task| task.status.cause).as_ref().map_or(0, Cause::exit_code))
     };
     for code in futures::future::join_all(args.containers.iter().map(code)).await {

@@ -1,15 +1,9 @@
 //! `login`, `logout`, `pull`, `push`, `search`.
 
-use std::{
-    io::{self, IsTerminal, Read},
-    time::Duration,
-};
+use std::io::{self, IsTerminal, Read};
 
-use roster_client::{Client, ConnectOptions};
-use roster_proto::{
-    call,
-    wire::{self, RegistryLogin, image_pushed::Pushed},
-};
+use roster_client::{Client, ConnectOptions, images};
+use roster_proto::wire::{self, RegistryLogin, image_pushed::Pushed};
 use roster_views::image::FoundView;
 use tonic::Status;
 
@@ -21,6 +15,7 @@ use crate::{
     registry::{Logins, for_image},
     render::{
         list::{self, bytes},
+        notice,
         table::clean,
     },
 };
@@ -75,7 +70,7 @@ pub(super) async fn send(reference: String, node: Option<String>, options: &Conn
     let credentials = for_image(&reference)?;
     let request = wire::PushImageRequest { reference: reference.clone(), node: node.unwrap_or_default(), credentials };
     let library = roster_client::library(options).await?;
-    retry_while_busy(|| async {
+    let attempt = || async {
         let mut pushed = library.clone().push(request.clone()).await?.into_inner();
         while let Some(wire::ImagePushed { pushed: Some(event) }) = pushed.message().await? {
             match event {
@@ -87,30 +82,12 @@ pub(super) async fn send(reference: String, node: Option<String>, options: &Conn
             }
         }
         Err(Status::unknown("the connection was closed before the push finished; push again"))
-    })
-    .await
+    };
+    Ok(images::retry_while_busy(attempt, notice::print).await?)
 }
 
 pub(super) async fn pull(client: &Client, request: wire::PullImageRequest) -> Result<Vec<wire::ImageInfo>, Error> {
-    retry_while_busy(|| async { Ok(client.clone().pull_image(request.clone()).await?.into_inner().images) }).await
-}
-
-/// Retries while the registry is busy, and reports each wait.
-async fn retry_while_busy<T, F: Future<Output = Result<T, Status>>>(attempt: impl Fn() -> F) -> Result<T, Error> {
-    let mut times = 0;
-    loop {
-        let status = match attempt().await {
-            Ok(done) => return Ok(done),
-            Err(status) => status,
-        };
-        let asked_for = status.metadata().get(call::REGISTRY_BUSY).and_then(|it| it.to_str().ok()?.parse().ok());
-        let Some(seconds) = asked_for.and_then(|asked_for| call::registry_wait(times, asked_for)) else {
-            return Err(status.into());
-        };
-        anstream::eprintln!("{}; trying again in {seconds} s", clean(status.message()));
-        tokio::time::sleep(Duration::from_secs(seconds)).await;
-        times += 1;
-    }
+    Ok(images::pull(client, request, notice::print).await?)
 }
 
 pub(super) async fn search(args: Search, options: &ConnectOptions) -> Result<Outcome, Error> {

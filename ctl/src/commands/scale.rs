@@ -9,10 +9,11 @@ use roster_model::{
 };
 use roster_proto::wire;
 
-use super::{converge, data};
+use super::converge;
 use crate::{
     cli::Scale,
     error::{Error, Outcome},
+    render::notice,
 };
 
 pub(super) async fn run(args: Scale, client: &mut Client) -> Result<Outcome, Error> {
@@ -49,7 +50,7 @@ async fn warn_of_plan(client: &mut Client, request: wire::ScaleRequest) -> Resul
         Err(status) if status.code() == tonic::Code::Unimplemented => Vec::new(),
         answer => all(answer?.into_inner().services)?,
     };
-    plans.iter().for_each(data::print_warnings);
+    plans.iter().flat_map(roster_client::warnings::planned).for_each(|warning| notice::print_warning(&warning));
     Ok(())
 }
 

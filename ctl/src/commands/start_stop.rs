@@ -6,7 +6,7 @@ use std::{
 };
 
 use futures::future::try_join_all;
-use roster_client::{Client, ConnectOptions, Containers, Transport, all, converge::Goal, lookup};
+use roster_client::{Client, ConnectOptions, Containers, Transport, all, converge::Goal, lookup, wait};
 use roster_model::{
     collect::CollectBTree,
     id::{ServiceId, StackName, Version},
@@ -15,7 +15,7 @@ use roster_model::{
 use roster_proto::wire;
 
 use super::{
-    Failures, converge, follow,
+    Failures, converge,
     live::{self, Attachment, Ending},
     plain,
     remove::dependencies,
@@ -118,7 +118,7 @@ pub(super) async fn stop(args: Stop, options: &ConnectOptions) -> Result<Outcome
         let request = wire::StopRequest { targets, grace: args.time.map(|seconds| u64::from(seconds) * 1_000_000) };
         let version = containers.stop(request).await.map_err(|status| unknown(status, UNKNOWN))?.into_inner().version;
         let stopped = async |view: &&ServiceView| {
-            follow::stopped(&mut client.clone(), &view.id, version).await?;
+            wait::stopped(&mut client.clone(), &view.id, version).await?;
             write_out(&format!("{}\n", view.name()))
         };
         // In batches, because a user may have only so many calls open.

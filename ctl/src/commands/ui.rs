@@ -26,7 +26,10 @@ pub(super) async fn run(args: Ui, options: &ConnectOptions) -> Result<Outcome, E
     let listener = bind(args.port).await.map_err(cannot)?;
     let port = listener.local_addr().map_err(cannot)?.port();
     let context = options.context.clone();
-    let server = Server::new(transport, Options { write: args.write, experiments: args.experiments, context });
+    let server = Server::new(
+        transport,
+        Options { write: args.write, experiments: args.experiments, context, login: crate::registry::find_login },
+    );
 
     let mut tokens = server.login_tokens();
     let address = |token: &str| format!("http://127.0.0.1:{port}/#token={token}");

@@ -1,11 +1,13 @@
-//! Prints the client's notices on standard error.
+//! Prints the client's notices and warnings on standard error.
 
 use std::{
     io::{self, IsTerminal},
     sync::Once,
 };
 
-use roster_client::Notice;
+use roster_client::{Notice, warnings::Warning};
+
+use super::{style::BUSY, table::clean};
 
 pub fn print(notice: Notice) {
     // A command may connect several times.
@@ -14,8 +16,19 @@ pub fn print(notice: Notice) {
     match notice {
         Notice::ContextOverridden(_) => OVERRIDDEN.call_once(warn),
         Notice::Stale(_) => warn(),
+        Notice::Image(text) => anstream::eprintln!("{BUSY}warning:{BUSY:#} {text}"),
+        Notice::PullingWithLogin(_) | Notice::RegistryBusy { .. } => {
+            anstream::eprintln!("{}", clean(&notice.to_string()))
+        }
         // A script that reads standard error gets only the final error.
         Notice::Connecting { .. } if io::stderr().is_terminal() => anstream::eprintln!("{notice}"),
         Notice::Connecting { .. } => {}
+    }
+}
+
+pub fn print_warning(warning: &Warning) {
+    match warning {
+        Warning::MissingPath(text) => anstream::eprintln!("{BUSY}warning:{BUSY:#} {text}\n"),
+        _ => anstream::eprintln!("{BUSY}warning:{BUSY:#} {}", clean(&warning.to_string())),
     }
 }

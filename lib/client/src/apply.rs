@@ -25,7 +25,7 @@ impl Wanted {
 
 pub async fn request_plan(client: &mut Client, wanted: &Wanted, prune: bool) -> Result<StackPlan, Error> {
     let (stack, earlier) = wanted.parts();
-    let request = wire::PlanRequest { stack, prune, earlier, choices: false };
+    let request = wire::PlanRequest { stack, prune, earlier, ..Default::default() };
     let response = client.plan(request).await?.into_inner();
     if matches!(wanted, Wanted::File(stack) if has_probes(stack)) && !response.knows_probes {
         let message = "the controller runs an earlier release, which does not know `x-http`, `x-tcp`, `x-grpc`, \
@@ -33,6 +33,12 @@ pub async fn request_plan(client: &mut Client, wanted: &Wanted, prune: bool) -> 
         return Err(tonic::Status::failed_precondition(message).into());
     }
     Ok(response.plan.unwrap_or_default().try_into()?)
+}
+
+/// The plan of the stack after `PutService`.
+pub async fn plan_service(client: &mut Client, put: wire::PutServiceRequest) -> Result<StackPlan, Error> {
+    let response = client.plan(wire::PlanRequest { service: Some(put), ..Default::default() }).await?;
+    Ok(response.into_inner().plan.unwrap_or_default().try_into()?)
 }
 
 fn has_probes(stack: &wire::StackSpec) -> bool {

@@ -32,6 +32,9 @@ pub enum Error {
     NotFound(String),
     #[error("{what}: {source}")]
     Io { what: String, source: io::Error },
+    /// The login for a registry cannot be read.
+    #[error(transparent)]
+    Login(Box<dyn std::error::Error + Send + Sync>),
     /// Any error of the controller except `NOT_FOUND`.
     #[error("{}", .0.message())]
     Status(tonic::Status),

@@ -5,7 +5,8 @@
 //!   An [`Endpoint`] can lead through [`ssh`].
 //! * [`lookup`] turns a name that a user typed into a filter.
 //! * [`logs`] follows logs across reconnections, and [`live`](mod@live) opens a session in a container.
-//! * [`apply`] plans and applies a stack, and [`converge`] waits until the cluster matches it.
+//! * [`images`] pins a stack's tags, [`apply`] plans and applies it, [`warnings`] finds the data that a plan puts at
+//!   risk, and [`converge`] waits until the cluster matches it. [`wait`] waits for a single container.
 //!
 //! Guarantees: a change has the same request ID in every attempt, and a call is retried only where that cannot apply it
 //! twice. The library never prints: it reports delays and warnings as [`Notice`]s.
@@ -17,6 +18,7 @@ pub mod converge;
 pub mod detach_keys;
 mod endpoint;
 mod error;
+pub mod images;
 pub mod live;
 pub mod logs;
 pub mod lookup;
@@ -26,6 +28,8 @@ pub mod ssh;
 mod target;
 mod transport;
 pub mod usage;
+pub mod wait;
+pub mod warnings;
 
 #[cfg(test)]
 mod tests;
@@ -90,7 +94,11 @@ pub async fn builds(options: &ConnectOptions) -> Result<BuildsClient<Transport>,
 }
 
 pub async fn library(options: &ConnectOptions) -> Result<LibraryClient<Transport>, Error> {
-    Ok(LibraryClient::new(connected(options).await?).max_decoding_message_size(MAX_RESPONSE_BYTES))
+    Ok(library_over(connected(options).await?))
+}
+
+pub fn library_over(transport: Transport) -> LibraryClient<Transport> {
+    LibraryClient::new(transport).max_decoding_message_size(MAX_RESPONSE_BYTES)
 }
 
 pub type Networks = NetworksClient<Transport>;

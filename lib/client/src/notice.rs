@@ -12,12 +12,22 @@ pub enum Notice {
     Connecting { failures: Vec<String>, timeout: Duration },
     /// The response is one controller's local state: there has been no leader for this long.
     Stale(Duration),
+    /// A warning about an image: its tag could not be resolved, or its login could not be read.
+    Image(String),
+    /// The cluster pulls this private image now.
+    PullingWithLogin(String),
+    /// A pull or a push is repeated after this many seconds.
+    RegistryBusy { message: String, seconds: u64 },
 }
 
 impl fmt::Display for Notice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::ContextOverridden(warning) => f.write_str(warning),
+            Self::ContextOverridden(warning) | Self::Image(warning) => f.write_str(warning),
+            Self::PullingWithLogin(image) => {
+                write!(f, "Pulling {image} with your login, because the nodes cannot pull it anonymously.")
+            }
+            Self::RegistryBusy { message, seconds } => write!(f, "{message}; trying again in {seconds} s"),
             Self::Connecting { failures, timeout } => {
                 let (failures, seconds) = (failures.join("; "), timeout.as_secs_f32());
                 write!(f, "no controller is reachable yet ({failures}); retrying for {seconds} s")

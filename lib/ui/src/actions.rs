@@ -8,8 +8,11 @@ use prost::Message;
 use roster_client::{
     all,
     apply::{Wanted, apply_plan, request_plan},
+    images::Purpose,
     lookup,
+    warnings::{Warning, check},
 };
+use roster_compose::Loaded;
 use roster_model::{
     collect::CollectBTree,
     id::Version,
@@ -64,7 +67,7 @@ pub(crate) struct Confirmed {
 
 /// The call to the controller that an action stands for.
 enum Call {
-    Apply { wanted: Wanted, prune: bool, warnings: Vec<String> },
+    Apply { wanted: Wanted, prune: bool, file: Option<Box<Loaded>>, warnings: Vec<String> },
     Change(Change),
     RemoveContainer(String),
     Kill(String),
@@ -72,7 +75,7 @@ enum Call {
     EndFault(String),
 }
 
-async fn call(app: &App, action: Action) -> Result<Call> {
+async fn call(app: &App, action: Action, purpose: Purpose) -> Result<Call> {
     let rollout = |target, action: change_rollout_request::Action| {
         Call::Change(Change::Rollout(wire::ChangeRolloutRequest { target, action: action.into() }))
     };
@@ -81,12 +84,12 @@ async fn call(app: &App, action: Action) -> Result<Call> {
     };
     Ok(match action {
         Action::Apply { text, stack, prune } => {
-            let (stack, warnings) = compose::load(app, text, stack).await?;
-            Call::Apply { wanted: Wanted::File(stack.into()), prune, warnings }
+            let (file, warnings) = compose::load(app, text, stack, purpose).await?;
+            Call::Apply { wanted: Wanted::File(file.stack.clone().into()), prune, file: Some(Box::new(file)), warnings }
         }
         Action::Rollback { stack, revision } => {
             let wanted = Wanted::Earlier(wire::EarlierStack { stack, revision });
-            Call::Apply { wanted, prune: false, warnings: Vec::new() }
+            Call::Apply { wanted, prune: false, file: None, warnings: Vec::new() }
         }
         Action::Scale { service, replicas } => Call::Change(Change::Scale(wire::ScaleRequest {
             replicas: [(service, replicas)].into_iter().collect_map(),
@@ -134,9 +137,15 @@ async fn affected(app: &App, change: Change) -> Result<Vec<String>> {
 
 pub(crate) async fn plan(State(app): Shared, Json(action): Json<Action>) -> Result<Json<Plan>> {
     let command = action.command(app.options.context.as_deref());
-    Ok(Json(match call(&app, action).await? {
-        Call::Apply { wanted, prune, warnings } => {
+    Ok(Json(match call(&app, action, Purpose::Plan).await? {
+        Call::Apply { wanted, prune, file, mut warnings } => {
             let plan = request_plan(&mut app.control(), &wanted, prune).await?;
+            if let Some(file) = file {
+                let findings = check(&app.transport, &file.stack, &plan, |_| true, Some(&file.directory)).await;
+                // The page shows the controller's warnings with each service.
+                let others = findings.warnings.iter().filter(|warning| !matches!(warning, Warning::Planned(..)));
+                warnings.extend(others.map(ToString::to_string));
+            }
             let PlanView { base, services, networks, files, .. } = PlanView::from(&plan);
             Plan {
                 command,
@@ -159,7 +168,7 @@ pub(crate) async fn plan(State(app): Shared, Json(action): Json<Action>) -> Resu
 pub(crate) async fn run(State(app): Shared, Json(Confirmed { action, base }): Json<Confirmed>) -> Result<Json<()>> {
     let (mut control, mut faults) = (app.control(), roster_client::faults_over(app.transport.clone()));
     let mut failures = Vec::new();
-    match call(&app, action).await? {
+    match call(&app, action, Purpose::Apply).await? {
         Call::Apply { wanted, prune, .. } => {
             let base = base.ok_or_else(|| Error::invalid("an apply needs the `base` of its plan"))?;
             if base.spec != digest(&wanted) {

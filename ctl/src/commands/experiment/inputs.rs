@@ -3,7 +3,10 @@
 use std::collections::{BTreeMap, btree_map::Entry};
 
 use prost::Message;
-use roster_client::{Client, ConnectOptions};
+use roster_client::{
+    Client, ConnectOptions,
+    images::{self, Purpose},
+};
 use roster_experiment::Input;
 use roster_model::{spec::StackSpec, to_compose};
 use roster_proto::wire;
@@ -11,9 +14,10 @@ use tonic::Code;
 
 use super::cells::{Cells, Combination};
 use crate::{
-    commands::{build, image_archive::hex, tags},
+    commands::{build, image_archive::hex},
     error::Error,
-    render::Format,
+    registry::find_login,
+    render::{Format, notice},
 };
 
 /// Builds the services' images and pins their tags, as `apply` does.
@@ -29,7 +33,7 @@ pub(super) async fn resolve(
         build::services(&mut loaded.stack, &loaded.builds, &build::Choices::default(), true, options).await?;
         let written: Vec<String> = loaded.stack.services.values().map(|it| it.task.image.clone()).collect();
         if !written.iter().all(|image| resolved.contains_key(image)) {
-            tags::look_up(loaded, true, client).await?;
+            images::pin_file(client, loaded, Purpose::Apply, find_login, notice::print).await?;
         }
         let mut images = BTreeMap::new();
         for (service, written) in loaded.stack.services.values_mut().zip(written) {

@@ -1,6 +1,6 @@
 //! Waits for the start of a container or a one-off task, and attaches to its program before that runs.
 
-use roster_client::{Transport, detach_keys::DetachKeys, now};
+use roster_client::{Client, Transport, detach_keys::DetachKeys, now, wait};
 use roster_model::{
     cause::Cause,
     id::ServiceId,
@@ -11,7 +11,6 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::session::{Session, SessionResult};
 use crate::{
-    commands::follow,
     error::{Error, Outcome},
     render::{list, table::clean},
     terminal,
@@ -56,7 +55,7 @@ pub(in crate::commands) async fn attend(
         signal(SignalKind::terminate()).map_err(|error| Error::io("cannot listen for signals", error))?;
     let mut control = roster_client::control_over(transport.clone());
     let task = tokio::select! {
-        task = follow::started(&mut control, id, version) => task.map_err(|error| lost(name, &error))?,
+        task = started(&mut control, id, version) => task.map_err(|error| lost(name, &error))?,
         () = stop_signal(&mut terminate) => {
             anstream::eprintln!("Cancelled before it started.");
             return Ok(Ending::Cancelled);
@@ -120,4 +119,18 @@ fn not_started(name: &str, task: &Task) -> Result<Outcome, Error> {
         }
         _ => Err(Error::Refused(format!("{name} did not start: {}", clean(&words)))),
     }
+}
+
+/// Waits for the start, and prints what it is waiting for.
+async fn started(client: &mut Client, id: &ServiceId, version: u64) -> Result<Option<Task>, Error> {
+    let mut reported = String::new();
+    let report = |task: &Task| {
+        let Some(cause) = &task.status.cause else { return };
+        let why = format!("{}: {}", task.status.state, list::cause(cause, now()));
+        if why != reported {
+            anstream::eprintln!("{} is {}", task.name(), clean(&why));
+            reported = why;
+        }
+    };
+    Ok(wait::started(client, id, version, report).await?)
 }

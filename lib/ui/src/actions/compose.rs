@@ -1,8 +1,10 @@
-//! Reads a pasted Compose file as `rctl apply -` does, but without builds, sent files and registry logins.
+//! Reads a pasted Compose file as `rctl apply -` does, but without builds and sent files.
 
-use roster_compose::Options;
-use roster_model::{collect::CollectBTree, spec::StackSpec};
-use roster_proto::wire;
+use roster_client::{
+    Notice,
+    images::{self, Purpose},
+};
+use roster_compose::{Loaded, Options};
 use roster_util::task::blocking;
 
 use crate::{
@@ -10,8 +12,13 @@ use crate::{
     error::{Error, Result},
 };
 
-/// Returns the stack, with its tags resolved to digests, and warnings.
-pub(super) async fn load(app: &App, text: String, project_name: Option<String>) -> Result<(StackSpec, Vec<String>)> {
+/// Returns the file, with its tags resolved to digests, and warnings.
+pub(super) async fn load(
+    app: &App,
+    text: String,
+    project_name: Option<String>,
+    purpose: Purpose,
+) -> Result<(Loaded, Vec<String>)> {
     // The file may name others, such as env files.
     let loaded = blocking(move || {
         let options = Options { project_name, environment: Options::process_environment(), ..Options::default() };
@@ -25,21 +32,8 @@ pub(super) async fn load(app: &App, text: String, project_name: Option<String>) 
     if let Some(mount) = loaded.sent.first() {
         return Err(Error::invalid(format!("service {} has `x-send`, which needs `rctl apply`", mount.service)));
     }
-    let services = &mut loaded.stack.services;
-    let request = wire::ResolveImagesRequest {
-        stack: loaded.stack.name.to_string(),
-        images: services.iter().map(|(name, spec)| (name.to_string(), spec.task.image.clone())).collect_map(),
-        settled: loaded.settled.iter().map(ToString::to_string).collect(),
-        ..Default::default()
-    };
-    let mut resolved = app.control().resolve_images(request).await?.into_inner();
-    for (name, spec) in services {
-        if let Some(image) = resolved.images.remove(name.as_str()) {
-            spec.task.image = image;
-        }
-    }
-    let refused =
-        resolved.refused.iter().map(|image| format!("{image} may need a login, which only `rctl apply` uses"));
-    let warnings = loaded.warnings.iter().map(ToString::to_string).chain(resolved.problems).chain(refused).collect();
-    Ok((loaded.stack, warnings))
+    let mut warnings: Vec<String> = loaded.warnings.iter().map(ToString::to_string).collect();
+    let report = |notice: Notice| warnings.push(notice.to_string());
+    images::pin_file(&app.control(), &mut loaded, purpose, app.options.login, report).await?;
+    Ok((loaded, warnings))
 }

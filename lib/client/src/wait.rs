@@ -1,6 +1,5 @@
 //! Waits for one plain container or one-off task.
 
-use roster_client::{Client, all, lookup, now, reconnect::Reconnect};
 use roster_model::{
     id::ServiceId,
     report::ServiceView,
@@ -8,13 +7,10 @@ use roster_model::{
 };
 use roster_proto::{paging::Versions, wire};
 
-use crate::{
-    error::Error,
-    render::{list, table::clean},
-};
+use crate::{Client, Error, all, lookup, reconnect::Reconnect};
 
 /// Watches the service from `version` on, until `found` returns a value for it and its tasks. `None`: it is gone.
-pub(super) async fn until<T>(
+pub async fn until<T>(
     client: &mut Client,
     id: &ServiceId,
     version: u64,
@@ -29,7 +25,7 @@ pub(super) async fn until<T>(
         };
         let broken = loop {
             let message = match stream.next().await {
-                Ok(message) => message.ok_or(roster_client::Error::WatchClosed)?,
+                Ok(message) => message.ok_or(Error::WatchClosed)?,
                 Err(status) => break status,
             };
             reconnect.renew();
@@ -44,32 +40,48 @@ pub(super) async fn until<T>(
     }
 }
 
-/// Waits until the task of the latest start runs or has terminated, and prints what it is waiting for. `None`: it was
-/// stopped or removed before that.
-pub(super) async fn started(client: &mut Client, id: &ServiceId, version: u64) -> Result<Option<Task>, Error> {
-    let mut reported = String::new();
-    let outcome = |view: &ServiceView, tasks: Vec<Task>| {
-        let task = tasks.into_iter().find(|task| task.spec_version == view.spec_version);
-        // Check this first: with --rm, a terminated task may already be being removed.
-        if task.as_ref().is_some_and(|task| task.status.state >= TaskState::Running || task.attempt > 0) {
-            return Some(task);
+/// How far the latest start of a container has come.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Start<'a> {
+    /// With its task, once there is one.
+    Pending(Option<&'a Task>),
+    /// The task runs, has terminated, or replaces one that failed.
+    Attempted(&'a Task),
+    /// The container was stopped or removed first.
+    Cancelled,
+}
+
+impl<'a> Start<'a> {
+    pub fn new(view: &ServiceView, tasks: impl IntoIterator<Item = &'a Task>) -> Self {
+        match tasks.into_iter().find(|task| task.spec_version == view.spec_version) {
+            // This comes first: with --rm, a terminated task may already be being removed.
+            Some(task) if task.status.state >= TaskState::Running || task.attempt > 0 => Self::Attempted(task),
+            _ if view.removing || view.stopped => Self::Cancelled,
+            task => Self::Pending(task),
         }
-        if view.removing || view.stopped {
-            return Some(None);
+    }
+}
+
+/// Waits until the start at `version` was attempted, and shows its task to `pending` until then. `None`: it was cancelled.
+pub async fn started(
+    client: &mut Client,
+    id: &ServiceId,
+    version: u64,
+    mut pending: impl FnMut(&Task),
+) -> Result<Option<Task>, Error> {
+    let outcome = |view: &ServiceView, tasks: Vec<Task>| match Start::new(view, &tasks) {
+        Start::Attempted(task) => Some(Some(task.clone())),
+        Start::Cancelled => Some(None),
+        Start::Pending(task) => {
+            pending(task?);
+            None
         }
-        let task = task?;
-        let why = format!("{}: {}", task.status.state, list::cause(task.status.cause.as_ref()?, now()));
-        if why != reported {
-            anstream::eprintln!("{} is {}", task.name(), clean(&why));
-            reported = why;
-        }
-        None
     };
     Ok(until(client, id, version, outcome).await?.flatten())
 }
 
 /// Waits until a stopped service or container has no running task, and returns its last tasks.
-pub(super) async fn stopped(client: &mut Client, id: &ServiceId, version: u64) -> Result<Vec<Task>, Error> {
+pub async fn stopped(client: &mut Client, id: &ServiceId, version: u64) -> Result<Vec<Task>, Error> {
     let is_over = |view: &ServiceView, tasks: Vec<Task>| {
         let has_ended = tasks.iter().all(|task| task.status.state.is_terminal());
         (view.stopped && (view.converged || view.removing && has_ended)).then_some(tasks)

@@ -6,7 +6,6 @@ use std::{
     path::Path,
 };
 
-use roster_client::ConnectOptions;
 use roster_model::{
     collect::CollectBTree,
     report::{SlotAction, StackPlan},
@@ -14,25 +13,27 @@ use roster_model::{
 };
 use roster_proto::wire;
 
-use crate::render::style::BUSY;
+use crate::{Transport, volumes_over};
 
 /// Service names by node and bind mount source.
 type Mounted = BTreeMap<String, BTreeMap<String, BTreeSet<String>>>;
 
-/// Warns about paths that exist on this machine but not on the node. If the check fails, there is no warning.
-pub(super) async fn warn(stack: &StackSpec, plan: &StackPlan, directory: &Path, options: &ConnectOptions) {
+/// The warnings about paths that exist on this machine but not on the node.
+pub(super) async fn warnings(
+    transport: &Transport,
+    stack: &StackSpec,
+    plan: &StackPlan,
+    directory: &Path,
+) -> Vec<String> {
     let mounted = mounted(stack, plan, directory);
     if mounted.is_empty() {
-        return;
+        return Vec::new();
     }
     let paths =
         mounted.iter().map(|(node, paths)| (node.clone(), wire::PathList { paths: paths.keys().cloned().collect() }));
     let request = wire::MissingPathsRequest { paths: paths.collect_map(), find_created: Vec::new() };
-    let Ok(mut client) = roster_client::volumes(options).await else { return };
-    let Ok(answer) = client.missing(request).await else { return };
-    for text in format_warnings(&mounted, &answer.into_inner().paths) {
-        anstream::eprintln!("{BUSY}warning:{BUSY:#} {text}\n");
-    }
+    let missing = volumes_over(transport.clone()).missing(request).await;
+    missing.map(|missing| format_warnings(&mounted, &missing.get_ref().paths)).unwrap_or_default()
 }
 
 /// The bind mounts of the tasks that the plan creates.

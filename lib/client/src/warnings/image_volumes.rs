@@ -1,0 +1,56 @@
+//! Finds the `VOLUME`s of images whose data would go to an anonymous volume.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    time::Duration,
+};
+
+use futures::future::join_all;
+use roster_model::{
+    collect::CollectBTree,
+    id::Slot,
+    image::ImageConfig,
+    report::ServicePlan,
+    spec::{Mount, TaskSpec},
+};
+use roster_proto::wire;
+use tokio::time::timeout;
+
+use crate::{Transport, library_over};
+
+/// A node that has just failed must not delay an apply just for a warning.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The `VOLUME`s of those images that a node has.
+pub(super) async fn declared(transport: &Transport, images: BTreeSet<String>) -> BTreeMap<String, Vec<String>> {
+    let declared = images.into_iter().map(|image| async move {
+        let request = wire::InspectImageRequest { reference: image.clone(), node: String::new() };
+        let details = timeout(INSPECT_TIMEOUT, library_over(transport.clone()).inspect(request)).await.ok()?.ok()?;
+        Some((image, ImageConfig::from_json(&details.get_ref().config).volumes))
+    });
+    join_all(declared).await.into_iter().flatten().collect_map()
+}
+
+/// The warning about one `VOLUME` of the image, if it puts data at risk.
+pub(super) fn risk(task: &TaskSpec, service: &ServicePlan, path: &str) -> Option<String> {
+    let is_global = service.slots.iter().any(|slot| matches!(slot.slot, Slot::Node(_)));
+    let above = task.mounts.iter().filter(|mount| Path::new(path).starts_with(mount.target()));
+    let hidden = match above.max_by_key(|mount| mount.target().components().count()) {
+        Some(mount) if mount.target() == Path::new(path) => return None,
+        Some(Mount::Volume { name: Some(name), .. }) => format!("volume {name}"),
+        Some(Mount::Bind { source, read_only: false, .. }) => source.display().to_string(),
+        // The controller has already warned, or the replica stays on its node anyway.
+        _ if !service.warnings.is_empty() || !service.volumes.is_empty() || is_global => return None,
+        _ => {
+            return Some(format!(
+                "the image's VOLUME {path} is an anonymous volume, which a replica leaves behind when it moves to another \
+                 node; mount a named volume there to keep it with its data"
+            ));
+        }
+    };
+    Some(format!(
+        "the image's VOLUME {path} hides that part of {hidden}: what is written there goes to an anonymous volume; mount it \
+         on {path} instead"
+    ))
+}
