@@ -50,7 +50,7 @@ use tokio::{
     time::Instant,
 };
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, error, info};
+use tracing::{Instrument, debug, error, info, info_span};
 
 use self::{
     execute::execute,
@@ -426,14 +426,22 @@ impl<R: Runtime> Reconciler<R> {
                 local.begin(&step, Moment::now());
                 upkeep.step_number += 1;
                 let number = upkeep.step_number;
-                debug!(%task, step = %step.verb(), "starting a step");
+                let span = info_span!("step", %task, verb = %step.verb());
                 let (runtime, permits) = (self.parts.runtime.clone(), self.permits.of(step.verb()));
-                upkeep.step = Some(self.work.spawn(async move {
+                let work = async move {
                     let _permit = permits.acquire_owned().await;
+                    debug!("starting");
                     let began = Instant::now();
                     let result = execute(&*runtime, &step).await;
-                    Event::Finished { step, number, took: began.elapsed(), result }
-                }));
+                    let took = began.elapsed();
+                    debug!(
+                        ?took,
+                        failure = result.as_ref().err().map(|error| tracing::field::display(&error.cause)),
+                        "finished"
+                    );
+                    Event::Finished { step, number, took, result }
+                };
+                upkeep.step = Some(self.work.spawn(work.instrument(span)));
                 // Plan again, to set the timer that reports a slow step.
                 self.dirty.insert(task.clone());
             }

@@ -89,9 +89,6 @@ impl fmt::Display for Caller {
     }
 }
 
-/// The layer stack of a server with authentication.
-pub(crate) type AuthStack = tower::layer::util::Stack<AuthLayer, tower::layer::util::Identity>;
-
 /// The authentication and authorisation layer.
 #[derive(Clone, Debug)]
 pub(crate) struct AuthLayer {

@@ -149,7 +149,9 @@ impl Cluster {
     /// Like `change`, on behalf of a client. With a request id, every retry gets the outcome of the first request.
     pub async fn change_for(&self, requester: Requester, command: Command) -> Result<Changed, ChangeError> {
         let Requester { user, request_id: request } = requester;
-        self.propose(Entry { at: self.now(), request, user, command }).await
+        let changed = self.propose(Entry { at: self.now(), request, user: user.clone(), command }).await?;
+        tracing::debug!(version = %changed.version, user, "applied a change");
+        Ok(changed)
     }
 
     async fn propose(&self, entry: Entry) -> Result<Changed, ChangeError> {

@@ -28,7 +28,7 @@ use roster_controller_core::{
     plan::PlanCache,
     state::{
         ClusterState,
-        command::{Command, Refusal},
+        command::{Change, Command, Refusal},
     },
 };
 use roster_controller_raft::Leadership;
@@ -128,6 +128,9 @@ impl Reconciler {
                 return Ok(Settled { next_wake });
             }
             tracing::debug!(base = %plan.base, changes = plan.changes.len(), "proposing a plan");
+            if tracing::enabled!(tracing::Level::DEBUG) {
+                plan.changes.iter().for_each(log_change);
+            }
             let command = Command::ApplyPlan { base: plan.base, changes: plan.changes };
             match self.cluster.change_at(plan.at, command).await {
                 Ok(_) => return Ok(Settled { next_wake }),
@@ -135,6 +138,18 @@ impl Reconciler {
                 Err(error) => return Err(error),
             }
         }
+    }
+}
+
+/// Links a change's version to the task IDs in the agents' logs.
+fn log_change(change: &Change) {
+    match change {
+        Change::CreateTask { task, service, spec_version, .. } => {
+            tracing::debug!(%task, %service, version = %spec_version, "creating a task");
+        }
+        Change::AssignTask { task, node, .. } => tracing::debug!(%task, %node, "assigning a task"),
+        Change::StopTask { task, reason, .. } => tracing::debug!(%task, ?reason, "stopping a task"),
+        _ => {}
     }
 }
 

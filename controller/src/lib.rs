@@ -43,6 +43,7 @@ pub mod serve;
 pub mod status;
 mod survey;
 pub mod telemetry;
+mod trace;
 mod vault;
 
 use std::{os::unix::fs::DirBuilderExt, sync::Arc, time::Duration};

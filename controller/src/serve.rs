@@ -22,7 +22,7 @@ use tower::{
 
 use crate::{
     api::{Api, checks::ChecksApi, cluster::ClusterApi, enroll::EnrollApi},
-    auth::{self, AuthLayer, AuthStack, Connections},
+    auth::{self, AuthLayer, Connections},
     cluster::Cluster,
     dispatch::Dispatcher,
     forward::Forward,
@@ -31,6 +31,7 @@ use crate::{
     local::Local,
     peers::RaftService,
     status::retry_elsewhere,
+    trace::TraceLayer,
 };
 
 /// The largest message that a caller or an agent may send: a stack, a batch of statuses, a chunk of an archive or of a
@@ -60,7 +61,7 @@ const NO_CLUSTER: &str =
 #[derive(Clone, Debug)]
 pub(crate) struct Services {
     routes: Routes,
-    ways_in: Middleware,
+    middleware: Middleware,
 }
 
 /// The implementations of the services.
@@ -82,7 +83,10 @@ pub(crate) struct Middleware {
     pub(crate) forward: Option<Forward>,
 }
 
-type Layers = Stack<MapResponseLayer<fn(HttpResponse) -> HttpResponse>, Stack<Either<Forward, Identity>, AuthStack>>;
+type Layers = Stack<
+    MapResponseLayer<fn(HttpResponse) -> HttpResponse>,
+    Stack<Either<Forward, Identity>, Stack<AuthLayer, Stack<TraceLayer, Identity>>>,
+>;
 type HttpResponse = http::Response<tonic::body::Body>;
 
 #[derive(Debug, thiserror::Error)]
@@ -94,7 +98,7 @@ pub enum ServeError {
 }
 
 impl Services {
-    pub(crate) async fn new(apis: Apis, ways_in: Middleware) -> Result<Self, ServeError> {
+    pub(crate) async fn new(apis: Apis, middleware: Middleware) -> Result<Self, ServeError> {
         let Apis { api, dispatcher, cluster, checks, enroll, raft, local } = apis;
         let containers = ContainersServer::new(api.clone()).max_decoding_message_size(MAX_MESSAGE);
         let live = LiveServer::new(api.clone()).max_decoding_message_size(MAX_MESSAGE);
@@ -131,7 +135,7 @@ impl Services {
         if let Some(raft) = raft {
             routes.add_service(RaftServer::new(raft).max_decoding_message_size(MAX_RAFT_MESSAGE));
         }
-        Ok(Self { routes: routes.routes(), ways_in })
+        Ok(Self { routes: routes.routes(), middleware })
     }
 
     /// The services of a controller that waits for `init`, `join` or `restore`. Other calls are refused with an
@@ -143,8 +147,8 @@ impl Services {
         routes.add_service(LocalServer::new(local).max_decoding_message_size(MAX_MESSAGE)).add_service(health_service);
         let refuse = || async { retry_elsewhere(NO_CLUSTER).into_http::<tonic::body::Body>() };
         let router = routes.routes().into_axum_router().fallback(refuse);
-        let ways_in = Middleware { auth: AuthLayer::without_state(), forward: None };
-        Ok(Self { routes: router.into(), ways_in })
+        let middleware = Middleware { auth: AuthLayer::without_state(), forward: None };
+        Ok(Self { routes: router.into(), middleware })
     }
 
     pub(crate) async fn on_unix(self, socket: Arc<UnixSocket>, shutdown: CancellationToken) -> Result<(), ServeError> {
@@ -188,8 +192,9 @@ impl Services {
             .http2_max_pending_accept_reset_streams(Some(MAX_PENDING_RESETS))
             .http2_keepalive_interval(Some(KEEPALIVE))
             .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-            .layer(self.ways_in.auth)
-            .layer(option_layer(self.ways_in.forward))
+            .layer(TraceLayer)
+            .layer(self.middleware.auth)
+            .layer(option_layer(self.middleware.forward))
             .layer(MapResponseLayer::new(with_date as _))
             .add_routes(self.routes)
     }

@@ -2,6 +2,8 @@
 
 /// Idempotency key of a change, chosen by the client. A change that is resent with the same ID is not applied again.
 pub const REQUEST_ID: &str = "roster-request-id";
+/// Identifies a call in the controllers' logs. Without it, the first controller uses the request ID or chooses one.
+pub const TRACE_ID: &str = "roster-trace-id";
 /// With [`STALE`], the controller serves a read from its local state, without contacting the others.
 pub const CONSISTENCY: &str = "roster-consistency";
 pub const STALE: &str = "stale";
@@ -45,6 +47,11 @@ pub fn registry_wait(times: u32, asked_for: u64) -> Option<u64> {
     const TIMES: u32 = 6;
     const LONGEST: u64 = 5 * 60;
     (times < TIMES && asked_for <= LONGEST).then(|| asked_for.max(1 << times))
+}
+
+/// How logs name a request to an agent. The whole ID is secret, because whoever knows it may respond.
+pub fn short_id(id: &str) -> &str {
+    id.get(..8).unwrap_or(id)
 }
 
 /// Maximum length of a request ID.

@@ -12,14 +12,17 @@ use std::{
 use futures::StreamExt;
 use roster_agent_image::{Archive, ImageError, is_same_reference};
 use roster_model::{collect::CollectBTree, id::TaskId, probe, report::ImageInfo, task::Desired};
-use roster_proto::wire::{self, answer_part, dispatch_client::DispatchClient, request, volume_request};
+use roster_proto::{
+    call,
+    wire::{self, answer_part, dispatch_client::DispatchClient, request, volume_request},
+};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     task::{AbortHandle, JoinSet},
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
-use tracing::{debug, warn};
+use tracing::{Instrument, debug, info_span, warn};
 
 use super::{
     answer::{ANSWER_PARTS, Answer, part},
@@ -58,7 +61,8 @@ impl<S: Handlers> Requests<S> {
         }
         let (client, services, key) = (self.client.clone(), self.services.clone(), id.clone());
         let wanted = self.wanted.borrow().clone();
-        let handle = self.tasks.spawn(async move {
+        let span = info_span!("request", id = %call::short_id(&id));
+        let respond = async move {
             let (answer, parts) = mpsc::channel(ANSWER_PARTS);
             let output = async {
                 let uploads = client.clone();
@@ -67,6 +71,7 @@ impl<S: Handlers> Requests<S> {
                     Some(request) => produce(&*services, uploads, &wanted, &id, request, &answer).await,
                     None => Err(unknown_request()),
                 };
+                debug!(failure = result.as_ref().err().map(tracing::field::debug), "responded");
                 if let Err(failure) = result {
                     // A failed send means that the caller has disconnected.
                     _ = answer.send(part(answer_part::Part::Failure(failure.into()))).await;
@@ -82,10 +87,11 @@ impl<S: Handlers> Requests<S> {
                 () = output => Ok(()),
             };
             if let Err(status) = sent {
-                debug!(request = %id, "the response was not accepted: {}", status.message());
+                debug!("the response was not accepted: {}", status.message());
             }
             id
-        });
+        };
+        let handle = self.tasks.spawn(respond.instrument(span));
         self.running.insert(key, (is_log, handle));
     }
 

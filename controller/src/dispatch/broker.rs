@@ -17,7 +17,7 @@ use bytes::Bytes;
 use roster_controller_core::state::ClusterState;
 use roster_controller_raft::Leadership;
 use roster_model::{collect::CollectBTree, id::NodeId};
-use roster_proto::wire;
+use roster_proto::{call, wire};
 use tokio::sync::{mpsc, watch};
 
 use super::sessions::{LEADERLESS_WINDOW, Session, Sessions};
@@ -194,6 +194,7 @@ impl Broker {
     ) -> Result<Answer, AskError> {
         let session = self.reach(node).await.ok_or_else(|| AskError::NoSession(node.clone()))?;
         let id = format!("{:032x}", rand::random::<u128>());
+        tracing::debug!(%node, request = %call::short_id(&id), "asking a node");
         let (reply, parts) = mpsc::channel(ANSWER_QUEUE);
         {
             let mut open = self.lock();
