@@ -33,12 +33,9 @@ pub mod status;
 pub mod telemetry;
 mod usage_history;
 
-use std::{
-    path::Path,
-    sync::{Arc, Mutex},
-    time::Instant,
-};
+use std::{path::Path, sync::Arc, time::Instant};
 
+use parking_lot::Mutex;
 use roster_agent_containers::Runtime;
 use roster_model::{id::Version, remote::Remote};
 use roster_shim::clock::BootTime;

@@ -4,15 +4,10 @@
 //! or the leader reports other controllers or CAs. The last writer wins. Guarantees: the CA that signed the current
 //! certificate stays trusted until that certificate is replaced; another node's identity is never used.
 
-use std::{
-    fs, io,
-    os::unix::fs::MetadataExt,
-    path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{fs, io, os::unix::fs::MetadataExt, path::Path, sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream::FuturesUnordered};
+use parking_lot::Mutex;
 use roster_agent_image::IdentitySource;
 use roster_model::id::NodeId;
 use roster_proto::wire;
@@ -108,7 +103,7 @@ impl Membership {
     /// Returns the current identity, reloading it if the file has changed. `None`: this node has not joined a cluster
     /// yet.
     pub fn look(&self) -> Result<Option<Arc<Member>>, MembershipError> {
-        let mut seen = self.lock();
+        let mut seen = self.seen.lock();
         // Take the stamp before reading, so that a concurrent write is detected next time.
         let stamp = self.stamp()?;
         if stamp != seen.stamp || seen.member.is_none() {
@@ -123,24 +118,24 @@ impl Membership {
 
     /// The identity as it was last loaded.
     pub fn current_member(&self) -> Option<Arc<Member>> {
-        self.lock().member.clone()
+        self.seen.lock().member.clone()
     }
 
     /// The controllers' addresses, without reading the disk. Empty for a node that has joined no cluster.
     pub fn controllers(&self) -> Vec<String> {
-        self.lock().member.as_ref().map(|member| member.identity.controllers.clone()).unwrap_or_default()
+        self.seen.lock().member.as_ref().map(|member| member.identity.controllers.clone()).unwrap_or_default()
     }
 
     /// Whether the identity on disk has changed since it was last loaded.
     pub fn is_stale(&self) -> bool {
-        let seen = self.lock().stamp;
+        let seen = self.seen.lock().stamp;
         // A stat error is reported later, when the identity is needed.
         self.stamp().is_ok_and(|stamp| stamp != seen)
     }
 
     /// Saves the controllers and CAs that the leader reports, if they have changed.
     pub fn learn(&self, reported: wire::Controllers) -> Result<(), MembershipError> {
-        let mut seen = self.lock();
+        let mut seen = self.seen.lock();
         let Some(member) = &seen.member else { return Ok(()) };
         if self.stamp()? != seen.stamp {
             return Ok(());
@@ -163,14 +158,14 @@ impl Membership {
 
     /// Renews the certificate when it is due, then returns. Only new connections use the new certificate.
     pub async fn renew_when_due(&self, channel: Channel) {
-        let paused_until = self.lock().paused_until;
+        let paused_until = self.seen.lock().paused_until;
         if let Some(until) = paused_until {
             tokio::time::sleep_until(until).await;
         }
         let mut failures = 0;
         loop {
             let (member, renewed_for) = {
-                let seen = self.lock();
+                let seen = self.seen.lock();
                 (seen.member.clone(), seen.renewed_for)
             };
             let Some(member) = member else { return self.reconsider.notified().await };
@@ -198,7 +193,7 @@ impl Membership {
     pub async fn renew_if_invalid(&self, addresses: watch::Receiver<Vec<String>>) {
         let (mut failures, mut reported) = (0, String::new());
         loop {
-            let member = self.lock().member.clone();
+            let member = self.seen.lock().member.clone();
             let invalid = member.and_then(|member| {
                 let problem = member.identity.certificate().ok()?.check_validity(clock::now()).err()?;
                 Some((member, problem))
@@ -261,7 +256,7 @@ impl Membership {
     }
 
     fn save_renewed(&self, present: &Identity, renewed: Identity) -> Result<(), RenewalError> {
-        let mut seen = self.lock();
+        let mut seen = self.seen.lock();
         self.dir.save(&renewed).map_err(MembershipError::Identity)?;
         seen.renewed_for = signing(present);
         let is_due = renewed.renew_at().is_ok_and(|at| at <= clock::now());
@@ -293,11 +288,6 @@ impl Membership {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(source) => Err(IdentityError::File { verb: "stat", path, source }),
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Seen> {
-        // Poisoning is harmless: fields are only ever assigned whole.
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,12 +1,8 @@
 //! The agent's own metrics, recorded as they occur. [`crate::scrape`] exposes them.
 
-use std::{
-    collections::BTreeMap,
-    fmt,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, fmt, time::Duration};
 
+use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::{
     metrics::{
         counter::Counter,
@@ -92,7 +88,7 @@ impl Metrics {
     }
 
     pub(crate) fn statuses(&self) -> MutexGuard<'_, BTreeMap<TaskId, TaskStatus>> {
-        self.statuses.lock().unwrap_or_else(PoisonError::into_inner)
+        self.statuses.lock()
     }
 
     pub fn start_ended(&self, took: Duration, succeeded: bool) {

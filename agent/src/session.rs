@@ -24,12 +24,9 @@ mod requests;
 mod stream;
 mod usage;
 
-use std::{
-    net::Ipv4Addr,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use rand::seq::SliceRandom;
 use roster_agent_containers::{cdi::Cdi, secrets::Files};
 pub use roster_agent_image::Archive;
@@ -345,7 +342,7 @@ impl<S: Handlers> Sessions<S> {
         let mut warnings = [self.warnings.borrow().as_slice(), &found.problems].concat();
         warnings.extend(self.address_warning());
         warnings.extend(self.duplicates.warnings(Instant::now()));
-        let disk_pressure = self.disk_pressure.lock().unwrap_or_else(PoisonError::into_inner).check();
+        let disk_pressure = self.disk_pressure.lock().check();
         warnings
             .extend(disk_pressure.iter().map(|it| format!("{it}: delete files there, or run `rctl image prune -a`")));
         let (tunnel, tunnel_key) = (self.tunnel(), *self.tunnel_key.borrow());

@@ -9,10 +9,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Mutex,
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use roster_model::{
     id::TaskId,
     task::{TaskReport, TaskStatus},
@@ -66,7 +66,7 @@ pub struct BatchGuard<'a>(&'a StatusQueue);
 
 impl Drop for BatchGuard<'_> {
     fn drop(&mut self) {
-        self.0.lock().gathering = false;
+        self.0.inner.lock().gathering = false;
         self.0.ready.notify_one();
     }
 }
@@ -75,12 +75,12 @@ impl StatusQueue {
     /// Statuses reported while the guard exists are sent together. A task that depends on an exited container must not
     /// be replaced before the controller knows of that exit.
     pub fn gather(&self) -> BatchGuard<'_> {
-        self.lock().gathering = true;
+        self.inner.lock().gathering = true;
         BatchGuard(self)
     }
 
     pub fn report(&self, task: &TaskId, status: TaskStatus, times: Times) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.last_entry += 1;
         let number = inner.last_entry;
         inner.entries.insert(task.clone(), Entry { status, times, number });
@@ -92,7 +92,7 @@ impl StatusQueue {
 
     /// Drops the status of a task that has left the set, or whose outcome is withdrawn.
     pub fn forget(&self, task: &TaskId) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.entries.remove(task);
         inner.unsent.remove(task);
         inner.confirmed.remove(task);
@@ -100,7 +100,7 @@ impl StatusQueue {
 
     /// Requeues all unacknowledged statuses, for a new session.
     pub fn rewind(&self) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.batches.clear();
         let all: Vec<TaskId> = inner.entries.keys().cloned().collect();
         inner.unsent.extend(all);
@@ -110,13 +110,13 @@ impl StatusQueue {
 
     /// Resolves when [`StatusQueue::take`] would return a batch. Supports one waiter. Cancel-safe.
     pub async fn ready(&self) {
-        while !self.lock().can_send() {
+        while !self.inner.lock().can_send() {
             self.ready.notified().await;
         }
     }
 
     pub fn take(&self) -> Option<Batch> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if !inner.can_send() {
             return None;
         }
@@ -140,7 +140,7 @@ impl StatusQueue {
 
     /// Records that the controller has the batch on disk.
     pub fn acknowledge(&self, number: u64) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         for (task, number) in inner.batches.remove(&number).unwrap_or_default() {
             if inner.entries.get(&task).is_some_and(|entry| entry.number == number) {
                 let entry = inner.entries.remove(&task);
@@ -158,16 +158,12 @@ impl StatusQueue {
     /// Supports one waiter. Cancel-safe.
     pub async fn confirmed(&self) -> BTreeSet<TaskId> {
         loop {
-            let confirmed = std::mem::take(&mut self.lock().confirmed);
+            let confirmed = std::mem::take(&mut self.inner.lock().confirmed);
             if !confirmed.is_empty() {
                 return confirmed;
             }
             self.acknowledged.notified().await;
         }
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, Inner> {
-        self.inner.lock().expect("nothing panics while it holds the lock")
     }
 }
 
@@ -254,9 +250,9 @@ mod tests {
         statuses.acknowledge(first.number);
         let second = statuses.take().unwrap();
         assert_eq!(states(&second), [("a".into(), TaskState::Failed)]);
-        assert!(statuses.lock().confirmed.is_empty());
+        assert!(statuses.inner.lock().confirmed.is_empty());
         statuses.acknowledge(second.number);
-        assert_eq!(statuses.lock().confirmed, BTreeSet::from([id("a")]));
+        assert_eq!(statuses.inner.lock().confirmed, BTreeSet::from([id("a")]));
     }
 
     #[test]

@@ -1,10 +1,11 @@
 //! The planner's clock. Every controller maintains it, because any of them may become the next leader.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
 
+use parking_lot::Mutex;
 use roster_controller_core::{plan::Clock, state::ClusterState};
 use roster_model::time::Timestamp;
 use tokio::sync::watch;
@@ -65,7 +66,7 @@ impl Clocks {
     /// The current clock, updated with everything observed up to this state.
     pub fn at(&self, state: &ClusterState) -> Clock {
         // No code that holds the lock can panic half-way through a change.
-        let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = self.shared.lock();
         let (steady, wall) = (self.origin.plus(self.begun.elapsed()), SystemTime::now().into());
         let now = shared.wall(steady, wall);
         shared.clock.observe(state, now, steady);

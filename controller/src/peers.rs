@@ -26,13 +26,14 @@ use std::{
     ops::RangeInclusive,
     path::PathBuf,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant, SystemTime},
 };
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use roster_controller_core::state::{ClusterState, MAX_CONTROLLERS};
 use roster_controller_raft::{EncodedMachine, Message, Store, Transport};
 use roster_discovery::Hints;
@@ -182,7 +183,7 @@ impl Peers {
 
     /// Why the link to the peer currently fails, if it has been down for at least `down_for`.
     pub(crate) fn connection_error(&self, peer: PeerId, down_for: Duration) -> Option<String> {
-        self.0.links().get(&peer)?.error(down_for)
+        self.0.links.lock().get(&peer)?.error(down_for)
     }
 
     /// Whether this controller was removed from the cluster, according to another one that refused its certificate for
@@ -203,13 +204,13 @@ impl Peers {
 
     /// A channel for calls to the peer: the current one, or a new one.
     pub async fn connect(&self, peer: PeerId) -> Result<Channel, Unreachable> {
-        let channel = self.0.channels().entry(peer).or_default().clone();
+        let channel = self.0.channels.lock().entry(peer).or_default().clone();
         channel.get_or_try_init(|| self.0.dial_any(peer)).await.cloned()
     }
 
     /// Drops the channel after a failed call, so that later calls get a new one.
     pub fn disconnect(&self, peer: PeerId) {
-        self.0.channels().remove(&peer);
+        self.0.channels.lock().remove(&peer);
     }
 
     /// Call this with another controller's error status, to detect that this one was removed.
@@ -265,14 +266,6 @@ impl Shared {
     fn protocols(&self) -> RangeInclusive<u32> {
         let own = &self.me.protocols;
         self.store.get().map_or_else(|| own.clone(), |store| store.read().member_protocols(own))
-    }
-
-    fn channels(&self) -> MutexGuard<'_, BTreeMap<PeerId, Arc<OnceCell<Channel>>>> {
-        self.channels.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn links(&self) -> MutexGuard<'_, BTreeMap<PeerId, Link>> {
-        self.links.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// All candidate addresses of the peer, the likeliest first.
@@ -337,7 +330,7 @@ impl fmt::Debug for Outbox {
 
 impl Transport for Outbox {
     fn send(&mut self, messages: Vec<Message>) {
-        let mut links = self.0.links();
+        let mut links = self.0.links.lock();
         for message in messages {
             let peer = PeerId(message.to);
             let link = links.entry(peer).or_insert_with(|| Link::start(self.0.clone(), peer));

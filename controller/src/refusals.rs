@@ -4,10 +4,10 @@
 
 use std::{
     collections::HashMap,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use roster_tls::Role;
 
 /// Beyond this many members, the oldest record is dropped.
@@ -30,7 +30,7 @@ struct Record {
 impl Refusals {
     /// The reason and what to do. `None` if the member was accepted since.
     pub fn last(&self, role: Role, name: &str) -> Option<String> {
-        self.lock().get(&(role, name.to_owned())).map(|record| record.reason.clone())
+        self.records.lock().get(&(role, name.to_owned())).map(|record| record.reason.clone())
     }
 
     pub fn record(&self, role: Role, name: &str, reason: String) {
@@ -42,11 +42,11 @@ impl Refusals {
     }
 
     pub(crate) fn clear(&self, role: Role, name: &str) {
-        self.lock().remove(&(role, name.to_owned()));
+        self.records.lock().remove(&(role, name.to_owned()));
     }
 
     fn insert(&self, member: (Role, String), record: Record) {
-        let mut records = self.lock();
+        let mut records = self.records.lock();
         if !record.is_call && records.get(&member).is_some_and(|last| last.is_call && last.at.elapsed() < PRECEDENCE) {
             return;
         }
@@ -55,11 +55,6 @@ impl Refusals {
             let oldest = records.iter().min_by_key(|(_, record)| record.at).map(|(member, _)| member.clone());
             records.retain(|member, _| Some(member) != oldest.as_ref());
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<(Role, String), Record>> {
-        // Poisoning is harmless: records are only inserted and removed whole.
-        self.records.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -84,6 +79,6 @@ mod tests {
         for number in 0..=MAX_RECORDS {
             refusals.record(Role::Agent, &format!("vm{number}"), String::new());
         }
-        assert_eq!(refusals.lock().len(), MAX_RECORDS);
+        assert_eq!(refusals.records.lock().len(), MAX_RECORDS);
     }
 }

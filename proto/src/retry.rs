@@ -4,13 +4,14 @@ use std::{
     collections::VecDeque,
     error::Error,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll, ready},
 };
 
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body::Frame;
+use parking_lot::Mutex;
 use tonic::{Code, Status, body::Body};
 
 use crate::{call, methods};
@@ -100,7 +101,7 @@ impl Replay {
 
     /// Returns the body from its beginning, unless that is no longer buffered. The previously returned body then fails.
     pub fn body(&self) -> Option<Body> {
-        let mut tape = self.tape();
+        let mut tape = self.0.lock();
         if !tape.recording {
             return None;
         }
@@ -113,12 +114,7 @@ impl Replay {
 
     /// Stops buffering, because the body will not be sent again.
     pub fn forget(&self) {
-        self.tape().stop_recording();
-    }
-
-    fn tape(&self) -> MutexGuard<'_, ReplayBuffer> {
-        // Poisoning is harmless: no code can panic while the buffer is inconsistent.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().stop_recording();
     }
 }
 
@@ -173,7 +169,7 @@ impl http_body::Body for Reader {
     type Error = Status;
 
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let mut tape = self.tape.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tape = self.tape.lock();
         if tape.reader != self.number {
             return Poll::Ready(Some(Err(Status::cancelled("the call was retried at another controller"))));
         }
@@ -181,7 +177,7 @@ impl http_body::Body for Reader {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.tape.lock().unwrap_or_else(PoisonError::into_inner).ended()
+        self.tape.lock().ended()
     }
 }
 
@@ -246,7 +242,7 @@ mod tests {
         let mut body = replay.body().expect("nothing is lost yet");
         assert_eq!(first_bytes(&mut body), (0..9).collect::<Vec<u8>>());
         assert!(replay.body().is_none(), "more than {KEPT} bytes are not kept");
-        assert!(replay.tape().kept.is_empty());
+        assert!(replay.0.lock().kept.is_empty());
 
         let replay = Replay::new(pieces(4, size));
         assert_eq!(first_bytes(&mut replay.body().unwrap()).len(), 4);

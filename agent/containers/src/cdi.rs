@@ -12,9 +12,10 @@ use std::{
     io::{self, Read},
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
+use parking_lot::Mutex;
 use roster_model::spec::rules;
 use roster_runtime::error::StartError;
 use serde::{Deserialize, de::IgnoredAny};
@@ -161,7 +162,7 @@ impl Cdi {
     pub fn look(&self) -> Arc<Found> {
         let candidates: Vec<Candidate> =
             self.dirs.iter().enumerate().flat_map(|(rank, dir)| candidates(dir, rank)).collect();
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen.lock();
         if seen.0 != candidates {
             let found = Arc::new(Found::of(&candidates));
             *seen = (candidates, found);

@@ -11,13 +11,13 @@ use std::{
     io::{self, Write},
     os::unix::fs::{DirBuilderExt, PermissionsExt, fchown},
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
 };
 
 use nix::{
     mount::{MsFlags, mount},
     sys::statfs::{TMPFS_MAGIC, statfs},
 };
+use parking_lot::Mutex;
 use roster_model::{
     assignment::AssignmentSet,
     spec::{Content, FileMount},
@@ -54,20 +54,21 @@ impl Files {
 
     /// Stores content received from the controller.
     pub fn put(&self, revision: String, content: Content) {
-        self.contents().insert(revision, content);
+        self.contents.lock().insert(revision, content);
         self.came.send_modify(|count| *count += 1);
     }
 
     /// The revisions that the assignment set needs and that have not been received.
     pub fn missing(&self, set: &AssignmentSet) -> Vec<String> {
-        let contents = self.contents();
+        let contents = self.contents.lock();
         set.files().into_keys().filter(|revision| !contents.contains_key(*revision)).map(str::to_owned).collect()
     }
 
     /// Waits until the content of all these mounts is available.
     pub async fn arrived(&self, mounts: &[FileMount]) {
         let mut came = self.came.subscribe();
-        let is_there = |mount: &FileMount| self.contents().contains_key(&mount.revision) || self.path(mount).exists();
+        let is_there =
+            |mount: &FileMount| self.contents.lock().contains_key(&mount.revision) || self.path(mount).exists();
         while !mounts.iter().all(is_there) {
             // Cannot fail: `self` owns the sender.
             _ = came.changed().await;
@@ -78,7 +79,7 @@ impl Files {
     pub fn retain(&self, set: &AssignmentSet) {
         let needed = set.files();
         // The lock is held during the scan, which would otherwise delete a file that is still being written.
-        let mut contents = self.contents();
+        let mut contents = self.contents.lock();
         contents.retain(|revision, _| needed.contains_key(revision.as_str()));
         for entry in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
@@ -96,7 +97,7 @@ impl Files {
     fn file(&self, mount: &FileMount) -> Result<PathBuf, FilesError> {
         let path = self.path(mount);
         // Hold the lock while writing: two containers that start concurrently may need the same file.
-        let contents = self.contents();
+        let contents = self.contents.lock();
         if path.exists() {
             return Ok(path);
         }
@@ -117,10 +118,6 @@ impl Files {
             mount(Some("roster-files"), &self.dir, Some("tmpfs"), flags, Some("mode=0700"))?;
         }
         Ok(())
-    }
-
-    fn contents(&self) -> MutexGuard<'_, BTreeMap<String, Content>> {
-        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -11,6 +11,7 @@ use std::{
     sync::Arc,
 };
 
+use parking_lot::Mutex;
 use roster_util::task::blocking;
 use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
@@ -24,14 +25,14 @@ use super::{
     reference::Name,
     store::{Staging, Store},
 };
-use crate::{layer::BuiltLayer, layers::Layers, lock, store::is_taken};
+use crate::{layer::BuiltLayer, layers::Layers, store::is_taken};
 
 /// One build's handle on the store. It pins the layers that the build uses.
 #[derive(Debug)]
 pub struct Building {
     store: Arc<Store>,
     staging: Staging,
-    pinned: std::sync::Mutex<Vec<Digest>>,
+    pinned: Mutex<Vec<Digest>>,
 }
 
 impl ImageStore {
@@ -118,21 +119,21 @@ impl Building {
 
     /// Looks up a step's layer in the build cache and pins it.
     pub fn known_layer(&self, key: Digest) -> Option<BuiltLayer> {
-        let layer = lock(&self.store.built).layer(key)?;
+        let layer = self.store.built.lock().layer(key)?;
         self.pin(layer.chain);
         self.store.layer_path(layer.chain).is_dir().then_some(layer)
     }
 
     pub fn remember_layer(&self, key: Digest, layer: BuiltLayer) {
-        lock(&self.store.built).keep_layer(key, layer);
+        self.store.built.lock().keep_layer(key, layer);
     }
 
     pub fn known_content(&self, key: Digest) -> Option<Digest> {
-        lock(&self.store.built).content(key)
+        self.store.built.lock().content(key)
     }
 
     pub fn remember_content(&self, key: Digest, content: Digest) {
-        lock(&self.store.built).keep_content(key, content);
+        self.store.built.lock().keep_content(key, content);
     }
 
     /// Persists the build cache. Also called after a failed build, so that the next one resumes from there.
@@ -148,7 +149,7 @@ impl Building {
                 let has_room =
                     roster_util::disk_space::has_room(&dir).map_err(|error| ImageError::io("measure", &dir, error))?;
                 let index = this.store.index();
-                let mut cache = lock(&this.store.built);
+                let mut cache = this.store.built.lock();
                 cache.trim(&index);
                 if !has_room {
                     cache.clear();
@@ -221,13 +222,13 @@ impl Building {
 
     fn pin(&self, chain: Digest) {
         self.store.pin(chain);
-        lock(&self.pinned).push(chain);
+        self.pinned.lock().push(chain);
     }
 }
 
 impl Drop for Building {
     fn drop(&mut self) {
-        for chain in lock(&self.pinned).drain(..) {
+        for chain in self.pinned.lock().drain(..) {
             self.store.unpin(chain);
         }
     }

@@ -4,13 +4,11 @@
 //! to 8 MiB; `zstd --long` and the highest levels need up to 128 MiB. Only [`WIDE_STREAMS`] such streams are decoded at
 //! a time, and the others wait. Every xz stream counts as one, because xz declares its memory needs only per block.
 
-use std::{
-    io::{self, BufRead, BufReader, Cursor, Read},
-    sync::{Condvar, Mutex, PoisonError},
-};
+use std::io::{self, BufRead, BufReader, Cursor, Read};
 
 use bzip2::bufread::MultiBzDecoder;
 use lzma_rust2::XzReader;
+use parking_lot::{Condvar, Mutex};
 
 use super::error::ImageError;
 
@@ -174,16 +172,16 @@ struct Permit;
 impl Permit {
     /// Blocks until a permit is available.
     fn take() -> Self {
-        let taken = TAKEN.lock().unwrap_or_else(PoisonError::into_inner);
-        let free = PERMIT_RELEASED.wait_while(taken, |taken| *taken >= WIDE_STREAMS);
-        *free.unwrap_or_else(PoisonError::into_inner) += 1;
+        let mut taken = TAKEN.lock();
+        PERMIT_RELEASED.wait_while(&mut taken, |taken| *taken >= WIDE_STREAMS);
+        *taken += 1;
         Self
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        *TAKEN.lock().unwrap_or_else(PoisonError::into_inner) -= 1;
+        *TAKEN.lock() -= 1;
         PERMIT_RELEASED.notify_one();
     }
 }
@@ -284,6 +282,6 @@ mod tests {
                 assert_eq!(read.join().unwrap(), CONTENT);
             }
         });
-        assert_eq!(*TAKEN.lock().unwrap(), 0);
+        assert_eq!(*TAKEN.lock(), 0);
     }
 }

@@ -16,12 +16,13 @@ use std::{
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, PoisonError, Weak,
+        Arc, Weak,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use roster_util::disk_space::has_room;
 use roster_util::task::blocking;
 use tokio::sync::OwnedMutexGuard;
@@ -54,7 +55,7 @@ impl Downloads {
     /// Waits for exclusive access to the blob.
     pub(super) async fn claim(self: &Arc<Self>, digest: Digest) -> Claim {
         let turn = {
-            let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut turns = self.turns.lock();
             turns.retain(|_, turn| turn.strong_count() > 0);
             let known = turns.get(&digest).and_then(Weak::upgrade);
             known.unwrap_or_else(|| {
@@ -110,7 +111,7 @@ impl Downloads {
     }
 
     fn is_worked_on(&self, digest: Digest) -> bool {
-        let turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+        let turns = self.turns.lock();
         turns.get(&digest).and_then(Weak::upgrade).is_some_and(|turn| turn.try_lock().is_err())
     }
 }

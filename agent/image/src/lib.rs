@@ -63,7 +63,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use bytes::Bytes;
@@ -73,6 +73,7 @@ use futures::{
     stream::BoxStream,
 };
 use oci_spec::image::ImageConfiguration;
+use parking_lot::Mutex;
 use roster_model::{id::NodeId, report::ImageInfo, spec::Healthcheck};
 use roster_util::task::blocking;
 use tokio::io::AsyncRead;
@@ -187,7 +188,7 @@ impl ImageStore {
             return Ok(image);
         }
         let pulling = pullable(reference).map(|name| self.pulling(name));
-        let (store, peer_source, wanted) = (self.store.clone(), lock(&self.peer_source).clone(), reference.to_owned());
+        let (store, peer_source, wanted) = (self.store.clone(), self.peer_source.lock().clone(), reference.to_owned());
         let found = self.join_or_start(FetchKey::Found(reference.to_owned()), || async move {
             match peers::fetch(peer_source, &store, &wanted).await {
                 Ok(id) => Ok(id),
@@ -291,7 +292,7 @@ impl ImageStore {
     where
         F: Future<Output = Result<Digest, ImageError>> + Send + 'static,
     {
-        let mut coming = lock(&self.coming);
+        let mut coming = self.coming.lock();
         coming.retain(|_, image| image.upgrade().is_some_and(|image| image.peek().is_none()));
         if let Some(image) = coming.get(&way).and_then(WeakShared::upgrade) {
             return image;
@@ -351,9 +352,3 @@ pub fn host_platform() -> roster_dockerfile::Platform {
 
 /// The upload stream of an image load: a docker-archive or an OCI layout.
 pub type Archive = BoxStream<'static, io::Result<Bytes>>;
-
-/// Locks a mutex, ignoring poisoning: nothing panics under these locks, and their data is consistent between any two
-/// statements.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

@@ -2,14 +2,11 @@
 //!
 //! A failure here only costs time, because the image can still be pulled from its registry.
 
-use std::{
-    io,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, future, stream};
+use parking_lot::Mutex;
 use roster_model::id::NodeId;
 use roster_proto::wire::{self, dispatch_client::DispatchClient, image_answer::Answer};
 use roster_util::error::Chain;
@@ -28,7 +25,6 @@ use super::{
     pipe,
     store::Store,
 };
-use crate::lock;
 
 /// Maximum wait between two chunks from the controller.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
@@ -54,11 +50,11 @@ pub struct PeerReachability(Mutex<Option<Instant>>);
 
 impl PeerReachability {
     fn is_open(&self) -> bool {
-        lock(&self.0).is_none_or(|failed| failed.elapsed() >= UNREACHABLE_FOR)
+        self.0.lock().is_none_or(|failed| failed.elapsed() >= UNREACHABLE_FOR)
     }
 
     fn fail(&self) {
-        *lock(&self.0) = Some(Instant::now());
+        *self.0.lock() = Some(Instant::now());
     }
 }
 
@@ -93,7 +89,7 @@ impl Turn {
 impl ImageStore {
     /// Makes the store try other nodes before pulling an image. `None` disables this.
     pub fn set_peer_source(&self, peer_source: Option<PeerSource>) {
-        *lock(&self.peer_source) = peer_source;
+        *self.peer_source.lock() = peer_source;
     }
 }
 

@@ -1,10 +1,8 @@
 //! The progress of unpacking a layer, for readers that follow it.
 
-use std::{
-    io,
-    sync::{Condvar, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{io, time::Duration};
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// Keepalive interval while a reader waits for data.
 pub(super) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,29 +38,20 @@ impl UnpackProgress {
     }
 
     fn change(&self, change: impl FnOnce(&mut ProgressState)) {
-        change(&mut self.lock());
+        change(&mut self.now.lock());
         self.changed.notify_all();
     }
 
     pub(crate) fn look(&self) -> ProgressState {
-        *self.lock()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ProgressState> {
-        self.now.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.now.lock()
     }
 
     /// Waits until the state differs from `was`. `heartbeat` sends a keepalive, and fails once the receiver is gone.
     pub(crate) fn wait(&self, was: ProgressState, heartbeat: Keepalive<'_>) -> io::Result<()> {
-        let mut now = self.lock();
+        let mut now = self.now.lock();
         while *now == was {
-            let (next, waited) =
-                self.changed.wait_timeout(now, KEEPALIVE_INTERVAL).unwrap_or_else(PoisonError::into_inner);
-            now = next;
-            if waited.timed_out() {
-                drop(now);
-                heartbeat()?;
-                now = self.lock();
+            if self.changed.wait_for(&mut now, KEEPALIVE_INTERVAL).timed_out() {
+                MutexGuard::unlocked(&mut now, heartbeat)?;
             }
         }
         Ok(())

@@ -11,7 +11,6 @@ use super::{
     error::ImageError,
     store::{Store, not_here},
 };
-use crate::lock;
 
 impl ImageStore {
     /// Returns an image, its stored configuration, and the digest and size of each layer, lowest first.
@@ -42,7 +41,7 @@ impl ImageStore {
             let writing = store.write_lock();
             store.freeing(|| {
                 if all {
-                    let mut cache = lock(&store.built);
+                    let mut cache = store.built.lock();
                     cache.clear();
                     cache.write(&store.builds_path())?;
                 }

@@ -21,11 +21,12 @@ mod write;
 use std::{
     collections::HashMap,
     fmt,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use parking_lot::{Mutex, MutexGuard};
 use reqwest::{
     Client, Method, Response, StatusCode, Url,
     header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, LOCATION, WWW_AUTHENTICATE},
@@ -268,7 +269,7 @@ impl Registries {
     }
 
     fn known(&self, name: &Name) -> Entry<'_> {
-        Entry { all: self.known.lock().unwrap_or_else(PoisonError::into_inner), registry: name.registry.clone() }
+        Entry { all: self.known.lock(), registry: name.registry.clone() }
     }
 
     /// Waits out the registry's backoff, or fails with the remaining time if that is too long.

@@ -11,12 +11,13 @@ use std::{
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak,
+        Arc, Weak,
         atomic::{AtomicU64, Ordering},
     },
 };
 
 use nix::errno::Errno;
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use roster_util::atomic;
 
 use super::{
@@ -32,7 +33,6 @@ use super::{
     reference::{Name, Reference},
     registry::{Registries, RegistryConfig},
 };
-use crate::lock;
 
 /// Maximum number of parsed image configurations cached in memory.
 const PARSED_IMAGES: usize = 128;
@@ -111,7 +111,7 @@ impl Store {
             index.write(&store.index_path())?;
         }
         store.set_index(index);
-        *lock(&store.built) =
+        *store.built.lock() =
             BuildCache::read(&store.builds_path(), &store.index(), &|chain| store.layer_path(chain).is_dir());
         store.sweep(&writing)?;
         drop(writing);
@@ -121,15 +121,15 @@ impl Store {
     }
 
     pub(super) fn index(&self) -> Arc<Index> {
-        self.index.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.index.read().clone()
     }
 
     fn set_index(&self, index: Index) {
-        *self.index.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(index);
+        *self.index.write() = Arc::new(index);
     }
 
     pub(super) fn write_lock(&self) -> Writing<'_> {
-        lock(&self.writing)
+        self.writing.lock()
     }
 
     /// Writes a changed index to disk, then makes it the current one.
@@ -190,12 +190,12 @@ impl Store {
     /// Protects a layer from the sweep. Returns its record if an image has it.
     pub(super) fn pin(&self, chain: Digest) -> Option<LayerRecord> {
         // Pin before the lookup, so that a concurrent sweep cannot remove the layer.
-        *lock(&self.pins).entry(chain).or_default() += 1;
+        *self.pins.lock().entry(chain).or_default() += 1;
         self.index().images.values().flat_map(|image| &image.layers).find(|layer| layer.chain == chain).copied()
     }
 
     pub(super) fn unpin(&self, chain: Digest) {
-        let mut pins = lock(&self.pins);
+        let mut pins = self.pins.lock();
         if let Some(count) = pins.get_mut(&chain) {
             *count -= 1;
             if *count == 0 {
@@ -231,7 +231,7 @@ impl Store {
 
     /// The image, if its configuration is in memory.
     pub(super) fn cached(&self, index: &Index, id: Digest) -> Option<Image> {
-        let parsed = lock(&self.parsed).get(&id).cloned()?;
+        let parsed = self.parsed.lock().get(&id).cloned()?;
         Some(image_of(id, index.images.get(&id)?, index, parsed))
     }
 
@@ -255,7 +255,7 @@ impl Store {
             config: ParsedConfig::parse(&bytes, &path.display().to_string(), &self.limits)?,
             layers: record.layers.iter().map(|layer| self.layer_path(layer.chain)).collect(),
         };
-        let mut cache = lock(&self.parsed);
+        let mut cache = self.parsed.lock();
         if cache.len() >= PARSED_IMAGES {
             let any = cache.keys().next().copied();
             any.map(|id| cache.remove(&id));
@@ -276,7 +276,7 @@ impl Store {
         }
         self.freeing(|| {
             self.replace_index(&writing, index)?;
-            lock(&self.parsed).remove(&id);
+            self.parsed.lock().remove(&id);
             self.sweep(&writing)
         })?;
         Ok(removed)
@@ -318,14 +318,14 @@ impl Store {
         let index = self.index();
         let mut layers: HashSet<String> =
             index.images.values().flat_map(|image| &image.layers).map(|layer| layer.chain.hex()).collect();
-        layers.extend(lock(&self.built).chains().map(|chain| chain.hex()));
+        layers.extend(self.built.lock().chains().map(|chain| chain.hex()));
         let blobs: HashSet<String> = index.images.keys().map(Digest::hex).collect();
         let used = (self.users.0)()
             .map_err(|error| ImageError::io("find the containers that use", &self.layer_dir(), error))?;
         let used: HashSet<&str> = used.iter().map(|layer| file_name(layer)).collect();
         let unwanted = self.staging()?;
         {
-            let pins = lock(&self.pins);
+            let pins = self.pins.lock();
             let pinned: HashSet<String> = pins.keys().map(Digest::hex).collect();
             for (number, path) in entries(&self.layer_dir())?.into_iter().enumerate() {
                 let name = file_name(&path);
@@ -415,7 +415,7 @@ pub(super) fn is_taken(error: &io::Error) -> bool {
 
 impl Store {
     pub(super) fn expect(&self, reference: &str) -> Arc<PendingImage> {
-        let mut expected = lock(&self.expected);
+        let mut expected = self.expected.lock();
         expected.retain(|_, image| image.strong_count() > 0);
         let key = key(reference);
         if let Some(image) = expected.get(&key).and_then(Weak::upgrade) {
@@ -427,7 +427,7 @@ impl Store {
     }
 
     pub(super) fn expected(&self, reference: &str) -> Option<Weak<PendingImage>> {
-        lock(&self.expected).get(&key(reference)).filter(|image| image.strong_count() > 0).cloned()
+        self.expected.lock().get(&key(reference)).filter(|image| image.strong_count() > 0).cloned()
     }
 }
 

@@ -7,9 +7,9 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::Ipv4Addr,
-    sync::{Mutex, MutexGuard, PoisonError},
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use roster_model::collect::CollectBTree;
 
 use super::{
@@ -121,13 +121,12 @@ impl Ipam {
     }
 
     pub(super) fn pool(&self) -> MutexGuard<'_, Pool> {
-        // Ignore poisoning: nothing panics while holding the pool, and a partial update would be no worse than a crash.
-        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pool.lock()
     }
 
     /// Releases an address that a container has used.
     pub(super) fn release_used(&self, address: Ipv4Addr) {
-        self.returned().insert(address);
+        self.returned.lock().insert(address);
         self.pool().release(address);
     }
 
@@ -144,7 +143,7 @@ impl Ipam {
     async fn delete_flows_of(&self, address: Ipv4Addr) {
         let _turn = self.deleting_flows.lock().await;
         let returned = {
-            let mut returned = self.returned();
+            let mut returned = self.returned.lock();
             if !returned.contains(&address) {
                 return;
             }
@@ -152,10 +151,6 @@ impl Ipam {
         };
         let is_returned = move |flow: &Flow| flow.touches(|address| returned.contains(&address));
         delete_flows(move || conntrack::end(&Netfilter::open()?, ipv6_addresses::has_ipv6(), is_returned)).await;
-    }
-
-    fn returned(&self) -> MutexGuard<'_, BTreeSet<Ipv4Addr>> {
-        self.returned.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

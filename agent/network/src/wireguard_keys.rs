@@ -9,12 +9,12 @@ use std::{
     io::{self, Read},
     os::unix::fs::{FileExt, OpenOptionsExt},
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use aws_lc_rs::agreement::{PrivateKey, X25519};
 use nix::sched::{CloneFlags, unshare};
+use parking_lot::Mutex;
 use roster_model::remote::TunnelKey;
 use rtnetlink::LinkWireguard;
 use tokio::{sync::watch, time::Instant};
@@ -154,7 +154,7 @@ impl Keyring {
 
     /// `None`: this host cannot encrypt.
     pub(super) fn key(&self) -> Option<Key> {
-        self.keys().as_ref().map(|keys| keys.current.clone())
+        self.keys.lock().as_ref().map(|keys| keys.current.clone())
     }
 
     /// The public key to announce to other hosts, if this host can encrypt.
@@ -172,7 +172,7 @@ impl Keyring {
         if self.session.borrow().is_none_or(|since| since.elapsed() < SETTLED) {
             return Ok(());
         }
-        let mut keys = self.keys();
+        let mut keys = self.keys.lock();
         let Some(keys) = keys.as_mut() else { return Ok(()) };
         keys.prepare(remote_hosts).map_err(NetworkError::file("renew", &self.path))?;
         self.announced.send_replace(Some(keys.announced()));
@@ -181,19 +181,14 @@ impl Keyring {
 
     /// The second step of a key rotation, once the controller has distributed the next key.
     pub(super) async fn use_next_key(&self, remote_hosts: &RemoteHosts) -> Result<(), NetworkError> {
-        if !self.keys().as_ref().is_some_and(|keys| keys.is_next_known(remote_hosts)) {
+        if !self.keys.lock().as_ref().is_some_and(|keys| keys.is_next_known(remote_hosts)) {
             return Ok(());
         }
         tokio::time::sleep(HEAD_START).await;
-        let advanced = self.keys().as_mut().map_or(Ok(()), Keys::advance);
+        let advanced = self.keys.lock().as_mut().map_or(Ok(()), Keys::advance);
         advanced.map_err(NetworkError::file("renew", &self.path))?;
         info!("rotated this host's WireGuard key");
         Ok(())
-    }
-
-    fn keys(&self) -> MutexGuard<'_, Option<Keys>> {
-        // Poisoning is harmless: the keys change only after their file has.
-        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

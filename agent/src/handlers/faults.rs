@@ -1,14 +1,10 @@
 //! Handles the faults that users inject on this node. The kernel and the shims apply them and make them expire; this
 //! module only requests that.
 
-use std::{
-    collections::BTreeMap,
-    fs, io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, fs, io, sync::Arc, time::Duration};
 
 use nix::{libc, unistd::getpid};
+use parking_lot::Mutex;
 use roster_agent_containers::linux::{LinuxRuntime, OrderError};
 use roster_agent_network::{DelayError, Network, NetworkError, NetworkFault};
 use roster_model::{
@@ -57,7 +53,7 @@ impl Faults {
             Order::List(_) => {}
         }
         let mut ids: Vec<String> = self.network.faults().list().await?.into_iter().map(Into::into).collect();
-        ids.extend(self.coming().keys().map(ToString::to_string));
+        ids.extend(self.coming.lock().keys().map(ToString::to_string));
         ids.extend(self.runtime.squeezed().await?);
         Ok(wire::FaultAnswer { ids })
     }
@@ -97,7 +93,7 @@ impl Faults {
         }
         let (network, coming, key) = (self.network.clone(), self.coming.clone(), id.clone());
         // Hold the lock while spawning, so that the task cannot remove its entry before it is inserted.
-        let mut all = self.coming();
+        let mut all = self.coming.lock();
         let task = tokio::spawn(async move {
             tokio::time::sleep(after).await;
             let begun = match later {
@@ -110,27 +106,18 @@ impl Faults {
                 Ok(()) => info!(fault = %id, ?lasts, "started the fault"),
                 Err(error) => warn!(fault = %id, "cannot start the fault: {error}"),
             }
-            lock(&coming).remove(&id);
+            coming.lock().remove(&id);
         });
         all.insert(key, task.abort_handle());
         Ok(())
     }
 
     async fn end(&self, id: &FaultId) -> Result<(), Failure> {
-        let coming = self.coming().remove(id);
+        let coming = self.coming.lock().remove(id);
         coming.inspect(AbortHandle::abort);
         self.network.faults().end(id).await?;
         Ok(self.runtime.end_squeeze(id.as_str()).await?)
     }
-
-    fn coming(&self) -> MutexGuard<'_, BTreeMap<FaultId, AbortHandle>> {
-        lock(&self.coming)
-    }
-}
-
-/// Ignores poisoning: nothing can panic during an update of the map.
-fn lock(coming: &Mutex<BTreeMap<FaultId, AbortHandle>>) -> MutexGuard<'_, BTreeMap<FaultId, AbortHandle>> {
-    coming.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn known(id: &str) -> Result<FaultId, Failure> {

@@ -5,7 +5,7 @@
 use std::{
     io,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     thread,
@@ -14,6 +14,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::StreamExt;
+use parking_lot::Mutex;
 use roster_agent_containers::linux::{VolumeError, VolumeMoves};
 use roster_agent_image::{Archive, PeerChannel};
 use roster_model::id::{NodeId, Version, VolumeName};
@@ -102,8 +103,7 @@ pub(super) async fn send(
                 is_final.store(true, Ordering::Relaxed);
             }
             let sender = Arc::clone(&sender);
-            let mut running =
-                std::pin::pin!(blocking(move || sender.lock().unwrap_or_else(PoisonError::into_inner).pass(pass)));
+            let mut running = std::pin::pin!(blocking(move || sender.lock().pass(pass)));
             loop {
                 match tokio::time::timeout(PROGRESS_INTERVAL, &mut running).await {
                     Ok(result) => break result.map(drop)?,

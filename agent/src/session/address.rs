@@ -2,7 +2,6 @@
 
 use std::{
     net::{Ipv4Addr, UdpSocket},
-    sync::PoisonError,
     time::Duration,
 };
 
@@ -34,7 +33,7 @@ impl<S> Sessions<S> {
         }
         // On a controller's own host, the controller's name may resolve only to loopback.
         let uplink = || host::addresses(&self.bridge).ok()?.first()?.parse().ok();
-        let mut source = self.source_address.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut source = self.source_address.lock();
         *source = found.or(source.filter(|address| !is_lost(*address))).or_else(uplink).or(*source);
     }
 
@@ -58,7 +57,7 @@ impl<S> Sessions<S> {
     }
 
     pub(super) fn source_address(&self) -> Option<Ipv4Addr> {
-        *self.source_address.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.source_address.lock()
     }
 
     fn tunnel_address(&self) -> Option<Ipv4Addr> {

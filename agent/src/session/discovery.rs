@@ -10,7 +10,7 @@
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
@@ -21,6 +21,7 @@ use futures::{
     future::{AbortHandle, abortable},
     stream::FuturesUnordered,
 };
+use parking_lot::Mutex;
 use roster_proto::{
     call,
     wire::{self, agent_message, controller_message, dispatch_client::DispatchClient},
@@ -116,7 +117,7 @@ impl Search {
                 }
                 !attempt.is_aborted()
             });
-            self.troubles.lock().unwrap_or_else(PoisonError::into_inner).retain(|address, _| wanted.contains(address));
+            self.troubles.lock().retain(|address, _| wanted.contains(address));
             let mut head_start = Duration::ZERO;
             for address in wanted {
                 if let Entry::Vacant(entry) = asked.entry(address.clone()) {
@@ -230,7 +231,7 @@ impl Search {
     }
 
     fn note(&self, address: &str, error: &SessionError) {
-        let mut troubles = self.troubles.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut troubles = self.troubles.lock();
         let mut problem = Chain(error).to_string();
         if matches!(self.way, Way::Plain(_)) && error.leader().is_some() {
             problem += "; this node has no certificate to connect to the leader: run `rctl cluster join TOKEN --agent`";

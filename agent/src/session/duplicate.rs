@@ -1,11 +1,8 @@
 //! Two hosts with one node's identity, such as a virtual machine and its clone. The controller refuses the second.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use parking_lot::{Mutex, MutexGuard};
 use roster_model::{assignment::AssignmentSet, id::Version};
 use tokio::time::Instant;
 use tracing::warn;
@@ -44,7 +41,7 @@ impl Duplicates {
     }
 
     fn recent(&self, now: Instant) -> MutexGuard<'_, BTreeMap<String, Instant>> {
-        let mut attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut attempts = self.0.lock();
         attempts.retain(|_, last| now.duration_since(*last) < WARNING_DURATION);
         attempts
     }

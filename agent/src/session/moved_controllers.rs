@@ -6,10 +6,10 @@ use std::{
     fs, io,
     net::{Ipv4Addr, SocketAddr, SocketAddrV4},
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use roster_discovery::{AGENT_PORT, CONTROLLER_PORT, Hint, Hints, Participant, Search, interfaces};
 use roster_model::collect::CollectBTree;
 use roster_proto::wire;
@@ -60,10 +60,6 @@ impl ControllerDiscovery {
             });
         Self { uses_queries, file, last_session: Mutex::new(last_session), hints: Hints::default() }
     }
-
-    fn last_session(&self) -> MutexGuard<'_, LastSession> {
-        self.last_session.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl LastSession {
@@ -97,7 +93,7 @@ impl<S> Sessions<S> {
                 () = self.discovery.hints.updated() => {}
                 () = tokio::time::sleep(UPDATE_INTERVAL) => {}
             }
-            let last = self.discovery.last_session();
+            let last = self.discovery.last_session.lock();
             // Until a leader has reported the controllers, any of them may be on this host.
             let unknown = stored.iter().filter(|_| last.controllers.is_empty());
             let local = last.controllers.values().filter(|it| it.is_on_this_host).map(|it| &it.address).chain(unknown);
@@ -134,7 +130,7 @@ impl<S> Sessions<S> {
             interface: interfaces.iter().find(|it| Some(it.address) == source).map(|it| it.interface.clone()),
             controllers: reported.iter().cloned().map(controller).collect_map(),
         };
-        let mut last = self.discovery.last_session();
+        let mut last = self.discovery.last_session.lock();
         if *last != session {
             let json = serde_json::to_vec(&session).expect("plain data");
             if let Err(error) = atomic::write(&self.discovery.file, &json, 0o600, Durability::PowerCut) {
@@ -148,14 +144,14 @@ impl<S> Sessions<S> {
 impl<S> Participant for Sessions<S> {
     fn controllers(&self) -> Vec<Hint> {
         let has_leader = self.leader_lost.borrow().is_none();
-        self.discovery.last_session().hints().filter(|_| has_leader).map(|(_, hint)| hint).collect()
+        self.discovery.last_session.lock().hints().filter(|_| has_leader).map(|(_, hint)| hint).collect()
     }
 
     fn search(&self) -> Option<Search> {
         if self.since.borrow().is_some() {
             return None;
         }
-        let (last, remote) = (self.discovery.last_session(), self.remote.borrow().clone());
+        let (last, remote) = (self.discovery.last_session.lock(), self.remote.borrow().clone());
         let elsewhere = last.hints().filter(|(controller, _)| !controller.is_on_this_host);
         let host_names: Vec<Hint> = elsewhere.filter_map(|(controller, hint)| hint.on_host(&controller.name)).collect();
         let is_standalone = host_names.is_empty() && remote.hosts.others.is_empty();

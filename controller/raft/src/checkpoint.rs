@@ -15,10 +15,12 @@ use std::{
     fs::File,
     os::unix::fs::FileExt,
     path::PathBuf,
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
+
+use parking_lot::{Condvar, Mutex};
 
 use super::{
     disk::Batch,
@@ -135,7 +137,7 @@ impl Checkpointer {
         let shared = Arc::new(Shared::default());
         let generation =
             || Generation { witness: Witness { sequence: done, ..Witness::default() }, ..Default::default() };
-        *shared.lock() = Progress { sealed: generation(), current: generation(), done, ..Progress::default() };
+        *shared.progress.lock() = Progress { sealed: generation(), current: generation(), done, ..Progress::default() };
         let theirs = shared.clone();
         let body = move || theirs.run(&target, idle);
         let thread =
@@ -145,7 +147,7 @@ impl Checkpointer {
 
     /// Called when the journal switches to the segment that [`Self::wait_for`] has freed.
     pub(super) fn seal(&self) {
-        let mut progress = self.shared.lock();
+        let mut progress = self.shared.progress.lock();
         let progress = &mut *progress;
         // sled already has the previously sealed writes. If it has everything, there is nothing to seal.
         if progress.last() > progress.done {
@@ -157,7 +159,7 @@ impl Checkpointer {
 
     /// Records a batch that was written to the journal. `hand_over` requests a checkpoint of the sealed segment.
     pub(super) fn push(&self, batch: Batch, witness: Witness, hand_over: bool) {
-        let mut progress = self.shared.lock();
+        let mut progress = self.shared.progress.lock();
         let was_idle = progress.last() == progress.done;
         let Progress { sealed, current, .. } = &mut *progress;
         if !sealed.writes.is_empty() {
@@ -180,47 +182,47 @@ impl Checkpointer {
 
     /// The write to the key that sled does not have yet, if any: `Some(None)` is a removal.
     pub(super) fn pending(&self, key: &[u8]) -> Result<Option<Option<Vec<u8>>>, DiskError> {
-        let mut progress = self.shared.lock();
+        let mut progress = self.shared.progress.lock();
         loop {
             Self::verdict(&mut progress)?;
             let found = progress.current.writes.get(key).or_else(|| progress.sealed.writes.get(key));
             if found.is_some() || !progress.writing {
                 return Ok(found.cloned());
             }
-            progress = self.shared.changed.wait(progress).unwrap_or_else(PoisonError::into_inner);
+            self.shared.changed.wait(&mut progress);
         }
     }
 
     /// Returns once sled has everything up to `sequence`.
     pub(super) fn wait_for(&self, sequence: u64) -> Result<(), DiskError> {
-        let mut progress = self.shared.lock();
+        let mut progress = self.shared.progress.lock();
         while progress.done < sequence && !progress.failed {
             progress.wanted = progress.wanted.max(sequence);
             self.shared.changed.notify_all();
-            progress = self.shared.changed.wait(progress).unwrap_or_else(PoisonError::into_inner);
+            self.shared.changed.wait(&mut progress);
         }
         Self::verdict(&mut progress)
     }
 
     /// Returns once sled has everything.
     pub(super) fn catch_up(&self) -> Result<(), DiskError> {
-        let last = self.shared.lock().last();
+        let last = self.shared.progress.lock().last();
         self.wait_for(last)
     }
 
     /// Waits until no checkpoint is running or due, and returns the sequence up to which sled has everything.
     #[cfg(test)]
     pub(super) fn rest(&self) -> u64 {
-        let mut progress = self.shared.lock();
+        let mut progress = self.shared.progress.lock();
         while progress.writing || progress.hand_over && progress.sealed.witness.sequence > progress.done {
-            progress = self.shared.changed.wait(progress).unwrap_or_else(PoisonError::into_inner);
+            self.shared.changed.wait(&mut progress);
         }
         progress.done
     }
 
     /// Returns an error if a checkpoint has failed.
     pub(super) fn check(&self) -> Result<(), DiskError> {
-        Self::verdict(&mut self.shared.lock())
+        Self::verdict(&mut self.shared.progress.lock())
     }
 
     fn verdict(progress: &mut Progress) -> Result<(), DiskError> {
@@ -239,7 +241,7 @@ impl Checkpointer {
 impl Drop for Checkpointer {
     /// Checkpoints the rest of the journal into sled and releases the directory.
     fn drop(&mut self) {
-        self.shared.lock().closing = true;
+        self.shared.progress.lock().closing = true;
         self.shared.changed.notify_all();
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
             tracing::error!("the checkpoint thread panicked; writes that were not checkpointed remain in the journal");
@@ -248,14 +250,10 @@ impl Drop for Checkpointer {
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn run(&self, target: &Target, idle: Duration) {
         while let Some(Generation { writes, witness }) = self.next(idle) {
             let written = target.write(writes, &witness);
-            let mut progress = self.lock();
+            let mut progress = self.progress.lock();
             progress.writing = false;
             match written {
                 Ok(()) => progress.done = witness.sequence,
@@ -277,17 +275,17 @@ impl Shared {
 
     /// Waits for the next writes that are due; `None` when all are written and the disk is being closed.
     fn next(&self, idle: Duration) -> Option<Generation> {
-        let mut progress = self.lock();
+        let mut progress = self.progress.lock();
         loop {
-            progress = match progress.due(idle) {
+            match progress.due(idle) {
                 Ok(generation) => {
                     progress.writing = true;
                     return Some(generation);
                 }
                 Err(None) if progress.closing => return None,
-                Err(None) => self.changed.wait(progress).unwrap_or_else(PoisonError::into_inner),
-                Err(Some(left)) => self.changed.wait_timeout(progress, left).unwrap_or_else(PoisonError::into_inner).0,
-            };
+                Err(None) => self.changed.wait(&mut progress),
+                Err(Some(left)) => _ = self.changed.wait_for(&mut progress, left),
+            }
         }
     }
 }

@@ -2,11 +2,12 @@
 
 use std::{
     fmt,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
 };
 
 use ::raft::eraftpb::Message;
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 /// Delivers the driver's messages to the peers named in `to`. Raft tolerates lost, duplicated and late messages.
 pub trait Transport: Send + 'static {
@@ -48,7 +49,7 @@ impl EncodedMachine {
     /// runtime thread.
     pub fn bytes(&self) -> Bytes {
         let encode = || {
-            let encode = self.encode.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let encode = self.encode.lock().take();
             Bytes::from(encode.expect("the bytes are asked for once")())
         };
         self.bytes.get_or_init(encode).clone()

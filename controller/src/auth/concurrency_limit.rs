@@ -7,12 +7,13 @@
 use std::{
     collections::HashMap,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
 };
 
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
+use parking_lot::Mutex;
 use tonic::{Status, body::Body};
 
 /// Limit per connection without a certificate, which can only enrol or run a health check.
@@ -39,7 +40,7 @@ pub(super) struct Permit {
 impl ConcurrencyLimit {
     /// Returns `None` if the caller already holds `bound` permits.
     pub(super) fn take(&self, caller: String, bound: usize) -> Option<Permit> {
-        let mut held = lock(&self.held);
+        let mut held = self.held.lock();
         let count = held.entry(caller.clone()).or_default();
         if *count >= bound {
             return None;
@@ -52,7 +53,7 @@ impl ConcurrencyLimit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut held = lock(&self.held);
+        let mut held = self.held.lock();
         if let Some(count) = held.get_mut(&self.caller) {
             *count -= 1;
             if *count == 0 {
@@ -60,11 +61,6 @@ impl Drop for Permit {
             }
         }
     }
-}
-
-fn lock(held: &Mutex<HashMap<String, usize>>) -> MutexGuard<'_, HashMap<String, usize>> {
-    // No code that holds the lock can panic half-way through a change.
-    held.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Wraps the response body so that it holds the permit until it is sent.

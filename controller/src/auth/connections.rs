@@ -6,9 +6,10 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
+use parking_lot::Mutex;
 use roster_tls::{Certificate, Subject};
 use tokio_util::sync::CancellationToken;
 
@@ -72,13 +73,9 @@ pub(super) enum Full {
 }
 
 impl Connections {
-    fn lock(&self) -> MutexGuard<'_, Open> {
-        lock(&self.open)
-    }
-
     /// Allocates a slot for a connection that starts its handshake.
     pub(super) fn begin(&self) -> Place {
-        let mut open = self.lock();
+        let mut open = self.open.lock();
         open.next += 1;
         let (number, ended) = (open.next, CancellationToken::new());
         evict_oldest(&mut open.shaking, MAX_HANDSHAKES);
@@ -88,7 +85,7 @@ impl Connections {
 
     /// Closes the connections whose certificate is refused.
     pub(crate) fn end_refused(&self, refused: impl Fn(&Certificate) -> Result<(), String>) {
-        for member in self.lock().members.values() {
+        for member in self.open.lock().members.values() {
             if let Err(reason) = refused(&member.certificate) {
                 member.end(&reason);
             }
@@ -98,7 +95,7 @@ impl Connections {
     /// Closes the connections whose certificate was not signed by one of these CAs. Members of the cluster reconnect
     /// with their current certificate.
     pub(crate) fn end_others_than(&self, authorities: &[[u8; 32]]) {
-        for member in self.lock().members.values() {
+        for member in self.open.lock().members.values() {
             if member.signer.is_none_or(|signer| !authorities.contains(&signer)) {
                 member.end("the CA that signed its certificate is no longer trusted");
             }
@@ -107,7 +104,7 @@ impl Connections {
 
     #[cfg(test)]
     pub(super) fn count(&self) -> (usize, usize, usize) {
-        let open = self.lock();
+        let open = self.open.lock();
         (open.shaking.len(), open.strangers.len(), open.members.len())
     }
 }
@@ -115,7 +112,7 @@ impl Connections {
 impl Place {
     /// Moves the slot to the anonymous or member pool once the handshake is complete.
     pub(super) fn settle(&self, certificate: Option<&Arc<Certificate>>, signer: Option<[u8; 32]>) -> Result<(), Full> {
-        let mut open = lock(&self.open);
+        let mut open = self.open.lock();
         let Some(certificate) = certificate else {
             open.shaking.remove(&self.number);
             evict_oldest(&mut open.strangers, MAX_ANONYMOUS);
@@ -139,7 +136,7 @@ impl Place {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        let mut open = lock(&self.open);
+        let mut open = self.open.lock();
         open.shaking.remove(&self.number);
         open.strangers.remove(&self.number);
         if let Some(member) = open.members.remove(&self.number)
@@ -160,9 +157,4 @@ fn evict_oldest(places: &mut BTreeMap<u64, CancellationToken>, bound: usize) {
             oldest.cancel();
         }
     }
-}
-
-fn lock(open: &Mutex<Open>) -> MutexGuard<'_, Open> {
-    // No code that holds the lock can panic half-way through a change.
-    open.lock().unwrap_or_else(PoisonError::into_inner)
 }

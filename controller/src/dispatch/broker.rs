@@ -7,13 +7,10 @@
 //! request; a closed session, a truncated response and a truncated upload are errors, never a clean end. Deliberately
 //! absent: retries and deadlines; the caller applies its own or waits for its user.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use roster_controller_core::state::ClusterState;
 use roster_controller_raft::Leadership;
 use roster_model::{collect::CollectBTree, id::NodeId};
@@ -197,7 +194,7 @@ impl Broker {
         tracing::debug!(%node, request = %call::short_id(&id), "asking a node");
         let (reply, parts) = mpsc::channel(ANSWER_QUEUE);
         {
-            let mut open = self.lock();
+            let mut open = self.open.lock();
             if open.len() >= MAX_OPEN {
                 return Err(AskError::TooMany);
             }
@@ -246,12 +243,12 @@ impl Broker {
 
     /// Whether a request to the node is open.
     pub(super) fn asks(&self, node: &NodeId) -> bool {
-        self.lock().values().any(|open| open.node == *node)
+        self.open.lock().values().any(|open| open.node == *node)
     }
 
     /// Whether an open request to the node needs this image.
     pub(super) fn needs_image(&self, node: &NodeId, reference: &str) -> bool {
-        self.lock().values().filter(|open| open.node == *node).any(|open| match &open.needs {
+        self.open.lock().values().filter(|open| open.node == *node).any(|open| match &open.needs {
             Needs::Nothing => false,
             Needs::Images(images) => images.iter().any(|image| image == reference),
             Needs::AnyImage => true,
@@ -260,17 +257,12 @@ impl Broker {
 
     /// Hands the response channel to the agent's Answer stream, once per request.
     pub(super) fn claim_answer(&self, id: &str) -> Option<mpsc::Sender<Reply>> {
-        self.lock().get_mut(id)?.reply.take()
+        self.open.lock().get_mut(id)?.reply.take()
     }
 
     /// Hands the upload channel to the agent's Upload call, once per request.
     pub(super) fn claim_upload(&self, id: &str) -> Option<mpsc::Receiver<Piece>> {
-        self.lock().get_mut(id)?.upload.take()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, Open>> {
-        // No code that holds the lock can panic half-way through a change.
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock().get_mut(id)?.upload.take()
     }
 }
 
@@ -366,7 +358,7 @@ impl Answer {
 
 impl Drop for Answer {
     fn drop(&mut self) {
-        self.broker.lock().remove(&self.id);
+        self.broker.open.lock().remove(&self.id);
         if self.complete || self.session.closed().is_cancelled() {
             return;
         }

@@ -10,12 +10,13 @@ mod sources;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use bytes::Bytes;
 use futures::future::join_all;
+use parking_lot::Mutex;
 use rand::seq::SliceRandom;
 use roster_controller_core::state::ClusterState;
 use roster_model::{
@@ -78,7 +79,7 @@ impl Default for SearchLocks {
 impl SearchLocks {
     /// The shared state for this image. It is discarded once no search holds it.
     fn place(&self, reference: &str, architecture: &str) -> Arc<SharedSearch> {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.lock();
         waiting.retain(|_, place| Arc::strong_count(place) > 1);
         waiting.entry((reference.to_owned(), architecture.to_owned())).or_default().clone()
     }

@@ -1,10 +1,8 @@
 //! Detects an agent whose assignment set comes from changes that the controllers no longer have.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
+use parking_lot::{Mutex, MutexGuard};
 use roster_controller_core::state::command::{Command, Findings};
 use roster_model::{
     collect::CollectBTree,
@@ -31,7 +29,7 @@ impl InitialGenerations {
 
     /// `None` unless this controller leads.
     fn current(&self, cluster: &Cluster) -> Option<MutexGuard<'_, (u64, BTreeMap<NodeId, Version>)>> {
-        let mut recorded = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recorded = self.0.lock();
         let term = Some(*cluster.leadership().borrow()).filter(|it| it.is_self)?.term;
         if recorded.0 != term {
             *recorded =

@@ -6,12 +6,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
 };
 
+use parking_lot::Mutex;
 use roster_controller_core::state::{
     ClusterState,
     command::{Command, Entry, Outcome},
@@ -32,13 +30,6 @@ pub(crate) struct Proposals {
     unconfirmed: Mutex<BTreeMap<NodeId, u64>>,
 }
 
-impl Proposals {
-    fn unconfirmed(&self) -> MutexGuard<'_, BTreeMap<NodeId, u64>> {
-        // No code that holds the lock can panic half-way through a change.
-        self.unconfirmed.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl Dispatcher {
     /// Returns once the state has the description and a quorum has confirmed this leader. The node counts as alive
     /// meanwhile.
@@ -57,9 +48,9 @@ impl Dispatcher {
     pub(super) async fn commit(&self, node: &NodeId, command: Command) -> Result<(), ChangeError> {
         let _waiting = self.liveness.waiting(node);
         let number = self.proposals.next_number.fetch_add(1, Ordering::Relaxed);
-        self.proposals.unconfirmed().insert(node.clone(), number);
+        self.proposals.unconfirmed.lock().insert(node.clone(), number);
         let result = self.cluster.change(command).await;
-        let mut unconfirmed = self.proposals.unconfirmed();
+        let mut unconfirmed = self.proposals.unconfirmed.lock();
         if matches!(result, Ok(_) | Err(ChangeError::Refused(_))) && unconfirmed.get(node) == Some(&number) {
             unconfirmed.remove(node);
         }
@@ -68,7 +59,7 @@ impl Dispatcher {
 
     /// Whether all of the node's earlier commands are applied, and this one would change nothing.
     pub(super) fn is_redundant(&self, node: &NodeId, command: &Command) -> bool {
-        if self.proposals.unconfirmed().contains_key(node) {
+        if self.proposals.unconfirmed.lock().contains_key(node) {
             return false;
         }
         let mut state = ClusterState::clone(&self.cluster.read());

@@ -7,11 +7,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use imbl::{OrdMap, ordmap::DiffItem};
+use parking_lot::Mutex;
 use roster_controller_core::state::{ClusterState, Network};
 use roster_model::{
     collect::CollectBTree,
@@ -55,8 +56,7 @@ pub(crate) struct Overviews(Mutex<Overview>);
 
 impl Overviews {
     fn of(&self, state: &ClusterState) -> Overview {
-        // A poisoned lock is harmless: an interrupted update is recomputed from the state.
-        let mut latest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest = self.0.lock();
         if latest.version < state.version {
             latest.follow(state);
         }

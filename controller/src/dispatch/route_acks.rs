@@ -4,11 +4,9 @@
 //! Only nodes with a session count: an unreachable node cannot be waited for, and one that reconnects starts from
 //! scratch.
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::{BTreeMap, HashMap};
 
+use parking_lot::Mutex;
 use roster_model::id::{NodeId, Version};
 use tokio::sync::watch;
 
@@ -63,7 +61,7 @@ impl RouteAcks {
 
     /// The nodes that have not yet applied the updates they were sent.
     pub(crate) fn behind(&self) -> Vec<NodeId> {
-        let all = self.lock();
+        let all = self.all.lock();
         let mut behind: Vec<NodeId> =
             all.progress.values().filter(|it| it.reached < it.sent).map(|it| it.node.clone()).collect();
         behind.sort_unstable();
@@ -85,15 +83,10 @@ impl RouteAcks {
     }
 
     fn change(&self, change: impl FnOnce(&mut All)) {
-        let mut all = self.lock();
+        let mut all = self.all.lock();
         change(&mut all);
         let slowest = all.count.first_key_value().map_or(NO_NODES, |(version, _)| *version);
         self.everywhere.send_if_modified(|everywhere| std::mem::replace(everywhere, slowest) != slowest);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, All> {
-        // No code that holds the lock can panic half-way through a change.
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

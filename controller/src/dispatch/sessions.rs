@@ -8,12 +8,13 @@ use std::{
     collections::BTreeMap,
     ops::Deref,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use roster_model::{
     id::{NodeId, Version},
     node::NodeDescription,
@@ -93,7 +94,7 @@ impl Sessions {
         let closed = CancellationToken::new();
         let (instance, alive) = Default::default();
         let session = Arc::new(Session { node: node.clone(), by_root_here, instance, alive, number, outbound, closed });
-        if let Some(older) = self.lock().insert(node, session.clone()) {
+        if let Some(older) = self.open.lock().insert(node, session.clone()) {
             older.closed.cancel();
         }
         self.opened.send_replace(number);
@@ -103,14 +104,14 @@ impl Sessions {
     /// Leaves a newer session of the same node alone.
     fn close(&self, session: &Session) {
         session.closed.cancel();
-        let mut open = self.lock();
+        let mut open = self.open.lock();
         if open.get(&session.node).is_some_and(|found| found.number == session.number) {
             open.remove(&session.node);
         }
     }
 
     pub(crate) fn get(&self, node: &NodeId) -> Option<Arc<Session>> {
-        self.lock().get(node).cloned()
+        self.open.lock().get(node).cloned()
     }
 
     /// Admits waiting agents for a while although there is no leader.
@@ -130,17 +131,12 @@ impl Sessions {
     }
 
     pub fn count(&self) -> usize {
-        self.lock().len()
+        self.open.lock().len()
     }
 
     /// Changes whenever a session opens.
     pub(crate) fn opened(&self) -> watch::Receiver<u64> {
         self.opened.subscribe()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Arc<Session>>> {
-        // No code that holds the lock can panic half-way through a change.
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

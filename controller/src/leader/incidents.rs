@@ -7,13 +7,9 @@
 mod notes;
 mod watch;
 
-use std::{
-    collections::BTreeMap,
-    pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, pin::Pin, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use roster_controller_core::{
     protocol::FEATURES,
     state::{ClusterState, command::Command},
@@ -56,7 +52,7 @@ impl Incidents {
     /// Records the timings that an agent sent with the reports that just arrived.
     pub fn note(&self, reports: &[TaskReport], timings: &BTreeMap<String, wire::Timing>) {
         let (now, state) = (Instant::now(), self.cluster.read());
-        let notes = &mut self.lock().notes;
+        let notes = &mut self.inner.lock().notes;
         for report in reports.iter().filter(|report| state.tasks.contains_key(&report.task)) {
             if let Some(timing) = timings.get(report.task.as_str()) {
                 notes.note(report, timing, now);
@@ -66,14 +62,14 @@ impl Incidents {
 
     /// The open incidents. Empty unless this controller is the leader.
     pub fn open(&self) -> Vec<Incident> {
-        self.lock().watch.open()
+        self.inner.lock().watch.open()
     }
 
     /// Runs whenever this controller is the leader, until the store stops.
     pub async fn run(&self) {
         let mut leadership = self.cluster.leadership();
         while one_term(&mut leadership, self.keep()).await.is_ok() {
-            *self.lock() = Inner::default();
+            *self.inner.lock() = Inner::default();
         }
     }
 
@@ -107,13 +103,8 @@ impl Incidents {
     fn look(&self, state: &ClusterState) -> Vec<Incident> {
         let heard = |node: &NodeId| self.liveness.last_heard(node);
         let look = Observation { state, now: Instant::now(), wall: self.cluster.now(), heard: &heard };
-        let Inner { notes, watch } = &mut *self.lock();
+        let Inner { notes, watch } = &mut *self.inner.lock();
         watch.look(look, notes)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        // No code that holds the lock can panic half-way through a change.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -11,13 +11,10 @@
 mod cold_start;
 mod pauses;
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use imbl::OrdMap;
+use parking_lot::Mutex;
 use roster_controller_core::{
     protocol::COLD_START,
     state::{
@@ -122,7 +119,7 @@ impl Liveness {
 
     fn record(&self, node: &NodeId, more_waiting: i32) {
         let at = Instant::now();
-        let mut heard = self.lock();
+        let mut heard = self.heard.lock();
         match heard.get_mut(node) {
             Some(contact) => *contact = Contact { at, waiting: contact.waiting + more_waiting },
             None => {
@@ -133,7 +130,7 @@ impl Liveness {
 
     /// When the node last counted as alive, if this controller has received any message from it.
     pub fn last_heard(&self, node: &NodeId) -> Option<Instant> {
-        self.lock().get(node).map(|contact| contact.at)
+        self.heard.lock().get(node).map(|contact| contact.at)
     }
 
     /// Runs whenever this controller is the leader, until the store stops.
@@ -182,7 +179,7 @@ impl Liveness {
     /// by name. A node with no message after `since` counts as last seen at `since`.
     fn judge<'a>(&self, nodes: impl Iterator<Item = Watched<'a>>, since: Instant, now: Instant) -> Judgement {
         let nodes: Vec<Watched<'_>> = nodes.collect();
-        let mut heard = self.lock();
+        let mut heard = self.heard.lock();
         // Nodes that have just joined may not be in this state yet.
         let known = |id: &NodeId| nodes.binary_search_by(|watched| watched.node.id.cmp(id)).is_ok();
         heard.retain(|id, contact| known(id) || contact.last_alive(now) + self.grace() > now);
@@ -221,11 +218,6 @@ impl Liveness {
             return;
         }
         judgement.down.extend(deadlines[..expired].iter().map(|(_, node)| node.clone()));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Contact>> {
-        // No code that holds the lock can panic half-way through a change.
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,10 +5,10 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use roster_model::{
     collect::CollectBTree,
     id::{NodeId, TaskId},
@@ -66,7 +66,7 @@ impl UsageStore {
     }
 
     fn record_at(&self, node: &NodeId, figures: wire::Figures, now: Instant) {
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         all.retain(|_, reported| reported.record + HOST_WINDOW > now);
         let at = Duration::from_micros(figures.at);
         let known = all.entry(node.clone()).or_insert_with(|| NodeSamples {
@@ -99,7 +99,7 @@ impl UsageStore {
     }
 
     pub(super) fn of_task(&self, node: &NodeId, task: &TaskId, now: Instant) -> UsageSample {
-        let all = self.lock();
+        let all = self.0.lock();
         match all
             .get(node)
             .filter(|reported| reported.record + STALE > now)
@@ -113,14 +113,9 @@ impl UsageStore {
 
     /// A host's CPU usage, in nanoseconds, and its memory usage.
     pub(super) fn of_host(&self, node: &NodeId, now: Instant) -> Option<(Use, Use)> {
-        let all = self.lock();
+        let all = self.0.lock();
         let reported = all.get(node).filter(|reported| reported.record + STALE > now)?;
         Some((reported.cpu.over(HOST_WINDOW)?, reported.memory.over(HOST_WINDOW)?))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, NodeSamples>> {
-        // No code that holds the lock can panic half-way through a change.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -7,11 +7,12 @@ mod transfer;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use futures::{StreamExt, stream::FuturesUnordered};
+use parking_lot::Mutex;
 use roster_controller_core::{
     plan::VolumeGroup,
     state::{
@@ -102,7 +103,7 @@ impl VolumeMoves {
     }
 
     pub fn progress(&self, id: Version) -> MoveProgress {
-        self.lock().get(&id).cloned().unwrap_or_default()
+        self.progress.lock().get(&id).cloned().unwrap_or_default()
     }
 
     /// Lets the move ignore the disruption budgets.
@@ -110,12 +111,8 @@ impl VolumeMoves {
         self.update(id, |progress| progress.is_forced = true);
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Version, MoveProgress>> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn update(&self, id: Version, change: impl FnOnce(&mut MoveProgress)) {
-        change(self.lock().entry(id).or_default());
+        change(self.progress.lock().entry(id).or_default());
     }
 
     /// Runs whenever this controller is the leader, until the store stops.
@@ -125,11 +122,11 @@ impl VolumeMoves {
 
     async fn lead(&self) -> Result<(), Stopped> {
         let (mut states, mut begun, mut running) = (self.cluster.watch(), BTreeSet::new(), FuturesUnordered::new());
-        self.lock().clear();
+        self.progress.lock().clear();
         loop {
             let state = states.borrow_and_update().clone();
             begun.retain(|id| state.volume_moves.contains_key(id));
-            self.lock().retain(|id, _| *id > state.version || state.volume_moves.contains_key(id));
+            self.progress.lock().retain(|id, _| *id > state.version || state.volume_moves.contains_key(id));
             let active = state.volume_moves.values().filter(|moved| moved.is_active());
             running.extend(active.filter(|moved| begun.insert(moved.id)).map(|moved| self.complete(moved.id)));
             tokio::select! {

@@ -5,10 +5,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Instant, SystemTime},
 };
 
+use parking_lot::Mutex;
 use roster_model::{collect::CollectBTree, id::PeerId};
 use tokio::sync::Notify;
 
@@ -55,13 +55,9 @@ struct Entry {
 }
 
 impl AddressBook {
-    fn pages(&self) -> MutexGuard<'_, BookState> {
-        self.pages.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn announce(&self, peer: PeerId, announced: Announced) {
         {
-            let mut pages = self.pages();
+            let mut pages = self.pages.lock();
             let before = pages.entries.get(&peer).map(|entry| entry.announced.address.as_str());
             if before != Some(&announced.address) {
                 pages.edition += 1;
@@ -72,28 +68,28 @@ impl AddressBook {
     }
 
     pub(super) fn heard(&self, peer: PeerId) {
-        if let Some(entry) = self.pages().entries.get_mut(&peer) {
+        if let Some(entry) = self.pages.lock().entries.get_mut(&peer) {
             entry.heard = (Instant::now(), SystemTime::now());
         }
     }
 
     /// Records the addresses of all other peers that `from` knows.
     pub(super) fn hear(&self, from: PeerId, others: Vec<(PeerId, String)>) {
-        self.pages().hearsay.insert(from, others);
+        self.pages.lock().hearsay.insert(from, others);
         self.called.notify_waiters();
     }
 
     pub(super) fn heard_at(&self, peer: PeerId) -> Option<(Instant, SystemTime)> {
-        self.pages().entries.get(&peer).map(|entry| entry.heard)
+        self.pages.lock().entries.get(&peer).map(|entry| entry.heard)
     }
 
     pub(super) fn announced(&self) -> BTreeMap<PeerId, Announced> {
-        self.pages().entries.iter().map(|(peer, entry)| (*peer, entry.announced.clone())).collect_map()
+        self.pages.lock().entries.iter().map(|(peer, entry)| (*peer, entry.announced.clone())).collect_map()
     }
 
     /// The peers' announced addresses, if they changed since the edition `seen`. Updates `seen`.
     pub(super) fn news(&self, seen: &mut u64) -> Vec<(PeerId, String)> {
-        let pages = self.pages();
+        let pages = self.pages.lock();
         if std::mem::replace(seen, pages.edition) == pages.edition {
             return Vec::new();
         }
@@ -104,7 +100,7 @@ impl AddressBook {
     /// The peer's candidate addresses: the announced one, then those that others report, then the one in the cluster
     /// state.
     pub(super) fn addresses(&self, peer: PeerId, known: Option<&str>) -> Vec<String> {
-        let pages = self.pages();
+        let pages = self.pages.lock();
         let message = pages.entries.get(&peer).map(|entry| entry.announced.address.as_str());
         let reported = pages.hearsay.values().flatten().filter(|(other, _)| *other == peer);
         let mut addresses: Vec<String> = Vec::new();

@@ -7,10 +7,12 @@ mod files;
 use std::{
     net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
     thread,
     time::Duration,
 };
+
+use parking_lot::Mutex;
 
 use self::files::ResolvConf;
 use super::request::{Host, Url};
@@ -63,12 +65,12 @@ impl Addresses {
 
     /// Picks an address round robin; `turn` is the connection counter.
     pub(super) fn get(&self, turn: usize) -> SocketAddr {
-        let addresses = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let addresses = self.0.lock();
         addresses[turn % addresses.len()]
     }
 
     pub(super) fn count(&self) -> usize {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).len()
+        self.0.lock().len()
     }
 }
 
@@ -80,7 +82,7 @@ fn keep(addresses: &Weak<Mutex<Vec<SocketAddr>>>, look: impl Fn() -> Result<Vec<
         let found = look();
         let Some(addresses) = addresses.upgrade() else { return };
         if let Ok(found) = found {
-            *addresses.lock().unwrap_or_else(PoisonError::into_inner) = found;
+            *addresses.lock() = found;
         }
     }
 }

@@ -1,13 +1,10 @@
 //! The client side: a gRPC channel to whichever controller responds first.
 
-use std::{
-    io,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{io, sync::Arc, time::Duration};
 
 use hyper_util::rt::TokioIo;
 use nix::sys::socket::{setsockopt, sockopt};
+use parking_lot::Mutex;
 use roster_model::time::Timestamp;
 use roster_util::task::staggered;
 use rustls::{
@@ -104,7 +101,7 @@ pub async fn connect_to(
     let addresses: Arc<[String]> = addresses.into();
     let first = Arc::new(Mutex::new(Some(first)));
     let connector = tower::service_fn(move |_: Uri| {
-        let ready = first.lock().unwrap_or_else(std::sync::PoisonError::into_inner).take();
+        let ready = first.lock().take();
         let (addresses, name, config) = (addresses.clone(), name.clone(), config.clone());
         async move {
             match ready {

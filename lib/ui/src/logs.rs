@@ -2,7 +2,6 @@
 
 use std::{
     io::{self, Write},
-    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
@@ -12,6 +11,7 @@ use axum::{
     extract::{Query, State, WebSocketUpgrade},
     response::Response,
 };
+use parking_lot::Mutex;
 use roster_client::logs::LogReader;
 use roster_model::{id::StackName, time::Timestamp};
 use roster_proto::{
@@ -170,7 +170,7 @@ pub(crate) async fn open(
 ) -> Response {
     socket::stream(upgrade, async move |mut page| {
         let (batch, has_lines, opened) = (Mutex::<Batch>::default(), Notify::new(), roster_client::now());
-        let lock = || batch.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock = || batch.lock();
         let take = || {
             let mut batch = std::mem::take(&mut *lock());
             batch.trim(opened);

@@ -30,12 +30,13 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use nix::unistd::{SysconfVar, sysconf};
 use oci_spec::image::ImageConfiguration;
+use parking_lot::Mutex;
 use roster_model::{
     cause::Cause,
     id::{NodeId, TaskId, VolumeName},
@@ -279,7 +280,7 @@ impl Containers {
     }
 
     fn lock(&self, task: &TaskId) -> Arc<tokio::sync::Mutex<()>> {
-        let mut busy = self.busy.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut busy = self.busy.lock();
         // Drop the locks that are neither held nor awaited.
         busy.retain(|_, lock| Arc::strong_count(lock) > 1);
         busy.entry(task.clone()).or_default().clone()

@@ -35,7 +35,7 @@ use std::{
     os::fd::{AsRawFd, OwnedFd},
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -46,6 +46,7 @@ use nix::{
     mount::{MsFlags, mount},
     sys::stat::fstat,
 };
+use parking_lot::Mutex;
 use roster_archive::TreeError;
 use roster_model::{
     assignment::{Assignment, VolumeIdentity},
@@ -187,7 +188,7 @@ impl Volumes {
                     None if no_copy => None,
                     None => this.fill(&name, &volume, &layers, &target).map(|()| None)?,
                 };
-                Ok((target, volume, place))
+                Ok::<_, VolumeError>((target, volume, place))
             };
             let (target, volume, place) = blocking(work).await?;
             let source = place.as_ref().map_or(&volume.path, |place| &place.0).clone();
@@ -256,7 +257,7 @@ impl Volumes {
         let (this, name, identity) = (Arc::clone(self), wanted.name.clone(), wanted.identity);
         // The thread owns the lock and the mount, because it continues if this future is dropped.
         blocking(move || {
-            let _guard = running.lock().unwrap_or_else(PoisonError::into_inner);
+            let _guard = running.lock();
             match &other {
                 Some(volume) => this.imports.import_inside(&name, &volume.path, from),
                 None => this.import_local(&name, identity, from),
@@ -325,7 +326,7 @@ impl Volumes {
     /// Populates an empty volume with the image's files at the mount point.
     fn fill(&self, name: &VolumeName, volume: &Volume, layers: &[PathBuf], at: &Path) -> Result<(), VolumeError> {
         let lock = self.imports.changing.of(name);
-        let _guard = lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = lock.lock();
         let read = || failed(format!("read volume {name}"));
         let home = match volume.home.as_deref() {
             Some(_) if import::is_elsewhere(&volume.path).map_err(read())? => None,

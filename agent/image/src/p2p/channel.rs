@@ -18,7 +18,7 @@ use tokio::{
 };
 
 use super::{IdentitySource, KEEPALIVE_INTERVAL, PeerConnection, RECEIVE_TIMEOUT, TransferError};
-use crate::{ImageStore, lock};
+use crate::ImageStore;
 
 /// Number of messages buffered in each direction.
 const BUFFERED_MESSAGES: usize = 4;
@@ -55,7 +55,7 @@ impl ExpectedPeer {
 
 impl Drop for ExpectedPeer {
     fn drop(&mut self) {
-        lock(&self.store.offers.channels).remove(&self.ticket);
+        self.store.offers.channels.lock().remove(&self.ticket);
     }
 }
 
@@ -64,7 +64,7 @@ impl ImageStore {
     pub fn expect_peer(self: &Arc<Self>, node: NodeId, ticket: String) -> Option<ExpectedPeer> {
         let port = Some(self.offers.port.load(Ordering::Relaxed)).filter(|port| *port != 0)?;
         let (arrived, arrival) = oneshot::channel();
-        lock(&self.offers.channels).insert(ticket.clone(), (node, arrived));
+        self.offers.channels.lock().insert(ticket.clone(), (node, arrived));
         Some(ExpectedPeer { store: Arc::clone(self), ticket, arrival, port })
     }
 
@@ -75,7 +75,7 @@ impl ImageStore {
         ticket: &str,
     ) -> Result<(), TransferError> {
         let expected = {
-            let mut channels = lock(&self.offers.channels);
+            let mut channels = self.offers.channels.lock();
             let is_valid = channels.get(ticket).is_some_and(|(node, _)| node.as_str() == caller);
             is_valid.then(|| channels.remove(ticket)).flatten()
         };

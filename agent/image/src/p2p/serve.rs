@@ -5,13 +5,13 @@ use std::{
     io::{self, Write},
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU16, Ordering},
     },
     time::Duration,
 };
 
-use bytes::Bytes;
+use parking_lot::Mutex;
 use roster_model::id::NodeId;
 use roster_proto::wire::{self, layers_answer::Answer, layers_request::Request};
 use roster_tls::{Role, accept, node_server_config};
@@ -28,7 +28,6 @@ use super::{IdentitySource, KEEPALIVE_INTERVAL, PeerChannel, PeerConnection, Tra
 use crate::{
     ImageError, ImageStore,
     inflight::{Head, InflightImage, Layer},
-    lock,
     save::Saving,
 };
 
@@ -71,7 +70,7 @@ pub struct Offered {
 
 impl Drop for Offered {
     fn drop(&mut self) {
-        lock(&self.store.offers.open).remove(&self.ticket);
+        self.store.offers.open.lock().remove(&self.ticket);
     }
 }
 
@@ -95,7 +94,7 @@ impl ImageStore {
         if port == 0 || !(is_here || self.store.expected(reference).is_some()) {
             return Ok(None);
         }
-        lock(&self.offers.open).insert(ticket.clone(), Offer { node, reference: reference.to_owned() });
+        self.offers.open.lock().insert(ticket.clone(), Offer { node, reference: reference.to_owned() });
         Ok(Some(Offered { store: self.clone(), ticket, port }))
     }
 
@@ -167,7 +166,7 @@ impl ImageStore {
         caller: &str,
         ticket: &str,
     ) -> Result<(), TransferError> {
-        let offer = lock(&self.offers.open).get(ticket).filter(|offer| offer.node.as_str() == caller).cloned();
+        let offer = self.offers.open.lock().get(ticket).filter(|offer| offer.node.as_str() == caller).cloned();
         let Some(Offer { reference, node }) = offer else {
             return Err(TransferError::Refused("the ticket is not valid on this node".to_owned()));
         };

@@ -251,7 +251,7 @@ async fn concurrent_requests_share_one_pull() {
         assert_eq!(id.unwrap(), source.id());
     }
     assert_eq!(script.asked("/manifests/").len(), 1);
-    assert!(fixture.store.coming.lock().unwrap().len() <= 2, "pulls that ended are forgotten");
+    assert!(fixture.store.coming.lock().len() <= 2, "pulls that ended are forgotten");
 }
 
 #[tokio::test]

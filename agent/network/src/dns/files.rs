@@ -6,9 +6,10 @@ use std::{
     net::Ipv4Addr,
     os::unix::fs::{MetadataExt, symlink},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
+use parking_lot::Mutex;
 use roster_model::id::{NetworkName, TaskId};
 use roster_util::atomic::{self, Durability};
 use serde::{Serialize, de::DeserializeOwned};
@@ -67,7 +68,7 @@ impl Files {
 
     pub(crate) fn write_client(&self, task: &TaskId, client: &DnsClient) -> io::Result<()> {
         replace(&self.0.join(CONTAINERS), task.as_str(), client)?;
-        let _links = LINKS.lock().unwrap_or_else(PoisonError::into_inner);
+        let _links = LINKS.lock();
         for address in &client.addresses {
             let link = self.0.join(ADDRESSES).join(address.to_string());
             // The container that had the address before has exited.
@@ -92,7 +93,7 @@ impl Files {
     pub(crate) fn remove_client(&self, task: &TaskId) -> io::Result<Option<DnsClient>> {
         let path = self.0.join(CONTAINERS).join(task.as_str());
         let Some(client) = read::<DnsClient>(&path)? else { return Ok(None) };
-        let _links = LINKS.lock().unwrap_or_else(PoisonError::into_inner);
+        let _links = LINKS.lock();
         for address in &client.addresses {
             let link = self.0.join(ADDRESSES).join(address.to_string());
             // The address may belong to another container by now.

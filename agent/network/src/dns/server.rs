@@ -16,11 +16,12 @@ use std::{
     },
     path::Path,
     process::Command,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
+use parking_lot::Mutex;
 use roster_model::spec::Protocol;
 use tokio::{
     net::{TcpListener, TcpStream, UdpSocket},
@@ -229,7 +230,7 @@ impl Server {
     /// Resolves a query locally. Also returns the client's upstream servers, in case the query must be forwarded.
     fn look_up(&self, question: &[u8], from: SocketAddr, transport: Transport) -> (Reply, Vec<SocketAddr>) {
         let IpAddr::V4(client) = from.ip() else { return (Reply::None, Vec::new()) };
-        let mut reader = self.reader.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reader = self.reader.lock();
         let client = if reader.knows(client) { client } else { self.asked_by(from, transport).unwrap_or(client) };
         let found = reader.with_view(client, |view| {
             let own = view.map(|view| view.client.servers.as_slice()).unwrap_or_default();

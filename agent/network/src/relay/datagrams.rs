@@ -5,7 +5,7 @@ use std::{
     io::{self, IoSlice, IoSliceMut},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6},
     os::fd::AsRawFd,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -17,6 +17,7 @@ use nix::{
         sockopt::Ipv6RecvPacketInfo,
     },
 };
+use parking_lot::Mutex;
 use roster_model::spec::Protocol;
 use tokio::{
     io::Interest,
@@ -72,7 +73,7 @@ impl Datagrams {
                     // Drop a datagram that cannot be forwarded, as any network may.
                     let _ = received.and_then(|(length, client, local)| self.pass_on(&buffer[..length], client, local));
                 }
-                _ = sweep.tick() => self.upstreams.retain(|_, (upstream, _)| upstream.used().elapsed() < IDLE),
+                _ = sweep.tick() => self.upstreams.retain(|_, (upstream, _)| upstream.used.lock().elapsed() < IDLE),
             }
         }
     }
@@ -97,7 +98,7 @@ impl Datagrams {
             self.upstreams.insert(flow, (upstream, AbortOnDropHandle::new(answering)));
         }
         let (upstream, _) = &self.upstreams[&flow];
-        *upstream.used() = Instant::now();
+        *upstream.used.lock() = Instant::now();
         // Send directly, because tokio does not yet know that a new socket is writable.
         send(upstream.socket.as_raw_fd(), datagram, MsgFlags::empty())?;
         Ok(())
@@ -106,10 +107,10 @@ impl Datagrams {
     /// Evicts the least recently used quarter of the flows. One-shot clients, such as DNS resolvers, must not lock
     /// others out.
     fn make_room(&mut self) {
-        let mut used: Vec<Instant> = self.upstreams.values().map(|(upstream, _)| *upstream.used()).collect();
+        let mut used: Vec<Instant> = self.upstreams.values().map(|(upstream, _)| *upstream.used.lock()).collect();
         used.sort_unstable();
         let Some(last) = used.get(used.len() / 4) else { return };
-        self.upstreams.retain(|_, (upstream, _)| *upstream.used() > *last);
+        self.upstreams.retain(|_, (upstream, _)| *upstream.used.lock() > *last);
     }
 }
 
@@ -119,10 +120,6 @@ impl Upstream {
         socket.connect(address)?;
         socket.set_nonblocking(true)?;
         Ok(Self { socket: UdpSocket::from_std(socket)?, used: Mutex::new(Instant::now()) })
-    }
-
-    fn used(&self) -> MutexGuard<'_, Instant> {
-        self.used.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Relays responses until the flow is refused. The client's next datagram then starts a new flow.
@@ -137,7 +134,7 @@ impl Upstream {
             Ok(())
         };
         while self.socket.async_io(Interest::READABLE | Interest::ERROR, carry).await.is_ok() {
-            *self.used() = Instant::now();
+            *self.used.lock() = Instant::now();
         }
     }
 }

@@ -4,9 +4,9 @@ use std::{
     collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
 };
 
+use parking_lot::Mutex;
 use roster_model::collect::CollectBTree;
 use roster_proto::wire::usage::Traffic;
 
@@ -35,7 +35,7 @@ impl Busiest {
 /// The counters of the busiest disk and of the busiest network interface, in microseconds.
 pub(super) fn busy_times() -> (Option<u64>, Option<u64>) {
     static COUNTERS: Mutex<(Busiest, Busiest)> = Mutex::new((Busiest::new(), Busiest::new()));
-    let mut counters = COUNTERS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut counters = COUNTERS.lock();
     let disk = counters.0.advance(disks(Path::new("/sys/block")));
     (disk, counters.1.advance(interfaces(Path::new("/sys/class/net"))))
 }

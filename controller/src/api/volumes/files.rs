@@ -2,10 +2,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use roster_controller_core::state::{
     ClusterState,
     command::{Command, Refusal},
@@ -138,7 +139,7 @@ pub(super) async fn import(
 /// Serialises the imports into a volume, so that undoing one cannot remove the data of the next.
 fn import_lock(name: &VolumeName) -> Arc<tokio::sync::Mutex<()>> {
     static LOCKS: Mutex<BTreeMap<VolumeName, Arc<tokio::sync::Mutex<()>>>> = Mutex::new(BTreeMap::new());
-    let mut locks = LOCKS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut locks = LOCKS.lock();
     locks.retain(|_, lock| Arc::strong_count(lock) > 1);
     Arc::clone(locks.entry(name.clone()).or_default())
 }

@@ -60,7 +60,7 @@ async fn an_answer_is_claimed_once_and_forgotten_when_dropped() {
     assert!(broker.claim_answer(&id).is_some());
     assert!(broker.claim_answer(&id).is_none(), "a second time");
     drop(answer);
-    assert!(broker.lock().is_empty());
+    assert!(broker.open.lock().is_empty());
     let message = messages.recv().await.and_then(Result::ok).and_then(|message| message.message);
     assert_eq!(message, Some(wire::controller_message::Message::Cancel(id)));
 }
@@ -100,7 +100,7 @@ async fn an_agent_that_does_not_read_is_not_waited_for_forever() {
     let _session = sessions.open(node(), false, outbound);
     let _first = broker.ask(&node(), list()).await.expect("there is room");
     assert!(matches!(broker.ask(&node(), list()).await, Err(AskError::Stalled(_))));
-    assert_eq!(broker.lock().len(), 1, "the second is forgotten");
+    assert_eq!(broker.open.lock().len(), 1, "the second is forgotten");
 }
 
 #[tokio::test]

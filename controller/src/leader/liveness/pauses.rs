@@ -3,12 +3,9 @@
 //! The detector has a timer of its own, because a pause that ends at a node's deadline does not delay that deadline's
 //! timer.
 
-use std::{
-    convert::Infallible,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{convert::Infallible, time::Duration};
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 const CHECKS_PER_THRESHOLD: u32 = 4;
@@ -41,7 +38,7 @@ impl PauseDetector {
     /// The end of the last pause, or else the detector's creation.
     pub(super) fn running_since(&self, now: Instant) -> Instant {
         // No code that holds the lock can panic half-way through a change.
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock();
         let pause = now - std::mem::replace(&mut running.checked, now);
         if pause > self.threshold {
             running.since = now;

@@ -12,10 +12,10 @@ use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
     fs, io,
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, SystemTime},
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use roster_model::{
     assignment::Assignment,
     event::REPEAT_WINDOW,
@@ -212,7 +212,7 @@ impl LogIndex {
     }
 
     fn scan(&self) -> io::Result<MutexGuard<'_, BTreeMap<TaskId, Log>>> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         // A container's directory is created before its log, so list the logs first.
         let present = task_ids(&self.logs)?;
         let mut containers = task_ids(&self.containers[0])?;

@@ -6,7 +6,6 @@ use std::{
     io,
     os::unix::fs::MetadataExt,
     path::Path,
-    sync::PoisonError,
 };
 
 use roster_model::{
@@ -58,7 +57,7 @@ fn is_mounted(home: &Path) -> bool {
 impl Volumes {
     /// Verifies that `data` belongs to this volume. It is only created on a node that has never had it.
     pub(super) fn claim(&self, name: &VolumeName, identity: Option<VolumeIdentity>) -> Result<(), VolumeError> {
-        let _guard = self.marking.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.marking.lock();
         let (home, data) = (self.home(name), self.home(name).join("data"));
         let mark = identity.map(|identity| self.current_mark(name, identity)).transpose()?.flatten();
         if let Some(identity) = identity.filter(|identity| identity.filled)
@@ -97,7 +96,7 @@ impl Volumes {
 
     /// Marks the volume if it is there without a mark, and creates nothing.
     pub(in crate::linux) fn identify(&self, name: &VolumeName, identity: VolumeIdentity) -> Result<(), VolumeError> {
-        let _guard = self.marking.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.marking.lock();
         let home = self.home(name);
         if self.current_mark(name, identity)?.is_none() && home.join("data").is_dir() {
             Mark::write(identity.epoch, &home).map_err(failed(format!("mark volume {name}")))?;
@@ -107,7 +106,7 @@ impl Volumes {
 
     /// Writes the mark for a volume that is about to be imported. Returns false if it already has data.
     pub(super) fn reserve(&self, name: &VolumeName, identity: VolumeIdentity) -> Result<bool, VolumeError> {
-        let _guard = self.marking.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.marking.lock();
         let home = self.home(name);
         self.current_mark(name, identity)?;
         if home.join("data").exists() {

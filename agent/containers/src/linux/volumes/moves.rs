@@ -4,7 +4,7 @@ use std::{
     fs::{self, File},
     io,
     path::PathBuf,
-    sync::{Arc, PoisonError},
+    sync::Arc,
 };
 
 use nix::sys::statvfs::statvfs;
@@ -84,7 +84,7 @@ impl VolumeMoves {
     ) -> Result<(), SyncError> {
         // The receiver of an interrupted connection may still be writing.
         let locks: Vec<_> = copies.iter().map(|name| self.0.imports.running.of(name)).collect();
-        let _guards: Vec<_> = locks.iter().map(|lock| lock.lock().unwrap_or_else(PoisonError::into_inner)).collect();
+        let _guards: Vec<_> = locks.iter().map(|lock| lock.lock()).collect();
         for name in copies {
             let created = private_dir(&self.0.home(name)).and_then(|()| fs::create_dir_all(self.data(name)));
             created.map_err(|error| SyncError::Io { action: "create", path: self.data(name), error })?;
@@ -102,7 +102,7 @@ impl VolumeMoves {
         epoch: Version,
         new_epoch: Version,
     ) -> Result<bool, VolumeError> {
-        let _guard = self.0.marking.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.0.marking.lock();
         let step = || failed(format!("rename {from} to {to}"));
         let has_it = |name: &VolumeName| {
             let mark = Mark::read(&self.0.home(name)).map_err(step())?;
