@@ -8,7 +8,10 @@ use nix::{
 };
 use roster_tests::{
     drive::{Rctl, is_running, pid},
-    lab::{Daemon, cluster::TestCluster},
+    lab::{
+        Daemon,
+        cluster::{TestCluster, programs},
+    },
     wait,
 };
 use serde_json::Value;
@@ -204,5 +207,38 @@ fn a_script_resumes_events_from_a_cursor() {
     assert!(of_stack.iter().any(|event| event["message"] == "gone/s is removed"), "{of_stack:#?}");
     let of_node = events(&cluster, &["h4"]);
     assert!(of_node.iter().any(|event| event["message"] == "node h4 is removed"), "{of_node:#?}");
+    cluster.down();
+}
+
+#[test]
+fn a_request_can_be_followed_through_the_logs_of_the_daemons() {
+    let cluster = TestCluster::up_with(3, 3, &programs(), |cluster| {
+        let filter = "info,roster_controller=debug,roster_agent=debug";
+        cluster.lab.hosts.iter_mut().for_each(|host| host.settings.push(("ROSTER_LOG", filter.into())));
+    });
+    let leader = cluster.leader();
+    let follower = if leader == "h1" { "h2" } else { "h1" };
+    // The value of `field` in the last line of the log that has all the words.
+    let find = |host: &str, daemon, words: &[&str], field: &str| {
+        wait::until(&format!("{words:?} in the log of {host}"), || {
+            let log = cluster.host(host).log(daemon);
+            let line = log.lines().rfind(|line| words.iter().all(|word| line.contains(word)));
+            let value = line.and_then(|line| line.split([' ', '{', '}']).find_map(|word| word.strip_prefix(field)));
+            value.map(str::to_owned).ok_or(log)
+        })
+    };
+
+    cluster.on(follower).apply(&sleepers("shop", ""));
+    let id = find(follower, Daemon::Controller, &["Control/Apply", "responded code=Ok"], "id=");
+    let version = find(&leader, Daemon::Controller, &[&id, "applied a change"], "version=");
+    let task = find(&leader, Daemon::Controller, &["creating a task", &format!("version={version}")], "task=");
+    let node = find(&leader, Daemon::Controller, &["assigning a task", &task], "node=");
+    find(&node, Daemon::Agent, &[&format!("step{{task={task} verb=start}}"), "finished"], "took=");
+
+    cluster.on(follower).ok(&["top", "shop/s"]);
+    let id = find(follower, Daemon::Controller, &["/Top", "responded"], "id=");
+    let request = find(&leader, Daemon::Controller, &[&id, "asking a node"], "request=");
+    find(&node, Daemon::Agent, &[&format!("request{{id={request}}}"), "responded"], "id=");
+    cluster.ok(&["rm", "shop"]);
     cluster.down();
 }
