@@ -49,6 +49,10 @@ async function applyAndViews() {
   await see(MARKUP, "dialog .failure");
   await audit("apply-error");
   await page.keyboard.press("Escape");
+  await page.getByLabel("Compose file").fill("name: a\nservices: {db: {image: with-volume}}");
+  await click("Show the plan");
+  await see("a/db: the image's VOLUME /var/db is an anonymous volume", "dialog");
+  await page.keyboard.press("Escape");
   await apply(stack(1), /start shop\/web\.4 on h\d/);
   await row("shop/web", "4/4");
   await row("shop/api", "3/3");

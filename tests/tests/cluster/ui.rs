@@ -19,6 +19,9 @@ fn every_view_and_action_works_in_a_browser() {
     let directory = tempfile::tempdir().unwrap();
     fs::create_dir(directory.path().join("first")).unwrap();
     fs::write(directory.path().join("first/report.html"), "<h1>A report</h1>").unwrap();
+    let context = tempfile::tempdir().unwrap();
+    fs::write(context.path().join("Dockerfile"), "FROM roster-hello\nVOLUME /var/db\n").unwrap();
+    cluster.ok(&["build", "-t", "with-volume", &context.path().to_string_lossy()]);
     let viewer = directory.path().join("viewer");
     cluster.ok(&["user", "add", "viewer", "--role", "viewer", "--out", &viewer.to_string_lossy()]);
 
