@@ -55,6 +55,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
+use tracing::Instrument;
 
 use self::{filter::Selection, pages::Pages};
 use crate::{
@@ -104,7 +105,7 @@ impl Api {
         let (replies, stream) = mpsc::channel(STREAM_QUEUE);
         let body = body(replies.clone());
         let shutdown = self.shutdown.clone();
-        tokio::spawn(async move {
+        let respond = async move {
             let end = tokio::select! {
                 biased;
                 end = body => end,
@@ -115,7 +116,8 @@ impl Api {
                 // If this fails, the caller has already disconnected.
                 let _gone = replies.send(Err(status)).await;
             }
-        });
+        };
+        tokio::spawn(respond.in_current_span());
         Response::new(ReceiverStream::new(stream))
     }
 }

@@ -25,6 +25,7 @@ use roster_proto::{
 };
 use tokio::task::JoinSet;
 use tonic::Status;
+use tracing::Instrument;
 
 use self::{
     catalog::{Catalog, Log, MAX_TASKS, Scope},
@@ -150,7 +151,7 @@ impl Logs {
             for read in live.drain(..) {
                 let (cluster, broker, output) = (self.cluster.clone(), self.broker.clone(), output.sibling());
                 let is_named = self.scope.selection.single_task().is_some();
-                followers.spawn(Follower { cluster, broker, read, is_named, output }.run());
+                followers.spawn(Follower { cluster, broker, read, is_named, output }.run().in_current_span());
             }
             joined.retain(|id| {
                 state.tasks.contains_key(id) || state.containers().any(|(_, it)| it.id.short() == id.as_str())

@@ -4,6 +4,7 @@ use std::{cmp::Reverse, collections::BinaryHeap, pin::pin, sync::Arc};
 
 use futures::{StreamExt, stream};
 use tokio::task::JoinSet;
+use tracing::Instrument;
 
 use super::{
     catalog::Log,
@@ -22,10 +23,11 @@ pub(super) async fn merge(broker: &Arc<Broker>, mut reads: Vec<Read>, output: &m
     let open = |index: usize| {
         let (broker, read) = (broker.clone(), reads[index].clone());
         let mut opening = JoinSet::new();
-        opening.spawn(async move {
+        let open = async move {
             let mut source = Source::open(&broker, &read).await?;
             source.fill().await.map(|_| source)
-        });
+        };
+        opening.spawn(open.in_current_span());
         let lost = AskError::Lost(reads[index].log.node.clone());
         async move { opening.join_next().await.and_then(Result::ok).unwrap_or(Err(lost)) }
     };
