@@ -41,7 +41,7 @@ find_rust() {
         || die "cargo is missing, also in ~/.cargo/bin of $(caller || id -un): install Rust (https://rustup.rs), then run this again"
 }
 
-# Files that root made in a folder of the caller's would be in the way of their next build.
+# Files that root made in a directory of the caller's would be in the way of their next build.
 give_back() {
     local user
     user=$(caller) || return 0
