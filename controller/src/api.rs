@@ -61,7 +61,7 @@ use self::{filter::Selection, pages::Pages};
 use crate::{
     cluster::{Cluster, Requester},
     dispatch::{RouteAcks, broker::Broker},
-    forward::{Origin, requester},
+    forward::requester,
     leader::incidents::Incidents,
     peers::Peers,
     status::{invalid_id, malformed, not_read, retry_safe},
@@ -137,6 +137,9 @@ impl Control for Api {
         let is_trusted = !files::is_viewer(&extensions);
         let stack = match (request.earlier, request.service) {
             (Some(earlier), _) => version_gate::known_to_all(&state, history::earlier(&state, &earlier)?.0)?,
+            (None, Some(_)) if request.prune => {
+                return Err(Status::invalid_argument("field prune: cannot be used with `service`"));
+            }
             (None, Some(service)) => put_service::stack_to_plan(&state, service)?,
             (None, None) => {
                 let stack = version_gate::known_to_all(&state, checked_stack(request.stack)?)?;
@@ -387,7 +390,7 @@ impl Control for Api {
 
     async fn resolve_images(&self, request: Request<wire::ResolveImagesRequest>) -> Reply<wire::ResolveImagesResponse> {
         // A viewer must not make the nodes contact a registry.
-        let is_viewer = request.extensions().get::<Origin>().is_some_and(|origin| origin.caller.starts_with("viewer/"));
+        let is_viewer = files::is_viewer(request.extensions());
         let state = self.cluster.read();
         let resolved = images::resolve::resolve(&state, &self.broker, request.into_inner(), !is_viewer);
         Ok(Response::new(resolved.await?))

@@ -65,9 +65,9 @@ pub async fn run(cli: Cli) -> Result<Outcome, Error> {
     let options = cli.connection.options();
     let connect = || async { Ok::<_, Error>(roster_client::control(&options).await?) };
     match cli.command {
-        Command::Apply(args) if args.dry_run => apply::plan(args.into_plan(), connect, &options).await,
-        Command::Apply(args) => apply::apply(args, connect, &options).await,
-        Command::Plan(args) => apply::plan(args, connect, &options).await,
+        Command::Apply(args) if args.dry_run => apply::plan(args.into_plan(), &options).await,
+        Command::Apply(args) => apply::apply(args, &options).await,
+        Command::Plan(args) => apply::plan(args, &options).await,
         Command::Config(Config { kept: Some(args), .. }) => secret::run(FileKind::Config, args, &options).await,
         Command::Config(args) => config::run(&args),
         Command::Secret(args) => secret::run(FileKind::Secret, args, &options).await,

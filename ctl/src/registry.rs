@@ -36,7 +36,7 @@ pub(crate) fn for_image(reference: &str) -> Result<Option<RegistryLogin>, Error>
 }
 
 /// [`for_image`], as the client library takes it.
-pub(crate) fn find_login(reference: &str) -> roster_client::images::Login {
+pub(crate) fn find_login(reference: &str) -> roster_client::images::LoginResult {
     Ok(for_image(reference)?)
 }
 

@@ -5,7 +5,7 @@ use roster_client::{
     apply::{Wanted, apply_plan, request_plan},
     converge::Goal,
     images::{self, Purpose},
-    warnings::{self, Findings},
+    warnings::{self, Report},
 };
 use roster_compose::{Loaded, Options};
 use roster_model::{
@@ -50,20 +50,17 @@ async fn pack_files(
     Ok(sent)
 }
 
-pub(super) async fn plan<F>(args: Plan, connect: impl FnOnce() -> F, options: &ConnectOptions) -> Result<Outcome, Error>
-where
-    F: Future<Output = Result<Client, Error>>,
-{
+pub(super) async fn plan(args: Plan, options: &ConnectOptions) -> Result<Outcome, Error> {
     // Load the file first, so that its errors are reported without a controller.
     let mut loaded = load(&args.spec)?;
-    let mut client = connect().await?;
+    let transport = roster_client::connected(options).await?;
+    let mut client = roster_client::control_over(transport.clone());
     pack_files(&mut loaded, false, &client, options).await?;
     let choices = Choices { unnamed: true, ..Choices::default() };
     build::services(&mut loaded.stack, &loaded.builds, &choices, false, options).await?;
     images::pin_file(&client, &mut loaded, Purpose::Plan, find_login, notice::print).await?;
     let wanted = Wanted::File(loaded.stack.clone().into());
     let plan = request_plan(&mut client, &wanted, args.spec.prune).await?;
-    let transport = options.target()?.connect_lazily();
     warn(warnings::check(&transport, &loaded.stack, &plan, |_| true, Some(&loaded.directory)).await);
     match args.output.output.document(&PlanView::from(&plan)) {
         Some(document) => write_out(&document)?,
@@ -72,27 +69,21 @@ where
     Ok(if plan.changes_anything() { Outcome::Changes } else { Outcome::Done })
 }
 
-pub(super) async fn apply<F>(
-    args: Apply,
-    connect: impl FnOnce() -> F,
-    options: &ConnectOptions,
-) -> Result<Outcome, Error>
-where
-    F: Future<Output = Result<Client, Error>>,
-{
+pub(super) async fn apply(args: Apply, options: &ConnectOptions) -> Result<Outcome, Error> {
     let mut loaded = load(&args.spec)?;
-    let mut client = connect().await?;
+    let transport = roster_client::connected(options).await?;
+    let mut client = roster_client::control_over(transport.clone());
     let sent = pack_files(&mut loaded, args.quiet, &client, options).await?;
     build::services(&mut loaded.stack, &loaded.builds, &Choices::default(), args.quiet, options).await?;
     images::pin_file(&client, &mut loaded, Purpose::Apply, find_login, notice::print).await?;
     sent.upload(&mut client, options).await?;
     let wanted = Wanted::File(loaded.stack.clone().into());
-    let (transport, mut unchecked) = (options.target()?.connect_lazily(), None);
+    let mut unchecked = None;
     let carried = plan_and_apply(&mut client, &wanted, args.spec.prune, args.quiet, async |plan| {
         if unchecked.is_none() {
-            let findings =
+            let report =
                 warnings::check(&transport, &loaded.stack, plan, warnings::is_changed, Some(&loaded.directory));
-            unchecked = Some(warn(findings.await));
+            unchecked = Some(warn(report.await));
         }
     });
     let (version, plan) = carried.await?;
@@ -104,9 +95,9 @@ where
 }
 
 /// Returns the services that could not be checked.
-fn warn(findings: Findings) -> Vec<ServicePlan> {
-    findings.warnings.iter().for_each(notice::print_warning);
-    findings.unchecked
+fn warn(report: Report) -> Vec<ServicePlan> {
+    report.warnings.iter().for_each(notice::print_warning);
+    report.unchecked
 }
 
 /// Plans and applies, and plans again if the cluster changed in between. `look` sees each plan before it is printed.

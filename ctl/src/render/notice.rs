@@ -1,7 +1,7 @@
 //! Prints the client's notices and warnings on standard error.
 
 use std::{
-    io::{self, IsTerminal},
+    io::{self, IsTerminal, Write},
     sync::Once,
 };
 
@@ -16,7 +16,8 @@ pub fn print(notice: Notice) {
     match notice {
         Notice::ContextOverridden(_) => OVERRIDDEN.call_once(warn),
         Notice::Stale(_) => warn(),
-        Notice::Image(text) => anstream::eprintln!("{BUSY}warning:{BUSY:#} {text}"),
+        // `eprintln` would panic on a lost terminal, before an experiment has cleaned up.
+        Notice::Image(text) => _ = writeln!(anstream::stderr(), "{BUSY}warning:{BUSY:#} {text}"),
         Notice::PullingWithLogin(_) | Notice::RegistryBusy { .. } => {
             anstream::eprintln!("{}", clean(&notice.to_string()))
         }

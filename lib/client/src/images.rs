@@ -1,4 +1,4 @@
-//! Resolves the tags of a stack's images to digests, once for all replicas, and has the cluster pull images.
+//! Resolves the tags of a stack's images to digests, once for all replicas, and pulls images into the cluster.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -8,12 +8,18 @@ use roster_proto::{
     call,
     wire::{self, RegistryLogin},
 };
+use roster_util::task::blocking;
 use tonic::{Code, Status};
 
 use crate::{Client, Error, Notice};
 
 /// The user's login for an image's registry, if there is one.
-pub type Login = Result<Option<RegistryLogin>, Box<dyn std::error::Error + Send + Sync>>;
+pub type LoginResult = Result<Option<RegistryLogin>, Box<dyn std::error::Error + Send + Sync>>;
+
+/// Finds the login for an image. It runs on a blocking thread, because a credential helper may wait for the user.
+pub trait FindLogin: Fn(&str) -> LoginResult + Clone + Send + 'static {}
+
+impl<F: Fn(&str) -> LoginResult + Clone + Send + 'static> FindLogin for F {}
 
 /// Whether [`pin`] may change the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +34,7 @@ pub async fn pin_file(
     client: &Client,
     loaded: &mut Loaded,
     purpose: Purpose,
-    login: impl Fn(&str) -> Login,
+    login: impl FindLogin,
     report: impl FnMut(Notice),
 ) -> Result<(), Error> {
     // No registry knows the digest of an image that was just built.
@@ -36,7 +42,7 @@ pub async fn pin_file(
         loaded.stack.services.get(*name).is_some_and(|service| ImageName::split(&service.task.image).digest.is_some())
     };
     let built = loaded.builds.iter().filter(is_built).map(|(name, _)| name.clone()).collect_set();
-    pin_except(client, &mut loaded.stack, [&built, &loaded.settled], purpose, login, report).await
+    pin_except(client, &mut loaded.stack, &built, &loaded.settled, purpose, login, report).await
 }
 
 /// Pins the services to the images that their tags refer to now, so that a service is replaced if its tag has moved.
@@ -44,19 +50,20 @@ pub async fn pin(
     client: &Client,
     stack: &mut StackSpec,
     purpose: Purpose,
-    login: impl Fn(&str) -> Login,
+    login: impl FindLogin,
     report: impl FnMut(Notice),
 ) -> Result<(), Error> {
-    pin_except(client, stack, [&BTreeSet::new(); 2], purpose, login, report).await
+    pin_except(client, stack, &BTreeSet::new(), &BTreeSet::new(), purpose, login, report).await
 }
 
 /// The `built` services are left as they are, and the `settled` ones keep the image that they have in the cluster.
 async fn pin_except(
     client: &Client,
     stack: &mut StackSpec,
-    [built, settled]: [&BTreeSet<ServiceName>; 2],
+    built: &BTreeSet<ServiceName>,
+    settled: &BTreeSet<ServiceName>,
     purpose: Purpose,
-    login: impl Fn(&str) -> Login,
+    login: impl FindLogin,
     mut report: impl FnMut(Notice),
 ) -> Result<(), Error> {
     let services = stack.services.iter().filter(|(name, _)| !built.contains(*name));
@@ -79,11 +86,15 @@ async fn pin_except(
     if purpose == Purpose::Plan {
         resolved.absent.clear();
     }
+    let login = move |image: &str| {
+        let (login, image) = (login.clone(), image.to_owned());
+        blocking(move || login(&image))
+    };
     for image in &resolved.refused {
-        request.logins.extend(login(image).map_err(Error::Login)?.map(|login| (image.clone(), login)));
+        request.logins.extend(login(image).await.map_err(Error::Login)?.map(|login| (image.clone(), login)));
     }
     for image in &resolved.absent {
-        match login(image) {
+        match login(image).await {
             Ok(login) => request.logins.extend(login.map(|login| (image.clone(), login))),
             // Only a warning, because most images need no login.
             Err(error) => report(Notice::Image(format!("{image} is pulled without a login: {error}"))),

@@ -34,7 +34,7 @@ impl fmt::Display for Warning {
 }
 
 #[derive(Debug, Default)]
-pub struct Findings {
+pub struct Report {
     pub warnings: Vec<Warning>,
     /// The services whose images no node has yet. [`check_images`] can check them once they run.
     pub unchecked: Vec<ServicePlan>,
@@ -53,7 +53,7 @@ pub async fn check(
     plan: &StackPlan,
     selected: fn(&ServicePlan) -> bool,
     directory: Option<&Path>,
-) -> Findings {
+) -> Report {
     let mut warnings = Vec::new();
     if let Some(directory) = directory {
         let missing = missing_paths::warnings(transport, stack, plan, directory).await;
@@ -63,7 +63,7 @@ pub async fn check(
     warnings.extend(services.iter().flat_map(planned));
     let images = check_images(transport, stack, services).await;
     warnings.extend(images.warnings);
-    Findings { warnings, unchecked: images.unchecked }
+    Report { warnings, unchecked: images.unchecked }
 }
 
 /// The controller's warnings.
@@ -72,19 +72,19 @@ pub fn planned(service: &ServicePlan) -> impl Iterator<Item = Warning> {
 }
 
 /// Only the warnings about the images' `VOLUME`s.
-pub async fn check_images(transport: &Transport, stack: &StackSpec, services: Vec<ServicePlan>) -> Findings {
+pub async fn check_images(transport: &Transport, stack: &StackSpec, services: Vec<ServicePlan>) -> Report {
     let task = |service: &ServicePlan| stack.services.get(&service.service.name).map(|spec| &spec.task);
     let images = services.iter().filter_map(task).map(|task| task.image.clone()).collect_set();
     let declared = image_volumes::declared(transport, images).await;
-    let mut findings = Findings::default();
+    let mut report = Report::default();
     for service in services {
         let Some(task) = task(&service) else { continue };
         let Some(paths) = declared.get(&task.image) else {
-            findings.unchecked.push(service);
+            report.unchecked.push(service);
             continue;
         };
         let risks = paths.iter().filter_map(|path| image_volumes::risk(task, &service, path));
-        findings.warnings.extend(risks.map(|text| Warning::ImageVolume(service.service.clone(), text)));
+        report.warnings.extend(risks.map(|text| Warning::ImageVolume(service.service.clone(), text)));
     }
-    findings
+    report
 }

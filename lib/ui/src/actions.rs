@@ -141,9 +141,9 @@ pub(crate) async fn plan(State(app): Shared, Json(action): Json<Action>) -> Resu
         Call::Apply { wanted, prune, file, mut warnings } => {
             let plan = request_plan(&mut app.control(), &wanted, prune).await?;
             if let Some(file) = file {
-                let findings = check(&app.transport, &file.stack, &plan, |_| true, Some(&file.directory)).await;
+                let report = check(&app.transport, &file.stack, &plan, |_| true, Some(&file.directory)).await;
                 // The page shows the controller's warnings with each service.
-                let others = findings.warnings.iter().filter(|warning| !matches!(warning, Warning::Planned(..)));
+                let others = report.warnings.iter().filter(|warning| !matches!(warning, Warning::Planned(..)));
                 warnings.extend(others.map(ToString::to_string));
             }
             let PlanView { base, services, networks, files, .. } = PlanView::from(&plan);

@@ -3,7 +3,7 @@
 use std::{path::PathBuf, sync::Arc};
 
 use axum::extract::State;
-use roster_client::{Client, Transport, images::Login};
+use roster_client::{Client, Transport, images::LoginResult};
 use roster_proto::wire::{self, containers_client::ContainersClient};
 use serde::Deserialize;
 
@@ -16,7 +16,7 @@ pub struct Options {
     /// The context that the user has named, for the `rctl` commands that the page shows.
     pub context: Option<String>,
     /// Finds the user's login for an image.
-    pub login: fn(&str) -> Login,
+    pub login: fn(&str) -> LoginResult,
 }
 
 #[derive(Debug)]
