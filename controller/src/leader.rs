@@ -117,6 +117,9 @@ impl Reconciler {
             let mut memory = self.memory.clone();
             let planned = blocking(move || {
                 let plan = memory.plan(&state, &clock, rand::random());
+                if tracing::enabled!(tracing::Level::DEBUG) {
+                    plan.changes.iter().for_each(|change| log_change(&state, change));
+                }
                 (plan, memory)
             });
             let plan;
@@ -128,9 +131,6 @@ impl Reconciler {
                 return Ok(Settled { next_wake });
             }
             tracing::debug!(base = %plan.base, changes = plan.changes.len(), "proposing a plan");
-            if tracing::enabled!(tracing::Level::DEBUG) {
-                plan.changes.iter().for_each(log_change);
-            }
             let command = Command::ApplyPlan { base: plan.base, changes: plan.changes };
             match self.cluster.change_at(plan.at, command).await {
                 Ok(_) => return Ok(Settled { next_wake }),
@@ -141,14 +141,18 @@ impl Reconciler {
     }
 }
 
-/// Links a change's version to the task IDs in the agents' logs.
-fn log_change(change: &Change) {
+/// Links the version of a user's change, which is that of the service, to the task IDs in the agents' logs.
+fn log_change(state: &ClusterState, change: &Change) {
+    let version = |service| state.services.get(service).map(|service| service.version.0);
     match change {
-        Change::CreateTask { task, service, spec_version, .. } => {
-            tracing::debug!(%task, %service, version = %spec_version, "creating a task");
+        Change::CreateTask { task, service, .. } => {
+            tracing::debug!(%task, %service, version = version(service), "creating a task");
         }
         Change::AssignTask { task, node, .. } => tracing::debug!(%task, %node, "assigning a task"),
-        Change::StopTask { task, reason, .. } => tracing::debug!(%task, ?reason, "stopping a task"),
+        Change::StopTask { task, reason, .. } => {
+            let version = state.tasks.get(task).and_then(|task| version(&task.service));
+            tracing::debug!(%task, ?reason, version, "stopping a task");
+        }
         _ => {}
     }
 }

@@ -13,6 +13,9 @@ use tonic::{Code, Status, body::Body};
 use tower::{Layer, Service};
 use tracing::{Instrument, debug, info_span};
 
+/// The span begins before the caller is authenticated, so the logged length of its path is limited.
+const MAX_METHOD: usize = 80;
+
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TraceLayer;
 
@@ -42,7 +45,7 @@ where
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let id = trace_id(request.headers());
-        let span = info_span!("rpc", %id, method = request.uri().path());
+        let span = info_span!("rpc", %id, method = %format_args!("{:.MAX_METHOD$}", request.uri().path()));
         request.headers_mut().insert(call::TRACE_ID, HeaderValue::from_str(&id).expect("an ID is visible ASCII"));
         let (began, response) = (Instant::now(), span.in_scope(|| self.0.call(request)));
         let logged = async move {

@@ -191,7 +191,7 @@ impl Broker {
     ) -> Result<Answer, AskError> {
         let session = self.reach(node).await.ok_or_else(|| AskError::NoSession(node.clone()))?;
         let id = format!("{:032x}", rand::random::<u128>());
-        tracing::debug!(%node, request = %call::short_id(&id), "asking a node");
+        tracing::debug!(%node, request = %call::short_id(&id), "sending a request");
         let (reply, parts) = mpsc::channel(ANSWER_QUEUE);
         {
             let mut open = self.open.lock();

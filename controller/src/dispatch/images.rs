@@ -30,6 +30,7 @@ use roster_proto::wire::{self, image_answer, request::Request};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
+use tracing::Instrument;
 
 use self::sources::Sources;
 use super::{
@@ -101,12 +102,13 @@ pub(super) fn find(
     }
     let (replies, answers) = mpsc::channel(PIECES);
     let search = Search { dispatcher: dispatcher.clone(), node, request, any_architecture };
-    tokio::spawn(async move {
+    let serve = async move {
         tokio::select! {
             () = search.serve(&replies) => {}
             () = replies.closed() => {}
         }
-    });
+    };
+    tokio::spawn(serve.in_current_span());
     Ok(ReceiverStream::new(answers))
 }
 

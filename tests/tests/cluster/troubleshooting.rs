@@ -237,8 +237,12 @@ fn a_request_can_be_followed_through_the_logs_of_the_daemons() {
 
     cluster.on(follower).ok(&["top", "shop/s"]);
     let id = find(follower, Daemon::Controller, &["/Top", "responded"], "id=");
-    let request = find(&leader, Daemon::Controller, &[&id, "asking a node"], "request=");
+    let request = find(&leader, Daemon::Controller, &[&id, "sending a request"], "request=");
     find(&node, Daemon::Agent, &[&format!("request{{id={request}}}"), "responded"], "id=");
+
+    cluster.on(follower).ok(&["scale", "shop/s=0"]);
+    let version = find(&leader, Daemon::Controller, &["Control/Scale", "applied a change"], "version=");
+    assert_eq!(find(&leader, Daemon::Controller, &["stopping a task", &format!("version={version}")], "task="), task);
     cluster.ok(&["rm", "shop"]);
     cluster.down();
 }
