@@ -40,6 +40,7 @@ use roster_agent_containers::Runtime;
 use roster_model::{id::Version, remote::Remote};
 use roster_shim::clock::BootTime;
 use roster_util::error::Chain;
+use roster_util::task::blocking;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
@@ -184,7 +185,7 @@ async fn write_changes(
             let began = Instant::now();
             (file.write(&latest), began.elapsed())
         };
-        let Ok((written, took)) = tokio::task::spawn_blocking(write).await else { continue };
+        let (written, took) = blocking(write).await;
         if let Err(error) = written {
             warn!("{}; after a restart, other hosts' containers are unknown until the next session", Chain(&error));
         }

@@ -65,7 +65,6 @@ impl Default for Clocks {
 impl Clocks {
     /// The current clock, updated with everything observed up to this state.
     pub fn at(&self, state: &ClusterState) -> Clock {
-        // No code that holds the lock can panic half-way through a change.
         let mut shared = self.shared.lock();
         let (steady, wall) = (self.origin.plus(self.begun.elapsed()), SystemTime::now().into());
         let now = shared.wall(steady, wall);

@@ -80,11 +80,7 @@ impl From<LocalError> for Status {
                 Code::Unavailable
             }
             LocalError::TooLarge(_) => Code::ResourceExhausted,
-            LocalError::Found(_)
-            | LocalError::Home(_)
-            | LocalError::Open(_)
-            | LocalError::Store(_)
-            | LocalError::Broke(_) => Code::Internal,
+            LocalError::Found(_) | LocalError::Home(_) | LocalError::Open(_) | LocalError::Store(_) => Code::Internal,
         };
         match error {
             LocalError::Change(error) | LocalError::Found(BootstrapError::Change(error)) => error.into(),

@@ -10,6 +10,7 @@ use roster_model::{id::PeerId, time::Timestamp};
 use roster_proto::wire;
 use roster_tls::{Identity, KeyAndRequest, connect};
 use roster_util::error::chain;
+use roster_util::task::blocking;
 use tokio::{sync::watch, time::Instant};
 
 use self::rotation::end_rotation;
@@ -43,8 +44,6 @@ enum RenewError {
     NoLeader,
     #[error("the leader {0} has no address")]
     NoAddress(PeerId),
-    #[error("saving the identity failed")]
-    Broken(#[from] tokio::task::JoinError),
 }
 
 /// Runs the renewal loop. Never returns.
@@ -136,7 +135,7 @@ async fn adopt(own: &OwnIdentity, state: &ClusterState) -> Result<bool, RenewErr
 
 async fn swap(own: &OwnIdentity, identity: Identity) -> Result<(), RenewError> {
     let own = own.clone();
-    Ok(tokio::task::spawn_blocking(move || own.swap(identity)).await??)
+    Ok(blocking(move || own.swap(identity)).await?)
 }
 
 /// No peer accepts a certificate outside its validity period, so the controller signs another itself, which needs no

@@ -12,6 +12,7 @@ use roster_agent_containers::linux::{LinuxRuntime, logs::Retention};
 use roster_model::{assignment::AssignmentSet, collect::CollectBTree, id::TaskId, time::Timestamp};
 use roster_proto::wire::{self, container_answer::Answer};
 use roster_shim::clock;
+use roster_util::task::blocking;
 use tokio::{sync::watch, time::sleep};
 use tracing::warn;
 
@@ -73,13 +74,12 @@ impl History {
         loop {
             let (runtime, data_dir) = (runtime.clone(), self.data_dir.clone());
             let set = wanted.borrow().set.clone().unwrap_or_default();
-            let work = tokio::task::spawn_blocking(move || {
+            let work = blocking(move || {
                 let written = sampler.sample(&runtime, &data_dir, &set).map_or(Ok(()), |it| writer.append(at, it));
                 (writer, sampler, written)
             });
             let written;
-            (writer, sampler, written) =
-                work.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
+            (writer, sampler, written) = work.await;
             if let Some(error) = written.as_ref().err().filter(|_| !had_failed) {
                 warn!("cannot store a sample of resource usage: {error}; trying again at each interval");
             }

@@ -15,17 +15,19 @@ pub(super) fn output(answer: Answer) -> wire::VolumeAnswer {
     wire::VolumeAnswer { answer: Some(answer) }
 }
 
-pub(super) fn parse(name: String) -> Result<VolumeName, Failure> {
+pub(super) fn volume_name(name: String) -> Result<VolumeName, Failure> {
     VolumeName::new(name).map_err(|error| Failure::Invalid(error.to_string()))
 }
 
-pub(super) fn parsed(names: Vec<String>) -> Result<Vec<VolumeName>, Failure> {
-    names.into_iter().map(parse).collect()
+pub(super) fn volume_names(names: Vec<String>) -> Result<Vec<VolumeName>, Failure> {
+    names.into_iter().map(volume_name).collect()
 }
 
-pub(super) fn wanted(wire::VolumePlace { name, spec, identity }: wire::VolumePlace) -> Result<WantedVolume, Failure> {
+pub(super) fn wanted_volume(
+    wire::VolumePlace { name, spec, identity }: wire::VolumePlace,
+) -> Result<WantedVolume, Failure> {
     let file_system = VolumeSpec::from(spec.unwrap_or_default()).file_system;
-    Ok(WantedVolume { name: parse(name)?, file_system, identity: identity.map(Into::into) })
+    Ok(WantedVolume { name: volume_name(name)?, file_system, identity: identity.map(Into::into) })
 }
 
 impl From<VolumeError> for Failure {

@@ -25,7 +25,7 @@ use tokio::sync::mpsc;
 
 use super::{
     HostHandlers,
-    volume_messages::{Answers, output, parse, parsed, wanted},
+    volume_messages::{Answers, output, volume_name, volume_names, wanted_volume},
 };
 use crate::session::Failure;
 
@@ -36,7 +36,7 @@ const WRITER_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(super) async fn receive(host: &HostHandlers, order: wire::ReceiveVolumes, answers: Answers) -> Result<(), Failure> {
     let node = NodeId::new(order.node).map_err(|error| Failure::Invalid(error.to_string()))?;
-    let (moves, copies) = (host.runtime.volume_moves(), parsed(order.copies)?);
+    let (moves, copies) = (host.runtime.volume_moves(), volume_names(order.copies)?);
     let reserve = {
         let (moves, copies) = (moves.clone(), copies.clone());
         blocking(move || moves.check_space(&copies, order.bytes)).await?
@@ -67,7 +67,7 @@ pub(super) async fn send(
     let moves = host.runtime.volume_moves();
     let (mut names, mut roots) = (Vec::new(), Vec::new());
     for place in order.volumes {
-        let (volume, moves) = (wanted(place)?, moves.clone());
+        let (volume, moves) = (wanted_volume(place)?, moves.clone());
         let identity = volume.identity.ok_or_else(|| Failure::Invalid("a volume has no identity".to_owned()))?;
         names.push(volume.name.clone());
         roots.push(blocking(move || moves.source(&volume.name, identity)).await?);
@@ -143,7 +143,7 @@ async fn await_no_writer(moves: &VolumeMoves, names: &[VolumeName]) -> Result<()
 }
 
 pub(super) async fn rename(host: &HostHandlers, order: wire::RenameVolume) -> Result<(), Failure> {
-    let (moves, from, to) = (host.runtime.volume_moves(), parse(order.from)?, parse(order.to)?);
+    let (moves, from, to) = (host.runtime.volume_moves(), volume_name(order.from)?, volume_name(order.to)?);
     let missing = Failure::NotFound(format!("the data of {from} is missing"));
     let found = blocking(move || moves.rename(&from, &to, Version(order.epoch), Version(order.new_epoch))).await?;
     if found { Ok(()) } else { Err(missing) }

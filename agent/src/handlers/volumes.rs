@@ -13,7 +13,7 @@ use tokio::{runtime::Handle, sync::Semaphore};
 use super::{
     HostHandlers,
     files::PART,
-    volume_messages::{Answers, output, parse, parsed, wanted},
+    volume_messages::{Answers, output, volume_name, volume_names, wanted_volume},
     volume_moves,
 };
 use crate::session::Failure;
@@ -37,7 +37,7 @@ pub(super) async fn answer(
         Request::Send(order) => volume_moves::send(host, order, archive, answers).await,
         Request::Rename(order) => volume_moves::rename(host, order).await,
         Request::List(wire::VolumesHere { names, measure }) => {
-            let found = runtime.volumes(parsed(names)?, measure).await?;
+            let found = runtime.volumes(volume_names(names)?, measure).await?;
             for volumes in found.chunks(VOLUMES_PER_PART) {
                 let volumes = volumes.iter().cloned().map(Into::into).collect();
                 // The caller may have disconnected.
@@ -46,7 +46,7 @@ pub(super) async fn answer(
             Ok(())
         }
         Request::Remove(wire::VolumeNames { names }) => {
-            for name in parsed(names)? {
+            for name in volume_names(names)? {
                 runtime.remove_volume(name).await?;
             }
             Ok(())
@@ -54,18 +54,18 @@ pub(super) async fn answer(
         Request::Identify(wire::VolumeIdentities { volumes }) => {
             let mut first_error = Ok(());
             for (name, identity) in volumes {
-                first_error = first_error.and(runtime.identify_volume(parse(name)?, identity.into()).await);
+                first_error = first_error.and(runtime.identify_volume(volume_name(name)?, identity.into()).await);
             }
             Ok(first_error?)
         }
         Request::Export(place) => {
             let out = chunks::writer(answers, PART, |data| output(Answer::Data(data)));
-            Ok(runtime.export_volume(&wanted(place)?, out).await?)
+            Ok(runtime.export_volume(&wanted_volume(place)?, out).await?)
         }
         Request::Import(place) => {
             let (mut archive, handle) = (archive, Handle::current());
             let incoming = chunks::reader(move || Ok(handle.block_on(archive.next()).transpose()?));
-            Ok(runtime.import_volume(&wanted(place)?, incoming).await?)
+            Ok(runtime.import_volume(&wanted_volume(place)?, incoming).await?)
         }
         Request::Missing(wire::PathList { paths }) => {
             let busy = |_| Failure::Unavailable("earlier path lookups are still waiting for a file system".to_owned());

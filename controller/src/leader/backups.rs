@@ -15,6 +15,7 @@ use std::{
 
 use bytes::Bytes;
 use roster_model::time::Timestamp;
+use roster_util::task::blocking;
 use roster_util::{
     atomic::{self, Durability},
     error::chain,
@@ -53,7 +54,7 @@ async fn back_up(cluster: &Cluster, vault: &Vault, dir: PathBuf) -> io::Result<(
     let Some(id) = state.security.cluster.clone() else { return Ok(()) };
     let key = vault.copy(&state).await.map_err(io::Error::other)?;
     let work = move || save_if_due(&dir, id.as_str(), now, || write_backup(&state, now, key.as_ref()));
-    tokio::task::spawn_blocking(work).await?
+    blocking(work).await
 }
 
 /// Saves a backup unless the last one is from earlier on the same day, and then deletes the oldest.

@@ -88,8 +88,6 @@ pub enum LocalError {
     Open(#[from] OpenError),
     #[error("the store failed")]
     Store(#[source] Arc<Fault>),
-    #[error("the operation failed")]
-    Broke(#[from] tokio::task::JoinError),
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -6,6 +6,7 @@
 
 use roster_proto::wire;
 use roster_tls::{Role, Token};
+use roster_util::task::blocking;
 
 use super::{Local, LocalError, LocalRole};
 use crate::data_dir::{DataDirError, Join, Step};
@@ -43,14 +44,14 @@ impl Local {
             ..wire::EnrollRequest::default()
         };
         let (joining, cluster, asked) = (self.home.joining(), token.cluster.clone(), name.to_string());
-        let key = tokio::task::spawn_blocking(move || joining.key_to_join(&cluster, &asked)).await?;
+        let key = blocking(move || joining.key_to_join(&cluster, &asked)).await;
         let key = key.map_err(DataDirError::from)?;
         self.home.pass(Step::JoinKeyKept)?;
         let identity = roster_tls::enroll_with(key, &token, enroll).await.map_err(LocalError::Enroll)?;
         let peer = Join::peer(&identity).ok_or(LocalError::NoPeer)?;
         let (home, joined_as) = (self.home.clone(), address.clone());
         let cluster = identity.cluster.clone();
-        tokio::task::spawn_blocking(move || home.begin_join(&identity, &joined_as)).await??;
+        blocking(move || home.begin_join(&identity, &joined_as)).await?;
         tracing::info!(cluster, %name, %peer, "joining a cluster");
         self.close_store().await;
         self.life.request_restart();

@@ -8,6 +8,7 @@ use roster_proto::{
     wire::{self, cluster_client::ClusterClient},
 };
 use roster_util::error::chain;
+use roster_util::task::blocking;
 use tonic::{Code, metadata::MetadataValue};
 
 use super::{CALL_TIMEOUT, Local, LocalError, LocalRole};
@@ -32,10 +33,10 @@ impl Local {
         self.home.pass(Step::LeaveTold)?;
         self.close_store().await;
         let home = self.home.clone();
-        let emptied = tokio::task::spawn_blocking(move || home.empty()).await;
+        let emptied = blocking(move || home.empty()).await;
         // Restart even after a failure, because the store is closed.
         self.life.request_restart();
-        emptied??;
+        emptied?;
         tracing::info!("left the cluster");
         Ok(wire::LeaveResponse { still_counted })
     }

@@ -19,6 +19,7 @@ use roster_model::{
     id::{PeerId, Version},
 };
 use roster_proto::wire;
+use roster_util::task::blocking;
 
 use super::{Local, LocalError, LocalRole};
 use crate::{cluster::Cluster, data_dir::Step, peers::Peers};
@@ -51,11 +52,10 @@ impl Local {
         let Plan { lost, .. } = plan(cluster, peers, &lost).await?;
         self.close_store().await;
         let home = self.home.clone();
-        let recovered =
-            tokio::task::spawn_blocking(move || recover_store(home.dir(), lost.into_keys().collect_set())).await;
+        let recovered = blocking(move || recover_store(home.dir(), lost.into_keys().collect_set())).await;
         // Restart even after a failure, because the store is closed.
         self.life.request_restart();
-        let version = recovered??;
+        let version = recovered?;
         self.home.pass(Step::Recovered)?;
         tracing::warn!(%version, "recovered: the cluster continues with this controller's data");
         Ok(wire::RecoverResponse { version: version.0 })

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use roster_controller_core::state::{ClusterState, controllers::ControllerInfo};
 use roster_model::id::PeerId;
 use roster_proto::wire;
+use roster_util::task::blocking;
 use tonic::Streaming;
 
 use super::{
@@ -24,7 +25,7 @@ impl Local {
         self.refuse_unless_free(first.force).await?;
         let (name, address) = (self.name(&first.name)?, self.address(&first.address, &[]).await?);
         let bytes = receive(first.data, parts).await?;
-        let (header, state) = tokio::task::spawn_blocking(move || backup::read(&bytes)).await??;
+        let (header, state) = blocking(move || backup::read(&bytes)).await?;
         let cluster = header.cluster.clone().ok_or(BackupError::NoCluster)?;
         let now = SystemTime::now().into();
         let id = PeerId(rand::random::<u64>().max(1));
@@ -53,7 +54,7 @@ impl Local {
         let version = state.version;
         self.close_store().await;
         let home = self.home.clone();
-        let made = tokio::task::spawn_blocking(move || {
+        let made = blocking(move || {
             home.empty()?;
             home.pass(Step::RestoreEmptied)?;
             if let Some(key) = &key {
@@ -62,7 +63,7 @@ impl Local {
             roster_controller_raft::restore::<ClusterState>(home.dir(), Some(id), version, &state.encode())?;
             Ok::<_, LocalError>(home.pass(Step::RestoreWritten)?)
         });
-        let made = made.await.map_err(LocalError::from).and_then(|made| made);
+        let made = made.await;
         // Restart even after a failure, because the store is closed.
         self.life.request_restart();
         made?;

@@ -7,6 +7,7 @@ use roster_controller_raft::{EncodedMachine, Message};
 use roster_model::id::PeerId;
 use roster_proto::wire::{self, raft_client::RaftClient};
 use roster_util::error::chain;
+use roster_util::task::blocking;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -46,12 +47,12 @@ pub(super) async fn send(shared: Arc<Shared>, message: Message, machine: Arc<Enc
 
 async fn attempts(shared: &Shared, message: &Message, machine: Arc<EncodedMachine>) -> bool {
     let peer = PeerId(message.to);
-    let encoded = tokio::task::spawn_blocking(move || {
+    let encoded = blocking(move || {
         let bytes = machine.bytes();
         let crc = crc32fast::hash(&bytes);
         (bytes, crc)
     });
-    let Ok((bytes, crc)) = encoded.await else { return false };
+    let (bytes, crc) = encoded.await;
     let metadata = message.get_snapshot().get_metadata();
     let id = wire::SnapshotId {
         from: shared.me.id.0,

@@ -9,7 +9,7 @@ use aws_lc_rs::{
     hmac,
 };
 use roster_model::spec::{Content, FileId, Sealed};
-use tokio::task::spawn_blocking;
+use roster_util::task::blocking;
 use zeroize::Zeroizing;
 
 use super::VaultError;
@@ -112,7 +112,7 @@ impl KeyFiles {
             return Ok(None);
         }
         let (home, name) = (self.0.clone(), id.to_owned());
-        let read = spawn_blocking(move || home.read_key(&name)).await.map_err(|_| VaultError::Stopping)?;
+        let read = blocking(move || home.read_key(&name)).await;
         let Some(bytes) = read? else { return Ok(None) };
         let key = Key::from_bytes(&bytes).filter(|key| key.id() == id);
         key.map(Some).ok_or_else(|| VaultError::Damaged(self.0.key(id)))
@@ -120,8 +120,8 @@ impl KeyFiles {
 
     pub(crate) async fn save(&self, key: &Key) -> Result<(), VaultError> {
         let (home, key) = (self.0.clone(), key.clone());
-        let written = spawn_blocking(move || home.write_key(&key.id(), key.bytes())).await;
-        Ok(written.map_err(|_| VaultError::Stopping)??)
+        let written = blocking(move || home.write_key(&key.id(), key.bytes())).await;
+        Ok(written?)
     }
 
     /// Stores the key that another controller sent, if any, and returns the key that it requested.

@@ -12,6 +12,7 @@ use axum::{
     extract::{Query, State},
 };
 use roster_model::{collect::CollectBTree, time::Timestamp};
+use roster_util::task::blocking;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -50,12 +51,12 @@ pub(crate) async fn report(State(app): Shared, Query(Name { name }): Query<Name>
 /// By path relative to the directory.
 async fn reports(app: &App) -> Result<BTreeMap<String, (PathBuf, SystemTime)>> {
     let Some(root) = app.options.experiments.clone() else { return Ok(BTreeMap::new()) };
-    let searched = tokio::task::spawn_blocking(move || {
+    let searched = blocking(move || {
         let found = search(&root, DEPTH).map_err(|error| format!("cannot read {}: {error}", root.display()))?;
         let name = |path: &Path| path.strip_prefix(&root).unwrap_or(path).to_string_lossy().into_owned();
         Ok::<_, String>(found.into_iter().map(|report| (name(&report.0), report)).collect_map())
     });
-    searched.await.map_err(Error::internal)?.map_err(Error::internal)
+    searched.await.map_err(Error::internal)
 }
 
 /// Follows no symbolic links.

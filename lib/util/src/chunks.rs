@@ -7,7 +7,8 @@ use bytes::{Buf, Bytes};
 use tokio::sync::mpsc;
 
 /// A writer that sends its data to the channel in chunks of up to `size` bytes, each wrapped by `message`. It blocks
-/// while the channel is full, and fails with `BrokenPipe` once the receiver is gone.
+/// while the channel is full, and fails with `BrokenPipe` once the receiver is gone. Flush it at the end: dropping it
+/// ignores errors.
 pub fn writer<M>(channel: mpsc::Sender<M>, size: usize, message: impl Fn(Bytes) -> M) -> BufWriter<impl Write> {
     BufWriter::with_capacity(size, Writer { channel, size, message })
 }

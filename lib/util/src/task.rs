@@ -6,7 +6,8 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::sleep;
 use tracing::Span;
 
-/// Runs `work` on a blocking thread, in the current tracing span. Dropping the future does not stop it.
+/// Runs `work` on a blocking thread, in the current tracing span. It starts when the future is first polled, and
+/// dropping the future does not stop it.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let span = Span::current();
     match tokio::task::spawn_blocking(move || span.in_scope(work)).await {

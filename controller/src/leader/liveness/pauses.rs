@@ -37,7 +37,6 @@ impl PauseDetector {
 
     /// The end of the last pause, or else the detector's creation.
     pub(super) fn running_since(&self, now: Instant) -> Instant {
-        // No code that holds the lock can panic half-way through a change.
         let mut running = self.running.lock();
         let pause = now - std::mem::replace(&mut running.checked, now);
         if pause > self.threshold {

@@ -16,6 +16,7 @@ use roster_model::{
 };
 use roster_proto::wire;
 use roster_util::error::chain;
+use roster_util::task::blocking;
 
 use crate::error::Error;
 
@@ -78,8 +79,8 @@ pub(super) async fn copy(
         }
         archive.rewind().map_err(failed)?;
         let (root, target) = (Root::strict(File::open(to).map_err(failed)?), Target::Within(relative(directory)));
-        let unpacked = tokio::task::spawn_blocking(move || unpack(&root, &target, archive)).await;
-        unpacked.map_err(|error| failed(error.into()))?.map_err(|error| Error::Refused(chain(&error)))?;
+        let unpacked = blocking(move || unpack(&root, &target, archive)).await;
+        unpacked.map_err(|error| Error::Refused(chain(&error)))?;
     }
     Ok(())
 }

@@ -21,6 +21,7 @@ use nix::{
 };
 use roster_model::{id::TaskId, report::LogStream, time::Timestamp};
 use roster_shim::log_format::ROTATED;
+use roster_util::task::blocking;
 use tokio::{
     io::unix::AsyncFd,
     runtime::Handle,
@@ -138,12 +139,11 @@ async fn send_all(source: &LogSource, query: LogQuery, stop: CancellationToken, 
     loop {
         let stopped = stop.is_cancelled();
         loop {
-            let (back, batch) = tokio::task::spawn_blocking(move || {
+            let (back, batch) = blocking(move || {
                 let batch = reader.next_batch();
                 (reader, batch)
             })
-            .await
-            .map_err(io::Error::other)?;
+            .await;
             reader = back;
             match batch? {
                 None => break,
