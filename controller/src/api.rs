@@ -135,7 +135,7 @@ impl Control for Api {
         let state = read(&self.cluster, &request).await?;
         let (metadata, extensions, request) = request.into_parts();
         let is_trusted = !files::is_viewer(&extensions);
-        let stack = match (request.earlier, request.service) {
+        let mut stack = match (request.earlier, request.service) {
             (Some(earlier), _) => version_gate::known_to_all(&state, history::earlier(&state, &earlier)?.0)?,
             (None, Some(_)) if request.prune => {
                 return Err(Status::invalid_argument("field prune: cannot be used with `service`"));
@@ -147,6 +147,9 @@ impl Control for Api {
                 self.vault.seal(&state, stack, true).await?
             }
         };
+        if !is_trusted {
+            volumes::ignore_passwords(&state, &mut stack);
+        }
         let found = self.findings(&state, &stack, is_trusted).await;
         Ok(Response::new(self.plan_of(state, stack, request.prune, found, request.choices).await?))
     }

@@ -16,7 +16,7 @@ use roster_model::{
     collect::CollectBTree,
     id::{NodeId, VolumeName},
     report::NodeVolume,
-    spec::VolumeSpec,
+    spec::{StackSpec, VolumeSpec},
 };
 use roster_proto::wire::{self, volume_answer::Answer, volume_request::Request as Asked, volumes_server::Volumes};
 use tonic::{Request, Response, Status, Streaming};
@@ -34,6 +34,19 @@ use crate::{
     status::invalid_id,
     survey::{self, ask},
 };
+
+/// Gives the stack's volumes their stored passwords. A plan is refused if a volume's options differ, which would let a
+/// viewer test guesses.
+pub(super) fn ignore_passwords(state: &ClusterState, stack: &mut StackSpec) {
+    for (name, spec) in &mut stack.volumes {
+        if let Some(stored) = state.volumes.get(name).and_then(|volume| volume.spec.file_system.as_ref())
+            && let Some(given) = &mut spec.file_system
+            && given.options_without_password() == stored.options_without_password()
+        {
+            given.options.clone_from(&stored.options);
+        }
+    }
+}
 
 #[tonic::async_trait]
 impl Volumes for Api {

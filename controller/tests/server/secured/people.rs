@@ -46,6 +46,18 @@ async fn a_viewer_is_not_sent_the_password_of_a_volume() {
         let options = listed.into_iter().filter_map(|volume| Some(volume.spec?.file_system?.options));
         assert_eq!(options.collect::<Vec<_>>(), [shown]);
     }
+
+    // A plan does not tell a viewer whether a guess is right.
+    let (kind, options, device) = ("cifs".to_owned(), "password=guess".to_owned(), "//files/share".to_owned());
+    let file_system = Some(wire::FileSystem { r#type: kind, options, device });
+    let mut guess = wire::StackSpec::from(crate::harness::stack("shop", &[("web", 1)]));
+    guess.volumes.insert("share".to_owned(), wire::VolumeSpec { file_system, ..Default::default() });
+    for (role, is_planned) in [("operator", false), ("viewer", true)] {
+        let channel = cluster.member(&cluster.person(&format!("{role}-2"), role).await).await;
+        let request = wire::PlanRequest { stack: Some(guess.clone()), ..Default::default() };
+        let planned = ControlClient::new(channel).plan(request).await;
+        assert_eq!(planned.is_ok(), is_planned, "{role}: {planned:?}");
+    }
     cluster.stop().await;
 }
 
