@@ -1,9 +1,9 @@
 //! Authentication and authorisation: a layer in front of every service.
 //!
 //! Guarantees: only calls that [`policy`] allows get through; only a controller is trusted to call on behalf of another
-//! caller; a revoked or expired certificate is rejected, also on connections that are already open; no caller has more
-//! concurrent calls than [`concurrency_limit`] allows; every refusal is logged with the caller and the method. Every admitted
-//! request has an [`Origin`].
+//! caller; a revoked or expired certificate is rejected, also on connections that are already open; a container's call
+//! ends when its grant no longer allows it; no caller has more concurrent calls than [`concurrency_limit`] allows; every
+//! refusal is logged with the caller and the method. Every admitted request has an [`Origin`].
 //!
 //! Not here: checks that depend on a call's content, such as which node an agent acts for (the dispatcher checks that).
 
@@ -12,6 +12,7 @@ mod concurrency_limit;
 mod connections;
 mod containers;
 mod policy;
+mod revocable;
 mod stream;
 
 #[cfg(test)]
@@ -329,12 +330,20 @@ where
             Ok(admitted) => admitted,
             Err(status) => return Box::pin(async move { Ok(status.into_http()) }),
         };
+        let revoked = containers::revoked(&self.auth.state, &origin, &request);
+        if let Some(revoked) = revoked.clone() {
+            // A session's input must stop even if the container does not read the response.
+            request = request.map(|body| revocable::request(body, revoked));
+        }
         // Pass on only the verified origin, not the raw header.
         request.headers_mut().remove(call::FORWARDED_FOR);
         request.extensions_mut().insert(origin);
         let answer = self.inner.call(request);
         Box::pin(async move {
-            let answer = answer.await?;
+            let mut answer = answer.await?;
+            if let Some(revoked) = revoked {
+                answer = answer.map(|body| revocable::response(body, revoked));
+            }
             Ok(match turn {
                 Some(turn) => answer.map(|body| until_sent(body, turn)),
                 None => answer,

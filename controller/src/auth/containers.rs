@@ -3,13 +3,20 @@
 //! A node makes such a call with its own credentials and names the task. The task must be one of that node, must not
 //! have terminated, and gets what its service's `x-docker-api` grants now. No grant includes an admin's rights.
 
+use std::sync::Arc;
+
+use futures::FutureExt;
 use roster_controller_core::state::ClusterState;
 use roster_model::{id::TaskId, spec::docker_api::Access};
-use roster_proto::methods::{Callers, Method};
+use roster_proto::{
+    call,
+    methods::{Callers, Kind, Method},
+};
 use roster_tls::{Role, Subject};
+use tokio::sync::watch;
 use tonic::{Extensions, Status};
 
-use super::policy::action;
+use super::{policy::action, revocable::Revoked};
 use crate::forward::Origin;
 
 /// Begins a container's name in an [`Origin`]. No user's name has a colon.
@@ -50,6 +57,35 @@ pub(super) fn authorize(origin: Origin, path: &str) -> Result<Origin, Status> {
         None => "no container may".to_owned(),
     };
     Err(Status::permission_denied(format!("this container may not {}; {remedy}", action(path))))
+}
+
+/// For a container's admitted call: resolves when the same call would be refused. `None` for other callers, and for a
+/// forwarded call, which the forwarding controller ends.
+pub(super) fn revoked<T>(
+    states: &watch::Receiver<Arc<ClusterState>>,
+    admitted: &Origin,
+    request: &http::Request<T>,
+) -> Option<Revoked> {
+    let task = request.headers().get(call::TASK).filter(|_| is_container(&admitted.caller) && !admitted.forwarded)?;
+    // A change must get its response, even the one that lowers the caller's own grant.
+    if Kind::of(request.uri().path()) == Kind::Change {
+        return None;
+    }
+    let (task, path, mut states) = (task.to_str().ok()?.to_owned(), request.uri().path().to_owned(), states.clone());
+    let refusal = async move {
+        loop {
+            let current = origin(&states.borrow_and_update(), None, &task);
+            if let Err(status) = current.and_then(|current| authorize(current, &path)) {
+                tracing::warn!(task, method = path, reason = status.message(), "ended a container's call");
+                return status;
+            }
+            if states.changed().await.is_err() {
+                // The controller is stopping, which ends the call too.
+                return std::future::pending().await;
+            }
+        }
+    };
+    Some(refusal.boxed().shared())
 }
 
 /// What the caller of an admitted request may do. Users have at least `View`.
