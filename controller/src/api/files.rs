@@ -1,7 +1,7 @@
 //! Secrets and configs that users create manually.
 
 use roster_controller_core::{protocol::PLAIN, state::command::Command};
-use roster_model::spec::{FileSource, MAX_FILE, StackSpec};
+use roster_model::spec::{FileId, FileKind, FileSource, MAX_FILE, StackSpec};
 use roster_proto::{
     convert::files,
     wire::{self, files_server::Files},
@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     forward::{Origin, requester},
-    status::malformed,
+    status::{invalid_id, malformed},
 };
 
 /// The total size of one file's labels.
@@ -29,6 +29,14 @@ impl Files for Api {
         let kind = files::kind(request.into_inner().kind).map_err(malformed)?;
         let files = state.files.values().filter(|file| file.id.kind == kind);
         Ok(Response::new(wire::ListFilesResponse { files: files.map(|file| state.file_view(file).into()).collect() }))
+    }
+
+    async fn read_config(&self, request: Request<wire::ReadConfigRequest>) -> Reply<wire::FileContent> {
+        let state = read(&self.cluster, &request).await?;
+        let file = FileId { kind: FileKind::Config, name: request.get_ref().name.parse().map_err(invalid_id)? };
+        let sealed = state.files.get(&file).and_then(|stored| stored.sealed());
+        let sealed = sealed.ok_or_else(|| Status::not_found(format!("there is no {file}")))?;
+        Ok(Response::new(wire::FileContent::new(&sealed.revision, self.vault.open(&file, sealed).await?)))
     }
 
     async fn create(&self, request: Request<wire::CreateFileRequest>) -> Reply<wire::ChangeResponse> {

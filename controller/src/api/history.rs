@@ -4,12 +4,12 @@ use std::{collections::BTreeMap, io, sync::Arc};
 
 use roster_controller_core::{
     plan::network_differences,
-    state::{ClusterState, History, Record, Revision},
+    state::{ClusterState, History, Record, Revision, Service},
 };
 use roster_model::{
     id::{ServiceId, StackName, Version},
     report::{self, FilePlan, ServiceAction, ServicePlan, StackPlan},
-    spec::{FileId, FileSource, StackSpec},
+    spec::{FileId, FileSource, ServiceSpec, StackSpec},
     to_compose::service_changes,
 };
 use roster_proto::wire;
@@ -107,6 +107,43 @@ pub(super) fn previous_images(state: &ClusterState) -> Result<Vec<String>, Statu
         }
     }
     Ok(images)
+}
+
+pub(super) async fn previous_spec(state: Arc<ClusterState>, id: ServiceId) -> Reply<wire::PreviousSpecResponse> {
+    let found = tokio::task::spawn_blocking(move || {
+        let service = state.services.get(&id).ok_or_else(|| Status::not_found(format!("there is no service {id}")))?;
+        let undo_target = service.rollout.earlier.as_ref().map(|earlier| ServiceSpec::clone(&earlier.spec));
+        let spec = match &service.rollout.earlier {
+            _ if service.rollout.rolled_back.is_some() => None,
+            Some(earlier) if earlier.until == service.updated_at => undo_target.clone(),
+            // The rollout's target does not cover changes that replace no task.
+            _ => last_other_spec(&state, service)?.or_else(|| undo_target.clone()),
+        };
+        let spec = spec.map(without_revisions);
+        let is_undo_target = spec.is_some() && spec == undo_target.map(without_revisions);
+        Ok(Response::new(wire::PreviousSpecResponse { spec: spec.map(Into::into), is_undo_target }))
+    });
+    found.await.map_err(|error| Status::internal(format!("reading the revisions failed: {error}")))?
+}
+
+/// The service's spec in the newest revision in which it differs from the current one.
+fn last_other_spec(state: &ClusterState, service: &Service) -> Result<Option<ServiceSpec>, Status> {
+    let current = without_revisions(service.spec.clone());
+    let revisions = state.history.get(&service.id.stack).into_iter().flat_map(|history| history.revisions.iter().rev());
+    // Older revisions have an earlier service of the same name.
+    for revision in revisions.take_while(|revision| revision.at >= service.created) {
+        let spec = revision.stack().map_err(unreadable)?.services.remove(&service.id.name).map(without_revisions);
+        if spec.as_ref().is_some_and(|spec| *spec != current) {
+            return Ok(spec);
+        }
+    }
+    Ok(None)
+}
+
+/// A stack's revision is recorded before the revisions of its secrets and configs are filled in.
+fn without_revisions(mut spec: ServiceSpec) -> ServiceSpec {
+    spec.task.files.iter_mut().for_each(|mount| mount.revision.clear());
+    spec
 }
 
 fn history<'a>(state: &'a ClusterState, name: &StackName) -> Result<&'a History, Status> {

@@ -22,14 +22,14 @@ use tokio::{sync::mpsc, time::MissedTickBehavior};
 use tonic::{Request, Response, Status};
 
 use super::{
-    Api, Reply, ReplyStream,
+    Api, Reply, ReplyStream, history,
     pages::{self, Pages},
     read,
 };
 use crate::{
     auth::access_of,
     cluster::Cluster,
-    status::{not_read, retry_safe},
+    status::{invalid_id, not_read, retry_safe},
 };
 
 /// How often a stream confirms that its controller is not cut off from the leader.
@@ -49,11 +49,19 @@ impl Inventory for Api {
 
     async fn version(&self, request: Request<wire::InventoryVersionRequest>) -> Reply<wire::InventoryVersion> {
         let state = read(&self.cluster, &request).await?;
+        let leader = self.cluster.leadership().borrow().leader.and_then(|peer| state.controllers.get(&peer));
+        let leader = leader.and_then(|leader| state.nodes.values().find(|node| leader.runs_on(node)));
         Ok(Response::new(wire::InventoryVersion {
+            leader: leader.map(|node| node.id.to_string()).unwrap_or_default(),
             version: state.version.0,
             access: access_of(request.extensions()).to_string(),
             cluster: state.security.cluster.as_ref().map(ToString::to_string).unwrap_or_default(),
         }))
+    }
+
+    async fn previous_spec(&self, request: Request<wire::PreviousSpecRequest>) -> Reply<wire::PreviousSpecResponse> {
+        let state = read(&self.cluster, &request).await?;
+        history::previous_spec(state, request.get_ref().service.parse().map_err(invalid_id)?).await
     }
 
     async fn follow(&self, request: Request<wire::FollowInventoryRequest>) -> Reply<Self::FollowStream> {

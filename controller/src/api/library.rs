@@ -102,6 +102,11 @@ impl Library for Api {
         }))
     }
 
+    async fn lookup(&self, request: Request<wire::LookupImageRequest>) -> Reply<wire::LookupImageResponse> {
+        checked(&request.get_ref().reference)?;
+        images::resolve::lookup(&self.cluster.read(), &self.broker, request.into_inner()).await.map(Response::new)
+    }
+
     async fn verify(&self, request: Request<wire::VerifyRequest>) -> Reply<wire::VerifyResponse> {
         let nodes = images::nodes(&self.cluster.read(), &[])?;
         let node = nodes.first().ok_or_else(|| Status::unavailable("no node is Ready"))?;

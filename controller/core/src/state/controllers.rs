@@ -46,6 +46,14 @@ impl ControllerInfo {
     pub fn votes(&self) -> bool {
         !self.spare && !self.leaving
     }
+
+    /// Whether the controller runs on the node's host.
+    pub fn runs_on(&self, node: &Node) -> bool {
+        let is_of = |host: &str| {
+            node.description.hostname == host || node.description.addresses.iter().any(|address| address == host)
+        };
+        self.name.as_str() == node.id.as_str() || self.address.rsplit_once(':').is_some_and(|(host, _)| is_of(host))
+    }
 }
 
 impl ClusterState {
@@ -65,13 +73,7 @@ impl ClusterState {
 
     /// Whether a controller runs on the node's host: it has the node's name, or one of its addresses.
     pub fn has_controller(&self, node: &Node) -> bool {
-        let is_of = |host: &str| {
-            node.description.hostname == host || node.description.addresses.iter().any(|address| address == host)
-        };
-        self.controllers.values().any(|controller| {
-            let address = controller.address.rsplit_once(':');
-            controller.name.as_str() == node.id.as_str() || address.is_some_and(|(host, _)| is_of(host))
-        })
+        self.controllers.values().any(|controller| controller.runs_on(node))
     }
 
     pub fn controller_named(&self, name: &ControllerName) -> Option<&ControllerInfo> {

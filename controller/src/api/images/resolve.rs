@@ -122,6 +122,25 @@ pub(in crate::api) async fn resolve(
     Ok(answer)
 }
 
+/// The image's digest and architectures at its registry.
+pub(in crate::api) async fn lookup(
+    state: &ClusterState,
+    broker: &Arc<Broker>,
+    wire::LookupImageRequest { reference, credentials }: wire::LookupImageRequest,
+) -> Result<wire::LookupImageResponse, Status> {
+    let nodes = able(state);
+    let node = nodes.choose(&mut rand::rng()).copied().ok_or_else(|| Status::unavailable("no node is Ready"))?;
+    if look(broker, nodes, &BTreeSet::from([&reference])).await[&reference].is_local(&reference) {
+        return Err(Status::not_found(format!("{reference} names an image on the nodes, not one in a registry")));
+    }
+    let resolve = wire::ImageResolve { reference, credentials, download: false, architectures: true };
+    let seen = tokio::time::timeout(REGISTRY_TIMEOUT, seen_by(broker, node, Request::ImageResolve(resolve))).await;
+    let seen = seen.map_err(|_| Status::deadline_exceeded(format!("node {node}: the registry does not respond")))??;
+    let seen = seen.into_iter().next().ok_or_else(|| Status::internal(format!("node {node} returned no digest")))?;
+    let architectures = seen.architectures.iter().map(|name| normalize(name)).collect();
+    Ok(wire::LookupImageResponse { digest: seen.digest, architectures })
+}
+
 /// Refuses to roll services back to these specs if neither a Ready node nor a registry has an image that they add.
 pub(in crate::api) async fn refuse_missing(
     state: &ClusterState,
