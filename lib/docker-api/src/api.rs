@@ -7,15 +7,20 @@ use roster_model::{
     id::{NodeId, TaskId},
     node::{Availability, Node},
 };
-use roster_proto::wire::{files_client::FilesClient, library_client::LibraryClient};
+use roster_proto::wire::{files_client::FilesClient, inventory_client::InventoryClient, library_client::LibraryClient};
 use tokio::sync::mpsc;
+use tonic::Code;
 
-use crate::{image::Images, inventory::Inventory, sessions::Sessions};
+use crate::{error::Result, image::Images, inventory::Inventory, sessions::Sessions};
 
 /// Builds an image on a node (or any, if empty), sends the output to the channel, and returns the image's ID or the
 /// error message.
-pub type Builder =
-    fn(Transport, BuildSpec, String, mpsc::UnboundedSender<String>) -> BoxFuture<'static, Result<String, String>>;
+pub type Builder = fn(
+    Transport,
+    BuildSpec,
+    String,
+    mpsc::UnboundedSender<String>,
+) -> BoxFuture<'static, std::result::Result<String, String>>;
 
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -67,6 +72,10 @@ impl Api {
         LibraryClient::new(self.transport.clone())
     }
 
+    pub(crate) fn inventory_client(&self) -> InventoryClient<Transport> {
+        InventoryClient::new(self.transport.clone())
+    }
+
     pub(crate) fn networks(&self) -> Networks {
         roster_client::networks_over(self.transport.clone())
     }
@@ -77,5 +86,14 @@ impl Api {
 
     pub(crate) fn files(&self) -> FilesClient<Transport> {
         roster_client::files_over(self.transport.clone())
+    }
+}
+
+/// The response of a call that only adds a detail. `None` from a controller of an earlier release, which refuses a method
+/// that it does not know.
+pub(crate) fn if_supported<T>(response: std::result::Result<tonic::Response<T>, tonic::Status>) -> Result<Option<T>> {
+    match response {
+        Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => Ok(None),
+        response => Ok(Some(response?.into_inner())),
     }
 }

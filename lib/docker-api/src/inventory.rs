@@ -65,6 +65,8 @@ pub(crate) struct Run {
 pub(crate) struct Caller {
     pub(crate) access: Access,
     pub(crate) cluster: String,
+    /// The node on whose host the leader runs. Empty: there is none.
+    pub(crate) leader: String,
 }
 
 pub(crate) struct Inventory {
@@ -84,7 +86,7 @@ impl Inventory {
         let current = self.client.clone().version(wire::InventoryVersionRequest {}).await?.into_inner();
         let access = Access::parse(&current.access).unwrap_or_default();
         self.follow(access);
-        Ok((self.at(current.version).await?, Caller { access, cluster: current.cluster }))
+        Ok((self.at(current.version).await?, Caller { access, cluster: current.cluster, leader: current.leader }))
     }
 
     /// A snapshot of at least this version.

@@ -15,6 +15,8 @@
 mod api;
 mod error;
 mod filters;
+#[cfg(test)]
+mod fixtures;
 mod handlers;
 mod image;
 mod inventory;
@@ -27,6 +29,7 @@ mod routes;
 mod server;
 mod sessions;
 mod show;
+mod spelling;
 
 pub use self::{
     api::{Builder, Options, default_node},

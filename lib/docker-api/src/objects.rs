@@ -8,7 +8,7 @@ use roster_model::{
     id::{NodeId, ServiceId, ServiceName, Slot, StackName, TaskId},
     report::{NetworkInfo, ServiceView},
     spec::{
-        Mode,
+        Attribute, Constraint, Mode,
         docker_api::{self, Grant, Scope},
     },
     task::{Task, TaskState},
@@ -29,6 +29,13 @@ const NODE_LABEL: &str = "roster.node";
 /// The stack of services that were created without one.
 const NO_STACK: &str = "docker-services";
 
+/// The labels that store the driver and the scope that a client has asked for. Neither changes how a network works.
+pub(crate) const DRIVER_LABEL: &str = "roster.docker.driver";
+pub(crate) const SCOPE_LABEL: &str = "roster.docker.scope";
+
+/// The network modes that Docker lists as networks. The ID of each is the [`digest`] of its name.
+pub(crate) const BUILTIN_NETWORKS: [&str; 3] = ["bridge", "host", "none"];
+
 /// An ID of the length that Swarm uses. `created` distinguishes an object from an earlier one of the same name.
 pub(crate) fn swarm_id(kind: &str, name: impl std::fmt::Display, created: Timestamp) -> String {
     digest(&format!("{kind} {name} {}", created.0))[..25].to_owned()
@@ -44,6 +51,20 @@ pub(crate) fn node_id(node: &NodeId) -> String {
 
 pub(crate) fn network_id(network: &NetworkInfo) -> String {
     swarm_id("network", &network.name, network.created)
+}
+
+pub(crate) fn network_driver(network: &NetworkInfo) -> &str {
+    network.spec.labels.get(DRIVER_LABEL).map_or("overlay", String::as_str)
+}
+
+pub(crate) fn network_scope(network: &NetworkInfo) -> &str {
+    network.spec.labels.get(SCOPE_LABEL).map_or("swarm", String::as_str)
+}
+
+pub(crate) fn network_labels(network: &NetworkInfo) -> BTreeMap<String, String> {
+    let mut labels = with_namespace(&network.spec.labels, network.stack.as_ref());
+    labels.retain(|key, _| key != DRIVER_LABEL && key != SCOPE_LABEL);
+    labels
 }
 
 pub(crate) fn task_id(run: &Run) -> &str {
@@ -306,6 +327,28 @@ impl Snapshot {
         find("network", given, self.networks.values(), |network| (network_id(network), network.name.to_string()))
     }
 
+    /// The name of the built-in network that this name or ID stands for.
+    pub(crate) fn builtin_network(&self, given: &str) -> Option<&'static str> {
+        let found = find("network", given, BUILTIN_NETWORKS.into_iter(), |name| (digest(name), (*name).to_owned()));
+        found.ok().filter(|name| *name == given || self.network(given).is_err())
+    }
+
+    /// Translates a constraint on the ID or host name that `docker node ls` shows, which the scheduler does not know.
+    pub(crate) fn constraint(&self, given: Constraint) -> Constraint {
+        let is_value = |text: &str| text.eq_ignore_ascii_case(&given.value);
+        let node = match given.attribute {
+            Attribute::Id => self.nodes.keys().find(|node| is_value(&node_id(node))),
+            Attribute::Hostname if !self.nodes.values().any(|node| is_value(&node.description.hostname)) => {
+                self.nodes.keys().find(|node| is_value(node.as_str()))
+            }
+            _ => None,
+        };
+        match node {
+            Some(node) => Constraint { attribute: Attribute::Id, equal: given.equal, value: node.to_string() },
+            None => given,
+        }
+    }
+
     /// The one node whose containers this task is to see, if it is not to see the whole cluster's. Otherwise each
     /// replica of a global log collector would collect every log.
     pub(crate) fn scope(&self, caller: Option<&TaskId>) -> Option<NodeId> {
@@ -315,3 +358,6 @@ impl Snapshot {
         run.task.node.clone().filter(|_| chosen.map_or(spec.mode == Mode::Global, |scope| scope == Scope::Node))
     }
 }
+
+#[cfg(test)]
+mod tests;

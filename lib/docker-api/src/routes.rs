@@ -7,8 +7,8 @@ use serde_json::json;
 use crate::{
     error::{Error, Result},
     handlers::{
-        archive, attach, build, containers, events, exec, files, images, lifecycle, logs, networks, services, stats,
-        swarm, system, volumes,
+        archive, attach, build, containers, distribution, events, exec, files, images, lifecycle, logs, networks,
+        services, stats, swarm, system, volumes,
     },
     request::Request,
     response::{self, Response},
@@ -93,6 +93,8 @@ pub(crate) async fn handle(method: &str, path: &str, request: Request) -> Result
         ("GET", ["nodes"]) => swarm::nodes(&request),
         ("GET", ["nodes", name]) => swarm::node(name, &request),
         ("POST", ["nodes", name, "update"]) => swarm::update_node(name, request).await,
+        ("DELETE", ["nodes", name]) => swarm::remove_node(name, &request),
+        ("GET", ["distribution", name @ .., "json"]) => distribution::inspect(&name.join("/"), request).await,
         ("GET", ["swarm"]) => system::swarm(&request),
 
         ("GET", ["secrets" | "configs"]) => files::list(kind, request).await,
@@ -105,9 +107,7 @@ pub(crate) async fn handle(method: &str, path: &str, request: Request) -> Result
         ("POST", ["build", "prune"]) => response::json(json!({"CachesDeleted": [], "SpaceReclaimed": 0})),
         (_, ["build" | "grpc" | "session", ..]) => Err(no_buildkit()),
         (_, ["swarm", ..]) => Err(Error::unsupported("changing the swarm", "use `rctl cluster` and `rctl token`")),
-        (_, ["nodes", ..]) => Err(Error::unsupported("removing nodes here", "use `rctl node rm`")),
         (_, ["plugins", ..]) => Err(Error::unsupported("plugins", "run the plugin's program as a service")),
-        (_, ["distribution", ..]) => Err(Error::unsupported("querying registries here", "use `rctl image pull`")),
         _ => Err(Error::not_found(format!(
             "page not found: Roster's Docker API has no {method} {path}; see `rctl --help`"
         ))),

@@ -1,15 +1,19 @@
-//! Secrets and configs. Their contents are never returned.
+//! Secrets and configs. The content of a secret is never returned.
 
 use std::collections::BTreeMap;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http::StatusCode;
-use roster_model::{report::FileView, spec::FileKind};
+use roster_model::{
+    report::FileView,
+    spec::{FileKind, docker_api::Access},
+};
 use roster_proto::wire;
 use serde_json::{Value, json};
 
 use super::lifecycle::removed_services;
 use crate::{
+    api::if_supported,
     error::{Error, Result},
     objects::{self, with_namespace},
     parse::Fields,
@@ -62,7 +66,15 @@ pub(crate) async fn list(kind: FileKind, request: Request) -> Result<Response> {
 }
 
 pub(crate) async fn inspect(kind: FileKind, name: &str, request: Request) -> Result<Response> {
-    response::json(shown(&find(kind, name, &request).await?))
+    let file = find(kind, name, &request).await?;
+    let mut shown = shown(&file);
+    if kind == FileKind::Config && request.caller.access == Access::Operate {
+        let read = wire::ReadConfigRequest { name: file.file.name.to_string() };
+        if let Some(config) = if_supported(request.api.files().read_config(read).await)? {
+            shown["Spec"]["Data"] = STANDARD.encode(config.content).into();
+        }
+    }
+    response::json(shown)
 }
 
 async fn creation(kind: FileKind, request: &mut Request) -> Result<wire::CreateFileRequest> {
@@ -87,7 +99,8 @@ pub(crate) async fn create(kind: FileKind, mut request: Request) -> Result<Respo
     response::created(&json!({"ID": file_id(&find(kind, &name, &request).await?)}))
 }
 
-/// Swarm refuses new content. Here it is stored, and services get it at their next update.
+/// Swarm refuses new content. Here it is stored, and services get it at their next update, which
+/// `docker stack deploy` sends next.
 pub(crate) async fn update(kind: FileKind, name: &str, mut request: Request) -> Result<Response> {
     let (file, update) = (find(kind, name, &request).await?, creation(kind, &mut request).await?);
     if update.name != file.file.name.as_str() || update.labels != labels(&file) {

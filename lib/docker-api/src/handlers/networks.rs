@@ -8,7 +8,6 @@ use roster_model::{
     report::NetworkInfo,
     spec::{NetworkSpec, TaskSpec},
     subnet6::Subnet6,
-    time::Timestamp,
 };
 use roster_proto::wire::{self, update_container_request::Change};
 use serde_json::{Map, Value, json};
@@ -17,19 +16,12 @@ use super::lifecycle::removed_services;
 use crate::{
     error::{Error, Result},
     inventory::{Snapshot, digest},
-    objects::network_id,
+    objects::{BUILTIN_NETWORKS, DRIVER_LABEL, SCOPE_LABEL, network_id, network_labels, network_scope},
     parse::{Fields, container},
     request::Request,
     response::{self, Response},
     show::swarm,
 };
-
-/// The network modes that Docker lists as networks, with their drivers.
-const BUILTIN: [(&str, &str); 3] = [("bridge", "bridge"), ("host", "host"), ("none", "null")];
-
-fn builtin() -> impl Iterator<Item = Value> {
-    BUILTIN.into_iter().map(|(name, driver)| swarm::builtin_network(name, &digest(name), driver, Timestamp(0)))
-}
 
 fn is_on(spec: &TaskSpec, network: &NetworkName) -> bool {
     spec.networks.iter().any(|connection| connection.network == *network)
@@ -54,17 +46,19 @@ pub(crate) fn list(request: &Request) -> Result<Response> {
             && filters.flag("dangling", *is_unused)
             && filters.labels(&serde_json::from_value(network["Labels"].clone()).unwrap_or_default())
     };
-    let all = own.chain(builtin().map(|network| (network, "builtin", false)));
+    let all = own.chain(BUILTIN_NETWORKS.map(|name| (swarm::builtin_network(name), "builtin", false)));
     response::json(all.filter(is_wanted).map(|(network, ..)| network).collect::<Vec<_>>())
 }
 
 pub(crate) fn inspect(name: &str, request: &Request) -> Result<Response> {
-    let network = match request.snapshot.network(name) {
-        Ok(network) => network,
-        Err(error) => {
-            return builtin().find(|it| it["Name"] == name || it["Id"] == name).map_or(Err(error), response::json);
-        }
-    };
+    // These are in every scope: Docker's CLI looks for a service's `host` in `swarm`.
+    if let Some(builtin) = request.snapshot.builtin_network(name) {
+        return response::json(swarm::builtin_network(builtin));
+    }
+    let network = request.snapshot.network(name)?;
+    if request.query.get("scope").is_some_and(|scope| scope != network_scope(network)) {
+        return Err(Error::not_found(format!("network {name} not found")));
+    }
     let members = request.containers().filter(|container| container.state().is_running()).filter_map(|container| {
         let address = container.task()?.addresses.get(&network.name)?;
         let member = json!({
@@ -80,7 +74,7 @@ pub(crate) fn inspect(name: &str, request: &Request) -> Result<Response> {
 
 pub(crate) async fn create(mut request: Request) -> Result<Response> {
     let (name, spec) = Fields::new(request.json().await?)?.read(spec)?;
-    if BUILTIN.iter().any(|(builtin, _)| *builtin == name) {
+    if BUILTIN_NETWORKS.contains(&name.as_str()) {
         return Err(Error::new(
             StatusCode::FORBIDDEN,
             format!("{name} is a pre-defined network and cannot be created"),
@@ -103,8 +97,18 @@ fn spec(fields: &mut Fields) -> Result<(String, NetworkSpec)> {
     let mut spec =
         NetworkSpec { internal: fields.get("Internal")?, labels: fields.get("Labels")?, ..NetworkSpec::default() };
     spec.ipv6 = fields.get::<bool>("EnableIPv6")?.then(|| Subnet6::named(&name));
-    fields.allow("Driver", &["bridge", "overlay"])?;
-    fields.ignore(&["CheckDuplicate", "Scope", "Attachable", "EnableIPv4"]);
+    // `overlay` and `swarm` are what a network without these labels reports.
+    match fields.get::<String>("Driver")?.as_str() {
+        "" | "bridge" => _ = spec.labels.insert(DRIVER_LABEL.to_owned(), "bridge".to_owned()),
+        "overlay" => {}
+        other => {
+            return Err(fields.wrong("Driver", format!("Roster does not support {other:?}: use bridge or overlay")));
+        }
+    }
+    if fields.get::<String>("Scope")? == "local" {
+        spec.labels.insert(SCOPE_LABEL.to_owned(), "local".to_owned());
+    }
+    fields.ignore(&["CheckDuplicate", "Attachable", "EnableIPv4"]);
     spec.mtu = fields.object("Options", |options| {
         // Encryption is a setting of the whole cluster, and on by default.
         options.ignore(&["encrypted"]);
@@ -133,6 +137,10 @@ fn spec(fields: &mut Fields) -> Result<(String, NetworkSpec)> {
 }
 
 pub(crate) async fn remove(name: &str, request: Request) -> Result<Response> {
+    if let Some(name) = request.snapshot.builtin_network(name) {
+        let message = format!("{name} is a pre-defined network and cannot be removed");
+        return Err(Error::new(StatusCode::FORBIDDEN, message));
+    }
     let network = request.snapshot.network(name)?;
     removed_services(&request.api, |spec| is_on(spec, &network.name)).await;
     // A network that a Compose file declares is removed with its last service.
@@ -146,7 +154,7 @@ pub(crate) async fn prune(request: Request) -> Result<Response> {
     let filters = request.query.filters(&["label", "label!"])?;
     let mut deleted = Vec::new();
     for network in request.snapshot.networks.values() {
-        if network.stack.is_none() && !is_used(&request.snapshot, network) && filters.labels(&network.spec.labels) {
+        if network.stack.is_none() && !is_used(&request.snapshot, network) && filters.labels(&network_labels(network)) {
             match request.api.networks().remove(wire::RemoveNetworkRequest { name: network.name.to_string() }).await {
                 Ok(_) => deleted.push(&network.name),
                 // It is in use after all, or already gone.

@@ -4,23 +4,26 @@ use http::StatusCode;
 use roster_model::{
     collect::CollectBTree,
     id::{NetworkName, ServiceId},
-    spec::{Connection, DEFAULT_NETWORK, Mode, NetworkMode, ServiceSpec},
+    report::ServiceView,
+    spec::{Connection, DEFAULT_NETWORK, Mode, NetworkMode, ServiceSpec, docker_api::Access},
 };
 use roster_proto::wire::{self, change_rollout_request::Action};
 use serde_json::{Value, json};
 
 use super::{files, images::familiar};
 use crate::{
+    api::if_supported,
     error::{Error, Result},
     inventory::Snapshot,
     objects::{NAMESPACE, service_id, service_name, service_named, with_namespace},
     parse::{
         Fields,
-        service::{self, FORCE_UPDATE, Service},
+        service::{self, FORCE_UPDATE, ROLLBACK, Service},
     },
     request::Request,
     response::{self, Response},
     show::swarm,
+    spelling,
 };
 
 /// Attempts to store a service while other changes to the cluster keep overtaking it.
@@ -49,23 +52,60 @@ pub(crate) async fn list(request: Request) -> Result<Response> {
 }
 
 pub(crate) async fn inspect(name: &str, request: Request) -> Result<Response> {
-    response::json(swarm::service(&request.snapshot, request.snapshot.service(name)?, &files::in_use(&request).await?))
+    let (snapshot, files) = (&request.snapshot, files::in_use(&request).await?);
+    let service = snapshot.service(name)?;
+    let mut shown = swarm::service(snapshot, service, &files);
+    if let Some(spec) = previous_spec(&request, &service.view.id).await?.and_then(|previous| previous.spec) {
+        shown["PreviousSpec"] = swarm::spec_as_written(snapshot, &service.view.id, &spec.try_into()?, &files);
+    }
+    // The other defaults are always shown.
+    if request.query.flag("insertDefaults") && service.view.spec.rollback.is_none() {
+        shown["Spec"]["RollbackConfig"] = shown["Spec"]["UpdateConfig"].clone();
+    }
+    response::json(shown)
+}
+
+/// `None` if the controller does not tell this caller.
+async fn previous_spec(request: &Request, id: &ServiceId) -> Result<Option<wire::PreviousSpecResponse>> {
+    if request.caller.access == Access::Discover {
+        return Ok(None);
+    }
+    let asked = wire::PreviousSpecRequest { service: id.to_string() };
+    if_supported(request.api.inventory_client().previous_spec(asked).await)
 }
 
 fn parse(snapshot: &Snapshot, body: Value) -> Result<Service> {
-    Fields::new(body)?.read(|fields| service::service(fields, &|name| Ok(snapshot.network(name)?.name.clone())))
+    let network = |given: &str| match snapshot.builtin_network(given) {
+        Some(name) => Ok(name.parse()?),
+        None => Ok(snapshot.network(given)?.name.clone()),
+    };
+    let mut service = Fields::new(body)?.read(|fields| service::service(fields, &network))?;
+    let constraints = &mut service.spec.placement.constraints;
+    *constraints = constraints.drain(..).map(|given| snapshot.constraint(given)).collect();
+    Ok(service)
+}
+
+fn record_spelling(snapshot: &Snapshot, id: &ServiceId, service: &mut Service, body: &Value) -> Result<()> {
+    // The conversion rounds durations as storing the spec does.
+    let stored = ServiceSpec::try_from(wire::ServiceSpec::from(service.spec.clone())).map_err(Error::invalid)?;
+    let normalised = swarm::normalised_spec(snapshot, id, &stored, &[]);
+    spelling::record(&mut service.spec, body, &normalised, |field| service.ignored.contains_key(field));
+    Ok(())
 }
 
 pub(crate) async fn create(mut request: Request) -> Result<Response> {
     let body = request.json().await?;
-    let mut service = parse(&request.snapshot, body)?;
+    let mut service = parse(&request.snapshot, body.clone())?;
     if service.name.is_empty() {
         service.name = format!("service-{}", hex::encode(rand::random::<[u8; 3]>()));
     }
     let id = service_named(&service.name, service.spec.labels.get(NAMESPACE))?;
+    record_spelling(&request.snapshot, &id, &mut service, &body)?;
+    let warnings: Vec<String> = service.ignored.values().cloned().collect();
     let version = put(&request, &id, service, None).await?;
     let snapshot = request.api.inventory.at(version).await?;
-    response::created(&json!({"ID": snapshot.services.get(&id).map(|service| service_id(&service.view))}))
+    let id = snapshot.services.get(&id).map(|service| service_id(&service.view));
+    response::created(&json!({"ID": id, "Warnings": warnings}))
 }
 
 pub(crate) async fn update(name: &str, mut request: Request) -> Result<Response> {
@@ -74,11 +114,10 @@ pub(crate) async fn update(name: &str, mut request: Request) -> Result<Response>
         return Err(Error::conflict("update out of sequence: the service has changed; read it again"));
     }
     if request.query.get("rollback") == Some("previous") {
-        let undo = wire::ChangeRolloutRequest { target: view.id.to_string(), action: Action::Undo.into() };
-        request.api.control().change_rollout(undo).await?;
+        roll_back(&request, &view).await?;
         return response::json(json!({"Warnings": []}));
     }
-    let mut sent = parse(&request.snapshot, body)?;
+    let mut sent = parse(&request.snapshot, body.clone())?;
     if sent.name != service_name(&view.id) {
         return Err(Error::unsupported("renaming a service", "create another"));
     }
@@ -88,18 +127,48 @@ pub(crate) async fn update(name: &str, mut request: Request) -> Result<Response>
     if plain(&sent.spec.task.image) == plain(&shown.spec.task.image) {
         sent.spec.task.image.clone_from(&shown.spec.task.image);
     }
-    let mut spec = service::merge(&view.spec, &shown.spec, &sent.spec).map_err(Error::internal)?;
-    connect_to_default(&view.id, &mut spec)?;
-    if view.stopped && sent.spec.mode != shown.spec.mode || spec != view.spec {
-        let is_forced = spec.task == view.spec.task
-            && spec.extensions.contains_key(FORCE_UPDATE)
-            && spec.extensions.get(FORCE_UPDATE) != view.spec.extensions.get(FORCE_UPDATE);
-        put(&request, &view.id, Service { spec, ..sent }, Some(view.version.0)).await?;
-        if is_forced {
-            request.api.containers().restart(wire::RestartRequest { targets: vec![view.id.to_string()] }).await?;
-        }
+    // A secret or config may have new content. The controller finds that out, and otherwise changes nothing.
+    let is_due = if view.stopped { sent.spec.mode != shown.spec.mode } else { !view.spec.task.files.is_empty() };
+    sent.spec = service::merge(&view.spec, &shown.spec, &sent.spec).map_err(Error::internal)?;
+    connect_to_default(&view.id, &mut sent.spec)?;
+    record_spelling(&request.snapshot, &view.id, &mut sent, &body)?;
+    let warnings: Vec<String> = sent.ignored.values().cloned().collect();
+    if is_due || sent.spec != view.spec {
+        sent.spec.extensions.remove(ROLLBACK);
+        replace(&request, &view, sent).await?;
     }
-    response::json(json!({"Warnings": []}))
+    response::json(json!({"Warnings": warnings}))
+}
+
+/// Restores the spec that `inspect` shows as `PreviousSpec`.
+async fn roll_back(request: &Request, view: &ServiceView) -> Result<()> {
+    let name = service_name(&view.id);
+    if let Some(previous) = previous_spec(request, &view.id).await?.filter(|previous| !previous.is_undo_target) {
+        let missing = || Error::conflict(format!("service {name} does not have a previous spec"));
+        let mut spec = ServiceSpec::try_from(previous.spec.ok_or_else(missing)?)?;
+        spec.extensions.insert(ROLLBACK.to_owned(), true.to_string());
+        let service = Service { name, spec, volumes: Default::default(), ignored: Default::default() };
+        return replace(request, view, service).await;
+    }
+    let undo = wire::ChangeRolloutRequest { target: view.id.to_string(), action: Action::Undo.into() };
+    request.api.control().change_rollout(undo).await?;
+    Ok(())
+}
+
+/// Stores the spec. Restarts the tasks for the settings that Swarm applies with new tasks, and Roster stores outside the
+/// task spec.
+async fn replace(request: &Request, view: &ServiceView, service: Service) -> Result<()> {
+    let (old, new) = (&view.spec, &service.spec);
+    let is_forced = new.extensions.get(FORCE_UPDATE).is_some_and(|it| Some(it) != old.extensions.get(FORCE_UPDATE));
+    let must_restart = is_forced || new.log_limits != old.log_limits;
+    let version = put(request, &view.id, service, Some(view.version.0)).await?;
+    let keeps_tasks = |snapshot: Snapshot| {
+        snapshot.services.get(&view.id).is_some_and(|stored| stored.view.spec_version == view.spec_version)
+    };
+    if must_restart && keeps_tasks(request.api.inventory.at(version).await?) {
+        request.api.containers().restart(wire::RestartRequest { targets: vec![view.id.to_string()] }).await?;
+    }
+    Ok(())
 }
 
 /// A port is published on all nodes only for a service that is on a network. Swarm has its ingress network for that.

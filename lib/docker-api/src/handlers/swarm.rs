@@ -68,13 +68,17 @@ pub(crate) fn nodes(request: &Request) -> Result<Response> {
             && filters.labels(&node.description.labels)
             && filters.labels_of("node.label", &node.labels)
     };
-    response::json(
-        snapshot.nodes.values().filter(is_wanted).map(|node| swarm::node(snapshot, node)).collect::<Vec<_>>(),
-    )
+    let nodes = snapshot.nodes.values().filter(is_wanted);
+    response::json(nodes.map(|node| swarm::node(snapshot, node, &request.caller.leader)).collect::<Vec<_>>())
 }
 
 pub(crate) fn node(name: &str, request: &Request) -> Result<Response> {
-    response::json(swarm::node(&request.snapshot, find_node(&request.snapshot, name)?))
+    response::json(swarm::node(&request.snapshot, find_node(&request.snapshot, name)?, &request.caller.leader))
+}
+
+pub(crate) fn remove_node(name: &str, request: &Request) -> Result<Response> {
+    let node = find_node(&request.snapshot, name)?;
+    Err(Error::unsupported("removing nodes here", &format!("use `rctl node rm {}`", node.id)))
 }
 
 pub(crate) async fn update_node(name: &str, mut request: Request) -> Result<Response> {

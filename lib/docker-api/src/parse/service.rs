@@ -1,14 +1,16 @@
 //! Swarm's `ServiceSpec`, the body of `POST /services/create` and of an update.
 
-use std::{path::Path, time::Duration};
+use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use roster_model::{
     collect::CollectBTree,
     id::FileName,
     spec::{
-        Connection, EndpointMode, FailureAction, FileId, FileKind, FileMount, Mode, NetworkMode, Placement, Port,
-        Protocol, RestartCondition, RestartPolicy, Seccomp, ServiceSpec, TaskSpec, UpdateOrder, UpdatePolicy, WHOLE,
+        Connection, EndpointMode, FailureAction, FileId, FileKind, FileMount, LogLimits, Mode, NetworkMode, Placement,
+        Port, Protocol, RestartCondition, RestartPolicy, Seccomp, ServiceSpec, TaskSpec, UpdateOrder, UpdatePolicy,
+        WHOLE,
     },
+    units,
 };
 use serde_json::Value;
 
@@ -22,16 +24,22 @@ use crate::error::Result;
 /// The extension that stores `TaskTemplate.ForceUpdate`.
 pub(crate) const FORCE_UPDATE: &str = "x-force-update";
 
+/// The extension of a spec that a rollback has stored as a new one.
+pub(crate) const ROLLBACK: &str = "x-docker-rollback";
+
 #[derive(Debug)]
 pub struct Service {
     pub name: String,
     pub spec: ServiceSpec,
     pub volumes: Volumes,
+    /// A warning for each field that is accepted without effect, by its JSON pointer.
+    pub ignored: BTreeMap<&'static str, String>,
 }
 
+/// `network` also finds the built-in networks.
 pub fn service(fields: &mut Fields, network: FindNetwork<'_>) -> Result<Service> {
-    let mut service =
-        Service { name: fields.get("Name")?, spec: ServiceSpec::of_image("", 1), volumes: Volumes::new() };
+    let (name, spec) = (fields.get("Name")?, ServiceSpec::of_image("", 1));
+    let mut service = Service { name, spec, volumes: Volumes::new(), ignored: BTreeMap::new() };
     service.spec.labels = fields.get("Labels")?;
     fields.object("Mode", |it| mode(&mut service.spec, it))?;
     fields.object("TaskTemplate", |it| template(&mut service, it, network))?;
@@ -93,13 +101,50 @@ fn template(service: &mut Service, template: &mut Fields, network: FindNetwork<'
         Ok(())
     })?;
     spec.restart = template.object("RestartPolicy", |it| restart_policy(it, spec.job))?;
-    spec.placement = template.object("Placement", placement)?;
+    spec.placement = template.object("Placement", |it| {
+        // Clients that pin an image add its platforms, which the scheduler finds out itself.
+        if !it.get::<Vec<Value>>("Platforms")?.is_empty() && !spec.task.image.contains('@') {
+            let warning = "Roster ignores Placement.Platforms: use the constraint node.platform.arch";
+            service.ignored.insert("/TaskTemplate/Placement/Platforms", warning.to_owned());
+        }
+        placement(it)
+    })?;
+    let unsupported = template.object("LogDriver", |it| log_driver(&mut spec.log_limits, it))?;
+    if !unsupported.is_empty() {
+        let warning = format!(
+            "Roster ignores the log settings {}: it supports the drivers json-file, local and journald, with max-size \
+             and max-file",
+            unsupported.join(", ")
+        );
+        service.ignored.insert("/TaskTemplate/LogDriver", warning);
+    }
     if let Some(count) = template.set::<u64>("ForceUpdate")? {
         spec.extensions.insert(FORCE_UPDATE.to_owned(), count.to_string());
     }
-    template.allow("Runtime", &["container"])?;
-    template.ignore(&["LogDriver"]);
-    Ok(())
+    template.allow("Runtime", &["container"])
+}
+
+/// Returns the driver and options that have no effect. As in a Compose file they are no error, because earlier releases
+/// accepted them.
+fn log_driver(limits: &mut LogLimits, fields: &mut Fields) -> Result<Vec<String>> {
+    let mut unsupported = Vec::new();
+    match fields.get::<String>("Name")?.as_str() {
+        "" | "json-file" | "local" => {}
+        "journald" => limits.journald = true,
+        other => unsupported.push(format!("driver={other}")),
+    }
+    for (key, value) in fields.get::<BTreeMap<String, String>>("Options")? {
+        let size = units::bytes(&value).ok().filter(|size| LogLimits::SIZES.contains(size));
+        let count = value.parse().ok().filter(|count| LogLimits::FILES.contains(count));
+        match (key.as_str(), size, count) {
+            ("max-size", Some(size), _) => limits.max_size = size,
+            ("max-file", _, Some(count)) => limits.max_files = count,
+            ("max-size" | "max-file", ..) => unsupported.push(format!("{key}={value}")),
+            // The value may be a token.
+            _ => unsupported.push(key),
+        }
+    }
+    Ok(unsupported)
 }
 
 fn container(task: &mut TaskSpec, volumes: &mut Volumes, fields: &mut Fields) -> Result<()> {
@@ -135,7 +180,8 @@ fn container(task: &mut TaskSpec, volumes: &mut Volumes, fields: &mut Fields) ->
         if it.object("Seccomp", |seccomp| choice(seccomp, "Mode", &[("default", false), ("unconfined", true)]))? {
             rights.seccomp = Seccomp::Unconfined;
         }
-        Ok(())
+        // Roster gives no container an SELinux label.
+        it.object("SELinuxContext", |selinux| selinux.get::<bool>("Disable").map(drop))
     })?;
     fields.allow("Isolation", &["default"])
 }
@@ -161,14 +207,19 @@ fn networks(task: &mut TaskSpec, fields: &mut Fields, network: FindNetwork<'_>) 
     for (target, aliases) in
         fields.list("Networks", |it| Ok((it.get::<String>("Target")?, it.get::<Vec<String>>("Aliases")?)))?
     {
-        if target == "host" {
-            task.network = NetworkMode::Host;
-            continue;
+        let network = network(&target)?;
+        match network.as_str() {
+            "host" => task.network = NetworkMode::Host,
+            "none" => task.network = NetworkMode::None,
+            "bridge" => {
+                return Err(fields.wrong("Networks", "a service without networks is on `bridge`: leave it out"));
+            }
+            _ => {
+                let aliases = aliases.iter().map(|alias| alias.to_ascii_lowercase()).collect_set();
+                task.networks.retain(|known| known.network != network);
+                task.networks.push(Connection { network, aliases, address: None, gateway_priority: 0 });
+            }
         }
-        let (network, aliases) =
-            (network(&target)?, aliases.iter().map(|alias| alias.to_ascii_lowercase()).collect_set());
-        task.networks.retain(|known| known.network != network);
-        task.networks.push(Connection { network, aliases, address: None, gateway_priority: 0 });
     }
     task.networks.sort_by(|a, b| a.network.cmp(&b.network));
     Ok(())
@@ -207,7 +258,6 @@ fn placement(fields: &mut Fields) -> Result<Placement> {
             it.get::<String>("SpreadDescriptor")?.parse().map_err(|error| it.wrong("SpreadDescriptor", error))
         })
     })?;
-    fields.ignore(&["Platforms"]);
     Ok(Placement { constraints, spread, max_replicas_per_node: fields.get("MaxReplicas")? })
 }
 
@@ -258,3 +308,6 @@ fn merge_value(stored: &mut Value, shown: &Value, sent: Value) {
         (stored, _, sent) => *stored = sent,
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::{container::health, seconds};
 use crate::{
     inventory::{Service, Snapshot},
-    objects::{Container, network_id, node_id, service_id, service_name},
+    objects::{Container, network_driver, network_id, node_id, service_id, service_name},
 };
 
 #[derive(Debug, PartialEq, Eq)]
@@ -64,7 +64,7 @@ pub(crate) fn between(before: &Snapshot, after: &Snapshot, now: Timestamp) -> Ve
     for (old, new) in before.networks.diff(&after.networks).map(versions) {
         let event = |network: &std::sync::Arc<_>, action, at| {
             let mut event = Event::new("network", action, network_id(network), network.name.to_string(), at);
-            event.attributes.insert("type".to_owned(), "overlay".to_owned());
+            event.attributes.insert("type".to_owned(), network_driver(network).to_owned());
             event
         };
         let is_same = old.zip(new).is_some_and(|(old, new)| old.created == new.created);
@@ -173,3 +173,6 @@ fn container_event(container: &Container, action: &str, at: Timestamp) -> Event 
     event.attributes.insert("image".to_owned(), container.image().to_owned());
     Event { node: container.node().cloned(), ..event }
 }
+
+#[cfg(test)]
+mod tests;

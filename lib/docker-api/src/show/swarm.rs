@@ -1,17 +1,17 @@
 //! Services, tasks, nodes and networks.
 
-use std::{collections::BTreeMap, path::Path};
+use std::path::Path;
 
 use roster_model::{
     assignment::PublishedPort,
     cause::Cause,
-    id::Slot,
+    id::{ServiceId, Slot},
     node::{Availability, Node, NodeState},
     report::{FileView, NetworkInfo, ServiceView},
     service_state::{Problem, ServiceState},
     spec::{
-        EndpointMode, FailureAction, FileKind, HostAddress, Mode, Mount, NetworkMode, Protocol, RestartCondition,
-        Seccomp, ServiceSpec, TaskSpec, UpdateOrder, UpdatePolicy, WHOLE,
+        EndpointMode, FailureAction, FileKind, HostAddress, LogLimits, Mode, Mount, NetworkMode, Protocol,
+        RestartCondition, Seccomp, ServiceSpec, TaskSpec, UpdateOrder, UpdatePolicy, WHOLE,
     },
     task::{Desired, Task, TaskState},
     time::Timestamp,
@@ -20,9 +20,13 @@ use serde_json::{Value, json};
 
 use super::{container::healthcheck, duration, time};
 use crate::{
-    inventory::{Run, Service, Snapshot},
-    objects::{network_id, node_id, service_id, service_name, swarm_id, task_id, with_namespace},
-    parse::service::FORCE_UPDATE,
+    inventory::{Run, Service, Snapshot, digest},
+    objects::{
+        network_driver, network_id, network_labels, network_scope, node_id, service_id, service_name, swarm_id,
+        task_id, with_namespace,
+    },
+    parse::service::{FORCE_UPDATE, ROLLBACK},
+    spelling,
 };
 
 pub(crate) fn file_id(file: &FileView) -> String {
@@ -49,22 +53,31 @@ pub(crate) fn service(snapshot: &Snapshot, service: &Service, files: &[FileView]
         shown["JobStatus"] =
             json!({"JobIteration": {"Index": view.spec_version.0}, "LastExecution": time(view.updated_at)});
     }
-    let update = match (&view.rolled_back, view.updated < view.wanted) {
-        _ if view.version == view.spec_version && view.created == view.updated_at => None,
-        (Some(_), true) => Some("rollback_started"),
-        (Some(_), false) => Some("rollback_completed"),
-        (None, true) if view.hold.is_some() => Some("paused"),
-        (None, _) if view.state() == ServiceState::Problem(Problem::UpdateFailed) => Some("paused"),
-        (None, true) => Some("updating"),
-        (None, false) if view.assessment.is_monitored => Some("updating"),
-        (None, false) => Some("completed"),
-    };
-    if let Some(state) = update {
-        let cause = if state == "paused" { " due to failure or early termination of a task" } else { "" };
-        let message = view.waits.clone().unwrap_or_else(|| format!("update {state}{cause}"));
+    if let Some(state) = update_state(view) {
+        let cause = if state.ends_with("paused") { " due to failure or early termination of a task" } else { "" };
+        let event = state.strip_prefix("rollback_").map_or(format!("update {state}"), |it| format!("rollback {it}"));
+        let message = view.waits.clone().unwrap_or_else(|| format!("{event}{cause}"));
         shown["UpdateStatus"] = json!({"State": state, "StartedAt": time(view.updated_at), "Message": message});
     }
     shown
+}
+
+/// `None` for a service that was never updated.
+fn update_state(view: &ServiceView) -> Option<&'static str> {
+    let is_under_way = view.updated < view.wanted;
+    let is_paused = is_under_way && view.hold.is_some() || view.state() == ServiceState::Problem(Problem::UpdateFailed);
+    let is_rollback =
+        view.rolled_back.is_some() || view.undone.is_some() || view.spec.extensions.contains_key(ROLLBACK);
+    let is_new = view.version == view.spec_version && view.created == view.updated_at;
+    (!is_new).then_some(match (is_rollback, is_paused) {
+        // After an automatic rollback, the failure is that of the update.
+        (true, true) if view.rolled_back.is_none() => "rollback_paused",
+        (true, _) if is_under_way => "rollback_started",
+        (true, _) => "rollback_completed",
+        (false, true) => "paused",
+        (false, false) if is_under_way || view.assessment.is_monitored => "updating",
+        (false, false) => "completed",
+    })
 }
 
 /// `ServiceStatus`, which lists include on request.
@@ -73,20 +86,34 @@ pub(crate) fn service_status(view: &ServiceView) -> Value {
     json!({"RunningTasks": view.up, "DesiredTasks": desired, "CompletedTasks": view.finished})
 }
 
+/// The current spec, with the number of replicas that is in effect.
 pub(crate) fn service_spec(snapshot: &Snapshot, view: &ServiceView, files: &[FileView]) -> Value {
-    let spec = &view.spec;
+    let mut shown = spec_as_written(snapshot, &view.id, &view.spec, files);
+    if let Some(replicas) = shown.pointer_mut("/Mode/Replicated/Replicas") {
+        *replicas = json!(view.wanted);
+    }
+    shown
+}
+
+pub(crate) fn spec_as_written(snapshot: &Snapshot, id: &ServiceId, spec: &ServiceSpec, files: &[FileView]) -> Value {
+    let mut shown = normalised_spec(snapshot, id, spec, files);
+    spelling::restore(spec, &mut shown);
+    shown
+}
+
+pub(crate) fn normalised_spec(snapshot: &Snapshot, id: &ServiceId, spec: &ServiceSpec, files: &[FileView]) -> Value {
     let mode = match (spec.mode, spec.is_job()) {
         (Mode::Global, false) => json!({"Global": {}}),
         (Mode::Global, true) => json!({"GlobalJob": {}}),
-        (Mode::Replicated { .. }, false) => json!({"Replicated": {"Replicas": view.wanted}}),
+        (Mode::Replicated { replicas }, false) => json!({"Replicated": {"Replicas": replicas}}),
         (Mode::Replicated { replicas }, true) => {
             json!({"ReplicatedJob": {"MaxConcurrent": replicas, "TotalCompletions": replicas}})
         }
     };
     let ports = spec.task.ports.iter().map(|it| port(it.protocol, it.target, it.published, it.host_mode));
     let mut shown = json!({
-        "Name": service_name(&view.id),
-        "Labels": with_namespace(&spec.labels, Some(&view.id.stack)),
+        "Name": service_name(id),
+        "Labels": with_namespace(&spec.labels, Some(&id.stack)),
         "TaskTemplate": template(snapshot, spec, files),
         "Mode": mode,
         "UpdateConfig": update_policy(&spec.update),
@@ -133,9 +160,14 @@ fn template(snapshot: &Snapshot, spec: &ServiceSpec, files: &[FileView]) -> Valu
     let networks = task.networks.iter().filter_map(|connection| {
         Some(json!({"Target": network_id(snapshot.networks.get(&connection.network)?), "Aliases": connection.aliases}))
     });
-    let host = (task.network == NetworkMode::Host).then(|| json!({"Target": "host"}));
+    let builtin = match task.network {
+        NetworkMode::Host => Some("host"),
+        NetworkMode::None => Some("none"),
+        NetworkMode::Bridge | NetworkMode::Service(_) => None,
+    };
+    let builtin = builtin.map(|name| json!({"Target": digest(name)}));
     let spread = |attribute| json!({"Spread": {"SpreadDescriptor": ToString::to_string(attribute)}});
-    without_nulls(json!({
+    let shown = json!({
         "ContainerSpec": container_spec(task, files),
         "Resources": {
             "Limits": {"NanoCPUs": limits.nano_cpus, "MemoryBytes": limits.memory, "Pids": limits.pids},
@@ -154,12 +186,26 @@ fn template(snapshot: &Snapshot, spec: &ServiceSpec, files: &[FileView]) -> Valu
         "Placement": {
             "Constraints": placement.constraints.iter().map(ToString::to_string).collect::<Vec<_>>(),
             "Preferences": placement.spread.iter().map(spread).collect::<Vec<_>>(),
-            "MaxReplicas": placement.max_replicas_per_node,
+            "MaxReplicas": Some(placement.max_replicas_per_node).filter(|most| *most > 0),
         },
-        "Networks": networks.chain(host).collect::<Vec<_>>(),
+        "Networks": networks.chain(builtin).collect::<Vec<_>>(),
+        "LogDriver": log_driver(spec.log_limits),
         "ForceUpdate": spec.extensions.get(FORCE_UPDATE).and_then(|count| count.parse::<u64>().ok()).unwrap_or_default(),
         "Runtime": "container",
-    }))
+    });
+    without(shown, |value| value.is_null() || value.as_array().is_some_and(Vec::is_empty))
+}
+
+/// `None` for the defaults.
+fn log_driver(limits: LogLimits) -> Option<Value> {
+    let name = if limits.journald { "journald" } else { "json-file" };
+    let options = json!({"max-size": limits.max_size.to_string(), "max-file": limits.max_files.to_string()});
+    (limits != LogLimits::default()).then(|| json!({"Name": name, "Options": options}))
+}
+
+/// As Docker's CLI writes them.
+fn capabilities<'a>(names: impl IntoIterator<Item = &'a String>) -> Vec<String> {
+    names.into_iter().map(|name| if name == "ALL" { name.clone() } else { format!("CAP_{name}") }).collect()
 }
 
 fn container_spec(task: &TaskSpec, files: &[FileView]) -> Value {
@@ -207,7 +253,8 @@ fn container_spec(task: &TaskSpec, files: &[FileView]) -> Value {
         "Secrets": mounted(FileKind::Secret, "Secret", "/run/secrets"),
         "Configs": mounted(FileKind::Config, "Config", "/"),
         "Isolation": "default", "Sysctls": task.kernel.sysctls, "Ulimits": ulimits.collect::<Vec<_>>(),
-        "CapabilityAdd": rights.cap_add, "CapabilityDrop": rights.cap_drop, "OomScoreAdj": task.kernel.oom_score_adj,
+        "CapabilityAdd": capabilities(&rights.cap_add), "CapabilityDrop": capabilities(&rights.cap_drop),
+        "OomScoreAdj": task.kernel.oom_score_adj,
     })
 }
 
@@ -233,11 +280,16 @@ fn mount(mount: &Mount) -> Value {
 
 /// Swarm omits what is not set.
 fn without_nulls(value: Value) -> Value {
+    without(value, Value::is_null)
+}
+
+fn without(value: Value, is_omitted: fn(&Value) -> bool) -> Value {
     match value {
         Value::Object(fields) => {
-            fields.into_iter().filter(|(_, it)| !it.is_null()).map(|(key, it)| (key, without_nulls(it))).collect()
+            let kept = fields.into_iter().filter(|(_, it)| !is_omitted(it));
+            kept.map(|(key, it)| (key, without(it, is_omitted))).collect()
         }
-        Value::Array(items) => items.into_iter().map(without_nulls).collect(),
+        Value::Array(items) => items.into_iter().map(|item| without(item, is_omitted)).collect(),
         other => other,
     }
 }
@@ -292,20 +344,16 @@ pub(crate) fn task(snapshot: &Snapshot, view: &ServiceView, run: &Run, files: &[
     }))
 }
 
-fn network_labels(network: &NetworkInfo) -> BTreeMap<String, String> {
-    with_namespace(&network.spec.labels, network.stack.as_ref())
-}
-
 /// A network as tasks refer to it.
 fn swarm_network(network: &NetworkInfo) -> Value {
     let ipam = json!({"Driver": {"Name": "default"}, "Configs": [{"Subnet": network.subnet.to_string(), "Gateway": network.gateway}]});
     json!({
         "ID": network_id(network), "Version": {"Index": 1}, "CreatedAt": time(network.created), "UpdatedAt": time(network.created),
         "Spec": {
-            "Name": network.name, "Labels": network_labels(network), "DriverConfiguration": {"Name": "overlay"},
-            "Attachable": true, "Scope": "swarm", "IPAMOptions": ipam,
+            "Name": network.name, "Labels": network_labels(network), "DriverConfiguration": {"Name": network_driver(network)},
+            "Attachable": true, "Scope": network_scope(network), "IPAMOptions": ipam,
         },
-        "DriverState": {"Name": "overlay", "Options": {}},
+        "DriverState": {"Name": network_driver(network), "Options": {}},
         "IPAMOptions": ipam,
     })
 }
@@ -314,19 +362,24 @@ pub(crate) fn network(network: &NetworkInfo) -> Value {
     let spec = &network.spec;
     let v4 = without_nulls(json!({
         "Subnet": network.subnet.to_string(), "Gateway": network.gateway, "IPRange": spec.ip_range.map(|range| range.to_string()),
+        "AuxiliaryAddresses": Some(&spec.reserved).filter(|reserved| !reserved.is_empty()),
     }));
     let v6 = spec.ipv6.map(|subnet| json!({"Subnet": subnet.to_string()}));
-    let mut shown = builtin_network(network.name.as_str(), &network_id(network), "overlay", network.created);
+    let mut shown = bare_network(network.name.as_str(), &network_id(network), network_driver(network), network.created);
     shown["IPAM"]["Config"] = [v4].into_iter().chain(v6).collect();
     shown["Options"] = spec.mtu.map_or(json!({}), |mtu| json!({"com.docker.network.driver.mtu": mtu.to_string()}));
     (shown["Scope"], shown["Attachable"], shown["Labels"]) =
-        (json!("swarm"), json!(true), json!(network_labels(network)));
+        (json!(network_scope(network)), json!(true), json!(network_labels(network)));
     (shown["Internal"], shown["EnableIPv6"]) = (json!(spec.internal), json!(spec.ipv6.is_some()));
     shown
 }
 
 /// `bridge`, `host` or `none`.
-pub(crate) fn builtin_network(name: &str, id: &str, driver: &str, created: Timestamp) -> Value {
+pub(crate) fn builtin_network(name: &str) -> Value {
+    bare_network(name, &digest(name), if name == "none" { "null" } else { name }, Timestamp(0))
+}
+
+fn bare_network(name: &str, id: &str, driver: &str, created: Timestamp) -> Value {
     json!({
         "Name": name, "Id": id, "Created": time(created), "Scope": "local", "Driver": driver, "EnableIPv6": false,
         "IPAM": {"Driver": "default", "Options": null, "Config": []},
@@ -355,10 +408,14 @@ pub(crate) fn node_address(node: &Node) -> String {
         .unwrap_or_else(|| "127.0.0.1".to_owned())
 }
 
-pub(crate) fn node(snapshot: &Snapshot, node: &Node) -> Value {
+/// `leader`: the name of the leader's node.
+pub(crate) fn node(snapshot: &Snapshot, node: &Node, leader: &str) -> Value {
     let (host, is_ready) = (&node.description, node.state == NodeState::Ready);
-    let manager =
-        json!({"Reachability": if is_ready { "reachable" } else { "unreachable" }, "Addr": node_address(node)});
+    let is_leader = node.id.as_str() == leader;
+    let manager = json!({
+        "Leader": is_leader.then_some(true), "Addr": node_address(node),
+        "Reachability": if is_ready || is_leader { "reachable" } else { "unreachable" },
+    });
     without_nulls(json!({
         "ID": node_id(&node.id),
         "Version": {"Index": 1},
@@ -377,3 +434,6 @@ pub(crate) fn node(snapshot: &Snapshot, node: &Node) -> Value {
         "ManagerStatus": (role(snapshot, node) == "manager").then_some(manager),
     }))
 }
+
+#[cfg(test)]
+mod tests;
