@@ -121,3 +121,6 @@ fn check_origin(method: &Method, headers: &HeaderMap) -> Result<()> {
         _ => Err(Error::forbidden("wrong Origin header: only the page itself may make this request")),
     }
 }
+
+#[cfg(test)]
+mod tests;
