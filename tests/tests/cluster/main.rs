@@ -6,6 +6,7 @@ mod backup_example;
 mod bad_night;
 mod check;
 mod clustered_examples;
+mod docker_swarm;
 mod experiment_examples;
 mod experiment_nodes;
 mod experiment_tools;

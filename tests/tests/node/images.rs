@@ -6,7 +6,7 @@ mod git;
 mod import;
 mod limited;
 mod login;
-mod registry;
+pub(crate) mod registry;
 mod ssh;
 mod surroundings;
 

@@ -6,6 +6,7 @@ mod containers;
 mod debug;
 mod docker_api;
 mod docker_fields;
+mod docker_swarm;
 mod exit_reasons;
 mod experiment_runs;
 mod experiments;

@@ -15,13 +15,13 @@ use std::{
 
 use roster_tests::{cluster::Cluster, drive::Rctl, wait};
 
-pub(super) const REGISTRY: &str = "127.0.0.1:5000";
+pub(crate) const REGISTRY: &str = "127.0.0.1:5000";
 
 /// Debian's docker-registry in the cluster's network. Killed on drop.
-pub(super) struct Registry(Child);
+pub(crate) struct Registry(Child);
 
 impl Registry {
-    pub(super) fn start(cluster: &Cluster, directory: &Path) -> Self {
+    pub(crate) fn start(cluster: &Cluster, directory: &Path) -> Self {
         Self::start_with(cluster, directory, "")
     }
 
