@@ -66,6 +66,16 @@ impl From<tonic::Status> for Error {
     }
 }
 
+impl From<roster_client::Error> for Error {
+    fn from(error: roster_client::Error) -> Self {
+        match error {
+            roster_client::Error::Status(status) => status.into(),
+            roster_client::Error::NotFound(message) => Self::not_found(message),
+            other => Self::unavailable(other),
+        }
+    }
+}
+
 impl From<InvalidId> for Error {
     fn from(error: InvalidId) -> Self {
         Self::invalid(error)

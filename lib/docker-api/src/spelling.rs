@@ -14,12 +14,14 @@ const KEY: &str = "x-docker-spelling";
 
 /// JSON pointers into Swarm's `ServiceSpec`. `*` is any index of a list whose order is kept. Viewers can read
 /// extensions, so none of these may hold a password.
-const FIELDS: [&str; 17] = [
+const FIELDS: [&str; 18] = [
     "/TaskTemplate/ContainerSpec/CapabilityAdd",
     "/TaskTemplate/ContainerSpec/CapabilityDrop",
     "/TaskTemplate/ContainerSpec/Configs/*/File/Name",
     "/TaskTemplate/ContainerSpec/Secrets/*/File/Name",
     "/TaskTemplate/ContainerSpec/Hosts",
+    // Its tag is pinned to a digest.
+    "/TaskTemplate/ContainerSpec/Image",
     "/TaskTemplate/ContainerSpec/Mounts/*/Source",
     "/TaskTemplate/ContainerSpec/Mounts/*/Target",
     "/TaskTemplate/ContainerSpec/Privileges/SELinuxContext",

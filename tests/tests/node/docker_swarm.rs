@@ -178,6 +178,53 @@ fn the_docker_cli_pins_the_image_of_a_service_unless_it_is_local() {
     let pinned = format!("{image}@{}\n", found["Descriptor"]["digest"].as_str().unwrap());
     assert_eq!(api.ok("docker service inspect -f '{{.Spec.TaskTemplate.ContainerSpec.Image}}' s"), pinned);
     cluster.until_running(1);
+
+    // A client that does not pin gets the same image on all nodes too, and reads back what it wrote.
+    api.ok(&format!("docker service rm s; {CREATE} --name t {image}"));
+    assert_eq!(
+        api.ok("docker service inspect -f '{{.Spec.TaskTemplate.ContainerSpec.Image}}' t"),
+        format!("{image}\n")
+    );
+    assert!(cluster.ok(&["inspect", "t"]).contains(pinned.trim_end()));
+    cluster.down();
+}
+
+#[test]
+fn deploying_an_unpinned_service_again_keeps_its_tasks() {
+    let cluster = Cluster::start();
+    let api = DockerApi::start(&cluster);
+    let registry = Registry::start(&cluster, api.directory());
+    let image = format!("{REGISTRY}/app:1");
+    cluster.ok(&["image", "tag", "roster-hello", &image]);
+    wait::until("the registry to take the image", || {
+        let pushed = cluster.rctl(&["push", &image]);
+        if pushed.code == 0 { Ok(()) } else { Err(pushed) }
+    });
+    let file = format!("version: '3.8'\nservices: {{web: {{image: '{image}', init: true}}}}\n");
+    fs::write(api.directory().join("stack.yaml"), file).unwrap();
+    // A loaded image is not pinned, which leaves the service as release 0.2.0 stored every one.
+    api.ok("docker stack deploy -d -c stack.yaml shop");
+    let before = cluster.until_running(1).remove(0);
+    cluster.ok(&["pull", &image]);
+    assert_eq!(request(&api.socket(), "GET", &format!("/distribution/{image}/json"), "").0, 200);
+
+    api.ok("docker stack deploy -d -c stack.yaml shop");
+    assert!(!cluster.ok(&["inspect", "shop/web"]).contains(&format!("{image}@")));
+    assert_eq!(cluster.until_running(1)[0]["id"], before["id"]);
+    drop(registry);
+    cluster.down();
+}
+
+#[test]
+fn a_service_gets_the_warnings_of_an_apply() {
+    let cluster = Cluster::start();
+    let api = DockerApi::start(&cluster);
+    api.ok("printf 'FROM roster-hello\\nVOLUME /var/db\\n' | docker build -q -t with-volume -");
+    let created = api.shell(&format!("{CREATE} --name db --replicas 2 --mount src=data,dst=/var with-volume"));
+    assert!(created.stderr.contains("the image's VOLUME /var/db hides that part of volume data"), "{created:?}");
+    let updated = api.shell("docker service update -d --log-driver local --log-opt max-file=2 db");
+    assert_eq!(updated.code, 0, "{updated:?}");
+    assert!(updated.stderr.contains("running replicas keep their log settings until"), "{updated:?}");
     cluster.down();
 }
 

@@ -9,9 +9,13 @@ use crate::{
     response::{self, Response},
 };
 
-pub(crate) async fn inspect(image: &str, request: Request) -> Result<Response> {
+pub(super) async fn lookup(request: &Request, image: &str) -> Result<wire::LookupImageResponse> {
     let lookup = wire::LookupImageRequest { reference: image.to_owned(), credentials: request.registry_login() };
-    let found = request.api.library().lookup(lookup).await?.into_inner();
+    Ok(request.api.library().lookup(lookup).await?.into_inner())
+}
+
+pub(crate) async fn inspect(image: &str, request: Request) -> Result<Response> {
+    let found = lookup(&request, image).await?;
     let platforms = found.architectures.iter().map(|name| json!({"os": "linux", "architecture": oci_name(name)}));
     response::json(json!({"Descriptor": {"digest": found.digest}, "Platforms": platforms.collect::<Vec<_>>()}))
 }

@@ -1,16 +1,23 @@
 //! Swarm's services.
 
 use http::StatusCode;
+use roster_client::{
+    Notice,
+    apply::plan_service,
+    images::{self, Purpose},
+    warnings,
+};
 use roster_model::{
     collect::CollectBTree,
     id::{NetworkName, ServiceId},
+    image::ImageName,
     report::ServiceView,
-    spec::{Connection, DEFAULT_NETWORK, Mode, NetworkMode, ServiceSpec, docker_api::Access},
+    spec::{Connection, DEFAULT_NETWORK, Mode, NetworkMode, ServiceSpec, StackSpec, docker_api::Access},
 };
 use roster_proto::wire::{self, change_rollout_request::Action};
 use serde_json::{Value, json};
 
-use super::{files, images::familiar};
+use super::{distribution, files};
 use crate::{
     api::if_supported,
     error::{Error, Result},
@@ -100,9 +107,10 @@ pub(crate) async fn create(mut request: Request) -> Result<Response> {
         service.name = format!("service-{}", hex::encode(rand::random::<[u8; 3]>()));
     }
     let id = service_named(&service.name, service.spec.labels.get(NAMESPACE))?;
+    let mut warnings: Vec<String> = service.ignored.values().cloned().collect();
+    pin_image(&request, &id, &mut service.spec, &mut warnings).await?;
     record_spelling(&request.snapshot, &id, &mut service, &body)?;
-    let warnings: Vec<String> = service.ignored.values().cloned().collect();
-    let version = put(&request, &id, service, None).await?;
+    let version = put(&request, &id, service, None, &mut warnings).await?;
     let snapshot = request.api.inventory.at(version).await?;
     let id = snapshot.services.get(&id).map(|service| service_id(&service.view));
     response::created(&json!({"ID": id, "Warnings": warnings}))
@@ -114,34 +122,53 @@ pub(crate) async fn update(name: &str, mut request: Request) -> Result<Response>
         return Err(Error::conflict("update out of sequence: the service has changed; read it again"));
     }
     if request.query.get("rollback") == Some("previous") {
-        roll_back(&request, &view).await?;
-        return response::json(json!({"Warnings": []}));
+        return response::json(json!({"Warnings": roll_back(&request, &view).await?}));
     }
     let mut sent = parse(&request.snapshot, body.clone())?;
     if sent.name != service_name(&view.id) {
         return Err(Error::unsupported("renaming a service", "create another"));
     }
     let shown = parse(&request.snapshot, swarm::service_spec(&request.snapshot, &view, &[]))?;
-    // Docker's CLI normalises the name of the image, which must not replace the tasks.
-    let plain = |image: &str| familiar(image).replace(":latest@", "@").trim_end_matches(":latest").to_owned();
-    if plain(&sent.spec.task.image) == plain(&shown.spec.task.image) {
+    if keeps_image(&request, &view, &shown.spec.task.image, &sent.spec.task.image).await? {
         sent.spec.task.image.clone_from(&shown.spec.task.image);
     }
     // A secret or config may have new content. The controller finds that out, and otherwise changes nothing.
     let is_due = if view.stopped { sent.spec.mode != shown.spec.mode } else { !view.spec.task.files.is_empty() };
     sent.spec = service::merge(&view.spec, &shown.spec, &sent.spec).map_err(Error::internal)?;
     connect_to_default(&view.id, &mut sent.spec)?;
+    let mut warnings: Vec<String> = sent.ignored.values().cloned().collect();
+    if sent.spec.task.image != view.spec.task.image {
+        pin_image(&request, &view.id, &mut sent.spec, &mut warnings).await?;
+    }
     record_spelling(&request.snapshot, &view.id, &mut sent, &body)?;
-    let warnings: Vec<String> = sent.ignored.values().cloned().collect();
     if is_due || sent.spec != view.spec {
         sent.spec.extensions.remove(ROLLBACK);
-        replace(&request, &view, sent).await?;
+        warnings.extend(replace(&request, &view, sent).await?);
     }
     response::json(json!({"Warnings": warnings}))
 }
 
-/// Restores the spec that `inspect` shows as `PreviousSpec`.
-async fn roll_back(request: &Request, view: &ServiceView) -> Result<()> {
+/// Whether the client's image is the one that the service has, so that its tasks need not be replaced. Docker's CLI
+/// normalises the name that it was `shown`, and pins it again with every deployment.
+async fn keeps_image(request: &Request, view: &ServiceView, shown: &str, sent: &str) -> Result<bool> {
+    let (stored, sent) = (&view.spec.task.image, ImageName::split(sent));
+    let is = |name: ImageName<'_>, other: &str| name.familiar() == ImageName::split(other).familiar();
+    if is(sent, shown) || is(sent, stored) {
+        return Ok(true);
+    }
+    // An earlier release did not pin. Such a service stays unpinned for as long as it runs the tag's digest.
+    let is_tag_digest = is(ImageName { digest: None, ..sent }, stored)
+        && distribution::lookup(request, stored).await.is_ok_and(|found| Some(found.digest.as_str()) == sent.digest);
+    if !is_tag_digest {
+        return Ok(false);
+    }
+    let mut spec = view.spec.clone();
+    pin_image(request, &view.id, &mut spec, &mut Vec::new()).await?;
+    Ok(spec.task.image == *stored)
+}
+
+/// Restores the spec that `inspect` shows as `PreviousSpec`. Returns warnings.
+async fn roll_back(request: &Request, view: &ServiceView) -> Result<Vec<String>> {
     let name = service_name(&view.id);
     if let Some(previous) = previous_spec(request, &view.id).await?.filter(|previous| !previous.is_undo_target) {
         let missing = || Error::conflict(format!("service {name} does not have a previous spec"));
@@ -152,23 +179,22 @@ async fn roll_back(request: &Request, view: &ServiceView) -> Result<()> {
     }
     let undo = wire::ChangeRolloutRequest { target: view.id.to_string(), action: Action::Undo.into() };
     request.api.control().change_rollout(undo).await?;
-    Ok(())
+    Ok(Vec::new())
 }
 
-/// Stores the spec. Restarts the tasks for the settings that Swarm applies with new tasks, and Roster stores outside the
-/// task spec.
-async fn replace(request: &Request, view: &ServiceView, service: Service) -> Result<()> {
+/// Stores the spec, and restarts the tasks if the update is forced. Returns warnings.
+async fn replace(request: &Request, view: &ServiceView, service: Service) -> Result<Vec<String>> {
     let (old, new) = (&view.spec, &service.spec);
     let is_forced = new.extensions.get(FORCE_UPDATE).is_some_and(|it| Some(it) != old.extensions.get(FORCE_UPDATE));
-    let must_restart = is_forced || new.log_limits != old.log_limits;
-    let version = put(request, &view.id, service, Some(view.version.0)).await?;
+    let mut warnings = Vec::new();
+    let version = put(request, &view.id, service, Some(view.version.0), &mut warnings).await?;
     let keeps_tasks = |snapshot: Snapshot| {
         snapshot.services.get(&view.id).is_some_and(|stored| stored.view.spec_version == view.spec_version)
     };
-    if must_restart && keeps_tasks(request.api.inventory.at(version).await?) {
+    if is_forced && keeps_tasks(request.api.inventory.at(version).await?) {
         request.api.containers().restart(wire::RestartRequest { targets: vec![view.id.to_string()] }).await?;
     }
-    Ok(())
+    Ok(warnings)
 }
 
 /// A port is published on all nodes only for a service that is on a network. Swarm has its ingress network for that.
@@ -182,21 +208,27 @@ fn connect_to_default(id: &ServiceId, spec: &mut ServiceSpec) -> Result<()> {
     Ok(())
 }
 
-/// Returns the version of the change.
-async fn put(request: &Request, id: &ServiceId, mut service: Service, version: Option<u64>) -> Result<u64> {
+/// Returns the version of the change, and adds the warnings that `rctl apply` would give.
+async fn put(
+    request: &Request,
+    id: &ServiceId,
+    mut service: Service,
+    version: Option<u64>,
+    warnings: &mut Vec<String>,
+) -> Result<u64> {
     connect_to_default(id, &mut service.spec)?;
-    let mut control = request.api.control();
-    if version.is_none()
-        || request.snapshot.services.get(id).is_some_and(|it| it.view.spec.task.image != service.spec.task.image)
-    {
-        pin_image(request, id, &mut service.spec).await?;
-    }
+    let (mut control, stack) = (request.api.control(), alone(id, &service.spec));
     let put = wire::PutServiceRequest {
         service: id.to_string(),
         spec: Some(service.spec.into()),
         version,
         volumes: service.volumes.into_iter().map(|(name, spec)| (name.into(), spec.into())).collect_map(),
     };
+    // An older controller cannot plan this, and any other error is reported by the change itself.
+    if let Ok(plan) = plan_service(&mut control, put.clone()).await {
+        let report = warnings::check(&request.api.transport, &stack, &plan, warnings::is_changed, None).await;
+        warnings.extend(report.warnings.iter().map(ToString::to_string));
+    }
     for _ in 1..MAX_ATTEMPTS {
         match control.put_service(put.clone()).await {
             Err(status) if status.code() == tonic::Code::Aborted => {}
@@ -206,23 +238,25 @@ async fn put(request: &Request, id: &ServiceId, mut service: Service, version: O
     Ok(control.put_service(put).await?.into_inner().version)
 }
 
-/// Has the cluster pull a private image with the client's login, which is not stored.
-async fn pin_image(request: &Request, id: &ServiceId, spec: &mut ServiceSpec) -> Result<()> {
-    let Some(login) = request.registry_login() else { return Ok(()) };
-    let (mut control, image) = (request.api.control(), spec.task.image.clone());
-    let resolve = wire::ResolveImagesRequest {
-        stack: id.stack.to_string(),
-        images: [(id.name.to_string(), image.clone())].into_iter().collect_map(),
-        settled: Vec::new(),
-        logins: [(image, login.clone())].into_iter().collect_map(),
-    };
-    for wire::PrivateImage { pinned, nodes, .. } in control.resolve_images(resolve).await?.into_inner().private {
-        control
-            .pull_image(wire::PullImageRequest { reference: pinned.clone(), nodes, credentials: Some(login.clone()) })
-            .await?;
-        spec.task.image = pinned;
+/// Pins the image as `rctl apply` does. A private one is pulled with the client's login, which is not stored.
+async fn pin_image(
+    request: &Request,
+    id: &ServiceId,
+    spec: &mut ServiceSpec,
+    warnings: &mut Vec<String>,
+) -> Result<()> {
+    let (mut stack, login) = (alone(id, spec), request.registry_login());
+    let report = |notice: Notice| warnings.extend(matches!(notice, Notice::Image(_)).then(|| notice.to_string()));
+    images::pin(&request.api.control(), &mut stack, Purpose::Apply, move |_: &str| Ok(login.clone()), report).await?;
+    if let Some(pinned) = stack.services.remove(&id.name) {
+        *spec = pinned;
     }
     Ok(())
+}
+
+/// The service's stack without its other services.
+fn alone(id: &ServiceId, spec: &ServiceSpec) -> StackSpec {
+    StackSpec::of_services(id.stack.clone(), [(id.name.clone(), spec.clone())].into_iter().collect_map())
 }
 
 pub(crate) async fn remove(name: &str, request: Request) -> Result<Response> {
