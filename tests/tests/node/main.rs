@@ -10,6 +10,7 @@ mod docker_swarm;
 mod exit_reasons;
 mod experiment_runs;
 mod experiments;
+mod file_trees;
 mod full_disk;
 mod generator_image;
 mod gpus;

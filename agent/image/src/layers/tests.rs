@@ -5,12 +5,19 @@ use std::{
     ffi::OsStr,
     fs,
     io::Read,
-    os::unix::{ffi::OsStrExt, fs::symlink},
+    os::unix::{
+        ffi::OsStrExt,
+        fs::{PermissionsExt, lchown, symlink},
+    },
     process::Command,
 };
 
 use nix::{
-    sys::stat::{Mode, SFlag, makedev, mknod},
+    fcntl::AT_FDCWD,
+    sys::{
+        stat::{Mode, SFlag, UtimensatFlags, makedev, mknod, utimensat},
+        time::TimeSpec,
+    },
     unistd::mkfifo,
 };
 use tempfile::TempDir;
@@ -227,4 +234,63 @@ fn the_upper_layer_archive_records_deletions_as_whiteouts() {
     stack.file("0/etc/.wh.added", "");
     let error = stack.layers().upper(&mut Vec::new()).expect_err("it would mean something else");
     assert!(error.to_string().contains("/.wh.added cannot be in an image"), "{error}");
+}
+
+/// Built layers are stored as directories only, and are archived again to be saved, pushed or sent to another node. If
+/// these bytes change, the layers of existing images no longer match their digests.
+#[test]
+fn the_bytes_of_a_built_layer_never_change() {
+    let stack = Stack::new();
+    let long = format!("0/{}/{}", "d".repeat(120), "f".repeat(120));
+    for path in ["0/bin/tool", "0/old", "0/late", &long] {
+        stack.file(path, path);
+    }
+    stack.file("0/empty", "");
+    stack.whiteout("0/bin/gone");
+    stack.opaque("0/www");
+    fs::write(stack.path("0").join(OsStr::from_bytes(b"odd\n\xff")), [7; 512]).expect("written");
+    File::create(stack.path("0/holes")).and_then(|file| file.set_len(2 << 20)).expect("a sparse file");
+    symlink(&long, stack.path("0/link")).expect("made");
+    mkfifo(&stack.path("0/pipe"), Mode::S_IRWXU).expect("made");
+    mknod(&stack.path("0/null"), SFlag::S_IFCHR, Mode::empty(), makedev(1, 3)).expect("root may");
+    mknod(&stack.path("0/socket"), SFlag::S_IFSOCK, Mode::empty(), 0).expect("made");
+    for (first, second) in [("0/bin/tool", "0/same"), (&long, "0/z"), ("0/link", "0/link2"), ("0/pipe", "0/pipe2")] {
+        fs::hard_link(stack.path(first), stack.path(second)).expect("linked");
+    }
+    let mut pending = vec![stack.path("0")];
+    while let Some(path) = pending.pop() {
+        let metadata = path.symlink_metadata().expect("stat");
+        lchown(&path, Some(4_000_000_000), Some(8)).expect("root may");
+        if !metadata.is_symlink() {
+            fs::set_permissions(&path, fs::Permissions::from_mode(0o4751)).expect("changed");
+        }
+        if metadata.is_dir() {
+            pending.extend(fs::read_dir(&path).expect("listed").map(|entry| entry.expect("an entry").path()));
+        }
+        let seconds = match path.file_name().and_then(OsStr::to_str) {
+            Some("old") => -5,
+            Some("late") => 1 << 33,
+            _ => 1_000_000_000,
+        };
+        let time = TimeSpec::new(seconds, 123_456_789);
+        utimensat(AT_FDCWD, &path, &time, &time, UtimensatFlags::NoFollowSymlink).expect("changed");
+    }
+    // One archived attribute for each file, because the order of several depends on the file system.
+    let capability = [[1, 0, 0, 2, 0, 4, 0, 0].as_slice(), &[0; 12]].concat();
+    for (path, name, value) in [
+        ("0/bin/tool", "security.capability", &capability[..]),
+        ("0/bin/tool", "trusted.note", b"not archived"),
+        ("0/pipe", "security.capability", &capability),
+        ("0/bin", "user.note", b"two\nlines"),
+        ("0/empty", "user.overlay.note", b""),
+        (&long, "user.100%", b"not escaped"),
+    ] {
+        xattr::set(stack.path(path), name, value).expect("set");
+    }
+    let mut layer = Vec::new();
+    let size = stack.layers().upper(&mut layer).expect("written");
+    assert_eq!(
+        (crate::Digest::of(&layer).hex().as_str(), size),
+        ("7605293bb9fe7140efa10765b3a2617dd0c4e72b4cc54538e4fe75f869ee2060", 2_097_928)
+    );
 }
