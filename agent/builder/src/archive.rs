@@ -11,7 +11,6 @@ use roster_archive::{
     Root, Target,
     read::{Bounds, TarReader, Trailer},
 };
-use roster_util::error::Chain;
 
 use super::tree::{Owner, Tree, fd_path, is_dir};
 
@@ -33,8 +32,6 @@ pub(super) fn only_archive(mut file: File) -> io::Result<Option<File>> {
 /// Unpacks into the directory `target`. `owner` overrides the owners recorded in the archive.
 pub(super) fn unpack(archive: &File, to: &Tree, target: &str, owner: Option<Owner>) -> io::Result<()> {
     let dir = to.directory(Path::new(target), owner.unwrap_or(Owner { uid: 0, gid: 0 }))?;
-    let root = Root::whole(File::open(fd_path(&dir))?);
     let target = Target::Over { owner: owner.map(|owner| (owner.uid, owner.gid)) };
-    let unpacked = roster_archive::unpack(&root, &target, decompress(archive, "the archive")?);
-    unpacked.map_err(|error| io::Error::other(Chain(&error).to_string()))
+    Ok(roster_archive::unpack(&Root::whole(dir), &target, decompress(archive, "the archive")?)?)
 }

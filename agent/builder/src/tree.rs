@@ -4,10 +4,10 @@
 
 use std::{
     collections::BTreeSet,
-    ffi::{OsStr, OsString},
+    ffi::OsStr,
     fs::{self, File},
     io,
-    os::fd::{AsRawFd, OwnedFd},
+    os::fd::OwnedFd,
     path::{Component, Path, PathBuf},
 };
 
@@ -19,7 +19,8 @@ use nix::{
 };
 use roster_agent_containers::linux::containers::kept::merged;
 use roster_agent_image::Digest;
-use roster_archive::links;
+pub(super) use roster_archive::fd::proc_path as fd_path;
+use roster_archive::{fd, links};
 use roster_dockerfile::Ignore;
 
 /// Maximum number of paths that one pattern may match.
@@ -110,7 +111,7 @@ impl Tree {
             let mut next = Vec::new();
             for dir in &found {
                 let Some(dir_fd) = self.existing_directory(dir)? else { continue };
-                let names = names(&dir_fd)?;
+                let names = fd::names(&dir_fd)?.collect::<nix::Result<Vec<_>>>()?;
                 next.extend(
                     names.iter().filter(|name| fits.excludes_path(&name.to_string_lossy())).map(|name| dir.join(name)),
                 );
@@ -161,17 +162,19 @@ impl Tree {
 
     /// Resolves `USER[:GROUP]`, given as numbers or as names from the tree's passwd and group files. Without a group, a
     /// named user gets its primary group and a numeric user gets gid = uid.
-    pub(super) fn owner(&self, text: &str) -> Result<Owner, String> {
+    pub(super) fn owner(&self, text: &str) -> io::Result<Owner> {
         let (user, group) = text.split_once(':').map_or((text, None), |(user, group)| (user, Some(group)));
-        let of_file = |file: &str, name: &str| -> Result<(u32, Option<u32>), String> {
+        let of_file = |file: &str, name: &str| -> io::Result<(u32, Option<u32>)> {
             let content = self
                 .read_accounts(Path::new(file))
-                .map_err(|error| format!("cannot read the image's {file}: {error}"))?;
+                .map_err(|error| io::Error::new(error.kind(), format!("cannot read the image's {file}: {error}")))?;
             let content = String::from_utf8_lossy(&content);
             let mut lines = content.lines().map(|line| line.split(':').collect::<Vec<_>>());
             let found = lines.find(|fields| fields.first() == Some(&name));
             let number = |at: usize| found.as_ref().and_then(|fields| fields.get(at)?.parse().ok());
-            number(2).map(|id| (id, number(3))).ok_or_else(|| format!("the image's {file} has no {name:?}"))
+            number(2)
+                .map(|id| (id, number(3)))
+                .ok_or_else(|| io::Error::other(format!("the image's {file} has no {name:?}")))
         };
         let numbered = |text: &str| text.parse::<u32>().ok();
         let (uid, own) = match (user, numbered(user)) {
@@ -190,26 +193,12 @@ impl Tree {
     }
 }
 
-/// Returns a `/proc/self/fd` path that reopens the file descriptor without resolving the original path again.
-pub(super) fn fd_path(fd: &impl AsRawFd) -> PathBuf {
-    PathBuf::from(format!("/proc/self/fd/{}", fd.as_raw_fd()))
-}
-
 pub(super) fn open_dir(parent: &OwnedFd, name: &OsStr) -> io::Result<File> {
-    Ok(roster_agent_image::safe_path::open_dir_at(parent, name)?)
+    Ok(fd::open_dir_at(parent, name)?)
 }
 
 pub(super) fn is_dir(fd: &OwnedFd) -> io::Result<bool> {
-    Ok(roster_agent_image::safe_path::is_dir(&fstat(fd)?))
-}
-
-/// Returns the entry names sorted, so that traversal order is deterministic.
-pub(super) fn names(dir: &impl AsRawFd) -> io::Result<Vec<OsString>> {
-    let mut names = fs::read_dir(fd_path(dir))?
-        .map(|entry| entry.map(|entry| entry.file_name()))
-        .collect::<io::Result<Vec<_>>>()?;
-    names.sort_unstable();
-    Ok(names)
+    Ok(fd::is_dir(&fstat(fd)?))
 }
 
 fn not_a_directory(path: &Path) -> io::Error {

@@ -17,14 +17,17 @@ use std::{
 };
 
 use oci_spec::image::{Descriptor, ImageManifest, MediaType};
-use roster_archive::read::{Entry, TarReader, Trailer, printable};
+use roster_archive::{
+    create::write_content,
+    read::{Entry, TarReader, Trailer, printable, relative_path},
+};
 use roster_model::image::ImageConfig;
 use serde::Deserialize;
 use tar::EntryType;
 
 use super::{
     compression::decompress,
-    digest::{Digest, HashingReader},
+    digest::{Digest, Hashing},
     error::ImageError,
     import::{Blob, Import},
     index::Origin,
@@ -32,7 +35,6 @@ use super::{
     manifest::{self, Document, digest_of, select_platform},
     platform::{self, Host, host_architecture, is_for_others},
     reference::Name,
-    safe_path::EntryPath,
     store::Store,
     unpack::Budgeted,
 };
@@ -98,6 +100,7 @@ impl Spool {
         let plain = Budgeted { inner: plain, left: &mut budget, limit: limits.archive_bytes, place: PLACE };
         let mut tar = TarReader::new(plain, Trailer::Required, limits.tar(limits.archive_entries));
         let mut spool = Self { files: BTreeMap::new(), links: BTreeMap::new(), document_bytes: limits.document_bytes };
+        let mut sparse_bytes = 0_u64;
         let unreadable = |error| ImageError::tar(PLACE, error);
         while let Some(entry) = tar.next_entry().map_err(unreadable)? {
             let Some(name) = archive_name(&entry, limits)? else { continue };
@@ -105,8 +108,13 @@ impl Spool {
                 EntryType::Directory => {}
                 EntryType::Regular | EntryType::Continuous => {
                     let path = dir.join(format!("file-{}", spool.files.len()));
-                    let spooled = Spooled::write(path, &mut tar.content())?;
-                    spool.add(name, spooled)?;
+                    // Holes count too, because they are hashed.
+                    sparse_bytes = sparse_bytes.saturating_add(entry.sparse.as_ref().map_or(0, |sparse| sparse.size));
+                    if sparse_bytes > limits.archive_bytes {
+                        let what = format!("the unpacked size of {PLACE}");
+                        return Err(ImageError::TooLarge { what, limit: limits.archive_bytes });
+                    }
+                    spool.add(name, Spooled::write(path, &entry, tar.content())?)?;
                 }
                 EntryType::Symlink | EntryType::Link => {
                     let target = link_target(&name, &entry)?;
@@ -183,15 +191,17 @@ impl Spool {
 }
 
 impl Spooled {
-    fn write(path: PathBuf, content: &mut impl Read) -> Result<Self, ImageError> {
-        let failed = |error| ImageError::io("write", &path, error);
-        let mut file = File::create_new(&path).map_err(failed)?;
-        let mut content = HashingReader::new(Tagged(content));
-        io::copy(&mut content, &mut file).map_err(|error| match error.get_ref() {
-            Some(_) => ImageError::reading(PLACE, error),
-            None => failed(error),
-        })?;
-        let (digest, size) = content.finish();
+    fn write(path: PathBuf, entry: &Entry, content: impl Read) -> Result<Self, ImageError> {
+        let mut file = File::create_new(&path).map_err(|error| ImageError::io("write", &path, error))?;
+        let mut content = Hashing::new(content);
+        write_content(&file, &path, entry, &mut content, |_| Ok(())).map_err(|error| ImageError::tree(PLACE, error))?;
+        let (digest, size) = if entry.sparse.is_some() {
+            let mut with_holes = Hashing::new(io::sink());
+            io::copy(&mut file, &mut with_holes).map_err(|error| ImageError::io("read", &path, error))?;
+            with_holes.finish()
+        } else {
+            content.finish()
+        };
         Ok(Self { path, size, digest })
     }
 
@@ -200,24 +210,11 @@ impl Spooled {
     }
 }
 
-/// Tags read errors, because `io::copy` does not distinguish them from write errors.
-struct Tagged<R>(R);
-
-impl<R: Read> Read for Tagged<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.0.read(buffer).map_err(|error| match error.kind() {
-            io::ErrorKind::Interrupted => error,
-            _ => ImageError::reading(PLACE, error).into(),
-        })
-    }
-}
-
 /// Returns the entry's normalized name, or `None` for the archive's root.
 fn archive_name(entry: &Entry, limits: &Limits) -> Result<Option<String>, ImageError> {
-    let Some(path) = EntryPath::parse(&entry.path, limits).map_err(|what| ImageError::bad(PLACE, what))? else {
-        return Ok(None);
-    };
-    match path.as_path().to_str() {
+    let path = relative_path(&entry.path, limits.path_depth).map_err(|error| ImageError::tar(PLACE, error))?;
+    match path.to_str() {
+        Some("") => Ok(None),
         Some(name) if name.len() <= NAME_BYTES => Ok(Some(name.to_owned())),
         _ => Err(ImageError::bad(PLACE, format!("the name {} is not allowed", printable(&entry.path)))),
     }

@@ -5,8 +5,7 @@
 //! outcome; no image appears in the store before [`Building::finish`].
 
 use std::{
-    fs,
-    io::{self, Write},
+    fs, io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -14,12 +13,11 @@ use std::{
 use parking_lot::Mutex;
 use roster_util::task::blocking;
 use serde_json::{Map, Value};
-use sha2::{Digest as _, Sha256};
 
 use super::{
     Image, ImageStore,
     config::ParsedConfig,
-    digest::Digest,
+    digest::{Digest, Hashing},
     error::ImageError,
     index::{ImageRecord, LayerRecord, Origin, sync_dir, write_durably},
     reference::Name,
@@ -255,23 +253,10 @@ pub(super) struct Measured {
 
 impl Measured {
     pub(super) fn of(dir: &Path) -> Result<Self, ImageError> {
-        let mut hashing = Hashing(Sha256::new(), 0);
+        let mut hashing = Hashing::new(io::sink());
         let written = Layers::open(&[dir.to_owned()]).and_then(|layers| layers.upper(&mut hashing));
         let size = written.map_err(|error| ImageError::io("read", dir, error))?;
-        Ok(Self { diff: Digest::finished(hashing.0), archive: hashing.1, size })
-    }
-}
-
-struct Hashing(Sha256, u64);
-
-impl Write for Hashing {
-    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        self.0.update(data);
-        self.1 += data.len() as u64;
-        Ok(data.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+        let (diff, archive) = hashing.finish();
+        Ok(Self { diff, archive, size })
     }
 }

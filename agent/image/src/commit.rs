@@ -12,18 +12,22 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use roster_archive::image::ImageArchive;
 use roster_proto::wire::{self, image_change::Change};
 use serde_json::{Map, Value, json};
-use sha2::{Digest as _, Sha256};
 
 use super::{
-    Image, ImageStore, config::ParsedConfig, digest::Digest, error::ImageError, limits::Limits, reference::Name,
+    Image, ImageStore,
+    config::ParsedConfig,
+    digest::{Digest, Hashing},
+    error::ImageError,
+    limits::Limits,
+    reference::Name,
+    save::LEFT_OUT,
     store::Staging,
 };
 
 const LAYER: &str = "layer.tar";
-/// Placeholder directory in the manifest for the omitted base layers.
-const LEFT_OUT: &str = "of-the-base";
 
 /// The name, metadata and configuration changes requested for a new image.
 #[derive(Clone, Debug, Default)]
@@ -106,25 +110,12 @@ impl Staged {
     /// Writes the archive. Blocks.
     pub fn send(&self, out: impl Write) -> io::Result<()> {
         let config = format!("{}.json", self.id.hex());
-        let mut layers: Vec<String> = self.below.iter().map(|diff| format!("{LEFT_OUT}/{}", diff.hex())).collect();
-        layers.push(LAYER.to_owned());
-        let manifest = json!([{ "Config": config, "RepoTags": [self.name.to_string()], "Layers": layers }]);
-        let mut archive = tar::Builder::new(out);
-        let mut add = |name: &str, size: u64, content: &mut dyn io::Read| {
-            let mut header = tar::Header::new_gnu();
-            header.set_mode(0o644);
-            header.set_uid(0);
-            header.set_gid(0);
-            header.set_mtime(0);
-            header.set_size(size);
-            archive.append_data(&mut header, name, content)
-        };
-        let manifest = manifest.to_string();
-        add("manifest.json", manifest.len() as u64, &mut manifest.as_bytes())?;
-        add(&config, self.config.len() as u64, &mut self.config.as_slice())?;
+        let below: Vec<String> = self.below.iter().map(|diff| format!("{LEFT_OUT}/{}", diff.hex())).collect();
+        let layers: Vec<&str> = below.iter().map(String::as_str).chain([LAYER]).collect();
+        let mut archive = ImageArchive::begin(out, &[self.name.to_string()], (&config, &self.config), &layers)?;
         let mut layer = File::open(&self.layer)?;
-        add(LAYER, layer.metadata()?.len(), &mut layer)?;
-        archive.into_inner()?.flush()
+        archive.add(LAYER, layer.metadata()?.len(), |out| io::copy(&mut layer, out).map(drop))?;
+        archive.finish()
     }
 }
 
@@ -145,40 +136,14 @@ fn spool(
 ) -> Result<Digest, ImageError> {
     let failed = |error| ImageError::io("write", path, error);
     let file = File::create_new(path).map_err(failed)?;
-    let mut hashing =
-        Hashing { inner: BufWriter::new(file), hasher: Sha256::new(), left: limits.commit_bytes, full: false };
+    let mut hashing = Hashing::with_limit(BufWriter::new(file), limits.commit_bytes);
     let written = write(&mut hashing).and_then(|()| hashing.flush());
-    if hashing.full {
+    let (diff, size) = hashing.finish();
+    if size > limits.commit_bytes {
         let what = "the size of the container's changes".to_owned();
         return Err(ImageError::TooLarge { what, limit: limits.commit_bytes });
     }
-    written.map_err(failed)?;
-    Ok(Digest::finished(hashing.hasher))
-}
-
-/// A writer that hashes its data and enforces a size limit.
-struct Hashing<W> {
-    inner: W,
-    hasher: Sha256,
-    left: u64,
-    full: bool,
-}
-
-impl<W: Write> Write for Hashing<W> {
-    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        if data.len() as u64 > self.left {
-            self.full = true;
-            return Err(io::ErrorKind::FileTooLarge.into());
-        }
-        let written = self.inner.write(data)?;
-        self.hasher.update(&data[..written]);
-        self.left -= written as u64;
-        Ok(written)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.inner.flush()
-    }
+    written.map(|()| diff).map_err(failed)
 }
 
 /// Returns the base configuration with one more layer, recorded as created by the command `by`, and with the requested

@@ -37,6 +37,10 @@ impl Digest {
         Some(Self(bytes))
     }
 
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
     pub fn hex(&self) -> String {
         hex::encode(self.0)
     }
@@ -90,56 +94,48 @@ impl From<Digest> for String {
     }
 }
 
-/// A reader that hashes and counts the bytes passing through it.
+/// A reader or writer that hashes and counts the bytes passing through it.
 #[derive(Debug)]
-pub(super) struct HashingReader<R> {
-    inner: R,
+pub struct Hashing<T> {
+    inner: T,
     hasher: Sha256,
     count: u64,
+    limit: u64,
 }
 
-impl<R: io::Read> HashingReader<R> {
-    pub(super) fn new(inner: R) -> Self {
-        Self { inner, hasher: Sha256::new(), count: 0 }
+impl<T> Hashing<T> {
+    pub fn new(inner: T) -> Self {
+        Self::with_limit(inner, u64::MAX)
     }
 
-    /// The digest and the number of the bytes read so far.
-    pub(super) fn finish(self) -> (Digest, u64) {
-        (Digest(self.hasher.finalize().into()), self.count)
+    /// Fails once more than `limit` bytes have passed.
+    pub(super) fn with_limit(inner: T, limit: u64) -> Self {
+        Self { inner, hasher: Sha256::new(), count: 0, limit }
+    }
+
+    /// The digest and the number of the bytes so far.
+    pub fn finish(self) -> (Digest, u64) {
+        (Digest::finished(self.hasher), self.count)
+    }
+
+    fn pass(&mut self, data: &[u8]) -> io::Result<usize> {
+        self.hasher.update(data);
+        self.count += data.len() as u64;
+        if self.count > self.limit { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(data.len()) }
     }
 }
 
-impl<R: io::Read> io::Read for HashingReader<R> {
+impl<R: io::Read> io::Read for Hashing<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let n = self.inner.read(buffer)?;
-        self.hasher.update(&buffer[..n]);
-        self.count += n as u64;
-        Ok(n)
+        let read = self.inner.read(buffer)?;
+        self.pass(&buffer[..read])
     }
 }
 
-/// A writer that hashes the bytes passing through it.
-#[derive(Debug)]
-pub(super) struct HashingWriter<W> {
-    inner: W,
-    hasher: Sha256,
-}
-
-impl<W: io::Write> HashingWriter<W> {
-    pub(super) fn new(inner: W) -> Self {
-        Self { inner, hasher: Sha256::new() }
-    }
-
-    pub(super) fn finish(self) -> (W, Digest) {
-        (self.inner, Digest::finished(self.hasher))
-    }
-}
-
-impl<W: io::Write> io::Write for HashingWriter<W> {
+impl<W: io::Write> io::Write for Hashing<W> {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         let written = self.inner.write(data)?;
-        self.hasher.update(&data[..written]);
-        Ok(written)
+        self.pass(&data[..written])
     }
 
     fn flush(&mut self) -> io::Result<()> {

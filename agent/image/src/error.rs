@@ -2,7 +2,7 @@
 
 use std::{io, path::Path, path::PathBuf, sync::Arc, time::Duration};
 
-use roster_archive::read::TarError;
+use roster_archive::{TreeError, read::TarError};
 
 /// `Clone`, because all callers waiting for one pull get its error.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -121,6 +121,14 @@ impl ImageError {
             TarError::Bad(what) => Self::bad(place, what),
             TarError::TooLarge { what, limit } => Self::TooLarge { what: format!("{what} in {place}"), limit },
             TarError::Read(error) => Self::reading(place, error),
+        }
+    }
+
+    pub(super) fn tree(place: &str, error: TreeError) -> Self {
+        match error {
+            TreeError::BrokenOff(error) => Self::reading(place, error),
+            TreeError::Io { action, path, source } => Self::io(action, &path, source),
+            error => Self::bad(place, error.to_string()),
         }
     }
 

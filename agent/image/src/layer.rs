@@ -8,7 +8,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    digest::{Digest, HashingWriter},
+    digest::{Digest, Hashing},
     layers::Layers,
     tar_split,
 };
@@ -41,12 +41,12 @@ impl Content {
 
     /// Writes the layer's archive. Fails at the end if it does not match the layer's digest.
     pub(super) fn write(&self, out: impl Write) -> io::Result<()> {
-        let mut out = HashingWriter::new(out);
+        let mut out = Hashing::new(out);
         match &self.recipe {
             Some(recipe) => tar_split::follow(recipe, &self.dir, &mut out)?,
             None => _ = Layers::open(std::slice::from_ref(&self.dir))?.upper(&mut out)?,
         }
-        let (_, found) = out.finish();
+        let (found, _) = out.finish();
         if found == self.diff {
             return Ok(());
         }

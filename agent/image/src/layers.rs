@@ -5,13 +5,12 @@
 //! an opaque directory or a non-directory hides whole directories below. So no mount is needed, and the container need
 //! not be running.
 //!
-//! Guarantees: no path escapes a layer and no symlink is followed ([`safe_path`]); only regular files are opened for
+//! Guarantees: no path escapes a layer and no symlink is followed ([`Root`]); only regular files are opened for
 //! reading; memory is bounded for any directory tree. A concurrent change is seen in either its old or its new state.
 //! Containers are mounted without `redirect_dir` and `metacopy`, which this module does not understand.
 
 mod diff;
 mod export;
-mod tar;
 mod upper;
 
 #[cfg(test)]
@@ -20,21 +19,18 @@ mod tests;
 use std::{
     collections::{BTreeMap, btree_map},
     ffi::OsString,
-    fs::{self, File},
+    fs::File,
     io,
-    os::fd::{AsRawFd, OwnedFd},
     path::{Path, PathBuf},
 };
 
 use nix::{errno::Errno, sys::stat::FileStat};
+use roster_archive::{Root, fd, read::MAX_PATH};
 
-pub use self::export::open_plain;
-use crate::safe_path::{self, Root, is_opaque};
+use crate::overlay::is_opaque;
 
 /// Maximum number of entries in one directory. Each takes a few hundred bytes of memory.
 const MAX_NAMES: usize = 500_000;
-/// PATH_MAX, which is also the limit for paths in images.
-const MAX_PATH: usize = 4096;
 
 /// The layers of a root file system, topmost first.
 #[derive(Debug)]
@@ -58,7 +54,7 @@ struct Level<T> {
 
 impl Layers {
     pub fn open(paths: &[PathBuf]) -> io::Result<Self> {
-        paths.iter().map(|path| Ok(Root::open(path)?)).collect::<io::Result<_>>().map(Self)
+        paths.iter().map(|path| Root::layer(path)).collect::<io::Result<_>>().map(Self)
     }
 
     fn all(&self) -> Vec<usize> {
@@ -73,7 +69,7 @@ impl Layers {
         }
         let mut found = Vec::new();
         for layer in among {
-            match self.0[*layer].dir(path) {
+            match self.0[*layer].open_directory(path) {
                 Ok(dir) => {
                     let opaque = is_opaque(&dir)?;
                     found.push((*layer, dir));
@@ -95,15 +91,13 @@ impl Layers {
 fn names(dirs: &[(usize, File)]) -> io::Result<BTreeMap<OsString, (usize, FileStat)>> {
     let mut found = BTreeMap::new();
     for (layer, dir) in dirs {
-        let fd = OwnedFd::from(dir.try_clone()?);
-        // Go through the open descriptor so that the path is not resolved again.
-        for entry in fs::read_dir(format!("/proc/self/fd/{}", fd.as_raw_fd()))? {
-            let name = entry?.file_name();
+        for name in fd::names(dir)? {
+            let name = name?;
             if found.contains_key(&name) {
                 continue;
             }
             // The entry may have been removed since it was listed.
-            let Some(stat) = safe_path::stat_at(&fd, &name)? else { continue };
+            let Some(stat) = fd::stat_at(dir, &name)? else { continue };
             if found.len() >= MAX_NAMES {
                 let text = format!("a directory has more than {MAX_NAMES} names");
                 return Err(io::Error::new(io::ErrorKind::FileTooLarge, text));

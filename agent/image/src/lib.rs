@@ -38,6 +38,7 @@ mod layer;
 pub mod layers;
 mod limits;
 mod manifest;
+pub mod overlay;
 mod p2p;
 mod partial_layer;
 mod peers;
@@ -50,7 +51,6 @@ mod push;
 mod reference;
 mod registry;
 mod reserve;
-pub mod safe_path;
 mod save;
 mod store;
 mod tags;
@@ -79,7 +79,12 @@ use roster_util::task::blocking;
 use tokio::io::AsyncRead;
 use tokio_util::io::ReaderStream;
 
-pub use self::{built::Building, compression::decompress, digest::Digest, layer::BuiltLayer};
+pub use self::{
+    built::Building,
+    compression::decompress,
+    digest::{Digest, Hashing},
+    layer::BuiltLayer,
+};
 pub use self::{
     commit::{Staged, Wanted},
     error::{ErrorKind, ImageError},

@@ -1,6 +1,6 @@
 //! Resource limits for images. They are far above any real image, and exist to stop decompression bombs.
 
-use roster_archive::read::Bounds;
+use roster_archive::{MAX_DEPTH, read::Bounds};
 
 /// Bytes all layers of one image may unpack to.
 const UNPACKED_BYTES: u64 = 64 << 30;
@@ -20,12 +20,6 @@ const LAYERS: usize = 127;
 const DOCUMENT_BYTES: u64 = 1 << 20;
 /// Images in one archive.
 const ARCHIVE_IMAGES: usize = 100;
-/// PATH_MAX.
-const PATH_BYTES: usize = 4096;
-/// NAME_MAX.
-const NAME_BYTES: usize = 255;
-/// Nesting depth of directories.
-const PATH_DEPTH: usize = 256;
 /// Bytes of one extended header: holds a path, a link target and extended attributes of at most 64 KiB each.
 const EXTENSION_BYTES: u64 = 1 << 20;
 /// Bytes of the paths of one layer's directories, which are kept in memory until their times can be set.
@@ -44,8 +38,6 @@ pub(super) struct Limits {
     pub(super) layers: usize,
     pub(super) document_bytes: u64,
     pub(super) archive_images: usize,
-    pub(super) path_bytes: usize,
-    pub(super) name_bytes: usize,
     pub(super) path_depth: usize,
     pub(super) extension_bytes: u64,
     pub(super) directory_path_bytes: usize,
@@ -70,9 +62,7 @@ impl Default for Limits {
             layers: LAYERS,
             document_bytes: DOCUMENT_BYTES,
             archive_images: ARCHIVE_IMAGES,
-            path_bytes: PATH_BYTES,
-            name_bytes: NAME_BYTES,
-            path_depth: PATH_DEPTH,
+            path_depth: MAX_DEPTH,
             extension_bytes: EXTENSION_BYTES,
             directory_path_bytes: DIRECTORY_PATH_BYTES,
             index_depth: INDEX_DEPTH,

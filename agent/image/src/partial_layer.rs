@@ -7,10 +7,12 @@
 use std::{
     fs::File,
     io::{self, Read, Write},
-    path::{Path, PathBuf},
+    path::PathBuf,
 };
 
-use super::{safe_path::Root, tar_split};
+use roster_archive::Root;
+
+use super::tar_split;
 use crate::progress::{Keepalive, UnpackProgress};
 
 #[derive(Debug)]
@@ -47,9 +49,8 @@ impl PartialLayer {
     }
 
     fn open(&self) -> io::Result<(File, Root)> {
-        let dir = |path: &Path| Root::open(path).map_err(io::Error::other);
         let recipe = File::open(&self.aside.0).or_else(|_| File::open(&self.place.0))?;
-        Ok((recipe, dir(&self.aside.1).or_else(|_| dir(&self.place.1))?))
+        Ok((recipe, Root::layer(&self.aside.1).or_else(|_| Root::layer(&self.place.1))?))
     }
 }
 

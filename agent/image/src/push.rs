@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 
 use super::{
     ImageStore,
-    digest::{Digest, HashingWriter},
+    digest::{Digest, Hashing},
     error::ImageError,
     reference::{Name, NameVersion},
     registry::{Credentials, Registries},
@@ -115,12 +115,11 @@ impl ImageStore {
             let cannot = |error| ImageError::io("write", &target, error);
             let file = BufWriter::new(File::create_new(&target).map_err(cannot)?);
             // A zero mtime makes the blob reproducible.
-            let mut packed = GzBuilder::new().mtime(0).write(HashingWriter::new(file), Compression::default());
+            let mut packed = GzBuilder::new().mtime(0).write(Hashing::new(file), Compression::default());
             content.write(&mut packed).map_err(cannot)?;
-            let (mut file, digest) = packed.finish().map_err(cannot)?.finish();
-            file.flush().map_err(cannot)?;
-            let size = target.metadata().map_err(cannot)?.len();
-            Ok((digest, size))
+            let mut blob = packed.finish().map_err(cannot)?;
+            blob.flush().map_err(cannot)?;
+            Ok(blob.finish())
         })
         .await?;
         held.remember_content(key, digest);

@@ -10,8 +10,8 @@ use std::{
     path::PathBuf,
 };
 
+use roster_archive::image::ImageArchive;
 use roster_util::task::blocking;
-use serde_json::json;
 
 use super::{
     ImageStore,
@@ -23,7 +23,7 @@ use super::{
 use crate::layer::Content;
 
 /// Placeholder directory in the manifest for omitted layers.
-const LEFT_OUT: &str = "of-the-base";
+pub(super) const LEFT_OUT: &str = "of-the-base";
 
 /// An image that is ready to be written as an archive.
 #[derive(Debug)]
@@ -89,20 +89,8 @@ impl ImageStore {
 impl Saving {
     /// Writes the archive. Blocks.
     pub fn write(&self, out: impl Write) -> io::Result<()> {
-        let layers: Vec<&String> = self.layers.iter().map(|(name, _)| name).collect();
-        let manifest = json!([{ "Config": self.config.0, "RepoTags": self.names, "Layers": layers }]).to_string();
-        let mut archive = tar::Builder::new(out);
-        let header = |size: u64| {
-            let mut header = tar::Header::new_gnu();
-            header.set_mode(0o644);
-            header.set_uid(0);
-            header.set_gid(0);
-            header.set_mtime(0);
-            header.set_size(size);
-            header
-        };
-        archive.append_data(&mut header(manifest.len() as u64), "manifest.json", manifest.as_bytes())?;
-        archive.append_data(&mut header(self.config.1.len() as u64), &self.config.0, &self.config.1[..])?;
+        let layers: Vec<&str> = self.layers.iter().map(|(name, _)| name.as_str()).collect();
+        let mut archive = ImageArchive::begin(out, &self.names, (&self.config.0, &self.config.1), &layers)?;
         let mut done: Vec<&String> = Vec::new();
         for (name, content) in &self.layers {
             // An image may contain the same layer twice.
@@ -110,15 +98,8 @@ impl Saving {
                 continue;
             };
             done.push(name);
-            let mut header = header(content.size);
-            header.set_path(name)?;
-            header.set_cksum();
-            let out = archive.get_mut();
-            out.write_all(header.as_bytes())?;
-            content.write(&mut *out)?;
-            let over = usize::try_from(content.size % 512).unwrap_or(0);
-            out.write_all(&[0; 512][..if over == 0 { 0 } else { 512 - over }])?;
+            archive.add(name, content.size, |out| content.write(out))?;
         }
-        archive.into_inner()?.flush()
+        archive.finish()
     }
 }

@@ -8,8 +8,8 @@
 //! zstd( { 0 LENGTH BYTES | 1 LENGTH PATH SIZE }* )     numbers: 8 bytes, little-endian; paths: relative to the layer
 //! ```
 //!
-//! The content of a file that a later entry replaces is stored in the recipe itself. A layer that replaces more files
-//! than can be tracked in memory gets no recipe.
+//! The content of a sparse file, and of a file that a later entry replaces, is stored in the recipe itself. A layer
+//! that replaces more files than can be tracked in memory gets no recipe.
 
 use std::{
     cell::RefCell,
@@ -18,16 +18,15 @@ use std::{
     fmt,
     fs::{self, File},
     io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write},
-    os::{
-        fd::{AsRawFd, OwnedFd},
-        unix::ffi::{OsStrExt, OsStringExt},
-    },
+    os::unix::ffi::{OsStrExt, OsStringExt},
     path::{Path, PathBuf},
     sync::Arc,
 };
 
-use super::safe_path::{self, Root};
-use crate::{layers::open_plain, progress::UnpackProgress};
+use nix::{fcntl::OFlag, sys::stat::SFlag};
+use roster_archive::{Node, Root, fd::file_type};
+
+use crate::progress::UnpackProgress;
 
 const LITERAL: u8 = 0;
 const CONTENT: u8 = 1;
@@ -51,6 +50,8 @@ pub(super) struct Recorder {
     content: u64,
     /// Number of files recorded by reference to the layer's directory.
     files: usize,
+    /// The size of the largest of them.
+    largest: u64,
     /// Files that were replaced, by path.
     replaced: HashMap<PathBuf, Vec<Replaced>>,
     replaced_bytes: usize,
@@ -81,6 +82,7 @@ impl Recorder {
             literal: Vec::new(),
             content: 0,
             files: 0,
+            largest: 0,
             replaced: HashMap::new(),
             replaced_bytes: 0,
             contents: None,
@@ -103,15 +105,17 @@ impl Recorder {
         self.write(|out| write_content(out, path, size));
         self.content = size;
         self.files += 1;
+        self.largest = self.largest.max(size);
     }
 
-    /// Saves the content of the entry in `dir`, recursively, because it is about to be replaced.
-    pub(super) fn replace(&mut self, dir: &OwnedFd, path: &Path) -> io::Result<()> {
-        let name = path.file_name().unwrap_or_default();
+    /// Saves the content of a file or directory of the layer, because it is about to be replaced.
+    pub(super) fn replace(&mut self, node: &Node) -> io::Result<()> {
+        let path = &node.path;
         if self.out.is_none() {
             return Ok(());
         }
-        if let Some(mut file) = open_plain(dir, name)? {
+        // A larger file is sparse, so nothing refers to it, and a copy without its holes could fill the disk.
+        if file_type(&node.stat) == SFlag::S_IFREG && node.size() <= self.largest {
             self.growth.spoil();
             let contents = match &mut self.contents {
                 Some(contents) => contents,
@@ -123,18 +127,14 @@ impl Recorder {
                 }
             };
             let at = contents.stream_position()?;
-            io::copy(&mut file, contents)?;
+            io::copy(&mut node.open(OFlag::empty())?, contents)?;
             self.replaced.entry(path.to_owned()).or_default().push(Replaced { files: self.files, at });
             self.replaced_bytes += path.as_os_str().len() + size_of::<Replaced>();
             if self.replaced_bytes > REPLACED_BYTES {
                 self.out = None;
             }
-        } else if let Ok(dir) = safe_path::open_dir_at(dir, name) {
-            let names = fs::read_dir(Path::new("/proc/self/fd").join(dir.as_raw_fd().to_string()))?;
-            let dir = OwnedFd::from(dir);
-            for entry in names {
-                self.replace(&dir, &path.join(entry?.file_name()))?;
-            }
+        } else if node.is_dir() {
+            node.children()?.try_for_each(|child| self.replace(&child?))?;
         }
         Ok(())
     }
@@ -268,7 +268,7 @@ pub(super) fn length(recipe: &Path) -> io::Result<u64> {
 
 /// Writes the archive.
 pub(super) fn follow(recipe: &Path, layer: &Path, out: &mut impl Write) -> io::Result<()> {
-    reassemble(File::open(recipe)?, &Root::open(layer)?, out, |file| file)
+    reassemble(File::open(recipe)?, &Root::layer(layer)?, out, |file| file)
 }
 
 /// Writes the archive from an open recipe and layer directory. `reader` wraps each file to read its content.
@@ -281,9 +281,11 @@ pub(super) fn reassemble<C: Read>(
     read(recipe, &mut |part| match part {
         Part::Literal(bytes) => out.write_all(bytes),
         Part::Content(path, size) => {
-            let parent = layer.at(path.parent().unwrap_or(Path::new("")))?;
-            let file = open_plain(&parent, path.file_name().unwrap_or_default())?;
-            let file = file.ok_or_else(|| io::Error::other(format!("{} is not a regular file", path.display())))?;
+            let node = layer.find(&path, false)?;
+            if file_type(&node.stat) != SFlag::S_IFREG {
+                return Err(io::Error::other(format!("{} is not a regular file", path.display())));
+            }
+            let file = node.open(OFlag::empty())?;
             let step = usize::try_from(size).map_or(STEP, |size| size.min(STEP));
             let copied = io::copy(&mut BufReader::with_capacity(step, reader(file).take(size)), out)?;
             if copied == size { Ok(()) } else { Err(io::Error::other(format!("{} has changed", path.display()))) }

@@ -1,9 +1,9 @@
 //! Unpacks a layer's tar stream into a directory that overlayfs can use as a lower directory.
 //!
-//! Guarantees: nothing is created outside the directory ([`super::safe_path`]); owners, modes including setuid, times,
-//! hard links, and the `security.capability` and `user.*` xattrs are preserved; whiteouts are converted to overlayfs
-//! format. A parent directory that the layer omits gets its attributes from the layers below. An entry whose path
-//! contains a symlink is created where that symlink resolves in the container ([`route`]).
+//! Guarantees: nothing is created outside the directory ([`roster_archive::Root`]); owners, modes including setuid,
+//! times, hard links, holes, and the `security.capability` and `user.*` xattrs are preserved; whiteouts are converted
+//! to overlayfs format. A parent directory that the layer omits gets its attributes from the layers below. An entry
+//! whose path contains a symlink is created where that symlink resolves in the container ([`route`]).
 //!
 //! Deliberately absent: device nodes. A container gets its `/dev` from the runtime, and an image's own nodes could
 //! expose the host's disks, so they are skipped with a debug log. The one exception is the character device 0/0, a
@@ -23,7 +23,7 @@ use roster_archive::read::{TarReader, Trailer};
 use self::layer::Layer;
 use super::{
     compression::CompressionFormat,
-    digest::{Digest, HashingReader},
+    digest::{Digest, Hashing},
     error::ImageError,
     limits::Limits,
     tar_split::{Recorded, Recorder},
@@ -62,7 +62,7 @@ pub(super) fn unpack(
         // Hash only once: hashing is most of the work, and without compression both digests are the same.
         (packing @ CompressionFormat::Plain, input) => extract(&mut packing.decoder_for(input, place).map_err(failed)?),
         (packing, input) => {
-            let mut blob = HashingReader::new(input);
+            let mut blob = Hashing::new(input);
             let unpacked = extract(&mut packing.decoder_for(&mut blob, place).map_err(failed)?)?;
             io::copy(&mut blob, &mut io::sink()).map_err(failed)?;
             let (blob, blob_size) = blob.finish();
@@ -82,11 +82,11 @@ fn extract(
 ) -> Result<Unpacked, ImageError> {
     let recipe = recorder.as_ref().map(|recorder| recorder.path().to_owned()).unwrap_or_default();
     let recorder = recorder.map(RefCell::new);
-    let mut plain = Recorded { inner: HashingReader::new(plain), recorder: recorder.as_ref() };
+    let mut plain = Recorded { inner: Hashing::new(plain), recorder: recorder.as_ref() };
     let mut layer = Layer::begin(target, lowers, place, limits, recorder.as_ref())?;
     let mut tar = TarReader::new(&mut plain, Trailer::Optional, limits.tar(limits.layer_entries));
     while let Some(entry) = tar.next_entry().map_err(|error| ImageError::tar(place, error))? {
-        layer.add(&entry, &mut tar.content())?;
+        layer.add(&entry, tar.content())?;
     }
     let size = layer.finish()?;
     io::copy(&mut plain, &mut io::sink()).map_err(|error| ImageError::reading(place, error))?;

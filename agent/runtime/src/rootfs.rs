@@ -8,7 +8,7 @@
 //!
 //! * [`options`]: parses mount options, pure
 //! * [`sources`], [`id_map`]: clones of the host's mounts
-//! * [`overlay`], [`mounts`], [`mounts::cgroup`], [`copy_up`], [`dev`]: what is created beneath the root
+//! * [`overlay`], [`mounts`], [`mounts::cgroup`], [`dev`]: what is created beneath the root
 //! * [`root`]: safe path resolution in the root
 //! * [`masked_paths`], [`pivot_root`]: the last steps
 //! * [`host_mount`]: containers without a mount namespace
@@ -16,7 +16,6 @@
 //!
 //! Deliberately absent: sysctls, `/dev/console`, hooks, and labels on files that exist already.
 
-pub mod copy_up;
 mod dev;
 mod host_mount;
 mod id_map;

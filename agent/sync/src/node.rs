@@ -3,24 +3,23 @@
 use std::{
     ffi::OsStr,
     fs::File,
-    os::{fd::AsRawFd, unix::ffi::OsStrExt},
+    os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
 };
 
 use nix::{
     dir::Dir,
     errno::Errno,
-    fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, open, openat2},
+    fcntl::{OFlag, ResolveFlag, open},
     libc,
     sys::{
-        stat::{FileStat, Mode, SFlag, fstat, fstatat},
+        stat::{FileStat, Mode, SFlag, fstat},
         statvfs::fstatvfs,
     },
 };
+use roster_archive::{TreeError, fd, remove::remove};
 
 use crate::error::{Context, Result, SyncError};
-
-const PATH_MAX: usize = libc::PATH_MAX as usize;
 
 /// An open file of any type.
 pub(crate) struct Node {
@@ -47,8 +46,8 @@ impl Node {
 
     fn open(&self, relative: &Path, flags: OFlag) -> Result<Option<Self>> {
         let path = if relative.as_os_str().is_empty() { self.path.clone() } else { self.path.join(relative) };
-        match open_beneath(&self.file, relative, flags) {
-            Ok(file) => Ok(Some(Self { file, path })),
+        match fd::open_beneath(&self.file, relative, flags | OFlag::O_NOFOLLOW, ResolveFlag::RESOLVE_NO_XDEV) {
+            Ok(file) => Ok(Some(Self { file: file.into(), path })),
             Err(Errno::ENOENT | Errno::ENOTDIR | Errno::ELOOP) => Ok(None),
             Err(Errno::EXDEV) => Err(SyncError::MountPoint { path }),
             Err(error) => Err(error).context("open", &path),
@@ -61,10 +60,8 @@ impl Node {
         Ok(Self { file: file.context("open", &self.path)?.into(), path: self.path })
     }
 
-    /// A path for the system calls that do not accept an `O_PATH` descriptor. Following it leads to exactly this inode,
-    /// even if that is a symlink.
     pub(crate) fn proc_path(&self) -> PathBuf {
-        format!("/proc/self/fd/{}", self.file.as_raw_fd()).into()
+        fd::proc_path(&self.file)
     }
 
     pub(crate) fn stat(&self) -> Result<FileStat> {
@@ -78,11 +75,16 @@ impl Node {
     }
 
     pub(crate) fn stat_entry(&self, name: &Path) -> Result<Option<FileStat>> {
-        match fstatat(&self.file, name, AtFlags::AT_SYMLINK_NOFOLLOW) {
-            Err(Errno::ENOENT) => Ok(None),
-            Err(error) => Err(error).context("inspect", &self.path.join(name)),
-            Ok(stat) => Ok(Some(stat)),
-        }
+        fd::stat_at(&self.file, name.as_os_str()).context("inspect", &self.path.join(name))
+    }
+
+    /// Removes an entry with everything below it.
+    pub(crate) fn remove(&self, name: &Path) -> Result<()> {
+        remove(&self.file, &self.path.join(name)).map_err(|error| match error {
+            TreeError::Mounted(path) => SyncError::MountPoint { path },
+            TreeError::Io { action, path, source } => SyncError::Io { action, path, error: source },
+            error => SyncError::Io { action: "remove", path: self.path.join(name), error: error.into() },
+        })
     }
 
     /// Calls `visit` with the name of each entry of a [`Self::directory`], without holding all names in memory.
@@ -101,19 +103,4 @@ impl Node {
 
 pub(crate) fn file_type(mode: u32) -> SFlag {
     SFlag::from_bits_truncate(mode & libc::S_IFMT)
-}
-
-/// Resolves the path in several steps if necessary, because trees can be deeper than `PATH_MAX`.
-fn open_beneath(directory: &File, path: &Path, flags: OFlag) -> nix::Result<File> {
-    let step = |directory: &File, path: &[u8], flags: OFlag| {
-        let resolve = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS | ResolveFlag::RESOLVE_NO_XDEV;
-        let how = OpenHow::new().flags(flags | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC).resolve(resolve);
-        openat2(directory, if path.is_empty() { &b"."[..] } else { path }, how).map(File::from)
-    };
-    let (mut parent, mut rest) = (None, path.as_os_str().as_bytes());
-    while let Some(slash) = rest.get(..PATH_MAX).and_then(|head| head.iter().rposition(|byte| *byte == b'/')) {
-        parent = Some(step(parent.as_ref().unwrap_or(directory), &rest[..slash], OFlag::O_PATH | OFlag::O_DIRECTORY)?);
-        rest = &rest[slash + 1..];
-    }
-    step(parent.as_ref().unwrap_or(directory), rest, flags)
 }

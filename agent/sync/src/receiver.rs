@@ -4,7 +4,6 @@ mod directory;
 mod disk;
 mod file;
 mod inventory;
-mod remove;
 
 use std::{
     io::{self, ErrorKind},

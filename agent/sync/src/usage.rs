@@ -7,7 +7,7 @@ use nix::sys::stat::{SFlag, lstat};
 use crate::{
     error::{Context, SyncError},
     node::{Node, file_type},
-    walk::{Step, Walk},
+    walk::Walk,
 };
 
 /// The unit of `st_blocks`.
@@ -20,9 +20,8 @@ pub fn disk_usage(top: &Path) -> Result<u64, SyncError> {
     if file_type(stat.st_mode) != SFlag::S_IFDIR {
         return Ok(bytes);
     }
-    let (root, mut walk, mut seen) = (Node::root(top)?, Walk::new(Path::new("")), HashSet::new());
-    while let Some(step) = walk.next() {
-        let Step::Enter(path) = step else { continue };
+    let (root, mut walk, mut seen) = (Node::root(top)?, Walk::default(), HashSet::new());
+    while let Some(path) = walk.next() {
         let directory = match root.directory(&path) {
             Ok(Some(directory)) => directory,
             Ok(None) | Err(SyncError::MountPoint { .. }) => continue,

@@ -7,6 +7,7 @@ use std::{
 };
 
 /// The order of the traversal. The caller opens and lists the directories.
+#[derive(Default)]
 pub(crate) struct Walk {
     path: PathBuf,
     /// For each directory that was entered and not left, the subdirectories that remain. Each name is preceded by a
@@ -15,17 +16,7 @@ pub(crate) struct Walk {
     has_started: bool,
 }
 
-pub(crate) enum Step {
-    Enter(PathBuf),
-    /// Everything below the directory was visited.
-    Leave(PathBuf),
-}
-
 impl Walk {
-    pub(crate) fn new(start: &Path) -> Self {
-        Self { path: start.to_owned(), levels: Vec::new(), has_started: false }
-    }
-
     /// Adds a subdirectory of the directory that was just entered.
     pub(crate) fn add(&mut self, name: &Path) {
         if let Some(names) = self.levels.last_mut() {
@@ -36,22 +27,21 @@ impl Walk {
 }
 
 impl Iterator for Walk {
-    type Item = Step;
+    type Item = PathBuf;
 
-    fn next(&mut self) -> Option<Step> {
-        if self.has_started {
+    fn next(&mut self) -> Option<PathBuf> {
+        while self.has_started {
             let names = self.levels.last_mut()?;
-            let Some(slash) = names.iter().rposition(|byte| *byte == b'/') else {
-                let left = self.path.clone();
-                self.levels.pop();
-                self.path.pop();
-                return Some(Step::Leave(left));
-            };
-            self.path.push(OsStr::from_bytes(&names[slash + 1..]));
-            names.truncate(slash);
+            if let Some(slash) = names.iter().rposition(|byte| *byte == b'/') {
+                self.path.push(OsStr::from_bytes(&names[slash + 1..]));
+                names.truncate(slash);
+                break;
+            }
+            self.levels.pop();
+            self.path.pop();
         }
         self.has_started = true;
         self.levels.push(Vec::new());
-        Some(Step::Enter(self.path.clone()))
+        Some(self.path.clone())
     }
 }

@@ -7,14 +7,11 @@
 //! [`pack()`] writes the pax format with GNU tar's extensions. [`Staged`] extracts an archive into an empty directory
 //! first, so that a failure leaves the destination unchanged.
 
-mod attributes;
-mod handle;
 mod merge;
 mod pack;
 mod staged;
 #[cfg(test)]
 mod tests;
-mod write;
 
 pub use self::{
     pack::{STAGING_PREFIX, pack},

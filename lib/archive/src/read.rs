@@ -1,21 +1,29 @@
-//! Reads a tar stream entry by entry: ustar, GNU long names, pax extended headers.
+//! Reads a tar stream entry by entry: ustar, GNU long names and sparse files, pax extended headers.
 //!
 //! Guarantees: memory is bounded for any input (extended headers have a size limit), the stream is never rewound, every
-//! header checksum is verified, and a stream that ends within an entry is an error. Sparse files are refused unless the
-//! caller asks for them, because no image builder writes them. Deliberately absent: global extended headers (skipped,
-//! as Docker does).
+//! header checksum is verified, and a stream that ends within an entry is an error. Deliberately absent: global
+//! extended headers (skipped, as Docker does).
 //!
 //! Formats: tar(5); pax extended headers: POSIX.1-2017, pax, "pax Extended Header".
 
 mod sparse;
 
-use std::io::{self, Read};
+use std::{
+    ffi::OsStr,
+    io::{self, Read},
+    os::unix::ffi::OsStrExt,
+    path::PathBuf,
+};
 
 use tar::{EntryType, Header};
 
 pub use self::sparse::{MAX_EXTENTS, Sparse};
 
 pub(crate) const BLOCK: usize = 512;
+/// PATH_MAX.
+pub const MAX_PATH: usize = 4096;
+/// NAME_MAX.
+const MAX_NAME: usize = 255;
 
 /// Whether a stream may end without the two zero blocks that POSIX requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +39,6 @@ pub struct TarReader<R> {
     input: R,
     trailer: Trailer,
     bounds: Bounds,
-    accepts_sparse: bool,
     /// Unread bytes of the current entry, and its padding to a whole block.
     body: u64,
     padding: u64,
@@ -72,8 +79,16 @@ pub struct Entry {
     pub mtime: (i64, u32),
     pub device: (u32, u32),
     pub xattrs: Vec<(Vec<u8>, Vec<u8>)>,
-    /// Where the content belongs in the file, if that has holes. See [`TarReader::with_sparse_files`].
+    /// Where the content belongs in the file, if that has holes.
     pub sparse: Option<Sparse>,
+}
+
+impl Entry {
+    /// An entry whose other fields are zero or empty.
+    pub fn new(kind: EntryType, path: impl Into<Vec<u8>>) -> Self {
+        let (path, link, xattrs) = (path.into(), Vec::new(), Vec::new());
+        Self { kind, path, link, size: 0, mode: 0, uid: 0, gid: 0, mtime: (0, 0), device: (0, 0), xattrs, sparse: None }
+    }
 }
 
 /// Values from extended headers for the entry that follows them.
@@ -91,12 +106,7 @@ struct Extensions {
 
 impl<R: Read> TarReader<R> {
     pub fn new(input: R, trailer: Trailer, bounds: Bounds) -> Self {
-        Self { input, trailer, bounds, accepts_sparse: false, body: 0, padding: 0, entries: 0 }
-    }
-
-    /// Accepts sparse files. The caller must then honour [`Entry::sparse`].
-    pub fn with_sparse_files(self) -> Self {
-        Self { accepts_sparse: true, ..self }
+        Self { input, trailer, bounds, body: 0, padding: 0, entries: 0 }
     }
 
     /// Returns the next entry, skipping any unread content of the previous one.
@@ -116,9 +126,6 @@ impl<R: Read> TarReader<R> {
                 EntryType::XHeader => {
                     let text = self.extension(size)?;
                     parse_pax(&text, &mut extensions).map_err(|what| self.bad(what))?;
-                    if extensions.sparse.is_some() && !self.accepts_sparse {
-                        return Err(self.bad("sparse files are not supported"));
-                    }
                 }
                 EntryType::GNULongName => extensions.path = Some(until_nul(self.extension(size)?)),
                 EntryType::GNULongLink => extensions.link = Some(until_nul(self.extension(size)?)),
@@ -144,7 +151,7 @@ impl<R: Read> TarReader<R> {
         size: u64,
         mut extensions: Extensions,
     ) -> Result<Entry, TarError> {
-        let kind = if kind == EntryType::GNUSparse && self.accepts_sparse {
+        let kind = if kind == EntryType::GNUSparse {
             extensions.sparse = Some(self.gnu_sparse_records(header)?);
             EntryType::Regular
         } else {
@@ -341,6 +348,29 @@ fn parse_time(text: &[u8]) -> Option<(i64, u32)> {
 fn until_nul(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes.truncate(bytes.iter().position(|&b| b == 0).unwrap_or(bytes.len()));
     bytes
+}
+
+/// Normalizes an entry's path to plain components, or to an empty path for the root. `x`, `./x` and `/x` are the same,
+/// and `..` removes the previous component.
+pub fn relative_path(bytes: &[u8], max_depth: usize) -> Result<PathBuf, TarError> {
+    let wrong = |what: &str| Err(TarError::Bad(format!("the path {} {what}", printable(bytes))));
+    match bytes {
+        [] => return wrong("is empty"),
+        _ if bytes.contains(&0) => return wrong("contains a zero byte"),
+        _ if bytes.len() > MAX_PATH => return wrong("is too long"),
+        _ => {}
+    }
+    let mut path = PathBuf::new();
+    for name in bytes.split(|byte| *byte == b'/') {
+        match name {
+            b"" | b"." => {}
+            b".." if path.as_os_str().is_empty() => return wrong("escapes its directory through '..'"),
+            b".." => _ = path.pop(),
+            _ if name.len() > MAX_NAME => return wrong("has a name that is too long"),
+            _ => path.push(OsStr::from_bytes(name)),
+        }
+    }
+    if path.iter().count() > max_depth { wrong("is nested too deep") } else { Ok(path) }
 }
 
 /// Formats a path from an archive for a message: escapes control characters and limits the length.

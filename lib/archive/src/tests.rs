@@ -367,3 +367,21 @@ fn a_file_that_changes_its_size_meanwhile_spoils_nothing() {
     unpack(&root_of(to.path()), &copy("", false), &growing.1[..]).expect("whole");
     assert_eq!(fs::metadata(to.path().join("log")).expect("made").len(), 1 << 20);
 }
+
+#[test]
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+fn a_copy_replaces_only_if_asked_and_never_writes_through_a_symlink() {
+    let (from, to, outside) = (source(), tempfile::tempdir().expect("made"), tempfile::tempdir().expect("made"));
+    let copy = |replaces| {
+        let (from, to) = (File::open(from.path().join("tree"))?, File::open(to.path())?);
+        Copier { replaces, ..Copier::PRESERVING }.copy_contents(from, to)
+    };
+    symlink(outside.path().join("file"), to.path().join("file")).expect("made");
+    symlink(outside.path(), to.path().join("sub")).expect("made");
+    assert_eq!(copy(false).expect_err("it exists").kind(), std::io::ErrorKind::AlreadyExists);
+    assert_eq!(copy(true).expect_err("a symlink").to_string(), "sub is in the way: it exists and is not a directory");
+    fs::remove_file(to.path().join("sub")).expect("ours");
+    copy(true).expect("copied");
+    assert_eq!(listing(to.path()), expected(""));
+    assert!(listing(outside.path()).is_empty());
+}

@@ -2,18 +2,11 @@
 //!
 //! On a disk that discards freed blocks, each directory takes about a millisecond to delete. If an agent is killed, the
 //! next one deletes what is left.
-//!
-//! The trees were written by containers, so they may have any depth and any type of file. Symlinks are not followed,
-//! and deep subtrees are first moved up, so that neither file descriptors nor the stack run out. A file system that is
-//! mounted inside a tree is never entered.
 
 use std::{
-    ffi::{CStr, OsStr},
-    fs, io,
-    os::{
-        fd::{AsFd, BorrowedFd, OwnedFd},
-        unix::ffi::OsStrExt,
-    },
+    fs::{self, File},
+    io,
+    os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
     sync::{
         atomic::{AtomicU64, Ordering},
@@ -23,15 +16,8 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use nix::{
-    dir::{Dir, Type},
-    errno::Errno,
-    fcntl::{OFlag, OpenHow, ResolveFlag, openat2, renameat},
-    unistd::{UnlinkatFlags, unlinkat},
-};
-
-/// Maximum number of nested directories held open at a time.
-const MAX_OPEN_DEPTH: u32 = 16;
+use nix::libc;
+use roster_archive::{TreeError, fd, remove};
 
 #[derive(Debug)]
 pub(super) struct Trash {
@@ -101,99 +87,26 @@ fn delete_in_place(dir: &Path) -> io::Result<()> {
 /// Deletes everything in `dir`, tolerating concurrent deletion. Mount points stay, and cause an error once everything
 /// else is deleted.
 pub fn empty(dir: &Path) -> io::Result<()> {
-    let top = open_dir(nix::fcntl::AT_FDCWD, dir, ResolveFlag::empty())?;
-    let mut progress = Progress::default();
-    // Subtrees that were moved up are deleted in the next pass.
-    while clear(&top, top.as_fd(), 0, &mut progress)? {}
-    if progress.has_mount_point { Err(mount_point_error()) } else { Ok(()) }
+    let top = File::options().read(true).custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW).open(dir)?;
+    remove::empty(top, dir).map_err(|error| match error {
+        TreeError::Mounted(_) => mount_point_error(),
+        error => error.into(),
+    })
 }
 
-/// Also detects a bind mount from the same file system, which has the same device number.
 pub fn is_mount_point(path: &Path) -> io::Result<bool> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(true) };
-    let parent = fs::File::open(Path::new(".").join(parent))?;
-    match open_dir(&parent, Path::new(name), ResolveFlag::RESOLVE_NO_XDEV) {
-        Ok(_) => Ok(false),
-        Err(Errno::EXDEV) => Ok(true),
-        Err(error) => Err(error.into()),
-    }
+    Ok(fd::is_mount_point(File::open(Path::new(".").join(parent))?, name)?)
 }
 
 pub fn mount_point_error() -> io::Error {
     io::Error::new(io::ErrorKind::CrossesDevices, "a file system is mounted there or below it; unmount it first")
 }
 
-#[derive(Default)]
-struct Progress {
-    /// How many names [`move_up`] has tried.
-    moved: u64,
-    has_mount_point: bool,
-}
-
-fn open_dir(at: impl AsFd, path: &Path, resolve: ResolveFlag) -> nix::Result<OwnedFd> {
-    let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-    openat2(at, path, OpenHow::new().flags(flags).resolve(resolve))
-}
-
-/// Empties a directory, and returns whether any subtree was moved up into `top` instead. Entries are deleted while the
-/// directory is read, because a container may have created millions.
-fn clear(top: &OwnedFd, at: BorrowedFd<'_>, depth: u32, progress: &mut Progress) -> io::Result<bool> {
-    let mut any_moved = false;
-    let mut dir = Dir::from_fd(at.try_clone_to_owned()?)?;
-    for entry in dir.iter() {
-        let entry = entry?;
-        let name = entry.file_name();
-        if matches!(name.to_bytes(), b"." | b"..") {
-            continue;
-        }
-        if entry.file_type() != Some(Type::Directory) {
-            match unlinkat(at, name, UnlinkatFlags::NoRemoveDir) {
-                Ok(()) | Err(Errno::ENOENT) => continue,
-                Err(Errno::EBUSY) => {
-                    progress.has_mount_point = true;
-                    continue;
-                }
-                Err(Errno::EISDIR) => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-        let child = match open_dir(at, Path::new(OsStr::from_bytes(name.to_bytes())), ResolveFlag::RESOLVE_NO_XDEV) {
-            Err(Errno::ENOENT) => continue,
-            Err(Errno::EXDEV) => {
-                progress.has_mount_point = true;
-                continue;
-            }
-            child => child?,
-        };
-        if depth == MAX_OPEN_DEPTH {
-            move_up(top, at, name, &mut progress.moved)?;
-            any_moved = true;
-            continue;
-        }
-        any_moved |= clear(top, child.as_fd(), depth + 1, progress)?;
-        match unlinkat(at, name, UnlinkatFlags::RemoveDir) {
-            Ok(()) | Err(Errno::ENOENT) => {}
-            Err(Errno::ENOTEMPTY) if progress.has_mount_point => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-    Ok(any_moved)
-}
-
-/// Moves a directory into `top` under an unused name. An earlier pass that failed may have left some names taken.
-fn move_up(top: &OwnedFd, at: BorrowedFd<'_>, name: &CStr, moved: &mut u64) -> io::Result<()> {
-    loop {
-        *moved += 1;
-        match renameat(at, name, top, format!("deep-{moved}").as_str()) {
-            Err(Errno::ENOTEMPTY | Errno::EEXIST) => {}
-            Ok(()) | Err(Errno::ENOENT) => return Ok(()),
-            Err(error) => return Err(error.into()),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
+
     use super::*;
 
     #[test]

@@ -29,7 +29,6 @@ mod tests;
 
 use std::{
     collections::BTreeMap,
-    ffi::OsStr,
     fs::{self, File},
     io::{self, Read, Write},
     os::fd::{AsRawFd, OwnedFd},
@@ -42,12 +41,12 @@ use std::{
 
 use nix::{
     errno::Errno,
-    fcntl::{OFlag, OpenHow, ResolveFlag, openat2},
+    fcntl::OFlag,
     mount::{MsFlags, mount},
     sys::stat::fstat,
 };
 use parking_lot::Mutex;
-use roster_archive::TreeError;
+use roster_archive::{TreeError, links};
 use roster_model::{
     assignment::{Assignment, VolumeIdentity},
     cause::Cause,
@@ -57,10 +56,11 @@ use roster_model::{
 use roster_util::task::blocking;
 
 use self::import::Imports;
-pub(super) use self::{declared::with_declared, sources::without_absent_sockets};
-pub use self::{moves::VolumeMoves, sources::Source};
 use super::disk::{self, private_dir};
 use crate::RuntimeError;
+
+pub(super) use self::{declared::with_declared, sources::without_absent_sockets};
+pub use self::{moves::VolumeMoves, sources::Source};
 
 /// The file system type, in mount(8) and Compose, whose files exist only while it is mounted.
 const TMPFS: &str = "tmpfs";
@@ -349,14 +349,9 @@ impl Volumes {
 
 /// Opens `path` with `top` as the root directory. Returns `None` if it does not exist.
 fn open_within(top: &Path, path: &Path) -> io::Result<Option<OwnedFd>> {
-    let inner = path.strip_prefix("/").unwrap_or(path);
-    let inner = if inner.as_os_str().is_empty() { OsStr::new(".") } else { inner.as_os_str() };
-    let how = OpenHow::new()
-        .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
-        .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
-    let top = File::open(top)?;
+    let top = File::open(top)?.into();
     loop {
-        return match openat2(&top, inner, how) {
+        return match links::open(&top, path, OFlag::O_PATH) {
             Ok(found) => Ok(Some(found)),
             Err(Errno::ENOENT | Errno::ENOTDIR) => Ok(None),
             // openat2(2) returns EAGAIN after a concurrent rename on the host.

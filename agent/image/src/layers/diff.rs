@@ -8,9 +8,10 @@ use std::{
 };
 
 use nix::sys::stat::FileStat;
+use roster_archive::fd::is_dir;
 
 use super::{Change, Layers, Level, is_opaque, names};
-use crate::safe_path::{is_dir, is_whiteout};
+use crate::overlay::is_whiteout;
 
 /// The entries for one name in the upper layer and in the merged lower layers.
 struct Pair {

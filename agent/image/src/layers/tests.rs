@@ -56,7 +56,7 @@ impl Stack {
 
     fn opaque(&self, path: &str) {
         self.dir(path);
-        File::open(self.path(path)).expect("open").set_xattr(safe_path::OPAQUE, b"y").expect("root may");
+        File::open(self.path(path)).expect("open").set_xattr(crate::overlay::OPAQUE, b"y").expect("root may");
     }
 
     fn layers(&self) -> Layers {
@@ -152,7 +152,7 @@ fn an_export_has_what_the_container_sees() {
     File::open(stack.path("0/etc/a")).expect("open").set_xattr("user.mark", b"yes").expect("set");
 
     let bytes = stack.export();
-    let mut archive = ::tar::Archive::new(bytes.as_slice());
+    let mut archive = tar::Archive::new(bytes.as_slice());
     let mut found = BTreeMap::new();
     for entry in archive.entries().expect("a tar") {
         let mut entry = entry.expect("an entry");
@@ -163,11 +163,11 @@ fn an_export_has_what_the_container_sees() {
         found.insert(path, (entry.header().entry_type(), text + &link));
     }
     let expected = |kind, text: &str| (kind, text.to_owned());
-    assert_eq!(found["etc/a"], expected(::tar::EntryType::Regular, "top"));
-    assert_eq!(found["etc/b"], expected(::tar::EntryType::Regular, "lowest"));
-    assert_eq!(found["etc/link"], expected(::tar::EntryType::Symlink, "a"));
-    assert_eq!(found["etc/twin"], expected(::tar::EntryType::Link, "etc/a"));
-    assert_eq!(found["pipe"].0, ::tar::EntryType::Fifo);
+    assert_eq!(found["etc/a"], expected(tar::EntryType::Regular, "top"));
+    assert_eq!(found["etc/b"], expected(tar::EntryType::Regular, "lowest"));
+    assert_eq!(found["etc/link"], expected(tar::EntryType::Symlink, "a"));
+    assert_eq!(found["etc/twin"], expected(tar::EntryType::Link, "etc/a"));
+    assert_eq!(found["pipe"].0, tar::EntryType::Fifo);
     assert_eq!(found["new\\nline\\x1b[2J\\xff"].1, "odd");
     assert_eq!(found[&long[2..]].1, "long");
     assert!(found.contains_key("hidden/") && !found.contains_key("hidden/x"), "{found:?}");
@@ -198,13 +198,11 @@ fn a_huge_sparse_file_gives_a_small_archive() {
 #[test]
 fn a_tree_that_is_too_deep_is_refused_and_not_followed() {
     let stack = Stack::new();
-    let mut dir = safe_path::open_dir_at(&OwnedFd::from(File::open(stack.path("")).expect("open")), OsStr::new("0"))
-        .expect("open");
+    let mut dir = File::open(stack.path("0")).expect("open");
     let name = "d".repeat(200);
     for _ in 0..100 {
-        let at = OwnedFd::from(dir);
-        nix::sys::stat::mkdirat(&at, name.as_str(), Mode::S_IRWXU).expect("made");
-        dir = safe_path::open_dir_at(&at, OsStr::new(&name)).expect("open");
+        nix::sys::stat::mkdirat(&dir, name.as_str(), Mode::S_IRWXU).expect("made");
+        dir = fd::open_dir_at(&dir, OsStr::new(&name)).expect("open");
     }
     let refused = stack.layers().export(io::sink()).expect_err("too deep");
     assert!(refused.to_string().contains("nested too deep"), "{refused}");
@@ -223,7 +221,7 @@ fn the_upper_layer_archive_records_deletions_as_whiteouts() {
     stack.file("0/www/new", "");
     let mut out = Vec::new();
     stack.layers().upper(&mut out).expect("written");
-    let mut archive = ::tar::Archive::new(&out[..]);
+    let mut archive = tar::Archive::new(&out[..]);
     let names: Vec<String> = archive
         .entries()
         .expect("an archive")

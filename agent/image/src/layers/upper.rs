@@ -1,6 +1,4 @@
 //! Writes a container's upper layer as an image layer's tar stream: its changes, with whiteouts for deletions.
-//!
-//! Whiteout names follow the OCI image specification ("Image Layer Filesystem Changeset").
 
 use std::{
     collections::BTreeMap,
@@ -11,17 +9,15 @@ use std::{
 };
 
 use nix::sys::stat::FileStat;
+use roster_archive::{fd::is_dir, read::Entry, write};
 use tar::EntryType;
 
-use super::{Layers, Level, export::Export, is_opaque, names, tar::Head};
-use crate::safe_path::{is_dir, is_whiteout};
-
-const WHITEOUT: &[u8] = b".wh.";
-const OPAQUE_MARK: &[u8] = b".wh..wh..opq";
+use super::{Layers, Level, export::Export, is_opaque, names};
+use crate::overlay::{OPAQUE_MARK, WHITEOUT_PREFIX, is_whiteout};
 
 impl Layers {
     /// Writes only the topmost layer, and returns the total size of its files. Holes are written as zeros, because
-    /// image layers do not support sparse files. The same files always give the same archive.
+    /// the same files must always give the same archive, on any file system.
     pub fn upper(&self, out: impl Write) -> io::Result<u64> {
         let mut export = Export::new(self, out);
         export.dense = true;
@@ -33,7 +29,7 @@ impl Layers {
                 continue;
             };
             let path = level.path.join(&name);
-            if name.as_bytes().starts_with(WHITEOUT) {
+            if name.as_bytes().starts_with(WHITEOUT_PREFIX) {
                 let text = format!(
                     "{} cannot be in an image: names that start with .wh. mark deleted files there",
                     path.display()
@@ -41,22 +37,21 @@ impl Layers {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, text));
             }
             if is_whiteout(&stat) {
-                let mark = [WHITEOUT, name.as_bytes()].concat();
-                export.tar.head(&marker(&level.path, &mark), 0)?;
+                let mark = [WHITEOUT_PREFIX, name.as_bytes()].concat();
+                write::header(&mut export.out, &marker(&level.path, &mark))?;
                 continue;
             }
-            export.add(0, &path, &stat)?;
+            export.add(0, &path)?;
             if is_dir(&stat) {
                 let (level, opaque) = self.own(path)?;
                 if opaque {
-                    export.tar.head(&marker(&level.path, OPAQUE_MARK), 0)?;
+                    write::header(&mut export.out, &marker(&level.path, OPAQUE_MARK))?;
                 }
                 levels.push(level);
             }
         }
-        let bytes = export.bytes;
-        export.tar.finish()?;
-        Ok(bytes)
+        write::trailer(&mut export.out)?;
+        Ok(export.bytes)
     }
 
     /// Returns the topmost layer's entries in a directory, and whether that directory is opaque.
@@ -69,18 +64,8 @@ impl Layers {
     }
 }
 
-fn marker(dir: &Path, name: &[u8]) -> Head {
+fn marker(dir: &Path, name: &[u8]) -> Entry {
     let dir = dir.as_os_str().as_bytes();
     let path = if dir.is_empty() { name.to_vec() } else { [dir, b"/", name].concat() };
-    Head {
-        kind: EntryType::Regular,
-        path,
-        link: Vec::new(),
-        mode: 0,
-        uid: 0,
-        gid: 0,
-        mtime: 0,
-        device: (0, 0),
-        xattrs: Vec::new(),
-    }
+    Entry::new(EntryType::Regular, path)
 }

@@ -89,6 +89,13 @@ impl Tar {
         self.entry(Entry { path: path.as_bytes(), data: data.as_ref(), ..Entry::default() })
     }
 
+    /// A file of `size` bytes that has `data` at its start, and then a hole.
+    pub(super) fn sparse(self, path: &str, data: &[u8], size: u64) -> Self {
+        let (map, size) = (format!("0,{}", data.len()), size.to_string());
+        let pax = vec![(&b"GNU.sparse.map"[..], map.as_bytes()), (b"GNU.sparse.size", size.as_bytes())];
+        self.entry(Entry { path: path.as_bytes(), data, pax, ..Entry::default() })
+    }
+
     pub(super) fn dir(self, path: &str) -> Self {
         self.entry(Entry { kind: b'5', path: path.as_bytes(), mode: 0o755, ..Entry::default() })
     }

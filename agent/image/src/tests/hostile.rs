@@ -103,9 +103,9 @@ fn hostile_layers() -> Vec<(&'static str, Vec<u8>, &'static str)> {
             Tar::new().entry(Entry { kind: b'x', data: b"0 \n", ..Entry::default() }).finish(),
             "malformed",
         ),
-        ("sparse", Tar::new().entry(Entry { kind: b'S', ..Entry::default() }).finish(), "kind"),
+        ("sparse without a map", Tar::new().entry(Entry { kind: b'S', ..Entry::default() }).finish(), "sparse"),
         (
-            "pax sparse",
+            "pax sparse without a map",
             Tar::new().entry(Entry { pax: vec![(b"GNU.sparse.major", b"1")], ..Entry::default() }).finish(),
             "sparse",
         ),

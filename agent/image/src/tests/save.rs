@@ -31,6 +31,10 @@ async fn a_layer_is_given_back_byte_for_byte() {
         .symlink("a/soft", "../z")
         .file("a/soft/through", "behind a link")
         .file("empty", "")
+        .sparse("holes", b"data", 1 << 40)
+        .sparse("replaced", b"data", 1 << 40)
+        .file("replaced", "dense")
+        .sparse("replaced", b"last", 9)
         .raw(&[0; 1024 + 512 * 7])
         .unfinished();
     let second = Tar::new().file("a/.wh.set", "").file("big", vec![7; 200_000]).finish();
@@ -86,4 +90,17 @@ async fn a_layer_whose_files_were_replaced_in_it_is_given_back_too() {
     assert_eq!(loaded[0].id, source.id());
     assert_eq!(std::fs::read(loaded[0].layers[0].join("linked")).unwrap(), b"first");
     assert_eq!(saved(&other.store, "twice", "").await, archive);
+}
+
+#[tokio::test]
+async fn the_files_of_an_archive_may_be_sparse() {
+    let source = ImageSource::new("sparse", vec![Tar::new().file("a", "a").finish()]);
+    let (layer, manifest) = (&source.layers[0], r#"[{"Config": "c.json", "Layers": ["l.tar"]}]"#);
+    let archive = |size| {
+        let files = Tar::new().file("manifest.json", manifest).file("c.json", source.config_bytes());
+        files.sparse("l.tar", &layer[..1024], size).finish()
+    };
+    let fixture = Fixture::new();
+    assert!(fixture.refuses(&archive(1 << 40)).await.to_string().contains("exceeds the limit"));
+    assert_eq!(fixture.store.load(&archive(layer.len() as u64)[..]).await.unwrap()[0].id, source.id());
 }

@@ -1,11 +1,10 @@
 //! Creates the entries of a layer's archive, one by one, in its directory.
 
 use std::{
-    borrow::Cow,
     cell::RefCell,
     ffi::OsStr,
     fs::File,
-    io::{self, Read, Write},
+    io::{self, Read},
     os::{
         fd::{AsRawFd, OwnedFd},
         unix::ffi::OsStrExt,
@@ -15,54 +14,32 @@ use std::{
 
 use nix::{
     errno::Errno,
-    fcntl::{AtFlags, OFlag, openat},
+    fcntl::AtFlags,
     libc,
-    sys::{
-        stat::{FchmodatFlags, FileStat, Mode, UtimensatFlags, fchmod, fchmodat, futimens, utimensat},
-        time::TimeSpec,
-    },
-    unistd::{Gid, Uid, fchown, fchownat, linkat, mkfifoat, symlinkat},
+    sys::stat::{FileStat, Mode, mkdirat},
+    unistd::linkat,
 };
-use roster_archive::read::{Entry, printable};
+use roster_archive::{
+    Root, TreeError, Xattrs, create,
+    fd::{is_dir, stat_at},
+    read::{Entry, MAX_PATH, printable, relative_path},
+    remove::remove,
+};
 use tar::EntryType;
-use xattr::FileExt;
 
 use super::route::{self, ResolveError};
 use crate::{
     error::ImageError,
     limits::Limits,
-    safe_path::{self, EntryPath, Made, Root},
+    overlay::{OPAQUE_MARK, WHITEOUT_PREFIX, is_whiteout, make_opaque, make_whiteout},
     tar_split::Recorder,
 };
 
-/// Size of each write. The kernel caches a file in pieces as large as its writes, and each piece has a fixed cost.
-const BUFFER: usize = 256 << 10;
 /// Writeback of a large file is started after this many bytes, so that the final sync does not have to flush
 /// everything.
 const WRITEBACK_BYTES: u64 = 8 << 20;
-const WHITEOUT: &[u8] = b".wh.";
-const OPAQUE_MARK: &[u8] = b".wh..wh..opq";
 /// Prefix of aufs' internal files, which are skipped.
 const AUFS_MARK: &[u8] = b".wh..wh.";
-
-/// Owner, mode and mtime of a file.
-#[derive(Clone, Copy, Debug)]
-struct Attributes {
-    uid: u32,
-    gid: u32,
-    mode: u32,
-    mtime: (i64, u32),
-}
-
-impl Attributes {
-    fn of(entry: &Entry) -> Self {
-        Self { uid: entry.uid, gid: entry.gid, mode: entry.mode, mtime: entry.mtime }
-    }
-
-    fn time(&self) -> TimeSpec {
-        TimeSpec::new(self.mtime.0, i64::from(self.mtime.1))
-    }
-}
 
 /// A layer that is being unpacked.
 #[derive(Debug)]
@@ -77,7 +54,6 @@ pub(super) struct Layer<'l> {
     times: Vec<(PathBuf, (i64, u32))>,
     path_bytes: usize,
     size: u64,
-    buffer: Box<[u8]>,
 }
 
 impl<'l> Layer<'l> {
@@ -88,49 +64,52 @@ impl<'l> Layer<'l> {
         limits: &'l Limits,
         recorder: Option<&'l RefCell<Recorder>>,
     ) -> Result<Self, ImageError> {
-        let mut layer = Self {
-            root: Root::open(target)?,
-            lowers: lowers.iter().rev().map(|lower| Root::open(lower)).collect::<Result<_, _>>()?,
-            place,
-            limits,
-            recorder,
-            times: Vec::new(),
-            path_bytes: 0,
-            size: 0,
-            buffer: vec![0; BUFFER].into_boxed_slice(),
-        };
-        let look = layer.lower_attributes(Path::new(""))?;
-        layer.set_dir_attributes(Path::new(""), look, &[])?;
+        let open = |path: &Path| Root::layer(path).map_err(|error| ImageError::io("open", path, error));
+        let (root, lowers) = (open(target)?, lowers.iter().rev().map(|lower| open(lower)).collect::<Result<_, _>>()?);
+        let mut layer = Self { root, lowers, place, limits, recorder, times: Vec::new(), path_bytes: 0, size: 0 };
+        layer.inherit_metadata(Path::new(""))?;
         Ok(layer)
     }
 
-    pub(super) fn add(&mut self, entry: &Entry, content: &mut impl Read) -> Result<(), ImageError> {
-        let Some(path) = EntryPath::parse(&entry.path, self.limits).map_err(|what| self.bad(what))? else {
+    pub(super) fn add(&mut self, entry: &Entry, content: impl Read) -> Result<(), ImageError> {
+        let path = relative_path(&entry.path, self.limits.path_depth).map_err(|error| self.bad(error.to_string()))?;
+        let Some((parent, name)) = path.parent().zip(path.file_name()) else {
             // The entry is the root itself, which can only set attributes.
             return match entry.kind {
-                EntryType::Directory => self.set_dir_attributes(Path::new(""), Attributes::of(entry), &entry.xattrs),
+                EntryType::Directory => self.set_dir_metadata(&path, entry),
                 _ => Err(self.bad("its root is not a directory")),
             };
         };
-        let name = path.name().as_bytes();
-        if name == OPAQUE_MARK {
-            return self.make_opaque(path.parent());
-        }
-        if name.starts_with(AUFS_MARK) {
-            return Ok(());
-        }
-        if let Some(hidden) = name.strip_prefix(WHITEOUT) {
-            return self.add_whiteout(path.parent(), hidden);
+        match name.as_bytes() {
+            OPAQUE_MARK => {
+                let (dir, path) = self.directory(parent)?;
+                return make_opaque(&dir, OsStr::new(".")).map_err(|error| ImageError::io("make opaque", &path, error));
+            }
+            name if name.starts_with(AUFS_MARK) => return Ok(()),
+            name if name.starts_with(WHITEOUT_PREFIX) => {
+                return self.add_whiteout(parent, &name[WHITEOUT_PREFIX.len()..]);
+            }
+            _ => {}
         }
         match entry.kind {
-            EntryType::Directory => self.add_dir(&path, entry),
-            EntryType::Regular | EntryType::Continuous => self.add_file(&path, entry, content),
-            EntryType::Symlink => self.add_symlink(&path, entry),
-            EntryType::Link => self.add_hard_link(&path, entry),
-            EntryType::Fifo => self.add_fifo(&path, entry),
-            EntryType::Char if entry.device == (0, 0) => self.add_whiteout(path.parent(), name),
+            EntryType::Directory => {
+                let (dir, parent) = self.directory(parent)?;
+                let path = parent.join(name);
+                if !self.stat(&dir, &path)?.is_some_and(|stat| is_dir(&stat)) {
+                    self.make_dir(&dir, &path)?;
+                }
+                self.set_dir_metadata(&path, entry)
+            }
+            EntryType::Symlink if entry.link.is_empty() || entry.link.contains(&0) || entry.link.len() > MAX_PATH => {
+                Err(self.bad(format!("the symbolic link {} has an impossible target", printable(&entry.path))))
+            }
+            EntryType::Regular | EntryType::Continuous | EntryType::Symlink | EntryType::Fifo => {
+                self.add_file(parent, name, entry, content)
+            }
+            EntryType::Link => self.add_hard_link(parent, name, entry),
+            EntryType::Char if entry.device == (0, 0) => self.add_whiteout(parent, name.as_bytes()),
             EntryType::Char | EntryType::Block => {
-                tracing::debug!(path = %path.as_path().display(), layer = self.place, "device node left out");
+                tracing::debug!(path = %path.display(), layer = self.place, "device node left out");
                 Ok(())
             }
             kind => {
@@ -139,104 +118,65 @@ impl<'l> Layer<'l> {
         }
     }
 
-    /// Sets the deferred directory mtimes. Returns the total size of the layer's files.
+    /// Sets the deferred directory mtimes. Returns the total size of the layer's files, without holes.
     pub(super) fn finish(self) -> Result<u64, ImageError> {
         for (path, mtime) in &self.times {
-            // A directory may have been replaced by something else since.
-            let Ok(dir) = self.root.dir(path) else { continue };
-            let time = TimeSpec::new(mtime.0, i64::from(mtime.1));
-            futimens(&dir, &time, &time).map_err(|errno| self.root.error("set the time of", path, errno))?;
+            create::set_directory_time(&self.root, path, *mtime).map_err(|error| self.failed(error))?;
         }
         Ok(self.size)
     }
 
-    fn add_dir(&mut self, path: &EntryPath, entry: &Entry) -> Result<(), ImageError> {
-        let (parent, path) = self.place(path)?;
-        match safe_path::make_dir(&parent, path.name()) {
-            Ok(_) => {}
-            Err(error) if error.raw_os_error() == Some(Errno::EEXIST as i32) => {
-                self.clear(&parent, &path)?;
-                safe_path::make_dir(&parent, path.name())
-                    .and_then(|_| safe_path::make_opaque(&safe_path::open_dir_at(&parent, path.name())?))
-                    .map_err(|error| ImageError::io("create", path.as_path(), error))?;
-            }
-            Err(error) => return Err(ImageError::io("create", path.as_path(), error)),
-        }
-        self.set_dir_attributes(path.as_path(), Attributes::of(entry), &entry.xattrs)
-    }
-
-    fn add_file(&mut self, path: &EntryPath, entry: &Entry, content: &mut impl Read) -> Result<(), ImageError> {
-        let (parent, path) = self.place(path)?;
-        self.clear(&parent, &path)?;
-        let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-        let mut file = openat(&parent, path.name(), flags, Mode::S_IRUSR | Mode::S_IWUSR)
-            .map(File::from)
-            .map_err(|errno| self.root.error("create", path.as_path(), errno))?;
-        if let Some(recorder) = self.recorder {
-            recorder.borrow_mut().file(path.as_path(), entry.size);
-        }
-        let mut written = 0;
-        while written < entry.size {
-            let piece = &mut self.buffer[..(entry.size - written).min(BUFFER as u64) as usize];
-            content.read_exact(piece).map_err(|error| ImageError::reading(self.place, error))?;
-            file.write_all(piece).map_err(|error| ImageError::io("write", path.as_path(), error))?;
-            written += piece.len() as u64;
-            if written % WRITEBACK_BYTES == 0 {
-                begin_writeback(&file).map_err(|error| ImageError::io("write", path.as_path(), error))?;
-            }
-        }
+    fn add_file(&mut self, parent: &Path, name: &OsStr, entry: &Entry, content: impl Read) -> Result<(), ImageError> {
+        let (dir, parent) = self.directory(parent)?;
+        let path = parent.join(name);
+        self.clear(&dir, &path)?;
         self.size += entry.size;
-        self.set_attributes(&file, path.as_path(), Attributes::of(entry), &entry.xattrs)?;
-        let time = Attributes::of(entry).time();
-        futimens(&file, &time, &time).map_err(|errno| self.root.error("set the time of", path.as_path(), errno))
+        let fill = |file: &File| {
+            // A recipe can only refer to a whole file, so it holds the data of a sparse file itself.
+            if let (Some(recorder), None) = (self.recorder, &entry.sparse) {
+                recorder.borrow_mut().file(&path, entry.size);
+            }
+            let mut pending = 0;
+            create::write_content(file, &path, entry, content, |written| {
+                pending = pending % WRITEBACK_BYTES + written;
+                if pending >= WRITEBACK_BYTES { begin_writeback(file) } else { Ok(()) }
+            })
+        };
+        create::file(&dir, &path, entry, Xattrs::Image, fill).map_err(|error| self.failed(error))
     }
 
-    fn add_symlink(&mut self, path: &EntryPath, entry: &Entry) -> Result<(), ImageError> {
-        if entry.link.is_empty() || entry.link.contains(&0) || entry.link.len() > self.limits.path_bytes {
-            return Err(self.bad(format!("the symbolic link {} has an impossible target", printable(&entry.path))));
-        }
-        let (parent, path) = self.place(path)?;
-        self.clear(&parent, &path)?;
-        symlinkat(OsStr::from_bytes(&entry.link), &parent, path.name())
-            .map_err(|errno| self.root.error("create", path.as_path(), errno))?;
-        self.set_special_attributes(&parent, &path, entry)
-    }
-
-    fn add_fifo(&mut self, path: &EntryPath, entry: &Entry) -> Result<(), ImageError> {
-        let (parent, path) = self.place(path)?;
-        self.clear(&parent, &path)?;
-        let failed = |errno| self.root.error("create", path.as_path(), errno);
-        mkfifoat(&parent, path.name(), Mode::S_IRUSR).map_err(failed)?;
-        self.set_special_attributes(&parent, &path, entry)?;
-        // Following symlinks is safe here, because this is the FIFO that was just created.
-        fchmodat(&parent, path.name(), Mode::from_bits_truncate(entry.mode), FchmodatFlags::FollowSymlink)
-            .map_err(failed)
-    }
-
-    fn add_hard_link(&mut self, path: &EntryPath, entry: &Entry) -> Result<(), ImageError> {
+    fn add_hard_link(&mut self, parent: &Path, name: &OsStr, entry: &Entry) -> Result<(), ImageError> {
         let wrong = |what: &str| {
             let (link, target) = (printable(&entry.path), printable(&entry.link));
             self.bad(format!("the hard link {link} to {target}: {what}"))
         };
-        let target = EntryPath::parse(&entry.link, self.limits)
-            .map_err(|what| wrong(&what))?
-            .ok_or_else(|| wrong("a directory cannot be linked"))?;
-        let (target_dir, target) = self.find(&target)?.ok_or_else(|| wrong("there is no such file in this layer"))?;
-        match safe_path::stat_at(&target_dir, target.name()) {
-            Ok(Some(stat)) if safe_path::is_dir(&stat) => return Err(wrong("a directory cannot be linked")),
-            Ok(Some(stat)) if !safe_path::is_whiteout(&stat) => {}
-            Err(errno) => return Err(self.root.error("look up", target.as_path(), errno)),
-            _ => return Err(wrong("there is no such file in this layer")),
+        let missing = || wrong("there is no such file in this layer");
+        let target = relative_path(&entry.link, self.limits.path_depth).map_err(|error| wrong(&error.to_string()))?;
+        let (target_parent, target_name) =
+            target.parent().zip(target.file_name()).ok_or_else(|| wrong("a directory cannot be linked"))?;
+        let target_parent = match self.root.directory(target_parent) {
+            Err(errno) if route::may_involve_symlink(errno) => self.route(target_parent)?,
+            _ => target_parent.to_owned(),
+        };
+        let target_dir = match self.root.directory(&target_parent) {
+            Err(errno) if route::may_involve_symlink(errno) => return Err(missing()),
+            opened => opened.map_err(|errno| ImageError::io("open", &target_parent, errno))?,
+        };
+        match self.stat(&target_dir, &target)? {
+            Some(stat) if is_dir(&stat) => return Err(wrong("a directory cannot be linked")),
+            Some(stat) if !is_whiteout(&stat) => {}
+            _ => return Err(missing()),
         }
-        let (parent, path) = self.place(path)?;
-        if target == path {
+        let (dir, parent) = self.directory(parent)?;
+        let path = parent.join(name);
+        if path == target_parent.join(target_name) {
             return Ok(());
         }
-        self.clear(&parent, &path)?;
-        linkat(&target_dir, target.name(), &parent, path.name(), AtFlags::empty()).map_err(|errno| match errno {
+        self.clear(&dir, &path)?;
+        linkat(&target_dir, target_name, &dir, name, AtFlags::empty()).map_err(|errno| match errno {
             // Removing the existing entry also removed the link's target.
             Errno::ENOENT => self.bad(format!("the hard link {} replaces its own target", printable(&entry.path))),
-            errno => self.root.error("create", path.as_path(), errno),
+            errno => ImageError::io("create", &path, errno),
         })
     }
 
@@ -245,76 +185,53 @@ impl<'l> Layer<'l> {
             return Err(self.bad(format!("a whiteout in {} hides no name", printable(parent.as_os_str().as_bytes()))));
         }
         let name = OsStr::from_bytes(hidden);
-        let (dir, parent) = self.parent(parent)?;
+        let (dir, parent) = self.directory(parent)?;
         let path = parent.join(name);
-        let failed = |error: io::Error| ImageError::io("create", &path, error);
         // A whiteout hides only entries of lower layers. An entry of this layer stays.
-        match safe_path::stat_at(&dir, name).map_err(|errno| failed(errno.into()))? {
-            None => safe_path::make_whiteout(&dir, name).map_err(|errno| failed(errno.into())),
-            Some(stat) if safe_path::is_dir(&stat) => safe_path::open_dir_at(&dir, name)
-                .map_err(io::Error::from)
-                .and_then(|dir| safe_path::make_opaque(&dir))
-                .map_err(failed),
+        let made = match self.stat(&dir, &path)? {
+            None => make_whiteout(&dir, name),
+            Some(stat) if is_dir(&stat) => make_opaque(&dir, name),
             Some(_) => Ok(()),
-        }
-    }
-
-    fn make_opaque(&mut self, path: &Path) -> Result<(), ImageError> {
-        let (_, path) = self.parent(path)?;
-        let dir = self.root.dir(&path).map_err(|errno| self.root.error("open", &path, errno))?;
-        safe_path::make_opaque(&dir).map_err(|error| ImageError::io("make opaque", &path, error))
-    }
-
-    /// Returns the entry's parent directory, creating it if necessary, and the entry's path with symlinks resolved.
-    fn place<'p>(&mut self, path: &'p EntryPath) -> Result<(OwnedFd, Cow<'p, EntryPath>), ImageError> {
-        let (dir, parent) = self.parent(path.parent())?;
-        Ok((dir, moved(path, parent)))
-    }
-
-    /// Like `place`, for an existing entry. Creates nothing.
-    fn find<'p>(&self, path: &'p EntryPath) -> Result<Option<(OwnedFd, Cow<'p, EntryPath>)>, ImageError> {
-        match self.root.at(path.parent()) {
-            Ok(dir) => return Ok(Some((dir, Cow::Borrowed(path)))),
-            Err(errno) if route::may_involve_symlink(errno) => {}
-            Err(errno) => return Err(self.root.error("open", path.parent(), errno)),
-        }
-        let parent = self.route(path.parent())?;
-        Ok(self.root.at(&parent).ok().map(|dir| (dir, moved(path, Cow::Owned(parent)))))
+        };
+        made.map_err(|error| ImageError::io("create", &path, error))
     }
 
     /// Opens a directory, creating it and its parents if the layer omitted them. Also returns its path with symlinks
     /// resolved.
-    fn parent<'p>(&mut self, path: &'p Path) -> Result<(OwnedFd, Cow<'p, Path>), ImageError> {
-        match self.root.at(path) {
-            Ok(dir) => return Ok((dir, Cow::Borrowed(path))),
+    fn directory(&mut self, path: &Path) -> Result<(OwnedFd, PathBuf), ImageError> {
+        match self.root.directory(path) {
+            Ok(dir) => return Ok((dir, path.to_owned())),
             Err(errno) if route::may_involve_symlink(errno) => {}
             Err(errno) => return Err(self.path_error(path, errno)),
         }
         let path = self.route(path)?;
         let mut reached = PathBuf::new();
-        for name in path.iter() {
-            let dir = self.root.at(&reached).map_err(|errno| self.path_error(&path, errno))?;
+        for name in &path {
+            let dir = self.root.directory(&reached).map_err(|errno| self.path_error(&reached, errno))?;
             reached.push(name);
-            match safe_path::make_dir(&dir, name) {
-                Ok(Made::WasThere) => {}
-                Ok(Made::New) => {
-                    let look = self.lower_attributes(&reached)?;
-                    self.set_dir_attributes(&reached, look, &[])?;
-                }
-                Err(error) if error.raw_os_error() == Some(Errno::EEXIST as i32) => {
-                    return Err(self.path_error(&reached, Errno::ENOTDIR));
-                }
-                Err(error) => return Err(ImageError::io("create", &reached, error)),
+            if self.stat(&dir, &reached)?.is_none_or(|stat| is_whiteout(&stat)) {
+                self.make_dir(&dir, &reached)?;
+                self.inherit_metadata(&reached)?;
             }
         }
-        let dir = self.root.at(&path).map_err(|errno| self.path_error(&path, errno))?;
-        Ok((dir, Cow::Owned(path)))
+        let dir = self.root.directory(&path).map_err(|errno| self.path_error(&path, errno))?;
+        Ok((dir, path))
+    }
+
+    /// If the directory replaces a file or a whiteout, it is made opaque, so that the lower files stay hidden.
+    fn make_dir(&self, parent: &OwnedFd, path: &Path) -> Result<(), ImageError> {
+        let (name, replaces) = (path.file_name().unwrap_or_default(), self.clear(parent, path)?);
+        mkdirat(parent, name, Mode::S_IRWXU).map_err(|errno| ImageError::io("create", path, errno))?;
+        if replaces {
+            make_opaque(parent, name).map_err(|error| ImageError::io("make opaque", path, error))?;
+        }
+        Ok(())
     }
 
     fn route(&self, path: &Path) -> Result<PathBuf, ImageError> {
         let layers: Vec<&Root> = std::iter::once(&self.root).chain(&self.lowers).collect();
         let shown = || printable(path.as_os_str().as_bytes());
-        route::route(&layers, path, self.limits).map_err(|astray| match astray {
+        route::route(&layers, path, self.limits).map_err(|error| match error {
             ResolveError::TooManyLinks => {
                 self.bad(format!("the path {} goes through too many symbolic links", shown()))
             }
@@ -329,97 +246,55 @@ impl<'l> Layer<'l> {
         let shown = printable(path.as_os_str().as_bytes());
         match errno {
             Errno::ENOTDIR => self.bad(format!("the path {shown} has a component that is not a directory")),
-            errno => self.root.error("open", path, errno),
+            errno => ImageError::io("open", path, errno),
         }
     }
 
-    /// Removes whatever an entry replaces, because the last entry of a name wins.
-    fn clear(&mut self, parent: &OwnedFd, path: &EntryPath) -> Result<(), ImageError> {
-        let remove = |stat: Option<FileStat>| {
-            let Some(stat) = stat else { return Ok(()) };
-            if let Some(recorder) = self.recorder {
-                recorder.borrow_mut().replace(parent, path.as_path())?;
-            }
-            safe_path::remove_at(parent, path.name(), &stat)
+    fn stat(&self, parent: &OwnedFd, path: &Path) -> Result<Option<FileStat>, ImageError> {
+        stat_at(parent, path.file_name().unwrap_or_default()).map_err(|errno| ImageError::io("look up", path, errno))
+    }
+
+    /// Removes whatever an entry replaces, because the last entry of a name wins. Returns whether there was anything.
+    fn clear(&self, parent: &OwnedFd, path: &Path) -> Result<bool, ImageError> {
+        if self.stat(parent, path)?.is_none() {
+            return Ok(false);
+        }
+        if let Some(recorder) = self.recorder {
+            let saved = self.root.find(path, false).map_err(io::Error::from);
+            let saved = saved.and_then(|node| recorder.borrow_mut().replace(&node));
+            saved.map_err(|error| ImageError::io("replace", path, error))?;
+        }
+        remove(parent, path).map(|()| true).map_err(|error| self.failed(error))
+    }
+
+    /// Gives a directory that this layer omits the owner, mode and time that it has in the lower layers.
+    fn inherit_metadata(&mut self, path: &Path) -> Result<(), ImageError> {
+        let mut found = self.lowers.iter().map(|lower| lower.find(path, true));
+        let entry = match found.find(|found| !matches!(found, Err(Errno::ENOENT))) {
+            Some(Ok(lower)) if lower.is_dir() => lower.entry(Xattrs::None).map_err(|error| self.failed(error))?,
+            _ => None,
         };
-        safe_path::stat_at(parent, path.name())
-            .map_err(io::Error::from)
-            .and_then(remove)
-            .map_err(|error| ImageError::io("replace", path.as_path(), error))
+        self.set_dir_metadata(path, &entry.unwrap_or(Entry { mode: 0o755, ..Entry::new(EntryType::Directory, "") }))
     }
 
-    /// Returns the attributes that the lower layers give a directory that this layer omits.
-    fn lower_attributes(&self, path: &Path) -> Result<Attributes, ImageError> {
-        for lower in &self.lowers {
-            match lower.dir(path) {
-                Ok(dir) => {
-                    let stat = safe_path::stat(&dir).map_err(|errno| self.root.error("look up", path, errno))?;
-                    return Ok(Attributes {
-                        uid: stat.st_uid,
-                        gid: stat.st_gid,
-                        mode: stat.st_mode & 0o7777,
-                        mtime: (stat.st_mtime, u32::try_from(stat.st_mtime_nsec).unwrap_or(0)),
-                    });
-                }
-                Err(Errno::ENOENT) => {}
-                Err(_) => break,
-            }
-        }
-        Ok(Attributes { uid: 0, gid: 0, mode: 0o755, mtime: (0, 0) })
-    }
-
-    fn set_dir_attributes(
-        &mut self,
-        path: &Path,
-        look: Attributes,
-        xattrs: &[(Vec<u8>, Vec<u8>)],
-    ) -> Result<(), ImageError> {
-        let dir = self.root.dir(path).map_err(|errno| self.path_error(path, errno))?;
-        self.set_attributes(&dir, path, look, xattrs)?;
+    fn set_dir_metadata(&mut self, path: &Path, entry: &Entry) -> Result<(), ImageError> {
+        let dir = self.root.open_directory(path).map_err(|errno| self.path_error(path, errno))?;
+        create::set_metadata(&dir, path, entry, Xattrs::Image).map_err(|error| self.failed(error))?;
         self.path_bytes += path.as_os_str().len() + size_of::<(PathBuf, (i64, u32))>();
         if self.path_bytes > self.limits.directory_path_bytes {
             let what = format!("the length of all directories' paths in {}", self.place);
             return Err(ImageError::TooLarge { what, limit: self.limits.directory_path_bytes as u64 });
         }
-        self.times.push((path.to_owned(), look.mtime));
+        self.times.push((path.to_owned(), entry.mtime));
         Ok(())
-    }
-
-    /// Owner before mode and attributes: chown(2) clears setuid and file capabilities.
-    fn set_attributes(
-        &self,
-        file: &File,
-        path: &Path,
-        look: Attributes,
-        xattrs: &[(Vec<u8>, Vec<u8>)],
-    ) -> Result<(), ImageError> {
-        fchown(file, Some(Uid::from_raw(look.uid)), Some(Gid::from_raw(look.gid)))
-            .map_err(|errno| self.root.error("set the owner of", path, errno))?;
-        fchmod(file, Mode::from_bits_truncate(look.mode))
-            .map_err(|errno| self.root.error("set the mode of", path, errno))?;
-        for (name, value) in xattrs {
-            if !keeps_attribute(name) {
-                tracing::debug!(path = %path.display(), attribute = %printable(name), "attribute left out");
-                continue;
-            }
-            file.set_xattr(OsStr::from_bytes(name), value)
-                .map_err(|error| ImageError::io("set an extended attribute of", path, error))?;
-        }
-        Ok(())
-    }
-
-    /// Sets owner and mtime of entries that cannot be opened: symlinks and FIFOs.
-    fn set_special_attributes(&self, parent: &OwnedFd, path: &EntryPath, entry: &Entry) -> Result<(), ImageError> {
-        let (uid, gid) = (Uid::from_raw(entry.uid), Gid::from_raw(entry.gid));
-        fchownat(parent, path.name(), Some(uid), Some(gid), AtFlags::AT_SYMLINK_NOFOLLOW)
-            .map_err(|errno| self.root.error("set the owner of", path.as_path(), errno))?;
-        let time = Attributes::of(entry).time();
-        utimensat(parent, path.name(), &time, &time, UtimensatFlags::NoFollowSymlink)
-            .map_err(|errno| self.root.error("set the time of", path.as_path(), errno))
     }
 
     fn bad(&self, what: impl Into<String>) -> ImageError {
         ImageError::bad(self.place, what)
+    }
+
+    fn failed(&self, error: TreeError) -> ImageError {
+        ImageError::tree(self.place, error)
     }
 }
 
@@ -428,17 +303,4 @@ fn begin_writeback(file: &File) -> io::Result<()> {
     // SAFETY: an open descriptor and plain numbers.
     Errno::result(unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) })?;
     Ok(())
-}
-
-fn moved<'p>(path: &'p EntryPath, parent: Cow<'_, Path>) -> Cow<'p, EntryPath> {
-    match parent {
-        Cow::Borrowed(_) => Cow::Borrowed(path),
-        Cow::Owned(parent) => Cow::Owned(path.moved_to(&parent)),
-    }
-}
-
-/// Whether to preserve an xattr. `trusted.*` would control overlayfs, and `security.*` other than file capabilities the
-/// host's security module.
-fn keeps_attribute(name: &[u8]) -> bool {
-    name == b"security.capability" || (name.starts_with(b"user.") && !name.starts_with(b"user.overlay."))
 }

@@ -4,21 +4,19 @@
 //! files belong in the symlink's target. Symlinks resolve as they will in the container: an absolute target is relative
 //! to the root, `..` cannot go above it, and symlinks of lower layers apply unless this layer hides them.
 //!
-//! This module only computes paths. They are opened by calls that do not follow symlinks ([`safe_path`]), so at worst a
+//! This module only computes paths. They are opened by calls that do not follow symlinks ([`Root`]), so at worst a
 //! bug here puts a file into another directory of the same layer.
 
 use std::{
     ffi::{OsStr, OsString},
-    os::{fd::OwnedFd, unix::ffi::OsStrExt},
+    os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
 };
 
-use nix::{errno::Errno, fcntl::readlinkat};
+use nix::{errno::Errno, fcntl::readlinkat, sys::stat::SFlag};
+use roster_archive::{Root, fd, read::MAX_PATH};
 
-use crate::{
-    limits::Limits,
-    safe_path::{self, Root, is_opaque},
-};
+use crate::{limits::Limits, overlay::is_opaque};
 
 /// Maximum number of symlinks in one path, the same as in the kernel.
 const LINKS: usize = 40;
@@ -76,7 +74,7 @@ pub(super) fn route(layers: &[&Root], path: &Path, limits: &Limits) -> Result<Pa
                 ahead.extend(names.rev().map(|name| OsStr::from_bytes(name).to_owned()));
             }
         }
-        if levels.len() + ahead.len() > limits.path_depth || reached.as_os_str().len() > limits.path_bytes {
+        if levels.len() + ahead.len() > limits.path_depth || reached.as_os_str().len() > MAX_PATH {
             return Err(ResolveError::TooLong);
         }
     }
@@ -86,17 +84,17 @@ pub(super) fn route(layers: &[&Root], path: &Path, limits: &Limits) -> Result<Pa
 fn next(layers: &[&Root], among: &[usize], reached: &Path, name: &OsStr) -> Result<Next, ResolveError> {
     let mut inside = Vec::new();
     for &layer in among {
-        let dir = OwnedFd::from(layers[layer].dir(reached)?);
-        match safe_path::stat_at(&dir, name)? {
+        let dir = layers[layer].directory(reached)?;
+        match fd::stat_at(&dir, name)? {
             None => {}
-            Some(stat) if safe_path::is_dir(&stat) => {
+            Some(stat) if fd::is_dir(&stat) => {
                 inside.push(layer);
-                if is_opaque(&safe_path::open_dir_at(&dir, name)?)? {
+                if is_opaque(&fd::open_dir_at(&dir, name)?)? {
                     break;
                 }
             }
             // A directory in a higher layer hides the symlink.
-            Some(stat) if safe_path::is_symlink(&stat) && inside.is_empty() => {
+            Some(stat) if fd::file_type(&stat) == SFlag::S_IFLNK && inside.is_empty() => {
                 return Ok(Next::Link(readlinkat(&dir, name)?));
             }
             // A whiteout or a file hides the layers below.

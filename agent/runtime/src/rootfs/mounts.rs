@@ -10,15 +10,18 @@ use std::{
 
 use nix::{
     errno::Errno,
+    fcntl::AtFlags,
     sys::{
         stat::fstat,
         statfs::{PROC_SUPER_MAGIC, fstatfs},
     },
+    unistd::fchownat,
 };
 use oci_spec::runtime::{Mount, Spec};
+use roster_archive::Copier;
 
 use super::{
-    Options, copy_up,
+    Options,
     options::MountOptions,
     root::{Root, is_directory, without_dots},
     sources::{binds, options, restrict, set_attributes},
@@ -173,10 +176,17 @@ impl Maker<'_> {
         };
         let made = self.file_system("tmpfs", mount, &options).step(step)?;
         if options.copy_up {
-            copy_up::copy(&target, &made).step(|| format!("copy {} into its tmpfs", place.display()))?;
+            copy_up(&target, &made).step(|| format!("copy {} into its tmpfs", place.display()))?;
         }
         put(root, mount, &target, made, sealed)
     }
+}
+
+/// Copies the files that a new tmpfs will cover into it, and gives it their directory's owner.
+fn copy_up(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
+    Copier::PRESERVING.copy_contents(from, to)?;
+    let stat = fstat(from)?;
+    Ok(fchownat(to, "", Some(stat.st_uid.into()), Some(stat.st_gid.into()), AtFlags::AT_EMPTY_PATH)?)
 }
 
 pub(super) fn describe(mount: &Mount) -> String {

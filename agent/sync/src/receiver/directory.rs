@@ -10,7 +10,7 @@ use nix::{
 };
 use prost::Message;
 
-use super::{disk::Disk, file::OpenFile, remove::remove};
+use super::{disk::Disk, file::OpenFile};
 use crate::{
     attributes,
     error::{Context, Result, SyncError},
@@ -64,7 +64,7 @@ impl Directory {
             file.finish(listing)?;
         }
         self.node.for_each_entry(|name| {
-            if self.listed.contains(&self.hasher.entry(&self.key, name)) { Ok(()) } else { remove(&self.node, name) }
+            if self.listed.contains(&self.hasher.entry(&self.key, name)) { Ok(()) } else { self.node.remove(name) }
         })?;
         listing.add(&self.key, &attributes::apply(&self.node, &self.attributes)?);
         Ok(())
@@ -144,7 +144,7 @@ impl Directory {
         let path = self.node.path.join(name);
         disk.allocate(&self.root, size as u64, &path)?;
         match create() {
-            Err(Errno::EEXIST) => remove(&self.node, name).and_then(|()| create().context("create", &path)),
+            Err(Errno::EEXIST) => self.node.remove(name).and_then(|()| create().context("create", &path)),
             created => created.context("create", &path),
         }
     }

@@ -7,7 +7,6 @@ use std::{path::Path, sync::Arc};
 use bytes::Bytes;
 use nix::{fcntl::OFlag, sys::stat::SFlag};
 
-use super::remove::remove;
 use crate::{
     channel::Writer,
     error::Result,
@@ -15,7 +14,7 @@ use crate::{
     message::{Reply, ReplyRecord, SegmentHash},
     node::{Node, file_type},
     segments,
-    walk::{Step, Walk},
+    walk::Walk,
 };
 
 /// Records are small but slow to produce. Sending them early lets both sides notice a cancellation.
@@ -24,9 +23,8 @@ const FLUSH_INTERVAL: u64 = 1024;
 pub(super) fn send(roots: &[Arc<Node>], hasher: &Hasher, writer: &mut Writer) -> Result<()> {
     let mut inventory = Inventory { hasher, writer, records: 0 };
     for (number, root) in (0..).zip(roots) {
-        let mut walk = Walk::new(Path::new(""));
-        while let Some(step) = walk.next() {
-            let Step::Enter(path) = step else { continue };
+        let mut walk = Walk::default();
+        while let Some(path) = walk.next() {
             let Some(directory) = root.directory(&path)? else { continue };
             let key = hasher.directory(number, &path);
             directory.for_each_entry(|name| inventory.entry(&mut walk, &directory, &key, name))?;
@@ -49,7 +47,7 @@ impl Inventory<'_> {
             SFlag::S_IFDIR => walk.add(name),
             // An update in place would also change the other links, which may be separate files on the source, or lie
             // outside the root.
-            _ if stat.st_nlink > 1 => remove(directory, name)?,
+            _ if stat.st_nlink > 1 => directory.remove(name)?,
             SFlag::S_IFREG => {
                 segments::read(&node.reopen(OFlag::O_RDONLY)?, stat.st_size.cast_unsigned(), |offset, data| {
                     let hash: Hash = self.hasher.data(data);

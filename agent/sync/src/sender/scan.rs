@@ -27,7 +27,7 @@ use crate::{
     node::{Node, file_type},
     segments,
     stamp::{Settler, Stamp},
-    walk::{Step, Walk},
+    walk::Walk,
 };
 
 pub(super) struct Scan<'a> {
@@ -71,10 +71,9 @@ impl<'a> Scan<'a> {
     fn root(&mut self, number: u64, top: &Node, min_age: Duration) -> Result<()> {
         // No pass follows the final one, so settling would only prolong it.
         let settler = if self.pass == Pass::Live { Settler::new(top, min_age)? } else { None };
-        let mut root = Root { settler, hard_links: HardLinks::default(), walk: Walk::new(Path::new("")) };
-        while let Some(step) = root.walk.next() {
+        let mut root = Root { settler, hard_links: HardLinks::default(), walk: Walk::default() };
+        while let Some(path) = root.walk.next() {
             self.connection.check_cancelled()?;
-            let Step::Enter(path) = step else { continue };
             let Some(node) = top.directory(&path)? else {
                 self.changed(top.path.join(path))?;
                 continue;

@@ -20,20 +20,17 @@ use nix::{
 use tar::EntryType;
 use tempfile::{TempDir, tempdir};
 
-use super::{Staged, attributes, handle, pack, write};
+use super::{Staged, pack};
 use crate::{
     Root, Target, TreeError,
     read::{Entry, Sparse},
+    write,
 };
 
 const TIB: u64 = 1 << 40;
 
 fn root(dir: &Path) -> Root {
     Root::strict(File::open(dir).unwrap())
-}
-
-fn open(path: &Path) -> File {
-    handle::child(AT_FDCWD, path.as_os_str()).unwrap().unwrap()
 }
 
 fn packed(dir: &Path) -> Vec<u8> {
@@ -66,7 +63,7 @@ fn acl() -> Vec<u8> {
 fn sample() -> TempDir {
     let dir = tempdir().unwrap();
     let at = |name: &str| dir.path().join(name);
-    let set = |name: &str, key: &str, value: &[u8]| attributes::set(&open(&at(name)), key.as_bytes(), value).unwrap();
+    let set = |name: &str, key: &str, value: &[u8]| xattr::set(at(name), key, value).unwrap();
     let long = dir.path().join("sub").join(OsStr::from_bytes(&b"\xff\n =\xc3\xa9".repeat(30)));
     fs::create_dir(at("sub")).unwrap();
     for name in ["file", "sub/plain", "old"] {
@@ -117,7 +114,8 @@ fn listing(top: &Path, all: bool) -> Vec<String> {
         let basic = (stat.mode(), stat.uid(), stat.gid(), stat.nlink(), stat.rdev(), stat.mtime());
         let mut line = format!("{:?} {basic:?} {:?}", path.strip_prefix(top).unwrap(), fs::read_link(&path).ok());
         if all {
-            let mut attributes = attributes::read(&open(&path)).unwrap();
+            let names = xattr::list(&path).unwrap().filter(|name| name != "security.selinux");
+            let mut attributes: Vec<_> = names.map(|name| (xattr::get(&path, &name).unwrap(), name)).collect();
             attributes.sort();
             line += &format!(" {} {attributes:?}", stat.mtime_nsec());
         }
@@ -152,20 +150,7 @@ fn gnu_tar(dir: &Path, arguments: &str, input: &[u8]) -> Vec<u8> {
 }
 
 fn entry(kind: EntryType, path: &str, link: &str) -> Entry {
-    let (path, link, xattrs) = (path.into(), link.into(), Vec::new());
-    Entry {
-        kind,
-        path,
-        link,
-        size: 0,
-        mode: 0o700,
-        uid: 0,
-        gid: 0,
-        mtime: (0, 0),
-        device: (0, 0),
-        xattrs,
-        sparse: None,
-    }
+    Entry { link: link.into(), mode: 0o700, ..Entry::new(kind, path) }
 }
 
 fn archive_of(entries: &[Entry]) -> Vec<u8> {
@@ -219,9 +204,9 @@ fn archives_of_earlier_releases_are_restored() {
     fs::create_dir(from.path().join("sub")).unwrap();
     fs::write(from.path().join("sub").join("n".repeat(200)), "long").unwrap();
     fs::set_permissions(from.path(), Permissions::from_mode(0o1750)).unwrap();
-    let mut archive = Vec::new();
-    crate::pack(&root(from.path()), Path::new("."), false, &mut archive).unwrap();
-    import(&archive, to.path()).unwrap();
+    let mut archive = tar::Builder::new(Vec::new());
+    archive.append_dir_all(".", from.path()).unwrap();
+    import(&archive.into_inner().unwrap(), to.path()).unwrap();
     assert_eq!(listing(to.path(), false), listing(from.path(), false));
 }
 
@@ -237,7 +222,7 @@ fn sockets_and_staging_directories_are_not_archived() {
 #[test]
 fn a_default_acl_above_the_staging_directory_is_not_inherited() {
     let (from, above) = (sample(), tempdir().unwrap());
-    attributes::set(&open(above.path()), b"system.posix_acl_default", &acl()).unwrap();
+    xattr::set(above.path(), "system.posix_acl_default", &acl()).unwrap();
     let files = tempfile::tempdir_in(above.path()).unwrap();
     let staged = Staged::new(File::open(files.path()).unwrap(), tempfile::tempfile().unwrap());
     staged.unpack(&packed(from.path())[..]).unwrap();
@@ -327,6 +312,6 @@ fn truncated_archives_and_wrong_sparse_maps_are_refused() {
         assert!(matches!(stage(&wrong), Err(TreeError::Archive(_))));
     }
     let to = tempdir().unwrap();
-    let copied = crate::unpack(&root(to.path()), &Target::Within(".".into()), &valid[..]);
-    assert!(matches!(copied, Err(TreeError::Archive(_))), "copies do not accept sparse files");
+    crate::unpack(&root(to.path()), &Target::Within(".".into()), &valid[..]).unwrap();
+    assert_eq!(fs::read(to.path().join("f")).unwrap(), b"\0xx\0\0\0\0xx", "copies accept sparse files too");
 }

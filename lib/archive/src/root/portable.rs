@@ -4,9 +4,11 @@ use std::{
     ffi::{OsStr, OsString},
     fs::File,
     io,
-    os::{fd::OwnedFd, unix::ffi::OsStrExt},
+    os::{
+        fd::{AsFd, OwnedFd},
+        unix::ffi::OsStrExt,
+    },
     path::Path,
-    rc::Rc,
 };
 
 use nix::{
@@ -15,40 +17,44 @@ use nix::{
     sys::stat::{FileStat, Mode, SFlag, fstatat},
 };
 
-use super::{Root, is_dir, kind};
+use super::{Confinement, Root};
+use crate::{
+    fd::{file_type, is_dir},
+    read::Entry,
+};
 
 /// The maximum number of symlinks in one path, as on Linux.
 const MAX_LINKS: usize = 40;
 
 /// A file that was found but not opened yet.
 #[derive(Debug)]
-pub(crate) struct Found {
-    parent: Rc<OwnedFd>,
+pub(crate) struct Handle {
+    parent: OwnedFd,
     name: OsString,
 }
 
 impl Root {
-    /// Finds `path`. A final symlink is not followed unless `follow` is set.
-    pub(crate) fn find(&self, path: &Path, follow: bool) -> nix::Result<Found> {
+    /// A final symlink is not followed unless `follow` is set.
+    pub(crate) fn handle(&self, path: &Path, follow: bool) -> nix::Result<Handle> {
         let (parent, name) = self.walk(path, follow)?;
-        Ok(Found { parent: Rc::new(parent), name: name.unwrap_or_else(|| ".".into()) })
+        Ok(Handle { parent, name: name.unwrap_or_else(|| ".".into()) })
     }
 
     /// Opens a directory for creating and looking up entries.
-    pub(crate) fn directory(&self, path: &Path) -> nix::Result<OwnedFd> {
+    pub fn directory(&self, path: &Path) -> nix::Result<OwnedFd> {
         // A path that ends in `.` must resolve to a directory.
         self.walk(&path.join("."), true).map(|(directory, _)| directory)
     }
 
-    /// Opens a directory for changing its own metadata.
-    pub(crate) fn open_directory(&self, path: &Path) -> nix::Result<OwnedFd> {
-        self.directory(path)
+    /// Opens a directory for reading and changing its own metadata.
+    pub fn open_directory(&self, path: &Path) -> nix::Result<File> {
+        self.directory(path).map(File::from)
     }
 
     /// Returns the parent directory and the final name; no name if the path refers to that directory itself.
     fn walk(&self, path: &Path, follow: bool) -> nix::Result<(OwnedFd, Option<OsString>)> {
-        let bytes = path.as_os_str().as_bytes();
-        if bytes.starts_with(b"/") && !self.follows {
+        let (bytes, follows) = (path.as_os_str().as_bytes(), self.confinement == Confinement::InRoot);
+        if bytes.starts_with(b"/") && !follows {
             return Err(Errno::EXDEV);
         }
         let mut left = parts(bytes);
@@ -59,7 +65,7 @@ impl Root {
             match name.as_bytes() {
                 b"." => continue,
                 b".." => {
-                    if within.pop().is_none() && !self.follows {
+                    if within.pop().is_none() && !follows {
                         return Err(Errno::EXDEV);
                     }
                     continue;
@@ -68,9 +74,9 @@ impl Root {
             }
             let stat = fstatat(here, name.as_os_str(), AtFlags::AT_SYMLINK_NOFOLLOW)?;
             let is_last = left.is_empty();
-            if kind(&stat) == SFlag::S_IFLNK && (follow || !is_last) {
+            if file_type(&stat) == SFlag::S_IFLNK && (follow || !is_last) {
                 links += 1;
-                if !self.follows || links > MAX_LINKS {
+                if !follows || links > MAX_LINKS {
                     return Err(Errno::ELOOP);
                 }
                 let target = readlinkat(here, name.as_os_str())?;
@@ -104,33 +110,47 @@ fn parts(path: &[u8]) -> Vec<OsString> {
     parts
 }
 
-impl Found {
+impl Handle {
     pub(crate) fn stat(&self) -> nix::Result<FileStat> {
-        fstatat(&*self.parent, self.name.as_os_str(), AtFlags::AT_SYMLINK_NOFOLLOW)
+        fstatat(&self.parent, self.name.as_os_str(), AtFlags::AT_SYMLINK_NOFOLLOW)
     }
 
     /// The target, if this is a symlink.
     pub(crate) fn link(&self) -> nix::Result<OsString> {
-        readlinkat(&*self.parent, self.name.as_os_str())
+        readlinkat(&self.parent, self.name.as_os_str())
     }
 
     /// Opens the file for reading.
-    pub(crate) fn open(&self, flags: OFlag) -> io::Result<File> {
+    pub(crate) fn open(&self, flags: OFlag) -> nix::Result<File> {
         let flags = flags | OFlag::O_RDONLY | OFlag::O_CLOEXEC | OFlag::O_NOCTTY | OFlag::O_NOFOLLOW;
-        Ok(openat(&*self.parent, self.name.as_os_str(), flags, Mode::empty()).map(File::from)?)
+        openat(&self.parent, self.name.as_os_str(), flags, Mode::empty()).map(File::from)
     }
 
-    /// Access to this directory's entries. `opened` is the result of [`Self::open`].
-    pub(crate) fn inside(&self, opened: &File) -> io::Result<Inside> {
-        Ok(Inside(Rc::new(opened.try_clone()?.into())))
+    /// An entry of this directory. A symlink is not followed.
+    pub(crate) fn child(&self, name: &OsStr) -> nix::Result<Self> {
+        Ok(Self { parent: self.open(OFlag::O_DIRECTORY)?.into(), name: name.to_owned() })
+    }
+
+    pub(crate) fn xattrs(&self, _wanted: impl Fn(&OsStr) -> bool) -> io::Result<Vec<(OsString, Vec<u8>)>> {
+        Err(io::Error::other("extended attributes are copied on Linux only"))
     }
 }
 
-pub(crate) struct Inside(Rc<OwnedFd>);
+/// Only containers have mounts that are not visible to this process.
+pub fn is_mount_point(_parent: impl AsFd, _name: &OsStr) -> nix::Result<bool> {
+    Ok(false)
+}
 
-impl Inside {
-    pub(crate) fn find(&self, name: &OsStr) -> nix::Result<Found> {
-        let found = Found { parent: self.0.clone(), name: name.to_owned() };
-        found.stat().map(|_| found)
-    }
+pub(crate) fn open_on_same_mount(parent: impl AsFd, name: &OsStr, flags: OFlag) -> nix::Result<OwnedFd> {
+    openat(parent, name, flags | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, Mode::empty())
+}
+
+/// Not every system has mknodat.
+pub(crate) fn create_special(_parent: impl AsFd, _name: &OsStr, _entry: &Entry) -> io::Result<()> {
+    Err(io::Error::other("named pipes are copied on Linux only"))
+}
+
+/// Only symlinks get here, and their modes do not matter.
+pub(crate) fn complete_special<X>(_parent: impl AsFd, _name: &OsStr, _mode: u32, _xattrs: X) -> io::Result<()> {
+    Ok(())
 }

@@ -4,11 +4,17 @@
 //! would report a changed file as unmodified.
 
 use std::{
-    fs, io,
-    os::unix::fs::{MetadataExt, lchown, symlink},
+    fs::File,
+    io,
     path::{Path, PathBuf},
 };
 
+use nix::{
+    fcntl::{OFlag, open},
+    sys::stat::Mode,
+    time::{ClockId, clock_gettime},
+};
+use roster_archive::{Copier, Node, Xattrs, read::Entry};
 use roster_model::spec::{TaskSpec, sent_files::ENTRY};
 
 use crate::{RuntimeError, linux::failure::failed};
@@ -47,32 +53,25 @@ impl SentFiles {
     }
 }
 
-/// Preserves owners and modes. Paths are safe to use here: layers do not change, and the container has not started.
+/// The copies get the current time.
 fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
-    let metadata = fs::symlink_metadata(from)?;
-    if metadata.is_symlink() {
-        symlink(fs::read_link(from)?, to)?;
-        return lchown(to, Some(metadata.uid()), Some(metadata.gid()));
-    }
-    if metadata.is_dir() {
-        fs::create_dir(to)?;
-        for entry in fs::read_dir(from)? {
-            let entry = entry?;
-            copy_tree(&entry.path(), &to.join(entry.file_name()))?;
-        }
-    } else if metadata.is_file() {
-        fs::copy(from, to)?;
-    } else {
-        return Err(io::Error::other(format!("{} is not a regular file, directory or symlink", from.display())));
-    }
-    // The owner comes first, because chown(2) clears the setuid bits.
-    lchown(to, Some(metadata.uid()), Some(metadata.gid()))?;
-    fs::set_permissions(to, metadata.permissions())
+    let (parent, name) = to.parent().zip(to.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
+    let from = open(from, OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, Mode::empty())?;
+    let now = clock_gettime(ClockId::CLOCK_REALTIME)?;
+    let adjust = |_: &Node, entry: &mut Entry| {
+        entry.mtime = (now.tv_sec(), u32::try_from(now.tv_nsec()).unwrap_or(0));
+        true
+    };
+    Copier { xattrs: Xattrs::None, replaces: false, adjust: &adjust }.copy(from, File::open(parent)?, name)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::{os::unix::fs::PermissionsExt, time::SystemTime};
+    use std::{
+        fs,
+        os::unix::fs::{MetadataExt, PermissionsExt, symlink},
+        time::SystemTime,
+    };
 
     use super::*;
 

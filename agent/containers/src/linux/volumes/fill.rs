@@ -1,5 +1,4 @@
-//! Populates an empty volume with the image's files, preserving their owners and modes and those of the directory
-//! itself.
+//! Populates an empty volume with the image's files, preserving their metadata and that of the directory itself.
 //!
 //! On the node's own disk this is crash-safe: the files are copied to a directory next to the volume (`begun`), which
 //! is renamed once it is complete (`whole`), and are then moved into the volume one by one. On other file systems a
@@ -10,17 +9,17 @@ use std::{
     io,
     os::{
         fd::{AsRawFd, OwnedFd},
-        unix::fs::{MetadataExt, PermissionsExt, chown},
+        unix::fs::chown,
     },
     path::{Path, PathBuf},
 };
 
 use nix::{
     mount::{MsFlags, mount},
-    sys::stat::{SFlag, fstat},
+    sys::stat::fstat,
     unistd::syncfs,
 };
-use roster_runtime::rootfs::copy_up;
+use roster_archive::{Copier, Node, create::set_metadata, fd, remove::remove};
 
 use super::import::is_elsewhere;
 use crate::linux::disk::private_dir;
@@ -48,16 +47,19 @@ pub(super) fn mount_image(layers: &[PathBuf], place: &Path) -> io::Result<()> {
 }
 
 fn is_directory(from: &OwnedFd) -> io::Result<bool> {
-    Ok(SFlag::from_bits_truncate(fstat(from)?.st_mode) & SFlag::S_IFMT == SFlag::S_IFDIR)
+    Ok(fd::is_dir(&fstat(from)?))
 }
 
 /// Copies the files directly into `data`.
-pub(super) fn copy_directly(from: &OwnedFd, data: &Path) -> io::Result<()> {
-    if !is_directory(from)? {
-        return Ok(());
-    }
-    copy_up::copy(from, &File::open(data)?.into())?;
-    fs::set_permissions(data, fs::Permissions::from_mode(fstat(from)?.st_mode & 0o7777))
+fn copy_directly(from: &OwnedFd, data: &Path) -> io::Result<()> {
+    Copier::PRESERVING.copy_contents(from, File::open(data)?)?;
+    copy_metadata(&Node::from_fd(from)?, data)
+}
+
+fn copy_metadata(from: &Node, to: &Path) -> io::Result<()> {
+    let xattrs = Copier::PRESERVING.xattrs;
+    let entry = from.entry(xattrs)?.ok_or(io::ErrorKind::NotADirectory)?;
+    Ok(set_metadata(&File::open(to)?, to, &entry, xattrs)?)
 }
 
 /// Copies the files to another file system, whose server may restrict ownership. Tries chown first, so that the copy
@@ -69,8 +71,7 @@ pub(super) fn copy_to_external(from: &OwnedFd, data: &Path) -> io::Result<()> {
     let top = fstat(from)?;
     match chown(data, Some(top.st_uid), Some(top.st_gid)) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            let place = format!("/proc/self/fd/{}", from.as_raw_fd());
-            if fs::read_dir(place)?.next().is_none() {
+            if fd::names(from)?.next().is_none() {
                 return Ok(());
             }
             let advice = "the server does not let root set owners: export it with no_root_squash, or mount the volume \
@@ -86,19 +87,8 @@ pub(super) fn copy_to_external(from: &OwnedFd, data: &Path) -> io::Result<()> {
 
 /// Rolls back a failed copy: removes the entries with the image's names from the volume, which was empty before.
 fn roll_back(from: &OwnedFd, data: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(format!("/proc/self/fd/{}", from.as_raw_fd()))? {
-        let copy = data.join(entry?.file_name());
-        let removed = match fs::symlink_metadata(&copy) {
-            Ok(found) if found.is_dir() => fs::remove_dir_all(&copy),
-            Ok(_) => fs::remove_file(&copy),
-            Err(error) => Err(error),
-        };
-        match removed {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-    }
-    Ok(())
+    let volume = File::open(data)?;
+    fd::names(from)?.try_for_each(|name| Ok(remove(&volume, &data.join(name?))?))
 }
 
 pub(super) fn copy_staged(from: &OwnedFd, home: &Path, data: &Path) -> io::Result<()> {
@@ -131,6 +121,7 @@ pub(super) fn complete(home: &Path, data: &Path) -> io::Result<()> {
     if is_elsewhere(data)? {
         return fs::remove_dir_all(&whole);
     }
+    let top = Node::from_fd(File::open(&whole)?)?;
     for entry in fs::read_dir(&whole)? {
         let entry = entry?;
         let place = data.join(entry.file_name());
@@ -139,8 +130,6 @@ pub(super) fn complete(home: &Path, data: &Path) -> io::Result<()> {
             fs::rename(entry.path(), place)?;
         }
     }
-    let top = fs::metadata(&whole)?;
-    chown(data, Some(top.uid()), Some(top.gid()))?;
-    fs::set_permissions(data, fs::Permissions::from_mode(top.mode() & 0o7777))?;
+    copy_metadata(&top, data)?;
     fs::remove_dir_all(&whole)
 }

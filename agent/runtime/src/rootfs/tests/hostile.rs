@@ -169,9 +169,9 @@ fn copying_up_follows_no_link_and_opens_no_device() {
         assert!(Path::new("/etc/fifo").exists());
     });
     let mut deep = bundle.image("etc");
-    for _ in 0..200 {
+    for _ in 0..=roster_archive::MAX_DEPTH {
         deep.push("d");
     }
     fs::create_dir_all(deep).expect("directories");
-    bundle.fails_with("directories are nested more than");
+    bundle.fails_with("is nested too deep");
 }
