@@ -29,9 +29,8 @@ use nix::{
     unistd::{linkat, symlinkat},
 };
 use prost::Message;
-use roster_agent_image::Digest;
+use roster_agent_image::{Digest, Hashing};
 use roster_proto::wire::ContextFile;
-use sha2::{Digest as _, Sha256};
 
 use super::tree::{Owner, Tree, fd_path, open_dir};
 
@@ -100,11 +99,11 @@ impl Delivery {
         for number in numbers {
             let file = &self.files[*number as usize];
             let written = places.find(file).and_then(|(parent, name)| {
-                let mut hashing = Hashing { inner: bytes.take(file.size), hasher: Sha256::new() };
+                let mut hashing = Hashing::new(bytes.take(file.size));
                 let to = create(parent, &name)?;
                 io::copy(&mut hashing, &mut &to)?;
                 set_attributes(&to, file)?;
-                Ok(hashing.hasher.finalize()[..] == file.digest)
+                Ok(hashing.finish().0.as_bytes() == file.digest)
             });
             if !written.map_err(|error| cannot(file, &error))? {
                 let path = String::from_utf8_lossy(&file.path);
@@ -280,19 +279,6 @@ impl Known {
         io::copy(&mut &from, &mut &to)?;
         set_attributes(&to, file)?;
         Ok(true)
-    }
-}
-
-struct Hashing<R> {
-    inner: R,
-    hasher: Sha256,
-}
-
-impl<R: Read> Read for Hashing<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.inner.read(buffer)?;
-        self.hasher.update(&buffer[..read]);
-        Ok(read)
     }
 }
 

@@ -155,7 +155,11 @@ impl Build {
         let (path, user) = (PathBuf::from(path), user.to_owned());
         let key = json!(["directory", path, user]);
         self.layer(key, below, work, move |to, _| {
-            let owner = if user.is_empty() { Owner { uid: 0, gid: 0 } } else { to.owner(&user)? };
+            let owner = if user.is_empty() {
+                Owner { uid: 0, gid: 0 }
+            } else {
+                to.owner(&user).map_err(|error| error.to_string())?
+            };
             to.directory(&path, owner).map(drop).map_err(|error| format!("cannot create {}: {error}", path.display()))
         })
         .await
@@ -216,7 +220,7 @@ impl Build {
         let (building, below, epoch) = (self.building.clone(), below.to_vec(), self.epoch);
         let adopted = tokio::task::spawn_blocking(move || {
             if let Some(epoch) = epoch {
-                let clamped = File::open(&upper).and_then(|dir| clamp_times(&dir.into(), epoch, 0));
+                let clamped = File::open(&upper).and_then(|dir| clamp_times(dir, epoch));
                 clamped.map_err(|error| format!("cannot set the files' times: {error}"))?;
             }
             let layer = building.adopt(&below, &upper).map_err(|error| error.describe())?;
@@ -304,7 +308,7 @@ struct Sources {
 }
 
 fn copy(step: &CopyStep, from: &Sources, exclude: &Ignore, to: &Tree, place: &Path) -> Result<(), String> {
-    let owner = step.chown.as_ref().map(|owner| to.owner(owner)).transpose()?;
+    let owner = step.chown.as_ref().map(|owner| to.owner(owner)).transpose().map_err(|error| error.to_string())?;
     let mode = step.chmod.as_deref().map(Chmod::parse).transpose()?;
     let copying = Copying { to, owner, mode, exclude };
     let cannot = |what: &str| {

@@ -25,8 +25,9 @@ use roster_agent_containers::{
         logs::{LogQuery, LogSource, read_logs},
     },
 };
-use roster_agent_image::safe_path::Root;
+use roster_agent_image::overlay::is_whiteout;
 use roster_agent_network::Network;
+use roster_archive::{Root, fd};
 use roster_model::{
     assignment::Assignment,
     collect::CollectBTree,
@@ -282,17 +283,17 @@ fn create_mount_points(stubs: &Path, places: &[Place]) -> io::Result<()> {
 
 /// Removes mount points from the writable layer. They are created there if the image hides the stub layer's.
 fn remove_traces(upper: &Path, targets: &[String]) -> io::Result<()> {
-    let root = Root::open(upper)?;
+    let root = Root::layer(upper)?;
     for target in targets {
         let path = Path::new(target.trim_start_matches('/'));
         let (parent, name) = (path.parent().unwrap_or(Path::new("")), path.file_name().unwrap_or(OsStr::new("")));
-        let Ok(parent) = root.at(parent) else { continue };
+        let Ok(parent) = root.directory(parent) else { continue };
         // Remove only empty files and directories, because mount points are created empty.
-        match roster_agent_image::safe_path::stat_at(&parent, name)? {
-            Some(stat) if roster_agent_image::safe_path::is_dir(&stat) => {
+        match fd::stat_at(&parent, name)? {
+            Some(stat) if fd::is_dir(&stat) => {
                 _ = unlinkat(&parent, name, UnlinkatFlags::RemoveDir);
             }
-            Some(stat) if stat.st_size == 0 && !roster_agent_image::safe_path::is_whiteout(&stat) => {
+            Some(stat) if stat.st_size == 0 && !is_whiteout(&stat) => {
                 unlinkat(&parent, name, UnlinkatFlags::NoRemoveDir)?;
             }
             _ => {}

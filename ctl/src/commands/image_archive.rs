@@ -1,8 +1,9 @@
 //! Creates images of one layer in memory, and loads them into the cluster.
 
-use std::io;
+use std::io::{self, Write};
 
 use bytes::Bytes;
+use roster_archive::image::ImageArchive;
 use roster_client::Client;
 use roster_proto::wire::{self, load_image_request::Part};
 use serde_json::{Value, json};
@@ -20,13 +21,12 @@ pub(super) fn config(mut fields: Value, layer: &[u8]) -> String {
 
 /// An image archive in the format of `docker save`.
 pub(super) fn archive(name: &str, config: &str, layer: &[u8]) -> io::Result<Bytes> {
-    let manifest = json!([{"Config": "config.json", "RepoTags": [name], "Layers": ["layer.tar"]}]);
-    let archive = tar(&[
-        ("manifest.json", manifest.to_string().as_bytes(), 0o644),
-        ("config.json", config.as_bytes(), 0o644),
-        ("layer.tar", layer, 0o644),
-    ])?;
-    Ok(archive.into())
+    let mut bytes = Vec::new();
+    let config = ("config.json", config.as_bytes());
+    let mut archive = ImageArchive::begin(&mut bytes, &[name.to_owned()], config, &["layer.tar"])?;
+    archive.add("layer.tar", layer.len() as u64, |to| to.write_all(layer))?;
+    archive.finish()?;
+    Ok(bytes.into())
 }
 
 /// Each file is its path, content and mode.

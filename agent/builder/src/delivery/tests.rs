@@ -3,7 +3,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use super::*;
 
 fn entry(path: &str, mode: u32, text: &str) -> ContextFile {
-    let digest = Sha256::digest(text).to_vec().into();
+    let digest = Digest::of(text.as_bytes()).as_bytes().to_vec().into();
     ContextFile {
         path: path.as_bytes().to_vec().into(),
         mode,
