@@ -218,6 +218,7 @@ x-send: true\n"
         _ => (*what, losses.to_vec()),
     });
     assert_eq!(found.to_vec(), expected.collect::<Vec<_>>());
+    cluster.ok(&["rm", "--volumes", "--force", "t"]);
     cluster.down();
 }
 
