@@ -26,7 +26,7 @@ use roster_agent::{
     membership::Membership,
     shutdown, telemetry,
 };
-use roster_agent_builder::Builder;
+use roster_agent_builder::{BuildError, Builder};
 use roster_agent_containers::{
     cdi::Cdi,
     linux::{
@@ -72,7 +72,7 @@ enum StartError {
     #[error(transparent)]
     Authority(#[from] RegistryCaError),
     #[error("cannot remove the leftovers of an unfinished build: {0}")]
-    Builds(String),
+    Builds(BuildError),
     #[error("some things could not be removed; run it again, or remove them manually:\n  {}", .0.join("\n  "))]
     Leftovers(Vec<String>),
 }

@@ -75,7 +75,12 @@ pub fn check(recipe: &BuildSpec) -> Result<(), Error> {
 
 fn checked(text: &str, name: &str) -> Result<roster_dockerfile::Dockerfile, Error> {
     roster_dockerfile::parse(text).map_err(|problem| {
-        let failure = wire::BuildFailure { line: problem.line, last_line: problem.line, message: problem.text, id: 0 };
+        let failure = wire::BuildFailure {
+            line: problem.line,
+            last_line: problem.line,
+            message: problem.kind.to_string(),
+            id: 0,
+        };
         Error::Refused(Progress::default().failure(&failure, text, name))
     })
 }

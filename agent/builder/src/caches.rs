@@ -4,7 +4,7 @@
 
 use std::{
     collections::HashMap,
-    fs, io,
+    fs,
     os::unix::fs::{PermissionsExt, chown},
     path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError},
@@ -14,7 +14,7 @@ use roster_agent_image::Digest;
 use roster_dockerfile::{MountKind, RunMount, Sharing};
 use serde_json::json;
 
-use super::{context::mark_used, stages::Build};
+use super::{context::mark_used, error::BuildError, stages::Build};
 
 /// Default mode, uid and gid of a cache.
 const DEFAULT_PERMISSIONS: (u32, u32, u32) = (0o755, 0, 0);
@@ -40,7 +40,7 @@ pub(super) struct Cache {
 
 impl Build {
     /// Returns `None` if the mount is not a cache mount.
-    pub(super) async fn cache(&self, mount: &RunMount) -> Result<Option<Cache>, String> {
+    pub(super) async fn cache(&self, mount: &RunMount) -> Result<Option<Cache>, BuildError> {
         let MountKind::Cache { id, sharing, mode, uid, gid } = &mount.kind else { return Ok(None) };
         let permissions = (*mode, *uid, *gid);
         let name = match &mount.from {
@@ -48,15 +48,20 @@ impl Build {
             None => json!([id, permissions]).to_string(),
             Some(_) => json!([id, permissions, self.mounted_content(mount).await?.to_string()]).to_string(),
         };
-        let caches = self.builder.caches().map_err(|error| format!("cannot mount {}: {error}", mount.target))?;
+        let caches = self.builder.caches().map_err(BuildError::file("mount", &mount.target))?;
         let dir = caches.join(Digest::of(name.as_bytes()).hex());
         Ok(Some(Cache { dir, is_exclusive: *sharing != Sharing::Shared, permissions }))
     }
 
     /// Creates the cache if it is missing, or if a `--no-cache` build uses it for the first time. `new` is an unused path
     /// that is removed with the build. The cache counts as in use while the result is held.
-    pub(super) async fn prepare_cache(&self, cache: &Cache, mount: &RunMount, new: &Path) -> Result<Arc<()>, String> {
-        let cannot = |error: io::Error| format!("cannot mount {}: {error}", mount.target);
+    pub(super) async fn prepare_cache(
+        &self,
+        cache: &Cache,
+        mount: &RunMount,
+        new: &Path,
+    ) -> Result<Arc<()>, BuildError> {
+        let cannot = &BuildError::file("mount", &mount.target);
         let Cache { dir, permissions: (mode, uid, gid), .. } = cache;
         let mut emptied = self.emptied_caches.lock().await;
         let user = self.builder.cache_users.get(dir);

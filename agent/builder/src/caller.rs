@@ -6,7 +6,7 @@
 use std::{
     collections::{HashMap, VecDeque},
     io,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use bytes::Bytes;
@@ -18,14 +18,13 @@ use roster_agent_image::Archive;
 use roster_proto::wire::{self, build_event::Event, build_question::Question, build_request::Part};
 use tokio::sync::{mpsc, oneshot};
 
-use super::event;
+use super::{error::BuildError, event};
 
 /// The stream of messages from the caller.
-pub type BuildInput = BoxStream<'static, Result<Part, String>>;
+pub type BuildInput = BoxStream<'static, io::Result<Part>>;
 
 /// Number of archive chunks buffered for their reader.
 const BUFFERED_CHUNKS: usize = 4;
-const GONE: &str = "the client that requested the build has disconnected";
 
 pub(super) struct Caller {
     events: mpsc::Sender<wire::BuildEvent>,
@@ -40,8 +39,18 @@ struct Open {
     archives: VecDeque<mpsc::Sender<Piece>>,
     answers: HashMap<u32, oneshot::Sender<wire::BuildAnswer>>,
     questions: u32,
-    /// Why the input stream ended, once it has.
-    end: Option<String>,
+    /// How the input stream ended, once it has.
+    end: Option<Result<(), Arc<io::Error>>>,
+}
+
+impl Open {
+    fn check_connected(&self) -> Result<(), BuildError> {
+        match &self.end {
+            None => Ok(()),
+            Some(Ok(())) => Err(BuildError::Disconnected),
+            Some(Err(error)) => Err(BuildError::Input(error.clone())),
+        }
+    }
 }
 
 enum Piece {
@@ -79,8 +88,8 @@ impl Caller {
                     }
                 }
                 Some(Ok(Part::Begin(_))) => {}
-                Some(Err(problem)) => break problem,
-                None => break GONE.to_owned(),
+                Some(Err(error)) => break Err(Arc::new(error)),
+                None => break Ok(()),
             }
         };
         {
@@ -93,14 +102,12 @@ impl Caller {
     }
 
     /// Requests files from the caller and returns them as a stream.
-    pub(super) async fn archive(&self, wants: wire::BuildWantsContext) -> Result<Archive, String> {
+    pub(super) async fn archive(&self, wants: wire::BuildWantsContext) -> Result<Archive, BuildError> {
         let (sender, pieces) = mpsc::channel(BUFFERED_CHUNKS);
         let _asking = self.asking.lock().await;
         {
             let mut open = self.open();
-            if let Some(end) = &open.end {
-                return Err(end.clone());
-            }
+            open.check_connected()?;
             open.archives.push_back(sender);
         }
         self.send_event(Event::WantsContext(wants)).await?;
@@ -109,18 +116,16 @@ impl Caller {
             match pieces.recv().await {
                 Some(Piece::Data(data)) => Some((Ok(data), Some(pieces))),
                 Some(Piece::End) => None,
-                None => Some((Err(io::Error::other(GONE)), None)),
+                None => Some((Err(io::Error::other(BuildError::Disconnected)), None)),
             }
         });
         Ok(archive.boxed())
     }
 
-    pub(super) async fn ask(&self, question: Question) -> Result<wire::BuildAnswer, String> {
+    pub(super) async fn ask(&self, question: Question) -> Result<wire::BuildAnswer, BuildError> {
         let (id, answer) = {
             let mut open = self.open();
-            if let Some(end) = &open.end {
-                return Err(end.clone());
-            }
+            open.check_connected()?;
             open.questions += 1;
             let (asked, answer) = oneshot::channel();
             let id = open.questions;
@@ -128,12 +133,12 @@ impl Caller {
             (id, answer)
         };
         self.send_event(Event::Question(wire::BuildQuestion { id, question: Some(question) })).await?;
-        let answer = answer.await.map_err(|_| GONE.to_owned())?;
-        if answer.problem.is_empty() { Ok(answer) } else { Err(answer.problem) }
+        let answer = answer.await.map_err(|_| BuildError::Disconnected)?;
+        if answer.problem.is_empty() { Ok(answer) } else { Err(BuildError::ClientFailed { reason: answer.problem }) }
     }
 
-    async fn send_event(&self, what: Event) -> Result<(), String> {
-        self.events.send(event(what)).await.map_err(|_| GONE.to_owned())
+    async fn send_event(&self, what: Event) -> Result<(), BuildError> {
+        self.events.send(event(what)).await.map_err(|_| BuildError::Disconnected)
     }
 
     fn open(&self) -> MutexGuard<'_, Open> {
@@ -168,11 +173,11 @@ mod tests {
             }
             // Includes an unsolicited response.
             let all = [answer(9, "x"), answer(2, "two"), data("a"), answer(1, "one"), data("b"), end(), data("c")];
-            for part in all.into_iter().chain([Err("it broke off".to_owned())]) {
+            for part in all.into_iter().chain([Err(io::Error::other("it broke off"))]) {
                 parts.send(part).await.expect("it listens");
             }
         };
-        let whole = async |archive: Result<Archive, String>| {
+        let whole = async |archive: Result<Archive, BuildError>| {
             let pieces: Result<Vec<Bytes>, _> = archive.expect("asked for").try_collect().await;
             pieces.map(|pieces| pieces.concat()).map_err(|error| error.to_string())
         };
@@ -185,8 +190,8 @@ mod tests {
                 async { whole(caller.archive(wants()).await).await },
             );
             assert_eq!((one.expect("told").commit, two.expect("told").commit), ("one".to_owned(), "two".to_owned()));
-            assert_eq!((first, second), (Ok(b"ab".to_vec()), Err(GONE.to_owned())));
-            assert_eq!(caller.ask(question("three")).await, Err("it broke off".to_owned()));
+            assert_eq!((first, second), (Ok(b"ab".to_vec()), Err(BuildError::Disconnected.to_string())));
+            assert_eq!(caller.ask(question("three")).await.unwrap_err().to_string(), "it broke off");
         };
         tokio::select! {
             ((), ()) = async { tokio::join!(asked, answers) } => {}

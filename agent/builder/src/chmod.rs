@@ -1,5 +1,7 @@
 //! `--chmod`: a mode in the syntax of chmod(1), such as `755` or `u=rwX,go=rX`.
 
+use super::error::BuildError;
+
 /// All permission bits of owner, group and others.
 const ALL: u32 = 0o777;
 
@@ -36,8 +38,8 @@ struct Rights {
 }
 
 impl Chmod {
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let wrong = || format!("--chmod={text} is not a valid mode, such as 755 or u=rwX,go=rX");
+    pub(super) fn parse(text: &str) -> Result<Self, BuildError> {
+        let wrong = || BuildError::InvalidMode(text.to_owned());
         if text.starts_with(|first: char| first.is_ascii_digit()) {
             return u32::from_str_radix(text, 8)
                 .ok()
@@ -79,7 +81,7 @@ impl Chmod {
     pub(super) fn of(&self, mode: u32, is_directory: bool) -> u32 {
         match self {
             Self::Exactly(mode) => *mode,
-            Self::Changes(changes) => changes.iter().fold(mode, |mode, change| change.of(mode, is_directory)),
+            Self::Changes(changes) => changes.iter().fold(mode, |mode, change| change.apply(mode, is_directory)),
         }
     }
 }
@@ -105,7 +107,7 @@ impl Rights {
 }
 
 impl Change {
-    fn of(self, mode: u32, is_directory: bool) -> u32 {
+    fn apply(self, mode: u32, is_directory: bool) -> u32 {
         let Self { who, operator, rights } = self;
         let mut wanted = rights.bits;
         if rights.where_sensible && (is_directory || mode & 0o111 != 0) {
@@ -115,7 +117,7 @@ impl Change {
             wanted |= (mode >> shift & 0o7) * 0o111;
         }
         // Each special bit belongs to a class: setuid to `u`, setgid to `g`, sticky to `o`.
-        let special = |of: u32, bit: u32| if who & of == 0 { 0 } else { bit };
+        let special = |class: u32, bit: u32| if who & class == 0 { 0 } else { bit };
         let mask = who | special(0o700, 0o4000) | special(0o070, 0o2000) | special(0o007, 0o1000);
         match operator {
             Operator::Add => mode | wanted & mask,

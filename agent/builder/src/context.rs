@@ -12,12 +12,12 @@ use futures::StreamExt;
 use roster_agent_image::{Archive, Digest};
 use roster_archive::{Root, Target, unpack};
 use roster_proto::wire;
-use roster_util::error::Chain;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
 use super::{
     caller::Caller,
     delivery::{Delivery, FILES},
+    error::BuildError,
 };
 use crate::delivery::remove;
 
@@ -39,7 +39,12 @@ pub(super) fn mark_used(dir: &Path) -> io::Result<()> {
 }
 
 /// Requests the context's file list from the caller, then the files that no earlier context has.
-pub(super) async fn receive(contexts: PathBuf, digest: Digest, name: &str, caller: &Caller) -> Result<PathBuf, String> {
+pub(super) async fn receive(
+    contexts: PathBuf,
+    digest: Digest,
+    name: &str,
+    caller: &Caller,
+) -> Result<PathBuf, BuildError> {
     let aside = contexts.join(format!(".{:016x}", rand::random::<u64>()));
     let wants = |files: &[u32]| wire::BuildWantsContext { git: None, name: name.to_owned(), files: files.to_vec() };
     let list = caller.archive(wants(&[])).await?;
@@ -54,30 +59,30 @@ pub(super) async fn receive(contexts: PathBuf, digest: Digest, name: &str, calle
         taking(bytes, move |bytes| delivery.fill(&numbers, bytes)).await?;
     }
     let finished = tokio::task::spawn_blocking(move || delivery.finish(&contexts, digest));
-    let finished = finished.await.map_err(|error| format!("the task that receives files failed: {error}"))?;
-    finished.map_err(|error| format!("cannot store the build context: {error}"))
+    let finished = finished.await.map_err(BuildError::task("receives files"))?;
+    finished.map_err(BuildError::io("store the build context"))
 }
 
 /// Unpacks files that only this build uses into a new directory.
-pub(super) async fn receive_into(dir: PathBuf, archive: Archive) -> Result<(), String> {
+pub(super) async fn receive_into(dir: PathBuf, archive: Archive) -> Result<(), BuildError> {
     taking(archive, move |reader| unpack_into(&dir, reader)).await
 }
 
 async fn taking<T: Send + 'static>(
     archive: Archive,
-    take: impl FnOnce(&mut dyn Read) -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
+    take: impl FnOnce(&mut dyn Read) -> Result<T, BuildError> + Send + 'static,
+) -> Result<T, BuildError> {
     let mut reader = SyncIoBridge::new(StreamReader::new(archive.map(|piece| piece.map_err(io::Error::other))));
     let taken = tokio::task::spawn_blocking(move || take(&mut reader));
-    taken.await.map_err(|error| format!("the task that receives files failed: {error}"))?
+    taken.await.map_err(BuildError::task("receives files"))?
 }
 
-fn unpack_into(dir: &Path, archive: impl Read) -> Result<(), String> {
-    let cannot = |error: io::Error| format!("cannot store files: {error}");
+fn unpack_into(dir: &Path, archive: impl Read) -> Result<(), BuildError> {
+    let cannot = BuildError::io("store files");
     fs::create_dir_all(dir).map_err(cannot)?;
     let root = Root::strict(File::open(dir).map_err(cannot)?);
     let unpacked = unpack(&root, &Target::Within(PathBuf::from(".")), archive);
-    unpacked.map_err(|error| format!("cannot receive files: {}", Chain(&error)))
+    unpacked.map_err(BuildError::Unpack)
 }
 
 /// Removes directories unused for longer than `longest`, and all but the newest `most`, but none used in the last hour.

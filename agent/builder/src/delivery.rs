@@ -32,7 +32,10 @@ use prost::Message;
 use roster_agent_image::{Digest, Hashing};
 use roster_proto::wire::ContextFile;
 
-use super::tree::{Owner, Tree, fd_path, open_dir};
+use super::{
+    error::BuildError,
+    tree::{Owner, Tree, fd_path, open_dir},
+};
 
 const LIST: &str = "list";
 pub(super) const FILES: &str = "files";
@@ -51,27 +54,26 @@ pub(super) struct Delivery {
 
 impl Delivery {
     /// Creates everything that needs no data from the caller. `dir` must not exist yet. Blocks.
-    pub(super) fn begin(contexts: &Path, digest: Digest, dir: &Path, list: &mut dyn Read) -> Result<Self, String> {
+    pub(super) fn begin(contexts: &Path, digest: Digest, dir: &Path, list: &mut dyn Read) -> Result<Self, BuildError> {
         let mut bytes = Vec::new();
         let read = list.take(MAX_LIST + 1).read_to_end(&mut bytes);
-        read.map_err(|error| format!("cannot receive the file list: {error}"))?;
+        read.map_err(BuildError::io("receive the file list"))?;
         if bytes.len() as u64 > MAX_LIST {
-            return Err("the build context has too many files: exclude some in .dockerignore".to_owned());
+            return Err(BuildError::ContextTooLarge);
         }
         if Digest::of(&bytes) != digest {
-            return Err("the file list does not match its digest".to_owned());
+            return Err(BuildError::ListMismatch);
         }
         let list = Bytes::from(bytes);
-        let files = decode(list.clone()).map_err(|error| format!("the file list is malformed: {error}"))?;
+        let files = decode(list.clone()).map_err(BuildError::MalformedList)?;
         let mut delivery = Self { dir: dir.to_owned(), tree: open(dir)?, list, files, missing: Vec::new() };
-        let known = Known::among(contexts, &delivery.files)
-            .map_err(|error| format!("cannot search earlier build contexts: {error}"))?;
+        let known = Known::among(contexts, &delivery.files).map_err(BuildError::io("search earlier build contexts"))?;
         delivery.missing = delivery.lay_out(known)?;
         Ok(delivery)
     }
 
-    fn lay_out(&self, mut known: Known) -> Result<Vec<u32>, String> {
-        let (mut missing, mut places) = (Vec::new(), ParentCache::of(&self.tree));
+    fn lay_out(&self, mut known: Known) -> Result<Vec<u32>, BuildError> {
+        let (mut missing, mut places) = (Vec::new(), ParentCache::new(&self.tree));
         for (number, file) in (0..).zip(&self.files) {
             let made = places.find(file).and_then(|(parent, name)| match kind(file) {
                 SFlag::S_IFDIR => Ok(mkdirat(parent, &*name, Mode::S_IRWXU)?),
@@ -88,14 +90,14 @@ impl Delivery {
                 }
                 _ => Err(io::ErrorKind::InvalidInput.into()),
             });
-            made.map_err(|error| cannot(file, &error))?;
+            made.map_err(|error| cannot_store(file, error))?;
         }
         Ok(missing)
     }
 
     /// Reads the concatenated contents of these files from `bytes`. Blocks.
-    pub(super) fn fill(&self, numbers: &[u32], bytes: &mut dyn Read) -> Result<(), String> {
-        let mut places = ParentCache::of(&self.tree);
+    pub(super) fn fill(&self, numbers: &[u32], bytes: &mut dyn Read) -> Result<(), BuildError> {
+        let mut places = ParentCache::new(&self.tree);
         for number in numbers {
             let file = &self.files[*number as usize];
             let written = places.find(file).and_then(|(parent, name)| {
@@ -105,9 +107,8 @@ impl Delivery {
                 set_attributes(&to, file)?;
                 Ok(hashing.finish().0.as_bytes() == file.digest)
             });
-            if !written.map_err(|error| cannot(file, &error))? {
-                let path = String::from_utf8_lossy(&file.path);
-                return Err(format!("{path} changed while it was sent: build again"));
+            if !written.map_err(|error| cannot_store(file, error))? {
+                return Err(BuildError::FileChanged(String::from_utf8_lossy(&file.path).into_owned()));
             }
         }
         Ok(())
@@ -115,7 +116,7 @@ impl Delivery {
 
     /// Moves the finished context to the directory named by its digest. Blocks.
     pub(super) fn finish(&self, contexts: &Path, digest: Digest) -> io::Result<PathBuf> {
-        let mut places = ParentCache::of(&self.tree);
+        let mut places = ParentCache::new(&self.tree);
         // Children before parents, because changing a child can update the parent's mtime.
         for file in self.files.iter().rev().filter(|file| kind(file) == SFlag::S_IFDIR) {
             let (parent, name) = places.find(file)?;
@@ -141,10 +142,10 @@ impl Drop for Delivery {
     }
 }
 
-fn open(dir: &Path) -> Result<Tree, String> {
+fn open(dir: &Path) -> Result<Tree, BuildError> {
     let files = dir.join(FILES);
     let made = fs::create_dir_all(&files).and_then(|()| Tree::open(&files));
-    made.map_err(|error| format!("cannot create {}: {error}", files.display()))
+    made.map_err(BuildError::file("create", files.display()))
 }
 
 fn decode(mut list: Bytes) -> Result<Vec<ContextFile>, prost::DecodeError> {
@@ -163,8 +164,8 @@ fn time(file: &ContextFile) -> TimeSpec {
     TimeSpec::new(file.modified, 0)
 }
 
-fn cannot(file: &ContextFile, error: &io::Error) -> String {
-    format!("cannot store {}: {error}", String::from_utf8_lossy(&file.path))
+fn cannot_store(file: &ContextFile, error: io::Error) -> BuildError {
+    BuildError::file("store", String::from_utf8_lossy(&file.path))(error)
 }
 
 fn create(dir: &OwnedFd, name: &OsStr) -> io::Result<File> {
@@ -184,7 +185,7 @@ struct ParentCache<'t> {
 }
 
 impl<'t> ParentCache<'t> {
-    fn of(tree: &'t Tree) -> Self {
+    fn new(tree: &'t Tree) -> Self {
         Self { tree, last: None }
     }
 

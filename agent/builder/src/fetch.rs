@@ -11,11 +11,10 @@ use futures::StreamExt;
 use roster_agent_image::Digest;
 use roster_dockerfile::GitAddress;
 use roster_proto::wire::{self, build_question::Question};
-use roster_util::error::Chain;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::{caller::Caller, context, tree::Tree};
+use super::{caller::Caller, context, error::BuildError, tree::Tree};
 
 /// Maximum size of one downloaded file.
 const MAX_BYTES: u64 = 32 << 30;
@@ -40,17 +39,17 @@ pub(super) struct Fetched {
 const MIN_COMMIT_DIGITS: usize = 7;
 
 /// The kind of an ADD source.
-pub(super) enum Place {
+pub(super) enum AddSource {
     /// A path in the build context.
     Path(String),
     Web(String),
     Git(GitAddress),
 }
 
-impl Place {
-    pub(super) fn of(source: &str) -> Result<Self, String> {
+impl AddSource {
+    pub(super) fn parse(source: &str) -> Result<Self, BuildError> {
         if let Some(git) = GitAddress::parse(source) {
-            return git.map(Self::Git);
+            return Ok(Self::Git(git?));
         }
         let is_address = source.starts_with("http://") || source.starts_with("https://");
         Ok(if is_address { Self::Web(source.to_owned()) } else { Self::Path(source.to_owned()) })
@@ -70,17 +69,18 @@ impl Repository {
         checksum: Option<&str>,
         keep_git_dir: bool,
         caller: &Caller,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, BuildError> {
         let GitAddress { url, reference, directory } = git;
         let address = format!("{url}#{reference}:{directory}");
-        let commit = match git.is_commit() {
-            true => reference.to_ascii_lowercase(),
-            false => caller.ask(Question::Commit(address.clone())).await?.commit,
+        let commit = if git.is_commit() {
+            reference.to_ascii_lowercase()
+        } else {
+            caller.ask(Question::Commit(address.clone())).await?.commit
         };
         if let Some(expected) = checksum {
             let expected = expected.to_ascii_lowercase();
             if expected.len() < MIN_COMMIT_DIGITS || !commit.starts_with(&expected) {
-                return Err(format!("{url} does not match --checksum: expected commit {expected}, found {commit}"));
+                return Err(BuildError::CommitMismatch { url: url.clone(), expected, found: commit });
             }
         }
         Ok(Self { source: wire::GitSource { address, commit, keep_git_dir }, directory: directory.clone() })
@@ -93,34 +93,38 @@ impl Repository {
     }
 
     /// Fetches the files into a new directory.
-    pub(super) async fn fetch(&self, dir: PathBuf, caller: &Caller) -> Result<Tree, String> {
+    pub(super) async fn fetch(&self, dir: PathBuf, caller: &Caller) -> Result<Tree, BuildError> {
         let wants = wire::BuildWantsContext { git: Some(self.source.clone()), ..Default::default() };
         let archive = caller.archive(wants).await?;
         context::receive_into(dir.clone(), archive).await?;
-        Tree::open(&dir).map_err(|error| format!("cannot open {}: {error}", dir.display()))
+        Tree::open(&dir).map_err(BuildError::file("open", dir.display()))
     }
 }
 
-pub(super) async fn all(addresses: &[String], checksum: Option<&str>, dir: &Path) -> Result<Vec<Fetched>, String> {
+pub(super) async fn all(addresses: &[String], checksum: Option<&str>, dir: &Path) -> Result<Vec<Fetched>, BuildError> {
     let mut fetched = Vec::new();
     for (number, address) in addresses.iter().enumerate() {
         let file = one(address, dir.join(format!("fetched-{number}"))).await?;
         if let Some(expected) = checksum.filter(|expected| *expected != file.digest.to_string()) {
-            return Err(format!("{address} does not match --checksum: expected {expected}, found {}", file.digest));
+            return Err(BuildError::ChecksumMismatch {
+                url: address.clone(),
+                expected: expected.to_owned(),
+                found: file.digest,
+            });
         }
         fetched.push(file);
     }
     Ok(fetched)
 }
 
-async fn one(address: &str, path: PathBuf) -> Result<Fetched, String> {
-    let failed = |error: reqwest::Error| format!("cannot fetch {address}: {}", Chain(&error));
+async fn one(address: &str, path: PathBuf) -> Result<Fetched, BuildError> {
+    let failed = |source| BuildError::Download { url: address.to_owned(), source };
     // Some servers, such as GitHub's API, refuse requests without a User-Agent.
     let client = reqwest::Client::builder().user_agent(concat!("roster-agent/", env!("CARGO_PKG_VERSION")));
     let client = client.connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT).build().map_err(failed)?;
     let answer = client.get(address).send().await.and_then(reqwest::Response::error_for_status).map_err(failed)?;
     let modified = answer.headers().get("last-modified").and_then(|date| date.to_str().ok()).and_then(seconds);
-    let cannot = |error: std::io::Error| format!("cannot store {address}: {error}");
+    let cannot = &BuildError::file("store", address);
     let mut file = File::create_new(&path).map_err(cannot)?;
     let (mut hasher, mut total) = (Sha256::new(), 0u64);
     let mut pieces = answer.bytes_stream();
@@ -128,7 +132,7 @@ async fn one(address: &str, path: PathBuf) -> Result<Fetched, String> {
         let piece = piece.map_err(failed)?;
         total += piece.len() as u64;
         if total > MAX_BYTES {
-            return Err(format!("{address} has more than {MAX_BYTES} bytes"));
+            return Err(BuildError::DownloadTooLarge { url: address.to_owned(), limit: MAX_BYTES });
         }
         hasher.update(&piece);
         file.write_all(&piece).map_err(cannot)?;

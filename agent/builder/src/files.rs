@@ -1,27 +1,14 @@
 //! Steps that change files without running anything: COPY, ADD, WORKDIR.
 
-use std::{
-    fs::{self, File},
-    io,
-    path::{Path, PathBuf},
-    time::SystemTime,
-};
+use std::{fs::{File, self}, io, path::{Path, PathBuf}, time::SystemTime};
 
 use roster_agent_containers::linux::containers::kept::merged;
 use roster_agent_image::{BuiltLayer, Digest};
 use roster_dockerfile::{CopyStep, Ignore, Source};
 use serde_json::json;
 
-use super::{
-    archive,
-    chmod::Chmod,
-    content,
-    copy::{Copying, clamp_times},
-    fetch::{self, Fetched, Place, Repository},
-    stages::Build,
-    tree::{Owner, Tree},
-};
 use crate::tree::Files;
+use super::{archive, chmod::Chmod, content, copy::{Copying, clamp_times}, error::BuildError, fetch::{AddSource, Fetched, Repository, self}, stages::Build, tree::{Owner, Tree}};
 
 /// Mode of files created from heredocs.
 const HEREDOC_MODE: u32 = 0o644;
@@ -31,11 +18,11 @@ const FETCHED_MODE: u32 = 0o600;
 const MAX_SOURCES: usize = 1_000_000;
 
 impl Build {
-    pub(super) async fn files(&self, source: &Source) -> Result<Files, String> {
+    pub(super) async fn files(&self, source: &Source) -> Result<Files, BuildError> {
         let stage = match source {
             Source::Context => return self.context("").await,
             Source::Named(name) => return self.context(name).await,
-            Source::Stage(stage) => self.stage(*stage).await.map_err(|problem| problem.message)?,
+            Source::Stage(stage) => self.stage(*stage).await.map_err(|failure| failure.error)?,
             Source::Image(name) => self.image(name).await?,
         };
         let layers = stage.layers.iter().rev().map(|layer| self.building.path(layer)).collect();
@@ -43,9 +30,9 @@ impl Build {
         Ok(Files { layers, digest })
     }
 
-    pub(super) fn work_dir(&self) -> Result<PathBuf, String> {
+    pub(super) fn work_dir(&self) -> Result<PathBuf, BuildError> {
         let dir = self.building.dir().join(format!("{:016x}", rand::random::<u64>()));
-        fs::create_dir(&dir).map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
+        fs::create_dir(&dir).map_err(BuildError::file("create", dir.display()))?;
         Ok(dir)
     }
 
@@ -53,14 +40,14 @@ impl Build {
         &self,
         step: &CopyStep,
         below: &[BuiltLayer],
-    ) -> Result<(Option<BuiltLayer>, bool), String> {
+    ) -> Result<(Option<BuiltLayer>, bool), BuildError> {
         let (mut addresses, mut paths, mut repositories) = (Vec::new(), Vec::new(), Vec::new());
         let checksum = step.checksum.as_deref();
         for source in &step.sources {
-            match if step.adds { Place::of(source)? } else { Place::Path(source.clone()) } {
-                Place::Path(path) => paths.push(path),
-                Place::Web(address) => addresses.push(address),
-                Place::Git(git) => {
+            match if step.adds { AddSource::parse(source)? } else { AddSource::Path(source.clone()) } {
+                AddSource::Path(path) => paths.push(path),
+                AddSource::Web(address) => addresses.push(address),
+                AddSource::Git(git) => {
                     repositories.push(Repository::find(&git, checksum, step.keep_git_dir, &self.caller).await?);
                 }
             }
@@ -73,8 +60,7 @@ impl Build {
         let mut step = CopyStep { sources: paths, ..step.clone() };
         if step.target_may_be_file && has_only_paths && !self.has_directory(below, &step.target, &work)? {
             let is_file = |tree: &Tree, path: &Path| {
-                let directory =
-                    tree.existing_directory(path).map_err(|error| format!("cannot read the sources: {error}"))?;
+                let directory = tree.existing_directory(path).map_err(BuildError::io("read the sources"))?;
                 Ok(directory.is_none() && archive_at(tree, path, &step)?.is_none())
             };
             if test_sources(files.as_ref(), &step, &work, is_file)? == [true] {
@@ -114,7 +100,7 @@ impl Build {
         files: Option<&Files>,
         exclude: &Ignore,
         work: &Path,
-    ) -> Result<Option<Digest>, String> {
+    ) -> Result<Option<Digest>, BuildError> {
         let Some(files) = files else { return Ok(None) };
         let key = json!(["sources", files.digest.to_string(), step.sources, step.exclude, step.parents]);
         let key = Digest::of(key.to_string().as_bytes());
@@ -122,21 +108,20 @@ impl Build {
             return Ok(Some(known));
         }
         let found = tokio::task::block_in_place(|| {
-            let tree = files.open(work).map_err(|error| format!("cannot open the sources: {error}"))?;
+            let tree = files.open(work).map_err(BuildError::io("open the sources"))?;
             let paths: Vec<PathBuf> = sources(&tree, step)?.into_iter().map(|(path, _)| path).collect();
-            content::digest(&tree, &paths, exclude, step.parents)
-                .map_err(|error| format!("cannot read the sources: {error}"))
+            content::digest(&tree, &paths, exclude, step.parents).map_err(BuildError::io("read the sources"))
         })?;
         self.building.remember_content(key, found);
         Ok(Some(found))
     }
 
-    fn has_directory(&self, below: &[BuiltLayer], path: &str, work: &Path) -> Result<bool, String> {
+    fn has_directory(&self, below: &[BuiltLayer], path: &str, work: &Path) -> Result<bool, BuildError> {
         let layers: Vec<PathBuf> = below.iter().rev().map(|layer| self.building.path(layer)).collect();
         let found = tokio::task::block_in_place(|| {
             Tree::of(merged(&with_empty(&layers, work)?, None, work)?).existing_directory(Path::new(path))
         });
-        found.map(|found| found.is_some()).map_err(|error| format!("cannot look up {path}: {error}"))
+        found.map(|found| found.is_some()).map_err(BuildError::file("look up", path))
     }
 
     pub(super) async fn make_directory(
@@ -144,7 +129,7 @@ impl Build {
         path: &str,
         user: &str,
         below: &[BuiltLayer],
-    ) -> Result<(Option<BuiltLayer>, bool), String> {
+    ) -> Result<(Option<BuiltLayer>, bool), BuildError> {
         if path == "/" {
             return Ok((None, true));
         }
@@ -155,12 +140,8 @@ impl Build {
         let (path, user) = (PathBuf::from(path), user.to_owned());
         let key = json!(["directory", path, user]);
         self.layer(key, below, work, move |to, _| {
-            let owner = if user.is_empty() {
-                Owner { uid: 0, gid: 0 }
-            } else {
-                to.owner(&user).map_err(|error| error.to_string())?
-            };
-            to.directory(&path, owner).map(drop).map_err(|error| format!("cannot create {}: {error}", path.display()))
+            let owner = if user.is_empty() { Owner { uid: 0, gid: 0 } } else { find_owner(to, &user)? };
+            to.directory(&path, owner).map(drop).map_err(BuildError::file("create", path.display()))
         })
         .await
     }
@@ -171,8 +152,8 @@ impl Build {
         key: serde_json::Value,
         below: &[BuiltLayer],
         work: PathBuf,
-        change: impl FnOnce(&Tree, &Path) -> Result<(), String> + Send + 'static,
-    ) -> Result<(Option<BuiltLayer>, bool), String> {
+        change: impl FnOnce(&Tree, &Path) -> Result<(), BuildError> + Send + 'static,
+    ) -> Result<(Option<BuiltLayer>, bool), BuildError> {
         let key = self.key(key, below);
         match self.known(key) {
             Some(known) => Ok((Some(known), true)),
@@ -185,15 +166,15 @@ impl Build {
         key: Digest,
         below: &[BuiltLayer],
         work: PathBuf,
-        change: impl FnOnce(&Tree, &Path) -> Result<(), String> + Send + 'static,
-    ) -> Result<(Option<BuiltLayer>, bool), String> {
+        change: impl FnOnce(&Tree, &Path) -> Result<(), BuildError> + Send + 'static,
+    ) -> Result<(Option<BuiltLayer>, bool), BuildError> {
         let _turn = self.builder.turns.acquire().await.expect("the semaphore is never closed");
         let layers: Vec<PathBuf> = below.iter().rev().map(|layer| self.building.path(layer)).collect();
         let (upper, place) = (work.join("upper"), work.join("place"));
         let changed = {
             let upper = upper.clone();
             tokio::task::spawn_blocking(move || {
-                let cannot = |error: io::Error| format!("cannot write a layer: {error}");
+                let cannot = BuildError::io("write a layer");
                 for dir in [&upper, &work.join("work"), &place] {
                     fs::create_dir(dir).map_err(cannot)?;
                 }
@@ -202,7 +183,7 @@ impl Build {
                 change(&Tree::of(root), &place)
             })
         };
-        changed.await.map_err(|error| format!("the task that writes a layer failed: {error}"))??;
+        changed.await.map_err(BuildError::task("writes a layer"))??;
         self.adopt(key, below, upper).await.map(|layer| (Some(layer), false))
     }
 
@@ -216,19 +197,28 @@ impl Build {
         if self.order.no_cache { None } else { self.building.known_layer(key) }
     }
 
-    pub(super) async fn adopt(&self, key: Digest, below: &[BuiltLayer], upper: PathBuf) -> Result<BuiltLayer, String> {
+    pub(super) async fn adopt(
+        &self,
+        key: Digest,
+        below: &[BuiltLayer],
+        upper: PathBuf,
+    ) -> Result<BuiltLayer, BuildError> {
         let (building, below, epoch) = (self.building.clone(), below.to_vec(), self.epoch);
         let adopted = tokio::task::spawn_blocking(move || {
             if let Some(epoch) = epoch {
                 let clamped = File::open(&upper).and_then(|dir| clamp_times(dir, epoch));
-                clamped.map_err(|error| format!("cannot set the files' times: {error}"))?;
+                clamped.map_err(BuildError::io("set the files' times"))?;
             }
-            let layer = building.adopt(&below, &upper).map_err(|error| error.describe())?;
+            let layer = building.adopt(&below, &upper)?;
             building.remember_layer(key, layer);
             Ok(layer)
         });
-        adopted.await.map_err(|error| format!("the task that stores a layer failed: {error}"))?
+        adopted.await.map_err(BuildError::task("stores a layer"))?
     }
+}
+
+fn find_owner(tree: &Tree, name: &str) -> Result<Owner, BuildError> {
+    tree.owner(name).map_err(|error| BuildError::Owner(error.into()))
 }
 
 /// Appends empty directories, because overlayfs requires lower layers even if the image has none.
@@ -239,25 +229,15 @@ fn with_empty(layers: &[PathBuf], work: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 /// Returns each matching path with the number of leading directories that `--parents` strips: those before `/./`.
-fn sources(tree: &Tree, step: &CopyStep) -> Result<Vec<(PathBuf, usize)>, String> {
+fn sources(tree: &Tree, step: &CopyStep) -> Result<Vec<(PathBuf, usize)>, BuildError> {
     let (mut all, exclude) = (Vec::new(), Ignore::of(&step.exclude)?);
     for source in &step.sources {
-        let cannot = |error: io::Error| format!("cannot look up {source}: {error}");
+        let cannot = &BuildError::file("look up", source);
         let found = tree.matching(source, step.parents).map_err(cannot)?;
         let is_pattern = source.contains(['*', '?', '[']);
         // A wildcard pattern may match nothing.
         if found.is_empty() && !is_pattern {
-            let place = match &step.from {
-                Source::Context if source.split('/').any(|part| part == "..") => {
-                    "the context, and nothing outside of it can be copied: use --build-context to add another directory"
-                        .to_owned()
-                }
-                Source::Context => "the context; perhaps .dockerignore excludes it".to_owned(),
-                Source::Named(name) => format!("{name}; perhaps .dockerignore excludes it"),
-                Source::Stage(_) => "that stage".to_owned(),
-                Source::Image(name) => format!("image {name}"),
-            };
-            return Err(format!("there is no {source} in {place}"));
+            return Err(BuildError::MissingSource { path: source.clone(), from: step.from.clone() });
         }
         let left_out = source.split_once("/./").map_or("", |(before, _)| before);
         let left_out = left_out.split('/').filter(|name| !matches!(*name, "" | ".")).count();
@@ -271,18 +251,18 @@ fn sources(tree: &Tree, step: &CopyStep) -> Result<Vec<(PathBuf, usize)>, String
             all.extend((!is_excluded).then_some((path, left_out)));
         }
         if all.len() > MAX_SOURCES {
-            return Err(format!("the sources match more than {MAX_SOURCES} names: copy their directories instead"));
+            return Err(BuildError::TooManySources { limit: MAX_SOURCES });
         }
     }
     Ok(all)
 }
 
 /// Opens the source as an archive, if the step unpacks it.
-fn archive_at(tree: &Tree, path: &Path, step: &CopyStep) -> Result<Option<File>, String> {
+fn archive_at(tree: &Tree, path: &Path, step: &CopyStep) -> Result<Option<File>, BuildError> {
     if !step.adds || step.unpack == Some(false) {
         return Ok(None);
     }
-    archive::open(tree, path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+    archive::open(tree, path).map_err(BuildError::file("read", path.display()))
 }
 
 /// Returns the result of `test` for each matching source.
@@ -290,11 +270,11 @@ fn test_sources(
     files: Option<&Files>,
     step: &CopyStep,
     work: &Path,
-    test: impl Fn(&Tree, &Path) -> Result<bool, String>,
-) -> Result<Vec<bool>, String> {
+    test: impl Fn(&Tree, &Path) -> Result<bool, BuildError>,
+) -> Result<Vec<bool>, BuildError> {
     let Some(files) = files else { return Ok(Vec::new()) };
     tokio::task::block_in_place(|| {
-        let tree = files.open(work).map_err(|error| format!("cannot open the sources: {error}"))?;
+        let tree = files.open(work).map_err(BuildError::io("open the sources"))?;
         sources(&tree, step)?.iter().map(|(path, _)| test(&tree, path)).collect()
     })
 }
@@ -307,13 +287,13 @@ struct Sources {
     trees: Vec<Tree>,
 }
 
-fn copy(step: &CopyStep, from: &Sources, exclude: &Ignore, to: &Tree, place: &Path) -> Result<(), String> {
-    let owner = step.chown.as_ref().map(|owner| to.owner(owner)).transpose().map_err(|error| error.to_string())?;
+fn copy(step: &CopyStep, from: &Sources, exclude: &Ignore, to: &Tree, place: &Path) -> Result<(), BuildError> {
+    let owner = step.chown.as_ref().map(|owner| find_owner(to, owner)).transpose().map_err(|error| error.to_string())?;
     let mode = step.chmod.as_deref().map(Chmod::parse).transpose()?;
     let copying = Copying { to, owner, mode, exclude };
     let cannot = |what: &str| {
-        let what = format!("cannot copy {what} to {}", step.target);
-        move |error: io::Error| format!("{what}: {error}")
+        let what = what.to_owned();
+        move |source| BuildError::Copy { what, target: step.target.clone(), source }
     };
     if let Some(files) = &from.files {
         let tree = files.open(place).map_err(cannot("files"))?;

@@ -25,6 +25,7 @@ mod content;
 mod context;
 mod copy;
 mod delivery;
+mod error;
 mod fetch;
 mod files;
 mod mounts;
@@ -49,7 +50,7 @@ use roster_util::disk_space;
 use tokio::sync::{Semaphore, mpsc};
 
 use self::caches::PerCache;
-pub use self::caller::BuildInput;
+pub use self::{caller::BuildInput, error::BuildError};
 
 /// Subdirectory of the run directory for the secrets and SSH sockets of running steps.
 const STEP_MOUNTS_DIR: &str = "given";
@@ -116,13 +117,11 @@ impl Builder {
     }
 
     /// Removes the containers of builds that an earlier agent did not finish.
-    pub async fn clear(&self) -> Result<(), String> {
-        match fs::remove_dir_all(self.run_dir.join(STEP_MOUNTS_DIR)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.to_string()),
-            _ => {}
-        }
-        let left = self.containers.list().map_err(|error| error.to_string())?;
-        let attached = self.network.attached().await.map_err(|error| error.to_string())?;
+    pub async fn clear(&self) -> Result<(), BuildError> {
+        let mounts = self.run_dir.join(STEP_MOUNTS_DIR);
+        delivery::remove(&mounts).map_err(BuildError::file("remove", mounts.display()))?;
+        let left = self.containers.list()?;
+        let attached = self.network.attached().await?;
         let mut steps: Vec<TaskId> = left.into_iter().map(|observed| observed.task).collect();
         steps.extend(attached.into_iter().filter(is_step));
         steps.sort_unstable();
@@ -133,7 +132,7 @@ impl Builder {
         Ok(())
     }
 
-    /// Runs a build and reports progress to `events`. An error in the Dockerfile or in a step is reported as an event,
+    /// Runs a build and reports progress to `events`. A [`BuildError`] is reported as an event,
     /// not as a [`BuilderError`]. Dropping the future cancels the build.
     pub async fn build(
         self: &Arc<Self>,
@@ -191,8 +190,8 @@ impl Builder {
 }
 
 /// The parent cgroup of builds: a sibling of the services' parent cgroup.
-pub fn cgroup_parent(of_services: &str) -> String {
-    format!("{}-builds", of_services.trim_end_matches('/'))
+pub fn cgroup_parent(services: &str) -> String {
+    format!("{}-builds", services.trim_end_matches('/'))
 }
 
 fn event(event: wire::build_event::Event) -> wire::BuildEvent {

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    fs, io,
+    fs,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     sync::Arc,
@@ -17,6 +17,7 @@ use tokio::sync::OwnedMutexGuard;
 use super::{
     STEP_MOUNTS_DIR, content,
     copy::Copying,
+    error::BuildError,
     run::{Order, Place, write_step_file},
     run_options::RunOptions,
     ssh::Socket,
@@ -47,7 +48,7 @@ impl Build {
         step: &RunStep,
         below: &[BuiltLayer],
         id: u32,
-    ) -> Result<(Option<BuiltLayer>, bool), String> {
+    ) -> Result<(Option<BuiltLayer>, bool), BuildError> {
         let mut contents = Vec::new();
         for mount in step.mounts.iter().filter(|mount| mount.kind == MountKind::Bind || mount.from.is_some()) {
             contents.push(self.mounted_content(mount).await?.to_string());
@@ -60,7 +61,7 @@ impl Build {
         if let Some(known) = self.known(key) {
             return Ok((Some(known), true));
         }
-        let cannot = |error: io::Error| format!("cannot prepare the step: {error}");
+        let cannot = BuildError::io("prepare the step");
         // Lock caches in a fixed order, and before acquiring a permit, so that two steps cannot deadlock.
         let mut locked = BTreeSet::new();
         for mount in &step.mounts {
@@ -103,7 +104,7 @@ impl Build {
         self.adopt(key, below, upper).await.map(|layer| (Some(layer), false))
     }
 
-    pub(super) async fn mounted_content(&self, mount: &RunMount) -> Result<Digest, String> {
+    pub(super) async fn mounted_content(&self, mount: &RunMount) -> Result<Digest, BuildError> {
         let files = self.files(mount.from.as_ref().unwrap_or(&Source::Context)).await?;
         let key = Digest::of(json!(["mounted", files.digest.to_string(), mount.source]).to_string().as_bytes());
         if let Some(known) = self.building.known_content(key) {
@@ -114,7 +115,7 @@ impl Build {
             let tree = files.open(&work)?;
             content::digest(&tree, &[PathBuf::from(&mount.source)], &Ignore::default(), false)
         });
-        let found = found.map_err(|error| format!("cannot read {} to mount it: {error}", mount.source))?;
+        let found = found.map_err(|source| BuildError::MountSource { path: mount.source.clone(), source })?;
         self.building.remember_content(key, found);
         Ok(found)
     }
@@ -126,8 +127,8 @@ impl Build {
         order: &mut Order,
         held: &mut Held,
         work: &Path,
-    ) -> Result<(), String> {
-        let cannot = |error: io::Error| format!("cannot mount {}: {error}", mount.target);
+    ) -> Result<(), BuildError> {
+        let cannot = &BuildError::file("mount", &mount.target);
         let target = mount.target.clone();
         match &mount.kind {
             MountKind::Tmpfs { size } => order.places.push(Place::Memory { target, size: *size }),
@@ -143,13 +144,7 @@ impl Build {
             }
             MountKind::Secret { id, env, required, mode, uid, gid } => {
                 let Some(secret) = self.order.secrets.get(id) else {
-                    return if *required {
-                        Err(format!(
-                            "the secret {id} is missing: pass it with --secret id={id},src=FILE, or with `build.secrets` in a Compose file"
-                        ))
-                    } else {
-                        Ok(())
-                    };
+                    return if *required { Err(BuildError::MissingSecret(id.clone())) } else { Ok(()) };
                 };
                 if let Some(name) = env {
                     order.env.insert(name.clone(), String::from_utf8_lossy(secret).into_owned());
@@ -162,11 +157,7 @@ impl Build {
             }
             MountKind::Ssh { id, required, mode, uid, gid } => {
                 if !self.order.ssh.contains(id) {
-                    return if *required {
-                        Err(format!("the SSH agent {id} is missing: pass it with --ssh {id}"))
-                    } else {
-                        Ok(())
-                    };
+                    return if *required { Err(BuildError::MissingSshAgent(id.clone())) } else { Ok(()) };
                 }
                 let source = held.run_dir.join(format!("ssh-{number}"));
                 let socket = Socket::open(&source, id, *mode, *uid, *gid, self.caller.clone()).map_err(cannot)?;
@@ -179,11 +170,11 @@ impl Build {
     }
 
     /// Returns the host path for a bind mount: the files themselves, or a writable copy.
-    pub(super) async fn bound(&self, mount: &RunMount, copy: &Path) -> Result<PathBuf, String> {
+    pub(super) async fn bound(&self, mount: &RunMount, copy: &Path) -> Result<PathBuf, BuildError> {
         let from = mount.from.clone().unwrap_or(Source::Context);
         let files = self.files(&from).await?;
         let source = PathBuf::from(&mount.source);
-        let cannot = |error: io::Error| format!("cannot mount {}: {error}", mount.source);
+        let cannot = &BuildError::file("mount", &mount.source);
         tokio::task::block_in_place(|| {
             fs::create_dir(copy).map_err(cannot)?;
             let tree = files.open(copy).map_err(cannot)?;

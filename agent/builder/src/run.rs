@@ -36,11 +36,11 @@ use roster_model::{
 };
 use roster_proto::wire;
 use roster_shim::Exit;
-use roster_util::{disk_space, error::Chain};
+use roster_util::disk_space;
 use tokio::{sync::mpsc, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
-use super::{Builder, event, run_options::RunOptions};
+use super::{Builder, error::BuildError, event, run_options::RunOptions};
 
 /// `oom_score_adj` above that of every service, so that the OOM killer picks builds first.
 const OOM_SCORE: i32 = 900;
@@ -124,12 +124,12 @@ impl Drop for Step {
     }
 }
 
-pub(super) async fn clear(containers: &Arc<Containers>, network: &Network, task: &TaskId) -> Result<(), String> {
+pub(super) async fn clear(containers: &Arc<Containers>, network: &Network, task: &TaskId) -> Result<(), BuildError> {
     let removed = containers.remove(task).await;
     let detached = network.detach(task).await;
     _ = fs::remove_dir_all(containers.log_dir(task));
-    removed.map_err(|error| error.to_string())?;
-    detached.map_err(|error| Chain(&error).to_string())
+    removed?;
+    Ok(detached?)
 }
 
 impl Builder {
@@ -143,40 +143,37 @@ impl Builder {
         upper: &Path,
         (id, events): (u32, &mpsc::Sender<wire::BuildEvent>),
         clearing: &Clearing,
-    ) -> Result<(), String> {
-        let cannot = |what: &str, error: io::Error| format!("cannot {what}: {error}");
+    ) -> Result<(), BuildError> {
         let stubs = dir.join("stubs");
-        create_mount_points(&stubs, &order.places).map_err(|error| cannot("create mount points", error))?;
+        create_mount_points(&stubs, &order.places).map_err(BuildError::io("create mount points"))?;
         let layers: Vec<PathBuf> = [stubs].into_iter().chain(layers.iter().cloned()).collect();
-        let task = TaskId::new(format!("{PREFIX}{:016x}", rand::random::<u64>())).map_err(|error| error.to_string())?;
+        let task = TaskId::new(format!("{PREFIX}{:016x}", rand::random::<u64>()))?;
         let (containers, network) = (self.containers.clone(), self.network.clone());
         let step = Step { containers, network, task: task.clone(), is_cleared: false };
         let targets: Vec<String> = order.places.iter().map(|place| place.target().to_owned()).collect();
         let assignment = self.assignment(task.clone(), order);
         let done = async {
             self.start(&assignment, &layers).await?;
-            self.watch(&task, id, events).await.map_err(|problem| {
-                // On a full disk the step's own error output may have been lost.
+            self.watch(&task, id, events).await.map_err(|error| {
                 let is_full = disk_space::is_full(&self.data_dir).unwrap_or(false);
-                if is_full { format!("{problem}: No space left on device") } else { problem }
+                if is_full { BuildError::DiskFull(Box::new(error)) } else { error }
             })?;
-            let written = self.containers.layers(&task).map_err(|error| error.to_string())?;
-            let written = written.first().ok_or("the step's writable layer is missing")?;
-            remove_traces(written, &targets).map_err(|error| cannot("remove mount points from the layer", error))?;
-            fs::rename(written, upper).map_err(|error| cannot("store the step's layer", error))
+            let written = self.containers.layers(&task)?;
+            let written = written.first().ok_or(BuildError::MissingLayer)?;
+            remove_traces(written, &targets).map_err(BuildError::io("remove mount points from the layer"))?;
+            fs::rename(written, upper).map_err(BuildError::io("store the step's layer"))
         };
         let done = done.await;
         clearing.add(step);
         done
     }
 
-    async fn start(&self, assignment: &Assignment, layers: &[PathBuf]) -> Result<(), String> {
-        let failed = |error: roster_agent_network::NetworkError| Chain(&error).to_string();
+    async fn start(&self, assignment: &Assignment, layers: &[PathBuf]) -> Result<(), BuildError> {
         let attachment = match assignment.spec.network {
             NetworkMode::None | NetworkMode::Host => None,
-            _ => Some(self.network.attach(&assignment.task).await.map_err(failed)?),
+            _ => Some(self.network.attach(&assignment.task).await?),
         };
-        let resolv_conf = self.network.resolv_conf().map_err(failed)?.text(&assignment.spec.names, None);
+        let resolv_conf = self.network.resolv_conf()?.text(&assignment.spec.names, None);
         let addresses: Vec<_> = attachment.iter().map(|attachment| attachment.address).collect();
         let network = match &attachment {
             None if assignment.spec.network == NetworkMode::Host => bundle::Network::Host { name_server: None },
@@ -190,12 +187,12 @@ impl Builder {
             },
         };
         let image = RootImage { config: &ImageConfiguration::default(), layers, sent_layers: &[] };
-        let started = self.containers.start(assignment, image, network).await;
-        started.map(drop).map_err(|error| error.cause.to_string())
+        self.containers.start(assignment, image, network).await?;
+        Ok(())
     }
 
     /// Forwards the step's output until it exits. A non-zero exit code is an error.
-    async fn watch(&self, task: &TaskId, id: u32, events: &mpsc::Sender<wire::BuildEvent>) -> Result<(), String> {
+    async fn watch(&self, task: &TaskId, id: u32, events: &mpsc::Sender<wire::BuildEvent>) -> Result<(), BuildError> {
         let source = LogSource { dir: self.containers.log_dir(task), task: task.clone() };
         let stop = CancellationToken::new();
         let query = LogQuery { since: None, until: None, tail: None, follow: true };
@@ -219,12 +216,9 @@ impl Builder {
             ended
         };
         let ((), ended) = tokio::join!(printed, ended);
-        match ended.map_err(|error| error.to_string())?.how {
+        match ended?.how {
             Exit::Code(0) => Ok(()),
-            Exit::Code(code) => Err(format!("it exited with code {code}")),
-            Exit::Signal(number) => Err(format!("it was killed by signal {number}")),
-            Exit::OutOfMemory { .. } => Err("it was killed because it exceeded the memory limit for builds".to_owned()),
-            other => Err(format!("it was interrupted ({other:?})")),
+            other => Err(BuildError::Exited(other)),
         }
     }
 

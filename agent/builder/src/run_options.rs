@@ -6,6 +6,8 @@ use roster_model::spec::{ExtraHost, KernelSettings, Names, NetworkMode, Ulimit, 
 use roster_proto::wire;
 use serde_json::{Value, json};
 
+use super::error::BuildError;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RunOptions {
     pub(super) network: NetworkMode,
@@ -21,22 +23,22 @@ impl Default for RunOptions {
 }
 
 impl RunOptions {
-    pub(super) fn read(wire: wire::BuildSurroundings) -> Result<Self, String> {
+    pub(super) fn read(wire: wire::BuildSurroundings) -> Result<Self, BuildError> {
         let network = match wire.network() {
             wire::NetworkMode::Unspecified | wire::NetworkMode::Bridge => NetworkMode::Bridge,
             wire::NetworkMode::Host => NetworkMode::Host,
             wire::NetworkMode::None => NetworkMode::None,
         };
-        let names = Names::try_from(wire.names.unwrap_or_default()).map_err(|error| error.to_string())?;
+        let names = Names::try_from(wire.names.unwrap_or_default())?;
         let kernel = KernelSettings::from(wire.kernel.unwrap_or_default());
         for host in &names.extra_hosts {
-            naming::host_name(&host.name).map_err(|unfit| unfit.what)?;
+            naming::host_name(&host.name)?;
         }
         for (name, limit) in &kernel.ulimits {
-            rules::ulimit(name, *limit).map_err(|unfit| unfit.what)?;
+            rules::ulimit(name, *limit)?;
         }
         if kernel.shm_size.is_some_and(|bytes| bytes < rules::MIN_SHM) {
-            return Err(format!("/dev/shm needs at least {} bytes", rules::MIN_SHM));
+            return Err(BuildError::ShmTooSmall { minimum: rules::MIN_SHM });
         }
         let KernelSettings { ulimits, shm_size, .. } = kernel;
         Ok(Self { network, hosts: names.extra_hosts, ulimits, shm_size })

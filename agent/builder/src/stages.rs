@@ -27,31 +27,40 @@ use tokio::{
 use super::{
     Builder,
     caller::{BuildInput, Caller},
-    context, event,
+    context,
+    error::BuildError,
+    event,
     run::Clearing,
     run_options::RunOptions,
 };
 use crate::tree::Files;
 
-/// The error that stopped a build.
-#[derive(Clone, Debug, Default)]
-pub(super) struct BuildError {
+/// The error that stopped a build, and where.
+#[derive(Debug)]
+pub(super) struct Failure {
+    /// 0 if the error belongs to no line of the Dockerfile.
     line: u32,
     last_line: u32,
     /// The step's id, or 0 if no step had started.
     id: u32,
-    pub(super) message: String,
+    pub(super) error: BuildError,
 }
 
-impl BuildError {
-    fn at(step: &Step, id: u32, message: String) -> Self {
-        Self { line: step.line, last_line: step.end, id, message }
+impl Failure {
+    fn at_line(line: u32, error: BuildError) -> Self {
+        Self { line, last_line: line, id: 0, error }
     }
 }
 
-impl From<Problem> for BuildError {
+impl<E: Into<BuildError>> From<E> for Failure {
+    fn from(error: E) -> Self {
+        Self::at_line(0, error.into())
+    }
+}
+
+impl From<Problem> for Failure {
     fn from(problem: Problem) -> Self {
-        Self { line: problem.line, last_line: problem.line, id: 0, message: problem.text }
+        Self::at_line(problem.line, problem.kind.into())
     }
 }
 
@@ -62,7 +71,7 @@ pub(super) struct Stage {
     pub(super) layers: Vec<BuiltLayer>,
     /// The configuration of the base image.
     config: Arc<Map<String, Value>>,
-    scene: StageState,
+    state: StageState,
     /// One part for the base image and for each stage on it, shared so that many stages do not multiply it.
     history: Vec<Arc<Vec<Value>>>,
     /// The name of the base image.
@@ -115,10 +124,10 @@ pub(super) async fn build(
     };
     let last = match output {
         Ok(result) => Event::Result(result),
-        Err(BuildError { line, last_line, id, message }) => {
+        Err(Failure { line, last_line, id, error }) => {
             // Save the cache so that the next build reuses the steps that succeeded.
             building.save_cache().await?;
-            Event::Failed(wire::BuildFailure { line, last_line, message, id })
+            Event::Failed(wire::BuildFailure { line, last_line, message: error.to_string(), id })
         }
     };
     // The client may have disconnected.
@@ -131,36 +140,31 @@ fn prepared(
     building: Arc<Building>,
     order: wire::BuildOrder,
     events: mpsc::Sender<wire::BuildEvent>,
-) -> Result<Build, BuildError> {
+) -> Result<Build, Failure> {
     let platform = host_platform();
     if !order.platform.is_empty() {
         let wanted = Platform::parse(&order.platform);
-        let wanted = wanted
-            .ok_or_else(|| plain(format!("{:?} is not a valid platform, such as linux/amd64", order.platform)))?;
-        runs_here(&wanted, &platform).map_err(plain)?;
+        let wanted = wanted.ok_or_else(|| BuildError::InvalidPlatform(order.platform.clone()))?;
+        check_platform(&wanted, &platform)?;
     }
-    Building::check_names(&order.names).map_err(|error| plain(error.describe()))?;
+    Building::check_names(&order.names)?;
     let file = roster_dockerfile::parse(&order.dockerfile)?;
-    if let Some(syntax) = file.directives.syntax.as_ref().filter(|syntax| !is_usual(syntax)) {
-        return Err(plain(format!("`# syntax={syntax}` is not supported: only the standard Dockerfile syntax is")));
+    if let Some(syntax) = file.directives.syntax.as_ref().filter(|syntax| !is_standard_syntax(syntax)) {
+        return Err(BuildError::UnsupportedSyntax(syntax.clone()).into());
     }
     let target = Some(order.target.clone()).filter(|target| !target.is_empty());
     let epoch = order.args.get("SOURCE_DATE_EPOCH").map(|epoch| epoch.parse()).transpose();
-    let epoch = epoch.map_err(|_| plain("SOURCE_DATE_EPOCH must be a number of seconds since 1970".to_owned()))?;
+    let epoch = epoch.map_err(BuildError::InvalidEpoch)?;
     let contexts = order.contexts.iter().map(|(name, context)| {
-        let led = match &context.from {
+        let named = match &context.from {
             Some(Origin::Image(image)) => Named::Image(image.clone()),
             Some(Origin::Files(_)) => Named::Files,
-            None => {
-                return Err(plain(format!(
-                    "build context {name} has a type that this node does not support: upgrade the node"
-                )));
-            }
+            None => return Err(BuildError::UnsupportedContext(name.clone())),
         };
-        Ok((name.clone(), led))
+        Ok((name.clone(), named))
     });
     let contexts = contexts.try_collect_map()?;
-    let surroundings = RunOptions::read(order.surroundings.clone().unwrap_or_default()).map_err(plain)?;
+    let surroundings = RunOptions::read(order.surroundings.clone().unwrap_or_default())?;
     let graph = Graph::new(file, Options { target, args: order.args.clone(), platform, contexts })?;
     Ok(Build {
         stages: graph.bases.iter().map(|_| OnceCell::new()).collect(),
@@ -186,51 +190,46 @@ fn prepared(
     })
 }
 
-fn plain(message: String) -> BuildError {
-    BuildError { message, ..BuildError::default() }
-}
-
-fn is_usual(syntax: &str) -> bool {
+fn is_standard_syntax(syntax: &str) -> bool {
     let name = syntax.trim_start_matches("docker.io/");
     name.starts_with("docker/dockerfile") || name.starts_with("docker/dockerfile-upstream")
 }
 
-fn runs_here(wanted: &Platform, host: &Platform) -> Result<(), String> {
+fn check_platform(wanted: &Platform, host: &Platform) -> Result<(), BuildError> {
     if (&wanted.os, &wanted.architecture) == (&host.os, &host.architecture) {
         return Ok(());
     }
-    let (os, architecture) = (&wanted.os, &wanted.architecture);
-    Err(format!("{os}/{architecture} cannot be built on this node, which is {}/{}", host.os, host.architecture))
+    let name = |platform: &Platform| format!("{}/{}", platform.os, platform.architecture);
+    Err(BuildError::ForeignPlatform { wanted: name(wanted), host: name(host) })
 }
 
 impl Build {
-    async fn whole(&self) -> Result<wire::BuildResult, BuildError> {
+    async fn whole(&self) -> Result<wire::BuildResult, Failure> {
         try_join_all(self.graph.needed.iter().map(|stage| self.stage(*stage))).await?;
         let stage = self.stage(self.graph.target).await?;
-        let mut settings = stage.scene.settings.clone();
+        let mut settings = stage.state.settings.clone();
         settings.labels.extend(self.order.labels.clone());
         let names = self.order.names.clone();
         let chains: Vec<String> = stage.layers.iter().map(|layer| layer.chain.to_string()).collect();
         let written: Vec<&Value> = stage.history().filter_map(|entry| entry.get("created_by")).collect();
         let key = Digest::of(json!(["image", chains, settings, written, self.epoch]).to_string().as_bytes());
-        let failed = |error: roster_agent_image::ImageError| plain(error.describe());
         // Reuse the earlier image rather than create one that differs only in its creation date.
         if !self.order.no_cache
             && let Some(id) = self.building.known_content(key)
-            && self.building.name_again(id, names.clone()).await.map_err(failed)?
+            && self.building.name_again(id, names.clone()).await?
         {
             return Ok(wire::BuildResult { image: id.to_string(), base: stage.base.clone() });
         }
-        let config = block_in_place(|| self.config(&stage, &settings)).map_err(plain)?;
+        let config = block_in_place(|| self.config(&stage, &settings))?;
         self.building.remember_content(key, Digest::of(&config));
-        self.building.save_cache().await.map_err(failed)?;
-        let id = self.building.finish(config, stage.layers.clone(), names).await.map_err(failed)?;
+        self.building.save_cache().await?;
+        let id = self.building.finish(config, stage.layers.clone(), names).await?;
         Ok(wire::BuildResult { image: id, base: stage.base.clone() })
     }
 
-    fn config(&self, stage: &Stage, settings: &Settings) -> Result<Vec<u8>, String> {
+    fn config(&self, stage: &Stage, settings: &Settings) -> Result<Vec<u8>, BuildError> {
         let mut config = (*stage.config).clone();
-        let mut settings = serde_json::to_value(settings).map_err(|error| error.to_string())?;
+        let mut settings = serde_json::to_value(settings).map_err(BuildError::EncodeConfig)?;
         // The author is a top-level field of the image configuration, not part of `config`.
         let author = settings.as_object_mut().and_then(|settings| settings.remove("Author"));
         config.extend(author.map(|author| ("author".to_owned(), author)));
@@ -245,7 +244,7 @@ impl Build {
         config.insert("config".to_owned(), settings);
         config.insert("rootfs".to_owned(), json!({ "type": "layers", "diff_ids": diffs }));
         config.insert("history".to_owned(), stage.history().cloned().collect());
-        serde_json::to_vec(&config).map_err(|error| error.to_string())
+        serde_json::to_vec(&config).map_err(BuildError::EncodeConfig)
     }
 
     /// The creation date in RFC 3339 format.
@@ -255,15 +254,15 @@ impl Build {
     }
 
     /// Returns the stage. The first caller builds it, and the others wait.
-    pub(super) fn stage(&self, index: usize) -> BoxFuture<'_, Result<Arc<Stage>, BuildError>> {
+    pub(super) fn stage(&self, index: usize) -> BoxFuture<'_, Result<Arc<Stage>, Failure>> {
         async move { self.stages[index].get_or_try_init(|| self.make(index)).await.cloned() }.boxed()
     }
 
-    async fn make(&self, index: usize) -> Result<Arc<Stage>, BuildError> {
+    async fn make(&self, index: usize) -> Result<Arc<Stage>, Failure> {
         let line = self.graph.file.stages[index].line;
-        let at = |message: String| BuildError { line, last_line: line, id: 0, message };
+        let at = |error| Failure::at_line(line, error);
         if let Some(platform) = self.graph.platform(index)? {
-            runs_here(&platform, &host_platform()).map_err(at)?;
+            check_platform(&platform, &host_platform()).map_err(at)?;
         }
         let base = match &self.graph.bases[index] {
             Base::Stage(base) => self.stage(*base).await?,
@@ -271,12 +270,12 @@ impl Build {
             Base::Scratch => Arc::new(Stage {
                 layers: Vec::new(),
                 config: Arc::default(),
-                scene: StageState::of_scratch(),
+                state: StageState::scratch(),
                 history: Vec::new(),
                 base: String::new(),
             }),
         };
-        let plan = block_in_place(|| self.graph.steps(index, base.scene.clone()))?;
+        let plan = block_in_place(|| self.graph.steps(index, base.state.clone()))?;
         let (mut layers, mut history) = (base.layers.clone(), Vec::new());
         let count = plan.steps.iter().filter(|step| step.action != Action::None).count();
         let (count, mut number) = (u32::try_from(count).unwrap_or(u32::MAX), 0);
@@ -289,8 +288,8 @@ impl Build {
                 let begun = wire::BuildStep { id, stage, number, count, text: step.text.clone() };
                 self.send_event(Event::Begun(begun)).await;
                 let since = Instant::now();
-                let (layer, cached) =
-                    self.step(step, &layers, id).await.map_err(|message| BuildError::at(step, id, message))?;
+                let at_step = |error| Failure { line: step.line, last_line: step.end, id, error };
+                let (layer, cached) = self.step(step, &layers, id).await.map_err(at_step)?;
                 made = layer;
                 let millis = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
                 self.send_event(Event::Ended(wire::BuildStepEnd { id, cached, millis })).await;
@@ -299,11 +298,11 @@ impl Build {
             layers.extend(made);
         }
         let history = base.history.iter().cloned().chain([Arc::new(history)]).collect();
-        Ok(Arc::new(Stage { layers, config: base.config.clone(), scene: plan.scene, history, base: base.base.clone() }))
+        Ok(Arc::new(Stage { layers, config: base.config.clone(), state: plan.state, history, base: base.base.clone() }))
     }
 
     /// Runs a step. Returns its layer, if it creates one, and whether it was cached.
-    async fn step(&self, step: &Step, below: &[BuiltLayer], id: u32) -> Result<(Option<BuiltLayer>, bool), String> {
+    async fn step(&self, step: &Step, below: &[BuiltLayer], id: u32) -> Result<(Option<BuiltLayer>, bool), BuildError> {
         match &step.action {
             Action::None => Ok((None, true)),
             Action::Run(run) => self.run(run, below, id).await,
@@ -318,12 +317,12 @@ impl Build {
     }
 
     /// Returns an image, pulling it if it is not present.
-    pub(super) async fn image(&self, name: &str) -> Result<Arc<Stage>, String> {
+    pub(super) async fn image(&self, name: &str) -> Result<Arc<Stage>, BuildError> {
         let cell = self.images.lock().await.entry(name.to_owned()).or_default().clone();
         cell.get_or_try_init(|| self.find_image(name)).await.cloned()
     }
 
-    async fn find_image(&self, name: &str) -> Result<Arc<Stage>, String> {
+    async fn find_image(&self, name: &str) -> Result<Arc<Stage>, BuildError> {
         let images = &self.builder.images;
         // A reference by digest is immutable, so it need not be pulled again.
         let pulls = self.order.pull && !name.contains("sha256:");
@@ -354,24 +353,23 @@ impl Build {
                 _ => break found,
             }
         };
-        let hint = "`rctl image load` loads an image that is not in a registry";
-        let image = found.map_err(|error| format!("cannot get image {name}: {} ({hint})", error.describe()))?;
+        let image = found.map_err(|error| BuildError::Pull { name: name.to_owned(), source: Box::new(error) })?;
         if !is_here {
             let millis = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
             self.send_event(Event::Ended(wire::BuildStepEnd { id, cached: false, millis })).await;
         }
-        let (config, layers) = self.building.base(&image).map_err(|error| error.describe())?;
+        let (config, layers) = self.building.base(&image)?;
         let settings = config.get("config").filter(|settings| !settings.is_null()).cloned();
         let settings: Option<Settings> = settings
             .map(serde_json::from_value)
             .transpose()
-            .map_err(|error| format!("the settings of image {name} are malformed: {error}"))?;
+            .map_err(|source| BuildError::MalformedSettings { name: name.to_owned(), source })?;
         let history = config.get("history").and_then(Value::as_array).cloned().unwrap_or_default();
-        let scene = StageState::of_image(settings.unwrap_or_default());
+        let state = StageState::from_image(settings.unwrap_or_default());
         Ok(Arc::new(Stage {
             layers,
             config: Arc::new(config),
-            scene,
+            state,
             history: vec![Arc::new(history)],
             base: name.to_owned(),
         }))
@@ -390,19 +388,18 @@ impl Build {
     }
 
     /// Returns the named build context, uploading it if necessary. The empty name is the main context.
-    pub(super) async fn context(&self, name: &str) -> Result<Files, String> {
-        let context = self.contexts.get(name).ok_or_else(|| format!("there is no build context called {name}"))?;
+    pub(super) async fn context(&self, name: &str) -> Result<Files, BuildError> {
+        let context = self.contexts.get(name).ok_or_else(|| BuildError::UnknownContext(name.to_owned()))?;
         context.get_or_try_init(|| self.find_context(name)).await.cloned()
     }
 
-    async fn find_context(&self, name: &str) -> Result<Files, String> {
-        let nothing = "this build has no context to copy from: specify its directory";
+    async fn find_context(&self, name: &str) -> Result<Files, BuildError> {
         let announced = match self.order.contexts.get(name).and_then(|context| context.from.as_ref()) {
             Some(Origin::Files(digest)) => digest,
             _ => &self.order.context,
         };
-        let digest: Digest = announced.parse().map_err(|_| nothing.to_owned())?;
-        let contexts = self.builder.contexts().map_err(|error| error.to_string())?;
+        let digest: Digest = announced.parse().map_err(|_| BuildError::NoContext)?;
+        let contexts = self.builder.contexts().map_err(BuildError::ContextDirectory)?;
         let dir = match context::known(&contexts, digest) {
             Some(dir) => dir,
             None => context::receive(contexts, digest, name, &self.caller).await?,

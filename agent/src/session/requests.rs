@@ -307,8 +307,8 @@ async fn produce_build<S: Handlers>(
         .map_err(|status| Failure::Unavailable(format!("cannot receive the caller's input: {}", status.message())))?;
     let input = sent.into_inner().map(|chunk| match chunk {
         Ok(wire::Chunk { build: Some(wire::BuildRequest { part: Some(part) }), .. }) => Ok(part),
-        Ok(_) => Err("the caller sent a message that is not part of the build".to_owned()),
-        Err(status) => Err(status.message().to_owned()),
+        Ok(_) => Err(io::Error::other("the caller sent a message that is not part of the build")),
+        Err(status) => Err(io::Error::other(status.message())),
     });
     let (events, mut produced) = mpsc::channel(ANSWER_PARTS);
     let forward = async {

@@ -25,9 +25,9 @@ pub(super) struct Checkout {
 }
 
 pub(super) fn address(text: &str) -> Result<GitAddress, Error> {
-    GitAddress::parse(text)
-        .unwrap_or_else(|| Err(format!("{text} is not a git repository URL")))
-        .map_err(Error::Refused)
+    let parsed =
+        GitAddress::parse(text).ok_or_else(|| Error::Refused(format!("{text} is not a git repository URL")))?;
+    parsed.map_err(|error| Error::Refused(error.to_string()))
 }
 
 /// Resolves the address to its current commit.

@@ -108,7 +108,7 @@ pub fn repository(text: &str, directory: &Path) -> Result<Option<String>, String
     };
     match GitAddress::parse(&text) {
         Some(Ok(_)) => Ok(Some(text)),
-        Some(Err(problem)) => Err(problem),
+        Some(Err(error)) => Err(error.to_string()),
         None if text.contains("://") => {
             Err(format!("{text} is neither a directory nor a git repository (ending in .git): extract it first"))
         }

@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use serde::Serialize;
 
+use crate::error::ProblemKind;
+
 const MAX_UNITS: usize = 64 << 20;
 /// The overhead of one element of a list or map.
 pub(crate) const ELEMENT_COST: usize = 64;
@@ -16,19 +18,16 @@ pub(crate) const ELEMENT_COST: usize = 64;
 pub(crate) struct Budget(AtomicUsize);
 
 impl Budget {
-    pub(crate) fn spend(&self, units: usize) -> Result<(), String> {
+    pub(crate) fn spend(&self, units: usize) -> Result<(), ProblemKind> {
         if self.0.fetch_add(units, Ordering::Relaxed).saturating_add(units) <= MAX_UNITS {
             return Ok(());
         }
-        Err(format!(
-            "expanding the Dockerfile goes over the limit of {} MiB: use fewer or shorter variables, ports and patterns",
-            MAX_UNITS >> 20
-        ))
+        Err(ProblemKind::OverBudget { limit: MAX_UNITS })
     }
 
     /// Spends the approximate size of a value in memory.
-    pub(crate) fn spend_on(&self, value: &impl Serialize) -> Result<(), String> {
-        let json = serde_json::to_string(value).map_err(|error| error.to_string())?;
+    pub(crate) fn spend_on(&self, value: &impl Serialize) -> Result<(), ProblemKind> {
+        let json = serde_json::to_string(value)?;
         self.spend(json.len() + ELEMENT_COST * json.matches(',').count())
     }
 }

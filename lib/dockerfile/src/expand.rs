@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::budget::Budget;
+use crate::{budget::Budget, error::ProblemKind};
 
 /// Maximum nesting depth of `${a:-${b:-…}}`.
 const MAX_DEPTH: usize = 32;
@@ -23,17 +23,17 @@ struct Reader<'t> {
 
 impl Expander<'_> {
     /// Expands one word: removes quotes and substitutes variables.
-    pub(crate) fn word(&self, text: &str) -> Result<String, String> {
+    pub(crate) fn word(&self, text: &str) -> Result<String, ProblemKind> {
         let mut reader = Reader { rest: text.chars().peekable(), depth: 0 };
         let word = self.until(&mut reader, None)?;
         if word.len() > MAX_WORD_BYTES {
-            return Err(format!("a value expands to {} bytes, {MAX_WORD_BYTES} are allowed", word.len()));
+            return Err(ProblemKind::ValueTooLarge { bytes: word.len(), limit: MAX_WORD_BYTES });
         }
         Ok(word)
     }
 
     /// Expands text in which quotes are literal, such as a heredoc.
-    pub(crate) fn text(&self, text: &str) -> Result<String, String> {
+    pub(crate) fn text(&self, text: &str) -> Result<String, ProblemKind> {
         let mut reader = Reader { rest: text.chars().peekable(), depth: 0 };
         let mut out = String::new();
         while let Some(letter) = reader.rest.next() {
@@ -49,7 +49,7 @@ impl Expander<'_> {
         Ok(out)
     }
 
-    fn until(&self, reader: &mut Reader<'_>, end: Option<char>) -> Result<String, String> {
+    fn until(&self, reader: &mut Reader<'_>, end: Option<char>) -> Result<String, ProblemKind> {
         let mut out = String::new();
         while let Some(letter) = reader.rest.next() {
             match letter {
@@ -58,7 +58,7 @@ impl Expander<'_> {
                     match reader.rest.next() {
                         Some('\'') => break,
                         Some(inner) => out.push(inner),
-                        None => return Err("the quote ' is not closed".to_owned()),
+                        None => return Err(ProblemKind::UnclosedQuote('\'')),
                     }
                 },
                 '"' => self.double_quoted(reader, &mut out)?,
@@ -68,12 +68,12 @@ impl Expander<'_> {
             }
         }
         match end {
-            Some(end) => Err(format!("{end} is missing after ${{")),
+            Some(end) => Err(ProblemKind::UnclosedSubstitution(end)),
             None => Ok(out),
         }
     }
 
-    fn double_quoted(&self, reader: &mut Reader<'_>, out: &mut String) -> Result<(), String> {
+    fn double_quoted(&self, reader: &mut Reader<'_>, out: &mut String) -> Result<(), ProblemKind> {
         loop {
             match reader.rest.next() {
                 Some('"') => return Ok(()),
@@ -86,13 +86,13 @@ impl Expander<'_> {
                     }
                 },
                 Some(letter) => out.push(letter),
-                None => return Err("the quote \" is not closed".to_owned()),
+                None => return Err(ProblemKind::UnclosedQuote('"')),
             }
         }
     }
 
     /// Expands the expression after a `$`.
-    fn dollar(&self, reader: &mut Reader<'_>) -> Result<String, String> {
+    fn dollar(&self, reader: &mut Reader<'_>) -> Result<String, ProblemKind> {
         if reader.rest.next_if_eq(&'{').is_none() {
             let name = name(reader);
             if name.is_empty() {
@@ -102,7 +102,7 @@ impl Expander<'_> {
         }
         let name = name(reader);
         if name.is_empty() {
-            return Err("${ needs the name of a variable".to_owned());
+            return Err(ProblemKind::MissingVariableName);
         }
         let value = self.value(&name)?;
         let first = reader.rest.next();
@@ -114,7 +114,7 @@ impl Expander<'_> {
         };
         reader.depth += 1;
         if reader.depth > MAX_DEPTH {
-            return Err("variables are nested too deeply".to_owned());
+            return Err(ProblemKind::NestedTooDeeply);
         }
         let doubled =
             matches!(operator, Some('#' | '%' | '/')) && reader.rest.next_if(|next| Some(*next) == operator).is_some();
@@ -133,32 +133,28 @@ impl Expander<'_> {
                 }
             }
             Some('?') if filled => value.unwrap_or_default(),
-            Some('?') if word.is_empty() => return Err(format!("{name} has no value")),
-            Some('?') => return Err(format!("{name}: {word}")),
+            Some('?') if word.is_empty() => return Err(ProblemKind::UnsetVariable(name)),
+            Some('?') => return Err(ProblemKind::UnsetVariableWithHint { name, hint: word }),
             Some('#') => self.trimmed(&value.unwrap_or_default(), &word, doubled, false)?,
             Some('%') => self.trimmed(&value.unwrap_or_default(), &word, doubled, true)?,
             Some('/') => {
                 let new = self.until(reader, Some('}'))?;
                 self.replaced(&value.unwrap_or_default(), &word, &new, doubled)?
             }
-            _ => {
-                return Err(format!(
-                    "${{{name}: write ${{{name}}}, ${{{name}:-VALUE}}, ${{{name}:+VALUE}} or ${{{name}:?WORDS}}"
-                ));
-            }
+            _ => return Err(ProblemKind::InvalidSubstitution(name)),
         };
         reader.depth -= 1;
         Ok(found)
     }
 
-    fn value(&self, name: &str) -> Result<Option<String>, String> {
+    fn value(&self, name: &str) -> Result<Option<String>, ProblemKind> {
         let value = self.variables.get(name);
         self.budget.spend(value.map_or(0, String::len))?;
         Ok(value.cloned())
     }
 
     /// Removes the shortest or longest prefix or suffix that matches the pattern.
-    fn trimmed(&self, value: &str, pattern: &str, longest: bool, end: bool) -> Result<String, String> {
+    fn trimmed(&self, value: &str, pattern: &str, longest: bool, end: bool) -> Result<String, ProblemKind> {
         let letters =
             |text: &str| -> Vec<char> { if end { text.chars().rev().collect() } else { text.chars().collect() } };
         let value = letters(value);
@@ -167,7 +163,7 @@ impl Expander<'_> {
         Ok(if end { rest.rev().collect() } else { rest.collect() })
     }
 
-    fn replaced(&self, value: &str, pattern: &str, new: &str, all: bool) -> Result<String, String> {
+    fn replaced(&self, value: &str, pattern: &str, new: &str, all: bool) -> Result<String, ProblemKind> {
         let (value, pattern): (Vec<char>, Vec<char>) = (value.chars().collect(), pattern.chars().collect());
         let (mut out, mut at) = (String::new(), 0);
         while at < value.len() {
@@ -189,7 +185,7 @@ impl Expander<'_> {
     }
 
     /// The lengths of the prefixes of `text` that match a pattern with `*` and `?`, in ascending order.
-    fn matching_prefixes(&self, pattern: &[char], text: &[char]) -> Result<Vec<usize>, String> {
+    fn matching_prefixes(&self, pattern: &[char], text: &[char]) -> Result<Vec<usize>, ProblemKind> {
         // `matches[n]`: the first n characters of the pattern match the text that has been read.
         let stars = pattern.iter().take_while(|letter| **letter == '*').count();
         let mut matches: Vec<bool> = (0..=pattern.len()).map(|length| length <= stars).collect();
@@ -214,10 +210,10 @@ impl Expander<'_> {
 fn name(reader: &mut Reader<'_>) -> String {
     let mut name = String::new();
     let digits = reader.rest.peek().is_some_and(char::is_ascii_digit);
-    while let Some(letter) = reader.rest.next_if(|letter| match digits {
-        true => letter.is_ascii_digit(),
-        false => letter.is_ascii_alphanumeric() || *letter == '_',
-    }) {
+    while let Some(letter) = reader
+        .rest
+        .next_if(|letter| letter.is_ascii_digit() || !digits && (letter.is_ascii_alphabetic() || *letter == '_'))
+    {
         name.push(letter);
     }
     name

@@ -1,5 +1,7 @@
 //! Git repository URLs, as used for a build context and in ADD.
 
+use crate::error::GitAddressError;
+
 /// `URL[#[REF][:SUBDIR]]`
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GitAddress {
@@ -12,7 +14,7 @@ pub struct GitAddress {
 
 impl GitAddress {
     /// Returns `None` if the text is not a git URL. An HTTP URL counts only if it ends in `.git`.
-    pub fn parse(text: &str) -> Option<Result<Self, String>> {
+    pub fn parse(text: &str) -> Option<Result<Self, GitAddressError>> {
         let (url, rest) = text.split_once('#').unwrap_or((text, ""));
         let is_git = match url.split_once("://") {
             Some(("http" | "https", path)) => path.trim_end_matches('/').ends_with(".git"),
@@ -25,14 +27,13 @@ impl GitAddress {
         }
         let (reference, directory) = rest.split_once(':').unwrap_or((rest, ""));
         let directory = directory.trim_matches('/');
-        let wrong = |what: &str| Some(Err(format!("{text}: {what}")));
         if reference.starts_with('-')
             || reference.contains(|letter: char| letter.is_whitespace() || letter.is_control())
         {
-            return wrong("# must be followed by a branch, a tag or a commit");
+            return Some(Err(GitAddressError::InvalidReference(text.to_owned())));
         }
         if directory.split('/').any(|part| part == "..") {
-            return wrong("the directory must be inside the repository");
+            return Some(Err(GitAddressError::OutsideRepository(text.to_owned())));
         }
         Some(Ok(Self { url: url.to_owned(), reference: reference.to_owned(), directory: directory.to_owned() }))
     }
@@ -53,11 +54,12 @@ mod tests {
             let found = GitAddress::parse(text)?.expect("it is right");
             Some((found.url, found.reference, found.directory))
         };
-        let of = |url: &str, reference: &str, directory: &str| Some((url.into(), reference.into(), directory.into()));
-        assert_eq!(parts("https://a.example/b.git"), of("https://a.example/b.git", "", ""));
-        assert_eq!(parts("https://a.example/b.git#v1:c/d/"), of("https://a.example/b.git", "v1", "c/d"));
-        assert_eq!(parts("git@a.example:b/c#:d"), of("git@a.example:b/c", "", "d"));
-        assert_eq!(parts("ssh://git@a.example:22/b#main"), of("ssh://git@a.example:22/b", "main", ""));
+        let expected =
+            |url: &str, reference: &str, directory: &str| Some((url.into(), reference.into(), directory.into()));
+        assert_eq!(parts("https://a.example/b.git"), expected("https://a.example/b.git", "", ""));
+        assert_eq!(parts("https://a.example/b.git#v1:c/d/"), expected("https://a.example/b.git", "v1", "c/d"));
+        assert_eq!(parts("git@a.example:b/c#:d"), expected("git@a.example:b/c", "", "d"));
+        assert_eq!(parts("ssh://git@a.example:22/b#main"), expected("ssh://git@a.example:22/b", "main", ""));
         for other in
             ["https://a.example/b.tar.gz", "https://a.example/b.git/c", "a.git", "ext::sh", "file:///b.git", "."]
         {

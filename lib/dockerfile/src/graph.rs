@@ -6,8 +6,8 @@ use roster_model::{collect::CollectBTree, image::ImageName};
 use serde::Serialize;
 
 use crate::{
-    Problem,
     budget::Budget,
+    error::{Problem, ProblemKind},
     expand::Expander,
     instruction::{Copy, Instruction, Located, Stage},
     parse::Dockerfile,
@@ -122,7 +122,7 @@ impl Graph {
             let value = match (options.args.get(&arg.name), &arg.default) {
                 (Some(given), _) => Some(given.clone()),
                 (None, Some(default)) => {
-                    Some(expand(&file, &globals, &budget, default).map_err(|text| Problem::new(1, text))?)
+                    Some(expand(&file, &globals, &budget, default).map_err(|kind| Problem::new(1, kind))?)
                 }
                 (None, None) => None,
             };
@@ -136,19 +136,17 @@ impl Graph {
         let mut bases = Vec::new();
         for index in 0..file.stages.len() {
             let stage = &file.stages[index];
-            let wrong = |text: String| Problem::new(stage.line, text);
+            let wrong = |kind| Problem::new(stage.line, kind);
             let base = expand(&file, &globals, &budget, &stage.base).map_err(wrong)?;
             if base.is_empty() {
-                let text =
-                    format!("{} has no value: set it with --build-arg, or give the ARG before FROM one", stage.base);
-                return Err(wrong(text));
+                return Err(wrong(ProblemKind::EmptyBase(stage.base.clone())));
             }
             bases.push(match (named(&file, index, &base), options.named(&base)) {
                 // A stage that a named context overrides has already been replaced above.
                 (Some(stage), _) => Base::Stage(stage),
                 (None, Some((_, Named::Image(image)))) => Base::Image(image.clone()),
                 (None, Some((name, Named::Files))) => {
-                    let all = all_of(name, stage.line);
+                    let all = copy_all(name, stage.line);
                     file.stages[index].instructions.insert(0, all);
                     Base::Scratch
                 }
@@ -158,7 +156,7 @@ impl Graph {
         }
         let target = match &options.target {
             None => file.stages.len() - 1,
-            Some(name) => chosen(&file, name)?,
+            Some(name) => find_target(&file, name)?,
         };
         let mut graph = Self { file, bases, target, needed: Vec::new(), options, globals, budget };
         let (mut needed, mut open) = (BTreeSet::new(), vec![target]);
@@ -189,12 +187,10 @@ impl Graph {
 
     /// The platform that a stage requests with `--platform`.
     pub fn platform(&self, stage: usize) -> Result<Option<Platform>, Problem> {
-        let of = &self.file.stages[stage];
-        let Some(written) = &of.platform else { return Ok(None) };
+        let Stage { line, platform: Some(written), .. } = &self.file.stages[stage] else { return Ok(None) };
         let text =
-            expand(&self.file, &self.globals, &self.budget, written).map_err(|text| Problem::new(of.line, text))?;
-        let wrong = || Problem::new(of.line, format!("--platform={text} is not a valid platform, such as linux/amd64"));
-        Platform::parse(&text).ok_or_else(wrong).map(Some)
+            expand(&self.file, &self.globals, &self.budget, written).map_err(|kind| Problem::new(*line, kind))?;
+        Platform::parse(&text).ok_or_else(|| Problem::new(*line, ProblemKind::InvalidPlatform(text))).map(Some)
     }
 
     fn uses(&self, stage: usize) -> Vec<usize> {
@@ -216,12 +212,12 @@ fn expand(
     variables: &BTreeMap<String, String>,
     budget: &Budget,
     text: &str,
-) -> Result<String, String> {
+) -> Result<String, ProblemKind> {
     Expander { escape: file.directives.escape, variables, budget }.word(text)
 }
 
 /// A COPY instruction that copies the entire named context.
-fn all_of(name: &str, line: u32) -> Located {
+fn copy_all(name: &str, line: u32) -> Located {
     let copy =
         Copy { from: Some(name.to_owned()), sources: vec!["/".to_owned()], target: "/".to_owned(), ..Copy::default() };
     Located { line, end: line, text: format!("COPY --from={name} / /"), instruction: Instruction::Copy(copy) }
@@ -233,15 +229,10 @@ fn named(file: &Dockerfile, before: usize, name: &str) -> Option<usize> {
     file.stages[..before].iter().rposition(|stage| stage.name.as_ref() == Some(&name))
 }
 
-fn chosen(file: &Dockerfile, name: &str) -> Result<usize, Problem> {
+fn find_target(file: &Dockerfile, name: &str) -> Result<usize, Problem> {
     let by_number = name.parse::<usize>().ok().filter(|number| *number < file.stages.len());
     named(file, file.stages.len(), name).or(by_number).ok_or_else(|| {
-        let names: Vec<&str> = file.stages.iter().filter_map(|stage| stage.name.as_deref()).collect();
-        let there = if names.is_empty() {
-            "no stage has a name".to_owned()
-        } else {
-            format!("the named stages are {}", names.join(", "))
-        };
-        Problem::new(1, format!("there is no stage {name:?} to build: {there}"))
+        let stages = file.stages.iter().filter_map(|stage| stage.name.clone()).collect();
+        Problem::new(1, ProblemKind::UnknownTarget { name: name.to_owned(), stages })
     })
 }

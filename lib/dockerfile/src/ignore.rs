@@ -3,6 +3,8 @@
 //! The rules are Docker's, not git's: patterns are relative to the context root, the last matching one wins, and `!`
 //! can re-include a path even below an excluded directory.
 
+use crate::error::{PatternError, Problem};
+
 /// A list of patterns.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ignore {
@@ -34,21 +36,20 @@ enum Piece {
 
 impl Ignore {
     /// Parses a `.dockerignore` file. Errors carry a 1-based line number.
-    pub fn parse(text: &str) -> Result<Self, crate::Problem> {
+    pub fn parse(text: &str) -> Result<Self, Problem> {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let mut rules = Vec::new();
         for (line, number) in text.lines().flat_map(|line| line.split('\r')).zip(1..) {
             if line.starts_with('#') || line.trim().is_empty() {
                 continue;
             }
-            let wrong = |text: &str| crate::Problem::new(number, text);
-            rules.extend(Rule::parse(line.trim()).map_err(wrong)?);
+            rules.extend(Rule::parse(line.trim()).map_err(|error| Problem::new(number, error))?);
         }
         Ok(Self { rules })
     }
 
     /// Builds the list from `COPY --exclude` patterns.
-    pub fn of(patterns: &[String]) -> Result<Self, String> {
+    pub fn of(patterns: &[String]) -> Result<Self, PatternError> {
         let rules = patterns.iter().map(|pattern| Rule::parse(pattern.trim()));
         let rules: Result<Vec<_>, _> = rules.collect();
         Ok(Self { rules: rules?.into_iter().flatten().collect() })
@@ -85,10 +86,10 @@ impl Ignore {
 }
 
 impl Rule {
-    fn parse(text: &str) -> Result<Option<Self>, &'static str> {
+    fn parse(text: &str) -> Result<Option<Self>, PatternError> {
         let (takes_back, text) = text.strip_prefix('!').map_or((false, text), |rest| (true, rest.trim()));
         if text.is_empty() {
-            return Err("a pattern must follow !");
+            return Err(PatternError::EmptyException);
         }
         let mut names: Vec<&str> = Vec::new();
         for name in text.split('/') {
@@ -110,7 +111,7 @@ impl Rule {
     }
 }
 
-fn pieces(text: &str) -> Result<Vec<Piece>, &'static str> {
+fn pieces(text: &str) -> Result<Vec<Piece>, PatternError> {
     let mut pieces = Vec::new();
     let mut letters = text.chars().peekable();
     while let Some(letter) = letters.next() {
@@ -133,12 +134,12 @@ fn pieces(text: &str) -> Result<Vec<Piece>, &'static str> {
                         Some('\\') => letters.next(),
                         other => other,
                     };
-                    let from = next().ok_or("a [ is not closed")?;
+                    let from = next().ok_or(PatternError::UnclosedClass)?;
                     if from == ']' && !ranges.is_empty() {
                         break;
                     }
                     let to = match letters.next_if_eq(&'-') {
-                        Some(_) => letters.next().ok_or("a [ is not closed")?,
+                        Some(_) => letters.next().ok_or(PatternError::UnclosedClass)?,
                         None => from,
                     };
                     ranges.push((from, to));

@@ -9,6 +9,7 @@
 //! argument of [`Graph::steps`].
 
 mod budget;
+mod error;
 mod expand;
 mod git;
 mod graph;
@@ -25,6 +26,7 @@ mod words;
 mod tests;
 
 pub use self::{
+    error::{GitAddressError, MountError, PatternError, Problem, ProblemKind},
     git::GitAddress,
     graph::{Base, Graph, Named, Options, Platform, Source},
     ignore::Ignore,
@@ -39,18 +41,3 @@ pub use self::{
 pub const MAX_BYTES: usize = 4 << 20;
 const MAX_INSTRUCTIONS: usize = 10_000;
 const MAX_STAGES: usize = 1_000;
-
-/// An error in a Dockerfile, with its line.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("line {line}: {text}")]
-pub struct Problem {
-    /// 1-based.
-    pub line: u32,
-    pub text: String,
-}
-
-impl Problem {
-    pub(crate) fn new(line: u32, text: impl Into<String>) -> Self {
-        Self { line, text: text.into() }
-    }
-}

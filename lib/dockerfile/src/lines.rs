@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 
 use crate::{
-    MAX_INSTRUCTIONS, Problem,
+    MAX_INSTRUCTIONS,
+    error::{Problem, ProblemKind},
     instruction::Heredoc,
     words::{self, Quotes},
 };
@@ -32,7 +33,7 @@ pub(crate) struct Statement {
 pub(crate) fn read(text: &str) -> Result<(Directives, Vec<Statement>), Problem> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     if text.trim_end().contains('\r') && !text.trim_end().contains('\n') {
-        return Err(Problem::new(1, "the lines end with CR alone: save the file with LF or CRLF line endings"));
+        return Err(Problem::new(1, ProblemKind::LineEndings));
     }
     let mut lines = text.lines().zip(1u32..).peekable();
     // The last line with each text, ignoring white space around it.
@@ -42,11 +43,11 @@ pub(crate) fn read(text: &str) -> Result<(Directives, Vec<Statement>), Problem> 
     while let Some((name, value)) = lines.peek().and_then(|(line, _)| directive(line)) {
         let Some((_, number)) = lines.next() else { break };
         if seen.contains(&name) {
-            return Err(Problem::new(number, format!("the directive {name} appears twice")));
+            return Err(Problem::new(number, ProblemKind::DuplicateDirective(name)));
         }
         match name.as_str() {
             "escape" if matches!(value, "\\" | "`") => directives.escape = if value == "`" { '`' } else { '\\' },
-            "escape" => return Err(Problem::new(number, format!("escape must be \\ or `, not {value:?}"))),
+            "escape" => return Err(Problem::new(number, ProblemKind::InvalidEscape(value.to_owned()))),
             "syntax" => directives.syntax = Some(value.to_owned()),
             _ => {}
         }
@@ -83,13 +84,10 @@ pub(crate) fn read(text: &str) -> Result<(Directives, Vec<Statement>), Problem> 
             let start = end;
             loop {
                 let Some((content, number)) = lines.next() else {
-                    let name = &heredoc.name;
-                    return Err(match later_line(name, start) {
-                        Some(number) => Problem::new(
-                            number,
-                            format!("{name} does not end the heredoc of line {line}: remove the white space around it"),
-                        ),
-                        None => Problem::new(line, format!("unterminated heredoc: no line contains only {name}")),
+                    let name = heredoc.name.clone();
+                    return Err(match later_line(&name, start) {
+                        Some(number) => Problem::new(number, ProblemKind::PaddedHeredocEnd { name, start: line }),
+                        None => Problem::new(line, ProblemKind::UnterminatedHeredoc(name)),
                     });
                 };
                 end = number;
@@ -102,7 +100,7 @@ pub(crate) fn read(text: &str) -> Result<(Directives, Vec<Statement>), Problem> 
             }
         }
         if statements.len() == MAX_INSTRUCTIONS {
-            return Err(Problem::new(line, format!("a Dockerfile may have at most {MAX_INSTRUCTIONS} instructions")));
+            return Err(Problem::new(line, ProblemKind::TooMany { what: "instructions", limit: MAX_INSTRUCTIONS }));
         }
         statements.push(Statement { line, end, text: text.trim_end().to_owned(), heredocs });
     }

@@ -3,6 +3,8 @@
 use roster_model::units;
 use serde::Serialize;
 
+use crate::error::{MountError, ProblemKind};
+
 /// One `--mount` flag as written. Every value except `from` may contain variables.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MountFlag {
@@ -39,7 +41,7 @@ pub enum Sharing {
 }
 
 impl MountFlag {
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, ProblemKind> {
         let mut fields = Vec::new();
         for field in csv(text)? {
             let (key, value) = field.split_once('=').map_or((field.as_str(), None), |(key, value)| (key, Some(value)));
@@ -58,17 +60,17 @@ impl MountFlag {
         self.fields.iter().rfind(|(key, _)| key == "from")?.1.as_deref().filter(|name| !name.is_empty())
     }
 
-    pub(crate) fn expand(&self, word: impl Fn(&str) -> Result<String, String>) -> Result<Mount, String> {
+    pub(crate) fn expand(&self, word: impl Fn(&str) -> Result<String, ProblemKind>) -> Result<Mount, ProblemKind> {
         if let Some(from) = self.origin().filter(|from| from.contains('$')) {
-            return Err(format!("--mount: from cannot contain variables: add `FROM {from} AS NAME` and use NAME"));
+            return Err(MountError::VariableInFrom(from.to_owned()).into());
         }
         let expanded =
             |(key, value): &(String, Option<String>)| Ok((key.clone(), value.as_deref().map(&word).transpose()?));
-        mount(self.fields.iter().map(expanded).collect::<Result<_, String>>()?)
+        Ok(mount(self.fields.iter().map(expanded).collect::<Result<_, ProblemKind>>()?)?)
     }
 }
 
-fn mount(fields: Vec<(String, Option<String>)>) -> Result<Mount, String> {
+fn mount(fields: Vec<(String, Option<String>)>) -> Result<Mount, MountError> {
     let kind = fields.iter().rfind(|(key, _)| key == "type").and_then(|(_, value)| value.clone());
     let kind = kind.unwrap_or_else(|| "bind".to_owned());
     let (mut target, mut source, mut id) = (String::new(), String::new(), None);
@@ -85,26 +87,23 @@ fn mount(fields: Vec<(String, Option<String>)>) -> Result<Mount, String> {
             "size" => kind == "tmpfs",
             "env" => kind == "secret",
             "required" => matches!(kind.as_str(), "secret" | "ssh"),
-            _ => return Err(format!("--mount: unknown option {key:?}")),
+            _ => return Err(MountError::UnknownOption(key)),
         };
         if !allowed {
-            return Err(format!("--mount: {key} is not valid for type={kind}"));
+            return Err(MountError::WrongType { option: key, kind });
         }
         let flag = || match value.as_deref() {
             None | Some("true" | "1") => Ok(true),
             Some("false" | "0") => Ok(false),
-            Some(other) => Err(format!("--mount: {key} must be true or false, not {other:?}")),
+            Some(other) => Err(invalid(&key, "true or false", other)),
         };
         match key.as_str() {
             "readonly" | "ro" => read_only = Some(flag()?),
             "readwrite" | "rw" => read_only = Some(!flag()?),
             "required" => required = flag()?,
             _ => {
-                let value = value.ok_or_else(|| format!("--mount: {key} needs a value"))?;
-                let number = |radix| {
-                    u32::from_str_radix(&value, radix)
-                        .map_err(|_| format!("--mount: {key} must be a number, not {value:?}"))
-                };
+                let value = value.ok_or_else(|| MountError::MissingValue(key.clone()))?;
+                let number = |radix| u32::from_str_radix(&value, radix).map_err(|_| invalid(&key, "a number", &value));
                 match key.as_str() {
                     "target" | "dst" | "destination" => target = value,
                     "source" | "src" => source = value,
@@ -113,17 +112,13 @@ fn mount(fields: Vec<(String, Option<String>)>) -> Result<Mount, String> {
                     "mode" => mode = Some(number(8)?),
                     "uid" => uid = Some(number(10)?),
                     "gid" => gid = Some(number(10)?),
-                    "size" => size = Some(bytes(&value)?),
+                    "size" => size = Some(units::bytes(&value).map_err(|_| MountError::InvalidSize(value))?),
                     "sharing" => {
                         sharing = match value.as_str() {
                             "shared" => Sharing::Shared,
                             "private" => Sharing::Private,
                             "locked" => Sharing::Locked,
-                            _ => {
-                                return Err(format!(
-                                    "--mount: sharing must be shared, private or locked, not {value:?}"
-                                ));
-                            }
+                            _ => return Err(invalid(&key, "shared, private or locked", &value)),
                         }
                     }
                     _ => {}
@@ -133,7 +128,7 @@ fn mount(fields: Vec<(String, Option<String>)>) -> Result<Mount, String> {
     }
     let (uid, gid) = (uid.unwrap_or(0), gid.unwrap_or(0));
     if target.is_empty() && matches!(kind.as_str(), "bind" | "cache" | "tmpfs") {
-        return Err(format!("--mount=type={kind} needs a target"));
+        return Err(MountError::MissingTarget(kind));
     }
     let kind = match kind.as_str() {
         "bind" => MountKind::Bind,
@@ -148,24 +143,24 @@ fn mount(fields: Vec<(String, Option<String>)>) -> Result<Mount, String> {
         "secret" => {
             // `source` is another name for a secret's id.
             if !source.is_empty() && id.replace(std::mem::take(&mut source)).is_some() {
-                return Err("--mount=type=secret takes id or source, not both".to_owned());
+                return Err(MountError::TwoSecretIds);
             }
-            let of_target = || target.rsplit('/').next().map(str::to_owned).filter(|name| !name.is_empty());
-            let id = id.or_else(of_target).ok_or("--mount=type=secret needs an id")?;
+            let target_name = || target.rsplit('/').next().map(str::to_owned).filter(|name| !name.is_empty());
+            let id = id.or_else(target_name).ok_or(MountError::MissingSecretId)?;
             MountKind::Secret { id, env, required, mode: mode.unwrap_or(0o400), uid, gid }
         }
         "ssh" => {
             let id = id.unwrap_or_else(|| "default".to_owned());
             MountKind::Ssh { id, required, mode: mode.unwrap_or(0o600), uid, gid }
         }
-        other => return Err(format!("--mount: type must be bind, cache, tmpfs, secret or ssh, not {other:?}")),
+        other => return Err(invalid("type", "bind, cache, tmpfs, secret or ssh", other)),
     };
     let read_only = read_only.unwrap_or(kind == MountKind::Bind);
     Ok(Mount { kind, target, source, read_only })
 }
 
 /// Splits comma-separated fields. A field in double quotes may contain commas.
-fn csv(text: &str) -> Result<Vec<String>, String> {
+fn csv(text: &str) -> Result<Vec<String>, MountError> {
     let (mut fields, mut field, mut quoted) = (Vec::new(), String::new(), false);
     for letter in text.chars() {
         match letter {
@@ -175,13 +170,12 @@ fn csv(text: &str) -> Result<Vec<String>, String> {
         }
     }
     if quoted {
-        return Err("--mount: a quote is not closed".to_owned());
+        return Err(MountError::UnclosedQuote);
     }
     fields.push(field);
     Ok(fields)
 }
 
-/// Parses a size in Docker's notation, such as `64m`.
-fn bytes(text: &str) -> Result<u64, String> {
-    units::bytes(text).map_err(|_| format!("--mount: {text:?} is not a size, such as 64m"))
+fn invalid(option: &str, expected: &'static str, value: &str) -> MountError {
+    MountError::InvalidValue { option: option.to_owned(), expected, value: value.to_owned() }
 }

@@ -3,7 +3,8 @@
 use roster_model::units;
 
 use crate::{
-    MAX_BYTES, MAX_STAGES, Problem,
+    MAX_BYTES, MAX_STAGES,
+    error::{Problem, ProblemKind},
     instruction::{Arg, Copy, Health, Instruction, Located, Program, Run, Stage},
     lines::{self, Directives, Statement, heredoc, join_heredoc_names},
     mounts::MountFlag,
@@ -28,7 +29,7 @@ pub fn decode(bytes: Vec<u8>) -> Result<String, Problem> {
     let is_damaged = |text: &str| text.contains(char::REPLACEMENT_CHARACTER);
     for statement in lines::read(&text)?.1 {
         if is_damaged(&statement.text) || statement.heredocs.iter().any(|heredoc| is_damaged(&heredoc.content)) {
-            return Err(Problem::new(statement.line, "the instruction is not valid UTF-8: save the file as UTF-8"));
+            return Err(Problem::new(statement.line, ProblemKind::NotUtf8));
         }
     }
     Ok(text)
@@ -36,17 +37,17 @@ pub fn decode(bytes: Vec<u8>) -> Result<String, Problem> {
 
 pub fn parse(text: &str) -> Result<Dockerfile, Problem> {
     if text.len() > MAX_BYTES {
-        return Err(Problem::new(1, format!("the file has {} bytes, {MAX_BYTES} are allowed", text.len())));
+        return Err(Problem::new(1, ProblemKind::FileTooLarge { bytes: text.len(), limit: MAX_BYTES }));
     }
     let (directives, statements) = lines::read(text)?;
     let (mut globals, mut stages) = (Vec::new(), Vec::<Stage>::new());
     for statement in statements {
         let line = statement.line;
-        let wrong = |text| Problem::new(line, text);
+        let wrong = |kind| Problem::new(line, kind);
         let (keyword, rest) = words::first(&statement.text);
         if keyword.eq_ignore_ascii_case("FROM") {
             if stages.len() == MAX_STAGES {
-                return Err(wrong(format!("a Dockerfile may have at most {MAX_STAGES} stages")));
+                return Err(wrong(ProblemKind::TooMany { what: "stages", limit: MAX_STAGES }));
             }
             stages.push(from(line, rest, directives.escape).map_err(wrong)?);
             continue;
@@ -58,59 +59,55 @@ pub fn parse(text: &str) -> Result<Dockerfile, Problem> {
                 stage.instructions.push(Located { line, end, text, instruction });
             }
             (None, Instruction::Arg(args)) => globals.extend(args),
-            (None, _) => return Err(wrong(format!("{keyword} is before the first FROM, where only ARG is allowed"))),
+            (None, _) => return Err(wrong(ProblemKind::BeforeFrom(keyword.to_owned()))),
         }
     }
     if stages.is_empty() {
-        return Err(Problem::new(1, "the file has no FROM instruction: begin it with FROM IMAGE"));
+        return Err(Problem::new(1, ProblemKind::NoFrom));
     }
     Ok(Dockerfile { directives, globals, stages })
 }
 
 /// Parses an ONBUILD trigger stored in an image: one instruction, with its heredocs.
-pub(crate) fn kept(text: &str, escape: char) -> Result<Instruction, String> {
+pub(crate) fn trigger(text: &str, escape: char) -> Result<Instruction, ProblemKind> {
     // A stored trigger has no `escape` directive of its own; `escape` applies to its words.
-    let (_, statements) = lines::read(text).map_err(|problem| problem.text)?;
+    let (_, statements) = lines::read(text).map_err(|problem| problem.kind)?;
     match &statements[..] {
         [statement] => instruction(statement, escape),
-        _ => Err("it must be exactly one instruction".to_owned()),
+        _ => Err(ProblemKind::NotOneInstruction),
     }
 }
 
-fn from(line: u32, rest: &str, escape: char) -> Result<Stage, String> {
+fn from(line: u32, rest: &str, escape: char) -> Result<Stage, ProblemKind> {
     let (flags, rest) = flags(rest, escape)?;
     let mut platform = None;
     for (name, value) in flags {
         match (name.as_str(), value) {
             ("platform", Some(value)) => platform = Some(value),
-            _ => return Err(format!("unknown flag --{name} for FROM")),
+            _ => return Err(ProblemKind::unknown_flag(name, "FROM")),
         }
     }
     let words: Vec<&str> = rest.split_whitespace().collect();
     let (base, name) = match words[..] {
         [base] => (base, None),
         [base, r#as, name] if r#as.eq_ignore_ascii_case("as") => (base, Some(name.to_ascii_lowercase())),
-        _ => return Err("write FROM IMAGE, or FROM IMAGE AS NAME".to_owned()),
+        _ => return Err(ProblemKind::FromSyntax),
     };
     let is_name = |name: &String| {
         name.starts_with(|first: char| first.is_ascii_lowercase())
             && name.chars().all(|letter| letter.is_ascii_alphanumeric() || matches!(letter, '-' | '_' | '.'))
     };
     if let Some(name) = name.as_ref().filter(|name| !is_name(name)) {
-        return Err(format!(
-            "invalid stage name {name:?}: use letters, digits, '-', '_' and '.', starting with a letter"
-        ));
+        return Err(ProblemKind::InvalidStageName(name.clone()));
     }
     Ok(Stage { line, name, base: base.to_owned(), platform, instructions: Vec::new() })
 }
 
-fn instruction(statement: &Statement, escape: char) -> Result<Instruction, String> {
+fn instruction(statement: &Statement, escape: char) -> Result<Instruction, ProblemKind> {
     let (keyword, rest) = words::first(&statement.text);
     let keyword = keyword.to_ascii_uppercase();
-    let needed = |what: &str| match rest.is_empty() {
-        true => Err(format!("{keyword} needs {what}")),
-        false => Ok(rest.to_owned()),
-    };
+    let needed =
+        |what| if rest.is_empty() { Err(ProblemKind::missing_argument(&keyword, what)) } else { Ok(rest.to_owned()) };
     Ok(match keyword.as_str() {
         "ADD" => Instruction::Add(copy(&keyword, statement, rest, escape)?),
         "COPY" => Instruction::Copy(copy(&keyword, statement, rest, escape)?),
@@ -130,7 +127,7 @@ fn instruction(statement: &Statement, escape: char) -> Result<Instruction, Strin
         "ONBUILD" => {
             let inner = words::first(&needed("an instruction")?).0.to_ascii_uppercase();
             if matches!(inner.as_str(), "ONBUILD" | "FROM" | "MAINTAINER") {
-                return Err(format!("ONBUILD cannot contain {inner}"));
+                return Err(ProblemKind::ForbiddenTrigger(inner));
             }
             let mut text = rest.to_owned();
             for heredoc in &statement.heredocs {
@@ -143,7 +140,7 @@ fn instruction(statement: &Statement, escape: char) -> Result<Instruction, Strin
         "RUN" => Instruction::Run(run(statement, rest, escape)?),
         "SHELL" => match program(rest) {
             Program::Exec(words) if !words.is_empty() => Instruction::Shell(words),
-            _ => return Err("SHELL needs a list, such as [\"/bin/bash\", \"-c\"]".to_owned()),
+            _ => return Err(ProblemKind::missing_argument("SHELL", r#"a list, such as ["/bin/bash", "-c"]"#)),
         },
         "STOPSIGNAL" => Instruction::StopSignal(needed("a signal")?),
         "USER" => Instruction::User(needed("a user")?),
@@ -152,14 +149,14 @@ fn instruction(statement: &Statement, escape: char) -> Result<Instruction, Strin
             Program::Shell(paths) => Instruction::Volume(paths.split_whitespace().map(str::to_owned).collect()),
         },
         "WORKDIR" => Instruction::Workdir(needed("a path")?),
-        _ => return Err(format!("unknown instruction {keyword}")),
+        _ => return Err(ProblemKind::UnknownInstruction(keyword)),
     })
 }
 
 type Flags = Vec<(String, Option<String>)>;
 
 /// Parses the leading `--name=value` flags and returns the rest.
-fn flags(text: &str, escape: char) -> Result<(Flags, &str), String> {
+fn flags(text: &str, escape: char) -> Result<(Flags, &str), ProblemKind> {
     let (mut flags, mut rest) = (Flags::new(), text.trim_start());
     while let Some(flag) = rest.strip_prefix("--") {
         let (mut quote, mut escaped) = (None, false);
@@ -199,7 +196,7 @@ fn program(text: &str) -> Program {
     }
 }
 
-fn run(statement: &Statement, rest: &str, escape: char) -> Result<Run, String> {
+fn run(statement: &Statement, rest: &str, escape: char) -> Result<Run, ProblemKind> {
     let (flags, rest) = flags(rest, escape)?;
     let (mut mounts, mut offline) = (Vec::new(), false);
     for (name, value) in flags {
@@ -207,34 +204,27 @@ fn run(statement: &Statement, rest: &str, escape: char) -> Result<Run, String> {
             ("mount", Some(value)) => mounts.push(MountFlag::parse(value)?),
             ("network", Some("default")) | ("security", Some("sandbox")) => {}
             ("network", Some("none")) => offline = true,
-            ("network", Some("host")) => {
-                return Err(
-                    "--network=host is not supported for one step: `rctl build --network host` applies it to all steps"
-                        .to_owned(),
-                );
-            }
-            ("security", Some(_)) | ("device", _) => {
-                return Err(format!("--{name} is not supported: build steps run unprivileged"));
-            }
-            _ => return Err(format!("unknown flag --{name} for RUN")),
+            ("network", Some("host")) => return Err(ProblemKind::HostNetwork),
+            ("security", Some(_)) | ("device", _) => return Err(ProblemKind::PrivilegedFlag(name)),
+            _ => return Err(ProblemKind::unknown_flag(name, "RUN")),
         }
     }
     if rest.is_empty() {
-        return Err("RUN needs a command".to_owned());
+        return Err(ProblemKind::missing_argument("RUN", "a command"));
     }
     let program = program(rest);
     let heredocs = if matches!(program, Program::Shell(_)) { statement.heredocs.clone() } else { Vec::new() };
     Ok(Run { program, heredocs, mounts, offline })
 }
 
-fn copy(keyword: &str, statement: &Statement, rest: &str, escape: char) -> Result<Copy, String> {
+fn copy(keyword: &str, statement: &Statement, rest: &str, escape: char) -> Result<Copy, ProblemKind> {
     let (flags, rest) = flags(rest, escape)?;
     let mut copy = Copy::default();
     for (name, value) in flags {
         let is_on = match value.as_deref() {
             None | Some("true" | "1") => Ok(true),
             Some("false" | "0") => Ok(false),
-            Some(other) => Err(format!("--{name} must be true or false, not {other:?}")),
+            Some(other) => Err(ProblemKind::invalid_flag_value(&name, "true or false", other)),
         };
         match (keyword, name.as_str(), value.clone()) {
             ("COPY", "from", Some(value)) => copy.from = Some(value),
@@ -246,14 +236,14 @@ fn copy(keyword: &str, statement: &Statement, rest: &str, escape: char) -> Resul
             ("ADD", "checksum", Some(value)) => copy.checksum = Some(value),
             ("ADD", "unpack", _) => copy.unpack = Some(is_on?),
             ("ADD", "keep-git-dir", _) => copy.keep_git_dir = is_on?,
-            _ => return Err(format!("unknown flag --{name} for {keyword}")),
+            _ => return Err(ProblemKind::unknown_flag(name, keyword)),
         }
     }
     let mut words = match program(rest) {
         Program::Exec(words) => words,
         Program::Shell(line) => line.split_whitespace().map(str::to_owned).collect(),
     };
-    let usage = || format!("{keyword} needs at least one source and a destination");
+    let usage = || ProblemKind::missing_argument(keyword, "at least one source and a destination");
     copy.target = words.pop().ok_or_else(usage)?;
     if !statement.heredocs.is_empty() {
         words = join_heredoc_names(words).into_iter().map(|(word, _)| word).collect();
@@ -267,55 +257,58 @@ fn copy(keyword: &str, statement: &Statement, rest: &str, escape: char) -> Resul
     Ok(copy)
 }
 
-fn arg(word: &str) -> Result<Arg, String> {
+fn arg(word: &str) -> Result<Arg, ProblemKind> {
     let (name, default) = word.split_once('=').map_or((word, None), |(name, value)| (name, Some(value.to_owned())));
     if name.is_empty() {
-        return Err(format!("ARG {word}: the name is missing"));
+        return Err(ProblemKind::MissingArgName(word.to_owned()));
     }
     Ok(Arg { name: name.to_owned(), default })
 }
 
 /// Parses `NAME=VALUE …`, or the legacy form of a name followed by the rest of the line. Values keep their quotes until
 /// they are expanded.
-fn pairs(text: &str, escape: char) -> Result<Vec<(String, String)>, String> {
+fn pairs(text: &str, escape: char) -> Result<Vec<(String, String)>, ProblemKind> {
     let words = words::split(text, escape, Quotes::Kept)?;
     if !words.first().is_some_and(|first| first.contains('=')) {
         let (name, value) = words::first(text);
         if value.is_empty() {
-            return Err(format!("{name} needs a value: write {name}=VALUE"));
+            return Err(ProblemKind::MissingValue(name.to_owned()));
         }
         return Ok(vec![(name.to_owned(), value.to_owned())]);
     }
     let pair = |word: &String| match word.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
-        _ => Err(format!("{word:?} is not NAME=VALUE; a value with spaces needs quotes")),
+        _ => Err(ProblemKind::InvalidPair(word.clone())),
     };
     words.iter().map(pair).collect()
 }
 
-fn health(rest: &str, escape: char) -> Result<Health, String> {
+fn health(rest: &str, escape: char) -> Result<Health, ProblemKind> {
     let (flags, rest) = flags(rest, escape)?;
     let mut health = Health::default();
     for (name, value) in flags {
-        let value = value.ok_or_else(|| format!("--{name} needs a value"))?;
-        let time =
-            || units::duration(&value).map_err(|_| format!("--{name}: {value:?} is not a duration, such as 30s"));
+        let value = value.ok_or_else(|| ProblemKind::MissingFlagValue(name.clone()))?;
+        let time = || {
+            units::duration(&value)
+                .map_err(|_| ProblemKind::InvalidDuration { flag: name.clone(), value: value.clone() })
+        };
         match name.as_str() {
             "interval" => health.interval = Some(time()?),
             "timeout" => health.timeout = Some(time()?),
             "start-period" => health.start_period = Some(time()?),
             "start-interval" => health.start_interval = Some(time()?),
             "retries" => {
-                health.retries = Some(value.parse().map_err(|_| format!("--retries must be a number, not {value:?}"))?);
+                health.retries =
+                    Some(value.parse().map_err(|_| ProblemKind::invalid_flag_value(&name, "a number", &value))?);
             }
-            _ => return Err(format!("unknown flag --{name} for HEALTHCHECK")),
+            _ => return Err(ProblemKind::unknown_flag(name, "HEALTHCHECK")),
         }
     }
     let (kind, command) = words::first(rest);
     match kind.to_ascii_uppercase().as_str() {
         "NONE" if command.is_empty() => {}
         "CMD" if !command.is_empty() => health.test = Some(program(command)),
-        _ => return Err("write HEALTHCHECK CMD with a command, or HEALTHCHECK NONE".to_owned()),
+        _ => return Err(ProblemKind::HealthcheckSyntax),
     }
     Ok(health)
 }

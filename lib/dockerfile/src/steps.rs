@@ -6,15 +6,15 @@ use roster_model::collect::CollectBTree;
 use serde::Serialize;
 
 use crate::{
-    Problem,
     budget::ELEMENT_COST,
+    error::{MountError, Problem, ProblemKind},
     expand::Expander,
     git::GitAddress,
     graph::{Base, Graph, Source},
     instruction::{Copy, Health, Heredoc, Instruction, Located, Program, Run},
     lines::heredoc,
     mounts::{Mount, MountFlag, MountKind},
-    parse::kept,
+    parse::trigger,
     settings::{Healthcheck, Settings},
 };
 
@@ -42,7 +42,7 @@ pub struct StageState {
 pub struct Steps {
     pub steps: Vec<Step>,
     /// The state after the last step.
-    pub scene: StageState,
+    pub state: StageState,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -118,12 +118,12 @@ pub struct CopyStep {
 }
 
 impl StageState {
-    pub fn of_scratch() -> Self {
+    pub fn scratch() -> Self {
         let env = vec![format!("PATH={DEFAULT_PATH}")];
-        Self::of_image(Settings { env, working_dir: "/".to_owned(), ..Settings::default() })
+        Self::from_image(Settings { env, working_dir: "/".to_owned(), ..Settings::default() })
     }
 
-    pub fn of_image(settings: Settings) -> Self {
+    pub fn from_image(settings: Settings) -> Self {
         let pair =
             |variable: &String| variable.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
         let variables = settings.env.iter().filter_map(pair).collect_map();
@@ -134,23 +134,25 @@ impl StageState {
 impl Graph {
     /// Computes the steps of a stage, starting from the state of its base.
     pub fn steps(&self, stage: usize, base: StageState) -> Result<Steps, Problem> {
-        let of = &self.file.stages[stage];
+        let definition = &self.file.stages[stage];
         let copied = self.budget.spend_on(&(&base.settings, &base.variables));
-        copied.map_err(|problem| Problem::new(of.line, problem))?;
-        let mut making = StageBuilder { graph: self, stage, scene: StageState { has_command: false, ..base } };
+        copied.map_err(|kind| Problem::new(definition.line, kind))?;
+        let mut builder = StageBuilder { graph: self, stage, state: StageState { has_command: false, ..base } };
         let mut steps = Vec::new();
-        for text in std::mem::take(&mut making.scene.settings.on_build) {
-            let wrong = |problem: String| Problem::new(of.line, format!("ONBUILD {text} of the base image: {problem}"));
-            let instruction = kept(&text, '\\').map_err(wrong)?;
-            let action = making.apply(&instruction).map_err(wrong)?;
+        for text in std::mem::take(&mut builder.state.settings.on_build) {
+            let wrong = |kind| {
+                Problem::new(definition.line, ProblemKind::InTrigger { trigger: text.clone(), source: Box::new(kind) })
+            };
+            let instruction = trigger(&text, '\\').map_err(wrong)?;
+            let action = builder.apply(&instruction).map_err(wrong)?;
             let text = format!("ONBUILD {}", text.lines().next().unwrap_or_default());
-            steps.push(Step { line: of.line, end: of.line, text, action });
+            steps.push(Step { line: definition.line, end: definition.line, text, action });
         }
-        for Located { line, end, text, instruction } in &of.instructions {
-            let action = making.apply(instruction).map_err(|problem| Problem::new(*line, problem))?;
+        for Located { line, end, text, instruction } in &definition.instructions {
+            let action = builder.apply(instruction).map_err(|kind| Problem::new(*line, kind))?;
             steps.push(Step { line: *line, end: *end, text: text.clone(), action });
         }
-        Ok(Steps { steps, scene: making.scene })
+        Ok(Steps { steps, state: builder.state })
     }
 }
 
@@ -166,10 +168,10 @@ impl Graph {
     /// The images and repositories that the needed stages refer to, as far as that can be known without their base
     /// images.
     pub fn references(&self) -> References {
-        let (mut found, mut scenes) = (References::default(), BTreeMap::<usize, StageState>::new());
+        let (mut found, mut states) = (References::default(), BTreeMap::<usize, StageState>::new());
         for &stage in &self.needed {
             let base = match &self.bases[stage] {
-                Base::Stage(base) => scenes.get(base),
+                Base::Stage(base) => states.get(base),
                 Base::Image(image) => {
                     found.images.insert(image.clone());
                     None
@@ -179,10 +181,10 @@ impl Graph {
             if base.is_some_and(|base| self.budget.spend_on(&(&base.settings, &base.variables)).is_err()) {
                 break;
             }
-            let mut making =
-                StageBuilder { graph: self, stage, scene: base.cloned().unwrap_or_else(StageState::of_scratch) };
-            let triggers = std::mem::take(&mut making.scene.settings.on_build);
-            let triggers: Vec<Instruction> = triggers.iter().filter_map(|text| kept(text, '\\').ok()).collect();
+            let mut builder =
+                StageBuilder { graph: self, stage, state: base.cloned().unwrap_or_else(StageState::scratch) };
+            let triggers = std::mem::take(&mut builder.state.settings.on_build);
+            let triggers: Vec<Instruction> = triggers.iter().filter_map(|text| trigger(text, '\\').ok()).collect();
             let own = self.file.stages[stage].instructions.iter().map(|located| &located.instruction);
             for instruction in triggers.iter().chain(own) {
                 for name in instruction.origins() {
@@ -191,13 +193,13 @@ impl Graph {
                     }
                 }
                 // An instruction may fail here only for lack of the base image's variables. The build reports real errors.
-                if let Ok(Action::Copy(CopyStep { adds: true, sources, .. })) = making.apply(instruction) {
+                if let Ok(Action::Copy(CopyStep { adds: true, sources, .. })) = builder.apply(instruction) {
                     found
                         .repositories
                         .extend(sources.iter().filter_map(|source| Some(GitAddress::parse(source)?.ok()?.url)));
                 }
             }
-            scenes.insert(stage, making.scene);
+            states.insert(stage, builder.state);
         }
         found
     }
@@ -206,19 +208,19 @@ impl Graph {
 struct StageBuilder<'g> {
     graph: &'g Graph,
     stage: usize,
-    scene: StageState,
+    state: StageState,
 }
 
 impl StageBuilder<'_> {
-    fn apply(&mut self, instruction: &Instruction) -> Result<Action, String> {
+    fn apply(&mut self, instruction: &Instruction) -> Result<Action, ProblemKind> {
         let action = self.action(instruction)?;
         self.graph.budget.spend(STEP_COST)?;
         // CMD and ENTRYPOINT copy the shell, too.
-        self.graph.budget.spend_on(&(&action, &self.scene.settings.shell))?;
+        self.graph.budget.spend_on(&(&action, &self.state.settings.shell))?;
         Ok(action)
     }
 
-    fn action(&mut self, instruction: &Instruction) -> Result<Action, String> {
+    fn action(&mut self, instruction: &Instruction) -> Result<Action, ProblemKind> {
         match instruction {
             Instruction::Add(copy) => return self.copy(copy, true).map(Action::Copy),
             Instruction::Copy(copy) => return self.copy(copy, false).map(Action::Copy),
@@ -226,44 +228,44 @@ impl StageBuilder<'_> {
             Instruction::Run(run) => return self.run(run).map(Action::Run),
             Instruction::Workdir(dir) => {
                 let path = self.absolute(&self.word(dir)?)?;
-                self.scene.settings.working_dir.clone_from(&path);
-                return Ok(Action::Workdir { path, user: self.scene.settings.user.clone() });
+                self.state.settings.working_dir.clone_from(&path);
+                return Ok(Action::Workdir { path, user: self.state.settings.user.clone() });
             }
             Instruction::Arg(args) => {
                 for arg in args {
                     let name = self.word(&arg.name)?;
                     if name.is_empty() {
-                        return Err(format!("ARG {}: the name is empty after expansion", arg.name));
+                        return Err(ProblemKind::EmptyArgName(arg.name.clone()));
                     }
                     let given = self.graph.options.args.get(&name).cloned();
                     let default = arg.default.as_ref().map(|default| self.word(default)).transpose()?;
                     let value = given.or(default).or_else(|| self.graph.globals.get(&name).cloned());
                     self.graph.budget.spend(value.as_ref().map_or(0, String::len))?;
-                    self.scene.variables.extend(value.map(|value| (name, value)));
+                    self.state.variables.extend(value.map(|value| (name, value)));
                 }
             }
             Instruction::Env(pairs) => {
                 // All assignments of one instruction see the values from before it.
                 for (name, value) in self.pairs(pairs)? {
                     // `set_env` searches all variables.
-                    self.graph.budget.spend(self.scene.settings.env.len())?;
-                    self.scene.settings.set_env(&name, &value);
-                    self.scene.variables.insert(name, value);
+                    self.graph.budget.spend(self.state.settings.env.len())?;
+                    self.state.settings.set_env(&name, &value);
+                    self.state.variables.insert(name, value);
                 }
             }
             Instruction::Label(pairs) => {
                 let pairs = self.pairs(pairs)?;
-                self.scene.settings.labels.extend(pairs);
+                self.state.settings.labels.extend(pairs);
             }
             Instruction::Cmd(program) => {
-                self.scene.settings.cmd = Some(self.command(program));
-                self.scene.has_command = true;
+                self.state.settings.cmd = Some(self.command(program));
+                self.state.has_command = true;
             }
             Instruction::Entrypoint(program) => {
-                self.scene.settings.entrypoint = Some(self.command(program));
+                self.state.settings.entrypoint = Some(self.command(program));
                 // An inherited CMD was meant for the base image's entrypoint.
-                if !self.scene.has_command {
-                    self.scene.settings.cmd = None;
+                if !self.state.has_command {
+                    self.state.settings.cmd = None;
                 }
             }
             Instruction::Expose(ports) => {
@@ -271,28 +273,28 @@ impl StageBuilder<'_> {
                     for port in self.word(port)?.split_whitespace() {
                         let exposed = exposed(port)?;
                         self.graph.budget.spend(exposed.len() * ELEMENT_COST)?;
-                        self.scene
+                        self.state
                             .settings
                             .exposed_ports
                             .extend(exposed.into_iter().map(|port| (port, serde_json::json!({}))));
                     }
                 }
             }
-            Instruction::Healthcheck(health) => self.scene.settings.healthcheck = Some(healthcheck(health)),
+            Instruction::Healthcheck(health) => self.state.settings.healthcheck = Some(healthcheck(health)),
             Instruction::Maintainer(name) => {
-                self.scene.settings.others.extend([("Author".to_owned(), name.clone().into())])
+                self.state.settings.others.extend([("Author".to_owned(), name.clone().into())])
             }
-            Instruction::OnBuild(text) => self.scene.settings.on_build.push(text.clone()),
-            Instruction::Shell(words) => self.scene.settings.shell.clone_from(words),
-            Instruction::StopSignal(signal) => self.scene.settings.stop_signal = self.word(signal)?,
-            Instruction::User(user) => self.scene.settings.user = self.word(user)?,
+            Instruction::OnBuild(text) => self.state.settings.on_build.push(text.clone()),
+            Instruction::Shell(words) => self.state.settings.shell.clone_from(words),
+            Instruction::StopSignal(signal) => self.state.settings.stop_signal = self.word(signal)?,
+            Instruction::User(user) => self.state.settings.user = self.word(user)?,
             Instruction::Volume(paths) => {
                 for path in paths {
                     let path = self.word(path)?;
                     if path.is_empty() {
-                        return Err("VOLUME needs a path that is not empty".to_owned());
+                        return Err(ProblemKind::missing_argument("VOLUME", "a path that is not empty"));
                     }
-                    self.scene.settings.volumes.insert(path, serde_json::json!({}));
+                    self.state.settings.volumes.insert(path, serde_json::json!({}));
                 }
             }
         }
@@ -301,24 +303,24 @@ impl StageBuilder<'_> {
 
     fn expander(&self) -> Expander<'_> {
         let escape = self.graph.file.directives.escape;
-        Expander { escape, variables: &self.scene.variables, budget: &self.graph.budget }
+        Expander { escape, variables: &self.state.variables, budget: &self.graph.budget }
     }
 
-    fn word(&self, text: &str) -> Result<String, String> {
+    fn word(&self, text: &str) -> Result<String, ProblemKind> {
         self.expander().word(text)
     }
 
-    fn words(&self, words: &[String]) -> Result<Vec<String>, String> {
+    fn words(&self, words: &[String]) -> Result<Vec<String>, ProblemKind> {
         words.iter().map(|word| self.word(word)).collect()
     }
 
-    fn pairs(&self, pairs: &[(String, String)]) -> Result<Vec<(String, String)>, String> {
+    fn pairs(&self, pairs: &[(String, String)]) -> Result<Vec<(String, String)>, ProblemKind> {
         pairs.iter().map(|(name, value)| Ok((self.word(name)?, self.word(value)?))).collect()
     }
 
     /// Resolves a path against the working directory and removes `.` and `..`.
-    fn absolute(&self, path: &str) -> Result<String, String> {
-        let dir = &self.scene.settings.working_dir;
+    fn absolute(&self, path: &str) -> Result<String, ProblemKind> {
+        let dir = &self.state.settings.working_dir;
         self.graph.budget.spend(dir.len())?;
         Ok(clean(&if path.starts_with('/') { path.to_owned() } else { format!("{dir}/{path}") }))
     }
@@ -331,13 +333,13 @@ impl StageBuilder<'_> {
     }
 
     fn by_shell(&self, line: String) -> Vec<String> {
-        let shell = &self.scene.settings.shell;
+        let shell = &self.state.settings.shell;
         let mut words = if shell.is_empty() { vec!["/bin/sh".to_owned(), "-c".to_owned()] } else { shell.clone() };
         words.push(line);
         words
     }
 
-    fn run(&self, run: &Run) -> Result<RunStep, String> {
+    fn run(&self, run: &Run) -> Result<RunStep, ProblemKind> {
         let mut script = None;
         let args = match (&run.program, &run.heredocs[..]) {
             (Program::Shell(line), [only]) if heredoc(line, self.graph.file.directives.escape).is_some() => {
@@ -357,9 +359,9 @@ impl StageBuilder<'_> {
         };
         Ok(RunStep {
             args,
-            env: self.scene.variables.clone(),
+            env: self.state.variables.clone(),
             dir: self.absolute("")?,
-            user: self.scene.settings.user.clone(),
+            user: self.state.settings.user.clone(),
             mounts: self.mounts(&run.mounts)?,
             script,
             offline: run.offline,
@@ -377,11 +379,11 @@ impl StageBuilder<'_> {
             }
             proxies.insert(name.clone(), value.clone());
         }
-        proxies.retain(|name, _| !self.scene.variables.contains_key(name));
+        proxies.retain(|name, _| !self.state.variables.contains_key(name));
         proxies
     }
 
-    fn mounts(&self, flags: &[MountFlag]) -> Result<Vec<RunMount>, String> {
+    fn mounts(&self, flags: &[MountFlag]) -> Result<Vec<RunMount>, ProblemKind> {
         let (mut found, mut agents) = (Vec::new(), 0);
         for flag in flags {
             let mount = self.mount(flag, agents)?;
@@ -392,7 +394,7 @@ impl StageBuilder<'_> {
     }
 
     /// `agents` is the number of SSH mounts before this one.
-    fn mount(&self, flag: &MountFlag, agents: usize) -> Result<RunMount, String> {
+    fn mount(&self, flag: &MountFlag, agents: usize) -> Result<RunMount, ProblemKind> {
         let Mount { kind, target, source, read_only } = flag.expand(|value| self.word(value))?;
         let target = match &kind {
             MountKind::Secret { env: Some(_), .. } if target.is_empty() => String::new(),
@@ -401,7 +403,7 @@ impl StageBuilder<'_> {
             _ => self.absolute(&target)?,
         };
         if target == "/" {
-            return Err("--mount: nothing can be mounted on /".to_owned());
+            return Err(MountError::RootTarget.into());
         }
         let from = match (flag.origin(), &kind) {
             (Some(name), _) => Some(self.graph.source(self.stage, name)),
@@ -411,7 +413,7 @@ impl StageBuilder<'_> {
         Ok(RunMount { kind, target, from, source: clean(&format!("/{source}")), read_only })
     }
 
-    fn copy(&self, copy: &Copy, adds: bool) -> Result<CopyStep, String> {
+    fn copy(&self, copy: &Copy, adds: bool) -> Result<CopyStep, ProblemKind> {
         let target = self.word(&copy.target)?;
         let names_directory =
             target.ends_with('/') || matches!(target.as_str(), "" | "." | "..") || target.ends_with("/.");
@@ -422,10 +424,8 @@ impl StageBuilder<'_> {
         }
         let mut files = Vec::new();
         for heredoc in &copy.heredocs {
-            let content = match heredoc.expands {
-                true => self.expander().text(&heredoc.content)?,
-                false => heredoc.content.clone(),
-            };
+            let content =
+                if heredoc.expands { self.expander().text(&heredoc.content)? } else { heredoc.content.clone() };
             files.push((heredoc.name.clone(), content));
         }
         let from = copy.from.as_ref().map_or(Source::Context, |name| self.graph.source(self.stage, name));
@@ -465,8 +465,8 @@ fn clean(path: &str) -> String {
 }
 
 /// `80`, `53/udp`, `8000-8010`.
-fn exposed(text: &str) -> Result<Vec<String>, String> {
-    let wrong = || format!("{text:?} is not a valid port, such as 80, 53/udp or 8000-8010");
+fn exposed(text: &str) -> Result<Vec<String>, ProblemKind> {
+    let wrong = || ProblemKind::InvalidPort(text.to_owned());
     let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let protocol = protocol.to_ascii_lowercase();
     // Ignore the legacy host port before a colon.

@@ -1,5 +1,7 @@
 //! Splits words as a shell does, using the Dockerfile's escape character.
 
+use crate::error::ProblemKind;
+
 /// Whether quotes around and within words are kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Quotes {
@@ -8,7 +10,7 @@ pub(crate) enum Quotes {
 }
 
 /// Splits at unquoted white space.
-pub(crate) fn split(text: &str, escape: char, quotes: Quotes) -> Result<Vec<String>, String> {
+pub(crate) fn split(text: &str, escape: char, quotes: Quotes) -> Result<Vec<String>, ProblemKind> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
     let mut letters = text.chars();
@@ -28,7 +30,7 @@ pub(crate) fn split(text: &str, escape: char, quotes: Quotes) -> Result<Vec<Stri
                 kept(word, letter);
                 loop {
                     match letters.next() {
-                        None => return Err(format!("the quote {letter} is not closed")),
+                        None => return Err(ProblemKind::UnclosedQuote(letter)),
                         Some(end) if end == letter => break,
                         Some(inner) if inner == escape && letter == '"' => match letters.next() {
                             Some(escaped) => {
@@ -56,7 +58,7 @@ pub(crate) fn split(text: &str, escape: char, quotes: Quotes) -> Result<Vec<Stri
 }
 
 /// Removes the quotes from one word.
-pub(crate) fn unquoted(word: &str, escape: char) -> Result<String, String> {
+pub(crate) fn unquoted(word: &str, escape: char) -> Result<String, ProblemKind> {
     Ok(split(word, escape, Quotes::Removed)?.concat())
 }
 

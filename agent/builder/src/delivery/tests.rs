@@ -27,12 +27,12 @@ fn link(path: &str, to: &str) -> ContextFile {
 }
 
 /// Returns the indexes of the files that had to be uploaded, and the context's directory.
-fn deliver(contexts: &Path, files: &[ContextFile], bytes: &str) -> Result<(Vec<u32>, PathBuf), String> {
+fn deliver(contexts: &Path, files: &[ContextFile], bytes: &str) -> Result<(Vec<u32>, PathBuf), BuildError> {
     let list: Vec<u8> = files.iter().flat_map(|file| file.encode_length_delimited_to_vec()).collect();
     let (digest, aside) = (Digest::of(&list), contexts.join(".new"));
     let delivery = Delivery::begin(contexts, digest, &aside, &mut &list[..])?;
     delivery.fill(&delivery.missing, &mut bytes.as_bytes())?;
-    let dir = delivery.finish(contexts, digest).map_err(|error| error.to_string())?;
+    let dir = delivery.finish(contexts, digest).unwrap();
     Ok((delivery.missing.clone(), dir))
 }
 
@@ -95,7 +95,7 @@ fn what_is_not_as_it_was_announced_is_refused() {
         (vec![file("a", "1"), file("a", "1")], "11", "cannot store a: File exists"),
         (vec![entry("a", 0o020_644, "")], "", "cannot store a"),
     ] {
-        let problem = deliver(&contexts, &files, bytes).unwrap_err();
+        let problem = deliver(&contexts, &files, bytes).unwrap_err().to_string();
         assert!(problem.starts_with(words), "{problem}");
         assert_eq!(fs::read_dir(&contexts).unwrap().count(), 0, "nothing stays of it");
     }
@@ -103,5 +103,5 @@ fn what_is_not_as_it_was_announced_is_refused() {
     deliver(&contexts, &[link("up", "../../.."), file("up/a", "1")], "1").unwrap();
     assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 1);
     let error = Delivery::begin(&contexts, Digest::of(b"x"), &contexts.join("y"), &mut &b""[..]).unwrap_err();
-    assert_eq!(error, "the file list does not match its digest");
+    assert!(matches!(error, BuildError::ListMismatch), "{error}");
 }

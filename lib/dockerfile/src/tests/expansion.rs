@@ -7,7 +7,9 @@ use crate::{budget::Budget, expand::Expander};
 fn expand(text: &str) -> Result<String, String> {
     let variables = [("A", "one"), ("EMPTY", ""), ("PATHS", "/usr/local/lib.so.1"), ("U_2", "two")];
     let variables: BTreeMap<String, String> = variables.map(|(name, value)| (name.into(), value.into())).into();
-    Expander { escape: '\\', variables: &variables, budget: &Budget::default() }.word(text)
+    Expander { escape: '\\', variables: &variables, budget: &Budget::default() }
+        .word(text)
+        .map_err(|error| error.to_string())
 }
 
 #[test]

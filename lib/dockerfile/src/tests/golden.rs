@@ -7,13 +7,13 @@ use crate::{Action, Base, Graph, Named, Options, Platform, Settings, StageState,
 fn describe(text: &str, options: Options) -> String {
     let platform = Platform::parse("linux/amd64").unwrap();
     let graph = Graph::new(parse(text).unwrap(), Options { platform, ..options }).unwrap();
-    let mut scenes: Vec<Option<StageState>> = vec![None; graph.bases.len()];
+    let mut states: Vec<Option<StageState>> = vec![None; graph.bases.len()];
     let mut out = String::new();
     for &stage in &graph.needed {
-        let scene = match &graph.bases[stage] {
-            Base::Stage(base) => scenes[*base].clone().unwrap(),
-            Base::Scratch => StageState::of_scratch(),
-            Base::Image(_) => StageState::of_image(Settings {
+        let state = match &graph.bases[stage] {
+            Base::Stage(base) => states[*base].clone().unwrap(),
+            Base::Scratch => StageState::scratch(),
+            Base::Image(_) => StageState::from_image(Settings {
                 env: vec!["PATH=/bin".into()],
                 cmd: Some(vec!["sh".into()]),
                 on_build: if graph.bases[stage] == Base::Image("onbuild".into()) {
@@ -25,12 +25,12 @@ fn describe(text: &str, options: Options) -> String {
             }),
         };
         writeln!(out, "{} on {:?}", graph.name(stage), graph.bases[stage]).unwrap();
-        let done = graph.steps(stage, scene).unwrap();
+        let done = graph.steps(stage, state).unwrap();
         for step in done.steps.iter().filter(|step| step.action != Action::None) {
             writeln!(out, "  {}: {}", step.line, serde_json::to_string(&step.action).unwrap()).unwrap();
         }
-        writeln!(out, "  = {}", serde_json::to_string(&done.scene.settings).unwrap()).unwrap();
-        scenes[stage] = Some(done.scene);
+        writeln!(out, "  = {}", serde_json::to_string(&done.state.settings).unwrap()).unwrap();
+        states[stage] = Some(done.state);
     }
     out
 }

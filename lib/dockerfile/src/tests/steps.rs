@@ -10,7 +10,7 @@ fn graph(text: &str, args: &[(&str, &str)]) -> Graph {
 /// The action of the file's last instruction.
 fn last(text: &str, args: &[(&str, &str)]) -> Action {
     let graph = graph(text, args);
-    graph.steps(graph.target, StageState::of_scratch()).unwrap().steps.pop().unwrap().action
+    graph.steps(graph.target, StageState::scratch()).unwrap().steps.pop().unwrap().action
 }
 
 fn last_run(text: &str, args: &[(&str, &str)]) -> RunStep {

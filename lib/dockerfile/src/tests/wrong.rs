@@ -3,9 +3,8 @@ use proptest::prelude::*;
 use crate::{Graph, Options, StageState, parse};
 
 fn problem(text: &str) -> String {
-    let steps = |graph: Graph| {
-        graph.needed.iter().try_for_each(|stage| graph.steps(*stage, StageState::of_scratch()).map(drop))
-    };
+    let steps =
+        |graph: Graph| graph.needed.iter().try_for_each(|stage| graph.steps(*stage, StageState::scratch()).map(drop));
     let built = parse(text).and_then(|file| Graph::new(file, Options::default())).and_then(steps);
     built.expect_err(text).to_string()
 }
@@ -77,14 +76,14 @@ fn files_that_expand_too_far_are_refused() {
         assert!(output.contains(expected), "{expected}: {output}");
     }
     let graph = Graph::new(parse(&nearly_spent()).unwrap(), Options::default()).unwrap();
-    assert!(graph.steps(0, StageState::of_scratch()).is_ok(), "the common part alone is within the limit");
+    assert!(graph.steps(0, StageState::scratch()).is_ok(), "the common part alone is within the limit");
 }
 
 #[test]
 fn an_unknown_target_lists_the_named_stages() {
     let file = parse("FROM a AS build\nFROM b").unwrap();
     let error = Graph::new(file, Options { target: Some("test".into()), ..Options::default() }).unwrap_err();
-    assert_eq!(error.text, "there is no stage \"test\" to build: the named stages are build");
+    assert_eq!(error.kind.to_string(), "there is no stage \"test\" to build: the named stages are build");
 }
 
 proptest! {
@@ -99,7 +98,7 @@ proptest! {
     )) {
         if let Ok(graph) = parse(&lines.join("\n")).and_then(|file| Graph::new(file, Options::default())) {
             for stage in &graph.needed {
-                _ = graph.steps(*stage, StageState::of_scratch());
+                _ = graph.steps(*stage, StageState::scratch());
             }
         }
     }
