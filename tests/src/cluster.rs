@@ -146,7 +146,7 @@ impl Cluster {
     pub fn empty() -> Self {
         let number = CLUSTERS.fetch_add(1, Ordering::Relaxed);
         Self {
-            name: format!("rt{}x{number}", std::process::id()),
+            name: format!("rt{}x{number}", roster_util::testing::unique_id()),
             netns: Netns::new().expect("root may make network namespaces"),
             agent_program: bin("roster-agent"),
             root: TempDir::with_prefix("roster-test-").expect("a temporary directory"),

@@ -47,7 +47,7 @@ impl Dockerd {
     fn start_with(options: &[&str]) -> Result<Self, String> {
         let root = TempDir::with_prefix("roster-bench-docker-").map_err(|error| format!("a folder: {error}"))?;
         let netns = Netns::new().map_err(|error| format!("a network namespace: {error}"))?;
-        let cgroup_parent = format!("roster-bench-docker-{}", std::process::id());
+        let cgroup_parent = format!("roster-bench-docker-{}", roster_util::testing::unique_id());
         let path = |name: &str| root.path().join(name).display().to_string();
         let log = File::create(root.path().join("dockerd.log")).map_err(|error| format!("a log: {error}"))?;
         let daemon = netns

@@ -1,5 +1,6 @@
 //! The harness of the system tests: the real binaries on the real kernel. Each test has its own network namespace,
 //! cgroup parent and directories, so tests can run in parallel and next to a real installation.
+//! Their names contain `roster_util::testing::unique_id`, by which `tests/isolate` cleans up after an interruption.
 //!
 //! [`cluster::Cluster`] starts one controller and one agent, and [`lab::cluster::TestCluster`] several controllers and
 //! many hosts. Both remove everything on drop, even if the test failed. Tests [drive](drive::Rctl) them through

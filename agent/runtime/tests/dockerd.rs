@@ -25,7 +25,7 @@ impl Docker {
     fn start() -> Self {
         let directory = tempfile::tempdir().expect("a directory");
         let path = |name: &str| directory.path().join(name);
-        let cgroup = format!("roster-dockerd-test-{}", std::process::id());
+        let cgroup = format!("roster-dockerd-test-{}", roster_util::testing::unique_id());
         let log = fs::File::create(path("log")).expect("a file");
         // dockerd recognizes its own resources by the exec-root's name; everything else has a flag.
         let daemon = Command::new("dockerd")

@@ -47,7 +47,7 @@ impl Host {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let dir = tempfile::Builder::new().prefix("roster-containers-").tempdir().expect("tempdir");
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let config = config(dir.path(), format!("roster-test-{}-{number}", std::process::id()));
+        let config = config(dir.path(), format!("roster-test-{}-{number}", roster_util::testing::unique_id()));
         let layer = dir.path().join("layer");
         make_layer(&layer);
         let containers = Arc::new(Containers::open(config.clone()).expect("runtime opens as root"));

@@ -18,3 +18,12 @@ pub fn skip(reason: &str) {
         None => eprint!("{record}"),
     }
 }
+
+/// Identifies this test process on the whole host. Tests put it into the names of their cgroups, and of what they create
+/// outside the temporary directory.
+///
+/// It begins with `ROSTER_TEST_RUN`, by which `tests/isolate` finds what an interrupted run has left. The PID alone is
+/// not unique there, because each run has its own PID namespace.
+pub fn unique_id() -> String {
+    format!("{}{}", env::var("ROSTER_TEST_RUN").unwrap_or_default(), std::process::id())
+}

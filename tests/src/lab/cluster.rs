@@ -64,7 +64,7 @@ impl TestCluster {
             TempDir::with_prefix_in("roster-lab-", SHARED_MEMORY).expect("a temporary directory in memory"),
         ];
         let place = Place {
-            name: format!("t{}x{number}", std::process::id()),
+            name: format!("t{}x{number}", roster_util::testing::unique_id()),
             data: folders[0].path().join("lab"),
             run: folders[1].path().join("lab"),
             bin: bin.to_owned(),

@@ -153,7 +153,7 @@ networks: {{front: {{external: true, name: edge_default}}}}
 #[test]
 fn containers_with_a_bind_mount_run_where_its_data_is() {
     let cluster = TestCluster::up(3, 1);
-    let directory = tempfile::tempdir_in("/var/tmp").unwrap();
+    let directory = tempfile::TempDir::with_prefix_in(roster_util::testing::unique_id(), "/var/tmp").unwrap();
     let mount = format!("{}/db:/data", directory.path().display());
     let run = |name| ["run", "-d", "--init", "--name", name, "-v", &mount, "roster-hello", "sleep", "inf"];
     cluster.on("h1").ok(&run("db"));

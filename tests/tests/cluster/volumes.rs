@@ -198,7 +198,7 @@ fn a_replica_never_starts_without_its_volume_and_abandoned_data_stays_away() {
 #[test]
 fn a_drain_keeps_a_replica_with_its_directory_and_names_what_others_leave() {
     let test_cluster = TestCluster::up(2, 1);
-    let directory = tempfile::tempdir_in("/var/tmp").expect("created");
+    let directory = tempfile::TempDir::with_prefix_in(roster_util::testing::unique_id(), "/var/tmp").expect("created");
     let root = directory.path();
     // The lab's hosts share their files, like hosts with a network share.
     fs::create_dir_all(root.join("share/old")).expect("created");

@@ -2,6 +2,7 @@
 
 mod arguments;
 mod install;
+mod isolate;
 mod lab;
 mod package;
 mod quickstart;

@@ -32,7 +32,7 @@ impl Group {
     }
 
     fn within(hierarchies: Hierarchies, test: &str) -> Self {
-        let top = PathBuf::from(format!("/roster-test-{}-{test}", std::process::id()));
+        let top = PathBuf::from(format!("/roster-test-{}-{test}", roster_util::testing::unique_id()));
         let path = top.join("container");
         Self { hierarchies, top, path }
     }

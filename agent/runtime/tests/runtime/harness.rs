@@ -47,7 +47,7 @@ impl Bundle {
         fs::create_dir_all(directory.path().join("bundle/rootfs/etc")).expect("made");
         fs::write(directory.path().join("bundle/rootfs/etc/passwd"), "root:x:0:0::/root:/bin/sh\n").expect("written");
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let cgroup = format!("/roster-runtime-test-{}-{number}", std::process::id());
+        let cgroup = format!("/roster-runtime-test-{}-{number}", roster_util::testing::unique_id());
         let all = json!([
             "CAP_AUDIT_WRITE",
             "CAP_CHOWN",

@@ -54,7 +54,7 @@ impl Trees {
     }
 
     pub(super) fn within(parent: &Path) -> Self {
-        let directory = tempfile::tempdir_in(parent).unwrap();
+        let directory = tempfile::TempDir::with_prefix_in(roster_util::testing::unique_id(), parent).unwrap();
         let [source, target, outside] = ["source", "target", "outside"].map(|name| directory.path().join(name));
         [&source, &target, &outside].map(fs::create_dir).into_iter().for_each(Result::unwrap);
         Self { source, target, outside, _directory: directory }
