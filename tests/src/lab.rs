@@ -46,7 +46,7 @@ pub use self::{
     switch::{Cut, LINK, OPERATOR},
 };
 use self::{
-    machine::{Images, Machine},
+    machine::{Hardware, Images, Machine},
     switch::Switch,
 };
 use crate::{
@@ -241,6 +241,16 @@ impl Lab {
         Self::load(place, size)
     }
 
+    /// Creates a lab of one large virtual machine whose root is `tree`, and boots it without daemons. For `tests/vm`.
+    pub fn boot_test_runner(place: Place, tree: &Path, mut say: impl FnMut(&str)) -> Result<()> {
+        let mut lab = Self::create(place, Size::new(1, 1)?.of_machines())?;
+        lab.place.images().ensure(&["--tree".as_ref(), tree.as_os_str()], &mut say)?;
+        if let Some(machine) = &mut lab.hosts[0].machine {
+            machine.hardware = Hardware::TEST_RUNNER;
+        }
+        lab.switch_on(&lab.hosts[0])
+    }
+
     pub fn open(place: Place) -> Result<Self> {
         let path = place.description();
         let text = match fs::read_to_string(&path) {
@@ -278,6 +288,7 @@ impl Lab {
                 run: host.run,
                 images: place.images(),
                 switch_file: place.switch_file(),
+                hardware: Hardware::HOST,
             }),
             ..host
         };

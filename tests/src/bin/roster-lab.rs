@@ -59,6 +59,9 @@ enum Verb {
         #[arg(long)]
         vm: bool,
     },
+    /// Boot one virtual machine from this directory tree, for tests/vm
+    #[command(hide = true)]
+    TestRunner { tree: PathBuf },
     /// Stop and remove everything; files that containers wrote to this machine through bind mounts remain
     Down,
     /// Show the hosts, what runs on them, and which are cut off
@@ -177,12 +180,15 @@ fn begin(arguments: Arguments) -> Result<()> {
         let lab = Lab::create(place, if vm { size.of_machines() } else { size })?;
         return up(&lab);
     }
+    if let Verb::TestRunner { tree } = &arguments.verb {
+        return Lab::boot_test_runner(place, tree, |what| println!("{what}"));
+    }
     let lab = Lab::open(place)?;
     if let Verb::Start { host, .. } | Verb::Stop { host, .. } = &arguments.verb {
         lab.check_not_suspended(lab.host(host)?)?;
     }
     match arguments.verb {
-        Verb::Up { .. } => unreachable!("handled above"),
+        Verb::Up { .. } | Verb::TestRunner { .. } => unreachable!("handled above"),
         Verb::Down => {
             lab.down()?;
             println!("The lab is removed. Files that its containers wrote to this machine (bind mounts) remain.");

@@ -26,7 +26,7 @@ impl Lab {
     /// Powers on every host and joins the controllers into one cluster.
     pub fn found(&self, mut say: impl FnMut(&str)) -> Result<()> {
         if self.size.machines {
-            self.place.images().ensure(&self.place.bin, &mut say)?;
+            self.place.images().ensure(&[self.place.bin.as_os_str()], &mut say)?;
         }
         // Boot all at once, because a virtual machine boots slowly.
         for host in &self.hosts {

@@ -5,6 +5,7 @@
 //! on a real host. A power cut is a SIGKILL to qemu, and unsynced data is lost with the machine's page cache.
 
 use std::{
+    ffi::OsStr,
     fs,
     net::Ipv4Addr,
     path::{Path, PathBuf},
@@ -30,8 +31,6 @@ use crate::cluster::repository;
 pub(super) const BIN: &str = "/usr/local/bin";
 pub(super) const DATA: &str = "/var/lib/roster";
 pub(super) const RUN: &str = "/run/roster";
-/// Enough for an agent, a controller and some containers. The page cache of a full Debian is not needed.
-const MEMORY: &str = "512M";
 /// An emulated machine boots in ten seconds, or in a minute on a busy host.
 const BOOTING: Duration = Duration::from_secs(180);
 /// Timeout in seconds. If KVM works at all, the guest reports within one or two.
@@ -58,6 +57,22 @@ pub struct Machine {
     pub run: PathBuf,
     pub images: Images,
     pub switch_file: PathBuf,
+    pub hardware: Hardware,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Hardware {
+    cpus: &'static str,
+    memory: &'static str,
+    /// The `readonly` option of the root disk, which all machines of a lab share.
+    read_only_root: &'static str,
+}
+
+impl Hardware {
+    /// Enough for an agent, a controller and some containers. The page cache of a full Debian is not needed.
+    pub(super) const HOST: Self = Self { cpus: "1", memory: "512M", read_only_root: "on" };
+    /// For the only machine of a lab, which runs test suites.
+    pub(super) const TEST_RUNNER: Self = Self { cpus: "2", memory: "3G", read_only_root: "off" };
 }
 
 /// The directory of boot images that all machines of a lab share.
@@ -65,15 +80,15 @@ pub struct Machine {
 pub struct Images(pub PathBuf);
 
 impl Images {
-    /// Builds the images unless they exist.
-    pub(super) fn ensure(&self, programs: &Path, say: &mut dyn FnMut(&str)) -> Result<()> {
+    /// Builds the images unless they exist. `contents` are the first arguments of `deploy/vm/image`.
+    pub(super) fn ensure(&self, contents: &[&OsStr], say: &mut dyn FnMut(&str)) -> Result<()> {
         let complete = self.0.join("complete");
         if complete.exists() {
             return Ok(());
         }
         say("building the machines' disk image");
         let mut command = Command::new(repository().join("deploy/vm/image"));
-        let output = command.arg(programs).arg(&self.0).output();
+        let output = command.args(contents).arg(&self.0).output();
         let output = output.map_err(|source| Error::Start { command: "deploy/vm/image".to_owned(), source })?;
         match output.status.code() {
             Some(0) => {}
@@ -149,9 +164,10 @@ impl Machine {
         }
         switch.plug_machine(&self.name, &self.back_link())?;
         let accelerator = self.images.accelerator()?;
+        let Hardware { cpus, memory, read_only_root } = self.hardware;
         let mut qemu = switch.netns.command("qemu-system-x86_64");
         qemu.args(["-nodefaults", "-no-user-config", "-display", "none", "-no-reboot", "-daemonize"]);
-        qemu.args(["-name", &self.name, "-accel", &accelerator, "-cpu", "max", "-smp", "1", "-m", MEMORY]);
+        qemu.args(["-name", &self.name, "-accel", &accelerator, "-cpu", "max", "-smp", cpus, "-m", memory]);
         qemu.arg("-serial").arg(format!("file:{}", self.directory.join("console.log").display()));
         qemu.arg("-pidfile").arg(self.pid_file());
         qemu.arg("-kernel").arg(self.images.0.join("kernel")).arg("-initrd").arg(self.images.0.join("initramfs"));
@@ -160,7 +176,7 @@ impl Machine {
             "console=ttyS0 quiet panic=1 lab_name={name} lab_address={address} lab_gateway={OPERATOR} lab_back={back}"
         ));
         let root = self.images.0.join("root.img");
-        qemu.arg("-drive").arg(format!("file={},format=raw,if=virtio,readonly=on", root.display()));
+        qemu.arg("-drive").arg(format!("file={},format=raw,if=virtio,readonly={read_only_root}", root.display()));
         qemu.arg("-drive").arg(format!("file={},format=raw,if=virtio,discard=unmap", self.disk().display()));
         for (number, link) in [name, &self.back_link()].into_iter().enumerate() {
             let hardware = format!("52:54:00:4d:{number:02x}:{:02x}", self.number);
@@ -198,7 +214,7 @@ impl Machine {
     pub(super) fn command(
         &self,
         environment: &[(&'static str, std::ffi::OsString)],
-        program: &std::ffi::OsStr,
+        program: &OsStr,
     ) -> Result<Command> {
         let switch = Switch::open(&self.switch_file)?;
         let switch = switch.filter(|_| self.pid().is_some()).ok_or_else(|| Error::Off(self.name.clone()))?;
