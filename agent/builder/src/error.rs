@@ -176,11 +176,13 @@ mod tests {
     /// The client gets only this text, so it must not leave anything to the sources.
     #[test]
     fn a_message_includes_its_cause() {
-        eprintln!("SIZE {} {} {}", size_of::<BuildError>(), size_of::<crate::stages::Failure>(), size_of::<roster_dockerfile::Problem>());
         let missing = |path: &str| BuildError::MissingSource { path: path.to_owned(), from: Source::Context };
         for (error, message) in [
             (BuildError::file("mount", "/a")(io::Error::other("busy")), "cannot mount /a: busy"),
-            (BuildError::DiskFull(Box::new(BuildError::Exited(Exit::Code(1)))), "it exited with code 1: No space left on device"),
+            (
+                BuildError::DiskFull(Box::new(BuildError::Exited(Exit::Code(1)))),
+                "it exited with code 1: No space left on device",
+            ),
             (missing("a"), "there is no a in the context; perhaps .dockerignore excludes it"),
         ] {
             assert_eq!(error.to_string(), message);
