@@ -77,10 +77,10 @@ impl LogFile {
         self.flush();
     }
 
-    /// Writes the last line if it has no newline.
+    /// Writes the last line if it has no newline. It is marked as partial, so that readers add none.
     pub fn finish(&mut self, stream: LogStream) {
         if !self.unfinished[stream as usize].is_empty() {
-            self.entry(stream, false, &[], clock::nanos());
+            self.entry(stream, true, &[], clock::nanos());
         }
         self.journal.iter_mut().for_each(Journal::note_loss);
         self.flush();
@@ -190,7 +190,7 @@ mod tests {
             (false, b"other".to_vec()),
             (false, b"two".to_vec()),
             (true, vec![b'x'; MAX_LINE]),
-            (false, b"xxx".to_vec()),
+            (true, b"xxx".to_vec()),
         ];
         assert_eq!(lines(dir.path(), 0), expected);
     }

@@ -78,7 +78,11 @@ pub(super) async fn run(args: Logs, client: &mut Client) -> Result<Outcome, Erro
         Ok::<_, roster_client::Error>(())
     });
     tokio::select! {
-        ended = futures::future::try_join_all(printed) => Ok(ended.map(|_| Outcome::Done)?),
+        ended = futures::future::try_join_all(printed) => {
+            ended?;
+            let finished = printer.lock().expect("nobody panics while printing").finish();
+            finished.map(|()| Outcome::Done).map_err(|error| Error::io("cannot print", error))
+        }
         interrupt = tokio::signal::ctrl_c() => {
             interrupt.map_err(|error| Error::io("cannot listen for Ctrl-C", error))?;
             Ok(Outcome::Detached)
@@ -127,6 +131,13 @@ impl Printer {
             }
         }
         write(is_stderr, &mut text)
+    }
+
+    /// Ends a last line that has no newline, unless the output is one container's, unchanged.
+    fn finish(&self) -> io::Result<()> {
+        let mut open =
+            [false, true].into_iter().filter(|is_stderr| self.prefixed && self.unfinished.is_open(*is_stderr));
+        open.try_for_each(|is_stderr| write(is_stderr, &mut vec![b'\n']))
     }
 
     fn prefix(&mut self, run: &Run, is_coloured: bool) -> String {

@@ -65,9 +65,13 @@ async fn share(broker: &Arc<Broker>, mut logs: Vec<Log>, query: &wire::LogQuery,
 async fn count(broker: &Arc<Broker>, log: &Log, query: &wire::LogQuery, most: u64) -> u64 {
     let read = read(log.clone(), &wire::LogQuery { follow: false, ..query.clone() }, Some(most));
     let Ok(mut source) = Source::open(broker, &read).await else { return 0 };
-    let mut lines = 0;
+    // Per stream: whether its last line has no newline, in which case it is counted at the end.
+    let (mut lines, mut is_open) = (0, [false; 2]);
     while let Ok(true) = source.fill().await {
-        lines += source.lines.drain(..).filter(|line| !line.partial).count() as u64;
+        for line in source.lines.drain(..) {
+            lines += u64::from(!line.partial);
+            is_open[usize::from(line.stream() == wire::log_line::Stream::Stderr)] = line.partial;
+        }
     }
-    lines
+    lines + is_open.into_iter().map(u64::from).sum::<u64>()
 }

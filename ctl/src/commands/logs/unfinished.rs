@@ -17,6 +17,10 @@ pub(super) enum Place {
 }
 
 impl Unfinished {
+    pub(super) fn is_open(&self, is_stderr: bool) -> bool {
+        self.0[usize::from(is_stderr)].is_some()
+    }
+
     /// Call exactly once for each line that is printed.
     pub(super) fn place(&mut self, task: &str, is_stderr: bool, is_partial: bool) -> Place {
         let printed = &mut self.0[usize::from(is_stderr)];
