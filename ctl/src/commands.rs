@@ -142,19 +142,25 @@ pub async fn run(cli: Cli) -> Result<Outcome, Error> {
 
 /// Asks for confirmation before an irreversible action. Without a terminal, `--yes` is required.
 fn confirm(sure: &Confirm, question: &str) -> Result<(), Error> {
+    ask(sure, question, "Type yes to continue:", &["yes"])
+}
+
+/// Like [`confirm`], but `y` is enough, as for Docker's prunes.
+fn confirm_prune(sure: &Confirm, question: &str) -> Result<(), Error> {
+    ask(sure, question, "Continue? [y/N]", &["y", "Y", "yes"])
+}
+
+fn ask(sure: &Confirm, question: &str, prompt: &str, accepted: &[&str]) -> Result<(), Error> {
     if sure.yes {
         return Ok(());
     }
     if !io::stdin().is_terminal() {
         return Err(Error::Usage(format!("{question} Cannot ask without a terminal; add --yes to go ahead")));
     }
-    anstream::eprint!("{question} Type yes to continue: ");
+    anstream::eprint!("{question} {prompt} ");
     let mut answer = String::new();
     io::stdin().read_line(&mut answer).map_err(|error| Error::io("cannot read the answer", error))?;
-    match answer.trim() {
-        "yes" => Ok(()),
-        _ => Err(Error::Usage("nothing was done".to_owned())),
-    }
+    if accepted.contains(&answer.trim()) { Ok(()) } else { Err(Error::Usage("nothing was done".to_owned())) }
 }
 
 /// Explains the error from a controller of an earlier release, which lacks the method.

@@ -11,7 +11,7 @@ use roster_proto::{
     wire::{self, update_container_request::Change},
 };
 
-use super::{Failures, confirm, registry, unknown, write_out};
+use super::{Failures, confirm_prune, registry, unknown, write_out};
 use crate::{
     cli::{self, Confirm, Create, Process, Rename, Settings, Wait},
     error::{Error, Outcome},
@@ -36,7 +36,10 @@ pub(super) async fn run(args: cli::Container, options: &ConnectOptions) -> Resul
             if stopped.is_empty() {
                 return write_out("no stopped containers\n").map(|()| Outcome::Done);
             }
-            confirm(&Confirm { yes: sure.yes }, &format!("This removes {} with all files and logs.", names(&stopped)))?;
+            confirm_prune(
+                &Confirm { yes: sure.yes },
+                &format!("This removes {} with all files and logs.", names(&stopped)),
+            )?;
             prune(&transport, &stopped).await
         }
     }

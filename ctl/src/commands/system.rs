@@ -5,7 +5,7 @@ use roster_model::report::{ImageInfo, NetworkInfo, ServiceView, VolumeView};
 use roster_proto::wire;
 use roster_views::usage::DiskUsage;
 
-use super::{confirm, image::library, plain, print, volume, write_out};
+use super::{confirm_prune, image::library, plain, print, volume, write_out};
 use crate::{
     cli::{Confirm, System},
     error::{Error, Outcome},
@@ -32,7 +32,7 @@ pub(super) async fn run(args: System, options: &ConnectOptions) -> Result<Outcom
             format!("the stopped containers {}", plain::names(&stopped))
         },
     );
-    confirm(&sure, &question)?;
+    confirm_prune(&sure, &question)?;
     plain::prune(&transport, &stopped).await?;
     prune_networks(&transport).await?;
     if with_volumes {

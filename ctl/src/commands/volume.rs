@@ -16,7 +16,7 @@ use roster_proto::wire;
 use roster_views::volume::VolumeDocument;
 
 use super::{
-    confirm,
+    confirm_prune,
     containers::files,
     now, print_listing, print_shaped, unknown,
     upload::{open, pieces},
@@ -62,7 +62,7 @@ pub(super) async fn run(args: Volume, connect_options: &ConnectOptions) -> Resul
             if names.is_empty() {
                 return write_out("no unused volumes\n").map(|()| Outcome::Done);
             }
-            confirm(&sure, &format!("This removes {} with all data.", names.join(", ")))?;
+            confirm_prune(&sure, &format!("This removes {} with all data.", names.join(", ")))?;
             remove(&mut client, names, false).await?;
         }
         Volume::Export(ExportVolume { name, output, node }) => {
