@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, env};
 use roster_compose::{Problem, Severity};
 use roster_model::{
     id::{StackName, VolumeName},
-    spec::{ServiceSpec, VolumeSpec},
+    spec::{Mount, ServiceSpec, VolumeSpec},
 };
 use serde_json::{Map, Value, json};
 
@@ -19,19 +19,23 @@ use crate::{
 /// An option, its Compose key, and its value. Absent options have an empty value.
 type Key = (&'static str, &'static str, Value);
 
+/// A Compose file cannot name an anonymous volume, so its name has this prefix there.
+const ANONYMOUS: &str = "roster-anonymous";
+
 pub(super) fn read(
     image: &str,
     process: &Process,
     settings: &Settings,
 ) -> Result<(ServiceSpec, BTreeMap<VolumeName, VolumeSpec>), Error> {
     let mounts: Vec<Value> = settings.mount.iter().map(|text| mount(text)).collect::<Result<_, _>>()?;
-    let short_sources = settings.volume.iter().filter_map(|text| Some(text.split_once(':')?.0));
+    let short: Vec<String> = settings.volume.iter().map(|text| as_named(text)).collect();
+    let short_sources = short.iter().filter_map(|text| Some(text.split_once(':')?.0));
     let sources =
         short_sources.chain(mounts.iter().filter(|it| it["type"] == "volume").filter_map(|it| it["source"].as_str()));
     let volumes = sources.filter(|name| !name.starts_with(['/', '.', '~']) && !name.is_empty());
     let volumes: Map<_, _> = volumes.map(|name| (name.to_owned(), json!({"name": name}))).collect();
     let (network, networks) = network(settings)?;
-    let mounts = settings.volume.iter().map(|text| json!(text)).chain(mounts).collect();
+    let mounts = short.iter().map(|text| json!(text)).chain(mounts).collect();
 
     let mut keys = vec![("the image", "image", json!(image)), ("--volume or --mount", "volumes", mounts), network];
     keys.extend(of_process(process)?);
@@ -64,7 +68,22 @@ pub(super) fn read(
     warnings.iter().for_each(|warning| anstream::eprintln!("{BUSY}warning:{BUSY:#} {}", described(warning)));
     let (_, mut service) = stack.services.pop_first().expect("the file has one service");
     service.grant_by_label().map_err(|error| Error::Usage(format!("--label: {error}")))?;
+    for mount in &mut service.task.mounts {
+        if let Mount::Volume { name: Some(name), .. } = mount
+            && let Some(anonymous) = name.as_str().strip_prefix(ANONYMOUS).and_then(|it| VolumeName::new(it).ok())
+            && anonymous.is_of_replica()
+        {
+            stack.volumes.remove(name);
+            *name = anonymous;
+        }
+    }
     Ok((service, stack.volumes))
+}
+
+/// Adds [`ANONYMOUS`] to a text that begins with the name of a plain container's anonymous volume.
+fn as_named(text: &str) -> String {
+    let is_anonymous = text.starts_with(&format!("_{}_", StackName::of_containers()));
+    format!("{}{text}", if is_anonymous { ANONYMOUS } else { "" })
 }
 
 /// Escapes what JSON leaves and YAML or Compose would interpret. The shell has already expanded variables.
@@ -147,7 +166,7 @@ fn mount(text: &str) -> Result<Value, Error> {
         let flag = json!(!["false", "0"].contains(&value));
         match key {
             "type" => mount["type"] = json!(value),
-            "source" | "src" => mount["source"] = json!(value),
+            "source" | "src" => mount["source"] = json!(as_named(value)),
             "target" | "destination" | "dst" => mount["target"] = json!(value),
             "readonly" | "ro" => mount["read_only"] = flag,
             "bind-propagation" => mount["bind"]["propagation"] = json!(value),
