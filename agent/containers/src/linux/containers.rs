@@ -21,6 +21,7 @@ pub(super) mod create;
 mod inside;
 pub mod kept;
 mod lifecycle;
+mod links;
 pub mod plain;
 mod removal;
 mod sent_files;

@@ -78,6 +78,10 @@ impl Files {
         Ok(Self { hosts, hostname: format!("{hostname}\n"), resolv_conf })
     }
 
+    pub(super) fn with_hosts_entries(self, entries: &str) -> Self {
+        Self { hosts: self.hosts + entries, ..self }
+    }
+
     /// Writes the files into `dir`. That must be on a file system that the container may fill, because its root user
     /// can write to them.
     pub(super) fn write(&self, dir: &Path) -> io::Result<()> {

@@ -70,7 +70,13 @@ impl Containers {
             if this.has_traces(&assignment.task) {
                 this.tear_down(&assignment.task)?;
             }
+            let files = files.with_hosts_entries(&this.link_entries(&assignment)?);
             let result = this.make(&assignment, &spec, &files, &sent, &label, address);
+            if let Some((id, address)) = plain::container_of(&assignment).zip(address).filter(|_| result.is_ok())
+                && let Err(error) = this.update_links_to(&id, address)
+            {
+                tracing::warn!(container = %id, "containers that link to it may keep its old address: {error}");
+            }
             if result.is_ok() && this.has_api_socket(&assignment) {
                 this.new_api_socket.notify_one();
             }

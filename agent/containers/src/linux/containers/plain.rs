@@ -3,6 +3,7 @@
 //! ```text
 //! DATA/plain/ID/files/        upper and work directory of its overlay
 //! DATA/plain/ID/disk          with a disk limit: the file system image that is mounted on files/
+//! DATA/plain/ID/linked/       the containers that link to it
 //! DATA/plain/ID/logs/         the log of all its tasks
 //! DATA/plain/ID/task          the ID of its current or last task
 //! DATA/plain/ID/stopped.json  its layers and mounts, for access while it is stopped
