@@ -239,7 +239,13 @@ impl Handlers for HostHandlers {
     async fn inspect(&self, reference: &str) -> Result<wire::ImageDetails, Failure> {
         let (image, config, layers) = self.images.details(reference).await?;
         let layers = layers.into_iter().map(|(digest, size)| wire::ImageLayer { digest, size }).collect();
-        Ok(wire::ImageDetails { image: Some(image.info(&self.node).into()), config: config.into(), layers })
+        let repo_digests = self.images.repo_digests(&image.id);
+        Ok(wire::ImageDetails {
+            image: Some(image.info(&self.node).into()),
+            config: config.into(),
+            layers,
+            repo_digests,
+        })
     }
 
     async fn prune(&self, all: bool, in_use: BTreeSet<String>) -> Result<wire::PrunedImages, Failure> {

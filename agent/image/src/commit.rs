@@ -5,27 +5,13 @@
 //! Guarantees: nothing is left in the store, whatever the outcome. This module does not add the image to the local
 //! store, which loads the archive like any other node's store.
 
-use std::{
-    collections::BTreeMap,
-    fs::{self, File},
-    io::{self, BufWriter, Write},
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeMap, fs::{File, self}, io::{BufWriter, Write, self}, path::{Path, PathBuf}};
 
 use roster_archive::image::ImageArchive;
-use roster_proto::wire::{self, image_change::Change};
+use roster_proto::wire::{image_change::Change, self};
 use serde_json::{Map, Value, json};
 
-use super::{
-    Image, ImageStore,
-    config::ParsedConfig,
-    digest::{Digest, Hashing},
-    error::ImageError,
-    limits::Limits,
-    reference::Name,
-    save::LEFT_OUT,
-    store::Staging,
-};
+use super::{Image, ImageStore, config::ParsedConfig, digest::{Digest, Hashing}, error::ImageError, limits::Limits, reference::Name, save::LEFT_OUT, store::Staging};
 
 const LAYER: &str = "layer.tar";
 
@@ -43,7 +29,7 @@ pub struct Wanted {
 /// A committed image that is ready to be sent.
 #[derive(Debug)]
 pub struct Staged {
-    name: Name,
+    name: Option<Name>,
     config: Vec<u8>,
     id: Digest,
     /// Diff ids of the base image's layers.
@@ -69,7 +55,7 @@ impl ImageStore {
 
     /// Validates the name of a new image, so that a bad name fails early.
     pub fn validate_name(&self, name: &str) -> Result<(), ImageError> {
-        tagged(name).map(drop)
+        optional_tag(name).map(drop)
     }
 
     /// Spools the layer that `write` writes. Blocks.
@@ -80,7 +66,7 @@ impl ImageStore {
         write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> Result<Staged, ImageError> {
         let (store, limits) = (&self.store, &self.store.limits);
-        let name = tagged(&wanted.name)?;
+        let name = optional_tag(&wanted.name)?;
         let base_id: Digest = base
             .id
             .parse()
@@ -112,18 +98,22 @@ impl Staged {
         let config = format!("{}.json", self.id.hex());
         let below: Vec<String> = self.below.iter().map(|diff| format!("{LEFT_OUT}/{}", diff.hex())).collect();
         let layers: Vec<&str> = below.iter().map(String::as_str).chain([LAYER]).collect();
-        let mut archive = ImageArchive::begin(out, &[self.name.to_string()], (&config, &self.config), &layers)?;
+        let tags: Vec<String> = self.name.iter().map(Name::to_string).collect();
+        let mut archive = ImageArchive::begin(out, &tags, (&config, &self.config), &layers)?;
         let mut layer = File::open(&self.layer)?;
         archive.add(LAYER, layer.metadata()?.len(), |out| io::copy(&mut layer, out).map(drop))?;
         archive.finish()
     }
 }
 
-/// Parses the name of a new image, which must not contain a digest.
-pub(super) fn tagged(name: &str) -> Result<Name, ImageError> {
+/// Parses the name of a new image, which must not contain a digest. Empty: the image is untagged.
+pub(super) fn optional_tag(name: &str) -> Result<Option<Name>, ImageError> {
+    if name.is_empty() {
+        return Ok(None);
+    }
     let parsed = Name::parse(name)?;
     if parsed.is_tag() {
-        return Ok(parsed);
+        return Ok(Some(parsed));
     }
     let reason = "a new image must be named NAME or NAME:TAG; its digest is only known once it is created".to_owned();
     Err(ImageError::BadReference { reference: name.to_owned(), reason })
@@ -203,6 +193,13 @@ fn apply(settings: &mut Map<String, Value>, change: &Change, has_command: bool) 
         Change::User(user) => _ = settings.insert("User".to_owned(), json!(user)),
         Change::Expose(port) => _ = object(settings, "ExposedPorts")?.insert(port.clone(), json!({})),
         Change::Label(label) => _ = object(settings, "Labels")?.insert(label.name.clone(), json!(label.value)),
+        Change::Volume(path) => _ = object(settings, "Volumes")?.insert(path.clone(), json!({})),
+        Change::StopSignal(signal) => _ = settings.insert("StopSignal".to_owned(), json!(signal)),
+        Change::Healthcheck(fields) => {
+            let fields: Map<String, Value> =
+                serde_json::from_str(fields).map_err(|error| format!("the new healthcheck is invalid: {error}"))?;
+            object(settings, "Healthcheck")?.extend(fields);
+        }
     }
     Ok(())
 }

@@ -16,7 +16,7 @@ use tokio::io::AsyncRead;
 
 use super::{
     Image, ImageStore,
-    commit::{Wanted, configuration, tagged},
+    commit::{Wanted, configuration, optional_tag},
     digest::Digest,
     error::ImageError,
     import::Import,
@@ -42,7 +42,7 @@ impl ImageStore {
 
 /// Unpacks the archive and adds the image to the store. Blocks.
 fn make(store: Arc<Store>, wanted: &Wanted, archive: impl Read) -> Result<Digest, ImageError> {
-    let name = Some(&wanted.name).filter(|name| !name.is_empty()).map(|name| tagged(name)).transpose()?;
+    let name = optional_tag(&wanted.name)?;
     let mut import = Import::begin(store, Some(Origin::Given))?;
     let (diff, dir) = import.first_layer(archive, PLACE)?;
     if let Some(problem) = detect_mistaken_archive(&dir).map_err(|error| ImageError::io("read", &dir, error))? {

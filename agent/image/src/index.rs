@@ -27,6 +27,9 @@ pub(super) struct Index {
     /// The origin of each tag, if known.
     #[serde(default)]
     pub(super) origins: BTreeMap<String, Origin>,
+    /// `NAME@DIGEST` of each push. These are not in `names`, where they would mark an image as pulled.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) pushed: BTreeMap<String, Digest>,
 }
 
 /// How a tag came to refer to its image on this node.
@@ -56,7 +59,13 @@ pub(super) struct LayerRecord {
 
 impl Default for Index {
     fn default() -> Self {
-        Self { format: FORMAT, images: BTreeMap::new(), names: BTreeMap::new(), origins: BTreeMap::new() }
+        Self {
+            format: FORMAT,
+            images: BTreeMap::new(),
+            names: BTreeMap::new(),
+            origins: BTreeMap::new(),
+            pushed: BTreeMap::new(),
+        }
     }
 }
 

@@ -38,9 +38,10 @@ pub enum Pushed {
         size: u64,
         was_there: bool,
     },
-    /// The push is complete. Holds the manifest's digest.
+    /// The push is complete. Holds the manifest's digest and size.
     Image {
         digest: String,
+        size: u64,
     },
 }
 
@@ -90,9 +91,23 @@ impl ImageStore {
         let manifest =
             json!({ "schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": layers }).to_string();
         registries.put_manifest(&name, tag, MANIFEST, manifest.as_bytes()).await?;
-        let digest = Digest::of(manifest.as_bytes()).to_string();
-        _ = reported.send(Pushed::Image { digest }).await;
+        let pushed = Digest::of(manifest.as_bytes());
+        self.record_push(digest, name.with_digest(pushed)).await?;
+        _ = reported.send(Pushed::Image { digest: pushed.to_string(), size: manifest.len() as u64 }).await;
         Ok(())
+    }
+
+    async fn record_push(&self, id: Digest, name: Name) -> Result<(), ImageError> {
+        let store = self.store.clone();
+        blocking(move || {
+            let writing = store.write_lock();
+            let mut index = (*store.index()).clone();
+            if index.pushed.insert(name.to_string(), id).is_none() {
+                store.replace_index(&writing, index)?;
+            }
+            Ok(())
+        })
+        .await
     }
 
     async fn push_layer(

@@ -134,8 +134,9 @@ impl Store {
 
     /// Writes a changed index to disk, then makes it the current one.
     pub(super) fn replace_index(&self, _writing: &Writing<'_>, mut index: Index) -> Result<(), ImageError> {
-        let Index { names, origins, .. } = &mut index;
+        let Index { images, names, origins, pushed, .. } = &mut index;
         origins.retain(|name, _| names.contains_key(name));
+        pushed.retain(|_, id| images.contains_key(id));
         index.write(&self.index_path())?;
         self.set_index(index);
         Ok(())

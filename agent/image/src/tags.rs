@@ -67,6 +67,15 @@ impl ImageStore {
         self.image(id).await
     }
 
+    /// The names by which registries know the image with this ID. A built image's `NAME@ID` is not one of them.
+    pub fn repo_digests(&self, id: &str) -> Vec<String> {
+        let index = self.store.index();
+        let is_digest = |name: &&String| name.split_once('@').is_some_and(|(_, digest)| digest != id);
+        let names =
+            index.names.iter().chain(&index.pushed).filter(|(_, image)| image.to_string() == id).map(|(name, _)| name);
+        names.filter(is_digest).cloned().collect()
+    }
+
     /// Returns the origin of a local image, by a name or its ID, or `None` if that is not present.
     pub fn origin(&self, reference: &str) -> Option<wire::ImageSeen> {
         let index = self.store.index();

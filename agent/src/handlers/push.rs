@@ -19,13 +19,13 @@ pub(super) async fn send(
     let (events, mut pushed) = mpsc::channel(QUEUE);
     let forward = async {
         while let Some(event) = pushed.recv().await {
-            let event = match event {
+            let (event, manifest_size) = match event {
                 Pushed::Layer { digest, size, was_there } => {
-                    image_pushed::Pushed::Layer(wire::PushedLayer { digest, size, was_there })
+                    (image_pushed::Pushed::Layer(wire::PushedLayer { digest, size, was_there }), 0)
                 }
-                Pushed::Image { digest } => image_pushed::Pushed::Digest(digest),
+                Pushed::Image { digest, size } => (image_pushed::Pushed::Digest(digest), size),
             };
-            if reported.send(wire::ImagePushed { pushed: Some(event) }).await.is_err() {
+            if reported.send(wire::ImagePushed { pushed: Some(event), manifest_size }).await.is_err() {
                 return;
             }
         }

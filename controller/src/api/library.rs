@@ -3,13 +3,14 @@
 use futures::future::join_all;
 use roster_model::{id::NodeId, spec::docker_api::Access};
 use roster_proto::wire::{self, failure::Kind, library_server::Library, request::Request as AgentRequest};
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use super::{
     Api, Reply, ReplyStream,
+    filter::resolve_node,
     images::{
         self,
-        share::{Reach, Shared, Sharing},
+        share::{self, Reach, Shared, Sharing},
     },
     validate::image_reference_allowed,
 };
@@ -87,7 +88,7 @@ impl Library for Api {
 
     async fn push(&self, request: Request<wire::PushImageRequest>) -> Reply<Self::PushStream> {
         let push = request.into_inner();
-        let (node, _) = self.found(&push.reference, &push.node).await?;
+        let node = self.pusher(&push.reference, &push.node).await?;
         let mut answer = self.broker.ask(&node, AgentRequest::ImagePush(push)).await?;
         Ok(self.stream(|replies| async move {
             while let Some(part) = answer.next().await {
@@ -127,9 +128,26 @@ impl Library for Api {
 
     async fn prune(&self, request: Request<wire::PruneImagesRequest>) -> Reply<wire::PruneImagesResponse> {
         let wire::PruneImagesRequest { nodes, all } = request.into_inner();
-        let state = self.cluster.read();
-        let nodes = images::nodes(&state, &nodes)?;
-        let prune = wire::ImagePrune { all, in_use: images::in_use(&state)?.into_iter().collect() };
+        let nodes = images::nodes(&self.cluster.read(), &nodes)?;
+        self.prune_except(&nodes, all, Vec::new()).await
+    }
+
+    async fn prune_selected(
+        &self,
+        request: Request<wire::PruneSelectedImagesRequest>,
+    ) -> Reply<wire::PruneImagesResponse> {
+        let wire::PruneSelectedImagesRequest { images: selected, all } = request.into_inner();
+        let nodes = images::nodes(&self.cluster.read(), &[])?;
+        let ids = images::list(&self.broker, &nodes).await?.into_iter().map(|image| image.id);
+        self.prune_except(&nodes, all, ids.filter(|id| !selected.contains(id)).collect()).await
+    }
+}
+
+impl Api {
+    async fn prune_except(&self, nodes: &[NodeId], all: bool, kept: Vec<String>) -> Reply<wire::PruneImagesResponse> {
+        let mut in_use = images::in_use(&self.cluster.read())?;
+        in_use.extend(kept);
+        let prune = wire::ImagePrune { all, in_use: in_use.into_iter().collect() };
         let answers = nodes.iter().map(|node| async {
             let mut answer = self.broker.ask(node, AgentRequest::ImagePrune(prune.clone())).await?;
             match answer.next().await {
@@ -151,9 +169,25 @@ impl Library for Api {
         let pruned: Vec<String> = pruned.into_iter().map(|pruned| pruned.node).collect();
         Err(images::partial_failure(errors, "unused images were removed from", &pruned))
     }
-}
 
-impl Api {
+    /// The node that pushes the image. A named one gets it first, because only that node may reach the registry.
+    async fn pusher(&self, reference: &str, node: &str) -> Result<NodeId, Status> {
+        let absent = match self.found(reference, node).await {
+            Err(status) if status.code() == Code::NotFound && !node.is_empty() => status,
+            found => return Ok(found?.0),
+        };
+        let state = self.cluster.read();
+        let (node, (holder, _)) = (resolve_node(&state, node)?, self.found(reference, "").await?);
+        // The name belongs to another variant of the image on a node of another architecture.
+        if share::kind(&state, holder.as_str()) != share::kind(&state, node.as_str()) {
+            return Err(absent);
+        }
+        for answer in images::copy(&self.broker, &holder, std::slice::from_ref(&node), reference, "").await? {
+            answer?;
+        }
+        Ok(node)
+    }
+
     /// The first node that has the image, and the details that it reports.
     pub(super) async fn found(&self, reference: &str, node: &str) -> Result<(NodeId, wire::ImageDetails), Status> {
         let named: Vec<String> = Some(node.to_owned()).filter(|node| !node.is_empty()).into_iter().collect();

@@ -180,19 +180,19 @@ pub struct Commit {
     /// The author, for the image's history
     #[arg(short, long, value_name = "NAME")]
     pub author: Option<String>,
-    /// Change the configuration with a Dockerfile instruction: CMD, ENTRYPOINT, ENV, LABEL, WORKDIR, USER or EXPOSE;
-    /// can be repeated
+    /// Change the configuration with a Dockerfile instruction: CMD, ENTRYPOINT, ENV, LABEL, WORKDIR, USER, EXPOSE,
+    /// VOLUME or STOPSIGNAL; can be repeated
     #[arg(short, long, value_name = "INSTRUCTION")]
     pub change: Vec<String>,
     /// Do not pause the container; files that it is writing may be incomplete
     #[arg(long)]
     pub no_pause: bool,
-    /// A service with one replica, a replica, or a task id or id prefix
+    /// A container, a service with one replica, a replica, or a task id or id prefix
     #[arg(value_name = "TARGET", add = ArgValueCompleter::new(complete::targets))]
     pub target: String,
-    /// The new image's name
+    /// The new image's name [default: none, so that only its ID refers to it]
     #[arg(value_name = "IMAGE[:TAG]")]
-    pub image: String,
+    pub image: Option<String>,
 }
 
 #[derive(Debug, Args)]

@@ -52,8 +52,8 @@ Examples:
         /// The name for the image
         #[arg(value_name = "NAME:TAG")]
         name: Option<String>,
-        /// Change the settings with a Dockerfile instruction: CMD, ENTRYPOINT, ENV, LABEL, WORKDIR, USER or EXPOSE; can
-        /// be repeated
+        /// Change the settings with a Dockerfile instruction: CMD, ENTRYPOINT, ENV, LABEL, WORKDIR, USER, EXPOSE,
+        /// VOLUME or STOPSIGNAL; can be repeated
         #[arg(short, long, value_name = "INSTRUCTION")]
         change: Vec<String>,
         /// A message for the image's history

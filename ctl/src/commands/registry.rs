@@ -72,7 +72,7 @@ pub(super) async fn send(reference: String, node: Option<String>, options: &Conn
     let library = roster_client::library(options).await?;
     let attempt = || async {
         let mut pushed = library.clone().push(request.clone()).await?.into_inner();
-        while let Some(wire::ImagePushed { pushed: Some(event) }) = pushed.message().await? {
+        while let Some(wire::ImagePushed { pushed: Some(event), .. }) = pushed.message().await? {
             match event {
                 Pushed::Layer(wire::PushedLayer { digest, size, was_there }) => {
                     let how = if was_there { "already exists" } else { "sent" };

@@ -47,7 +47,8 @@ pub(super) async fn commit(api: &Api, request: wire::CommitRequest) -> Result<Sh
     let answers = images::relay(broker, &nodes, &load, stream::once(ready(Ok(first))).chain(archive)).await?;
     let (there, errors) = images::reported(answers);
     let Some(id) = there.first().map(|image| image.id.clone()) else { return Err(AskErrors(errors).into()) };
-    Ok(Sharing { state, broker, reach, base: "", refused: Vec::new() }.one(&kind, &id, vec![name], there).await)
+    let names = Some(name).filter(|name| !name.is_empty()).into_iter().collect();
+    Ok(Sharing { state, broker, reach, base: "", refused: Vec::new() }.one(&kind, &id, names, there).await)
 }
 
 fn pieces(archive: Answer) -> impl Stream<Item = Result<Bytes, Status>> {
@@ -63,7 +64,9 @@ fn pieces(archive: Answer) -> impl Stream<Item = Result<Bytes, Status>> {
 
 fn checked(commit: wire::CommitContainer) -> Result<wire::CommitContainer, Status> {
     let wrong = |field: &str, problem: String| Status::invalid_argument(format!("field {field}: {problem}"));
-    image_reference_allowed(&commit.image).map_err(|problem| wrong("image", problem))?;
+    if !commit.image.is_empty() {
+        image_reference_allowed(&commit.image).map_err(|problem| wrong("image", problem))?;
+    }
     for (field, words) in [("message", &commit.message), ("author", &commit.author)] {
         if words.len() > MAX_TEXT_BYTES {
             return Err(wrong(field, format!("has {} bytes, {MAX_TEXT_BYTES} are allowed", words.len())));

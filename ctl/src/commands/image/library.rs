@@ -40,7 +40,7 @@ async fn details(
     options: &ConnectOptions,
 ) -> Result<(ImageInfo, Value, Vec<wire::ImageLayer>), Error> {
     let request = wire::InspectImageRequest { reference, node: node.unwrap_or_default() };
-    let wire::ImageDetails { image, config, layers } =
+    let wire::ImageDetails { image, config, layers, .. } =
         roster_client::library(options).await?.inspect(request).await?.into_inner();
     let unreadable = |what: String| Error::Refused(format!("the image's configuration cannot be read: {what}"));
     let image = image.ok_or_else(|| unreadable("it is missing".to_owned()))?;
