@@ -1,5 +1,6 @@
 //! Runs image builds: sends the Dockerfile, and the build context if the build node lacks it, and reports progress.
 
+mod classic;
 mod context;
 mod git;
 pub mod input;
@@ -35,6 +36,7 @@ use tokio::sync::mpsc;
 
 pub use self::screen::Screen;
 use self::{
+    classic::Classic,
     context::{Context, Listing},
     git::Checkout,
     progress::Progress,
@@ -42,6 +44,7 @@ use self::{
     ssh::Agents,
     supply::{Supply, request},
 };
+pub use crate::registry::GivenLogins;
 use crate::{error::Error, render::list};
 
 /// The build argument that keeps the `.git` directory, as in Docker.
@@ -110,12 +113,13 @@ pub async fn build(
     recipe: &BuildSpec,
     node: &str,
     project: &str,
+    logins: &GivenLogins,
     screen: &mut Screen,
 ) -> Result<Built, Error> {
     let mut attempts = 1;
     loop {
         let mut lost = None;
-        let built = attempt(client, recipe, node, project, screen, &mut lost).await;
+        let built = attempt(client, recipe, node, project, logins, screen, &mut lost).await;
         match lost {
             Some(node) if attempts < MAX_ATTEMPTS => {
                 screen.say(&format!("warning: node {node} was lost; restarting the build\n"))
@@ -132,6 +136,7 @@ async fn attempt(
     recipe: &BuildSpec,
     node: &str,
     project: &str,
+    logins: &GivenLogins,
     screen: &mut Screen,
     lost: &mut Option<String>,
 ) -> Result<Built, Error> {
@@ -179,6 +184,7 @@ async fn attempt(
     let queue = futures::stream::poll_fn(move |context| queue.poll_recv(context));
     let mut replies = client.build(queue).await?.into_inner();
     let mut progress = Progress::default();
+    let mut classic = screen.is_forwarding().then(|| Classic::new(&parsed, &recipe.target));
     let mut supply = Supply::new(named.folders, agents, scope, requests);
     let mut image = String::new();
     let mut clock = tokio::time::interval(REDRAW_INTERVAL);
@@ -203,10 +209,11 @@ async fn attempt(
             Some(Reply::Node(_)) | None => {}
             Some(Reply::NodeLost(node)) => *lost = Some(node),
             Some(Reply::Event(wire::BuildEvent { event: Some(event) })) => {
-                screen.say(&progress.tell(&event, Instant::now()));
+                let lines = progress.tell(&event, Instant::now());
+                screen.say(&classic.as_mut().map_or(lines, |classic| classic.format(&event)));
                 match event {
                     Event::WantsContext(wants) => supply.send(wants),
-                    Event::Question(question) => supply.answer(question, screen),
+                    Event::Question(question) => supply.answer(question, logins, screen),
                     Event::Failed(failure) => {
                         let reason = supply.known();
                         return Err(reason.unwrap_or_else(|| Error::Refused(progress.failure(&failure, &text, &name))));

@@ -3,17 +3,12 @@
 //! Guarantees: the file's other content is preserved; only its owner can read it; a password is never passed as a
 //! command line argument.
 
-use std::{
-    env, fs,
-    io::{self, Write},
-    path::{Path, PathBuf},
-    process::{Command, Stdio},
-};
+use std::{collections::BTreeMap, env, fs, io::{Write, self}, path::{Path, PathBuf}, process::{Command, Stdio}};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use roster_model::image::{DEFAULT_REGISTRY, ImageName};
 use roster_proto::wire::RegistryLogin;
-use roster_util::atomic::{self, Durability};
+use roster_util::atomic::{Durability, self};
 use serde_json::{Map, Value, json};
 
 use crate::error::Error;
@@ -38,6 +33,18 @@ pub(crate) fn for_image(reference: &str) -> Result<Option<RegistryLogin>, Error>
 /// [`for_image`], as the client library takes it.
 pub(crate) fn find_login(reference: &str) -> roster_client::images::LoginResult {
     Ok(for_image(reference)?)
+}
+
+/// Credentials that a client of the Docker API has sent, under the keys of its own configuration file.
+#[derive(Clone, Debug, Default)]
+pub struct GivenLogins(pub BTreeMap<String, RegistryLogin>);
+
+impl GivenLogins {
+    /// The given credentials for the image's registry, or else the stored ones.
+    pub(crate) fn for_image(&self, reference: &str) -> Result<Option<RegistryLogin>, Error> {
+        let given = self.0.iter().find(|(name, _)| key(host(name)) == key(ImageName::split(reference).registry()));
+        given.map_or_else(|| for_image(reference), |(_, login)| Ok(Some(login.clone())))
+    }
 }
 
 fn key(registry: &str) -> &str {
@@ -195,6 +202,15 @@ mod tests {
 
     fn login(user: &str, password: &str) -> RegistryLogin {
         RegistryLogin { user: user.into(), password: password.into(), identity_token: String::new() }
+    }
+
+    #[test]
+    fn a_given_login_applies_to_its_registry() {
+        let given = [(DOCKER_HUB_KEY, "ann"), ("https://ghcr.io", "ben"), ("127.0.0.1:5000", "cy")];
+        let logins = GivenLogins(given.map(|(key, user)| (key.to_owned(), login(user, "x"))).into());
+        for (image, user) in [("team/shop", "ann"), ("ghcr.io/team/shop", "ben"), ("127.0.0.1:5000/shop:1", "cy")] {
+            assert_eq!(logins.for_image(image).unwrap(), Some(login(user, "x")));
+        }
     }
 
     #[test]

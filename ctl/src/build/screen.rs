@@ -28,6 +28,11 @@ impl Screen {
         Self { is_quiet: true, width: None, drawn: 0, channel: Some(channel) }
     }
 
+    /// Whether the lines go to a client of the Docker API.
+    pub(super) fn is_forwarding(&self) -> bool {
+        self.channel.is_some()
+    }
+
     /// Whether transient progress lines are shown.
     pub(super) fn is_live(&self) -> bool {
         self.width.is_some()

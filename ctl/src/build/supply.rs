@@ -23,7 +23,7 @@ use super::{
     ssh,
     ssh::Agents,
 };
-use crate::{error::Error, registry};
+use crate::{error::Error, registry::GivenLogins};
 
 /// Maximum bytes of file data per message.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -101,9 +101,9 @@ impl Supply {
         Some(self.sent.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
     }
 
-    pub(super) fn answer(&self, question: wire::BuildQuestion, screen: &mut Screen) {
+    pub(super) fn answer(&self, question: wire::BuildQuestion, logins: &GivenLogins, screen: &mut Screen) {
         let (requests, agents, scope) = (self.requests.clone(), self.agents.clone(), self.scope.clone());
-        let mut may_log_in = true;
+        let (logins, mut may_log_in) = (logins.clone(), true);
         if let Some(Question::Login(image)) = &question.question
             && let Err(warning) = scope.check_image(image)
         {
@@ -126,7 +126,7 @@ impl Supply {
                     .map_err(|error| error.to_string()),
                 // The node continues without credentials, and reports the registry's response.
                 Some(Question::Login(_)) if !may_log_in => Ok(wire::BuildAnswer { id, ..Default::default() }),
-                Some(Question::Login(image)) => blocking(move || registry::for_image(&image))
+                Some(Question::Login(image)) => blocking(move || logins.for_image(&image))
                     .await
                     .map(|login| wire::BuildAnswer { id, login, ..Default::default() })
                     .map_err(|error| error.to_string()),

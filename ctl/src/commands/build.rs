@@ -21,6 +21,7 @@ use crate::{
     build::{self, Screen, input},
     cli::{Build, StepNetwork},
     error::{Error, Outcome},
+    registry::GivenLogins,
     render::list::short,
 };
 
@@ -73,8 +74,15 @@ pub(super) async fn services(
         if choices.unnamed {
             recipe.names.clear();
         }
-        let built =
-            build::build(&mut client, &recipe, &choices.node, stack.name.as_str(), &mut Screen::new(quiet)).await;
+        let built = build::build(
+            &mut client,
+            &recipe,
+            &choices.node,
+            stack.name.as_str(),
+            &GivenLogins::default(),
+            &mut Screen::new(quiet),
+        )
+        .await;
         let built = built.map_err(|error| match error {
             Error::Refused(words) => Error::Refused(format!("service {service}: {words}")),
             error => error,
@@ -154,7 +162,9 @@ pub(super) async fn run(args: Build, connect_options: &ConnectOptions) -> Result
     };
     let mut builds = roster_client::builds(connect_options).await?;
     let node = args.node.as_deref().unwrap_or_default();
-    let built = build::build(&mut builds, &recipe, node, &project, &mut Screen::new(args.quiet)).await?;
+    let built =
+        build::build(&mut builds, &recipe, node, &project, &GivenLogins::default(), &mut Screen::new(args.quiet))
+            .await?;
     if let Some(file) = &args.iidfile {
         fs::write(file, &built.image).map_err(|error| Error::io(format!("cannot write {}", file.display()), error))?;
     }

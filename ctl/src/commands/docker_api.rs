@@ -15,20 +15,18 @@ use std::{
 use futures::{FutureExt, future::BoxFuture};
 use nix::sys::stat::{Mode, umask};
 use roster_client::{ConnectOptions, Transport};
-use roster_compose::{build_spec::BuildSpec, quoted_word};
-use roster_docker_api::Options;
+use roster_compose::quoted_word;
+use roster_docker_api::{Build, Options};
 use roster_model::id::NodeId;
 use roster_proto::wire::builds_client::BuildsClient;
-use tokio::{
-    signal::unix::{SignalKind, signal},
-    sync::mpsc,
-};
+use tokio::signal::unix::{SignalKind, signal};
 
 use super::{node_list, write_out};
 use crate::{
     build::{self, Screen},
     cli::DockerApi,
     error::{Error, Outcome},
+    registry::GivenLogins,
 };
 
 const SOCKET: &str = "roster-docker.sock";
@@ -102,17 +100,13 @@ async fn serve(listener: UnixListener, transport: Transport, options: Options) -
     Err(Error::io("cannot accept connections", error))
 }
 
-fn builder(
-    transport: Transport,
-    recipe: BuildSpec,
-    node: String,
-    output: mpsc::UnboundedSender<String>,
-) -> BoxFuture<'static, Result<String, String>> {
+fn builder(transport: Transport, order: Build) -> BoxFuture<'static, Result<String, String>> {
     let built = async move {
+        let Build { recipe, node, logins, output } = order;
         let project = recipe.names.first().cloned().unwrap_or_default();
+        let (mut client, mut screen) = (BuildsClient::new(transport), Screen::forwarding(output));
         let built =
-            build::build(&mut BuildsClient::new(transport), &recipe, &node, &project, &mut Screen::forwarding(output))
-                .await;
+            build::build(&mut client, &recipe, node.as_str(), &project, &GivenLogins(logins), &mut screen).await;
         built.map(|built| built.image).map_err(|error| anstream::adapter::strip_str(&error.to_string()).to_string())
     };
     built.boxed()

@@ -1,26 +1,28 @@
 //! The state that all requests share.
 
+use std::collections::BTreeMap;
+
 use futures::future::BoxFuture;
 use roster_client::{Client, Containers, Networks, Transport, Volumes};
 use roster_compose::build_spec::BuildSpec;
-use roster_model::{
-    id::{NodeId, TaskId},
-    node::{Availability, Node},
-};
-use roster_proto::wire::{files_client::FilesClient, inventory_client::InventoryClient, library_client::LibraryClient};
-use tokio::sync::mpsc;
+use roster_model::{id::{NodeId, TaskId}, node::{Availability, Node}};
+use roster_proto::wire::{RegistryLogin, files_client::FilesClient, inventory_client::InventoryClient, library_client::LibraryClient};
+use tokio::sync::{Mutex, mpsc};
 use tonic::Code;
 
 use crate::{error::Result, image::Images, inventory::Inventory, sessions::Sessions};
 
-/// Builds an image on a node (or any, if empty), sends the output to the channel, and returns the image's ID or the
-/// error message.
-pub type Builder = fn(
-    Transport,
-    BuildSpec,
-    String,
-    mpsc::UnboundedSender<String>,
-) -> BoxFuture<'static, std::result::Result<String, String>>;
+/// Builds an image, and returns its ID or the error message.
+pub type Builder = fn(Transport, Build) -> BoxFuture<'static, std::result::Result<String, String>>;
+
+#[derive(Debug)]
+pub struct Build {
+    pub recipe: BuildSpec,
+    pub node: NodeId,
+    /// The client's credentials, by the keys of its configuration file.
+    pub logins: BTreeMap<String, RegistryLogin>,
+    pub output: mpsc::UnboundedSender<String>,
+}
 
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -47,6 +49,8 @@ pub(crate) struct Api {
     pub(crate) inventory: Inventory,
     pub(crate) images: Images,
     pub(crate) sessions: Sessions,
+    /// Held from the choice of a port out of a range until the container exists. Compose creates replicas in parallel.
+    pub(crate) port_choice: Mutex<()>,
 }
 
 impl Api {
@@ -55,6 +59,7 @@ impl Api {
             inventory: Inventory::new(transport.clone()),
             images: Images::new(transport.clone()),
             sessions: Sessions::default(),
+            port_choice: Mutex::default(),
             transport,
             options,
         }

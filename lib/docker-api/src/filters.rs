@@ -110,3 +110,58 @@ fn has_label(labels: &BTreeMap<String, String>, wanted: &str) -> bool {
 pub(crate) fn is_true(text: &str) -> bool {
     !["", "0", "no", "false", "none"].iter().any(|word| word.eq_ignore_ascii_case(text.trim()))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn filters(json: &str) -> Filters {
+        Filters::parse(json, &["dangling", "id", "label", "label!", "name"]).unwrap()
+    }
+
+    #[test]
+    fn both_forms_are_read_and_any_value_matches() {
+        for json in [r#"{"id": ["ab", "cd"]}"#, r#"{"id": {"ab": true, "cd": true}}"#] {
+            let filters = filters(json);
+            assert!(filters.prefix("id", "cdef") && filters.equal("id", "ab"));
+            assert!(!filters.prefix("id", "a") && !filters.equal("id", "abc"));
+        }
+        for json in ["", "null", "{}", r#"{"id": []}"#] {
+            assert!(filters(json).equal("id", "any"), "{json}");
+        }
+    }
+
+    #[test]
+    fn what_could_select_too_much_is_refused() {
+        for json in [r#"{"lable": ["a"]}"#, r#"{"dangling": ["flase"]}"#, r#"{"label": "a"}"#, "label=a"] {
+            assert_eq!(Filters::parse(json, &["dangling", "label"]).unwrap_err().status, 400, "{json}");
+        }
+        assert!(filters(r#"{"name": ["("]}"#).pattern("name").is_err());
+    }
+
+    #[test]
+    fn every_label_must_match_and_no_excluded_one() {
+        let labels = BTreeMap::from([("a".to_owned(), "1=2".to_owned()), ("b".to_owned(), String::new())]);
+        for (json, expected) in [
+            (r#"{"label": ["a=1=2", "b"]}"#, true),
+            (r#"{"label": ["b="], "label!": ["a=1", "c"]}"#, true),
+            (r#"{"label": ["a", "c"]}"#, false),
+            (r#"{"label": ["a="]}"#, false),
+            (r#"{"label!": ["c", "b"]}"#, false),
+        ] {
+            assert_eq!(filters(json).labels(&labels), expected, "{json}");
+        }
+    }
+
+    #[test]
+    fn a_name_is_a_pattern_that_matches_anywhere() {
+        let is_named = filters(r#"{"name": ["eb", "^db$"]}"#).pattern("name").unwrap();
+        assert_eq!(["web", "db", "db2"].map(is_named), [true, true, false]);
+    }
+
+    #[test]
+    fn a_flag_is_true_unless_it_is_a_word_for_false() {
+        assert_eq!(["1", "True", "yes", "", "0", "False"].map(is_true), [true, true, true, false, false, false]);
+        assert!(filters(r#"{"dangling": ["0"]}"#).flag("dangling", false));
+    }
+}

@@ -3,7 +3,9 @@
 pub(crate) mod archive;
 pub(crate) mod attach;
 pub(crate) mod build;
+pub(crate) mod commit;
 pub(crate) mod containers;
+pub(crate) mod create;
 pub(crate) mod distribution;
 pub(crate) mod events;
 pub(crate) mod exec;
@@ -12,6 +14,8 @@ pub(crate) mod images;
 pub(crate) mod lifecycle;
 pub(crate) mod logs;
 pub(crate) mod networks;
+pub(crate) mod registry;
+pub(crate) mod save;
 pub(crate) mod services;
 pub(crate) mod stats;
 pub(crate) mod swarm;

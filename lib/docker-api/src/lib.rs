@@ -24,6 +24,7 @@ mod live;
 mod objects;
 pub mod parse;
 mod request;
+mod request_line;
 mod response;
 mod routes;
 mod server;
@@ -32,7 +33,7 @@ mod show;
 mod spelling;
 
 pub use self::{
-    api::{Builder, Options, default_node},
+    api::{Build, Builder, Options, default_node},
     error::Error,
     server::serve,
 };

@@ -1,12 +1,12 @@
 //! One request, with the state of the cluster at its time.
 
-use std::{str::FromStr, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, str::FromStr, sync::Arc, time::Duration};
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use http::{HeaderMap, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::{body::Incoming, upgrade::OnUpgrade};
-use roster_model::{id::NodeId, spec::docker_api::Access, time::Timestamp};
+use roster_model::{collect::CollectBTree, id::NodeId, spec::docker_api::Access, time::Timestamp};
 use roster_proto::wire;
 use serde_json::Value;
 use tokio::time::timeout;
@@ -140,18 +140,36 @@ impl Request {
         options.node.clone().or_else(of_caller).or_else(default).ok_or_else(|| Error::unavailable("no node has joined"))
     }
 
+    /// The image on the node for new containers or, if that does not have it, on any other.
+    pub(crate) async fn image(&self, reference: &str) -> Result<(wire::ImageDetails, Value)> {
+        match self.api.images.details(reference, self.node()?.into()).await {
+            Err(_) => self.api.images.details(reference, String::new()).await,
+            found => found,
+        }
+    }
+
     /// The registry login in the header `X-Registry-Auth`, if it has one.
     pub(crate) fn registry_login(&self) -> Option<wire::RegistryLogin> {
-        let encoded = self
-            .headers
-            .get("x-registry-auth")?
-            .to_str()
-            .ok()?
-            .trim_end_matches('=')
-            .replace('+', "-")
-            .replace('/', "_");
-        login(&serde_json::from_slice(&URL_SAFE_NO_PAD.decode(encoded).ok()?).ok()?)
+        login(&self.encoded_header("x-registry-auth")?)
     }
+
+    /// The logins in the header `X-Registry-Config`, by registry.
+    pub(crate) fn registry_logins(&self) -> BTreeMap<String, wire::RegistryLogin> {
+        let config = self.encoded_header("x-registry-config").unwrap_or_default();
+        let entries = config.as_object().into_iter().flatten();
+        entries.filter_map(|(registry, auth)| Some((registry.clone(), login(auth)?))).collect_map()
+    }
+
+    /// JSON in either alphabet of base64.
+    fn encoded_header(&self, name: &str) -> Option<Value> {
+        let encoded = self.headers.get(name)?.to_str().ok()?.trim_end_matches('=').replace('+', "-").replace('/', "_");
+        serde_json::from_slice(&URL_SAFE_NO_PAD.decode(encoded).ok()?).ok()
+    }
+}
+
+/// The filter `until` of a prune. Of several times the earliest applies, which deletes least.
+pub(crate) fn until(filters: &Filters) -> Result<Option<Timestamp>> {
+    Ok(filters.values("until").iter().map(|text| time(text)).collect::<Result<Vec<_>>>()?.into_iter().min())
 }
 
 pub(crate) fn login(auth: &Value) -> Option<wire::RegistryLogin> {
@@ -162,4 +180,22 @@ pub(crate) fn login(auth: &Value) -> Option<wire::RegistryLogin> {
     let [user, password, identity_token] =
         ["username", "password", "identitytoken"].map(|key| text(key).unwrap_or_default());
     (!user.is_empty() || !identity_token.is_empty()).then_some(wire::RegistryLogin { user, password, identity_token })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_is_seconds_a_date_or_a_duration_before_now() {
+        assert_eq!(time("12.5"), Ok(Timestamp(12_500_000)));
+        assert_eq!(time("12.000000999"), Ok(Timestamp(12_000_000)));
+        assert_eq!(time("1970-01-01T01:01:00+01:00"), Ok(Timestamp(60_000_000)));
+        assert!(time("24h").unwrap() < time("1h").unwrap());
+        assert_eq!(time("yesterday").unwrap_err().status, 400);
+        assert_eq!(
+            until(&Filters::parse(r#"{"until": ["9", "3"]}"#, &["until"]).unwrap()),
+            Ok(Some(Timestamp(3_000_000)))
+        );
+    }
 }

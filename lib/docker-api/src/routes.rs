@@ -7,8 +7,8 @@ use serde_json::json;
 use crate::{
     error::{Error, Result},
     handlers::{
-        archive, attach, build, containers, distribution, events, exec, files, images, lifecycle, logs, networks,
-        services, stats, swarm, system, volumes,
+        archive, attach, build, commit, containers, create, distribution, events, exec, files, images, lifecycle, logs,
+        networks, registry, save, services, stats, swarm, system, volumes,
     },
     request::Request,
     response::{self, Response},
@@ -38,13 +38,17 @@ pub(crate) async fn handle(method: &str, path: &str, request: Request) -> Result
         ("GET", ["info"]) => system::info(request).await,
         ("GET", ["system", "df"]) => system::disk_usage(request).await,
         ("GET", ["events"]) => events::follow(request),
-        ("POST", ["auth"]) => images::login(request).await,
+        ("POST", ["auth"]) => registry::login(request).await,
         ("GET", ["plugins"]) => response::json(Vec::<serde_json::Value>::new()),
+        // `docker inspect` tries each kind of object in turn, and stops at any other error.
+        ("GET", ["plugins", name @ .., "json"]) => {
+            Err(Error::not_found(format!("plugin {:?} not found", name.join("/"))))
+        }
 
         // buildx looks for this container before it creates it. The CLI prints our message.
         ("GET", ["containers", name, "json"]) if name.starts_with("buildx_buildkit_") => Err(no_buildkit()),
         ("GET", ["containers", "json"]) => containers::list(request).await,
-        ("POST", ["containers", "create"]) => lifecycle::create(request).await,
+        ("POST", ["containers", "create"]) => create::create(request).await,
         ("POST", ["containers", "prune"]) => lifecycle::prune(request).await,
         ("DELETE", ["containers", name]) => lifecycle::remove(request.snapshot.container(name)?, request).await,
         (_, ["containers", name, action @ ..]) => of_container(method, name, action, request).await,
@@ -53,18 +57,19 @@ pub(crate) async fn handle(method: &str, path: &str, request: Request) -> Result
         ("GET", ["exec", id, "json"]) => exec::inspect(id, &request),
 
         ("GET", ["images", "json"]) => images::list(request).await,
-        ("GET", ["images", "search"]) => images::search(request).await,
-        ("GET", ["images", "get"]) => images::save(None, request).await,
-        ("POST", ["images", "create"]) => images::create(request).await,
+        ("GET", ["images", "search"]) => registry::search(request).await,
+        ("GET", ["images", "get"]) => save::save(None, request).await,
+        ("POST", ["images", "create"]) if request.query.get("fromSrc").is_some() => images::import(request).await,
+        ("POST", ["images", "create"]) => registry::pull(request).await,
         ("POST", ["images", "load"]) => images::load(request).await,
         ("POST", ["images", "prune"]) => images::prune(request).await,
         ("GET", ["images", name @ .., "json"]) => images::inspect(&name.join("/"), request).await,
         ("GET", ["images", name @ .., "history"]) => images::history(&name.join("/"), request).await,
-        ("GET", ["images", name @ .., "get"]) => images::save(Some(&name.join("/")), request).await,
+        ("GET", ["images", name @ .., "get"]) => save::save(Some(&name.join("/")), request).await,
         ("POST", ["images", name @ .., "tag"]) => images::tag(&name.join("/"), request).await,
-        ("POST", ["images", name @ .., "push"]) => images::push(&name.join("/"), request).await,
+        ("POST", ["images", name @ .., "push"]) => registry::push(&name.join("/"), request).await,
         ("DELETE", ["images", name @ ..]) => images::remove(&name.join("/"), request).await,
-        ("POST", ["commit"]) => images::commit(request).await,
+        ("POST", ["commit"]) => commit::commit(request).await,
         ("POST", ["build"]) if request.query.get("version") != Some("2") => build::build(request).await,
 
         ("GET", ["networks"]) => networks::list(&request),
@@ -146,4 +151,28 @@ async fn of_container(method: &str, name: &str, action: &[&str], request: Reques
 
 fn no_buildkit() -> Error {
     Error::unsupported("BuildKit", "use `rctl build`, or set DOCKER_BUILDKIT=0")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_version_is_removed_and_the_path_decoded() {
+        for (path, expected) in [
+            ("/_ping", "/_ping"),
+            ("/v1.24/containers/json", "/containers/json"),
+            ("/v1.99/images/a%2Fb%3A1/json", "/images/a/b:1/json"),
+            ("/v1.x/info", "/v1.x/info"),
+            ("/volumes/v1.45/x", "/volumes/v1.45/x"),
+        ] {
+            assert_eq!(without_version(path).unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn an_old_version_or_a_path_that_is_not_utf8_is_refused() {
+        assert!(without_version("/v1.23/info").unwrap_err().message.contains("version 1.23 is too old"));
+        assert_eq!(without_version("/images/%ff/json").unwrap_err().status, 400);
+    }
 }

@@ -6,13 +6,14 @@ use http::{HeaderValue, header::UPGRADE};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use roster_client::Transport;
-use tokio::{net::UnixListener, sync::Semaphore};
+use tokio::{net::UnixListener, sync::Semaphore, time::timeout};
 
 use crate::{
     api::{Api, Options},
     error::Result,
     handlers::system,
     request::{Query, Request},
+    request_line::with_encoded_quotes,
     response::{self, Response},
     routes,
     sessions::Connection,
@@ -45,7 +46,10 @@ pub async fn serve(listener: UnixListener, transport: Transport, options: Option
             .max_buf_size(MAX_BUFFER)
             .title_case_headers(true);
         // A connection's error concerns only its client, which notices it.
-        tokio::spawn(server.serve_connection(TokioIo::new(stream), service).with_upgrades());
+        tokio::spawn(async move {
+            let stream = timeout(HEADER_TIMEOUT, with_encoded_quotes(stream)).await.ok()?.ok()?;
+            server.serve_connection(TokioIo::new(stream), service).with_upgrades().await.ok()
+        });
     }
 }
 

@@ -22,6 +22,8 @@ use crate::{
 /// An entry's headers are far smaller, even with the longest path.
 const MAX_HEADERS: usize = 1 << 20;
 
+const BLOCK: usize = 512;
+
 /// The bits of Go's `os.FileMode`.
 const GO_DIRECTORY: u32 = 1 << 31;
 const GO_SYMLINK: u32 = 1 << 27;
@@ -91,8 +93,15 @@ pub(crate) async fn put(container: Container, mut request: Request) -> Result<Re
     let work = Work::CopyIn(wire::CopyIn { path: path.clone(), archive: true, contents: false });
     let (sender, mut receiver) = roster_client::live::open(&request.api.transport, container.target(), work).await?;
     let upload = async {
+        let mut position = Position::default();
         while let Some(frame) = body.frame().await {
-            sender.write(frame.map_err(Error::invalid)?.into_data().unwrap_or_default()).await;
+            let data = frame.map_err(Error::invalid)?.into_data().unwrap_or_default();
+            position.advance(&data);
+            sender.write(data).await;
+        }
+        // The node takes an archive without end blocks for truncated, but the end of the body shows that it is not.
+        if position.is_between_entries() {
+            sender.write(Bytes::from_static(&[0; 2 * BLOCK])).await;
         }
         sender.send(Input::End(wire::LiveEnd {})).await;
         std::future::pending().await
@@ -105,4 +114,56 @@ pub(crate) async fn put(container: Container, mut request: Request) -> Result<Re
         error.if_not_found(format!("Could not find the file {path} in container {}", container.name()))
     })?;
     response::empty(StatusCode::OK)
+}
+
+/// How far a tar archive has come within its current entry.
+#[derive(Default)]
+struct Position {
+    header: Vec<u8>,
+    /// The bytes of content and padding that are still to come.
+    content: u64,
+}
+
+impl Position {
+    fn advance(&mut self, mut data: &[u8]) {
+        while !data.is_empty() {
+            let skipped = usize::try_from(self.content).unwrap_or(usize::MAX).min(data.len());
+            self.content -= skipped as u64;
+            let (header, rest) = data[skipped..].split_at((BLOCK - self.header.len()).min(data.len() - skipped));
+            self.header.extend_from_slice(header);
+            data = rest;
+            if self.header.len() == BLOCK {
+                // An end block has no size, and no entry follows it.
+                let size = tar::Header::from_byte_slice(&self.header).entry_size().ok();
+                self.content = size.and_then(|size| size.checked_next_multiple_of(BLOCK as u64)).unwrap_or(u64::MAX);
+                self.header.clear();
+            }
+        }
+    }
+
+    fn is_between_entries(&self) -> bool {
+        self.header.is_empty() && self.content == 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_end_of_an_entry_is_between_entries() {
+        let mut builder = tar::Builder::new(Vec::new());
+        for size in [600, 0] {
+            let mut header = tar::Header::new_gnu();
+            header.set_size(size as u64);
+            builder.append_data(&mut header, "file", &vec![0; size][..]).unwrap();
+        }
+        let archive = builder.into_inner().unwrap();
+        let is_between = |length: &usize| {
+            let mut position = Position::default();
+            archive[..*length].chunks(700).for_each(|chunk| position.advance(chunk));
+            position.is_between_entries()
+        };
+        assert_eq!((0..=archive.len()).filter(is_between).collect::<Vec<_>>(), [0, 3 * BLOCK, 4 * BLOCK]);
+    }
 }

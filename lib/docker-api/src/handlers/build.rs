@@ -21,6 +21,7 @@ use tokio::sync::mpsc;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
 use crate::{
+    api::Build,
     error::{Error, Result},
     request::{Query, Request},
     response::{self, JSON, Response},
@@ -41,12 +42,17 @@ pub(crate) async fn build(mut request: Request) -> Result<Response> {
 
     let (lines, mut output) = mpsc::unbounded_channel();
     let (names, quiet) = (recipe.names.clone(), request.query.flag("q"));
-    let built = (request.api.options.builder)(request.api.transport.clone(), recipe, request.node()?.into(), lines);
+    let order = Build { recipe, node: request.node()?, logins: request.registry_logins(), output: lines };
+    let built = (request.api.options.builder)(request.api.transport.clone(), order);
     response::written(JSON, async move |body| {
         let show = async {
             while let Some(text) = output.recv().await {
-                if !quiet {
-                    body.json(&json!({"stream": text})).await;
+                if quiet {
+                    continue;
+                }
+                // Clients look for a step at the beginning of a message.
+                for line in text.split_inclusive('\n') {
+                    body.json(&json!({"stream": line})).await;
                 }
             }
         };

@@ -3,10 +3,12 @@
 use std::cmp::Reverse;
 
 use futures::{StreamExt, TryStreamExt};
+use http::StatusCode;
 use roster_model::spec::{ExposedPort, docker_api::Access};
 use roster_proto::wire::{self, file_change::Kind};
 use serde_json::{Value, json};
 
+use super::images::image_id;
 use crate::{
     error::{Error, Result},
     filters::Filters,
@@ -59,28 +61,38 @@ pub(super) async fn listed(request: &Request, filters: &Filters, all: bool, limi
     };
     let mut containers: Vec<Container> = request.containers().filter(is_wanted).collect();
     containers.sort_by_key(|container| Reverse(container.created()));
+    let ancestors = ancestors(request, filters).await?;
     let (mut shown, now) = (Vec::new(), roster_client::now());
     for container in &containers {
         let image = request.api.images.of(container, request.caller.access).await;
         let container = Shown { container, image: &image, snapshot: &request.snapshot };
-        if shown.len() < limit && matches_details(filters, &container) {
+        if shown.len() < limit
+            && (!filters.has("ancestor") || ancestors.contains(&image.id))
+            && matches_details(filters, &container)
+        {
             shown.push(container.summary(now));
         }
     }
     Ok(shown)
 }
 
+/// The IDs of the images that the filter `ancestor` names now. A container's image may have lost its name since.
+async fn ancestors(request: &Request, filters: &Filters) -> Result<Vec<String>> {
+    let mut ids = Vec::new();
+    for name in filters.values("ancestor") {
+        match image_id(request, name).await {
+            Ok(id) => ids.push(id),
+            Err(error) if error.status == StatusCode::NOT_FOUND => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(ids)
+}
+
 /// Applies the filters that need the image.
 fn matches_details(filters: &Filters, shown: &Shown<'_>) -> bool {
-    let image = shown.container.image();
     let ports = |text: &str| ExposedPort::parse(text).into_iter().flatten();
-    let is_image = |wanted: &str| {
-        image == wanted
-            || image.split([':', '@']).next() == Some(wanted.trim_end_matches(":latest"))
-            || shown.image.id.trim_start_matches("sha256:").starts_with(wanted.trim_start_matches("sha256:"))
-    };
     (!filters.has("label") || filters.labels(&shown.labels()))
-        && filters.any("ancestor", is_image)
         && filters.any("expose", |wanted| ports(wanted).any(|port| shown.exposed().contains(&port)))
         && filters.any("publish", |wanted| {
             ports(wanted).any(|port| shown.ports().values().flatten().any(|(_, it)| *it == port.port))

@@ -2,17 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use futures::{StreamExt, TryStreamExt, future::ready, stream};
+use futures::{StreamExt, future::ready, stream};
 use http::StatusCode;
 use http_body_util::BodyExt;
-use roster_model::collect::CollectBTree;
-use roster_proto::wire::{self, image_pushed::Pushed, load_image_request::Part};
+use roster_client::image_changes;
+use roster_model::{collect::CollectBTree, time::Timestamp};
+use roster_proto::wire::{self, load_image_request::Part};
 use serde_json::{Value, json};
 
 use crate::{
     error::{Error, Result},
+    filters::Filters,
+    parse::platform,
     request::{self, Request},
-    response::{self, JSON, Response, TAR},
+    response::{self, JSON, Response},
 };
 
 /// One entry for each image, with the names that it has on any node.
@@ -27,6 +30,10 @@ pub(super) async fn all(request: &Request) -> Result<Vec<wire::ImageInfo>> {
     Ok(images.into_values().collect())
 }
 
+pub(super) async fn image_id(request: &Request, reference: &str) -> Result<String> {
+    Ok(request.image(reference).await?.0.image.unwrap_or_default().id)
+}
+
 /// The names with a tag, and those with a digest.
 fn names(image: &wire::ImageInfo) -> (Vec<&str>, Vec<&str>) {
     image.names.iter().map(|name| familiar(name)).partition(|name| !name.contains('@'))
@@ -35,6 +42,34 @@ fn names(image: &wire::ImageInfo) -> (Vec<&str>, Vec<&str>) {
 /// As Docker shows names: without the default registry.
 pub(super) fn familiar(name: &str) -> &str {
     name.strip_prefix("docker.io/").map_or(name, |name| name.strip_prefix("library/").unwrap_or(name))
+}
+
+/// The tag `name` if an image has it, or all tags of the repository `name`.
+pub(super) fn tags_named(images: &[wire::ImageInfo], name: &str) -> Vec<String> {
+    let name = familiar(name);
+    let is_named = |tag: &&str| *tag == name || tag.rsplit_once(':').is_some_and(|(repository, _)| repository == name);
+    Vec::from_iter(images.iter().flat_map(|image| names(image).0).filter(is_named).map(str::to_owned).collect_set())
+}
+
+fn matches_glob(pattern: &str, name: &str) -> bool {
+    let glob = regex_lite::escape(familiar(pattern)).replace("\\*", "[^/]*").replace("\\?", "[^/]");
+    regex_lite::Regex::new(&format!("^{glob}(:[^/]*)?$")).is_ok_and(|glob| glob.is_match(familiar(name)))
+}
+
+fn is_id_of(image: &wire::ImageInfo, reference: &str) -> bool {
+    image.id.trim_start_matches("sha256:").starts_with(reference.trim_start_matches("sha256:"))
+        && !names(image).0.contains(&format!("{reference}:latest").as_str())
+}
+
+/// Applies the filters `label`, `label!` and `until`. The age of an image without a date is unknown.
+fn selected(mut images: Vec<wire::ImageInfo>, filters: &Filters) -> Result<Vec<wire::ImageInfo>> {
+    let until = request::until(filters)?;
+    let is_older = |image: &wire::ImageInfo, until: Timestamp| {
+        let created = image.created.as_deref().and_then(|time| time.parse::<jiff::Timestamp>().ok());
+        created.is_some_and(|created| i128::from(created.as_microsecond()) < i128::from(until.0))
+    };
+    images.retain(|image| filters.labels(&image.labels) && until.is_none_or(|until| is_older(image, until)));
+    Ok(images)
 }
 
 fn seconds(created: Option<&str>) -> i64 {
@@ -50,25 +85,27 @@ pub(super) fn summary(image: &wire::ImageInfo) -> Value {
 }
 
 pub(crate) async fn list(request: Request) -> Result<Response> {
-    let filters = request.query.filters(&["dangling", "label", "reference"])?;
-    let is_named = |image: &wire::ImageInfo, pattern: &str| {
-        let glob = format!("^{}(:[^/]*)?$", regex_lite::escape(familiar(pattern)).replace("\\*", "[^/]*"));
-        regex_lite::Regex::new(&glob).is_ok_and(|glob| image.names.iter().any(|name| glob.is_match(familiar(name))))
-    };
-    let mut images = all(&request).await?;
-    images.retain(|image| {
-        filters.flag("dangling", image.names.is_empty())
-            && filters.labels(&image.labels)
-            && filters.any("reference", |pattern| is_named(image, pattern))
+    let filters = request.query.filters(&["dangling", "label", "label!", "reference", "until"])?;
+    let mut images = selected(all(&request).await?, &filters)?;
+    images.retain_mut(|image| {
+        let is_dangling = image.names.is_empty();
+        // Scripts pass the listed names to `rmi`, so an image's other names must not appear.
+        image.names.retain(|name| filters.any("reference", |pattern| matches_glob(pattern, name)));
+        filters.flag("dangling", is_dangling) && !(filters.has("reference") && image.names.is_empty())
     });
     images.sort_by_key(|image| -seconds(image.created.as_deref()));
     response::json(images.iter().map(summary).collect::<Vec<_>>())
 }
 
 pub(crate) async fn inspect(name: &str, request: Request) -> Result<Response> {
-    let (details, config) = request.api.images.details(name, String::new()).await?;
+    // `docker inspect` asks for any name, and stops at other errors than 404.
+    let (details, config) = request.image(name).await.map_err(|error| match error.status {
+        StatusCode::BAD_REQUEST => Error::not_found(format!("No such image: {name}: {}", error.message)),
+        _ => error,
+    })?;
     let image = details.image.unwrap_or_default();
     let (tags, digests) = names(&image);
+    let digests = digests.into_iter().chain(details.repo_digests.iter().map(|name| familiar(name))).collect_set();
     let text = |key: &str| config[key].as_str().unwrap_or_default();
     let mut inherited = json!({
         "Hostname": "", "Domainname": "", "User": "", "AttachStdin": false, "AttachStdout": false, "AttachStderr": false,
@@ -88,7 +125,7 @@ pub(crate) async fn inspect(name: &str, request: Request) -> Result<Response> {
 }
 
 pub(crate) async fn history(name: &str, request: Request) -> Result<Response> {
-    let (details, config) = request.api.images.details(name, String::new()).await?;
+    let (details, config) = request.image(name).await?;
     let mut sizes = details.layers.iter().map(|layer| layer.size);
     let step = |step: &Value| {
         let size = if step["empty_layer"] == true { 0 } else { sizes.next().unwrap_or_default() };
@@ -105,7 +142,7 @@ pub(crate) async fn history(name: &str, request: Request) -> Result<Response> {
 }
 
 /// Joins a name with the parameter `tag`, which may also be a digest.
-fn tagged(name: &str, request: &Request) -> String {
+pub(super) fn tagged(name: &str, request: &Request) -> String {
     match request.query.get("tag") {
         Some(digest) if digest.contains(':') => format!("{name}@{digest}"),
         Some(tag) => format!("{name}:{tag}"),
@@ -113,7 +150,7 @@ fn tagged(name: &str, request: &Request) -> String {
     }
 }
 
-fn no_such_image(name: &str) -> impl Fn(tonic::Status) -> Error {
+pub(super) fn no_such_image(name: &str) -> impl Fn(tonic::Status) -> Error {
     move |status| Error::from(status).if_not_found(format!("No such image: {name}"))
 }
 
@@ -125,19 +162,32 @@ pub(crate) async fn tag(name: &str, request: Request) -> Result<Response> {
 }
 
 pub(crate) async fn remove(name: &str, request: Request) -> Result<Response> {
-    let id = request.api.images.details(name, String::new()).await?.0.image.unwrap_or_default().id;
+    let id = image_id(&request, name).await?;
+    let find = |images: Vec<wire::ImageInfo>| images.into_iter().find(|image| image.id == id);
+    let before = find(all(&request).await?).unwrap_or_default();
+    if is_id_of(&before, name) && names(&before).0.len() > 1 && !request.query.flag("force") {
+        return Err(Error::conflict(format!(
+            "conflict: unable to delete {name} (must be forced) - image is referenced in multiple repositories"
+        )));
+    }
     let remove = wire::RemoveImageRequest { reference: name.to_owned(), nodes: Vec::new() };
     request.api.control().remove_image(remove).await.map_err(no_such_image(name))?;
-    let is_deleted = !all(&request).await?.iter().any(|image| image.id == id);
-    response::json(
-        [json!({"Untagged": name})].into_iter().chain(is_deleted.then(|| json!({"Deleted": id}))).collect::<Vec<_>>(),
-    )
+    let after = find(all(&request).await?);
+    let untagged = before.names.iter().filter(|name| after.as_ref().is_none_or(|image| !image.names.contains(name)));
+    let untagged = untagged.map(|name| json!({"Untagged": familiar(name)}));
+    response::json(untagged.chain(after.is_none().then(|| json!({"Deleted": id}))).collect::<Vec<_>>())
 }
 
 pub(crate) async fn prune(request: Request) -> Result<Response> {
-    let all = !request.query.filters(&["dangling"])?.flag("dangling", true);
-    let pruned =
-        request.api.library().prune(wire::PruneImagesRequest { nodes: Vec::new(), all }).await?.into_inner().nodes;
+    let filters = request.query.filters(&["dangling", "label", "label!", "until"])?;
+    let (tagged_too, mut library) = (!filters.flag("dangling", true), request.api.library());
+    let pruned = if ["label", "label!", "until"].iter().any(|name| filters.has(name)) {
+        let images = selected(all(&request).await?, &filters)?.into_iter().map(|image| image.id).collect();
+        library.prune_selected(wire::PruneSelectedImagesRequest { images, all: tagged_too }).await?
+    } else {
+        library.prune(wire::PruneImagesRequest { nodes: Vec::new(), all: tagged_too }).await?
+    };
+    let pruned = pruned.into_inner().nodes;
     let ids = pruned.iter().flat_map(|node| &node.images).map(|image| &image.id).collect_set();
     let deleted: Vec<Value> = ids.iter().map(|id| json!({"Deleted": id})).collect();
     response::json(
@@ -145,24 +195,35 @@ pub(crate) async fn prune(request: Request) -> Result<Response> {
     )
 }
 
-/// Pulls an image onto the node for new containers, or imports one.
-pub(crate) async fn create(mut request: Request) -> Result<Response> {
-    if let Some(source) = request.query.get("fromSrc") {
-        if source != "-" || request.query.get("changes").is_some() {
-            return Err(Error::unsupported("importing from a URL or with changes here", "use `rctl image import`"));
-        }
-        let name = request.query.get("repo").map(|name| tagged(name, &request)).unwrap_or_default();
-        let (message, created) =
-            (request.query.get("message").unwrap_or_default().to_owned(), jiff::Timestamp::now().to_string());
-        let images =
-            upload(&mut request, Some(wire::ImportImage { name, message, changes: Vec::new(), created })).await?;
-        return response::json(json!({"status": images.first().map(|image| &image.id)}));
+/// The instructions in the parameters `changes`, each of which may have several lines.
+pub(super) fn changes(request: &Request) -> Result<Vec<wire::ImageChange>> {
+    let lines = request.query.all("changes").flat_map(str::lines).filter(|line| !line.trim().is_empty());
+    image_changes::parse(lines).map_err(|error| Error::invalid(format!("invalid change {error}")))
+}
+
+/// Refuses a `platform` other than that of the node for new containers, which pulls and imports only its own.
+pub(super) fn require_own_platform(request: &Request) -> Result<()> {
+    let node = request.node()?;
+    let own = request.snapshot.nodes.get(&node).map_or("", |node| &node.description.architecture);
+    request.query.get("platform").filter(|wanted| !platform::matches(wanted, own)).map_or(Ok(()), |wanted| {
+        let what = format!("getting an image for {wanted} on node {node}, which is linux/{own}");
+        Err(Error::unsupported(&what, "choose another node with `rctl docker-api --node`, or load the image"))
+    })
+}
+
+pub(crate) async fn import(mut request: Request) -> Result<Response> {
+    if request.query.get("fromSrc") != Some("-") {
+        return Err(Error::unsupported("importing from a URL", "download the archive, and import the file"));
     }
-    let reference = tagged(request.query.require("fromImage")?, &request);
-    let nodes = vec![request.node()?.into()];
-    let pull = wire::PullImageRequest { reference: reference.clone(), nodes, credentials: request.registry_login() };
-    request.api.control().pull_image(pull).await?;
-    response::json(json!({"status": format!("Status: Downloaded newer image for {reference}")}))
+    require_own_platform(&request)?;
+    let import = wire::ImportImage {
+        name: request.query.get("repo").map(|name| tagged(name, &request)).unwrap_or_default(),
+        message: request.query.get("message").unwrap_or_default().to_owned(),
+        changes: changes(&request)?,
+        created: jiff::Timestamp::now().to_string(),
+    };
+    let images = upload(&mut request, Some(import)).await?;
+    response::json(json!({"status": images.first().map(|image| &image.id)}))
 }
 
 pub(crate) async fn load(mut request: Request) -> Result<Response> {
@@ -193,82 +254,44 @@ async fn upload(request: &mut Request, import: Option<wire::ImportImage>) -> Res
     Ok(loaded?.into_inner().images)
 }
 
-pub(crate) async fn save(name: Option<&str>, request: Request) -> Result<Response> {
-    let [reference] = name.into_iter().chain(request.query.all("names")).collect::<Vec<_>>()[..] else {
-        return Err(Error::unsupported("saving several images in one archive", "save one at a time"));
-    };
-    let save = wire::SaveImageRequest { reference: reference.to_owned(), node: String::new() };
-    let archive = request.api.library().save(save).await.map_err(no_such_image(reference))?;
-    Ok(response::stream(TAR, archive.into_inner().map_ok(|part| part.data).map_err(Error::from)))
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-pub(crate) async fn push(name: &str, request: Request) -> Result<Response> {
-    let reference = tagged(name, &request);
-    let push = wire::PushImageRequest {
-        reference: reference.clone(),
-        node: String::new(),
-        credentials: request.registry_login(),
-    };
-    let mut pushed = request.api.library().push(push).await.map_err(no_such_image(&reference))?.into_inner();
-    response::written(JSON, async move |body| {
-        while let Some(part) = pushed.next().await {
-            match part.map(|part| part.pushed) {
-                Ok(Some(Pushed::Layer(layer))) => {
-                    let status = if layer.was_there { "Layer already exists" } else { "Pushed" };
-                    body.json(&json!({"status": status, "id": layer.digest.get(7..19)})).await;
-                }
-                Ok(Some(Pushed::Digest(digest))) => {
-                    body.json(&json!({"status": format!("{reference}: digest: {digest}")})).await
-                }
-                Ok(None) => {}
-                Err(status) => body.failure(status.message()).await,
-            }
+    fn image(names: &[&str]) -> wire::ImageInfo {
+        let names = names.iter().map(ToString::to_string).collect();
+        wire::ImageInfo { id: "sha256:cafe01".to_owned(), names, ..Default::default() }
+    }
+
+    #[test]
+    fn a_name_selects_its_tag_or_all_tags_of_its_repository() {
+        let images = [image(&["r:1", "rx:1", "host:5000/r:1"]), image(&["docker.io/library/r:2", "r@sha256:00"])];
+        for (name, expected) in [
+            ("r", &["r:1", "r:2"][..]),
+            ("docker.io/library/r:1", &["r:1"]),
+            ("host:5000/r", &["host:5000/r:1"]),
+            ("host", &[]),
+            ("cafe", &[]),
+        ] {
+            assert_eq!(tags_named(&images, name), expected, "{name}");
         }
-        Ok(())
-    })
-}
+    }
 
-pub(crate) async fn search(request: Request) -> Result<Response> {
-    request.query.filters(&[])?;
-    let (term, limit) =
-        (request.query.require("term")?.to_owned(), request.query.number("limit")?.filter(|it| *it > 0));
-    let search = wire::SearchImagesRequest { term, limit: limit.unwrap_or(25), credentials: request.registry_login() };
-    let found = request.api.library().search(search).await?.into_inner().images;
-    let shown = |it: &wire::FoundImage| json!({"name": it.name, "description": it.description, "star_count": it.stars, "is_official": it.official, "is_automated": false});
-    response::json(found.iter().map(shown).collect::<Vec<_>>())
-}
+    #[test]
+    fn the_filter_reference_is_a_glob_for_a_repository_or_a_whole_name() {
+        for (pattern, name) in [("r", "r:1"), ("r:1", "r:1"), ("*/r:?", "team/r:1")] {
+            assert!(matches_glob(pattern, name), "{pattern} {name}");
+        }
+        for (pattern, name) in
+            [("r:1", "r:10"), ("r", "rx:1"), ("r", "r@sha256:00"), ("*", "team/r:1"), ("host", "host:5000/r:1")]
+        {
+            assert!(!matches_glob(pattern, name), "{pattern} {name}");
+        }
+    }
 
-pub(crate) async fn login(mut request: Request) -> Result<Response> {
-    let auth = request.json().await?;
-    let registry =
-        auth["serveraddress"].as_str().unwrap_or_default().trim_start_matches("https://").trim_start_matches("http://");
-    let registry =
-        registry.split('/').next().filter(|host| !["", "index.docker.io"].contains(host)).unwrap_or("docker.io");
-    request
-        .api
-        .library()
-        .verify(wire::VerifyRequest { registry: registry.to_owned(), credentials: request::login(&auth) })
-        .await?;
-    response::json(json!({"Status": "Login Succeeded", "IdentityToken": ""}))
-}
-
-pub(crate) async fn commit(request: Request) -> Result<Response> {
-    let (query, container) = (&request.query, request.snapshot.container(request.query.require("container")?)?);
-    let (Some(name), None) = (query.get("repo"), query.get("changes")) else {
-        return Err(Error::unsupported(
-            "a commit without a name or with changes here",
-            "name the image, or use `rctl commit --change`",
-        ));
-    };
-    let text = |name| query.get(name).unwrap_or_default().to_owned();
-    let commit = wire::CommitContainer {
-        image: tagged(name, &request),
-        message: text("comment"),
-        author: text("author"),
-        running: query.get("pause").is_some() && !query.flag("pause"),
-        ..Default::default()
-    };
-    let commit = wire::CommitRequest { target: container.target(), commit: Some(commit), on_demand: true };
-    let images = request.api.containers().commit(commit).await?.into_inner().images;
-    response::created(&json!({"Id": images.first().map(|image| &image.id)}))
+    #[test]
+    fn a_name_wins_over_an_id_prefix() {
+        assert!(is_id_of(&image(&["a:1"]), "cafe") && is_id_of(&image(&["cafe:1"]), "sha256:cafe01"));
+        assert!(!is_id_of(&image(&["cafe:latest"]), "cafe") && !is_id_of(&image(&["a:1"]), "a:1"));
+    }
 }

@@ -1,20 +1,20 @@
-//! Creates, starts, stops and removes containers. Each request returns when its effect can be seen.
+//! Starts, stops and removes containers. Each request returns when its effect can be seen.
 
 use std::{sync::Arc, time::Duration};
 
 use http::StatusCode;
-use roster_model::{cause::Cause, collect::CollectBTree, spec::TaskSpec, task::TaskState};
+use roster_model::{cause::Cause, spec::TaskSpec, task::TaskState};
 use roster_proto::wire::{self, update_container_request::Change};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use super::containers::refuse_stopped;
+use super::{containers::refuse_stopped, create::name_in_use};
 use crate::{
     api::Api,
     error::{Error, Result},
     inventory::{Run, Snapshot},
     objects::{Container, State},
-    parse::{Fields, container},
+    parse::container,
     request::{self, Request},
     response::{self, JSON, Response},
     show::container::Shown,
@@ -25,38 +25,6 @@ const BLOCKED_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long `kill` waits for the exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
-
-pub(crate) async fn create(mut request: Request) -> Result<Response> {
-    let body = request.json().await?;
-    let stored = body.to_string();
-    let network = |name: &str| Ok(request.snapshot.network(name)?.name.clone());
-    let creation = Fields::new(body)?.read(|fields| container::creation(fields, &network))?;
-    let name = request.query.get("name").map(|name| name.strip_prefix('/').unwrap_or(name).to_owned());
-    let create = wire::CreateContainerRequest {
-        name: name.clone(),
-        spec: Some(creation.spec.into()),
-        volumes: creation.volumes.into_iter().map(|(name, spec)| (name.into(), spec.into())).collect_map(),
-        node: Some(request.node()?.into()),
-        auto_remove: creation.auto_remove,
-        publish_all: creation.publish_all,
-        host_ports: true,
-        request: stored,
-        client_hostname: String::new(),
-    };
-    let created = request.api.containers().create(create).await.map_err(|status| match (status.code(), name) {
-        (tonic::Code::AlreadyExists, Some(name)) => name_in_use(&name),
-        _ => status.into(),
-    })?;
-    let created = created.into_inner();
-    let warnings = [creation.warnings, created.warnings].concat();
-    response::created(&json!({"Id": created.container.unwrap_or_default().id, "Warnings": warnings}))
-}
-
-fn name_in_use(name: &str) -> Error {
-    Error::conflict(format!(
-        "Conflict. The container name \"/{name}\" is already in use. You have to remove (or rename) that container to be able to reuse that name."
-    ))
-}
 
 fn refuse_replica(container: &Container, verb: &str) -> Result<()> {
     match container.is_plain() {
@@ -233,7 +201,7 @@ pub(crate) async fn rename(container: Container, request: Request) -> Result<Res
 pub(crate) async fn remove(container: Container, request: Request) -> Result<Response> {
     let force = request.query.flag("force");
     if request.query.flag("link") {
-        return Err(Error::unsupported("links", "use a network, on which containers find each other by name"));
+        return Err(Error::unsupported("removing a link", "create the container again without it"));
     }
     if container.state().is_running() && !force {
         let name = container.name();
@@ -251,12 +219,32 @@ pub(crate) async fn remove(container: Container, request: Request) -> Result<Res
         wire::RemoveContainerRequest { container: container.target(), force, volumes: request.query.flag("v") };
     let version = request.api.containers().remove(remove).await?.into_inner().version;
     exited(&request.api, &container, version).await;
+    if request.query.flag("v") {
+        remove_inherited_volumes(&request.api, &container).await?;
+    }
     response::no_content()
+}
+
+/// When Compose replaces a container, it mounts the old one's anonymous volumes by name, and `down -v` still means them.
+/// Any other container that names such a volume, for example to back it up, has only borrowed it.
+async fn remove_inherited_volumes(api: &Api, container: &Container) -> Result<()> {
+    let task = &container.service.spec.task;
+    let is_replacement = task.labels.contains_key("com.docker.compose.replace");
+    let inherited: Vec<_> = task.volumes().filter(|name| is_replacement && name.is_of_replica()).collect();
+    for name in inherited {
+        match api.volumes().remove(wire::RemoveVolumesRequest { names: vec![name.to_string()], force: false }).await {
+            Ok(_) => {}
+            // Another container uses it, or it is gone.
+            Err(status) if matches!(status.code(), tonic::Code::FailedPrecondition | tonic::Code::NotFound) => {}
+            Err(status) => return Err(status.into()),
+        }
+    }
+    Ok(())
 }
 
 pub(crate) async fn prune(request: Request) -> Result<Response> {
     let filters = request.query.filters(&["label", "label!", "until"])?;
-    let until = filters.values("until").first().map(|time| request::time(time)).transpose()?;
+    let until = request::until(&filters)?;
     let is_unused = |container: &Container| {
         let is_stopped = container.is_plain() && container.service.stopped && !container.is_live();
         is_stopped && until.is_none_or(|until| container.created() < until)

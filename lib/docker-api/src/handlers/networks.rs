@@ -18,7 +18,7 @@ use crate::{
     inventory::{Snapshot, digest},
     objects::{BUILTIN_NETWORKS, DRIVER_LABEL, SCOPE_LABEL, network_id, network_labels, network_scope},
     parse::{Fields, container},
-    request::Request,
+    request::{self, Request},
     response::{self, Response},
     show::swarm,
 };
@@ -151,9 +151,9 @@ pub(crate) async fn remove(name: &str, request: Request) -> Result<Response> {
 }
 
 pub(crate) async fn prune(request: Request) -> Result<Response> {
-    let filters = request.query.filters(&["label", "label!"])?;
-    let mut deleted = Vec::new();
-    for network in request.snapshot.networks.values() {
+    let filters = request.query.filters(&["label", "label!", "until"])?;
+    let (until, mut deleted) = (request::until(&filters)?, Vec::new());
+    for network in request.snapshot.networks.values().filter(|it| until.is_none_or(|until| it.created < until)) {
         if network.stack.is_none() && !is_used(&request.snapshot, network) && filters.labels(&network_labels(network)) {
             match request.api.networks().remove(wire::RemoveNetworkRequest { name: network.name.to_string() }).await {
                 Ok(_) => deleted.push(&network.name),

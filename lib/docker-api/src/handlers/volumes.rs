@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roster_model::report::VolumeView;
+use roster_model::{id::VolumeName, report::VolumeView};
 use roster_proto::wire;
 use serde_json::{Value, json};
 
@@ -25,6 +25,8 @@ pub(super) async fn found(request: &Request, names: Vec<String>, measure: bool) 
 
 async fn find(name: &str, request: &Request) -> Result<VolumeView> {
     let missing = || format!("get {name}: no such volume");
+    // `docker inspect` asks for any name, and stops at other errors than 404.
+    VolumeName::new(name).map_err(|_| Error::not_found(missing()))?;
     let found = found(request, vec![name.to_owned()], false).await.map_err(|error| error.if_not_found(missing()))?;
     found.into_iter().next().ok_or_else(|| Error::not_found(missing()))
 }

@@ -1,6 +1,6 @@
 //! The body of `POST /containers/create`.
 
-use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, net::IpAddr, ops::RangeInclusive, path::PathBuf, time::Duration};
 
 use roster_model::{
     collect::CollectBTree,
@@ -25,16 +25,48 @@ const RETRY_WINDOW: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Finds a network by its name or ID.
 pub type FindNetwork<'a> = &'a dyn Fn(&str) -> Result<NetworkName>;
 
+/// A port, and the range from which its host port is to be chosen.
+pub type PortRange = (Port, RangeInclusive<u16>);
+
 #[derive(Debug)]
 pub struct Creation {
     pub spec: ServiceSpec,
     pub volumes: Volumes,
     pub auto_remove: bool,
     pub publish_all: bool,
+    /// These ports are not in the spec yet.
+    pub port_ranges: Vec<PortRange>,
+    /// The names or IDs of linked containers, by alias.
+    pub links: BTreeMap<String, String>,
     pub warnings: Vec<String>,
 }
 
 pub fn creation(fields: &mut Fields, network: FindNetwork<'_>) -> Result<Creation> {
+    let (mut spec, anonymous) = config(fields)?;
+    spec.grant_by_label().map_err(|error| fields.wrong("Labels", error))?;
+    let mut creation = Creation {
+        spec,
+        volumes: Volumes::new(),
+        auto_remove: false,
+        publish_all: false,
+        port_ranges: Vec::new(),
+        links: BTreeMap::new(),
+        warnings: Vec::new(),
+    };
+    let mode = fields.object("HostConfig", |host| host_config(host, &mut creation))?;
+    let task = &mut creation.spec.task;
+    for target in anonymous {
+        if !task.mounts.iter().any(|mount| mount.target() == target) {
+            task.mounts.push(Mount::volume(None, target));
+        }
+    }
+    let mode = if fields.get("NetworkDisabled")? { "none".to_owned() } else { mode };
+    fields.object("NetworkingConfig", |config| networks(&mut creation, &mode, config, network))?;
+    Ok(creation)
+}
+
+/// The settings that an image has too, and the paths of `Volumes`.
+pub(crate) fn config(fields: &mut Fields) -> Result<(ServiceSpec, Vec<PathBuf>)> {
     let mut spec = ServiceSpec::of_image(fields.get::<String>("Image")?, 1);
     let task = &mut spec.task;
     (task.hostname, task.names.domainname) = (fields.set("Hostname")?, fields.set("Domainname")?);
@@ -52,30 +84,8 @@ pub fn creation(fields: &mut Fields, network: FindNetwork<'_>) -> Result<Creatio
     for port in fields.get::<BTreeMap<String, Value>>("ExposedPorts")?.keys() {
         spec.expose.extend(exposed(port)?);
     }
-    spec.grant_by_label().map_err(|error| fields.wrong("Labels", error))?;
-    fields.ignore(&[
-        "AttachStdin",
-        "AttachStdout",
-        "AttachStderr",
-        "StdinOnce",
-        "ArgsEscaped",
-        "OnBuild",
-        "Shell",
-        "Name",
-    ]);
-
-    let mut creation =
-        Creation { spec, volumes: Volumes::new(), auto_remove: false, publish_all: false, warnings: Vec::new() };
-    let mode = fields.object("HostConfig", |host| host_config(host, &mut creation))?;
-    let task = &mut creation.spec.task;
-    for target in fields.get::<BTreeMap<String, Value>>("Volumes")?.keys().map(|target| mounts::clean(target)) {
-        if !task.mounts.iter().any(|mount| mount.target() == target) {
-            task.mounts.push(Mount::volume(None, target));
-        }
-    }
-    let mode = if fields.get("NetworkDisabled")? { "none".to_owned() } else { mode };
-    fields.object("NetworkingConfig", |config| networks(task, &mode, config, network))?;
-    Ok(creation)
+    fields.ignore(&["AttachStdin", "AttachStdout", "AttachStderr", "StdinOnce", "ArgsEscaped", "OnBuild", "Shell"]);
+    Ok((spec, fields.get::<BTreeMap<String, Value>>("Volumes")?.keys().map(|target| mounts::clean(target)).collect()))
 }
 
 /// A negative number means that Docker waits for ever.
@@ -130,7 +140,8 @@ fn host_config(host: &mut Fields, creation: &mut Creation) -> Result<String> {
     for (target, options) in host.get::<BTreeMap<String, String>>("Tmpfs")? {
         task.mounts.push(mounts::tmpfs(&target, &options)?);
     }
-    task.ports = ports(host)?;
+    (task.ports, creation.port_ranges) = ports(host)?;
+    creation.links = links(host)?;
     (task.read_only, task.init) = (host.get("ReadonlyRootfs")?, host.get("Init")?);
     task.runtime = host.set::<String>("Runtime")?.filter(|name| name != "runc");
     let names = &mut task.names;
@@ -175,8 +186,8 @@ fn restart_policy(policy: &mut Fields) -> Result<RestartPolicy> {
 }
 
 /// As with Docker, the ports are published on the container's node only.
-fn ports(host: &mut Fields) -> Result<Vec<Port>> {
-    let mut ports = Vec::new();
+fn ports(host: &mut Fields) -> Result<(Vec<Port>, Vec<PortRange>)> {
+    let (mut ports, mut ranges) = (Vec::new(), Vec::new());
     for (port, bindings) in host.get::<BTreeMap<String, Option<Vec<Value>>>>("PortBindings")? {
         let ExposedPort { port: target, protocol } =
             exposed(&port)?.next().ok_or_else(|| host.wrong("PortBindings", "no port"))?;
@@ -186,16 +197,36 @@ fn ports(host: &mut Fields) -> Result<Vec<Port>> {
             let invalid = |what: &str| host.wrong("PortBindings", format!("{port} has an invalid {what}"));
             let host_ip =
                 address.map(|address| address.parse::<IpAddr>().map_err(|_| invalid("HostIp"))).transpose()?;
-            let published =
-                published.map(|port| port.parse().map_err(|_| invalid("HostPort: write a single port"))).transpose()?;
-            let (published, host_ip) = (published.filter(|port| *port != 0), host_ip.filter(|ip| !ip.is_unspecified()));
-            let port = Port { target, published, host_ip, protocol, host_mode: true };
-            if !ports.contains(&port) {
+            let published = host_ports(published.as_deref().unwrap_or("0"))
+                .ok_or_else(|| invalid("HostPort: write PORT or FIRST-LAST"))?;
+            let host_ip = host_ip.filter(|ip| !ip.is_unspecified());
+            let first = Some(*published.start()).filter(|port| *port != 0);
+            let port = Port { target, published: first, host_ip, protocol, host_mode: true };
+            if published.start() < published.end() {
+                ranges.push((port, published));
+            } else if !ports.contains(&port) {
                 ports.push(port);
             }
         }
     }
-    Ok(ports)
+    ranges.dedup();
+    Ok((ports, ranges))
+}
+
+/// `PORT` or `FIRST-LAST`. The single port 0 stands for any.
+fn host_ports(text: &str) -> Option<RangeInclusive<u16>> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    let (first, last) = (first.parse().ok()?, last.parse().ok()?);
+    (first == last || (1..last).contains(&first)).then_some(first..=last)
+}
+
+/// Each link is `NAME`, `NAME:ALIAS` or, as inspections show it, `/NAME:/OWN_NAME/ALIAS`.
+fn links(fields: &mut Fields) -> Result<BTreeMap<String, String>> {
+    let link = |text: &String| {
+        let (name, alias) = text.split_once(':').unwrap_or((text, text));
+        (alias.rsplit('/').next().unwrap_or(alias).to_ascii_lowercase(), name.trim_start_matches('/').to_owned())
+    };
+    Ok(fields.get::<Vec<String>>("Links")?.iter().map(link).collect_map())
 }
 
 pub(super) fn ulimits(fields: &mut Fields) -> Result<BTreeMap<String, Ulimit>> {
@@ -295,7 +326,8 @@ fn rights(task: &mut TaskSpec, host: &mut Fields) -> Result<()> {
 const NO_SHARING: &str =
     "plain containers cannot share namespaces; use `service:NAME` in a Compose file with `rctl apply`";
 
-fn networks(task: &mut TaskSpec, mode: &str, config: &mut Fields, network: FindNetwork<'_>) -> Result<()> {
+fn networks(creation: &mut Creation, mode: &str, config: &mut Fields, network: FindNetwork<'_>) -> Result<()> {
+    let task = &mut creation.spec.task;
     let is_builtin = |name: &str| ["", "default", "bridge", "host", "none"].contains(&name);
     task.network = match mode {
         "host" => NetworkMode::Host,
@@ -305,7 +337,10 @@ fn networks(task: &mut TaskSpec, mode: &str, config: &mut Fields, network: FindN
         }
         _ => NetworkMode::Bridge,
     };
-    let read = |name: &str, it: &mut Fields| (!is_builtin(name)).then(|| endpoint(network(name)?, it)).transpose();
+    let read = |name: &str, it: &mut Fields| {
+        creation.links.extend(links(it)?);
+        (!is_builtin(name)).then(|| endpoint(network(name)?, it)).transpose()
+    };
     task.networks = config.each("EndpointsConfig", read)?.into_iter().flatten().collect();
     if let Some(network) = (!is_builtin(mode)).then(|| network(mode)).transpose()?
         && !task.networks.iter().any(|connection| connection.network == network)
@@ -315,6 +350,7 @@ fn networks(task: &mut TaskSpec, mode: &str, config: &mut Fields, network: FindN
     task.networks.sort_by(|a, b| a.network.cmp(&b.network));
     if task.network != NetworkMode::Bridge {
         task.ports.clear();
+        creation.port_ranges.clear();
     }
     Ok(())
 }
@@ -330,3 +366,6 @@ pub(crate) fn endpoint(network: NetworkName, fields: &mut Fields) -> Result<Conn
     fields.ignore(&["NetworkID", "EndpointID", "Gateway", "IPAddress", "IPPrefixLen", "DNSNames"]);
     Ok(Connection { network, aliases, address, gateway_priority: fields.get("GwPriority")? })
 }
+
+#[cfg(test)]
+mod tests;

@@ -3,6 +3,7 @@
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
+use super::settings::is_setting;
 use crate::error::{Error, Result};
 
 #[derive(Debug)]
@@ -61,7 +62,7 @@ impl Fields {
         }
     }
 
-    /// Reads a nested object with `read`, and refuses what that leaves.
+    /// Reads a nested object with `read`, and refuses the settings that it leaves.
     pub(crate) fn object<T>(&mut self, key: &str, read: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         Self::at(format!("{}{key}.", self.path), self.remove(key))?.read(read)
     }
@@ -111,7 +112,8 @@ impl Fields {
 
     pub fn read<T>(mut self, read: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         let value = read(&mut self)?;
-        match self.map.iter().find(|(_, value)| !is_empty(value)) {
+        let object = self.path.rsplit('.').nth(1).unwrap_or_default();
+        match self.map.iter().find(|(key, value)| !is_empty(value) && is_setting(object, key)) {
             Some((key, _)) => Err(self.wrong(key, "Roster does not support this setting; remove it")),
             None => Ok(value),
         }

@@ -320,7 +320,7 @@ impl Shown<'_> {
     }
 }
 
-pub(super) fn healthcheck(check: &Healthcheck) -> Value {
+pub(crate) fn healthcheck(check: &Healthcheck) -> Value {
     let test = match &check.test {
         // Swarm has no such probes.
         HealthTest::Inherit | HealthTest::Network(_) => Vec::new(),
@@ -419,3 +419,6 @@ fn roughly(duration: Duration) -> String {
         seconds => format!("{} weeks", seconds / (7 * DAY)),
     }
 }
+
+#[cfg(test)]
+mod tests;
