@@ -56,6 +56,18 @@ impl DockerApi {
         assert_eq!(output.code, 0, "{script}: {output:?}");
         output.stdout
     }
+
+    /// Each row is a script, its exit code, and a part of what it prints.
+    #[track_caller]
+    pub fn check(&self, rows: &[(&str, i32, &str)]) {
+        let failure = |(script, code, text): &(&str, i32, &str)| {
+            let output = self.shell(script);
+            let fits = output.code == *code && (output.stdout.contains(text) || output.stderr.contains(text));
+            (!fits).then(|| format!("{script}\n  expected {code} and {text:?}, got {output:?}\n"))
+        };
+        let failures: String = rows.iter().filter_map(failure).collect();
+        assert!(failures.is_empty(), "{failures}");
+    }
 }
 
 impl Drop for DockerApi {
@@ -74,6 +86,16 @@ pub fn client(name: &str) -> Option<PathBuf> {
         return None;
     }
     Some(path)
+}
+
+/// The script that uses dockerode, which `tests/run` has installed. Records a skip if it has not.
+pub fn dockerode_calls() -> Option<PathBuf> {
+    let directory = repository().join("tests/dockerode");
+    if !directory.join("node_modules").exists() {
+        roster_util::testing::skip("needs dockerode: npm --prefix tests/dockerode ci");
+        return None;
+    }
+    Some(directory.join("calls.js"))
 }
 
 /// The path of a program of Debian's `prometheus` package, which `tests/run` has unpacked.

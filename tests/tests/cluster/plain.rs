@@ -177,3 +177,17 @@ fn the_docker_api_uses_the_same_node_in_every_session() {
     }
     cluster.down();
 }
+
+#[test]
+fn the_docker_api_pushes_from_its_own_node() {
+    let cluster = TestCluster::up(2, 1);
+    let api = DockerApi::start(&cluster);
+    let own = get(&api.socket(), "/info")["Name"].as_str().unwrap().to_owned();
+    let other = if own == "h1" { "h2" } else { "h1" };
+    let (archive, name) = (api.directory().join("files.tar"), "localhost:1/app:1");
+    api.ok("echo x > file; tar -cf files.tar file");
+    cluster.ok(&["image", "import", "--node", other, &archive.to_string_lossy(), name]);
+    // Nothing listens there, and the error names the node that has tried.
+    api.check(&[(&format!("docker push {name}"), 1, &format!("{own}: "))]);
+    cluster.down();
+}

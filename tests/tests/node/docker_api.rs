@@ -14,25 +14,12 @@ use roster_tests::{
     wait,
 };
 
-/// Each row is a script, its exit code, and a part of what it prints.
-fn check(api: &DockerApi, rows: &[(&str, i32, &str)]) {
-    let failure = |(script, code, text): &(&str, i32, &str)| {
-        let output = api.shell(script);
-        let fits = output.code == *code && (output.stdout.contains(text) || output.stderr.contains(text));
-        (!fits).then(|| format!("{script}\n  expected {code} and {text:?}, got {output:?}\n"))
-    };
-    let failures: String = rows.iter().filter_map(failure).collect();
-    assert!(failures.is_empty(), "{failures}");
-}
-
 #[test]
 fn the_docker_cli_manages_containers() {
     let cluster = Cluster::start();
     let api = DockerApi::start(&cluster);
     assert_eq!(fs::metadata(api.socket()).unwrap().permissions().mode() & 0o777, 0o600);
-    check(
-        &api,
-        &[
+    api.check(&[
             ("docker version; docker info; docker tag roster-hello app; docker images", 0, "app"),
             (
                 "for i in $(seq 20); do docker run --rm app sh -c \"echo $i; exit $i\" || echo $?; done | uniq -d | wc -l",
@@ -97,9 +84,7 @@ secrets: {key: {file: ./key}}
     wait::until("the published port", || cluster.netns.get("http://127.0.0.1:8000/"));
     api.ok(deploy);
     assert_eq!(ids(cluster.all_tasks()), before);
-    check(
-        &api,
-        &[
+    api.check(&[
             ("docker stack ls; docker stack ps shop; docker node ls; docker service ls", 0, "2/2"),
             ("docker service logs shop_web", 0, "shop_web.2."),
             ("docker exec shop_web.1 cat /run/secrets/key", 0, "secret\n"),
@@ -141,24 +126,17 @@ volumes: {data: {}}
 ";
     fs::write(api.directory().join("compose.yaml"), file).unwrap();
     std::os::unix::fs::symlink(compose, api.directory().join("compose")).unwrap();
-    check(
-        &api,
-        &[
-            ("./compose up -d; ./compose exec -T client wget -SO- web:8080", 0, "200 OK"),
-            (
-                "./compose exec -T web touch /data/a /own/b; A=2 ./compose up -d; ./compose ps",
-                0,
-                "0.0.0.0:8000->8080/tcp",
-            ),
-            ("./compose exec -T web sh -c 'echo $A /data/* /own/*'", 0, "2 /data/a /own/b\n"),
-            ("docker volume prune -f; ./compose exec -T web ls /own; ./compose logs web", 0, "b\nweb-1 "),
-            (
-                "./compose down -v; docker volume prune -f > /dev/null; echo $(docker ps -aq; docker volume ls -q) end",
-                0,
-                "end\n",
-            ),
-        ],
-    );
+    api.check(&[
+        ("./compose up -d; ./compose exec -T client wget -SO- web:8080", 0, "200 OK"),
+        ("./compose exec -T web touch /data/a /own/b; A=2 ./compose up -d; ./compose ps", 0, "0.0.0.0:8000->8080/tcp"),
+        ("./compose exec -T web sh -c 'echo $A /data/* /own/*'", 0, "2 /data/a /own/b\n"),
+        ("docker volume prune -f; ./compose exec -T web ls /own; ./compose logs web", 0, "b\nweb-1 "),
+        (
+            "./compose down -v; docker volume prune -f > /dev/null; echo $(docker ps -aq; docker volume ls -q) end",
+            0,
+            "end\n",
+        ),
+    ]);
     assert_eq!(cluster.ok(&["ps", "-aq"]) + &cluster.ok(&["volume", "ls", "-q"]), "");
     cluster.down();
 }
@@ -200,7 +178,7 @@ fn buildx_is_told_what_to_use_instead() {
     let api = DockerApi::start(&cluster);
     std::os::unix::fs::symlink(buildx, api.directory().join("docker-buildx")).unwrap();
     let build = "mkdir c; echo FROM roster-hello > c/Dockerfile; DOCKER_BUILDKIT=1 ./docker-buildx build c";
-    check(&api, &[(build, 1, "rctl build")]);
+    api.check(&[(build, 1, "rctl build")]);
     assert_eq!(api.ok("docker ps -aq"), "");
     cluster.down();
 }
@@ -389,17 +367,14 @@ fn an_image_stays_while_anything_that_is_stopped_needs_it() {
     let cluster = Cluster::start();
     let api = DockerApi::start(&cluster);
     let used = "is used by container";
-    check(
-        &api,
-        &[
-            ("docker run --name base roster-hello touch /base; docker commit base mine", 0, "sha256:"),
-            ("docker run --name w mine sh -c 'echo work >> /work; cat /work'; docker rmi mine", 1, used),
-            ("docker rmi -f $(docker images -q mine)", 1, used),
-            ("docker tag mine other; docker rmi other; docker image prune -af; docker start -a w", 0, "work\nwork\n"),
-            ("docker create --name unstarted mine; docker rm w; docker rmi mine", 1, "used by container unstarted:"),
-            ("docker rm unstarted base; docker rmi mine", 0, "Deleted"),
-        ],
-    );
+    api.check(&[
+        ("docker run --name base roster-hello touch /base; docker commit base mine", 0, "sha256:"),
+        ("docker run --name w mine sh -c 'echo work >> /work; cat /work'; docker rmi mine", 1, used),
+        ("docker rmi -f $(docker images -q mine)", 1, used),
+        ("docker tag mine other; docker rmi other; docker image prune -af; docker start -a w", 0, "work\nwork\n"),
+        ("docker create --name unstarted mine; docker rm w; docker rmi mine", 1, "used by container unstarted:"),
+        ("docker rm unstarted base; docker rmi mine", 0, "Deleted"),
+    ]);
 
     let project = api.directory().join("shop");
     fs::create_dir(&project).unwrap();
@@ -442,17 +417,10 @@ volumes: {data: {}}
     let left_by = |options: &str| {
         api.ok(&format!("docker volume prune -f {options} > /dev/null; docker volume ls --format '[{{{{.Labels}}}}]' | LC_ALL=C sort | xargs"))
     };
-    check(
-        &api,
-        &[
-            ("docker volume prune -f --filter all=flase", 1, "invalid filter 'all=flase'"),
-            (
-                "docker create --mount dst=/z,volume-opt=type=tmpfs,volume-opt=device=tmpfs labelled",
-                1,
-                "give it a name",
-            ),
-        ],
-    );
+    api.check(&[
+        ("docker volume prune -f --filter all=flase", 1, "invalid filter 'all=flase'"),
+        ("docker create --mount dst=/z,volume-opt=type=tmpfs,volume-opt=device=tmpfs labelled", 1, "give it a name"),
+    ]);
     assert_eq!(left_by("--filter 'label!=keep'"), "[] [com.docker.stack.namespace=shop] [keep=cli] [keep=file]\n");
     assert_eq!(
         left_by("-a --filter 'label!=com.docker.stack.namespace=shop'"),
@@ -471,15 +439,12 @@ fn a_failed_service_update_is_paused_and_a_corrected_one_completes() {
         |entrypoint| format!("timeout 60 docker service update --no-resolve-image --entrypoint '{entrypoint}' s");
     let until_completed = "for i in $(seq 300); do \
                            docker service inspect -f '{{.UpdateStatus.State}}' s | grep completed && break; sleep 0.1; done";
-    check(
-        &api,
-        &[
-            ("docker service create -q --init --no-resolve-image --name s roster-hello", 0, ""),
-            (&update("false"), 1, "update paused"),
-            (&update("sleep inf"), 0, ""),
-            (until_completed, 0, "completed"),
-            ("docker service scale s=3", 0, ""),
-            (&update("false"), 1, "update paused"),
-        ],
-    );
+    api.check(&[
+        ("docker service create -q --init --no-resolve-image --name s roster-hello", 0, ""),
+        (&update("false"), 1, "update paused"),
+        (&update("sleep inf"), 0, ""),
+        (until_completed, 0, "completed"),
+        ("docker service scale s=3", 0, ""),
+        (&update("false"), 1, "update paused"),
+    ]);
 }

@@ -10,7 +10,7 @@ use std::{
     thread,
 };
 
-use roster_tests::{cluster::Cluster, drive::Rctl, lab::run, wait};
+use roster_tests::{cluster::Cluster, docker_api::DockerApi, drive::Rctl, lab::run, wait};
 
 use super::{
     directory_with,
@@ -61,6 +61,43 @@ fn serve_tokens(cluster: &Cluster, directory: &Path) {
     });
 }
 
+fn private_registry(cluster: &Cluster, home: &Path) -> Registry {
+    serve_tokens(cluster, home);
+    let auth = format!(
+        "auth: {{token: {{realm: 'http://{TOKENS}/token', service: registry, issuer: issuer, rootcertbundle: {}}}}}\n",
+        home.join("issuer.pem").display()
+    );
+    let registry = Registry::start_with(cluster, home, &auth);
+    wait::until("the registry", || cluster.netns.within(|| TcpStream::connect(REGISTRY)));
+    registry
+}
+
+#[test]
+fn the_docker_api_pushes_pulls_and_builds_with_its_clients_login() {
+    let cluster = Cluster::start();
+    let api = DockerApi::start(&cluster);
+    let _registry = private_registry(&cluster, api.directory());
+    let shop = format!("{REGISTRY}/shop");
+    let build = format!("printf 'FROM {shop}:2\\nRUN echo ran\\n' | docker build -");
+    let digests = format!("docker inspect -f '{{{{.RepoDigests}}}}' {shop}:1");
+    api.check(&[
+        (&format!("echo secret | docker login -u ann --password-stdin {REGISTRY}"), 0, "Login Succeeded"),
+        (&format!("docker push -a {shop}"), 1, "No such image"),
+        (&format!("docker tag roster-hello {shop}:1; docker tag roster-hello {shop}:2; {digests}"), 0, "[]"),
+        (
+            &format!("docker push -a {shop} | grep -o '^.: digest: sha256' | xargs"),
+            0,
+            "1: digest: sha256 2: digest: sha256",
+        ),
+        (&digests, 0, &format!("[{shop}@sha256:")),
+        (&format!("docker rmi {shop}:1 {shop}:2; docker pull {shop}:1"), 0, "Downloaded newer image"),
+        (&format!("docker pull {shop}:1"), 0, "Image is up to date"),
+        (&format!("export DOCKER_CONFIG=$PWD/none; {build}"), 1, "login"),
+        (&build, 0, "Step 2/2 : RUN echo ran\nran\n"),
+    ]);
+    cluster.down();
+}
+
 #[test]
 fn a_login_opens_the_registry_until_the_logout() {
     let cluster = Cluster::start();
@@ -72,13 +109,7 @@ fn a_login_opens_the_registry_until_the_logout() {
     ]);
     let home = home.path();
     fs::set_permissions(home.join("docker-credential-test"), fs::Permissions::from_mode(0o755)).expect("ours");
-    serve_tokens(&cluster, home);
-    let auth = format!(
-        "auth: {{token: {{realm: 'http://{TOKENS}/token', service: registry, issuer: issuer, rootcertbundle: {}}}}}\n",
-        home.join("issuer.pem").display()
-    );
-    let _registry = Registry::start_with(&cluster, home, &auth);
-    wait::until("the registry", || cluster.netns.within(|| TcpStream::connect(REGISTRY)));
+    let _registry = private_registry(&cluster, home);
     let rctl = |arguments: &[&str], password: &str| {
         let path = format!("{}:{}", home.display(), std::env::var("PATH").expect("there is one"));
         let mut command = cluster.rctl_command(arguments);
