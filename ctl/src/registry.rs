@@ -3,12 +3,18 @@
 //! Guarantees: the file's other content is preserved; only its owner can read it; a password is never passed as a
 //! command line argument.
 
-use std::{collections::BTreeMap, env, fs, io::{Write, self}, path::{Path, PathBuf}, process::{Command, Stdio}};
+use std::{
+    collections::BTreeMap,
+    env, fs,
+    io::{self, Write},
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use roster_model::image::{DEFAULT_REGISTRY, ImageName};
 use roster_proto::wire::RegistryLogin;
-use roster_util::atomic::{Durability, self};
+use roster_util::atomic::{self, Durability};
 use serde_json::{Map, Value, json};
 
 use crate::error::Error;

@@ -7,9 +7,10 @@ use std::{
     fs,
     os::unix::fs::{PermissionsExt, chown},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
+use parking_lot::Mutex;
 use roster_agent_image::Digest;
 use roster_dockerfile::{MountKind, RunMount, Sharing};
 use serde_json::json;
@@ -25,7 +26,7 @@ pub(super) struct PerCache<T>(Mutex<HashMap<PathBuf, Arc<T>>>);
 
 impl<T: Default> PerCache<T> {
     pub(super) fn get(&self, dir: &Path) -> Arc<T> {
-        let mut values = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut values = self.0.lock();
         values.retain(|_, value| Arc::strong_count(value) > 1);
         values.entry(dir.to_owned()).or_default().clone()
     }

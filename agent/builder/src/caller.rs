@@ -6,7 +6,7 @@
 use std::{
     collections::{HashMap, VecDeque},
     io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use futures::{
     StreamExt,
     stream::{self, BoxStream},
 };
+use parking_lot::Mutex;
 use roster_agent_image::Archive;
 use roster_proto::wire::{self, build_event::Event, build_question::Question, build_request::Part};
 use tokio::sync::{mpsc, oneshot};
@@ -68,20 +69,20 @@ impl Caller {
         let end = loop {
             match input.next().await {
                 Some(Ok(Part::Context(data))) => {
-                    let reader = self.open().archives.front().cloned();
+                    let reader = self.open.lock().archives.front().cloned();
                     if let Some(reader) = reader {
                         // A reader that has stopped reading reports its own error.
                         _ = reader.send(Piece::Data(data)).await;
                     }
                 }
                 Some(Ok(Part::End(_))) => {
-                    let reader = self.open().archives.pop_front();
+                    let reader = self.open.lock().archives.pop_front();
                     if let Some(reader) = reader {
                         _ = reader.send(Piece::End).await;
                     }
                 }
                 Some(Ok(Part::Answer(answer))) => {
-                    let asked = self.open().answers.remove(&answer.id);
+                    let asked = self.open.lock().answers.remove(&answer.id);
                     if let Some(asked) = asked {
                         // The requesting step may have finished.
                         _ = asked.send(answer);
@@ -93,7 +94,7 @@ impl Caller {
             }
         };
         {
-            let mut open = self.open();
+            let mut open = self.open.lock();
             open.archives.clear();
             open.answers.clear();
             open.end = Some(end);
@@ -106,7 +107,7 @@ impl Caller {
         let (sender, pieces) = mpsc::channel(BUFFERED_CHUNKS);
         let _asking = self.asking.lock().await;
         {
-            let mut open = self.open();
+            let mut open = self.open.lock();
             open.check_connected()?;
             open.archives.push_back(sender);
         }
@@ -124,7 +125,7 @@ impl Caller {
 
     pub(super) async fn ask(&self, question: Question) -> Result<wire::BuildAnswer, BuildError> {
         let (id, answer) = {
-            let mut open = self.open();
+            let mut open = self.open.lock();
             open.check_connected()?;
             open.questions += 1;
             let (asked, answer) = oneshot::channel();
@@ -139,10 +140,6 @@ impl Caller {
 
     async fn send_event(&self, what: Event) -> Result<(), BuildError> {
         self.events.send(event(what)).await.map_err(|_| BuildError::Disconnected)
-    }
-
-    fn open(&self) -> MutexGuard<'_, Open> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

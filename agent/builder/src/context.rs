@@ -12,6 +12,7 @@ use futures::StreamExt;
 use roster_agent_image::{Archive, Digest};
 use roster_archive::{Root, Target, unpack};
 use roster_proto::wire;
+use roster_util::task::blocking;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
 use super::{
@@ -58,9 +59,7 @@ pub(super) async fn receive(
         let (delivery, numbers) = (delivery.clone(), numbers.to_vec());
         taking(bytes, move |bytes| delivery.fill(&numbers, bytes)).await?;
     }
-    let finished = tokio::task::spawn_blocking(move || delivery.finish(&contexts, digest));
-    let finished = finished.await.map_err(BuildError::task("receives files"))?;
-    finished.map_err(BuildError::io("store the build context"))
+    blocking(move || delivery.finish(&contexts, digest)).await.map_err(BuildError::io("store the build context"))
 }
 
 /// Unpacks files that only this build uses into a new directory.
@@ -73,8 +72,7 @@ async fn taking<T: Send + 'static>(
     take: impl FnOnce(&mut dyn Read) -> Result<T, BuildError> + Send + 'static,
 ) -> Result<T, BuildError> {
     let mut reader = SyncIoBridge::new(StreamReader::new(archive.map(|piece| piece.map_err(io::Error::other))));
-    let taken = tokio::task::spawn_blocking(move || take(&mut reader));
-    taken.await.map_err(BuildError::task("receives files"))?
+    blocking(move || take(&mut reader)).await
 }
 
 fn unpack_into(dir: &Path, archive: impl Read) -> Result<(), BuildError> {

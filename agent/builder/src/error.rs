@@ -11,7 +11,6 @@ use roster_model::{id::InvalidId, spec::rules::RuleError};
 use roster_proto::convert::ConvertError;
 use roster_shim::Exit;
 use roster_util::error::Chain;
-use tokio::task::JoinError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum BuildError {
@@ -127,8 +126,6 @@ pub enum BuildError {
     Io { action: &'static str, source: io::Error },
     #[error("cannot {action} {name}: {source}")]
     File { action: &'static str, name: String, source: io::Error },
-    #[error("the task that {job} failed: {source}")]
-    Task { job: &'static str, source: JoinError },
 }
 
 /// Constructors for `map_err`.
@@ -139,10 +136,6 @@ impl BuildError {
 
     pub(crate) fn file(action: &'static str, name: impl Display) -> impl Fn(io::Error) -> Self {
         move |source| Self::File { action, name: name.to_string(), source }
-    }
-
-    pub(crate) fn task(job: &'static str) -> impl Fn(JoinError) -> Self {
-        move |source| Self::Task { job, source }
     }
 }
 

@@ -1,14 +1,29 @@
 //! Steps that change files without running anything: COPY, ADD, WORKDIR.
 
-use std::{fs::{File, self}, io, path::{Path, PathBuf}, time::SystemTime};
+use std::{
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+    time::SystemTime,
+};
 
 use roster_agent_containers::linux::containers::kept::merged;
 use roster_agent_image::{BuiltLayer, Digest};
 use roster_dockerfile::{CopyStep, Ignore, Source};
+use roster_util::task::blocking;
 use serde_json::json;
 
+use super::{
+    archive,
+    chmod::Chmod,
+    content,
+    copy::{Copying, clamp_times},
+    error::BuildError,
+    fetch::{self, AddSource, Fetched, Repository},
+    stages::Build,
+    tree::{Owner, Tree},
+};
 use crate::tree::Files;
-use super::{archive, chmod::Chmod, content, copy::{Copying, clamp_times}, error::BuildError, fetch::{AddSource, Fetched, Repository, self}, stages::Build, tree::{Owner, Tree}};
 
 /// Mode of files created from heredocs.
 const HEREDOC_MODE: u32 = 0o644;
@@ -173,7 +188,7 @@ impl Build {
         let (upper, place) = (work.join("upper"), work.join("place"));
         let changed = {
             let upper = upper.clone();
-            tokio::task::spawn_blocking(move || {
+            blocking(move || {
                 let cannot = BuildError::io("write a layer");
                 for dir in [&upper, &work.join("work"), &place] {
                     fs::create_dir(dir).map_err(cannot)?;
@@ -183,7 +198,7 @@ impl Build {
                 change(&Tree::of(root), &place)
             })
         };
-        changed.await.map_err(BuildError::task("writes a layer"))??;
+        changed.await?;
         self.adopt(key, below, upper).await.map(|layer| (Some(layer), false))
     }
 
@@ -204,7 +219,7 @@ impl Build {
         upper: PathBuf,
     ) -> Result<BuiltLayer, BuildError> {
         let (building, below, epoch) = (self.building.clone(), below.to_vec(), self.epoch);
-        let adopted = tokio::task::spawn_blocking(move || {
+        blocking(move || {
             if let Some(epoch) = epoch {
                 let clamped = File::open(&upper).and_then(|dir| clamp_times(dir, epoch));
                 clamped.map_err(BuildError::io("set the files' times"))?;
@@ -212,8 +227,8 @@ impl Build {
             let layer = building.adopt(&below, &upper)?;
             building.remember_layer(key, layer);
             Ok(layer)
-        });
-        adopted.await.map_err(BuildError::task("stores a layer"))?
+        })
+        .await
     }
 }
 
@@ -288,7 +303,7 @@ struct Sources {
 }
 
 fn copy(step: &CopyStep, from: &Sources, exclude: &Ignore, to: &Tree, place: &Path) -> Result<(), BuildError> {
-    let owner = step.chown.as_ref().map(|owner| find_owner(to, owner)).transpose().map_err(|error| error.to_string())?;
+    let owner = step.chown.as_ref().map(|owner| find_owner(to, owner)).transpose()?;
     let mode = step.chmod.as_deref().map(Chmod::parse).transpose()?;
     let copying = Copying { to, owner, mode, exclude };
     let cannot = |what: &str| {

@@ -11,12 +11,13 @@ use std::{
     io,
     os::unix::fs::{PermissionsExt, chown},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use futures::StreamExt;
 use nix::unistd::{UnlinkatFlags, unlinkat};
 use oci_spec::image::ImageConfiguration;
+use parking_lot::Mutex;
 use roster_agent_containers::{
     build_steps::PREFIX,
     linux::{
@@ -105,16 +106,12 @@ pub(super) struct Clearing(Mutex<Vec<JoinHandle<()>>>);
 
 impl Clearing {
     fn add(&self, mut step: Step) {
-        self.lock().extend(step.clear());
+        self.0.lock().extend(step.clear());
     }
 
     pub(super) async fn finish(&self) {
-        let all = std::mem::take(&mut *self.lock());
+        let all = std::mem::take(&mut *self.0.lock());
         futures::future::join_all(all).await;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<JoinHandle<()>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

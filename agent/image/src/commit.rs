@@ -5,13 +5,27 @@
 //! Guarantees: nothing is left in the store, whatever the outcome. This module does not add the image to the local
 //! store, which loads the archive like any other node's store.
 
-use std::{collections::BTreeMap, fs::{File, self}, io::{BufWriter, Write, self}, path::{Path, PathBuf}};
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    io::{self, BufWriter, Write},
+    path::{Path, PathBuf},
+};
 
 use roster_archive::image::ImageArchive;
-use roster_proto::wire::{image_change::Change, self};
+use roster_proto::wire::{self, image_change::Change};
 use serde_json::{Map, Value, json};
 
-use super::{Image, ImageStore, config::ParsedConfig, digest::{Digest, Hashing}, error::ImageError, limits::Limits, reference::Name, save::LEFT_OUT, store::Staging};
+use super::{
+    Image, ImageStore,
+    config::ParsedConfig,
+    digest::{Digest, Hashing},
+    error::ImageError,
+    limits::Limits,
+    reference::Name,
+    save::LEFT_OUT,
+    store::Staging,
+};
 
 const LAYER: &str = "layer.tar";
 

@@ -35,7 +35,17 @@ pub mod warnings;
 #[cfg(test)]
 mod tests;
 
-use roster_proto::{convert::ConvertError, paging, retry::RetryPolicy, wire::{builds_client::BuildsClient, cluster_client::ClusterClient, containers_client::ContainersClient, control_client::ControlClient, faults_client::FaultsClient, files_client::FilesClient, library_client::LibraryClient, live_client::LiveClient, local_client::LocalClient, networks_client::NetworksClient, scheduler_client::SchedulerClient, self, volumes_client::VolumesClient}};
+use roster_proto::{
+    convert::ConvertError,
+    paging,
+    retry::RetryPolicy,
+    wire::{
+        self, builds_client::BuildsClient, cluster_client::ClusterClient, containers_client::ContainersClient,
+        control_client::ControlClient, faults_client::FaultsClient, files_client::FilesClient,
+        library_client::LibraryClient, live_client::LiveClient, local_client::LocalClient,
+        networks_client::NetworksClient, scheduler_client::SchedulerClient, volumes_client::VolumesClient,
+    },
+};
 
 pub use self::{
     clock::now,

@@ -5,8 +5,13 @@ use std::collections::BTreeMap;
 use futures::future::BoxFuture;
 use roster_client::{Client, Containers, Networks, Transport, Volumes};
 use roster_compose::build_spec::BuildSpec;
-use roster_model::{id::{NodeId, TaskId}, node::{Availability, Node}};
-use roster_proto::wire::{RegistryLogin, files_client::FilesClient, inventory_client::InventoryClient, library_client::LibraryClient};
+use roster_model::{
+    id::{NodeId, TaskId},
+    node::{Availability, Node},
+};
+use roster_proto::wire::{
+    RegistryLogin, files_client::FilesClient, inventory_client::InventoryClient, library_client::LibraryClient,
+};
 use tokio::sync::{Mutex, mpsc};
 use tonic::Code;
 

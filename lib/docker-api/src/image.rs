@@ -1,11 +1,8 @@
 //! The configuration of images, which containers inherit. Cached, because listing containers needs that of each.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use roster_client::Transport;
 use roster_model::{id::Version, spec::docker_api::Access};
 use roster_proto::wire::{self, library_client::LibraryClient};
@@ -57,7 +54,7 @@ impl Images {
         let reference = &container.service.spec.task.image;
         let key =
             (reference.clone(), (!reference.contains("sha256:")).then_some(container.service.spec_version), access);
-        if let Some(image) = self.lock().get(&key) {
+        if let Some(image) = self.cache.lock().get(&key) {
             return image.clone();
         }
         // The node of a plain container that has never run may not have the image.
@@ -68,15 +65,11 @@ impl Images {
         let Some((details, mut whole)) = found else { return Arc::default() };
         let config = whole.get_mut("config").map(Value::take).unwrap_or_default();
         let image = Arc::new(Image { id: details.image.unwrap_or_default().id, config });
-        let mut cache = self.lock();
+        let mut cache = self.cache.lock();
         if cache.len() >= MAX_CACHED {
             cache.clear();
         }
         cache.insert(key, image.clone());
         image
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Arc<Image>>> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

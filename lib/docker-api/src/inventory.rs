@@ -3,13 +3,10 @@
 //! A proxy inspects every container after every event. With the copy, each of those requests costs the controller only
 //! the question for its current version.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use imbl::OrdMap;
+use parking_lot::Mutex;
 use roster_client::Transport;
 use roster_model::{
     collect::CollectBTree,
@@ -115,7 +112,7 @@ impl Inventory {
 
     /// Starts over if the caller's access has changed, because that decides what the stream contains.
     fn follow(&self, access: Access) {
-        let mut follower = self.follower.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut follower = self.follower.lock();
         if follower.as_ref().is_some_and(|(known, _)| *known == access) {
             return;
         }

@@ -3,9 +3,10 @@
 
 use std::{
     collections::{HashMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use roster_proto::wire;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
@@ -32,7 +33,7 @@ impl Connection {
 
     /// The snapshot from which its next stream of events starts, if not from the current one.
     pub(crate) fn listed(&self) -> MutexGuard<'_, Option<Snapshot>> {
-        self.listed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.listed.lock()
     }
 }
 
@@ -68,7 +69,7 @@ pub(crate) struct Sessions {
 
 impl Sessions {
     pub(crate) fn add_exec(&self, exec: Exec) {
-        let mut execs = lock(&self.execs);
+        let mut execs = self.execs.lock();
         if execs.len() >= MAX_EXECS {
             let oldest = execs.iter().position(|exec| exec.state != ExecState::Running);
             execs.remove(oldest.unwrap_or_default());
@@ -77,24 +78,20 @@ impl Sessions {
     }
 
     pub(crate) fn with_exec<T>(&self, id: &str, work: impl FnOnce(&mut Exec) -> T) -> Result<T> {
-        let mut execs = lock(&self.execs);
+        let mut execs = self.execs.lock();
         let exec = execs.iter_mut().rfind(|exec| exec.id == id);
         exec.map(work).ok_or_else(|| Error::not_found(format!("No such exec instance: {id}")))
     }
 
     /// Registers a client of the container until the receiver is dropped. It gets the sizes for the terminal.
     pub(crate) fn attach(&self, container: &str) -> watch::Receiver<Option<wire::TerminalSize>> {
-        let mut attached = lock(&self.attached);
+        let mut attached = self.attached.lock();
         attached.retain(|_, size| !size.is_closed());
         attached.entry(container.to_owned()).or_default().subscribe()
     }
 
     /// The terminal size of the container's clients, if it has any.
     pub(crate) fn attached(&self, container: &str) -> Option<Size> {
-        lock(&self.attached).get(container).filter(|size| !size.is_closed()).cloned()
+        self.attached.lock().get(container).filter(|size| !size.is_closed()).cloned()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

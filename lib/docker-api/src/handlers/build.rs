@@ -16,6 +16,7 @@ use roster_model::{
     collect::CollectBTree,
     spec::{NetworkMode, docker_api::Access},
 };
+use roster_util::task::blocking;
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_util::io::{StreamReader, SyncIoBridge};
@@ -38,7 +39,7 @@ pub(crate) async fn build(mut request: Request) -> Result<Response> {
     let recipe = recipe(&request.query, directory.path())?;
     let body = SyncIoBridge::new(StreamReader::new(request.take_body()?.into_data_stream().map_err(io::Error::other)));
     let context = directory.path().to_owned();
-    tokio::task::spawn_blocking(move || extract(body, &context)).await.map_err(Error::internal)??;
+    blocking(move || extract(body, &context)).await?;
 
     let (lines, mut output) = mpsc::unbounded_channel();
     let (names, quiet) = (recipe.names.clone(), request.query.flag("q"));

@@ -1,5 +1,6 @@
 //! The stream of events.
 
+use roster_model::image::ImageName;
 use tokio::time::sleep;
 
 use crate::{
@@ -54,9 +55,8 @@ fn matches(filters: &Filters, event: &Event) -> bool {
     filters.equal("type", event.kind)
         && filters.equal("scope", event.scope())
         && filters.any("event", |wanted| event.action == wanted || event.action.split(':').next() == Some(wanted))
-        && filters.any("image", |wanted| {
-            attribute("image") == wanted || attribute("image").split([':', '@']).next() == Some(wanted)
-        })
+        && filters
+            .any("image", |wanted| attribute("image") == wanted || ImageName::split(attribute("image")).path == wanted)
         && filters.labels(&event.attributes)
         && KINDS.iter().all(|kind| filters.any(kind, |wanted| *kind == event.kind && is_named(wanted)))
 }

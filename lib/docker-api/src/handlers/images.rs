@@ -6,6 +6,7 @@ use futures::{StreamExt, future::ready, stream};
 use http::StatusCode;
 use http_body_util::BodyExt;
 use roster_client::image_changes;
+use roster_model::image::ImageName;
 use roster_model::{collect::CollectBTree, time::Timestamp};
 use roster_proto::wire::{self, load_image_request::Part};
 use serde_json::{Value, json};
@@ -41,7 +42,8 @@ fn names(image: &wire::ImageInfo) -> (Vec<&str>, Vec<&str>) {
 
 /// As Docker shows names: without the default registry.
 pub(super) fn familiar(name: &str) -> &str {
-    name.strip_prefix("docker.io/").map_or(name, |name| name.strip_prefix("library/").unwrap_or(name))
+    let image = ImageName::split(name);
+    &name[image.path.len() - image.short_path().len()..]
 }
 
 /// The tag `name` if an image has it, or all tags of the repository `name`.
@@ -233,11 +235,13 @@ pub(crate) async fn load(mut request: Request) -> Result<Response> {
         names => names.iter().map(|name| format!("Loaded image: {}\n", familiar(name))).collect(),
     };
     let lines: std::collections::BTreeSet<String> = images.iter().flat_map(line).collect_set();
-    Ok(response::bytes(
-        StatusCode::OK,
-        JSON,
-        lines.iter().map(|line| format!("{}\n", json!({"stream": line}))).collect::<String>(),
-    ))
+    // docker-py reads several JSON documents only from a chunked response.
+    response::written(JSON, async move |body| {
+        for line in lines {
+            body.json(&json!({"stream": line})).await;
+        }
+        Ok(())
+    })
 }
 
 async fn upload(request: &mut Request, import: Option<wire::ImportImage>) -> Result<Vec<wire::ImageInfo>> {

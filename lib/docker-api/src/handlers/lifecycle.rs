@@ -1,8 +1,9 @@
 //! Starts, stops and removes containers. Each request returns when its effect can be seen.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use http::StatusCode;
+use roster_client::wait::Start;
 use roster_model::{cause::Cause, spec::TaskSpec, task::TaskState};
 use roster_proto::wire::{self, update_container_request::Change};
 use serde_json::json;
@@ -12,7 +13,7 @@ use super::{containers::refuse_stopped, create::name_in_use};
 use crate::{
     api::Api,
     error::{Error, Result},
-    inventory::{Run, Snapshot},
+    inventory::Snapshot,
     objects::{Container, State},
     parse::container,
     request::{self, Request},
@@ -71,12 +72,13 @@ async fn run(api: &Api, container: &Container, start: wire::StartRequest) -> Res
         let Some(now) = snapshot.again(container).filter(|_| snapshot.version >= version) else {
             return (snapshot.version >= version).then_some(Ok(()));
         };
-        let current = |run: &&Arc<Run>| run.task.spec_version == now.service.spec_version;
-        match now.run.as_ref().filter(current).map(|run| &run.task.status) {
-            _ if now.ran.as_ref().filter(current).is_some() => Some(Ok(())),
-            Some(status) if status.state.is_terminal() => Some(Err(not_started(status.cause.as_ref()))),
-            None if now.service.stopped => Some(Err(not_started(None))),
-            _ => None,
+        let has_run = now.ran.as_ref().is_some_and(|run| run.task.spec_version == now.service.spec_version);
+        match Start::new(&now.service, now.task()) {
+            _ if has_run => Some(Ok(())),
+            Start::Attempted(task) if task.status.state == TaskState::Running => Some(Ok(())),
+            Start::Attempted(task) => Some(Err(not_started(task.status.cause.as_ref()))),
+            Start::Cancelled => Some(Err(not_started(None))),
+            Start::Pending(_) => None,
         }
     };
     let blocker = |snapshot: &Snapshot| {

@@ -1,5 +1,6 @@
 //! Pulls, pushes, searches and logins. A node contacts the registry.
 
+use roster_model::image::ImageName;
 use roster_proto::wire::{self, image_pushed::Pushed};
 use serde_json::json;
 use tonic::{Code, Status, Streaming};
@@ -13,7 +14,8 @@ use crate::{
 };
 
 fn has_version(reference: &str) -> bool {
-    reference.rsplit('/').next().is_some_and(|last| last.contains(':'))
+    let ImageName { tag, digest, .. } = ImageName::split(reference);
+    tag.or(digest).is_some()
 }
 
 /// Pulls an image onto the node for new containers.
