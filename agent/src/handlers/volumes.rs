@@ -64,7 +64,7 @@ pub(super) async fn answer(
         }
         Request::Import(place) => {
             let (mut archive, handle) = (archive, Handle::current());
-            let incoming = chunks::reader(move || Ok(handle.block_on(archive.next()).transpose()?));
+            let incoming = chunks::reader(move || handle.block_on(archive.next()).transpose());
             Ok(runtime.import_volume(&wanted_volume(place)?, incoming).await?)
         }
         Request::Missing(wire::PathList { paths }) => {
