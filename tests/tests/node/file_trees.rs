@@ -219,6 +219,7 @@ x-send: true\n"
     });
     assert_eq!(found.to_vec(), expected.collect::<Vec<_>>());
     cluster.ok(&["rm", "--volumes", "--force", "t"]);
+    cluster.ok(&["volume", "rm", "t_restored"]);
     cluster.down();
 }
 
