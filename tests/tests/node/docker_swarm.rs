@@ -225,6 +225,8 @@ fn a_service_gets_the_warnings_of_an_apply() {
     let updated = api.shell("docker service update -d --log-driver local --log-opt max-file=2 db");
     assert_eq!(updated.code, 0, "{updated:?}");
     assert!(updated.stderr.contains("running replicas keep their log settings until"), "{updated:?}");
+    cluster.ok(&["rm", "docker-services"]);
+    cluster.ok(&["volume", "prune", "--all", "--yes"]);
     cluster.down();
 }
 
