@@ -17,7 +17,7 @@ impl Selection {
             Err(error @ (FilterError::NotFound { .. } | FilterError::Misspelled { .. })) => error,
             resolved => return resolved,
         };
-        if let Some(found) = state.events().rev().find_map(|event| recall(event, filter)) {
+        if let Some(found) = state.recent_events().rev().find_map(|event| recall(event, filter)) {
             return Ok(found);
         }
         // Search compressed events last, because they are slower to read. Damaged ones are skipped.

@@ -174,4 +174,13 @@ fn removed_objects_are_resolved_from_events() {
     assert_eq!(reported("-", "hello/cache", "-", "-"), cache);
     assert_eq!(reported("-", "cachet", "-", "-"), 0);
     assert_eq!(reported("hello", "-", "-", "vm1"), 0);
+
+    // As later events arrive, the task's own leave the latest thousand, and are then compressed.
+    let mut later = roster_model::report::Event::clone(state.events().next_back().expect("an event"));
+    later.subject = roster_model::report::Subject::Cluster;
+    for _ in 0..6 {
+        later.version = version(&state);
+        state.tell(&vec![later.clone(); 500]);
+        assert!(Selection::resolve_past(&state, &filter("-", "-", "hello/web.2", "-")).is_ok(), "{}", later.version);
+    }
 }
