@@ -186,6 +186,13 @@ fn the_docker_cli_pins_the_image_of_a_service_unless_it_is_local() {
         format!("{image}\n")
     );
     assert!(cluster.ok(&["inspect", "t"]).contains(pinned.trim_end()));
+
+    // It stays on that image when the tag moves, until an update is forced.
+    api.ok(&format!("printf 'FROM roster-hello\\nENV V=2\\n' | docker build -q -t {image} -; docker push {image}"));
+    api.ok("docker service scale -d t=2");
+    assert!(cluster.ok(&["inspect", "t"]).contains(pinned.trim_end()));
+    api.ok("docker service update -d --force t");
+    assert!(!cluster.ok(&["inspect", "t"]).contains(pinned.trim_end()));
     cluster.down();
 }
 

@@ -129,19 +129,26 @@ pub(crate) async fn update(name: &str, mut request: Request) -> Result<Response>
         return Err(Error::unsupported("renaming a service", "create another"));
     }
     let shown = parse(&request.snapshot, swarm::service_spec(&request.snapshot, &view, &[]))?;
-    if keeps_image(&request, &view, &shown.spec.task.image, &sent.spec.task.image).await? {
+    // A pinned image is shown as the tag that the client wrote. As in Swarm, a forced update gets that tag's current image.
+    let renews_tag = ImageName::split(&sent.spec.task.image).digest.is_none()
+        && (is_forced(&view.spec, &sent.spec) || request.registry_login().is_some());
+    let written = sent.spec.task.image.clone();
+    if keeps_image(&request, &view, &shown.spec.task.image, &written).await? {
         sent.spec.task.image.clone_from(&shown.spec.task.image);
     }
     // A secret or config may have new content. The controller finds that out, and otherwise changes nothing.
-    let is_due = if view.stopped { sent.spec.mode != shown.spec.mode } else { !view.spec.task.files.is_empty() };
+    let may_change = if view.stopped { sent.spec.mode != shown.spec.mode } else { !view.spec.task.files.is_empty() };
     sent.spec = service::merge(&view.spec, &shown.spec, &sent.spec).map_err(Error::internal)?;
+    if renews_tag && ImageName::split(&sent.spec.task.image).digest.is_some() {
+        sent.spec.task.image = written;
+    }
     connect_to_default(&view.id, &mut sent.spec)?;
     let mut warnings: Vec<String> = sent.ignored.values().cloned().collect();
     if sent.spec.task.image != view.spec.task.image {
         pin_image(&request, &view.id, &mut sent.spec, &mut warnings).await?;
     }
     record_spelling(&request.snapshot, &view.id, &mut sent, &body)?;
-    if is_due || sent.spec != view.spec {
+    if may_change || sent.spec != view.spec {
         sent.spec.extensions.remove(ROLLBACK);
         warnings.extend(replace(&request, &view, sent).await?);
     }
@@ -157,10 +164,14 @@ async fn keeps_image(request: &Request, view: &ServiceView, shown: &str, sent: &
         return Ok(true);
     }
     // An earlier release did not pin. Such a service stays unpinned for as long as it runs the tag's digest.
-    let is_tag_digest = is(ImageName { digest: None, ..sent }, stored)
-        && distribution::lookup(request, stored).await.is_ok_and(|found| Some(found.digest.as_str()) == sent.digest);
-    if !is_tag_digest {
+    if sent.tag.is_none() || !is(ImageName { digest: None, ..sent }, stored) {
         return Ok(false);
+    }
+    match distribution::lookup(request, stored).await {
+        Ok(found) if Some(found.digest.as_str()) == sent.digest => {}
+        // A registry that fails for a moment must not replace the tasks.
+        Err(error) if error.status != StatusCode::NOT_FOUND => return Err(error),
+        _ => return Ok(false),
     }
     let mut spec = view.spec.clone();
     pin_image(request, &view.id, &mut spec, &mut Vec::new()).await?;
@@ -182,10 +193,13 @@ async fn roll_back(request: &Request, view: &ServiceView) -> Result<Vec<String>>
     Ok(Vec::new())
 }
 
+fn is_forced(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    new.extensions.get(FORCE_UPDATE).is_some_and(|it| Some(it) != old.extensions.get(FORCE_UPDATE))
+}
+
 /// Stores the spec, and restarts the tasks if the update is forced. Returns warnings.
 async fn replace(request: &Request, view: &ServiceView, service: Service) -> Result<Vec<String>> {
-    let (old, new) = (&view.spec, &service.spec);
-    let is_forced = new.extensions.get(FORCE_UPDATE).is_some_and(|it| Some(it) != old.extensions.get(FORCE_UPDATE));
+    let is_forced = is_forced(&view.spec, &service.spec);
     let mut warnings = Vec::new();
     let version = put(request, &view.id, service, Some(view.version.0), &mut warnings).await?;
     let keeps_tasks = |snapshot: Snapshot| {
@@ -217,7 +231,7 @@ async fn put(
     warnings: &mut Vec<String>,
 ) -> Result<u64> {
     connect_to_default(id, &mut service.spec)?;
-    let (mut control, stack) = (request.api.control(), alone(id, &service.spec));
+    let (mut control, stack) = (request.api.control(), single_service_stack(id, &service.spec));
     let put = wire::PutServiceRequest {
         service: id.to_string(),
         spec: Some(service.spec.into()),
@@ -245,7 +259,7 @@ async fn pin_image(
     spec: &mut ServiceSpec,
     warnings: &mut Vec<String>,
 ) -> Result<()> {
-    let (mut stack, login) = (alone(id, spec), request.registry_login());
+    let (mut stack, login) = (single_service_stack(id, spec), request.registry_login());
     let report = |notice: Notice| warnings.extend(matches!(notice, Notice::Image(_)).then(|| notice.to_string()));
     images::pin(&request.api.control(), &mut stack, Purpose::Apply, move |_: &str| Ok(login.clone()), report).await?;
     if let Some(pinned) = stack.services.remove(&id.name) {
@@ -255,7 +269,7 @@ async fn pin_image(
 }
 
 /// The service's stack without its other services.
-fn alone(id: &ServiceId, spec: &ServiceSpec) -> StackSpec {
+fn single_service_stack(id: &ServiceId, spec: &ServiceSpec) -> StackSpec {
     StackSpec::of_services(id.stack.clone(), [(id.name.clone(), spec.clone())].into_iter().collect_map())
 }
 
