@@ -248,13 +248,19 @@ impl Handlers for HostHandlers {
         })
     }
 
-    async fn prune(&self, all: bool, in_use: BTreeSet<String>) -> Result<wire::PrunedImages, Failure> {
+    async fn prune(
+        &self,
+        all: bool,
+        in_use: BTreeSet<String>,
+        only: Option<Vec<String>>,
+    ) -> Result<wire::PrunedImages, Failure> {
         let ids = self.ids(in_use).await;
         if all {
             let forgotten = self.builder.forget().await;
             forgotten.map_err(|error| Failure::Unavailable(format!("cannot remove the build cache: {error}")))?;
         }
-        let (images, bytes) = self.images.prune(all, ids).await?;
+        let may_remove = |id: &String| !ids.contains(id) && only.as_ref().is_none_or(|only| only.contains(id));
+        let (images, bytes) = self.images.prune(all, may_remove).await?;
         let images = self.reported(&images).into_iter().map(Into::into).collect();
         Ok(wire::PrunedImages { node: self.node.to_string(), images, bytes })
     }

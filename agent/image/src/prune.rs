@@ -25,14 +25,18 @@ impl ImageStore {
         .await
     }
 
-    /// Removes untagged images or, with `all`, every image and the build cache. Images whose ids are in `in_use` are
-    /// kept. Returns the removed images and the number of bytes freed.
-    pub async fn prune(&self, all: bool, in_use: HashSet<String>) -> Result<(Vec<Image>, u64), ImageError> {
+    /// Removes untagged images or, with `all`, every image and the build cache. An image is kept unless `may_remove`
+    /// accepts its ID. Returns the removed images and the number of bytes freed.
+    pub async fn prune(
+        &self,
+        all: bool,
+        may_remove: impl Fn(&String) -> bool,
+    ) -> Result<(Vec<Image>, u64), ImageError> {
         let unwanted = |image: &Image| {
             // Every version of sent files has a generated tag, which does not show that a user wants the image.
             let is_tagged =
                 image.names.iter().any(|name| !name.contains('@') && !name.starts_with(sent_files::NAME_PREFIX));
-            (all || !is_tagged) && !in_use.contains(&image.id)
+            (all || !is_tagged) && may_remove(&image.id)
         };
         let gone: Vec<Image> = self.list().await?.into_iter().filter(unwanted).collect();
         let (store, ids) = (self.store.clone(), gone.iter().map(|image| image.id.clone()).collect::<HashSet<_>>());

@@ -147,11 +147,12 @@ pub trait Handlers: Send + Sync + 'static {
     fn inspect(&self, reference: &str) -> impl Future<Output = Result<wire::ImageDetails, Failure>> + Send;
 
     /// Removes untagged images, or `all` images, except those that this node's tasks may need (`in_use`, as for
-    /// `remove`).
+    /// `remove`). `only` limits it to the images with those IDs.
     fn prune(
         &self,
         all: bool,
         in_use: BTreeSet<String>,
+        only: Option<Vec<String>>,
     ) -> impl Future<Output = Result<wire::PrunedImages, Failure>> + Send;
 
     /// Garbage-collects old images when the disk fills up, except those that are `in_use` (as for `remove`) and last

@@ -156,7 +156,7 @@ async fn produce<S: Handlers>(
         }
         request::Request::ImagePrune(prune) => {
             let in_use = images_in_use(wanted).into_iter().chain(prune.in_use).collect_set();
-            let pruned = services.prune(prune.all, in_use).await?;
+            let pruned = services.prune(prune.all, in_use, prune.only.map(|only| only.ids)).await?;
             _ = answer.send(part(answer_part::Part::Pruned(pruned))).await;
             return Ok(());
         }

@@ -475,7 +475,7 @@ impl Handlers for MemoryServices {
         Err(Failure::NotFound(reference.to_owned()))
     }
 
-    async fn prune(&self, _: bool, _: BTreeSet<String>) -> Result<wire::PrunedImages, Failure> {
+    async fn prune(&self, _: bool, _: BTreeSet<String>, _: Option<Vec<String>>) -> Result<wire::PrunedImages, Failure> {
         Ok(wire::PrunedImages::default())
     }
 

@@ -129,7 +129,7 @@ impl Library for Api {
     async fn prune(&self, request: Request<wire::PruneImagesRequest>) -> Reply<wire::PruneImagesResponse> {
         let wire::PruneImagesRequest { nodes, all } = request.into_inner();
         let nodes = images::nodes(&self.cluster.read(), &nodes)?;
-        self.prune_except(&nodes, all, Vec::new()).await
+        self.prune_on(&nodes, wire::ImagePrune { all, ..Default::default() }).await
     }
 
     async fn prune_selected(
@@ -139,15 +139,15 @@ impl Library for Api {
         let wire::PruneSelectedImagesRequest { images: selected, all } = request.into_inner();
         let nodes = images::nodes(&self.cluster.read(), &[])?;
         let ids = images::list(&self.broker, &nodes).await?.into_iter().map(|image| image.id);
-        self.prune_except(&nodes, all, ids.filter(|id| !selected.contains(id)).collect()).await
+        // An older agent ignores `only`, so the other images are also listed as used.
+        let in_use = ids.filter(|id| !selected.contains(id)).collect();
+        self.prune_on(&nodes, wire::ImagePrune { all, in_use, only: Some(wire::ImageIds { ids: selected }) }).await
     }
 }
 
 impl Api {
-    async fn prune_except(&self, nodes: &[NodeId], all: bool, kept: Vec<String>) -> Reply<wire::PruneImagesResponse> {
-        let mut in_use = images::in_use(&self.cluster.read())?;
-        in_use.extend(kept);
-        let prune = wire::ImagePrune { all, in_use: in_use.into_iter().collect() };
+    async fn prune_on(&self, nodes: &[NodeId], mut prune: wire::ImagePrune) -> Reply<wire::PruneImagesResponse> {
+        prune.in_use.extend(images::in_use(&self.cluster.read())?);
         let answers = nodes.iter().map(|node| async {
             let mut answer = self.broker.ask(node, AgentRequest::ImagePrune(prune.clone())).await?;
             match answer.next().await {
