@@ -77,10 +77,13 @@ impl LogFile {
         self.flush();
     }
 
-    /// Writes the last line if it has no newline. It is marked as partial, so that readers add none.
+    /// Writes the last line if it has no newline. It is marked as partial, so that readers add none. An empty partial
+    /// entry follows, so that they do not join it to the first line of the next run.
     pub fn finish(&mut self, stream: LogStream) {
         if !self.unfinished[stream as usize].is_empty() {
-            self.entry(stream, true, &[], clock::nanos());
+            let nanos = clock::nanos();
+            self.entry(stream, true, &[], nanos);
+            Entry { nanos, stream, partial: true, line: &[] }.write(&mut self.pending);
         }
         self.journal.iter_mut().for_each(Journal::note_loss);
         self.flush();
@@ -185,12 +188,13 @@ mod tests {
         log.write(LogStream::Stdout, b"o\n", 3);
         log.write(LogStream::Stdout, &vec![b'x'; MAX_LINE + 3], 4);
         log.finish(LogStream::Stdout);
-        let expected: [(bool, Vec<u8>); 5] = [
+        let expected: [(bool, Vec<u8>); 6] = [
             (false, b"one".to_vec()),
             (false, b"other".to_vec()),
             (false, b"two".to_vec()),
             (true, vec![b'x'; MAX_LINE]),
             (true, b"xxx".to_vec()),
+            (true, Vec::new()),
         ];
         assert_eq!(lines(dir.path(), 0), expected);
     }

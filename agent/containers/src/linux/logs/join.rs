@@ -27,6 +27,7 @@ impl Joiner {
         let Entry { nanos, stream, partial, line: piece } = entry;
         match slot {
             None if !partial => Some(take(entry)),
+            None if piece.is_empty() => None,
             None => {
                 *slot = Some(Begun { stream, nanos, line: piece.to_vec() });
                 None
@@ -34,7 +35,8 @@ impl Joiner {
             Some(begun) => {
                 begun.nanos = nanos;
                 begun.line.extend_from_slice(piece);
-                let whole = !partial || begun.line.len() >= MAX_LINE_BYTES;
+                // An empty piece ends the last line of a run.
+                let whole = !partial || piece.is_empty() || begun.line.len() >= MAX_LINE_BYTES;
                 slot.take_if(|_| whole).map(|begun| take(Entry { nanos, stream, partial, line: &begun.line }))
             }
         }

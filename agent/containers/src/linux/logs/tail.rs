@@ -39,8 +39,8 @@ impl Search {
     /// Processes the next entry, going backwards. Returns false when the search is finished.
     fn see(&mut self, file: usize, offset: u64, entry: Entry<'_>) -> bool {
         let stream = entry.stream as usize;
-        // A stream's final piece counts as the end of a line, even if it is partial.
-        let ends = !entry.partial || !self.seen[stream];
+        // A stream's final piece, and the empty one that ends a run, count as the end of a line even if they are partial.
+        let ends = !entry.partial || entry.line.is_empty() || !self.seen[stream];
         self.seen[stream] = true;
         if ends {
             self.open[stream] = self.wanted > 0;
