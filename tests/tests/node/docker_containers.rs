@@ -104,6 +104,7 @@ services:
     api.check(&[
         (&format!("./compose up -d; {ports}"), 0, "8100 8101 8102\n"),
         (&format!("A=2 ./compose up -d; {ports}"), 0, "8100 8101 8102\n"),
+        (&format!("A=3 ./compose up -d; {ports}"), 0, "8100 8101 8102\n"),
         ("docker create -p 8100-8102:80 roster-hello", 1, "all ports of the range 8100-8102 are allocated"),
     ]);
     assert_eq!(api.ok("./compose down -v; docker ps -aq; docker volume ls -q"), "");
@@ -117,6 +118,8 @@ fn a_container_that_names_an_anonymous_volume_only_borrows_it() {
     api.ok("docker run --name c -v /own roster-hello sh -c 'echo data > /own/f'; docker rm c");
     let volume = api.ok("docker volume ls -q").trim().to_owned();
     api.ok(&format!("docker run --name c -v {volume}:/v roster-hello true; docker rm -v c"));
+    let replacement = "--label com.docker.compose.replace=old";
+    api.ok(&format!("docker run --name c {replacement} -v {volume}:/v roster-hello true; docker rm -v c"));
     for mount in [format!("--volume={volume}:/v:ro"), format!("--mount=src={volume},dst=/v")] {
         assert_eq!(cluster.ok(&["run", "--rm", &mount, "roster-hello", "cat", "/v/f"]), "data\n");
     }

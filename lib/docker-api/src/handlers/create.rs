@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use roster_model::{
     collect::CollectBTree,
-    id::NodeId,
-    spec::{NetworkMode, Port, TaskSpec},
+    id::{NodeId, VolumeName},
+    spec::{NetworkMode, Port, ServiceSpec, TaskSpec},
 };
 use roster_proto::wire;
 use serde_json::json;
@@ -26,6 +26,9 @@ use crate::{
 const COMPOSE_REPLICA: [&str; 3] =
     ["com.docker.compose.project", "com.docker.compose.service", "com.docker.compose.container-number"];
 
+/// The extension that lists, separated by spaces, the anonymous volumes that a container has from one that it replaces.
+const INHERITED: &str = "x-docker-inherited-volumes";
+
 pub(crate) async fn create(mut request: Request) -> Result<Response> {
     let body = request.json().await?;
     let stored = body.to_string();
@@ -42,6 +45,7 @@ pub(crate) async fn create(mut request: Request) -> Result<Response> {
         let port = choose_port(task, range, &node, &snapshot)?;
         task.ports.push(port);
     }
+    record_inherited_volumes(&mut creation.spec, &request.snapshot);
     let name = request.query.get("name").map(|name| name.strip_prefix('/').unwrap_or(name).to_owned());
     let create = wire::CreateContainerRequest {
         name: name.clone(),
@@ -67,6 +71,33 @@ pub(super) fn name_in_use(name: &str) -> Error {
     Error::conflict(format!(
         "Conflict. The container name \"/{name}\" is already in use. You have to remove (or rename) that container to be able to reuse that name."
     ))
+}
+
+/// Whether Compose creates `new` to replace `old`.
+fn replaces(new: &TaskSpec, old: &TaskSpec) -> bool {
+    COMPOSE_REPLICA.iter().all(|key| new.labels.get(*key).is_some_and(|own| old.labels.get(*key) == Some(own)))
+}
+
+/// When Compose replaces a container, it mounts the old one's anonymous volumes by name, and `down -v` still means them.
+/// A container that names any other anonymous volume, for example to back it up, only borrows it.
+fn record_inherited_volumes(spec: &mut ServiceSpec, snapshot: &Snapshot) {
+    let views = snapshot.services.values().map(|service| &service.view);
+    let replaced: Vec<_> =
+        views.filter(|old| old.container.is_some() && replaces(&spec.task, &old.spec.task)).collect();
+    let is_inherited = |name: &&VolumeName| {
+        replaced.iter().any(|old| {
+            name.possible_owners().any(|owner| owner == old.id)
+                || inherited_volumes(&old.spec).any(|it| it == name.as_str())
+        })
+    };
+    let names: Vec<&str> = spec.task.volumes().filter(is_inherited).map(VolumeName::as_str).collect();
+    if !names.is_empty() {
+        spec.extensions.insert(INHERITED.to_owned(), names.join(" "));
+    }
+}
+
+pub(super) fn inherited_volumes(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
+    spec.extensions.get(INHERITED).into_iter().flat_map(|names| names.split(' '))
 }
 
 /// On 404, the CLI pulls the image for that platform.
@@ -112,9 +143,6 @@ fn choose_port(task: &TaskSpec, (port, range): PortRange, node: &NodeId, snapsho
         Stopped,
         Running,
     }
-    let is_replaced = |other: &TaskSpec| {
-        COMPOSE_REPLICA.iter().all(|key| task.labels.get(*key).is_some_and(|own| other.labels.get(*key) == Some(own)))
-    };
     let mut holders = BTreeMap::<u16, Holder>::new();
     let mut hold = |number: u16, holder: Holder| {
         holders.entry(number).and_modify(|known| *known = holder.max(*known)).or_insert(holder);
@@ -126,7 +154,7 @@ fn choose_port(task: &TaskSpec, (port, range): PortRange, node: &NodeId, snapsho
     for view in snapshot.services.values().map(|service| &service.view).filter(|view| !view.removing) {
         let holder = match &view.container {
             Some(container) if container.node != *node => continue,
-            Some(_) if is_replaced(&view.spec.task) => Holder::Replaced,
+            Some(_) if replaces(task, &view.spec.task) => Holder::Replaced,
             Some(_) if view.stopped => Holder::Stopped,
             _ => Holder::Running,
         };

@@ -227,14 +227,9 @@ pub(crate) async fn remove(container: Container, request: Request) -> Result<Res
     response::no_content()
 }
 
-/// When Compose replaces a container, it mounts the old one's anonymous volumes by name, and `down -v` still means them.
-/// Any other container that names such a volume, for example to back it up, has only borrowed it.
 async fn remove_inherited_volumes(api: &Api, container: &Container) -> Result<()> {
-    let task = &container.service.spec.task;
-    let is_replacement = task.labels.contains_key("com.docker.compose.replace");
-    let inherited: Vec<_> = task.volumes().filter(|name| is_replacement && name.is_of_replica()).collect();
-    for name in inherited {
-        match api.volumes().remove(wire::RemoveVolumesRequest { names: vec![name.to_string()], force: false }).await {
+    for name in super::create::inherited_volumes(&container.service.spec) {
+        match api.volumes().remove(wire::RemoveVolumesRequest { names: vec![name.to_owned()], force: false }).await {
             Ok(_) => {}
             // Another container uses it, or it is gone.
             Err(status) if matches!(status.code(), tonic::Code::FailedPrecondition | tonic::Code::NotFound) => {}
