@@ -32,7 +32,9 @@ impl Containers {
         let Some(own) = container_of(assignment).filter(|_| assignment.spec.networks.is_empty()) else {
             return Ok(entries);
         };
-        for (alias, service) in &assignment.spec.names.links {
+        // A link by name is left from a network that the container was disconnected from.
+        let is_id = |name: &str| name.len() == own.as_str().len() && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+        for (alias, service) in assignment.spec.names.links.iter().filter(|(_, service)| is_id(service.as_str())) {
             let id = TaskId::of_container(&ServiceId::new(assignment.service.stack.clone(), service.clone()));
             if let Some(directory) = self.plain(&id).map(|directory| directory.join(LINKED)) {
                 let recorded =
@@ -53,14 +55,17 @@ impl Containers {
         let Some(directory) = self.plain(id).map(|directory| directory.join(LINKED)).filter(|it| it.is_dir()) else {
             return Ok(());
         };
+        let mut first_error = Ok(());
         for entry in fs::read_dir(directory)? {
             let entry = entry?;
-            match TaskId::new(entry.file_name().to_string_lossy()).ok().filter(|other| self.plain(other).is_some()) {
-                Some(other) => update_hosts(&self.layer_dir(&self.task_of(&other)).join("hosts"), id, address)?,
-                None => fs::remove_file(entry.path())?,
-            }
+            let other =
+                TaskId::new(entry.file_name().to_string_lossy()).ok().filter(|other| self.plain(other).is_some());
+            first_error = first_error.and(match other {
+                Some(other) => update_hosts(&self.layer_dir(&self.task_of(&other)).join("hosts"), id, address),
+                None => fs::remove_file(entry.path()),
+            });
         }
-        Ok(())
+        first_error
     }
 }
 
