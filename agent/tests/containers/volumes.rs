@@ -201,7 +201,10 @@ async fn a_volume_elsewhere_begins_with_all_of_the_image_s_files_or_none() {
     let spec = || with(vec![volume(Some("m"), "/srv")], "cat /srv/inner/small; wc -c < /srv/large");
     for attempt in ["t1", "t2"] {
         let error = host.run_on(attempt, spec(), &[("m", memory("64k"))]).await.expect_err("too small");
-        assert!(error.contains("copy the image's files in /srv to volume m: No space left on device"), "{error}");
+        assert!(
+            error.contains("copy the image's files in /srv to volume m: cannot copy large: No space left on device"),
+            "{error}"
+        );
     }
     let log = host.run_on("t3", with(vec![volume(Some("n"), "/srv")], "ls /srv"), &[("n", memory("1m"))]).await;
     assert_eq!(log.as_deref(), Ok("inner\nlarge\n"));
