@@ -18,7 +18,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("compose", "model dockerfile"),
     ("experiment-file", "model experiment compose"),
     ("views", "model proto"),
-    ("client", "model proto tls compose"),
+    ("client", "model proto tls dockerfile compose"),
     ("docker-api", "model proto archive compose client"),
     ("ui", "model proto compose views client"),
     ("rctl", "model proto tls archive dockerfile experiment compose experiment-file views client docker-api ui"),

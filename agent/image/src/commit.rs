@@ -13,6 +13,7 @@ use std::{
 };
 
 use roster_archive::image::ImageArchive;
+use roster_dockerfile::apply_change;
 use roster_proto::wire::{self, image_change::Change};
 use serde_json::{Map, Value, json};
 
@@ -209,6 +210,11 @@ fn apply(settings: &mut Map<String, Value>, change: &Change, has_command: bool) 
         Change::Label(label) => _ = object(settings, "Labels")?.insert(label.name.clone(), json!(label.value)),
         Change::Volume(path) => _ = object(settings, "Volumes")?.insert(path.clone(), json!({})),
         Change::StopSignal(signal) => _ = settings.insert("StopSignal".to_owned(), json!(signal)),
+        Change::Instruction(instruction) => {
+            let before = serde_json::from_value(Value::Object(settings.clone())).map_err(|error| error.to_string())?;
+            let after = apply_change(before, instruction).map_err(|problem| format!("{instruction:?}: {problem}"))?;
+            *settings = serde_json::from_value(json!(after)).map_err(|error| error.to_string())?;
+        }
         Change::Healthcheck(fields) => {
             let fields: Map<String, Value> =
                 serde_json::from_str(fields).map_err(|error| format!("the new healthcheck is invalid: {error}"))?;

@@ -1,6 +1,6 @@
 //! The Dockerfile instructions with which a commit or an import changes an image's configuration. No I/O.
 
-use roster_compose::command_words;
+use roster_dockerfile::{Settings, apply_change};
 use roster_proto::wire::{self, image_change::Change};
 
 #[derive(Debug, thiserror::Error)]
@@ -29,14 +29,15 @@ fn change(instruction: &str) -> Result<Vec<Change>, String> {
     Ok(match name.to_ascii_uppercase().as_str() {
         "CMD" => vec![Change::Cmd(program(rest)?)],
         "ENTRYPOINT" => vec![Change::Entrypoint(program(rest)?)],
-        "ENV" => pairs(rest)?.into_iter().map(Change::Env).collect(),
-        "LABEL" => pairs(rest)?.into_iter().map(Change::Label).collect(),
+        "ENV" | "LABEL" | "WORKDIR" | "USER" | "EXPOSE" | "VOLUME" | "STOPSIGNAL" if rest.contains('$') => {
+            vec![Change::Instruction(instruction.to_owned())]
+        }
+        // A relative directory continues that of the image.
         "WORKDIR" => vec![Change::Workdir(rest.to_owned())],
-        "USER" => vec![Change::User(rest.to_owned())],
-        "EXPOSE" => rest.split_whitespace().map(port).collect::<Result<_, _>>()?,
-        "VOLUME" if rest.starts_with('[') => program(rest)?.values.into_iter().map(Change::Volume).collect(),
-        "VOLUME" => command_words(rest)?.into_iter().map(Change::Volume).collect(),
-        "STOPSIGNAL" => vec![Change::StopSignal(rest.to_owned())],
+        // These become changes that older agents understand too.
+        "ENV" | "LABEL" | "USER" | "EXPOSE" | "VOLUME" | "STOPSIGNAL" => {
+            changes(apply_change(Settings::default(), instruction).map_err(|problem| problem.to_string())?)
+        }
         other => {
             return Err(format!(
                 "{other} is not one of CMD, ENTRYPOINT, ENV, LABEL, WORKDIR, USER, EXPOSE, VOLUME and STOPSIGNAL"
@@ -54,26 +55,16 @@ fn program(text: &str) -> Result<wire::StringList, String> {
     Ok(wire::StringList { values })
 }
 
-/// Parses one or more `NAME=VALUE`, or `NAME` followed by the rest of the line as the value.
-fn pairs(text: &str) -> Result<Vec<wire::NamedValue>, String> {
-    let words = command_words(text)?;
-    let pair = |name: &str, value: &str| wire::NamedValue { name: name.to_owned(), value: value.to_owned() };
-    if let Some((name, value)) = text.split_once(char::is_whitespace).filter(|(name, _)| !name.contains('=')) {
-        return Ok(vec![pair(name, value.trim())]);
-    }
-    let read = |word: &String| match word.split_once('=') {
-        Some((name, value)) if !name.is_empty() => Ok(pair(name, value)),
-        _ => Err(format!("{word:?} is not NAME=VALUE")),
-    };
-    words.iter().map(read).collect()
-}
-
-fn port(text: &str) -> Result<Change, String> {
-    let (number, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
-    match (number.parse::<u16>(), protocol) {
-        (Ok(number @ 1..), "tcp" | "udp" | "sctp") => Ok(Change::Expose(format!("{number}/{protocol}"))),
-        _ => Err(format!("{text:?} is not a port, such as 80 or 53/udp")),
-    }
+/// The changes that make these settings from empty ones.
+fn changes(Settings { env, labels, user, exposed_ports, volumes, stop_signal, .. }: Settings) -> Vec<Change> {
+    let pair = |(name, value): (&str, &str)| wire::NamedValue { name: name.to_owned(), value: value.to_owned() };
+    let mut changes: Vec<Change> = env.iter().filter_map(|it| it.split_once('=')).map(pair).map(Change::Env).collect();
+    changes.extend(labels.into_iter().map(|(name, value)| Change::Label(wire::NamedValue { name, value })));
+    changes.extend(exposed_ports.into_keys().map(Change::Expose));
+    changes.extend(volumes.into_keys().map(Change::Volume));
+    changes.extend((!user.is_empty()).then_some(Change::User(user)));
+    changes.extend((!stop_signal.is_empty()).then_some(Change::StopSignal(stop_signal)));
+    changes
 }
 
 #[cfg(test)]
@@ -99,7 +90,10 @@ mod tests {
         assert_eq!(one("LABEL made.by=us"), [Change::Label(pair("made.by", "us"))]);
         assert_eq!(one("WORKDIR /srv"), [Change::Workdir("/srv".into())]);
         assert_eq!(one("USER app:app"), [Change::User("app:app".into())]);
-        assert_eq!(one("EXPOSE 80 53/udp"), [Change::Expose("80/tcp".into()), Change::Expose("53/udp".into())]);
+        assert_eq!(one("EXPOSE 80 53/udp"), [Change::Expose("53/udp".into()), Change::Expose("80/tcp".into())]);
+        assert_eq!(one("EXPOSE 90-91"), [Change::Expose("90/tcp".into()), Change::Expose("91/tcp".into())]);
+        assert_eq!(one(r#"LABEL "a b"=c"#), [Change::Label(pair("a b", "c"))]);
+        assert_eq!(one("ENV A=/x:$A"), [Change::Instruction("ENV A=/x:$A".into())]);
         for volumes in ["VOLUME /a '/b c'", r#"VOLUME ["/a", "/b c"]"#] {
             assert_eq!(one(volumes), [Change::Volume("/a".into()), Change::Volume("/b c".into())]);
         }

@@ -9,6 +9,7 @@
 //! argument of [`Graph::steps`].
 
 mod budget;
+mod change;
 mod error;
 mod expand;
 mod git;
@@ -26,6 +27,7 @@ mod words;
 mod tests;
 
 pub use self::{
+    change::apply_change,
     error::{GitAddressError, MountError, PatternError, Problem, ProblemKind},
     git::GitAddress,
     graph::{Base, Graph, Named, Options, Platform, Source},

@@ -66,6 +66,7 @@ fn a_commit_keeps_the_containers_settings_and_needs_no_name() {
     assert_eq!(details["RepoTags"], json!([]));
     api.check(&[
         (&format!("docker run --rm {image}"), 0, "hi\n"),
+        ("docker run --rm $(docker commit -c 'ENV V=${K}2 PATH=/x:$PATH' c) sh -c 'echo $V $PATH'", 0, "v2 /x:/"),
         ("docker commit -c 'RUN make' c", 1, "RUN is not one of CMD"),
         (r#"docker export c | docker import -c 'CMD ["echo", "flat"]' - flat; docker run --rm flat"#, 0, "flat\n"),
     ]);
