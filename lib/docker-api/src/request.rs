@@ -78,21 +78,23 @@ impl Query {
     }
 }
 
-/// Parses seconds since the epoch with an optional fraction, RFC 3339, or a duration before now.
+/// Parses seconds since the epoch with an optional fraction, a date with or without time and zone, or a duration before now.
 pub(crate) fn time(text: &str) -> Result<Timestamp> {
     let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
     let of_epoch =
         || seconds.parse::<u64>().ok()?.checked_mul(1_000_000)?.checked_add(format!("{fraction:0<6.6}").parse().ok()?);
-    let of_date = || u64::try_from(text.parse::<jiff::Timestamp>().ok()?.as_microsecond()).ok();
+    let local = || text.parse::<jiff::civil::DateTime>().ok()?.to_zoned(jiff::tz::TimeZone::system()).ok();
+    let of_date = || {
+        let moment = text.parse::<jiff::Timestamp>().ok().or_else(|| Some(local()?.timestamp()))?;
+        u64::try_from(moment.as_microsecond()).ok()
+    };
     let ago = || {
         let micros = u64::try_from(roster_model::units::duration(text).ok()?.as_micros()).ok()?;
         Some(roster_client::now().0.saturating_sub(micros))
     };
-    of_epoch()
-        .or_else(of_date)
-        .or_else(ago)
-        .map(Timestamp)
-        .ok_or_else(|| Error::invalid(format!("{text:?} is not a valid time")))
+    of_epoch().or_else(of_date).or_else(ago).map(Timestamp).ok_or_else(|| {
+        Error::invalid(format!("{text:?} is not a valid time: write 24h, 2026-01-31 or 2026-01-31T10:00:00Z"))
+    })
 }
 
 impl Request {
@@ -189,6 +191,7 @@ mod tests {
     #[test]
     fn a_time_is_seconds_a_date_or_a_duration_before_now() {
         assert_eq!(time("12.5"), Ok(Timestamp(12_500_000)));
+        assert_eq!(time("2020-01-01T10:00:00").unwrap().0 - time("2020-01-01").unwrap().0, 36_000_000_000);
         assert_eq!(time("12.000000999"), Ok(Timestamp(12_000_000)));
         assert_eq!(time("1970-01-01T01:01:00+01:00"), Ok(Timestamp(60_000_000)));
         assert!(time("24h").unwrap() < time("1h").unwrap());
