@@ -12,6 +12,9 @@ use serde_json::Value;
 /// The extension that stores the [`Spellings`].
 const KEY: &str = "x-docker-spelling";
 
+/// The field whose tag is pinned to a digest.
+pub(crate) const IMAGE: &str = "/TaskTemplate/ContainerSpec/Image";
+
 /// JSON pointers into Swarm's `ServiceSpec`. `*` is any index of a list whose order is kept. Viewers can read
 /// extensions, so none of these may hold a password.
 const FIELDS: [&str; 18] = [
@@ -20,8 +23,7 @@ const FIELDS: [&str; 18] = [
     "/TaskTemplate/ContainerSpec/Configs/*/File/Name",
     "/TaskTemplate/ContainerSpec/Secrets/*/File/Name",
     "/TaskTemplate/ContainerSpec/Hosts",
-    // Its tag is pinned to a digest.
-    "/TaskTemplate/ContainerSpec/Image",
+    IMAGE,
     "/TaskTemplate/ContainerSpec/Mounts/*/Source",
     "/TaskTemplate/ContainerSpec/Mounts/*/Target",
     "/TaskTemplate/ContainerSpec/Privileges/SELinuxContext",

@@ -96,7 +96,12 @@ fn record_spelling(snapshot: &Snapshot, id: &ServiceId, service: &mut Service, b
     // The conversion rounds durations as storing the spec does.
     let stored = ServiceSpec::try_from(wire::ServiceSpec::from(service.spec.clone())).map_err(Error::invalid)?;
     let normalised = swarm::normalised_spec(snapshot, id, &stored, &[]);
-    spelling::record(&mut service.spec, body, &normalised, |field| service.ignored.contains_key(field));
+    // Other differences in the image's name come from Docker's CLI, which adds `:latest` with every update.
+    let has_digest = |image: &str| ImageName::split(image).digest.is_some();
+    let written = body.pointer(spelling::IMAGE).and_then(Value::as_str);
+    let was_pinned = has_digest(&stored.task.image) && !written.is_some_and(has_digest);
+    let is_ignored = |field: &str| service.ignored.contains_key(field) || field == spelling::IMAGE && !was_pinned;
+    spelling::record(&mut service.spec, body, &normalised, is_ignored);
     Ok(())
 }
 
