@@ -4,6 +4,7 @@ use roster_tests::{
     cluster::Cluster,
     docker_api::{DockerApi, get},
     drive::Rctl,
+    wait,
 };
 use serde_json::json;
 
@@ -73,5 +74,9 @@ fn a_commit_keeps_the_containers_settings_and_needs_no_name() {
     let committed = cluster.ok(&["commit", "-c", "CMD echo again", &id[..12]]);
     assert_eq!(cluster.ok(&["run", "--rm", committed.split(' ').next().unwrap()]), "again\n");
     api.ok("docker rm -v c");
+    wait::until("the anonymous volumes to be deleted", || {
+        let volumes = api.ok("docker volume ls -q");
+        if volumes.is_empty() { Ok(()) } else { Err(volumes) }
+    });
     cluster.down();
 }
