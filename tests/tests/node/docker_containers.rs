@@ -28,7 +28,6 @@ fn requests_are_answered_as_docker_answers_them() {
         ("docker run --name c roster-hello printf abc > /dev/null; docker start -a c > /dev/null", 0, ""),
         ("echo \"[$(docker logs c; echo .)]\"", 0, "[abcabc.]"),
         ("echo \"[$(docker logs --tail 1 c; echo .)]\"", 0, "[abc.]"),
-        (0, "[0]"),
         ("docker inspect Typo_", 1, "such object"),
         ("docker inspect 'no name'", 1, "such object"),
         ("echo x | docker secret create KEY -; docker inspect -f '{{.Spec.Name}}' KEY", 0, "KEY\n"),
