@@ -49,7 +49,7 @@ pub fn registry_wait(times: u32, asked_for: u64) -> Option<u64> {
     (times < TIMES && asked_for <= LONGEST).then(|| asked_for.max(1 << times))
 }
 
-/// How logs name a request to an agent. The whole ID is secret, because whoever knows it may respond.
+/// The prefix of an agent request's ID that may be logged. The full ID is secret, because it authorises the response.
 pub fn short_id(id: &str) -> &str {
     id.get(..8).unwrap_or(id)
 }

@@ -82,7 +82,7 @@ pub(crate) enum Policy {
     Copy,
     /// Directories and other entries may replace each other.
     Over,
-    /// As [`Self::Copy`], with devices and extended attributes.
+    /// As [`Self::Copy`], with devices and extended attributes. Only the Linux-specific volume import uses it.
     #[cfg_attr(any(not(target_os = "linux"), feature = "portable"), allow(dead_code))]
     Volume,
 }
