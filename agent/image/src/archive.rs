@@ -29,7 +29,7 @@ use super::{
     compression::decompress,
     digest::{Digest, Hashing},
     error::ImageError,
-    import::{Blob, Import},
+    import::{Blob, Import, Imported},
     index::Origin,
     limits::Limits,
     manifest::{self, Document, digest_of, select_platform},
@@ -54,7 +54,7 @@ pub(super) fn load(
     origin: Option<Origin>,
     nodes: &[String],
     input: impl Read,
-) -> Result<Vec<Digest>, ImageError> {
+) -> Result<Vec<Imported>, ImageError> {
     let mut import = Import::begin(store, origin)?;
     let spool = Spool::fill(import.staging(), input, &import.store().limits.clone())?;
     let has = |name: &str| spool.files.contains_key(name);

@@ -211,8 +211,8 @@ impl Import {
         }
     }
 
-    /// Publishes all layers and images. Returns the image ids without duplicates, in the order they were added.
-    pub(super) fn commit(self) -> Result<Vec<Digest>, ImageError> {
+    /// Publishes all layers and images. Returns the images without duplicates, in the order they were added.
+    pub(super) fn commit(self) -> Result<Vec<Imported>, ImageError> {
         let store = self.store.clone();
         if !self.unpacked.is_empty() {
             // One `syncfs` makes thousands of small files durable. The index must not refer to data that a crash could
@@ -231,7 +231,7 @@ impl Import {
         result
     }
 
-    fn install(&self, writing: &super::store::Writing<'_>) -> Result<Vec<Digest>, ImageError> {
+    fn install(&self, writing: &super::store::Writing<'_>) -> Result<Vec<Imported>, ImageError> {
         for (chain, (_, path)) in &self.unpacked {
             let target = self.store.layer_path(*chain);
             // Move the tar-split file first: without it, a layer's original archive cannot be reproduced.
@@ -246,7 +246,7 @@ impl Import {
         }
         sync_dir(&self.store.layer_dir())?;
         let mut index = (*self.store.index()).clone();
-        let mut ids = Vec::new();
+        let mut imported: Vec<Imported> = Vec::new();
         for image in &self.images {
             write_durably(&self.store.blob_path(image.id), &image.config)?;
             let record = ImageRecord { layers: image.layers.clone(), config_size: image.config.len() as u64 };
@@ -254,13 +254,23 @@ impl Import {
             for name in &image.names {
                 index.name(name, image.id, self.origin);
             }
-            if !ids.contains(&image.id) {
-                ids.push(image.id);
+            let names = image.names.iter().map(Name::familiar);
+            match imported.iter_mut().find(|known| known.id == image.id) {
+                Some(known) => known.names.extend(names),
+                None => imported.push(Imported { id: image.id, names: names.collect() }),
             }
         }
         self.store.replace_index(writing, index)?;
-        Ok(ids)
+        Ok(imported)
     }
+}
+
+/// An image of a committed import.
+#[derive(Debug)]
+pub(super) struct Imported {
+    pub(super) id: Digest,
+    /// The names that the import gave it, in their short form. It may have others from before.
+    pub(super) names: Vec<String>,
 }
 
 impl Drop for Import {

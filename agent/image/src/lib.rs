@@ -208,7 +208,7 @@ impl ImageStore {
     }
 
     /// Imports all images of a docker-archive or OCI-layout tar (plain or compressed), or none. From a multi-platform
-    /// OCI index it takes the image for this host.
+    /// OCI index it takes the image for this host. The returned images have only the archive's names.
     pub async fn load(&self, archive: impl AsyncRead + Send + Unpin) -> Result<Vec<Image>, ImageError> {
         self.load_own_variants(archive, Vec::new()).await
     }
@@ -221,8 +221,11 @@ impl ImageStore {
         nodes: Vec<String>,
     ) -> Result<Vec<Image>, ImageError> {
         let mut images = Vec::new();
-        for id in peers::load(&self.store, Some(Origin::Given), nodes, pieces(archive)).await? {
-            images.extend(self.image(id).await?);
+        for imported in peers::load(&self.store, Some(Origin::Given), nodes, pieces(archive)).await? {
+            if let Some(mut image) = self.image(imported.id).await? {
+                image.names.retain(|name| imported.names.contains(name));
+                images.push(image);
+            }
         }
         Ok(images)
     }

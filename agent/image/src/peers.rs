@@ -19,6 +19,7 @@ use super::{
     ImageStore, archive,
     digest::Digest,
     error::ImageError,
+    import::Imported,
     index::Origin,
     inflight::PendingImage,
     p2p::{self, IdentitySource, TransferError},
@@ -205,7 +206,7 @@ pub(super) async fn load(
     origin: Option<Origin>,
     nodes: Vec<String>,
     pieces: impl Stream<Item = Result<Bytes, ImageError>>,
-) -> Result<Vec<Digest>, ImageError> {
+) -> Result<Vec<Imported>, ImageError> {
     let (writer, reader) = pipe::pipe();
     let store = store.clone();
     let loading = blocking(move || archive::load(store, origin, &nodes, reader));

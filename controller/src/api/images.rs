@@ -154,7 +154,10 @@ pub(super) async fn load(
         return Err(AskErrors(errors).into());
     }
     let refused = nodes.into_iter().filter(|node| !share::has(&images, node)).collect();
+    let loaded: BTreeSet<String> = images.iter().flat_map(|image| image.names.clone()).collect();
     let mut shared = Sharing { state, broker, reach, base: "", refused }.all(images).await;
+    // The nodes that had the image already report its earlier names too.
+    shared.images.iter_mut().for_each(|image| image.names.retain(|name| loaded.contains(name)));
     shared.problems.extend(errors.iter().map(ToString::to_string));
     Ok(shared)
 }

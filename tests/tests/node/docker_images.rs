@@ -29,6 +29,12 @@ fn selections_hold_only_what_was_asked_for() {
         ("docker rmi $(docker images -q r:4)", 1, "must be forced"),
         ("docker rmi -f $(docker images -q r:4)", 0, "Untagged: other:4\nUntagged: r:4\nDeleted: sha256:"),
         ("docker rmi r; docker load -i two.tar", 0, "Loaded image: r:4\nLoaded image: r:latest\n"),
+        (
+            "docker tag r:4 extra; docker load -i two.tar | xargs; docker rmi extra > /dev/null",
+            0,
+            "Loaded image: r:4 Loaded image: r:latest\n",
+        ),
+        ("docker save $(docker images -q r:4) | docker load", 0, "Loaded image ID: sha256:"),
         ("docker save r absent > /dev/null", 1, "No such image: absent"),
     ]);
     assert_eq!(
