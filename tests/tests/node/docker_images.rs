@@ -42,7 +42,8 @@ fn selections_hold_only_what_was_asked_for() {
         "[r:4 r:latest roster-hello:latest]\n"
     );
     let left_by = |filter: &str| run(&format!("docker image prune -af --filter '{filter}' > /dev/null; names"));
-    assert_eq!(left_by("label=v=4"), "[r:latest roster-hello:latest]\n");
+    api.check(&[("docker image prune -af --filter label=v=4", 0, "untagged: r:4\ndeleted: sha256:")]);
+    assert_eq!(run("names"), "[r:latest roster-hello:latest]\n");
     run("docker create --name user roster-hello");
     assert_eq!(left_by("label!=v"), "[r:latest roster-hello:latest]\n");
     assert_eq!(
@@ -60,7 +61,7 @@ fn a_commit_keeps_the_containers_settings_and_needs_no_name() {
     let id = api.ok(&format!(
         "docker run --name c {options} roster-hello echo hi > /dev/null; docker inspect -f '{{{{.Id}}}}' c"
     ));
-    let image = api.ok("docker commit -c 'ENV L=w' -c 'VOLUME /more' c");
+    let image = api.ok("docker commit -m tested -c 'ENV L=w' -c 'VOLUME /more' c");
     let details = get(&api.socket(), &format!("/images/{}/json", image.trim()));
     let expected = json!({
         "Env": ["PATH=/bin", "K=v", "L=w"], "WorkingDir": "/tmp", "User": "www", "Cmd": ["echo", "hi"],
@@ -71,6 +72,7 @@ fn a_commit_keeps_the_containers_settings_and_needs_no_name() {
         assert_eq!(details["Config"][key], *value, "{key}");
     }
     assert_eq!(details["RepoTags"], json!([]));
+    assert_eq!(details["Comment"], "tested");
     api.check(&[
         (&format!("docker run --rm {image}"), 0, "hi\n"),
         ("docker run --rm $(docker commit -c 'ENV V=${K}2 PATH=/x:$PATH' c) sh -c 'echo $V $PATH'", 0, "v2 /x:/"),

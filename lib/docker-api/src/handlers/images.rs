@@ -109,6 +109,8 @@ pub(crate) async fn inspect(name: &str, request: Request) -> Result<Response> {
     let (tags, digests) = names(&image);
     let digests = digests.into_iter().chain(details.repo_digests.iter().map(|name| familiar(name))).collect_set();
     let text = |key: &str| config[key].as_str().unwrap_or_default();
+    let last_step = config["history"].as_array().and_then(|steps| steps.last());
+    let comment = config["comment"].as_str().or_else(|| last_step?["comment"].as_str()).unwrap_or_default();
     let mut inherited = json!({
         "Hostname": "", "Domainname": "", "User": "", "AttachStdin": false, "AttachStdout": false, "AttachStderr": false,
         "Tty": false, "OpenStdin": false, "StdinOnce": false, "Env": [], "Cmd": null, "Image": "", "Volumes": null,
@@ -117,7 +119,7 @@ pub(crate) async fn inspect(name: &str, request: Request) -> Result<Response> {
     let own = config["config"].as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
     own.for_each(|(key, value)| inherited[key] = value.clone());
     response::json(json!({
-        "Id": image.id, "RepoTags": tags, "RepoDigests": digests, "Parent": "", "Comment": text("comment"),
+        "Id": image.id, "RepoTags": tags, "RepoDigests": digests, "Parent": "", "Comment": comment,
         "Created": text("created"), "DockerVersion": "", "Author": text("author"), "Config": inherited,
         "Architecture": text("architecture"), "Os": text("os"), "Size": image.size,
         "GraphDriver": {"Data": {}, "Name": "overlay2"},
@@ -190,8 +192,11 @@ pub(crate) async fn prune(request: Request) -> Result<Response> {
         library.prune(wire::PruneImagesRequest { nodes: Vec::new(), all: tagged_too }).await?
     };
     let pruned = pruned.into_inner().nodes;
-    let ids = pruned.iter().flat_map(|node| &node.images).map(|image| &image.id).collect_set();
-    let deleted: Vec<Value> = ids.iter().map(|id| json!({"Deleted": id})).collect();
+    let images = || pruned.iter().flat_map(|node| &node.images);
+    let untagged = images().flat_map(|image| &image.names).map(|name| familiar(name)).collect_set();
+    let ids = images().map(|image| &image.id).collect_set();
+    let untagged = untagged.iter().map(|name| json!({"Untagged": name}));
+    let deleted: Vec<Value> = untagged.chain(ids.iter().map(|id| json!({"Deleted": id}))).collect();
     response::json(
         json!({"ImagesDeleted": deleted, "SpaceReclaimed": pruned.iter().map(|node| node.bytes).sum::<u64>()}),
     )
