@@ -15,7 +15,12 @@ pub fn parse(text: &str) -> Option<i32> {
         return (1..=libc::SIGRTMAX()).contains(&number).then_some(number);
     }
     let name = text.to_ascii_uppercase();
-    let name = name.strip_prefix("SIG").unwrap_or(&name);
+    let name = match name.strip_prefix("SIG").unwrap_or(&name) {
+        // Synonyms that nix does not know.
+        "IOT" => "ABRT",
+        "POLL" => "IO",
+        name => name,
+    };
     let realtime = |offset: &str| if offset.is_empty() { Some(0) } else { offset.parse::<i32>().ok() };
     let number = if let Some(offset) = name.strip_prefix("RTMIN") {
         libc::SIGRTMIN() + realtime(offset)?
@@ -61,6 +66,7 @@ mod tests {
     fn signals_are_read_as_docker_reads_them() {
         let term = Some(libc::SIGTERM);
         assert_eq!([parse("SIGTERM"), parse("term"), parse("15")], [term, term, term]);
+        assert_eq!([parse("SIGIOT"), parse("poll")], [Some(libc::SIGABRT), Some(libc::SIGIO)]);
         assert_eq!(parse("RTMIN+3"), Some(libc::SIGRTMIN() + 3));
         assert_eq!(parse("SIGRTMAX-1"), Some(libc::SIGRTMAX() - 1));
         assert_eq!([parse("0"), parse("99"), parse("SIGFOO"), parse("RTMIN-1"), parse("")], [None; 5]);

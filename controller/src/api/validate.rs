@@ -8,6 +8,7 @@ use std::{collections::BTreeSet, fmt, path::Path, time::Duration};
 use roster_controller_core::state::{MAX_REPLICAS, MAX_SERVICES};
 use roster_model::{
     id::{ServiceName, StackName},
+    signal::is_signal,
     spec::{
         LogLimits, Mode, Mount, NetworkMode, NetworkSpec, Port, Resources, RestartCondition, RestartPolicy,
         ServiceSpec, StackSpec, TaskSpec, UpdateOrder, order, sent_files, sharing,
@@ -32,7 +33,6 @@ const MAX_PATH: usize = 4096;
 const MAX_DURATION: Duration = Duration::from_secs(366 * 24 * 3600);
 /// In billionths of a core.
 const MAX_NANO_CPUS: u64 = 4096 * 1_000_000_000;
-const LAST_SIGNAL: u32 = 64;
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct InvalidSpec {
@@ -379,25 +379,6 @@ fn is_hostname(name: &str) -> bool {
             && label.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'))
     };
     name.len() <= 63 && name.split('.').all(label)
-}
-
-/// Accepts a signal(7) number, a name with or without SIG, or a real-time signal as SIGRTMIN+n or SIGRTMAX-n.
-fn is_signal(text: &str) -> bool {
-    if let Ok(number) = text.parse::<u32>() {
-        return (1..=LAST_SIGNAL).contains(&number);
-    }
-    let upper = text.to_ascii_uppercase();
-    let name = upper.strip_prefix("SIG").unwrap_or(&upper);
-    let real_time = |rest: &str, sign: char| {
-        rest.is_empty() || rest.strip_prefix(sign).and_then(|n| n.parse::<u32>().ok()).is_some_and(|n| n <= 30)
-    };
-    if let Some(rest) = name.strip_prefix("RTMIN") {
-        return real_time(rest, '+');
-    }
-    if let Some(rest) = name.strip_prefix("RTMAX") {
-        return real_time(rest, '-');
-    }
-    format!("SIG{name}").parse::<nix::sys::signal::Signal>().is_ok()
 }
 
 /// Truncates the caller's input for use in a message.

@@ -1,6 +1,7 @@
 //! The Dockerfile instructions with which a commit or an import changes an image's configuration. No I/O.
 
 use roster_dockerfile::{Settings, apply_change};
+use roster_model::signal::is_signal;
 use roster_proto::wire::{self, image_change::Change};
 
 #[derive(Debug, thiserror::Error)]
@@ -36,7 +37,11 @@ fn change(instruction: &str) -> Result<Vec<Change>, String> {
         "WORKDIR" => vec![Change::Workdir(rest.to_owned())],
         // These become changes that older agents understand too.
         "ENV" | "LABEL" | "USER" | "EXPOSE" | "VOLUME" | "STOPSIGNAL" => {
-            changes(apply_change(Settings::default(), instruction).map_err(|problem| problem.to_string())?)
+            let settings = apply_change(Settings::default(), instruction).map_err(|problem| problem.to_string())?;
+            if !settings.stop_signal.is_empty() && !is_signal(&settings.stop_signal) {
+                return Err("this is not a signal; write a name like SIGTERM, or a number".to_owned());
+            }
+            changes(settings)
         }
         other => {
             return Err(format!(
@@ -97,6 +102,7 @@ mod tests {
         assert_eq!(one("VOLUME /a /b"), [Change::Volume("/a".into()), Change::Volume("/b".into())]);
         assert_eq!(one(r#"VOLUME ["/a", "/b c"]"#), [Change::Volume("/a".into()), Change::Volume("/b c".into())]);
         assert_eq!(one("STOPSIGNAL SIGQUIT"), [Change::StopSignal("SIGQUIT".into())]);
+        assert!(change("STOPSIGNAL FOO").unwrap_err().contains("not a signal"));
         for wrong in ["", "CMD", "CMD [x", "RUN make", "ENV =x", "ENV 'A", "EXPOSE 0", "EXPOSE 80/http", "EXPOSE web"] {
             assert!(change(wrong).is_err(), "{wrong}");
         }

@@ -3,7 +3,7 @@
 //! They are validated here so that errors have a location and appear before anything runs. The agent validates again
 //! where necessary.
 
-use roster_model::image::ImageName;
+use roster_model::{image::ImageName, signal};
 
 use super::{context::Context, problem::quoted, typos::nearest, units, yaml::Node};
 use crate::{
@@ -17,17 +17,6 @@ const MAX_HOSTNAME: usize = 64;
 const MAX_HOSTNAME_LABEL: usize = 63;
 const MAX_IMAGE_NAME: usize = 512;
 const MAX_TAG: usize = 128;
-
-/// The signal names of signal(7), without the `SIG` prefix and the real-time signals.
-const SIGNALS: [&str; 33] = [
-    "HUP", "INT", "QUIT", "ILL", "TRAP", "ABRT", "IOT", "BUS", "FPE", "KILL", "USR1", "SEGV", "USR2", "PIPE", "ALRM",
-    "TERM", "STKFLT", "CHLD", "CONT", "TSTP", "TTIN", "TTOU", "URG", "XCPU", "XFSZ", "VTALRM", "PROF", "WINCH", "IO",
-    "POLL", "PWR", "SYS", "STOP",
-];
-/// SIGRTMAX on Linux.
-const MAX_SIGNAL: u64 = 64;
-/// In the C library's numbering, SIGRTMIN+30 is SIGRTMAX.
-const REAL_TIME_SIGNALS: u32 = 30;
 
 /// Reads an image name with a tag or digest, or an image ID, by the grammar of the distribution project's `reference`
 /// package.
@@ -139,28 +128,15 @@ pub(super) fn stop_signal(context: &mut Context<'_>, node: &Node) -> Option<Stri
     let upper = text.to_ascii_uppercase();
     let name = upper.strip_prefix("SIG").unwrap_or(&upper);
     let number = units::integer(text);
-    if number.is_some_and(|number| (1..=i128::from(MAX_SIGNAL)).contains(&number))
-        || SIGNALS.contains(&name)
-        || is_real_time(name)
-    {
+    if number.is_some_and(|number| (1..=i128::from(signal::LAST)).contains(&number)) || signal::is_signal(text) {
         return Some(text.to_owned());
     }
-    let help = match nearest(name, SIGNALS).filter(|_| number.is_none()) {
+    let help = match nearest(name, signal::NAMES).filter(|_| number.is_none()) {
         Some(near) => format!("did you mean `SIG{near}`?"),
-        None => format!("write a name like SIGTERM or SIGINT, or a number from 1 to {MAX_SIGNAL}"),
+        None => format!("write a name like SIGTERM or SIGINT, or a number from 1 to {}", signal::LAST),
     };
     context.error(node.span, format!("{} is not a signal", quoted(text))).help(help);
     None
-}
-
-fn is_real_time(name: &str) -> bool {
-    let offset = match (name.strip_prefix("RTMIN"), name.strip_prefix("RTMAX")) {
-        (Some(""), _) | (_, Some("")) => return true,
-        (Some(rest), _) => rest.strip_prefix('+'),
-        (_, Some(rest)) => rest.strip_prefix('-'),
-        _ => None,
-    };
-    offset.and_then(|offset| offset.parse::<u32>().ok()).is_some_and(|offset| offset <= REAL_TIME_SIGNALS)
 }
 
 /// Reads `command` or `entrypoint`: a list is used as is, a string is split into words. An empty value clears the

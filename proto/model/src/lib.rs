@@ -35,6 +35,7 @@ pub mod remote;
 pub mod report;
 pub mod seccomp;
 pub mod service_state;
+pub mod signal;
 pub mod spec;
 pub mod subnet;
 pub mod subnet6;
