@@ -28,6 +28,7 @@ pub mod remove;
 mod root;
 pub mod unpack;
 pub mod write;
+mod xattr_key;
 mod xattrs;
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use std::{
 use tar::{EntryType, Header};
 
 pub use self::sparse::{MAX_EXTENTS, Sparse};
+use crate::xattr_key;
 
 pub(crate) const BLOCK: usize = 512;
 /// PATH_MAX.
@@ -321,8 +322,8 @@ fn parse_pax(mut text: &[u8], extensions: &mut Extensions) -> Result<(), String>
                 extensions.sparse.get_or_insert_default().add(key, value).ok_or(WRONG)?;
             }
             _ => {
-                if let Some(name) = key.strip_prefix(b"SCHILY.xattr.") {
-                    extensions.xattrs.push((name.to_vec(), value.to_vec()));
+                if let Some(name) = xattr_key::decode(key) {
+                    extensions.xattrs.push((name, value.to_vec()));
                 }
             }
         }

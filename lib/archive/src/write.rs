@@ -21,6 +21,7 @@ use crate::{
     TreeError,
     error::Context,
     read::{BLOCK, Entry, Sparse},
+    xattr_key,
 };
 
 /// Maximum length of a name or link target in a ustar header.
@@ -52,7 +53,7 @@ pub fn header(to: &mut impl Write, entry: &Entry) -> io::Result<()> {
         add(b"mtime", decimal(entry.mtime).as_bytes());
     }
     for (name, value) in &entry.xattrs {
-        add(&[b"SCHILY.xattr.", &name[..]].concat(), value);
+        add(&xattr_key::encode(name), value);
     }
     let mut header = Header::new_ustar();
     header.set_mode(entry.mode);

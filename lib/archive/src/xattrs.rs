@@ -1,4 +1,4 @@
-//! Which extended attributes are preserved, and their names in archives.
+//! Which extended attributes are preserved.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -18,7 +18,7 @@ pub enum Xattrs {
     Image,
     /// As [`Self::Image`], except those that the destination's file system does not support or permit.
     ImageIfSupported,
-    /// All that mean the same on another host and file system, including ACLs. Names are escaped as by GNU tar.
+    /// All that mean the same on another host and file system, including ACLs.
     Volume,
 }
 
@@ -39,16 +39,14 @@ impl Xattrs {
     /// The file's attributes, for [`Entry::xattrs`].
     pub(crate) fn read(self, file: &Handle, kind: EntryType) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
         let found = if self.applies_to(kind) { file.xattrs(|name| self.includes(name))? } else { Vec::new() };
-        let key = |name: Vec<u8>| if self == Self::Volume { escape(&name) } else { name };
-        Ok(found.into_iter().map(|(name, value)| (key(name.into_vec()), value)).collect())
+        Ok(found.into_iter().map(|(name, value)| (name.into_vec(), value)).collect())
     }
 
     /// The entry's attributes that are to be set. In a layer, `user.overlay.*` could control overlayfs.
     pub(crate) fn to_set(self, entry: &Entry) -> impl Iterator<Item = (OsString, &[u8])> {
         let is_volume = self == Self::Volume;
-        let name = move |key: &[u8]| OsString::from_vec(if is_volume { unescape(key) } else { key.to_vec() });
         let all = if self.applies_to(entry.kind) { &entry.xattrs[..] } else { &[] };
-        let all = all.iter().map(move |(key, value)| (name(key), &value[..]));
+        let all = all.iter().map(|(name, value)| (OsString::from_vec(name.clone()), &value[..]));
         all.filter(move |(name, _)| self.includes(name) && (is_volume || !has_prefix(name, &["user.overlay."])))
     }
 
@@ -61,28 +59,4 @@ impl Xattrs {
 
 fn has_prefix(name: &OsStr, prefixes: &[&str]) -> bool {
     prefixes.iter().any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes()))
-}
-
-/// Escapes a name for the key of a pax record, as GNU tar does.
-fn escape(name: &[u8]) -> Vec<u8> {
-    let escaped = name.chunks(1).flat_map(|byte| match byte {
-        b"%" => b"%25",
-        b"=" => b"%3D",
-        other => other,
-    });
-    escaped.copied().collect()
-}
-
-fn unescape(mut key: &[u8]) -> Vec<u8> {
-    let mut name = Vec::new();
-    loop {
-        let (byte, rest) = match key {
-            [b'%', b'2', b'5', rest @ ..] => (b'%', rest),
-            [b'%', b'3', b'D', rest @ ..] => (b'=', rest),
-            [byte, rest @ ..] => (*byte, rest),
-            [] => return name,
-        };
-        name.push(byte);
-        key = rest;
-    }
 }
