@@ -86,6 +86,7 @@ fn what_people_type_first_gets_the_right_answer() {
         "start web",
         "stop web",
         "delete web",
+        "delete deployment web",
         "deploy spec.yaml",
         "stack deploy -c spec.yaml shop",
         "stack ls",
