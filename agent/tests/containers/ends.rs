@@ -103,9 +103,9 @@ async fn the_specs_stop_signal_is_sent() {
 async fn init_reaps_passes_signals_on_and_exits_as_its_child() {
     let host = Host::new();
     // The orphan is a zombie from its exit until it is reaped.
-    let script = "trap 'exit 6' TERM; (sh -c 'echo >/tmp/gone' & exec true); \
-                  until [ -e /tmp/gone ]; do :; done; \
-                  n=0; while grep -q zombie /proc/[0-9]*/status && [ $n -lt 500 ]; do n=$((n + 1)); done; \
+    let script = "trap 'exit 6' TERM; (sh -c 'echo $$ >/tmp/orphan' & exec true); \
+                  until [ -s /tmp/orphan ]; do :; done; read pid </tmp/orphan; \
+                  n=0; while [ -e /proc/$pid ] && [ $n -lt 1000 ]; do n=$((n + 1)); sleep 0.01; done; \
                   ps; echo up; while :; do sleep 0.01; done";
     host.start("t1", TaskSpec { init: true, ..sh(script) }).await.expect("runs");
     let log = host.output("t1", "up").await;
