@@ -121,7 +121,11 @@ impl<'a> CopiedUp<'a> {
                 {"destination": "/proc", "type": "proc", "source": "proc"},
                 {"destination": "/tree", "type": "tmpfs", "source": "tmpfs", "options": ["tmpcopyup"]},
             ],
-            "linux": {"namespaces": [{"type": "mount"}, {"type": "pid"}, {"type": "network"}]},
+            "linux": {
+                "namespaces": [{"type": "mount"}, {"type": "pid"}, {"type": "network"}],
+                // The default is below a shared cgroup, which would stay on the host.
+                "cgroupsPath": format!("/roster-copy-up-{}", roster_util::testing::unique_id()),
+            },
         });
         fs::write(bundle.join("config.json"), config.to_string()).unwrap();
         let container = Self(bundle);
