@@ -19,6 +19,11 @@ struct Begun {
     line: Vec<u8>,
 }
 
+/// Whether the entry is the last piece of its line. An empty partial piece ends a run's last line, which had no newline.
+pub(super) fn ends_line(entry: &Entry<'_>) -> bool {
+    !entry.partial || entry.line.is_empty()
+}
+
 impl Joiner {
     /// Adds the next log entry. Passes to `take` the line that it completes, or a part of a line that is too long.
     /// Either has the timestamp of its last piece.
@@ -35,8 +40,7 @@ impl Joiner {
             Some(begun) => {
                 begun.nanos = nanos;
                 begun.line.extend_from_slice(piece);
-                // An empty piece ends the last line of a run.
-                let whole = !partial || piece.is_empty() || begun.line.len() >= MAX_LINE_BYTES;
+                let whole = ends_line(&entry) || begun.line.len() >= MAX_LINE_BYTES;
                 slot.take_if(|_| whole).map(|begun| take(Entry { nanos, stream, partial, line: &begun.line }))
             }
         }

@@ -32,7 +32,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     Entry, file_name,
-    join::{Joiner, MAX_LINE_BYTES},
+    join::{Joiner, MAX_LINE_BYTES, ends_line},
     tail::start_of_last,
 };
 use crate::linux::readiness::register;
@@ -328,12 +328,10 @@ impl Reader {
         let until = self.until;
         let mut lines = Vec::new();
         while let Some(entry) = entries.next_if(|entry| entry.nanos <= until) {
+            let is_skipped = self.pass_over > 0 && ends_line(&entry);
+            self.pass_over -= u64::from(is_skipped);
             let line = self.joiner.add(entry, |entry| Line::from(entry));
-            lines.extend(line.filter(|line| {
-                let is_wanted = line.partial || self.pass_over == 0;
-                self.pass_over -= u64::from(!is_wanted);
-                is_wanted && line.nanos >= self.since
-            }));
+            lines.extend(line.filter(|line| !is_skipped && line.nanos >= self.since));
         }
         self.past_until = entries.peek().is_some();
         lines

@@ -5,7 +5,10 @@
 
 use std::{collections::VecDeque, fs::File, io, os::unix::fs::FileExt};
 
-use super::{Entry, join::MAX_LINE_BYTES};
+use super::{
+    Entry,
+    join::{MAX_LINE_BYTES, ends_line},
+};
 
 /// Bytes read at a time.
 const BLOCK: usize = 32 * 1024;
@@ -39,15 +42,15 @@ impl Search {
     /// Processes the next entry, going backwards. Returns false when the search is finished.
     fn see(&mut self, file: usize, offset: u64, entry: Entry<'_>) -> bool {
         let stream = entry.stream as usize;
-        // A stream's final piece, and the empty one that ends a run, count as the end of a line even if they are partial.
-        let ends = !entry.partial || entry.line.is_empty() || !self.seen[stream];
+        // A stream's final piece counts as the end of a line even if it is partial.
+        let ends = ends_line(&entry) || !self.seen[stream];
         self.seen[stream] = true;
         if ends {
             self.open[stream] = self.wanted > 0;
             if self.wanted > 0 {
                 self.wanted -= 1;
                 self.looked_back = 0;
-            } else if !entry.partial {
+            } else if ends_line(&entry) {
                 self.unwanted += 1;
             }
         }

@@ -118,6 +118,21 @@ async fn long_lines_come_whole_and_count_once() {
 }
 
 #[tokio::test]
+async fn tail_skips_a_line_without_newline_between_the_pieces_of_a_later_line() {
+    let dir = tempfile::tempdir().expect("tempdir");
+    let (stdout, stderr) = (LogStream::Stdout, LogStream::Stderr);
+    let mut out = Vec::new();
+    for (number, (stream, line)) in (1..).zip([(stderr, "a"), (stdout, "b"), (stdout, ""), (stderr, "c"), (stderr, "")])
+    {
+        Entry { nanos: number * 1000, stream, partial: true, line: line.as_bytes() }.write(&mut out);
+    }
+    fs::write(dir.path().join(file_name(0)), out).expect("written");
+    let last = async |tail| texts(dir.path(), LogQuery { tail: Some(tail), ..LogQuery::default() }).await;
+    assert_eq!(last(1).await, ["ac...@5"]);
+    assert_eq!(last(2).await, ["b...@3", "ac...@5"]);
+}
+
+#[tokio::test]
 async fn a_line_without_end_comes_in_marked_parts() {
     let dir = tempfile::tempdir().expect("tempdir");
     let piece = vec![b'x'; 16 * 1024];
