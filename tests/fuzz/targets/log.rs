@@ -43,17 +43,17 @@ fn read(directory: &Path, query: LogQuery) -> Vec<Line> {
     joined(lines.expect("read").concat())
 }
 
-/// Joins the parts of long lines, between which lines of the other stream may appear.
+/// Joins the parts of long lines, between which lines of the other stream may appear. A last line without a newline
+/// stays partial.
 fn joined(lines: Vec<Line>) -> Vec<Line> {
     let mut whole: Vec<Line> = Vec::new();
-    let mut begun: [Vec<u8>; 2] = Default::default();
+    let mut is_begun = [false; 2];
     for mut line in lines {
-        let begun = &mut begun[line.stream as usize];
-        begun.append(&mut line.line);
-        if !line.partial {
-            line.line = std::mem::take(begun);
-            whole.push(line);
+        if std::mem::replace(&mut is_begun[line.stream as usize], line.partial) {
+            let start = whole.iter().rposition(|start| start.stream == line.stream).expect("it was pushed");
+            line.line = [whole.remove(start).line, line.line].concat();
         }
+        whole.push(line);
     }
     whole
 }
@@ -83,10 +83,8 @@ fn written(directory: &Path, pieces: &[(bool, &[u8], u8)], long: Option<(u8, u16
                 output.push(b'\n');
             }
         }
-        // The last line may have had no newline.
         let expected = &expected[stream as usize];
-        let same = output == *expected || output.strip_suffix(b"\n") == Some(&expected[..]);
-        assert!(same, "{stream:?}: {} came back as {}", expected.escape_ascii(), output.escape_ascii());
+        assert!(output == *expected, "{stream:?}: {} came back as {}", expected.escape_ascii(), output.escape_ascii());
     }
     for tail in [0, 1, 3] {
         let last = read(directory, LogQuery { tail: Some(tail), ..LogQuery::default() });
@@ -95,6 +93,8 @@ fn written(directory: &Path, pieces: &[(bool, &[u8], u8)], long: Option<(u8, u16
 }
 
 fn found(directory: &Path, since: Option<u64>, until: Option<u64>, tail: u64) {
+    // Whether a torn line is returned depends on where a query stops.
+    let read = |directory, query| read(directory, query).into_iter().filter(|line| !line.partial).collect::<Vec<_>>();
     let all = read(directory, LogQuery::default());
     let (since, until) = (since.map(Timestamp), until.map(Timestamp));
     let some = read(directory, LogQuery { since, until, ..LogQuery::default() });
