@@ -1,6 +1,7 @@
 //! The checks that run in the containers of the check's stack.
 
 use std::{
+    fmt::Display,
     net::{Ipv4Addr, SocketAddr},
     time::Duration,
 };
@@ -16,6 +17,7 @@ use roster_model::{
 };
 use roster_proto::wire::{self, live_client::LiveClient};
 use roster_views::check::{Check, Finding, Status};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{
     hosts::{Host, on},
@@ -255,20 +257,26 @@ impl Prober<'_> {
     async fn run(&self, task: &Task, probes: Vec<Probe>) -> Result<Vec<Verdict>, String> {
         let words = [PROGRAM, RUN, &serde_json::to_string(&probes).expect("probes are plain data")].map(str::to_owned);
         let attempt = || live::output(LiveClient::new(self.transport.clone()), task.id.to_string(), words.to_vec());
-        let output = async {
-            for _ in 0..RETRIES {
-                match attempt().await {
-                    Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
-                    output => return output,
-                }
-            }
-            attempt().await
-        };
-        let output = tokio::time::timeout(RUN_TIMEOUT, output).await.map_err(|_| "it hangs")?;
-        let output = output.map_err(|error| error.to_string())?;
+        let output = with_retries(attempt).await?;
         let verdicts = serde_json::from_slice::<Vec<Verdict>>(&output.stdout).ok();
         let why = || output.failure.unwrap_or_else(|| "its output is invalid".to_owned());
         verdicts.filter(|verdicts| verdicts.len() == probes.len()).ok_or_else(why)
+    }
+}
+
+/// Retries a failed attempt. A timeout names the last failure, which may be the reason for it.
+async fn with_retries<T, E: Display>(attempt: impl AsyncFn() -> Result<T, E>) -> Result<T, String> {
+    let deadline = Instant::now() + RUN_TIMEOUT;
+    let mut timeout_message = "it hangs".to_owned();
+    let mut retries = 0;
+    loop {
+        match timeout_at(deadline, attempt()).await.map_err(|_| timeout_message)? {
+            Ok(output) => return Ok(output),
+            Err(error) if retries == RETRIES => return Err(error.to_string()),
+            Err(error) => timeout_message = format!("it hangs, after an earlier attempt failed: {error}"),
+        }
+        retries += 1;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -279,4 +287,28 @@ fn address(task: &Task) -> Option<Ipv4Addr> {
 /// A host that has joined no cluster may have no address but loopback.
 fn host_address(host: Host<'_>) -> Ipv4Addr {
     host.node.description.tunnel.unwrap_or(Ipv4Addr::LOCALHOST)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{cell::Cell, future::pending};
+
+    use super::*;
+
+    /// Fails `failures` times, and then hangs.
+    async fn fail_then_hang(failures: u32) -> Result<(), String> {
+        let attempts = Cell::new(0);
+        with_retries(async || {
+            attempts.set(attempts.get() + 1);
+            if attempts.get() > failures { pending().await } else { Err(format!("failure {}", attempts.get())) }
+        })
+        .await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_probe_that_cannot_run_reports_its_last_failure() {
+        assert_eq!(fail_then_hang(0).await.unwrap_err(), "it hangs");
+        assert_eq!(fail_then_hang(2).await.unwrap_err(), "it hangs, after an earlier attempt failed: failure 2");
+        assert_eq!(fail_then_hang(RETRIES + 1).await.unwrap_err(), "failure 6");
+    }
 }
