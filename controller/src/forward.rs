@@ -37,7 +37,7 @@ use roster_proto::{
 use roster_util::error::chain;
 use tokio::{
     sync::watch,
-    time::{Instant, sleep, timeout_at},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 use tonic::{Status, body::Body};
 use tower::{Layer, Service, ServiceExt};
@@ -182,7 +182,7 @@ where
             let Some(leader) = self.leader(&mut leadership, give_up).await else { break };
             let Some(body) = replay.body() else { break };
             let begun = Instant::now();
-            let tried = self.try_with(leader, Request::from_parts(parts.clone(), body)).await;
+            let tried = self.try_with(leader, Request::from_parts(parts.clone(), body), &replay).await;
             let (again, response) = match tried {
                 Tried::Answered(response) => (RetryPolicy::of_answer(response.headers()), response),
                 Tried::Lost { again, status } => (again, status.into_http()),
@@ -236,26 +236,34 @@ where
         }
     }
 
-    /// Waits for the response only while this leader remains the leader. Otherwise the wait might never end, because
-    /// the leader may be partitioned from the cluster.
-    async fn try_with(&self, leader: Leadership, request: Request<Body>) -> Tried {
+    /// Waits for the response only until this leader is lost. Otherwise the wait might never end, because the leader
+    /// may be partitioned from the cluster.
+    async fn try_with(&self, leader: Leadership, request: Request<Body>, replay: &Replay) -> Tried {
         let answer = async {
             match leader.leader {
                 Some(peer) if !leader.is_self => self.there(peer.0, request).await,
                 _ => Tried::Answered(self.here(request).await),
             }
         };
+        let lost = || leader_lost(self.forward.leadership.clone(), leader);
+        let abandoned = async {
+            let changed = self.forward.leadership.clone().wait_for(|now| *now != leader).await.is_ok();
+            // A call that can be retried ends immediately, because its retry waits for a leader.
+            if changed && !(self.kind.repeats() && replay.is_buffered()) {
+                lost().await;
+            }
+        };
         let tried = tokio::select! {
             biased;
             tried = answer => tried,
-            () = self.moved(leader) => {
-                let status = retry_same_id("the leader changed while the call was in progress: try again");
+            () = abandoned => {
+                let status = retry_same_id("the leader was lost or changed while the call was in progress: try again");
                 Tried::Lost { again: RetryPolicy::Perhaps, status }
             }
         };
         match tried {
             Tried::Answered(response) if !leader.is_self || matches!(self.kind, Kind::Agents | Kind::Once) => {
-                Tried::Answered(response.map(|body| body::passed_on(body, self.moved(leader))))
+                Tried::Answered(response.map(|body| body::passed_on(body, lost())))
             }
             tried => tried,
         }
@@ -305,13 +313,19 @@ where
         }
         response
     }
+}
 
-    /// Completes once this controller sees a different leader or term.
-    fn moved(&self, from: Leadership) -> impl Future<Output = ()> + Send + use<S> {
-        let mut leadership = self.forward.leadership.clone();
-        async move {
-            // A stopped store counts as a change too.
-            let _ended = leadership.wait_for(|now| (now.leader, now.term) != (from.leader, from.term)).await;
+/// Completes once the leader in `from` is replaced or stays absent, or the store has stopped.
+///
+/// A follower that misses the leader's heartbeats forgets that leader, but keeps the term unless a quorum grants a
+/// pre-vote. The leader then has [`LEADER_TIMEOUT`] to return, because ending a call kills a user's `exec` or build.
+async fn leader_lost(mut leadership: watch::Receiver<Leadership>, from: Leadership) {
+    // A leader that has stepped down cannot return in the same term.
+    let may_return = |now: &Leadership| !from.is_self && now.leader.is_none() && now.term == from.term;
+    while leadership.wait_for(|now| *now != from).await.is_ok() {
+        let decided = timeout(LEADER_TIMEOUT, leadership.wait_for(|now| !may_return(now))).await;
+        if !matches!(decided, Ok(Ok(now)) if *now == from) {
+            return;
         }
     }
 }

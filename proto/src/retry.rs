@@ -112,6 +112,11 @@ impl Replay {
         Some(Body::new(reader))
     }
 
+    /// Whether [`body`](Self::body) can still return the body.
+    pub fn is_buffered(&self) -> bool {
+        self.0.lock().recording
+    }
+
     /// Stops buffering, because the body will not be sent again.
     pub fn forget(&self) {
         self.0.lock().stop_recording();

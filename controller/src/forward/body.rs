@@ -14,15 +14,15 @@ use tonic::{Status, body::Body};
 
 use crate::status::retry_same_id;
 
-/// Relays the leader's response until `moved` completes: a former leader may be partitioned from the cluster.
-pub(super) fn passed_on(body: Body, moved: impl Future<Output = ()> + Send + 'static) -> Body {
-    Body::new(PassedOn { body: Some(body), moved: Box::pin(moved) })
+/// Relays the leader's response until `leader_lost` completes: a former leader may be partitioned from the cluster.
+pub(super) fn passed_on(body: Body, leader_lost: impl Future<Output = ()> + Send + 'static) -> Body {
+    Body::new(PassedOn { body: Some(body), leader_lost: Box::pin(leader_lost) })
 }
 
 struct PassedOn {
     /// `None` once the body has ended.
     body: Option<Body>,
-    moved: BoxFuture<'static, ()>,
+    leader_lost: BoxFuture<'static, ()>,
 }
 
 impl http_body::Body for PassedOn {
@@ -36,8 +36,8 @@ impl http_body::Body for PassedOn {
             Poll::Ready(Some(Err(error))) => format!("lost the connection to the leader: {}", error.message()),
             Poll::Ready(frame) => return Poll::Ready(frame),
             Poll::Pending => {
-                ready!(this.moved.as_mut().poll(context));
-                "the leader changed".to_owned()
+                ready!(this.leader_lost.as_mut().poll(context));
+                "the leader was lost or changed".to_owned()
             }
         };
         this.body = None;

@@ -1,9 +1,17 @@
 //! Operator actions on a cluster that keeps serving.
 
+use std::{
+    io::{BufRead, BufReader, Write},
+    process::Stdio,
+};
+
 use nix::sys::signal::Signal;
 use roster_tests::{
     drive::{Rctl, is_running},
-    lab::{Daemon, cluster::TestCluster},
+    lab::{
+        Daemon,
+        cluster::{TestCluster, programs},
+    },
     wait,
 };
 
@@ -70,5 +78,39 @@ fn any_controller_takes_any_request() {
             assert!(tasks.iter().all(is_running) && tasks.iter().all(|task| !node(task).is_empty()));
         }
     }
+    cluster.down();
+}
+
+#[test]
+fn an_exec_through_a_follower_survives_a_pause_of_the_leader() {
+    // With the default heartbeat, a slow test would make the agents close their sessions.
+    let cluster = TestCluster::up_with(3, 3, &programs(), |cluster| {
+        cluster.lab.hosts.iter_mut().for_each(|host| host.settings.push(("ROSTER_CONTROLLER_HEARTBEAT", "3s".into())));
+    });
+    cluster.apply(&sleepers("shell", 1));
+    let leader = cluster.leader();
+    let followers: Vec<&str> = ["h1", "h2", "h3"].into_iter().filter(|host| *host != leader).collect();
+    let follower = cluster.on(followers[0]);
+    let mut command = follower.rctl_command(&["exec", "-i", "s.1", "cat"]);
+    let mut exec = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("rctl can be started");
+    let (mut input, mut output) = (exec.stdin.take().unwrap(), BufReader::new(exec.stdout.take().unwrap()).lines());
+    let mut echo = |line: &str| {
+        writeln!(input, "{line}").expect("rctl is still running");
+        assert_eq!(output.next().expect("rctl is still running").unwrap(), line);
+    };
+    echo("before");
+
+    // The remaining follower cannot win an election by itself.
+    cluster.signal(followers[1], Daemon::Controller, Signal::SIGKILL);
+    cluster.signal(&leader, Daemon::Controller, Signal::SIGSTOP);
+    wait::until("the follower to report no leader", || {
+        let warning = follower.rctl(&["--stale", "node", "ls"]).stderr;
+        if warning.contains("no leader") { Ok(()) } else { Err(warning) }
+    });
+    cluster.signal(&leader, Daemon::Controller, Signal::SIGCONT);
+
+    echo("after");
+    drop(input);
+    assert!(exec.wait().unwrap().success());
     cluster.down();
 }
