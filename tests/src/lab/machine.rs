@@ -35,6 +35,9 @@ pub(super) const RUN: &str = "/run/roster";
 const BOOTING: Duration = Duration::from_secs(180);
 /// Timeout in seconds. If KVM works at all, the guest reports within one or two.
 const PROBING: &str = "10";
+/// The accelerator without KVM. With a thread per CPU, a guest of QEMU 7.2 sometimes hangs when its kernel patches its
+/// own code, which it does whenever the first CPU limit is set or the last one removed.
+const TCG_ACCELERATOR: &str = "tcg,thread=single";
 /// Exit code of `deploy/vm/image` when a package or kernel is unavailable.
 const CANNOT_BE_HAD: i32 = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -109,7 +112,7 @@ impl Images {
     /// Picks the accelerator. /dev/kvm may exist but fail to boot anything if this machine is itself a guest.
     fn probe(&self) -> Result<&'static str> {
         if !Path::new("/dev/kvm").exists() {
-            return Ok("tcg");
+            return Ok(TCG_ACCELERATOR);
         }
         let mut command = Command::new("timeout");
         command.args([PROBING, "qemu-system-x86_64", "-accel", "kvm", "-m", "256M", "-nodefaults", "-no-user-config"]);
@@ -117,7 +120,7 @@ impl Images {
         command.arg("-kernel").arg(self.0.join("kernel")).arg("-initrd").arg(self.0.join("initramfs"));
         command.args(["-append", "console=ttyS0 quiet panic=1 roster.probe"]);
         let output = command.output().map_err(|source| Error::Start { command: "timeout".to_owned(), source })?;
-        Ok(if String::from_utf8_lossy(&output.stdout).contains("roster-probe") { "kvm" } else { "tcg" })
+        Ok(if String::from_utf8_lossy(&output.stdout).contains("roster-probe") { "kvm" } else { TCG_ACCELERATOR })
     }
 
     fn accelerator(&self) -> Result<String> {
