@@ -242,7 +242,7 @@ fn a_container_that_floods_its_log_neither_fills_the_disk_nor_blocks_others() {
     // roster_agent::runtime::linux::logs: three files of ten megabytes.
     let most = 31 << 20;
     // An emulated CPU takes minutes to write that much.
-    wait::within(Duration::from_secs(600), "the loud one to come to its end", || {
+    wait::within(Duration::from_secs(1200), "the loud one to come to its end", || {
         let size = logs("loud.1");
         assert!(size <= most, "{size} bytes of log");
         let output = cluster.ok(&["logs", "--tail", "1", "loud"]);
