@@ -100,7 +100,7 @@ fn an_exec_through_a_follower_survives_a_pause_of_the_leader() {
     };
     echo("before");
 
-    // The remaining follower cannot win an election by itself.
+    // The remaining follower has no quorum, so it cannot win an election.
     cluster.signal(followers[1], Daemon::Controller, Signal::SIGKILL);
     cluster.signal(&leader, Daemon::Controller, Signal::SIGSTOP);
     wait::until("the follower to report no leader", || {
