@@ -1,9 +1,10 @@
 //! Authentication and authorisation: a layer in front of every service.
 //!
 //! Guarantees: only calls that [`policy`] allows get through; only a controller is trusted to call on behalf of another
-//! caller; a revoked or expired certificate is rejected, also on connections that are already open; a container's call
-//! ends when its grant no longer allows it; no caller has more concurrent calls than [`concurrency_limit`] allows; every
-//! refusal is logged with the caller and the method. Every admitted request has an [`Origin`].
+//! caller; a certificate that is revoked, expired or from a removed CA is rejected, also on connections that are
+//! already open; a container's call ends when its grant no longer allows it; no caller has more concurrent calls than
+//! [`concurrency_limit`] allows; every refusal is logged with the caller and the method. Every admitted request has an
+//! [`Origin`].
 //!
 //! Not here: checks that depend on a call's content, such as which node an agent acts for (the dispatcher checks that).
 
@@ -13,6 +14,7 @@ mod connections;
 mod containers;
 mod policy;
 mod revocable;
+mod signer;
 mod stream;
 
 #[cfg(test)]
@@ -47,10 +49,12 @@ use self::{
         ConcurrencyLimit, MAX_ANONYMOUS_CALLS, MAX_CONTAINER_CALLS, MAX_USER_CALLS, Permit, until_sent,
     },
     policy::{Access, access, action, article},
+    signer::Signer,
 };
 use crate::{
     forward::{Origin, ROOT},
-    identity::holder,
+    identity::{OwnIdentity, holder},
+    status::retry_safe,
 };
 
 const ANONYMOUS: &str = "stranger";
@@ -71,7 +75,7 @@ enum Principal {
     Loopback,
     /// Presented no certificate.
     Stranger,
-    Member(Arc<Certificate>),
+    Member(Arc<Certificate>, Signer),
 }
 
 /// The form used in the log.
@@ -81,7 +85,7 @@ impl fmt::Display for Caller {
             Principal::Local => f.write_str("root on this host")?,
             Principal::Loopback => f.write_str("a local process")?,
             Principal::Stranger => f.write_str("a client without a certificate")?,
-            Principal::Member(certificate) => write!(f, "{}", certificate.subject)?,
+            Principal::Member(certificate, _) => write!(f, "{}", certificate.subject)?,
         }
         match self.address {
             Some(address) => write!(f, " at {address}"),
@@ -94,33 +98,33 @@ impl fmt::Display for Caller {
 #[derive(Clone, Debug)]
 pub(crate) struct AuthLayer {
     state: watch::Receiver<Arc<ClusterState>>,
+    /// `None` until the cluster is initialised.
+    own: Option<OwnIdentity>,
     concurrency: ConcurrencyLimit,
 }
 
 impl AuthLayer {
-    pub(crate) fn new(state: watch::Receiver<Arc<ClusterState>>) -> Self {
-        Self { state, concurrency: ConcurrencyLimit::default() }
+    pub(crate) fn new(state: watch::Receiver<Arc<ClusterState>>, own: Option<OwnIdentity>) -> Self {
+        Self { state, own, concurrency: ConcurrencyLimit::default() }
     }
 
     /// The layer for a controller that has no state yet, and therefore no members.
     pub(crate) fn without_state() -> Self {
-        Self::new(watch::Sender::new(Arc::default()).subscribe())
-    }
-
-    fn refuse(&self, certificate: &Certificate, now: Timestamp) -> Result<(), Status> {
-        let state = self.state.borrow();
-        refuse_certificate(&state, certificate, now).map_err(|words| {
-            let mut status = Status::unauthenticated(words);
-            if is_removed(&state, certificate) {
-                status.metadata_mut().insert(call::REMOVED, MetadataValue::from_static("yes"));
-            }
-            status
-        })
+        Self::new(watch::Sender::new(Arc::default()).subscribe(), None)
     }
 
     /// Authorises the call and returns on whose behalf it is made.
     fn admit(&self, caller: &Caller, path: &str, headers: &HeaderMap) -> Result<Origin, Status> {
-        if let Some(origin) = self.container(caller, headers)? {
+        // The identity follows the state, and is read first so that it does not seem to be ahead.
+        let own = self.own.as_ref().map(OwnIdentity::identity);
+        // One state for all checks, or a revoked certificate could pass them while a rotation ends.
+        let state = self.state.borrow().clone();
+        if let (Principal::Member(certificate, signer), Some(own)) = (&caller.who, own) {
+            let checked = signer.check(certificate.subject.role, &state, &own.authorities);
+            // Retryable, because a member that has renewed its certificate may still use an older connection.
+            checked.map_err(|error| retry_safe(error.to_string()))?;
+        }
+        if let Some(origin) = Self::container(&state, caller, headers)? {
             return containers::authorize(origin, path);
         }
         let access = access(path);
@@ -136,7 +140,7 @@ impl AuthLayer {
                      user add`",
                 ));
             }
-            Principal::Member(certificate) => self.member(certificate, access, headers)?,
+            Principal::Member(certificate, _) => Self::member(&state, certificate, access, headers)?,
         };
         match access {
             Access::Everybody => Ok(origin),
@@ -146,10 +150,10 @@ impl AuthLayer {
     }
 
     /// The origin of a call that is made, or forwarded, on behalf of a container.
-    fn container(&self, caller: &Caller, headers: &HeaderMap) -> Result<Option<Origin>, Status> {
+    fn container(state: &ClusterState, caller: &Caller, headers: &HeaderMap) -> Result<Option<Origin>, Status> {
         let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
         let member = match &caller.who {
-            Principal::Member(certificate) => Some(certificate),
+            Principal::Member(certificate, _) => Some(certificate),
             Principal::Local | Principal::Loopback => None,
             Principal::Stranger => return Ok(None),
         };
@@ -158,19 +162,24 @@ impl AuthLayer {
             (Some(caller), _) if containers::is_container(caller) => {
                 Ok(Origin { caller: caller.to_owned(), forwarded: true })
             }
-            (None, Some(task)) => containers::origin(&self.state.borrow(), member.map(|member| &member.subject), task),
+            (None, Some(task)) => containers::origin(state, member.map(|member| &member.subject), task),
             _ => return Ok(None),
         };
         if let Some(certificate) = member {
-            self.refuse(certificate, SystemTime::now().into())?;
+            authenticate(state, certificate)?;
         }
         origin.map(Some)
     }
 
     /// The role and origin of a member's call: its own, or for a call that a controller forwarded, the original
     /// caller's.
-    fn member(&self, certificate: &Certificate, access: Access, headers: &HeaderMap) -> Result<(Role, Origin), Status> {
-        self.refuse(certificate, SystemTime::now().into())?;
+    fn member(
+        state: &ClusterState,
+        certificate: &Certificate,
+        access: Access,
+        headers: &HeaderMap,
+    ) -> Result<(Role, Origin), Status> {
+        authenticate(state, certificate)?;
         let subject = &certificate.subject;
         let forwarded = headers.get(call::FORWARDED_FOR).filter(|_| subject.role == Role::Controller);
         let Some(for_whom) = forwarded else {
@@ -187,7 +196,7 @@ impl AuthLayer {
             named.ok_or_else(|| Status::invalid_argument("the forwarded call does not name a valid caller"))?;
         // The forwarding controller may not yet know of a removal that is known here.
         if for_whom != ROOT {
-            refuse_holder(&self.state.borrow(), role, name).map_err(Status::unauthenticated)?;
+            refuse_holder(state, role, name).map_err(Status::unauthenticated)?;
         }
         Ok((role, origin))
     }
@@ -198,8 +207,8 @@ impl AuthLayer {
         let (who, bound) = match &caller.who {
             _ if containers::is_container(&origin.caller) => (origin.caller.clone(), MAX_CONTAINER_CALLS),
             Principal::Stranger => (caller.to_string(), MAX_ANONYMOUS_CALLS),
-            Principal::Member(_) if origin.caller != ROOT && person() => (origin.caller.clone(), MAX_USER_CALLS),
-            Principal::Local | Principal::Loopback | Principal::Member(_) => return Ok(None),
+            Principal::Member(..) if origin.caller != ROOT && person() => (origin.caller.clone(), MAX_USER_CALLS),
+            Principal::Local | Principal::Loopback | Principal::Member(..) => return Ok(None),
         };
         self.concurrency.take(who, bound).map(Some).ok_or_else(|| {
             Status::resource_exhausted(format!(
@@ -225,6 +234,17 @@ fn not_permitted(caller: &str, path: &str, access: Access) -> Status {
         None => caller.to_owned(),
     };
     Status::permission_denied(format!("{who} may not {}; that takes {}", action(path), access.words()))
+}
+
+/// [`refuse_certificate`] as the response to a call.
+fn authenticate(state: &ClusterState, certificate: &Certificate) -> Result<(), Status> {
+    refuse_certificate(state, certificate, SystemTime::now().into()).map_err(|words| {
+        let mut status = Status::unauthenticated(words);
+        if is_removed(state, certificate) {
+            status.metadata_mut().insert(call::REMOVED, MetadataValue::from_static("yes"));
+        }
+        status
+    })
 }
 
 /// Rejects a certificate that a cluster CA signed but that is no longer valid, with the reason.

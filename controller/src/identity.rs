@@ -48,8 +48,10 @@ impl OwnIdentity {
         self.held.borrow().client.clone()
     }
 
-    pub(crate) fn server(&self) -> Arc<ServerConfig> {
-        self.held.borrow().server.clone()
+    /// The TLS configuration for incoming connections, and the identity that it was made from.
+    pub(crate) fn server(&self) -> (Arc<ServerConfig>, Arc<Identity>) {
+        let held = self.held.borrow();
+        (held.server.clone(), held.identity.clone())
     }
 
     /// Persists the identity, then activates it. Blocking.

@@ -402,7 +402,7 @@ async fn serve(
     let enroll = EnrollApi { cluster: cluster.clone(), sessions: sessions.clone(), protocols };
     let raft = peers.as_ref().map(|peers| peers.service(keys, data_dir));
     let ways_in = Middleware {
-        auth: AuthLayer::new(cluster.watch()),
+        auth: AuthLayer::new(cluster.watch(), own.clone()),
         forward: peers.clone().map(|peers| Forward::new(cluster.leadership(), Arc::new(peers))),
     };
     let services =

@@ -54,16 +54,14 @@ pub(crate) async fn run_renewal(own: OwnIdentity, cluster: Cluster, connections:
     let mut try_at = Instant::now();
     loop {
         let state = states.borrow_and_update().clone();
+        let identity = own.identity();
         // Also without a change of the state, because a clock step can invalidate certificates.
-        connections.end_refused(|certificate| refuse_certificate(&state, certificate, cluster.now()));
-        match adopt(&own, &state).await {
-            Ok(true) => {
-                let trusted: Vec<_> =
-                    own.identity().authorities.iter().map(|authority| roster_tls::fingerprint(authority)).collect();
-                connections.end_others_than(&trusted);
-            }
-            Ok(false) => {}
-            Err(error) => tracing::error!(error = chain(&error), "cannot save the cluster's CAs"),
+        connections.end_refused(|certificate, signer| {
+            signer.check(certificate.subject.role, &state, &identity.authorities).map_err(|error| error.to_string())?;
+            refuse_certificate(&state, certificate, cluster.now())
+        });
+        if let Err(error) = adopt(&own, &state).await {
+            tracing::error!(error = chain(&error), "cannot save the cluster's CAs");
         }
         match replace_if_invalid(&own, &state, cluster.now()).await {
             Ok(replaced) => provisional |= replaced,
@@ -112,11 +110,11 @@ fn is_due(own: &OwnIdentity, state: &ClusterState, now: Timestamp) -> bool {
     !recorded || identity.is_due(now).unwrap_or(true)
 }
 
-/// Adopts and persists the cluster's trusted CAs. Returns whether they changed.
-async fn adopt(own: &OwnIdentity, state: &ClusterState) -> Result<bool, RenewError> {
+/// Adopts and persists the cluster's trusted CAs.
+async fn adopt(own: &OwnIdentity, state: &ClusterState) -> Result<(), RenewError> {
     if state.security.authorities.is_empty() {
         // Not caught up yet.
-        return Ok(false);
+        return Ok(());
     }
     let wanted: wire::Credentials = credentials(state, Vec::new(), 0);
     let authorities: Vec<roster_tls::Der> = wanted.authorities.into_iter().map(Into::into).collect();
@@ -125,12 +123,10 @@ async fn adopt(own: &OwnIdentity, state: &ClusterState) -> Result<bool, RenewErr
     let knows_signer = present
         .signer()
         .is_some_and(|signer| authorities.iter().any(|authority| roster_tls::fingerprint(authority) == signer));
-    let others = present.authorities != authorities;
-    if !knows_signer || !others && present.controllers == wanted.controllers {
-        return Ok(false);
+    if !knows_signer || present.authorities == authorities && present.controllers == wanted.controllers {
+        return Ok(());
     }
-    swap(own, Identity { authorities, controllers: wanted.controllers, ..Identity::clone(&present) }).await?;
-    Ok(others)
+    swap(own, Identity { authorities, controllers: wanted.controllers, ..Identity::clone(&present) }).await
 }
 
 async fn swap(own: &OwnIdentity, identity: Identity) -> Result<(), RenewError> {

@@ -17,7 +17,9 @@ use tokio::{
 };
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{Caller, Connections, Principal, connections::Place, refuse_certificate, stream::AcceptedStream};
+use super::{
+    Caller, Connections, Principal, connections::Place, refuse_certificate, signer::Signer, stream::AcceptedStream,
+};
 use crate::{
     cluster::Cluster,
     identity::OwnIdentity,
@@ -97,8 +99,9 @@ async fn handshake(
     cluster: &Cluster,
     place: Place,
 ) -> Option<AcceptedStream> {
+    let (config, identity) = own.server();
     let shaken = tokio::select! {
-        shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, roster_tls::accept(own.server(), stream)) => shaken,
+        shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, roster_tls::accept(config, stream)) => shaken,
         () = place.ended.cancelled() => {
             tracing::debug!(%address, "evicted a connection before its handshake: newer ones are waiting");
             return None;
@@ -108,7 +111,7 @@ async fn handshake(
         Ok(Ok(accepted)) => accepted,
         Ok(Err(error)) => {
             record_clock_difference(cluster, address, &error);
-            let ours = error.certificate.as_ref().filter(|der| own.identity().signer_of(der).is_some());
+            let ours = error.certificate.as_ref().filter(|der| identity.signer_of(der).is_some());
             let ours = ours.and_then(|der| Certificate::read(der).ok());
             log_refused(address, &error, ours.and_then(|certificate| record_refusal(cluster, &certificate)));
             return None;
@@ -118,23 +121,22 @@ async fn handshake(
             return None;
         }
     };
-    let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-    let signer = shown.and_then(|certificate| own.identity().signer_of(certificate));
-    let certificate = certificate.map(Arc::new);
-    if let Err(full) = place.settle(certificate.as_ref(), signer) {
-        let subject = certificate.map(|certificate| certificate.subject.to_string());
+    let shown = stream.get_ref().1.peer_certificates();
+    let member = certificate.map(Arc::new).zip(shown.and_then(|chain| Signer::find(&identity, chain)));
+    if let Err(full) = place.settle(member.as_ref()) {
+        let subject = member.map(|(certificate, _)| certificate.subject.to_string());
         tracing::warn!(%address, subject, reason = %full, "refused a connection");
         return None;
     }
-    let (who, stays) = match certificate {
+    let (who, stays) = match member {
         None => (Principal::Stranger, ANONYMOUS_LIFETIME),
-        Some(certificate) => {
+        Some((certificate, signer)) => {
             // A refused member keeps its connection, so that its calls are answered with the reason.
             if record_refusal(cluster, &certificate).is_none() {
                 cluster.refusals().clear(certificate.subject.role, &certificate.subject.name);
             }
             let left = certificate.expires.since(SystemTime::now().into());
-            (Principal::Member(certificate), left)
+            (Principal::Member(certificate, signer), left)
         }
     };
     let caller = Caller { who, address: Some(address) };

@@ -13,6 +13,8 @@ use parking_lot::Mutex;
 use roster_tls::{Certificate, Subject};
 use tokio_util::sync::CancellationToken;
 
+use super::signer::Signer;
+
 /// Maximum connections that have completed the TCP handshake but not the TLS handshake.
 pub(crate) const MAX_HANDSHAKES: usize = 512;
 /// Maximum connections without a client certificate.
@@ -41,8 +43,7 @@ struct Open {
 #[derive(Debug)]
 struct Member {
     certificate: Arc<Certificate>,
-    /// SHA-256 of the signing CA. `None` if that CA was only cross-signed and not yet known here.
-    signer: Option<[u8; 32]>,
+    signer: Signer,
     ended: CancellationToken,
 }
 
@@ -84,20 +85,10 @@ impl Connections {
     }
 
     /// Closes the connections whose certificate is refused.
-    pub(crate) fn end_refused(&self, refused: impl Fn(&Certificate) -> Result<(), String>) {
+    pub(crate) fn end_refused(&self, refused: impl Fn(&Certificate, Signer) -> Result<(), String>) {
         for member in self.open.lock().members.values() {
-            if let Err(reason) = refused(&member.certificate) {
+            if let Err(reason) = refused(&member.certificate, member.signer) {
                 member.end(&reason);
-            }
-        }
-    }
-
-    /// Closes the connections whose certificate was not signed by one of these CAs. Members of the cluster reconnect
-    /// with their current certificate.
-    pub(crate) fn end_others_than(&self, authorities: &[[u8; 32]]) {
-        for member in self.open.lock().members.values() {
-            if member.signer.is_none_or(|signer| !authorities.contains(&signer)) {
-                member.end("the CA that signed its certificate is no longer trusted");
             }
         }
     }
@@ -111,9 +102,9 @@ impl Connections {
 
 impl Place {
     /// Moves the slot to the anonymous or member pool once the handshake is complete.
-    pub(super) fn settle(&self, certificate: Option<&Arc<Certificate>>, signer: Option<[u8; 32]>) -> Result<(), Full> {
+    pub(super) fn settle(&self, member: Option<&(Arc<Certificate>, Signer)>) -> Result<(), Full> {
         let mut open = self.open.lock();
-        let Some(certificate) = certificate else {
+        let Some((certificate, signer)) = member else {
             open.shaking.remove(&self.number);
             evict_oldest(&mut open.strangers, MAX_ANONYMOUS);
             open.strangers.insert(self.number, self.ended.clone());
@@ -128,7 +119,7 @@ impl Place {
         }
         *held += 1;
         open.shaking.remove(&self.number);
-        let member = Member { certificate: certificate.clone(), signer, ended: self.ended.clone() };
+        let member = Member { certificate: certificate.clone(), signer: *signer, ended: self.ended.clone() };
         open.members.insert(self.number, member);
         Ok(())
     }

@@ -2,12 +2,16 @@
 
 use std::time::Duration;
 
-use roster_controller_core::state::command::{Command, Entry};
+use roster_controller_core::state::{
+    AuthorityRecord, Security,
+    command::{Command, Entry},
+};
 use roster_model::id::Version;
-use roster_tls::Subject;
+use roster_tls::{Authority, Identity, Subject};
 
 use super::{
     connections::{Full, MAX_ANONYMOUS, MAX_HANDSHAKES, MAX_PER_SUBJECT},
+    signer::SignerError,
     *,
 };
 
@@ -30,12 +34,12 @@ fn certificate(role: Role, name: &str) -> Arc<Certificate> {
 }
 
 fn member(role: Role, name: &str) -> Caller {
-    Caller { who: Principal::Member(certificate(role, name)), address: None }
+    Caller { who: Principal::Member(certificate(role, name), signer(1)), address: None }
 }
 
 fn auth(commands: Vec<Command>) -> AuthLayer {
     let mut state = ClusterState::default();
-    let authority = roster_controller_core::state::AuthorityRecord {
+    let authority = AuthorityRecord {
         certificate: vec![1],
         key: Some(roster_controller_core::state::Secret::new("x")),
         since: Timestamp(0),
@@ -46,7 +50,7 @@ fn auth(commands: Vec<Command>) -> AuthLayer {
         let applied = state.apply(Version(version as u64 + 1), &Entry::new(Timestamp(10), command));
         assert!(matches!(applied.outcome, roster_controller_core::state::command::Outcome::Applied), "{applied:?}");
     }
-    AuthLayer::new(watch::Sender::new(Arc::new(state)).subscribe())
+    AuthLayer::new(watch::Sender::new(Arc::new(state)).subscribe(), None)
 }
 
 fn ask(auth: &AuthLayer, caller: &Caller, path: &str, for_whom: Option<&str>) -> Result<Origin, tonic::Code> {
@@ -135,7 +139,7 @@ fn revoked_or_expired_certificates_are_rejected() {
 
     let mut expired = Certificate::clone(&certificate(Role::Admin, "ann"));
     expired.expires = now();
-    let expired = Caller { who: Principal::Member(Arc::new(expired)), address: None };
+    let expired = Caller { who: Principal::Member(Arc::new(expired), signer(1)), address: None };
     assert_eq!(ask(&auth(vec![]), &expired, LIST, None), Err(tonic::Code::Unauthenticated));
 }
 
@@ -143,14 +147,14 @@ fn revoked_or_expired_certificates_are_rejected() {
 fn unauthenticated_flood_evicts_only_unauthenticated_connections() {
     let connections = Connections::default();
     let ann = connections.begin();
-    ann.settle(Some(&certificate(Role::Admin, "ann")), Some([1; 32])).expect("there is room");
+    ann.settle(Some(&(certificate(Role::Admin, "ann"), signer(1)))).expect("there is room");
     let shaking: Vec<_> = (0..MAX_HANDSHAKES + 10).map(|_| connections.begin()).collect();
     assert!(shaking[..10].iter().all(|place| place.ended.is_cancelled()), "the oldest make way");
     assert!(!shaking[10..].iter().any(|place| place.ended.is_cancelled()));
     let strangers: Vec<_> = (0..MAX_ANONYMOUS + 5)
         .map(|_| {
             let place = connections.begin();
-            place.settle(None, None).expect("strangers make way for strangers");
+            place.settle(None).expect("strangers make way for strangers");
             place
         })
         .collect();
@@ -167,29 +171,87 @@ fn member_connections_are_limited_per_subject() {
     let eve = certificate(Role::Viewer, "eve");
     let place = || connections.begin();
     let mut held: Vec<_> = (0..MAX_PER_SUBJECT).map(|_| place()).collect();
-    assert!(held.iter().all(|place| place.settle(Some(&eve), Some([1; 32])).is_ok()));
-    assert_eq!(place().settle(Some(&eve), Some([1; 32])), Err(Full::Subject));
-    assert_eq!(place().settle(Some(&certificate(Role::Viewer, "ann")), Some([2; 32])), Ok(()));
+    assert!(held.iter().all(|place| place.settle(Some(&(eve.clone(), signer(1)))).is_ok()));
+    assert_eq!(place().settle(Some(&(eve.clone(), signer(1)))), Err(Full::Subject));
+    assert_eq!(place().settle(Some(&(certificate(Role::Viewer, "ann"), signer(2)))), Ok(()));
     held.pop();
-    assert_eq!(place().settle(Some(&eve), Some([1; 32])), Ok(()));
-    connections.end_refused(|certificate| if certificate.subject.name == "eve" { Err("gone".into()) } else { Ok(()) });
+    assert_eq!(place().settle(Some(&(eve.clone(), signer(1)))), Ok(()));
+    connections
+        .end_refused(|certificate, _| if certificate.subject.name == "eve" { Err("gone".into()) } else { Ok(()) });
     assert!(held.iter().all(|place| place.ended.is_cancelled()));
+}
+
+/// A state that trusts these CAs.
+fn state_with(authorities: &[u8]) -> ClusterState {
+    let record = |&byte| AuthorityRecord { certificate: vec![byte], key: None, since: Timestamp(0), cross: None };
+    let security = Security { authorities: authorities.iter().map(record).collect(), ..Security::default() };
+    let mut state = ClusterState::default();
+    state.security = Arc::new(security);
+    state
+}
+
+fn signer(authority: u8) -> Signer {
+    Signer(roster_tls::fingerprint(&[authority]))
+}
+
+#[test]
+fn a_ca_counts_as_removed_only_by_a_state_that_has_caught_up() {
+    let check = |role, authority, state: &[u8], own: &[u8]| {
+        let own: Vec<_> = own.iter().map(|&byte| vec![byte]).collect();
+        signer(authority).check(role, &state_with(state), &own)
+    };
+    let (old, new) = (1, 2);
+    for role in [Role::Controller, Role::Agent, Role::Admin] {
+        assert_eq!(check(role, old, &[new, old], &[old]), Ok(()));
+        assert_eq!(check(role, old, &[new, old], &[new, old]), Ok(()));
+        assert_eq!(check(role, new, &[new], &[new, old]), Ok(()));
+        assert_eq!(check(role, old, &[new], &[new, old]), Err(SignerError::Removed), "before the identity is saved");
+        assert_eq!(check(role, old, &[new], &[new]), Err(SignerError::Removed), "on a connection that stayed open");
+        let lagging = if role == Role::Controller { Ok(()) } else { Err(SignerError::Lagging) };
+        assert_eq!(check(role, new, &[old], &[new, old]), lagging, "on a follower that has renewed");
+        assert_eq!(check(role, old, &[], &[new, old]), lagging, "on a controller that has just joined");
+    }
+}
+
+#[test]
+fn a_cross_signed_chain_depends_on_the_oldest_ca_that_signed_a_part_of_it() {
+    let now = SystemTime::now();
+    let [old, new, unknown] = [(); 3].map(|()| Authority::new("abcdefghij234567", now).expect("a CA"));
+    let own = Identity {
+        certificates: Vec::new(),
+        key_pem: String::new().into(),
+        authorities: vec![new.certificate().to_vec(), old.certificate().to_vec()],
+        cluster: String::new(),
+        controllers: Vec::new(),
+        peer: None,
+    };
+    // Only the signatures matter, so any certificate can be the first of a chain.
+    let [by_old, by_new, by_unknown] = [&old, &new, &unknown].map(|ca| ca.cross_sign(&unknown, now).expect("signed"));
+    let expected = |ca: &Authority| Some(Signer(roster_tls::fingerprint(ca.certificate())));
+    assert_eq!(Signer::find(&own, &[&by_new, &by_old]), expected(&new));
+    assert_eq!(Signer::find(&own, &[&by_unknown, &by_new]), expected(&new));
+    assert_eq!(Signer::find(&own, &[&by_unknown, &by_new, &by_old]), expected(&old));
+    assert_eq!(Signer::find(&own, &[&by_unknown]), None);
 }
 
 #[test]
 fn removing_a_ca_closes_its_connections() {
     let connections = Connections::default();
-    let open = |name, signer| {
+    let open = |name, authority| {
         let place = connections.begin();
-        place.settle(Some(&certificate(Role::Agent, name)), signer).expect("there is room");
+        place.settle(Some(&(certificate(Role::Agent, name), signer(authority)))).expect("there is room");
         place
     };
-    let (old, new, unknown) = (open("vm1", Some([1; 32])), open("vm2", Some([2; 32])), open("vm3", None));
+    let (old, new) = (open("vm1", 1), open("vm2", 2));
     let stranger = connections.begin();
-    stranger.settle(None, None).expect("there is room");
-    connections.end_others_than(&[[2; 32], [1; 32]]);
-    assert!(!old.ended.is_cancelled() && unknown.ended.is_cancelled());
-    connections.end_others_than(&[[2; 32]]);
+    stranger.settle(None).expect("there is room");
+    let trust = |authorities: &[u8]| {
+        let (state, own) = (state_with(authorities), [vec![2], vec![1]]);
+        connections.end_refused(|_, signer| signer.check(Role::Agent, &state, &own).map_err(|error| error.to_string()));
+    };
+    trust(&[2, 1]);
+    assert!(!old.ended.is_cancelled());
+    trust(&[2]);
     assert!(old.ended.is_cancelled());
     assert!(!new.ended.is_cancelled() && !stranger.ended.is_cancelled());
 }

@@ -9,6 +9,19 @@ impl Secured {
         let status = self.root().status(wire::ClusterStatusRequest {}).await.expect("status");
         status.into_inner().authorities
     }
+
+    /// Waits for the end of a rotation, and returns the remaining CA.
+    async fn rotated(&self) -> String {
+        let ended = async {
+            loop {
+                if let [only] = &self.authorities().await[..] {
+                    return only.clone();
+                }
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        };
+        tokio::time::timeout(DEADLINE * 2, ended).await.expect("the rotation ends by itself")
+    }
 }
 
 #[tokio::test]
@@ -36,17 +49,7 @@ async fn the_old_authority_counts_until_everybody_has_renewed() {
 
     // Remove Ann, the only holder left to renew. The controller renewed automatically.
     cluster.root().remove_user(wire::RemoveUserRequest { name: "ann".to_owned() }).await.expect("removed");
-    let ended = async {
-        loop {
-            let now = cluster.authorities().await;
-            if now.len() == 1 {
-                return now;
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    };
-    let now = tokio::time::timeout(DEADLINE * 2, ended).await.expect("the rotation ends by itself");
-    assert_eq!(now[0], both[0]);
+    assert_eq!(cluster.rotated().await, both[0]);
 
     let status = DispatchClient::new(cluster.member(&renewed).await)
         .upload(wire::UploadRequest { request_id: "none".to_owned() })
@@ -58,7 +61,54 @@ async fn the_old_authority_counts_until_everybody_has_renewed() {
         Err(_) => true,
     };
     assert!(outlived, "what the old authority signed is refused before anything else");
+    // The controller sends a chain that ends at the old CA until it has saved its identity.
+    within("a handshake without the old CA", async {
+        while cluster.stranger().await.is_ok() {
+            poll_delay().await;
+        }
+    })
+    .await;
     let error = enroll(&cluster.agent_token, enrolment("vm3")).await.expect_err("the token names the old one");
     assert!(error.to_string().contains("make a new token"), "{error}");
+    cluster.stop().await;
+}
+
+/// A rotation's end drops the old CA's revocations, but the handshake accepts that CA until the identity is saved.
+#[tokio::test]
+async fn a_removed_user_stays_refused_while_the_controller_cannot_save_its_identity() {
+    let cluster = Secured::start().await;
+    let ann = cluster.person("ann", "admin").await;
+    cluster.root().remove_user(wire::RemoveUserRequest { name: "ann".to_owned() }).await.expect("removed");
+    // The rotation does not end until Eve is removed.
+    cluster.person("eve", "viewer").await;
+    cluster.root().rotate_authority(wire::RotateAuthorityRequest {}).await.expect("begun");
+    let path = cluster.dir.path().join("data/identity/identity.json");
+    within("the controller's renewal", async {
+        while Identity::read(&path).expect("readable").expect("saved").signer() == ann.signer() {
+            poll_delay().await;
+        }
+    })
+    .await;
+    // A file cannot be renamed over a directory.
+    std::fs::remove_file(&path).expect("removed");
+    std::fs::create_dir(&path).expect("created");
+
+    cluster.root().remove_user(wire::RemoveUserRequest { name: "eve".to_owned() }).await.expect("removed");
+    cluster.rotated().await;
+
+    // The controller also closes such connections periodically, which may end a call before its response.
+    within("a refusal that names the CA", async {
+        loop {
+            if let Ok(channel) = cluster.try_member(&ann).await
+                && list(channel).await.expect_err("Ann was removed").message().contains("no longer trusted")
+            {
+                return;
+            }
+            poll_delay().await;
+        }
+    })
+    .await;
+    let bob = cluster.person("bob", "viewer").await;
+    list(cluster.member(&bob).await).await.expect("the new CA is trusted");
     cluster.stop().await;
 }
