@@ -17,10 +17,10 @@ impl Secured {
                 if let [only] = &self.authorities().await[..] {
                     return only.clone();
                 }
-                tokio::time::sleep(Duration::from_millis(100)).await;
+                poll_delay().await;
             }
         };
-        tokio::time::timeout(DEADLINE * 2, ended).await.expect("the rotation ends by itself")
+        tokio::time::timeout(DEADLINE * 2, ended).await.expect("the rotation ends automatically")
     }
 }
 
