@@ -37,7 +37,10 @@ const BOOTING: Duration = Duration::from_secs(180);
 const PROBING: &str = "10";
 /// The accelerator without KVM. With a thread per CPU, a guest of QEMU 7.2 sometimes hangs when its kernel patches its
 /// own code, which it does whenever the first CPU limit is set or the last one removed.
-const TCG_ACCELERATOR: &str = "tcg,thread=single";
+///
+/// The translation cache has its largest size, in MiB. A host with unoptimised daemons fills the default of 1 GiB within
+/// minutes. QEMU then discards all of it, and the controller stalls for seconds while its code is translated again.
+const TCG_ACCELERATOR: &str = "tcg,thread=single,tb-size=2048";
 /// Exit code of `deploy/vm/image` when a package or kernel is unavailable.
 const CANNOT_BE_HAD: i32 = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
