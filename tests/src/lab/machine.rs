@@ -41,6 +41,9 @@ const PROBING: &str = "10";
 /// The translation cache has its largest size, in MiB. A host with unoptimised daemons fills the default of 1 GiB within
 /// minutes. QEMU then discards all of it, and the controller stalls for seconds while its code is translated again.
 const TCG_ACCELERATOR: &str = "tcg,thread=single,tb-size=2048";
+/// An emulated controller stalls for up to 2 s under load. With the default heartbeat its agents would reconnect, which
+/// adds to the load and interrupts their log streams.
+const EMULATED_HEARTBEAT: &str = "ROSTER_CONTROLLER_HEARTBEAT=3s";
 /// Exit code of `deploy/vm/image` when a package or kernel is unavailable.
 const CANNOT_BE_HAD: i32 = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -226,6 +229,10 @@ impl Machine {
         let switch = switch.filter(|_| self.pid().is_some()).ok_or_else(|| Error::Off(self.name.clone()))?;
         let mut command = switch.netns.command("bash");
         command.args(["-c", BY_SSH, "ssh"]).arg(&self.images.0).arg(self.back_address().to_string()).arg("env");
+        // Before `environment`, so that a host's own setting wins.
+        if self.images.accelerator()? == TCG_ACCELERATOR {
+            command.arg(EMULATED_HEARTBEAT);
+        }
         for (name, value) in environment {
             let mut pair = std::ffi::OsString::from(name);
             pair.push("=");
