@@ -38,7 +38,7 @@ const PROBING: &str = "10";
 /// The accelerator without KVM. With a thread per CPU, a guest of QEMU 7.2 sometimes hangs when its kernel patches its
 /// own code, which it does whenever the first CPU limit is set or the last one removed.
 ///
-/// The translation cache has its largest size, in MiB. A host with unoptimised daemons fills the default of 1 GiB within
+/// The translation cache has its largest size, in MiB. An unoptimised controller fills the default of 1 GiB within
 /// minutes. QEMU then discards all of it, and the controller stalls for seconds while its code is translated again.
 const TCG_ACCELERATOR: &str = "tcg,thread=single,tb-size=2048";
 /// An emulated controller stalls for up to 2 s under load. With the default heartbeat its agents would reconnect, which
