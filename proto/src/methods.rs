@@ -165,6 +165,7 @@ const METHODS: &[Method] = &[
     row("Volumes/Adopt", Kind::Change, Operators, "adopt volumes"),
     row("Volumes/Export", Kind::Agents, Operators, "read volumes"),
     row("Volumes/Import", Kind::Agents, Operators, "write to volumes"),
+    row("Volumes/Replace", Kind::Agents, Operators, "write to volumes"),
     // The names of a host's paths may be confidential.
     row("Volumes/Missing", Kind::Agents, Operators, "see which paths nodes have"),
     row("grpc.health.v1.Health/*", Kind::Own, Anyone, "check the controller's health"),

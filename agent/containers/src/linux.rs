@@ -49,7 +49,7 @@ use tokio::{net::TcpStream, sync::Mutex};
 
 pub use self::{
     containers::Seen,
-    volumes::{Source, VolumeError, VolumeMoves, Wanted as WantedVolume},
+    volumes::{ImportMode, Source, VolumeError, VolumeMoves, Wanted as WantedVolume},
 };
 use self::{
     containers::{
@@ -288,13 +288,14 @@ impl LinuxRuntime {
         self.containers.volumes().export(volume, to).await
     }
 
-    /// Adds the files of a tar archive, and replaces those of the same names.
+    /// Imports a tar archive. Returns the name under which the old content is kept, if that was replaced.
     pub async fn import_volume(
         &self,
         volume: &WantedVolume,
+        mode: ImportMode,
         from: impl Read + Send + 'static,
-    ) -> Result<(), VolumeError> {
-        self.containers.volumes().import(volume, from).await
+    ) -> Result<Option<String>, VolumeError> {
+        self.containers.volumes().import(volume, mode, from).await
     }
 
     async fn image(&self, spec: &TaskSpec) -> Result<Image, RuntimeError> {

@@ -33,7 +33,10 @@ pub(super) fn wanted_volume(
 impl From<VolumeError> for Failure {
     fn from(error: VolumeError) -> Self {
         match error {
-            VolumeError::Impossible { .. } | VolumeError::Missing { .. } => Failure::Precondition(error.to_string()),
+            VolumeError::Impossible { .. }
+            | VolumeError::Missing { .. }
+            | VolumeError::OverwritesMounted { .. }
+            | VolumeError::ReplacesMounted { .. } => Failure::Precondition(error.to_string()),
             VolumeError::Failed { .. } => Failure::Unavailable(error.to_string()),
             VolumeError::Tree(error @ TreeError::Archive(_)) => Failure::Invalid(error.to_string()),
             VolumeError::Tree(error) => Failure::Unavailable(Chain(&error).to_string()),

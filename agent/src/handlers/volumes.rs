@@ -3,9 +3,9 @@
 use std::{path::Path, sync::Arc};
 
 use futures::StreamExt;
-use roster_agent_containers::linux::{LinuxRuntime, Source};
+use roster_agent_containers::linux::{ImportMode, LinuxRuntime, Source};
 use roster_agent_image::Archive;
-use roster_proto::wire::{self, volume_answer::Answer, volume_request::Request};
+use roster_proto::wire::{self, import_order::Mode, volume_answer::Answer, volume_request::Request};
 use roster_util::chunks;
 use roster_util::task::blocking;
 use tokio::{runtime::Handle, sync::Semaphore};
@@ -63,10 +63,9 @@ pub(super) async fn answer(
             Ok(runtime.export_volume(&wanted_volume(place)?, out).await?)
         }
         Request::Import(place) => {
-            let (mut archive, handle) = (archive, Handle::current());
-            let incoming = chunks::reader(move || handle.block_on(archive.next()).transpose());
-            Ok(runtime.import_volume(&wanted_volume(place)?, incoming).await?)
+            import(runtime, wire::ImportOrder { volume: Some(place), ..Default::default() }, archive, answers).await
         }
+        Request::ImportOrder(order) => import(runtime, order, archive, answers).await,
         Request::Missing(wire::PathList { paths }) => {
             let busy = |_| Failure::Unavailable("earlier path lookups are still waiting for a file system".to_owned());
             let (permit, runtime) = (LOOKUPS.try_acquire().map_err(busy)?, Arc::clone(runtime));
@@ -81,6 +80,26 @@ pub(super) async fn answer(
             Ok(())
         }
     }
+}
+
+async fn import(
+    runtime: &LinuxRuntime,
+    order: wire::ImportOrder,
+    mut archive: Archive,
+    answers: Answers,
+) -> Result<(), Failure> {
+    let mode = match order.mode() {
+        Mode::Add => ImportMode::Add { mounted_by: order.mounted_by },
+        Mode::Force => ImportMode::Force,
+        Mode::Replace => ImportMode::Replace,
+    };
+    let (volume, handle) = (wanted_volume(order.volume.unwrap_or_default())?, Handle::current());
+    let incoming = chunks::reader(move || handle.block_on(archive.next()).transpose());
+    if let Some(name) = runtime.import_volume(&volume, mode, incoming).await? {
+        // The caller may have disconnected.
+        _ = answers.send(output(Answer::OldContent(name))).await;
+    }
+    Ok(())
 }
 
 fn inspect(runtime: &LinuxRuntime, paths: Vec<String>) -> [Answer; 3] {

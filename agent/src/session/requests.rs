@@ -280,7 +280,9 @@ async fn produce_volumes<S: Handlers>(
 ) -> Result<(), Failure> {
     let request = asked.request.ok_or_else(unknown_request)?;
     let archive = match &request {
-        volume_request::Request::Import(_) | volume_request::Request::Send(_) => archive(uploads, id).await?,
+        volume_request::Request::Import(_)
+        | volume_request::Request::ImportOrder(_)
+        | volume_request::Request::Send(_) => archive(uploads, id).await?,
         _ => futures::stream::empty().boxed(),
     };
     let (answers, mut produced) = mpsc::channel(ANSWER_PARTS);

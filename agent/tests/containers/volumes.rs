@@ -11,7 +11,7 @@ use std::{
 use oci_spec::image::ConfigBuilder;
 use roster_agent_containers::{
     Exit,
-    linux::{LinuxConfig, LinuxRuntime, WantedVolume, bundle::Network, containers::RootImage},
+    linux::{ImportMode, LinuxConfig, LinuxRuntime, VolumeError, WantedVolume, bundle::Network, containers::RootImage},
 };
 use roster_agent_image::ImageStore;
 use roster_agent_network::NetworkConfig;
@@ -21,6 +21,8 @@ use roster_model::{
 };
 
 use crate::harness::{Host, assignment, sh, task};
+
+const ADD: ImportMode = ImportMode::Add { mounted_by: None };
 
 fn volume(name: Option<&str>, target: &str) -> Mount {
     let name = name.map(|name| name.parse().expect("a name"));
@@ -297,7 +299,7 @@ async fn a_running_container_sees_imported_files_with_their_metadata() {
                   cat own text; stat -c '%a %u:%g' /v; stat -c '%h %s' sparse";
     host.start("t1", with(vec![volume(Some("target"), "/v")], script)).await.expect("started");
     host.output("t1", "ready").await;
-    runtime.import_volume(&wanted("target", None), Cursor::new(archive)).await.expect("imported");
+    runtime.import_volume(&wanted("target", None), ADD, Cursor::new(archive)).await.expect("imported");
     let data = host.config.data_dir.join("volumes/target/data");
     fs::write(data.join("inner/imported"), "").expect("the container waits on this pipe");
     host.ended("t1").await;
@@ -308,20 +310,41 @@ async fn a_running_container_sees_imported_files_with_their_metadata() {
 }
 
 #[tokio::test]
+async fn an_import_finds_running_containers_that_the_controller_did_not_name() {
+    let host = Host::new();
+    let runtime = host.runtime().await;
+    let archive = host.exported(&runtime, |data| fs::write(data.join("a"), "imported").expect("written")).await;
+    let memory = FileSystem { kind: "tmpfs".to_owned(), options: String::new(), device: "tmpfs".to_owned() };
+    for (name, file_system) in [("disk", None), ("memory", Some(memory))] {
+        let target = wanted(name, file_system);
+        let import = |mode| runtime.import_volume(&target, mode, Cursor::new(archive.clone()));
+        import(ADD).await.expect("the volume is new");
+        import(ADD).await.expect("no container has it mounted");
+        let script = "printf own > /v/a; echo ready; sleep inf";
+        host.start(name, with(vec![volume(Some(name), "/v")], script)).await.expect("started");
+        host.output(name, "ready").await;
+        assert!(matches!(import(ADD).await, Err(VolumeError::OverwritesMounted { .. })));
+        import(ImportMode::Replace).await.expect_err("it is mounted");
+        let file = host.config.data_dir.join("volumes").join(name).join("data/a");
+        assert_eq!(fs::read_to_string(file).expect("there"), "own");
+    }
+}
+
+#[tokio::test]
 async fn an_import_that_fills_the_file_system_changes_nothing() {
     let host = Host::new();
     let runtime = host.runtime().await;
     let memory = FileSystem { kind: "tmpfs".to_owned(), options: "size=64k".to_owned(), device: "tmpfs".to_owned() };
     let (target, data) = (wanted("m", Some(memory)), host.config.data_dir.join("volumes/m/data"));
     let small = host.exported(&runtime, |data| fs::write(data.join("a"), "old").expect("written")).await;
-    runtime.import_volume(&target, Cursor::new(small)).await.expect("imported");
+    runtime.import_volume(&target, ADD, Cursor::new(small)).await.expect("imported");
 
     let populate = |data: &Path| {
         fs::write(data.join("a"), "new").expect("written");
         fs::write(data.join("b"), vec![b'x'; 256 << 10]).expect("written");
     };
     let large = host.exported(&runtime, populate).await;
-    let error = runtime.import_volume(&target, Cursor::new(large)).await.expect_err("too large");
+    let error = runtime.import_volume(&target, ADD, Cursor::new(large)).await.expect_err("too large");
     assert!(error.to_string().contains("cannot write b"), "{error}");
     assert_eq!(fs::read_to_string(data.join("a")).expect("there"), "old");
     assert_eq!(fs::read_dir(&data).expect("listed").count(), 1);

@@ -2,6 +2,7 @@
 
 mod adopt;
 mod files;
+mod import_order;
 mod moves;
 mod view;
 
@@ -18,7 +19,9 @@ use roster_model::{
     report::NodeVolume,
     spec::{StackSpec, VolumeSpec},
 };
-use roster_proto::wire::{self, volume_answer::Answer, volume_request::Request as Asked, volumes_server::Volumes};
+use roster_proto::wire::{
+    self, import_order::Mode, volume_answer::Answer, volume_request::Request as Asked, volumes_server::Volumes,
+};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
@@ -178,8 +181,14 @@ impl Volumes for Api {
         &self,
         request: Request<Streaming<wire::ImportVolumeRequest>>,
     ) -> Reply<wire::ImportVolumeResponse> {
-        let node = files::import(&self.cluster, &self.broker, request.into_inner()).await?;
-        Ok(Response::new(wire::ImportVolumeResponse { node: node.to_string() }))
+        files::import(&self.cluster, &self.broker, Mode::Add, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn replace(
+        &self,
+        request: Request<Streaming<wire::ImportVolumeRequest>>,
+    ) -> Reply<wire::ImportVolumeResponse> {
+        files::import(&self.cluster, &self.broker, Mode::Replace, request.into_inner()).await.map(Response::new)
     }
 
     async fn missing(&self, request: Request<wire::MissingPathsRequest>) -> Reply<wire::MissingPathsResponse> {

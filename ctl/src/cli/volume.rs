@@ -132,13 +132,16 @@ Examples:
   rctl volume export shop_data | gzip > data.tar.gz")]
     Export(ExportVolume),
 
-    /// Add the files of a tar archive to a volume
+    /// Add the files of a tar archive to a volume, or replace its content
     #[command(after_help = "\
-Files with the same names are replaced, others are kept. The volume is created if it does not exist. The archive may \
-be compressed with gzip, zstd, xz or bzip2.
+Files with the same names are overwritten, others are kept. If a running container has the volume mounted, an archive \
+that would overwrite a file is refused. To restore a database, stop it and use --replace.
+
+The volume is created if it does not exist. The archive may be compressed with gzip, zstd, xz or bzip2.
 
 Examples:
   rctl volume import shop_data data.tar
+  rctl stop db && rctl volume import --replace shop_data data.tar && rctl start db
   rctl volume export old_data | rctl volume import shop_data -
   rctl volume import --node vm2 shop_data data.tar.gz    its service will then run on vm2")]
     Import(ImportVolume),
@@ -234,6 +237,12 @@ pub struct ImportVolume {
     /// The node to import to, if none has the volume's data yet or several have their own copy
     #[arg(long, value_name = "NODE", add = ArgValueCompleter::new(complete::nodes))]
     pub node: Option<String>,
+    /// Make the archive the whole content, and keep the old one as VOLUME-replaced-N
+    #[arg(long)]
+    pub replace: bool,
+    /// Overwrite files even while a running container has the volume mounted
+    #[arg(short, long, conflicts_with = "replace")]
+    pub force: bool,
 }
 
 fn pair(text: &str) -> Result<(String, String), &'static str> {

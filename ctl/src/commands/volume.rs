@@ -148,17 +148,24 @@ async fn create(args: CreateVolume, client: &mut Volumes) -> Result<(), Error> {
 
 async fn import(args: ImportVolume, client: &mut Volumes) -> Result<(), Error> {
     use wire::import_volume_request::Part;
-    let ImportVolume { name, file, node } = args;
+    let ImportVolume { name, file, node, force, replace } = args;
     // Validate the name before opening the archive or waiting for stdin.
     VolumeName::new(name.as_str()).map_err(|error| Error::Usage(error.to_string()))?;
     let archive = open(&file).await?;
     let message = |part| wire::ImportVolumeRequest { part: Some(part) };
-    let header = message(Part::Header(wire::ImportVolumeHeader { name: name.clone(), node }));
+    let header = message(Part::Header(wire::ImportVolumeHeader { name: name.clone(), node, force }));
     let (parts, failure) = pieces(archive, header, move |data| message(Part::Data(data)));
-    let answer = client.import(parts).await;
+    let answer = match replace {
+        true => client.replace(parts).await.map_err(|status| unknown(status, "replace volumes")),
+        false => client.import(parts).await.map_err(Error::from),
+    };
     // A read error matters more than the controller's complaint about the truncated archive.
     if let Ok(error) = failure.await {
         return Err(Error::io(format!("cannot read {}", file.display()), error));
     }
-    write_out(&format!("imported the files into {name} on {}\n", answer?.into_inner().node))
+    let wire::ImportVolumeResponse { node, old_content } = answer?.into_inner();
+    write_out(&match old_content {
+        Some(old) => format!("replaced the files of {name} on {node}; the old ones are kept as volume {old}\n"),
+        None => format!("imported the files into {name} on {node}\n"),
+    })
 }

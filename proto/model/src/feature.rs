@@ -61,6 +61,8 @@ pub enum Feature {
     SharedImages,
     /// Markers that distinguish a volume's data from another directory of the same name. No spec requires it.
     VolumeIdentity,
+    /// Imports that protect the files of running containers, or replace a whole volume. No spec requires it.
+    VolumeImportModes,
     /// Labels of anonymous volumes.
     VolumeLabels,
     /// Sending volumes to other nodes, and receiving them. No spec requires it.
@@ -71,7 +73,7 @@ pub enum Feature {
 
 impl Feature {
     /// Sorted by name.
-    pub const ALL: [Self; 29] = [
+    pub const ALL: [Self; 30] = [
         Self::Autoscale,
         Self::AvailableSingletons,
         Self::Builds,
@@ -98,6 +100,7 @@ impl Feature {
         Self::SentFiles,
         Self::SharedImages,
         Self::VolumeIdentity,
+        Self::VolumeImportModes,
         Self::VolumeLabels,
         Self::VolumeMoves,
         Self::Volumes,
@@ -132,6 +135,7 @@ impl Feature {
             Self::SentFiles => "sent_files",
             Self::SharedImages => "shared_images",
             Self::VolumeIdentity => "volume_identity",
+            Self::VolumeImportModes => "volume_import_modes",
             Self::VolumeLabels => "volume_labels",
             Self::VolumeMoves => "volume_moves",
             Self::Volumes => "volumes",

@@ -46,7 +46,7 @@ fuzz_target!(|copying: Copying| {
             let files = File::open(directory.join("staged")).expect("opened");
             let staged = Staged::new(files, File::create_new(directory.join("directories")).expect("made"));
             let volume = Root::strict(File::open(directory.join("a")).expect("opened"));
-            let imported = staged.unpack(&archive[..]).and_then(|()| staged.check(&volume));
+            let imported = staged.unpack(&archive[..]).and_then(|()| staged.check(&volume).map(drop));
             let imported = imported.and_then(|()| staged.merge(&volume));
             // A volume may contain devices, which the check would report.
             PLACE.empty();

@@ -32,6 +32,33 @@ fn starts(cluster: &impl Rctl, path: &str) -> usize {
 }
 
 #[test]
+fn an_export_is_restored_only_into_a_stopped_service_and_the_old_files_are_kept() {
+    let cluster = Cluster::start();
+    cluster.apply(&spec(""));
+    let archive = cluster.path("data.tar").to_string_lossy().into_owned();
+    cluster.ok(&["volume", "export", "shop_data", "-o", &archive]);
+    cluster.ok(&["exec", "db", "sh", "-c", "echo newer | tee -a /data/starts /data/newer"]);
+    for (flags, advice) in [(&[][..], "which shop/db has mounted"), (&["--replace"], "`rctl stop shop/db`")] {
+        let refused = cluster.rctl(&[&["volume", "import", "shop_data", &archive], flags].concat());
+        assert!(refused.code == 1 && refused.stderr.contains(advice), "{refused:?}");
+    }
+
+    cluster.ok(&["stop", "shop/db"]);
+    let replaced = cluster.ok(&["volume", "import", "--replace", "shop_data", &archive]);
+    let old = replaced.split_whitespace().last().unwrap();
+    cluster.ok(&["start", "--settle=1s", "shop/db"]);
+    assert_eq!(cluster.ok(&["exec", "db", "sh", "-c", "cat /data/*"]), "start\nstart\n");
+
+    cluster.ok(&["volume", "prune", "--all", "--yes"]);
+    cluster.ok(&["volume", "export", old, "-o", &archive]);
+    cluster.ok(&["volume", "import", "--force", "shop_data", &archive]);
+    assert_eq!(cluster.ok(&["exec", "db", "sh", "-c", "cat /data/*"]), "newer\nstart\nnewer\n");
+    cluster.ok(&["rm", "--volumes", "shop"]);
+    cluster.ok(&["volume", "rm", old]);
+    cluster.down();
+}
+
+#[test]
 fn data_stays_until_the_user_removes_it() {
     let mut cluster = Cluster::start();
     let plan = cluster.rctl(&["plan", &cluster.spec(&spec("")).to_string_lossy()]);

@@ -23,6 +23,7 @@ mod mark;
 mod mounting;
 mod mounts_of;
 mod moves;
+mod replace;
 mod sources;
 #[cfg(test)]
 mod tests;
@@ -60,7 +61,7 @@ use super::disk::{self, private_dir};
 use crate::RuntimeError;
 
 pub(super) use self::{declared::with_declared, sources::without_absent_sockets};
-pub use self::{moves::VolumeMoves, sources::Source};
+pub use self::{import::ImportMode, moves::VolumeMoves, sources::Source};
 
 /// The file system type, in mount(8) and Compose, whose files exist only while it is mounted.
 const TMPFS: &str = "tmpfs";
@@ -72,6 +73,13 @@ pub enum VolumeError {
     Impossible { what: String, reason: String },
     #[error("the data of volume {volume} is missing: {found}")]
     Missing { volume: VolumeName, found: String },
+    #[error(
+        "the archive would overwrite {file:?} in volume {volume}, which {user} has mounted, so nothing was imported: \
+         stop it and restore with --replace, or overwrite its files with --force"
+    )]
+    OverwritesMounted { volume: VolumeName, file: PathBuf, user: String },
+    #[error("volume {volume} cannot be replaced while {user} has it mounted: stop it first")]
+    ReplacesMounted { volume: VolumeName, user: String },
     #[error("cannot {step}: {source}")]
     Failed { step: String, source: io::Error },
     #[error(transparent)]
@@ -88,6 +96,9 @@ impl From<VolumeError> for RuntimeError {
                 RuntimeError { cause: Cause::VolumeMissing { volume, found }, transient: true }
             }
             VolumeError::Failed { step, source } => super::failure::failed(step, source),
+            error @ (VolumeError::OverwritesMounted { .. } | VolumeError::ReplacesMounted { .. }) => {
+                super::failure::failed("import into a volume".to_owned(), error)
+            }
             VolumeError::Tree(error) => super::failure::failed("copy a volume's files".to_owned(), error),
         }
     }
@@ -124,6 +135,8 @@ pub struct Wanted {
 pub(super) struct Ready {
     pub(super) sources: BTreeMap<PathBuf, PathBuf>,
     mounted: Vec<TempMount>,
+    /// Tells imports that the volumes are about to be mounted.
+    mounting: Vec<Arc<Mutex<()>>>,
 }
 
 /// The root of a volume on the host.
@@ -176,6 +189,7 @@ impl Volumes {
             let Mount::Volume { name, target, no_copy, subpath, labels, .. } = mount else { continue };
             let own = || VolumeName::of_replica(&assignment.service, &assignment.slot, target);
             let name = name.clone().unwrap_or_else(own);
+            ready.mounting.push(self.imports.mounting.of(&name));
             let (file_system, identity) =
                 (assignment.volumes.get(&name).cloned(), assignment.identities.get(&name).copied());
             let volume = self.mount(&Wanted { name: name.clone(), file_system, identity }).await?;
@@ -250,8 +264,9 @@ impl Volumes {
     pub(super) async fn import(
         self: &Arc<Self>,
         wanted: &Wanted,
+        mode: ImportMode,
         from: impl Read + Send + 'static,
-    ) -> Result<(), VolumeError> {
+    ) -> Result<Option<String>, VolumeError> {
         let running = self.imports.running.of(&wanted.name);
         let other = if wanted.file_system.is_some() { Some(self.mount(wanted).await?) } else { None };
         let (this, name, identity) = (Arc::clone(self), wanted.name.clone(), wanted.identity);
@@ -259,8 +274,8 @@ impl Volumes {
         blocking(move || {
             let _guard = running.lock();
             match &other {
-                Some(volume) => this.imports.import_inside(&name, &volume.path, from),
-                None => this.import_local(&name, identity, from),
+                Some(volume) => this.imports.import_inside(&name, &volume.path, &mode, from).map(|()| None),
+                None => this.import_local(&name, identity, &mode, from),
             }
         })
         .await
@@ -270,8 +285,9 @@ impl Volumes {
         &self,
         name: &VolumeName,
         identity: Option<VolumeIdentity>,
+        mode: &ImportMode,
         from: impl Read,
-    ) -> Result<(), VolumeError> {
+    ) -> Result<Option<String>, VolumeError> {
         let data = self.home(name).join("data");
         let is_new = match identity {
             Some(identity) => self.reserve(name, identity)?,
@@ -280,11 +296,14 @@ impl Volumes {
         if !is_new {
             self.claim(name, identity)?;
             if import::is_elsewhere(&data).map_err(failed(format!("inspect {}", data.display())))? {
-                return self.imports.import_inside(name, &data, from);
+                return self.imports.import_inside(name, &data, mode, from).map(|()| None);
+            }
+            if *mode == ImportMode::Replace {
+                self.refuse_inner_mounts(name, "replacing")?;
             }
             self.settle(name)?;
         }
-        self.imports.import_beside(name, from)
+        self.imports.import_beside(name, mode, from)
     }
 
     /// Whether an import into the volume is waiting or running. A cancelled one counts until its thread has ended.

@@ -18,12 +18,13 @@ use roster_model::{
     spec::VolumeSpec,
 };
 use roster_proto::wire::{
-    self, import_volume_request::Part as Sent, volume_answer::Answer, volume_request::Request as Asked,
+    self, import_order::Mode, import_volume_request::Part as Sent, volume_answer::Answer,
+    volume_request::Request as Asked,
 };
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Status, Streaming};
 
-use super::on_nodes;
+use super::{import_order, on_nodes};
 use crate::{
     api::{
         filter::resolve_node,
@@ -102,8 +103,9 @@ pub(super) async fn export(
 pub(super) async fn import(
     cluster: &Cluster,
     broker: &Arc<Broker>,
+    mode: Mode,
     mut archive: Streaming<wire::ImportVolumeRequest>,
-) -> Result<NodeId, Status> {
+) -> Result<wire::ImportVolumeResponse, Status> {
     let Some(Sent::Header(header)) = archive.message().await?.and_then(|first| first.part) else {
         return Err(Status::invalid_argument("the first message must name the volume"));
     };
@@ -111,6 +113,9 @@ pub(super) async fn import(
     let lock = import_lock(&name).lock_owned().await;
     let state = cluster.read();
     let node = target(&state, broker, &name, header.node.as_deref()).await?;
+    let mode = if mode == Mode::Add && header.force { Mode::Force } else { mode };
+    // Refuse before anything is recorded.
+    import_order::for_agent(&state, &name, &node, mode)?;
     let is_first = is_first_data(&state, broker, &name, &node).await?;
     let creates = !state.volumes.contains_key(&name);
     let (succeeded, outcome) = oneshot::channel::<()>();
@@ -127,13 +132,13 @@ pub(super) async fn import(
             drop(lock);
         }
     });
-    let imported = record_and_send(cluster, broker, &name, &node, archive).await;
+    let imported = record_and_send(cluster, broker, &name, &node, mode, archive).await;
     match &imported {
-        Ok(()) => _ = succeeded.send(()),
+        Ok(_) => _ = succeeded.send(()),
         Err(_) => drop(succeeded),
     }
     _ = cleanup.await;
-    imported.map(|()| node)
+    imported.map(|old_content| wire::ImportVolumeResponse { node: node.to_string(), old_content })
 }
 
 /// Serialises the imports into a volume, so that undoing one cannot remove the data of the next.
@@ -194,13 +199,15 @@ async fn undo(
     Ok(())
 }
 
+/// Returns the name of the old content, if that was replaced.
 async fn record_and_send(
     cluster: &Cluster,
     broker: &Arc<Broker>,
     name: &VolumeName,
     node: &NodeId,
+    mode: Mode,
     mut archive: Streaming<wire::ImportVolumeRequest>,
-) -> Result<(), Status> {
+) -> Result<Option<String>, Status> {
     if !name.is_of_replica() {
         let state = cluster.read();
         if !state.volumes.contains_key(name) {
@@ -212,7 +219,7 @@ async fn record_and_send(
         // Before the data is sent, so that replicas wait for it on this node instead of starting empty on another.
         cluster.change(Command::FillVolume { volume: name.clone(), node: node.clone() }).await?;
     }
-    let asked = request(Asked::Import(place(&cluster.read(), name, node)));
+    let asked = request(import_order::for_agent(&cluster.read(), name, node, mode)?);
     let (mut answer, upload) = broker.ask_with_upload(node, asked).await?;
     let sent = async {
         while let Some(message) = archive.message().await? {
@@ -232,14 +239,17 @@ async fn record_and_send(
         Ok(())
     };
     let answered = async {
+        let mut old_content = None;
         while let Some(part) = answer.next().await {
-            part?;
+            if let Part::Volume(wire::VolumeAnswer { answer: Some(Answer::OldContent(name)) }) = part? {
+                old_content = Some(name);
+            }
         }
-        Ok(())
+        Ok(old_content)
     };
     // If the caller aborts, both futures are cancelled; dropping them notifies the agent.
-    futures::try_join!(sent, answered)?;
-    Ok(())
+    let ((), old_content) = futures::try_join!(sent, answered)?;
+    Ok(old_content)
 }
 
 /// The node to import the volume to.

@@ -1,11 +1,14 @@
 //! Moves the entries of one directory into another, which a container may be using.
 
+use std::path::PathBuf;
+
 use nix::{errno::Errno, fcntl::renameat};
 
 use crate::{Node, TreeError, error::Context, fd::is_mount_point};
 
-/// Finds what would make [`merge`] skip an entry or fail halfway.
-pub(super) fn check(from: &Node, to: &Node) -> Result<(), TreeError> {
+/// Finds what would make [`merge`] skip an entry or fail halfway. Returns the first file that it would overwrite.
+pub(super) fn check(from: &Node, to: &Node) -> Result<Option<PathBuf>, TreeError> {
+    let mut first = None;
     for new in from.children()? {
         let new = new?;
         let Some(old) = to.child(new.name())? else { continue };
@@ -14,14 +17,15 @@ pub(super) fn check(from: &Node, to: &Node) -> Result<(), TreeError> {
         if is_subvolume || is_mount_point(&to.handle.0, old.name()) == Ok(true) {
             return Err(TreeError::Mounted(old.path));
         }
-        match (new.is_dir(), old.is_dir()) {
+        let overwritten = match (new.is_dir(), old.is_dir()) {
             (true, true) => check(&new, &old)?,
             (true, false) => return Err(TreeError::InTheWay(old.path)),
             (false, true) => return Err(TreeError::OntoDirectory(old.path)),
-            (false, false) => {}
-        }
+            (false, false) => Some(old.path),
+        };
+        first = first.or(overwritten);
     }
-    Ok(())
+    Ok(first)
 }
 
 /// Directories that exist on both sides are merged instead of replaced, because they may be open or mounted.

@@ -3,7 +3,7 @@
 use std::{
     fs::File,
     io::{self, BufReader, BufWriter, Read, Seek},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use nix::errno::Errno;
@@ -62,8 +62,9 @@ impl Staged {
         self.restore_directories(&self.files)
     }
 
-    /// Fails if a staged file would replace a directory or vice versa, or is at or below a mount point.
-    pub fn check(&self, destination: &Root) -> Result<(), TreeError> {
+    /// Fails if a staged file would replace a directory or vice versa, or is at or below a mount point. Otherwise
+    /// returns one of the files that a merge would overwrite.
+    pub fn check(&self, destination: &Root) -> Result<Option<PathBuf>, TreeError> {
         merge::check(&top(&self.files)?, &top(destination)?)
     }
 

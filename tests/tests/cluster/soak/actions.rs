@@ -46,6 +46,7 @@ pub(super) enum Action {
     Scale,
     Drain,
     MoveVolume,
+    ImportVolume,
     Rename,
     Prune,
     Restore,
@@ -69,6 +70,7 @@ impl Action {
         all.extend([Self::CrashLoop, Self::UnhealthyOnOneNode, Self::DependencyDown, Self::Kill, Self::Scale]);
         all.extend([Self::Drain, Self::MoveVolume, Self::Rename, Self::Prune, Self::Restore, Self::KillWithoutLeader]);
         all.extend([Self::NewAddress, Self::ClockStep, Self::Suspend, Self::LongBreak, Self::Revert, Self::SlowLink]);
+        all.push(Self::ImportVolume);
         all
     }
 }
@@ -114,6 +116,7 @@ impl<'a> Soak<'a> {
             }
             Action::Drain => self.drain(),
             Action::MoveVolume => _ = self.move_volume(),
+            Action::ImportVolume => self.import_volume(),
             Action::Rename => self.rename_writer(),
             Action::Prune => self.prune(),
             Action::Restore => self.restore(),
@@ -305,6 +308,20 @@ impl<'a> Soak<'a> {
         wait::until("the old copy to be renamed", || if data(cluster, &from).exists() { Err(&from) } else { Ok(()) });
         assert_eq!(owner(cluster, VOLUME), to);
         to
+    }
+
+    /// Replaces the stopped writer's volume with its own export. Once the writer runs, that archive would lose writes.
+    fn import_volume(&self) {
+        let cluster = self.cluster;
+        let archive = cluster.spec_file().with_file_name("volume.tar").to_string_lossy().into_owned();
+        retry(cluster, &["stop", "shop"]);
+        retry(cluster, &["volume", "export", VOLUME, "-o", &archive]);
+        retry(cluster, &["volume", "import", "--replace", VOLUME, &archive]);
+        retry(cluster, &["start", "shop"]);
+        assert_eq!(attempt(cluster, &["volume", "import", VOLUME, &archive]).code, 1);
+        for old in cluster.ok(&["volume", "ls", "-q"]).lines().filter(|name| name.contains("-replaced-")) {
+            retry(cluster, &["volume", "rm", old]);
+        }
     }
 
     /// The old service keeps writing after SIGTERM, so a new one that starts too early acknowledges numbers twice.

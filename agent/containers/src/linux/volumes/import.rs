@@ -7,7 +7,8 @@
 //! ```
 //!
 //! `files` becomes a new volume's `data` by one rename. Existing `data` may be mounted in a container, so the files are
-//! moved into it one by one; after a crash, `committed` says that this has to be completed.
+//! moved into it one by one; after a crash, `committed` says that this has to be completed. For a volume's
+//! whole content, see [`replace`].
 //!
 //! Files cannot be renamed to another file system, so there the staging directory is inside the volume. A crash while
 //! its files are moved is not recovered from: containers could forge a commit there, and other nodes would not see one
@@ -31,7 +32,7 @@ use roster_archive::exact::{STAGING_PREFIX, Staged};
 use roster_model::id::{NodeId, VolumeName};
 use roster_util::error::Chain;
 
-use super::{VolumeError, archive, failed, locks::Locks};
+use super::{VolumeError, archive, failed, locks::Locks, mounts_of, replace};
 use crate::linux::{
     disk::{self, private_dir},
     trash,
@@ -41,6 +42,18 @@ const STAGING: &str = "import";
 const FILES: &str = "files";
 const DIRECTORIES: &str = "directories";
 const COMMITTED: &str = "committed";
+
+/// What an import does with the files that the volume already has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ImportMode {
+    /// Overwrites those of the same names, but fails instead if a container has the volume mounted. `mounted_by` is such
+    /// a container that the controller knows, which may be on another node.
+    Add { mounted_by: Option<String> },
+    /// Overwrites those of the same names in any case.
+    Force,
+    /// Moves all of them to a new volume, but fails instead if a container has the volume mounted.
+    Replace,
+}
 
 #[derive(Debug)]
 pub(super) struct Imports {
@@ -52,6 +65,8 @@ pub(super) struct Imports {
     pub(super) running: Locks,
     /// Held while staged files, of an archive or an image, are moved into a volume or removed.
     pub(super) changing: Locks,
+    /// In use while a container is about to mount the volume, which the kernel does not show yet.
+    pub(super) mounting: Locks,
 }
 
 impl Imports {
@@ -61,7 +76,8 @@ impl Imports {
         let names: Vec<VolumeName> =
             entries.filter_map(|entry| VolumeName::new(entry.file_name().into_string().ok()?).ok()).collect();
         let inner = format!("{STAGING_PREFIX}{node}");
-        let imports = Arc::new(Self { dir, inner, running: Locks::default(), changing: Locks::default() });
+        let (running, changing, mounting) = Default::default();
+        let imports = Arc::new(Self { dir, inner, running, changing, mounting });
         if !names.is_empty() {
             let imports = Arc::clone(&imports);
             // Deleting many files must not delay the agent's start.
@@ -90,17 +106,36 @@ impl Imports {
     }
 
     /// Imports into a volume on the node's own disk, and creates it if necessary. The caller holds `running`.
-    pub(super) fn import_beside(&self, name: &VolumeName, from: impl Read) -> Result<(), VolumeError> {
+    pub(super) fn import_beside(
+        &self,
+        name: &VolumeName,
+        mode: &ImportMode,
+        from: impl Read,
+    ) -> Result<Option<String>, VolumeError> {
         let home = self.dir.join(name.as_str());
         let finish = || self.changing.with(name, || complete(&home).map(|()| discard(&home.join(STAGING))));
         finish()?;
-        let committed = stage_and_commit(&home, from);
+        let committed = self.stage_and_commit(name, mode, from);
         let finished = finish();
-        committed.and(finished)
+        committed.and_then(|old_content| finished.map(|()| old_content))
     }
 
     /// Imports into another file system, whose root is `volume`. The caller holds `running`.
-    pub(super) fn import_inside(&self, name: &VolumeName, volume: &Path, from: impl Read) -> Result<(), VolumeError> {
+    pub(super) fn import_inside(
+        &self,
+        name: &VolumeName,
+        volume: &Path,
+        mode: &ImportMode,
+        from: impl Read,
+    ) -> Result<(), VolumeError> {
+        if *mode == ImportMode::Replace {
+            let reason = "its files are on another file system, where the old ones cannot be kept; import into a new \
+                          volume, or empty this one and import without --replace";
+            return Err(VolumeError::Impossible {
+                what: format!("replacing volume {name}"),
+                reason: reason.to_owned(),
+            });
+        }
         let step = || failed(format!("import into volume {name}"));
         let staging = volume.join(&self.inner);
         self.changing.with(name, || discard(&staging));
@@ -112,7 +147,10 @@ impl Imports {
             archive::read(&staged, from)?;
             // A file server may report a full disk only now.
             sync(&top).map_err(step())?;
-            self.changing.with(name, || staged.check(&root).and_then(|()| staged.merge(&root)))?;
+            self.changing.with(name, || {
+                self.check_merge(name, volume, mode, &staged)?;
+                staged.merge(&root).map_err(VolumeError::from)
+            })?;
             top.metadata().and_then(|stat| stat.modified()).map_err(step())
         };
         let imported = import();
@@ -120,27 +158,74 @@ impl Imports {
         // Removing the staging directory has changed the root's time.
         top.set_modified(imported?).and_then(|()| sync(&top)).map_err(step())
     }
+
+    /// Returns the name of the old content, if that was replaced.
+    fn stage_and_commit(
+        &self,
+        name: &VolumeName,
+        mode: &ImportMode,
+        from: impl Read,
+    ) -> Result<Option<String>, VolumeError> {
+        let home = self.dir.join(name.as_str());
+        let step = || failed(format!("import into {}", home.display()));
+        let (staging, data) = (home.join(STAGING), home.join("data"));
+        let top = private_dir(&home).and_then(|()| File::open(&home)).map_err(step())?;
+        let files = create_staging(&top, STAGING).map_err(step())?;
+        if *mode == ImportMode::Replace && data.exists() {
+            replace::inherit_permissions(&data, &files).map_err(step())?;
+        }
+        let staged = Staged::new(files, File::create_new(staging.join(DIRECTORIES)).map_err(step())?);
+        archive::read(&staged, from)?;
+        // Sync first, or the rename could reach the disk before the files' data.
+        sync(&top).map_err(step())?;
+        // A container that starts after the checks waits for this lock, and then completes the import.
+        self.changing.with(name, || {
+            if !data.exists() {
+                fs::rename(staging.join(FILES), &data).and_then(|()| top.sync_all()).map_err(step())?;
+                return Ok(None);
+            }
+            if *mode == ImportMode::Replace {
+                return match self.local_user(name, &data)? {
+                    Some(user) => Err(VolumeError::ReplacesMounted { volume: name.clone(), user }),
+                    None => replace::swap(&self.dir, name, &staging.join(FILES)).map(Some).map_err(step()),
+                };
+            }
+            self.check_merge(name, &data, mode, &staged)?;
+            fs::rename(staging.join(DIRECTORIES), staging.join(COMMITTED)).map_err(step())?;
+            Ok(None)
+        })
+    }
+
+    /// Fails if the staged files cannot be moved into the volume at `root`, or if the mode forbids that.
+    fn check_merge(
+        &self,
+        name: &VolumeName,
+        root: &Path,
+        mode: &ImportMode,
+        staged: &Staged,
+    ) -> Result<(), VolumeError> {
+        let overwritten = staged.check(&archive::top(root)?)?;
+        if let (Some(file), ImportMode::Add { mounted_by }) = (overwritten, mode)
+            && let Some(user) = mounted_by.clone().or(self.local_user(name, root)?)
+        {
+            return Err(VolumeError::OverwritesMounted { volume: name.clone(), file, user });
+        }
+        Ok(())
+    }
+
+    /// Describes a container of this node that has the volume at `root` mounted.
+    fn local_user(&self, name: &VolumeName, root: &Path) -> Result<Option<String>, VolumeError> {
+        if self.mounting.is_in_use(name) {
+            return Ok(Some("a starting container".to_owned()));
+        }
+        let found = mounts_of::container_with(root).map_err(failed(format!("find the users of volume {name}")))?;
+        Ok(found.map(|pid| format!("the container of process {pid}")))
+    }
 }
 
 /// Whether files cannot be renamed into `data` from its parent directory.
 pub(super) fn is_elsewhere(data: &Path) -> io::Result<bool> {
     Ok(data.is_symlink() || disk::is_mounted(data)? || trash::is_mount_point(data)?)
-}
-
-fn stage_and_commit(home: &Path, from: impl Read) -> Result<(), VolumeError> {
-    let step = || failed(format!("import into {}", home.display()));
-    let (staging, data) = (home.join(STAGING), home.join("data"));
-    let top = private_dir(home).and_then(|()| File::open(home)).map_err(step())?;
-    let files = create_staging(&top, STAGING).map_err(step())?;
-    let staged = Staged::new(files, File::create_new(staging.join(DIRECTORIES)).map_err(step())?);
-    archive::read(&staged, from)?;
-    // Sync first, or the rename could reach the disk before the files' data.
-    sync(&top).map_err(step())?;
-    if !data.exists() {
-        return fs::rename(staging.join(FILES), &data).and_then(|()| top.sync_all()).map_err(step());
-    }
-    staged.check(&archive::top(&data)?)?;
-    fs::rename(staging.join(DIRECTORIES), staging.join(COMMITTED)).map_err(step())
 }
 
 /// Moves the files of a committed import into the volume, if there is one.

@@ -49,13 +49,19 @@ impl Volumes {
     /// Removes a volume. Its files are deleted in the background.
     pub(in crate::linux) fn remove(&self, name: &VolumeName, trash: &Trash) -> Result<(), VolumeError> {
         let home = self.home(name);
-        let mounted = self.mount_points().map_err(failed(format!("remove volume {name}")))?;
-        if let Some(path) = self.inside(name, &mounted).first() {
-            let reason = format!("another file system is mounted on {path}; unmount it first");
-            return Err(VolumeError::Impossible { what: format!("removing volume {name}"), reason });
-        }
+        self.refuse_inner_mounts(name, "removing")?;
         let removed = disk::unmount(&home.join("data")).and_then(|()| trash.take(&home));
         removed.map_err(failed(format!("remove volume {name}")))
+    }
+
+    /// Fails if another file system is mounted inside the volume, because `action` would affect that too.
+    pub(super) fn refuse_inner_mounts(&self, name: &VolumeName, action: &str) -> Result<(), VolumeError> {
+        let mounted = self.mount_points().map_err(failed(format!("list the mounts inside volume {name}")))?;
+        if let Some(path) = self.inside(name, &mounted).first() {
+            let reason = format!("another file system is mounted on {path}; unmount it first");
+            return Err(VolumeError::Impossible { what: format!("{action} volume {name}"), reason });
+        }
+        Ok(())
     }
 
     /// The mount points below the volumes directory, relative to it.

@@ -19,8 +19,8 @@ use super::{VolumeError, Volumes, failed};
 use crate::linux::disk::private_dir;
 
 const MARK: &str = "mark";
-/// Characters of a volume's name that are kept in the name of its abandoned data, which must be a valid name too.
-const MAX_KEPT_NAME: usize = 64;
+/// Characters of a volume's name that are kept in the name of its abandoned or replaced data, which must be valid too.
+pub(super) const MAX_KEPT_NAME: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Mark {

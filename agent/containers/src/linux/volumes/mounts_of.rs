@@ -9,7 +9,7 @@ use std::{
 use roster_runtime::rootfs::mountinfo_path;
 
 /// A line of proc_pid_mountinfo(5).
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 struct Entry {
     device: PathBuf,
     /// The mounted directory, relative to the root of its file system.
@@ -26,6 +26,15 @@ fn parse(text: &[u8]) -> impl Iterator<Item = Entry> {
 
 /// A process in whose mount namespace `directory`, or something inside it, is mounted.
 pub(super) fn process_with(directory: &Path) -> io::Result<Option<u32>> {
+    find_process(directory, &[])
+}
+
+/// Like [`process_with`], but ignores the host's own mounts, such as that of the volume's file system.
+pub(super) fn container_with(directory: &Path) -> io::Result<Option<u32>> {
+    find_process(directory, &parse(&fs::read("/proc/self/mountinfo")?).collect::<Vec<_>>())
+}
+
+fn find_process(directory: &Path, ignored: &[Entry]) -> io::Result<Option<u32>> {
     let (directory, own) = (directory.canonicalize()?, fs::read("/proc/self/mountinfo")?);
     let Some((device, inner)) = locate(&own, &directory) else {
         return Err(io::Error::other("its file system is not in the mount table"));
@@ -38,7 +47,9 @@ pub(super) fn process_with(directory: &Path) -> io::Result<Option<u32>> {
         let Some(namespace) = fs::read_link(path.join("ns/mnt")).ok().filter(|it| !seen.contains(it)) else { continue };
         let Ok(mounts) = fs::read(path.join("mountinfo")) else { continue };
         seen.insert(namespace);
-        if parse(&mounts).any(|mount| mount.device == device && mount.root.starts_with(&inner)) {
+        if parse(&mounts)
+            .any(|mount| mount.device == device && mount.root.starts_with(&inner) && !ignored.contains(&mount))
+        {
             return Ok(Some(pid));
         }
     }

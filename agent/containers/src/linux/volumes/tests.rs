@@ -3,6 +3,8 @@ use tempfile::TempDir;
 
 use super::*;
 
+const ADD: ImportMode = ImportMode::Add { mounted_by: None };
+
 fn open() -> (TempDir, Arc<Volumes>, VolumeName) {
     let root = tempfile::tempdir().unwrap();
     let volumes = Volumes::open(&root.path().join("data"), &root.path().join("run"), "vm1".parse().unwrap()).unwrap();
@@ -78,20 +80,12 @@ fn abandoned_data_is_renamed_once_and_its_successor_never() {
 #[tokio::test]
 async fn an_import_that_breaks_off_leaves_the_data_missing() {
     let (_root, volumes, name) = open();
-    let mut archive = tar::Builder::new(Vec::new());
-    let mut header = tar::Header::new_gnu();
-    header.set_size(4096);
-    header.set_mode(0o644);
-    header.set_uid(0);
-    header.set_gid(0);
-    header.set_mtime(0);
-    archive.append_data(&mut header, "table", &[1; 4096][..]).unwrap();
-    let archive = archive.into_inner().unwrap();
+    let archive = archive_with("table", &"1".repeat(4096));
     let wanted = Wanted { name: name.clone(), file_system: None, identity: Some(identity(7, true)) };
 
-    volumes.import(&wanted, io::Cursor::new(archive[..2048].to_vec())).await.unwrap_err();
+    volumes.import(&wanted, ADD, io::Cursor::new(archive[..2048].to_vec())).await.unwrap_err();
     assert!(missing(&volumes, &name, identity(7, true)).contains("does not exist"));
-    volumes.import(&wanted, io::Cursor::new(archive)).await.unwrap();
+    volumes.import(&wanted, ADD, io::Cursor::new(archive)).await.unwrap();
     volumes.claim(&name, wanted.identity).unwrap();
     assert_eq!(fs::read(volumes.home(&name).join("data/table")).unwrap().len(), 4096);
 }
@@ -127,13 +121,49 @@ async fn an_import_into_existing_data_is_complete_or_absent() {
         let whole = archive_with("file", "new");
         let truncated = whole[..whole.len() - 1024].to_vec();
         for (bytes, text) in [(truncated, "old"), (archive_with("directory", ""), "old"), (whole, "new")] {
-            let imported = volumes.import(&wanted, io::Cursor::new(bytes)).await;
+            let imported = volumes.import(&wanted, ADD, io::Cursor::new(bytes)).await;
             assert_eq!(imported.is_ok(), text == "new", "{imported:?}");
             assert_eq!(fs::read_to_string(data.join("file")).unwrap(), text);
             assert_eq!(names_in(&data), ["directory", "file"]);
             assert_eq!(names_in(&home), ["data"]);
         }
     }
+}
+
+#[tokio::test]
+async fn the_files_of_a_starting_or_remote_container_are_overwritten_only_by_force() {
+    let (_root, volumes, name) = open();
+    let wanted = Wanted { name: name.clone(), file_system: None, identity: None };
+    let import = |mode, file, text| volumes.import(&wanted, mode, io::Cursor::new(archive_with(file, text)));
+    let content = || fs::read_to_string(volumes.home(&name).join("data/file")).unwrap();
+    import(ADD, "file", "old").await.unwrap();
+
+    let remote = ImportMode::Add { mounted_by: Some("shop/db".to_owned()) };
+    assert!(matches!(import(remote, "file", "new").await, Err(VolumeError::OverwritesMounted { .. })));
+    let _starting = volumes.imports.mounting.of(&name);
+    assert!(matches!(import(ADD, "file", "new").await, Err(VolumeError::OverwritesMounted { .. })));
+    assert!(matches!(import(ImportMode::Replace, "file", "new").await, Err(VolumeError::ReplacesMounted { .. })));
+    import(ADD, "other", "").await.unwrap();
+    assert_eq!(content(), "old");
+    import(ImportMode::Force, "file", "new").await.unwrap();
+    assert_eq!(content(), "new");
+}
+
+#[tokio::test]
+async fn each_replacement_keeps_the_old_content_under_a_name_that_is_not_pruned() {
+    let (_root, volumes, _) = open();
+    let name: VolumeName = "_shop_db.1_0123".parse().unwrap();
+    let wanted = Wanted { name: name.clone(), file_system: None, identity: None };
+    let replace = |bytes| volumes.import(&wanted, ImportMode::Replace, io::Cursor::new(bytes));
+    assert_eq!(replace(archive_with("first", "")).await.unwrap(), None);
+    replace(Vec::new()).await.expect_err("a failed export prints nothing");
+    for (old, new) in [("first", "second"), ("second", "third")] {
+        let kept: VolumeName = replace(archive_with(new, "")).await.unwrap().unwrap().parse().unwrap();
+        assert!(!kept.is_of_replica());
+        assert_eq!(names_in(&volumes.home(&kept).join("data")), [old]);
+        assert_eq!(names_in(&volumes.home(&name).join("data")), [new]);
+    }
+    assert_eq!(listed(&volumes).len(), 3);
 }
 
 #[tokio::test]
@@ -187,7 +217,7 @@ async fn a_new_volume_cannot_be_mounted_until_the_thread_of_its_import_has_ended
     let (release, released) = std::sync::mpsc::channel();
     // This cancels the import as soon as it reads.
     tokio::select! {
-        ended = volumes.import(&wanted, Stalled(Some(reading), released)) => panic!("{ended:?}"),
+        ended = volumes.import(&wanted, ADD, Stalled(Some(reading), released)) => panic!("{ended:?}"),
         _ = is_reading => {}
     }
     assert!(volumes.is_importing(&name));
@@ -196,7 +226,7 @@ async fn a_new_volume_cannot_be_mounted_until_the_thread_of_its_import_has_ended
     assert_eq!(names_in(&volumes.home(&name)), ["import"]);
 
     drop(release);
-    volumes.import(&wanted, io::Cursor::new(archive_with("file", ""))).await.unwrap();
+    volumes.import(&wanted, ADD, io::Cursor::new(archive_with("file", ""))).await.unwrap();
     assert_eq!(names_in(&volumes.home(&name).join("data")), ["file"]);
 }
 
