@@ -183,6 +183,9 @@ const LATER_PARTS: [&str; 7] = ["volumes", "networks", "files", "history", "faul
 /// The additional parts that releases after 89596bf store. Their records have a second node, for a volume move.
 const MOVE_PARTS: [&str; 2] = ["volume_moves", "volume_copies"];
 
+/// The additional parts that releases after 5a6555ba store.
+const ADDRESS_PARTS: [&str; 2] = ["stable_addresses", "address_reservations"];
+
 #[test]
 fn a_released_snapshot_is_read_and_written_whole() {
     for Recorded { release, backup, .. } in recorded() {
@@ -190,7 +193,8 @@ fn a_released_snapshot_is_read_and_written_whole() {
         let (parts, nodes) = match release.as_str() {
             "fbd0efa" => (PARTS.to_vec(), 1),
             "89596bf" => ([&PARTS[..], &LATER_PARTS].concat(), 1),
-            _ => ([&PARTS[..], &LATER_PARTS, &MOVE_PARTS].concat(), 2),
+            "5a6555b" => ([&PARTS[..], &LATER_PARTS, &MOVE_PARTS].concat(), 2),
+            _ => ([&PARTS[..], &LATER_PARTS, &MOVE_PARTS, &ADDRESS_PARTS].concat(), 2),
         };
         assert_eq!(then.parts(), BTreeSet::from_iter(parts), "of {release}");
         let count = |part: &str| then.get(part).map_or(0, Stored::len);

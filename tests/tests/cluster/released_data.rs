@@ -56,9 +56,29 @@ fn runs_the_shards_and_containers(cluster: &Cluster) {
     cluster.ok(&["volume", "rm", "plain"]);
 }
 
+/// Checks what releases after 5a6555ba store: stable addresses, a held update, old logs and samples of usage.
+fn has_its_history(cluster: &Cluster) {
+    for replica in ["shards/shard.1", "shards/shard.2"] {
+        assert_eq!(sh(cluster, replica, "hostname -i"), sh(cluster, replica, "cat /data/address"));
+    }
+    assert_eq!(sh(cluster, "held/web", "pidof httpd | wc -l | grep 1"), "1\n", "it runs the version that worked");
+    let text = cluster.ok(&["apply", "--detach", &cluster.path("stacks/held/compose.yaml").to_string_lossy()]);
+    assert!(text.contains("Nothing to do"), "{text}");
+
+    let [began, ended] = ["stacks/began", "stacks/ended"].map(|file| fs::read_to_string(cluster.path(file)).unwrap());
+    let range = ["--since", began.trim(), "--until", ended.trim()];
+    let logs = cluster.ok(&[&["logs", "held/web"][..], &range].concat());
+    assert_eq!(logs.matches("serves on port 8080").count(), 3, "{logs}");
+    let usage = cluster.json(&[&["stats", "-o=json", "held/web"][..], &range].concat());
+    assert_eq!(usage.len(), 3, "{usage:?}");
+}
+
 fn runs_the_store(release: &str, mut cluster: Cluster) {
     cluster.start_agent();
     cluster.ok(&["node", "activate", "vm1"]);
+    if !["89596bf", "5a6555b"].contains(&release) {
+        has_its_history(&cluster);
+    }
     if release != "89596bf" {
         runs_the_shards_and_containers(&cluster);
     }

@@ -47,7 +47,9 @@ fn fields(path: &str, value: &Value, found: &mut BTreeSet<String>) {
 
 #[test]
 fn json_has_every_field_that_it_had() {
-    let cluster = Cluster::start();
+    let mut cluster = Cluster::start();
+    cluster.stop_agent();
+    cluster.start_agent_with(&["--usage-interval=1s".to_owned()]);
     let file = cluster.spec(SPEC);
     let file = file.to_string_lossy();
     let config = cluster.path("config.yaml");
@@ -170,6 +172,10 @@ fn json_has_every_field_that_it_had() {
     ] {
         look(arguments);
     }
+    // Features added after 5a6555ba: the usage of nodes, and past usage.
+    look(&["stats", "--no-stream", "--nodes"]);
+    look(&["stats", "--since=1h", "--nodes"]);
+    look(&["stats", "--since=1h", "a/web"]);
     // The exit code depends on the host.
     let check = attempt(&["cluster", "check", "-o", "json", "--skip=disk-sync"]);
     fields("cluster check", &serde_json::from_str(&check.stdout).expect("JSON"), &mut found);

@@ -175,15 +175,22 @@ fn the_results_of_89596bf_open() {
 }
 
 #[test]
-fn a_directory_of_5a6555ba_is_resumed_and_gives_the_same_tables() {
-    let recorded = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released/5a6555b/results");
+fn released_directories_are_resumed_and_give_the_same_tables() {
+    for (directory, runs) in [("5a6555b/results", 6), ("d792608/results", 6), ("d792608/custom-results", 4)] {
+        assert_resumed_with_the_same_tables(directory, runs);
+    }
+}
+
+fn assert_resumed_with_the_same_tables(directory: &str, run_count: usize) {
+    let recorded = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released").join(directory);
     let dir = tempfile::tempdir().unwrap();
     fs::copy(recorded.join("results.jsonl"), dir.path().join("results.jsonl")).unwrap();
     let (experiment, runs) = ResultsDir::read(&recorded).unwrap();
     let (directory, before) = ResultsDir::open(dir.path(), &experiment).unwrap();
-    assert_eq!((before.len(), before), (6, runs));
+    assert_eq!((before.len(), before), (run_count, runs));
     directory.publish().unwrap();
-    for name in fs::read_dir(&recorded).unwrap().map(|entry| entry.unwrap().file_name()) {
+    let names = fs::read_dir(&recorded).unwrap().map(|entry| entry.unwrap().file_name());
+    for name in names.filter(|name| recorded.join(name).is_file()) {
         let [then, now] = [&*recorded, dir.path()].map(|dir| fs::read_to_string(dir.join(&name)).unwrap());
         // Tables may gain columns at the end. The report is for people, and may change.
         let is_extended = name.to_string_lossy().ends_with(".csv")
