@@ -17,7 +17,7 @@ use nix::{
 use roster_util::atomic::{self, Durability};
 use tempfile::TempDir;
 
-use crate::{drive::Rctl, leftovers, netns::Netns, wait};
+use crate::{drive::Rctl, heartbeat, leftovers, netns::Netns, wait};
 
 /// The image that `deploy/hello/build` creates.
 pub const IMAGE: &str = "roster-hello";
@@ -199,6 +199,7 @@ impl Cluster {
         self.netns
             .command(if program == "roster-agent" { self.agent_program.clone() } else { bin(program) })
             .args(arguments)
+            .env(heartbeat::SETTING, heartbeat::period())
             .stdin(Stdio::null())
             .stdout(log.try_clone().expect("a second handle"))
             .stderr(log)

@@ -17,6 +17,7 @@ pub mod docker_api;
 pub mod dockerd;
 pub mod drive;
 pub mod experiment;
+pub mod heartbeat;
 pub mod lab;
 pub mod leftovers;
 pub mod names;

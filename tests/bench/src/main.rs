@@ -13,6 +13,7 @@ use roster_bench::{
 use roster_tests::{
     cluster::Cluster,
     dockerd::{self, Dockerd},
+    heartbeat,
     lab::cluster::programs,
 };
 
@@ -89,6 +90,7 @@ struct Arguments {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    heartbeat::use_default_in_this_process();
     match bench(&arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

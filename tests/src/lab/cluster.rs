@@ -22,7 +22,7 @@ use super::{Cut, Daemon, Error, Host, Lab, Offset, Place, Size};
 use crate::{
     cluster::{bin, write_example_image},
     drive::Rctl,
-    leftovers, wait,
+    heartbeat, leftovers, wait,
 };
 
 /// A tmpfs on every Linux system, even in a container or image whose /run is not one.
@@ -81,7 +81,8 @@ impl TestCluster {
 
     #[track_caller]
     fn hosts_of(hosts: u8, controllers: u8, bin: &Path) -> Self {
-        let cluster = Self::make(Size::new(hosts, controllers).unwrap_or_else(|error| panic!("{error}")), bin);
+        let mut cluster = Self::make(Size::new(hosts, controllers).unwrap_or_else(|error| panic!("{error}")), bin);
+        cluster.configure(heartbeat::SETTING, heartbeat::period());
         for host in &cluster.lab.hosts {
             cluster.done(cluster.lab.switch_on(host));
         }
@@ -108,6 +109,14 @@ impl TestCluster {
     #[track_caller]
     pub fn up(hosts: u8, controllers: u8) -> Self {
         Self::up_of(hosts, controllers, &programs())
+    }
+
+    /// Like `up`, for a test that waits for a failure to be detected. Others have a longer [`heartbeat`].
+    #[track_caller]
+    pub fn up_with_short_heartbeat(hosts: u8, controllers: u8) -> Self {
+        Self::up_with(hosts, controllers, &programs(), |cluster| {
+            cluster.configure(heartbeat::SETTING, heartbeat::DEFAULT)
+        })
     }
 
     /// Like `up`, with the programs in another directory.
@@ -137,11 +146,18 @@ impl TestCluster {
         cluster
     }
 
+    /// Sets a variable for the daemons that start from now on.
+    pub fn configure(&mut self, name: &'static str, value: &str) {
+        self.lab.hosts.iter_mut().for_each(|host| host.settings.push((name, value.into())));
+    }
+
     /// Adds hosts, or controllers on existing hosts.
     #[track_caller]
     pub fn grow(&mut self, hosts: u8, controllers: u8) {
         let size = self.done(Size::new(hosts, controllers));
+        let settings = self.host("h1").settings.clone();
         self.lab = self.done(Lab::create(self.lab.place.clone(), size));
+        self.lab.hosts.iter_mut().for_each(|host| host.settings.clone_from(&settings));
         self.found();
     }
 

@@ -5,6 +5,7 @@ use std::path::Path;
 use roster_tests::{
     cluster::bin,
     drive::{Output, Rctl},
+    heartbeat,
     lab::cluster::{TestCluster, programs},
     ui::{Server, browse},
     wait,
@@ -65,7 +66,8 @@ fn until_logged(cluster: &TestCluster, target: &str, lines: usize) {
 /// operator `ann` and the viewer `bob`.
 fn night(directory: &Path, while_down: impl FnOnce(&TestCluster)) -> TestCluster {
     let cluster = TestCluster::up_with(3, 1, &programs(), |cluster| {
-        cluster.lab.hosts.iter_mut().for_each(|host| host.settings.push(("ROSTER_USAGE_INTERVAL", "1s".into())));
+        cluster.configure(heartbeat::SETTING, heartbeat::DEFAULT);
+        cluster.configure("ROSTER_USAGE_INTERVAL", "1s");
     });
     for (user, role) in [("ann", "operator"), ("bob", "viewer")] {
         cluster.ok(&["user", "add", user, "--role", role, "--out", &directory.join(user).to_string_lossy()]);

@@ -148,7 +148,7 @@ fn an_election_during_a_check_does_not_change_the_diagnosis() {
 
 #[test]
 fn faults_between_hosts_are_diagnosed() {
-    let cluster = TestCluster::up(3, 1);
+    let cluster = TestCluster::up_with_short_heartbeat(3, 1);
     let findings = check(&cluster, false);
     let all: BTreeSet<String> = ["h1", "h2", "h3"].map(|host| format!("encryption {host}")).into();
     match cluster.ok(&["cluster", "status"]).contains("not encrypted") {

@@ -53,7 +53,7 @@ fn connect((from, address): &(Netns, SocketAddr), listeners: &[TcpListener]) -> 
 
 #[test]
 fn after_a_power_failure_new_connections_succeed_and_established_ones_are_reset() {
-    let cluster = TestCluster::up(3, 1);
+    let cluster = TestCluster::up_with_short_heartbeat(3, 1);
     cluster.apply(SHOP);
     let tasks = cluster.until_running(3);
     let replica = |host: &str| tasks.iter().find(|task| node(task) == host).expect("each host has a replica");
@@ -112,7 +112,7 @@ fn after_a_power_failure_new_connections_succeed_and_established_ones_are_reset(
 
 #[test]
 fn a_host_that_reboots_without_a_leader_gets_no_connections_until_its_replica_runs() {
-    let cluster = TestCluster::up(2, 1);
+    let cluster = TestCluster::up_with_short_heartbeat(2, 1);
     cluster.apply(&SHOP.replace("9000:9000", "8080:8080").replace("replicas: 3", "replicas: 2"));
     let outside = cluster.done(cluster.lab.operator());
     let ask = |host| outside.within(|| get(cluster.host(host).address(), 8080, "/"));

@@ -17,7 +17,7 @@ const ALL: [&str; 5] = ["h1", "h2", "h3", "h4", "h5"];
 
 #[test]
 fn tasks_of_a_host_that_loses_power_run_elsewhere() {
-    let cluster = TestCluster::up(5, 3);
+    let cluster = TestCluster::up_with_short_heartbeat(5, 3);
     cluster.apply(&sleepers("a", 10));
     let tasks = cluster.until_running(10);
     assert_eq!(by_node(&tasks).values().collect::<Vec<_>>(), [&2; 5], "spread over the hosts: {:?}", by_node(&tasks));
@@ -51,7 +51,7 @@ fn tasks_of_a_host_that_loses_power_run_elsewhere() {
 
 #[test]
 fn a_killed_leader_loses_nothing_and_no_node_counts_as_down() {
-    let cluster = TestCluster::up(5, 3);
+    let cluster = TestCluster::up_with_short_heartbeat(5, 3);
     cluster.apply(&sleepers("first", 5));
     let before = pids(&cluster.until_running(5));
     for round in 0..3 {
@@ -76,7 +76,7 @@ fn a_killed_leader_loses_nothing_and_no_node_counts_as_down() {
 
 #[test]
 fn a_host_cut_off_keeps_its_tasks_and_stops_them_before_it_is_ready_again() {
-    let cluster = TestCluster::up(5, 3);
+    let cluster = TestCluster::up_with_short_heartbeat(5, 3);
     cluster.apply(&sleepers("a", 10));
     let tasks = cluster.until_running(10);
     let old: Vec<String> = tasks.iter().filter(|task| node(task) == "h5").map(id).collect();
@@ -106,7 +106,7 @@ fn a_host_cut_off_keeps_its_tasks_and_stops_them_before_it_is_ready_again() {
 #[test]
 fn a_singleton_never_runs_twice() {
     const MARKER: &str = "880001";
-    let cluster = TestCluster::up(5, 3);
+    let cluster = TestCluster::up_with_short_heartbeat(5, 3);
     let spec = format!(
         "name: one\nservices:\n  s:\n    image: roster-hello\n    command: [sleep, '{MARKER}']\n    \
          network_mode: none\n    stop_grace_period: 1s\n    x-singleton: true\n    \
@@ -141,7 +141,7 @@ fn a_singleton_never_runs_twice() {
 #[test]
 fn an_available_singleton_goes_on_without_controllers_and_moves_only_when_its_host_is_off() {
     const MARKER: &str = "880002";
-    let cluster = TestCluster::up(3, 3);
+    let cluster = TestCluster::up_with_short_heartbeat(3, 3);
     let spec = format!(
         "name: one\nservices:\n  s:\n    image: roster-hello\n    command: [sleep, '{MARKER}']\n    \
          network_mode: none\n    stop_grace_period: 1s\n    x-singleton: available\n"
@@ -181,7 +181,7 @@ fn an_available_singleton_goes_on_without_controllers_and_moves_only_when_its_ho
 
 #[test]
 fn when_most_nodes_vanish_at_once_nothing_moves_until_the_brake_is_released() {
-    let cluster = TestCluster::up(5, 3);
+    let cluster = TestCluster::up_with_short_heartbeat(5, 3);
     cluster.apply(&sleepers("a", 10));
     let before: Vec<String> = cluster.until_running(10).iter().map(id).collect();
     // Two controllers stay connected, so that the cluster keeps its quorum.

@@ -53,7 +53,7 @@ fn every_fault_expires_even_without_daemons() {
     // All checks up to the killing of the daemons must fit into this time, also on a busy machine.
     const LASTS: Duration = Duration::from_secs(40);
     let lasts = format!("{}s", LASTS.as_secs());
-    let cluster = TestCluster::up(3, 1);
+    let cluster = TestCluster::up_with_short_heartbeat(3, 1);
     cluster.apply(SHOP);
     for host in HOSTS {
         wait::until("each host to answer", || if answers(&cluster, host) { Ok(()) } else { Err(host) });
@@ -110,7 +110,7 @@ fn every_fault_expires_even_without_daemons() {
 
 #[test]
 fn a_cut_locks_nobody_out_and_daemons_can_be_killed() {
-    let cluster = TestCluster::up(2, 1);
+    let cluster = TestCluster::up_with_short_heartbeat(2, 1);
     cluster.apply(SHOP);
     cluster.ok(&["fault", "cut", "h1", "--for", "60s"]);
     wait::until("the controller's host to be cut off", || if answers(&cluster, "h1") { Err(()) } else { Ok(()) });

@@ -54,7 +54,7 @@ fn client_reaches(cluster: &TestCluster, host: &str, name: &str, whom: &[&str]) 
 
 #[test]
 fn every_host_routes_to_every_replica() {
-    let cluster = TestCluster::up(3, 1);
+    let cluster = TestCluster::up_with_short_heartbeat(3, 1);
     cluster.apply(SHOP);
     let all = ["h1", "h2", "h3"];
     let answers = ["web.1", "web.2"];
@@ -123,7 +123,7 @@ fn stop_agent(cluster: &TestCluster, host: &str) {
 
 #[test]
 fn a_host_joins_the_tunnel_with_a_late_address_and_behind_nat() {
-    let cluster = TestCluster::up(2, 1);
+    let cluster = TestCluster::up_with_short_heartbeat(2, 1);
     cluster.apply(SHOP);
     let (h2, netns) = (cluster.host("h2"), cluster.done(cluster.host("h2").here()));
     stop_agent(&cluster, "h2");
@@ -187,7 +187,7 @@ networks:
 "
         )
     };
-    let cluster = TestCluster::up(3, 1);
+    let cluster = TestCluster::up_with_short_heartbeat(3, 1);
     cluster.apply(&shop(1));
     let clients = ExternalClients { cluster: &cluster, hosts: &["h1", "h2", "h3"], service: "other", port: 8081 };
     clients.until_answered().throughout("two updates", || {
@@ -327,7 +327,7 @@ fn hosts_with_two_interfaces_use_the_one_that_leads_to_the_cluster() {
 
 #[test]
 fn a_cloned_host_is_refused_while_the_original_responds() {
-    let cluster = TestCluster::up(3, 1);
+    let cluster = TestCluster::up_with_short_heartbeat(3, 1);
     stop_agent(&cluster, "h3");
     cluster.apply(
         "name: shop

@@ -77,7 +77,7 @@ fn a_node_that_sends_wrong_bytes_is_replaced_by_another() {
 
 /// Applies a fault to the first source halfway through the transfer.
 fn replaced_after(what: impl FnOnce(&TestCluster)) -> TestCluster {
-    let cluster = TestCluster::up(4, 1);
+    let cluster = TestCluster::up_with_short_heartbeat(4, 1);
     load(&cluster, &["h2", "h3"]);
     let slow = Slowness { delay: None, rate: Some("20mbit".to_owned()), loss: None };
     cluster.done(cluster.lab.slow(cluster.host("h2"), &slow));

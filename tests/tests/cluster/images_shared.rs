@@ -80,7 +80,7 @@ fn holders(cluster: &TestCluster, name: &str) -> BTreeMap<String, Vec<String>> {
 
 #[test]
 fn two_nodes_keep_an_image_and_all_run_what_its_name_means_now() {
-    let cluster = TestCluster::up(4, 1);
+    let cluster = TestCluster::up_with_short_heartbeat(4, 1);
     let directory = tempfile::tempdir().expect("a directory");
     let archive = image(&cluster, directory.path(), "shop:1");
     let loaded = cluster.rctl(&["image", "load", &archive]);
@@ -119,7 +119,7 @@ fn two_nodes_keep_an_image_and_all_run_what_its_name_means_now() {
 
 #[test]
 fn another_node_keeps_an_image_when_one_of_two_goes_away() {
-    let cluster = TestCluster::up(4, 1);
+    let cluster = TestCluster::up_with_short_heartbeat(4, 1);
     cluster.signal("h1", Daemon::Controller, Signal::SIGTERM);
     cluster.done(cluster.host("h1").start(Daemon::Controller, &["--image-care=2s"]));
     cluster.until_nodes("Ready", &["h1", "h2", "h3", "h4"]);

@@ -60,7 +60,7 @@ fn until_starts(cluster: &TestCluster, count: usize) {
 
 #[test]
 fn containers_are_restarted_without_a_leader_except_after_a_reboot() {
-    let cluster = TestCluster::up(3, 1);
+    let cluster = TestCluster::up_with_short_heartbeat(3, 1);
     cluster.apply(STACK);
     until_starts(&cluster, 1);
     let (web, once) = (task(&cluster, "web"), task(&cluster, "once"));

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, fs};
 use nix::sys::signal::Signal;
 use roster_tests::{
     drive::{Rctl, is_running},
+    heartbeat,
     lab::{Daemon, cluster::TestCluster},
     wait,
 };
@@ -45,7 +46,8 @@ fn a_node_that_joins_gets_its_part() {
 /// The agent may connect to its host's controller before the cluster exists, or just as it is created.
 #[test]
 fn a_cluster_begins_under_the_agent_of_its_first_host() {
-    let cluster = TestCluster::hosts(1, 1);
+    let mut cluster = TestCluster::hosts(1, 1);
+    cluster.configure(heartbeat::SETTING, heartbeat::DEFAULT);
     let (host, here) = (cluster.host("h1"), cluster.on("h1"));
     let until_ready = || {
         wait::until("the node to be Ready", || {
@@ -94,7 +96,7 @@ fn a_cluster_begins_under_the_agent_of_its_first_host() {
 
 #[test]
 fn one_controller_becomes_three_and_a_dead_one_is_removed() {
-    let mut cluster = TestCluster::up(3, 1);
+    let mut cluster = TestCluster::up_with_short_heartbeat(3, 1);
     cluster.apply(&sleepers("a", 3));
     let before = pids(&cluster.until_running(3));
     cluster.grow(3, 3);
@@ -121,7 +123,7 @@ fn one_controller_becomes_three_and_a_dead_one_is_removed() {
 
 #[test]
 fn a_survivor_goes_on_alone_when_the_majority_is_lost() {
-    let cluster = TestCluster::up(4, 3);
+    let cluster = TestCluster::up_with_short_heartbeat(4, 3);
     cluster.apply(&sleepers("a", 4));
     let before = pids(&cluster.until_running(4));
     cluster.kill("h2");
@@ -222,7 +224,7 @@ fn a_spare_takes_the_place_of_a_dead_controller() {
 
 #[test]
 fn a_controller_with_another_address_is_found_again() {
-    let mut cluster = TestCluster::up(3, 3);
+    let mut cluster = TestCluster::up_with_short_heartbeat(3, 3);
     cluster.signal("h3", Daemon::Controller, Signal::SIGKILL);
     let new = std::net::Ipv4Addr::new(10, 77, 0, 103);
     cluster.set_address("h3", new);

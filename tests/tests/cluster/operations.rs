@@ -8,10 +8,7 @@ use std::{
 use nix::sys::signal::Signal;
 use roster_tests::{
     drive::{Rctl, is_running},
-    lab::{
-        Daemon,
-        cluster::{TestCluster, programs},
-    },
+    lab::{Daemon, cluster::TestCluster},
     wait,
 };
 
@@ -39,7 +36,7 @@ fn a_drained_node_is_emptied_and_an_active_one_filled() {
 
 #[test]
 fn every_daemon_is_restarted_in_turn_and_no_task_notices() {
-    let cluster = TestCluster::up(5, 3);
+    let cluster = TestCluster::up_with_short_heartbeat(5, 3);
     cluster.apply(&sleepers("a", 10));
     let before = pids(&cluster.until_running(10));
     for (number, host) in cluster.lab.hosts.iter().enumerate() {
@@ -83,10 +80,7 @@ fn any_controller_takes_any_request() {
 
 #[test]
 fn an_exec_through_a_follower_survives_a_pause_of_the_leader() {
-    // With the default heartbeat, a slow test would make the agents close their sessions.
-    let cluster = TestCluster::up_with(3, 3, &programs(), |cluster| {
-        cluster.lab.hosts.iter_mut().for_each(|host| host.settings.push(("ROSTER_CONTROLLER_HEARTBEAT", "3s".into())));
-    });
+    let cluster = TestCluster::up(3, 3);
     cluster.apply(&sleepers("shell", 1));
     let leader = cluster.leader();
     let followers: Vec<&str> = ["h1", "h2", "h3"].into_iter().filter(|host| *host != leader).collect();

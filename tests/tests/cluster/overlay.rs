@@ -99,7 +99,7 @@ fn container(cluster: &TestCluster, name: &str) -> Netns {
 
 #[test]
 fn no_request_fails_while_replicas_and_daemons_restart() {
-    let cluster = TestCluster::up(HOSTS.len() as u8, 1);
+    let cluster = TestCluster::up_with_short_heartbeat(HOSTS.len() as u8, 1);
     cluster.apply(SHOP);
     wait::until("every host to know all containers", || cluster.all_reach_all());
     connections_are_spread_over_all_hosts(&cluster);

@@ -13,7 +13,7 @@ use roster_tests::{
 
 #[test]
 fn a_container_stays_on_its_node_through_a_drain_and_a_reboot() {
-    let cluster = TestCluster::up(2, 1);
+    let cluster = TestCluster::up_with_short_heartbeat(2, 1);
     let count = "echo run >> /runs; sync; wc -l < /runs; exec sleep inf";
     for (name, restart) in [("always", "always"), ("once", "no")] {
         let options = ["--init", "--node", "h2", "--name", name, "--restart", restart];

@@ -81,7 +81,7 @@ fn no_update_strategy_fails_a_request() {
 
 #[test]
 fn hosts_can_be_drained_or_lost_during_an_update() {
-    let cluster = TestCluster::up(3, 1);
+    let cluster = TestCluster::up_with_short_heartbeat(3, 1);
     let update = "order: start-first, delay: 1s";
     cluster.apply(&updated(1, update));
     let on = |cluster: &TestCluster, node: &str| cluster.tasks().iter().filter(|task| task["node"] == node).count();

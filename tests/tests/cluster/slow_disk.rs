@@ -48,7 +48,7 @@ impl Drop for SlowFlushes {
 
 #[test]
 fn a_controller_with_a_slow_disk_marks_only_a_dead_node_down() {
-    let cluster = TestCluster::up(3, 1);
+    let cluster = TestCluster::up_with_short_heartbeat(3, 1);
     cluster.apply(&sleepers("a", 3));
     let mut surviving = cluster.until_running(3);
     surviving.retain(|task| task["node"] != "h3");

@@ -15,7 +15,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use roster_tests::{lab::cluster::TestCluster, processes::sleepers, rng::Rng};
+use roster_tests::{
+    heartbeat,
+    lab::cluster::{TestCluster, programs},
+    processes::sleepers,
+    rng::Rng,
+};
 
 use self::{
     actions::{Action, Soak},
@@ -29,7 +34,8 @@ fn services_keep_serving_no_data_is_lost_and_status_is_true() {
     let duration = seconds.map(|text| Duration::from_secs(text.parse().expect("ROSTER_SOAK_SECONDS is a number")));
     // With this seed, the short run has every kind of fault, and its power cut and partition make a node go Down.
     let mut rng = Rng::seeded(1438);
-    let cluster = TestCluster::up(5, 3);
+    let cluster =
+        TestCluster::up_with(5, 3, &programs(), |cluster| cluster.configure(heartbeat::SETTING, faults::HEARTBEAT));
     let mut soak = Soak::deploy(&cluster, rng.another());
     let check_singleton = || {
         let pids = sleepers(SINGLETON);

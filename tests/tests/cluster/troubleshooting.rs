@@ -72,7 +72,7 @@ fn steps(incident: &Value) -> Duration {
 
 #[test]
 fn incident_durations_match_the_measured_time() {
-    let cluster = TestCluster::up(3, 1);
+    let cluster = TestCluster::up_with_short_heartbeat(3, 1);
     cluster.apply(SLOW);
     let second = Duration::from_secs(1);
 
@@ -169,7 +169,7 @@ fn events(cluster: &TestCluster, arguments: &[&str]) -> Vec<Value> {
 
 #[test]
 fn a_script_resumes_events_from_a_cursor() {
-    let cluster = TestCluster::up(4, 3);
+    let cluster = TestCluster::up_with_short_heartbeat(4, 3);
     cluster.apply(&sleepers("gone", "replicas: 2"));
     cluster.ok(&["rm", "gone"]);
     cluster.kill("h4");

@@ -53,7 +53,7 @@ fn every_view_and_action_works_in_a_browser() {
 
 #[test]
 fn the_monitoring_example_finds_all_hosts_and_raises_its_alerts() {
-    let cluster = TestCluster::up(3, 1);
+    let cluster = TestCluster::up_with_short_heartbeat(3, 1);
     // The program and its linker come from this host, and the alerts wait less.
     let program =
         format!("'{}:/bin/prometheus:ro', '/lib:/lib:ro', '/lib64:/lib64:ro'", prometheus("prometheus").display());

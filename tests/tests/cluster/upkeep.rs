@@ -33,7 +33,7 @@ services:
 
 #[test]
 fn under_maintenance_nothing_is_replaced_though_the_agent_is_stopped() {
-    let cluster = TestCluster::up(3, 1);
+    let cluster = TestCluster::up_with_short_heartbeat(3, 1);
     cluster.apply(&sleepers("a", 6));
     let before = cluster.until_running(6);
     cluster.ok(&["node", "maintenance", "h2", "--for", "10m"]);

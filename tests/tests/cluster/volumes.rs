@@ -182,7 +182,7 @@ fn removal_spares_external_volumes_other_stacks_and_what_is_mounted_inside() {
 
 #[test]
 fn a_replica_never_starts_without_its_volume_and_abandoned_data_stays_away() {
-    let test_cluster = TestCluster::up(3, 1);
+    let test_cluster = TestCluster::up_with_short_heartbeat(3, 1);
     let on_h3 = spec("deploy: {placement: {constraints: [node.id == h3]}}");
     let volumes = test_cluster.host("h3").agent_data().join("volumes");
     let archive = test_cluster.spec_file().with_file_name("data.tar").to_string_lossy().into_owned();
@@ -372,7 +372,7 @@ fn the_volume_of_the_earlier_version_stays_while_an_update_may_roll_back() {
 
 #[test]
 fn a_node_is_not_removed_with_the_last_copy_of_an_image_or_an_anonymous_volume() {
-    let cluster = TestCluster::up(3, 1);
+    let cluster = TestCluster::up_with_short_heartbeat(3, 1);
     cluster.ok(&["node", "pause", "h1"]);
     cluster.kill("h3");
     cluster.until_nodes("Down", &["h3"]);

@@ -77,7 +77,7 @@ fn hosts_swap_addresses_during_a_long_break(controllers: u8) {
 }
 
 fn join_repairs_addresses_without_discovery(controllers: u8) {
-    let cluster = shop::up_with(controllers, |cluster| shop::configure(cluster, "ROSTER_DISCOVERY", "off"));
+    let cluster = shop::up_with(controllers, |cluster| cluster.configure("ROSTER_DISCOVERY", "off"));
     cluster.kill_all();
     move_all(&cluster);
     for host in HOSTS {

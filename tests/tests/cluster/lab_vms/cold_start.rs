@@ -38,7 +38,7 @@ fn placement(cluster: &TestCluster) -> Placement {
 
 fn up_with_cache_on_h3(controllers: u8) -> (TestCluster, Placement) {
     // With the default heartbeat, a busy machine could move replicas by making a node go Down.
-    let cluster = shop::up_with(controllers, |cluster| shop::configure(cluster, "ROSTER_CONTROLLER_HEARTBEAT", "3s"));
+    let cluster = shop::up_with(controllers, |cluster| cluster.configure("ROSTER_CONTROLLER_HEARTBEAT", "3s"));
     cluster.ok(&["node", "pause", "h1", "h2"]);
     cluster.apply(CACHE);
     cluster.ok(&["node", "activate", "h1", "h2"]);

@@ -4,6 +4,7 @@ use std::{fs, net::Ipv4Addr};
 
 use roster_tests::{
     drive::{Rctl, is_running},
+    heartbeat,
     lab::cluster::{TestCluster, programs},
     wait,
 };
@@ -32,17 +33,15 @@ pub(super) fn address(number: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, number)
 }
 
-/// Sets a variable for the daemons that start from now on.
-pub(super) fn configure(cluster: &mut TestCluster, name: &'static str, value: &str) {
-    cluster.lab.hosts.iter_mut().for_each(|host| host.settings.push((name, value.into())));
-}
-
 pub(super) fn up(controllers: u8) -> TestCluster {
     up_with(controllers, |_| {})
 }
 
 pub(super) fn up_with(controllers: u8, prepare: impl FnOnce(&mut TestCluster)) -> TestCluster {
-    let cluster = TestCluster::up_with(3, controllers, &programs(), prepare);
+    let cluster = TestCluster::up_with(3, controllers, &programs(), |cluster| {
+        cluster.configure(heartbeat::SETTING, heartbeat::DEFAULT);
+        prepare(cluster);
+    });
     until_all_vote(&cluster);
     deploy(&cluster);
     cluster

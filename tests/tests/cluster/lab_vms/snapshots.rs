@@ -83,7 +83,7 @@ fn the_history_of_the_minority_is_kept() {
 
 #[test]
 fn a_reverted_only_controller_deletes_no_data() {
-    let cluster = TestCluster::up(3, 1);
+    let cluster = TestCluster::up_with_short_heartbeat(3, 1);
     while_off(&cluster, TestCluster::snapshot, &["h1"]);
     shop::deploy(&cluster);
     cluster.kill("h1");
@@ -100,7 +100,7 @@ fn a_reverted_only_controller_deletes_no_data() {
 }
 
 fn a_replica_whose_data_was_reverted_is_not_reported_as_running(controllers: u8) {
-    let cluster = TestCluster::up(3, controllers);
+    let cluster = TestCluster::up_with_short_heartbeat(3, controllers);
     until_all_vote(&cluster);
     while_off(&cluster, TestCluster::snapshot, &["h2"]);
     shop::deploy(&cluster);

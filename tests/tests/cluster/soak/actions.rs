@@ -73,6 +73,12 @@ impl Action {
         all.push(Self::ImportVolume);
         all
     }
+
+    /// Whether it interrupts the agents' heartbeats on purpose.
+    fn may_take_nodes_down(self) -> bool {
+        use Action::{ClockStep, Faults, KillWithoutLeader, LongBreak, NewAddress, Restore, Revert, Suspend};
+        matches!(self, Faults | KillWithoutLeader | Restore | NewAddress | ClockStep | Suspend | LongBreak | Revert)
+    }
 }
 
 pub(super) struct Soak<'a> {
@@ -135,6 +141,10 @@ impl<'a> Soak<'a> {
                 until_listed(self.cluster, "the fault to expire", &["fault", "ls"], <[Value]>::is_empty);
             }
             Action::Revert => self.revert_worker(),
+        }
+        if !action.may_take_nodes_down() {
+            self.observer.until_converged(self.version);
+            self.observer.assert_no_node_was_down();
         }
         self.verify();
     }

@@ -19,6 +19,8 @@ use super::{
 use crate::sleepers;
 
 pub(super) const STACK_PREFIX: &str = "written-";
+/// A node is Down after 6 s: longer than a busy machine stalls, and shorter than half of the faults.
+pub(super) const HEARTBEAT: &str = "2s";
 
 #[derive(Debug)]
 enum Fault {
@@ -82,7 +84,7 @@ impl Fault {
 pub(super) fn inject_and_repair(cluster: &TestCluster, rng: &mut Rng) {
     // One fault per host, because a host that is off cannot have another.
     let faults: BTreeMap<_, _> = (0..=rng.roll(2)).map(|_| Fault::random(cluster, rng)).collect();
-    let duration = Duration::from_millis(500 + 500 * rng.roll(12) as u64);
+    let duration = Duration::from_secs(1 + rng.roll(12) as u64);
     eprintln!("    {faults:?} for {duration:?}");
     faults.iter().for_each(|(host, fault)| fault.inject(cluster, host));
     thread::sleep(duration);

@@ -62,25 +62,27 @@ pub(super) struct Observer<'a> {
 impl<'a> Observer<'a> {
     /// Waits until all nodes are Ready.
     pub(super) fn new(cluster: &'a TestCluster) -> Self {
+        // After a fault, a node whose agent has not reconnected is still Ready for a while.
+        until_listed(cluster, "all agents to respond", &["stats", "--no-stream", "--nodes"], |nodes| {
+            nodes.len() == cluster.lab.hosts.len()
+        });
         let nodes = until_listed(cluster, "all nodes to be Ready", &["node", "ls"], |nodes| {
             nodes.iter().filter(|node| node["state"] == "Ready").count() == cluster.lab.hosts.len()
         });
         Self { cluster, ready_since: nodes.iter().map(|node| node["since"].clone()).collect() }
     }
 
-    /// A busy machine can make a node miss its heartbeats, and its replicas are then stopped regardless of availability.
-    fn has_lost_node(&self) -> bool {
-        let is_lost = !list(self.cluster, &["node", "ls"]).iter().map(|node| &node["since"]).eq(&self.ready_since);
-        if is_lost {
-            eprintln!("    skipping an availability check, because a node was Down without an injected fault");
-        }
-        is_lost
+    #[track_caller]
+    pub(super) fn assert_no_node_was_down(&self) {
+        let nodes = list(self.cluster, &["node", "ls"]);
+        let is_unchanged = nodes.iter().map(|node| &node["since"]).eq(&self.ready_since);
+        assert!(is_unchanged, "a node was Down without an injected fault:\n{:#}", Value::from(nodes));
     }
 
-    /// Asserts a condition that holds as long as all nodes stay Ready.
+    /// Prints the tasks if the condition is false.
     #[track_caller]
     pub(super) fn assert(&self, condition: bool, message: &str) {
-        assert!(condition || self.has_lost_node(), "{message}\n{:#}", Value::from(list(self.cluster, &["ps"])));
+        assert!(condition, "{message}\n{:#}", Value::from(list(self.cluster, &["ps"])));
     }
 
     fn serving(&self, version: u32) -> BTreeSet<String> {
@@ -101,7 +103,7 @@ impl<'a> Observer<'a> {
     #[track_caller]
     pub(super) fn until_serving(&self, version: u32, count: usize) {
         wait::within(TIMEOUT, &format!("{count} replicas to serve version {version}"), || {
-            self.check_ports(version, count).or_else(|error| if self.has_lost_node() { Ok(()) } else { Err(error) })
+            self.check_ports(version, count)
         });
     }
 

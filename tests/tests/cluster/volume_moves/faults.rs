@@ -87,7 +87,7 @@ fn move_with_fault(cluster: &TestCluster, writer: &Writer, to: &str, phase: Phas
 }
 
 fn survives_every_fault(phase: Phase) {
-    let cluster = TestCluster::up(3, 1);
+    let cluster = TestCluster::up_with_short_heartbeat(3, 1);
     let writer = Writer::start_on_h2(&cluster);
     add_large_file(&cluster);
     let checksum = || cluster.ok(&["exec", "db", "sha256sum", "/data/large"]);

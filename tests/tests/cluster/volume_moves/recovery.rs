@@ -10,7 +10,7 @@ use roster_tests::{
 };
 
 fn database_on_h2() -> TestCluster {
-    let cluster = TestCluster::up(3, 1);
+    let cluster = TestCluster::up_with_short_heartbeat(3, 1);
     cluster.ok(&["node", "pause", "h1", "h3"]);
     cluster.apply(
         "name: shop

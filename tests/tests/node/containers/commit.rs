@@ -120,7 +120,7 @@ fn what_cannot_be_is_refused_and_leaves_nothing() {
 
 #[test]
 fn a_committed_image_is_copied_to_a_host_that_lacks_its_base() {
-    let test_cluster = TestCluster::up(3, 1);
+    let test_cluster = TestCluster::up_with_short_heartbeat(3, 1);
     for host in ["h1", "h3"] {
         test_cluster.ok(&["node", "drain", host]);
     }
