@@ -1,5 +1,7 @@
 //! Converts the parts of requests and responses about volumes.
 
+use std::io::ErrorKind::{InvalidData, InvalidInput, UnexpectedEof};
+
 use roster_agent_containers::linux::{VolumeError, WantedVolume};
 use roster_archive::TreeError;
 use roster_model::{id::VolumeName, spec::VolumeSpec};
@@ -39,6 +41,14 @@ impl From<VolumeError> for Failure {
             | VolumeError::ReplacesMounted { .. } => Failure::Precondition(error.to_string()),
             VolumeError::Failed { .. } => Failure::Unavailable(error.to_string()),
             VolumeError::Tree(error @ TreeError::Archive(_)) => Failure::Invalid(error.to_string()),
+            VolumeError::Tree(TreeError::BrokenOff(cause))
+                if matches!(cause.kind(), UnexpectedEof | InvalidData | InvalidInput) =>
+            {
+                Failure::Invalid(format!("the archive is truncated or corrupt: {cause}"))
+            }
+            VolumeError::Tree(error @ (TreeError::InTheWay(_) | TreeError::OntoDirectory(_))) => {
+                Failure::Precondition(format!("{error}: remove it first, or import with --replace"))
+            }
             VolumeError::Tree(error) => Failure::Unavailable(Chain(&error).to_string()),
         }
     }

@@ -299,7 +299,7 @@ async fn a_running_container_sees_imported_files_with_their_metadata() {
                   cat own text; stat -c '%a %u:%g' /v; stat -c '%h %s' sparse";
     host.start("t1", with(vec![volume(Some("target"), "/v")], script)).await.expect("started");
     host.output("t1", "ready").await;
-    runtime.import_volume(&wanted("target", None), ADD, Cursor::new(archive)).await.expect("imported");
+    runtime.import_volume(&wanted("target", None), ImportMode::Force, Cursor::new(archive)).await.expect("imported");
     let data = host.config.data_dir.join("volumes/target/data");
     fs::write(data.join("inner/imported"), "").expect("the container waits on this pipe");
     host.ended("t1").await;

@@ -137,7 +137,8 @@ Examples:
 Files with the same names are overwritten, others are kept. If a running container has the volume mounted, an archive \
 that would overwrite a file is refused. To restore a database, stop it and use --replace.
 
-The volume is created if it does not exist. The archive may be compressed with gzip, zstd, xz or bzip2.
+Without --replace, the volume is created if it does not exist. The archive may be compressed with gzip, zstd, xz or \
+bzip2.
 
 Examples:
   rctl volume import shop_data data.tar

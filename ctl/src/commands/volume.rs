@@ -9,7 +9,7 @@ use roster_client::{ConnectOptions, Volumes, all};
 use roster_model::{
     collect::CollectBTree,
     id::{ServiceId, VolumeName},
-    report::VolumeView,
+    report::{ServiceView, VolumeView},
     spec::FileSystem,
 };
 use roster_proto::wire;
@@ -67,11 +67,7 @@ pub(super) async fn run(args: Volume, connect_options: &ConnectOptions) -> Resul
         }
         Volume::Export(ExportVolume { name, output, node }) => {
             let output = files::output(output)?;
-            for service in listed(&mut client, vec![name.clone()], false).await?.iter().flat_map(|it| &it.services) {
-                anstream::eprintln!(
-                    "{BUSY}warning:{BUSY:#} {service} uses {name}: a running database may be exported in an inconsistent state"
-                );
-            }
+            warn_of_running_users(&mut client, connect_options, &name).await?;
             let stream = client.export(wire::ExportVolumeRequest { name, node }).await?.into_inner();
             files::save(stream, |piece| piece.data, output).await?;
         }
@@ -124,6 +120,20 @@ pub(super) async fn remove(client: &mut Volumes, names: Vec<String>, force: bool
     write_out(&names.iter().map(reported).collect::<String>())
 }
 
+async fn warn_of_running_users(client: &mut Volumes, options: &ConnectOptions, name: &str) -> Result<(), Error> {
+    let users = listed(client, vec![name.to_owned()], false).await?.into_iter().flat_map(|volume| volume.services);
+    let control = roster_client::control(options).await?;
+    let request = wire::ListServicesRequest { filter: None, containers: true };
+    let services: Vec<ServiceView> = all(roster_client::services(&control, request).await?.services)?;
+    let is_stopped = |id: &ServiceId| services.iter().any(|view| view.id == *id && view.wanted == 0 && view.converged);
+    for service in users.filter(|id| !is_stopped(id)) {
+        anstream::eprintln!(
+            "{BUSY}warning:{BUSY:#} {service} uses {name}: a running database may be exported in an inconsistent state"
+        );
+    }
+    Ok(())
+}
+
 async fn create(args: CreateVolume, client: &mut Volumes) -> Result<(), Error> {
     let CreateVolume { name, options, labels } = args;
     let mut file_system = FileSystem::default();
@@ -165,7 +175,9 @@ async fn import(args: ImportVolume, client: &mut Volumes) -> Result<(), Error> {
     }
     let wire::ImportVolumeResponse { node, old_content } = answer?.into_inner();
     write_out(&match old_content {
-        Some(old) => format!("replaced the files of {name} on {node}; the old ones are kept as volume {old}\n"),
+        Some(old) => {
+            format!("replaced the files of {name} on {node}; only that node has the old ones, as volume {old}\n")
+        }
         None => format!("imported the files into {name} on {node}\n"),
     })
 }

@@ -44,6 +44,18 @@ fn an_export_is_restored_only_into_a_stopped_service_and_the_old_files_are_kept(
     }
 
     cluster.ok(&["stop", "shop/db"]);
+    let exported = cluster.rctl(&["volume", "export", "shop_data"]);
+    assert_eq!((exported.code, exported.stderr.as_str()), (0, ""), "a stopped service needs no warning");
+    let truncated = cluster.path("truncated.tar").to_string_lossy().into_owned();
+    let whole = fs::read(&archive).unwrap();
+    let content = whole.windows(6).position(|bytes| bytes == b"start\n").unwrap();
+    fs::write(&truncated, &whole[..content + 2]).unwrap();
+    for (volume, file, reason) in
+        [("shop_dtaa", &archive, "there is no volume"), ("shop_data", &truncated, "truncated")]
+    {
+        let refused = cluster.rctl(&["volume", "import", "--replace", volume, file]);
+        assert!(refused.code == 1 && refused.stderr.contains(reason), "{refused:?}");
+    }
     let replaced = cluster.ok(&["volume", "import", "--replace", "shop_data", &archive]);
     let old = replaced.split_whitespace().last().unwrap();
     cluster.ok(&["start", "--settle=1s", "shop/db"]);

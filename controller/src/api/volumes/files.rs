@@ -118,6 +118,10 @@ pub(super) async fn import(
     import_order::for_agent(&state, &name, &node, mode)?;
     let is_first = is_first_data(&state, broker, &name, &node).await?;
     let creates = !state.volumes.contains_key(&name);
+    // After a typo, the service would start again without the restored files.
+    if mode == Mode::Replace && creates && is_first {
+        return Err(refused(Refusal::NoSuchVolume(name)));
+    }
     let (succeeded, outcome) = oneshot::channel::<()>();
     // A separate task, because this future is dropped if the caller aborts.
     let cleanup = tokio::spawn({

@@ -23,7 +23,7 @@ use crate::{
 const BOUNDS: Bounds = Bounds { entries: MAX_ENTRIES, extension_bytes: 16 << 20 };
 
 /// An archive that is extracted outside its destination. All state is in the two files, so another process can
-/// complete the merge. Nothing is synced.
+/// complete the merge. The caller syncs the files.
 #[derive(Debug)]
 pub struct Staged {
     files: Root,
@@ -66,6 +66,16 @@ impl Staged {
     /// returns one of the files that a merge would overwrite.
     pub fn check(&self, destination: &Root) -> Result<Option<PathBuf>, TreeError> {
         merge::check(&top(&self.files)?, &top(destination)?)
+    }
+
+    /// Makes the merge keep the metadata of directories that the destination already has. New ones still get the
+    /// archive's, which they have in the staging directory. This change is synced.
+    pub fn keep_existing_directories(&self) -> io::Result<()> {
+        let mut directories = &self.directories;
+        directories.set_len(0)?;
+        directories.rewind()?;
+        write::trailer(&mut directories)?;
+        directories.sync_all()
     }
 
     /// Moves the staged files into the destination, replacing files of the same names. If this is interrupted,

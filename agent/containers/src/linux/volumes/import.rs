@@ -148,7 +148,7 @@ impl Imports {
             // A file server may report a full disk only now.
             sync(&top).map_err(step())?;
             self.changing.with(name, || {
-                self.check_merge(name, volume, mode, &staged)?;
+                self.prepare_merge(name, volume, mode, &staged)?;
                 staged.merge(&root).map_err(VolumeError::from)
             })?;
             top.metadata().and_then(|stat| stat.modified()).map_err(step())
@@ -190,14 +190,14 @@ impl Imports {
                     None => replace::swap(&self.dir, name, &staging.join(FILES)).map(Some).map_err(step()),
                 };
             }
-            self.check_merge(name, &data, mode, &staged)?;
+            self.prepare_merge(name, &data, mode, &staged)?;
             fs::rename(staging.join(DIRECTORIES), staging.join(COMMITTED)).map_err(step())?;
             Ok(None)
         })
     }
 
     /// Fails if the staged files cannot be moved into the volume at `root`, or if the mode forbids that.
-    fn check_merge(
+    fn prepare_merge(
         &self,
         name: &VolumeName,
         root: &Path,
@@ -205,12 +205,13 @@ impl Imports {
         staged: &Staged,
     ) -> Result<(), VolumeError> {
         let overwritten = staged.check(&archive::top(root)?)?;
-        if let (Some(file), ImportMode::Add { mounted_by }) = (overwritten, mode)
-            && let Some(user) = mounted_by.clone().or(self.local_user(name, root)?)
-        {
-            return Err(VolumeError::OverwritesMounted { volume: name.clone(), file, user });
+        let ImportMode::Add { mounted_by } = mode else { return Ok(()) };
+        let Some(user) = mounted_by.clone().or(self.local_user(name, root)?) else { return Ok(()) };
+        match overwritten {
+            Some(file) => Err(VolumeError::OverwritesMounted { volume: name.clone(), file, user }),
+            // PostgreSQL, for example, does not start again if its directory has another owner or mode.
+            None => staged.keep_existing_directories().map_err(failed(format!("import into volume {name}"))),
         }
-        Ok(())
     }
 
     /// Describes a container of this node that has the volume at `root` mounted.

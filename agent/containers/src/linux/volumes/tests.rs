@@ -1,3 +1,5 @@
+use std::os::unix::fs::PermissionsExt;
+
 use roster_model::id::Version;
 use tempfile::TempDir;
 
@@ -143,7 +145,11 @@ async fn the_files_of_a_starting_or_remote_container_are_overwritten_only_by_for
     let _starting = volumes.imports.mounting.of(&name);
     assert!(matches!(import(ADD, "file", "new").await, Err(VolumeError::OverwritesMounted { .. })));
     assert!(matches!(import(ImportMode::Replace, "file", "new").await, Err(VolumeError::ReplacesMounted { .. })));
+    let data = volumes.home(&name).join("data");
+    fs::set_permissions(&data, fs::Permissions::from_mode(0o710)).unwrap();
     import(ADD, "other", "").await.unwrap();
+    assert_eq!(names_in(&data), ["file", "other"]);
+    assert_eq!(fs::metadata(&data).unwrap().permissions().mode() & 0o777, 0o710);
     assert_eq!(content(), "old");
     import(ImportMode::Force, "file", "new").await.unwrap();
     assert_eq!(content(), "new");
