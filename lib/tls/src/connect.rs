@@ -60,6 +60,14 @@ pub enum ConnectError {
 }
 
 impl ConnectError {
+    /// Whether an address did not answer in time.
+    pub(crate) fn is_timeout(&self) -> bool {
+        match self {
+            Self::All(errors) => errors.iter().any(Self::is_timeout),
+            error => matches!(error, Self::Silent { .. }),
+        }
+    }
+
     /// Whether the error is transient, so that a controller that comes up later would resolve it.
     pub fn passes(&self) -> bool {
         match self {

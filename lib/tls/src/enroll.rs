@@ -12,6 +12,8 @@ use crate::{
 
 /// Timeout for one call. A controller without a leader responds immediately, so silence means a worse problem.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A busy controller may miss the short timeout of one connection attempt, and nothing else repeats a join.
+const CONNECT_RETRIES: usize = 2;
 
 #[derive(Debug, thiserror::Error)]
 pub enum EnrollError {
@@ -42,8 +44,13 @@ pub async fn enroll_with(
     request: wire::EnrollRequest,
 ) -> Result<Identity, EnrollError> {
     let config = anonymous_client_config(&token.cluster, token.authority)?;
-    let channel = connect(&token.addresses, config).await?;
-    enroll_over(channel, key, token, request).await
+    let mut connected = connect(&token.addresses, config.clone()).await;
+    for _ in 0..CONNECT_RETRIES {
+        if connected.as_ref().is_err_and(ConnectError::is_timeout) {
+            connected = connect(&token.addresses, config.clone()).await;
+        }
+    }
+    enroll_over(connected?, key, token, request).await
 }
 
 /// Enrolls over the trusted transport `way`: a connection verified against the token's CA, or the controller's local

@@ -212,6 +212,19 @@ async fn a_silent_address_does_not_hold_up_the_others() {
 }
 
 #[tokio::test]
+async fn a_join_connects_again_after_a_timeout() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
+    let addresses = vec![listener.local_addr().expect("bound").to_string()];
+    let token = crate::Token::mint(CLUSTER, Role::Agent, [7; 32], addresses);
+    let request = roster_proto::wire::EnrollRequest { name: "vm1".to_owned(), ..Default::default() };
+    let two_attempts = async { (listener.accept().await.expect("first"), listener.accept().await.expect("second")) };
+    tokio::select! {
+        ended = crate::enroll(&token, request) => panic!("it gave up: {:?}", ended.err()),
+        _ = two_attempts => {}
+    }
+}
+
+#[tokio::test]
 async fn what_went_wrong_with_each_address_is_said() {
     let (ours, theirs) = (authority(), authority());
     let (impostor, serving) = controller(&identity(&theirs, Role::Controller, "c1")).await;
