@@ -8,7 +8,7 @@ PROGRAMS=(roster-controller roster-agent roster-shim roster-probe roster-runtime
 workspace_version() { sed -n '/^\[workspace.package\]/,/^$/s/^version = "\(.*\)"/\1/p' "$1"; }
 
 # is_at_least VERSION MINIMUM
-is_at_least() { [ "$(printf '%s\n' "$1" "$2" | sort -V | head -n 1)" = "$2" ]; }
+is_at_least() { [ "$(printf '%s\n' "$1" "$2" | sort -V | sed -n 1p)" = "$2" ]; }
 
 # Debian's name for the CPU that a program is for.
 elf_architecture() {
@@ -109,7 +109,13 @@ missing=()
 need() { command -v "$1" > /dev/null || missing+=("$2"); }
 
 # Without any the registry client does not start, not even for plain HTTP.
-need_certificates() { [ -e /etc/ssl/certs/ca-certificates.crt ] || missing+=(ca-certificates); }
+need_certificates() {
+    local bundle
+    for bundle in /etc/ssl/{certs/ca-certificates.crt,certs/ca-bundle.crt,ca-bundle.pem,cert.pem}; do
+        [ ! -e "$bundle" ] || return 0
+    done
+    missing+=(ca-certificates)
+}
 
 # For the lab's clock offsets.
 need_faketime() {
@@ -122,18 +128,64 @@ need_faketime() {
 
 need_compiler() { command -v cc > /dev/null || missing+=(gcc libc6-dev); }
 
-# With httpd, which Debian's smaller package lacks.
-need_busybox() {
-    command -v busybox > /dev/null && busybox --list | grep -qx httpd || missing+=(busybox-static)
-}
+# Not a pipe: `grep -q` exits at its first match, and under pipefail the writer's SIGPIPE would count as no match.
+has_busybox_httpd() { grep -qx httpd <<< "$(busybox --list 2> /dev/null)"; }
 
+# With httpd, which Debian's smaller package lacks.
+need_busybox() { has_busybox_httpd || missing+=(busybox-static); }
+
+# Without recommended packages, some of which are services. On Ubuntu, needrestart would restart running ones.
 install_missing() {
     [ ${#missing[@]} -gt 0 ] || return 0
     command -v apt-get > /dev/null \
         || die "these packages are missing, and there is no apt-get to install them: ${missing[*]}"
+    [ "$(id -u)" -eq 0 ] || die "packages are missing: sudo apt-get install --no-install-recommends ${missing[*]}"
     echo "Installing ${missing[*]}"
     apt-get update -qq || true
-    DEBIAN_FRONTEND=noninteractive apt-get install -y -qq "${missing[@]}" > /dev/null \
+    DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 \
+        apt-get install -y -qq --no-install-recommends "${missing[@]}" > /dev/null \
         || die "apt-get could not install ${missing[*]}"
     missing=()
 }
+
+# unpack_package PACKAGE DIRECTORY [PATH...]: extracts a Debian package, or some of its paths, and runs none of its scripts.
+unpack_package() (
+    local download=(apt-get download -qq -o APT::Sandbox::User=root "$1")
+    cd "$2" || exit
+    # An old package list names files that no longer exist.
+    "${download[@]}" 2> /dev/null || { apt-get update -qq && "${download[@]}"; } || exit
+    dpkg-deb --fsys-tarfile "$1"_*.deb | tar -x "${@:3}" && rm "$1"_*.deb
+)
+
+# copy_dependencies DIRECTORY: fills a new target directory with the third-party crates that were built for the tests.
+copy_dependencies() {
+    mkdir -p "$1/debug"
+    (cd target/debug && find build .fingerprint deps -mindepth 1 -maxdepth 1 \( -type d -o -name '*.*' \) \
+        ! -name '*roster*' ! -name '*rctl*' ! -name '*.o' -exec cp -a --parents -t "$1/debug" {} +)
+}
+
+# container_problem DIRECTORY: prints why this process cannot run containers with their files in that directory, or
+# nothing. The caller has sourced kernel.sh.
+container_problem() {
+    local error
+    if [ "$(id -u)" -ne 0 ]; then
+        echo "only root can create containers: use sudo"
+    elif [ -n "$(kernel_problem)" ]; then
+        kernel_problem
+    elif ! error=$(unshare --mount --pid --net --uts --ipc --fork --mount-proc true 2>&1); then
+        echo "root cannot create namespaces here ($error): use a virtual machine"
+    elif [ -e /proc/self/uid_map ] && ! grep -qE '^ *0 +0 +4294967295$' /proc/self/uid_map; then
+        echo "this is an unprivileged container: use a virtual machine"
+    elif [ ! -w /sys/fs/cgroup/cgroup.procs ] && [ ! -w /sys/fs/cgroup/pids/cgroup.procs ]; then
+        echo "/sys/fs/cgroup is not mounted, or is read-only: mount it, or use a virtual machine"
+    elif ! can_mount_overlay "$1"; then
+        echo "overlayfs does not work in $1: load its module, or mount ext4 or XFS there"
+    fi
+}
+
+can_mount_overlay() (
+    probe=$(mktemp -d -p "$1") && cd "$probe" || exit
+    trap 'rm -rf "$probe"' EXIT
+    mkdir lower upper work merged
+    unshare --mount mount -t overlay -o lowerdir=lower,upperdir=upper,workdir=work overlay merged 2> /dev/null
+)

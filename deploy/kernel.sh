@@ -6,6 +6,6 @@
 kernel_problem() {
     # The agent needs mount_setattr(2).
     set -- 5.12 "$(uname -r)"
-    [ "$(printf '%s\n' "$@" | sort -V | head -n 1)" = "$1" ] \
+    [ "$(printf '%s\n' "$@" | sort -V | sed -n 1p)" = "$1" ] \
         || echo "Roster needs Linux $1 or newer, and this host runs $2: install a newer kernel, and reboot"
 }
