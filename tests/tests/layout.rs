@@ -41,6 +41,11 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     ("tests", ""),
     ("bench", "model proto experiment runtime controller-core tests"),
+    (
+        "fuzz",
+        "model archive dockerfile compose experiment-file docker-api rctl load controller-raft runtime shim sync \
+         agent-image agent-containers agent",
+    ),
 ];
 
 /// These start with every container or are pure, so they do without the file helpers of `util`.

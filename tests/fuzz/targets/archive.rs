@@ -5,7 +5,10 @@
 use std::{collections::HashSet, sync::LazyLock};
 
 use futures::executor::block_on;
-use libfuzzer_sys::{arbitrary::{self, Arbitrary}, fuzz_target};
+use libfuzzer_sys::{
+    arbitrary::{self, Arbitrary},
+    fuzz_target,
+};
 use roster_agent_image::ImageStore;
 use roster_fuzz::{Place, archive::Archive};
 use sha2::{Digest, Sha256};

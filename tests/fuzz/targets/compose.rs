@@ -6,8 +6,8 @@
 use std::{fs, sync::LazyLock};
 
 use libfuzzer_sys::fuzz_target;
-use roster_compose::Options;
 use rctl::render::Format;
+use roster_compose::Options;
 use roster_fuzz::Place;
 use roster_model::to_compose;
 

@@ -8,8 +8,8 @@ use libfuzzer_sys::{
     arbitrary::{self, Arbitrary},
     fuzz_target,
 };
-use roster_fuzz::{Place, archive::Archive};
 use roster_archive::{Root, Target, exact::Staged, unpack};
+use roster_fuzz::{Place, archive::Archive};
 
 static PLACE: LazyLock<Place> = LazyLock::new(Place::new);
 

@@ -11,9 +11,8 @@ fuzz_target!(|text: &str| {
     if let Ok(ignore) = Ignore::parse(ignore) {
         ignore.excludes_path("a/b.c");
     }
-    let steps = |graph: Graph| {
-        graph.needed.iter().try_for_each(|stage| graph.steps(*stage, StageState::scratch()).map(drop))
-    };
+    let steps =
+        |graph: Graph| graph.needed.iter().try_for_each(|stage| graph.steps(*stage, StageState::scratch()).map(drop));
     if let Err(problem) = parse(dockerfile).and_then(|file| Graph::new(file, Options::default())).and_then(steps) {
         assert!(!problem.kind.to_string().is_empty() && problem.line > 0);
         assert!(problem.line as usize <= dockerfile.lines().count().max(1), "{problem}");

@@ -6,7 +6,10 @@
 use std::{fs, path::Path, sync::LazyLock};
 
 use futures::TryStreamExt;
-use libfuzzer_sys::{arbitrary::{self, Arbitrary}, fuzz_target};
+use libfuzzer_sys::{
+    arbitrary::{self, Arbitrary},
+    fuzz_target,
+};
 use roster_agent_containers::linux::logs::{Line, LogQuery, LogSource, read_logs};
 use roster_fuzz::Place;
 use roster_model::{id::TaskId, report::LogStream, time::Timestamp};
@@ -100,8 +103,7 @@ fn found(directory: &Path, since: Option<u64>, until: Option<u64>, tail: u64) {
     let some = read(directory, LogQuery { since, until, ..LogQuery::default() });
     let wanted = |line: &&Line| since.is_none_or(|since| line.nanos >= since.0.saturating_mul(1000));
     // Stop at the first line after `until`: in a real log, all following lines are later too.
-    let early =
-        |line: &&Line| until.is_none_or(|until| line.nanos <= until.0.saturating_mul(1000).saturating_add(999));
+    let early = |line: &&Line| until.is_none_or(|until| line.nanos <= until.0.saturating_mul(1000).saturating_add(999));
     let expected: Vec<Line> = all.iter().take_while(early).filter(wanted).cloned().collect();
     assert_eq!(some, expected);
     let last = read(directory, LogQuery { tail: Some(tail), ..LogQuery::default() });
