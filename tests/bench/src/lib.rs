@@ -7,6 +7,7 @@
 //! Running containers are counted in the kernel's process list, never in a system's own store. Absolute times drift
 //! with the machine, so compare the ratio to the peer of the same run.
 
+pub mod accuracy;
 pub mod agents;
 pub mod bare;
 pub mod churn;

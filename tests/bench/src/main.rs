@@ -4,7 +4,7 @@ use std::{path::Path, process::ExitCode};
 
 use clap::Parser;
 use roster_bench::{
-    churn, clusters, crash_loop, docker_cli, environment, etcd, generators, images, logs,
+    accuracy, churn, clusters, crash_loop, docker_cli, environment, etcd, generators, images, logs,
     orchestrators::{self, System, Workload},
     outage, page, ports, probes, recovery,
     report::{Aim, Row, print},
@@ -17,7 +17,7 @@ use roster_tests::{
     lab::cluster::programs,
 };
 
-const BENCHES: [&str; 36] = [
+const BENCHES: [&str; 37] = [
     "apply",
     "network",
     "scale",
@@ -48,6 +48,7 @@ const BENCHES: [&str; 36] = [
     "subnets",
     "crashes",
     "load",
+    "accuracy",
     "probes",
     "sampling",
     "usage-history",
@@ -143,6 +144,7 @@ fn bench(arguments: &Arguments) -> Result<(), String> {
             "writes" => clusters::writes(effort)?,
             "agents" => clusters::agents()?,
             "load" => generators::measure(!arguments.no_peers, arguments.rounds.map(usize::from))?,
+            "accuracy" => accuracy::measure(),
             "probes" => probes::measure(arguments.rounds.map(usize::from))?,
             "docker" if arguments.no_peers || !dockerd::is_installed() => Vec::new(),
             "docker" => docker_cli::measure(arguments.rounds.map(usize::from))?,
