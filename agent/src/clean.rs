@@ -223,6 +223,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_purge_enters_no_mounted_file_system_and_deletes_the_rest() {
         with_own_mounts(|run, data| {
             let photos = data.with_file_name("photos");
@@ -243,6 +244,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_data_directory_on_its_own_disk_is_purged_without_an_error() {
         with_own_mounts(|run, data| {
             let disk = data.with_file_name("disk");
@@ -256,6 +258,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_purge_removes_volumes_in_memory_and_no_others() {
         with_own_mounts(|run, data| {
             let volume = |name: &str| data.join("volumes").join(name).join("data");

@@ -44,7 +44,7 @@ impl DockerApi {
     /// Runs a shell script, in which Docker's clients use this API.
     pub fn shell(&self, script: &str) -> Output {
         let mut command = Command::new("timeout");
-        command.args(["120", "sh", "-ec", script]).current_dir(self.directory()).stdin(Stdio::null());
+        command.args(["300", "sh", "-ec", script]).current_dir(self.directory()).stdin(Stdio::null());
         command.env("DOCKER_HOST", format!("unix://{}", self.socket().display())).env("DOCKER_BUILDKIT", "0");
         command.env("DOCKER_CONFIG", self.directory()).output().expect("sh starts").into()
     }
@@ -78,7 +78,7 @@ impl Drop for DockerApi {
     }
 }
 
-/// The path of a client that `tests/run` has installed. Records a skip if it has not.
+/// The path of a client that `.ci/run` has installed. Records a skip if it has not.
 pub fn client(name: &str) -> Option<PathBuf> {
     let path = repository().join("target/tools/clients/bin").join(name);
     if !path.exists() {
@@ -88,7 +88,7 @@ pub fn client(name: &str) -> Option<PathBuf> {
     Some(path)
 }
 
-/// The script that uses dockerode, which `tests/run` has installed. Records a skip if it has not.
+/// The script that uses dockerode, which `.ci/run` has installed. Records a skip if it has not.
 pub fn dockerode_calls() -> Option<PathBuf> {
     let directory = repository().join("tests/dockerode");
     if !directory.join("node_modules").exists() {
@@ -98,10 +98,10 @@ pub fn dockerode_calls() -> Option<PathBuf> {
     Some(directory.join("calls.js"))
 }
 
-/// The path of a program of Debian's `prometheus` package, which `tests/run` has unpacked.
+/// The path of a program of Debian's `prometheus` package, which `.ci/run` has unpacked.
 pub fn prometheus(program: &str) -> PathBuf {
-    let path = repository().join("target/tools/prometheus/usr/bin").join(program);
-    assert!(path.exists(), "{} is missing: tests/run unpacks it", path.display());
+    let path = repository().join("target/tools/debian/usr/bin").join(program);
+    assert!(path.exists(), "{} is missing: `tests/run --step tools` unpacks it", path.display());
     path
 }
 

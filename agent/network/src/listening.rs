@@ -157,6 +157,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn netlink_and_proc_list_the_same_tcp_listeners() {
         on_a_host(async |_| {
             let listeners = ["127.0.0.1:80", "0.0.0.0:443", "[::]:8080"].map(|at| TcpListener::bind(at).unwrap());

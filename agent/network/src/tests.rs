@@ -59,6 +59,7 @@ fn assert_router_is_idle(dir: &Path) {
 const NOTHING: &str = r#"links ["lo", "uplink0"] tables "" names []"#;
 
 #[test]
+#[ignore = "needs root"]
 fn containers_reach_each_other_and_the_host_and_leave_nothing() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
@@ -85,6 +86,7 @@ fn containers_reach_each_other_and_the_host_and_leave_nothing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn published_ports_are_balanced_round_robin_on_every_address() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
@@ -119,6 +121,7 @@ fn published_ports_are_balanced_round_robin_on_every_address() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_host_address_restricts_a_port_to_itself() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
@@ -137,6 +140,7 @@ fn a_host_address_restricts_a_port_to_itself() {
 
 /// CVE-2020-8558: a container that sends packets for 127.0.0.1 to its gateway.
 #[test]
+#[ignore = "needs root"]
 fn a_container_cannot_reach_what_listens_on_the_hosts_loopback() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
@@ -166,6 +170,7 @@ fn a_container_cannot_reach_what_listens_on_the_hosts_loopback() {
 
 /// A neighbour is a machine on the host's link that has a route to the subnet.
 #[test]
+#[ignore = "needs root"]
 fn a_neighbour_reaches_published_ports_only() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
@@ -190,6 +195,7 @@ fn a_neighbour_reaches_published_ports_only() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_second_open_adopts_the_existing_state() {
     on_a_host(|dir| async move {
         let first = Network::open(config(&dir)).await.unwrap();
@@ -216,6 +222,7 @@ fn a_second_open_adopts_the_existing_state() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_a_crash_leaves_half_made_is_finished_or_removed() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
@@ -254,6 +261,7 @@ fn what_a_crash_leaves_half_made_is_finished_or_removed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn two_networks_live_side_by_side() {
     on_a_host(|dir| async move {
         let one = Network::open(config(&dir)).await.unwrap();
@@ -282,6 +290,7 @@ fn two_networks_live_side_by_side() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn conflicts_and_exhaustion_are_reported_with_a_remedy() {
     on_a_host(|dir| async move {
         let with = |subnet: &str| NetworkConfig { subnet: subnet.parse().unwrap(), ..config(&dir) };
@@ -306,6 +315,7 @@ fn conflicts_and_exhaustion_are_reported_with_a_remedy() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_full_bridge_has_a_clear_error() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
@@ -326,6 +336,7 @@ fn a_full_bridge_has_a_clear_error() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_hundred_concurrent_attaches_with_timings() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();

@@ -178,6 +178,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn settings_are_the_containers_and_leave_the_hosts_alone() {
         let wanted = linux(
             all_new(),
@@ -204,6 +205,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_setting_that_the_kernel_refuses_is_named() {
         let seen = in_child(|| {
             unshare(CloneFlags::CLONE_NEWNET).unwrap();

@@ -124,6 +124,7 @@ impl Drop for Docker {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn docker_runs_on_it() {
     let docker = Docker::start();
     assert_eq!(docker.ok(&["run", "--rm", "box", "sh", "-c", "echo hello; id -u"]), "hello\n0");

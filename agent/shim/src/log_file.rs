@@ -234,6 +234,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_full_disk_loses_lines_reports_it_and_recovers() {
         let dir = tempfile::tempdir().expect("tempdir");
         // Three inodes: the directory itself, 0.log, and the file that fills the disk.

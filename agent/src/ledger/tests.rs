@@ -113,6 +113,7 @@ fn the_journal_does_not_grow_for_ever() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_line_truncated_by_a_full_disk_is_repaired() {
     let directory = tempfile::tempdir().unwrap();
     // Use a mount namespace private to this thread, which disappears with the test.

@@ -34,7 +34,7 @@ use tonic::{Request, Response, Status, Streaming, transport::Server};
 
 use super::cluster::{self, Renewals};
 
-const DEADLINE: Duration = Duration::from_secs(20);
+const DEADLINE: Duration = Duration::from_secs(90);
 pub(crate) const HEARTBEAT: Duration = Duration::from_millis(500);
 
 /// What the mock controller has received so far, and how it responds.

@@ -89,6 +89,7 @@ async fn exec(host: &Host, name: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn host_profiles_attach_only_without_the_default_profile() {
     let Some(_profile) = HostProfile::load() else { return };
     let host = host_with_program();
@@ -112,6 +113,7 @@ async fn host_profiles_attach_only_without_the_default_profile() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn the_default_profile_allows_what_an_unconfined_container_may_do() {
     let Some(_profile) = HostProfile::load() else { return };
     let host = Host::new();
@@ -138,6 +140,7 @@ async fn the_default_profile_allows_what_an_unconfined_container_may_do() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn an_unloaded_profile_is_loaded_again() {
     let Some(_profile) = HostProfile::load() else { return };
     let host = host_with_program();
@@ -150,6 +153,7 @@ async fn an_unloaded_profile_is_loaded_again() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn without_a_parser_containers_run_and_the_agent_warns_once() {
     let Some(_profile) = HostProfile::load() else { return };
     // Only this thread, and the threads that it starts, see the mounts below.
@@ -202,6 +206,7 @@ fn image_archive(layer: &Path) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_build_step_has_the_default_profile() {
     let Some(_profile) = HostProfile::load() else { return };
     // The builder needs a bridge. The runtime's threads inherit the namespace.

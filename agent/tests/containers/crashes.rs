@@ -27,8 +27,8 @@ const CGROUP_PARENT: &str = "ROSTER_TEST_CGROUP_PARENT";
 
 /// The agent that the test below runs as a separate process and kills.
 #[tokio::test]
-#[ignore = "is a part of the test beside it"]
-async fn life_of_an_agent() {
+#[ignore = "another test runs it"]
+async fn subprocess_agent() {
     let variable = |name| std::env::var(name).expect("set by the test");
     let dir = PathBuf::from(variable(DIR));
     let containers = Containers::open(harness::config(&dir, variable(CGROUP_PARENT)));
@@ -47,6 +47,7 @@ async fn life_of_an_agent() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn an_agent_killed_while_it_starts_containers_leaves_nothing() {
     let mut host = Host::new();
     let whole = live_and_die(&host, None);
@@ -89,7 +90,7 @@ async fn remove_everything(host: &Host, when: &str) {
 /// Runs an agent and kills it after `life`, or once all containers run. Returns how long it ran.
 fn live_and_die(host: &Host, life: Option<Duration>) -> Duration {
     let mut agent = Command::new(std::env::current_exe().expect("own path"))
-        .args(["--ignored", "--exact", "crashes::life_of_an_agent", "--nocapture"])
+        .args(["--ignored", "--exact", "crashes::subprocess_agent", "--nocapture"])
         .env(DIR, host.dir.path())
         .env(CGROUP_PARENT, &host.config.cgroup_parent)
         .stdout(Stdio::piped())

@@ -37,7 +37,11 @@ pub(crate) fn held(host: &Host) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn one_that_fills_its_disk_fills_no_other() {
+    if roster_util::testing::skip_without(&["mkfs.ext4"]) {
+        return;
+    }
     let mut host = Host::new();
     let modest =
         "echo ready; while [ ! -e /go ]; do sleep 0.01; done; dd if=/dev/zero of=/big bs=1M count=40 && echo written";
@@ -69,7 +73,11 @@ async fn one_that_fills_its_disk_fills_no_other() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn empty_files_are_limited_too() {
+    if roster_util::testing::skip_without(&["mkfs.ext4"]) {
+        return;
+    }
     let host = Host::new();
     let script = "i=0; while echo -n > /f$i; do i=$((i+1)); done; echo $i files";
     let (how, output) = host.script("t1", limited(script, 8 * MIB)).await;
@@ -79,7 +87,11 @@ async fn empty_files_are_limited_too() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn the_nodes_default_limit_applies_when_the_spec_sets_none() {
+    if roster_util::testing::skip_without(&["mkfs.ext4"]) {
+        return;
+    }
     let mut host = Host::new();
     host.config.disk = Some(16 * MIB);
     host.restart();
@@ -89,7 +101,11 @@ async fn the_nodes_default_limit_applies_when_the_spec_sets_none() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_disk_without_its_mount_is_listed_and_removed() {
+    if roster_util::testing::skip_without(&["mkfs.ext4"]) {
+        return;
+    }
     let mut host = Host::new();
     host.start("t1", limited("sleep 1000", 8 * MIB)).await.expect("runs");
     // Simulate a power loss: the mounts and processes are gone, but the files remain.

@@ -6,6 +6,7 @@ use roster_model::spec::{Limits, Mount, Propagation, TaskSpec};
 use crate::harness::{Host, eventually, sh, task};
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn what_cannot_start_says_why() {
     let host = Host::new();
     let run = |program: &str| TaskSpec { command: Some(vec![program.to_owned()]), ..sh("") };
@@ -58,6 +59,7 @@ async fn what_cannot_start_says_why() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn codes_and_signals_are_told_apart() {
     let host = Host::new();
     assert_eq!(host.script("c0", sh("exit 0")).await.0, Exit::Code(0));
@@ -74,6 +76,7 @@ async fn codes_and_signals_are_told_apart() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_container_that_ignores_its_stop_signal_is_killed() {
     let host = Host::new();
     host.start("t1", sh("trap 'echo ignored' TERM; echo up; while :; do sleep 0.01; done")).await.expect("runs");
@@ -87,6 +90,7 @@ async fn a_container_that_ignores_its_stop_signal_is_killed() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn the_specs_stop_signal_is_sent() {
     let host = Host::new();
     let spec = TaskSpec {
@@ -100,6 +104,7 @@ async fn the_specs_stop_signal_is_sent() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn init_reaps_passes_signals_on_and_exits_as_its_child() {
     let host = Host::new();
     // The orphan is a zombie from its exit until it is reaped.
@@ -115,6 +120,7 @@ async fn init_reaps_passes_signals_on_and_exits_as_its_child() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn codes_and_signals_are_told_apart_under_init_too() {
     let host = Host::new();
     let limits = Limits { memory: Some(32 << 20), ..Limits::default() };
@@ -139,6 +145,7 @@ async fn codes_and_signals_are_told_apart_under_init_too() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_container_dies_with_its_shim() {
     let host = Host::new();
     let started = host.start("t1", sh("sleep 1000 & sleep 1000")).await.expect("runs");

@@ -40,6 +40,7 @@ async fn gone(host: &Host, name: &str) {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn another_runtime_makes_the_container_as_the_spec_says() {
     let runtimes = found();
     let host = host_with(&runtimes);
@@ -68,6 +69,7 @@ async fn another_runtime_makes_the_container_as_the_spec_says() {
 
 /// runsc keeps its state in files, not in a directory named after the container.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn one_with_another_kind_of_state_removes_its_container_too() {
     let (_, real) = found().remove(0);
     let dir = tempfile::tempdir().expect("tempdir");
@@ -90,6 +92,7 @@ async fn one_with_another_kind_of_state_removes_its_container_too() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn its_containers_are_stopped_probed_killed_and_found_again() {
     let runtimes = found();
     let mut host = host_with(&runtimes);
@@ -121,6 +124,7 @@ async fn its_containers_are_stopped_probed_killed_and_found_again() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn without_its_shim_it_is_killed_and_taken_away() {
     let runtimes = found();
     let host = host_with(&runtimes);
@@ -141,6 +145,7 @@ async fn without_its_shim_it_is_killed_and_taken_away() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn it_has_a_terminal_and_an_open_standard_input_too() {
     let runtimes = found();
     let host = host_with(&runtimes);
@@ -158,6 +163,7 @@ async fn it_has_a_terminal_and_an_open_standard_input_too() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_start_failure_is_reported_with_the_runtimes_message_and_leaves_nothing() {
     let runtimes = found();
     let host = host_with(&runtimes);
@@ -177,6 +183,7 @@ async fn a_start_failure_is_reported_with_the_runtimes_message_and_leaves_nothin
 
 /// The runtime's log is empty, because it fails before it parses the log option.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_usage_error_of_the_runtime_is_reported() {
     let runtimes = found();
     let mut host = host_with(&runtimes);
@@ -190,6 +197,7 @@ async fn a_usage_error_of_the_runtime_is_reported() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_runtime_that_the_node_does_not_know_is_refused() {
     let host = Host::new();
     let error = host.start("t1", by("runsc", "true")).await.expect_err("unknown");
@@ -200,6 +208,7 @@ async fn a_runtime_that_the_node_does_not_know_is_refused() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn limits_hold_under_another_runtime() {
     let runtimes = found();
     let host = host_with(&runtimes);

@@ -16,6 +16,7 @@ fn bind(source: &std::path::Path, target: &str, read_only: bool) -> Mount {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn names_environment_and_processes() {
     let host = Host::new();
     let script = "hostname; cat /etc/hostname; echo $FROM_IMAGE $ROSTER_TASK_NAME $ROSTER_NODE $A $HOME; pwd; \
@@ -44,6 +45,7 @@ async fn names_environment_and_processes() {
 
 /// A container sees its hostname and mount table as programs do on a host and in Docker.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_container_knows_its_name_and_its_mounts() {
     let host = Host::new();
     let script = "grep -c \"[[:space:]]$(hostname)$\" /etc/hosts; readlink /etc/mtab; grep -c ' / ' /etc/mtab; \
@@ -61,6 +63,7 @@ async fn a_container_knows_its_name_and_its_mounts() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn users_come_from_the_containers_own_files() {
     let host = Host::new();
     for (number, (user, expected)) in [
@@ -79,6 +82,7 @@ async fn users_come_from_the_containers_own_files() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn privileges_are_dockers_and_cannot_grow() {
     let host = Host::new();
     // No shell, because a shell ignores some signals itself.
@@ -101,6 +105,7 @@ async fn privileges_are_dockers_and_cannot_grow() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn the_kernel_is_masked_and_devices_are_out_of_reach() {
     let host = Host::new();
     let script = "cat /proc/kcore /proc/keys 2>/dev/null | wc -c; ls /sys/firmware | wc -l; \
@@ -132,6 +137,7 @@ async fn the_kernel_is_masked_and_devices_are_out_of_reach() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn nothing_of_the_hosts_can_be_changed_from_within() {
     let host = Host::new();
     // Every path to the host's own /dev/null: the device, the mount over a masked path, and stdin. The modes equal the
@@ -150,6 +156,7 @@ async fn nothing_of_the_hosts_can_be_changed_from_within() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn what_a_container_writes_does_not_land_in_the_run_directory() {
     let host = Host::new();
     let script = "for f in hosts hostname resolv.conf; do dd if=/dev/zero of=/etc/$f bs=1M count=2 2>/dev/null; done";
@@ -165,6 +172,7 @@ async fn what_a_container_writes_does_not_land_in_the_run_directory() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_bound_dev_is_left_as_it_is() {
     let host = Host::new();
     let dev = tempfile::tempdir().expect("tempdir");
@@ -176,6 +184,7 @@ async fn a_bound_dev_is_left_as_it_is() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn process_1_shows_nothing_of_the_host() {
     let host = Host::new();
     let script = "cat /proc/1/comm; tr '\\0' ' ' </proc/1/cmdline; echo; \
@@ -196,6 +205,7 @@ async fn process_1_shows_nothing_of_the_host() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn mounts_are_as_the_spec_says() {
     let host = Host::new();
     let volume = tempfile::tempdir().expect("tempdir");
@@ -232,6 +242,7 @@ async fn mounts_are_as_the_spec_says() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn an_images_links_do_not_lead_mounts_out() {
     let host = Host::new();
     let outside = host.dir.path().join("outside");
@@ -250,6 +261,7 @@ async fn an_images_links_do_not_lead_mounts_out() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_working_directory_cannot_lead_out_either() {
     let host = Host::new();
     for number in 3..12 {
@@ -260,6 +272,7 @@ async fn a_working_directory_cannot_lead_out_either() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_probe_runs_inside_with_the_same_limits() {
     let host = Host::new();
     let spec = TaskSpec { user: Some("app".to_owned()), ..sh("sleep 1000") };

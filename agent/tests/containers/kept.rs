@@ -22,6 +22,7 @@ fn places(host: &Host, name: &str) -> Vec<PathBuf> {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn only_files_statistics_and_log_are_kept() {
     let mut host = Host::new();
     let spec =
@@ -59,6 +60,7 @@ async fn only_files_statistics_and_log_are_kept() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn never_more_are_kept_than_are_wanted() {
     let mut host = Host::new();
     for name in ["t1", "t2", "t3"] {
@@ -80,6 +82,7 @@ async fn never_more_are_kept_than_are_wanted() {
 
 /// Each case simulates an agent crash at one point of the operation.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_keeping_that_was_interrupted_is_completed_or_cleared() {
     let mut host = Host::new();
     let home = |host: &Host| host.config.data_dir.join("containers/t1");
@@ -101,7 +104,11 @@ async fn a_keeping_that_was_interrupted_is_completed_or_cleared() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn one_that_filled_its_disk_is_kept_with_it() {
+    if roster_util::testing::skip_without(&["mkfs.ext4"]) {
+        return;
+    }
     let mut host = Host::new();
     let mut spec = sh("echo data > /left; dd if=/dev/zero of=/big bs=1M count=100; echo more > /etc/hosts; exit 3");
     spec.resources.limits.disk = Some(16 << 20);

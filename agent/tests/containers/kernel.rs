@@ -17,6 +17,7 @@ async fn says(host: &Host, name: &str, spec: TaskSpec) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn ulimits_sysctls_shared_memory_and_the_oom_score() {
     let host = Host::new();
     let script = "ulimit -Sn; ulimit -Hn; ulimit -c; cat /proc/sys/kernel/shmmni /proc/sys/net/core/somaxconn \
@@ -42,6 +43,7 @@ async fn ulimits_sysctls_shared_memory_and_the_oom_score() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn everybody_may_bind_low_ports_and_ping_in_a_network_of_its_own() {
     let host = Host::new();
     let script = "cat /proc/sys/net/ipv4/ip_unprivileged_port_start /proc/sys/net/ipv4/ping_group_range";
@@ -50,6 +52,7 @@ async fn everybody_may_bind_low_ports_and_ping_in_a_network_of_its_own() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_tmpfs_is_as_the_spec_says() {
     let host = Host::new();
     let mut spec = sh("stat -c '%u %g %a' /t /u; grep -E ' /[tu] ' /proc/mounts; for d in /t /u; do \
@@ -88,6 +91,7 @@ fn group_file(host: &Host, name: &str, files: &[&str]) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn all_cgroup_settings_are_applied() {
     let host = Host::new();
     let v2 = std::path::Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
@@ -132,6 +136,7 @@ async fn all_cgroup_settings_are_applied() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn block_devices_are_throttled_by_their_paths() {
     let host = Host::new();
     let mut spec = sh("sleep 1000");

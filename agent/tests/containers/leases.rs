@@ -66,6 +66,7 @@ async fn with_lease<T>(containers: &Arc<Containers>, work: impl Future<Output = 
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn without_a_lease_no_singleton_starts() {
     let host = Host::new();
     let error = host.start("none", singleton("sleep 1000")).await.expect_err("there was never a lease");
@@ -80,6 +81,7 @@ async fn without_a_lease_no_singleton_starts() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_singleton_ends_with_its_lease_and_not_before() {
     let host = Host::new();
     let script = "trap 'echo told; exit 0' TERM; echo up; while :; do sleep 0.01; done";
@@ -99,6 +101,7 @@ async fn a_singleton_ends_with_its_lease_and_not_before() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_singleton_that_ignores_its_stop_signal_is_killed_after_its_grace() {
     let host = Host::new();
     let grace = Duration::from_millis(500);
@@ -119,8 +122,8 @@ async fn a_singleton_that_ignores_its_stop_signal_is_killed_after_its_grace() {
 
 /// The agent that the test below runs as a separate process.
 #[tokio::test]
-#[ignore = "is a part of the test beside it"]
-async fn life_of_an_agent_with_a_singleton() {
+#[ignore = "another test runs it"]
+async fn subprocess_agent_with_a_singleton() {
     let variable = |name| std::env::var(name).expect("set by the test");
     let dir = PathBuf::from(variable(DIR));
     let containers = Containers::open(harness::config(&dir, variable(CGROUP_PARENT)));
@@ -137,11 +140,12 @@ async fn life_of_an_agent_with_a_singleton() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_singleton_ends_also_when_its_agent_is_stopped_or_dead() {
     for signal in [Signal::SIGSTOP, Signal::SIGKILL] {
         let host = Host::new();
         let mut agent = Command::new(std::env::current_exe().expect("own path"))
-            .args(["--ignored", "--exact", "leases::life_of_an_agent_with_a_singleton", "--nocapture"])
+            .args(["--ignored", "--exact", "leases::subprocess_agent_with_a_singleton", "--nocapture"])
             .env(DIR, host.dir.path())
             .env(CGROUP_PARENT, &host.config.cgroup_parent)
             .stdout(Stdio::piped())
@@ -166,6 +170,7 @@ async fn a_singleton_ends_also_when_its_agent_is_stopped_or_dead() {
 
 /// As on a host that was suspended: the grace period counts from the lease's expiry, not from when the shim notices it.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_shim_that_comes_late_kills_at_once() {
     let host = Host::new();
     let grace = Duration::from_millis(300);

@@ -9,6 +9,7 @@ use crate::harness::{Host, eventually, sh, task};
 const NOTHING: Vec<PathBuf> = Vec::new();
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_restarted_agent_adopts_running_containers() {
     let mut host = Host::new();
     let running = host.start("runs", sh("echo before; while [ ! -e /stop ]; do sleep 0.01; done; exit 4")).await;
@@ -23,6 +24,7 @@ async fn a_restarted_agent_adopts_running_containers() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn nothing_is_left_of_a_removed_container() {
     let host = Host::new();
     let ours = host.dir.path().to_string_lossy().into_owned();
@@ -45,6 +47,7 @@ async fn nothing_is_left_of_a_removed_container() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_damaged_record_of_one_container_hides_no_other() {
     let mut host = Host::new();
     let whole = host.start("whole", sh("sleep 1000")).await.expect("runs");
@@ -58,6 +61,7 @@ async fn a_damaged_record_of_one_container_hides_no_other() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn parts_of_a_container_are_listed_and_removed() {
     let host = Host::new();
     host.start("whole", sh("true")).await.expect("runs");
@@ -73,6 +77,7 @@ async fn parts_of_a_container_are_listed_and_removed() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_hundred_start_and_go() {
     let host = std::sync::Arc::new(Host::new());
     let names: Vec<String> = (0..100).map(|number| format!("t{number}")).collect();

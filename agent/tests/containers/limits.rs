@@ -14,6 +14,7 @@ fn limited(script: &str, limits: Limits) -> TaskSpec {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_memory_hog_is_killed_and_told_apart() {
     let host = Host::new();
     let limits = Limits { memory: Some(32 << 20), ..Limits::default() };
@@ -27,6 +28,7 @@ async fn a_memory_hog_is_killed_and_told_apart() {
 
 /// The limits are where the JVM and other programs look for them, on cgroup v1 and v2.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_container_reads_its_own_limits_and_cannot_change_them() {
     let host = Host::new();
     let limits = Limits { memory: Some(32 << 20), ..Limits::default() };
@@ -37,6 +39,7 @@ async fn a_container_reads_its_own_limits_and_cannot_change_them() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_cpu_limit_holds() {
     let host = Host::new();
     let limits = Limits { nano_cpus: Some(200_000_000), ..Limits::default() };
@@ -55,6 +58,7 @@ async fn a_cpu_limit_holds() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_fork_bomb_is_stopped_and_can_be_killed() {
     let host = Host::new();
     let limits = Limits { pids: Some(40), ..Limits::default() };
@@ -79,6 +83,7 @@ async fn a_fork_bomb_is_stopped_and_can_be_killed() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn an_impossible_limit_is_told() {
     let host = Host::new();
     let limits = Limits { memory: Some(1), ..Limits::default() };

@@ -3,6 +3,7 @@
 use std::process::Command;
 
 #[test]
+#[ignore = "needs root"]
 fn the_error_names_the_running_kernel_and_the_minimum() {
     let dir = tempfile::tempdir().expect("tempdir");
     let (data, run) = (dir.path().join("data"), dir.path().join("run"));

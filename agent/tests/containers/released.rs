@@ -13,6 +13,7 @@ use roster_agent_image::ImageStore;
 use crate::harness::{Host, task};
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn what_a_released_agent_stored_is_taken_up_whole() {
     for (release, archive) in records::of_each_release("agent.tar.gz") {
         eprintln!("the data of {release}");

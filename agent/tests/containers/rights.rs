@@ -36,6 +36,7 @@ fn own_status(field: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn capabilities_are_added_and_dropped_as_dockers() {
     let host = Host::new();
     let set = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
@@ -60,6 +61,7 @@ async fn capabilities_are_added_and_dropped_as_dockers() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn groups_are_added_by_name_and_number() {
     let host = Host::new();
     let groups = |groups: &[&str]| groups.iter().map(|group| (*group).to_owned()).collect::<Vec<_>>();
@@ -70,6 +72,7 @@ async fn groups_are_added_by_name_and_number() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn the_seccomp_profile_comes_from_the_spec() {
     let host = Host::new();
     let script = "grep -E 'Seccomp:|NoNewPrivs' /proc/self/status; /bin/busybox chmod 700 /tmp 2>&1; \
@@ -88,6 +91,7 @@ async fn the_seccomp_profile_comes_from_the_spec() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn setuid_programs_gain_privileges_only_if_the_spec_allows_it() {
     let host = Host::new();
     // busybox's `su` prints "must be suid" if it did not get root privileges.
@@ -103,6 +107,7 @@ async fn setuid_programs_gain_privileges_only_if_the_spec_allows_it() {
 
 /// Docker in Docker and systemd create child cgroups. On cgroup v2 the container's own cgroup can then hold no process.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_container_that_creates_child_cgroups_can_be_probed() {
     if !Path::new("/sys/fs/cgroup/cgroup.controllers").exists() {
         return skip("needs cgroup v2");
@@ -118,6 +123,7 @@ async fn a_container_that_creates_child_cgroups_can_be_probed() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_privileged_container_has_everything() {
     let host = Host::new();
     let script = "grep -E 'CapEff|NoNewPrivs|Seccomp:' /proc/self/status; \
@@ -143,6 +149,7 @@ async fn a_privileged_container_has_everything() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn devices_are_those_named_with_the_access_given() {
     let host = Host::new();
     let script = "echo x >/dev/mine && echo written; \
@@ -186,6 +193,7 @@ async fn devices_are_those_named_with_the_access_given() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn nothing_of_the_kernel_is_masked_where_the_spec_says_so() {
     let host = Host::new();
     let script = "cat /proc/sys/kernel/shmmni >/proc/sys/kernel/shmmni && echo writable; grep -c . /proc/keys";
@@ -194,6 +202,7 @@ async fn nothing_of_the_kernel_is_masked_where_the_spec_says_so() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn ipc_is_private_without_shared_memory_or_the_hosts() {
     let host = Host::new();
     let own = fs::read_link("/proc/self/ns/ipc").expect("link").display().to_string();
@@ -216,6 +225,7 @@ async fn ipc_is_private_without_shared_memory_or_the_hosts() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn in_the_hosts_pid_namespace_all_that_it_started_ends_with_it() {
     let host = Host::new();
     let own = fs::read_link("/proc/self/ns/pid").expect("link").display().to_string();

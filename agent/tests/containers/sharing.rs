@@ -28,6 +28,7 @@ async fn remove(host: &Host, name: &str) {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn it_sees_the_others_processes_and_queues_and_ends_with_it() {
     let host = Host::new();
     let db = host.start("db", sh("touch /dev/mqueue/made; echo up; exec sleep 1000")).await.expect("runs");
@@ -63,6 +64,7 @@ async fn it_sees_the_others_processes_and_queues_and_ends_with_it() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn it_reports_its_own_exit_and_its_children_are_killed() {
     let host = Host::new();
     host.start("db", sh("exec sleep 1000")).await.expect("runs");
@@ -89,6 +91,7 @@ async fn it_reports_its_own_exit_and_its_children_are_killed() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn it_does_not_start_if_its_partner_is_not_running_and_that_is_no_failure() {
     let host = Host::new();
     host.script("db", sh("exit 0")).await;

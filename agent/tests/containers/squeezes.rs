@@ -30,6 +30,7 @@ fn lines(log: &str) -> usize {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_throttled_container_gets_its_cpu_quota_back() {
     let mut host = Host::new();
     host.start("web", sh("sleep 1000")).await.expect("runs");
@@ -53,6 +54,7 @@ async fn a_throttled_container_gets_its_cpu_quota_back() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_limit_that_was_set_meanwhile_stays() {
     let host = Host::new();
     host.start("web", sh("sleep 1000")).await.expect("runs");
@@ -71,6 +73,7 @@ async fn a_limit_that_was_set_meanwhile_stays() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_frozen_container_fails_its_healthcheck_and_resumes_automatically() {
     let mut host = Host::new();
     host.start("web", sh(COUNTS)).await.expect("runs");
@@ -97,6 +100,7 @@ async fn a_frozen_container_fails_its_healthcheck_and_resumes_automatically() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_pause_outlasts_a_fault() {
     let host = Host::new();
     host.start("web", sh(COUNTS)).await.expect("runs");
@@ -111,6 +115,7 @@ async fn a_pause_outlasts_a_fault() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn the_shim_of_an_earlier_release_is_told_from_a_broken_one() {
     let host = Host::new();
     host.start("web", sh("sleep 1000")).await.expect("runs");

@@ -6,6 +6,7 @@ use roster_model::spec::TaskSpec;
 use crate::harness::{Host, eventually, sh, task};
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_terminal_is_standard_input_and_output_and_is_logged() {
     let host = Host::new();
     let script = "for fd in 0 1 2; do [ -t $fd ] && echo $fd is a terminal; done; echo to stderr >&2; \
@@ -31,6 +32,7 @@ async fn a_terminal_is_standard_input_and_output_and_is_logged() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn the_user_may_open_the_terminal_again() {
     let host = Host::new();
     for (name, tty) in [("terminal", true), ("pipe", false)] {
@@ -41,6 +43,7 @@ async fn the_user_may_open_the_terminal_again() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn standard_input_is_empty_unless_it_is_kept_open() {
     let host = Host::new();
     let script = "echo ready; cat; echo ended";
@@ -63,6 +66,7 @@ async fn standard_input_is_empty_unless_it_is_kept_open() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_probe_needs_no_terminal() {
     let host = Host::new();
     host.start("t1", TaskSpec { tty: true, ..sh("sleep 1000") }).await.expect("runs");

@@ -96,6 +96,7 @@ impl Host {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_volume_begins_with_the_image_s_files_and_outlives_containers() {
     let host = Host::new();
     let of_image = host.layer().join("srv/data");
@@ -135,6 +136,7 @@ async fn a_volume_begins_with_the_image_s_files_and_outlives_containers() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn what_an_image_declares_is_a_volume_of_the_replica() {
     let mut host = Host::new();
     let volumes = ["/data", "/other/", "/../x", "/"].map(str::to_owned).to_vec();
@@ -151,6 +153,7 @@ async fn what_an_image_declares_is_a_volume_of_the_replica() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_copy_that_a_crash_cut_off_is_completed() {
     let host = Host::new();
     fs::create_dir_all(host.layer().join("srv")).expect("made");
@@ -172,6 +175,7 @@ async fn a_copy_that_a_crash_cut_off_is_completed() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_volume_with_a_disk_of_its_own_begins_with_the_image_s_files() {
     let host = Host::new();
     fs::create_dir_all(host.layer().join("srv")).expect("made");
@@ -190,6 +194,7 @@ async fn a_volume_with_a_disk_of_its_own_begins_with_the_image_s_files() {
 
 /// On another file system the copy cannot be renamed into place atomically.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_volume_elsewhere_begins_with_all_of_the_image_s_files_or_none() {
     let host = Host::new();
     fs::create_dir_all(host.layer().join("srv/inner")).expect("made");
@@ -213,6 +218,7 @@ async fn a_volume_elsewhere_begins_with_all_of_the_image_s_files_or_none() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn other_file_systems_are_mounted_for_containers_alone() {
     let host = Host::new();
     let directory = host.dir.path().join("folder");
@@ -278,6 +284,7 @@ async fn other_file_systems_are_mounted_for_containers_alone() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_running_container_sees_imported_files_with_their_metadata() {
     let host = Host::new();
     let runtime = host.runtime().await;
@@ -310,6 +317,7 @@ async fn a_running_container_sees_imported_files_with_their_metadata() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn an_import_finds_running_containers_that_the_controller_did_not_name() {
     let host = Host::new();
     let runtime = host.runtime().await;
@@ -331,6 +339,7 @@ async fn an_import_finds_running_containers_that_the_controller_did_not_name() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn an_import_that_fills_the_file_system_changes_nothing() {
     let host = Host::new();
     let runtime = host.runtime().await;
@@ -351,6 +360,7 @@ async fn an_import_that_fills_the_file_system_changes_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn an_import_that_a_crash_interrupted_is_completed_before_a_container_starts() {
     let mut host = Host::new();
     let home = host.config.data_dir.join("volumes/shop_data");

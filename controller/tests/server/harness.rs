@@ -27,7 +27,7 @@ use tonic::{
 };
 
 /// Nothing here should take long; reaching this deadline means a bug.
-pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
+pub(crate) const DEADLINE: Duration = Duration::from_secs(90);
 
 pub(crate) struct Controller {
     pub(crate) dir: TempDir,

@@ -160,6 +160,9 @@ mod tests {
 
     #[test]
     fn what_an_address_leads_to_is_fetched() {
+        if roster_util::testing::skip_without(&["git"]) {
+            return;
+        }
         let directory = tempfile::tempdir().unwrap();
         repository(directory.path());
         let url = serve(directory.path());

@@ -146,6 +146,9 @@ mod tests {
     /// Uses the real OpenSSH programs.
     #[tokio::test]
     async fn a_key_can_be_listed_but_not_removed() {
+        if roster_util::testing::skip_without(&["ssh-keygen", "ssh-agent"]) {
+            return;
+        }
         let directory = tempfile::tempdir().unwrap();
         let key = directory.path().join("key");
         let made = Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(&key).status().unwrap();

@@ -274,6 +274,7 @@ fn no_archive_leads_out_of_its_root() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn entry_names_are_relative_to_the_destination() {
     use EntryType::{Directory, Link, Regular, Symlink};
     let entries = [
@@ -301,6 +302,7 @@ fn entry_names_are_relative_to_the_destination() {
 
 /// The tree's owner keeps swapping a directory with a symlink to the outside, as fast as possible.
 #[test]
+#[ignore = "needs root"]
 fn swapping_directories_for_symlinks_cannot_escape_the_root() {
     let outside = tempfile::tempdir().expect("a directory");
     fs::write(outside.path().join("file"), "secret").expect("made");

@@ -4,8 +4,8 @@ use std::{env, fs::File, io::Write, panic::Location};
 
 /// Records that the calling test cannot check anything on this host, and why. The test must return afterwards.
 ///
-/// The record is appended to the file that `ROSTER_SKIPS` names. `tests/run` lists these records, and fails if one is
-/// not in `tests/expected-skips`.
+/// The record is appended to the file that `ROSTER_SKIPS` names. `tests/run` lists these records, and in CI fails if
+/// one is not in `tests/expected-skips`.
 #[track_caller]
 pub fn skip(reason: &str) {
     let caller = Location::caller();
@@ -17,6 +17,17 @@ pub fn skip(reason: &str) {
         }
         None => eprint!("{record}"),
     }
+}
+
+/// Whether one of the programs is not in `PATH`. If so, it records a [`skip`], and the test must return.
+#[track_caller]
+#[must_use]
+pub fn skip_without(programs: &[&str]) -> bool {
+    let path = env::var_os("PATH").unwrap_or_default();
+    let is_installed = |program: &str| env::split_paths(&path).any(|directory| directory.join(program).is_file());
+    let Some(missing) = programs.iter().find(|program| !is_installed(program)) else { return false };
+    skip(&format!("needs {missing}"));
+    true
 }
 
 /// Identifies this test process on the whole host. Tests put it into the names of their cgroups, and of what they create

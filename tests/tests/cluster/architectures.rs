@@ -19,6 +19,7 @@ services:
 ";
 
 #[test]
+#[ignore = "needs root"]
 fn why_and_ps_name_the_architectures_when_no_node_can_run_an_image() {
     let cluster = TestCluster::up(3, 1);
     let directory = tempfile::tempdir().expect("a directory");

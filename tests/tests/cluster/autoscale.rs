@@ -82,6 +82,7 @@ fn decisions(on: &impl Rctl) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn five_times_the_load_gets_its_replicas() {
     let cluster = TestCluster::up(3, 3);
     cluster.apply(SHOP);
@@ -124,6 +125,7 @@ fn five_times_the_load_gets_its_replicas() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn cpu_is_measured_and_a_missing_metric_is_reported() {
     let cluster = Cluster::start();
     let spec = |autoscale: &str| {

@@ -76,6 +76,7 @@ fn sql(cluster: &TestCluster, statement: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_backup_restores_into_a_new_cluster_and_failed_runs_save_no_snapshot() {
     let deployment = Deployment::new();
     let cluster = deployment.start_cluster();

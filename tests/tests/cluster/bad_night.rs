@@ -102,6 +102,7 @@ fn night(directory: &Path, while_down: impl FnOnce(&TestCluster)) -> TestCluster
 }
 
 #[test]
+#[ignore = "needs root"]
 fn each_cause_is_found_with_one_command() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = night(directory.path(), |cluster| {
@@ -162,6 +163,7 @@ fn each_cause_is_found_with_one_command() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn each_cause_is_found_in_a_browser_within_three_clicks() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = night(directory.path(), |_| {});

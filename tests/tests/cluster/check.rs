@@ -92,6 +92,7 @@ fn firewall(host: &Host, hook: &str, rules: &str) -> Undo<impl FnMut()> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_healthy_cluster_passes_and_nothing_is_left_even_after_an_interruption() {
     let cluster = cluster(5, 3);
     cluster.apply(SERVICE);
@@ -128,6 +129,7 @@ fn a_healthy_cluster_passes_and_nothing_is_left_even_after_an_interruption() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_election_during_a_check_does_not_change_the_diagnosis() {
     let cluster = cluster(3, 3);
     // The probes that this rule drops run until their timeout, so the election interrupts them.
@@ -147,6 +149,7 @@ fn an_election_during_a_check_does_not_change_the_diagnosis() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn faults_between_hosts_are_diagnosed() {
     let cluster = TestCluster::up_with_short_heartbeat(3, 1);
     let findings = check(&cluster, false);
@@ -175,6 +178,7 @@ fn faults_between_hosts_are_diagnosed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn faults_of_containers_are_diagnosed() {
     let cluster = cluster(3, 1);
     let host = cluster.host("h3");
@@ -225,6 +229,7 @@ fn lift_process_limits(host: &Host) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn faults_of_clocks_and_disks_are_diagnosed() {
     let cluster = cluster(3, 3);
     let directory = tempfile::tempdir().unwrap();

@@ -33,6 +33,7 @@ fn until_prints(cluster: &TestCluster, replica: &str, command: &str, expected: &
 }
 
 #[test]
+#[ignore = "needs root"]
 fn etcd_keeps_its_data_through_a_power_failure_of_all_hosts() {
     let cluster = deploy("etcd", "etcd.yaml");
     until_prints(&cluster, "etcd.1", "etcdctl --endpoints http://etcd:2379 put key1 before", &["OK"]);
@@ -45,6 +46,7 @@ fn etcd_keeps_its_data_through_a_power_failure_of_all_hosts() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn redis_cluster_keeps_its_data_through_a_power_failure_of_all_hosts() {
     let cluster = deploy("redis", "redis-cluster.yaml");
     // The hash tags a, b and c belong to three different primaries.

@@ -3,6 +3,7 @@
 use roster_tests::{docker_api::DockerApi, lab::cluster::TestCluster, wait};
 
 #[test]
+#[ignore = "needs root"]
 fn the_list_of_nodes_shows_the_leader() {
     let cluster = TestCluster::up(3, 3);
     let api = DockerApi::start(&cluster);

@@ -21,6 +21,7 @@ fn with_results(example: &str, check: impl FnOnce(&Results)) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn pgbench_is_limited_by_the_cpu_limit_of_the_database() {
     with_results("pgbench", |results| {
         for run in results.table("runs.csv") {
@@ -37,6 +38,7 @@ fn pgbench_is_limited_by_the_cpu_limit_of_the_database() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_batch_job_is_faster_with_more_workers() {
     with_results("batch", |results| {
         for run in results.table("runs.csv") {
@@ -50,6 +52,7 @@ fn the_batch_job_is_faster_with_more_workers() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_custom_autoscaler_follows_the_load() {
     with_results("custom-autoscaler", |results| {
         let mut counts = results.table("counts.csv");

@@ -6,6 +6,7 @@ use roster_tests::{drive::Rctl, experiment::Experiment, lab::cluster::TestCluste
 const JOB: &str = "spec: spec.yaml\nload: {image: roster-hello, command: ['true']}";
 
 #[test]
+#[ignore = "needs root"]
 fn unused_nodes_get_a_remark_and_delays_need_netem() {
     let cluster = TestCluster::up(2, 1);
     cluster.spec(
@@ -31,6 +32,7 @@ fn unused_nodes_get_a_remark_and_delays_need_netem() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_killed_experiment_leaves_no_node_drained() {
     let cluster = TestCluster::up(3, 1);
     cluster.ok(&["node", "label", "h3", "role=load"]);

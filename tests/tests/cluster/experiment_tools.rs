@@ -17,6 +17,7 @@ fn file(tool: &str, rest: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn two_replicas_of_wrk_run_a_script_and_are_added() {
     let cluster = TestCluster::up(3, 1);
     let experiment = Experiment::new(&cluster, "results");
@@ -48,18 +49,21 @@ fn dask_time_ratio(scaling: &str, workers: &str, sleeps: &str, heading: &str) ->
 }
 
 #[test]
+#[ignore = "needs root"]
 fn dask_shows_strong_scaling() {
     let speed_up = dask_time_ratio("strong", "[1, 2, 4]", "48", "Speed-up");
     assert!((3.0..4.1).contains(&speed_up), "{speed_up}");
 }
 
 #[test]
+#[ignore = "needs root"]
 fn dask_shows_weak_scaling() {
     let efficiency = dask_time_ratio("weak", "[1, 4]", "12 * workers", "Efficiency");
     assert!(efficiency > 0.8, "{efficiency}");
 }
 
 #[test]
+#[ignore = "needs root"]
 fn mpirun_has_one_rank_on_each_worker() {
     let cluster = TestCluster::up(3, 1);
     let experiment = Experiment::new(&cluster, "results");
@@ -75,6 +79,7 @@ fn mpirun_has_one_rank_on_each_worker() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_job_creates_a_redis_cluster_of_each_size() {
     let cluster = TestCluster::up(3, 1);
     stand_in_images::load(&cluster, &["redis"]);
@@ -91,6 +96,7 @@ fn a_job_creates_a_redis_cluster_of_each_size() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_link_limits_only_its_nodes_and_expires_if_rctl_is_killed() {
     let cluster = TestCluster::up(3, 1);
     let unlimited = file(

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, fs};
 use roster_tests::{drive::Rctl, lab::cluster::TestCluster};
 
 #[test]
+#[ignore = "needs root"]
 fn the_number_of_nodes_is_varied_and_faults_are_summarized() {
     let cluster = TestCluster::up(3, 1);
     cluster.ok(&["node", "label", "h3", "role=load"]);

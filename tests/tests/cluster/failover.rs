@@ -52,6 +52,7 @@ fn connect((from, address): &(Netns, SocketAddr), listeners: &[TcpListener]) -> 
 }
 
 #[test]
+#[ignore = "needs root"]
 fn after_a_power_failure_new_connections_succeed_and_established_ones_are_reset() {
     let cluster = TestCluster::up_with_short_heartbeat(3, 1);
     cluster.apply(SHOP);
@@ -111,6 +112,7 @@ fn after_a_power_failure_new_connections_succeed_and_established_ones_are_reset(
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_host_that_reboots_without_a_leader_gets_no_connections_until_its_replica_runs() {
     let cluster = TestCluster::up_with_short_heartbeat(2, 1);
     cluster.apply(&SHOP.replace("9000:9000", "8080:8080").replace("replicas: 3", "replicas: 2"));

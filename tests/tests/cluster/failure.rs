@@ -16,6 +16,7 @@ use super::{by_node, id, node, of_stack, pids, sleepers, until_running_elsewhere
 const ALL: [&str; 5] = ["h1", "h2", "h3", "h4", "h5"];
 
 #[test]
+#[ignore = "needs root"]
 fn tasks_of_a_host_that_loses_power_run_elsewhere() {
     let cluster = TestCluster::up_with_short_heartbeat(5, 3);
     cluster.apply(&sleepers("a", 10));
@@ -50,6 +51,7 @@ fn tasks_of_a_host_that_loses_power_run_elsewhere() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_killed_leader_loses_nothing_and_no_node_counts_as_down() {
     let cluster = TestCluster::up_with_short_heartbeat(5, 3);
     cluster.apply(&sleepers("first", 5));
@@ -75,6 +77,7 @@ fn a_killed_leader_loses_nothing_and_no_node_counts_as_down() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_host_cut_off_keeps_its_tasks_and_stops_them_before_it_is_ready_again() {
     let cluster = TestCluster::up_with_short_heartbeat(5, 3);
     cluster.apply(&sleepers("a", 10));
@@ -104,6 +107,7 @@ fn a_host_cut_off_keeps_its_tasks_and_stops_them_before_it_is_ready_again() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_singleton_never_runs_twice() {
     const MARKER: &str = "880001";
     let cluster = TestCluster::up_with_short_heartbeat(5, 3);
@@ -139,6 +143,7 @@ fn a_singleton_never_runs_twice() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_available_singleton_goes_on_without_controllers_and_moves_only_when_its_host_is_off() {
     const MARKER: &str = "880002";
     let cluster = TestCluster::up_with_short_heartbeat(3, 3);
@@ -180,6 +185,7 @@ fn an_available_singleton_goes_on_without_controllers_and_moves_only_when_its_ho
 }
 
 #[test]
+#[ignore = "needs root"]
 fn when_most_nodes_vanish_at_once_nothing_moves_until_the_brake_is_released() {
     let cluster = TestCluster::up_with_short_heartbeat(5, 3);
     cluster.apply(&sleepers("a", 10));

@@ -49,6 +49,7 @@ fn refused(cluster: &TestCluster, arguments: &[&str], why: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn every_fault_expires_even_without_daemons() {
     // All checks up to the killing of the daemons must fit into this time, also on a busy machine.
     const LASTS: Duration = Duration::from_secs(40);
@@ -109,6 +110,7 @@ fn every_fault_expires_even_without_daemons() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_cut_locks_nobody_out_and_daemons_can_be_killed() {
     let cluster = TestCluster::up_with_short_heartbeat(2, 1);
     cluster.apply(SHOP);

@@ -36,6 +36,7 @@ fn times_out(cluster: &TestCluster, arguments: &[&str], reason: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_drain_stops_at_the_first_replica_that_does_not_come_up() {
     let cluster = on_h2(
         "name: shop
@@ -61,6 +62,7 @@ services:
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_volume_move_waits_for_the_other_replicas() {
     let cluster = on_h2(&format!(
         "name: shop
@@ -87,6 +89,7 @@ volumes: {{data: {{name: 'db-{{{{.Task.Slot}}}}'}}}}
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_update_waits_for_its_dependency_unless_it_is_forced() {
     let spec = |version: u32| {
         format!(
@@ -114,6 +117,7 @@ services:
 }
 
 #[test]
+#[ignore = "needs root"]
 fn states_and_restart_totals_show_what_is_wrong() {
     let cluster = TestCluster::up(1, 1);
     let file = cluster.spec(

@@ -36,6 +36,7 @@ fn sign(cluster: &TestCluster, message: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_people_wrote_outlives_database_agent_and_host() {
     let cluster = TestCluster::up(1, 1);
     stand_in_images::load(&cluster, &["nginx", "python", "postgres", "redis"]);

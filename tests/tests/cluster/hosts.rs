@@ -53,6 +53,7 @@ fn client_reaches(cluster: &TestCluster, host: &str, name: &str, whom: &[&str]) 
 }
 
 #[test]
+#[ignore = "needs root"]
 fn every_host_routes_to_every_replica() {
     let cluster = TestCluster::up_with_short_heartbeat(3, 1);
     cluster.apply(SHOP);
@@ -122,6 +123,7 @@ fn stop_agent(cluster: &TestCluster, host: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_host_joins_the_tunnel_with_a_late_address_and_behind_nat() {
     let cluster = TestCluster::up_with_short_heartbeat(2, 1);
     cluster.apply(SHOP);
@@ -161,6 +163,7 @@ fn a_host_joins_the_tunnel_with_a_late_address_and_behind_nat() {
 
 /// Every replica is replaced twice, while clients send requests to each host continuously.
 #[test]
+#[ignore = "needs root"]
 fn no_request_fails_during_a_rolling_update() {
     let shop = |version: u8| {
         format!(
@@ -172,7 +175,7 @@ services:
     stop_grace_period: 2s
     ports: ['8080:8080']
     environment: {{VERSION: '{version}'}}
-    healthcheck: {{test: [CMD, wget, -q, -O, /dev/null, 'http://127.0.0.1:8080/'], interval: 200ms}}
+    healthcheck: {{test: [CMD, wget, -qO-, '127.0.0.1:8080'], interval: 5s, start_period: 1m, start_interval: 200ms}}
     networks: {{default: {{ipv4_address: 10.7.0.9}}}}
   other:
     image: roster-hello
@@ -180,7 +183,7 @@ services:
     stop_grace_period: 2s
     ports: ['8081:8080']
     environment: {{VERSION: '{version}'}}
-    healthcheck: {{test: [CMD, wget, -q, -O, /dev/null, 'http://127.0.0.1:8080/'], interval: 200ms}}
+    healthcheck: {{test: [CMD, wget, -qO-, '127.0.0.1:8080'], interval: 5s, start_period: 1m, start_interval: 200ms}}
     deploy: {{replicas: 4, update_config: {{parallelism: 2, monitor: 0s}}}}
 networks:
   default: {{enable_ipv6: true, ipam: {{config: [{{subnet: 10.7.0.0/24}}]}}}}
@@ -233,6 +236,7 @@ fn client_reaches_directly(cluster: &TestCluster, host: &str) {
 
 /// Placement by node attributes: labels, whether a controller runs there, and the architecture.
 #[test]
+#[ignore = "needs root"]
 fn services_run_on_the_nodes_that_they_ask_for() {
     let service = |name: &str, deploy: &str| {
         format!("  {name}: {{image: roster-hello, init: true, stop_grace_period: 1s, {deploy}}}\n")
@@ -280,6 +284,7 @@ fn services_run_on_the_nodes_that_they_ask_for() {
 
 /// As with Vagrant: the default route of every host uses a NAT interface with the same address.
 #[test]
+#[ignore = "needs root"]
 fn hosts_with_two_interfaces_use_the_one_that_leads_to_the_cluster() {
     let cluster = TestCluster::hosts(3, 3);
     let start_controller = |name: &str, advertise: Option<&str>| {
@@ -326,6 +331,7 @@ fn hosts_with_two_interfaces_use_the_one_that_leads_to_the_cluster() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_cloned_host_is_refused_while_the_original_responds() {
     let cluster = TestCluster::up_with_short_heartbeat(3, 1);
     stop_agent(&cluster, "h3");
@@ -374,6 +380,7 @@ services:
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_first_container_of_a_network_on_a_host_reaches_other_hosts_at_once() {
     let cluster = TestCluster::up(3, 1);
     // The jobs alternate between two hosts, so that each is the only member of the network on its host.

@@ -58,6 +58,7 @@ fn data(cluster: &TestCluster, host: &str, below: &str) -> Vec<(std::path::PathB
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_node_that_sends_wrong_bytes_is_replaced_by_another() {
     let cluster = TestCluster::up(4, 1);
     load(&cluster, &["h2", "h3"]);
@@ -95,11 +96,13 @@ fn replaced_after(what: impl FnOnce(&TestCluster)) -> TestCluster {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_node_that_dies_on_the_way_is_replaced_by_another() {
     replaced_after(|cluster| cluster.kill("h2")).down();
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_node_that_stalls_on_the_way_is_replaced_by_another() {
     let cluster = replaced_after(|cluster| cluster.signal("h2", Daemon::Agent, Signal::SIGSTOP));
     cluster.signal("h2", Daemon::Agent, Signal::SIGCONT);
@@ -108,6 +111,7 @@ fn a_node_that_stalls_on_the_way_is_replaced_by_another() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn wrong_bytes_never_run_also_where_nobody_has_the_right_ones() {
     let cluster = TestCluster::up(3, 1);
     load(&cluster, &["h2"]);
@@ -127,6 +131,7 @@ fn wrong_bytes_never_run_also_where_nobody_has_the_right_ones() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn nodes_that_cannot_reach_each_other_get_images_by_the_controller() {
     let cluster = TestCluster::up(3, 1);
     load(&cluster, &["h2"]);
@@ -139,6 +144,7 @@ fn nodes_that_cannot_reach_each_other_get_images_by_the_controller() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_disk_that_fills_up_during_a_transfer_damages_no_existing_image() {
     let cluster = TestCluster::up(2, 1);
     load(&cluster, &["h2"]);

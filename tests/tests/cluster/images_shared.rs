@@ -36,6 +36,7 @@ fn everywhere(image: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_image_on_one_node_is_enough() {
     let cluster = TestCluster::up(3, 1);
     let directory = tempfile::tempdir().expect("a directory");
@@ -79,6 +80,7 @@ fn holders(cluster: &TestCluster, name: &str) -> BTreeMap<String, Vec<String>> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn two_nodes_keep_an_image_and_all_run_what_its_name_means_now() {
     let cluster = TestCluster::up_with_short_heartbeat(4, 1);
     let directory = tempfile::tempdir().expect("a directory");
@@ -118,6 +120,7 @@ fn two_nodes_keep_an_image_and_all_run_what_its_name_means_now() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn another_node_keeps_an_image_when_one_of_two_goes_away() {
     let cluster = TestCluster::up_with_short_heartbeat(4, 1);
     cluster.signal("h1", Daemon::Controller, Signal::SIGTERM);
@@ -214,6 +217,7 @@ fn push(cluster: &TestCluster, name: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_tag_is_looked_up_once_for_all_replicas() {
     let cluster = TestCluster::up(3, 1);
     let registry = Registry::start(&cluster);
@@ -256,6 +260,7 @@ fn a_tag_is_looked_up_once_for_all_replicas() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_private_image_runs_on_every_node() {
     let cluster = TestCluster::up(3, 1);
     let registry = Registry::start_closed(&cluster);
@@ -312,6 +317,7 @@ fn a_private_image_runs_on_every_node() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn each_layer_leaves_the_registry_once() {
     let cluster = TestCluster::up(5, 1);
     let registry = Registry::start(&cluster);
@@ -356,6 +362,7 @@ fn is_refused(cluster: &TestCluster, name: &str, remedy: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_registry_of_an_own_authority_is_trusted_by_a_setting() {
     let cluster = TestCluster::up(1, 1);
     let directory = tempfile::tempdir().expect("a directory");

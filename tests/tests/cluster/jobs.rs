@@ -28,6 +28,7 @@ fn runs(cluster: &TestCluster, name: &str) -> Value {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_job_runs_at_its_time_and_when_it_is_told_to() {
     let cluster = TestCluster::up(1, 1);
     cluster.apply(SPEC);

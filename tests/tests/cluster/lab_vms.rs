@@ -1,17 +1,19 @@
 //! What happens to VMs in a lab: new addresses, long breaks, wrong clocks, snapshots and cold starts.
 //!
-//! `tests/run` runs those that `.config/nextest.toml` selects, and `tests/run --all lab_vms::` all of them.
+//! `.ci/run` runs those that `.config/nextest.toml` selects, and `tests/run --all lab_vms::` all of them.
 
 /// Declares two tests for each function, which takes the number of controllers.
 macro_rules! with_one_and_three_controllers {
     ($($test:ident),+ $(,)?) => {$(
         mod $test {
             #[test]
+            #[ignore = "needs root"]
             fn one_controller() {
                 super::$test(1);
             }
 
             #[test]
+            #[ignore = "needs root"]
             fn three_controllers() {
                 super::$test(3);
             }

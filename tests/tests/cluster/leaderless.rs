@@ -59,6 +59,7 @@ fn until_starts(cluster: &TestCluster, count: usize) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn containers_are_restarted_without_a_leader_except_after_a_reboot() {
     let cluster = TestCluster::up_with_short_heartbeat(3, 1);
     cluster.apply(STACK);

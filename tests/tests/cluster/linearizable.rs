@@ -41,6 +41,7 @@ fn all_voting() -> TestCluster {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_clients_see_under_faults_is_linearizable() {
     let seconds = std::env::var("ROSTER_LINEARIZABLE_SECONDS").ok().and_then(|text| text.parse().ok());
     let length = Duration::from_secs(seconds.unwrap_or(SECONDS));
@@ -65,6 +66,7 @@ fn what_clients_see_under_faults_is_linearizable() {
 
 /// The checker detects a stale read, and a partitioned controller serves one only on request.
 #[test]
+#[ignore = "needs root"]
 fn a_stale_read_is_found_out() {
     let cluster = all_voting();
     let leader = cluster.leader();

@@ -38,6 +38,7 @@ fn until_reachable(cluster: &TestCluster, client: &str, server: &str, expected: 
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_link_affects_only_the_overlay_between_its_sides() {
     let cluster = cluster();
     for (sides, reason) in [(&["site=a"][..], "needs a second side"), (&["h1", "site=c"][..], "site=c is neither")] {
@@ -63,6 +64,7 @@ fn a_link_affects_only_the_overlay_between_its_sides() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_fast_path_does_not_bypass_a_rate_limit() {
     let cluster = cluster();
     cluster.ok(&["fault", "slow", "h1", "h2", "--rate", "5mbit", "--for", "10m"]);

@@ -31,6 +31,7 @@ fn until_voters(cluster: &impl Rctl, names: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_node_that_joins_gets_its_part() {
     let mut cluster = TestCluster::up(3, 1);
     let global = "name: everywhere\nservices:\n  s:\n    image: roster-hello\n    init: true\n    command: sleep inf\n    \
@@ -45,6 +46,7 @@ fn a_node_that_joins_gets_its_part() {
 
 /// The agent may connect to its host's controller before the cluster exists, or just as it is created.
 #[test]
+#[ignore = "needs root"]
 fn a_cluster_begins_under_the_agent_of_its_first_host() {
     let mut cluster = TestCluster::hosts(1, 1);
     cluster.configure(heartbeat::SETTING, heartbeat::DEFAULT);
@@ -95,6 +97,7 @@ fn a_cluster_begins_under_the_agent_of_its_first_host() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn one_controller_becomes_three_and_a_dead_one_is_removed() {
     let mut cluster = TestCluster::up_with_short_heartbeat(3, 1);
     cluster.apply(&sleepers("a", 3));
@@ -122,6 +125,7 @@ fn one_controller_becomes_three_and_a_dead_one_is_removed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_survivor_goes_on_alone_when_the_majority_is_lost() {
     let cluster = TestCluster::up_with_short_heartbeat(4, 3);
     cluster.apply(&sleepers("a", 4));
@@ -145,6 +149,7 @@ fn a_survivor_goes_on_alone_when_the_majority_is_lost() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_backup_brings_a_lost_cluster_back_under_the_running_tasks() {
     let cluster = TestCluster::up(4, 3);
     cluster.apply(&sleepers("a", 8));
@@ -185,6 +190,7 @@ fn controller(cluster: &TestCluster, name: &str) -> Value {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_spare_takes_the_place_of_a_dead_controller() {
     let mut cluster = TestCluster::up(4, 3);
     cluster.lab.hosts[3].has_controller = true;
@@ -223,6 +229,7 @@ fn a_spare_takes_the_place_of_a_dead_controller() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_controller_with_another_address_is_found_again() {
     let mut cluster = TestCluster::up_with_short_heartbeat(3, 3);
     cluster.signal("h3", Daemon::Controller, Signal::SIGKILL);

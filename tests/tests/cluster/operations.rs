@@ -15,6 +15,7 @@ use roster_tests::{
 use super::{by_node, node, pids, sleepers, until_running_elsewhere};
 
 #[test]
+#[ignore = "needs root"]
 fn a_drained_node_is_emptied_and_an_active_one_filled() {
     let cluster = TestCluster::up(3, 1);
     cluster.apply(&sleepers("a", 6));
@@ -35,6 +36,7 @@ fn a_drained_node_is_emptied_and_an_active_one_filled() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn every_daemon_is_restarted_in_turn_and_no_task_notices() {
     let cluster = TestCluster::up_with_short_heartbeat(5, 3);
     cluster.apply(&sleepers("a", 10));
@@ -64,6 +66,7 @@ fn every_daemon_is_restarted_in_turn_and_no_task_notices() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn any_controller_takes_any_request() {
     let cluster = TestCluster::up(3, 3);
     for (number, name) in ["h1", "h2", "h3"].into_iter().enumerate() {
@@ -79,6 +82,7 @@ fn any_controller_takes_any_request() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_exec_through_a_follower_survives_a_pause_of_the_leader() {
     let cluster = TestCluster::up(3, 3);
     cluster.apply(&sleepers("shell", 1));

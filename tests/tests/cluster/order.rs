@@ -65,6 +65,7 @@ fn migrations(shared: &Path) -> usize {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn services_start_in_order_at_first_after_a_failure_and_in_an_update() {
     let mut cluster = Cluster::start();
     let shared = cluster.path("shared");
@@ -155,13 +156,14 @@ fn fifty(shared: &Path) -> String {
         .expect("a String takes every write");
         spec.push_str(match is_job(service) {
             true => "    restart: 'no'\n",
-            false => "    healthcheck: {test: 'test -e /answers', interval: 100ms, retries: 1000}\n",
+            false => "    healthcheck: {test: 'test -e /answers', start_period: 2m, start_interval: 100ms}\n",
         });
     }
     spec
 }
 
 #[test]
+#[ignore = "needs root"]
 fn fifty_services_on_three_hosts_come_up_in_their_order() {
     let test_cluster = TestCluster::up(3, 1);
     let shared = tempfile::tempdir().expect("a temporary directory");
@@ -185,6 +187,7 @@ fn fifty_services_on_three_hosts_come_up_in_their_order() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn dependents_stop_first_and_still_reach_what_they_depend_on() {
     let cluster = Cluster::start();
     let out = cluster.path("out");
@@ -208,6 +211,7 @@ services:
 }
 
 #[test]
+#[ignore = "needs root"]
 fn apply_waits_for_a_job_and_reports_its_result() {
     let cluster = Cluster::start();
     let apply = |code: u8| {
@@ -226,6 +230,7 @@ fn apply_waits_for_a_job_and_reports_its_result() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_shutdown_stops_containers_in_order_by_their_own_signal_and_grace_period() {
     let mut cluster = Cluster::start();
     let out = cluster.path("out");

@@ -56,7 +56,7 @@ services:
         serve &
         trap 'while netstat -tn | grep -q ESTABLISHED; do sleep 0.1; done; exit' TERM
         wait
-    healthcheck: {test: [CMD, wget, -q, -O, /dev/null, 'http://127.0.0.1:8080/'], interval: 200ms}
+    healthcheck: {test: [CMD, wget, -qO-, '127.0.0.1:8080'], interval: 5s, start_period: 1m, start_interval: 200ms}
     deploy: {replicas: 2, placement: {constraints: [node.role == worker]}}
 configs:
   who:
@@ -98,6 +98,7 @@ fn container(cluster: &TestCluster, name: &str) -> Netns {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn no_request_fails_while_replicas_and_daemons_restart() {
     let cluster = TestCluster::up_with_short_heartbeat(HOSTS.len() as u8, 1);
     cluster.apply(SHOP);

@@ -12,6 +12,7 @@ use roster_tests::{
 };
 
 #[test]
+#[ignore = "needs root"]
 fn a_container_stays_on_its_node_through_a_drain_and_a_reboot() {
     let cluster = TestCluster::up_with_short_heartbeat(2, 1);
     let count = "echo run >> /runs; sync; wc -l < /runs; exec sleep inf";
@@ -46,6 +47,7 @@ fn a_container_stays_on_its_node_through_a_drain_and_a_reboot() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_replicas_of_a_global_service_see_each_container_once() {
     let cluster = TestCluster::up(2, 1);
     cluster.apply(
@@ -73,6 +75,7 @@ services:
 }
 
 #[test]
+#[ignore = "needs root"]
 fn traefik_routes_to_the_replicas_on_all_hosts() {
     let Some(traefik) = client("traefik") else { return };
     let cluster = TestCluster::up(2, 1);
@@ -151,6 +154,7 @@ networks: {{front: {{external: true, name: edge_default}}}}
 }
 
 #[test]
+#[ignore = "needs root"]
 fn containers_with_a_bind_mount_run_where_its_data_is() {
     let cluster = TestCluster::up(3, 1);
     let directory = tempfile::TempDir::with_prefix_in(roster_util::testing::unique_id(), "/var/tmp").unwrap();
@@ -164,6 +168,7 @@ fn containers_with_a_bind_mount_run_where_its_data_is() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_docker_api_uses_the_same_node_in_every_session() {
     let cluster = TestCluster::up(2, 1);
     let docker_host = || {
@@ -179,6 +184,7 @@ fn the_docker_api_uses_the_same_node_in_every_session() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_docker_api_pushes_from_its_own_node() {
     let cluster = TestCluster::up(2, 1);
     let api = DockerApi::start(&cluster);

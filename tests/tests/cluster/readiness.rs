@@ -43,6 +43,7 @@ fn until_served_by(cluster: &TestCluster, replicas: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_replica_turns_unready_and_ready_again_and_no_request_fails() {
     let cluster = TestCluster::up(3, 1);
     cluster.apply(SHOP);

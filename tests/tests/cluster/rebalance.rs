@@ -13,7 +13,7 @@ services:
     init: true
     stop_grace_period: 2s
     ports: ['8080:8080']
-    healthcheck: {test: [CMD, wget, -q, -O, /dev/null, 'http://127.0.0.1:8080/'], interval: 200ms}
+    healthcheck: {test: [CMD, wget, -qO-, '127.0.0.1:8080'], interval: 5s, start_period: 1m, start_interval: 200ms}
     deploy: {replicas: 6}
 ";
 
@@ -31,6 +31,7 @@ fn of(counts: &[(&str, usize)]) -> BTreeMap<String, usize> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn replicas_move_to_a_host_that_joins_and_no_request_fails() {
     let mut cluster = TestCluster::up(3, 1);
     cluster.apply(SHOP);

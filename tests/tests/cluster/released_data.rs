@@ -105,6 +105,7 @@ fn runs_the_store(release: &str, mut cluster: Cluster) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_released_host_runs_its_stacks_with_their_data() {
     for (release, mut cluster) in hosts() {
         cluster.start_controller();
@@ -113,6 +114,7 @@ fn a_released_host_runs_its_stacks_with_their_data() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_released_backup_is_restored_with_its_secrets() {
     for (release, mut cluster) in hosts() {
         fs::remove_dir_all(cluster.path("controller")).expect("ours");

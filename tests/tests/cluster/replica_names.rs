@@ -43,6 +43,7 @@ fn until_reaches(cluster: &TestCluster, from: &str, target: &str, replica: &str)
 }
 
 #[test]
+#[ignore = "needs root"]
 fn templated_host_names_resolve_and_a_single_replica_listens_on_its_service_name() {
     let cluster = TestCluster::up(2, 1);
     cluster.load_image();
@@ -79,6 +80,7 @@ fn templated_host_names_resolve_and_a_single_replica_listens_on_its_service_name
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_address_survives_a_crash_and_follows_its_volume_to_another_host() {
     let cluster = TestCluster::up(2, 1);
     cluster.load_image();

@@ -24,7 +24,7 @@ services:
     stop_grace_period: 2s
     ports: ['8080:8080']
     environment: {{VERSION: '{version}'}}
-    healthcheck: {{test: [CMD, wget, -q, -O, /dev/null, 'http://127.0.0.1:8080/'], interval: 200ms}}
+    healthcheck: {{test: [CMD, wget, -qO-, '127.0.0.1:8080'], interval: 5s, start_period: 1m, start_interval: 200ms}}
     {settings}
     deploy: {{replicas: {replicas}, update_config: {{monitor: 1s, UPDATE}}}}
 "
@@ -51,6 +51,7 @@ fn without_a_failed_request<T>(cluster: &TestCluster, what: &str, work: impl FnO
 }
 
 #[test]
+#[ignore = "needs root"]
 fn no_update_strategy_fails_a_request() {
     let cluster = TestCluster::up(3, 1);
     cluster.apply(&updated(1, "order: start-first"));
@@ -80,6 +81,7 @@ fn no_update_strategy_fails_a_request() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn hosts_can_be_drained_or_lost_during_an_update() {
     let cluster = TestCluster::up_with_short_heartbeat(3, 1);
     let update = "order: start-first, delay: 1s";
@@ -134,6 +136,7 @@ fn status(cluster: &Cluster) -> Value {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_canary_update_waits_for_the_user_after_its_first_replica() {
     let cluster = Cluster::start();
     cluster.apply(&alone(1, "x-canary: 1"));
@@ -171,6 +174,7 @@ fn a_canary_update_waits_for_the_user_after_its_first_replica() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_paused_update_says_who_paused_it_and_goes_on_when_told() {
     let cluster = Cluster::start();
     cluster.apply(&alone(1, ""));
@@ -198,6 +202,7 @@ fn a_paused_update_says_who_paused_it_and_goes_on_when_told() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn revisions_are_compared_field_by_field() {
     let cluster = Cluster::start();
     let with_secret = |secret: &str| format!("secrets: {{key: {{content: {secret}}}}}\n{}", alone(1, "secrets: [key]"));

@@ -52,6 +52,7 @@ fn found(text: &str, below: &Path) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn only_the_container_sees_what_is_in_a_secret() {
     let mut cluster = Cluster::start();
     write_password(&cluster, PASSWORD);
@@ -134,6 +135,7 @@ fn only_the_container_sees_what_is_in_a_secret() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_manually_created_secret_can_be_used_by_compose_files() {
     let cluster = Cluster::start();
     let file = |text: &str| {
@@ -179,6 +181,7 @@ fn until_read_everywhere(cluster: &TestCluster, count: usize) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_secret_outlives_the_hosts_that_have_its_key() {
     let cluster = TestCluster::up(3, 3);
     write_password(&cluster, PASSWORD);

@@ -59,6 +59,7 @@ fn shell(cluster: &impl Rctl, script: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn sent_files_follow_updates_rollbacks_and_moves() {
     let cluster = TestCluster::up(3, 1);
     let file = format!("x-send: true\n{}", compose("'./site:/site:ro', './web.conf:/etc/web.conf:ro'"));
@@ -112,6 +113,7 @@ fn sent_files_follow_updates_rollbacks_and_moves() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn changes_to_writable_sent_files_end_with_the_container() {
     let cluster = Cluster::start();
     let project = Project::new(&compose("'./site:/site', './web.conf:/etc/web.conf'"), "first");
@@ -141,6 +143,7 @@ fn changes_to_writable_sent_files_end_with_the_container() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn data_and_large_sources_are_not_sent() {
     let cluster = Cluster::start();
     let project = Project::new("", "first");
@@ -171,6 +174,7 @@ fn data_and_large_sources_are_not_sent() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_directory_that_a_service_has_filled_stays_a_bind_mount() {
     let cluster = Cluster::start();
     let project = Project::new(&format!("x-send: true\n{}", compose("'./data:/data', './site:/site:ro'")), "first");
@@ -198,6 +202,7 @@ fn a_directory_that_a_service_has_filled_stays_a_bind_mount() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_rollback_to_pruned_files_is_refused_before_anything_stops() {
     let cluster = Cluster::start();
     let project = Project::new(&compose("'./site:/site:ro'"), "");

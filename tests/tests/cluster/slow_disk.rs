@@ -47,6 +47,7 @@ impl Drop for SlowFlushes {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_controller_with_a_slow_disk_marks_only_a_dead_node_down() {
     let cluster = TestCluster::up_with_short_heartbeat(3, 1);
     cluster.apply(&sleepers("a", 3));

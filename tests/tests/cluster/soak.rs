@@ -29,6 +29,7 @@ use self::{
 };
 
 #[test]
+#[ignore = "needs root"]
 fn services_keep_serving_no_data_is_lost_and_status_is_true() {
     let seconds = env::var("ROSTER_SOAK_SECONDS").ok();
     let duration = seconds.map(|text| Duration::from_secs(text.parse().expect("ROSTER_SOAK_SECONDS is a number")));

@@ -46,6 +46,7 @@ impl Rctl for Laptop<'_> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn commands_work_over_ssh_and_fail_over_to_another_host() {
     let cluster = TestCluster::up_with_short_heartbeat(3, 3);
     let laptop = Laptop { cluster: &cluster, netns: Netns::new().unwrap(), directory: tempfile::tempdir().unwrap() };

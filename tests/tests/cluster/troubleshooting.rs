@@ -71,6 +71,7 @@ fn steps(incident: &Value) -> Duration {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn incident_durations_match_the_measured_time() {
     let cluster = TestCluster::up_with_short_heartbeat(3, 1);
     cluster.apply(SLOW);
@@ -120,6 +121,7 @@ fn incident_durations_match_the_measured_time() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn why_explains_actual_and_planned_placement() {
     let cluster = TestCluster::up(3, 1);
     cluster.ok(&["node", "label", "h2", "disk=ssd"]);
@@ -168,6 +170,7 @@ fn events(cluster: &TestCluster, arguments: &[&str]) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_script_resumes_events_from_a_cursor() {
     let cluster = TestCluster::up_with_short_heartbeat(4, 3);
     cluster.apply(&sleepers("gone", "replicas: 2"));
@@ -211,6 +214,7 @@ fn a_script_resumes_events_from_a_cursor() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_request_can_be_followed_through_the_logs_of_the_daemons() {
     let cluster = TestCluster::up_with(3, 3, &programs(), |cluster| {
         let filter = "info,roster_controller=debug,roster_agent=debug";

@@ -14,6 +14,7 @@ use roster_tests::{
 use serde_json::{Value, json};
 
 #[test]
+#[ignore = "needs root"]
 fn every_view_and_action_works_in_a_browser() {
     let cluster = TestCluster::up(3, 1);
     let directory = tempfile::tempdir().unwrap();
@@ -52,6 +53,7 @@ fn every_view_and_action_works_in_a_browser() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_monitoring_example_finds_all_hosts_and_raises_its_alerts() {
     let cluster = TestCluster::up_with_short_heartbeat(3, 1);
     // The program and its linker come from this host, and the alerts wait less.

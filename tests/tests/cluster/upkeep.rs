@@ -27,11 +27,12 @@ services:
         serve &
         trap 'while netstat -tn | grep -q ESTABLISHED; do sleep 0.1; done; exit' TERM
         wait
-    healthcheck: {test: [CMD, wget, -q, -O, /dev/null, 'http://127.0.0.1:8080/'], interval: 200ms}
+    healthcheck: {test: [CMD, wget, -qO-, '127.0.0.1:8080'], interval: 5s, start_period: 1m, start_interval: 200ms}
     deploy: {replicas: 4}
 "#;
 
 #[test]
+#[ignore = "needs root"]
 fn under_maintenance_nothing_is_replaced_though_the_agent_is_stopped() {
     let cluster = TestCluster::up_with_short_heartbeat(3, 1);
     cluster.apply(&sleepers("a", 6));
@@ -71,6 +72,7 @@ fn under_maintenance_nothing_is_replaced_though_the_agent_is_stopped() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn two_nodes_are_drained_at_once_and_no_request_fails() {
     let cluster = TestCluster::up(4, 1);
     cluster.apply(WEB);

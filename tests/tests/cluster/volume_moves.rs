@@ -99,6 +99,7 @@ fn listing(tree: &Path) -> BTreeSet<String> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_volume_moves_with_its_metadata_and_can_return_to_its_old_copy() {
     let cluster = TestCluster::up(3, 1);
     let writer = Writer::start_on_h2(&cluster);
@@ -156,6 +157,7 @@ fn a_volume_moves_with_its_metadata_and_can_return_to_its_old_copy() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_drain_names_the_replicas_that_stay_and_moves_volumes_on_request() {
     let cluster = TestCluster::up(2, 1);
     cluster.ok(&["node", "pause", "h1"]);
@@ -190,6 +192,7 @@ fn a_drain_names_the_replicas_that_stay_and_moves_volumes_on_request() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_full_disk_or_a_closed_port_fails_the_move_and_leaves_the_service_running() {
     let cluster = TestCluster::up(3, 1);
     let writer = Writer::start_on_h2(&cluster);

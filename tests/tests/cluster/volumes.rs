@@ -32,6 +32,7 @@ fn starts(cluster: &impl Rctl, path: &str) -> usize {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_export_is_restored_only_into_a_stopped_service_and_the_old_files_are_kept() {
     let cluster = Cluster::start();
     cluster.apply(&spec(""));
@@ -71,6 +72,7 @@ fn an_export_is_restored_only_into_a_stopped_service_and_the_old_files_are_kept(
 }
 
 #[test]
+#[ignore = "needs root"]
 fn data_stays_until_the_user_removes_it() {
     let mut cluster = Cluster::start();
     let plan = cluster.rctl(&["plan", &cluster.spec(&spec("")).to_string_lossy()]);
@@ -162,6 +164,7 @@ fn until_starts(cluster: &impl Rctl, count: usize) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn removal_spares_external_volumes_other_stacks_and_what_is_mounted_inside() {
     let cluster = Cluster::start();
     cluster.apply(&spec(""));
@@ -193,6 +196,7 @@ fn removal_spares_external_volumes_other_stacks_and_what_is_mounted_inside() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_replica_never_starts_without_its_volume_and_abandoned_data_stays_away() {
     let test_cluster = TestCluster::up_with_short_heartbeat(3, 1);
     let on_h3 = spec("deploy: {placement: {constraints: [node.id == h3]}}");
@@ -235,6 +239,7 @@ fn a_replica_never_starts_without_its_volume_and_abandoned_data_stays_away() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_drain_keeps_a_replica_with_its_directory_and_names_what_others_leave() {
     let test_cluster = TestCluster::up(2, 1);
     let directory = tempfile::TempDir::with_prefix_in(roster_util::testing::unique_id(), "/var/tmp").expect("created");
@@ -293,6 +298,7 @@ services:
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_service_that_is_scaled_to_zero_keeps_its_data() {
     let cluster = TestCluster::up(2, 1);
     let common = "image: roster-hello, init: true, network_mode: none, command: sleep inf";
@@ -346,6 +352,7 @@ volumes: {{data: {{name: 'shard-{{{{.Task.Slot}}}}'}}}}
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_second_stack_on_a_volume_is_reported_only_while_it_exists() {
     let cluster = Cluster::start();
     let shop = spec("").replace("{labels: {keep: forever}}", "{name: 'db-{{.Task.Slot}}'}");
@@ -365,6 +372,7 @@ fn a_second_stack_on_a_volume_is_reported_only_while_it_exists() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_volume_of_the_earlier_version_stays_while_an_update_may_roll_back() {
     let cluster = Cluster::start();
     let old = spec("deploy: {update_config: {failure_action: rollback, monitor: 10m}}");
@@ -383,6 +391,7 @@ fn the_volume_of_the_earlier_version_stays_while_an_update_may_roll_back() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_node_is_not_removed_with_the_last_copy_of_an_image_or_an_anonymous_volume() {
     let cluster = TestCluster::up_with_short_heartbeat(3, 1);
     cluster.ok(&["node", "pause", "h1"]);

@@ -8,7 +8,7 @@ use roster_tests::{
     lab::run,
 };
 
-const UPDATE: &str = "ROSTER_UPDATE_DOCS=1 cargo nextest run references::";
+const UPDATE: &str = "ROSTER_UPDATE_DOCS=1 tests/run references::";
 
 /// Checks the part of a page that follows its introduction.
 fn check(page: &str, generated: &str) {

@@ -29,6 +29,7 @@ struct Written {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn every_acknowledged_change_survives_kill_nine() {
     let mut cluster = Cluster::empty();
     cluster.start_controller();

@@ -31,6 +31,7 @@ enum Fault {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn fifty_rounds_of_kill_nine() {
     let mut rng = Rng::seeded(0x5eed);
     let mut cluster = Cluster::start();

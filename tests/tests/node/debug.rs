@@ -43,6 +43,7 @@ fn number(shared: &Path, number: u32) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_failed_last_is_kept_until_the_next_failure_and_goes_with_its_service() {
     let mut cluster = Cluster::start();
     let shared = cluster.path("shared");
@@ -158,6 +159,7 @@ fn bare_image(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_container_without_a_shell_is_looked_into_with_the_nodes_programs() {
     let cluster = Cluster::start();
     bare_image(&cluster);
@@ -228,6 +230,7 @@ const HOSTILE: &str = r#"
 "#;
 
 #[test]
+#[ignore = "needs root"]
 fn a_hostile_container_cannot_reach_the_host_through_a_debug_session() {
     let cluster = Cluster::start();
     let secret = cluster.path("secret");

@@ -15,6 +15,7 @@ use roster_tests::{
 };
 
 #[test]
+#[ignore = "needs root"]
 fn the_docker_cli_manages_containers() {
     let cluster = Cluster::start();
     let api = DockerApi::start(&cluster);
@@ -68,6 +69,7 @@ fn the_docker_cli_manages_containers() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_docker_cli_deploys_stacks() {
     let cluster = Cluster::start();
     let api = DockerApi::start(&cluster);
@@ -108,6 +110,7 @@ secrets: {key: {file: ./key}}
 }
 
 #[test]
+#[ignore = "needs root"]
 fn docker_compose_replaces_a_container_and_keeps_its_data() {
     let Some(compose) = client("docker-compose") else { return };
     let cluster = Cluster::start();
@@ -142,6 +145,7 @@ volumes: {data: {}}
 }
 
 #[test]
+#[ignore = "needs root"]
 fn no_output_or_exit_code_is_lost() {
     let cluster = Cluster::start();
     let api = DockerApi::start(&cluster);
@@ -152,6 +156,7 @@ fn no_output_or_exit_code_is_lost() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn docker_py_follows_three_hundred_logs_at_once() {
     let cluster = Cluster::start();
     let api = DockerApi::start(&cluster);
@@ -172,6 +177,7 @@ print(sum(b''.join(log) == b'line\\n' for log in logs), len(client.containers.pr
 }
 
 #[test]
+#[ignore = "needs root"]
 fn buildx_is_told_what_to_use_instead() {
     let Some(buildx) = client("docker-buildx") else { return };
     let cluster = Cluster::start();
@@ -184,6 +190,7 @@ fn buildx_is_told_what_to_use_instead() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn prometheus_discovers_containers_tasks_services_and_nodes() {
     let cluster = Cluster::start();
     cluster.apply("name: a\nservices:\n  web: {image: roster-hello, init: true, ports: ['8000:8080']}\n");
@@ -248,6 +255,7 @@ fn socket_of_proxy(cluster: &Cluster) -> PathBuf {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_container_may_do_what_it_was_granted() {
     let cluster = Cluster::start();
     let plan = cluster.rctl(&["plan", &cluster.spec(&granted("discover")).to_string_lossy()]);
@@ -299,6 +307,7 @@ fn a_container_may_do_what_it_was_granted() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_grant_applies_to_old_logs_as_to_current_ones() {
     let cluster = Cluster::start();
     cluster.apply(&granted("discover"));
@@ -317,6 +326,7 @@ fn a_grant_applies_to_old_logs_as_to_current_ones() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_reader_gets_the_events_since_it_listed_the_containers() {
     let cluster = Cluster::start();
     for (access, first_event) in [("discover", "a_db.2."), ("view", "a_db.2."), ("operate", "a_db.3.")] {
@@ -340,6 +350,7 @@ fn a_reader_gets_the_events_since_it_listed_the_containers() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_containers_socket_outlives_the_daemons() {
     let mut cluster = Cluster::start();
     cluster.apply(&granted("discover"));
@@ -363,6 +374,7 @@ fn a_containers_socket_outlives_the_daemons() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_image_stays_while_anything_that_is_stopped_needs_it() {
     let cluster = Cluster::start();
     let api = DockerApi::start(&cluster);
@@ -393,6 +405,7 @@ fn an_image_stays_while_anything_that_is_stopped_needs_it() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_prune_filters_by_the_labels_that_inspect_shows() {
     let cluster = Cluster::start();
     let api = DockerApi::start(&cluster);
@@ -432,6 +445,7 @@ volumes: {data: {}}
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_failed_service_update_is_paused_and_a_corrected_one_completes() {
     let cluster = Cluster::start();
     let api = DockerApi::start(&cluster);

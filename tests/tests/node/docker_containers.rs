@@ -9,6 +9,7 @@ use roster_tests::{
 };
 
 #[test]
+#[ignore = "needs root"]
 fn dockerode_manages_containers_images_services_and_nodes() {
     let Some(calls) = dockerode_calls() else { return };
     let cluster = Cluster::start();
@@ -18,6 +19,7 @@ fn dockerode_manages_containers_images_services_and_nodes() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn requests_are_answered_as_docker_answers_them() {
     let cluster = Cluster::start();
     let api = DockerApi::start(&cluster);
@@ -58,6 +60,7 @@ fn requests_are_answered_as_docker_answers_them() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_link_follows_its_container_through_restarts() {
     let cluster = Cluster::start();
     let api = DockerApi::start(&cluster);
@@ -86,6 +89,7 @@ fn a_link_follows_its_container_through_restarts() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn compose_scales_within_a_port_range_and_removes_inherited_volumes() {
     let Some(compose) = client("docker-compose") else { return };
     let cluster = Cluster::start();
@@ -108,6 +112,7 @@ services:
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_container_that_names_an_anonymous_volume_only_borrows_it() {
     let cluster = Cluster::start();
     let api = DockerApi::start(&cluster);

@@ -59,6 +59,7 @@ fn differences(at: &str, theirs: &Value, ours: &Value, found: &mut BTreeSet<Stri
 }
 
 #[test]
+#[ignore = "needs root"]
 fn responses_have_the_fields_of_dockerds() {
     let dockerd = Dockerd::start_with_bridge().unwrap();
     dockerd.call(&["swarm", "init", "--advertise-addr=127.0.0.1", "--listen-addr=127.0.0.1:2377"]).unwrap();

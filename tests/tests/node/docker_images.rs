@@ -13,6 +13,7 @@ const FUNCTIONS: &str = r#"build() { printf 'FROM roster-hello\nLABEL %s\n' "$2"
 names() { echo "[$(docker images --format '{{.Repository}}:{{.Tag}}' "$@" | sort | xargs)]"; }"#;
 
 #[test]
+#[ignore = "needs root"]
 fn selections_hold_only_what_was_asked_for() {
     let cluster = Cluster::start();
     let api = DockerApi::start(&cluster);
@@ -54,6 +55,7 @@ fn selections_hold_only_what_was_asked_for() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_commit_keeps_the_containers_settings_and_needs_no_name() {
     let cluster = Cluster::start();
     let api = DockerApi::start(&cluster);

@@ -67,6 +67,7 @@ fn rest(mut stream: BufReader<UnixStream>) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_lowered_grant_ends_the_streams_that_it_no_longer_allows() {
     let cluster = Cluster::start();
     let socket = apply_grant(&cluster, "operate");
@@ -92,6 +93,7 @@ fn a_lowered_grant_ends_the_streams_that_it_no_longer_allows() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_deployment_replaces_the_tasks_whose_config_has_changed() {
     let cluster = Cluster::start();
     let api = DockerApi::start(&cluster);
@@ -115,6 +117,7 @@ secrets: {key: {file: ./key}}
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_rollback_restores_the_spec_before_the_last_change() {
     let cluster = Cluster::start();
     let api = DockerApi::start(&cluster);
@@ -144,6 +147,7 @@ fn a_rollback_restores_the_spec_before_the_last_change() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_service_accepts_the_ids_that_the_api_shows() {
     let cluster = Cluster::start();
     let api = DockerApi::start(&cluster);
@@ -158,6 +162,7 @@ fn a_service_accepts_the_ids_that_the_api_shows() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_docker_cli_pins_the_image_of_a_service_unless_it_is_local() {
     let cluster = Cluster::start();
     let api = DockerApi::start(&cluster);
@@ -197,6 +202,7 @@ fn the_docker_cli_pins_the_image_of_a_service_unless_it_is_local() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn deploying_an_unpinned_service_again_keeps_its_tasks() {
     let cluster = Cluster::start();
     let api = DockerApi::start(&cluster);
@@ -223,6 +229,7 @@ fn deploying_an_unpinned_service_again_keeps_its_tasks() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_service_gets_the_warnings_of_an_apply() {
     let cluster = Cluster::start();
     let api = DockerApi::start(&cluster);
@@ -238,6 +245,7 @@ fn a_service_gets_the_warnings_of_an_apply() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_second_run_of_an_ansible_playbook_changes_nothing() {
     let cluster = Cluster::start();
     let api = DockerApi::start(&cluster);

@@ -41,6 +41,7 @@ fn node_ls(directory: &Path) -> Result<String, String> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_controllers_exit_reason_is_shown_until_it_runs_again() {
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();
@@ -67,6 +68,7 @@ fn a_controllers_exit_reason_is_shown_until_it_runs_again() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_agents_exit_reason_is_shown_with_and_without_a_controller() {
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();

@@ -33,6 +33,7 @@ fn write_bench(cluster: &Cluster, script: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_failed_first_run_stops_the_experiment_and_is_repeated() {
     let cluster = Cluster::start();
     let experiment = Experiment::new(&cluster, "results");
@@ -56,6 +57,7 @@ fn a_failed_first_run_stops_the_experiment_and_is_repeated() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_wrong_program_or_pattern_or_a_timeout_is_named_and_can_be_corrected() {
     let cluster = Cluster::start();
     let experiment = Experiment::new(&cluster, "results");
@@ -74,6 +76,7 @@ fn a_wrong_program_or_pattern_or_a_timeout_is_named_and_can_be_corrected() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_wrong_url_is_named_and_can_be_corrected() {
     let cluster = Cluster::start();
     let experiment = Experiment::new(&cluster, "results");
@@ -87,6 +90,7 @@ fn a_wrong_url_is_named_and_can_be_corrected() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_metrics_and_files_of_all_replicas_are_recorded() {
     let cluster = Cluster::start();
     let experiment = Experiment::new(&cluster, "results");
@@ -108,6 +112,7 @@ fn the_metrics_and_files_of_all_replicas_are_recorded() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_changed_variable_or_image_is_not_resumed() {
     let cluster = Cluster::start();
     let experiment = Experiment::new(&cluster, "results");
@@ -132,6 +137,7 @@ fn a_changed_variable_or_image_is_not_resumed() {
 const WAIT_FOR_FILE: &str = "until [ -e /control/finish ]; do sleep 0.1; done; echo tps 5";
 
 #[test]
+#[ignore = "needs root"]
 fn a_second_user_is_told_who_runs_the_experiment() {
     let cluster = Cluster::start();
     let [first, second] = ["first", "second"].map(|results| Experiment::new(&cluster, results));
@@ -146,6 +152,7 @@ fn a_second_user_is_told_who_runs_the_experiment() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn sighup_cleans_up_and_a_killed_experiment_resumes() {
     let cluster = Cluster::start();
     let experiment = Experiment::new(&cluster, "results");
@@ -165,6 +172,7 @@ fn sighup_cleans_up_and_a_killed_experiment_resumes() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn markup_formulas_and_escape_sequences_in_the_output_stay_text() {
     let cluster = Cluster::start();
     let experiment = Experiment::new(&cluster, "results");
@@ -185,6 +193,7 @@ fn markup_formulas_and_escape_sequences_in_the_output_stay_text() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_gigabyte_of_output_does_not_grow_the_memory_of_rctl() {
     let cluster = Cluster::start();
     let [small, large] = [1_000_000_u64, 1_000_000_000].map(|bytes| {
@@ -213,6 +222,7 @@ fn a_gigabyte_of_output_does_not_grow_the_memory_of_rctl() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn results_of_5a6555ba_are_reported() {
     let cluster = Cluster::empty();
     let (released, copy) =
@@ -229,6 +239,7 @@ fn results_of_5a6555ba_are_reported() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_set_up_job_runs_once_and_a_crashing_worker_is_reported() {
     let cluster = Cluster::start();
     let experiment = Experiment::new(&cluster, "results");

@@ -153,6 +153,7 @@ impl Drop for CopiedUp<'_> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn each_path_loses_only_what_the_table_says() {
     let (cluster, directory) = (Cluster::start(), tempfile::tempdir().unwrap());
     let at = |name: &str| directory.path().join(name).to_string_lossy().into_owned();
@@ -229,6 +230,7 @@ x-send: true\n"
 
 /// Removal moves deep directories up, which overlayfs refuses for those of lower layers.
 #[test]
+#[ignore = "needs root"]
 fn an_added_file_replaces_a_deep_directory_of_an_earlier_layer() {
     let (cluster, directory) = (Cluster::start(), tempfile::tempdir().unwrap());
     fs::write(directory.path().join("d"), "text").unwrap();
@@ -242,6 +244,7 @@ fn an_added_file_replaces_a_deep_directory_of_an_earlier_layer() {
 /// A spec names sent files by their image's ID. If the same files gave other bytes, applying an unchanged project with a
 /// newer rctl would replace its containers.
 #[test]
+#[ignore = "needs root"]
 fn the_image_of_sent_files_never_changes() {
     let (cluster, directory) = (Cluster::start(), tempfile::tempdir().unwrap());
     let (tree, long) = (directory.path().join("tree"), "n".repeat(120));

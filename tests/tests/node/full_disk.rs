@@ -37,6 +37,7 @@ fn is_alive(pid: u32) -> bool {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_node_whose_disk_is_full_goes_on_and_says_why_new_things_wait() {
     let mut cluster = Cluster::start_on_a_small_disk("agent", "64m");
     let services =
@@ -87,6 +88,7 @@ fn a_node_whose_disk_is_full_goes_on_and_says_why_new_things_wait() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_node_without_inodes_reports_disk_pressure_until_some_are_free() {
     let cluster = Cluster::start_on_a_small_disk("agent", "64m");
     let directory = cluster.path("agent").parent().expect("the mount point").to_owned();
@@ -113,6 +115,7 @@ fn a_node_without_inodes_reports_disk_pressure_until_some_are_free() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_controller_whose_disk_is_full_loses_nothing_and_comes_back_by_itself() {
     let mut cluster = Cluster::start_on_a_small_disk("controller", "40m");
     cluster.apply(&["name: full\nservices:\n".to_owned(), service("steady", TICKS)].concat());
@@ -165,6 +168,7 @@ fn a_controller_whose_disk_is_full_loses_nothing_and_comes_back_by_itself() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn old_images_go_when_a_disk_fills_up_but_not_what_is_used_or_cannot_be_had_again() {
     let mut cluster = Cluster::start_on_a_small_disk("agent", "96m");
     let directory = tempfile::tempdir().expect("a directory");

@@ -41,6 +41,7 @@ fn assert_runs(cluster: &Cluster, results: &str, generator: Option<&Path>, image
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_node_supplies_its_current_generator_unless_the_user_names_one() {
     let cluster = start();
     let program = cluster.path("node/roster-load");
@@ -54,6 +55,7 @@ fn a_node_supplies_its_current_generator_unless_the_user_names_one() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn rctl_uploads_its_generator_if_a_node_has_none() {
     let cluster = start();
     let refused = run(&cluster, "refused", None);

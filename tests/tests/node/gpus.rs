@@ -10,6 +10,7 @@ services:
 ";
 
 #[test]
+#[ignore = "needs root"]
 fn a_service_waits_for_a_node_with_a_gpu_and_gets_all_that_belongs_to_it() {
     let mut cluster = Cluster::start();
     let directory = cluster.path("cdi");

@@ -31,6 +31,7 @@ fn spec() -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn names_filters_templates_and_completion() {
     let cluster = Cluster::start();
     let file = cluster.spec(&spec());

@@ -10,6 +10,7 @@ use roster_tests::{
 };
 
 #[test]
+#[ignore = "needs root"]
 fn a_replica_that_turns_unhealthy_is_replaced_and_says_why() {
     let cluster = Cluster::start();
     cluster.apply(
@@ -40,6 +41,7 @@ fn a_replica_that_turns_unhealthy_is_replaced_and_says_why() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_crash_loop_backs_off_and_gives_up_as_told() {
     let cluster = Cluster::start();
     let file = cluster.spec(
@@ -68,6 +70,7 @@ fn a_crash_loop_backs_off_and_gives_up_as_told() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_task_that_ends_well_stays_ended_when_told_so() {
     let cluster = Cluster::start();
     let done = cluster.apply(
@@ -88,6 +91,7 @@ fn a_task_that_ends_well_stays_ended_when_told_so() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_apply_that_waits_says_why() {
     let cluster = Cluster::start();
     let file = cluster.spec(
@@ -104,6 +108,7 @@ fn an_apply_that_waits_says_why() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_program_that_soon_dies_fails_the_apply_also_when_nothing_has_changed() {
     let cluster = Cluster::start();
     let file = cluster.spec(
@@ -119,6 +124,7 @@ fn a_program_that_soon_dies_fails_the_apply_also_when_nothing_has_changed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_first_failed_probe_is_shown_by_ps_and_apply() {
     let cluster = Cluster::start();
     let spec = cluster.spec(
@@ -136,6 +142,7 @@ fn the_first_failed_probe_is_shown_by_ps_and_apply() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_apply_that_times_out_says_how_the_previous_attempt_ended() {
     let cluster = Cluster::start();
     // The first attempt fails; the second finds the marker and never becomes healthy.
@@ -156,6 +163,7 @@ fn an_apply_that_times_out_says_how_the_previous_attempt_ended() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_image_without_a_shell_is_probed_and_replaced_when_it_hangs() {
     let cluster = Cluster::start();
     cluster.build_limited_server();
@@ -176,6 +184,7 @@ fn an_image_without_a_shell_is_probed_and_replaced_when_it_hangs() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_probe_reaches_its_own_container_on_any_address_and_nothing_else() {
     let cluster = Cluster::start();
     let _on_the_host = cluster.netns.within(|| TcpListener::bind("0.0.0.0:7070")).expect("the port is free");
@@ -200,6 +209,7 @@ fn a_probe_reaches_its_own_container_on_any_address_and_nothing_else() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn hooks_run_in_the_container_with_their_own_settings() {
     let cluster = Cluster::start();
     let shared = cluster.path("shared");

@@ -70,6 +70,7 @@ fn no_traces(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_is_built_runs_and_only_what_changed_is_built_again() {
     let cluster = Cluster::start();
     let directory = directory_with(&[
@@ -121,6 +122,7 @@ fn what_is_built_runs_and_only_what_changed_is_built_again() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_step_is_made_again_when_only_names_around_it_changed() {
     let cluster = Cluster::start();
     let directory = directory_with(&[("a/f", "same"), ("one", "1"), ("two", "2")]);
@@ -143,6 +145,7 @@ fn a_step_is_made_again_when_only_names_around_it_changed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn caches_may_begin_with_files_and_modes_be_written_in_letters() {
     let cluster = Cluster::start();
     let directory = directory_with(&[("a/f", "1"), ("a/b/g", "2")]);
@@ -158,6 +161,7 @@ fn caches_may_begin_with_files_and_modes_be_written_in_letters() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn copies_go_where_docker_puts_them() {
     let cluster = Cluster::start();
     let directory = directory_with(&[("a/b/f", "1"), ("a/b/c/g", "2"), ("h", "3")]);
@@ -173,6 +177,7 @@ fn copies_go_where_docker_puts_them() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_is_wrong_is_told_with_its_line_and_leaves_nothing() {
     let cluster = Cluster::start();
     let directory = directory_with(&[("a", "a")]);
@@ -227,6 +232,7 @@ fn what_is_wrong_is_told_with_its_line_and_leaves_nothing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn with_a_date_two_builds_give_the_same_image() {
     let cluster = Cluster::start();
     let directory = directory_with(&[
@@ -241,6 +247,7 @@ fn with_a_date_two_builds_give_the_same_image() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_build_ends_with_its_caller_and_with_its_agent() {
     let mut cluster = Cluster::start();
     let directory = directory_with(&[("Dockerfile", "FROM roster-hello\nRUN echo begun; sleep inf\n")]);
@@ -270,6 +277,7 @@ fn a_build_ends_with_its_caller_and_with_its_agent() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn every_host_has_what_one_built() {
     let cluster = TestCluster::up(2, 1);
     let hello = directory_with(&[]);
@@ -325,6 +333,7 @@ fn a_build_outlives_its_node(cluster: &TestCluster) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn services_are_built_and_only_those_that_changed_are_replaced() {
     let cluster = Cluster::start();
     let service = |directory: &str| {
@@ -383,6 +392,7 @@ fn services_are_built_and_only_those_that_changed_are_replaced() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn images_are_named_saved_looked_into_and_cleared_away() {
     let cluster = Cluster::start();
     let directory = directory_with(&[("a", "a"), ("Dockerfile", "FROM roster-hello\nCOPY a /a\nENV B=b\n")]);

@@ -28,6 +28,7 @@ fn pids(cluster: &Cluster) -> BTreeSet<u32> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn apply_scale_update_remove() {
     let cluster = Cluster::start();
 
@@ -105,6 +106,7 @@ fn apply_scale_update_remove() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn logs_follow_replacements_and_outlive_containers() {
     let cluster = Cluster::start();
     cluster.apply(
@@ -150,6 +152,7 @@ fn logs_follow_replacements_and_outlive_containers() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn every_listing_speaks_every_format() {
     let cluster = Cluster::start();
     cluster
@@ -177,6 +180,7 @@ fn every_listing_speaks_every_format() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn names_that_are_nothing_are_told() {
     let cluster = Cluster::start();
     cluster.apply(
@@ -204,6 +208,7 @@ fn names_that_are_nothing_are_told() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn global_mode_and_host_network() {
     let cluster = Cluster::start();
     cluster.apply(
@@ -221,6 +226,7 @@ fn global_mode_and_host_network() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_port_that_the_host_uses_is_not_taken_from_it() {
     let cluster = Cluster::start();
     // This cluster's controller serves its metrics on that port.
@@ -240,6 +246,7 @@ fn a_port_that_the_host_uses_is_not_taken_from_it() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_image_that_a_service_names_stays() {
     let cluster = Cluster::start();
     let spec = "name: i\nservices:\n  s: {image: roster-hello, network_mode: none, init: true, command: sleep inf, \
@@ -264,6 +271,7 @@ fn an_image_that_a_service_names_stays() {
 
 /// Only the replicas that the update had replaced are replaced again, and `rctl` reports why the update failed.
 #[test]
+#[ignore = "needs root"]
 fn an_update_that_fails_is_rolled_back() {
     let cluster = Cluster::start();
     let spec = |command: &str, policy: &str| {
@@ -308,6 +316,7 @@ fn an_update_that_fails_is_rolled_back() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn earlier_revisions_are_listed_and_applied_again() {
     let cluster = Cluster::start();
     let spec = |text: &str, password: &str, more: &str| {
@@ -353,6 +362,7 @@ fn earlier_revisions_are_listed_and_applied_again() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_job_runs_to_its_end_once() {
     let cluster = Cluster::start();
     let printed = cluster.apply(

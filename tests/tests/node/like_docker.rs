@@ -30,6 +30,7 @@ const MADE: [&str; 8] =
 type Tree = BTreeMap<String, (u32, u64, u64, String, String)>;
 
 #[test]
+#[ignore = "needs root"]
 fn images_are_as_docker_builds_them() {
     if !dockerd::is_installed() || !Path::new(CLIENT).exists() {
         return skip("needs Debian's docker.io");

@@ -25,6 +25,7 @@ fn apply_detached(cluster: &Cluster, spec: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_memory_hog_is_killed_and_says_so() {
     let cluster = Cluster::start();
     apply_detached(
@@ -42,6 +43,7 @@ fn a_memory_hog_is_killed_and_says_so() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_oom_kill_of_a_child_process_is_an_event() {
     let cluster = Cluster::start();
     cluster.apply(&service("tail /dev/zero; sleep 1000", "mem_limit: 32m"));
@@ -55,6 +57,7 @@ fn an_oom_kill_of_a_child_process_is_an_event() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_cpu_limit_is_kept() {
     let cluster = Cluster::start();
     cluster.apply(&service("while :; do :; done", "init: true\n    deploy: {resources: {limits: {cpus: 0.2}}}"));
@@ -80,6 +83,7 @@ fn a_cpu_limit_is_kept() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_fork_bomb_is_stopped_by_the_pids_limit() {
     let cluster = Cluster::start();
     apply_detached(
@@ -117,6 +121,7 @@ fn processes_in_cgroups(parent: &str) -> usize {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn each_failure_is_reported_as_data_and_as_text() {
     let cluster = Cluster::start();
     let none = "restart_policy: {condition: none}";
@@ -187,6 +192,7 @@ fn tidy(table: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_container_that_fills_its_disk_affects_no_other() {
     let cluster = Cluster::start();
     cluster.apply(
@@ -219,6 +225,7 @@ fn a_container_that_fills_its_disk_affects_no_other() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_container_that_floods_its_log_neither_fills_the_disk_nor_blocks_others() {
     const PRINTED: u64 = 300 << 20;
     let cluster = Cluster::start();

@@ -48,6 +48,7 @@ fn reaches(cluster: &Cluster, from: &str, name: &str, whom: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn services_find_each_other_on_their_networks_alone() {
     let mut cluster = Cluster::start();
     let applied = cluster.apply(SHOP);
@@ -112,6 +113,7 @@ fn services_find_each_other_on_their_networks_alone() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_standalone_network_joins_stacks_and_cannot_be_removed_while_in_use() {
     let cluster = Cluster::start();
     let of = |name: &str| {

@@ -45,6 +45,7 @@ fn settled(line: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_node_is_listed_labelled_paused_drained_and_removed() {
     let mut cluster = Cluster::start();
     cluster.apply(SPEC);
@@ -77,6 +78,7 @@ fn a_node_is_listed_labelled_paused_drained_and_removed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_service_waits_for_a_node_with_its_runtime() {
     let mut cluster = Cluster::start();
     let spec =

@@ -22,6 +22,7 @@ fn shell(cluster: &Cluster, script: &str) -> Output {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_series_of_a_replica_last_as_long_as_it_does() {
     let cluster = Cluster::start();
     cluster.apply(
@@ -72,6 +73,7 @@ services:
 }
 
 #[test]
+#[ignore = "needs root"]
 fn log_limits_apply_to_new_containers() {
     let cluster = Cluster::start();
     let spec = |logging: &str| {
@@ -107,6 +109,7 @@ fn log_limits_apply_to_new_containers() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn port_forward_reaches_a_port_that_is_not_published() {
     let cluster = Cluster::start();
     cluster.apply("name: a\nservices:\n  echo: {image: roster-hello, init: true, command: 'nc -ll -p 7 -e cat'}\n");
@@ -133,6 +136,7 @@ fn port_forward_reaches_a_port_that_is_not_published() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_page_serves_only_its_own_signed_in_browser() {
     let cluster = Cluster::start();
     let results = cluster.path("results");
@@ -177,6 +181,7 @@ fn the_page_serves_only_its_own_signed_in_browser() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn ui_opens_a_browser_or_prints_the_ssh_command() {
     let cluster = Cluster::start();
     let messages = cluster.path("stderr");

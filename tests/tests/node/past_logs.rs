@@ -34,6 +34,7 @@ fn until_lines(cluster: &Cluster, arguments: &[&str], expected: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn logs_outlive_updates_scaling_removal_and_the_agent() {
     let mut cluster = Cluster::start();
     cluster.apply(&web(1, 2));
@@ -77,6 +78,7 @@ fn logs_outlive_updates_scaling_removal_and_the_agent() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_crash_loop_that_floods_keeps_its_first_failure_and_other_logs() {
     let mut cluster = Cluster::start();
     cluster.stop_agent();
@@ -112,6 +114,7 @@ volumes: {data: {}}
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_journald_driver_also_writes_to_the_journal() {
     // The daemons inherit this thread's mount namespace, in which the test owns the journal's socket.
     unshare(CloneFlags::CLONE_NEWNS).unwrap();

@@ -32,6 +32,7 @@ fn failures(cluster: &Cluster, rows: &[(&str, i32, &str)]) -> String {
 
 /// The commands of common Docker tutorials, with `rctl` for `docker`. Each works, or names the command that does.
 #[test]
+#[ignore = "needs root"]
 fn tutorials_work_as_typed() {
     let cluster = Cluster::start();
     cluster.ok(&["image", "tag", "roster-hello", "busybox"]);
@@ -90,6 +91,7 @@ fn tutorials_work_as_typed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_stopped_container_keeps_its_files_until_it_is_removed() {
     let mut cluster = Cluster::start();
     let count = "echo run >> /runs; echo kept >> /own/file; wc -l < /runs";
@@ -122,6 +124,7 @@ fn a_stopped_container_keeps_its_files_until_it_is_removed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_restart_policy_runs_the_same_files_again() {
     let cluster = Cluster::start();
     let fails_twice = "echo run >> /runs; test $(wc -l < /runs) -ge 3";
@@ -132,6 +135,7 @@ fn a_restart_policy_runs_the_same_files_again() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_stopped_stack_remembers_its_replicas() {
     let cluster = Cluster::start();
     cluster.apply(

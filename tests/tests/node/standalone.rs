@@ -3,6 +3,7 @@
 use roster_tests::{cluster::Cluster, drive::Rctl};
 
 #[test]
+#[ignore = "needs root"]
 fn a_standalone_host_has_both_roles() {
     let cluster = Cluster::start();
     cluster.apply(
@@ -17,6 +18,7 @@ services:
 }
 
 #[test]
+#[ignore = "needs root"]
 fn init_warns_if_the_controller_does_not_listen() {
     for arguments in [vec![], vec!["--listen=127.0.0.1:7640".to_owned()]] {
         let mut cluster = Cluster::empty();

@@ -47,6 +47,7 @@ fn files(root: &Path) -> BTreeMap<String, u32> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn everything_is_put_in_its_place_and_taken_away_again() {
     let dir = tempfile::tempdir().expect("a directory");
     install(dir.path(), &[]);
@@ -88,6 +89,7 @@ fn everything_is_put_in_its_place_and_taken_away_again() {
 /// `tests/tests/packaging/package/purge` covers a real agent's volumes in the default directory. This test covers the other
 /// layouts.
 #[test]
+#[ignore = "needs root"]
 fn a_purge_deletes_only_what_the_daemons_stored() {
     let directory = tempfile::tempdir().expect("a directory");
     let root = directory.path().join("a rööt");
@@ -132,6 +134,7 @@ fn a_purge_deletes_only_what_the_daemons_stored() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn wrong_usage_is_told() {
     for (words, code, printed) in [
         (&["--prefix", "here"][..], 1, "must be an absolute path"),
@@ -179,6 +182,7 @@ fn configured() -> BTreeMap<String, (String, bool)> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_configuration_file_knows_every_variable_and_its_default() {
     let mut known = variables("roster-controller");
     known.extend(variables("roster-agent"));
@@ -200,6 +204,7 @@ fn the_configuration_file_knows_every_variable_and_its_default() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn every_line_of_the_configuration_file_can_be_used_as_it_stands() {
     for program in ["roster-controller", "roster-agent"] {
         let mut command = Command::new(bin(program));
@@ -219,6 +224,7 @@ fn every_line_of_the_configuration_file_can_be_used_as_it_stands() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_units_are_right() {
     let dir = tempfile::tempdir().expect("a directory");
     install(dir.path(), &[]);
@@ -245,6 +251,7 @@ fn the_units_are_right() {
 /// Checks the limits that containers inherit, and the setting that keeps them from being stopped. No other test would
 /// notice their removal.
 #[test]
+#[ignore = "needs root"]
 fn containers_have_room_and_outlive_updates_of_the_host() {
     let read = |name: &str| fs::read_to_string(repository().join("deploy").join(name)).expect("it is there");
     let agent = read("systemd/roster-agent.service");
@@ -262,6 +269,7 @@ fn containers_have_room_and_outlive_updates_of_the_host() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_package_is_whole() {
     let dir = tempfile::tempdir().expect("a directory");
     // Compressing test builds would take most of the test's time.

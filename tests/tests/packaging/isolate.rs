@@ -61,6 +61,7 @@ fn processes_in(namespace: &str) -> usize {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_interrupted_run_leaves_nothing_and_spares_others() {
     if let Some(report) = env::var_os(REPORT) {
         run_until_killed(report.as_ref());
@@ -71,7 +72,7 @@ fn an_interrupted_run_leaves_nothing_and_spares_others() {
         let report = other.path(interruption.as_str());
         File::create(&report).unwrap();
         let mut command = isolate();
-        command.arg(env::current_exe().unwrap()).args(["--exact", TEST]).env(REPORT, &report);
+        command.arg(env::current_exe().unwrap()).args(["--ignored", "--exact", TEST]).env(REPORT, &report);
         let mut run = Run(command.spawn().unwrap());
         let [name, directory, namespace] = wait::until("the run to create everything", || {
             assert_eq!(run.0.try_wait().unwrap(), None, "the run has ended early");
@@ -96,6 +97,7 @@ fn an_interrupted_run_leaves_nothing_and_spares_others() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_exit_code_is_that_of_the_command() {
     for code in [0, 3] {
         assert_eq!(isolate().args(["sh", "-c", &format!("exit {code}")]).status().unwrap().code(), Some(code));

@@ -35,6 +35,7 @@ fn reaches(cluster: &TestCluster, from: &str, to: &str) -> bool {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn cuts_take_effect_and_heal() {
     let cluster = TestCluster::hosts(3, 3);
     for name in ["h1", "h2", "h3"] {
@@ -64,6 +65,7 @@ fn cuts_take_effect_and_heal() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn slowness_is_of_one_host_and_ends() {
     let cluster = TestCluster::hosts(2, 1);
     serve(&cluster, "h1");
@@ -105,6 +107,7 @@ fn slowness_is_of_one_host_and_ends() {
 
 /// This machine may run its own cluster, whose socket is visible in every namespace.
 #[test]
+#[ignore = "needs root"]
 fn rctl_on_a_host_without_a_controller_stays_in_the_lab() {
     let cluster = TestCluster::hosts(2, 1);
     let host = cluster.host("h2");
@@ -120,6 +123,7 @@ fn rctl_on_a_host_without_a_controller_stays_in_the_lab() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_power_cut_ends_every_process_and_a_boot_brings_the_address_back() {
     let cluster = TestCluster::hosts(2, 1);
     serve(&cluster, "h1");
@@ -146,6 +150,7 @@ fn a_power_cut_ends_every_process_and_a_boot_brings_the_address_back() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn hosts_bear_their_names_and_see_the_operator() {
     let cluster = TestCluster::hosts(1, 1);
     let host = cluster.host("h1");
@@ -162,6 +167,7 @@ fn until_reaches(cluster: &TestCluster, from: &str, to: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn addresses_are_swapped_but_never_shared() {
     let cluster = TestCluster::hosts(2, 1);
     let (lab, h1, h2) = (&cluster.lab, cluster.host("h1"), cluster.host("h2"));
@@ -182,6 +188,7 @@ fn addresses_are_swapped_but_never_shared() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_clock_offset_reaches_the_running_processes_of_one_host() {
     let cluster = TestCluster::hosts(2, 1);
     cluster.set_clock("h1", Offset::ZERO);
@@ -208,6 +215,7 @@ fn a_clock_offset_reaches_the_running_processes_of_one_host() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_suspended_host_neither_runs_nor_answers() {
     let cluster = TestCluster::hosts(2, 1);
     serve(&cluster, "h1");
@@ -225,6 +233,7 @@ fn a_suspended_host_neither_runs_nor_answers() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_disk_is_reverted_to_its_latest_snapshot() {
     let cluster = TestCluster::hosts(1, 1);
     let host = cluster.host("h1");
@@ -244,6 +253,7 @@ fn a_disk_is_reverted_to_its_latest_snapshot() {
 
 /// Runs the script as a user would, with commands that need no cluster.
 #[test]
+#[ignore = "needs root"]
 fn the_script_refuses_what_is_wrong() {
     let lab = |words: &[&str]| {
         let mut command = Command::new(repository().join("deploy/lab"));

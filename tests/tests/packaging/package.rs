@@ -44,12 +44,14 @@ fn on_a_host(job: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_installed_package_does_the_main_job_and_goes_without_a_trace() {
     let printed = on_a_host("main-job");
     assert!(printed.contains("3 up") && printed.ends_with("installed, used and removed\n"), "{printed}");
 }
 
 #[test]
+#[ignore = "needs root"]
 fn volumes_survive_every_kind_of_purge_and_are_used_again() {
     let printed = on_a_host("purge");
     assert!(printed.ends_with("volumes survived 4 purges\n"), "{printed}");
@@ -57,6 +59,7 @@ fn volumes_survive_every_kind_of_purge_and_are_used_again() {
 
 /// A workstation needs no daemon.
 #[test]
+#[ignore = "needs root"]
 fn rctl_alone_is_a_package() {
     let dir = tempfile::tempdir().expect("a directory");
     let package = package(&["--cli"], dir.path());
@@ -89,6 +92,7 @@ fn apply_with(rctl: &Path) -> Cluster {
 
 /// cargo refuses to build a crate that requires a newer Rust than the installed one.
 #[test]
+#[ignore = "needs root"]
 fn the_oldest_rust_that_is_promised_builds_every_dependency() {
     let mut cargo = Command::new("cargo");
     cargo.current_dir(repository()).args(["metadata", "--locked", "--offline", "--format-version", "1"]);
@@ -121,6 +125,7 @@ rm -rf "$1"/debug/*/*roster* "$1"/debug/*/*rctl*"#;
 
 /// `cargo install --git URL rctl`, with this checkout as the URL.
 #[test]
+#[ignore = "needs root"]
 fn cargo_installs_rctl_from_the_repository() {
     let dir = tempfile::tempdir().expect("a directory");
     let url = format!("file://{}", repository().display());

@@ -40,6 +40,7 @@ fn quickstart(place: &Cluster, argument: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn up_twice_then_down_leaves_nothing() {
     let place = Cluster::empty();
     let root = place.path("root");
@@ -94,6 +95,7 @@ impl Drop for Cleanup<'_> {
 /// Each command must exit with 0, or as its comment says, and print the words that the page shows. Words with a digit
 /// are exempt, because they are IDs, times and names that vary.
 #[test]
+#[ignore = "needs root"]
 fn the_commands_of_the_first_steps_work() {
     let place = Cluster::empty();
     let _cleanup = Cleanup(&place);
@@ -131,6 +133,7 @@ fn the_commands_of_the_first_steps_work() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn down_keeps_volumes_and_the_data_of_an_installation() {
     let place = Cluster::empty();
     let root = place.path("root");
@@ -160,6 +163,7 @@ fn down_keeps_volumes_and_the_data_of_an_installation() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn without_root_it_says_so() {
     let output = Command::new("setpriv")
         .args(["--reuid=65534", "--regid=65534", "--clear-groups"])
@@ -171,8 +175,27 @@ fn without_root_it_says_so() {
     assert!(printed.contains("must run as root"), "{printed}");
 }
 
+#[test]
+#[ignore = "needs root"]
+fn a_host_that_cannot_run_containers_is_refused_before_the_build() {
+    let place = Cluster::empty();
+    let mut command = in_place(&place, "setpriv");
+    command.arg("--bounding-set=-sys_admin").arg(repository().join("deploy/quickstart")).env_remove("ROSTER_BIN");
+    let output = Output::from(command.output().expect("setpriv is part of util-linux"));
+    assert!(output.code == 1 && output.stderr.contains("cannot create namespaces"), "{output:?}");
+    assert_eq!(output.stdout, "");
+}
+
+/// `grep -q` exits at its first match, and under `pipefail` the writer's SIGPIPE then looks like no match.
+#[test]
+fn a_busybox_that_is_still_writing_is_not_reported_as_missing() {
+    let script = "set -o pipefail; . deploy/common.sh; busybox() { echo httpd; seq 100000; }; has_busybox_httpd";
+    assert!(Command::new("bash").args(["-c", script]).current_dir(repository()).status().unwrap().success());
+}
+
 /// After a rustup installation, the user who runs `sudo deploy/quickstart` has cargo only in their home directory.
 #[test]
+#[ignore = "needs root"]
 fn sudo_finds_the_callers_rust_and_builds_as_the_caller() {
     const USER: &str = "newcomer";
     let place = Cluster::empty();
@@ -218,6 +241,7 @@ fn sudo_finds_the_callers_rust_and_builds_as_the_caller() {
 
 /// A port in use or an unwritable directory is reported in the daemon's log, where a new user would not look.
 #[test]
+#[ignore = "needs root"]
 fn a_daemon_that_does_not_start_says_why() {
     let place = Cluster::empty();
     let script = r#"exec "$1/deploy/quickstart" up"#;
@@ -238,6 +262,7 @@ fn a_daemon_that_does_not_start_says_why() {
 }
 
 #[test]
+#[ignore = "needs script(1)"]
 fn a_build_shows_one_line_of_progress_and_keeps_its_errors() {
     let cargo =
         r#"cargo() { for n in 1 2 3; do echo "   Compiling crate$n v1"; done; echo "error: no linker"; return 101; }"#;

@@ -76,6 +76,7 @@ impl Laptop {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_release_is_complete_and_runs_with_glibc_2_34() {
     let directory = tempfile::tempdir().unwrap();
     let (out, architecture) = (directory.path(), architecture());
@@ -101,6 +102,7 @@ fn a_release_is_complete_and_runs_with_glibc_2_34() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_program_that_needs_a_newer_glibc_is_not_released() {
     let directory = tempfile::tempdir().unwrap();
     // arc4random(3) is from glibc 2.36.
@@ -113,6 +115,7 @@ fn a_program_that_needs_a_newer_glibc_is_not_released() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_corrupt_download_a_missing_architecture_and_an_old_kernel_are_refused() {
     let (laptop, architecture) = (Laptop::new(), architecture());
     let prepare = format!(
@@ -148,6 +151,7 @@ fn a_corrupt_download_a_missing_architecture_and_an_old_kernel_are_refused() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_build_runs_only_as_many_compilers_as_fit_into_memory() {
     let directory = tempfile::tempdir().unwrap();
     let build = |mebibytes: u64| -> Output {

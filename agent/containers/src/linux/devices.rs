@@ -194,6 +194,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn devices_links_to_them_and_directories_of_them_are_found() {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name);

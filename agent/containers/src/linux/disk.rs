@@ -209,7 +209,11 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn a_host_without_loop_devices_says_so_and_does_not_go_on_without_a_limit() {
+        if roster_util::testing::skip_without(&[MKFS]) {
+            return;
+        }
         // A private `/dev` for this thread, which exits with the test.
         unshare(CloneFlags::CLONE_NEWNS).expect("root");
         let none = None::<&str>;

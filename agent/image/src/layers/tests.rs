@@ -86,6 +86,7 @@ impl Stack {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn changes_are_added_changed_or_deleted() {
     let stack = Stack::new();
     stack.file("2/etc/old", "old");
@@ -132,6 +133,7 @@ fn changes_are_added_changed_or_deleted() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_export_has_what_the_container_sees() {
     let stack = Stack::new();
     stack.file("2/etc/a", "lowest");
@@ -211,6 +213,7 @@ fn a_tree_that_is_too_deep_is_refused_and_not_followed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_upper_layer_archive_records_deletions_as_whiteouts() {
     let stack = Stack::new();
     stack.file("1/etc/gone", "");
@@ -237,6 +240,7 @@ fn the_upper_layer_archive_records_deletions_as_whiteouts() {
 /// Built layers are stored as directories only, and are archived again to be saved, pushed or sent to another node. If
 /// these bytes change, the layers of existing images no longer match their digests.
 #[test]
+#[ignore = "needs root"]
 fn the_bytes_of_a_built_layer_never_change() {
     let stack = Stack::new();
     let long = format!("0/{}/{}", "d".repeat(120), "f".repeat(120));

@@ -51,6 +51,7 @@ fn archive(staged: &Staged) -> Vec<u8> {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_commit_archive_omits_the_base_layers() {
     let (here, there) = (Fixture::new(), Fixture::new());
     let base = hello(&here).await;
@@ -94,6 +95,7 @@ async fn a_commit_archive_omits_the_base_layers() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_failed_commit_leaves_nothing() {
     let fixture = Fixture::with_limits(Limits { commit_bytes: 4096, layers: 1, ..Limits::default() });
     let base = hello(&fixture).await;

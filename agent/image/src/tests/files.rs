@@ -20,6 +20,7 @@ fn wanted(name: &str) -> Wanted {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn files_become_an_image_of_one_layer_however_they_are_packed() {
     let tar = Tar::new().dir("bin").file("bin/hello", "hello").symlink("bin/hi", "hello").finish();
     let mut ids = Vec::new();
@@ -39,6 +40,7 @@ async fn files_become_an_image_of_one_layer_however_they_are_packed() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn what_is_no_archive_of_files_is_refused_and_leaves_nothing() {
     let fixture = Fixture::new();
     let before = fixture.contents();

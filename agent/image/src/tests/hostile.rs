@@ -116,6 +116,7 @@ fn hostile_layers() -> Vec<(&'static str, Vec<u8>, &'static str)> {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_hostile_layer_is_refused_and_leaves_nothing() {
     let fixture = Fixture::with_limits(tight());
     fixture.store.load(&docker_archive(&[ImageSource::hello("hello:latest")])[..]).await.unwrap();
@@ -130,6 +131,7 @@ async fn a_hostile_layer_is_refused_and_leaves_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_bomb_is_refused_however_it_is_packed() {
     let fixture = Fixture::with_limits(tight());
     let bomb = ImageSource::new("bomb:latest", vec![Tar::new().file("zeros", vec![0; 2 << 20]).finish()]);
@@ -313,6 +315,7 @@ fn hostile_layouts() -> Vec<(&'static str, Vec<u8>, &'static str)> {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_hostile_archive_is_refused_and_leaves_nothing() {
     let fixture = Fixture::with_limits(tight());
     for (what, archive, word) in hostile_archives().into_iter().chain(hostile_layouts()) {
@@ -323,6 +326,7 @@ async fn a_hostile_archive_is_refused_and_leaves_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn of_several_images_one_bad_refuses_all() {
     let fixture = Fixture::new();
     let evil = ImageSource::new("evil:latest", vec![Tar::new().file("../x", "x").finish()]);
@@ -331,6 +335,7 @@ async fn of_several_images_one_bad_refuses_all() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn every_truncation_is_refused_and_leaves_nothing() {
     let fixture = Fixture::new();
     let two = ImageSource::new(
@@ -355,6 +360,7 @@ async fn every_truncation_is_refused_and_leaves_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_flipped_bit_in_any_blob_is_noticed() {
     let source = ImageSource::hello("hello:latest");
     let fixture = Fixture::new();
@@ -440,6 +446,7 @@ proptest! {
     /// However a valid archive is mutated, a load does not panic, creates nothing outside the store, and leaves the
     /// store unchanged or with complete images.
     #[test]
+    #[ignore = "needs root"]
     fn a_mutated_archive_never_breaks_the_store(changes in mutations(), oci in any::<bool>()) {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let source = ImageSource::new("rich:latest", vec![rich_layer()]);

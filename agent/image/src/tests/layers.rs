@@ -31,6 +31,7 @@ fn is_whiteout(path: &Path) -> bool {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn owners_modes_times_and_attributes_are_as_the_archive_says() {
     // Version 2 of the kernel's vfs_cap_data, with cap_net_bind_service permitted and effective; a newline within.
     let mut capability = vec![1, 0, 0, 2, 0, 0x0a & 0x04, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
@@ -80,6 +81,7 @@ async fn owners_modes_times_and_attributes_are_as_the_archive_says() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn long_names_come_by_gnu_and_by_pax() {
     let deep = format!("{}/{}", "d".repeat(200), "f".repeat(255));
     let fixture = Fixture::new();
@@ -99,6 +101,7 @@ async fn long_names_come_by_gnu_and_by_pax() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn the_last_entry_of_a_name_wins() {
     let fixture = Fixture::new();
     let layer = Tar::new()
@@ -123,6 +126,7 @@ async fn the_last_entry_of_a_name_wins() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn an_omitted_directory_inherits_its_attributes_from_lower_layers() {
     let fixture = Fixture::new();
     let base = Tar::new()
@@ -141,6 +145,7 @@ async fn an_omitted_directory_inherits_its_attributes_from_lower_layers() {
 
 /// Such names are written by kaniko, ko, buildpacks, and tools that join paths without normalizing them.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn every_name_is_relative_to_the_layer_root() {
     let fixture = Fixture::new();
     let layer = Tar::new()
@@ -175,6 +180,7 @@ fn listing(layer: &Path) -> Vec<String> {
 
 /// Includes symlinks that would lead out of the layer if they were resolved on the host.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn symlinks_in_entry_paths_resolve_as_in_the_container() {
     let merged = || Tar::new().dir("usr").dir("usr/lib").symlink("lib", "usr/lib");
     let cases: Vec<(&str, Vec<Tar>, &[&str])> = vec![
@@ -231,6 +237,7 @@ async fn symlinks_in_entry_paths_resolve_as_in_the_container() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn device_nodes_are_left_out() {
     let fixture = Fixture::new();
     let layer = Tar::new()
@@ -278,6 +285,7 @@ fn whiteout_layers() -> Vec<Vec<u8>> {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn whiteouts_take_overlayfs_form() {
     let fixture = Fixture::new();
     let layers = unpacked(&fixture, whiteout_layers()).await;
@@ -292,6 +300,7 @@ async fn whiteouts_take_overlayfs_form() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn overlayfs_shows_the_layers_as_one_tree() {
     let fixture = Fixture::new();
     let layers = unpacked(&fixture, whiteout_layers()).await;
@@ -315,6 +324,7 @@ async fn overlayfs_shows_the_layers_as_one_tree() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn the_stores_directories_are_for_root_alone() {
     let fixture = Fixture::new();
     for dir in ["layers", "blobs/sha256", "staging"] {

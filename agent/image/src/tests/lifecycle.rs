@@ -26,6 +26,7 @@ fn none() -> HashSet<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_docker_archive_is_found_by_every_way_to_write_it() {
     let fixture = Fixture::new();
     let source = ImageSource::hello("hello:latest");
@@ -64,6 +65,7 @@ async fn a_docker_archive_is_found_by_every_way_to_write_it() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn every_format_and_compression_gives_the_same_image() {
     let source = ImageSource::hello("hello:latest");
     let images = std::slice::from_ref(&source);
@@ -88,6 +90,7 @@ async fn every_format_and_compression_gives_the_same_image() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn docker_25_and_containerd_put_both_manifests_into_one_archive() {
     let source = ImageSource::hello("hello:latest");
     let mut layout = Layout::new();
@@ -126,6 +129,7 @@ fn ids(images: &[Image]) -> BTreeSet<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn of_an_archive_with_both_manifests_every_image_is_loaded() {
     let untagged = |text: &str| ImageSource { names: Vec::new(), ..ImageSource::hello(text) };
     let (one, two, named_one) = (untagged("one"), untagged("two"), ImageSource::hello("three:latest"));
@@ -150,6 +154,7 @@ async fn of_an_archive_with_both_manifests_every_image_is_loaded() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn docker_25_0_writes_no_list_of_manifests_or_layers_in_any_order() {
     let layers = ["a", "b", "c"].map(|name| Tar::new().file(name, name).finish()).to_vec();
     let source = ImageSource::new("three:latest", layers);
@@ -179,6 +184,7 @@ async fn docker_25_0_writes_no_list_of_manifests_or_layers_in_any_order() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn unnamed_images_are_distinguished_from_platforms_of_one_image() {
     let (one, two) = (ImageSource::hello("one"), ImageSource::hello("two"));
     let mut other = ImageSource::hello("other");
@@ -195,6 +201,7 @@ async fn unnamed_images_are_distinguished_from_platforms_of_one_image() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn an_archive_made_on_another_kind_of_host_gives_this_ones_platform() {
     let ours = ImageSource::hello("multi:latest");
     let mut theirs = ImageSource::new("multi:latest", vec![Tar::new().file("wrong", "platform").finish()]);
@@ -211,6 +218,7 @@ async fn an_archive_made_on_another_kind_of_host_gives_this_ones_platform() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_configuration_may_omit_os_and_architecture() {
     let mut source = ImageSource::hello("bare:latest");
     source.config["os"] = json!("");
@@ -224,6 +232,7 @@ async fn a_configuration_may_omit_os_and_architecture() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_repeated_layer_may_be_a_link_to_its_first_occurrence() {
     let layer = Tar::new().file("same", "bytes").finish();
     let source = ImageSource::new("twice:latest", vec![layer.clone(), layer.clone()]);
@@ -242,6 +251,7 @@ async fn a_repeated_layer_may_be_a_link_to_its_first_occurrence() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_variant_for_other_nodes_does_not_replace_this_hosts() {
     let ours = ImageSource::hello("multi:latest");
     let mut other = ImageSource::new("multi:latest", vec![Tar::new().file("wrong", "platform").finish()]);
@@ -269,6 +279,7 @@ async fn a_variant_for_other_nodes_does_not_replace_this_hosts() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn of_several_platforms_this_hosts_is_taken() {
     let ours = ImageSource::hello("multi:latest");
     let mut other = ImageSource::new("multi:latest", vec![Tar::new().file("wrong", "platform").finish()]);
@@ -289,6 +300,7 @@ async fn of_several_platforms_this_hosts_is_taken() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn an_image_named_by_digest_is_found_by_it() {
     let source = ImageSource::hello("hello:latest");
     let mut layout = Layout::new();
@@ -302,6 +314,7 @@ async fn an_image_named_by_digest_is_found_by_it() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_store_opened_again_has_what_it_had() {
     let fixture = Fixture::new();
     fixture.store.load(&docker_archive(&[ImageSource::hello("hello:latest")])[..]).await.unwrap();
@@ -312,6 +325,7 @@ async fn a_store_opened_again_has_what_it_had() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn what_a_crash_leaves_is_removed_at_open() {
     let fixture = Fixture::new();
     fixture.store.load(&docker_archive(&[ImageSource::hello("hello:latest")])[..]).await.unwrap();
@@ -330,6 +344,7 @@ async fn what_a_crash_leaves_is_removed_at_open() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn an_image_that_lost_a_layer_is_forgotten_at_open() {
     let fixture = Fixture::new();
     let archive = docker_archive(&[ImageSource::hello("hello:latest")]);
@@ -342,6 +357,7 @@ async fn an_image_that_lost_a_layer_is_forgotten_at_open() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn corruption_is_reported() {
     let fixture = Fixture::new();
     let loaded = fixture.store.load(&docker_archive(&[ImageSource::hello("hello:latest")])[..]).await.unwrap();
@@ -359,6 +375,7 @@ async fn corruption_is_reported() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_name_moves_to_the_image_loaded_last() {
     let fixture = Fixture::new();
     let old = ImageSource::hello("hello:latest");
@@ -372,6 +389,7 @@ async fn a_name_moves_to_the_image_loaded_last() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn removing_takes_only_what_nothing_else_needs() {
     let fixture = Fixture::new();
     let empty = fixture.contents();
@@ -412,6 +430,7 @@ async fn removing_takes_only_what_nothing_else_needs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
 async fn loads_and_removals_at_once_leave_a_whole_store() {
     let fixture = Arc::new(Fixture::new());
     let base = Tar::new().file("base", "shared").finish();
@@ -447,6 +466,7 @@ async fn loads_and_removals_at_once_leave_a_whole_store() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn an_upload_that_is_given_up_leaves_nothing() {
     let fixture = Fixture::new();
     let before = fixture.contents();
@@ -469,6 +489,7 @@ async fn an_upload_that_is_given_up_leaves_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_name_that_moved_no_longer_resolves_to_the_old_image() {
     let fixture = Fixture::new();
     let (old, new) = (ImageSource::hello("shop:1"), ImageSource::hello("next:1"));

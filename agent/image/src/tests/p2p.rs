@@ -175,6 +175,7 @@ fn shop() -> ImageSource {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_node_passes_on_what_it_is_still_getting() {
     let [first, second, third, fourth] = certified_together(["n1", "n2", "n3", "n4"]);
     let image = shop();
@@ -214,6 +215,7 @@ async fn a_node_passes_on_what_it_is_still_getting() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn wrong_bytes_cost_one_layer() {
     let [liar, honest, node] = certified_together(["n1", "n2", "n3"]);
     let image = shop();
@@ -233,6 +235,7 @@ async fn wrong_bytes_cost_one_layer() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_disk_that_gets_full_loses_nothing_that_was_there() {
     let test = async |dir: &Path| {
         let [source, node] = certified_together(["n1", "n2"]);
@@ -265,6 +268,7 @@ fn a_disk_that_gets_full_loses_nothing_that_was_there() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn only_the_node_that_the_leader_names_gets_the_image() {
     let [first, second, third] = certified_together(["n1", "n2", "n3"]);
     let [stranger] = certified_together(["n2"]);

@@ -28,6 +28,10 @@ pub(super) struct Registry {
 }
 
 impl Registry {
+    pub(super) fn skip_if_missing() -> bool {
+        roster_util::testing::skip_without(&["docker-registry", "skopeo"])
+    }
+
     fn start() -> Self {
         Self::start_with("")
     }
@@ -95,7 +99,11 @@ impl Drop for Registry {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn mirrors_are_asked_first_and_may_fail() {
+    if Registry::skip_if_missing() {
+        return;
+    }
     let (registry, mirror) = (Registry::start(), Registry::start());
     let archive = tempfile::NamedTempFile::new().unwrap();
     let fill = |registry: &Registry, name: &str| {
@@ -117,7 +125,11 @@ async fn mirrors_are_asked_first_and_may_fail() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn an_image_is_pulled_by_tag_and_digest() {
+    if Registry::skip_if_missing() {
+        return;
+    }
     let fixture = Fixture::new();
     let registry = Registry::start();
     let base = Tar::new().dir("bin").file("bin/base", "base").finish();
@@ -159,6 +171,7 @@ async fn an_image_is_pulled_by_tag_and_digest() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_tag_is_resolved_without_a_pull() {
     let fixture = Fixture::new();
     let mut script = Script::default();
@@ -191,6 +204,7 @@ async fn pull_refused(script: Script) -> ImageError {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_registry_tells_the_architectures_of_an_index_and_of_a_single_image() {
     let (fixture, mut script) = (Fixture::new(), Script::default());
     let mut source = ImageSource::hello("web");
@@ -212,6 +226,7 @@ async fn a_registry_tells_the_architectures_of_an_index_and_of_a_single_image() 
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn of_a_registrys_platforms_this_hosts_is_pulled_and_found_by_both_digests() {
     let fixture = Fixture::new();
     let mut script = Script::default();
@@ -236,6 +251,7 @@ async fn of_a_registrys_platforms_this_hosts_is_pulled_and_found_by_both_digests
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
 async fn concurrent_requests_share_one_pull() {
     let fixture = Arc::new(Fixture::new());
     let mut script = Script::default();
@@ -255,6 +271,7 @@ async fn concurrent_requests_share_one_pull() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_registry_that_lies_is_not_believed() {
     let source = ImageSource::hello("web");
     let wrong = ImageSource::hello("wrong");
@@ -300,6 +317,7 @@ async fn a_registry_that_lies_is_not_believed() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_web_page_is_not_taken_for_a_manifest() {
     let mut script = Script::default();
     script.manifest("latest", "\n<!DOCTYPE html><title>Sign in</title>", "text/html");
@@ -314,6 +332,7 @@ async fn a_web_page_is_not_taken_for_a_manifest() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn transient_errors_are_distinguished_from_permanent_ones() {
     let source = ImageSource::hello("web");
     for (status, transient) in [
@@ -358,7 +377,11 @@ pub(super) async fn push(
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn what_is_pushed_can_be_pulled_and_only_what_lacks_is_sent() {
+    if Registry::skip_if_missing() {
+        return;
+    }
     let registry = Registry::start();
     let base = Tar::new().file("a", vec![1; 300_000]).finish();
     let one = ImageSource::new("one", vec![base.clone(), Tar::new().file("b", "b").finish()]);
@@ -377,7 +400,11 @@ async fn what_is_pushed_can_be_pulled_and_only_what_lacks_is_sent() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_private_registry_accepts_only_valid_credentials() {
+    if Registry::skip_if_missing() {
+        return;
+    }
     let registry = Registry::start_closed();
     let fixture = Fixture::new();
     let source = ImageSource::hello("hello");

@@ -39,6 +39,7 @@ fn downloads(fixture: &Fixture) -> Vec<(String, u64)> {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_download_resumes_after_a_broken_connection() {
     let fixture = Fixture::new();
     let source = large(300_000);
@@ -56,6 +57,7 @@ async fn a_download_resumes_after_a_broken_connection() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn what_arrived_stays_for_the_next_try_also_over_a_restart() {
     let fixture = Fixture::new();
     let source = large(300_000);
@@ -91,6 +93,7 @@ async fn what_arrived_stays_for_the_next_try_also_over_a_restart() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_registry_without_ranges_sends_all_again() {
     let fixture = Fixture::new();
     let source = large(100_000);
@@ -104,6 +107,7 @@ async fn a_registry_without_ranges_sends_all_again() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn what_was_damaged_meanwhile_is_fetched_again() {
     let fixture = Fixture::new();
     let source = large(100_000);
@@ -122,6 +126,7 @@ async fn what_was_damaged_meanwhile_is_fetched_again() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn what_is_left_of_pulls_is_bounded_and_goes_after_a_day() {
     let fixture = Fixture::with_limits(Limits { download_bytes: 2500, ..Limits::default() });
     let dir = fixture.root().join("downloads");
@@ -147,6 +152,7 @@ async fn what_is_left_of_pulls_is_bounded_and_goes_after_a_day() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn layers_that_are_too_large_together_are_refused_before_any_comes() {
     let fixture = Fixture::with_limits(Limits { unpacked_bytes: 150_000, ..Limits::default() });
     let mut script = Script::default();
@@ -158,6 +164,7 @@ async fn layers_that_are_too_large_together_are_refused_before_any_comes() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn retry_after_of_a_busy_registry_is_honored() {
     let fixture = Fixture::new();
     let mut script = Script::default();
@@ -184,6 +191,7 @@ async fn retry_after_of_a_busy_registry_is_honored() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_token_server_that_fails_is_not_a_refusal() {
     let source = ImageSource::hello("web");
     for (status, transient, words) in [
@@ -206,6 +214,7 @@ async fn a_token_server_that_fails_is_not_a_refusal() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_registry_on_loopback_may_speak_tls() {
     let fixture = Fixture::new();
     let mut script = Script::default();
@@ -218,10 +227,11 @@ async fn a_registry_on_loopback_may_speak_tls() {
 
 /// Reruns the test above in a process whose environment names a proxy that does not exist.
 #[test]
+#[ignore = "needs root"]
 fn a_registry_on_loopback_is_asked_without_a_proxy() {
     let unused = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let mut pull = std::process::Command::new(std::env::current_exe().unwrap());
-    pull.args(["--exact", "tests::resume::a_registry_on_loopback_may_speak_tls"]);
+    pull.args(["--ignored", "--exact", "tests::resume::a_registry_on_loopback_may_speak_tls"]);
     for variable in ["HTTP_PROXY", "HTTPS_PROXY", "http_proxy", "https_proxy"] {
         pull.env(variable, format!("http://{unused}"));
     }
@@ -231,6 +241,7 @@ fn a_registry_on_loopback_is_asked_without_a_proxy() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_registry_on_loopback_may_change_to_tls_and_back() {
     let fixture = Fixture::new();
     let source = ImageSource::hello("web");
@@ -262,6 +273,7 @@ async fn a_registry_on_loopback_may_change_to_tls_and_back() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_registry_on_loopback_may_be_slow_to_speak_tls() {
     let fixture = Fixture::new();
     let mut script = Script::default();

@@ -14,6 +14,7 @@ async fn saved(store: &ImageStore, name: &str, base: &str) -> Vec<u8> {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_layer_is_given_back_byte_for_byte() {
     // Entry order, padding and headers that Roster's own tar writer would not produce.
     let odd = Tar::new()
@@ -51,6 +52,7 @@ async fn a_layer_is_given_back_byte_for_byte() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn layers_that_the_receiver_has_are_left_out() {
     let base = ImageSource::new("base", vec![Tar::new().file("a", vec![1; 100_000]).finish()]);
     let above = ImageSource::new("above", vec![base.layers[0].clone(), Tar::new().file("b", "b").finish()]);
@@ -65,6 +67,7 @@ async fn layers_that_the_receiver_has_are_left_out() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_layer_whose_files_were_replaced_in_it_is_given_back_too() {
     let twice = Tar::new()
         .file("a", "first")
@@ -93,6 +96,7 @@ async fn a_layer_whose_files_were_replaced_in_it_is_given_back_too() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn the_files_of_an_archive_may_be_sparse() {
     let source = ImageSource::new("sparse", vec![Tar::new().file("a", "a").finish()]);
     let (layer, manifest) = (&source.layers[0], r#"[{"Config": "c.json", "Layers": ["l.tar"]}]"#);

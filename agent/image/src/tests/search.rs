@@ -23,6 +23,7 @@ fn names(found: Vec<Found>) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_registry_is_searched_page_by_page() {
     let address = serve(|path, query| {
         let body = |names: &[&str]| json!({ "repositories": names }).to_string().into();
@@ -52,6 +53,7 @@ async fn a_registry_is_searched_page_by_page() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn docker_hub_has_its_own_search_api() {
     let address = serve(|path, query| {
         assert_eq!((path, query), ("/v1/search", "q=team%2Fshop+x&n=2"));

@@ -238,7 +238,11 @@ async fn with(names: &[&String]) -> (Fixture, String) {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn tokens_grant_access_according_to_the_login() {
+    if Registry::skip_if_missing() {
+        return;
+    }
     let front = Front::start().await;
     let [own, public] = ["team/web:1", "public/web:1"].map(|name| format!("{}/{name}", front.address));
     let (fixture, id) = with(&[&own, &public]).await;
@@ -265,7 +269,11 @@ async fn tokens_grant_access_according_to_the_login() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_push_survives_transient_failures() {
+    if Registry::skip_if_missing() {
+        return;
+    }
     let front = Front::start().await;
     let name = format!("{}/team/web:1", front.address);
     let (fixture, id) = with(&[&name]).await;
@@ -292,7 +300,11 @@ async fn a_push_survives_transient_failures() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn an_interrupted_push_resumes_if_the_registry_reports_its_offset() {
+    if Registry::skip_if_missing() {
+        return;
+    }
     let front = Front::start().await;
     let uploaded = async |repository: &str, fault: Option<Fault>| {
         let name = format!("{}/{repository}:1", front.address);
@@ -310,7 +322,11 @@ async fn an_interrupted_push_resumes_if_the_registry_reports_its_offset() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn chunks_shrink_until_a_proxy_accepts_them() {
+    if Registry::skip_if_missing() {
+        return;
+    }
     let front = Front::start().await;
     let name = format!("{}/team/web:1", front.address);
     let incompressible: Vec<u8> = std::iter::repeat_with(rand::random).take(600_000).collect();
@@ -327,7 +343,11 @@ async fn chunks_shrink_until_a_proxy_accepts_them() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_mirror_is_asked_with_a_login_too_and_never_gets_it() {
+    if Registry::skip_if_missing() {
+        return;
+    }
     let mirror = Front::start().await;
     let [public, private] = ["public/hub/web:1", "team/hub/web:1"].map(|name| format!("{}/{name}", mirror.address));
     let (fixture, id) = with(&[&public, &private]).await;
@@ -344,7 +364,11 @@ async fn a_mirror_is_asked_with_a_login_too_and_never_gets_it() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn layers_that_another_repository_has_are_mounted() {
+    if Registry::skip_if_missing() {
+        return;
+    }
     let front = Front::start().await;
     let [base, web] = ["team/base:1", "team/web:1"].map(|name| format!("{}/{name}", front.address));
     push(&with(&[&base]).await.0, &base, Some(ann("secret"))).await.unwrap();
@@ -371,7 +395,11 @@ async fn pulled(fixture: &Fixture, name: &str) -> Result<String, ImageError> {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_pull_survives_transient_failures_and_rejects_corrupt_data() {
+    if Registry::skip_if_missing() {
+        return;
+    }
     let front = Front::start().await;
     let name = format!("{}/team/web:1", front.address);
     let (fixture, id) = with(&[&name]).await;

@@ -131,6 +131,7 @@ fn containers_without_ipv6_are_behind_the_relay() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_kernel_takes_a_change_of_ports_as_nft_would_have_made_it() {
     let with_ipv6 = |mut port: Publication| {
         let twin = |(address, port): &(Ipv4Addr, u16)| (ipv6::UPLINK.of(*address), *port);

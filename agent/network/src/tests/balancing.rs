@@ -61,6 +61,7 @@ async fn connect_during(from: &Path, to: SocketAddr, changes: usize, change: imp
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_published_port_refuses_nothing_while_its_backends_change() {
     on_a_host(|dir| async move {
         let (network, ..) = three_replicas(&dir).await;
@@ -71,6 +72,7 @@ fn a_published_port_refuses_nothing_while_its_backends_change() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_virtual_ip_refuses_nothing_while_its_backends_change() {
     on_a_host(|dir| async move {
         let (network, directory, client) = three_replicas(&dir).await;
@@ -84,6 +86,7 @@ fn a_virtual_ip_refuses_nothing_while_its_backends_change() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_virtual_ip_refuses_nothing_while_other_networks_are_removed() {
     on_a_host(|dir| async move {
         let (network, directory, client) = three_replicas(&dir).await;
@@ -98,6 +101,7 @@ fn a_virtual_ip_refuses_nothing_while_other_networks_are_removed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn unrelated_changes_do_not_reset_the_round_robin() {
     on_a_host(|dir| async move {
         let (network, mut directory, client) = three_replicas(&dir).await;
@@ -145,6 +149,7 @@ async fn second_of_two_hosts(dir: &Path) -> RemoteHosts {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_second_host_starts_at_the_second_replica() {
     on_a_host(|dir| async move {
         let (network, mut directory, client) = three_replicas(&dir).await;

@@ -26,6 +26,7 @@ fn client(address: Ipv4Addr) -> UdpSocket {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_udp_client_follows_the_service() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
@@ -57,6 +58,7 @@ fn a_udp_client_follows_the_service() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_tcp_connection_outlives_a_change_of_the_rules() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
@@ -75,6 +77,7 @@ fn a_tcp_connection_outlives_a_change_of_the_rules() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_address_that_is_given_again_has_no_flows_left() {
     on_a_host(|dir| async move {
         let small = |dir| NetworkConfig { subnet: "172.30.0.0/29".parse().unwrap(), ..config(dir) };

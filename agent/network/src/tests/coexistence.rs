@@ -5,6 +5,7 @@ use roster_util::testing::skip;
 use super::*;
 
 #[test]
+#[ignore = "needs root"]
 fn a_port_published_by_another_program_names_its_owner() {
     on_a_host(|dir| async move {
         let one = Network::open(config(&dir)).await.unwrap();
@@ -33,6 +34,7 @@ fn a_port_published_by_another_program_names_its_owner() {
 
 /// Uses the rules that Docker leaves, in nft syntax.
 #[test]
+#[ignore = "needs root"]
 fn a_firewall_that_drops_is_named_and_its_remedy_works() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
@@ -70,6 +72,7 @@ fn a_firewall_that_drops_is_named_and_its_remedy_works() {
 
 /// Uses the rules that Docker leaves with iptables-legacy, which nft cannot see.
 #[test]
+#[ignore = "needs root"]
 fn a_firewall_of_iptables_legacy_is_named_and_its_remedy_works() {
     on_a_host(|dir| async move {
         let sh = |command: &str| std::process::Command::new("sh").args(["-c", command]).status().unwrap().success();
@@ -100,6 +103,7 @@ fn a_firewall_of_iptables_legacy_is_named_and_its_remedy_works() {
 
 /// Like `ufw enable`, which denies incoming traffic.
 #[test]
+#[ignore = "needs root"]
 fn a_firewall_that_drops_questions_to_the_hosts_name_server_is_named_and_its_remedy_works() {
     on_a_host(|dir| async move {
         let gateway = Ipv4Addr::new(10, 42, 0, 1);
@@ -133,6 +137,7 @@ async fn nft(rules: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_wider_route_is_no_reason_to_refuse_containers() {
     on_a_host(|dir| async move {
         run("ip route add 10.0.0.0/8 dev uplink0");
@@ -150,6 +155,7 @@ fn a_wider_route_is_no_reason_to_refuse_containers() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn containers_get_the_uplinks_mtu() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();

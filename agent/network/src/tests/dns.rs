@@ -21,8 +21,8 @@ use super::{
 
 /// Not a test: the DNS server's entry point, which [`host::name_server`] starts.
 #[test]
-#[ignore = "it runs until it is killed"]
-fn the_name_server() {
+#[ignore = "another test runs it"]
+fn subprocess_dns_server() {
     let directory = PathBuf::from(std::env::args_os().next_back().unwrap());
     if directory.is_absolute() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -103,6 +103,7 @@ fn upstream() -> Arc<Mutex<Vec<String>>> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn network_names_resolve_locally_and_others_are_forwarded() {
     on_a_host(|dir| async move {
         let asked = upstream();
@@ -191,6 +192,7 @@ fn network_names_resolve_locally_and_others_are_forwarded() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn names_outlive_the_agent_and_their_server_is_replaced() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
@@ -222,6 +224,7 @@ fn names_outlive_the_agent_and_their_server_is_replaced() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn host_network_containers_resolve_the_names_of_their_stack() {
     on_a_host(|dir| async move {
         let asked = upstream();
@@ -256,6 +259,7 @@ fn host_network_containers_resolve_the_names_of_their_stack() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_response_that_is_too_long_for_udp_keeps_the_addresses_that_fit() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();

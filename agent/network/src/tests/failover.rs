@@ -154,6 +154,7 @@ pub(super) async fn assert_probes_follow_the_link(network: &Network, peer: &Path
 }
 
 #[test]
+#[ignore = "needs root"]
 fn probes_need_traffic_but_no_ipv6_and_no_agent_on_the_peer() {
     on_a_host(|dir| async move {
         let cluster = Cluster::new(&dir).await;
@@ -170,6 +171,7 @@ fn probes_need_traffic_but_no_ipv6_and_no_agent_on_the_peer() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn new_connections_avoid_an_unresponsive_host_and_established_ones_stay() {
     on_a_host(|dir| async move {
         let cluster = Cluster::new(&dir).await;
@@ -194,6 +196,7 @@ fn new_connections_avoid_an_unresponsive_host_and_established_ones_stay() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_connection_over_ipv6_starts_the_probes_too() {
     on_a_host(|dir| async move {
         let cluster = Cluster::new(&dir).await;
@@ -210,6 +213,7 @@ fn a_connection_over_ipv6_starts_the_probes_too() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_only_replica_stays_a_backend_while_its_host_is_unresponsive() {
     on_a_host(|dir| async move {
         let cluster = Cluster::new(&dir).await;
@@ -223,6 +227,7 @@ fn the_only_replica_stays_a_backend_while_its_host_is_unresponsive() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn connections_of_a_removed_container_are_reset() {
     for remaining in [&[LOCAL_WEB][..], &[]] {
         on_a_host(move |dir| async move {
@@ -238,6 +243,7 @@ fn connections_of_a_removed_container_are_reset() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn connections_to_a_failed_host_are_reset_only_if_the_service_has_other_backends() {
     for backend in [LOCAL_WEB, WEB] {
         on_a_host(move |dir| async move {
@@ -264,6 +270,7 @@ fn connections_to_a_failed_host_are_reset_only_if_the_service_has_other_backends
 }
 
 #[test]
+#[ignore = "needs root"]
 fn pending_connections_to_a_removed_container_reach_its_replacement() {
     on_a_host(|dir| async move {
         let cluster = Cluster::new(&dir).await;
@@ -284,6 +291,7 @@ fn pending_connections_to_a_removed_container_reach_its_replacement() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_reused_address_keeps_the_connections_of_its_next_container() {
     on_a_host(|dir| async move {
         let cluster = Cluster::new(&dir).await;
@@ -316,6 +324,7 @@ fn a_reused_address_keeps_the_connections_of_its_next_container() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_connection_that_reuses_a_client_port_after_the_scan_keeps_its_entry() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();

@@ -91,6 +91,7 @@ async fn shop(network: &Network, dir: &Path) -> (Stage, [PathBuf; 3]) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn busy_connections_take_the_fast_path_however_they_are_translated() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
@@ -135,6 +136,7 @@ fn busy_connections_take_the_fast_path_however_they_are_translated() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn connections_on_the_fast_path_idle_and_end_like_others() {
     const DAY: u32 = 24 * 60 * 60;
     on_a_host(|dir| async move {
@@ -164,6 +166,7 @@ fn connections_on_the_fast_path_idle_and_end_like_others() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_router_that_tracks_many_connections_gives_up_on_silent_ones_sooner() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
@@ -192,6 +195,7 @@ fn a_router_that_tracks_many_connections_gives_up_on_silent_ones_sooner() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_rules_have_the_last_word_about_the_fast_path() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
@@ -215,6 +219,7 @@ fn the_rules_have_the_last_word_about_the_fast_path() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_fast_path_can_be_turned_off_and_on_under_open_connections() {
     on_a_host(|dir| async move {
         let open = async |fast_path| Network::open(NetworkConfig { fast_path, ..config(&dir) }).await.unwrap();

@@ -16,6 +16,7 @@ fn fault(id: &str) -> FaultId {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_cut_expires_without_an_agent_and_spares_local_traffic() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
@@ -53,6 +54,7 @@ fn a_cut_expires_without_an_agent_and_spares_local_traffic() {
 
 /// Runs fully only if the kernel has netem.
 #[test]
+#[ignore = "needs root"]
 fn packets_are_late_for_a_while() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
@@ -82,6 +84,7 @@ fn packets_are_late_for_a_while() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn faults_end_early_and_go_with_the_network() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
@@ -106,6 +109,7 @@ fn link(peer: Ipv4Addr, slowness: Slowness) -> NetworkFault {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_renewal_keeps_the_rules_and_does_not_restart_an_expired_link() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
@@ -126,6 +130,7 @@ fn a_renewal_keeps_the_rules_and_does_not_restart_an_expired_link() {
 
 /// The neighbour has two addresses, and so stands for two peers.
 #[test]
+#[ignore = "needs root"]
 fn each_link_has_its_own_delay_in_each_direction() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();

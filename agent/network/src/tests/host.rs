@@ -74,9 +74,9 @@ pub(super) fn config(run_dir: &Path) -> NetworkConfig {
     }
 }
 
-/// The command that runs this test binary with only [`super::dns::the_name_server`].
+/// The command that runs this test binary with only [`super::dns::subprocess_dns_server`].
 pub(super) fn name_server() -> Vec<OsString> {
-    let arguments = ["--ignored", "--exact", "--nocapture", "tests::dns::the_name_server"];
+    let arguments = ["--ignored", "--exact", "--nocapture", "tests::dns::subprocess_dns_server"];
     std::iter::once(std::env::current_exe().unwrap().into()).chain(arguments.map(Into::into)).collect()
 }
 

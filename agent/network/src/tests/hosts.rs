@@ -67,6 +67,7 @@ fn ways(router: &Path) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn containers_of_two_hosts_reach_each_other() {
     on_a_host(|dir| async move {
         let there = neighbour(&dir).await;
@@ -237,6 +238,7 @@ add rule ip closed input udp dport 7640 drop";
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_host_that_cannot_open_its_tunnel_has_a_warning_until_it_can() {
     on_a_host(|dir| async move {
         neighbour(&dir).await;
@@ -252,6 +254,7 @@ fn a_host_that_cannot_open_its_tunnel_has_a_warning_until_it_can() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_node_that_had_this_hosts_address_does_not_break_the_tunnel() {
     on_a_host(|dir| async move {
         neighbour(&dir).await;
@@ -268,6 +271,7 @@ fn a_node_that_had_this_hosts_address_does_not_break_the_tunnel() {
 
 /// The first packet may arrive before the router has the mark of its host. A connection without a mark would hang.
 #[test]
+#[ignore = "needs root"]
 fn a_connection_from_a_host_that_is_only_just_known_succeeds() {
     on_a_host(|dir| async move {
         let there = neighbour(&dir).await;
@@ -300,6 +304,7 @@ fn a_connection_from_a_host_that_is_only_just_known_succeeds() {
 /// Packets that exceed the path MTU between the hosts are resent in smaller segments, although neither host was
 /// configured for it.
 #[test]
+#[ignore = "needs root"]
 fn a_smaller_path_mtu_between_hosts_loses_nothing() {
     const FAR: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 2);
     const LENGTH: usize = 10_000_000;
@@ -379,6 +384,7 @@ fn watch_the_wire() -> std::sync::Arc<std::sync::Mutex<Vec<u8>>> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_hosts_send_each_other_is_encrypted_where_they_can() {
     const WORD: &str = "canary-of-the-wire";
     on_a_host(|dir| async move {

@@ -37,6 +37,7 @@ fn seen(name: &str, by: Ipv6Addr) -> Result<(String, String), io::ErrorKind> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_network_with_ipv6_has_it_everywhere() {
     on_a_host(|dir| async move {
         let mut front = view(1, &[("s/web", Some(200))]);
@@ -121,6 +122,7 @@ fn a_network_with_ipv6_has_it_everywhere() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_published_port_answers_by_ipv6_for_containers_without_it() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
@@ -161,6 +163,7 @@ fn a_published_port_answers_by_ipv6_for_containers_without_it() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn with_affinity_a_client_stays_with_its_replica() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
@@ -194,6 +197,7 @@ fn with_affinity_a_client_stays_with_its_replica() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn udp_by_ipv6_reaches_containers_without_it_and_follows_them() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();

@@ -111,6 +111,7 @@ add chain ip filter FORWARD { type filter hook forward priority 0; policy drop; 
 add chain ip filter INPUT { type filter hook input priority 0; policy drop; }";
 
 #[test]
+#[ignore = "needs root"]
 fn those_that_share_a_network_reach_each_other_whatever_the_hosts_firewall() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
@@ -183,6 +184,7 @@ fn those_that_share_a_network_reach_each_other_whatever_the_hosts_firewall() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_virtual_address_takes_every_port_and_follows_its_replicas() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
@@ -237,6 +239,7 @@ fn a_virtual_address_takes_every_port_and_follows_its_replicas() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn another_agent_changes_nothing_and_what_is_taken_away_comes_back() {
     on_a_host(|dir| async move {
         let first = Network::open(config(&dir)).await.unwrap();
@@ -292,6 +295,7 @@ fn another_agent_changes_nothing_and_what_is_taken_away_comes_back() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_hundred_join_at_once() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
@@ -317,6 +321,7 @@ fn a_hundred_join_at_once() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_subnet_that_the_host_uses_is_refused_with_a_clear_error() {
     on_a_host(|dir| async move {
         run("ip route add 10.201.1.128/25 dev uplink0");
@@ -344,6 +349,7 @@ fn a_subnet_that_the_host_uses_is_refused_with_a_clear_error() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_task_of_which_only_its_dns_settings_are_left_is_found_and_removed() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
@@ -362,6 +368,7 @@ fn a_task_of_which_only_its_dns_settings_are_left_is_found_and_removed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_half_closed_connection_is_tracked_for_an_hour() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
@@ -386,6 +393,7 @@ fn a_half_closed_connection_is_tracked_for_an_hour() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_router_leaves_no_neighbour_entries() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
@@ -400,6 +408,7 @@ fn a_router_leaves_no_neighbour_entries() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_new_stack_and_a_replaced_container_cause_no_reload_of_the_rules() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
@@ -432,6 +441,7 @@ fn a_new_stack_and_a_replaced_container_cause_no_reload_of_the_rules() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_udp_client_follows_its_service_also_after_the_rules_were_reloaded() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
@@ -453,6 +463,7 @@ fn a_udp_client_follows_its_service_also_after_the_rules_were_reloaded() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_idle_router_follows_new_settings_when_the_agent_restarts() {
     on_a_host(|dir| async move {
         neighbour(&dir).await;

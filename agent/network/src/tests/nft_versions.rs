@@ -26,6 +26,7 @@ fn declared_names() -> BTreeSet<String> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn no_name_in_the_rules_is_a_keyword_of_another_nft() {
     on_a_host(|dir| async move {
         neighbour(&dir).await;
@@ -51,6 +52,7 @@ fn no_name_in_the_rules_is_a_keyword_of_another_nft() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_chain_that_a_released_agent_named_with_a_keyword_is_deleted() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();

@@ -16,6 +16,7 @@ async fn serving(dir: &Path) -> (Network, Attachment, PathBuf) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn whatever_is_missing_is_put_back_and_named() {
     on_a_host(|dir| async move {
         let (network, a, neighbour) = serving(&dir).await;
@@ -48,6 +49,7 @@ fn whatever_is_missing_is_put_back_and_named() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn connections_by_a_published_port_outlast_the_repair() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
@@ -67,6 +69,7 @@ fn connections_by_a_published_port_outlast_the_repair() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn changes_to_the_rules_of_others_leave_ours_alone() {
     on_a_host(|dir| async move {
         let (network, _, _) = serving(&dir).await;
@@ -78,6 +81,7 @@ fn changes_to_the_rules_of_others_leave_ours_alone() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_network_is_repaired_automatically_after_adoption() {
     on_a_host(|dir| async move {
         let (network, a, neighbour) = serving(&dir).await;

@@ -48,6 +48,7 @@ fn connect(to: [u8; 4]) -> TcpStream {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn each_request_counts_once_however_it_is_sent() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();

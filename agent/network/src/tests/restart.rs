@@ -3,6 +3,7 @@
 use super::{fast_path::Line, *};
 
 #[test]
+#[ignore = "needs root"]
 fn ports_of_a_released_agent_are_replaced_and_keep_their_connections() {
     on_a_host(|dir| async move {
         let a = attach(&Network::open(config(&dir)).await.unwrap(), "a").await;
@@ -24,6 +25,7 @@ fn ports_of_a_released_agent_are_replaced_and_keep_their_connections() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn ports_stay_until_the_new_agent_publishes_and_then_leave_nothing() {
     on_a_host(|dir| async move {
         let port = |address: &str, port| Publication {

@@ -83,6 +83,7 @@ fn add_rule(hook: &str, rule: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn busy_connections_take_the_shortcut_whatever_the_network_cards_do() {
     on_a_host(|dir| async move {
         let (_network, places) = two_hosts(&dir).await;
@@ -106,6 +107,7 @@ fn busy_connections_take_the_shortcut_whatever_the_network_cards_do() {
 
 /// An interface briefly drops all packets when its qdiscs change.
 #[test]
+#[ignore = "needs root"]
 fn the_shortcut_opens_without_a_change_of_queues() {
     on_a_host(|dir| async move {
         let (network, places) = before_the_shortcut(&dir).await;
@@ -118,6 +120,7 @@ fn the_shortcut_opens_without_a_change_of_queues() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_firewall_of_the_host_has_the_last_word_about_the_shortcut() {
     on_a_host(|dir| async move {
         let (_network, places) = two_hosts(&dir).await;
@@ -139,6 +142,7 @@ fn the_firewall_of_the_host_has_the_last_word_about_the_shortcut() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn marked_or_rerouted_packets_take_no_shortcut() {
     on_a_host(|dir| async move {
         let (network, places) = two_hosts(&dir).await;
@@ -169,6 +173,7 @@ fn marked_or_rerouted_packets_take_no_shortcut() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn packets_from_unknown_hosts_cannot_enter_a_busy_connection() {
     on_a_host(|dir| async move {
         let (_network, places) = two_hosts(&dir).await;
@@ -184,6 +189,7 @@ fn packets_from_unknown_hosts_cannot_enter_a_busy_connection() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn ecn_marks_reach_both_ends() {
     on_a_host(|dir| async move {
         let (_network, places) = two_hosts(&dir).await;
@@ -199,6 +205,7 @@ fn ecn_marks_reach_both_ends() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn connections_outlive_the_shortcut() {
     on_a_host(|dir| async move {
         let (network, places) = two_hosts(&dir).await;

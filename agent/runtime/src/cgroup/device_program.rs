@@ -210,6 +210,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn the_kernel_takes_every_such_program() {
         let configs = [
             r#"[{"allow": true}]"#,

@@ -99,6 +99,7 @@ fn is_there(pid: u32) -> bool {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_group_is_made_with_its_limits_listed_joined_and_removed() {
     let group = Group::named("made");
     let dirs = group
@@ -119,6 +120,7 @@ fn a_group_is_made_with_its_limits_listed_joined_and_removed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn limits_that_bound_each_other_move_up_and_down_together() {
     let group = Group::named("updated");
     let dirs = group.create(r#"{"memory": {"limit": 33554432, "swap": 33554432}}"#);
@@ -144,6 +146,7 @@ fn a_group_that_is_gone_is_not_made_again_by_changing_it() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_limit_below_what_is_used_is_refused_when_asked_to_check() {
     let group = Group::named("checked");
     let dirs = group.create("{}");
@@ -156,6 +159,7 @@ fn a_limit_below_what_is_used_is_refused_when_asked_to_check() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_cpuset_can_be_joined_even_if_requested_later() {
     let group = Group::named("cpuset");
     let mut child = start(&group.create("{}"), "exec sleep 60");
@@ -172,6 +176,7 @@ fn a_cpuset_can_be_joined_even_if_requested_later() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_group_in_use_is_not_given_to_a_second_container() {
     let group = Group::named("used");
     let dirs = group.create("{}");
@@ -185,6 +190,7 @@ fn a_group_in_use_is_not_given_to_a_second_container() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_group_whose_limits_cannot_be_set_is_not_left_behind() {
     let group = Group::named("failed");
     let error =
@@ -196,6 +202,7 @@ fn a_group_whose_limits_cannot_be_set_is_not_left_behind() {
 const REALTIME: &str = r#"{"cpu": {"realtimeRuntime": 20000, "realtimePeriod": 1000000}}"#;
 
 #[test]
+#[ignore = "needs root"]
 fn an_impossible_real_time_budget_names_the_cause() {
     let group = Group::named("realtime");
     let refusal =
@@ -227,6 +234,7 @@ fn an_impossible_real_time_budget_names_the_cause() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn runtime_owned_ancestors_get_the_real_time_budget_of_their_children() {
     let group = Group::named("room");
     let Layout::V1(roots) = &group.hierarchies.layout else { return skip("needs cgroup v1") };
@@ -282,6 +290,7 @@ fn only_groups_below_the_root_are_touched() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn devices_that_are_not_allowed_cannot_be_opened() {
     let group = Group::named("devices");
     let dirs = group.create(r#"{"devices": [{"allow": false, "access": "rwm"}]}"#);
@@ -301,6 +310,7 @@ fn unified(test: &str) -> Option<(Group, CgroupDirs)> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn devices_are_restricted_by_a_program_on_v2() {
     let Some((_group, dirs)) = unified("program") else { return skip("needs a mounted cgroup2 file system") };
     let denied = |rules: &str| {
@@ -335,6 +345,7 @@ fn freeze_and_thaw(group: &Group) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_frozen_container_can_be_thawed_and_removed() {
     let group = Group::named("frozen");
     group.create("{}");
@@ -342,6 +353,7 @@ fn a_frozen_container_can_be_thawed_and_removed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_group_of_v2_is_frozen_by_itself() {
     let Some((group, _)) = unified("frozen-v2") else { return skip("needs a mounted cgroup2 file system") };
     freeze_and_thaw(&group);
@@ -349,6 +361,7 @@ fn a_group_of_v2_is_frozen_by_itself() {
 
 /// If a container has created threaded cgroups, the cgroup for an exec must be threaded too.
 #[test]
+#[ignore = "needs root"]
 fn below_a_group_with_threaded_ones_a_child_can_be_used() {
     let Some((_removed, dirs)) = unified("threaded") else { return skip("needs a mounted cgroup2 file system") };
     let other = dirs.child("other").unwrap();

@@ -33,6 +33,7 @@ fn sorting(script: &str) -> Bundle {
 
 /// systemd as a container's init does this, and so does Docker in Docker.
 #[test]
+#[ignore = "needs root"]
 fn a_container_that_sorts_its_processes_into_groups_can_be_entered() {
     if !is_v2() {
         return skip("needs cgroup v2");
@@ -44,6 +45,7 @@ fn a_container_that_sorts_its_processes_into_groups_can_be_entered() {
 
 /// A process manager on the host may move processes to other cgroups.
 #[test]
+#[ignore = "needs root"]
 fn a_container_that_was_moved_out_of_its_group_can_be_entered() {
     if !is_v2() {
         return skip("needs cgroup v2");
@@ -61,6 +63,7 @@ fn a_container_that_was_moved_out_of_its_group_can_be_entered() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_container_with_threaded_groups_is_removed() {
     if !is_v2() {
         return skip("needs cgroup v2");
@@ -75,6 +78,7 @@ fn a_container_with_threaded_groups_is_removed() {
 
 /// Docker and cAdvisor read the metrics of each controller, and programs in the container delegate them further.
 #[test]
+#[ignore = "needs root"]
 fn all_controllers_of_v2_work_in_a_container() {
     if !is_v2() {
         return skip("needs cgroup v2");
@@ -87,6 +91,7 @@ fn all_controllers_of_v2_work_in_a_container() {
 
 /// Runs only on a kernel booted with cgroup_disable=memory, as on Raspberry Pi OS.
 #[test]
+#[ignore = "needs root"]
 fn without_the_memory_controller_only_limits_of_memory_are_refused() {
     let controllers = fs::read_to_string("/proc/cgroups").expect("read");
     if !controllers.lines().any(|line| line.starts_with("memory\t") && line.ends_with("\t0")) {
@@ -100,6 +105,7 @@ fn without_the_memory_controller_only_limits_of_memory_are_refused() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_frozen_group_is_refused() {
     let bundle = Bundle::new(&["/bin/true"]);
     let path = bundle.config["linux"]["cgroupsPath"].as_str().expect("a path");
@@ -129,6 +135,7 @@ fn a_frozen_group_is_refused() {
 
 /// When systemd stops a service, it kills everything in the service's cgroup, in its own hierarchy or the unified one.
 #[test]
+#[ignore = "needs root"]
 fn a_container_outlives_the_service_that_made_it() {
     let systemds: Vec<PathBuf> = ["systemd", "unified"].iter().map(|name| Path::new(ROOT).join(name)).collect();
     let systemds: Vec<PathBuf> = systemds.into_iter().filter(|root| root.join("cgroup.procs").exists()).collect();
@@ -161,6 +168,7 @@ fn a_container_outlives_the_service_that_made_it() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn limits_are_updated_by_sizes_and_by_keys_in_any_case() {
     let bundle = Bundle::new(&["/bin/sleep", "1000"]);
     assert_eq!(bundle.detached(&["run", "-d", "one"]).code, 0);
@@ -182,6 +190,7 @@ fn limits_are_updated_by_sizes_and_by_keys_in_any_case() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn limits_of_config_json_have_keys_in_any_case() {
     let mut bundle = Bundle::new(&["/bin/sleep", "1000"]);
     bundle.set("/linux/resources", json!({ "PIDs": { "Limit": 5 } }));
@@ -195,6 +204,7 @@ fn limits_of_config_json_have_keys_in_any_case() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn running_out_of_memory_is_an_event() {
     let mut bundle = Bundle::new(&["/bin/sleep", "1000"]);
     bundle.set("/linux/resources/memory", json!({ "limit": 16 << 20, "swap": 16 << 20 }));
@@ -220,6 +230,7 @@ fn running_out_of_memory_is_an_event() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn exec_runs_in_a_child_cgroup() {
     let bundle = Bundle::new(&["/bin/sleep", "1000"]);
     assert_eq!(bundle.detached(&["run", "-d", "one"]).code, 0);
@@ -246,6 +257,7 @@ fn exec_runs_in_a_child_cgroup() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn limits_are_set_updated_and_reported() {
     let bundle = Bundle::new(&["/bin/sleep", "1000"]);
     assert_eq!(bundle.detached(&["run", "-d", "one"]).code, 0);
@@ -272,6 +284,7 @@ fn limits_are_set_updated_and_reported() {
 
 /// Covers kernels with and without real-time group scheduling.
 #[test]
+#[ignore = "needs root"]
 fn real_time_work_runs_within_its_groups_budget() {
     let mut bundle = Bundle::new(&[]);
     bundle.perl(&format!("print syscall({}, 0), qq(\\n)", libc::SYS_sched_getscheduler));
@@ -295,6 +308,7 @@ fn real_time_work_runs_within_its_groups_budget() {
 
 /// Java, for example, ignores all limits if it sees no cpuset cgroup.
 #[test]
+#[ignore = "needs root"]
 fn mounted_cgroups_are_the_containers_own() {
     let mut bundle = Bundle::new(&[]);
     bundle.shell(

@@ -14,6 +14,7 @@ use crate::harness::{Bundle, until};
 /// The program to execute is `/proc/self/exe`, which for a process entering the container is the runtime. An attacker
 /// that holds the file open could overwrite it once it is no longer running.
 #[test]
+#[ignore = "needs root"]
 fn the_runtimes_own_file_cannot_be_written() {
     let mut bundle = Bundle::new(&[]);
     bundle.program = bundle.file("runtime");
@@ -51,6 +52,7 @@ fn the_runtimes_own_file_cannot_be_written() {
 
 /// An escape would be possible if a host file descriptor of the runtime were still open when the directory is entered.
 #[test]
+#[ignore = "needs root"]
 fn no_working_directory_and_no_program_lies_outside() {
     let mut bundle = Bundle::new(&["/bin/sleep", "1000"]);
     assert_eq!(bundle.detached(&["run", "-d", "one"]).code, 0);
@@ -74,6 +76,7 @@ fn no_working_directory_and_no_program_lies_outside() {
 
 /// The runtime's procfs writes for the container (sysctls, labels, limits) must reach the real procfs.
 #[test]
+#[ignore = "needs root"]
 fn a_fake_procfs_in_the_image_is_never_written() {
     let mut bundle = Bundle::new(&["/bin/cat", "/real/sys/net/ipv4/ip_unprivileged_port_start"]);
     let files = [
@@ -108,6 +111,7 @@ fn a_fake_procfs_in_the_image_is_never_written() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_hosts_sysctls_stay_as_they_are() {
     let mut bundle = Bundle::new(&["/bin/true"]);
     let before = fs::read("/proc/sys/kernel/core_pattern").expect("the host's");
@@ -130,6 +134,7 @@ fn the_hosts_sysctls_stay_as_they_are() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_node_of_a_disk_opens_nothing() {
     let mut bundle = Bundle::new(&[]);
     let partitions = fs::read_to_string("/proc/partitions").expect("disks");
@@ -150,6 +155,7 @@ fn a_node_of_a_disk_opens_nothing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn other_containers_cannot_be_traced_signalled_or_read() {
     let mut bundle = Bundle::new(&["/bin/sleep", "1000"]);
     let all = ["CAP_KILL", "CAP_SYS_PTRACE", "CAP_DAC_OVERRIDE", "CAP_SYS_CHROOT"];
@@ -179,6 +185,7 @@ fn other_containers_cannot_be_traced_signalled_or_read() {
 
 /// Keyrings are per session, not per namespace.
 #[test]
+#[ignore = "needs root"]
 fn the_callers_keys_are_not_the_containers() {
     let mut bundle = Bundle::new(&[]);
     let (search, request) = (libc::SYS_keyctl, libc::SYS_request_key);
@@ -210,6 +217,7 @@ fn the_callers_keys_are_not_the_containers() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn nothing_of_the_hosts_is_left_in_the_environment_or_the_tree() {
     let mut bundle = Bundle::new(&[]);
     bundle.shell(

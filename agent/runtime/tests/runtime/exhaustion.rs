@@ -12,6 +12,7 @@ use crate::harness::{Bundle, until};
 const ZOMBIES: u64 = 10_000;
 
 #[test]
+#[ignore = "needs root"]
 fn a_fork_bomb_reaches_its_limit_and_is_removed() {
     let mut bundle = Bundle::new(&[]);
     bundle.perl("fork while 1");
@@ -28,6 +29,7 @@ fn a_fork_bomb_reaches_its_limit_and_is_removed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn shared_memory_is_no_larger_than_it_is_said() {
     let mut bundle = Bundle::new(&[]);
     bundle.mount(json!({ "destination": "/dev/shm", "type": "tmpfs", "source": "shm",
@@ -39,6 +41,7 @@ fn shared_memory_is_no_larger_than_it_is_said() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn all_memory_is_as_much_as_the_limit() {
     let mut bundle = Bundle::new(&[]);
     bundle.set("/linux/resources/memory", json!({ "limit": 33_554_432, "swap": 33_554_432 }));
@@ -49,6 +52,7 @@ fn all_memory_is_as_much_as_the_limit() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_ignores_sigterm_is_killed() {
     let mut bundle = Bundle::new(&[]);
     bundle.shell("trap 'echo . >> /asked' TERM; trap '' INT HUP; echo up > /up; while :; do sleep 0.01; done");
@@ -65,6 +69,7 @@ fn what_ignores_sigterm_is_killed() {
 
 /// In its own pid namespace a daemon dies with init; without one, the runtime has to find it.
 #[test]
+#[ignore = "needs root"]
 fn a_daemon_does_not_outlive_its_container() {
     let mut bundle = Bundle::new(&[]);
     bundle.perl(
@@ -94,6 +99,7 @@ fn a_daemon_does_not_outlive_its_container() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn ten_thousand_zombies_block_no_command() {
     let mut bundle = Bundle::new(&[]);
     bundle.perl(&format!(

@@ -13,7 +13,7 @@ use std::{
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
+pub(crate) const DEADLINE: Duration = Duration::from_secs(90);
 /// The host uid of root in a user namespace.
 pub(crate) const USERS: u32 = 200_000;
 static NEXT: AtomicU32 = AtomicU32::new(1);

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use crate::harness::{Bundle, message, until};
 
 #[test]
+#[ignore = "needs root"]
 fn hooks_of_every_stage_run_in_order_with_the_state() {
     let mut bundle = Bundle::new(&["/bin/sleep", "1000"]);
     let log = bundle.file("log");
@@ -53,6 +54,7 @@ fn hooks_of_every_stage_run_in_order_with_the_state() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_hook_that_fails_stops_what_is_not_yet_running() {
     let mut bundle = Bundle::new(&["/bin/true"]);
     let fails = bundle.script("fails", "echo no disk >&2; exit 7");
@@ -71,6 +73,7 @@ fn a_hook_that_fails_stops_what_is_not_yet_running() {
 
 /// These hooks come from the image, so they must not get privileges that the container is denied.
 #[test]
+#[ignore = "needs root"]
 fn start_container_hooks_are_confined_as_the_program_is() {
     let mut bundle = Bundle::new(&["/look"]);
     let script = "#!/bin/sh
@@ -112,6 +115,7 @@ pwd
 
 /// As with runc, hooks can find programs in PATH and their files next to config.json.
 #[test]
+#[ignore = "needs root"]
 fn hooks_without_an_environment_have_the_runtimes_and_begin_in_the_bundle() {
     let mut bundle = Bundle::new(&["/bin/true"]);
     let log = bundle.file("log");

@@ -23,6 +23,7 @@ use serde_json::{Value, json};
 use crate::harness::{Bundle, message, until};
 
 #[test]
+#[ignore = "needs root"]
 fn a_container_goes_from_created_to_running_to_stopped() {
     let mut bundle = Bundle::new(&[]);
     bundle.shell("trap 'exit 3' TERM; echo up > /up; while :; do sleep 0.01; done");
@@ -65,6 +66,7 @@ fn a_container_goes_from_created_to_running_to_stopped() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn run_passes_on_streams_signals_and_the_exit_code() {
     let mut bundle = Bundle::new(&[]);
     bundle.shell("cat; echo to-err >&2; exit 42");
@@ -89,6 +91,7 @@ fn run_passes_on_streams_signals_and_the_exit_code() {
 
 /// The killed process is not the init of a pid namespace, so the kernel does not kill the others.
 #[test]
+#[ignore = "needs root"]
 fn sigkill_ends_all_where_the_pid_namespace_is_the_hosts() {
     let mut bundle = Bundle::new(&["/bin/sleep", "1000"]);
     bundle.set("/linux/namespaces", json!(["mount", "uts"].map(|kind| json!({ "type": kind }))));
@@ -112,6 +115,7 @@ fn sigkill_ends_all_where_the_pid_namespace_is_the_hosts() {
 
 /// Otherwise the next file that the runtime opens would become its standard output, and the container's.
 #[test]
+#[ignore = "needs root"]
 fn closed_standard_streams_become_dev_null() {
     let mut bundle = Bundle::new(&[]);
     bundle.shell("for fd in 0 1 2; do leads=$(readlink /proc/$$/fd/$fd); echo $leads >> /streams; done");
@@ -125,6 +129,7 @@ fn closed_standard_streams_become_dev_null() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_container_is_paused_and_goes_on() {
     let mut bundle = Bundle::new(&[]);
     bundle.shell("while :; do echo . >> /dots; sleep 0.01; done");
@@ -157,6 +162,7 @@ fn a_container_is_paused_and_goes_on() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_created_container_is_paused_and_is_created_still() {
     let bundle = Bundle::new(&["/bin/true"]);
     assert_eq!(bundle.detached(&["create", "one"]).code, 0);
@@ -171,6 +177,7 @@ fn a_created_container_is_paused_and_is_created_still() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_created_container_ends_by_sigterm() {
     let mut bundle = Bundle::new(&["/bin/true"]);
     for annotations in [json!({}), json!({ "org.roster.init": "" })] {
@@ -183,6 +190,7 @@ fn a_created_container_ends_by_sigterm() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_signal_aborts_creation_and_leaves_nothing() {
     let mut bundle = Bundle::new(&["/bin/true"]);
     let held = bundle.file("held");
@@ -201,6 +209,7 @@ fn a_signal_aborts_creation_and_leaves_nothing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn start_failures_are_reported_and_leave_nothing() {
     let mut bundle = Bundle::new(&["/bin/none"]);
     for verb in ["create", "run"] {
@@ -236,6 +245,7 @@ fn start_failures_are_reported_and_leave_nothing() {
 
 /// By then the parent has sent the seccomp filter, which the process has not read.
 #[test]
+#[ignore = "needs root"]
 fn init_failures_are_reported_with_a_seccomp_filter_too() {
     let mut bundle = Bundle::new(&["/bin/true"]);
     let hook = bundle.script("hook", "exit 0");
@@ -262,6 +272,7 @@ fn init_failures_are_reported_with_a_seccomp_filter_too() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn without_a_process_it_can_be_created_but_not_started() {
     let mut bundle = Bundle::new(&[]);
     bundle.config.as_object_mut().expect("an object").remove("process");
@@ -274,6 +285,7 @@ fn without_a_process_it_can_be_created_but_not_started() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn errors_are_logged_as_containerd_reads_them() {
     let bundle = Bundle::new(&["/bin/true"]);
     let log = bundle.file("log.json");
@@ -287,6 +299,7 @@ fn errors_are_logged_as_containerd_reads_them() {
 
 /// `create` rolls back what it has done, and `delete` waits for that.
 #[test]
+#[ignore = "needs root"]
 fn a_container_is_deleted_while_it_is_being_made() {
     let mut bundle = Bundle::new(&["/bin/sleep", "1000"]);
     let state = bundle.file("state/one");
@@ -333,6 +346,7 @@ fn a_container_is_deleted_while_it_is_being_made() {
 
 /// A pidfd is for callers that do not want to rely on the pid.
 #[test]
+#[ignore = "needs root"]
 fn the_descriptor_of_a_process_is_handed_to_the_caller() {
     let bundle = Bundle::new(&["/bin/sleep", "1000"]);
     let path = bundle.file("socket");
@@ -363,6 +377,7 @@ fn the_descriptor_of_a_process_is_handed_to_the_caller() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_container_does_not_inherit_the_runtimes_cpu_affinity() {
     let bundle = Bundle::new(&["/bin/cat", "/proc/self/status"]);
     let cpus = |status: &str| status.lines().find(|line| line.starts_with("Cpus_allowed:")).map(str::to_owned);
@@ -380,6 +395,7 @@ fn the_container_does_not_inherit_the_runtimes_cpu_affinity() {
 
 /// Simulates a `create` that was killed before it wrote the record.
 #[test]
+#[ignore = "needs root"]
 fn what_was_half_made_is_removed_with_its_groups() {
     let bundle = Bundle::new(&["/bin/true"]);
     bundle.ok(&["run", "one"]);

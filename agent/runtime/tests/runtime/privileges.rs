@@ -14,6 +14,7 @@ use serde_json::json;
 use crate::harness::Bundle;
 
 #[test]
+#[ignore = "needs root"]
 fn a_setuid_program_gives_nothing_where_no_new_privileges_are() {
     let mut bundle = Bundle::new(&[]);
     bundle.perl("");
@@ -29,6 +30,7 @@ fn a_setuid_program_gives_nothing_where_no_new_privileges_are() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn under_the_default_profile_there_are_no_new_namespaces_and_no_mounts() {
     let mut bundle = Bundle::new(&[]);
     let number = |flag: libc::c_int| flag.to_string();

@@ -15,6 +15,7 @@ use crate::harness::{Bundle, message};
 const CAP_AUDIT_WRITE: libc::c_ulong = 29;
 
 #[test]
+#[ignore = "needs root"]
 fn a_program_is_who_the_config_says() {
     let mut bundle = Bundle::new(&[]);
     bundle.set("/process/user", json!({ "uid": 1000, "gid": 1001, "additionalGids": [5, 7], "umask": 63 }));
@@ -32,6 +33,7 @@ fn a_program_is_who_the_config_says() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_seccomp_profile_holds_for_the_program_and_for_later_ones() {
     for late in [true, false] {
         let mut bundle = Bundle::new(&["/bin/sleep", "1000"]);
@@ -73,6 +75,7 @@ fn program_of_i386() -> Vec<u8> {
 
 #[test]
 #[cfg(target_arch = "x86_64")]
+#[ignore = "needs root"]
 fn a_program_of_32_bits_runs_under_the_default_profile() {
     use std::os::unix::fs::PermissionsExt;
 
@@ -86,6 +89,7 @@ fn a_program_of_32_bits_runs_under_the_default_profile() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn exec_joins_the_container() {
     let mut bundle = Bundle::new(&["/bin/sleep", "1000"]);
     bundle.set("/process/env", json!(["PATH=/bin", "KEPT=yes"]));
@@ -126,6 +130,7 @@ fn exec_joins_the_container() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn without_a_path_no_program_is_looked_for_in_the_working_directory() {
     let mut bundle = Bundle::new(&["true"]);
     bundle.set("/process/cwd", json!("/bin"));
@@ -138,6 +143,7 @@ fn without_a_path_no_program_is_looked_for_in_the_working_directory() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_variable_that_is_set_again_has_its_last_value() {
     let mut bundle = Bundle::new(&["/bin/busybox", "env"]);
     bundle.set("/process/env", json!(["PATH=/bin", "ONE=two", "HOME=/override", "ONE=", "HOME="]));
@@ -151,6 +157,7 @@ fn a_variable_that_is_set_again_has_its_last_value() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_process_file_needs_no_user_and_an_added_capability_is_ambient_where_it_is_inheritable() {
     let mut bundle = Bundle::new(&["/bin/sleep", "1000"]);
     let (all, kill) = (json!(["CAP_KILL", "CAP_CHOWN"]), json!(["CAP_KILL"]));
@@ -171,6 +178,7 @@ fn a_process_file_needs_no_user_and_an_added_capability_is_ambient_where_it_is_i
 }
 
 #[test]
+#[ignore = "needs root"]
 fn no_descriptor_leaks_but_those_that_are_given() {
     let mut bundle = Bundle::new(&[]);
     bundle.shell("ls /proc/self/fd; cat <&3");
@@ -206,6 +214,7 @@ fn no_descriptor_leaks_but_those_that_are_given() {
 
 /// Another process may be waiting for a lock to be released, or for EOF on a pipe.
 #[test]
+#[ignore = "needs root"]
 fn a_process_that_waits_to_be_started_keeps_nothing_of_the_callers_open() {
     let bundle = Bundle::new(&["/bin/true"]);
     let lock = fs::File::create(bundle.file("lock")).expect("a file");
@@ -230,6 +239,7 @@ fn a_process_that_waits_to_be_started_keeps_nothing_of_the_callers_open() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn without_namespaces_of_its_own_it_has_the_hosts_and_leaves_no_mount_there() {
     let mut bundle = Bundle::new(&[]);
     let kinds = ["cgroup", "ipc", "mnt", "net", "pid", "uts"];
@@ -279,6 +289,7 @@ fn without_namespaces_of_its_own_it_has_the_hosts_and_leaves_no_mount_there() {
 
 /// The source exists only after the earlier mounts.
 #[test]
+#[ignore = "needs root"]
 fn a_mount_shows_what_an_earlier_one_has_put_into_the_root() {
     let mut bundle = Bundle::new(&[]);
     let volume = bundle.file("volume");
@@ -296,6 +307,7 @@ fn a_mount_shows_what_an_earlier_one_has_put_into_the_root() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn mounts_are_listed_in_the_specs_order() {
     let mut bundle = Bundle::new(&["/bin/cat", "/proc/self/mountinfo"]);
     let volume = bundle.file("volume");
@@ -315,6 +327,7 @@ fn mounts_are_listed_in_the_specs_order() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_capability_that_cannot_be_had_is_warned_of_once() {
     for init in [false, true] {
         let mut bundle = Bundle::new(&[]);
@@ -343,6 +356,7 @@ fn a_capability_that_cannot_be_had_is_warned_of_once() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_capability_that_nobody_knows_is_left_out_with_a_warning() {
     let mut bundle = Bundle::new(&["/bin/true"]);
     bundle.set("/process/capabilities/bounding", json!(["CAP_KILL", "CAP_FOO"]));
@@ -353,6 +367,7 @@ fn a_capability_that_nobody_knows_is_left_out_with_a_warning() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_schedulers_flags_are_called_as_in_the_standard() {
     let mut bundle = Bundle::new(&[]);
     bundle.perl(&format!("print syscall({}, 0), qq(\\n)", libc::SYS_sched_getscheduler));

@@ -66,6 +66,7 @@ fn runs(bundle: &Bundle, mut check: impl FnMut(&Said)) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_root_that_becomes_a_link_does_not_lead_out() {
     let bundle = Bundle::new(&["/bin/cat", "/secret"]);
     let outside = bundle.file("outside");
@@ -85,6 +86,7 @@ fn a_root_that_becomes_a_link_does_not_lead_out() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_mount_target_that_becomes_a_link_does_not_lead_out() {
     let mut bundle = Bundle::new(&["/bin/cat", "/place/inner/file"]);
     let (outside, volume) = (bundle.file("outside"), bundle.file("volume"));
@@ -103,6 +105,7 @@ fn a_mount_target_that_becomes_a_link_does_not_lead_out() {
 
 /// Masks must use the host's `/dev/null`, and `/dev/console` the container's own terminal, never files of the image.
 #[test]
+#[ignore = "needs root"]
 fn masks_and_the_console_do_not_go_by_the_images_dev() {
     let mut bundle = Bundle::new(&[]);
     bundle.shell("cat /proc/kallsyms /proc/keys; echo end");

@@ -8,6 +8,7 @@ use crate::harness::{Bundle, DEADLINE, message};
 
 /// Socket activation: systemd starts the service when a client connects.
 #[test]
+#[ignore = "needs root"]
 fn sockets_that_systemd_listens_on_are_the_programs() {
     let mut bundle = Bundle::new(&[]);
     bundle.shell("echo $$ $LISTEN_PID $LISTEN_FDS $LISTEN_FDNAMES; cat <&3");
@@ -34,6 +35,7 @@ fn sockets_that_systemd_listens_on_are_the_programs() {
 
 /// A `Type=notify` service, which is up once it reports readiness.
 #[test]
+#[ignore = "needs root"]
 fn a_container_tells_systemd_that_it_is_ready() {
     let mut bundle = Bundle::new(&[]);
     // Sends a datagram to an AF_UNIX address.

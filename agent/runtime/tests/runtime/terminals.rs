@@ -50,6 +50,7 @@ fn read(master: &fs::File) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_terminal_is_handed_to_the_console_socket() {
     let mut bundle = Bundle::new(&[]);
     bundle.shell("tty; stty size; test -c /dev/console && echo console; read -r line; echo got $line");
@@ -80,6 +81,7 @@ fn a_terminal_is_handed_to_the_console_socket() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_a_terminal_shows_is_passed_through() {
     let mut bundle = Bundle::new(&[]);
     bundle.shell("tty; read -r line; echo got $line; exit 6");
@@ -93,6 +95,7 @@ fn what_a_terminal_shows_is_passed_through() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_container_is_removed_though_nobody_reads_its_terminal_any_more() {
     let mut bundle = Bundle::new(&[]);
     bundle.shell("while :; do echo more; done");
@@ -106,6 +109,7 @@ fn a_container_is_removed_though_nobody_reads_its_terminal_any_more() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_container_is_removed_even_if_stderr_is_closed() {
     let mut bundle = Bundle::new(&["/bin/true"]);
     let fails = bundle.script("fails", "exit 1");

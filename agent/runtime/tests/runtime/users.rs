@@ -12,6 +12,7 @@ use serde_json::json;
 use crate::harness::{Bundle, USERS, until};
 
 #[test]
+#[ignore = "needs root"]
 fn a_user_namespace_maps_its_root_to_nobody_of_the_hosts() {
     let mut bundle = Bundle::new(&[]);
     bundle.own_users();
@@ -32,6 +33,7 @@ fn a_user_namespace_maps_its_root_to_nobody_of_the_hosts() {
 
 /// Used by Kubernetes pods with a user namespace, and by dockerd's `userns-remap` with another container's network.
 #[test]
+#[ignore = "needs root"]
 fn the_user_namespace_of_another_container_is_joined_with_others_beside_it() {
     let mut bundle = Bundle::new(&["/bin/sleep", "1000"]);
     bundle.own_users();
@@ -64,6 +66,7 @@ fn the_user_namespace_of_another_container_is_joined_with_others_beside_it() {
 
 /// A network namespace created by CNI or `ip netns` is owned by the host's user namespace.
 #[test]
+#[ignore = "needs root"]
 fn a_new_user_namespace_takes_a_network_that_was_made_before() {
     let mut bundle = Bundle::new(&["/bin/ls", "-l", "/proc/self/ns/net"]);
     bundle.own_users();
@@ -83,6 +86,7 @@ fn a_new_user_namespace_takes_a_network_that_was_made_before() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn clocks_are_offset_with_a_user_namespace_and_without() {
     let mut bundle = Bundle::new(&["/bin/cat", "/proc/self/timens_offsets", "/proc/uptime"]);
     bundle.namespace("time", None);
@@ -100,6 +104,7 @@ fn clocks_are_offset_with_a_user_namespace_and_without() {
 
 /// `docker run -v /root/data:/data`: the container's root cannot enter /root, and must not need to.
 #[test]
+#[ignore = "needs root"]
 fn what_lies_below_a_closed_directory_is_bound_all_the_same() {
     let mut bundle = Bundle::new(&[]);
     bundle.own_users();
@@ -121,6 +126,7 @@ fn what_lies_below_a_closed_directory_is_bound_all_the_same() {
 
 /// `mount -o remount` in the container must not make writable what the host has mounted read-only.
 #[test]
+#[ignore = "needs root"]
 fn what_the_hosts_mount_denies_stays_denied() {
     let mut bundle = Bundle::new(&[]);
     bundle.own_users();

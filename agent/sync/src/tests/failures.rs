@@ -85,6 +85,7 @@ mod as_root {
     use crate::tests::support::Mount;
 
     #[test]
+    #[ignore = "needs root"]
     fn the_reserve_stays_free() {
         let trees = Trees::new();
         let _mount = Mount::tmpfs(&trees.target, "size=8m");
@@ -96,6 +97,7 @@ mod as_root {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_disk_without_free_inodes_is_full() {
         let trees = Trees::new();
         let _mount = Mount::tmpfs(&trees.target, "nr_inodes=2");
@@ -116,7 +118,11 @@ mod as_root {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_large_extended_attribute_is_not_reported_as_a_full_disk() {
+        if roster_util::testing::skip_without(&["mkfs.ext4"]) {
+            return;
+        }
         assert_eq!(
             fail_on_ext4(|file| xattr::set(file, "trusted.large", &[1; 8000]).unwrap()),
             "the new node's file system has no room for its extended attribute trusted.large of 8000 bytes (ext4 \
@@ -125,7 +131,11 @@ mod as_root {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_time_that_the_target_cannot_store_is_named() {
+        if roster_util::testing::skip_without(&["mkfs.ext4"]) {
+            return;
+        }
         let year_2040 = UNIX_EPOCH + Duration::from_secs(2_208_988_800);
         assert_eq!(
             fail_on_ext4(|file| fs::File::open(file).unwrap().set_modified(year_2040).unwrap()),
@@ -135,6 +145,7 @@ mod as_root {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_mount_point_on_either_side_is_an_error() {
         let trees = Trees::new();
         fs::write(trees.outside.join("file"), "outside").unwrap();

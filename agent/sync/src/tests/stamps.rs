@@ -155,6 +155,7 @@ mod as_root {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_write_that_is_under_way_during_a_pass_is_copied() {
         let Some(trees) = trusted_trees() else { return };
         let buffer = Mapping::new(None);
@@ -189,7 +190,11 @@ mod as_root {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_second_write_with_the_same_timestamp_is_copied() {
+        if roster_util::testing::skip_without(&["mkfs.ext4"]) {
+            return;
+        }
         let trees = Trees::new();
         let image = trees.outside.join("image");
         File::create(&image).unwrap().set_len(8 << 20).unwrap();

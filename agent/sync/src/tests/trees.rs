@@ -220,6 +220,7 @@ mod as_root {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_whole_tree_is_preserved_and_nothing_outside_is_touched() {
         let trees = Trees::new();
         let Trees { source, target, outside, .. } = &trees;

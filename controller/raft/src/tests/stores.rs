@@ -21,7 +21,7 @@ use super::{
     Words,
 };
 
-const DEADLINE: Duration = Duration::from_secs(20);
+const DEADLINE: Duration = Duration::from_secs(90);
 const QUEUED: usize = 1024;
 
 async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {

@@ -21,6 +21,7 @@ fn run(hosts: &str, url: &str) -> (Option<i32>, String) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn names_are_looked_up() {
     let server = Server::simple();
     let url = server.url.replace("127.0.0.1", "shop");

@@ -15,7 +15,7 @@ use nix::{
         stat::{Mode, SFlag, UtimensatFlags, makedev, mknod, utimensat},
         time::TimeSpec,
     },
-    unistd::{Whence, geteuid, lseek64},
+    unistd::{Whence, lseek64},
 };
 use tar::EntryType;
 use tempfile::{TempDir, tempdir};
@@ -59,6 +59,11 @@ fn acl() -> Vec<u8> {
     [2u32.to_le_bytes().to_vec(), entries.concat()].concat()
 }
 
+/// Root in a container may lack `CAP_SYS_ADMIN`, which trusted attributes need.
+fn is_privileged() -> bool {
+    xattr::set(tempdir().unwrap().path(), "trusted.probe", b"").is_ok()
+}
+
 /// A tree with every type of file and metadata that the current user can create.
 fn sample() -> TempDir {
     let dir = tempdir().unwrap();
@@ -82,7 +87,7 @@ fn sample() -> TempDir {
     for (old, new) in [(at("file"), "sub/second"), (at("file"), "third"), (long, "z"), (at("symlink"), "y")] {
         fs::hard_link(old, at(new)).unwrap();
     }
-    if geteuid().is_root() {
+    if is_privileged() {
         mknod(&at("char"), SFlag::S_IFCHR, Mode::S_IRUSR, makedev(1, 3)).unwrap();
         mknod(&at("block"), SFlag::S_IFBLK, Mode::S_IRUSR, makedev(4000, 1_000_000)).unwrap();
         for name in ["", "file", "sub", "symlink", "pipe"] {
@@ -314,4 +319,17 @@ fn truncated_archives_and_wrong_sparse_maps_are_refused() {
     let to = tempdir().unwrap();
     crate::unpack(&root(to.path()), &Target::Within(".".into()), &valid[..]).unwrap();
     assert_eq!(fs::read(to.path().join("f")).unwrap(), b"\0xx\0\0\0\0xx", "copies accept sparse files too");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn devices_owners_and_trusted_attributes_are_kept_too() {
+    assert!(is_privileged());
+    everything_survives_in_a_small_archive();
+    gnu_tar_extracts_everything();
+    archives_of_gnu_tar_are_restored();
+    a_default_acl_above_the_staging_directory_is_not_inherited();
+    an_interrupted_merge_is_completed();
+    what_the_archive_does_not_name_is_kept();
+    a_conflict_is_found_before_anything_changes();
 }

@@ -102,6 +102,7 @@ fn join_repairs_addresses_without_discovery(controllers: u8) {
 
 /// Neither before nor after `cluster init`, while each daemon misses the other at a new address.
 #[test]
+#[ignore = "needs root"]
 fn a_standalone_host_sends_no_query() {
     let cluster = TestCluster::hosts(1, 1);
     let host = cluster.host("h1");

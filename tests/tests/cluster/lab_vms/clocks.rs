@@ -85,6 +85,7 @@ fn the_leaders_clock_jumps_ahead_and_back(controllers: u8) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_agents_wrong_clock_is_named() {
     let cluster = shop::up(1);
     cluster.kill("h3");

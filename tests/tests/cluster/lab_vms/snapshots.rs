@@ -61,6 +61,7 @@ fn join_controller(cluster: &TestCluster, member: &str, host: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_history_of_the_majority_is_kept() {
     let cluster = up_with_different_histories();
     retry(&cluster.on("h3"), &["cluster", "leave", "--yes"]);
@@ -69,6 +70,7 @@ fn the_history_of_the_majority_is_kept() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_history_of_the_minority_is_kept() {
     let cluster = up_with_different_histories();
     cluster.on("h3").ok(&["cluster", "recover", "--lost", "h1", "--lost", "h2", "--yes"]);
@@ -82,6 +84,7 @@ fn the_history_of_the_minority_is_kept() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_reverted_only_controller_deletes_no_data() {
     let cluster = TestCluster::up_with_short_heartbeat(3, 1);
     while_off(&cluster, TestCluster::snapshot, &["h1"]);

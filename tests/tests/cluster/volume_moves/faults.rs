@@ -112,16 +112,19 @@ fn survives_every_fault(phase: Phase) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn while_the_data_is_copied() {
     survives_every_fault(Phase::Copying);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn while_the_service_stops() {
     survives_every_fault(Phase::Stopping);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn after_the_owner_has_changed() {
     survives_every_fault(Phase::Switching);
 }

@@ -43,6 +43,7 @@ fn acknowledged(cluster: &TestCluster) -> BTreeSet<u32> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn ten_moves_keep_every_acknowledged_row() {
     let cluster = TestCluster::up(2, 1);
     stand_in_images::load(&cluster, &["postgres"]);

@@ -32,6 +32,7 @@ fn until_succeeds(cluster: &impl Rctl, arguments: &[&str], stderr: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn data_that_moved_after_a_backup_is_named_and_adopted() {
     let cluster = database_on_h2();
     let backup = cluster.spec_file().with_file_name("cluster.backup").to_string_lossy().into_owned();
@@ -57,6 +58,7 @@ fn data_that_moved_after_a_backup_is_named_and_adopted() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_old_copy_is_named_while_the_new_node_is_down() {
     let cluster = database_on_h2();
     cluster.ok(&["volume", "move", "shop_data", "--to", "h3"]);

@@ -33,6 +33,7 @@ fn assert_each_has_its_data(cluster: &TestCluster) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn each_replica_finds_its_own_data_again() {
     let cluster = TestCluster::up(3, 1);
     cluster.apply(SPEC);

@@ -17,6 +17,7 @@ fn spec(name: &str, image: &str, command: &str, extra: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_a_container_wrote_is_in_its_image() {
     let cluster = started("");
     let before = cluster.ok(&["exec", "web", "sh", "-c", "ls / /bin | sort; cat /etc/passwd"]);
@@ -84,6 +85,7 @@ fn what_a_container_wrote_is_in_its_image() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_cannot_be_is_refused_and_leaves_nothing() {
     let cluster = started("    deploy: {replicas: 1}\n");
     let before = cluster.json(&["image", "ls", "-o", "json"]).len();
@@ -119,6 +121,7 @@ fn what_cannot_be_is_refused_and_leaves_nothing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_committed_image_is_copied_to_a_host_that_lacks_its_base() {
     let test_cluster = TestCluster::up_with_short_heartbeat(3, 1);
     for host in ["h1", "h3"] {

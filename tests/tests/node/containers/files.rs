@@ -17,6 +17,7 @@ const CHANGES: &str = "\
     echo done; exec sleep inf";
 
 #[test]
+#[ignore = "needs root"]
 fn diff_and_export_show_what_a_container_made_of_its_files() {
     let cluster = Cluster::start();
     cluster.apply(&shell("s", "init: true\n    tmpfs: /scratch\n    deploy: {replicas: 2}", CHANGES));
@@ -107,6 +108,7 @@ fn arguments(cluster: &Cluster, arguments: &[&str]) -> Vec<std::ffi::OsString> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_export_that_breaks_off_leaves_no_archive() {
     let mut cluster = Cluster::start();
     // Random data, so that the export takes a while.

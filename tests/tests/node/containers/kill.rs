@@ -7,6 +7,7 @@ use roster_tests::{
 use super::{shell, until_logged};
 
 #[test]
+#[ignore = "needs root"]
 fn a_signal_reaches_the_program_and_what_ends_follows_the_restart_policy() {
     let cluster = Cluster::start();
     // The script is PID 1, so it receives only the signals that it traps.

@@ -3,6 +3,7 @@ use roster_tests::{cluster::Cluster, drive::Rctl};
 use super::{shell, until_logged};
 
 #[test]
+#[ignore = "needs root"]
 fn logs_between_two_moments() {
     let cluster = Cluster::start();
     let script = "for i in 1 2 3 4 5 6; do echo line $i; usleep 20000; done; echo end; exec sleep inf";
@@ -34,6 +35,7 @@ fn logs_between_two_moments() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn long_lines_are_one_line_with_one_prefix_and_one_time() {
     let cluster = Cluster::start();
     // Like a stack trace in JSON: far larger than the pipe buffer.
@@ -61,6 +63,7 @@ fn long_lines_are_one_line_with_one_prefix_and_one_time() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_last_lines_are_the_replicas_not_those_of_each_container_it_had() {
     let cluster = Cluster::start();
     let script = "echo one of $ROSTER_TASK_ID; echo two of $ROSTER_TASK_ID; exec sleep inf";

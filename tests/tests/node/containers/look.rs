@@ -10,6 +10,7 @@ use serde_json::Value;
 use super::{shell, until_logged};
 
 #[test]
+#[ignore = "needs root"]
 fn top_shows_a_container_from_within() {
     let cluster = Cluster::start();
     // An argument with an escape code, a newline and an invalid UTF-8 byte. The user comes from the image, so the
@@ -61,6 +62,7 @@ fn ticks(pid: u32) -> u64 {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_great_many_processes_are_shown_in_part() {
     let cluster = Cluster::start();
     let script = "i=0; while [ $i -lt 2100 ]; do sleep 1000 & i=$((i+1)); done; echo all; exec sleep inf";
@@ -74,6 +76,7 @@ fn a_great_many_processes_are_shown_in_part() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn stats_are_what_the_kernel_counts() {
     let cluster = Cluster::start();
     cluster.apply(

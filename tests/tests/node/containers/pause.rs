@@ -33,6 +33,7 @@ fn stands_still(still: &Value, other: &Value) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_paused_container_stands_still_and_goes_on() {
     let mut cluster = Cluster::start();
     let check = "healthcheck: {test: 'true', interval: 100ms, timeout: 1s, retries: 1}\n    deploy: {replicas: 2}";
@@ -74,6 +75,7 @@ fn a_paused_container_stands_still_and_goes_on() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_is_paused_can_be_stopped_replaced_and_killed() {
     let cluster = Cluster::start();
     let spec = |mode: &str| {
@@ -114,6 +116,7 @@ fn what_is_paused_can_be_stopped_replaced_and_killed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn published_ports_skip_paused_replicas() {
     let cluster = Cluster::start();
     cluster.apply(

@@ -17,6 +17,7 @@ fn pids(cluster: &Cluster, count: usize) -> BTreeMap<String, u32> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_service_restarts_one_by_one_and_a_replica_alone() {
     let cluster = Cluster::start();
     let spec = shell("s", "init: true\n    deploy: {replicas: 4, update_config: {parallelism: 1}}", "exec sleep inf");
@@ -68,6 +69,7 @@ fn a_service_restarts_one_by_one_and_a_replica_alone() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_finished_task_can_be_restarted() {
     let cluster = Cluster::start();
     cluster.apply(&shell("job", "restart: on-failure", "echo done"));

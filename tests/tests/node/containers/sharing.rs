@@ -30,6 +30,7 @@ fn running(cluster: &Cluster, name: &str) -> Option<Value> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn two_services_share_processes_and_queues_and_end_together() {
     let mut cluster = Cluster::start();
     cluster.apply(&SPEC.replace("REPLICAS", "2"));

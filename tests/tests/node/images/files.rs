@@ -63,6 +63,7 @@ fn serve(cluster: &Cluster, body: Vec<u8>) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn copy_and_add_give_the_files_that_docker_gives() {
     let cluster = Cluster::start();
     let context =
@@ -102,6 +103,7 @@ fn copy_and_add_give_the_files_that_docker_gives() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_cache_is_identified_by_its_owner_and_seed_and_emptied_by_no_cache() {
     let cluster = Cluster::start();
     let context = directory_with(&[]);
@@ -127,6 +129,7 @@ fn a_cache_is_identified_by_its_owner_and_seed_and_emptied_by_no_cache() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_heredoc_script_runs_where_the_run_directory_is_noexec() {
     let cluster = Cluster::start();
     let context = directory_with(&[("Dockerfile", "FROM roster-hello\nRUN <<EOF\n#!/bin/sh\necho $((6 * 7))\nEOF\n")]);

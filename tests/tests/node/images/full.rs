@@ -33,6 +33,7 @@ fn large_image(directory: &Path) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_disk_with_no_byte_left_can_be_freed() {
     let cluster = Cluster::start_on_a_small_disk("agent", "64m");
     let directory =
@@ -55,6 +56,7 @@ fn a_disk_with_no_byte_left_can_be_freed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_image_that_does_not_fit_damages_no_existing_image() {
     let cluster = Cluster::start_on_a_small_disk("agent", "64m");
     let directory = directory_with(&[("Dockerfile", "FROM roster-hello\nRUN echo kept > /kept\n")]);

@@ -59,6 +59,7 @@ fn commit(repository: &Path, tag: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn repositories_are_built_from_and_added() {
     let cluster = Cluster::start();
     let served = directory_with(&[

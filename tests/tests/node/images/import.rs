@@ -7,6 +7,7 @@ use roster_tests::{cluster::Cluster, drive::Rctl};
 use super::{directory_with, no_traces};
 
 #[test]
+#[ignore = "needs root"]
 fn files_of_a_container_become_an_image() {
     let cluster = Cluster::start();
     let service = |name: &str, image: &str| {

@@ -58,6 +58,7 @@ fn serve(cluster: &Cluster) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_login_lifts_the_rate_limit_of_a_registry_that_the_dockerfile_names() {
     let cluster = Cluster::start();
     let registry = serve(&cluster);

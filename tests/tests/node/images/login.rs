@@ -73,6 +73,7 @@ fn private_registry(cluster: &Cluster, home: &Path) -> Registry {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_docker_api_pushes_pulls_and_builds_with_its_clients_login() {
     let cluster = Cluster::start();
     let api = DockerApi::start(&cluster);
@@ -99,6 +100,7 @@ fn the_docker_api_pushes_pulls_and_builds_with_its_clients_login() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_login_opens_the_registry_until_the_logout() {
     let cluster = Cluster::start();
     let home = directory_with(&[

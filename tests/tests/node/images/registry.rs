@@ -49,6 +49,7 @@ impl Drop for Registry {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_was_pushed_is_found() {
     let cluster = Cluster::start();
     let directory = tempfile::tempdir().expect("a directory");
@@ -118,6 +119,7 @@ fn rate_limit(request: &str) -> Option<Response> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn apply_uses_the_login_when_anonymous_pulls_are_over_the_limit() {
     let cluster = Cluster::start();
     // "ann:secret"
@@ -142,6 +144,7 @@ fn apply_uses_the_login_when_anonymous_pulls_are_over_the_limit() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn retries_of_a_failing_registry_are_reported() {
     const NAME: &str = "127.0.0.1:5001/shop:1";
     let cluster = Cluster::start();

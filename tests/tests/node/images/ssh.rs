@@ -19,6 +19,7 @@ fn bring(program: &str, root: &Path) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn steps_may_use_the_callers_keys_and_never_get_them() {
     let cluster = Cluster::start();
     let directory = directory_with(&[(

@@ -17,6 +17,7 @@ RUN --mount=type=secret,id=key cat /run/secrets/key >> /found
 const FOUND: &str = "cat /found /b /bound /tools/t /base";
 
 #[test]
+#[ignore = "needs root"]
 fn names_hosts_limits_and_networks_are_given_by_flags() {
     let cluster = Cluster::start();
     let directory =
@@ -56,6 +57,7 @@ fn names_hosts_limits_and_networks_are_given_by_flags() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_compose_file_gives_the_same() {
     let cluster = Cluster::start();
     let directory = directory_with(&[

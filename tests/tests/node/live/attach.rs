@@ -29,6 +29,7 @@ fn running(extra: &str) -> Cluster {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_terminal_is_shared_left_and_found_again() {
     let cluster = running("tty: true\n    stdin_open: true\n    command: sh");
     let attach = |rows, columns| Terminal::start(cluster.rctl_command(&["attach", "s.1"]), rows, columns);
@@ -63,6 +64,7 @@ fn a_terminal_is_shared_left_and_found_again() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_open_input_is_fed_and_stays_open() {
     let cluster = running("stdin_open: true\n    command: ['sh', '-c', 'echo begun >&2; cat; echo over']");
     for word in ["first", "second"] {
@@ -111,6 +113,7 @@ fn until_it_catches(child: &Running, signal: Signal) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_client_can_leave_a_paused_container() {
     let cluster = running("command: sleep inf");
     let mut watcher = Running::start(cluster.rctl_command(&["attach", "s"]).stderr(Stdio::piped()));
@@ -131,6 +134,7 @@ fn a_client_can_leave_a_paused_container() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_client_that_does_not_read_blocks_the_container_only_briefly() {
     let cluster = running("command: ['sh', '-c', 'while :; do seq 1 10000; touch /tmp/alive; done']");
     let mut command = cluster.rctl_command(&["attach", "s"]);

@@ -30,6 +30,7 @@ fn refused(cluster: &Cluster, from: &str, to: &str, words: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn files_and_directories_are_copied_both_ways_unchanged() {
     let cluster = started(1);
     let here = tempfile::tempdir().expect("a directory");
@@ -98,6 +99,7 @@ fn files_and_directories_are_copied_both_ways_unchanged() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_failed_copy_is_reported_and_leaves_no_partial_files() {
     let cluster = started(1);
     let here = tempfile::tempdir().expect("a directory");
@@ -144,6 +146,7 @@ fn a_failed_copy_is_reported_and_leaves_no_partial_files() {
 
 /// The container replaces directories with symlinks to host directories while files are copied through them.
 #[test]
+#[ignore = "needs root"]
 fn a_container_that_swaps_links_reaches_no_file_of_the_host() {
     let cluster = started(1);
     let here = tempfile::tempdir().expect("a directory");
@@ -176,6 +179,7 @@ fn a_container_that_swaps_links_reaches_no_file_of_the_host() {
 
 /// A copy out of a container cannot write outside the destination.
 #[test]
+#[ignore = "needs root"]
 fn a_copy_from_a_hostile_container_stays_in_its_place() {
     let cluster = started(1);
     let here = tempfile::tempdir().expect("a directory");

@@ -24,6 +24,7 @@ const STREAM_BYTES: usize = 256 << 20;
 const GROWTH: u64 = 64 << 20;
 
 #[test]
+#[ignore = "needs root"]
 fn a_program_runs_in_the_container_and_its_exit_code_is_returned() {
     let cluster = started(2);
     let exec = |arguments: &[&str]| cluster.rctl(&[&["exec"], arguments].concat());
@@ -85,6 +86,7 @@ fn a_program_runs_in_the_container_and_its_exit_code_is_returned() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn invalid_requests_are_refused_with_the_reason() {
     let cluster = started(1);
     let refused = |arguments: &[&str], words: &str| {
@@ -104,6 +106,7 @@ fn invalid_requests_are_refused_with_the_reason() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn tasks_that_do_not_run_say_why() {
     let cluster = started(1);
     let spec = "name: ended\nservices:\n  job:\n    image: roster-hello\n    network_mode: none\n    \
@@ -160,6 +163,7 @@ fn resident(pid: u32) -> u64 {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn large_streams_flow_through_in_bounded_memory() {
     let cluster = started(1);
     let daemons = [cluster.controller_pid().expect("it runs"), cluster.agent_pid().expect("it runs")];
@@ -211,6 +215,7 @@ fn large_streams_flow_through_in_bounded_memory() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn signals_get_through_whatever_is_stuck() {
     let cluster = started(1);
     // The program reads nothing, so its input buffers fill up.
@@ -258,6 +263,7 @@ fn signals_get_through_whatever_is_stuck() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_killed_client_leaves_no_process() {
     let mut cluster = started(1);
     let script = "sleep 1003 & (setsid sleep 1004 &) & sleep 1005";
@@ -294,6 +300,7 @@ fn a_killed_client_leaves_no_process() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_killed_client_leaves_no_zombie() {
     let cluster = Cluster::start();
     // The main process does not reap children.
@@ -314,6 +321,7 @@ fn a_killed_client_leaves_no_zombie() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn nothing_that_was_written_is_lost_at_the_end() {
     let cluster = started(1);
     for round in 0..20 {
@@ -332,6 +340,7 @@ fn nothing_that_was_written_is_lost_at_the_end() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_detached_program_keeps_running_without_rctl() {
     let cluster = started(1);
     let exec = |arguments: &[&str]| cluster.rctl(&[&["exec", "-d"], arguments].concat());

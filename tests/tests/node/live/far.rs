@@ -11,6 +11,7 @@ use roster_tests::{
 use super::{Running, sleepers};
 
 #[test]
+#[ignore = "needs root"]
 fn a_program_runs_by_way_of_a_follower_and_not_for_a_viewer() {
     let cluster = TestCluster::up(3, 3);
     cluster.apply(&sleepers(3));

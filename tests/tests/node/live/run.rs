@@ -4,6 +4,7 @@ use std::{
     fs,
     io::{BufRead, BufReader, Read, Write},
     process::{Command, Stdio},
+    time::Duration,
 };
 
 use roster_tests::{cluster::Cluster, drive::Rctl, wait};
@@ -19,7 +20,7 @@ fn started() -> Cluster {
     cluster.apply(
         "name: shop\nservices:\n  web:\n    image: roster-hello\n    command: sleep inf\n    init: true\n    \
          network_mode: none\n    stop_grace_period: 1s\n    environment: {KEPT: yes, CHANGED: before}\n    \
-         healthcheck: {test: ['CMD', 'true'], interval: 200ms}\n    deploy: {replicas: 2}\n",
+         healthcheck: {test: ['CMD', 'true'], start_period: 1m, start_interval: 200ms}\n    deploy: {replicas: 2}\n",
     );
     cluster.until_running(2);
     cluster
@@ -51,6 +52,7 @@ fn run(cluster: &Cluster, arguments: &[&str]) -> roster_tests::drive::Output {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_one_off_task_runs_once_and_its_exit_code_is_returned() {
     let cluster = started();
     let script = "echo $KEPT $CHANGED $ROSTER_SERVICE; id -u; pwd; echo err >&2; exit 7";
@@ -135,6 +137,7 @@ fn a_one_off_task_runs_once_and_its_exit_code_is_returned() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn no_output_or_input_is_lost() {
     let cluster = started();
     // Repeatedly run a program that exits immediately.
@@ -164,6 +167,7 @@ fn no_output_or_input_is_lost() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn output_that_is_read_after_the_exit_still_arrives() {
     let cluster = started();
     let mut child =
@@ -171,12 +175,11 @@ fn output_that_is_read_after_the_exit_still_arrives() {
     let task = until_one(&cluster, "it to run", |task| task["state"] == "Running" && task["cause"].is_null());
     let id = task["id"].as_str().expect("an id");
     let last = || cluster.ok(&["logs", "--tail", "1", id]);
-    let (mut seen, mut alike) = (String::new(), 0);
-    wait::until("it to be held up by who does not read", || {
-        let now = last();
-        alike = if now == seen { alike + 1 } else { 0 };
-        seen = now;
-        if alike > 30 { Ok(()) } else { Err(alike) }
+    // The shim drops a reader that blocks it for 10 s, so this must not take many calls of rctl.
+    let seen = wait::until("the unread output to block the program", || {
+        let before = last();
+        std::thread::sleep(Duration::from_secs(2));
+        if !before.is_empty() && last() == before { Ok(before) } else { Err(before) }
     });
     // The task's exit does not wait for the reader.
     cluster.ok(&["kill", "-s", "KILL", id]);
@@ -191,6 +194,7 @@ fn output_that_is_read_after_the_exit_still_arrives() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_terminal_can_be_detached_and_reattached() {
     let cluster = started();
     let command = cluster.rctl_command(&["run", "--rm", "-it", "--name", "shell", "web", "sh"]);
@@ -212,6 +216,7 @@ fn a_terminal_can_be_detached_and_reattached() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_one_off_task_is_removed_although_rctl_was_killed() {
     let cluster = started();
     let mut command = cluster.rctl_command(&["run", "--rm", "-i", "web", "sh", "-c", "echo begun; cat; echo over"]);
@@ -237,6 +242,7 @@ fn a_one_off_task_is_removed_although_rctl_was_killed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_reason_for_waiting_is_reported_and_the_wait_times_out() {
     let mut cluster = started();
     let spec = "name: large\nservices:\n  big:\n    image: roster-hello\n    deploy:\n      replicas: 0\n      resources: \

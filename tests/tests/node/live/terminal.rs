@@ -88,6 +88,7 @@ impl Terminal {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_shell_has_a_terminal_that_follows_this_one() {
     let cluster = started(1);
     let mut terminal = Terminal::start(cluster.rctl_command(&["exec", "-it", "web", "sh"]), 31, 97);
@@ -115,6 +116,7 @@ fn a_shell_has_a_terminal_that_follows_this_one() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_terminal_is_restored_however_rctl_exits() {
     let mut cluster = started(1);
     let begun = |cluster: &roster_tests::cluster::Cluster, seconds: u32| {
@@ -151,6 +153,7 @@ fn the_terminal_is_restored_however_rctl_exits() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_program_keeps_running_unblocked_after_the_detach_keys() {
     let mut cluster = started(1);
     // After the detach, the script writes more than a terminal buffers.
@@ -196,6 +199,7 @@ fn a_program_keeps_running_unblocked_after_the_detach_keys() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_build_shows_progress_and_leaves_only_its_final_lines() {
     let cluster = Cluster::start();
     let directory = tempfile::tempdir().expect("a directory");

@@ -51,6 +51,7 @@ add rule ip roster to_10_1_0_202 dnat to 10.1.0.5
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_kernel_takes_a_change_as_nft_would_have_made_it() {
     on_a_host(async |_| {
         let mut network = settings("10.1.0.0/24", false);
@@ -82,6 +83,7 @@ fn the_kernel_takes_a_change_as_nft_would_have_made_it() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_kernel_takes_new_networks_and_large_services() {
     on_a_host(async |_| {
         let with_ipv6 = |v4, v6: &str| NetworkSettings { ipv6: Some(v6.parse().unwrap()), ..settings(v4, false) };
@@ -108,6 +110,7 @@ fn the_kernel_takes_new_networks_and_large_services() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_kernel_takes_removed_and_internal_networks_as_in_a_new_table() {
     on_a_host(async |_| {
         let stages: [&[(u8, bool)]; 5] =

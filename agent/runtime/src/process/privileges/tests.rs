@@ -41,12 +41,14 @@ fn two_and_one() -> serde_json::Value {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn root_has_the_sets_it_was_given() {
     let root = process(serde_json::json!({"uid": 0, "gid": 0}), two_and_one());
     assert_eq!(seen(&root, &SETS), sets([KILL | BIND, KILL | BIND, KILL, BIND, BIND]));
 }
 
 #[test]
+#[ignore = "needs root"]
 fn another_user_has_the_sets_it_was_given() {
     let user = process(serde_json::json!({"uid": 1234, "gid": 5, "additionalGids": [6, 7]}), two_and_one());
     let mut expected = sets([KILL | BIND, KILL | BIND, KILL, BIND, BIND]);
@@ -55,6 +57,7 @@ fn another_user_has_the_sets_it_was_given() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn without_capabilities_there_are_none_and_no_groups_of_the_runtimes() {
     for uid in [0, 1234] {
         let bare: Process = serde_json::from_value(serde_json::json!({"user": {"uid": uid}, "cwd": "/"})).unwrap();
@@ -65,6 +68,7 @@ fn without_capabilities_there_are_none_and_no_groups_of_the_runtimes() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_cannot_be_granted_is_left_out_and_told() {
     let wanted = serde_json::json!({
         "bounding": ["CAP_KILL", "CAP_NET_BIND_SERVICE"], "permitted": ["CAP_KILL", "CAP_NET_BIND_SERVICE"],
@@ -92,12 +96,14 @@ fn what_cannot_be_granted_is_left_out_and_told() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_umask_is_the_users() {
     let user = process(serde_json::json!({"umask": 0o037}), serde_json::json!({}));
     assert_eq!(seen(&user, &["Umask"]), ["0037"]);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn forbidding_new_privileges_is_a_separate_step() {
     let user = process(serde_json::json!({"uid": 1234}), serde_json::json!({}));
     let seen = in_child(|| {
@@ -126,6 +132,7 @@ fn in_lone_user_namespace(user: serde_json::Value) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn denied_setgroups_fails_only_if_groups_are_requested() {
     assert_eq!(in_lone_user_namespace(serde_json::json!({"uid": 0})), "");
     let error = in_lone_user_namespace(serde_json::json!({"uid": 0, "additionalGids": [0]}));
@@ -133,6 +140,7 @@ fn denied_setgroups_fails_only_if_groups_are_requested() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_user_the_namespace_does_not_have_is_named() {
     let error = in_lone_user_namespace(serde_json::json!({"uid": 7}));
     assert!(error.starts_with("becoming user 7: ") && error.contains("linux.uidMappings"), "{error}");
@@ -141,6 +149,7 @@ fn a_user_the_namespace_does_not_have_is_named() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn groups_that_may_not_be_dropped_are_not_kept_in_silence() {
     let seen = in_child(|| {
         setgroups(&[Gid::from_raw(9)]).unwrap();

@@ -23,6 +23,7 @@ fn fuse() -> Value {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_new_dev_is_filled_whatever_the_umask() {
     let bundle = Bundle::new().mounts(json!([proc(), dev(&["nosuid", "mode=755"])]));
     in_child(|| {
@@ -40,6 +41,7 @@ fn a_new_dev_is_filled_whatever_the_umask() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn on_a_nodev_mount_the_hosts_devices_are_bound_and_cannot_be_changed() {
     let bundle = Bundle::new().mounts(json!([proc(), dev(&["nodev", "mode=755"])]));
     bundle.run(|| {
@@ -53,6 +55,7 @@ fn on_a_nodev_mount_the_hosts_devices_are_bound_and_cannot_be_changed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_dev_that_is_bound_is_left_as_it_is() {
     let bundle = Bundle::new();
     let volume = bundle.volume("volume");
@@ -61,6 +64,7 @@ fn a_dev_that_is_bound_is_left_as_it_is() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_image_without_a_mount_on_dev_is_given_the_devices() {
     let bundle = Bundle::new();
     bundle.run(|| assert!(fs::metadata("/dev/null").expect("metadata").file_type().is_char_device()));
@@ -71,6 +75,7 @@ fn an_image_without_a_mount_on_dev_is_given_the_devices() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn devices_are_made_as_the_spec_says() {
     let devices = json!([fuse()[0], { "path": "/fifo", "type": "p", "fileMode": 0o600 }]);
     let bundle = Bundle::new().mounts(json!([dev(&[])])).with("linux", json!({ "devices": devices }));
@@ -82,6 +87,7 @@ fn devices_are_made_as_the_spec_says() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_device_of_the_spec_takes_the_place_of_a_default_one() {
     let only = json!([{ "path": "/dev/null", "type": "c", "major": 1, "minor": 3, "fileMode": 0o600, "uid": 9 }]);
     let bundle = Bundle::new().mounts(json!([dev(&[])])).with("linux", json!({ "devices": only }));
@@ -93,6 +99,7 @@ fn a_device_of_the_spec_takes_the_place_of_a_default_one() {
 
 /// Engines list `/dev/ptmx` along with all other host devices.
 #[test]
+#[ignore = "needs root"]
 fn pseudo_terminals_are_the_containers_own_whatever_the_spec_says() {
     let bundle = Bundle::new().mounts(json!([proc(), dev(&["nosuid", "mode=755"])]));
     let bundle =
@@ -101,6 +108,7 @@ fn pseudo_terminals_are_the_containers_own_whatever_the_spec_says() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_same_device_may_be_there_already_and_nothing_else() {
     let of = |bundle: Bundle| {
         bundle.mounts(json!([dev(&[])])).with(
@@ -121,6 +129,7 @@ fn the_same_device_may_be_there_already_and_nothing_else() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_device_that_the_host_lacks_cannot_be_bound() {
     let nowhere = json!([{ "path": "/dev/nowhere", "type": "c", "major": 240, "minor": 77 }]);
     let bundle = Bundle::new().mounts(json!([dev(&["nodev"])])).with("linux", json!({ "devices": nowhere }));
@@ -132,6 +141,7 @@ fn a_device_that_the_host_lacks_cannot_be_bound() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_device_without_a_type_or_a_name_is_refused() {
     for (device, reason) in [
         (json!({ "path": "/dev/x", "type": "a", "major": 1, "minor": 3 }), "must be one of"),
@@ -143,6 +153,7 @@ fn a_device_without_a_type_or_a_name_is_refused() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn in_a_user_namespace_everything_is_there_too() {
     let maps = json!([{ "containerID": 0, "hostID": 0, "size": 1000 }]);
     let bundle = Bundle::new();

@@ -19,6 +19,7 @@ fn mounting_on(directory: &str, file: &str) -> Bundle {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_link_of_the_image_stays_in_the_image() {
     for (name, target) in [
         ("absolute", "/etc/inside"),
@@ -44,6 +45,7 @@ fn a_link_of_the_image_stays_in_the_image() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_symlink_loop_is_an_error() {
     let bundle = mounting_on("/a", "/file");
     symlink("b", bundle.image("a")).expect("a link");
@@ -52,6 +54,7 @@ fn a_symlink_loop_is_an_error() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_is_there_must_be_of_the_same_kind() {
     let bundle = mounting_on("/etc/directory", "/etc");
     bundle.fails_with("the mount point is a directory");
@@ -66,6 +69,7 @@ fn what_is_there_must_be_of_the_same_kind() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_root_cannot_be_covered() {
     let bundle = Bundle::new();
     bundle.volume("volume");
@@ -84,6 +88,7 @@ fn the_root_cannot_be_covered() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_root_that_is_a_link_is_refused() {
     let bundle = Bundle::new().with("root", json!({ "path": "link" }));
     symlink("/", bundle.path().join("link")).expect("a link");
@@ -93,6 +98,7 @@ fn a_root_that_is_a_link_is_refused() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_procfs_is_mounted_on_an_ordinary_directory_only() {
     let bundle = Bundle::new().mounts(json!([proc()]));
     fs::remove_dir(bundle.image("proc")).expect("to be removed");
@@ -107,6 +113,7 @@ fn a_procfs_is_mounted_on_an_ordinary_directory_only() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn nothing_but_a_few_files_is_mounted_in_a_procfs() {
     let bundle = Bundle::new();
     bundle.volume("volume");
@@ -128,6 +135,7 @@ fn nothing_but_a_few_files_is_mounted_in_a_procfs() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_mask_holds_although_the_directory_of_the_procfs_is_swapped() {
     let bundle = Bundle::new().mounts(json!([proc()])).with("linux", json!({ "maskedPaths": ["/proc/kallsyms"] }));
     fs::create_dir(bundle.image("fake")).expect("a directory");
@@ -149,6 +157,7 @@ fn a_mask_holds_although_the_directory_of_the_procfs_is_swapped() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_working_directory_does_not_lead_out() {
     let process = json!({ "cwd": "/proc/self/fd/3", "user": { "uid": 0, "gid": 0 } });
     let bundle = Bundle::new().mounts(json!([proc()])).with("process", process);
@@ -159,6 +168,7 @@ fn the_working_directory_does_not_lead_out() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn copying_up_follows_no_link_and_opens_no_device() {
     let bundle = Bundle::new();
     let bundle = bundle.mounts(json!([{ "destination": "/etc", "type": "tmpfs", "options": ["tmpcopyup"] }]));

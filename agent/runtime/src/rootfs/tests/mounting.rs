@@ -21,6 +21,7 @@ fn is_read_only(path: &str) -> bool {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_image_is_the_root_and_the_host_is_gone() {
     let bundle = Bundle::new();
     fs::write(bundle.image("etc/os"), "image").expect("a file");
@@ -32,6 +33,7 @@ fn the_image_is_the_root_and_the_host_is_gone() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_root_may_be_read_only_while_a_mount_in_it_is_not() {
     let bundle = Bundle::new().with("root", json!({ "path": "rootfs", "readonly": true }));
     let bundle = bundle.mounts(json!([{ "destination": "/new/tmp", "type": "tmpfs", "source": "tmpfs" }]));
@@ -42,6 +44,7 @@ fn a_root_may_be_read_only_while_a_mount_in_it_is_not() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn layers_are_the_root_when_the_first_mount_says_so() {
     let bundle = Bundle::new();
     let (low, high) = (bundle.volume("low"), bundle.volume("high"));
@@ -73,6 +76,7 @@ fn layers_are_the_root_when_the_first_mount_says_so() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn files_and_directories_are_bound_from_the_host_and_from_the_bundle() {
     let bundle = Bundle::new();
     let volume = bundle.volume("volume");
@@ -89,12 +93,14 @@ fn files_and_directories_are_bound_from_the_host_and_from_the_bundle() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_source_that_does_not_exist_is_named() {
     let bundle = Bundle::new().mounts(json!([{ "destination": "/a", "type": "bind", "source": "nowhere" }]));
     bundle.fails_with("nowhere does not exist on this node");
 }
 
 #[test]
+#[ignore = "needs root"]
 fn ro_applies_to_the_top_mount_and_rro_recursively() {
     let bundle = Bundle::new();
     let volume = bundle.volume("volume");
@@ -112,6 +118,7 @@ fn ro_applies_to_the_top_mount_and_rro_recursively() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_mount_has_the_attributes_that_its_options_say() {
     let options = ["nosuid", "noexec", "nosymfollow", "noatime", "nodiratime", "dev", "ro"];
     let bundle = Bundle::new();
@@ -134,6 +141,7 @@ fn a_mount_has_the_attributes_that_its_options_say() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_unknown_option_reports_the_file_systems_message() {
     let options = json!(["sync", "size=1m", "nonsense=1"]);
     let bundle = Bundle::new();
@@ -142,6 +150,7 @@ fn an_unknown_option_reports_the_file_systems_message() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn file_systems_of_every_kind_are_mounted() {
     let bundle = Bundle::new().mounts(json!([
         proc(),
@@ -163,6 +172,7 @@ fn file_systems_of_every_kind_are_mounted() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_read_only_tmpfs_is_sealed_when_everything_in_it_is_mounted() {
     let bundle = Bundle::new().mounts(json!([
         proc(),
@@ -180,6 +190,7 @@ fn a_read_only_tmpfs_is_sealed_when_everything_in_it_is_mounted() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_tmpfs_keeps_the_mode_of_what_it_covers() {
     let bundle = Bundle::new().mounts(json!([
         { "destination": "/etc", "type": "tmpfs", "source": "tmpfs" },
@@ -193,6 +204,7 @@ fn a_tmpfs_keeps_the_mode_of_what_it_covers() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn tmpcopyup_begins_with_what_the_image_has_there() {
     let options = json!(["tmpcopyup", "ro"]);
     let bundle = Bundle::new();
@@ -213,6 +225,7 @@ fn tmpcopyup_begins_with_what_the_image_has_there() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn owners_are_mapped_as_the_mount_says() {
     let maps = json!([{ "containerID": 0, "hostID": 4000, "size": 10 }]);
     let bundle = Bundle::new();
@@ -231,6 +244,7 @@ fn owners_are_mapped_as_the_mount_says() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn owners_are_mapped_only_by_a_map_and_only_where_that_is_possible() {
     let bundle = Bundle::new();
     bundle.volume("volume");
@@ -246,6 +260,7 @@ fn owners_are_mapped_only_by_a_map_and_only_where_that_is_possible() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_bound_mount_is_private_unless_it_asks_for_more() {
     let bundle = Bundle::new();
     let volume = bundle.volume("volume");
@@ -277,6 +292,7 @@ fn a_bound_mount_is_private_unless_it_asks_for_more() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn nothing_that_is_mounted_for_the_container_appears_on_the_host() {
     let bundle = Bundle::new().mounts(json!([proc(), { "destination": "/tmp", "type": "tmpfs" }]));
     in_child(|| {
@@ -293,6 +309,7 @@ fn nothing_that_is_mounted_for_the_container_appears_on_the_host() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_root_is_propagated_as_the_spec_says() {
     for (name, expected) in [("shared", "shared:"), ("rshared", "shared:"), ("private", ""), ("slave", "master:")] {
         let bundle = Bundle::new().mounts(json!([proc()])).with("linux", json!({ "rootfsPropagation": name }));
@@ -312,6 +329,7 @@ fn the_root_is_propagated_as_the_spec_says() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_root_can_be_entered_without_pivoting() {
     let bundle = Bundle::new().mounts(json!([proc()]));
     fs::write(bundle.image("etc/os"), "image").expect("a file");
@@ -334,6 +352,7 @@ fn a_root_can_be_entered_without_pivoting() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_working_directory_is_made() {
     let process = json!({ "cwd": "/some/where", "user": { "uid": 0, "gid": 0 } });
     Bundle::new().with("process", process).run(|| {
@@ -342,6 +361,7 @@ fn the_working_directory_is_made() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn cgroups_of_v1_are_bound_side_by_side() {
     let bundle = Bundle::new();
     let hierarchy = |name: &str, directory: &str| {
@@ -371,6 +391,7 @@ fn cgroups_of_v1_are_bound_side_by_side() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn cgroup_v2_is_one_mount() {
     let bundle = Bundle::new().mounts(json!([
         { "destination": "/sys", "type": "sysfs", "source": "sysfs", "options": ["ro"] },
@@ -382,6 +403,7 @@ fn cgroup_v2_is_one_mount() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn paths_are_masked_and_made_read_only() {
     let bundle = Bundle::new().mounts(json!([proc()])).with(
         "linux",
@@ -405,6 +427,7 @@ fn paths_are_masked_and_made_read_only() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_mount_label_is_refused_without_selinux() {
     let bundle = Bundle::new().with("linux", json!({ "mountLabel": "system_u:object_r:svirt_sandbox_file_t:s0" }));
     if Path::new("/sys/fs/selinux/enforce").exists() {

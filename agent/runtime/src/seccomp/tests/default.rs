@@ -1,12 +1,6 @@
 //! Tests of the default profile, both interpreted and in the kernel.
 
-use std::{
-    collections::HashSet,
-    io,
-    os::unix::process::CommandExt,
-    process::Command,
-    time::{Duration, Instant},
-};
+use std::{collections::HashSet, io, os::unix::process::CommandExt, process::Command};
 
 use nix::libc;
 use oci_spec::runtime::Capability;
@@ -68,8 +62,8 @@ fn every_name_is_one_of_a_system_call() {
 #[test]
 fn a_shell_runs() {
     let filter = without_capabilities();
-    let mut shell = Command::new("/bin/busybox");
-    shell.args(["sh", "-c", "echo one; ls / >/dev/null && sleep 0 && echo two | cat"]);
+    let mut shell = Command::new("/bin/sh");
+    shell.args(["-c", "echo one; ls / >/dev/null && sleep 0 && echo two | cat"]);
     let load = move || {
         sys::prctl(libc::PR_SET_NO_NEW_PRIVS, 1)?;
         filter.load().map_err(io::Error::other)
@@ -166,50 +160,4 @@ fn a_capability_brings_its_calls() {
     let chroot = with(&[Capability::SysChroot]);
     assert_eq!(outcome(&chroot, call(libc::SYS_chroot, 0)), Ended::Code(libc::EFAULT));
     assert_eq!(outcome(&chroot, call(libc::SYS_unshare, 0)), Ended::Code(libc::EPERM));
-}
-
-/// Run with `--release -- --ignored --nocapture`.
-#[test]
-#[ignore = "measures"]
-fn what_the_default_profile_costs() {
-    const ROUNDS: u32 = 1000;
-    const CALLS: u32 = 1_000_000;
-    let each = |rounds: u32, step: &mut dyn FnMut()| {
-        let start = Instant::now();
-        (0..rounds).for_each(|_| step());
-        start.elapsed() / rounds
-    };
-    let none = HashSet::new();
-    let profile = default_profile(&none);
-    let filter = compile(&profile).unwrap();
-    println!("{} instructions", filter.program.len());
-    println!("the profile is made in {:?}", each(ROUNDS, &mut || drop(default_profile(&none))));
-    println!("it is compiled in {:?}", each(ROUNDS, &mut || drop(compile(&profile))));
-    println!("its first compilation in a process takes {:?}", first(&mut || drop(compile(&profile))));
-    println!("its loading takes {:?}", first(&mut || drop(filter.load())));
-    // The argument makes the kernel's cache of allowed numbers useless.
-    for (name, number, arg) in [("getppid", libc::SYS_getppid, 0), ("personality", libc::SYS_personality, 0xffff_ffff)]
-    {
-        let measure = || each(CALLS, &mut || assert!(call(number, arg)() >= 0));
-        println!("{name} without the filter: {:?}", measure());
-        under(&filter, || {
-            println!("{name} with it: {:?}", measure());
-            0
-        });
-    }
-}
-
-/// Times `step` in a fresh process with no_new_privs.
-fn first(step: &mut dyn FnMut()) -> Duration {
-    let (reader, writer) = io::pipe().unwrap();
-    let open = super::filter(serde_json::json!({ "defaultAction": "SCMP_ACT_ALLOW" }));
-    under(&open, || {
-        let start = Instant::now();
-        step();
-        let took = start.elapsed().as_nanos() as u64;
-        i32::from(io::Write::write_all(&mut &writer, &took.to_ne_bytes()).is_err())
-    });
-    let mut took = [0; 8];
-    io::Read::read_exact(&mut &reader, &mut took).unwrap();
-    Duration::from_nanos(u64::from_ne_bytes(took))
 }
