@@ -12,7 +12,7 @@ permissions:
 
 jobs:
   tests:
-    # tests/vm boots Debian's kernel package, so the runner must be Debian on x86-64, with Rust and sudo.
+    # tests/vm boots Debian's kernel package, so the runner must be Debian on x86-64, with Rust, micromamba and sudo.
     runs-on: [self-hosted, linux, x64, debian]
     # The tests run as root, so code from forks runs only after a maintainer has pushed it to a branch.
     if: github.event_name != 'pull_request' || github.event.pull_request.head.repo.full_name == github.repository
