@@ -178,6 +178,8 @@ container_problem() {
         echo "this is an unprivileged container: use a virtual machine"
     elif [ ! -w /sys/fs/cgroup/cgroup.procs ] && [ ! -w /sys/fs/cgroup/pids/cgroup.procs ]; then
         echo "/sys/fs/cgroup is not mounted, or is read-only: mount it, or use a virtual machine"
+    elif ! command -v mount > /dev/null; then
+        echo "the program mount is missing: install the package mount or util-linux"
     elif ! can_mount_overlay "$1"; then
         echo "overlayfs does not work in $1: load its module, or mount ext4 or XFS there"
     fi
