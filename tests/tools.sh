@@ -61,7 +61,8 @@ unpack_docker() {
 
 install_debian_tools() {
     local name
-    for name in skopeo strace git openssl shellcheck iptables chromium npm; do need "$name" "$name"; done
+    for name in skopeo strace git openssl shellcheck iptables chromium npm bzip2; do need "$name" "$name"; done
+    need xz xz-utils
     need ssh-add openssh-client
     need readelf binutils
     need ansible-playbook ansible-core

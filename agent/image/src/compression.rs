@@ -235,6 +235,9 @@ mod tests {
     /// Uses the real `xz` and `bzip2` programs to compress.
     #[test]
     fn xz_and_bzip2_are_unpacked_too() {
+        if roster_util::testing::skip_without(&["xz", "bzip2"]) {
+            return;
+        }
         let by = |program: &str, option: &str| {
             let mut packer = Command::new(program);
             let mut packer = packer.args([option, "-c"]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();

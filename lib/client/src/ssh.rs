@@ -143,6 +143,9 @@ mod tests {
 
     #[tokio::test]
     async fn defaults_apply_only_where_the_user_has_set_nothing() {
+        if roster_util::testing::skip_without(&["ssh"]) {
+            return;
+        }
         let unset = settings("LogLevel FATAL\n").await;
         let set = settings("ConnectTimeout 77\nServerAliveInterval 5\nLogLevel VERBOSE\n").await;
         for (settings, lines) in [
@@ -155,6 +158,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_failure_has_the_reason_and_a_command_with_the_configuration() {
+        if roster_util::testing::skip_without(&["ssh"]) {
+            return;
+        }
         let error = Login::new("lab@vm1", Some(Path::new("/no such/file"))).await.unwrap_err().to_string();
         assert!(error.contains("No such file") && error.contains("`ssh -F '/no such/file' lab@vm1`"), "{error}");
     }
