@@ -5,82 +5,68 @@
 //! once). The clock and the random seed are arguments. A [`PlanCache`] of earlier passes speeds it up without changing the
 //! result.
 //!
-//! A pass visits every service that is not steady ([`cache`]), in dependency order ([`depends_on`]), and skips its
-//! steady slots. [`cron`] starts jobs that are due. [`slot`] stops surplus tasks, refills empty slots and assigns
-//! pending tasks ([`restart`] decides when, [`scheduler`] decides where). [`rollout`] replaces outdated tasks, unless
-//! the update waits for the user ([`hold`]) or has failed and is rolled back ([`rollback`]). Then tasks leave nodes
-//! that are drained or no longer allowed ([`drain`]), replicas move for a more even spread ([`rebalance`]), tasks
-//! without a node get a cause, and [`reap`] removes records that are no longer needed. Updates and moves draw on
-//! one disruption [`budget`] per service.
+//! Each group of modules uses only those above it:
+//!
+//! | module | job |
+//! |---|---|
+//! | [`locality`] | which nodes a replica may use |
+//! | [`replica`] | the condition of each replica, and when it restarts |
+//! | [`scheduler`] | which node a task gets |
+//! | [`policy`] | the phase of an update, dependencies, and the disruption budget |
+//! | [`draft`] | the plan under construction |
+//! | [`steps`] | the decisions, which [`pass`] runs in order |
+//! | [`status`], [`dry_runs`] | what users see, and what a change would do |
+//!
+//! A pass visits every service that is not steady ([`cache`]), in dependency order, and skips its steady slots. It starts
+//! jobs that are due, stops surplus tasks, refills empty slots and replaces outdated tasks. Then tasks leave nodes that
+//! are drained or no longer allowed, replicas move for a more even spread, tasks without a node get a cause, and records
+//! that are no longer needed are removed.
 //!
 //! Guarantees, asserted on every plan in debug builds by [`check()`]: a slot has at most one task that is meant to run,
 //! or two during a start-first handover; reservations never exceed capacity and host ports are never assigned twice; no
 //! task is Pending or failed without a cause. Absent: side effects.
 
-mod assessment;
-mod budget;
 mod cache;
 mod check;
-mod choices;
 mod clock;
-mod cold_start;
-mod colocation;
-mod container;
-mod cron;
-mod depends_on;
-mod desired_slots;
-mod directories;
 mod draft;
-mod drain;
-mod failed_update;
-mod former_writers;
-mod hold;
-mod lost;
-mod movable;
-mod moves;
-mod partner;
-mod placement;
-mod preview;
-mod reap;
-mod rebalance;
-mod removal;
-mod replacement;
-mod restart;
-mod rollback;
-mod rollout;
+mod dry_runs;
+mod locality;
+mod policy;
+mod replica;
 mod scheduler;
-mod sharing;
-mod simulate;
-mod slot;
-mod spec_diff;
-mod spec_version;
-mod stability;
+mod status;
+mod steps;
 #[cfg(test)]
 mod tests;
-mod view;
-mod volume_group;
-mod volumes;
 
 use std::{sync::Arc, time::Duration};
 
 use roster_model::{id::Version, node::Node, time::Timestamp};
 
-use self::draft::Draft;
 pub use self::{
     cache::PlanCache,
     check::{Violation, check, check_plan},
-    choices::{choice_of_slots, choices},
     clock::Clock,
-    container::node_for,
-    moves::{Rebalancing, ReplicaMove, moves, rebalanced},
-    preview::{dry_run, effects, preview},
-    reap::LINGER,
-    rebalance::settling,
-    simulate::{Loss, SimulatedNode, lose, simulate, unplaced},
-    spec_diff::network_differences,
-    stability::is_stable,
-    view::{current_tasks, service_view},
-    volume_group::VolumeGroup,
+    dry_runs::{
+        moves::{Rebalancing, ReplicaMove, moves, rebalanced},
+        preview::{dry_run, effects, preview},
+        simulate::{Loss, SimulatedNode, lose, simulate, unplaced},
+        spec_diff::network_differences,
+    },
+    policy::volume_group::VolumeGroup,
+    replica::stability::is_stable,
+    scheduler::container::node_for,
+    status::{
+        choices::{choice_of_slots, choices},
+        view::{current_tasks, service_view},
+    },
+    steps::{reap::LINGER, rebalance::settling},
+};
+use self::{
+    draft::Draft,
+    policy::depends_on,
+    steps::{drain, reap, rebalance, sharing, slot},
 };
 pub use crate::state::HISTORY;
 use crate::state::{ClusterState, command::Change};

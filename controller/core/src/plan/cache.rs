@@ -15,9 +15,9 @@ use roster_model::{
 };
 
 use super::{
-    movable, partner,
-    placement::{self, ServiceSlots, is_schedulable, on_unschedulable_nodes},
-    scheduler::Hosts,
+    locality::placement::{self, ServiceSlots, is_schedulable, on_unschedulable_nodes},
+    replica::partner,
+    scheduler::{Hosts, movable},
 };
 use crate::state::{ClusterState, Service, Tasks, controllers::ControllerInfo, has_short_history};
 

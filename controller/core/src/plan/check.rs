@@ -8,7 +8,7 @@ use roster_model::{
     task::{Desired, Task, TaskState},
 };
 
-use super::{Plan, clock::Clock, placement};
+use super::{Plan, clock::Clock, locality::placement, replica::cold_start};
 use crate::state::{ClusterState, command::Change, overlap};
 
 /// A broken invariant.
@@ -182,7 +182,7 @@ fn check_orphan(state: &ClusterState, id: &TaskId, clock: &Clock) -> Option<Viol
     if spec.is_some_and(|spec| node.may_still_run(spec)) {
         return Some(Violation::SingletonNotFenced { task: id.clone() });
     }
-    let exempt = super::cold_start::exempt_task(state, clock, state.services.get(&task.service)?);
+    let exempt = cold_start::exempt_task(state, clock, state.services.get(&task.service)?);
     let braked = clock.brake_of(state, &node.id).is_some() && exempt.is_none_or(|exempt| exempt.id != *id)
         || node.maintenance.is_some() && !spec.is_some_and(|spec| spec.is_leased());
     (braked && task.desired == Desired::Run).then(|| Violation::Braked { task: id.clone() })

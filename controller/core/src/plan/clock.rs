@@ -15,7 +15,7 @@ use roster_model::{
     time::Timestamp,
 };
 
-use super::placement::is_schedulable;
+use super::locality::placement::is_schedulable;
 use crate::state::{Brake, ClusterState};
 
 /// A point in time, as one controller sees it. Clones are cheap.

@@ -16,26 +16,33 @@ use roster_model::{
 
 use super::{
     MAX_CHANGES, Plan,
-    budget::{Budget, Disruption},
     cache::PlanCache,
     clock::Clock,
-    cold_start, colocation, depends_on,
-    desired_slots::DesiredSlots,
-    former_writers::FormerWriters,
-    lost::{Reachability, reachability},
-    partner::{self, Partner},
-    placement::{self, ServiceSlots},
-    replacement,
-    scheduler::{Hosts, Requirements},
-    spec_version::{self, UpdateHealth},
-    stability, volumes,
+    locality::{
+        placement::{self, ServiceSlots},
+        volumes,
+    },
+    policy::{
+        budget::{Budget, Disruption},
+        depends_on,
+        spec_version::{self, UpdateHealth},
+    },
+    replica::{
+        cold_start,
+        desired_slots::DesiredSlots,
+        former_writers::FormerWriters,
+        lost::{Reachability, reachability},
+        partner::{self, Partner},
+        replacement, stability,
+    },
+    scheduler::{Hosts, Requirements, colocation},
 };
 use crate::state::{ClusterState, Service, command::Change};
 
 /// This many characters of a cause count as one change toward `MAX_CHANGES`.
 const CAUSE_UNIT: usize = 64;
 
-pub(super) struct Draft {
+pub(crate) struct Draft {
     /// The state after the changes so far.
     pub(super) state: ClusterState,
     pub(super) room: FreeCapacity,
@@ -86,7 +93,7 @@ impl FreeCapacity {
 }
 
 /// A task to create for a slot.
-pub(super) struct Creation {
+pub(crate) struct Creation {
     pub(super) service: Arc<Service>,
     pub(super) slot: Slot,
     /// The task's spec version.

@@ -3,8 +3,11 @@
 
 mod balance;
 mod choice;
+pub(super) mod colocation;
+pub(super) mod container;
 mod explain;
 mod filter;
+pub(super) mod movable;
 mod ranking;
 mod score;
 mod sticky_node;
@@ -30,13 +33,13 @@ use roster_model::{
 pub(super) use self::{balance::Spread, explain::MAX_REJECTIONS};
 use self::{ranking::Ranking, score::Rank, sticky_node::home};
 use super::{
-    stability,
-    volumes::{self, Data, Pin},
+    locality::volumes::{self, Data, Pin},
+    replica::stability,
 };
 use crate::state::{ClusterState, Service};
 
 /// What a task requires of a node.
-pub(super) struct Requirements<'a> {
+pub(crate) struct Requirements<'a> {
     service: &'a ServiceId,
     version: Version,
     /// The only allowed node: set in global mode, or when sharing another task's namespaces.
@@ -60,7 +63,7 @@ pub(super) struct Requirements<'a> {
 
 /// The nodes, with the resources reserved on each.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Hosts {
+pub(crate) struct Hosts {
     /// Sorted by node name.
     hosts: Vec<Host>,
     ranking: Option<Ranking>,

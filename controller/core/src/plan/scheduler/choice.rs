@@ -15,7 +15,7 @@ use super::{
     score::{self, Rank},
     sticky_node::{home, sticky_node_before},
 };
-use crate::{plan::volumes::Data, state::ClusterState};
+use crate::{plan::locality::volumes::Data, state::ClusterState};
 
 /// The key by which the scheduler compares nodes, in this order. The last element is the node's index in name order.
 type SortKey = (ReplicaCounts, Rank, usize);

@@ -8,7 +8,7 @@ use roster_model::{
 
 use super::{Host, Requirements};
 use crate::{
-    plan::{placement, volumes::Pin},
+    plan::locality::{placement, volumes::Pin},
     state::overlap,
 };
 

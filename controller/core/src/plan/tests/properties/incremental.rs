@@ -14,7 +14,7 @@ use super::{
     config,
 };
 use crate::{
-    plan::{PlanCache, desired_slots::DesiredSlots, draft::Draft},
+    plan::{PlanCache, draft::Draft, replica::desired_slots::DesiredSlots},
     state::{ClusterState, sticky_node},
     world::{World, service_id},
 };

@@ -1,0 +1,7 @@
+//! Rules for a service as a whole: what may start, with which version, and what may stop. Nothing here changes a plan.
+
+pub(super) mod budget;
+pub(super) mod depends_on;
+pub(super) mod removal;
+pub(super) mod spec_version;
+pub(super) mod volume_group;
