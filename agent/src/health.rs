@@ -5,17 +5,18 @@
 //! `x-readiness`, and `network` the probes that need no program in the image.
 
 pub mod http_response;
+pub mod listener;
 mod network;
 pub mod readiness;
 pub mod verdict;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use roster_agent_containers::{Probed, Runtime};
 use roster_model::{id::TaskId, task::Health};
 use roster_shim::clock::BootTime;
 use roster_util::error::Chain;
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, time::Instant};
 
 pub use self::verdict::{Check, resolve, resolve_readiness};
 use self::{
@@ -46,6 +47,8 @@ pub struct Subject {
     pub started: BootTime,
     /// The container was adopted from an earlier agent. Its health may have changed, so it is probed immediately.
     pub taken_back: bool,
+    /// See [`listener::expected_ports`].
+    pub ports: BTreeSet<u16>,
 }
 
 /// Probes until the receiver is dropped, and sends the first result and each change.
@@ -56,19 +59,29 @@ pub async fn watch<R: Runtime>(
     changes: mpsc::Sender<Change>,
     metrics: Arc<Metrics>,
 ) {
-    let Subject { task, check, started, taken_back } = subject;
+    let Subject { ref task, ref check, started, taken_back, .. } = subject;
     let mut verdict = Verdict::with_health(started, initial);
     let (mut since, mut last_passed) = (started, None);
     let mut pause = if taken_back {
         Duration::ZERO
     } else {
         let now = BootTime::now();
-        verdict.pause(&check, now).saturating_sub(now.since(started))
+        verdict.pause(check, now).saturating_sub(now.since(started))
     };
     loop {
-        tokio::time::sleep(pause).await;
+        let due = Instant::now() + pause;
+        let early = match verdict.health() {
+            Health::Starting => probe_early(&*runtime, &subject, due, &metrics).await,
+            _ => None,
+        };
+        if early.is_none() {
+            tokio::time::sleep_until(due).await;
+        }
         let began = BootTime::now();
-        let finding = probe(&*runtime, &task, &check, &metrics).await;
+        let finding = match early {
+            Some(success) => success,
+            None => probe(&*runtime, task, check, &metrics).await,
+        };
         let now = BootTime::now();
         // In a series of failures, keep the time of the first.
         if finding.passed || verdict.failures() == 0 {
@@ -76,7 +89,7 @@ pub async fn watch<R: Runtime>(
         }
         let passed = finding.passed;
         let result_changed = last_passed.replace(passed) != Some(passed);
-        if verdict.observe(&check, finding, now) || result_changed {
+        if verdict.observe(check, finding, now) || result_changed {
             let health = verdict.health();
             let output = verdict.output().to_owned();
             let change = Change { task: task.clone(), health, since, passed, failures: verdict.failures(), output };
@@ -84,7 +97,30 @@ pub async fn watch<R: Runtime>(
                 return;
             }
         }
-        pause = verdict.pause(&check, now);
+        pause = verdict.pause(check, now);
+    }
+}
+
+/// Probes a starting container until its next scheduled probe is `due`, and returns the first success. Failures do not
+/// count. It must listen first: database images initialise with a server that only local clients reach, such as a probe.
+async fn probe_early<R: Runtime>(
+    runtime: &R,
+    subject: &Subject,
+    due: Instant,
+    metrics: &Metrics,
+) -> Option<ProbeResult> {
+    loop {
+        let next = Instant::now() + verdict::early_interval(BootTime::now().since(subject.started));
+        if next >= due {
+            return None;
+        }
+        tokio::time::sleep_until(next).await;
+        if listener::listens(runtime, &subject.task, &subject.ports).await {
+            let result = probe(runtime, &subject.task, &subject.check, metrics).await;
+            if result.passed {
+                return Some(result);
+            }
+        }
     }
 }
 

@@ -63,7 +63,7 @@ use self::{
 };
 use crate::{
     clock::{self, Moment},
-    health::{Change, readiness::ReadinessChange},
+    health::{Change, listener::Listener, readiness::ReadinessChange},
     ledger::{Journal, LedgerError, SetFile},
     metrics::Metrics,
     status::StatusQueue,
@@ -150,6 +150,7 @@ struct TaskWork {
     begin_watch: Option<AbortHandle>,
     probes: Option<AbortHandle>,
     readiness_probes: Option<AbortHandle>,
+    listener_watch: Option<AbortHandle>,
     wake: Option<BootTime>,
     changed: u64,
 }
@@ -158,6 +159,7 @@ impl TaskWork {
     fn stop_probes(&mut self) {
         self.probes.take().inspect(AbortHandle::abort);
         self.readiness_probes.take().inspect(AbortHandle::abort);
+        self.listener_watch.take().inspect(AbortHandle::abort);
     }
 }
 
@@ -167,6 +169,7 @@ enum Event {
     Published { step: Step, took: Duration, result: Result<(), RuntimeError> },
     Ended { task: TaskId, ended: Ended },
     Begun { task: TaskId },
+    Listener { task: TaskId, state: Listener },
     Listed { began: u64, result: Result<Vec<Observed>, RuntimeError> },
     Written { set: Arc<AssignmentSet>, result: Result<(), LedgerError> },
 }
@@ -499,7 +502,10 @@ impl<R: Runtime> Reconciler<R> {
         // Report a task as up only once the ports are published: a client that waits for that connects to them next.
         if status.is_up() && !local.facts.taken_back && self.ports.are_awaited(assignment, status.address) {
             let before = upkeep.reported.as_ref();
-            if status.health == Health::Healthy && before.is_none_or(|before| before.health != Health::Healthy) {
+            let was_starting = before.is_some_and(|before| before.health == Health::Starting);
+            if was_starting
+                || status.health == Health::Healthy && before.is_none_or(|before| before.health != Health::Healthy)
+            {
                 status.health = Health::Starting;
             }
             if before.is_some_and(|before| before.readiness == Readiness::NotReady) {

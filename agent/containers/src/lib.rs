@@ -17,7 +17,7 @@ pub mod cdi;
 pub mod linux;
 pub mod secrets;
 
-use std::{future::Future, io, net::Ipv4Addr, time::Duration};
+use std::{collections::BTreeSet, future::Future, io, net::Ipv4Addr, time::Duration};
 
 use roster_agent_network::{Directory, NetworkEndpoint, Publication};
 use roster_model::{
@@ -28,8 +28,9 @@ use roster_model::{
     time::Timestamp,
 };
 use roster_shim::clock::BootTime;
-pub use roster_shim::{ATTACH_TIMEOUT, Ended, Exit};
 use tokio::net::TcpStream;
+
+pub use roster_shim::{ATTACH_TIMEOUT, Ended, Exit};
 
 pub trait Runtime: Send + Sync + 'static {
     /// Lists all containers of this agent: running, exited, and leftovers of a partial creation or removal.
@@ -75,6 +76,9 @@ pub trait Runtime: Send + Sync + 'static {
     /// Opens a TCP connection to a port of the container, from inside its network namespace.
     fn connect(&self, task: &TaskId, port: u16) -> impl Future<Output = io::Result<TcpStream>> + Send;
 
+    /// The TCP ports on which the container accepts connections from outside. Opens no connection.
+    fn listening_ports(&self, task: &TaskId) -> impl Future<Output = io::Result<BTreeSet<u16>>> + Send;
+
     /// Runs a hook in the container until it exits. Dropping the future kills it. What it leaves running stays.
     fn run_hook(&self, task: &TaskId, hook: &Hook) -> impl Future<Output = Result<Probed, RuntimeError>> + Send;
 
@@ -117,6 +121,8 @@ pub enum Phase {
 pub struct Prepared {
     /// The image's own healthcheck, if it has one.
     pub healthcheck: Option<Healthcheck>,
+    /// The TCP ports of the image's `EXPOSE`.
+    pub exposed_ports: BTreeSet<u16>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -382,7 +382,10 @@ impl Runtime for LinuxRuntime {
     }
 
     async fn prepare(&self, spec: &TaskSpec) -> Result<Prepared, RuntimeError> {
-        let prepared = Prepared { healthcheck: self.image(spec).await?.healthcheck };
+        let image = self.image(spec).await?;
+        let exposed = image.config.config().iter().flat_map(|config| config.exposed_ports().iter().flatten());
+        let exposed_ports = exposed.filter_map(|port| port.trim_end_matches("/tcp").parse().ok()).collect_set();
+        let prepared = Prepared { healthcheck: image.healthcheck, exposed_ports };
         self.sent_layers(spec).await?;
         let files = &self.containers.files;
         // Files that arrive after the timeout are found on the next retry.
@@ -456,6 +459,11 @@ impl Runtime for LinuxRuntime {
 
     async fn connect(&self, task: &TaskId, port: u16) -> io::Result<TcpStream> {
         self.containers.connect(task, port).await
+    }
+
+    async fn listening_ports(&self, task: &TaskId) -> io::Result<BTreeSet<u16>> {
+        let (containers, task) = (self.containers.clone(), task.clone());
+        blocking(move || containers.listening_ports(&task)).await
     }
 
     async fn run_hook(&self, task: &TaskId, hook: &Hook) -> Result<Probed, RuntimeError> {

@@ -6,7 +6,7 @@ use std::{
     cell::RefCell,
     collections::BTreeSet,
     fs, io,
-    net::{Ipv4Addr, SocketAddrV4},
+    net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4},
     path::PathBuf,
 };
 
@@ -61,13 +61,19 @@ pub fn listener(port: u16, protocol: Protocol) -> io::Result<Option<String>> {
 pub fn listening_ports(protocol: Protocol) -> io::Result<BTreeSet<u16>> {
     match protocol {
         // The kernel may lack the module tcp_diag.
-        Protocol::Tcp => tcp_ports_by_netlink().or_else(|_| ports_in_proc(protocol)),
-        Protocol::Udp => ports_in_proc(protocol),
+        Protocol::Tcp => tcp_ports_by_netlink(|_| true).or_else(|_| ports_in_proc(protocol, |_| true)),
+        Protocol::Udp => ports_in_proc(protocol, |_| true),
     }
 }
 
+/// The TCP ports with a listener that can be reached from outside the network namespace.
+pub fn reachable_tcp_ports() -> io::Result<BTreeSet<u16>> {
+    let is_reachable = |address: IpAddr| !address.to_canonical().is_loopback();
+    tcp_ports_by_netlink(is_reachable).or_else(|_| ports_in_proc(Protocol::Tcp, is_reachable))
+}
+
 /// Asks for listeners only. For `/proc`, the kernel scans the table of all connections, which takes milliseconds.
-fn tcp_ports_by_netlink() -> io::Result<BTreeSet<u16>> {
+fn tcp_ports_by_netlink(is_selected: fn(IpAddr) -> bool) -> io::Result<BTreeSet<u16>> {
     let socket = Socket::open(NETLINK_SOCK_DIAG)?;
     let mut ports = BTreeSet::new();
     for family in [AF_INET, AF_INET6] {
@@ -77,7 +83,9 @@ fn tcp_ports_by_netlink() -> io::Result<BTreeSet<u16>> {
         socket.send(&request(SOCK_DIAG_BY_FAMILY, NLM_F_DUMP, &filter))?;
         socket.receive(true, |listener| {
             // struct inet_diag_msg.
-            if let [_family, _state, _timer, _retransmits, high, low, ..] = *listener {
+            if let [_family, _state, _timer, _retransmits, high, low, _, _, ref source @ ..] = *listener
+                && source.get(..if family == AF_INET { 4 } else { 16 }).and_then(ip_address).is_some_and(is_selected)
+            {
                 ports.insert(u16::from_be_bytes([high, low]));
             }
         })?;
@@ -85,14 +93,26 @@ fn tcp_ports_by_netlink() -> io::Result<BTreeSet<u16>> {
     Ok(ports)
 }
 
-fn ports_in_proc(protocol: Protocol) -> io::Result<BTreeSet<u16>> {
+fn ports_in_proc(protocol: Protocol, is_selected: fn(IpAddr) -> bool) -> io::Result<BTreeSet<u16>> {
     let ports = RefCell::new(BTreeSet::new());
     any_socket(protocol, |local| {
-        let port = local.rsplit_once(':').and_then(|(_, port)| u16::from_str_radix(port, 16).ok());
-        ports.borrow_mut().extend(port);
+        let selected = parse_local_address(local).filter(|local| is_selected(local.ip()));
+        ports.borrow_mut().extend(selected.map(|local| local.port()));
         false
     })?;
     Ok(ports.into_inner())
+}
+
+/// `/proc` prints an address as hexadecimal 32-bit words in host byte order.
+fn parse_local_address(text: &str) -> Option<SocketAddr> {
+    let (address, port) = text.split_once(':')?;
+    let word = |start| Some(u32::from_str_radix(address.get(start..start + 8)?, 16).ok()?.to_ne_bytes());
+    let words: Vec<[u8; 4]> = (0..address.len()).step_by(8).map(word).collect::<Option<_>>()?;
+    Some(SocketAddr::new(ip_address(words.as_flattened())?, u16::from_str_radix(port, 16).ok()?))
+}
+
+fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
+    <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
 /// Whether a socket, possibly a wildcard one, receives traffic sent to this host address.
@@ -163,8 +183,12 @@ mod tests {
             let listeners = ["127.0.0.1:80", "0.0.0.0:443", "[::]:8080"].map(|at| TcpListener::bind(at).unwrap());
             let _client = TcpStream::connect(listeners[0].local_addr().unwrap()).unwrap();
             let _udp = UdpSocket::bind("0.0.0.0:53").unwrap();
-            assert_eq!(tcp_ports_by_netlink().unwrap(), [80, 443, 8080].into());
-            assert_eq!(ports_in_proc(Protocol::Tcp).unwrap(), [80, 443, 8080].into());
+            assert_eq!(tcp_ports_by_netlink(|_| true).unwrap(), [80, 443, 8080].into());
+            assert_eq!(ports_in_proc(Protocol::Tcp, |_| true).unwrap(), [80, 443, 8080].into());
+
+            let _ipv6_loopback = TcpListener::bind("[::1]:81").unwrap();
+            assert_eq!(reachable_tcp_ports().unwrap(), [443, 8080].into());
+            assert_eq!(ports_in_proc(Protocol::Tcp, |address| address.is_loopback()).unwrap(), [80, 81].into());
         });
     }
 

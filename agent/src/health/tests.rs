@@ -8,6 +8,14 @@ const INTERVAL: Duration = Duration::from_millis(50);
 const DEADLINE: Duration = Duration::from_secs(10);
 
 async fn probed(taken_back: bool) -> (Arc<MemoryRuntime>, TaskId, mpsc::Receiver<Change>) {
+    probed_every(if taken_back { DEADLINE * 10 } else { INTERVAL }, taken_back, BTreeSet::new()).await
+}
+
+async fn probed_every(
+    interval: Duration,
+    taken_back: bool,
+    ports: BTreeSet<u16>,
+) -> (Arc<MemoryRuntime>, TaskId, mpsc::Receiver<Change>) {
     let runtime = Arc::new(MemoryRuntime::default());
     let task = TaskId::new("a").unwrap();
     let assignment =
@@ -15,14 +23,14 @@ async fn probed(taken_back: bool) -> (Arc<MemoryRuntime>, TaskId, mpsc::Receiver
     let started = runtime.start(&assignment, &[]).await.unwrap().since_boot;
     let check = Check {
         probe: Probe::Command(vec!["true".into()]),
-        interval: if taken_back { DEADLINE * 10 } else { INTERVAL },
+        interval,
         timeout: DEADLINE,
         retries: 1,
         start_period: Duration::ZERO,
         start_interval: INTERVAL,
     };
     let (changes, received) = mpsc::channel(4);
-    let subject = Subject { task: task.clone(), check, started, taken_back };
+    let subject = Subject { task: task.clone(), check, started, taken_back, ports };
     tokio::spawn(watch(runtime.clone(), subject, Health::Starting, changes, Arc::default()));
     (runtime, task, received)
 }
@@ -57,4 +65,31 @@ fn output_is_cut_at_a_character() {
     assert_eq!(last_bytes("abc".into(), 3), "abc");
     assert_eq!(last_bytes("aäb".into(), 2), "b");
     assert_eq!(last_bytes("aäb".into(), 3), "äb");
+}
+
+#[tokio::test(start_paused = true)]
+async fn early_probes_find_the_first_success_and_count_no_failure() {
+    let (runtime, task, mut changes) = probed_every(DEADLINE * 3, false, BTreeSet::new()).await;
+    runtime.set_sick(&task, Some("starting"));
+    assert!(tokio::time::timeout(DEADLINE, changes.recv()).await.is_err(), "one counted failure would be reported");
+    runtime.set_sick(&task, None);
+    assert_eq!(next(&mut changes).await.unwrap().health, Health::Healthy);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_container_that_never_passes_is_unhealthy_on_schedule() {
+    let began = Instant::now();
+    let (runtime, task, mut changes) = probed_every(DEADLINE / 2, false, BTreeSet::new()).await;
+    runtime.set_sick(&task, Some("broken"));
+    assert_eq!(next(&mut changes).await.unwrap().health, Health::Unhealthy);
+    // The clock is paused.
+    assert!(began.elapsed() > DEADLINE / 4, "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn early_probes_begin_when_the_container_listens() {
+    let (runtime, _, mut changes) = probed_every(DEADLINE * 3, false, [5432].into()).await;
+    assert!(tokio::time::timeout(DEADLINE, changes.recv()).await.is_err());
+    runtime.set_listening(5432);
+    assert_eq!(next(&mut changes).await.unwrap().health, Health::Healthy);
 }

@@ -80,6 +80,12 @@ fn probe(test: &HealthTest) -> Option<Probe> {
     }
 }
 
+/// The time between the additional probes of a container of this age that has not been healthy yet.
+pub fn early_interval(age: Duration) -> Duration {
+    // A start that takes minutes gains nothing from a probe every second.
+    (age / 4).clamp(Duration::from_millis(100), Duration::from_secs(1)).max(age / 60)
+}
+
 /// The result of one probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProbeResult {

@@ -19,7 +19,13 @@ use super::{
     backoff::Backoff,
     step::{Step, Verb, Why},
 };
-use crate::{clock::Moment, health::readiness::ReadyState};
+use crate::{
+    clock::Moment,
+    health::{
+        listener::{self, Listener},
+        readiness::ReadyState,
+    },
+};
 
 /// Backoff between attempts of a failed step.
 pub const RETRY: Backoff = Backoff { base: Duration::from_millis(100), cap: Duration::from_secs(10) };
@@ -71,6 +77,8 @@ pub struct Facts {
     /// Its `post_start` hooks have succeeded.
     pub post_started: bool,
     pub ready: ReadyState,
+    /// `None` if the replica has a probe, or no port.
+    pub listener: Option<Listener>,
     pub stopping: Option<Stopping>,
     /// When the container started or, with a healthcheck, became healthy.
     pub up_since: Option<BootTime>,
@@ -150,6 +158,7 @@ impl Default for Facts {
             failed_probe: None,
             post_started: false,
             ready: ReadyState::default(),
+            listener: None,
             stopping: None,
             up_since: None,
             healthy_for: None,
@@ -346,10 +355,14 @@ impl Facts {
         Some(Cause::NotReady { reason })
     }
 
+    fn awaits_listener(&self) -> bool {
+        self.listener.is_some_and(Listener::is_starting)
+    }
+
     pub fn is_serving(&self, spec: &TaskSpec) -> bool {
         match self.health {
             _ if spec.plain.is_some() => true,
-            _ if self.readiness(spec) == Readiness::NotReady => false,
+            _ if self.readiness(spec) == Readiness::NotReady || self.awaits_listener() => false,
             Health::None | Health::Healthy => true,
             // An adopted container was serving before the agent restarted; only a failed check takes it out of
             // rotation.
@@ -385,7 +398,9 @@ pub fn status(assignment: &Assignment, local: &Local, now: BootTime) -> Option<T
     if let Some(outcome) = &facts.outcome {
         return Some(outcome.clone());
     }
+    let is_about_to_listen = facts.listener == Some(Listener::Expected) && facts.stopping.is_none() && !facts.frozen;
     match &local.phase {
+        Some(Phase::Running(_)) if is_about_to_listen => None,
         Some(Phase::Running(started)) => Some(running(assignment, facts, started)),
         Some(Phase::Ended(_) | Phase::Kept) => None,
         Some(Phase::Broken) | None => underway(assignment, facts, now),
@@ -400,12 +415,13 @@ fn running(assignment: &Assignment, facts: &Facts, started: &Started) -> TaskSta
         Why::Unhealthy | Why::PostStartFailed | Why::Unwanted => None,
     });
     let failed_probe = || facts.failed_probe.clone().map(|output| Cause::Unhealthy { failures: 0, output });
+    let no_listener = || facts.listener?.cause(&listener::expected_ports(assignment, facts.prepared.as_ref()?));
     let cause = cause.or_else(|| facts.unhealthy.as_ref().map(Unhealthy::cause)).or(waits);
     TaskStatus {
-        cause: cause.or_else(|| facts.not_ready_cause(&assignment.spec)).or_else(failed_probe),
+        cause: cause.or_else(|| facts.not_ready_cause(&assignment.spec)).or_else(failed_probe).or_else(no_listener),
         readiness: facts.readiness(&assignment.spec),
         flapping: facts.ready.flapping,
-        health: facts.health,
+        health: if facts.awaits_listener() { Health::Starting } else { facts.health },
         pid: Some(started.pid),
         address: started.address,
         started: Some(started.at),

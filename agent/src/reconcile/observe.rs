@@ -50,6 +50,14 @@ impl<R: Runtime> Reconciler<R> {
                     self.dirty.insert(task);
                 }
             }
+            Event::Listener { task, state } => {
+                if let (Some(local), Some(upkeep)) = (self.tasks.get_mut(&task), self.upkeep.get_mut(&task))
+                    && upkeep.listener_watch.take().is_some()
+                {
+                    local.facts.listener = Some(state);
+                    self.dirty.insert(task);
+                }
+            }
             Event::Listed { began, result } => self.handle_listing(began, result),
             Event::Written { set, result } => self.handle_written(set, result),
         }

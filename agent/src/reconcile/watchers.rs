@@ -1,7 +1,7 @@
 //! Background watchers for a running container: they wait for its exit, probe its health and readiness and, if a user
 //! must attach first, wait for its start.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use roster_agent_containers::{Phase, Runtime};
 use roster_model::{
@@ -14,7 +14,11 @@ use tokio::task::AbortHandle;
 use tracing::warn;
 
 use super::{Event, Reconciler, local::RETRY};
-use crate::health::{self, Subject, readiness};
+use crate::health::{
+    self, Subject,
+    listener::{self, Listener},
+    readiness,
+};
 
 impl<R: Runtime> Reconciler<R> {
     /// Ensures that running containers, and only those, are watched and probed.
@@ -30,30 +34,60 @@ impl<R: Runtime> Reconciler<R> {
         let (Some(Phase::Running(started)), true) = (&local.phase, wanted) else {
             return upkeep.stop_probes();
         };
+        let ports =
+            || facts.prepared.as_ref().map(|image| listener::expected_ports(assignment, image)).unwrap_or_default();
         if upkeep.readiness_probes.is_none()
             && !facts.awaits_post_start(&assignment.spec)
             && let Some(check) = assignment.spec.readiness.as_ref().and_then(health::resolve_readiness)
         {
-            let subject =
-                Subject { task: task.clone(), check, started: started.since_boot, taken_back: facts.taken_back };
+            let subject = Subject {
+                task: task.clone(),
+                check,
+                started: started.since_boot,
+                taken_back: facts.taken_back,
+                ports: ports(),
+            };
             let (runtime, changes) = (self.parts.runtime.clone(), self.readiness_changes.0.clone());
             let watch = readiness::watch(runtime, subject, facts.ready.clone(), changes, self.parts.metrics.clone());
             upkeep.readiness_probes = Some(tokio::spawn(watch).abort_handle());
         }
         let Some(prepared) = facts.prepared.as_ref().filter(|_| upkeep.probes.is_none()) else { return };
         let spec = assignment.spec.healthcheck.as_ref();
-        let Some(check) = health::resolve(spec, prepared.healthcheck.as_ref()) else { return };
+        let Some(check) = health::resolve(spec, prepared.healthcheck.as_ref()) else {
+            let ports = ports();
+            return self.watch_listener(assignment, ports);
+        };
         // Keep the health that the container had before it was paused, or before the agent restarted.
         let judged = facts.health != Health::None;
         if !judged {
             facts.health = self.parts.journal.record(task).and_then(|record| record.health).unwrap_or(Health::Starting);
         }
         let taken_back = facts.taken_back || judged;
-        let subject = Subject { task: task.clone(), check, started: started.since_boot, taken_back };
+        let subject = Subject { task: task.clone(), check, started: started.since_boot, taken_back, ports: ports() };
         let (runtime, changes, metrics) =
             (self.parts.runtime.clone(), self.changes.0.clone(), self.parts.metrics.clone());
         upkeep.probes =
             Some(tokio::spawn(health::watch(runtime, subject, facts.health, changes, metrics)).abort_handle());
+    }
+
+    /// For a container without a healthcheck. One that was adopted has been serving, and continues to.
+    fn watch_listener(&mut self, assignment: &Assignment, ports: BTreeSet<u16>) {
+        let task = assignment.task.clone();
+        let (Some(local), Some(upkeep)) = (self.tasks.get_mut(&task), self.upkeep.get_mut(&task)) else { return };
+        if ports.is_empty() || assignment.spec.readiness.is_some() || local.facts.taken_back {
+            return;
+        }
+        let state = *local.facts.listener.get_or_insert(Listener::Expected);
+        if let Some(started) = local.facts.up_since
+            && state != Listener::Found
+            && upkeep.listener_watch.is_none()
+        {
+            let runtime = self.parts.runtime.clone();
+            upkeep.listener_watch = Some(self.work.spawn(async move {
+                let state = listener::next_state(&*runtime, &task, &ports, started, state).await;
+                Event::Listener { task, state }
+            }));
+        }
     }
 
     pub(super) fn watch_end(&mut self, task: &TaskId) {

@@ -136,7 +136,10 @@ async fn an_unhealthy_container_is_stopped_and_says_why() {
 #[tokio::test]
 async fn an_images_own_healthcheck_counts() {
     let bench = Bench::new();
-    bench.runtime.set_image(roster_agent_containers::Prepared { healthcheck: with_healthcheck().healthcheck });
+    bench.runtime.set_image(roster_agent_containers::Prepared {
+        healthcheck: with_healthcheck().healthcheck,
+        ..Default::default()
+    });
     let agent = bench.agent();
     bench.controller.want(set(1, [run_task("a", spec())]));
     bench.controller.until_task(&id("a"), |status| status.health == Health::Healthy).await;

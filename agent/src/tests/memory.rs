@@ -55,6 +55,7 @@ struct World {
     failures: BTreeMap<&'static str, VecDeque<RuntimeError>>,
     delays: BTreeMap<&'static str, Duration>,
     prepared: Prepared,
+    listening: BTreeSet<u16>,
     lease: Option<BootTime>,
 }
 
@@ -113,6 +114,10 @@ impl MemoryRuntime {
     /// Sets what `prepare` returns for every image.
     pub(crate) fn set_image(&self, prepared: Prepared) {
         self.world().prepared = prepared;
+    }
+
+    pub(crate) fn set_listening(&self, port: u16) {
+        self.world().listening = [port].into();
     }
 
     fn world(&self) -> MutexGuard<'_, World> {
@@ -274,6 +279,10 @@ impl Runtime for MemoryRuntime {
 
     async fn connect(&self, _: &TaskId, _: u16) -> std::io::Result<tokio::net::TcpStream> {
         Err(std::io::ErrorKind::ConnectionRefused.into())
+    }
+
+    async fn listening_ports(&self, _: &TaskId) -> std::io::Result<BTreeSet<u16>> {
+        Ok(self.world().listening.clone())
     }
 
     /// The hook `false` fails, and `hang` never returns.

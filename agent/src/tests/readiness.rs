@@ -48,3 +48,21 @@ async fn a_restart_of_the_agent_does_not_change_load_balancing() {
         agent.stop().await;
     }
 }
+
+#[tokio::test]
+async fn a_replica_without_a_probe_is_published_once_it_listens() {
+    let bench = Bench::new();
+    let agent = bench.agent();
+    bench.runtime.set_listening(9000);
+    bench
+        .controller
+        .want(set(1, [Assignment { listen_ports: Some([80, 443].into()), ..with_port(run_task("a", spec())) }]));
+    let status = bench.controller.until_task(&id("a"), |status| status.state == TaskState::Running).await;
+    assert!(!status.is_up() && bench.runtime.published().is_empty());
+    assert_eq!(status.cause.unwrap().to_string(), "it does not listen on port 80 or 443 yet");
+
+    bench.runtime.set_listening(80);
+    let status = bench.controller.until_task(&id("a"), |status| status.is_up()).await;
+    assert_eq!((status.cause, bench.runtime.published().len()), (None, 1));
+    agent.stop().await;
+}

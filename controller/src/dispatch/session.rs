@@ -317,6 +317,7 @@ async fn assign(
         {
             let mut next = for_protocol(protocol, state.assignment_set(&session.node));
             state.add_restart_policies(&mut next);
+            state.add_listen_ports(&mut next);
             if sent.as_ref().is_some_and(|sent| stops_more(sent, &next) || joins_network(sent, &next)) {
                 // The node must route its ports and DNS names to the replacements before it stops its own tasks, and
                 // must know a network's other replicas before it starts a client of them.

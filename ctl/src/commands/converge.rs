@@ -25,7 +25,13 @@ use super::{now, write_out};
 use crate::{
     cli::Waiting,
     error::{Error, Outcome},
-    render::{list, progress::Progress, rollout, style::GOOD, table::clean},
+    render::{
+        list,
+        progress::Progress,
+        rollout,
+        style::{BUSY, GOOD},
+        table::clean,
+    },
 };
 
 /// Log lines shown for each task that is not up when the wait fails.
@@ -71,6 +77,7 @@ pub(super) async fn wait(
             Ok(Outcome::Detached)
         }
         Some(Verdict::Reached) => {
+            warn_of_closed_ports(&seen);
             if !quiet {
                 let held = seen.services.iter().filter_map(|view| rollout::next(view, now()));
                 let output = std::iter::once(reached(&goal, &seen, began.elapsed())).chain(held);
@@ -93,6 +100,18 @@ pub(super) async fn wait(
         }
         Some(Verdict::RolledBack) => Err(Error::RolledBack(explain_rollback(client, &goal, &seen).await)),
         Some(verdict) => Err(explain(client, &goal, &seen, &verdict, timeout).await),
+    }
+}
+
+/// Warns, once for each service, of a replica that counts as up although it has never listened.
+fn warn_of_closed_ports(seen: &Seen) {
+    let mut warned = BTreeSet::new();
+    for task in seen.tasks.iter().filter(|task| task.is_up()) {
+        if let Some(Cause::NotReady { reason }) = &task.status.cause
+            && warned.insert(&task.service)
+        {
+            anstream::eprintln!("{BUSY}warning:{BUSY:#} {}: {}", task.name(), clean(reason));
+        }
     }
 }
 

@@ -56,6 +56,10 @@ pub struct Assignment {
     /// The policy that the agent applies while it has no leader. `None`: it must not restart the container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart_policy: Option<RestartPolicy>,
+    /// Without a probe, the replica is up only once it listens on one of these TCP ports or, if there is none, on one
+    /// that its image exposes. `None`: it is up when it runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub listen_ports: Option<BTreeSet<u16>>,
 }
 
 /// Distinguishes a volume's data from another directory of the same name.
@@ -141,6 +145,7 @@ impl Assignment {
             log_limits: LogLimits::default(),
             restarts: 0,
             restart_policy: None,
+            listen_ports: None,
         }
     }
 

@@ -120,7 +120,7 @@ pub enum Cause {
     AwaitsAttach {
         until: Timestamp,
     },
-    /// The task runs, but its readiness probe fails or its `post_start` hooks have not finished.
+    /// The task runs, but its readiness probe fails, its `post_start` hooks have not finished, or it does not listen.
     NotReady {
         reason: String,
     },

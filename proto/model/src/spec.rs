@@ -106,7 +106,7 @@ pub struct ServiceSpec {
     /// `x-pin` of its bind mounts, by source.
     #[serde(default, skip_serializing_if = "is_default")]
     pub pins: BTreeMap<PathBuf, bool>,
-    /// Ports that it listens on without publishing them. Only reported, to proxies that use the Docker API.
+    /// Ports that it listens on without publishing them. Changing them replaces no task.
     #[serde(default, skip_serializing_if = "is_default")]
     pub expose: BTreeSet<ExposedPort>,
     /// Applies to containers that start afterwards. It is not part of the task spec, because earlier releases ignored

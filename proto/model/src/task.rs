@@ -132,7 +132,7 @@ pub enum Health {
     /// It has no healthcheck.
     #[default]
     None,
-    /// No probe has decided yet.
+    /// No probe has decided yet or, without one, it does not listen yet.
     Starting,
     Healthy,
     Unhealthy,

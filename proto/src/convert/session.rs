@@ -13,7 +13,7 @@ use roster_model::{
 use super::{
     ConvertError, list, name,
     networks::{addresses, texts, views, whole_views},
-    optional, required, volumes,
+    optional, port, required, volumes,
 };
 use crate::wire;
 
@@ -35,6 +35,8 @@ impl From<Assignment> for wire::Assignment {
             log_limits: super::spec::log_limits(assignment.log_limits),
             restarts: assignment.restarts,
             restart_policy: assignment.restart_policy.map(Into::into),
+            awaits_listener: assignment.listen_ports.is_some(),
+            listen_ports: assignment.listen_ports.into_iter().flatten().map(Into::into).collect(),
         }
     }
 }
@@ -42,6 +44,8 @@ impl From<Assignment> for wire::Assignment {
 impl TryFrom<wire::Assignment> for Assignment {
     type Error = ConvertError;
     fn try_from(assignment: wire::Assignment) -> Result<Self, ConvertError> {
+        let listen_ports =
+            assignment.listen_ports.iter().map(|number| port("listen_ports", *number)).try_collect_set()?;
         Ok(Self {
             task: name("task", &assignment.task)?,
             service: name("service", &assignment.service)?,
@@ -57,6 +61,7 @@ impl TryFrom<wire::Assignment> for Assignment {
             log_limits: assignment.log_limits.map(Into::into).unwrap_or_default(),
             restarts: assignment.restarts,
             restart_policy: optional("restart_policy", assignment.restart_policy)?,
+            listen_ports: assignment.awaits_listener.then_some(listen_ports),
             depends_on: assignment.depends_on.iter().map(|it| name("depends_on", it)).try_collect_set()?,
         })
     }

@@ -155,6 +155,7 @@ fn networks(generation: u64) -> BTreeMap<NetworkName, Arc<NetworkView>> {
 #[test]
 fn a_diff_turns_one_set_into_the_other() {
     let assignment = |id: &str, desired| Assignment {
+        listen_ports: Some([80].into()),
         task: id.parse::<TaskId>().unwrap(),
         service: service(),
         slot: Slot::Replica(1),

@@ -9,13 +9,14 @@ use roster_model::{
     id::{NodeId, ServiceName, Version},
     node::Node,
     spec::{
-        Mount, TaskSpec,
+        Mount, NetworkMode, Protocol, TaskSpec,
         placeholders::{self, Values},
     },
     task::{Desired, Task},
 };
 
 use super::{ClusterState, Service, Volume};
+use crate::protocol::PROBES;
 
 impl ClusterState {
     /// Everything the node should run or still has to stop. Empty, with generation 0, for a node that never registered.
@@ -26,6 +27,28 @@ impl ClusterState {
         let tasks = self.tasks_on(id).filter_map(assignment).collect_map();
         let kept = self.index.kept_on(id).cloned().collect_set();
         AssignmentSet { generation, tasks, kept, networks: self.views_of(id), ..AssignmentSet::default() }
+    }
+
+    /// Adds the ports on which the replicas are expected to listen. They matter only when a container starts, so their
+    /// changes raise no generation.
+    pub fn add_listen_ports(&self, set: &mut AssignmentSet) {
+        for assignment in set.tasks.values_mut() {
+            assignment.listen_ports = self.listen_ports(assignment);
+        }
+    }
+
+    fn listen_ports(&self, Assignment { service, spec, ports, .. }: &Assignment) -> Option<BTreeSet<u16>> {
+        let service = self.services.get(service)?;
+        let is_server = service.is_applied() && !service.spec.is_job() && !self.runs_to_completion(&service.id);
+        // Another runtime may have its own network stack, whose sockets the agent cannot see.
+        let has_own_sockets = spec.network == NetworkMode::Bridge && spec.runtime.is_none();
+        if !is_server || !has_own_sockets || !self.controllers_support(PROBES) {
+            return None;
+        }
+        let published =
+            ports.iter().filter(|port| port.protocol == Protocol::Tcp).map(|port| port.target).collect_set();
+        let exposed = service.spec.expose.iter().filter(|port| port.protocol == Protocol::Tcp).map(|port| port.port);
+        Some(if published.is_empty() { exposed.collect_set() } else { published })
     }
 
     /// The DNS names that an assigned task has because of a templated host name.
@@ -69,8 +92,9 @@ impl ClusterState {
             },
             log_limits: service.spec.log_limits,
             restarts: task.attempt,
-            // See `add_restart_policies`.
+            // See `add_restart_policies` and `add_listen_ports`.
             restart_policy: None,
+            listen_ports: None,
         })
     }
 }

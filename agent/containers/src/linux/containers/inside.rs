@@ -1,6 +1,7 @@
 //! Running additional processes in a container, and accessing its ports and files.
 
 use std::{
+    collections::BTreeSet,
     fs, io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     os::fd::OwnedFd,
@@ -15,7 +16,11 @@ use roster_archive::Root;
 use roster_model::{id::TaskId, spec::Hook};
 use roster_proto::wire::{self, live_output::Output};
 use roster_runtime::{cgroup::CgroupDirs, sys};
-use roster_shim::{Call, record::BundleDir, report::cause};
+use roster_shim::{
+    Call,
+    record::{BundleDir, Running},
+    report::cause,
+};
 use roster_util::task::blocking;
 use tokio::{
     net::{TcpSocket, TcpStream},
@@ -51,9 +56,7 @@ impl Containers {
 
     /// Connects to the container's IPv4 loopback address, else to its own address, else to its IPv6 loopback address.
     pub(in crate::linux) async fn connect(&self, task: &TaskId, port: u16) -> io::Result<TcpStream> {
-        let not_running = || io::Error::other("the container is not running");
-        let running = self.bundle(task).running()?.ok_or_else(not_running)?;
-        let init = running.init.pidfd()?.ok_or_else(not_running)?;
+        let (running, init) = self.init_process(task)?;
         let connect = async |address: IpAddr| socket_in(&init, address)?.connect((address, port).into()).await;
         let refused = match connect(Ipv4Addr::LOCALHOST.into()).await {
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => error,
@@ -66,6 +69,17 @@ impl Containers {
             }
         }
         Err(refused)
+    }
+
+    pub(in crate::linux) fn listening_ports(&self, task: &TaskId) -> io::Result<BTreeSet<u16>> {
+        in_network_namespace(&self.init_process(task)?.1, roster_agent_network::reachable_tcp_ports)
+    }
+
+    fn init_process(&self, task: &TaskId) -> io::Result<(Running, OwnedFd)> {
+        let not_running = || io::Error::other("the container is not running");
+        let running = self.bundle(task).running()?.ok_or_else(not_running)?;
+        let init = running.init.pidfd()?.ok_or_else(not_running)?;
+        Ok((running, init))
     }
 
     pub(in crate::linux) async fn run_hook(
@@ -181,15 +195,19 @@ impl Containers {
 /// Creates a socket in the network namespace of a process. A socket stays in the namespace in which it was created, so
 /// this thread enters it for one system call.
 fn socket_in(process: &OwnedFd, family: IpAddr) -> io::Result<TcpSocket> {
+    in_network_namespace(process, if family.is_ipv4() { TcpSocket::new_v4 } else { TcpSocket::new_v6 })
+}
+
+fn in_network_namespace<T>(process: &OwnedFd, work: fn() -> io::Result<T>) -> io::Result<T> {
     let own = fs::File::open("/proc/thread-self/ns/net")?;
     setns(process, CloneFlags::CLONE_NEWNET)?;
-    let socket = if family.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
+    let result = work();
     if let Err(error) = setns(own, CloneFlags::CLONE_NEWNET) {
         // This thread would configure the container's network instead of the host's. Containers outlive the agent.
         tracing::error!("cannot return to the host's network namespace: {error}");
         std::process::abort();
     }
-    socket
+    result
 }
 
 /// Fails for a container of an external runtime. Only that runtime can enter it, because its init process may be a
