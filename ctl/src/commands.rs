@@ -14,7 +14,6 @@ mod events;
 mod experiment;
 mod fault;
 mod file;
-mod force;
 mod history;
 mod image;
 mod image_archive;

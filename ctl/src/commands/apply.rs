@@ -4,6 +4,7 @@ use roster_client::{
     Client, ConnectOptions,
     apply::{Wanted, apply_plan, request_plan},
     converge::Goal,
+    force,
     images::{self, Purpose},
     warnings::{self, Report},
 };
@@ -88,7 +89,7 @@ pub(super) async fn apply(args: Apply, options: &ConnectOptions) -> Result<Outco
     });
     let (version, plan) = carried.await?;
     let wait = converged(&mut client, (version, plan.clone()), args.waiting, args.quiet);
-    let ending = super::force::updates(args.force, Goal::of_plan(version, &plan).services, options, wait).await?;
+    let ending = force::updates(args.force.force, Goal::of_plan(version, &plan).services, options, wait).await?;
     // The nodes have pulled their images by now.
     warn(warnings::check_images(&transport, &loaded.stack, unchecked.unwrap_or_default()).await);
     Ok(ending)

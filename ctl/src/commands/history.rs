@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use roster_client::{Client, ConnectOptions, all, apply::Wanted};
+use roster_client::{Client, ConnectOptions, all, apply::Wanted, force};
 use roster_model::{
     collect::CollectBTree,
     report::{Revision, ServiceView, StackPlan},
@@ -11,7 +11,7 @@ use roster_proto::wire;
 use roster_views::history::{DifferenceInfo, RevisionInfo};
 use tonic::{Code, Status};
 
-use super::{apply, force, now, print, unknown, write_out};
+use super::{apply, now, print, unknown, write_out};
 use crate::{
     cli::{Diff, History, Revisions, Rollback},
     error::{Error, Outcome},
@@ -75,5 +75,6 @@ pub(super) async fn roll_back(args: Rollback, client: &mut Client, options: &Con
     let wanted = Wanted::Earlier(wire::EarlierStack { stack: args.stack, revision: args.revision.unwrap_or_default() });
     let carried = apply::plan_and_apply(client, &wanted, args.prune, args.quiet, async |_| {}).await?;
     let services = carried.1.services.iter().map(|it| it.service.clone()).collect_set();
-    force::updates(args.force, services, options, apply::converged(client, carried, args.waiting, args.quiet)).await
+    force::updates(args.force.force, services, options, apply::converged(client, carried, args.waiting, args.quiet))
+        .await
 }

@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
-use roster_client::{Client, ConnectOptions, all, converge::Goal, lookup};
+use roster_client::{Client, ConnectOptions, all, converge::Goal, lookup, stop::dependencies};
 use roster_model::{id::Version, report::ServiceView, task::Task};
 use roster_proto::wire;
 
@@ -135,19 +135,6 @@ fn of_task(id: &str, task: &Task, services: &[ServiceView]) -> Result<Option<ToR
     }
     anstream::eprintln!("skipped {id}: the exited replicas of {service} are removed automatically");
     Ok(None)
-}
-
-/// The number of the service's transitive dependencies, which is always greater than that of any of them.
-pub(super) fn dependencies(service: &str, services: &[ServiceView]) -> usize {
-    let (mut found, mut next) = (BTreeSet::new(), vec![service.to_owned()]);
-    while let Some(name) = next.pop() {
-        if let Some(view) =
-            services.iter().find(|view| view.id.to_string() == name).filter(|_| found.insert(name.clone()))
-        {
-            next.extend(view.spec.depends_on.keys().map(|other| format!("{}/{other}", view.id.stack)));
-        }
-    }
-    found.len()
 }
 
 impl ToRemove {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use roster_client::{Client, ConnectOptions, all, converge::Goal, lookup};
+use roster_client::{Client, ConnectOptions, all, converge::Goal, force, lookup};
 use roster_model::{
     collect::CollectBTree,
     id::{ServiceId, Version},
@@ -11,7 +11,7 @@ use roster_model::{
 use roster_proto::wire::{self, change_rollout_request::Action};
 use roster_views::rollout::{RolloutInfo, RolloutState};
 
-use super::{converge, force, now, unknown, write_out};
+use super::{converge, now, unknown, write_out};
 use crate::{
     cli::{ChangeRollout, Rollout, RolloutStatus, Waiting},
     error::{Error, Outcome},
@@ -59,8 +59,13 @@ async fn go(
         return Ok(Outcome::Done);
     }
     let goal = Goal { version, services, gone: BTreeSet::new() };
-    force::updates(args.force, goal.services.clone(), options, converge::wait(client, goal, args.waiting, args.quiet))
-        .await
+    force::updates(
+        args.force.force,
+        goal.services.clone(),
+        options,
+        converge::wait(client, goal, args.waiting, args.quiet),
+    )
+    .await
 }
 
 async fn status(args: RolloutStatus, client: &mut Client) -> Result<Outcome, Error> {

@@ -1,12 +1,8 @@
 //! `start`, `stop` and `restart`, for plain containers, services and stacks.
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-};
+use std::collections::BTreeSet;
 
-use futures::future::try_join_all;
-use roster_client::{Client, ConnectOptions, Containers, Transport, all, converge::Goal, lookup, wait};
+use roster_client::{Client, ConnectOptions, Containers, Transport, all, converge::Goal, lookup};
 use roster_model::{
     collect::CollectBTree,
     id::{ServiceId, StackName, Version},
@@ -17,9 +13,7 @@ use roster_proto::wire;
 use super::{
     Failures, converge,
     live::{self, Attachment, Ending},
-    plain,
-    remove::dependencies,
-    unknown, write_out,
+    plain, unknown, write_out,
 };
 use crate::{
     cli::{Restart, Start, Stop, Waiting},
@@ -103,30 +97,24 @@ async fn start_attached(args: Start, transport: &Transport) -> Result<Outcome, E
 }
 
 pub(super) async fn stop(args: Stop, options: &ConnectOptions) -> Result<Outcome, Error> {
-    let (mut containers, client) = roster_client::containers(options).await?;
+    let (containers, client) = roster_client::containers(options).await?;
     let mut views = Vec::new();
     for target in &args.targets {
         views.extend(selected(&client, target).await?);
     }
-    // Dependents first, so that no service loses its database while it shuts down.
-    let mut groups: BTreeMap<Reverse<usize>, BTreeMap<&ServiceId, &ServiceView>> = BTreeMap::new();
-    for view in &views {
-        groups.entry(Reverse(dependencies(&view.id.to_string(), &views))).or_default().insert(&view.id, view);
-    }
-    for group in groups.values() {
-        let targets = group.keys().map(ToString::to_string).collect();
-        let request = wire::StopRequest { targets, grace: args.time.map(|seconds| u64::from(seconds) * 1_000_000) };
-        let version = containers.stop(request).await.map_err(|status| unknown(status, UNKNOWN))?.into_inner().version;
-        let stopped = async |view: &&ServiceView| {
-            wait::stopped(&mut client.clone(), &view.id, version).await?;
-            write_out(&format!("{}\n", view.name()))
-        };
-        // In batches, because a user may have only so many calls open.
-        for batch in group.values().copied().collect::<Vec<_>>().chunks(64) {
-            try_join_all(batch.iter().map(stopped)).await?;
+    let grace = args.time.map(|seconds| u64::from(seconds) * 1_000_000);
+    // A closed standard output must not leave the remaining services running.
+    let mut printed = Ok(());
+    let print = |view: &ServiceView| {
+        if printed.is_ok() {
+            printed = write_out(&format!("{}\n", view.name()));
         }
+    };
+    match roster_client::stop::in_order(containers, client, &views, grace, print).await {
+        Err(roster_client::Error::Status(status)) => return Err(unknown(status, UNKNOWN)),
+        stopped => stopped?,
     }
-    Ok(Outcome::Done)
+    printed.map(|()| Outcome::Done)
 }
 
 /// The container or service of this name, or the services of this stack.

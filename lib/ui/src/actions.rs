@@ -16,7 +16,7 @@ use roster_compose::Loaded;
 use roster_model::{
     collect::CollectBTree,
     id::Version,
-    report::{FilePlan, NetworkPlan, ServicePlan},
+    report::{FilePlan, NetworkPlan, ServicePlan, ServiceView},
 };
 use roster_proto::wire::{
     self, begin_fault_request::Fault, change_rollout_request, node::Availability, preview_request::Change,
@@ -183,7 +183,15 @@ pub(crate) async fn run(State(app): Shared, Json(Confirmed { action, base }): Js
             app.containers().restart(wire::RestartRequest { targets: vec![service] }).await?;
         }
         Call::Change(change @ Change::Stop(_)) => {
-            app.containers().stop(wire::StopRequest { targets: affected(&app, change).await?, grace: None }).await?;
+            let targets = affected(&app, change).await?;
+            let request = wire::ListServicesRequest { filter: None, containers: true };
+            let mut views: Vec<ServiceView> = all(roster_client::services(&control, request).await?.services)?;
+            views.retain(|view| targets.contains(&view.id.to_string()));
+            // A task of its own continues if the page is closed.
+            let stopping = tokio::spawn(async move {
+                roster_client::stop::in_order(app.containers(), control, &views, None, |_| {}).await
+            });
+            stopping.await.map_err(|error| tonic::Status::internal(error.to_string()))??;
         }
         Call::Change(change @ Change::Start(_)) => {
             let targets = affected(&app, change).await?;

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use roster_client::{Client, ConnectOptions, all};
+use roster_client::{Client, ConnectOptions, all, force};
 use roster_model::{
     cause::{Cause, RejectReason},
     collect::CollectBTree,
@@ -26,7 +26,6 @@ use super::{drain_volumes, set};
 use crate::{
     cli::Drain,
     commands::{
-        force,
         node_list::{listed, no_such},
         now, write_out,
     },
@@ -152,9 +151,7 @@ impl DrainTracker {
         loop {
             let left = left_on(client, nodes).await?;
             self.services = services(client).await?;
-            let blocked = self.services.iter().filter_map(|view| view.assessment.blocked_moves.as_ref());
-            force::restart(blocked.flat_map(|it| &it.tasks).filter(|task| self.forced.contains(*task)), options)
-                .await?;
+            force::moves(&self.services, &self.forced, options).await?;
             let is_moving = self.follow(client, &left).await?;
             // As in an apply, the monitor period may extend past the timeout.
             let is_settling = left.is_empty() && self.not_up.is_empty();

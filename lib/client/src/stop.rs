@@ -1,0 +1,47 @@
+//! Stops services in reverse start order, so that none loses its database while it shuts down.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use roster_model::{id::ServiceId, report::ServiceView};
+use roster_proto::wire;
+
+use crate::{Client, Containers, Error, wait};
+
+/// Returns when all have stopped, and reports each to `on_stopped`. `grace` is in microseconds.
+pub async fn in_order(
+    mut containers: Containers,
+    mut client: Client,
+    views: &[ServiceView],
+    grace: Option<u64>,
+    mut on_stopped: impl FnMut(&ServiceView),
+) -> Result<(), Error> {
+    let mut groups: BTreeMap<Reverse<usize>, BTreeMap<&ServiceId, &ServiceView>> = BTreeMap::new();
+    for view in views {
+        groups.entry(Reverse(dependencies(&view.id.to_string(), views))).or_default().insert(&view.id, view);
+    }
+    for group in groups.values() {
+        let targets = group.keys().map(ToString::to_string).collect();
+        let version = containers.stop(wire::StopRequest { targets, grace }).await?.into_inner().version;
+        for view in group.values() {
+            wait::stopped(&mut client, &view.id, version).await?;
+            on_stopped(view);
+        }
+    }
+    Ok(())
+}
+
+/// The number of the service's transitive dependencies, which is always greater than that of any of them.
+pub fn dependencies(service: &str, services: &[ServiceView]) -> usize {
+    let (mut found, mut next) = (BTreeSet::new(), vec![service.to_owned()]);
+    while let Some(name) = next.pop() {
+        if let Some(view) =
+            services.iter().find(|view| view.id.to_string() == name).filter(|_| found.insert(name.clone()))
+        {
+            next.extend(view.spec.depends_on.keys().map(|other| format!("{}/{other}", view.id.stack)));
+        }
+    }
+    found.len()
+}
