@@ -233,7 +233,7 @@ impl Handlers for HostHandlers {
             true => self.images.remote_architectures(&reference, credentials).await?,
             false => (self.images.remote_digest(&reference, credentials, asked.download).await?, Vec::new()),
         };
-        Ok(wire::ImageSeen { reference, given: false, digest, architectures })
+        Ok(wire::ImageSeen { reference, digest, architectures, ..Default::default() })
     }
 
     async fn inspect(&self, reference: &str) -> Result<wire::ImageDetails, Failure> {

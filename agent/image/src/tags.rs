@@ -88,7 +88,17 @@ impl ImageStore {
             Some(Origin::Pulled(digest)) => (false, digest.to_string()),
             None => (false, String::new()),
         };
-        Some(wire::ImageSeen { reference: reference.to_owned(), given, digest, architectures: Vec::new() })
+        let in_repository = |pushed: &String| {
+            let digest: Digest = pushed.split_once('@')?.1.parse().ok()?;
+            (Name::parse(reference).ok()?.with_digest(digest).to_string() == *pushed).then(|| digest.to_string())
+        };
+        let pushed = index
+            .pushed
+            .iter()
+            .filter(|(_, image)| **image == id)
+            .filter_map(|(name, _)| in_repository(name))
+            .collect();
+        Some(wire::ImageSeen { reference: reference.to_owned(), given, digest, pushed, architectures: Vec::new() })
     }
 
     /// Like [`Self::origin`], with the image's architecture, and this host's if it emulates that.

@@ -42,7 +42,13 @@ pub async fn pin_file(
         loaded.stack.services.get(*name).is_some_and(|service| ImageName::split(&service.task.image).digest.is_some())
     };
     let built = loaded.builds.iter().filter(is_built).map(|(name, _)| name.clone()).collect_set();
-    pin_except(client, &mut loaded.stack, &built, &loaded.settled, purpose, login, report).await
+    let names = |services: &BTreeSet<ServiceName>| services.iter().map(ToString::to_string).collect();
+    let policies = wire::ResolveImagesRequest {
+        settled: names(&loaded.settled),
+        always: names(&loaded.always_pulled),
+        ..Default::default()
+    };
+    pin_except(client, &mut loaded.stack, &built, policies, purpose, login, report).await
 }
 
 /// Pins the services to the images that their tags refer to now, so that a service is replaced if its tag has moved.
@@ -53,15 +59,15 @@ pub async fn pin(
     login: impl FindLogin,
     report: impl FnMut(Notice),
 ) -> Result<(), Error> {
-    pin_except(client, stack, &BTreeSet::new(), &BTreeSet::new(), purpose, login, report).await
+    pin_except(client, stack, &BTreeSet::new(), Default::default(), purpose, login, report).await
 }
 
-/// The `built` services are left as they are, and the `settled` ones keep the image that they have in the cluster.
+/// The `built` services are left as they are. `policies` is a request with only the pull policies.
 async fn pin_except(
     client: &Client,
     stack: &mut StackSpec,
     built: &BTreeSet<ServiceName>,
-    settled: &BTreeSet<ServiceName>,
+    policies: wire::ResolveImagesRequest,
     purpose: Purpose,
     login: impl FindLogin,
     mut report: impl FnMut(Notice),
@@ -70,8 +76,7 @@ async fn pin_except(
     let mut request = wire::ResolveImagesRequest {
         stack: stack.name.to_string(),
         images: services.map(|(name, service)| (name.to_string(), service.task.image.clone())).collect_map(),
-        settled: settled.iter().map(ToString::to_string).collect(),
-        ..Default::default()
+        ..policies
     };
     if request.images.is_empty() {
         return Ok(());
@@ -102,6 +107,9 @@ async fn pin_except(
     }
     if !request.logins.is_empty() {
         resolved = client.clone().resolve_images(request.clone()).await?.into_inner();
+    }
+    if purpose == Purpose::Apply && !resolved.errors.is_empty() {
+        return Err(Status::failed_precondition(format!("nothing was applied: {}", resolved.errors.join("; "))).into());
     }
     resolved.problems.into_iter().map(Notice::Image).for_each(&mut report);
     for (name, service) in &mut stack.services {

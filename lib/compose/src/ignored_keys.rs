@@ -5,9 +5,18 @@ use super::{
     problem::quoted,
 };
 
-/// Returns whether the service keeps its current image instead of updating to a newer one.
-pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> bool {
-    let keeps_image = pull_policy(context, fields);
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PullPolicy {
+    /// The service gets the tag's current image if the registry tells which that is.
+    Default,
+    /// Like the default, but a missing login is an error.
+    Always,
+    /// The service keeps its current image.
+    Missing,
+}
+
+pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> PullPolicy {
+    let policy = pull_policy(context, fields);
     for (key, choices) in [("cgroup", &[("private", false), ("host", true)][..]), ("uts", &[("host", true)])] {
         let Some(node) = fields.filled(key) else { continue };
         if context.choice(node, key, choices) == Some(true) {
@@ -15,16 +24,17 @@ pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> bool {
             context.not_supported(node.span, &format!("`{key}: host`, the node's own namespace,"), &help);
         }
     }
-    keeps_image
+    policy
 }
 
 /// Every apply checks for newer images, which is more often than any of the periodic policies would.
-fn pull_policy(context: &mut Context<'_>, fields: &Fields<'_>) -> bool {
-    let Some(node) = fields.filled("pull_policy") else { return false };
-    let Some(text) = context.text(node, "pull_policy") else { return false };
+fn pull_policy(context: &mut Context<'_>, fields: &Fields<'_>) -> PullPolicy {
+    let Some(node) = fields.filled("pull_policy") else { return PullPolicy::Default };
+    let Some(text) = context.text(node, "pull_policy") else { return PullPolicy::Default };
     match text {
-        "missing" | "if_not_present" => return true,
-        "always" | "daily" | "weekly" | "refresh" => {}
+        "missing" | "if_not_present" => return PullPolicy::Missing,
+        "always" => return PullPolicy::Always,
+        "daily" | "weekly" | "refresh" => {}
         text if text.starts_with("every_") => {}
         "build" if fields.filled("build").is_some() => {}
         "build" => {
@@ -34,12 +44,12 @@ fn pull_policy(context: &mut Context<'_>, fields: &Fields<'_>) -> bool {
         "never" => {
             let message = "`pull_policy: never` is treated as `missing`: a node pulls an image that no node has";
             context.warning(node.span, message).help("write `missing`");
-            return true;
+            return PullPolicy::Missing;
         }
         other => {
             let help = "write one of: missing, always, never";
             context.error(node.span, format!("`pull_policy` cannot be {}", quoted(other))).help(help);
         }
     }
-    false
+    PullPolicy::Default
 }

@@ -25,6 +25,17 @@ use roster_model::{
     spec::{StackSpec, sharing},
 };
 
+use crate::{
+    build_spec::BuildSpec,
+    context::{Context, looks_like_service},
+    ignored_keys::PullPolicy,
+    problem::{Diagnostics, Source, quoted},
+    profiles::LeftOut,
+    resolve::Resolver,
+    sources::{Sources, Variables},
+    yaml::{Entry, Node},
+};
+
 mod autoscale;
 mod build;
 pub mod build_spec;
@@ -75,15 +86,6 @@ mod yaml;
 #[cfg(test)]
 mod tests;
 
-use self::{
-    build_spec::BuildSpec,
-    context::{Context, looks_like_service},
-    problem::{Diagnostics, Source, quoted},
-    profiles::LeftOut,
-    resolve::Resolver,
-    sources::{Sources, Variables},
-    yaml::{Entry, Node},
-};
 pub use locate::is_here;
 pub use networks::host_address;
 pub use problem::{Excerpt, Location, Problem, Problems, Severity};
@@ -126,6 +128,8 @@ pub struct Loaded {
     /// Services that keep their current image, if they have one, instead of updating to a newer one
     /// (`pull_policy: missing`).
     pub settled: BTreeSet<ServiceName>,
+    /// The services with `pull_policy: always`.
+    pub always_pulled: BTreeSet<ServiceName>,
     /// The bind mounts whose files must be sent first. They are still bind mounts in `stack`.
     pub sent: Vec<SentMount>,
     /// The project directory: the base of relative paths.
@@ -169,8 +173,8 @@ pub fn load(files: &[impl AsRef<Path>], options: &Options) -> Result<Loaded, Pro
         let directory = given.directory.clone();
         Some((read(given, options, &mut diagnostics)?, directory))
     });
-    let (((stack, Images { builds, settled, sent }), directory), warnings) = diagnostics.finish(read)?;
-    Ok(Loaded { stack, builds, settled, sent, directory, warnings })
+    let (((stack, Images { builds, settled, always_pulled, sent }), directory), warnings) = diagnostics.finish(read)?;
+    Ok(Loaded { stack, builds, settled, always_pulled, sent, directory, warnings })
 }
 
 /// Loads a Compose file that a program has generated. Paths are relative to `directory`, whose `.env` is not read.
@@ -200,8 +204,8 @@ pub fn load_input(name: &str, text: String, directory: PathBuf, options: &Option
         let given = Given { files: vec![(source, None)], directory: directory.clone(), variables: BTreeMap::new() };
         read(given, options, &mut diagnostics)
     });
-    let ((stack, Images { builds, settled, sent }), warnings) = diagnostics.finish(read)?;
-    Ok(Loaded { stack, builds, settled, sent, directory, warnings })
+    let ((stack, Images { builds, settled, always_pulled, sent }), warnings) = diagnostics.finish(read)?;
+    Ok(Loaded { stack, builds, settled, always_pulled, sent, directory, warnings })
 }
 
 /// Splits a command line into a program and its arguments, by shell quoting rules.
@@ -284,6 +288,7 @@ struct Model {
 struct Images {
     builds: Builds,
     settled: BTreeSet<ServiceName>,
+    always_pulled: BTreeSet<ServiceName>,
     sent: Vec<SentMount>,
 }
 
@@ -394,7 +399,8 @@ fn services(
                 spans.extend(service.shares.map(|span| (name.clone(), span)));
                 waits.insert(name.clone(), service.waits);
                 images.builds.extend(service.build.map(|recipe| (name.clone(), recipe)));
-                images.settled.extend(service.keeps_image.then(|| name.clone()));
+                images.settled.extend((service.pull_policy == PullPolicy::Missing).then(|| name.clone()));
+                images.always_pulled.extend((service.pull_policy == PullPolicy::Always).then(|| name.clone()));
                 binds.extend(service.binds.into_iter().map(|bind| (name.clone(), bind)));
                 services.insert(name, service.spec);
             }

@@ -5,20 +5,21 @@ use roster_model::{
     spec::{EndpointMode, Mode, Names, NetworkMode, STOP_GRACE_PERIOD, ServiceSpec, TaskSpec, UpdateOrder, rules},
 };
 
-use super::{
+use crate::{
     MAX_REPLICAS, autoscale, build,
     context::{Context, Fields},
-    depends, deploy, docker_api, environment, health, hooks, ignored_keys, json, kernel,
+    depends, deploy, docker_api, environment, health, hooks,
+    ignored_keys::{self, PullPolicy},
+    json, kernel,
     keys::SERVICE,
     limits, mounts, networks, placement,
     ports::{self, Placed},
     problem::{Span, quoted},
     rights, schedule, secrets,
     typos::nearest,
-    words,
+    words::{self, command, working_dir},
     yaml::{Entry, Value},
 };
-use crate::words::{command, working_dir};
 
 /// Ensures that no two tasks of the service run at once, whatever happens to their nodes.
 const SINGLETON: &str = "x-singleton";
@@ -37,8 +38,7 @@ pub(super) struct Service {
     pub(super) waits: depends::Spans,
     /// How to build the image before deploying. Without `image`, the image has no name yet.
     pub(super) build: Option<super::build_spec::BuildSpec>,
-    /// Whether the service keeps its current image even if the tag moves to a newer one.
-    pub(super) keeps_image: bool,
+    pub(super) pull_policy: PullPolicy,
     pub(super) binds: Vec<super::send::Bind>,
 }
 
@@ -73,7 +73,7 @@ pub(super) fn read(context: &mut Context<'_>, entry: &Entry) -> Option<Service> 
     }
     let mut resources = deploy.resources;
     limits::read(context, &fields, &mut resources);
-    let keeps_image = ignored_keys::read(context, &fields);
+    let pull_policy = ignored_keys::read(context, &fields);
     let rights = rights::read(context, &fields);
     let environment = environment::read(context, &fields);
     let kernel = kernel::read(context, &fields, &network, &rights.ipc);
@@ -149,7 +149,7 @@ pub(super) fn read(context: &mut Context<'_>, entry: &Entry) -> Option<Service> 
         shares: rights::sharing_span(&fields),
         waits: depends.spans,
         build,
-        keeps_image,
+        pull_policy,
         binds,
     })
 }

@@ -43,6 +43,8 @@ pub(super) struct Seen {
     pub(super) given: bool,
     /// The digests that the tag resolved to when nodes pulled it.
     digests: BTreeSet<String>,
+    /// The digests with which nodes have pushed it. From then on, the registry decides what the tag means.
+    pushed: BTreeSet<String>,
     /// The nodes that have it, with the architectures that each reports. An older agent reports none.
     pub(super) holders: BTreeMap<NodeId, Architectures>,
     /// The nodes that said whether they have it.
@@ -50,6 +52,10 @@ pub(super) struct Seen {
 }
 
 impl Seen {
+    fn is_only_given(&self) -> bool {
+        self.given && self.pushed.is_empty()
+    }
+
     /// Whether the image comes from the nodes, and not from a registry. A copy from another node has no origin.
     pub(super) fn is_local(&self, image: &str) -> bool {
         self.given || is_id(image) || self.is_here && self.digests.is_empty() && !has_digest(image)
@@ -67,6 +73,8 @@ enum RegistryLookup {
     /// The registry refused, for this reason. It may respond to an authenticated request.
     Refused(String),
     Failed(String),
+    /// The lookup with the login has failed, and nodes cannot pull without one.
+    PrivateFailed(String),
 }
 
 /// `may_ask`: whether registries may be queried too.
@@ -76,7 +84,7 @@ pub(in crate::api) async fn resolve(
     request: wire::ResolveImagesRequest,
     may_ask: bool,
 ) -> Result<wire::ResolveImagesResponse, Status> {
-    let wire::ResolveImagesRequest { stack, images, settled, logins } = request;
+    let wire::ResolveImagesRequest { stack, images, settled, logins, always } = request;
     let stack = StackName::new(stack).map_err(invalid_id)?;
     let mut services = BTreeMap::new();
     for (service, image) in images.into_iter().filter(|(_, image)| !is_id(image)) {
@@ -105,6 +113,12 @@ pub(in crate::api) async fn resolve(
         let keeps = settled.contains(service) && current.is_some() && !has_digest(image);
         let message = if keeps { &RegistryLookup::Nothing } else { &message[image] };
         let (pinned, problem) = decided(image, current.as_deref(), &seen[image], message);
+        let error = match message {
+            RegistryLookup::Refused(why) if logins.contains_key(image) || always.contains(service) => Some(why),
+            RegistryLookup::PrivateFailed(why) if pinned.is_none() && !seen[image].is_here => Some(why),
+            _ => None,
+        };
+        answer.errors.extend(error.map(|why| format!("service {service}: {why}")));
         answer.images.extend(pinned.map(|pinned| (service.clone(), pinned)));
         answer.problems.extend(problem.map(|problem| format!("service {service}: {problem}")));
     }
@@ -167,7 +181,7 @@ pub(in crate::api) async fn refuse_missing(
             Some(target) => format!("the files that were sent for {}; apply a file that has them", target.display()),
             None if is_id(&image) => format!("image {image}; load or build it again"),
             None => match ask(state, broker, &image, None).await {
-                RegistryLookup::Refused(why) | RegistryLookup::Failed(why) => {
+                RegistryLookup::Refused(why) | RegistryLookup::Failed(why) | RegistryLookup::PrivateFailed(why) => {
                     format!("image {image} ({why}); pull, load or build it again")
                 }
                 RegistryLookup::Nothing | RegistryLookup::Digest(_) | RegistryLookup::Private(_) => continue,
@@ -202,8 +216,11 @@ fn is_to_be_asked(image: &str, current: Option<&str>, seen: &Seen, settled: bool
         return !seen.is_here;
     }
     let is_new = current.is_none_or(|current| current != image && !is_pinned(image, current));
-    let from_registry = !seen.is_here || !seen.digests.is_empty() || current.is_some_and(|it| is_pinned(image, it));
-    !seen.given && from_registry && (!settled || (is_new && !seen.is_here))
+    let from_registry = !seen.is_here
+        || !seen.digests.is_empty()
+        || !seen.pushed.is_empty()
+        || current.is_some_and(|it| is_pinned(image, it));
+    !seen.is_only_given() && from_registry && (!settled || (is_new && !seen.is_here))
 }
 
 /// Returns the reference that replaces `image` in the spec, and a warning for the user; both are optional.
@@ -218,6 +235,11 @@ fn decided(
     }
     let current = current.filter(|current| is_pinned(image, current) || *current == image);
     match (message, current) {
+        (RegistryLookup::Digest(digest) | RegistryLookup::Private(digest), _)
+            if seen.given && seen.pushed.contains(digest) =>
+        {
+            (None, None)
+        }
         // The service was applied before tags were resolved, and already uses this digest.
         (RegistryLookup::Digest(digest) | RegistryLookup::Private(digest), Some(current))
             if current == image && seen.digests.contains(digest) =>
@@ -225,14 +247,21 @@ fn decided(
             (None, None)
         }
         (RegistryLookup::Digest(digest) | RegistryLookup::Private(digest), _) => (Some(pinned(image, digest)), None),
-        _ if seen.given => (None, None),
+        _ if seen.is_only_given() => (None, None),
         (RegistryLookup::Nothing, current) => (current.filter(|current| *current != image).map(str::to_owned), None),
-        (RegistryLookup::Refused(why) | RegistryLookup::Failed(why), Some(current)) => {
+        (
+            RegistryLookup::Refused(why) | RegistryLookup::Failed(why) | RegistryLookup::PrivateFailed(why),
+            Some(current),
+        ) => {
             let kept = Some(current.to_owned()).filter(|current| current != image);
             (kept, Some(format!("it keeps the image that it has, because {image} cannot be looked up: {why}")))
         }
-        (RegistryLookup::Refused(_) | RegistryLookup::Failed(_), None) if seen.is_here => (None, None),
-        (RegistryLookup::Refused(why), None) => (None, Some(why.clone())),
+        (RegistryLookup::Refused(_) | RegistryLookup::Failed(_) | RegistryLookup::PrivateFailed(_), None)
+            if seen.is_here =>
+        {
+            (None, None)
+        }
+        (RegistryLookup::Refused(why) | RegistryLookup::PrivateFailed(why), None) => (None, Some(why.clone())),
         (RegistryLookup::Failed(why), None) => {
             (None, Some(format!("{why}; each node will try to pull {image} when it needs it")))
         }
@@ -265,6 +294,7 @@ pub(super) async fn look(
             seen.holders.insert(node.clone(), image.architectures.iter().map(|it| normalize(it)).collect());
             seen.is_here = true;
             seen.given |= image.given;
+            seen.pushed.extend(image.pushed);
             seen.digests.extend(Some(image.digest).filter(|digest| !digest.is_empty()));
         }
     }
@@ -288,11 +318,15 @@ async fn ask(
         )
     };
     let Some(login) = login else { return ask(None, false).await };
-    if let public @ RegistryLookup::Digest(_) = ask(None, true).await {
-        return public;
+    let anonymous = ask(None, true).await;
+    if matches!(anonymous, RegistryLookup::Digest(_)) {
+        return anonymous;
     }
     match ask(Some(login.clone()), false).await {
         RegistryLookup::Digest(digest) => RegistryLookup::Private(digest),
+        RegistryLookup::Failed(why) if matches!(anonymous, RegistryLookup::Refused(_)) => {
+            RegistryLookup::PrivateFailed(why)
+        }
         failure => failure,
     }
 }
@@ -387,6 +421,16 @@ mod tests {
         // A reference by digest is looked up only while no node has it.
         assert!(is_to_be_asked("web@sha256:1", Some("web@sha256:1"), &nothing, true));
         assert!(!is_to_be_asked("web@sha256:1", None, &unknown, false));
+    }
+
+    #[test]
+    fn a_tag_that_was_pushed_follows_its_registry() {
+        let pushed = Seen { pushed: ["sha256:1".to_owned()].into(), ..given() };
+        assert!(is_to_be_asked("web:1", Some("web:1"), &pushed, false));
+        let pin = |current, lookup| decided("web:1", Some(current), &pushed, &lookup).0;
+        assert_eq!(pin("web:1", RegistryLookup::Digest("sha256:1".to_owned())), None, "a push restarts nothing");
+        assert_eq!(pin("web:1", RegistryLookup::Digest("sha256:2".to_owned())).unwrap(), "web:1@sha256:2");
+        assert_eq!(pin("web:1@sha256:2", RegistryLookup::Failed("no route".to_owned())).unwrap(), "web:1@sha256:2");
     }
 
     #[test]
