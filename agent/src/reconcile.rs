@@ -15,6 +15,7 @@
 
 pub mod backoff;
 mod execute;
+mod holds;
 mod leader;
 pub mod local;
 mod notice;
@@ -340,7 +341,7 @@ impl<R: Runtime> Reconciler<R> {
     }
 
     fn next_wake(&self) -> Option<BootTime> {
-        self.upkeep.values().filter_map(|upkeep| upkeep.wake).chain(self.ports.retry_at).min()
+        self.upkeep.values().filter_map(|upkeep| upkeep.wake).chain(self.ports.next_wake()).min()
     }
 
     fn mark_due(&mut self) {

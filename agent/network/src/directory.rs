@@ -1,7 +1,11 @@
 //! The service directory: the local and remote containers on this host's networks, and the backends of each service.
 //! Pure data, built by the reconciler.
 
-use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+    sync::Arc,
+};
 
 use roster_model::{
     collect::CollectBTree,
@@ -10,13 +14,15 @@ use roster_model::{
     remote::TunnelKey,
 };
 
-use super::dns::{Entry, Zone};
+use crate::dns::{Entry, Zone};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Directory {
     pub networks: BTreeMap<NetworkName, Arc<NetworkView>>,
     /// The replicas on any host that are running and not about to stop.
     pub replicas: Vec<Arc<Replica>>,
+    /// The services whose new connections wait until a replica is ready.
+    pub held: BTreeSet<ServiceId>,
     pub remote_hosts: RemoteHosts,
 }
 
@@ -72,6 +78,8 @@ pub(super) struct Target {
     pub(super) containers: Vec<Ipv4Addr>,
     /// Session affinity: a client always reaches the same container.
     pub(super) affinity: bool,
+    /// There is no container for the moment, and new connections wait instead of being refused.
+    pub(super) is_held: bool,
 }
 
 /// The backend addresses of each service on each network.
@@ -109,13 +117,19 @@ impl Directory {
         preferring(self.replicas.iter().filter(|replica| !replica.excluded), |replica| replica.ready)
     }
 
+    fn has_ready_replica(&self, service: &ServiceId) -> bool {
+        self.replicas.iter().any(|replica| replica.ready && replica.service == *service)
+    }
+
     pub(super) fn targets(&self) -> Targets {
         let mut backends = self.backends();
         let mut targets = BTreeMap::new();
         for (network, view) in &self.networks {
             for (service, endpoint) in &view.services {
-                let containers = backends.remove(&(network, service)).unwrap_or_default();
-                let target = Target { containers, affinity: endpoint.affinity };
+                let is_held = self.held.contains(service) && !self.has_ready_replica(service);
+                let containers =
+                    if is_held { Vec::new() } else { backends.remove(&(network, service)).unwrap_or_default() };
+                let target = Target { containers, affinity: endpoint.affinity, is_held };
                 targets.extend(endpoint.address.map(|address| (address, target)));
             }
         }

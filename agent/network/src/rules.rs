@@ -4,7 +4,7 @@
 //!
 //! - `published`: looks up a new connection's port in two verdict maps, first among the ports that are bound to one
 //!   address. Reached from the network (`prerouting`) and from the host itself (`output`), for all local addresses. A
-//!   port without backends is in neither map, so connections are refused as on any closed port.
+//!   port without backends is in neither map, so connections are refused as on any closed port, unless it is held.
 //! - `published_tcp_80` and so on: DNATs to one of that port's backends. A change rewrites only this chain, so other
 //!   ports keep their round robin. Its rules match the port again, because other agents on the host find published
 //!   ports by reading rules ([`super::host_firewall`]).
@@ -90,7 +90,7 @@ impl Scope {
     pub(super) fn full(&self, ports: &[Publication], hosts: Option<&TunnelPeers>) -> Ruleset {
         let mut rules = self.base();
         rules.fixed.extend(hosts.map(|hosts| self.strangers(hosts)));
-        let served = canonical(ports).into_iter().filter(|port| !port.backends.is_empty());
+        let served = canonical(ports).into_iter().filter(|port| port.is_held || !port.backends.is_empty());
         rules.ports = Some(served.map(|port| (port.key, Action::dnat(&port.backends, port.affinity))).collect_map());
         rules
     }
@@ -139,12 +139,18 @@ add rule ip6 {table} postrouting oifname != \"{bridge}\" ip6 saddr {uplink} masq
             let is_loopback = port.host_ip.is_some_and(|address| address.is_loopback());
             match relay {
                 _ if is_loopback => {}
-                _ if !backends6.is_empty() => rules.push((port, Action::dnat(backends6, *affinity))),
+                _ if !backends6.is_empty() || publication.is_held => {
+                    rules.push((port, Action::dnat(backends6, *affinity)))
+                }
                 Some(relay) => rules.push((port, Action::Redirect(relay))),
                 None => {}
             }
-            if let Some(relay) = relay.filter(|_| is_loopback || port.host_ip.is_none()) {
-                rules.push((Port { dispatch: Dispatch::Loopback, ..port }, Action::Redirect(relay)));
+            let from_loopback =
+                if publication.is_held { Some(Action::dnat(backends6, false)) } else { relay.map(Action::Redirect) };
+            if let Some(action) = from_loopback
+                && (is_loopback || port.host_ip.is_none())
+            {
+                rules.push((Port { dispatch: Dispatch::Loopback, ..port }, action));
             }
         }
         Ruleset { ports: Some(rules.into_iter().collect_map()), ..self.base6() }
@@ -225,12 +231,17 @@ struct Ipv4Port {
     key: Port,
     backends: Vec<(Ipv4Addr, u16)>,
     affinity: bool,
+    is_held: bool,
 }
 
 /// Sorts the ports and merges the backends of equal ones, so that equivalent input gives the same rules.
 fn canonical(ports: &[Publication]) -> Vec<Ipv4Port> {
-    let convert =
-        |it: &Publication| Ipv4Port { key: it.key().in_ipv4(), backends: it.backends.clone(), affinity: it.affinity };
+    let convert = |it: &Publication| Ipv4Port {
+        key: it.key().in_ipv4(),
+        backends: it.backends.clone(),
+        affinity: it.affinity,
+        is_held: it.is_held,
+    };
     let mut all: Vec<_> = ports.iter().map(convert).collect();
     all.sort_by_key(|port| port.key);
     all.dedup_by(|port, kept| {
@@ -263,6 +274,8 @@ pub struct Publication {
     pub backends6: Vec<(Ipv6Addr, u16)>,
     /// Session affinity: a client is always sent to the same backend.
     pub affinity: bool,
+    /// There is no backend for the moment, and new connections wait instead of being refused.
+    pub is_held: bool,
 }
 
 impl Publication {

@@ -26,7 +26,15 @@ use super::*;
 
 fn tcp(port: u16, backends: &[(Ipv4Addr, u16)]) -> Publication {
     let backends = backends.to_vec();
-    Publication { host_ip: None, port, protocol: Protocol::Tcp, backends, backends6: Vec::new(), affinity: false }
+    Publication {
+        host_ip: None,
+        port,
+        protocol: Protocol::Tcp,
+        backends,
+        backends6: Vec::new(),
+        affinity: false,
+        is_held: false,
+    }
 }
 
 fn udp(port: u16, backends: &[(Ipv4Addr, u16)]) -> Publication {

@@ -107,7 +107,13 @@ pub struct Next {
 pub fn plan(view: View<'_>) -> Plan {
     let mut plan = Plan::default();
     let Some(set) = view.set else { return plan };
-    plan.steps.extend(publish(set, view.remote, view.tasks, view.published));
+    plan.steps.extend(publish(
+        set,
+        view.remote,
+        &Vec::from_iter(view.remote.replacements.values()),
+        view.tasks,
+        view.published,
+    ));
     let nothing = Local::default();
     let ids: BTreeSet<&TaskId> = set.tasks.keys().chain(view.tasks.keys()).collect_set();
     for id in ids {

@@ -17,7 +17,7 @@ use roster_model::{
 use roster_shim::clock::BootTime;
 use tokio::time::Instant;
 
-use super::{Event, Reconciler, execute::execute, plan, step::Step};
+use super::{Event, Reconciler, execute::execute, holds::Holds, plan, step::Step};
 
 #[derive(Debug, Default)]
 pub(super) struct Ports {
@@ -30,6 +30,7 @@ pub(super) struct Ports {
     /// The networks that had ready replicas on other hosts in the last finished update, and in the latest one.
     routed: BTreeSet<NetworkName>,
     routing: BTreeSet<NetworkName>,
+    holds: Holds,
     pub(super) busy: bool,
     pub(super) failures: u32,
     pub(super) retry_at: Option<BootTime>,
@@ -54,6 +55,11 @@ impl Basis {
 }
 
 impl Ports {
+    /// When to publish again although nothing has changed. The end of an update in progress does that anyway.
+    pub(super) fn next_wake(&self) -> Option<BootTime> {
+        if self.busy { None } else { self.retry_at.or(self.holds.next_end()) }
+    }
+
     /// Forces the published state to be recomputed and reapplied, even if its inputs are unchanged.
     pub(super) fn forget(&mut self) {
         self.published = None;
@@ -103,12 +109,16 @@ impl<R: Runtime> Reconciler<R> {
         self.ports.version = remote.version;
         // Skip the computation if its inputs are unchanged: most events change none of them, and other hosts may have
         // thousands of replicas.
-        if self.ports.basis.as_ref().is_some_and(|basis| basis.is_of(set, &remote)) {
+        let now = BootTime::now();
+        if self.ports.holds.next_end().is_none_or(|end| now < end)
+            && self.ports.basis.as_ref().is_some_and(|basis| basis.is_of(set, &remote))
+        {
             return self.report_applied();
         }
         self.ports.basis = Some(Basis::new(set, &remote));
         self.ports.routing = remote_networks(set, &remote).cloned().collect_set();
-        let Some(step) = plan::publish(set, &remote, &self.tasks, self.ports.published.as_ref()) else {
+        let held = self.ports.holds.update(&remote.replacements, now);
+        let Some(step) = plan::publish(set, &remote, &held, &self.tasks, self.ports.published.as_ref()) else {
             self.note_routes();
             return self.report_applied();
         };

@@ -26,6 +26,7 @@ mod lost_changes;
 mod machine;
 mod networks;
 mod ports;
+mod replacements;
 mod requests;
 mod restart_policy;
 mod rollout;

@@ -5,6 +5,8 @@
 //! costs time proportional to the change, not to the number of replicas: unchanged parts of the maps share memory and
 //! are skipped.
 
+mod replacements;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -20,13 +22,14 @@ use roster_model::{
     id::{NetworkName, NodeId, ServiceId, TaskId, Version},
     network::NetworkSettings,
     node::NodeState,
-    remote::{Host, Hosts, RemoteDiff, RemoteReplica, Standing},
+    remote::{Host, Hosts, RemoteDiff, RemoteReplica, Replacements, Standing},
     task::{Desired, Health, Readiness, Task, TaskState},
 };
 use roster_proto::wire;
 use tokio::sync::watch;
 use tonic::Status;
 
+use self::replacements::Interruptions;
 use super::{
     Dispatcher,
     sessions::{Session, send},
@@ -48,6 +51,7 @@ struct Overview {
     ready: Arc<BTreeSet<NodeId>>,
     /// Services with session affinity: a client is always routed to the same replica.
     affine: Arc<BTreeSet<ServiceId>>,
+    interruptions: Arc<Interruptions>,
 }
 
 /// The latest overview, shared by all sessions.
@@ -88,12 +92,16 @@ impl Overview {
         if *self.hosts != hosts {
             self.hosts = Arc::new(hosts);
         }
+        let mut stopping = BTreeSet::new();
         for change in self.tasks.diff(&state.tasks) {
             let (DiffItem::Add(id, task) | DiffItem::Update { new: (id, task), .. }) = change else {
                 let DiffItem::Remove(id, _) = change else { continue };
                 self.replicas.remove(id);
                 continue;
             };
+            if task.desired != Desired::Run {
+                stopping.insert(&task.service);
+            }
             match replica(state, task, &self.ready) {
                 Some(replica) if self.replicas.get(id).is_none_or(|known| **known != replica) => {
                     self.replicas.insert(id.clone(), Arc::new(replica));
@@ -102,6 +110,7 @@ impl Overview {
                 None => _ = self.replicas.remove(id),
             }
         }
+        self.interruptions = Arc::new(self.interruptions.updated(state, stopping));
         self.tasks = state.tasks.clone();
         self.networks = state.networks.clone();
         self.version = state.version;
@@ -156,6 +165,7 @@ struct SentView {
     /// The node's own replicas that others must stop routing to, with the state version that decided it.
     leaving: BTreeMap<TaskId, Version>,
     forgotten: BTreeSet<TaskId>,
+    replacements: Replacements,
 }
 
 impl SentView {
@@ -167,6 +177,11 @@ impl SentView {
             let own = hosts.others.remove(node);
             (hosts.own, hosts.own_key) = (own.map(|own| own.address), own.and_then(|own| own.key));
             diff.hosts = Some(hosts);
+        }
+        let replacements = now.interruptions.for_node(node);
+        if replacements != self.replacements {
+            self.replacements.clone_from(&replacements);
+            diff.replacements = Some(replacements);
         }
         self.follow_own(node, &now, &mut diff);
         self.forget(everywhere, &mut diff);

@@ -126,6 +126,14 @@ pub struct DiffMismatch {
     pub have: Version,
 }
 
+impl PublishedPort {
+    /// Whether other hosts also serve this port. A port in host mode or on loopback is meant only for the replica's own
+    /// host.
+    pub fn is_shared(&self) -> bool {
+        !self.host_mode && !self.host_ip.is_some_and(|address| address.is_loopback())
+    }
+}
+
 impl Assignment {
     /// A task that should run, with nothing that the controller allocates or looks up: no ports, addresses or volumes.
     pub fn new(task: TaskId, service: ServiceId, slot: Slot, spec: TaskSpec) -> Self {

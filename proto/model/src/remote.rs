@@ -32,6 +32,19 @@ pub struct Remote {
     pub replicas: BTreeMap<TaskId, Arc<RemoteReplica>>,
     /// This node's tasks that no other node routes to any more.
     pub forgotten: BTreeSet<TaskId>,
+    /// Not stored, because it is valid only for seconds.
+    #[serde(skip)]
+    pub replacements: Replacements,
+}
+
+/// The tasks that the controller has stopped, and whose replacements are not up yet.
+pub type Replacements = BTreeMap<TaskId, Replacement>;
+
+/// Where new connections wait during a replacement, if they would find no replica.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Replacement {
+    pub service: ServiceId,
+    pub ports: Vec<PublishedPort>,
 }
 
 /// The tunnel endpoints at which hosts receive container traffic from each other.
@@ -110,6 +123,8 @@ pub struct RemoteDiff {
     pub forgotten: BTreeSet<TaskId>,
     /// Tasks to remove from `forgotten`: other nodes route to them again, or they have terminated.
     pub remembered: BTreeSet<TaskId>,
+    /// `None`: unchanged.
+    pub replacements: Option<Replacements>,
 }
 
 impl Remote {
@@ -117,6 +132,9 @@ impl Remote {
         self.version = diff.version;
         if let Some(hosts) = diff.hosts {
             self.hosts = hosts;
+        }
+        if let Some(replacements) = diff.replacements {
+            self.replacements = replacements;
         }
         // The cost is proportional to the diff, not to the state, in which thousands of replicas stay unchanged.
         diff.left.iter().for_each(|name| _ = self.networks.remove(name));

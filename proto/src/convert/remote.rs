@@ -6,7 +6,7 @@ use roster_model::{
     collect::CollectBTree,
     id::{NodeId, TaskId, Version},
     network::NetworkDiff,
-    remote::{Host, Hosts, RemoteDiff, RemoteReplica, Standing, TunnelKey},
+    remote::{Host, Hosts, RemoteDiff, RemoteReplica, Replacement, Replacements, Standing, TunnelKey},
 };
 
 use super::{
@@ -44,6 +44,23 @@ pub(super) fn tunnel_key_bytes(key: TunnelKey) -> bytes::Bytes {
 pub(super) fn tunnel_key(bytes: bytes::Bytes) -> Result<TunnelKey, ConvertError> {
     let key = <[u8; 32]>::try_from(&*bytes);
     key.map(TunnelKey).map_err(|_| ConvertError::new("key", format!("has {} bytes, but a key has 32", bytes.len())))
+}
+
+fn replacements_to_wire(replacements: Replacements) -> wire::remote::Replacements {
+    let convert = |(task, Replacement { service, ports }): (TaskId, _)| wire::remote::Replacement {
+        task: task.into(),
+        service: service.into(),
+        ports: ports.into_iter().map(Into::into).collect(),
+    };
+    wire::remote::Replacements { tasks: replacements.into_iter().map(convert).collect() }
+}
+
+fn replacements_from_wire(replacements: wire::remote::Replacements) -> Result<Replacements, ConvertError> {
+    let convert = |wire::remote::Replacement { task, service, ports }| {
+        let (service, ports) = (name("replacements.service", &service)?, list("replacements.ports", ports)?);
+        Ok((name("replacements.task", &task)?, Replacement { service, ports }))
+    };
+    replacements.tasks.into_iter().map(convert).try_collect_map()
 }
 
 impl From<RemoteDiff> for wire::Remote {
@@ -86,6 +103,7 @@ impl From<RemoteDiff> for wire::Remote {
             version: diff.version.into(),
             forgotten: diff.forgotten.into_iter().map(Into::into).collect(),
             remembered: diff.remembered.into_iter().map(Into::into).collect(),
+            replacements: diff.replacements.map(replacements_to_wire),
         }
     }
 }
@@ -132,6 +150,7 @@ impl TryFrom<wire::Remote> for RemoteDiff {
             version: Version(remote.version),
             forgotten: tasks("forgotten", remote.forgotten)?,
             remembered: tasks("remembered", remote.remembered)?,
+            replacements: remote.replacements.map(replacements_from_wire).transpose()?,
         })
     }
 }

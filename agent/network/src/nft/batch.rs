@@ -51,6 +51,8 @@ const TRANSPORT_HEADER: u32 = 2;
 const META_L4PROTO: u32 = 16;
 const DESTINATION_NAT: u32 = 1;
 const NAT_HAS_PORT: u32 = 2;
+const VERDICT_REGISTER: u32 = 0;
+const DROP: u32 = 0;
 const GOTO: i32 = -4;
 
 /// Changes that the kernel applies atomically.
@@ -186,6 +188,12 @@ pub(crate) fn destination(address: Option<IpAddr>, udp: bool, port: u16) -> Expr
 /// `redirect to :PORT`
 pub(crate) fn redirect(port: u16) -> Expressions {
     vec![immediate(REGISTER, port.to_be_bytes().to_vec()), numeric("redir", [(1, REGISTER), (3, NAT_HAS_PORT)])]
+}
+
+/// `drop`
+pub(crate) fn drop_packet() -> Expressions {
+    let verdict = nest(2, [number(1, DROP)]);
+    vec![expression("immediate", [number(1, VERDICT_REGISTER), nest(2, [verdict])])]
 }
 
 /// An element of a set, or the key of one in a map.

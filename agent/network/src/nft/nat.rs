@@ -26,6 +26,8 @@ pub(crate) enum Nat {
     },
     /// To this port of the host.
     Redirect(u16),
+    /// Drops the first packet of a connection, so that its client tries again.
+    Drop,
 }
 
 /// Where this host's round robin starts: its index among the cluster's hosts. If all started at the same backend, that
@@ -35,10 +37,10 @@ pub(crate) fn start_position(remote_hosts: &RemoteHosts) -> usize {
 }
 
 impl Nat {
-    /// The statements that send a connection to one of the backends, one for each rule.
+    /// The statements that send a connection to one of the backends, one for each rule. Without backends, it waits.
     pub(crate) fn balance(mut backends: Vec<Backend>, affinity: bool, start_position: usize) -> Vec<Self> {
         if backends.len() < 2 {
-            return backends.into_iter().map(Self::To).collect();
+            return vec![backends.pop().map_or(Self::Drop, Self::To)];
         }
         let first = if affinity { 0 } else { start_position % backends.len() };
         backends.rotate_left(first);
@@ -51,6 +53,7 @@ impl Nat {
             Self::To((address, port)) => table.dnat(*address, *port),
             Self::Balance { backends, affinity } => table.balance(backends, *affinity),
             Self::Redirect(port) => batch::redirect(*port),
+            Self::Drop => batch::drop_packet(),
         }
     }
 }
@@ -61,6 +64,7 @@ impl fmt::Display for Nat {
             Self::To((address, None)) => write!(f, "dnat to {address}"),
             Self::To((address, Some(port))) => write!(f, "dnat to {}", SocketAddr::new(*address, *port)),
             Self::Redirect(port) => write!(f, "redirect to :{port}"),
+            Self::Drop => f.write_str("drop"),
             Self::Balance { backends, affinity } => {
                 let entry = |(index, (address, port)): (usize, &Backend)| match port {
                     Some(port) => format!("{index} : {address} . {port}"),

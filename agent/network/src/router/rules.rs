@@ -93,6 +93,13 @@ struct Target {
     containers: Vec<IpAddr>,
     /// Session affinity: a client always reaches the same container.
     affinity: bool,
+    is_held: bool,
+}
+
+impl Target {
+    fn has_chain(&self) -> bool {
+        self.is_held || !self.containers.is_empty()
+    }
 }
 
 impl Rules {
@@ -109,10 +116,11 @@ impl Rules {
         remote_hosts: &RemoteHosts,
     ) -> Self {
         let (mut v4, mut v6) = (Table::v4(uplink, remote_hosts), Table::v6(uplink, remote_hosts));
-        let target = |containers: Vec<IpAddr>| Target { containers, affinity: false };
+        let target = |containers: Vec<IpAddr>| Target { containers, affinity: false, is_held: false };
         for (address, behind) in targets {
             let containers = behind.containers.iter().copied().map(IpAddr::from).collect();
-            v4.targets.insert((*address).into(), Target { containers, affinity: behind.affinity });
+            v4.targets
+                .insert((*address).into(), Target { containers, affinity: behind.affinity, is_held: behind.is_held });
         }
         for network in networks {
             v4.gateways.insert(network.gateway);
@@ -131,7 +139,10 @@ impl Rules {
             }
             for (address, behind) in targets.iter().filter(|(address, _)| network.has(**address)) {
                 let containers = behind.containers.iter().map(|container| range.of(*container).into()).collect();
-                v6.targets.insert(range.of(*address).into(), Target { containers, affinity: behind.affinity });
+                v6.targets.insert(
+                    range.of(*address).into(),
+                    Target { containers, affinity: behind.affinity, is_held: behind.is_held },
+                );
             }
         }
         let has_ipv6 = !v6.together.is_empty();

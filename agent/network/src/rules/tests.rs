@@ -14,7 +14,15 @@ fn scope() -> Scope {
 
 fn publication(host_ip: Option<[u8; 4]>, port: u16, protocol: Protocol, backends: &[u8]) -> Publication {
     let backends = backends.iter().map(|last| (Ipv4Addr::new(10, 42, 0, *last), 80)).collect();
-    Publication { host_ip: host_ip.map(IpAddr::from), port, protocol, backends, backends6: Vec::new(), affinity: false }
+    Publication {
+        host_ip: host_ip.map(IpAddr::from),
+        port,
+        protocol,
+        backends,
+        backends6: Vec::new(),
+        affinity: false,
+        is_held: false,
+    }
 }
 
 /// The commands that create the table.

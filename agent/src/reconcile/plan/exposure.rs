@@ -14,7 +14,7 @@ use roster_model::{
     collect::CollectBTree,
     id::{Slot, TaskId},
     network::{NetworkSettings, NetworkView},
-    remote::{Remote, Standing},
+    remote::{Remote, Replacement, Standing},
     spec::{NetworkMode, Protocol},
     task::{Desired, Health, Readiness},
 };
@@ -25,10 +25,12 @@ use crate::reconcile::{local::Local, step::Step};
 type PortKey = (Option<IpAddr>, u16, Protocol);
 type Ports = BTreeMap<PortKey, BTreeSet<(Ipv4Addr, u16)>>;
 
-/// Returns the step that updates ports and DNS, or `None` if they are up to date.
+/// Returns the step that updates ports and DNS, or `None` if they are up to date. For the `held` services and ports,
+/// connections wait if there is no replica.
 pub fn publish(
     set: &AssignmentSet,
     remote: &Remote,
+    held: &[&Replacement],
     tasks: &BTreeMap<TaskId, Local>,
     published: Option<&Exposure>,
 ) -> Option<Step> {
@@ -58,6 +60,9 @@ pub fn publish(
     // After a reboot, other hosts route to this one's former containers until a leader tells them otherwise.
     let ignores_probes = behind.is_empty() && set.tasks.keys().any(|id| tasks.get(id).is_some_and(Local::is_lost));
     let remote_hosts = RemoteHosts { ignores_probes, ..remote_hosts(set, remote, &alone, &mut ports, &mut replicas) };
+    for port in held.iter().flat_map(|held| &held.ports).filter(|port| port.protocol == Protocol::Tcp) {
+        ports.entry(key(port)).or_default();
+    }
     let with_six: Vec<&NetworkSettings> = set
         .networks
         .values()
@@ -76,12 +81,14 @@ pub fn publish(
         host_ip: key.0,
         port: key.1,
         protocol: key.2,
+        is_held: backends.is_empty(),
         backends6: backends.iter().filter_map(twin).collect(),
         backends: backends.into_iter().collect(),
         affinity: affine.contains(&key),
     });
     let ports = ports.collect();
-    let directory = Directory { networks: set.networks.clone(), replicas, remote_hosts };
+    let held = held.iter().map(|held| held.service.clone()).collect_set();
+    let directory = Directory { networks: set.networks.clone(), replicas, held, remote_hosts };
     let exposure = Exposure { ports, directory };
     (published != Some(&exposure)).then_some(Step::Publish { exposure, behind })
 }
@@ -137,8 +144,8 @@ fn remote_hosts(
         }
         if let Some(address) = replica.published_at.filter(|_| !replica.ports.is_empty()) {
             match replica.standing {
-                Standing::Ready => lead(&mut shared, replica.ports.iter().filter(|port| is_shared(port)), address),
-                Standing::Silent => lead(&mut silent, replica.ports.iter().filter(|port| is_shared(port)), address),
+                Standing::Ready => lead(&mut shared, replica.ports.iter().filter(|port| port.is_shared()), address),
+                Standing::Silent => lead(&mut silent, replica.ports.iter().filter(|port| port.is_shared()), address),
                 Standing::Hidden | Standing::Starting | Standing::NotReady => {}
             }
             remote_hosts.ways.insert(address, host);
@@ -156,12 +163,6 @@ fn remote_hosts(
         ports.entry(port).or_insert(backends);
     }
     remote_hosts
-}
-
-/// Whether other hosts also serve this port. A port in host mode or on loopback is meant only for the replica's own
-/// host.
-fn is_shared(port: &PublishedPort) -> bool {
-    !port.host_mode && !port.host_ip.is_some_and(|address| address.is_loopback())
 }
 
 /// Whether the container is running, not paused, and not about to stop.

@@ -20,7 +20,7 @@ fn settings(subnet: &str, internal: bool) -> NetworkSettings {
 }
 
 fn target(behind: &[u8], affinity: bool) -> directory::Target {
-    directory::Target { containers: behind.iter().copied().map(ip).collect(), affinity }
+    directory::Target { containers: behind.iter().copied().map(ip).collect(), affinity, is_held: false }
 }
 
 fn rules(targets: &[(u8, &[u8])]) -> Rules {
@@ -90,7 +90,7 @@ fn the_kernel_takes_new_networks_and_large_services() {
         let mut networks = [with_ipv6("10.1.0.0/16", "fd12::/64"), with_ipv6("10.2.0.0/24", "fd13::/64")];
         networks[1].subnets.push("10.3.0.0/22".parse().unwrap());
         let containers = (0..5_000).map(|number| Ipv4Addr::from(0x0a01_0100 + number)).collect();
-        let targets = [(ip(200), directory::Target { containers, affinity: false })].into();
+        let targets = [(ip(200), directory::Target { containers, affinity: false, is_held: false })].into();
         let before = Rules::new(uplink(), &networks[..1], &Targets::new(), &RemoteHosts::default());
         let after = Rules::new(uplink(), &networks, &targets, &RemoteHosts::default());
         nft::load(&before.full(false)).await.unwrap();

@@ -182,7 +182,7 @@ table {ip} {TABLE} {{
             edit(What::DeleteChain(chain(*address)));
         }
         for (address, target) in &next.targets {
-            if !target.containers.is_empty() && self.targets.get(address) != Some(target) {
+            if target.has_chain() && self.targets.get(address) != Some(target) {
                 let backends = target.containers.iter().map(|container| (*container, None)).collect();
                 edit(What::WriteChain(chain(*address), Nat::balance(backends, target.affinity, next.start_position)));
             }
@@ -192,13 +192,9 @@ table {ip} {TABLE} {{
         edits
     }
 
-    /// The virtual addresses that have backends.
+    /// The virtual addresses that have backends, or wait for one.
     fn served(&self) -> BTreeSet<IpAddr> {
-        self.targets
-            .iter()
-            .filter(|(_, target)| !target.containers.is_empty())
-            .map(|(address, _)| *address)
-            .collect_set()
+        self.targets.iter().filter(|(_, target)| target.has_chain()).map(|(address, _)| *address).collect_set()
     }
 
     /// Containers that may reach themselves through a virtual address (hairpin).
