@@ -17,11 +17,13 @@ use roster_tests::{
     lab::cluster::programs,
 };
 
-const BENCHES: [&str; 37] = [
+const BENCHES: [&str; 39] = [
     "apply",
     "network",
     "scale",
     "update",
+    "mistakes",
+    "redeploy",
     "restart",
     "health",
     "weight",
@@ -81,7 +83,7 @@ struct Arguments {
     /// The size of the large service in `apply` and `weight`
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=200))]
     replicas: u16,
-    /// The peers in `apply`, `restart` and `weight`
+    /// The peers in `apply`, `restart`, `weight`, `mistakes` and `redeploy`
     #[arg(long, value_name = "PEER,...", value_enum, value_delimiter = ',', default_values_t = System::PEERS)]
     against: Vec<System>,
     /// Run as the observer in a sandbox
@@ -104,7 +106,7 @@ fn main() -> ExitCode {
 fn bench(arguments: &Arguments) -> Result<(), String> {
     let workload = Workload { replicas: arguments.replicas.into(), rounds: arguments.rounds.unwrap_or(u16::MAX) };
     if let Some(system) = arguments.observe {
-        return orchestrators::observe(system, workload).map_err(|error| error.to_string());
+        return orchestrators::observe(&arguments.names.concat(), system, workload).map_err(|error| error.to_string());
     }
     environment::print(!arguments.no_peers)?;
     if !arguments.no_peers {
@@ -118,9 +120,10 @@ fn bench(arguments: &Arguments) -> Result<(), String> {
     }
     let is_wanted = |name: &str| arguments.names.is_empty() || arguments.names.iter().any(|wanted| wanted == name);
     let mut failures = Vec::new();
-    if orchestrators::BENCHES.into_iter().any(is_wanted) {
-        let peers = if arguments.no_peers { &[][..] } else { &arguments.against };
-        print(&orchestrators::measure(peers, workload, &mut failures)?, arguments.json);
+    let peers = if arguments.no_peers { &[][..] } else { &arguments.against };
+    if let Some(name) = orchestrators::BENCHES.into_iter().find(|name| is_wanted(name)) {
+        eprintln!("bench: apply, restart and weight, with {} replicas", workload.replicas);
+        print(&orchestrators::measure(name, peers, workload, &mut failures)?, arguments.json);
     }
     let rounds = |all: usize| all.min(workload.rounds.into());
     let full = clusters::Effort::full(!arguments.no_peers);
@@ -131,6 +134,7 @@ fn bench(arguments: &Arguments) -> Result<(), String> {
             "network" => on_one_host(network, rounds(ONE_ROUNDS))?,
             "scale" => on_one_host(scale, rounds(ROUNDS))?,
             "update" => on_one_host(update, rounds(ROUNDS))?,
+            "mistakes" | "redeploy" => orchestrators::measure(name, peers, workload, &mut failures)?,
             "health" => on_one_host(health, rounds(ROUNDS))?,
             "container" => runtimes::measure(!arguments.no_peers, rounds(runtimes::SERIES))?,
             "build" => images::build(dockerd(arguments)?.as_ref(), arguments.rounds.map(usize::from))?,

@@ -1,10 +1,14 @@
-//! Start, recovery and memory on one host: Roster, its previous release, Swarm, Nomad and Kubernetes.
+//! Start, recovery, memory and updates on one host: Roster, its previous release, Swarm, Nomad and Kubernetes.
 //!
 //! Each of the [`systems`] runs alone in a [`sandbox`], where the same [`observer`] gives it the same workload. The
 //! observer is this program, started again with `--observe`.
 
+mod deployment;
+mod mistakes;
 mod observer;
+mod redeploy;
 mod sandbox;
+mod slow_registry;
 mod systems;
 
 use observer::Samples;
@@ -16,23 +20,35 @@ use crate::{
     report::{Aim, Row},
 };
 
-/// The benchmarks whose rows one run yields.
+/// These benchmarks share one run.
 pub const BENCHES: [&str; 3] = ["apply", "restart", "weight"];
 
 /// The rows of Roster next to each of `peers`. A peer that fails is added to `failures`, and the others still run.
-pub fn measure(peers: &[System], workload: Workload, failures: &mut Vec<String>) -> Result<Vec<Row>, String> {
+pub fn measure(
+    bench: &str,
+    peers: &[System],
+    workload: Workload,
+    failures: &mut Vec<String>,
+) -> Result<Vec<Row>, String> {
     let run = |system: System| {
         let options = [
+            bench.to_owned(),
             format!("--observe={}", system.name()),
             format!("--replicas={}", workload.replicas),
             format!("--rounds={}", workload.rounds),
         ];
-        let observed = sandbox::run(&system.software()?, &options).and_then(|json| Ok(serde_json::from_str(&json)?));
-        observed.map(rows).map_err(|error| format!("{}: {error}", system.name()))
+        let observed = sandbox::run(&system.software()?, &options).and_then(|json| {
+            Ok(match bench {
+                "mistakes" => mistakes::rows(serde_json::from_str(&json)?),
+                "redeploy" => redeploy::rows(serde_json::from_str(&json)?),
+                _ => rows(serde_json::from_str(&json)?),
+            })
+        });
+        observed.map_err(|error| format!("{}: {error}", system.name()))
     };
     let ours = run(System::Roster)?;
     let mut theirs = Vec::new();
-    for peer in peers {
+    for peer in peers.iter().filter(|peer| bench != "redeploy" || peer.has_port()) {
         match peer.software().map(|_| run(*peer)) {
             Ok(Ok(rows)) => theirs.push((peer.name(), rows)),
             Ok(Err(error)) => failures.push(error),
@@ -43,10 +59,15 @@ pub fn measure(peers: &[System], workload: Workload, failures: &mut Vec<String>)
 }
 
 /// The part that runs in the sandbox. It prints the samples as JSON.
-pub fn observe(system: System, workload: Workload) -> sandbox::Result<()> {
+pub fn observe(bench: &str, system: System, workload: Workload) -> sandbox::Result<()> {
     sandbox::enter()?;
-    eprintln!("bench: {}: {}, {} replicas", system.name(), system.start()?, workload.replicas);
-    println!("{}", serde_json::to_string(&observer::measure(system, workload)?)?);
+    eprintln!("bench: {}: {}", system.name(), system.start()?);
+    let json = match bench {
+        "mistakes" => serde_json::to_string(&mistakes::measure(system)?),
+        "redeploy" => serde_json::to_string(&redeploy::measure(system)?),
+        _ => serde_json::to_string(&observer::measure(system, workload)?),
+    };
+    println!("{}", json?);
     Ok(())
 }
 

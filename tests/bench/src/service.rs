@@ -71,7 +71,7 @@ impl Client {
         netns.within(|| {
             let mut last_error = "none".to_owned();
             while began.elapsed() < TIMEOUT {
-                match request(address, POLL_INTERVAL.max(began.elapsed() / CONNECT_TIMEOUT_DIVISOR)) {
+                match request(address, POLL_INTERVAL.max(began.elapsed() / CONNECT_TIMEOUT_DIVISOR), RESPONSE_TIMEOUT) {
                     Ok(id) => seen.extend([id]),
                     Err(error) => {
                         last_error = error.to_string();
@@ -89,9 +89,9 @@ impl Client {
 }
 
 /// Returns the ID of the container that answers.
-fn request(address: &SocketAddr, connect_timeout: Duration) -> io::Result<String> {
+pub fn request(address: &SocketAddr, connect_timeout: Duration, response_timeout: Duration) -> io::Result<String> {
     let mut stream = TcpStream::connect_timeout(address, connect_timeout)?;
-    stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+    stream.set_read_timeout(Some(response_timeout))?;
     stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
     let mut response = String::new();
     stream.read_to_string(&mut response)?;

@@ -20,16 +20,15 @@ use roster_tests::{
 use serde::{Deserialize, Serialize};
 
 use super::{
+    deployment::{Deployment, FIRST_PORT},
     sandbox::{ADDRESS, Result},
     systems::{self, System},
 };
 use crate::{
-    service::{Client, poll_interval},
+    service::{Client, poll_interval, script},
     weight,
 };
 
-/// In Kubernetes's range for node ports.
-const FIRST_PORT: u16 = 30080;
 const ROUNDS_WITH_ONE: usize = 5;
 const ROUNDS_WITH_MANY: usize = 3;
 /// A system has finished its previous work when it uses less than this percentage of a CPU.
@@ -106,7 +105,8 @@ struct Service {
 
 impl Service {
     fn create(&self, replicas: usize, times: &mut Times) -> Result<()> {
-        let command = self.system.create_command(self.port, replicas)?;
+        let service = Deployment::new(self.port, replicas, &script(&self.port.to_string()));
+        let command = Deployment { is_immediate: true, ..service }.submit_command(self.system)?;
         let status = self.time(replicas, times, || systems::spawn(command))?.wait()?;
         if status.success() { Ok(()) } else { Err(format!("cannot create a service: {status}").into()) }
     }
@@ -148,7 +148,7 @@ fn settle(processes: usize) -> Result<()> {
     until("the system to be idle", || Ok(cpu_percent(QUIET_PERIOD)? < QUIET))
 }
 
-fn until(what: &str, is_done: impl Fn() -> Result<bool>) -> Result<()> {
+pub(super) fn until(what: &str, is_done: impl Fn() -> Result<bool>) -> Result<()> {
     let began = Instant::now();
     while !is_done()? {
         if began.elapsed() > TIMEOUT {

@@ -1,4 +1,4 @@
-//! How each orchestrator is started in the sandbox, and how it creates and removes a service.
+//! How each orchestrator is started in the sandbox, and how it removes a service.
 
 use std::{
     env,
@@ -11,7 +11,7 @@ use clap::ValueEnum;
 use roster_tests::{lab::cluster::programs, processes};
 
 use super::sandbox::{ADDRESS, IMAGE, Result, Software};
-use crate::{environment, service::script};
+use crate::environment;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum System {
@@ -70,36 +70,6 @@ impl System {
             Self::Kubernetes => start_kubernetes(),
         }?;
         Ok(version.lines().next().unwrap_or("unknown version").to_owned())
-    }
-
-    /// Prepares the command that creates a service. The port is also its name and the marker of its processes.
-    pub(super) fn create_command(self, port: u16, replicas: usize) -> Result<Command> {
-        let script = script(&port.to_string());
-        let from_file = |line: &str, template: &str, script: &str| {
-            let spec = template.replace("@PORT@", &port.to_string()).replace("@REPLICAS@", &replicas.to_string());
-            write_config("service", &spec.replace("@SCRIPT@", script))?;
-            Ok(command(&format!("{line} ./service")))
-        };
-        match self {
-            Self::Roster | Self::Previous => {
-                from_file("rctl apply --detach -q", include_str!("config/compose.yaml"), &script.replace('$', "$$"))
-            }
-            Self::Nomad => from_file("nomad job run -detach", include_str!("config/job.hcl"), &script),
-            Self::Kubernetes => {
-                from_file("kubectl create --validate=false -f", include_str!("config/deployment.yaml"), &script)
-            }
-            Self::Swarm | Self::SwarmCrun => {
-                // With a name instead of the ID, Swarm would ask a registry for every task.
-                let image = run(&format!("docker images --quiet --no-trunc {IMAGE}"))?;
-                let network = if self == Self::Swarm { "--network=bench" } else { "" };
-                let mut create = command(&format!(
-                    "docker service create --detach --name=s{port} --no-resolve-image --restart-delay=0s \
-                     --stop-grace-period=0s --replicas={replicas} {network} {image} sh -c"
-                ));
-                create.arg(script);
-                Ok(create)
-            }
-        }
     }
 
     pub(super) fn remove(self, port: u16) -> Result<()> {
@@ -174,7 +144,7 @@ fn write_config(path: &str, template: &str) -> Result<()> {
 }
 
 /// `line` is split at whitespace.
-fn command(line: &str) -> Command {
+pub(super) fn command(line: &str) -> Command {
     let mut words = line.split_whitespace();
     let mut command = Command::new(words.next().expect("a command line names a program"));
     command.args(words).stdin(Stdio::null());
@@ -184,7 +154,7 @@ fn command(line: &str) -> Command {
     command
 }
 
-fn run(line: &str) -> Result<String> {
+pub(super) fn run(line: &str) -> Result<String> {
     Ok(processes::run(&mut command(line))?)
 }
 
