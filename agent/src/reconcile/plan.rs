@@ -19,20 +19,14 @@
 
 mod exposure;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use roster_agent_containers::{Exposure, Phase, Started};
+use roster_agent_containers::{Phase, Started};
 use roster_model::{
     assignment::{Assignment, AssignmentSet},
     cause::{Cause, StopReason},
-    collect::CollectBTree,
     id::{NetworkName, TaskId},
     network::NetworkView,
-    remote::Remote,
     spec::HealthTest,
     task::{Desired, TaskState, TaskStatus},
 };
@@ -75,55 +69,11 @@ pub enum Partner {
     Gone,
 }
 
-/// Everything a plan depends on.
-#[derive(Clone, Copy, Debug)]
-pub struct View<'a> {
-    /// `None`: neither the controller nor the ledger has provided a set.
-    pub set: Option<&'a AssignmentSet>,
-    /// What runs on other hosts.
-    pub remote: &'a Remote,
-    pub footing: PlanContext,
-    pub tasks: &'a BTreeMap<TaskId, Local>,
-    /// The ports and DNS records that are currently published. `None`: unknown.
-    pub published: Option<&'a Exposure>,
-    pub now: Moment,
-}
-
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Plan {
-    pub steps: Vec<Step>,
-    /// When to plan again if no event occurs.
-    pub wake: Option<BootTime>,
-}
-
 /// One task's part of a plan.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Next {
     pub step: Option<Step>,
     pub wake: Option<BootTime>,
-}
-
-/// The whole plan.
-pub fn plan(view: View<'_>) -> Plan {
-    let mut plan = Plan::default();
-    let Some(set) = view.set else { return plan };
-    plan.steps.extend(publish(
-        set,
-        view.remote,
-        &Vec::from_iter(view.remote.replacements.values()),
-        view.tasks,
-        view.published,
-    ));
-    let nothing = Local::default();
-    let ids: BTreeSet<&TaskId> = set.tasks.keys().chain(view.tasks.keys()).collect_set();
-    for id in ids {
-        let local = view.tasks.get(id).unwrap_or(&nothing);
-        let context = PlanContext { partner: Partner::of(set.tasks.get(id), view.tasks), ..view.footing };
-        let next = next(id, DesiredTask::of(set, id), context, local, view.now);
-        plan.steps.extend(next.step);
-        plan.wake = earlier(plan.wake, next.wake);
-    }
-    plan
 }
 
 impl Partner {
@@ -397,13 +347,6 @@ fn stop(task: TaskId, why: Why, grace: Duration, facts: &Facts, now: Moment) -> 
 
 fn kill_due(stopping: &Stopping) -> BootTime {
     stopping.killed.map_or(stopping.kill_at.boot, |at| at.plus(KILL_RETRY_INTERVAL))
-}
-
-pub fn earlier(a: Option<BootTime>, b: Option<BootTime>) -> Option<BootTime> {
-    match (a, b) {
-        (Some(a), Some(b)) => Some(a.min(b)),
-        (a, b) => a.or(b),
-    }
 }
 
 #[cfg(test)]

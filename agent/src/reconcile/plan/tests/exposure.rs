@@ -1,10 +1,10 @@
 //! The backends of published ports and DNS names.
 
-use roster_agent_containers::Started;
+use roster_agent_containers::{Exposure, Started};
 use roster_agent_network::RemoteHosts;
 use roster_model::{
     network::{Endpoint, NetworkSettings},
-    remote::{Host, Hosts, RemoteReplica, Standing},
+    remote::{Host, Hosts, Remote, RemoteReplica, Standing},
     task::Health,
 };
 

@@ -1,8 +1,11 @@
 //! A model-based test: a host as a few maps, an agent that may crash at any step, and random external events. Once the
 //! events stop, the plan must converge, and no invariant may have been violated on the way.
 
+use std::collections::BTreeSet;
+
 use proptest::prelude::*;
-use roster_agent_containers::{Ended, Exit, Prepared, RuntimeError, Started};
+use roster_agent_containers::{Ended, Exit, Exposure, Prepared, RuntimeError, Started};
+use roster_model::remote::Remote;
 
 use super::*;
 use crate::reconcile::local::Done;
@@ -20,6 +23,7 @@ enum Event {
     Pause(usize, bool),
     /// The controller is connected, and its set is authoritative.
     Connect,
+    LoseLeader,
     /// The node gains or loses its lease.
     Lease(bool),
     Exit(usize),
@@ -48,12 +52,15 @@ struct Host {
     frozen: BTreeSet<TaskId>,
     leads_to: BTreeSet<Ipv4Addr>,
     starts: BTreeMap<TaskId, u32>,
+    /// How often each task may start again, after restarts without a leader.
+    restarts: BTreeMap<TaskId, u32>,
     // The disk.
     journal: BTreeMap<TaskId, (Option<Timestamp>, Option<TaskStatus>)>,
     // The agent.
     set: AssignmentSet,
     authoritative: bool,
     leased: bool,
+    leader_lost: Option<BootTime>,
     tasks: BTreeMap<TaskId, Local>,
     published: Option<Exposure>,
     now: u64,
@@ -64,7 +71,12 @@ impl Host {
         plan(View {
             set: Some(&self.set),
             remote: &Remote::default(),
-            footing: PlanContext { authoritative: self.authoritative, leased: self.leased, ..PlanContext::default() },
+            footing: PlanContext {
+                authoritative: self.authoritative,
+                leased: self.leased,
+                leader_lost: self.leader_lost,
+                ..PlanContext::default()
+            },
             tasks: &self.tasks,
             published: self.published.as_ref(),
             now: at(self.now),
@@ -81,6 +93,7 @@ impl Host {
                 if !stopping && !returns {
                     let mut wanted = assignment(name, desired.clone());
                     Arc::make_mut(&mut wanted.spec).singleton = *task == 0;
+                    wanted.restart_policy = Some(Default::default());
                     wanted.shares_with = (*task == 2).then(|| id(TASKS[1]));
                     self.set.tasks.insert(id(name), wanted);
                     self.ensure(&id(name));
@@ -101,7 +114,8 @@ impl Host {
                 }
             }
             Event::Drop(task) => _ = self.set.kept.remove(&id(TASKS[*task])),
-            Event::Connect => self.authoritative = true,
+            Event::Connect => (self.authoritative, self.leader_lost) = (true, None),
+            Event::LoseLeader => _ = self.leader_lost.get_or_insert(at(self.now).boot),
             Event::Lease(leased) => self.leased = *leased,
             Event::Exit(task) => self.exit(&id(TASKS[*task]), Exit::Code(1)),
             Event::Sicken(task) => self.sicken(&id(TASKS[*task])),
@@ -152,6 +166,7 @@ impl Host {
         self.published = None;
         self.authoritative = false;
         self.leased = false;
+        self.leader_lost = Some(at(self.now).boot);
         for task in self.set.tasks.keys().chain(self.containers.keys()).cloned().collect::<Vec<_>>() {
             self.ensure(&task);
         }
@@ -175,7 +190,9 @@ impl Host {
             local.begin(step, now);
         }
         let result = match how {
-            How::Fails { transient } if !matches!(step, Step::Settle { .. } | Step::Forget { .. }) => {
+            How::Fails { transient }
+                if !matches!(step, Step::Settle { .. } | Step::Restart { .. } | Step::Forget { .. }) =>
+            {
                 let cause = Cause::StartFailed { step: "model".into(), error: "as it likes".into() };
                 if let Step::Start { assignment, .. } = step {
                     self.containers.insert(assignment.task.clone(), Phase::Broken);
@@ -200,6 +217,15 @@ impl Host {
             _ => None,
         };
         match step {
+            Step::Restart { .. } => {
+                assert!(self.leader_lost.is_some(), "{step:?} although the agent has a leader");
+                assert!(wanted.is_some_and(|wanted| wanted.desired == Desired::Run), "{step:?} of an unwanted task");
+                assert!(!self.tasks[task].facts.acknowledged, "{step:?} of a task that a leader may have replaced");
+            }
+            Step::Start { .. } if self.restarts.contains_key(task) => {
+                assert_eq!(address(task), None, "{step:?} beside a running container");
+                assert!(self.starts[task] <= self.restarts[task], "{step:?} twice for one restart");
+            }
             Step::Start { assignment, .. } => {
                 assert!(self.leased || !assignment.spec.singleton, "{step:?} without a lease");
                 if let Some(partner) = &assignment.shares_with {
@@ -235,7 +261,7 @@ impl Host {
         match step {
             Step::Prepare { .. } => return Done::Prepared(Prepared::default()),
             Step::Start { assignment, .. } => {
-                let number = self.starts.len() as u8 + 2;
+                let number = self.starts.values().sum::<u32>() as u8 + 2;
                 let started = Started {
                     pid: 1,
                     address: Some(Ipv4Addr::new(10, 0, 0, number)),
@@ -267,7 +293,10 @@ impl Host {
             }
             // The model's containers ignore the stop signal.
             Step::Stop { task, .. } => _ = self.frozen.remove(task),
-            Step::Restart { .. } => panic!("a restart although the agent has a leader"),
+            Step::Restart { task, restarts } => {
+                *self.restarts.entry(task.clone()).or_default() += 1;
+                self.journal.insert(task.clone(), (Some(restarts.at), None));
+            }
             Step::Abandon { .. } | Step::Forget { .. } | Step::PostStart { .. } | Step::PreStop { .. } => {}
         }
         Done::Nothing
@@ -288,6 +317,7 @@ impl Host {
         match (step, result) {
             (Step::Forget { .. }, _) => _ = self.tasks.remove(task),
             (Step::Settle { status, .. }, _) => local.settle(status.clone(), at(self.now).boot),
+            (Step::Restart { restarts, .. }, _) => local.restart(restarts.clone()),
             (Step::Abandon { .. }, _) => local.abandoned(),
             (step, result) => {
                 let exited = matches!(self.containers.get(task), Some(Phase::Ended(_)));
@@ -368,21 +398,22 @@ fn event() -> impl Strategy<Value = Event> {
         1 => Just(How::KillsAgent),
     ];
     prop_oneof![
-        3 => task().prop_map(|task| Event::Want(task, Desired::Run)),
-        1 => task().prop_map(|task| Event::Want(task, Desired::Stop(StopReason::Updated))),
-        1 => task().prop_map(Event::Leave),
-        1 => task().prop_map(Event::LeaveForInspection),
-        1 => task().prop_map(Event::Drop),
-        2 => (task(), any::<bool>()).prop_map(|(task, paused)| Event::Pause(task, paused)),
-        1 => Just(Event::Connect),
-        1 => any::<bool>().prop_map(Event::Lease),
-        1 => task().prop_map(Event::Exit),
-        1 => task().prop_map(Event::Sicken),
-        2 => task().prop_map(Event::Acknowledge),
-        2 => (0_u64..3000).prop_map(Event::Pass),
-        12 => (0_usize..8, how).prop_map(|(nth, how)| Event::Step(nth, how)),
-        1 => Just(Event::Crash),
-    ]
+            3 => task().prop_map(|task| Event::Want(task, Desired::Run)),
+            1 => task().prop_map(|task| Event::Want(task, Desired::Stop(StopReason::Updated))),
+            1 => task().prop_map(Event::Leave),
+            1 => task().prop_map(Event::LeaveForInspection),
+            1 => task().prop_map(Event::Drop),
+            2 => (task(), any::<bool>()).prop_map(|(task, paused)| Event::Pause(task, paused)),
+            1 => Just(Event::Connect),
+    1 => Just(Event::LoseLeader),
+            1 => any::<bool>().prop_map(Event::Lease),
+            1 => task().prop_map(Event::Exit),
+            1 => task().prop_map(Event::Sicken),
+            2 => task().prop_map(Event::Acknowledge),
+            2 => (0_u64..3000).prop_map(Event::Pass),
+            12 => (0_usize..8, how).prop_map(|(nth, how)| Event::Step(nth, how)),
+            1 => Just(Event::Crash),
+        ]
 }
 
 proptest! {
@@ -398,5 +429,26 @@ proptest! {
         host.check_rest();
         prop_assert_eq!(host.plan(), Plan::default());
         prop_assert!(is_settled(&host.set, &host.tasks));
+    }
+
+    #[test]
+    fn the_host_also_converges_after_a_restart_without_a_leader(events in prop::collection::vec(event(), 0..40)) {
+        let mut host = Host::default();
+        (0..TASKS.len()).for_each(|task| host.happen(&Event::Want(task, Desired::Run)));
+        host.come_to_rest();
+        host.happen(&Event::LoseLeader);
+        host.happen(&Event::Exit(1));
+        for _ in 0..20 {
+            if host.restarts.is_empty() {
+                host.happen(&Event::Pass(3000));
+                host.happen(&Event::Step(0, How::Succeeds));
+            }
+        }
+        prop_assert!(!host.restarts.is_empty());
+        for event in &events {
+            host.happen(event);
+        }
+        host.come_to_rest();
+        host.check_rest();
     }
 }
