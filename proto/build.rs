@@ -28,6 +28,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let boxed = [
         "ContainerAnswer.answer.usage",
         "ContainerRequest.request.prepare",
+        "Request.request.prepare",
         "InventoryChange.change.service",
         "InventoryChange.change.task",
         "InventoryChange.change.node",

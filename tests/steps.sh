@@ -4,7 +4,7 @@
 declare -A TIERS
 TIERS[quick]="build unit containers cluster"
 TIERS[ci]="tools ${TIERS[quick]} system vm upgrade lints portable"
-TIERS[all]="${TIERS[ci]} nft macos systemd setup release fuzz"
+TIERS[all]="${TIERS[ci]} simulation nft macos systemd setup release fuzz"
 
 # contains LIST WORD...: whether one of the words is in the list.
 contains() {
@@ -19,13 +19,13 @@ skip() { echo "SKIPPED: $*" >> "$ROSTER_SKIPS"; }
 with_prerequisites() {
     local step
     if contains "$1" tools system lints nft || [ "$tier" != quick ]; then printf 'tools '; fi
-    if contains "$1" build unit containers cluster named system vm upgrade nft; then printf 'build '; fi
+    if contains "$1" build unit simulation containers cluster named system vm upgrade nft; then printf 'build '; fi
     for step in $1; do contains "tools build" "$step" || printf '%s ' "$step"; done
 }
 
 # Prints why this host cannot run the step, or nothing.
 obstacle() {
-    if contains "tools build unit named lints portable macos" "$1"; then
+    if contains "tools build unit simulation named lints portable macos" "$1"; then
         return
     elif [ -n "$no_containers" ]; then
         echo "$no_containers"
@@ -79,6 +79,13 @@ step_unit() {
     # So that a test fails if it needs root and is not marked.
     [ -n "$no_containers" ] || unprivileged=(setpriv '--bounding-set=-sys_admin,-net_admin,-mknod,-chown' --inh-caps=-all)
     "${unprivileged[@]}" "${CARGO_TEST[@]}" --tests 2>&1 | summarize
+}
+
+# The step `unit` draws the same histories on every run.
+step_simulation() {
+    local settings=("PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-$((RANDOM << 15 | RANDOM))}" "PROPTEST_CASES=${PROPTEST_CASES:-1000}")
+    echo "${settings[*]} repeats this step"
+    env "${settings[@]}" "${CARGO_TEST[@]}" --lib -- the_guarantees_hold 2>&1 | summarize
 }
 
 step_containers() {

@@ -29,9 +29,12 @@ use std::{
 
 use bytes::Bytes;
 use roster_agent_builder::{BuildInput, Builder, BuilderError};
-use roster_agent_containers::linux::{
-    LinuxRuntime, Seen,
-    live::{LiveError, LiveInput, LiveOutput},
+use roster_agent_containers::{
+    RuntimeError,
+    linux::{
+        LinuxRuntime, Seen,
+        live::{LiveError, LiveInput, LiveOutput},
+    },
 };
 use roster_agent_image::{
     Archive, ErrorKind, Found, Image, ImageError, ImageStore, PeerReachability, PeerSource, Wanted, is_same_reference,
@@ -47,8 +50,7 @@ use roster_proto::wire::{
     volume_request,
 };
 use roster_runtime::error::StartError;
-use roster_util::error::Chain;
-use roster_util::task::blocking;
+use roster_util::{error::Chain, task::blocking};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::io::StreamReader;
 use tonic::transport::Channel;
@@ -170,6 +172,10 @@ impl Handlers for HostHandlers {
 
     async fn examine(&self) -> Result<wire::HostState, Failure> {
         self.examiner.examine().await
+    }
+
+    async fn prepare(&self, assignment: &Assignment) -> Result<(), RuntimeError> {
+        self.runtime.check(assignment).await
     }
 
     async fn make_program_image(&self, path: &str, name: String) -> Result<Vec<ImageInfo>, Failure> {

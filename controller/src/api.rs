@@ -36,11 +36,15 @@ pub(crate) mod version_gate;
 mod volumes;
 mod watch;
 
-use std::{future::Future, ops::RangeInclusive, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, future::Future, ops::RangeInclusive, sync::Arc, time::Duration};
 
-use roster_controller_core::state::{
-    ClusterState, MAX_NODE_LABELS,
-    command::{Command, Findings},
+use roster_controller_core::{
+    plan::never_up,
+    protocol::SAFE_UPDATES,
+    state::{
+        ClusterState, MAX_NODE_LABELS,
+        command::{Command, Findings},
+    },
 };
 use roster_model::{
     id::{NodeId, ServiceId, StackName, Version},
@@ -192,7 +196,7 @@ impl Control for Api {
 
     async fn revisions(&self, request: Request<wire::RevisionsRequest>) -> Reply<wire::RevisionsResponse> {
         let state = read(&self.cluster, &request).await?;
-        history::list(state, request.into_inner().stack).await
+        history::list(&self.cluster, state, request.into_inner().stack).await
     }
 
     async fn compare_revisions(
@@ -432,7 +436,11 @@ impl Api {
             crate::survey::of_stack(&self.broker, state, stack, is_trusted),
             images::architectures::of_stack(state, &self.broker, stack, is_trusted),
         );
-        Findings { image_architectures, ..data }
+        let never_up = match state.controllers_support(SAFE_UPDATES) {
+            true => never_up(state, &stack.name, &self.cluster.clock(state)),
+            false => BTreeSet::new(),
+        };
+        Findings { image_architectures, never_up, ..data }
     }
 
     async fn change(&self, requester: Requester, command: Command) -> Reply<wire::ChangeResponse> {

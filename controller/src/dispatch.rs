@@ -153,6 +153,7 @@ impl Dispatch for Dispatcher {
                 Some(Some(wire::answer_part::Part::ImagesKept(kept))) => Reply::Part(Part::ImagesKept(kept.images)),
                 Some(Some(wire::answer_part::Part::Found(found))) => Reply::Part(Part::Found(found)),
                 Some(Some(wire::answer_part::Part::Host(state))) => Reply::Part(Part::Host(state)),
+                Some(Some(wire::answer_part::Part::Preparation(response))) => Reply::Part(Part::Preparation(response)),
                 Some(Some(wire::answer_part::Part::Faults(answer))) => Reply::Part(Part::Faults(answer)),
                 Some(Some(wire::answer_part::Part::Failure(failure))) => Reply::Failure(failure),
                 Some(Some(wire::answer_part::Part::RequestId(_)) | None) => {

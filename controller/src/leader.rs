@@ -15,11 +15,13 @@ pub mod incidents;
 pub mod liveness;
 pub mod membership;
 pub mod node_load;
+mod preparations;
 pub mod usage;
 pub mod volume_copies;
 pub mod volume_moves;
 
 use std::{
+    collections::BTreeSet,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -29,15 +31,16 @@ use roster_controller_core::{
     state::{
         ClusterState,
         command::{Change, Command, Refusal},
+        preparation::Preparation,
     },
 };
 use roster_controller_raft::Leadership;
-use roster_util::error::chain;
-use roster_util::task::blocking;
+use roster_util::{error::chain, task::blocking};
 use tokio::sync::watch;
 
 use crate::{
     cluster::{ChangeError, Cluster},
+    dispatch::broker::Broker,
     metrics::Metrics,
 };
 
@@ -51,6 +54,9 @@ pub struct Reconciler {
     metrics: Arc<Metrics>,
     states: watch::Receiver<Arc<ClusterState>>,
     memory: PlanCache,
+    broker: Arc<Broker>,
+    /// Those of the latest plan.
+    preparations: watch::Sender<BTreeSet<Preparation>>,
 }
 
 /// The store stopped; there is nothing left to reconcile.
@@ -62,9 +68,9 @@ struct Settled {
 }
 
 impl Reconciler {
-    pub fn new(cluster: Cluster, metrics: Arc<Metrics>) -> Self {
+    pub fn new(cluster: Cluster, broker: Arc<Broker>, metrics: Arc<Metrics>) -> Self {
         let states = cluster.watch();
-        Self { cluster, metrics, states, memory: PlanCache::default() }
+        Self { cluster, metrics, states, memory: PlanCache::default(), broker, preparations: watch::Sender::default() }
     }
 
     pub async fn run(self) {
@@ -74,7 +80,13 @@ impl Reconciler {
 
     async fn lead(mut self) {
         let mut leadership = self.cluster.leadership();
-        while one_term(&mut leadership, self.reconcile()).await.is_ok() {}
+        while one_term(&mut leadership, self.reconcile_and_prepare()).await.is_ok() {}
+    }
+
+    async fn reconcile_and_prepare(&mut self) -> Result<(), Stopped> {
+        self.preparations.send_replace(BTreeSet::new());
+        let (cluster, broker, needed) = (self.cluster.clone(), self.broker.clone(), self.preparations.subscribe());
+        tokio::try_join!(self.reconcile(), preparations::run(&cluster, &broker, needed)).map(drop)
     }
 
     /// Runs one pass after another until the store stops.
@@ -125,6 +137,7 @@ impl Reconciler {
             let plan;
             (plan, self.memory) = planned.await;
             self.metrics.planned(begun.elapsed());
+            self.preparations.send_replace(plan.preparations);
             // Use elapsed time, because the wall clock may be stepped in the meantime.
             let next_wake = plan.next_wake.map(|moment| begun + moment.since(now));
             if plan.changes.is_empty() {

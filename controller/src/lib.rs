@@ -363,6 +363,7 @@ async fn serve(
         shutdown: stopping.clone(),
     };
     let faults = Faults::new(cluster.clone(), broker.clone());
+    let reconciler = Reconciler::new(cluster.clone(), broker.clone(), metrics.clone());
     let data = leader::data::Data::new(cluster.clone(), broker.clone());
     let deletions = leader::containers::run(cluster.clone(), broker.clone());
     let images = Images::new(cluster.clone(), broker.clone(), config.image_care);
@@ -417,7 +418,7 @@ async fn serve(
         }
     };
     servers.spawn(until_stopped(Box::pin(initial_generations.record(cluster.clone()))));
-    let reconciler = Reconciler::new(cluster.clone(), metrics.clone());
+
     servers.spawn(until_stopped(Box::pin(reconciler.run())));
     let backups = leader::backups::run(cluster.clone(), vault.clone(), config.home().backups());
     servers.spawn(until_stopped(Box::pin(backups)));

@@ -468,8 +468,8 @@ pub struct Waiting {
     #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = duration)]
     pub timeout: std::time::Duration,
 
-    /// How long a replica without a healthcheck must run to count as up [default: its service's
-    /// update_config.monitor, 5s]
+    /// How long a replica without a healthcheck must run to count as up, unless an automatic rollback is still
+    /// possible [default: its service's update_config.monitor, 5s]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub settle: Option<std::time::Duration>,
 }

@@ -32,7 +32,7 @@ use roster_agent_image::{Image, ImageError, ImageStore};
 use roster_agent_network::{Attachment, Network, NetworkEndpoint, NetworkError};
 use roster_archive::Root;
 use roster_model::{
-    assignment::{Assignment, VolumeIdentity},
+    assignment::{Assignment, PublishedPort, VolumeIdentity},
     cause::Cause,
     collect::CollectBTree,
     fault::Squeeze,
@@ -41,16 +41,10 @@ use roster_model::{
     spec::{Hook, NetworkMode, Protocol, TaskSpec},
 };
 use roster_proto::wire::live_work::Work;
-pub use roster_shim::throttle::OrderError;
 use roster_shim::{clock::BootTime, external_runtime::ExternalRuntime};
-use roster_util::error::Chain;
-use roster_util::task::blocking;
+use roster_util::{error::Chain, task::blocking};
 use tokio::{net::TcpStream, sync::Mutex};
 
-pub use self::{
-    containers::Seen,
-    volumes::{ImportMode, Source, VolumeError, VolumeMoves, Wanted as WantedVolume},
-};
 use self::{
     containers::{
         Containers, ContainersConfig, OpenError, RootImage,
@@ -62,8 +56,15 @@ use self::{
     live::{LiveError, LiveInput, LiveOutput},
     logs::{LogIndex, LogSource},
 };
-use super::{Ended, Exposure, Observed, Phase, Prepared, Probed, Runtime, RuntimeError, Started};
-use crate::{cdi::Cdi, secrets::Files};
+use crate::{
+    Ended, Exposure, Observed, Phase, Prepared, Probed, Runtime, RuntimeError, Started, cdi::Cdi, secrets::Files,
+};
+pub use roster_shim::throttle::OrderError;
+
+pub use self::{
+    containers::Seen,
+    volumes::{ImportMode, Source, VolumeError, VolumeMoves, Wanted as WantedVolume},
+};
 
 /// The major and minor version of the oldest kernel that can run containers: the first with mount_setattr(2).
 pub const MINIMUM_KERNEL: (u32, u32) = (5, 12);
@@ -221,6 +222,24 @@ impl LinuxRuntime {
         Ok(match self.containers.open_stopped(id).await? {
             Some((root, opened)) => (root, Some(opened)),
             None => (self.containers.root(&self.containers.task_of(id))?, None),
+        })
+    }
+
+    /// Gets the images of a task that is not assigned yet, and checks that it could start.
+    pub async fn check(&self, assignment: &Assignment) -> Result<(), RuntimeError> {
+        let image = self.image(&assignment.spec).await?;
+        let sent_layers = self.sent_layers(&assignment.spec).await?;
+        self.containers
+            .preflight(
+                assignment,
+                RootImage { config: &image.config, layers: &image.layers, sent_layers: &sent_layers },
+            )
+            .await?;
+        // A TCP port stays taken. A UDP port may be a client's.
+        let is_udp = |port: &PublishedPort| port.protocol == Protocol::Udp;
+        self.ports_are_free(assignment).await.map_err(|RuntimeError { cause, .. }| RuntimeError {
+            transient: !matches!(cause, Cause::Impossible { .. }) || assignment.ports.iter().any(is_udp),
+            cause,
         })
     }
 

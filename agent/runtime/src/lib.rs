@@ -28,6 +28,7 @@ pub mod identity;
 mod init;
 mod intermediate;
 pub mod namespaces;
+pub mod preflight;
 pub mod process;
 mod program;
 mod reaper;

@@ -107,7 +107,7 @@ impl Program {
             say(InitMessage::Executing)?;
         }
         let mut denied = None;
-        for candidate in self.candidates() {
+        for candidate in candidates(&self.args[0], self.path_variable()) {
             let path = c_string(candidate.as_os_str().as_bytes())?;
             let Err(error) = nix::unistd::execve(&path, &args, &env);
             match error {
@@ -116,14 +116,19 @@ impl Program {
                 _ => return Err(cannot_run(&candidate, error)),
             }
         }
-        Err(denied.map_or_else(|| self.not_found(), |(path, error)| cannot_run(&path, error)))
+        Err(denied
+            .map_or_else(|| not_found(&self.args[0], self.path_variable()), |(path, error)| cannot_run(&path, error)))
     }
 
     /// Checks, as root, that the executable exists, so that the error is reported as early as possible.
     pub(crate) fn locate(&self) -> Result<(), StartError> {
         // A relative path is resolved from the working directory, which is entered later.
         let is_here = |path: &PathBuf| path.is_relative() || path.exists();
-        if self.candidates().iter().any(is_here) { Ok(()) } else { Err(self.not_found()) }
+        if candidates(&self.args[0], self.path_variable()).iter().any(is_here) {
+            Ok(())
+        } else {
+            Err(not_found(&self.args[0], self.path_variable()))
+        }
     }
 
     /// Applies working directory, limits, identity and privileges. Calls `warn` for optional parts that are
@@ -185,27 +190,6 @@ impl Program {
 
     fn path_variable(&self) -> &str {
         self.env.iter().find_map(|variable| variable.strip_prefix("PATH=")).unwrap_or_default()
-    }
-
-    fn candidates(&self) -> Vec<PathBuf> {
-        let name = &self.args[0];
-        if name.contains('/') {
-            return vec![PathBuf::from(name)];
-        }
-        let path = self.path_variable();
-        // An empty PATH has no entries; a single empty entry would mean the working directory.
-        path.split(':')
-            .filter(|_| !path.is_empty())
-            .map(|dir| Path::new(if dir.is_empty() { "." } else { dir }).join(name))
-            .collect()
-    }
-
-    fn not_found(&self) -> StartError {
-        let name = &self.args[0];
-        let place = if name.contains('/') { String::new() } else { format!(" in PATH={}", self.path_variable()) };
-        let reason =
-            format!("executable file not found{place}: no such program there (a shell calls this exit code 127)");
-        StartError::NotRun { what: format!("running {name:?}"), reason, code: NOT_FOUND }
     }
 }
 
@@ -273,7 +257,25 @@ pub(crate) fn preserve_fds_until(preserved: u32) -> Result<RawFd, StartError> {
     Ok(end)
 }
 
-fn cannot_run(path: &Path, error: Errno) -> StartError {
+/// The files that `name` may refer to, given the variable `PATH`.
+pub(crate) fn candidates(name: &str, path: &str) -> Vec<PathBuf> {
+    if name.contains('/') {
+        return vec![PathBuf::from(name)];
+    }
+    // An empty PATH has no entries; a single empty entry would mean the working directory.
+    path.split(':')
+        .filter(|_| !path.is_empty())
+        .map(|dir| Path::new(if dir.is_empty() { "." } else { dir }).join(name))
+        .collect()
+}
+
+pub(crate) fn not_found(name: &str, path: &str) -> StartError {
+    let place = if name.contains('/') { String::new() } else { format!(" in PATH={path}") };
+    let reason = format!("executable file not found{place}: no such program there (a shell calls this exit code 127)");
+    StartError::NotRun { what: format!("running {name:?}"), reason, code: NOT_FOUND }
+}
+
+pub(crate) fn cannot_run(path: &Path, error: Errno) -> StartError {
     let reason = match error {
         Errno::EACCES => {
             "permission denied: it is not executable, or its directory may not be entered (a shell calls this exit code 126)"

@@ -505,6 +505,7 @@ pub fn last_status(state: TaskState, cause: Cause, at: Timestamp, facts: &Facts)
         health: facts.health,
         started: facts.started,
         finished: Some(at),
+        healthy_for: facts.unhealthy.as_ref().and(facts.healthy_for),
         local_restarts: facts.restarts.clone(),
         ..TaskStatus::new(state, at)
     }

@@ -4,9 +4,12 @@ use std::{collections::BTreeSet, convert::Infallible};
 
 use bytes::Bytes;
 use roster_agent_builder::BuildInput;
-use roster_agent_containers::linux::live::{LiveInput, LiveOutput};
+use roster_agent_containers::{
+    RuntimeError,
+    linux::live::{LiveInput, LiveOutput},
+};
 use roster_agent_image::Archive;
-use roster_model::{id::TaskId, report::ImageInfo};
+use roster_model::{assignment::Assignment, id::TaskId, report::ImageInfo};
 use roster_proto::wire::{
     self, container_request, dispatch_client::DispatchClient, failure, fault_order, live_work::Work, volume_request,
 };
@@ -98,6 +101,9 @@ pub trait Handlers: Send + Sync + 'static {
 
     /// Measures the host for `rctl cluster check`.
     fn examine(&self) -> impl Future<Output = Result<wire::HostState, Failure>> + Send;
+
+    /// Gets the images of a task that is not assigned yet, and checks that it could start.
+    fn prepare(&self, assignment: &Assignment) -> impl Future<Output = Result<(), RuntimeError>> + Send;
 
     /// Makes an image whose only file, `path`, is the program of that name next to the agent.
     fn make_program_image(

@@ -11,7 +11,9 @@ use std::{
 
 use futures::StreamExt;
 use roster_agent_image::{Archive, ImageError, is_same_reference};
-use roster_model::{collect::CollectBTree, id::TaskId, probe, report::ImageInfo, task::Desired};
+use roster_model::{
+    assignment::Assignment, collect::CollectBTree, id::TaskId, probe, report::ImageInfo, task::Desired,
+};
 use roster_proto::{
     call,
     wire::{self, answer_part, dispatch_client::DispatchClient, request, volume_request},
@@ -131,6 +133,14 @@ async fn produce<S: Handlers>(
         }
         request::Request::Examine(_) => {
             _ = answer.send(part(answer_part::Part::Host(services.examine().await?))).await;
+            return Ok(());
+        }
+        request::Request::Prepare(assignment) => {
+            let assignment = Assignment::try_from(*assignment).map_err(|error| Failure::Invalid(error.to_string()))?;
+            let error = services.prepare(&assignment).await.err();
+            let response = error
+                .map(|error| wire::Preparation { failure: Some(error.cause.into()), is_transient: error.transient });
+            _ = answer.send(part(answer_part::Part::Preparation(response.unwrap_or_default()))).await;
             return Ok(());
         }
         request::Request::ProbeImage(name) => services.make_program_image(probe::PROGRAM, name).await?,

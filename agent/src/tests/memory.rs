@@ -444,6 +444,10 @@ impl Handlers for MemoryServices {
         Err(Failure::Precondition("this node has no host".to_owned()))
     }
 
+    async fn prepare(&self, _: &Assignment) -> Result<(), RuntimeError> {
+        Ok(())
+    }
+
     async fn make_program_image(&self, _: &str, _: String) -> Result<Vec<ImageInfo>, Failure> {
         Err(Failure::Precondition("this node has no host".to_owned()))
     }

@@ -40,9 +40,9 @@ mod steps;
 #[cfg(test)]
 mod tests;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use roster_model::{id::Version, node::Node, time::Timestamp};
+use roster_model::{id::Version, node::Node, spec::Reservations, task::Task, time::Timestamp};
 
 pub use self::{
     cache::PlanCache,
@@ -55,11 +55,12 @@ pub use self::{
         spec_diff::network_differences,
     },
     policy::volume_group::VolumeGroup,
-    replica::stability::is_stable,
+    replica::condition::is_stable,
     scheduler::container::node_for,
     status::{
+        assessment::never_up,
         choices::{choice_of_slots, choices},
-        view::{current_tasks, service_view},
+        view::{ServiceViews, current_tasks},
     },
     steps::{reap::LINGER, rebalance::settling},
 };
@@ -69,7 +70,7 @@ use self::{
     steps::{drain, reap, rebalance, sharing, slot},
 };
 pub use crate::state::HISTORY;
-use crate::state::{ClusterState, command::Change};
+use crate::state::{ClusterState, Service, command::Change, preparation::Preparation};
 
 /// A plan is truncated at this weight. A change weighs one, or more if it carries a long cause. This many changes take
 /// well under 2 MiB in the log.
@@ -83,6 +84,8 @@ pub struct Plan {
     /// The timestamp for the plan's log entry, which dates all of its changes.
     pub at: Timestamp,
     pub changes: Vec<Change>,
+    /// What nodes must prepare before replicas can be replaced. `Command::NotePreparation` records each result.
+    pub preparations: BTreeSet<Preparation>,
     /// Plan again at this time even if nothing is reported until then.
     pub next_wake: Option<Timestamp>,
 }
@@ -107,7 +110,13 @@ fn end_of_maintenance(state: &ClusterState, clock: &Clock) -> Option<Plan> {
     let over = |node: &&Arc<Node>| clock.maintenance_time_left(node) == Some(Duration::ZERO);
     let over = state.nodes.values().filter(over).map(|node| Change::EndMaintenance { node: node.id.clone() });
     let changes: Vec<Change> = over.collect();
-    let plan = Plan { base: state.plan_base, at: clock.now, changes, next_wake: Some(clock.now) };
+    let plan = Plan {
+        base: state.plan_base,
+        at: clock.now,
+        changes,
+        preparations: BTreeSet::new(),
+        next_wake: Some(clock.now),
+    };
     (!plan.changes.is_empty()).then_some(plan)
 }
 
@@ -116,7 +125,13 @@ fn end_of_maintenance(state: &ClusterState, clock: &Clock) -> Option<Plan> {
 fn end_of_brake(state: &ClusterState, clock: &Clock) -> Option<Plan> {
     let brake = state.brake.as_ref().filter(|brake| clock.brake_time_left(brake) == Some(Duration::ZERO))?;
     let at = brake.until.filter(|until| *until > clock.now)?;
-    Some(Plan { base: state.plan_base, at, changes: vec![Change::EndBrake], next_wake: Some(clock.now) })
+    Some(Plan {
+        base: state.plan_base,
+        at,
+        changes: vec![Change::EndBrake],
+        preparations: BTreeSet::new(),
+        next_wake: Some(clock.now),
+    })
 }
 
 /// Decides everything that must be done now. `seed` generates the new tasks' ids: use a fresh one for each plan.
@@ -150,7 +165,10 @@ fn pass(state: &ClusterState, clock: &Clock, seed: u64, memory: &mut PlanCache) 
     reconcile_brake(&mut draft);
     await_maintenance(&mut draft);
     if state.services.keys().any(|service| !draft.is_steady(service)) {
-        for service in depends_on::sorted(state) {
+        let mut services = depends_on::sorted(state);
+        // The room that a replica has left is for its replacement, not for a task that has been waiting for a node.
+        services.sort_by_cached_key(|service| !has_left_room(state, service));
+        for service in services {
             if !draft.is_steady(&service.id) {
                 slot::reconcile_service(&mut draft, &service);
                 slot::replace_exempt_task(&mut draft, &service.id);
@@ -163,12 +181,20 @@ fn pass(state: &ClusterState, clock: &Clock, seed: u64, memory: &mut PlanCache) 
     draft.refresh();
     drain::explain(&mut draft, &stuck);
     draft.create_unplaced();
+    draft.recheck_dependencies();
     sharing::reconcile(&mut draft);
     reap::reconcile(&mut draft);
     let (plan, hosts) = draft.finish();
     memory.remember_unbalanceable(helpless);
     hosts.into_iter().for_each(|hosts| memory.hosts = Arc::new(hosts));
     plan
+}
+
+/// Whether a replica with reservations has exited for a replacement that does not exist yet.
+fn has_left_room(state: &ClusterState, service: &Service) -> bool {
+    let has_exited = |task: &Arc<Task>| task.status.state.is_terminal() && task.is_stopped_for_replacement();
+    service.task_spec().resources.reservations != Reservations::default()
+        && state.tasks_now(&service.id).unsteady().any(|(_, tasks)| tasks.last().is_some_and(has_exited))
 }
 
 /// Plans without the cache, visiting every service and slot.

@@ -9,7 +9,7 @@ use roster_model::feature::Feature;
 /// Raise the upper bound when a message or command that older controllers do not know, or interpret differently, would
 /// break a guarantee. Keep the previous version for one release, to allow rolling upgrades; until every controller in
 /// the state supports the new version, propose nothing that needs it.
-pub const PROTOCOLS: RangeInclusive<u32> = 1..=6;
+pub const PROTOCOLS: RangeInclusive<u32> = 1..=7;
 
 /// The version that added most [`Feature`]s that specs use, `environment_unset`, and the stored
 /// history of updates.
@@ -75,6 +75,10 @@ pub const EVENT_FIELDS: u32 = 6;
 
 /// The version that added the log driver `journald`.
 pub const JOURNALD: u32 = 6;
+
+/// The version that added the preparation of replacements, the marks of revisions and replicas that did not work, and
+/// the move steps `Force` and `StopIfUnchanged`.
+pub const SAFE_UPDATES: u32 = 7;
 
 /// The version that a controller needs in order to store a spec with this feature.
 pub fn needed_for(feature: Feature) -> u32 {

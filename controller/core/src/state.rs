@@ -26,6 +26,7 @@ mod lost_changes;
 mod machine;
 mod networks;
 mod ports;
+pub mod preparation;
 mod replacements;
 mod requests;
 mod restart_policy;
@@ -213,6 +214,9 @@ pub struct Service {
     /// learning them replaces no task.
     #[serde(default, skip_serializing_if = "is_default")]
     pub image_architectures: BTreeMap<String, Architectures>,
+    /// Kept until the replacements that needed them are complete.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub preparations: preparation::PreparationResults,
 }
 
 /// A job's position in its schedule.
@@ -267,6 +271,7 @@ impl Service {
             volume_templates: BTreeMap::new(),
             last_nodes: OrdMap::new(),
             image_architectures: BTreeMap::new(),
+            preparations: OrdMap::new(),
         }
     }
 
@@ -445,6 +450,14 @@ impl ClusterState {
 
     pub fn node_is_ready(&self, node: &NodeId) -> bool {
         self.nodes.get(node).is_some_and(|node| node.state == NodeState::Ready)
+    }
+
+    /// The task as users see it.
+    pub fn task_view(&self, task: &Task) -> Task {
+        let mut view = task.clone();
+        view.status.is_stale =
+            !task.status.state.is_terminal() && task.node.as_ref().is_some_and(|node| !self.node_is_ready(node));
+        view
     }
 
     /// Whether the task is running, is healthy as far as is known, and its node is Ready.

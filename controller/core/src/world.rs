@@ -1,6 +1,10 @@
 //! A model cluster for tests: the log, the clock, and agents that carry out their assignments.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use roster_model::{
     cause::Cause,
@@ -15,9 +19,11 @@ use roster_model::{
 
 use crate::{
     plan::{self, Clock, Plan, PlanCache, VolumeGroup},
+    protocol::SAFE_UPDATES,
     state::{
         ClusterState, MoveOptions, MovePhase, MoveStep, OneOff,
-        command::{Change, Command, Entry, Outcome},
+        command::{Change, Command, Entry, Findings, Outcome},
+        preparation::{Preparation, PreparationFailure},
     },
 };
 
@@ -36,6 +42,10 @@ pub struct World {
     ahead: BTreeMap<NodeId, i64>,
     pub log: Vec<(Version, Entry)>,
     pub events: Vec<String>,
+    /// The images that nodes cannot prepare, with the failure. `None`: the download does not end. Others take no time.
+    pub unavailable_images: BTreeMap<String, Option<PreparationFailure>>,
+    /// The preparations that have met such a download.
+    pub downloading: BTreeSet<Preparation>,
     /// The leader's plan cache.
     memory: PlanCache,
     seed: u64,
@@ -87,7 +97,7 @@ impl World {
     }
 
     pub fn view(&self, service: &str) -> Option<ServiceView> {
-        plan::service_view(&self.state, &service_id(service), &self.clock)
+        plan::ServiceViews::new(&self.state, &self.clock).get(&service_id(service))
     }
 
     pub fn register(&mut self, node: &str, capacity: Capacity) -> Outcome {
@@ -105,7 +115,7 @@ impl World {
     /// Records that the image is for these architectures.
     pub fn note_architectures(&mut self, image: &str, architectures: &[&str]) -> Outcome {
         let image_architectures = [(image.to_owned(), architectures.iter().map(ToString::to_string).collect())].into();
-        let found = crate::state::command::Findings { image_architectures, ..Default::default() };
+        let found = Findings { image_architectures, ..Default::default() };
         self.apply(Command::NoteFindings { found })
     }
 
@@ -126,7 +136,11 @@ impl World {
 
     pub fn put(&mut self, services: &[(&str, ServiceSpec)], prune: bool) -> Outcome {
         let stack = stack_of(services);
-        self.apply(Command::PutStack { stack, prune, base: None, record: None, found: Default::default() })
+        let mut found = Box::<Findings>::default();
+        if self.state.controllers_support(SAFE_UPDATES) {
+            found.never_up = plan::never_up(&self.state, &stack.name, &self.clock);
+        }
+        self.apply(Command::PutStack { stack, prune, base: None, record: None, found })
     }
 
     /// Runs one task of a service's spec, as `rctl run` does.
@@ -160,7 +174,7 @@ impl World {
     pub fn advance_move(&mut self, volume: &VolumeName, step: Option<MoveStep>) -> Outcome {
         let Some(moved) = self.state.move_of(volume) else { return Outcome::Unchanged };
         let step = step.unwrap_or(match moved.phase {
-            MovePhase::Copying => MoveStep::Stop,
+            MovePhase::Copying => MoveStep::StopIfUnchanged { base: self.state.plan_base },
             MovePhase::Stopping => MoveStep::Switch { stop: moved.stops, base: self.state.version },
             _ => MoveStep::Finish,
         });
@@ -176,9 +190,31 @@ impl World {
         plan
     }
 
+    /// Lets the nodes respond to the plan's preparations; true if the state changed.
+    fn prepare(&mut self, plan: &Plan) -> bool {
+        let mut has_changed = false;
+        for preparation in plan.preparations.iter().cloned() {
+            let assignment = self.state.assignment_to_prepare(&preparation);
+            let failure = match assignment.and_then(|assignment| self.unavailable_images.get(&assignment.spec.image)) {
+                Some(None) => {
+                    self.downloading.insert(preparation);
+                    continue;
+                }
+                failure => failure.cloned().flatten(),
+            };
+            has_changed |= self.apply(Command::NotePreparation { preparation, failure }) == Outcome::Applied;
+        }
+        has_changed
+    }
+
     /// Computes and applies one plan, and asserts that planning again yields nothing.
     pub fn plan(&mut self) -> Vec<Change> {
-        let plan = self.think();
+        let mut plan = self.think();
+        while self.prepare(&plan) {
+            // The IDs of new tasks do not depend on how many nodes had to prepare.
+            self.seed -= 1;
+            plan = self.think();
+        }
         if plan.changes.is_empty() {
             return plan.changes;
         }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, io, sync::Arc};
 
 use roster_controller_core::{
-    plan::network_differences,
+    plan::{Clock, network_differences, never_up},
     state::{ClusterState, History, Record, Revision, Service},
 };
 use roster_model::{
@@ -17,7 +17,7 @@ use roster_util::task::blocking;
 use tonic::{Response, Status};
 
 use super::{Reply, version_gate::FEATURES};
-use crate::status::invalid_id;
+use crate::{cluster::Cluster, status::invalid_id};
 
 /// The history record for an apply. `None` while any member runs an earlier release, which would not store it.
 pub(super) fn record(
@@ -37,13 +37,12 @@ fn unreadable(error: io::Error) -> Status {
 /// The spec of the requested earlier revision, and its number.
 pub(super) fn earlier(state: &ClusterState, earlier: &wire::EarlierStack) -> Result<(StackSpec, u32), Status> {
     let name = StackName::new(earlier.stack.as_str()).map_err(invalid_id)?;
-    let revisions = &history(state, &name)?.revisions;
-    let found = match (earlier.revision, revisions.as_slice()) {
-        (0, [.., before, _]) => before,
-        (0, _) => {
-            return Err(Status::not_found(format!("stack {name} has no earlier revision to go back to")));
-        }
-        (number, all) => numbered(&name, all, number)?,
+    let history = history(state, &name)?;
+    let found = match earlier.revision {
+        0 => history
+            .rollback_target()
+            .ok_or_else(|| Status::not_found(format!("stack {name} has no earlier revision to go back to")))?,
+        number => numbered(&name, &history.revisions, number)?,
     };
     let stack = found.stack().map_err(unreadable)?;
     let stack = state.again(found, stack).map_err(|file| {
@@ -101,7 +100,7 @@ pub(super) fn previous_images(state: &ClusterState) -> Result<Vec<String>, Statu
     let earlier = state.services.values().filter_map(|service| service.rollout.earlier.as_ref());
     let mut images: Vec<String> = earlier.flat_map(|earlier| earlier.spec.task.images()).map(str::to_owned).collect();
     for history in state.history.values() {
-        if let [.., before, _] = history.revisions.as_slice() {
+        if let Some(before) = history.rollback_target() {
             let stack = before.stack().map_err(unreadable)?;
             images.extend(stack.services.values().flat_map(|service| service.task.images()).map(str::to_owned));
         }
@@ -151,14 +150,15 @@ fn history<'a>(state: &'a ClusterState, name: &StackName) -> Result<&'a History,
     state.history.get(name).map(AsRef::as_ref).ok_or_else(missing)
 }
 
-pub(super) async fn list(state: Arc<ClusterState>, stack: String) -> Reply<wire::RevisionsResponse> {
+pub(super) async fn list(cluster: &Cluster, state: Arc<ClusterState>, stack: String) -> Reply<wire::RevisionsResponse> {
+    let clock = cluster.clock(&state);
     // Runs on a blocking thread: decompressing many revisions of a large stack is slow.
-    let revisions = blocking(move || revisions(&state, &stack)).await?;
+    let revisions = blocking(move || revisions(&state, &stack, &clock)).await?;
     Ok(Response::new(wire::RevisionsResponse { revisions }))
 }
 
 /// Lists the revisions with the changes that each one made.
-fn revisions(state: &ClusterState, stack: &str) -> Result<Vec<wire::Revision>, Status> {
+fn revisions(state: &ClusterState, stack: &str, clock: &Clock) -> Result<Vec<wire::Revision>, Status> {
     let wanted = match stack {
         "" => state.history.values().map(AsRef::as_ref).collect(),
         name => vec![history(state, &StackName::new(name).map_err(invalid_id)?)?],
@@ -166,7 +166,14 @@ fn revisions(state: &ClusterState, stack: &str) -> Result<Vec<wire::Revision>, S
     let mut all = Vec::new();
     for history in wanted {
         let mut before: Option<StackSpec> = None;
+        let [latest, target] =
+            [history.revisions.last(), history.rollback_target()].map(|revision| Some(revision?.number));
         for revision in &history.revisions {
+            let never_up = if latest == Some(revision.number) {
+                never_up(state, &history.stack, clock)
+            } else {
+                revision.never_up.clone()
+            };
             let stack = revision.stack().map_err(unreadable)?;
             all.push(
                 report::Revision {
@@ -177,6 +184,8 @@ fn revisions(state: &ClusterState, stack: &str) -> Result<Vec<wire::Revision>, S
                     again: revision.record.again,
                     changes: changes(before.as_ref(), &stack),
                     rolled_back: revision.rolled_back,
+                    never_up: never_up.into_iter().collect(),
+                    is_rollback_target: target == Some(revision.number),
                 }
                 .into(),
             );

@@ -11,11 +11,11 @@ use std::{
 
 use imbl::{OrdMap, ordmap::DiffItem};
 use roster_controller_core::{
-    plan::{Clock, service_view},
+    plan::{Clock, ServiceViews},
     state::ClusterState,
 };
 use roster_model::{
-    collect::CollectBTree, id::ServiceId, node::Node, service_state::Assessment, spec::docker_api::Access, task::Task,
+    collect::CollectBTree, id::ServiceId, node::Node, service_state::Assessment, spec::docker_api::Access,
 };
 use roster_proto::wire::{self, inventory_change::Change, inventory_server::Inventory};
 use tokio::{sync::mpsc, time::MissedTickBehavior};
@@ -110,9 +110,8 @@ async fn send_changes(cluster: &Cluster, access: Access, replies: Replies) -> Re
                 }
                 _ = reassess.tick(), if !assessments.is_empty() => {}
             }
-            let clock = cluster.clock(&sent);
-            let differs =
-                |id, last: &Assessment| service_view(&sent, id, &clock).is_some_and(|it| it.assessment != *last);
+            let mut views = ServiceViews::new(&sent, &cluster.clock(&sent));
+            let mut differs = |id, last: &Assessment| views.get(id).is_some_and(|it| it.assessment != *last);
             outdated.extend(assessments.iter().filter(|(id, last)| differs(id, last)).map(|(id, _)| id.clone()));
         }
     }
@@ -126,7 +125,7 @@ fn changes<'a>(
     outdated: &'a [ServiceId],
     assessments: &'a mut Assessments,
 ) -> impl Iterator<Item = Change> + Send + 'a {
-    let tasks = changed(&before.tasks, &after.tasks);
+    let mut tasks = BTreeSet::from_iter(changed(&before.tasks, &after.tasks));
     let nodes = changed(&before.nodes, &after.nodes);
     // A node's record also changes with its assignments, which are of no interest here.
     let is_same = |old: &Arc<Node>, new: &Arc<Node>| **old == Node { generation: old.generation, ..Node::clone(new) };
@@ -134,6 +133,9 @@ fn changes<'a>(
         .into_iter()
         .filter(|id| !before.nodes.get(*id).zip(after.nodes.get(*id)).is_some_and(|(old, new)| is_same(old, new)))
         .collect();
+    // A task's view says whether its node is Down.
+    let toggled = nodes.iter().filter(|node| before.node_is_ready(node) != after.node_is_ready(node));
+    tasks.extend(toggled.flat_map(|node| after.tasks_on(node)).map(|task| &task.id));
     // A service's view counts its tasks, and for a global service the nodes.
     let of_tasks = tasks.iter().filter_map(|id| after.tasks.get(*id).or_else(|| before.tasks.get(*id)));
     let services: BTreeSet<&ServiceId> = changed(&before.services, &after.services)
@@ -146,16 +148,17 @@ fn changes<'a>(
         Change::Managers(wire::StringList { values: managers.map(|node| node.id.to_string()).collect() })
     });
 
+    let mut views = ServiceViews::new(after, clock);
     let is_full = access > Access::Discover;
     let services = services.into_iter().map(move |id| {
         assessments.remove(id);
-        let Some(view) = service_view(after, id, clock) else { return Change::RemovedService(id.to_string()) };
+        let Some(view) = views.get(id) else { return Change::RemovedService(id.to_string()) };
         if view.assessment != Assessment::default() {
             assessments.insert(id.clone(), view.assessment.clone());
         }
         Change::Service(Box::new(if is_full { view } else { discover::service(view) }.into()))
     });
-    let tasks = tasks.into_iter().map(move |id| match after.tasks.get(id).map(|task| Task::clone(task)) {
+    let tasks = tasks.into_iter().map(move |id| match after.tasks.get(id).map(|task| after.task_view(task)) {
         Some(task) => Change::Task(Box::new(if is_full { task } else { discover::task(task) }.into())),
         None => Change::RemovedTask(id.to_string()),
     });

@@ -49,7 +49,22 @@ pub(super) fn command(
     };
     all_know(state, FEATURES, "cannot do this")?;
     let services = services(state, &request.target)?;
+    if action == RolloutAction::Undo {
+        refuse_second_writer(state, &services)?;
+    }
     Ok((Command::ChangeRollout { services: services.clone(), action, by }, services))
+}
+
+fn refuse_second_writer(state: &ClusterState, services: &BTreeSet<ServiceId>) -> Result<(), Status> {
+    let undone = state.last_updated(services).map(|(id, _)| id.clone()).collect_set();
+    match undone.iter().find_map(|id| Some((id, state.second_writer_after_rollback(id, &undone)?))) {
+        Some((id, (volume, writer))) => Err(Status::failed_precondition(format!(
+            "cannot undo the update of {id}: it would write to volume {volume} again, which {writer} has now; \
+             `rctl rollback --prune {}` restores the whole stack",
+            id.stack
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// The named service, or for a stack, its services that can be updated.

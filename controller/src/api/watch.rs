@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use roster_controller_core::{
-    plan::{Clock, service_view},
+    plan::{Clock, ServiceViews},
     state::{ClusterState, Service},
 };
 use roster_model::{collect::CollectBTree, id::Version, task::Task};
@@ -76,8 +76,9 @@ fn parts(version: Version, services: Vec<wire::ServiceView>, tasks: Vec<wire::Ta
 /// The next run time of each selected scheduled job.
 pub(super) fn next_runs(state: &ClusterState, selection: &Selection, clock: &Clock) -> BTreeMap<String, u64> {
     let jobs = state.services.values().filter(|service| service.runs.is_some() && selection.has_service(&service.id));
+    let mut views = ServiceViews::new(state, clock);
     let next = |service: &Arc<Service>| {
-        let next = service_view(state, &service.id, clock)?.runs?.next?;
+        let next = views.get(&service.id)?.runs?.next?;
         Some((service.id.to_string(), next.0))
     };
     jobs.filter_map(next).collect_map()
@@ -102,7 +103,8 @@ pub(super) fn services<'a>(
     };
     let selected =
         state.services.values().filter(is_listed).map(|service| &service.id).filter(|id| selection.has_service(id));
-    Box::new(selected.filter_map(move |id| service_view(state, id, clock)).map(Into::into))
+    let mut views = ServiceViews::new(state, clock);
+    Box::new(selected.filter_map(move |id| views.get(id)).map(Into::into))
 }
 
 /// The current task of each slot, plus any other task still running there: a slot has two while a rollout is in
@@ -123,7 +125,7 @@ pub(super) fn current_tasks<'a>(state: &'a ClusterState, selection: &'a Selectio
         let runs = |task: &&Arc<Task>| task.node.is_some() && !task.status.state.is_terminal();
         state.tasks_in(id, slot).filter(move |task| Some(&task.id) == current || runs(task))
     });
-    Box::new(tasks.filter(|task| selection.has_task(task)).map(|task| task.as_ref().clone().into()))
+    Box::new(tasks.filter(|task| selection.has_task(task)).map(|task| state.task_view(task).into()))
 }
 
 /// All selected tasks, including terminated ones that are still in the state. A plain container has one entry, even if
@@ -136,7 +138,7 @@ pub(super) fn all_tasks<'a>(state: &'a ClusterState, selection: &'a Selection) -
             selection.single_service().is_some() || last.is_none_or(|last| last.id == task.id && !service.removing)
         };
         let created = state.placeholder_task(service).filter(|_| last.is_none() && !service.removing);
-        state.tasks_of(&service.id).filter(is_listed).map(|task| Task::clone(task)).chain(created)
+        state.tasks_of(&service.id).filter(is_listed).map(|task| state.task_view(task)).chain(created)
     });
     Box::new(tasks.filter(|task| selection.has_task(task)).map(Into::into))
 }

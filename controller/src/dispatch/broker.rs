@@ -13,7 +13,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use roster_controller_core::state::ClusterState;
 use roster_controller_raft::Leadership;
-use roster_model::{collect::CollectBTree, id::NodeId};
+use roster_model::{collect::CollectBTree, id::NodeId, spec::TaskSpec};
 use roster_proto::{call, wire};
 use tokio::sync::{mpsc, watch};
 
@@ -70,6 +70,7 @@ pub enum Part {
     Found(wire::SearchImagesResponse),
     Faults(wire::FaultAnswer),
     Host(wire::HostState),
+    Preparation(wire::Preparation),
 }
 
 #[derive(Debug)]
@@ -129,6 +130,8 @@ struct Open {
 enum Needs {
     Nothing,
     Images(Vec<String>),
+    /// Those of a task that is being prepared.
+    Spec(Arc<TaskSpec>),
     /// A build: its base images become known only while it runs.
     AnyImage,
 }
@@ -141,6 +144,11 @@ impl Needs {
             wire::request::Request::Volume(wire::VolumeRequest {
                 request: Some(wire::volume_request::Request::Receive(order)),
             }) => Self::Images(order.images.clone()),
+            wire::request::Request::Prepare(assignment) => assignment
+                .spec
+                .clone()
+                .and_then(|spec| spec.try_into().ok())
+                .map_or(Self::Nothing, |spec| Self::Spec(Arc::new(spec))),
             _ => Self::Nothing,
         }
     }
@@ -251,8 +259,15 @@ impl Broker {
         self.open.lock().values().filter(|open| open.node == *node).any(|open| match &open.needs {
             Needs::Nothing => false,
             Needs::Images(images) => images.iter().any(|image| image == reference),
+            Needs::Spec(spec) => spec.needs_image(reference),
             Needs::AnyImage => true,
         })
+    }
+
+    /// The specs that the node is preparing.
+    pub(super) fn specs_in_preparation(&self, node: &NodeId) -> Vec<Arc<TaskSpec>> {
+        let spec = |open: &Open| if let Needs::Spec(spec) = &open.needs { Some(Arc::clone(spec)) } else { None };
+        self.open.lock().values().filter(|open| open.node == *node).filter_map(spec).collect()
     }
 
     /// Hands the response channel to the agent's Answer stream, once per request.

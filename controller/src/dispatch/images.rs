@@ -94,7 +94,8 @@ pub(super) fn find(
     let node: NodeId = request.node.parse().map_err(invalid_id)?;
     check_origin(origin, &node)?;
     let state = dispatcher.cluster.read();
-    let specs = || state.tasks_on(&node).filter_map(|task| state.task_spec(task));
+    let prepared = dispatcher.broker.specs_in_preparation(&node);
+    let specs = || state.tasks_on(&node).filter_map(|task| state.task_spec(task)).chain(&prepared);
     let is_needed = specs().any(|spec| spec.needs_image(&request.reference));
     let any_architecture = specs().flat_map(|spec| spec.sent_files()).any(|(_, image)| image == request.reference);
     if !is_needed && !dispatcher.broker.needs_image(&node, &request.reference) {

@@ -15,6 +15,7 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use roster_controller_core::{
     plan::VolumeGroup,
+    protocol::SAFE_UPDATES,
     state::{
         ClusterState, MovePhase, MoveStep, VolumeMove,
         command::{Command, Refusal},
@@ -106,9 +107,13 @@ impl VolumeMoves {
         self.progress.lock().get(&id).cloned().unwrap_or_default()
     }
 
-    /// Lets the move ignore the disruption budgets.
-    pub fn force(&self, id: Version) {
+    /// Lets the move ignore the disruption budgets. Beside controllers of earlier releases, only this leader knows that.
+    pub async fn force(&self, id: Version) -> Result<(), ChangeError> {
         self.update(id, |progress| progress.is_forced = true);
+        if self.cluster.read().controllers_support(SAFE_UPDATES) {
+            self.cluster.change(Command::AdvanceMove { id, step: MoveStep::Force }).await?;
+        }
+        Ok(())
     }
 
     fn update(&self, id: Version, change: impl FnOnce(&mut MoveProgress)) {
@@ -203,27 +208,34 @@ impl VolumeMoves {
     /// Stops the replicas if that is allowed now. Otherwise returns false when it is time for another pass.
     async fn try_stop(&self, moved: &VolumeMove) -> Result<bool, Failure> {
         let stopping = self.stopping.lock().await;
-        if !self.must_wait(moved)? {
-            self.step(moved, MoveStep::Stop).await?;
-            return Ok(true);
+        let state = self.cluster.read();
+        if !self.must_wait(&state, moved)? {
+            let step = if state.controllers_support(SAFE_UPDATES) {
+                MoveStep::StopIfUnchanged { base: state.plan_base }
+            } else {
+                MoveStep::Stop
+            };
+            return match self.step(moved, step).await {
+                Err(ChangeError::Refused(Refusal::Stale { .. })) => Ok(false),
+                stopped => Ok(stopped.map(|()| true)?),
+            };
         }
         drop(stopping);
         let began = Instant::now();
-        while began.elapsed() < IDLE_PASS_INTERVAL && self.must_wait(moved)? {
+        while began.elapsed() < IDLE_PASS_INTERVAL && self.must_wait(&self.cluster.read(), moved)? {
             tokio::time::sleep(RETRY_DELAY).await;
         }
         Ok(false)
     }
 
     /// Whether the replicas must keep running for now. Records the reason.
-    fn must_wait(&self, moved: &VolumeMove) -> Result<bool, Failure> {
-        let state = self.cluster.read();
-        let group = checked(&state, moved)?;
+    fn must_wait(&self, state: &ClusterState, moved: &VolumeMove) -> Result<bool, Failure> {
+        let group = checked(state, moved)?;
         let exit = group
             .awaited_task()
             .map(|task| format!("{} must exit first; `rctl stop {}` stops it", task.name(), task.service));
-        let is_limited = exit.is_none() && !self.progress(moved.id).is_forced;
-        let budget = if is_limited { group.waits_for(&self.cluster.clock(&state)) } else { None };
+        let is_limited = exit.is_none() && !moved.is_forced && !self.progress(moved.id).is_forced;
+        let budget = if is_limited { group.waits_for(&self.cluster.clock(state)) } else { None };
         let is_blocked = budget.is_some();
         let reason = exit.or(budget.map(|what| format!("its replicas keep running, because the move needs {what}")));
         self.update(moved.id, |it| (it.waits_for, it.is_blocked) = (reason.clone().unwrap_or_default(), is_blocked));

@@ -7,7 +7,7 @@ use prometheus_client::{
     metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
 };
 use roster_controller_core::{
-    plan::{Clock, current_tasks, service_view},
+    plan::{Clock, ServiceViews, current_tasks},
     state::ClusterState,
 };
 use roster_model::{
@@ -27,7 +27,8 @@ pub(super) fn encode(state: &ClusterState, clock: &Clock, encoder: &mut Descript
     };
 
     let applied = state.services.values().filter(|service| service.is_applied() && !service.removing);
-    let views = applied.filter_map(|service| service_view(state, &service.id, clock));
+    let mut all = ServiceViews::new(state, clock);
+    let views = applied.filter_map(|service| all.get(&service.id));
     let (jobs, services): (Vec<_>, Vec<_>) = views.partition(|view| view.spec.job || view.runs.is_some());
     let each = |views: &[ServiceView], value: fn(&ServiceView) -> u32| {
         views.iter().map(|view| (labels(&view.id, None), value(view).into())).collect()

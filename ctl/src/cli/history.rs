@@ -17,7 +17,8 @@ Examples:
   rctl history shop 7        all changes of revision 7";
 
 pub(super) const ROLLBACK: &str = "\
-REVISION defaults to the previous one. Shows the plan and applies it, like `rctl apply`. Configs are restored too; \
+REVISION defaults to the last earlier one that came up; `rctl history` marks the others. \
+Shows the plan and applies it, like `rctl apply`. Configs are restored too; \
 secrets keep their current content. Services that were added since are kept, unless you pass --prune. \
 Fails without a change if an image or sent files are gone.
 

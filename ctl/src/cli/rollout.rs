@@ -46,7 +46,7 @@ Examples:
     #[command(after_help = "\
 Works during and after an update. Only replicas that were updated are replaced, according to `rollback_config`. For a \
 stack, the most recently updated services are rolled back. Your file is not changed, so the next `rctl apply` of it \
-repeats the update.
+repeats the update. Versions that never came up are skipped.
 
 `rctl rollback STACK REVISION` goes back further, and restores everything that the file contained then.
 

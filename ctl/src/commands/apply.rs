@@ -1,7 +1,7 @@
 //! `apply` and `plan`.
 
 use roster_client::{
-    Client, ConnectOptions,
+    Client, ConnectOptions, all,
     apply::{Wanted, apply_plan, request_plan},
     converge::Goal,
     force,
@@ -13,6 +13,7 @@ use roster_model::{
     id::Version,
     report::{ServiceAction, ServicePlan, StackPlan},
 };
+use roster_proto::wire;
 use roster_views::plan::PlanView;
 
 use super::{
@@ -150,10 +151,16 @@ pub(super) async fn converged(
     let goal = Goal::of_plan(version, &plan);
     let replaces = plan.services.iter().any(|service| service.action == ServiceAction::Update);
     match converge::wait(client, goal, waiting, quiet).await {
-        Err(Error::NotConverged { summary, details }) if replaces => Err(Error::NotConverged {
-            summary,
-            details: format!("{details}\nTo roll back: rctl rollback {}", plan.stack),
-        }),
+        Err(Error::NotConverged { summary, mut details }) if replaces => {
+            details.extend(rollback_advice(client, &plan).await.map(|advice| format!("\n{advice}")));
+            Err(Error::NotConverged { summary, details })
+        }
         ending => ending,
     }
+}
+
+/// This only adds detail, so a failed request is ignored.
+async fn rollback_advice(client: &mut Client, plan: &StackPlan) -> Option<String> {
+    let response = client.revisions(wire::RevisionsRequest { stack: plan.stack.to_string() }).await.ok()?;
+    render::history::rollback_advice(&all(response.into_inner().revisions).ok()?, plan)
 }

@@ -150,6 +150,15 @@ async fn explain_rollback(client: &mut Client, goal: &Goal, seen: &Seen) -> Stri
     let mut out = "the update failed and was rolled back:\n".to_owned();
     for (view, back) in goal.rolled_back(seen) {
         let why = clean(&list::cause(&back.cause, now()));
+        // No container has run, and the task may be the one that was to be replaced.
+        if matches!(back.cause, Cause::ImageUnavailable { .. } | Cause::Impossible { .. } | Cause::NotRun { .. }) {
+            let _ = writeln!(
+                out,
+                "  {} runs its earlier spec again, because the new {} could not start: {why}",
+                view.id, back.name
+            );
+            continue;
+        }
         let _ = writeln!(
             out,
             "  {} runs its earlier spec again, because {} ({}) failed: {why}",
@@ -170,6 +179,14 @@ async fn explain(client: &mut Client, goal: &Goal, seen: &Seen, verdict: &Verdic
             "accepted, but a replica is waiting for a condition that cannot be met without intervention:".to_owned()
         }
         Verdict::Stuck => "accepted, but a replica failed and its restart policy allows no more retries:".to_owned(),
+        _ if seen.services.iter().all(|view| view.up + view.finished >= view.wanted)
+            && seen.services.iter().any(|view| view.updated < view.wanted) =>
+        {
+            format!(
+                "accepted, but the update is not complete after {}, and the earlier version keeps running. Roster keeps trying:",
+                HumanDuration(timeout)
+            )
+        }
         _ => format!(
             "accepted, but some replicas are not up after {}. Roster keeps trying; use --timeout to wait longer:",
             HumanDuration(timeout)

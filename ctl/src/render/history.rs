@@ -3,7 +3,8 @@
 use std::fmt::Write;
 
 use roster_model::{
-    report::{Revision, ServiceAction, ServicePlan, StackPlan},
+    report::{FilePlan, Revision, ServiceAction, ServicePlan, StackPlan},
+    spec::FileKind,
     time::Timestamp,
 };
 use roster_views::time::ago;
@@ -50,7 +51,15 @@ pub(super) fn summary(revision: &Revision, most: usize) -> String {
         (None, true) => "networks, volumes, secrets or configs".to_owned(),
         (None, false) => changes.join(" "),
     };
-    if revision.rolled_back { format!("{what}; rolled back") } else { what }
+    match never_up(revision) {
+        _ if revision.rolled_back => format!("{what}; rolled back"),
+        Some(services) => format!("{what}; never up: {services}"),
+        None => what,
+    }
+}
+
+fn never_up(revision: &Revision) -> Option<String> {
+    revision.never_up.iter().map(ToString::to_string).reduce(|list, name| format!("{list}, {name}"))
 }
 
 pub fn one(revision: &Revision, now: Timestamp) -> String {
@@ -63,6 +72,9 @@ pub fn one(revision: &Revision, now: Timestamp) -> String {
     }
     if revision.rolled_back {
         line(&mut out, "Rolled back", "yes: `rctl inspect SERVICE` shows why");
+    }
+    if let Some(services) = never_up(revision) {
+        line(&mut out, "Never up", services);
     }
     out.push('\n');
     services(&mut out, &revision.changes);
@@ -88,4 +100,24 @@ pub fn difference(before: u32, after: u32, changes: &StackPlan) -> String {
     beside(&mut out, changes);
     services(&mut out, &changes.services);
     out
+}
+
+/// How to get back to what worked, after the stack's latest revision has failed. `None` if nothing earlier would help.
+pub fn rollback_advice(revisions: &[Revision], plan: &StackPlan) -> Option<String> {
+    let (latest, earlier) = revisions.split_last()?;
+    let is_changed_secret =
+        |file: &&FilePlan| file.file.kind == FileKind::Secret && file.action == ServiceAction::Update;
+    if let Some(secret) = plan.files.iter().find(is_changed_secret) {
+        return Some(format!(
+            "To roll back, with the earlier content of {}: rctl rollout undo {}",
+            secret.file, plan.stack
+        ));
+    }
+    let target = match earlier.iter().find(|revision| revision.is_rollback_target) {
+        Some(target) if latest.never_up.iter().all(|service| target.never_up.contains(service)) => return None,
+        Some(target) => target,
+        // Controllers before 0.4.0 mark no revision.
+        None => earlier.last()?,
+    };
+    Some(format!("To roll back: rctl rollback {} {}", plan.stack, target.number))
 }

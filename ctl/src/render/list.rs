@@ -146,7 +146,7 @@ pub fn service_state(view: &ServiceView) -> (String, Style) {
         (_, Some(RolloutHold::Paused(paused))) => {
             format!(", updates paused by {}: `rctl rollout resume {id}` continues", paused.by)
         }
-        (_, Some(RolloutHold::Canary { .. })) => {
+        (_, Some(RolloutHold::Canary { .. } | RolloutHold::Failed)) => {
             format!(", more replicas get the earlier version until `rctl rollout resume {id}`")
         }
     };

@@ -24,7 +24,7 @@ pub fn hold(service: &str, hold: &RolloutHold, now: Timestamp) -> String {
             let since = ago(now, paused.at);
             format!("updates paused by {} {since} ago: {resume} continues", clean(&paused.by))
         }
-        RolloutHold::Canary { replicas: 0 } => format!("its update has failed: {resume} tries it again"),
+        RolloutHold::Failed => format!("its update has failed: {resume} tries it again"),
         RolloutHold::Canary { replicas: 1 } => format!("updates one replica first, the others after {resume}"),
         RolloutHold::Canary { replicas } => {
             format!("updates {replicas} replicas first, the others after {resume}")
@@ -39,12 +39,13 @@ pub fn next(view: &ServiceView, now: Timestamp) -> Option<String> {
         RolloutHold::Paused(paused) => {
             format!(", and {} paused the update {} ago", clean(&paused.by), ago(now, paused.at))
         }
-        RolloutHold::Canary { replicas: 0 } => ", which has failed".to_owned(),
+        RolloutHold::Failed => ", which has failed".to_owned(),
         RolloutHold::Canary { .. } => String::new(),
     };
+    let resumes = if view.hold == Some(RolloutHold::Failed) { "tries it again" } else { "updates the others" };
     let run = if view.updated == 1 { "runs" } else { "run" };
     Some(format!(
-        "{id}: {} of {} replicas {run} the new version{by}. `rctl rollout resume {id}` updates the others, `rctl rollout \
+        "{id}: {} of {} replicas {run} the new version{by}. `rctl rollout resume {id}` {resumes}, `rctl rollout \
          undo {id}` rolls it back.",
         view.updated, view.wanted
     ))

@@ -169,7 +169,10 @@ pub async fn watch(
     let (mut settling, mut settled) = (Settling::default(), None);
     loop {
         tokio::select! {
-            () = until(settled) => return Ok(Verdict::Reached),
+            () = until(settled) => match seen.services.iter().any(settling::awaits_confirmation) {
+                true => settled = None,
+                false => return Ok(Verdict::Reached),
+            },
             () = until(deadline), if settled.is_none() => return Ok(Verdict::NotYet),
             message = stream.next() => {
                 let message = match message {
@@ -266,7 +269,7 @@ pub fn is_blocked(services: &[ServiceView], task: &Task) -> bool {
 fn is_on_hold(view: &ServiceView, tasks: &[Task]) -> bool {
     let begun = match &view.hold {
         None => return false,
-        Some(RolloutHold::Paused(_)) => true,
+        Some(RolloutHold::Paused(_) | RolloutHold::Failed) => true,
         Some(RolloutHold::Canary { replicas }) => view.updated >= view.wanted.min(*replicas),
     };
     let own: Vec<&Task> = tasks.iter().filter(|task| task.service == view.id).collect();
@@ -276,5 +279,5 @@ fn is_on_hold(view: &ServiceView, tasks: &[Task]) -> bool {
 
 /// Whether a user has paused the update, or the controller has because it failed.
 pub fn is_paused(view: &ServiceView) -> bool {
-    !view.converged && matches!(view.hold, Some(RolloutHold::Paused(_) | RolloutHold::Canary { replicas: 0 }))
+    !view.converged && matches!(view.hold, Some(RolloutHold::Paused(_) | RolloutHold::Failed))
 }

@@ -51,7 +51,7 @@ interface Incident {
 
 interface FieldChange { path: string; before: string | null; after: string | null }
 interface Change { service: string; action: string; fields: FieldChange[] }
-interface Revision { revision: number; at: string; by: string; again: number | null; rolled_back: boolean; changes: Change[] }
+interface Revision { revision: number; at: string; by: string; again: number | null; rolled_back: boolean; never_up: string[]; changes: Change[] }
 
 interface ServicePlan extends Change {
   slots: { slot: string; action: string; node: string | null; cause: Cause | null }[];

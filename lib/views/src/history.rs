@@ -14,6 +14,8 @@ pub struct RevisionInfo {
     pub changes: Vec<Change>,
     /// The update to this revision was rolled back automatically, or undone by a user.
     pub rolled_back: bool,
+    /// The services that did not come up with this revision.
+    pub never_up: Vec<String>,
 }
 
 /// The differences between two revisions.
@@ -64,6 +66,7 @@ impl From<&Revision> for RevisionInfo {
             again: revision.again,
             changes: revision.changes.iter().map(Change::from).collect(),
             rolled_back: revision.rolled_back,
+            never_up: revision.never_up.iter().map(ToString::to_string).collect(),
         }
     }
 }

@@ -52,6 +52,7 @@ impl From<&RolloutHold> for HoldInfo {
                 let (by, since) = (Some(paused.by.clone()), Some(paused.at.to_string()));
                 Self { kind: "paused", by, since, replicas: None }
             }
+            RolloutHold::Failed => Self { kind: "failed", by: None, since: None, replicas: Some(0) },
             RolloutHold::Canary { replicas } => {
                 Self { kind: "canary", by: None, since: None, replicas: Some(*replicas) }
             }
@@ -80,6 +81,7 @@ pub fn state(view: &ServiceView) -> RolloutState {
         Some(RolloutHold::Paused(_)) => RolloutState::Paused,
         _ if view.state() == ServiceState::Problem(Problem::UpdateFailed) => RolloutState::Failed,
         _ if view.converged => RolloutState::Done,
+        Some(RolloutHold::Failed) => RolloutState::Failed,
         Some(RolloutHold::Canary { .. }) => RolloutState::Canary,
         None if view.has_failed_permanently() => RolloutState::Failed,
         None => RolloutState::Updating,

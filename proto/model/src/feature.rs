@@ -45,6 +45,8 @@ pub enum Feature {
     Placement,
     /// Containers that keep their files while they are stopped.
     PlainContainers,
+    /// Preparing for a task before its predecessor stops. No spec requires it.
+    Preparation,
     /// HTTP, TCP and gRPC probes, and readiness.
     Probes,
     /// A volume for each replica. Agents need no support.
@@ -73,7 +75,7 @@ pub enum Feature {
 
 impl Feature {
     /// Sorted by name.
-    pub const ALL: [Self; 30] = [
+    pub const ALL: [Self; 31] = [
         Self::Autoscale,
         Self::AvailableSingletons,
         Self::Builds,
@@ -92,6 +94,7 @@ impl Feature {
         Self::Overlay,
         Self::Placement,
         Self::PlainContainers,
+        Self::Preparation,
         Self::Probes,
         Self::ReplicaVolumes,
         Self::Rollback,
@@ -127,6 +130,7 @@ impl Feature {
             Self::Overlay => "overlay",
             Self::Placement => "placement",
             Self::PlainContainers => "plain_containers",
+            Self::Preparation => "preparation",
             Self::Probes => "probes",
             Self::ReplicaVolumes => "replica_volumes",
             Self::Rollback => "rollback",

@@ -127,6 +127,8 @@ pub enum RolloutHold {
     Canary {
         replicas: u32,
     },
+    /// The update has failed, and is no longer retried.
+    Failed,
 }
 
 /// Who paused a rollout, and when.
@@ -191,6 +193,10 @@ pub struct Revision {
     pub changes: Vec<ServicePlan>,
     /// The update of a service to this revision failed and was rolled back automatically.
     pub rolled_back: bool,
+    /// The services that did not come up with this revision.
+    pub never_up: Vec<ServiceName>,
+    /// A rollback without a number applies this revision.
+    pub is_rollback_target: bool,
 }
 
 /// An update that was rolled back, and the task whose failure caused that.

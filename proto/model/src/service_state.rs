@@ -1,6 +1,6 @@
 //! A service's state in one word, for every front end.
 
-use std::fmt;
+use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -41,6 +41,12 @@ pub struct Assessment {
     pub problem: Option<Problem>,
     /// The service has been updated, and a replica has yet to prove that the new version works.
     pub is_monitored: bool,
+    /// How much longer the replicas that are up must keep running to count as working.
+    #[serde(default)]
+    pub stable_in: Duration,
+    /// The update is not final: it may be rolled back automatically, or still holds the earlier version's secrets.
+    #[serde(default)]
+    pub is_provisional: bool,
     pub blocked_update: Option<Blocked>,
     /// The tasks that must leave their nodes.
     pub blocked_moves: Option<Blocked>,
@@ -49,6 +55,7 @@ pub struct Assessment {
 /// Tasks that Roster would stop if the service's disruption budget allowed it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Blocked {
+    /// Empty if they wait for their replacements to be prepared, which `--force` does not override.
     pub tasks: Vec<TaskId>,
     /// Completes "waits for ...".
     pub waits_for: String,

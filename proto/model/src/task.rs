@@ -1,6 +1,6 @@
 //! A task, which is one attempt to run a slot, and its status.
 
-use std::{collections::BTreeMap, fmt, net::Ipv4Addr};
+use std::{collections::BTreeMap, fmt, net::Ipv4Addr, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -53,6 +53,9 @@ pub struct PastRuns {
     pub last_restart: Option<Timestamp>,
     /// One of them was up for its service's monitor period.
     pub was_stable: bool,
+    /// The replica has been failing since before its update, with a version that worked in other replicas.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub was_broken: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,6 +93,12 @@ pub struct TaskStatus {
     pub oom_kills: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub local_restarts: Option<Box<LocalRestarts>>,
+    /// For a task that turned unhealthy: how long it was healthy before its probes began to fail.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub healthy_for: Option<Duration>,
+    /// Its node is Down. The controller adds this when it lists the task.
+    #[serde(skip)]
+    pub is_stale: bool,
 }
 
 /// The restarts of a task's container that its agent has made while it had no leader.
@@ -170,7 +179,18 @@ impl TaskState {
 impl Task {
     /// Whether the task's node is unresponsive, so that its last report may be out of date.
     pub fn is_unknown(&self) -> bool {
-        !self.status.state.is_terminal() && self.status.cause.as_ref().and_then(Cause::silent_node).is_some()
+        // Controllers before 0.4.0 show it only in the cause.
+        let is_stale = self.status.is_stale || self.status.cause.as_ref().and_then(Cause::silent_node).is_some();
+        is_stale && !self.status.state.is_terminal()
+    }
+
+    /// Whether it was told to stop so that another task takes its place. A global replica that must leave its node gets none.
+    pub fn is_stopped_for_replacement(&self) -> bool {
+        match self.desired {
+            Desired::Stop(StopReason::Updated | StopReason::Restarted) => true,
+            Desired::Stop(StopReason::Moved) => matches!(self.slot, Slot::Replica(_)),
+            _ => false,
+        }
     }
 
     /// The replica's restarts since its last update. Earlier releases counted only consecutive ones.
@@ -211,6 +231,8 @@ impl TaskStatus {
             flapping: false,
             oom_kills: 0,
             local_restarts: None,
+            healthy_for: None,
+            is_stale: false,
         }
     }
 

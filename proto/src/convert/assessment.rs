@@ -1,8 +1,10 @@
 //! The assessment of a service.
 
+use std::time::Duration;
+
 use roster_model::service_state::{Assessment, Blocked, Problem};
 
-use super::{ConvertError, name, optional, twin_enum};
+use super::{ConvertError, micros, name, optional, twin_enum};
 use crate::wire::{self, assessment};
 
 twin_enum!(assessment::Problem, Problem, "problem", {
@@ -18,6 +20,8 @@ impl From<Assessment> for wire::Assessment {
         Self {
             problem: it.problem.map(|problem| assessment::Problem::from(problem).into()),
             is_monitored: it.is_monitored,
+            stable_in: micros(it.stable_in),
+            is_provisional: it.is_provisional,
             blocked_update: it.blocked_update.map(blocked),
             blocked_moves: it.blocked_moves.map(blocked),
         }
@@ -31,6 +35,8 @@ impl TryFrom<wire::Assessment> for Assessment {
             // A later release may know more problems.
             problem: it.problem.map(|_| it.problem().try_into().unwrap_or(Problem::Degraded)),
             is_monitored: it.is_monitored,
+            stable_in: Duration::from_micros(it.stable_in),
+            is_provisional: it.is_provisional,
             blocked_update: optional("blocked_update", it.blocked_update)?,
             blocked_moves: optional("blocked_moves", it.blocked_moves)?,
         })

@@ -102,6 +102,7 @@ impl From<RolloutHold> for wire::RolloutHold {
             kind: Some(match hold {
                 RolloutHold::Paused(Paused { by, at }) => Kind::Paused(WirePaused { by, at: at.into() }),
                 RolloutHold::Canary { replicas } => Kind::Canary(replicas),
+                RolloutHold::Failed => Kind::Canary(0),
             }),
         }
     }
@@ -113,6 +114,7 @@ impl TryFrom<wire::RolloutHold> for RolloutHold {
         use wire::rollout_hold::Kind;
         Ok(match hold.kind.ok_or_else(|| ConvertError::missing("kind"))? {
             Kind::Paused(paused) => RolloutHold::Paused(Paused { by: paused.by, at: Timestamp(paused.at) }),
+            Kind::Canary(0) => RolloutHold::Failed,
             Kind::Canary(replicas) => RolloutHold::Canary { replicas },
         })
     }
@@ -140,6 +142,8 @@ impl From<Revision> for wire::Revision {
             again: revision.again,
             changes: revision.changes.into_iter().map(Into::into).collect(),
             rolled_back: revision.rolled_back,
+            is_rollback_target: revision.is_rollback_target,
+            never_up: revision.never_up.into_iter().map(Into::into).collect(),
         }
     }
 }
@@ -155,6 +159,8 @@ impl TryFrom<wire::Revision> for Revision {
             again: revision.again,
             changes: list("changes", revision.changes)?,
             rolled_back: revision.rolled_back,
+            is_rollback_target: revision.is_rollback_target,
+            never_up: revision.never_up.iter().map(|service| name("never_up", service)).collect::<Result<_, _>>()?,
         })
     }
 }

@@ -1,5 +1,7 @@
 //! Tasks and their statuses.
 
+use std::time::Duration;
+
 use roster_model::{
     cause::StopReason,
     id::{Slot, Version},
@@ -8,7 +10,7 @@ use roster_model::{
 };
 
 use super::{
-    ConvertError, address, enumeration, name,
+    ConvertError, address, enumeration, micros, name,
     networks::{addresses, texts},
     optional, required, twin_enum,
 };
@@ -115,6 +117,8 @@ impl TryFrom<wire::Task> for Task {
                 restarts: task.restarts,
                 last_restart: task.last_restart.map(Timestamp),
                 was_stable: task.was_stable,
+                // Only the planner needs it.
+                was_broken: false,
             },
             replaces: task.replaces.map(|id| name("replaces", &id)).transpose()?,
             paused: task.paused,
@@ -140,6 +144,8 @@ impl From<TaskStatus> for wire::TaskStatus {
             was_ready: status.was_ready,
             flapping: status.flapping,
             oom_kills: status.oom_kills,
+            healthy_for: status.healthy_for.map(micros),
+            is_stale: status.is_stale,
             local_restarts: status.local_restarts.map(|restarts| (*restarts).into()),
             paused: status.paused,
         }
@@ -166,6 +172,8 @@ impl TryFrom<wire::TaskStatus> for TaskStatus {
             was_ready: status.was_ready,
             flapping: status.flapping,
             oom_kills: status.oom_kills,
+            healthy_for: status.healthy_for.map(Duration::from_micros),
+            is_stale: status.is_stale,
             local_restarts: optional("local_restarts", status.local_restarts)?.map(Box::new),
             paused: status.paused,
         })

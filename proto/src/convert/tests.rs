@@ -96,7 +96,12 @@ fn every_task_state_survives() {
             (TaskState::Orphaned, Health::None),
         ] {
             let task = Task {
-                past: roster_model::task::PastRuns { restarts: 7, last_restart: Some(Timestamp(9)), was_stable: true },
+                past: roster_model::task::PastRuns {
+                    restarts: 7,
+                    last_restart: Some(Timestamp(9)),
+                    was_stable: true,
+                    was_broken: false,
+                },
                 container: None,
                 id: "k3x9".parse().unwrap(),
                 service: service(),

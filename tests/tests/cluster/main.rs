@@ -44,6 +44,7 @@ mod ssh_route;
 mod stand_in_images;
 mod troubleshooting;
 mod ui;
+mod updates;
 mod upkeep;
 mod volume_moves;
 mod volumes;

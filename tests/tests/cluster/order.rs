@@ -8,9 +8,12 @@ use roster_tests::{
     cluster::{Cluster, signal},
     drive::{Rctl, is_running, pid},
     lab::cluster::TestCluster,
+    netns::Netns,
+    processes,
+    ui::Server,
     wait,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// The test makes the database healthy by creating a file.
 const SPEC: &str = "name: shop
@@ -186,6 +189,19 @@ fn fifty_services_on_three_hosts_come_up_in_their_order() {
     test_cluster.down();
 }
 
+fn stop_from_the_page(cluster: &Cluster, stack: &str) {
+    let mut page = Server::start(&mut cluster.rctl_command(&["ui", "--no-open"]));
+    let (link, netns) = (page.line(), Netns::of(page.pid()).unwrap());
+    let (origin, token) = link.split_once("/#token=").unwrap();
+    let post = |path: &str, token: &str, body: Value| {
+        let mut curl = netns.command("curl");
+        curl.args(["-fsS", "--oauth2-bearer", token, "-H", "Content-Type: application/json", "-d", &body.to_string()]);
+        processes::run(curl.args(["-H", &format!("Origin: {origin}"), &format!("{origin}{path}")])).unwrap()
+    };
+    let session = post("/login", token, Value::Null);
+    post("/api/run", &session, json!({"action": {"kind": "stop", "target": {"stack": stack}}}));
+}
+
 #[test]
 #[ignore = "needs root"]
 fn dependents_stop_first_and_still_reach_what_they_depend_on() {
@@ -205,6 +221,9 @@ services:
         out.display()
     ));
     assert_eq!(cluster.ok(&["exec", "db", "hostname"]), "db-1\n");
+    stop_from_the_page(&cluster, "s");
+    wait::until("db to answer", || fs::remove_file(out.join("saved")));
+    cluster.ok(&["start", "--settle=1s", "s"]);
     cluster.ok(&["rm", "s/db", "s/app"]);
     assert_eq!(fs::read_to_string(out.join("saved")).expect("db answered"), "s_app on vm1 {{.Other}}\n");
     cluster.down();

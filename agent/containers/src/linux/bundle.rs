@@ -150,7 +150,7 @@ impl From<OciSpecError> for BundleError {
 fn build(contents: &Contents<'_>) -> Result<Spec, BundleError> {
     let task = &*contents.assignment.spec;
     let image = contents.image.config().as_ref();
-    let args = command(contents).map_err(BundleError::Impossible)?;
+    let args = command(task, image).map_err(BundleError::Impossible)?;
     let mut oci_user = UserBuilder::default().uid(0u32).gid(0u32);
     if let Some(user) = user(task, image) {
         oci_user = oci_user.username(user);
@@ -166,7 +166,7 @@ fn build(contents: &Contents<'_>) -> Result<Spec, BundleError> {
         .user(oci_user.build()?)
         .args(args)
         .env(environment(contents))
-        .cwd(working_dir(contents))
+        .cwd(working_dir(task, image))
         .capabilities(
             LinuxCapabilitiesBuilder::default()
                 .bounding(capabilities.clone())
@@ -213,7 +213,7 @@ fn build(contents: &Contents<'_>) -> Result<Spec, BundleError> {
 }
 
 /// The user in the form that the container's init process resolves: `USER[:GROUP]`, followed by supplementary groups.
-fn user(task: &TaskSpec, image: Option<&ImageConfig>) -> Option<String> {
+pub(super) fn user(task: &TaskSpec, image: Option<&ImageConfig>) -> Option<String> {
     let user = task.user.clone().or_else(|| image?.user().clone()).filter(|user| !user.is_empty());
     let groups = &task.rights.group_add;
     if groups.is_empty() {
@@ -235,9 +235,7 @@ fn hostname(assignment: &Assignment) -> String {
 }
 
 /// Follows Docker's rules: the spec's entrypoint discards the image's command, and the spec's command replaces it.
-fn command(contents: &Contents<'_>) -> Result<Vec<String>, StartError> {
-    let task = &*contents.assignment.spec;
-    let image = contents.image.config().as_ref();
+pub(super) fn command(task: &TaskSpec, image: Option<&ImageConfig>) -> Result<Vec<String>, StartError> {
     let image_entrypoint = || image.and_then(|config| config.entrypoint().clone()).unwrap_or_default();
     let image_command = || image.and_then(|config| config.cmd().clone()).unwrap_or_default();
     let (mut args, rest) = match (&task.entrypoint, &task.command) {
@@ -284,10 +282,14 @@ fn environment(contents: &Contents<'_>) -> Vec<String> {
     variables.into_iter().map(|(key, value)| format!("{key}={value}")).collect()
 }
 
-fn working_dir(contents: &Contents<'_>) -> PathBuf {
-    let of_image = || contents.image.config().as_ref().and_then(|config| config.working_dir().clone());
-    let dir = contents.assignment.spec.working_dir.clone().or_else(of_image).unwrap_or_default();
-    Path::new("/").join(dir)
+pub(super) fn working_dir(task: &TaskSpec, image: Option<&ImageConfig>) -> PathBuf {
+    Path::new("/").join(task.working_dir.clone().or_else(|| image?.working_dir().clone()).unwrap_or_default())
+}
+
+/// The value that [`environment`] gives `PATH`, unless it is unset or comes from CDI.
+pub(super) fn path_variable<'a>(task: &'a TaskSpec, image: Option<&'a ImageConfig>) -> &'a str {
+    let of_image = || image?.env().iter().flatten().rev().find_map(|variable| variable.strip_prefix("PATH="));
+    task.environment.get("PATH").map(String::as_str).or_else(of_image).unwrap_or(DEFAULT_PATH)
 }
 
 fn namespaces(contents: &Contents<'_>) -> Result<Vec<LinuxNamespace>, OciSpecError> {

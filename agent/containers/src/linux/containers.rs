@@ -23,6 +23,7 @@ pub mod kept;
 mod lifecycle;
 mod links;
 pub mod plain;
+mod preflight;
 mod removal;
 mod sent_files;
 mod throttle;

@@ -342,6 +342,13 @@ impl Volumes {
         Ok(place)
     }
 
+    /// Mounts an image's layers, topmost first, for the duration of `read`.
+    pub(super) fn with_image<T>(&self, layers: &[PathBuf], read: impl FnOnce(&Path) -> T) -> Result<T, VolumeError> {
+        let place = self.place(true)?;
+        fill::mount_image(layers, &place.0).map_err(failed("mount the image".to_owned()))?;
+        Ok(read(&place.0))
+    }
+
     /// Populates an empty volume with the image's files at the mount point.
     fn fill(&self, name: &VolumeName, volume: &Volume, layers: &[PathBuf], at: &Path) -> Result<(), VolumeError> {
         let lock = self.imports.changing.of(name);

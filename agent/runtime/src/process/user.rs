@@ -10,6 +10,7 @@ use std::{
     fs::OpenOptions,
     io::{self, Read},
     os::unix::fs::OpenOptionsExt,
+    path::Path,
 };
 
 use nix::libc;
@@ -19,8 +20,8 @@ use crate::error::{StartError, Step};
 
 /// Maximum bytes read from a passwd or group file.
 const MAX_FILE_SIZE: u64 = 8 << 20;
-const PASSWD: &str = "/etc/passwd";
-const GROUP: &str = "/etc/group";
+pub(crate) const PASSWD: &str = "/etc/passwd";
+pub(crate) const GROUP: &str = "/etc/group";
 
 /// The default umask, regardless of the runtime's.
 const UMASK: u32 = 0o022;
@@ -76,7 +77,7 @@ fn look_up(user: &str) -> Result<Ids, StartError> {
     resolve(user, &read(PASSWD)?, &read(GROUP)?)
 }
 
-fn read_regular(path: &str) -> io::Result<String> {
+pub(crate) fn read_regular(path: impl AsRef<Path>) -> io::Result<String> {
     // O_NONBLOCK: opening a FIFO must not block.
     let file = match OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY).open(path) {
         Ok(file) => file,
@@ -99,7 +100,7 @@ struct Account<'a> {
 }
 
 /// Follows Docker: a numeric id needs no entry; without a group, the user's primary and supplementary groups apply.
-fn resolve(user: &str, passwd: &str, group: &str) -> Result<Ids, StartError> {
+pub(crate) fn resolve(user: &str, passwd: &str, group: &str) -> Result<Ids, StartError> {
     let impossible = |reason: String| StartError::impossible(format!("running as user {user:?}"), reason);
     let (name, all) = user.split_once(':').unwrap_or((user, ""));
     // The first group is the primary one; the others are supplementary.

@@ -149,7 +149,7 @@ fn runs_as_wanted(state: &ClusterState, service: &Service, unfit: &ServiceSlots)
     if service.container.is_some() && state.is_stopped(service) {
         return !state.has_live_task(&service.id);
     }
-    let is_updated = service.stopped || service.rollout.on_trial || service.rollout.is_held();
+    let is_updated = service.stopped || service.rollout.is_provisional() || service.rollout.is_held();
     if service.removing || service.one_off.is_some() || service.runs.is_some() || is_updated || partner::shares(service)
     {
         return false;
@@ -191,8 +191,9 @@ fn is_idle_or_up(tasks: &[Arc<Task>]) -> bool {
         && live.next().is_none()
 }
 
-/// Whether no slot or old task needs garbage collection.
+/// Whether no slot, old task or preparation needs garbage collection.
 fn has_no_garbage(state: &ClusterState, service: &Service) -> bool {
     let is_kept = |tasks: &[Arc<Task>]| service.container.is_some() || tasks.iter().any(lives);
-    state.tasks_now(&service.id).unsteady().all(|(_, tasks)| has_short_history(tasks) && is_kept(tasks))
+    service.preparations.is_empty()
+        && state.tasks_now(&service.id).unsteady().all(|(_, tasks)| has_short_history(tasks) && is_kept(tasks))
 }

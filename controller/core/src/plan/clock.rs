@@ -96,7 +96,7 @@ impl Clock {
 
     /// How long a terminated task was up: with a healthcheck, only while it counted as healthy.
     pub(super) fn up_for(&self, task: &Task) -> Option<Duration> {
-        self.seen.turn(task).and_then(|turn| turn.healthy).or_else(|| self.ran_for(task))
+        task.status.healthy_for.or_else(|| self.seen.turn(task)?.healthy).or_else(|| self.ran_for(task))
     }
 
     /// How long a terminated task ran. Allows for its host's clock having been adjusted meanwhile.

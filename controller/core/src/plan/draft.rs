@@ -1,5 +1,8 @@
 //! A plan under construction: the changes so far, and the state and free node capacity after them.
 
+pub(super) mod gate;
+mod preparation;
+
 use std::{
     cell::OnceCell,
     collections::{BTreeMap, BTreeSet},
@@ -8,12 +11,13 @@ use std::{
 };
 
 use roster_model::{
-    cause::{Cause, StopReason},
+    cause::{Cause, Unmet},
     id::{NodeId, ServiceId, Slot, TaskId, Version},
-    task::{Desired, Task},
+    task::{PastRuns, Task},
     time::Timestamp,
 };
 
+use self::preparation::Preparations;
 use super::{
     MAX_CHANGES, Plan,
     cache::PlanCache,
@@ -24,20 +28,26 @@ use super::{
     },
     policy::{
         budget::{Budget, Disruption},
-        depends_on,
-        spec_version::{self, UpdateHealth},
+        depends_on::{self, Start},
+        spec_version,
+        update::Update,
+        wait::Wait,
     },
     replica::{
         cold_start,
         desired_slots::DesiredSlots,
         former_writers::FormerWriters,
+        history::{self, Exit},
         lost::{Reachability, reachability},
         partner::{self, Partner},
-        replacement, stability,
+        replacement,
     },
     scheduler::{Hosts, Requirements, colocation},
 };
-use crate::state::{ClusterState, Service, command::Change};
+use crate::{
+    protocol::SAFE_UPDATES,
+    state::{ClusterState, Service, command::Change},
+};
 
 /// This many characters of a cause count as one change toward `MAX_CHANGES`.
 const CAUSE_UNIT: usize = 64;
@@ -57,11 +67,12 @@ pub(crate) struct Draft {
     /// The service and spec version for which no node was found. Free capacity only shrinks during a pass, so retrying
     /// is pointless.
     refused: Option<(ServiceId, Version)>,
-    /// Cache, per service and spec version, of the unmet dependencies that keep tasks from being assigned.
-    waiting: BTreeMap<(ServiceId, Version), Option<Cause>>,
+    /// Cache of the unmet dependencies, by service, spec version and whether the start is a repair.
+    waiting: BTreeMap<(ServiceId, Version, bool), Vec<Unmet>>,
     on_unschedulable_nodes: OnceCell<ServiceSlots>,
     /// Cached, so that all idle slots of a service get the same version.
-    update_health: BTreeMap<ServiceId, UpdateHealth>,
+    updates: BTreeMap<ServiceId, Arc<Update>>,
+    preparations: Preparations,
     former_writers: OnceCell<FormerWriters>,
 }
 
@@ -124,37 +135,55 @@ impl Draft {
             refused: None,
             waiting: BTreeMap::new(),
             on_unschedulable_nodes: OnceCell::new(),
-            update_health: BTreeMap::new(),
+            updates: BTreeMap::new(),
+            preparations: Preparations::default(),
             former_writers: OnceCell::new(),
         }
     }
 
     /// Forgets the cached results that the changes so far may have outdated.
     pub(super) fn refresh(&mut self) {
-        self.update_health.clear();
+        self.updates.clear();
         self.former_writers.take();
     }
 
+    /// The service's update, as it was when this pass first needed it.
+    pub(super) fn update(&mut self, service: &Service) -> Arc<Update> {
+        cached_update(&mut self.updates, &self.state, service, &self.clock)
+    }
+
     /// The spec version for the task that follows `last`, or for a new slot.
-    pub(super) fn next_version(&mut self, service: &Service, last: Option<&Task>) -> Version {
-        // While the update cannot begin, as during a migration, a replica that was running continues with its version.
-        let was_running = last.is_some_and(|last| {
-            last.spec_version != service.spec_version && last.desired != Desired::Stop(StopReason::Requested)
-        });
-        let cannot_begin = was_running && self.waits_for_dependencies(service, service.spec_version).is_some();
+    pub(super) fn next_version(&mut self, service: &Service, last: Option<&Arc<Task>>) -> Version {
         let mut changes_in = None;
-        let compute = || {
-            let health;
-            (health, changes_in) = spec_version::update_health(&self.state, service, &self.clock);
-            health
+        let phase = || {
+            let update = cached_update(&mut self.updates, &self.state, service, &self.clock);
+            changes_in = update.changes_in;
+            update.phase
         };
-        let health = || match *self.update_health.entry(service.id.clone()).or_insert_with(compute) {
-            UpdateHealth::Working if cannot_begin => UpdateHealth::Unproven,
-            health => health,
-        };
-        let version = spec_version::next_version(&self.state, service, last, health);
+        let version = spec_version::next_version(&self.state, service, last.map(Arc::as_ref), phase);
         changes_in.into_iter().for_each(|left| self.wake_in(left));
-        version
+        match last {
+            Some(last) if version != last.spec_version && self.may_change_version(service, last).is_err() => {
+                last.spec_version
+            }
+            _ => version,
+        }
+    }
+
+    /// A replica that could restart as it is does not take the latest version before that can start, as during a download
+    /// or a migration.
+    pub(super) fn may_change_version(&mut self, service: &Service, last: &Arc<Task>) -> Result<(), Wait> {
+        if !spec_version::can_keep_version(&self.state, service, last, &self.clock) {
+            return Ok(());
+        }
+        self.check_dependencies(service, service.spec_version, false).map_err(Wait::Dependencies)?;
+        let mut hosts = self.projected_hosts(service);
+        let has_failed = last.attempt > 0 || history::exit(last) == Some(Exit::ByItself);
+        match self.prepare(&mut hosts, service, last, service.spec_version, true) {
+            // A version that has only failed is not run again to bridge the wait.
+            Err(Wait::Preparation(_)) if has_failed && !history::has_lasted(service, last, &self.clock) => Ok(()),
+            prepared => prepared,
+        }
     }
 
     /// The service's slots whose next task has found no node in this pass, and may not have been created yet.
@@ -166,7 +195,7 @@ impl Draft {
         unplaced.collect()
     }
 
-    pub(super) fn budget(&self, service: &Service, disruption: Disruption) -> Budget {
+    pub(super) fn budget(&self, service: &Service, disruption: Disruption<'_>) -> Budget {
         Budget::new(&self.state, service, disruption, &self.unplaced_slots(service), &self.clock)
     }
 
@@ -221,6 +250,10 @@ impl Draft {
         self.wake = Some(self.wake.map_or(moment, |wake| wake.min(moment)));
     }
 
+    pub(super) fn wake_after(&mut self, wait: &Wait) {
+        wait.time_left().into_iter().for_each(|left| self.wake_in(left));
+    }
+
     /// Creates a task and assigns it at once if a node can take it.
     pub(super) fn create(&mut self, creation: Creation) {
         match self.find_node(&creation.service, &creation.slot, creation.version) {
@@ -242,11 +275,9 @@ impl Draft {
         cause: Option<Cause>,
     ) -> TaskId {
         let task = self.ids.next(&self.state);
-        let last = creation.replaces.as_ref().and_then(|last| self.state.tasks.get(last));
-        let last = last.filter(|last| last.spec_version == creation.version);
-        let past = last.map(|last| stability::past_runs(&self.state, &creation.service, last, &self.clock));
+        let past = self.past_runs(&creation);
         self.push(Change::CreateTask {
-            past: past.unwrap_or_default(),
+            past,
             task: task.clone(),
             service: creation.service.id.clone(),
             slot: creation.slot,
@@ -257,6 +288,16 @@ impl Draft {
             cause,
         });
         task
+    }
+
+    fn past_runs(&mut self, Creation { service, slot, version, replaces, .. }: &Creation) -> PastRuns {
+        match replaces.as_ref().and_then(|last| self.state.tasks.get(last)) {
+            Some(last) if last.spec_version == *version => history::past_runs(&self.state, service, last, &self.clock),
+            Some(_) if self.state.controllers_support(SAFE_UPDATES) => {
+                PastRuns { was_broken: self.update(service).broken_before.contains(slot), ..PastRuns::default() }
+            }
+            Some(_) | None => PastRuns::default(),
+        }
     }
 
     /// Assigns a pending task to a node.
@@ -280,16 +321,41 @@ impl Draft {
         matches!(reachability(&self.state, &self.clock, task), Reachability::Known)
     }
 
-    /// The cause to report if the service is waiting for its dependencies.
-    pub(super) fn waits_for_dependencies(&mut self, service: &Service, version: Version) -> Option<Cause> {
+    /// The cause to report if the slot's next task must wait for its dependencies.
+    pub(super) fn waits_for_dependencies(&mut self, service: &Service, slot: &Slot, version: Version) -> Option<Cause> {
+        let is_repair =
+            !service.spec.depends_on.is_empty() && depends_on::is_repair(&self.state, service, slot, version);
+        self.check_dependencies(service, version, is_repair).err().map(|unmet| Cause::Dependencies { unmet })
+    }
+
+    pub(super) fn check_dependencies(
+        &mut self,
+        service: &Service,
+        version: Version,
+        is_repair: bool,
+    ) -> Result<(), Vec<Unmet>> {
         if service.spec.depends_on.is_empty() {
-            return None;
+            return Ok(());
         }
-        let cause = || {
-            let unmet = depends_on::unmet_for(&self.state, service, version, &self.clock);
-            (!unmet.is_empty()).then_some(Cause::Dependencies { unmet })
-        };
-        self.waiting.entry((service.id.clone(), version)).or_insert_with(cause).clone()
+        let unmet = self
+            .waiting
+            .entry((service.id.clone(), version, is_repair))
+            .or_insert_with(|| unmet_dependencies(&self.state, service, version, is_repair, &self.clock));
+        if unmet.is_empty() { Ok(()) } else { Err(unmet.clone()) }
+    }
+
+    /// Asks for another pass if a service has waited for a dependency that later steps have changed, for example by finding
+    /// that it fits on no node.
+    pub(super) fn recheck_dependencies(&mut self) {
+        let has_changed =
+            self.waiting.iter().filter(|(_, unmet)| !unmet.is_empty()).any(|((id, version, is_repair), unmet)| {
+                self.state.services.get(id).is_some_and(|service| {
+                    unmet_dependencies(&self.state, service, *version, *is_repair, &self.clock) != *unmet
+                })
+            });
+        if has_changed {
+            self.wake_in(Duration::ZERO);
+        }
     }
 
     /// Picks the best node for a task of the service and reserves capacity on it; `None` if no node fits.
@@ -305,7 +371,7 @@ impl Draft {
         version: Version,
         lost: Option<&Task>,
     ) -> Option<NodeId> {
-        if self.waits_for_dependencies(service, version).is_some()
+        if self.waits_for_dependencies(service, slot, version).is_some()
             || self.busy_volume(service, slot, version).is_some()
             || cold_start::awaited_node(&self.state, &self.clock, service, slot).is_some()
         {
@@ -333,7 +399,9 @@ impl Draft {
             return None;
         }
         let beside = beside.or_else(|| colocation::node(&self.state, self.room.hosts(), service, slot));
-        let ask = Requirements::of(&self.state, service, slot, version)?.beside(beside.as_ref());
+        let avoided = self.avoided_after_stop(service, slot, version);
+        let ask =
+            Requirements::of(&self.state, service, slot, version)?.beside(beside.as_ref()).avoiding(avoided.as_deref());
         let node = if is_refused { None } else { self.room.take(&self.state, &ask) };
         if node.is_none() && !pinned {
             self.refused = Some(kind);
@@ -379,6 +447,7 @@ impl Draft {
                     if *known == kind
                         && matches!(slot, Slot::Replica(_))
                         && !partner::shares(&service)
+                        && service.spec.depends_on.is_empty()
                         && self.state.brake.as_ref().is_none_or(|brake| !brake.cold_start)
                         && !volumes::differ_by_slot(&service) =>
                 {
@@ -399,9 +468,9 @@ impl Draft {
         }
     }
 
-    fn explain(&self, service: &Service, slot: &Slot, version: Version) -> Cause {
-        if let Some(Some(cause)) = self.waiting.get(&(service.id.clone(), version)) {
-            return cause.clone();
+    fn explain(&mut self, service: &Service, slot: &Slot, version: Version) -> Cause {
+        if let Some(cause) = self.waits_for_dependencies(service, slot, version) {
+            return cause;
         }
         let awaited = || cold_start::awaited_node(&self.state, &self.clock, service, slot);
         if let Some(cause) = self.busy_volume(service, slot, version).or_else(awaited) {
@@ -445,9 +514,36 @@ impl Draft {
 
     /// The plan, and the hosts if the pass needed them.
     pub(super) fn finish(self) -> (Plan, Option<Hosts>) {
-        let plan = Plan { base: self.base, at: self.clock.now, changes: self.changes, next_wake: self.wake };
+        let plan = Plan {
+            base: self.base,
+            at: self.clock.now,
+            changes: self.changes,
+            preparations: self.preparations.needed,
+            next_wake: self.wake,
+        };
         (plan, self.room.hosts.into_inner())
     }
+}
+
+fn cached_update(
+    cache: &mut BTreeMap<ServiceId, Arc<Update>>,
+    state: &ClusterState,
+    service: &Service,
+    clock: &Clock,
+) -> Arc<Update> {
+    let compute = || Arc::new(Update::new(state, service, &DesiredSlots::of(state, service, clock), clock));
+    Arc::clone(cache.entry(service.id.clone()).or_insert_with(compute))
+}
+
+fn unmet_dependencies(
+    state: &ClusterState,
+    service: &Service,
+    version: Version,
+    is_repair: bool,
+    clock: &Clock,
+) -> Vec<Unmet> {
+    let start = if is_repair { Start::Repair } else { Start::planned(state, service, version) };
+    depends_on::unmet(state, service, start, clock)
 }
 
 /// A plan is one log entry, whose size is limited, so changes with long causes weigh more.
@@ -469,6 +565,8 @@ fn weight(change: &Change) -> usize {
         | Change::LeaveOutRuns { .. }
         | Change::Retire { .. }
         | Change::Settle { .. }
+        | Change::KeepEarlier { .. }
+        | Change::ForgetPreparations { .. }
         | Change::HoldUpdate { .. }
         | Change::Balanced { .. } => None,
     };

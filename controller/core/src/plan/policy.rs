@@ -4,4 +4,6 @@ pub(super) mod budget;
 pub(super) mod depends_on;
 pub(super) mod removal;
 pub(super) mod spec_version;
+pub(super) mod update;
 pub(super) mod volume_group;
+pub(super) mod wait;

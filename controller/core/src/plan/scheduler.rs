@@ -22,7 +22,7 @@ use imbl::OrdMap;
 use roster_model::{
     architecture::Architectures,
     assignment::PublishedPort,
-    cause::{Cause, RejectReason},
+    cause::{Cause, RejectReason, Rejection},
     feature::Feature,
     id::{NodeId, ServiceId, Slot, Version, VolumeName},
     node::Node,
@@ -34,7 +34,7 @@ pub(super) use self::{balance::Spread, explain::MAX_REJECTIONS};
 use self::{ranking::Ranking, score::Rank, sticky_node::home};
 use super::{
     locality::volumes::{self, Data, Pin},
-    replica::stability,
+    replica::history,
 };
 use crate::state::{ClusterState, Service};
 
@@ -59,6 +59,8 @@ pub(crate) struct Requirements<'a> {
     pins: Vec<Pin<'a>>,
     /// The node that has the replica's anonymous volumes, which is preferred however uneven that leaves the service.
     anonymous_volumes_on: Option<&'a NodeId>,
+    /// Nodes that get the task only if no other can take it.
+    avoided: Option<&'a BTreeSet<NodeId>>,
 }
 
 /// The nodes, with the resources reserved on each.
@@ -133,12 +135,21 @@ impl<'a> Requirements<'a> {
             features: Vec::new(),
             pins: Vec::new(),
             anonymous_volumes_on: None,
+            avoided: None,
         })
     }
 
     /// Restricts the task to `node`, if one is given.
     pub(super) fn beside(self, node: Option<&'a NodeId>) -> Self {
         Self { only: self.only.or(node), ..self }
+    }
+
+    pub(super) fn avoiding(self, nodes: Option<&'a BTreeSet<NodeId>>) -> Self {
+        Self { avoided: nodes, ..self }
+    }
+
+    pub(super) fn without_ports(self) -> Self {
+        Self { ports: &[], ..self }
     }
 
     /// Lifts the restriction to the nodes that have these volumes.
@@ -214,8 +225,8 @@ impl Hosts {
         };
         let can_return = |place: &usize| self.hosts.get(*place).is_some_and(|host| filter::can_return(host, ask));
         let with_data = ask.anonymous_volumes_on.and_then(|node| self.place(node)).filter(can_return);
-        let taken =
-            with_data.or_else(|| self.after_failures(state, tasks, &ranking, ask)).or(home.filter(stays)).or(best);
+        let usual = || self.after_failures(state, tasks, &ranking, ask).or(home.filter(stays)).or(best);
+        let taken = with_data.or_else(|| usual().map(|place| self.unless_avoided(place, home, &ranking, ask)));
         if let Some(host) = taken.and_then(|place| self.hosts.get_mut(place)) {
             host.promise(ask);
         }
@@ -235,7 +246,7 @@ impl Hosts {
         ranking: &Ranking,
         ask: &Requirements<'_>,
     ) -> Option<usize> {
-        let failed_on = stability::nodes_to_avoid(tasks, ask.version);
+        let failed_on = history::nodes_to_avoid(tasks, ask.version);
         let last = failed_on.last()?;
         if volumes::may_have_data_on(state, state.services.get(ask.service)?, ask.slot, last) {
             return None;
@@ -246,14 +257,50 @@ impl Hosts {
             .map(|it| it.0)
     }
 
-    /// Whether the task's node could run its service's latest spec instead of it.
-    pub(super) fn fits_after_update(mut self, state: &ClusterState, service: &Service, task: &Task) -> bool {
-        let old = Requirements::of_placed(service, &task.slot, task.spec_version);
-        let new = Requirements::of(state, service, &task.slot, service.spec_version);
-        let host = task.node.as_ref().and_then(|node| self.get_mut(node));
-        let (Some(host), Some(old), Some(new)) = (host, old, new) else { return false };
-        host.release(&old);
-        filter::can_restart(host, &new)
+    /// The host at `place` or, if the task avoids that, its previous node or else the best other one that can take it.
+    fn unless_avoided(&self, place: usize, home: Option<usize>, ranking: &Ranking, ask: &Requirements<'_>) -> usize {
+        let is_avoided = |host: &Host| ask.avoided.is_some_and(|avoided| avoided.contains(&host.node.id));
+        if !self.hosts.get(place).is_some_and(is_avoided) {
+            return place;
+        }
+        let able = self
+            .hosts
+            .iter()
+            .enumerate()
+            .filter(|(_, host)| !is_avoided(host) && filter::rejection(host, ask).is_none());
+        able.min_by_key(|(other, host)| (Some(*other) != home, ranking.crowd(*other), score::rank(host, 0)))
+            .map_or(place, |(other, _)| other)
+    }
+
+    /// Like [`Self::take`], for a task that starts after `old` has exited and so may use its resources. Nothing else may,
+    /// because they are not free yet. `may_stay` allows the previous node even if that takes no new tasks.
+    pub(super) fn take_after(
+        &mut self,
+        state: &ClusterState,
+        ask: &Requirements<'_>,
+        old: &Task,
+        may_stay: bool,
+    ) -> Result<NodeId, Vec<Rejection>> {
+        let occupied = state
+            .services
+            .get(ask.service)
+            .and_then(|service| Requirements::of_placed(service, &old.slot, old.spec_version));
+        let place =
+            if old.status.state.is_terminal() { None } else { old.node.as_ref().and_then(|node| self.place(node)) };
+        let before = place.zip(occupied).map(|(place, occupied)| {
+            let host = &mut self.hosts[place];
+            let before = (place, host.nano_cpus, host.memory);
+            host.release(&occupied);
+            before
+        });
+        let taken = self.take(state, ask).or_else(|| if may_stay { self.take_previous_node(state, ask) } else { None });
+        let taken = taken.ok_or_else(|| self.explain(ask));
+        if let Some((place, nano_cpus, memory)) = before {
+            let host = &mut self.hosts[place];
+            (host.nano_cpus, host.memory) = (host.nano_cpus.max(nano_cpus), host.memory.max(memory));
+            self.ranking.iter_mut().for_each(|ranking| ranking.put(&self.hosts, place, ask));
+        }
+        taken
     }
 
     /// Fallback for a task that no node takes: its predecessor's node, even if that takes no new tasks. Otherwise one

@@ -23,6 +23,7 @@ mod node;
 mod one_off;
 mod order;
 mod pause;
+mod preparation;
 mod rebalance;
 mod restart;
 mod rollback;
@@ -147,6 +148,7 @@ impl ClusterState {
             | Command::KeepIncidents { .. }
             | Command::DiscardCopies { .. }
             | Command::NoteCopies { .. }
+            | Command::NotePreparation { .. }
             | Command::UseFilesKey { .. } => {}
             // Users' plans stay valid: these change how many tasks run, not specs or nodes.
             Command::ApplyPlan { .. } | Command::Autoscale { .. } => self.plan_base = version,
@@ -227,12 +229,12 @@ impl<'a> Edit<'a> {
     fn command(&mut self, command: &Command) -> Result<(), Refusal> {
         match command {
             Command::PutStack { stack, prune, base, record, found } => {
-                self.put_stack(stack, *prune, *base)?;
+                self.put_stack(stack, *prune, *base, &found.never_up)?;
                 if record.as_ref().is_some_and(|record| record.again.is_some()) {
                     let updates = self.events.iter_mut().filter(|event| event.action == Some(Action::Update));
                     updates.for_each(|event| event.action = Some(Action::Rollback));
                 }
-                record.iter().for_each(|record| self.remember(stack, record));
+                record.iter().for_each(|record| self.remember(stack, record, &found.never_up));
                 self.note_findings(found);
                 Ok(())
             }
@@ -313,6 +315,10 @@ impl<'a> Edit<'a> {
             Command::AdoptVolume { volume, node, mark, base } => self.set_volume_node(volume, node, *mark, *base),
             Command::NoteFindings { found } => {
                 self.note_findings(found);
+                Ok(())
+            }
+            Command::NotePreparation { preparation, failure } => {
+                self.note_preparation(preparation, failure.as_ref());
                 Ok(())
             }
             Command::BeginMove { volumes, to, options } => self.begin_move(volumes, to, *options),

@@ -14,8 +14,8 @@ use roster_model::{
     container::Container,
     fault::Fault,
     id::{
-        ClusterId, ContainerName, ControllerName, FaultId, NetworkName, NodeId, PeerId, ServiceId, Slot, StackName,
-        TaskId, Version, VolumeName,
+        ClusterId, ContainerName, ControllerName, FaultId, NetworkName, NodeId, PeerId, ServiceId, ServiceName, Slot,
+        StackName, TaskId, Version, VolumeName,
     },
     incident::Incident,
     node::{Availability, NodeDescription},
@@ -28,6 +28,7 @@ use serde::{Deserialize, Serialize};
 pub use self::refusal::Refusal;
 use super::{
     AuthorityRecord, Directory, Grant, Holder, MoveOptions, MoveStep, OneOff, Record, Secret, TokenRole, UserRole,
+    preparation::{Preparation, PreparationFailure},
     settings::Settings,
 };
 
@@ -247,6 +248,11 @@ pub enum Command {
     NoteFindings {
         found: Findings,
     },
+    /// Records a node's response. Ignored if the spec version no longer exists.
+    NotePreparation {
+        preparation: Preparation,
+        failure: Option<PreparationFailure>,
+    },
     /// Begins to move volumes, which one node must have, to another.
     BeginMove {
         volumes: BTreeSet<VolumeName>,
@@ -401,7 +407,7 @@ pub enum Command {
     },
 }
 
-/// What the nodes reported about the data on their disks. Entries for objects that no longer exist are ignored.
+/// What the leader has found out, mostly from the nodes' disks. Entries for objects that no longer exist are ignored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Findings {
@@ -418,6 +424,9 @@ pub struct Findings {
     /// The CPU architectures that images are for, by image reference.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub image_architectures: BTreeMap<String, Architectures>,
+    /// For an apply: the stack's services that have not come up with the specs that they have had until now.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub never_up: BTreeSet<ServiceName>,
 }
 
 impl Findings {
@@ -551,6 +560,14 @@ pub enum Change {
         service: ServiceId,
         task: TaskId,
         cause: Cause,
+    },
+    /// Keeps the secrets and networks of the spec before the service's update, until `Settle`.
+    KeepEarlier {
+        service: ServiceId,
+    },
+    /// Drops the results of preparations that no replacement needs any more.
+    ForgetPreparations {
+        service: ServiceId,
     },
     /// Ends the trial of the service's update, which has proved to work.
     Settle {

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::protocol::{
     ANONYMOUS_VOLUMES, COLD_START, DATA, FEATURES, IMAGE_ARCHITECTURES, JOURNALD, LATE_RENEWAL, LINKS, MOVES,
-    PAST_RUNS, PLAIN, PROBES, RESOURCE_CONDITIONS, STABLE_ADDRESSES, SUBNET_POOL, needed_for,
+    PAST_RUNS, PLAIN, PROBES, RESOURCE_CONDITIONS, SAFE_UPDATES, STABLE_ADDRESSES, SUBNET_POOL, needed_for,
 };
 
 impl ClusterState {
@@ -59,7 +59,19 @@ impl ClusterState {
             || self.holds_cause(
                 |cause| matches!(cause, Cause::NoNode { rejections } if rejections.iter().any(is_foreign)),
             );
+        let is_updating = |service: &Arc<Service>| {
+            !service.preparations.is_empty() || service.rollout.keeps_earlier || service.rollout.canary_failed
+        };
+        let needs_safe_updates = self.services.values().any(is_updating)
+            || self.tasks.values().any(|task| task.past.was_broken || task.status.healthy_for.is_some())
+            || self
+                .history
+                .values()
+                .flat_map(|history| &history.revisions)
+                .any(|revision| !revision.never_up.is_empty())
+            || self.volume_moves.values().any(|moved| moved.is_forced);
         let needed = [
+            (needs_safe_updates, SAFE_UPDATES),
             (needs_architectures, IMAGE_ARCHITECTURES),
             (needs_conditions, RESOURCE_CONDITIONS),
             (needs_features, FEATURES),

@@ -1,10 +1,14 @@
 //! The revision history of each stack, for inspection and rollback.
 
-use std::{collections::BTreeMap, io, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use roster_model::{
-    id::StackName,
+    id::{ServiceName, StackName},
     spec::{FileId, FileKind, FileSource, Sealed, StackSpec},
     time::Timestamp,
 };
@@ -41,6 +45,9 @@ pub struct Revision {
     /// A service failed to update to this revision, and was rolled back automatically.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rolled_back: bool,
+    /// The services that had not come up when the next revision was applied.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub never_up: BTreeSet<ServiceName>,
     /// The contents of the stack's own configs. Secrets are not kept: a rollback must not restore an old password.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub configs: BTreeMap<FileId, Arc<Sealed>>,
@@ -58,6 +65,17 @@ impl Record {
         let mut bytes = Vec::new();
         message_pack::write(&mut bytes, &stack).map_err(io::Error::other)?;
         Ok(Self { by, again, spec: zstd::encode_all(&*bytes, LEVEL)?.into() })
+    }
+}
+
+impl History {
+    /// The newest revision before the latest that came up or, if none did, in which the fewest services failed.
+    pub fn rollback_target(&self) -> Option<&Revision> {
+        self.revisions
+            .iter()
+            .rev()
+            .skip(1)
+            .min_by_key(|revision| revision.never_up.len() + usize::from(revision.rolled_back))
     }
 }
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use roster_model::{
-    cause::{Cause, StopReason},
-    id::{ServiceId, Slot},
+    cause::Cause,
+    id::ServiceId,
     task::{Desired, Task, TaskState},
 };
 
@@ -22,12 +22,8 @@ impl ClusterState {
 
 fn replaced_task(slot: &[Arc<Task>]) -> Option<&Arc<Task>> {
     let task = slot.iter().rfind(|task| !is_first_start(task))?;
-    let has_successor = match task.desired {
-        Desired::Stop(StopReason::Updated | StopReason::Restarted) => true,
-        Desired::Stop(StopReason::Moved) => matches!(task.slot, Slot::Replica(_)),
-        _ => false,
-    };
-    (has_successor && task.status.started.is_some() && task.status.state != TaskState::Orphaned).then_some(task)
+    (task.is_stopped_for_replacement() && task.status.started.is_some() && task.status.state != TaskState::Orphaned)
+        .then_some(task)
 }
 
 fn is_first_start(task: &Task) -> bool {

@@ -24,6 +24,12 @@ pub struct Rollout {
     /// The update stops after its canary replicas (`x-canary`), and the user has not resumed it yet.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub canary: bool,
+    /// The canary replicas have failed, and are no longer retried. Without `x-canary`, `canary` alone means that.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub canary_failed: bool,
+    /// The earlier spec has secrets or networks of its own, which stay until the update is complete.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_earlier: bool,
     /// Set while updates are paused, including future ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub paused: Option<Paused>,
@@ -55,8 +61,13 @@ impl Rollout {
     /// The earlier spec version while tasks may still be created from it, so the resources that it references must be
     /// kept.
     pub fn needed(&self) -> Option<Version> {
-        let earlier = self.earlier.as_ref().filter(|_| self.on_trial || self.is_held());
+        let earlier = self.earlier.as_ref().filter(|_| self.is_provisional() || self.is_held());
         earlier.map(|earlier| earlier.version)
+    }
+
+    /// Whether the planner has yet to record that the update is complete.
+    pub fn is_provisional(&self) -> bool {
+        self.on_trial || self.keeps_earlier
     }
 
     /// Whether the last change was a rollback, automatic or manual, rather than an update.
@@ -68,12 +79,15 @@ impl Rollout {
 impl Service {
     /// Whether the planner has put a failed update on hold.
     pub fn is_held_as_failed(&self) -> bool {
-        self.rollout.canary && self.spec.canary == 0
+        self.rollout.canary && (self.spec.canary == 0 || self.rollout.canary_failed)
     }
 
     /// Why no further replica is updated for now.
     pub fn hold(&self) -> Option<RolloutHold> {
-        let canary = || self.rollout.canary.then_some(RolloutHold::Canary { replicas: self.spec.canary });
-        self.rollout.paused.clone().map(RolloutHold::Paused).or_else(canary)
+        match &self.rollout.paused {
+            Some(paused) => Some(RolloutHold::Paused(paused.clone())),
+            None if self.is_held_as_failed() => Some(RolloutHold::Failed),
+            None => self.rollout.canary.then_some(RolloutHold::Canary { replicas: self.spec.canary }),
+        }
     }
 }

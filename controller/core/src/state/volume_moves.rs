@@ -38,6 +38,9 @@ pub struct VolumeMove {
     pub stops: u32,
     /// The replicas that it stopped.
     pub stopped: BTreeSet<(ServiceId, Slot)>,
+    /// It ignores the disruption budgets.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_forced: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,7 +80,14 @@ pub enum MovePhase {
 /// A change of a move's phase. It is refused in any phase but the one that it follows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MoveStep {
+    /// Lets the move ignore the disruption budgets, in any phase.
+    Force,
+    /// Used until all controllers know `StopIfUnchanged`.
     Stop,
+    /// Refused unless `base` is the state's `plan_base`, so that nothing else has spent the budgets since their check.
+    StopIfUnchanged {
+        base: Version,
+    },
     /// Back to copying, with the replicas running on the old node.
     Resume {
         reason: String,

@@ -44,7 +44,7 @@ pub(super) async fn begin(
     let is_same = |moved: &&Arc<VolumeMove>| !request.revert && wanted.as_ref().is_none_or(|to| *to == moved.to);
     if let Some(moved) = state.move_of(&name).filter(is_same) {
         if request.force && !request.dry_run {
-            api.volume_moves.force(moved.id);
+            api.volume_moves.force(moved.id).await?;
         }
         return Ok(view(api, &state, moved));
     }
@@ -71,7 +71,7 @@ pub(super) async fn begin(
     }
     let id = api.cluster.change_for(requester, command).await?.version;
     if request.force {
-        api.volume_moves.force(id);
+        api.volume_moves.force(id).await?;
     }
     Ok(wire::VolumeMove { id: id.0, phase: Phase::Copying.into(), ..described })
 }

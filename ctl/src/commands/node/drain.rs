@@ -334,9 +334,12 @@ fn why(task: &Task, services: &[ServiceView]) -> String {
         }
         _ => {}
     }
-    let mut blocked = services.iter().filter_map(|view| view.assessment.blocked_moves.as_ref());
-    if let Some(blocked) = blocked.find(|blocked| blocked.tasks.contains(&task.id)) {
-        return format!("waits for {}; --force moves it anyway", blocked.waits_for);
+    match services.iter().find(|view| view.id == task.service).and_then(|view| view.assessment.blocked_moves.as_ref()) {
+        Some(blocked) if blocked.tasks.contains(&task.id) => {
+            return format!("waits for {}; --force moves it anyway", blocked.waits_for);
+        }
+        Some(blocked) if blocked.tasks.is_empty() => return format!("waits for {}", blocked.waits_for),
+        _ => {}
     }
     match (&task.status.cause, &task.desired) {
         (Some(cause), _) => lists::cause(cause, now()),

@@ -20,6 +20,8 @@ fn what_was_applied_and_what_came_of_it() {
         warnings: Vec::new(),
     };
     let revision = |number, again, changes| Revision {
+        never_up: Vec::new(),
+        is_rollback_target: false,
         stack: "hello".parse().unwrap(),
         number,
         at: before(100 - u64::from(number)),

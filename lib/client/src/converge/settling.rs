@@ -1,7 +1,7 @@
-//! Decides when a replica without a healthcheck has run long enough to count as up.
+//! Decides when the replicas have run long enough to count as working.
 //!
-//! Uptime is its only sign of health, so it must run for its service's `monitor` period, which Docker requires of every
-//! replica. A replica with a health or readiness probe counts as soon as that passes.
+//! The controller says how long that takes. The client times replicas without a probe itself, for `--settle` and for
+//! controllers before 0.4.0.
 
 use std::{
     collections::BTreeMap,
@@ -14,6 +14,9 @@ use roster_model::{
     task::Task,
     time::Timestamp,
 };
+
+/// How long the controller may take to confirm an update after its replicas have run long enough.
+const CONFIRMATION_DELAY: Duration = Duration::from_secs(2);
 
 /// When each replica started running, by this machine's monotonic clock.
 #[derive(Debug, Default)]
@@ -32,7 +35,13 @@ impl Settling {
         now: (Instant, Timestamp),
     ) -> Instant {
         let before = std::mem::take(&mut self.running);
-        let mut over = now.0;
+        let time_left = |view: &ServiceView| match (view.assessment.stable_in, settle) {
+            (left, _) if awaits_confirmation(view) => left + CONFIRMATION_DELAY,
+            (left, None) => left,
+            (left, Some(_)) if view.assessment.is_provisional => left,
+            (_, Some(_)) => Duration::ZERO,
+        };
+        let mut over = now.0 + services.iter().map(time_left).max().unwrap_or_default();
         for task in tasks.iter().filter(|task| task.is_up() && !task.status.is_confirmed()) {
             let Some(view) = services.iter().find(|view| view.id == task.service) else { continue };
             let began = before.get(&task.id).copied().unwrap_or_else(|| began(view, task, since, now));
@@ -41,6 +50,11 @@ impl Settling {
         }
         over
     }
+}
+
+/// Whether the update has reached every replica, but could still be rolled back. `--settle` does not shorten this.
+pub(super) fn awaits_confirmation(view: &ServiceView) -> bool {
+    view.converged && view.assessment.is_provisional && !view.spec.is_job()
 }
 
 /// A task that this change started counts from when it was first seen. An older task's uptime has to come from its

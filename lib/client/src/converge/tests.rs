@@ -167,6 +167,17 @@ fn a_replacement_has_its_own_time() {
     assert_eq!(settling.over(&service, &[replica], Version(4), None, (later, NOW)), first + Duration::from_secs(3));
 }
 
+#[test]
+fn settle_does_not_shorten_the_time_in_which_a_rollback_is_possible() {
+    const LEFT: Duration = Duration::from_secs(4);
+    let at_once = Some(Duration::ZERO);
+    assert_eq!(settles(Version(4), at_once, |view, _| view.assessment.stable_in = LEFT), Duration::ZERO);
+    let provisional = |view: &mut ServiceView, _: &mut Task| {
+        (view.assessment.stable_in, view.assessment.is_provisional) = (LEFT, true)
+    };
+    assert!(settles(Version(4), at_once, provisional) >= LEFT);
+}
+
 /// A service with two running replicas, of which `updated` have the new spec.
 fn half_way(updated: u32, hold: RolloutHold) -> Seen {
     let service = ServiceView { updated, converged: false, hold: Some(hold), ..view("hello/web", 2, 0) };
@@ -184,7 +195,7 @@ fn an_update_on_hold_stops_the_wait() {
     starting.tasks[0].status.state = TaskState::Starting;
     assert!(matches!(judge(&starting), Verdict::NotYet));
 
-    let failed = RolloutHold::Canary { replicas: 0 };
+    let failed = RolloutHold::Failed;
     assert!(matches!(judge(&half_way(0, failed)), Verdict::Paused));
     let paused = RolloutHold::Paused(Paused { by: "operator/ann".to_owned(), at: NOW });
     assert!(matches!(judge(&half_way(1, paused.clone())), Verdict::Paused));

@@ -305,6 +305,8 @@ pub(crate) fn desired_state(task: &Task, is_job: bool) -> &'static str {
 pub(crate) fn task(snapshot: &Snapshot, view: &ServiceView, run: &Run, files: &[FileView]) -> Value {
     let (task, status) = (&run.task, &run.task.status);
     let state = match status.state {
+        // Swarm's term for a task whose node is down.
+        _ if task.is_unknown() => "orphaned".to_owned(),
         // Traefik routes to every task that is `running`.
         TaskState::Running if !task.is_up() || status.paused => "starting".to_owned(),
         state => state.to_string().to_ascii_lowercase(),

@@ -13,7 +13,8 @@ function list(stack, id, revisions) {
       action: { kind: "rollback", stack, revision: revision.revision },
       effect: "This applies that revision of the whole stack again.",
     };
-    const remarks = [index ? "" : "current", revision.again && `revision ${revision.again} again`, revision.rolled_back && "rolled back"];
+    const neverUp = revision.never_up.length > 0 && `never up: ${revision.never_up.join(", ")}`;
+    const remarks = [index ? "" : "current", revision.again && `revision ${revision.again} again`, revision.rolled_back && "rolled back", neverUp];
     const changes = revision.changes.filter((change) => (id ? change.service === id && change.fields.length : change.action !== "unchanged"));
     const change = (/** @type {Change} */ { service, action, fields }) => [id ? nothing : html`<p>${service} <small>${action}</small></p>`, differences(fields)];
     return html`

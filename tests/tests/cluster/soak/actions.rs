@@ -31,13 +31,14 @@ const SHORT_WAIT: &str = "--timeout=2s";
 const KEEP_OLD: &str = "--keep-old=5s";
 const FAULT_ROUNDS: usize = 6;
 /// An update to one of these must stop at its first replica.
-const NEVER_UP: [Behavior<'_>; 3] = [Behavior::NeverStarts, Behavior::NeverHealthy, Behavior::NeverReady];
+const NEVER_UP: [Behavior<'_>; 3] = [Behavior::ExitsAtOnce, Behavior::NeverHealthy, Behavior::NeverReady];
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Action {
     Faults,
     Update(Behavior<'static>),
     FailedUpdate(Behavior<'static>),
+    UnpreparedUpdate,
     CrashLoop,
     UnhealthyOnOneNode,
     DependencyDown,
@@ -70,7 +71,7 @@ impl Action {
         all.extend([Self::CrashLoop, Self::UnhealthyOnOneNode, Self::DependencyDown, Self::Kill, Self::Scale]);
         all.extend([Self::Drain, Self::MoveVolume, Self::Rename, Self::Prune, Self::Restore, Self::KillWithoutLeader]);
         all.extend([Self::NewAddress, Self::ClockStep, Self::Suspend, Self::LongBreak, Self::Revert, Self::SlowLink]);
-        all.push(Self::ImportVolume);
+        all.extend([Self::ImportVolume, Self::UnpreparedUpdate]);
         all
     }
 
@@ -106,6 +107,7 @@ impl<'a> Soak<'a> {
             Action::Faults => self.inject_faults(),
             Action::Update(behavior) => self.update(behavior),
             Action::FailedUpdate(behavior) => self.fail_update(behavior),
+            Action::UnpreparedUpdate => self.update_to_missing_program(),
             Action::CrashLoop => self.update_to_crash_loop(),
             Action::UnhealthyOnOneNode => {
                 let host = node(&self.serving_replica(self.version));
@@ -246,6 +248,18 @@ impl<'a> Soak<'a> {
             self.version = good;
             self.observer.assert_serving(good, REPLICAS);
         }
+    }
+
+    /// No replica stops for this version, and one that is killed keeps the old one.
+    fn update_to_missing_program(&mut self) {
+        let good = self.version;
+        self.start_update(Behavior::MissingProgram);
+        until_service(self.cluster, "web", "to be reported as failing", |web| web["state"] == "update-failed");
+        self.observer.assert_serving(good, REPLICAS);
+        self.kill(&self.serving_replica(good));
+        self.observer.until_serving(good, REPLICAS);
+        retry(self.cluster, &["rollback", "site", WAIT]);
+        self.version = good;
     }
 
     /// This version passes its probes before it exits, so it may reach every replica.

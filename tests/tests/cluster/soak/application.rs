@@ -17,7 +17,8 @@ pub(super) const SINGLETON: &str = "880003";
 pub(super) enum Behavior<'a> {
     Working,
     SlowToStop,
-    NeverStarts,
+    MissingProgram,
+    ExitsAtOnce,
     NeverHealthy,
     NeverReady,
     ExitsLate,
@@ -31,15 +32,16 @@ pub(super) fn write_project(cluster: &TestCluster, version: u32, behavior: Behav
         Behavior::SlowToStop => format!("trap 'sleep 600' TERM; {httpd} & wait"),
         Behavior::NeverHealthy => format!("rm /www/healthy; exec {httpd}"),
         Behavior::NeverReady => format!("rm /www/ready; exec {httpd}"),
+        Behavior::ExitsAtOnce => "exit 1".to_owned(),
         Behavior::ExitsLate => format!("{httpd} & sleep 4; exit 1"),
         Behavior::UnhealthyOn(node) => format!("[ $$ROSTER_NODE != {node} ] || exec sleep inf; exec {httpd}"),
-        Behavior::Working | Behavior::NeverStarts => format!("exec {httpd}"),
+        Behavior::Working | Behavior::MissingProgram => format!("exec {httpd}"),
     };
     let script = format!(
         "set -e; read version < /site/version; echo $$version $$ROSTER_SLOT > /www/index.html; \
          touch /www/healthy /www/ready; {script}"
     );
-    let shell = if matches!(behavior, Behavior::NeverStarts) { "/missing" } else { "sh" };
+    let shell = if matches!(behavior, Behavior::MissingProgram) { "/missing" } else { "sh" };
     // The long start period and timeout keep a working replica healthy on a busy machine.
     let start_period = if matches!(behavior, Behavior::NeverHealthy | Behavior::UnhealthyOn(_)) { "1s" } else { "2m" };
     let probe = |path: &str| json!({"x-http": {"port": PORT, "path": path}, "interval": "500ms", "timeout": "30s"});

@@ -13,7 +13,12 @@ use std::{
     thread,
 };
 
-use roster_tests::{cluster::Cluster, drive::Rctl, wait};
+use roster_tests::{
+    cluster::Cluster,
+    drive::{Output, Rctl, pid},
+    wait,
+};
+use serde_json::json;
 
 pub(crate) const REGISTRY: &str = "127.0.0.1:5000";
 
@@ -176,5 +181,40 @@ fn retries_of_a_failing_registry_are_reported() {
          FROM a\nCOPY --link --from=a /in /out\nRUN grep shop /out/_catalog\n"
     );
     super::built(&cluster, super::directory_with(&[("Dockerfile", &text)]).path(), &[]);
+    cluster.down();
+}
+
+/// Accepts only "ann:secret".
+fn require_login(request: &str) -> Option<Response> {
+    (!request.contains("YW5uOnNlY3JldA==")).then_some(("401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"r\"", ""))
+}
+
+#[test]
+#[ignore = "needs root"]
+fn apply_fails_without_the_login_that_it_needs() {
+    let (cluster, data) = (Cluster::start(), super::directory_with(&[]));
+    let registry = Registry::start(&cluster, data.path());
+    wait::until("the registry", || cluster.netns.within(|| TcpStream::connect(REGISTRY)));
+    gateway(&cluster, require_login);
+    cluster.ok(&["image", "tag", "roster-hello", &format!("{REGISTRY}/web:1")]);
+    cluster.ok(&["push", &format!("{REGISTRY}/web:1")]);
+    let apply = |login: Option<&str>, tag: u32, keys: &str| {
+        let config = login.map_or(json!({}), |auth| json!({"auths": {"127.0.0.1:5001": {"auth": auth}}}));
+        let home = super::directory_with(&[("config.json", &config.to_string())]);
+        let spec = cluster
+            .spec(&format!("name: r\nservices:\n  s: {{image: '127.0.0.1:5001/web:{tag}', init: true, {keys}}}\n"));
+        let mut command = cluster.rctl_command(&["apply", "--timeout=60s", "--settle=0s", &spec.to_string_lossy()]);
+        Output::from(command.env("DOCKER_CONFIG", home.path()).output().unwrap())
+    };
+    let (valid, expired) = (Some("YW5uOnNlY3JldA=="), Some("YW5uOm9sZA=="));
+    assert_eq!(apply(valid, 1, "").code, 0);
+    let before = pid(&cluster.tasks()[0]);
+    for refused in [apply(expired, 1, "user: root"), apply(None, 1, "pull_policy: always"), apply(valid, 2, "")] {
+        assert!(refused.code == 1 && refused.stderr.contains("nothing was applied"), "{refused:?}");
+    }
+    drop(registry);
+    let offline = apply(valid, 1, "");
+    assert!(offline.code == 0 && offline.stderr.contains("warning"), "{offline:?}");
+    assert_eq!(pid(&cluster.tasks()[0]), before);
     cluster.down();
 }

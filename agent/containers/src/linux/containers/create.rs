@@ -41,6 +41,10 @@ impl Containers {
         image: RootImage<'_>,
         network: Network<'_>,
     ) -> Result<Started, RuntimeError> {
+        // A task that cannot start must not leave a new volume behind, which would later be taken for data.
+        if assignment.identities.values().any(|identity| !identity.filled) {
+            self.preflight(assignment, image).await?;
+        }
         let label = Label::new(assignment, clock::now());
         let assignment = &*with_declared(assignment, image.config);
         let lock = self.lock(&assignment.task);

@@ -49,7 +49,7 @@ pub struct Source {
 
 impl Volumes {
     /// Checks that the source exists, or creates it if `create` is set.
-    pub(super) fn provide(&self, source: &Path, target: &Path, create: bool) -> Result<(), VolumeError> {
+    pub(in crate::linux) fn provide(&self, source: &Path, target: &Path, create: bool) -> Result<(), VolumeError> {
         let is_absent =
             |error: &io::Error| matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory);
         // Any other error is reported when the source is mounted.

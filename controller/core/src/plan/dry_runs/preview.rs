@@ -6,7 +6,7 @@ mod data;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{cell::LazyCell, collections::BTreeSet, sync::Arc, time::Duration};
 
 use roster_model::{
     cause::Cause,
@@ -22,7 +22,14 @@ use roster_model::{
 
 use super::spec_diff;
 use crate::{
-    plan::{MAX_CHANGES, cache::PlanCache, policy::depends_on, replica::desired_slots::DesiredSlots},
+    plan::{
+        MAX_CHANGES,
+        cache::PlanCache,
+        draft::Draft,
+        policy::{depends_on, update::Update, wait::Wait},
+        replica::desired_slots::DesiredSlots,
+        steps::rollout,
+    },
     state::{
         ClusterState, MAX_TOTAL_REPLICAS, Service,
         command::{Command, Entry, Findings, Outcome, Refusal},
@@ -177,7 +184,36 @@ impl Comparison<'_> {
             active.map_or(DesiredSlots::First(0), |service| DesiredSlots::of(self.asked, service, &self.now.into()));
         let mut slots: BTreeSet<Slot> = wanted.slots().into_iter().collect_set();
         slots.extend(self.before.slots_of(id).filter(|slot| self.lives(id, slot)).cloned());
-        slots.into_iter().map(|slot| self.slot(service, id, slot, &wanted)).collect()
+        let mut plans: Vec<SlotPlan> = slots.into_iter().map(|slot| self.slot(service, id, slot, &wanted)).collect();
+        // These replicas keep running, but the plan is about their replacements.
+        let is_outdated = |slot: &Slot| {
+            self.after
+                .current_task(id, slot)
+                .zip(service)
+                .is_some_and(|(task, service)| task.spec_version != service.spec_version)
+        };
+        let no_room = LazyCell::new(|| self.lack_of_room(id));
+        for plan in plans
+            .iter_mut()
+            .filter(|plan| plan.action == SlotAction::Replace && is_outdated(&plan.slot) && no_room.is_some())
+        {
+            (plan.node, plan.cause) = (None, no_room.clone());
+        }
+        plans
+    }
+
+    /// The cause, if the service's update would stop at a replacement that fits nowhere.
+    fn lack_of_room(&self, id: &ServiceId) -> Option<Cause> {
+        let (service, clock) = (self.after.services.get(id)?, self.now.into());
+        let wanted = DesiredSlots::of(self.after, service, &clock);
+        let (mut draft, update) = (
+            Draft::new(self.after, &clock, 0, PlanCache::default()),
+            Update::new(self.after, service, &wanted, &clock),
+        );
+        match rollout::decide(&mut draft, service, &wanted, &update).wait? {
+            Wait::Room(cause) => Some(cause),
+            _ => None,
+        }
     }
 
     fn lives(&self, id: &ServiceId, slot: &Slot) -> bool {
@@ -224,8 +260,8 @@ impl Comparison<'_> {
     /// The cause for a task that will be placed only after its dependencies are met.
     fn waits(&self, service: Option<&Arc<Service>>, action: SlotAction) -> Option<Cause> {
         let service = service.filter(|_| matches!(action, SlotAction::Start | SlotAction::Replace))?;
-        let unmet = depends_on::unmet(self.asked, service, &self.now.into());
-        (!unmet.is_empty()).then_some(Cause::Dependencies { unmet })
+        let start_order = depends_on::check(self.asked, service, service.spec_version, &self.now.into());
+        start_order.err().map(|unmet| Cause::Dependencies { unmet })
     }
 }
 
@@ -255,17 +291,31 @@ pub(crate) fn settle(state: &mut ClusterState, stack: Option<&StackName>, now: T
     }
 }
 
-/// Makes rollouts run in one batch, because their result does not depend on batch size, the trial period or holds.
+/// Makes rollouts run in one batch, because their result does not depend on batch size, downloads, waits or holds.
 /// Paused and canary rollouts of other stacks keep waiting.
 pub(crate) fn all_at_once(state: &mut ClusterState, stack: Option<&StackName>) {
+    // A node without this feature counts as prepared.
+    for id in state.nodes.keys().cloned().collect::<Vec<_>>() {
+        Arc::make_mut(&mut state.nodes[&id])
+            .description
+            .features
+            .retain(|feature| feature != Feature::Preparation.name());
+    }
     let batches = |service: &&Arc<Service>| {
-        service.spec.update.parallelism != 0 || service.rollout.on_trial || service.rollout.is_held()
+        service.spec.update.parallelism != 0
+            || !service.spec.update.monitor.is_zero()
+            || service.rollout.on_trial
+            || service.rollout.is_held()
     };
     let ids: Vec<ServiceId> = state.services.values().filter(batches).map(|service| service.id.clone()).collect();
     for id in ids {
         if let Some(service) = state.services.get_mut(&id) {
             let service = Arc::make_mut(service);
             (service.spec.update.parallelism, service.rollout.on_trial) = (0, false);
+            service.spec.update.monitor = Duration::ZERO;
+            if let Some(policy) = &mut service.spec.rollback {
+                (policy.parallelism, policy.monitor) = (0, Duration::ZERO);
+            }
             if stack == Some(&id.stack) {
                 (service.rollout.canary, service.rollout.paused) = (false, None);
             }

@@ -1,7 +1,16 @@
 //! The disruption budget, which decides whether Roster may stop a replica for an update or a move.
 //!
-//! A service has at most `parallelism` replicas down, whatever the reason. Replicas that have no node or whose node is
-//! Down do not count, because waiting would not bring them back. A replica that does not serve may always be replaced.
+//! A service has at most `parallelism` replicas down, whatever the reason, and another one keeps serving. Replicas that
+//! waiting would not bring back do not count as down. One that does not serve may always be replaced.
+//!
+//! With three replicas and a parallelism of 1, web.1 may stop as follows:
+//!
+//! | web.2 | web.3 | web.1 may stop |
+//! |---|---|---|
+//! | `Stable` | `Stable` | yes |
+//! | `Stable` | `Starting`, `Failing` or `Recovering` | no: one is down already |
+//! | `Stable` | `Lost`, `Abandoned`, or broken before the update | yes |
+//! | `Lost` | `Lost` | no: none would serve |
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,35 +18,27 @@ use std::{
     time::Duration,
 };
 
-use roster_model::{
-    cause::{Cause, Unmet},
-    id::Slot,
-    task::{Desired, Task, TaskState},
-};
+use roster_model::{id::Slot, task::Task};
 
-use super::depends_on;
+use super::{update::Update, wait::Wait};
 use crate::{
     plan::{
         clock::Clock,
-        replica::{desired_slots::DesiredSlots, former_writers::passes_volume_on, restart, stability},
+        replica::{
+            condition::ReplicaCondition::{
+                self, Abandoned, Completed, Failing, Lost, Monitored, Recovering, Stable, Starting, Stopping, Unplaced,
+            },
+            desired_slots::DesiredSlots,
+        },
     },
     state::{ClusterState, Service},
 };
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Disruption {
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Disruption<'a> {
     /// The replacement has another spec version, which may be a repair.
-    Update,
+    Update(&'a Update),
     Move,
-}
-
-/// What a stop waits for.
-#[derive(Clone, Debug)]
-pub(crate) struct Wait {
-    /// Completes "waits for ...".
-    pub(crate) what: String,
-    /// The remaining time; `None` if the wait is for more than time.
-    pub(crate) left: Option<Duration>,
 }
 
 /// A replica that cannot be relied on now, and how long it has to keep running if that is all.
@@ -46,12 +47,12 @@ type Awaited = (Arc<Task>, Option<Duration>);
 #[derive(Debug, Default)]
 pub(crate) struct Budget {
     parallelism: usize,
-    unmet: Vec<Unmet>,
+
     /// The replicas that clients would miss.
     serving: BTreeMap<Slot, Arc<Task>>,
     // Each replica that could run is in one of the next three.
     down: BTreeMap<Slot, Awaited>,
-    /// These do not count as down, but cannot be the only ones left: they lack a working node, or have just started.
+    /// These do not count as down, but cannot be the only ones left: they will not recover, or have just started.
     uncertain: BTreeMap<Slot, Awaited>,
     reliable: BTreeSet<Slot>,
     /// The start-first replacements that are under way.
@@ -63,79 +64,53 @@ impl Budget {
     pub(crate) fn new(
         state: &ClusterState,
         service: &Service,
-        disruption: Disruption,
+        disruption: Disruption<'_>,
         unplaced: &BTreeSet<&Slot>,
         clock: &Clock,
     ) -> Self {
-        let mut budget = Self {
-            parallelism: parallelism(service),
-            unmet: depends_on::unmet(state, service, clock),
-            ..Self::default()
-        };
-        let wanted = DesiredSlots::of(state, service, clock);
-        let is_update = disruption == Disruption::Update;
-        let tolerated = if is_update { tolerated_failures(state, service, &wanted, clock) } else { BTreeSet::new() };
-        for slot in wanted.slots().into_iter().filter(|slot| !tolerated.contains(slot)) {
-            let tasks = state.slot(&service.id, &slot);
-            if is_update && tasks.last().is_some_and(|task| passes_volume_on(state, service, task)) {
-                // The dependency may be what waits for this task to exit.
-                budget.unmet.clear();
-            }
-            budget.handovers += usize::from(is_handing_over(tasks));
-            let Some(task) = tasks.iter().find(|task| task.desired == Desired::Run && state.is_up(task)) else {
-                budget.add_unavailable(state, service, &slot, disruption, unplaced.contains(&slot));
+        let mut budget = Self { parallelism: parallelism(service), ..Self::default() };
+        for slot in DesiredSlots::of(state, service, clock).slots() {
+            let Some((task, mut condition)) = ReplicaCondition::for_slot(state, service, &slot, clock) else {
                 continue;
             };
-            if !is_update || !stability::is_crash_looping(state, service, task, clock) {
-                budget.serving.insert(slot.clone(), Arc::clone(task));
+            if !condition.is_up() && condition != Lost && (condition == Unplaced || unplaced.contains(&slot)) {
+                condition = if state.busy_volume(service.task_spec(), &slot).is_some() { Starting } else { Unplaced };
             }
-            if let Err(left) = stability::recovered(state, service, task, clock) {
-                budget.down.insert(slot, (Arc::clone(task), left));
-            } else if !is_update && let Err(left) = stability::stable(state, service, task, clock) {
-                budget.uncertain.insert(slot, (Arc::clone(task), left));
-            } else {
-                budget.reliable.insert(slot);
-            }
+            budget.handovers += usize::from(is_handing_over(state.slot(&service.id, &slot)));
+            budget.add(service, disruption, task, condition);
         }
         budget
     }
 
-    fn add_unavailable(
-        &mut self,
-        state: &ClusterState,
-        service: &Service,
-        slot: &Slot,
-        disruption: Disruption,
-        is_unplaced: bool,
-    ) {
-        let Some(task) = state.current_task(&service.id, slot) else { return };
-        let has_completed = task.status.state == TaskState::Complete && task.desired == Desired::Run;
-        if has_completed && !is_unplaced && restart::finished(state, service, TaskState::Complete) {
-            return;
-        }
-        let is_about_to_start = matches!(
-            task.status.cause,
-            Some(Cause::Backoff { .. } | Cause::VolumeBusy { .. } | Cause::Dependencies { .. })
-        );
-        let lacks_node = task.status.state == TaskState::Pending && !is_about_to_start;
-        let last_node = state.tasks_in(&service.id, slot).rev().find_map(|task| task.node.as_ref());
-        let is_lost = last_node.is_some_and(|node| state.nodes.contains_key(node) && !state.node_is_ready(node));
-        let fits_nowhere = (is_unplaced || lacks_node) && state.busy_volume(service.task_spec(), slot).is_none();
-        let replicas = match disruption {
-            _ if is_lost => &mut self.uncertain,
-            _ if !fits_nowhere => &mut self.down,
-            Disruption::Move => &mut self.uncertain,
-            // The update may be what makes room for it.
-            Disruption::Update => return,
+    fn add(&mut self, service: &Service, disruption: Disruption<'_>, task: &Arc<Task>, condition: ReplicaCondition) {
+        let (slot, is_update) = (&task.slot, matches!(disruption, Disruption::Update(_)));
+        let was_broken = match disruption {
+            // Replicas with their own volumes may be the members of a quorum.
+            Disruption::Update(update) if update.broken_before.contains(slot) => {
+                !service.spec.task.has_volume_templates()
+            }
+            Disruption::Update(update) if update.skipped.contains(slot) => return,
+            Disruption::Update(_) | Disruption::Move => false,
         };
-        replicas.insert(slot.clone(), (Arc::clone(task), None));
+        if condition.is_up() && !(is_update && condition.is_crash_looping()) {
+            self.serving.insert(slot.clone(), Arc::clone(task));
+        }
+        let awaited = [(slot.clone(), (Arc::clone(task), condition.stable_in()))];
+        match condition {
+            Completed => {}
+            // The update may be what makes room for it.
+            Unplaced if is_update => {}
+            // An update has its own proof.
+            Monitored { .. } if is_update => self.reliable.extend([slot.clone()]),
+            Stable => self.reliable.extend([slot.clone()]),
+            Monitored { .. } | Unplaced | Lost | Abandoned => self.uncertain.extend(awaited),
+            Failing { .. } | Recovering { .. } if was_broken => self.uncertain.extend(awaited),
+            Starting | Stopping | Failing { .. } | Recovering { .. } => self.down.extend(awaited),
+        }
     }
 
     /// Whether these replicas may be stopped together now.
     pub(crate) fn allows(&self, slots: &[&Slot]) -> Result<(), Wait> {
-        if !self.unmet.is_empty() {
-            return Err(Wait { what: Unmet::list(&self.unmet), left: None });
-        }
         if !slots.iter().any(|slot| self.serving.contains_key(slot)) {
             return Ok(());
         }
@@ -163,7 +138,7 @@ impl Budget {
 
     /// How many more replicas may get a second task. That interrupts nothing, so replicas that are down do not matter.
     pub(crate) fn handovers_left(&self) -> usize {
-        if self.unmet.is_empty() { self.parallelism.saturating_sub(self.handovers) } else { 0 }
+        self.parallelism.saturating_sub(self.handovers)
     }
 }
 
@@ -173,23 +148,6 @@ pub(crate) fn parallelism(service: &Service) -> usize {
         0 => usize::MAX,
         most => most as usize,
     }
-}
-
-/// The slots in which the latest spec fails, if the update policy says to continue regardless.
-pub(crate) fn tolerated_failures(
-    state: &ClusterState,
-    service: &Service,
-    wanted: &DesiredSlots,
-    clock: &Clock,
-) -> BTreeSet<Slot> {
-    let tolerates =
-        |count: usize| service.update_policy().tolerates(count.try_into().unwrap_or(u32::MAX), wanted.count());
-    if !tolerates(1) {
-        return BTreeSet::new();
-    }
-    let fails = |slot: &Slot| stability::failure(state, service, slot, clock).is_some();
-    let failing: BTreeSet<Slot> = wanted.slots().into_iter().filter(fails).collect();
-    if tolerates(failing.len()) { failing } else { BTreeSet::new() }
 }
 
 /// Whether a slot's newest task is starting for the first time while an older one runs.
@@ -205,6 +163,9 @@ fn wait_for<'a>(replicas: impl Iterator<Item = (&'a Slot, &'a Awaited)>) -> Resu
     let Some((_, (task, left))) = replicas.min_by_key(|(_, (_, left))| left.unwrap_or(Duration::MAX)) else {
         return Ok(());
     };
-    let goal = if left.is_some() { "keep running" } else { "be up" };
-    Err(Wait { what: format!("{} to {goal}", task.name()), left: *left })
+    let task = Arc::clone(task);
+    Err(match *left {
+        Some(left) => Wait::KeepRunning { task, left },
+        None => Wait::Up(task),
+    })
 }

@@ -1,25 +1,33 @@
 //! Service dependencies (`depends_on`): the start order, and which conditions are currently unmet.
 //!
-//! Only unassigned tasks wait; running tasks continue whatever happens to their dependencies. Before a service first
-//! starts with its latest spec, every replica of each dependency must meet the condition, except that a replica that
-//! keeps failing is ignored if another one meets it. After that, one such replica is enough, and `completed` conditions
-//! are not checked again: a failed task must be restarted even while other services are being changed.
+//! Only unassigned tasks wait; running tasks continue whatever happens to their dependencies. What a task needs of each
+//! dependency depends on its kind of [`Start`]:
+//!
+//! | start | waits until |
+//! |---|---|
+//! | `First` | every replica meets the condition with its latest spec. One that keeps failing is ignored if another does |
+//! | `Again` | one replica meets it, unless the dependency is stopped or has lost its nodes |
+//! | `Repair` | the same, but only while a replica is on its way back, as after a cold start |
+//!
+//! Only a first start checks `completed` conditions.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use roster_model::{
-    cause::{Cause, Never, Unmet},
+    cause::{Cause, Never, StopReason, Unmet},
     id::{ServiceId, Slot, Version},
     spec::Condition,
     task::{Desired, Task, TaskState},
 };
 
-use super::spec_version::{UpdateHealth, next_version};
+use super::{spec_version::next_version, update::UpdatePhase};
 use crate::{
     plan::{
         clock::Clock,
         replica::{
+            condition::ReplicaCondition,
             desired_slots::DesiredSlots,
+            history::BROKEN_AFTER,
             replacement,
             restart::{self, Restart, sibling},
         },
@@ -29,6 +37,44 @@ use crate::{
 
 /// From this consecutive restart attempt on, a task has certainly been started since its last healthy run.
 const STARTED_SINCE: u32 = 2;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Start {
+    /// The first task of a spec.
+    First,
+    /// A further task of a spec that has run, which Roster or a user chooses to start.
+    Again,
+    /// A replica that is down gets the spec that it had.
+    Repair,
+}
+
+impl Start {
+    /// For a task whose predecessor still runs, or that has none.
+    pub(crate) fn planned(state: &ClusterState, service: &Service, version: Version) -> Self {
+        let has_begun = service.begun == Some(version) || version != service.spec_version && service.begun.is_some();
+        // Services that are restarted together do so in order.
+        let mut dependencies =
+            service.spec.depends_on.keys().filter_map(|name| state.services.get(&sibling(service, name)));
+        let is_alone = dependencies.all(|other| other.spec_version != version);
+        let has_run = |task: &Arc<Task>| task.status.started.is_some() && has_same_spec(service, task, version);
+        let is_restart = || is_alone && service.specs.len() > 1 && state.tasks_of(&service.id).any(has_run);
+        if has_begun || service.rollout.goes_back() || is_restart() { Self::Again } else { Self::First }
+    }
+}
+
+/// Whether a task with this version would be a [`Start::Repair`] of the slot.
+pub(crate) fn is_repair(state: &ClusterState, service: &Service, slot: &Slot, version: Version) -> bool {
+    let Some(last) = state.tasks_in(&service.id, slot).rfind(|task| task.node.is_some()) else { return false };
+    let was_unwanted =
+        matches!(last.desired, Desired::Stop(StopReason::Requested | StopReason::ScaledDown | StopReason::Removed));
+    !was_unwanted && (service.rollout.goes_back() || has_same_spec(service, last, version))
+}
+
+/// For work that runs to completion, another version is another run, even with the same spec.
+fn has_same_spec(service: &Service, task: &Task, version: Version) -> bool {
+    let is_new_run = service.spec.is_job() || task.status.state == TaskState::Complete;
+    task.spec_version == version || !is_new_run && service.specs.get(&task.spec_version) == service.specs.get(&version)
+}
 
 /// Whether a service, or one of its slots, meets a dependency condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,23 +119,31 @@ fn comes_after(service: &Service) -> impl Iterator<Item = ServiceId> {
     service.spec.depends_on.keys().chain(shared).map(|name| sibling(service, name))
 }
 
-/// The dependencies that block tasks of the service's latest spec from being assigned to nodes.
-pub(crate) fn unmet(state: &ClusterState, service: &Service, clock: &Clock) -> Vec<Unmet> {
-    unmet_for(state, service, service.spec_version, clock)
+/// Whether the dependencies allow a planned start of a task with this version.
+pub(crate) fn check(
+    state: &ClusterState,
+    service: &Service,
+    version: Version,
+    clock: &Clock,
+) -> Result<(), Vec<Unmet>> {
+    if service.spec.depends_on.is_empty() {
+        return Ok(());
+    }
+    let unmet = unmet(state, service, Start::planned(state, service, version), clock);
+    if unmet.is_empty() { Ok(()) } else { Err(unmet) }
 }
 
-pub(crate) fn unmet_for(state: &ClusterState, service: &Service, version: Version, clock: &Clock) -> Vec<Unmet> {
-    let again = service.begun == Some(version) || version != service.spec_version && service.begun.is_some();
+pub(crate) fn unmet(state: &ClusterState, service: &Service, start: Start, clock: &Clock) -> Vec<Unmet> {
     let mut unmet = Vec::new();
     for (name, dependency) in &service.spec.depends_on {
         // Do not wait for a service that is being removed, is a one-off or runs on a schedule.
         let wanted = |other: &&Arc<Service>| !other.removing && other.is_applied() && other.runs.is_none();
         let Some(other) = state.services.get(&sibling(service, name)).filter(wanted) else { continue };
         let condition = dependency.condition;
-        let never = match standing(state, other, condition, again, clock) {
+        let never = match standing(state, other, condition, start, clock) {
             ConditionStatus::Met => continue,
             ConditionStatus::Coming => None,
-            ConditionStatus::Lacking(_) if !dependency.required => continue,
+            ConditionStatus::Lacking(_) if !dependency.required || start == Start::Repair => continue,
             ConditionStatus::Lacking(never) => never,
         };
         unmet.push(Unmet { service: name.clone(), condition, never });
@@ -97,26 +151,19 @@ pub(crate) fn unmet_for(state: &ClusterState, service: &Service, version: Versio
     unmet
 }
 
-/// Whether the service waits for dependencies, and all of them are merely starting.
-pub(crate) fn are_starting(state: &ClusterState, service: &Service, clock: &Clock) -> bool {
-    let (unmet, again) = (unmet(state, service, clock), service.begun == Some(service.spec_version));
-    let status = |it: &Unmet| {
-        Some(standing(state, state.services.get(&sibling(service, &it.service))?, it.condition, again, clock))
-    };
-    !unmet.is_empty() && unmet.iter().all(|it| status(it) == Some(ConditionStatus::Coming))
-}
-
 fn standing(
     state: &ClusterState,
     other: &Service,
     condition: Condition,
-    again: bool,
+    start: Start,
     clock: &Clock,
 ) -> ConditionStatus {
-    if again && condition == Condition::Completed {
+    let again = start != Start::First;
+    if again && (condition == Condition::Completed || other.stopped) {
         return ConditionStatus::Met;
     }
-    let slots = DesiredSlots::of(state, other, clock).slots();
+    let mut slots = DesiredSlots::of(state, other, clock).slots();
+    slots.retain(|slot| !again || !is_on_dead_host(state, other, slot, clock));
     let (mut met, mut coming, mut lacking) = (slots.is_empty(), false, Vec::new());
     for slot in &slots {
         let standing = match condition {
@@ -126,6 +173,7 @@ fn standing(
         };
         match standing {
             ConditionStatus::Met => met = true,
+            _ if start == Start::Repair => coming |= is_returning(state, other, slot, clock),
             ConditionStatus::Coming => coming = true,
             ConditionStatus::Lacking(never) => lacking.push(never),
         }
@@ -137,6 +185,31 @@ fn standing(
         // The failure is not permanent while any slot is still being retried.
         _ if lacking.iter().any(Option::is_none) => ConditionStatus::Lacking(None),
         _ => ConditionStatus::Lacking(lacking.into_iter().flatten().next()),
+    }
+}
+
+/// After a cold start, hosts that are still off are expected back.
+fn is_on_dead_host(state: &ClusterState, other: &Service, slot: &Slot, clock: &Clock) -> bool {
+    let node = state.tasks_in(&other.id, slot).rev().find_map(|task| task.node.as_ref());
+    let is_expected = node.and_then(|node| clock.brake_of(state, node)).is_some_and(|brake| brake.cold_start);
+    !is_expected && matches!(ReplicaCondition::for_slot(state, other, slot, clock), Some((_, ReplicaCondition::Lost)))
+}
+
+/// Whether the replica is starting again with a spec that it has run, and nothing suggests that it will not come up.
+fn is_returning(state: &ClusterState, other: &Service, slot: &Slot, clock: &Clock) -> bool {
+    let Some((task, condition)) = ReplicaCondition::for_slot(state, other, slot, clock) else { return false };
+    let has_run = |earlier: &Arc<Task>| {
+        earlier.status.state.is_terminal()
+            && earlier.status.started.is_some()
+            && has_same_spec(other, earlier, task.spec_version)
+    };
+    let is_stuck = task.status.was_ready
+        || task.attempt >= BROKEN_AFTER
+        || matches!(task.status.cause, Some(Cause::NoNode { .. } | Cause::VolumeMissing { .. }));
+    match condition {
+        ReplicaCondition::Lost => true,
+        ReplicaCondition::Completed | ReplicaCondition::Abandoned => false,
+        _ => !is_stuck && state.tasks_in(&other.id, slot).any(has_run),
     }
 }
 
@@ -212,7 +285,7 @@ fn successor(state: &ClusterState, other: &Service, slot: &Slot, clock: &Clock) 
     // The newest task may be a terminated start-first replacement, so look for a live one.
     let live = state.tasks_in(&other.id, slot).find(|task| !task.status.state.is_terminal());
     // A slot that keeps its version for now will get the latest one too.
-    let next = |last| next_version(state, other, Some(last), || UpdateHealth::Working);
+    let next = |last| next_version(state, other, Some(last), || UpdatePhase::Advancing);
     let first = match (live, state.newest_task(&other.id, slot)) {
         (None, None) => true,
         (Some(live), _) => live.attempt == 0 && !live.node.as_ref().is_some_and(lost),

@@ -3,76 +3,34 @@
 //! A slot that the update has not reached keeps its version through restarts and moves, unless the new version is
 //! working wherever it has been tried.
 
-use std::time::Duration;
+use std::sync::Arc;
 
 use roster_model::{
     cause::StopReason,
     id::Version,
     spec::{FileMount, RestartCondition, UpdateOrder},
-    task::{Desired, Task, TaskState},
+    task::{Desired, Task},
 };
 
+use super::update::UpdatePhase;
 use crate::{
     plan::{
         clock::Clock,
-        replica::{desired_slots::DesiredSlots, partner, restart, stability},
+        replica::{
+            history::{self, BROKEN_AFTER, Exit},
+            restart::{self, Restart},
+        },
     },
     state::{ClusterState, Service},
 };
 
-/// After this many consecutive restarts, a slot's version is no better than an unproven one.
-const BROKEN_AFTER: u32 = 2;
-
-/// How the latest spec is doing in the slots that have it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum UpdateHealth {
-    Working,
-    Unproven,
-    /// More slots fail than the update policy tolerates.
-    Failed,
-}
-
-/// Also returns how soon the result may improve without any event.
-pub(crate) fn update_health(
-    state: &ClusterState,
-    service: &Service,
-    clock: &Clock,
-) -> (UpdateHealth, Option<Duration>) {
-    let wanted = DesiredSlots::of(state, service, clock);
-    let (mut failing, mut health, mut soonest) = (0, UpdateHealth::Working, None);
-    for slot in wanted.slots() {
-        let Some(task) = state.newest_task(&service.id, &slot) else { continue };
-        let has_it = task.spec_version == service.spec_version || task.desired == Desired::Stop(StopReason::Updated);
-        if !has_it || proves_nothing(state, service, task, clock) {
-            continue;
-        }
-        let proof = stability::proven(state, service, task, clock);
-        soonest = soonest.into_iter().chain(proof.err().flatten()).min();
-        if proof.is_err() && stability::failure(state, service, &slot, clock).is_some() {
-            failing += 1;
-        } else if proof.is_err() || task.spec_version != service.spec_version {
-            health = UpdateHealth::Unproven;
-        }
-    }
-    (if service.update_policy().tolerates(failing, wanted.count()) { health } else { UpdateHealth::Failed }, soonest)
-}
-
-/// Whether the task's spec is not to blame that it does not run: it has completed, is a new slot's and fits on no node,
-/// or has no partner to share namespaces with.
-pub(crate) fn proves_nothing(state: &ClusterState, service: &Service, task: &Task, clock: &Clock) -> bool {
-    if task.status.state.is_terminal() {
-        return task.status.state == TaskState::Complete && restart::finished(state, service, TaskState::Complete);
-    }
-    task.node.is_none() && task.replaces.is_none() || partner::is_surplus(state, task, clock)
-}
-
-/// The spec version for a slot's next task. `last` is the slot's last task, if it ever had one. `health` takes time in
+/// The spec version for a slot's next task. `last` is the slot's last task, if it ever had one. `phase` takes time in
 /// proportion to the service's size, and is called only if it matters.
 pub(crate) fn next_version(
     state: &ClusterState,
     service: &Service,
     last: Option<&Task>,
-    health: impl FnOnce() -> UpdateHealth,
+    phase: impl FnOnce() -> UpdatePhase,
 ) -> Version {
     let starts_first = service.update_policy().order == UpdateOrder::StartFirst;
     let kept = match last {
@@ -89,10 +47,7 @@ pub(crate) fn next_version(
         return kept;
     }
     // An update of all replicas at once has reached every slot.
-    let is_rolling = service.update_policy().parallelism > 0
-        && service.is_applied()
-        && !service.spec.job
-        && service.spec.restart.condition != RestartCondition::Never;
+    let is_rolling = service.update_policy().parallelism > 0 && is_server(service);
     let was_working = |last: &Task| {
         let was_unwanted = [StopReason::ScaledDown, StopReason::Removed].map(Desired::Stop);
         // The last task with a node decides, so that the result is the same during the backoff that follows it.
@@ -103,17 +58,42 @@ pub(crate) fn next_version(
     };
     let keeps = is_rolling
         && can_still_start(state, service, kept)
-        && match health() {
-            UpdateHealth::Working => false,
-            UpdateHealth::Unproven => last.is_none_or(was_working),
-            UpdateHealth::Failed => true,
+        && match phase() {
+            UpdatePhase::Failed => true,
+            UpdatePhase::Trying => last.is_none_or(was_working),
+            UpdatePhase::Advancing | UpdatePhase::Monitoring | UpdatePhase::Complete => false,
         };
     if keeps { kept } else { service.spec_version }
 }
 
-/// Whether the task has the latest spec, and has failed or follows a failure.
-pub(crate) fn is_failing_update(service: &Service, task: &Task) -> bool {
-    task.spec_version == service.spec_version && (task.attempt > 0 || stability::has_crashed(task))
+/// Whether the task has the latest spec, and has failed, follows a failure or has never come up.
+fn is_failing_update(service: &Service, task: &Task) -> bool {
+    let has_failed = task.attempt > 0 || history::exit(task) == Some(Exit::ByItself);
+    task.spec_version == service.spec_version && (has_failed || !task.status.has_come_up() && !task.past.was_stable)
+}
+
+/// Whether the slot has run the version of its last task, and would simply restart with it if there were no update.
+pub(crate) fn can_keep_version(state: &ClusterState, service: &Service, last: &Task, clock: &Clock) -> bool {
+    let was_unwanted =
+        matches!(last.desired, Desired::Stop(StopReason::Requested | StopReason::ScaledDown | StopReason::Removed));
+    let has_run = |task: &Arc<Task>| task.spec_version == last.spec_version && task.status.started.is_some();
+    let restarts = || {
+        !last.status.state.is_terminal()
+            || matches!(
+                restart::decide(state, service, last, last.spec_version, clock),
+                Restart::Now { .. } | Restart::After { .. }
+            )
+    };
+    !is_begun(state, service, last)
+        && !was_unwanted
+        && is_server(service)
+        && state.tasks_in(&service.id, &last.slot).any(has_run)
+        && can_still_start(state, service, last.spec_version)
+        && restarts()
+}
+
+fn is_server(service: &Service) -> bool {
+    service.is_applied() && !service.spec.is_job() && service.spec.restart.condition != RestartCondition::Never
 }
 
 /// What only an earlier spec uses can be removed while no task runs that spec, as in a stopped service.

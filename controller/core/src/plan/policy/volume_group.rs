@@ -11,10 +11,14 @@ use roster_model::{
     feature::Feature,
     id::{NodeId, ServiceId, Slot, VolumeName},
     spec::{Mode, TaskSpec},
-    task::Task,
+    task::{Task, TaskState},
 };
 
-use super::budget::{Budget, Disruption};
+use super::{
+    budget::{Budget, Disruption},
+    depends_on,
+    wait::Wait,
+};
 use crate::{
     plan::{
         clock::Clock,
@@ -140,19 +144,31 @@ impl<'a> VolumeGroup<'a> {
 
     /// What the disruption budgets of the group's services wait for before its replicas may stop.
     pub fn waits_for(&self, clock: &Clock) -> Option<String> {
-        let serving = self.tasks().filter(|task| self.state.is_up(task)).map(|task| &task.service).collect_set();
-        serving.into_iter().find_map(|id| {
+        let serving = self
+            .tasks()
+            .filter(|task| self.state.is_up(task))
+            .map(|task| (&task.service, task.spec_version))
+            .collect_set();
+        serving.into_iter().find_map(|(id, version)| {
+            let service = self.state.services.get(id)?;
             let slots: Vec<_> = self.members.iter().filter(|it| it.service.id == *id).map(|it| &it.slot).collect();
-            let budget =
-                Budget::new(self.state, self.state.services.get(id)?, Disruption::Move, &BTreeSet::new(), clock);
-            budget.allows(&slots).err().map(|wait| wait.what)
+            let budget = Budget::new(self.state, service, Disruption::Move, &BTreeSet::new(), clock);
+            let dependencies = depends_on::check(self.state, service, version, clock).map_err(Wait::Dependencies);
+            dependencies.and_then(|()| budget.allows(&slots)).err().map(|wait| wait.to_string())
         })
     }
 
-    /// The images that the replicas need on the new node.
+    /// The images that the replicas need on the new node. One that runs keeps its version until a later one is prepared.
     pub fn images(&self) -> BTreeSet<String> {
-        let services = self.members.iter().map(|member| member.service).filter(|service| service.is_applied());
-        services.flat_map(|service| service.task_spec().images()).map(ToString::to_string).collect_set()
+        let spec = |member: &Member<'a>| {
+            let running = self
+                .state
+                .tasks_in(&member.service.id, &member.slot)
+                .find(|task| task.status.state == TaskState::Running);
+            running.and_then(|task| self.state.task_spec(task)).map_or(member.service.task_spec(), Arc::as_ref)
+        };
+        let members = self.members.iter().filter(|member| member.service.is_applied());
+        members.map(spec).flat_map(TaskSpec::images).map(ToString::to_string).collect_set()
     }
 
     /// The data of each service that stays behind.

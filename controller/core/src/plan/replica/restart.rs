@@ -9,6 +9,7 @@ use roster_model::{
     task::{Desired, Task, TaskState},
 };
 
+use super::history::{self, Exit};
 use crate::{
     plan::clock::Clock,
     state::{ClusterState, Service},
@@ -57,7 +58,12 @@ pub(crate) fn decide(state: &ClusterState, service: &Service, last: &Task, next:
     if finished(state, service, last.status.state) {
         return Restart::Finished;
     }
-    let failures = if ran_well(service, last, clock) { 1 } else { last.attempt.saturating_add(1) };
+    let earlier_failures = if ran_well(service, last, clock) { 0 } else { last.attempt };
+    // A plain container's attempt also tells a restart from a start by its user.
+    if history::exit(last) == Some(Exit::Interrupted) && service.is_applied() {
+        return Restart::Now { attempt: earlier_failures };
+    }
+    let failures = earlier_failures.saturating_add(1);
     let mut why = original(last);
     if policy.gives_up_after(failures) {
         let gave_up = matches!(last.status.cause, Some(Cause::GaveUp { .. }));
@@ -111,8 +117,8 @@ fn ran_well(service: &Service, task: &Task, clock: &Clock) -> bool {
     let undetected = match &task.status.cause {
         // A later leader, which has not seen the task run, must come to the same result.
         Some(Cause::GaveUp { .. }) => return false,
-        // The task still counted as healthy while these probes failed.
-        Some(Cause::Unhealthy { failures, .. }) => {
+        // The task still counted as healthy while these probes failed. Agents before 0.4.0 do not say for how long.
+        Some(Cause::Unhealthy { failures, .. }) if task.status.healthy_for.is_none() => {
             let interval = service.specs.get(&task.spec_version).and_then(|spec| spec.healthcheck.as_ref()?.interval);
             interval.filter(|it| !it.is_zero()).unwrap_or(Healthcheck::DEFAULT_INTERVAL).saturating_mul(*failures)
         }

@@ -1,37 +1,113 @@
 //! Services as shown to the user: the spec and task counts, computed from the state on each call.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use roster_model::{
     cause::Cause,
     id::{ServiceId, Slot},
-    report::ServiceView,
-    service_state::Assessment,
+    report::{RolloutHold, ServiceView},
+    service_state::{Assessment, Blocked},
     task::{Desired, Task, TaskState},
 };
 
 use super::assessment::assess;
 use crate::{
     plan::{
+        cache::PlanCache,
         clock::Clock,
-        policy::removal,
+        draft::Draft,
+        policy::{
+            removal,
+            update::{Update, UpdatePhase},
+            wait::Wait,
+        },
         replica::{desired_slots::DesiredSlots, restart},
-        steps::{cron, rollout},
+        steps::{
+            cron, drain,
+            rollout::{self, Decision},
+        },
     },
     state::{ClusterState, Service},
 };
 
-/// `None` when there is no such service.
-///
+/// Describes the services of one state. What they wait for comes from the planner's own decisions, on a draft that they
+/// share and that is never applied.
+pub struct ServiceViews(Draft);
+
+impl ServiceViews {
+    pub fn new(state: &ClusterState, clock: &Clock) -> Self {
+        Self(Draft::new(state, clock, 0, PlanCache::default()))
+    }
+
+    /// `None` when there is no such service.
+    pub fn get(&mut self, id: &ServiceId) -> Option<ServiceView> {
+        let draft = &mut self.0;
+        let service = &Arc::clone(draft.state.services.get(id)?);
+        let wanted = DesiredSlots::of(&draft.state, service, &draft.clock);
+        let mut view = counted_view(&draft.state, service, &wanted, &draft.clock);
+        if view.stopped && !service.removing {
+            return Some(view);
+        }
+        let update = Update::new(&draft.state, service, &wanted, &draft.clock);
+        let decision = rollout::decide(draft, service, &wanted, &update);
+        view.waits = waits(&draft.state, service, &wanted, &update, &decision);
+        if !service.awaits_run() {
+            let Decision { wait, blocked, .. } = decision;
+            view.assessment = assess(&draft.state, service, &wanted.slots(), &update, wait.as_ref(), &draft.clock);
+            view.assessment.blocked_moves = drain::blocked(draft, service);
+            if !blocked.is_empty() {
+                view.assessment.blocked_update =
+                    wait.map(|wait| Blocked { tasks: blocked, waits_for: wait.to_string() });
+            }
+        }
+        Some(view)
+    }
+}
+
+impl fmt::Debug for ServiceViews {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("ServiceViews").field(&self.0.state.version).finish()
+    }
+}
+
+fn waits(
+    state: &ClusterState,
+    service: &Service,
+    wanted: &DesiredSlots,
+    update: &Update,
+    decision: &Decision,
+) -> Option<String> {
+    let id = &service.id;
+    if let Some(task) = removal::waits_for(state, service) {
+        return Some(format!("waits for {}", Wait::Stop(Arc::clone(task))));
+    }
+    if let Some(Err(error)) = service.spec.schedule.as_ref().map(|schedule| schedule.times()) {
+        return Some(format!("invalid schedule: {error}"));
+    }
+    if service.rollout.on_trial
+        && update.phase == UpdatePhase::Failed
+        && let Some((volume, writer)) = state.second_writer_after_rollback(id, &BTreeSet::new())
+    {
+        return Some(format!(
+            "not rolled back, because {writer} now writes to volume {volume}; use `rctl rollback --prune {}`",
+            id.stack
+        ));
+    }
+    let (resume, undo) = (format!("`rctl rollout resume {id}`"), format!("`rctl rollout undo {id}`"));
+    let reason = match &decision.hold {
+        Some(RolloutHold::Paused(paused)) => format!("paused by {}: {resume} continues", paused.by),
+        Some(RolloutHold::Canary { .. }) => format!("{resume} updates the others, {undo} rolls back"),
+        Some(RolloutHold::Failed) => format!("{resume} tries the failed version again, {undo} rolls back"),
+        None => format!("waits for {}", decision.wait.as_ref()?),
+    };
+    let total = wanted.count() as usize;
+    Some(format!("{} of {total} updated, {reason}", total.saturating_sub(decision.outdated)))
+}
+
 /// `converged` depends on the state alone, not on the clock, so that a watcher of the state never misses it. A slot
 /// that failed permanently counts as finished, but keeps the service from converging.
-pub fn service_view(state: &ClusterState, id: &ServiceId, clock: &Clock) -> Option<ServiceView> {
-    let service = state.services.get(id)?;
-    let wanted = DesiredSlots::of(state, service, clock);
-    let (waits, blocked_update) = match removal::waits_for(state, service) {
-        Some(task) => (Some(format!("waits for {} to stop", task.name())), None),
-        None => rollout::waits(state, service, &wanted, clock).unzip(),
-    };
+fn counted_view(state: &ClusterState, service: &Service, wanted: &DesiredSlots, clock: &Clock) -> ServiceView {
+    let id = &service.id;
     let mut view = ServiceView {
         id: id.clone(),
         spec: service.spec.clone(),
@@ -44,7 +120,7 @@ pub fn service_view(state: &ClusterState, id: &ServiceId, clock: &Clock) -> Opti
         finished: 0,
         removing: service.removing,
         converged: !service.removing && service.rebalance.is_none(),
-        waits,
+        waits: None,
         created: service.created,
         updated_at: service.updated_at,
         one_off: service.one_off.as_ref().map(|it| it.of.clone()),
@@ -63,17 +139,16 @@ pub fn service_view(state: &ClusterState, id: &ServiceId, clock: &Clock) -> Opti
     };
     if view.stopped && !service.removing {
         view.up = u32::try_from(state.tasks_of(id).filter(|task| state.is_up(task)).count()).unwrap_or(u32::MAX);
-        (view.wanted, view.waits, view.converged) = (0, None, !state.has_live_task(id));
-        return Some(view);
+        (view.wanted, view.converged) = (0, !state.has_live_task(id));
+        return view;
     }
-    let slots = wanted.slots();
-    for slot in &slots {
+    for slot in &wanted.slots() {
         count_slot(state, service, slot, &mut view);
     }
-    view.assessment = Assessment { blocked_update: blocked_update.flatten(), ..assess(state, service, &slots, clock) };
+
     let surplus = state.slots_of(id).any(|slot| !wanted.contains(slot));
     view.converged &= !surplus;
-    Some(view)
+    view
 }
 
 fn count_slot(state: &ClusterState, service: &Service, slot: &Slot, view: &mut ServiceView) {

@@ -1,20 +1,17 @@
 //! Moves tasks off nodes that are being drained or that violate their service's [`placement`] rules, in the order of the
-//! service's update policy and within its disruption [`Budget`].
+//! service's update policy and within its disruption budget.
 //!
-//! With stop-first, a task is stopped once another node has capacity for it, and its slot is refilled there after it has
+//! With stop-first, a task is stopped once another node is prepared for it, and its slot is refilled there after it has
 //! exited. With start-first, a replacement starts first and takes over when it is up.
 //!
 //! A task that fits nowhere else stays, and its cause says why. A task that runs only once stays until it exits,
 //! because it would not be restarted.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use roster_model::{
     cause::{Cause, StopReason},
-    id::{ServiceId, Slot},
+    id::{ServiceId, Slot, TaskId, Version},
     node::{Availability, Node, NodeState},
     service_state::Blocked,
     spec::UpdateOrder,
@@ -24,18 +21,29 @@ use roster_model::{
 use super::{rollout, slot};
 use crate::{
     plan::{
-        clock::Clock,
-        draft::{Creation, Draft},
+        draft::{
+            Creation, Draft,
+            gate::{Gate, Permit},
+        },
         locality::{placement, volumes},
-        policy::budget::{Budget, Disruption},
+        policy::{budget::Disruption, wait::Wait},
         replica::{desired_slots::DesiredSlots, replacement, restart},
         scheduler::{Hosts, MAX_REJECTIONS, Requirements},
     },
-    state::{ClusterState, Service, command::Change},
+    state::{ClusterState, Service},
 };
 
 /// A task that cannot be moved, with its service.
 pub(crate) type Stuck = (Arc<Service>, Arc<Task>);
+
+enum Move {
+    Stop(Permit),
+    StartBeside(Version),
+    /// A start-first replacement has terminated.
+    Retry,
+    /// Its data is only on its node.
+    Pinned,
+}
 
 /// Starts the moves. Returns the tasks that may fit nowhere else; [`explain`] records why, after all placements.
 pub(crate) fn reconcile(draft: &mut Draft) -> Vec<Stuck> {
@@ -43,10 +51,7 @@ pub(crate) fn reconcile(draft: &mut Draft) -> Vec<Stuck> {
     for task in tasks_to_evict(draft).filter(|task| stays(&draft.state, task)) {
         staying.entry(task.service.clone()).or_default().push(Arc::clone(task));
     }
-    if staying.is_empty() {
-        return Vec::new();
-    }
-    let mut leaving = Leaving::of(draft);
+
     let mut stuck = Vec::new();
     for (id, mut tasks) in staying {
         let Some(service) = draft.state.services.get(&id).cloned() else { continue };
@@ -57,45 +62,68 @@ pub(crate) fn reconcile(draft: &mut Draft) -> Vec<Stuck> {
             matches!(it.slot, Slot::Replica(_)) && wanted.contains(&it.slot) && !unplaced.contains(&it.slot)
         });
         tasks.sort_by(|a, b| a.slot.cmp(&b.slot));
-        let mut budget = draft.budget(&service, Disruption::Move);
-        let mut handovers = budget.handovers_left();
-        for task in &tasks {
+        let mut gate = Gate::new(draft, &service, Disruption::Move);
+        for task in tasks {
             if draft.full() {
                 return Vec::new();
             }
-            if let Some(cause) = draft.waits_for_dependencies(&service, service.spec_version) {
-                // Its replacement could not start yet.
-                slot::explain(draft, task, cause);
-            } else if has_failed_elsewhere(&draft.state, &service, task) {
-                slot::refill(draft, &service, &task.slot);
-            } else if is_pinned(&draft.state, &service, task) {
-                // While it starts, each report of its agent would replace the cause.
-                stuck.extend(
-                    (task.status.state == TaskState::Running).then(|| (Arc::clone(&service), Arc::clone(task))),
-                );
-            } else if order(&draft.state, &service, task) == UpdateOrder::StartFirst {
-                if handovers > 0 && leaving.start_beside(draft, &service, task) {
-                    handovers -= 1;
-                } else if handovers > 0 {
-                    stuck.push((Arc::clone(&service), Arc::clone(task)));
-                }
-            } else if let Err(wait) = budget.allows(&[&task.slot]) {
-                wait.left.into_iter().for_each(|left| draft.wake_in(left));
-                // If it fits nowhere either, that is what the user must know: `--force` would not help.
-                stuck.extend(task.is_up().then(|| (Arc::clone(&service), Arc::clone(task))));
-            } else if leaving.set_aside(draft, &service, task) {
-                budget.spend(&task.slot);
-                draft.push(Change::StopTask { task: task.id.clone(), reason: StopReason::Moved });
-            } else {
-                stuck.push((Arc::clone(&service), Arc::clone(task)));
+            if try_move(draft, &mut gate, &service, &task) {
+                stuck.push((Arc::clone(&service), task));
             }
         }
     }
     stuck
 }
 
-/// The service's tasks that must leave their nodes and could, but wait for other tasks.
-pub(crate) fn blocked(state: &ClusterState, service: &Service, clock: &Clock) -> Option<Blocked> {
+fn decide(draft: &mut Draft, gate: &mut Gate<'_>, service: &Service, task: &Arc<Task>) -> Result<Move, Wait> {
+    if has_failed_elsewhere(&draft.state, service, task) {
+        return Ok(Move::Retry);
+    }
+    if is_pinned(&draft.state, service, task) {
+        return Ok(Move::Pinned);
+    }
+    let version = draft.next_version(service, Some(task));
+    match order(&draft.state, service, task) {
+        UpdateOrder::StartFirst => gate.allow_handover(draft, version).map(|()| Move::StartBeside(version)),
+        UpdateOrder::StopFirst => gate.permit(draft, task, version).map(Move::Stop),
+    }
+}
+
+/// Returns true if the task stays, and may fit on no other node.
+fn try_move(draft: &mut Draft, gate: &mut Gate<'_>, service: &Arc<Service>, task: &Arc<Task>) -> bool {
+    match decide(draft, gate, service, task) {
+        Ok(Move::Stop(permit)) => permit.stop(draft, StopReason::Moved),
+        Ok(Move::Retry) => slot::refill(draft, service, &task.slot),
+        Ok(Move::StartBeside(version)) => {
+            let slot = task.slot.clone();
+            let node = if gate.reserve_handover(draft, &slot, version) {
+                draft.find_node(service, &slot, version)
+            } else {
+                None
+            };
+            let Some(node) = node else { return true };
+            draft.create_on(
+                Creation { service: Arc::clone(service), slot, version, attempt: 0, replaces: Some(task.id.clone()) },
+                node,
+            );
+        }
+        // While it starts, each report of its agent would replace the cause.
+        Ok(Move::Pinned) => return task.status.state == TaskState::Running,
+        Err(Wait::Room(_)) => return true,
+        Err(Wait::Dependencies(unmet)) => slot::explain(draft, task, Cause::Dependencies { unmet }),
+        Err(Wait::OtherReplacement) => {}
+        Err(wait) => {
+            draft.wake_after(&wait);
+            // If it fits nowhere either, that is what the user must know: `--force` would not help.
+            return task.is_up();
+        }
+    }
+    false
+}
+
+/// The service's tasks that must leave their nodes and could, but have to wait. Adds no change to the draft.
+pub(crate) fn blocked(draft: &mut Draft, service: &Service) -> Option<Blocked> {
+    let state = &draft.state;
     let mut tasks = if placement::is_limited(service) { placement::misplaced(state, service) } else { Vec::new() };
     tasks.retain(|task| !is_on_drained_node(state, task));
     if on_drained_nodes(state).next().is_some() {
@@ -104,24 +132,27 @@ pub(crate) fn blocked(state: &ClusterState, service: &Service, clock: &Clock) ->
         );
     }
     tasks.retain(|task| {
-        let fits_nowhere = is_pinned(state, service, task) || matches!(task.status.cause, Some(Cause::NoNode { .. }));
-        is_movable(state, task) && matches!(task.slot, Slot::Replica(_)) && !fits_nowhere
+        is_movable(state, task) && matches!(task.slot, Slot::Replica(_)) && !is_pinned(state, service, task)
     });
-    let first = tasks.iter().min_by_key(|task| &task.slot)?;
+    let first = Arc::clone(tasks.iter().min_by_key(|task| &task.slot)?);
+    tasks.retain(|task| !matches!(task.status.cause, Some(Cause::NoNode { .. })));
+    let ids: Vec<TaskId> = tasks.iter().map(|task| task.id.clone()).collect();
     let has_successor =
-        |task: &&&Arc<Task>| state.newest_task(&service.id, &task.slot).is_some_and(|it| it.id != task.id);
-    let waits_for = match tasks.iter().find(has_successor) {
-        Some(task) => format!("the replacement of {} to be up", task.name()),
+        |task: &&Arc<Task>| state.newest_task(&service.id, &task.slot).is_some_and(|newest| newest.id != task.id);
+    let wait = match tasks.into_iter().find(has_successor) {
+        Some(task) => Wait::Replacement(Arc::clone(task)),
         None => {
-            let budget = Budget::new(state, service, Disruption::Move, &BTreeSet::new(), clock);
-            match budget.allows(&[&first.slot]) {
-                Err(wait) => wait.what,
-                Ok(()) if budget.handovers_left() == 0 => "the replacement of another replica to be up".to_owned(),
-                Ok(()) => return None,
-            }
+            let mut gate = Gate::new(draft, service, Disruption::Move);
+            decide(draft, &mut gate, service, &first).err()?
         }
     };
-    Some(Blocked { tasks: tasks.iter().map(|task| task.id.clone()).collect(), waits_for })
+    let waits_for = wait.to_string();
+    match wait {
+        // The task's own cause says that it fits nowhere.
+        Wait::Room(_) => None,
+        Wait::Preparation(_) | Wait::FailedPreparation { .. } => Some(Blocked { tasks: Vec::new(), waits_for }),
+        _ => (!ids.is_empty()).then_some(Blocked { tasks: ids, waits_for }),
+    }
 }
 
 /// `start-first` is the user's choice for updates. A move never runs two writers on the same data.
@@ -139,13 +170,16 @@ fn is_pinned(state: &ClusterState, service: &Service, task: &Task) -> bool {
 /// Records why the tasks cannot move. Uses the capacity left after this pass's moves, so that the next pass finds the
 /// same causes.
 pub(crate) fn explain(draft: &mut Draft, stuck: &[Stuck]) {
-    if stuck.is_empty() {
-        return;
+    for tasks in stuck.chunk_by(|(one, _), (other, _)| one.id == other.id) {
+        let hosts = draft.projected_hosts(&tasks[0].0);
+        explain_service(draft, tasks, &hosts);
     }
-    let leaving = Leaving::of(draft);
+}
+
+fn explain_service(draft: &mut Draft, stuck: &[Stuck], hosts: &Hosts) {
     let mut fitting = None;
     for (service, task) in stuck {
-        let kind = (!volumes::differ_by_slot(service)).then_some((&service.id, task.spec_version));
+        let kind = (!volumes::differ_by_slot(service)).then_some(task.spec_version);
         if kind.is_some() && kind == fitting {
             continue;
         }
@@ -156,59 +190,18 @@ pub(crate) fn explain(draft: &mut Draft, stuck: &[Stuck]) {
         if matches!(task.status.cause, Some(Cause::VolumeMissing { .. })) {
             continue;
         }
-        match leaving.why_not(draft, service, task) {
+        match why_not(draft, service, task, hosts) {
             Some(cause) => slot::explain(draft, task, cause),
             None => fitting = kind,
         }
     }
 }
 
-/// Capacity set aside for moves. A stop-first task reserves nothing on its new node until it has exited, so this is a
-/// separate copy that does not affect the actual placements of this pass.
-struct Leaving(Hosts);
-
-impl Leaving {
-    fn of(draft: &mut Draft) -> Self {
-        let mut leaving = Self(draft.room.hosts().clone());
-        let moving = tasks_to_evict(draft).filter(|task| task.desired == Desired::Stop(StopReason::Moved));
-        for task in moving.cloned().collect::<Vec<_>>() {
-            if let Some(service) = draft.state.services.get(&task.service).cloned() {
-                leaving.set_aside(draft, &service, &task);
-            }
-        }
-        leaving
-    }
-
-    fn start_beside(&mut self, draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>) -> bool {
-        if !self.set_aside(draft, service, task) {
-            return false;
-        }
-        let version = draft.next_version(service, Some(task));
-        let Some(node) = draft.find_node(service, &task.slot, version) else { return false };
-        let creation = Creation {
-            service: Arc::clone(service),
-            slot: task.slot.clone(),
-            version,
-            attempt: 0,
-            replaces: Some(task.id.clone()),
-        };
-        draft.create_on(creation, node);
-        true
-    }
-
-    /// Why no node can take the task; `None` if one can after all.
-    fn why_not(&self, draft: &mut Draft, service: &Service, task: &Task) -> Option<Cause> {
-        let version = draft.next_version(service, Some(task));
-        let ask = Requirements::of(&draft.state, service, &task.slot, version)?;
-        let rejections = self.0.explain(&ask);
-        let all = rejections.len() == self.0.len().min(MAX_REJECTIONS);
-        all.then_some(Cause::NoNode { rejections })
-    }
-
-    fn set_aside(&mut self, draft: &mut Draft, service: &Service, task: &Task) -> bool {
-        let (version, state) = (draft.next_version(service, Some(task)), &draft.state);
-        Requirements::of(state, service, &task.slot, version).is_some_and(|ask| self.0.take(state, &ask).is_some())
-    }
+/// Why no node can take the task; `None` if one can after all.
+fn why_not(draft: &mut Draft, service: &Service, task: &Arc<Task>, hosts: &Hosts) -> Option<Cause> {
+    let version = draft.next_version(service, Some(task));
+    let rejections = hosts.explain(&Requirements::of(&draft.state, service, &task.slot, version)?);
+    (rejections.len() == hosts.len().min(MAX_REJECTIONS)).then_some(Cause::NoNode { rejections })
 }
 
 /// The tasks that must leave their node.

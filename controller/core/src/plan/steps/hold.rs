@@ -16,7 +16,7 @@ use crate::{
 
 /// How many more slots may be updated for now.
 pub(crate) fn room(state: &ClusterState, service: &Service, wanted: &DesiredSlots) -> usize {
-    if service.rollout.paused.is_some() {
+    if service.rollout.paused.is_some() || service.is_held_as_failed() {
         return 0;
     }
     if !service.rollout.canary {
@@ -40,7 +40,9 @@ pub(crate) fn reconcile(draft: &mut Draft, service: &Arc<Service>, wanted: &Desi
         let last = draft.state.newest_task(&service.id, &slot).cloned();
         let runs = |task: &Arc<Task>| task.node.is_some() && !task.status.state.is_terminal();
         if draft.state.tasks_in(&service.id, &slot).any(runs)
-            || last.as_ref().is_some_and(|last| is_begun(&draft.state, service, last))
+            || last.as_ref().is_some_and(|last| {
+                is_begun(&draft.state, service, last) || draft.may_change_version(service, last).is_err()
+            })
         {
             continue;
         }

@@ -36,6 +36,9 @@ pub(crate) fn reconcile(draft: &mut Draft) {
             }
             draft.push(Change::RemoveTask { task });
         }
+        if !service.preparations.is_empty() && draft.runs_as_wanted(&service) && !draft.full() {
+            draft.push(Change::ForgetPreparations { service: service.id.clone() });
+        }
         if service.removing && !is_container && draft.state.tasks_of(&service.id).next().is_none() && !draft.full() {
             draft.push(Change::ForgetService { service: service.id.clone() });
         }

@@ -82,12 +82,12 @@ pub(crate) fn reconcile(draft: &mut Draft) -> BTreeSet<ServiceId> {
 }
 
 fn level(draft: &mut Draft, service: &Arc<Service>, free: usize) -> Progress {
-    if let Some(left) = unproven(&draft.state, service, &draft.clock) {
+    if let Some(left) = time_until_next_move(&draft.state, service, &draft.clock) {
         draft.wake_in(left);
         return Progress::Waits;
     }
     let at_once = free.min(draft.budget(service, Disruption::Move).handovers_left());
-    if at_once == 0 {
+    if at_once == 0 || draft.check_dependencies(service, service.spec_version, false).is_err() {
         return Progress::Waits;
     }
     let before = draft.state.clone();
@@ -131,7 +131,7 @@ pub fn settling(state: &ClusterState, clock: &Clock) -> BTreeMap<NodeId, Timesta
 
 /// Time until every replica of the service has run for the monitor period and the update delay, or until the backoff
 /// after a failed move expires.
-fn unproven(state: &ClusterState, service: &Service, clock: &Clock) -> Option<Duration> {
+fn time_until_next_move(state: &ClusterState, service: &Service, clock: &Clock) -> Option<Duration> {
     let policy = service.update_policy();
     let left = |task: &Arc<Task>| {
         let peace = match task.status.state {

@@ -4,69 +4,77 @@
 //! fail than its policy tolerates. The service then reverts to its earlier spec, and the tasks that were already
 //! updated are replaced again.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use roster_model::task::Task;
+use roster_model::spec::FileKind;
 
 use crate::{
     plan::{
-        clock::Clock,
         draft::Draft,
-        replica::{
-            desired_slots::DesiredSlots,
-            restart::{self, original},
-            stability::failure,
+        policy::{
+            update::{Update, UpdatePhase},
+            wait::Wait,
         },
+        replica::{desired_slots::DesiredSlots, restart::original},
     },
+    protocol::SAFE_UPDATES,
     state::{ClusterState, Service, command::Change},
 };
 
-enum Verdict {
-    Failed(Arc<Task>),
-    Works,
-    /// Undecided. Holds the remaining time if the tasks only have to keep running.
-    Open(Option<Duration>),
-}
-
-/// Rolls back or confirms an update that is on trial. Returns the service after that change.
+/// Rolls back or confirms an update that is not final yet. Returns the service after that change.
 pub(crate) fn reconcile(draft: &mut Draft, service: &Arc<Service>) -> Arc<Service> {
-    if !service.rollout.on_trial || service.removing || draft.full() {
+    let must_keep_earlier = !service.rollout.keeps_earlier && would_lose_resources(&draft.state, service);
+    if !service.rollout.is_provisional() && !must_keep_earlier || service.removing || draft.full() {
         return Arc::clone(service);
     }
-    match judge(&draft.state, service, &draft.clock) {
-        Verdict::Failed(task) => {
-            let (service, cause) = (service.id.clone(), original(&task));
-            draft.push(Change::RollBack { service, task: task.id.clone(), cause });
+    let (id, wanted) = (&service.id, DesiredSlots::of(&draft.state, service, &draft.clock));
+    let update = Update::new(&draft.state, service, &wanted, &draft.clock);
+    match (update.phase, update.failures.values().next()) {
+        (UpdatePhase::Failed, Some(crash)) if is_possible(&draft.state, service) => {
+            draft.push(Change::RollBack { service: id.clone(), task: crash.id.clone(), cause: original(crash) });
         }
-        Verdict::Works => draft.push(Change::Settle { service: service.id.clone() }),
-        Verdict::Open(left) => left.into_iter().for_each(|left| draft.wake_in(left)),
+        (UpdatePhase::Complete, _) if service.rollout.is_provisional() => {
+            draft.push(Change::Settle { service: id.clone() })
+        }
+        (UpdatePhase::Complete, _) => {}
+        _ => {
+            if must_keep_earlier {
+                draft.push(Change::KeepEarlier { service: id.clone() });
+            }
+            update.changes_in.into_iter().for_each(|left| draft.wake_in(left));
+        }
     }
-    draft.state.services.get(&service.id).map_or_else(|| Arc::clone(service), Arc::clone)
+    Arc::clone(draft.state.services.get(id).unwrap_or(service))
 }
 
-fn judge(state: &ClusterState, service: &Service, clock: &Clock) -> Verdict {
-    let wanted = DesiredSlots::of(state, service, clock);
-    let (mut failing, mut open, mut left) = (Vec::new(), false, None);
-    for slot in wanted.slots() {
-        if let Some(failed) = failure(state, service, &slot, clock) {
-            failing.push(failed);
-            continue;
-        }
-        let current = state.current_task(&service.id, &slot);
-        match current.filter(|task| task.spec_version == service.spec_version) {
-            Some(task) if state.is_up(task) => {
-                let rest = service.spec.update.monitor.saturating_sub(clock.since_transition(task));
-                left = left.max(Some(rest).filter(|rest| !rest.is_zero()));
-            }
-            Some(task) if task.status.state.is_terminal() && restart::finished(state, service, task.status.state) => {}
-            _ => open = true,
-        }
+/// Rolls back an update on trial if its replacement cannot start, and waiting would not change that.
+pub(crate) fn after_preparation(draft: &mut Draft, service: &Service, wait: &Wait) {
+    if let Wait::FailedPreparation { task, failure, .. } = wait
+        && !failure.is_transient
+        && is_possible(&draft.state, service)
+    {
+        draft.push(Change::RollBack {
+            service: service.id.clone(),
+            task: task.id.clone(),
+            cause: failure.cause.clone(),
+        });
+        // This pass has reconciled the slots with the spec that is now gone.
+        draft.wake_in(Duration::ZERO);
     }
-    let count = u32::try_from(failing.len()).unwrap_or(u32::MAX);
-    match failing.into_iter().next() {
-        Some(first) if !service.spec.update.tolerates(count, wanted.count()) => Verdict::Failed(first),
-        _ if open => Verdict::Open(None),
-        _ if left.is_some() => Verdict::Open(left),
-        _ => Verdict::Works,
-    }
+}
+
+fn is_possible(state: &ClusterState, service: &Service) -> bool {
+    service.rollout.on_trial && state.second_writer_after_rollback(&service.id, &BTreeSet::new()).is_none()
+}
+
+/// Whether the earlier spec still runs, and has secrets or networks that would be deleted after its last task.
+fn would_lose_resources(state: &ClusterState, service: &Service) -> bool {
+    let Some(earlier) = &service.rollout.earlier else { return false };
+    let (old, new) = (&earlier.spec.task, service.task_spec());
+    let loses_secret = old.files.iter().any(|mount| mount.file.kind == FileKind::Secret && !new.files.contains(mount));
+    let loses_network = old.networks.iter().any(|old| new.networks.iter().all(|new| new.network != old.network));
+    (loses_secret || loses_network)
+        && !service.spec.is_job()
+        && state.tasks_now(&service.id).any_runs(earlier.version)
+        && state.controllers_support(SAFE_UPDATES)
 }

@@ -3,85 +3,181 @@
 //! No progress is stored. A batch is in progress while any slot with the latest spec has not proved to work. The next
 //! batch starts when all have, and the delay has passed since the last of them came up.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use roster_model::{
-    cause::{StopReason, Unmet},
-    id::Slot,
+    cause::StopReason,
+    id::{Slot, TaskId},
     report::RolloutHold,
-    service_state::Blocked,
     spec::UpdateOrder,
     task::{Desired, Task},
 };
 
-use super::hold;
+use super::{hold, rollback};
 use crate::{
     plan::{
         clock::Clock,
-        draft::{Creation, Draft},
+        draft::{
+            Creation, Draft,
+            gate::{Gate, Permit},
+        },
         policy::{
-            budget::{self, Budget, Disruption, Wait},
+            budget::{self, Disruption},
             depends_on, spec_version,
+            update::{Update, UpdatePhase, proves_nothing},
+            wait::Wait,
         },
         replica::{
+            condition::ReplicaCondition,
             desired_slots::DesiredSlots,
             former_writers::passes_volume_on,
             partner,
             replacement::{can_be_replaced, is_alone},
-            stability,
         },
-        scheduler::Hosts,
     },
-    state::{ClusterState, Service, command::Change},
+    state::{ClusterState, Service},
 };
 
-/// The progress of a rollout.
-pub(crate) struct RolloutProgress {
-    /// Outdated tasks that can be stopped now, in replacement order.
-    candidates: Vec<Arc<Task>>,
+/// What a rollout does next. The status shows the same decision.
+#[derive(Default)]
+pub(crate) struct Decision {
+    actions: Vec<Action>,
+    pub(crate) wait: Option<Wait>,
+    /// The tasks that only the budget keeps running.
+    pub(crate) blocked: Vec<TaskId>,
+    /// The rollout continues only after `rctl rollout resume`.
+    pub(crate) hold: Option<RolloutHold>,
     /// Slots still on an outdated spec, whatever their state.
+    pub(crate) outdated: usize,
+}
+
+enum Action {
+    Stop(Permit, StopReason),
+    StartBeside(Arc<Task>),
+}
+
+/// The slots of a rollout.
+#[derive(Default)]
+struct Progress {
+    /// Outdated tasks that can be replaced, in replacement order.
+    candidates: Vec<Arc<Task>>,
     outdated: usize,
-    hold: Option<Wait>,
+    /// What the batch in progress waits for.
+    waits: Vec<Wait>,
+    /// An outdated task that cannot be replaced, but does not keep others from it.
+    left_over: Option<Arc<Task>>,
     /// How long the last updated slot has been up.
     last_up: Option<Duration>,
 }
 
 pub(crate) fn reconcile(draft: &mut Draft, service: &Arc<Service>, wanted: &DesiredSlots) {
-    // A job's running tasks keep their spec until they exit.
-    if service.awaits_run() {
-        return;
+    let update = Update::new(&draft.state, service, wanted, &draft.clock);
+    let Decision { actions, wait, .. } = decide(draft, service, wanted, &update);
+    if let Some(wait) = wait
+        && actions.is_empty()
+        && !draft.full()
+    {
+        rollback::after_preparation(draft, service, &wait);
     }
-    let survey = RolloutProgress::of(&draft.state, service, wanted, &draft.clock);
-    let room = hold::room(&draft.state, service, wanted);
-    if survey.candidates.is_empty() || room == 0 || draft.full() {
-        return;
-    }
-    let batch = match survey.next_batch(service, room, &draft.clock) {
-        Ok(batch) => batch,
-        Err(wait) => return wait.left.into_iter().for_each(|left| draft.wake_in(left)),
-    };
-    let mut budget = draft.budget(service, Disruption::Update);
-    for task in batch {
+    for action in actions {
         if draft.full() {
             return;
         }
-        match order(&draft.state, service, task) {
-            UpdateOrder::StopFirst => {
-                if let Err(wait) = budget.allows(&[&task.slot]) {
-                    return wait.left.into_iter().for_each(|left| draft.wake_in(left));
-                }
-                budget.spend(&task.slot);
-                let reason = outdated(&draft.state, service, task);
-                draft.push(Change::StopTask { task: task.id.clone(), reason });
-            }
-            UpdateOrder::StartFirst if budget.handovers_left() == 0 => return,
-            UpdateOrder::StartFirst => draft.create(Creation {
+        match action {
+            Action::Stop(permit, reason) => permit.stop(draft, reason),
+            Action::StartBeside(task) => draft.create(Creation {
                 service: Arc::clone(service),
                 slot: task.slot.clone(),
                 version: service.spec_version,
                 attempt: 0,
                 replaces: Some(task.id.clone()),
             }),
+        }
+    }
+}
+
+/// Adds no change to the draft.
+pub(crate) fn decide(draft: &mut Draft, service: &Service, wanted: &DesiredSlots, update: &Update) -> Decision {
+    // A job's running tasks keep their spec until they exit.
+    if service.awaits_run() {
+        return Decision::default();
+    }
+    let Progress { candidates, outdated, waits, left_over, .. } =
+        Progress::new(&draft.state, service, wanted, update, &draft.clock);
+    let mut decision = Decision { outdated, ..Decision::default() };
+    if outdated == 0 {
+        return decision;
+    }
+    let room = hold::room(&draft.state, service, wanted);
+    if room == 0 {
+        // A canary rollout first waits for its current batch.
+        let is_idle = waits.iter().all(|wait| matches!(wait, Wait::Delay { .. } | Wait::Monitor { .. }))
+            && update.phase != UpdatePhase::Failed;
+        decision.hold = service.hold().filter(|hold| is_idle || !matches!(hold, RolloutHold::Canary { .. }));
+    } else if !candidates.is_empty() {
+        if waits.is_empty() || service.update_policy().parallelism == 0 {
+            decision.add_batch(draft, service, update, &candidates, room.min(budget::parallelism(service)));
+        } else {
+            waits.iter().for_each(|wait| draft.wake_after(wait));
+        }
+    }
+    if decision.wait.is_none() {
+        let unmet = depends_on::check(&draft.state, service, service.spec_version, &draft.clock).err();
+        decision.wait = unmet.map(Wait::Dependencies).or(waits.into_iter().next()).or_else(|| match left_over? {
+            task if task.node.is_some() => Some(Wait::UnavailableNode),
+            task => draft.may_change_version(service, &task).err(),
+        });
+    }
+    decision
+}
+
+impl Decision {
+    /// Replaces up to `size` of the candidates.
+    fn add_batch(
+        &mut self,
+        draft: &mut Draft,
+        service: &Service,
+        update: &Update,
+        candidates: &[Arc<Task>],
+        mut size: usize,
+    ) {
+        let (mut gate, version) = (Gate::new(draft, service, Disruption::Update(update)), service.spec_version);
+        let (mut is_preparing, mut skipped) = (false, None);
+        for task in candidates {
+            let action = match order(&draft.state, service, task) {
+                UpdateOrder::StopFirst => gate
+                    .permit(draft, task, version)
+                    .map(|permit| Action::Stop(permit, outdated(&draft.state, service, task))),
+                UpdateOrder::StartFirst => {
+                    gate.allow_handover(draft, version).map(|()| Action::StartBeside(Arc::clone(task)))
+                }
+            };
+            // A node on which neither version can start does not keep the others from being updated.
+            let is_skipped =
+                matches!(action, Err(Wait::FailedPreparation { .. })) && update.broken_before.contains(&task.slot);
+            match action {
+                Ok(action) => self.actions.push(action),
+                Err(wait) if is_skipped => {
+                    skipped = Some(wait);
+                    continue;
+                }
+                Err(wait) => {
+                    is_preparing |= matches!(wait, Wait::Preparation(_));
+                    self.blocked
+                        .extend(matches!(wait, Wait::Up(_) | Wait::KeepRunning { .. }).then(|| task.id.clone()));
+                    draft.wake_after(&wait);
+                    self.wait.get_or_insert(wait);
+                }
+            }
+            size -= 1;
+            if size == 0 {
+                break;
+            }
+        }
+        self.wait = self.wait.take().or(skipped);
+        // The batch begins together, or it would be only as large as the fastest node's share.
+        if is_preparing {
+            self.actions.clear();
         }
     }
 }
@@ -112,121 +208,67 @@ fn stays_as_it_is(state: &ClusterState, service: &Service, last: &Task) -> bool 
     vacant && service.rollout.is_held() && !spec_version::is_begun(state, service, last)
 }
 
-/// The slot's last task, if the slot has found no node with an earlier spec, nor with the latest.
-fn still_unplaced<'a>(state: &'a ClusterState, service: &Service, slot: &Slot) -> Option<&'a Arc<Task>> {
+/// Whether the slot has found no node with an earlier spec, nor with the latest. The update may make room for it.
+fn is_still_unplaced(state: &ClusterState, service: &Service, slot: &Slot) -> bool {
     let tasks = state.slot(&service.id, slot);
-    let last = tasks.last().filter(|last| last.node.is_none() && spec_version::is_begun(state, service, last))?;
     let mut unplaced = tasks.iter().rev().take_while(|task| task.node.is_none());
-    let runs = tasks.iter().any(|task| task.node.is_some() && !task.status.state.is_terminal());
-    (!runs && unplaced.any(|task| task.spec_version != service.spec_version)).then_some(last)
+    unplaced.any(|task| task.spec_version != service.spec_version)
+        && tasks.last().is_some_and(|last| spec_version::is_begun(state, service, last))
+        && !tasks.iter().any(|task| task.node.is_some() && !task.status.state.is_terminal())
 }
 
-/// Describes what the service's rollout is waiting for, with the next batch if only the budget holds that back. `None` if
-/// no rollout is in progress.
-pub(crate) fn waits(
-    state: &ClusterState,
-    service: &Service,
-    wanted: &DesiredSlots,
-    clock: &Clock,
-) -> Option<(String, Option<Blocked>)> {
-    if let Some(schedule) = &service.spec.schedule
-        && let Err(unfit) = schedule.times()
-    {
-        return Some((format!("invalid schedule: {unfit}"), None));
-    }
-    if service.awaits_run() {
-        return None;
-    }
-    let survey = RolloutProgress::of(state, service, wanted, clock);
-    if survey.outdated == 0 {
-        return None;
-    }
-    let total = wanted.count();
-    let done = usize::try_from(total).unwrap_or(usize::MAX).saturating_sub(survey.outdated);
-    let room = hold::room(state, service, wanted);
-    if room == 0
-        && let Some(what) = survey.waits_for_user(service)
-    {
-        return Some((format!("{done} of {total} updated, {what}"), None));
-    }
-    // Overriding the start order would only make the replacement wait instead.
-    let batch = if depends_on::are_starting(state, service, clock) {
-        None
-    } else {
-        survey.next_batch(service, room, clock).ok()
-    };
-    let blocked = batch.and_then(|batch| {
-        let first = batch.first().filter(|task| order(state, service, task) == UpdateOrder::StopFirst)?;
-        let wait =
-            Budget::new(state, service, Disruption::Update, &BTreeSet::new(), clock).allows(&[&first.slot]).err()?;
-        Some(Blocked { tasks: batch.iter().map(|task| task.id.clone()).collect(), waits_for: wait.what })
-    });
-    let unmet = depends_on::unmet(state, service, clock);
-    let what = match (survey.waits_for(service, clock), &blocked) {
-        _ if !unmet.is_empty() => Unmet::list(&unmet),
-        (Some(hold), _) => hold.what,
-        (None, Some(blocked)) => blocked.waits_for.clone(),
-        _ if survey.outdated > survey.candidates.len() => "a node that is paused or unreachable".to_owned(),
-        _ => return None,
-    };
-    Some((format!("{done} of {total} updated, waits for {what}"), blocked))
-}
-
-impl RolloutProgress {
-    fn of(state: &ClusterState, service: &Service, wanted: &DesiredSlots, clock: &Clock) -> Self {
-        let mut survey = Self { candidates: Vec::new(), outdated: 0, hold: None, last_up: None };
-        let tolerated = budget::tolerated_failures(state, service, wanted, clock);
-        let mut unplaced = None;
-        for slot in wanted.slots().iter().filter(|slot| !tolerated.contains(slot)) {
-            match still_unplaced(state, service, slot).filter(|task| !partner::is_surplus(state, task, clock)) {
-                Some(task) => unplaced = Some(task),
-                None => survey.observe(state, service, slot, clock),
-            }
+impl Progress {
+    fn new(state: &ClusterState, service: &Service, wanted: &DesiredSlots, update: &Update, clock: &Clock) -> Self {
+        let mut progress = Self::default();
+        for slot in wanted
+            .slots()
+            .iter()
+            .filter(|slot| !update.skipped.contains(slot) && !is_still_unplaced(state, service, slot))
+        {
+            progress.observe(state, service, slot, update, clock);
+        }
+        let left = progress.last_up.map_or(Duration::ZERO, |up| service.update_policy().delay.saturating_sub(up));
+        if progress.waits.is_empty() && !left.is_zero() {
+            progress.waits.push(Wait::Delay { left, until: clock.now.plus(left) });
         }
         // Replace tasks that are down first, and last those that would stay if the update were rolled back.
         let earlier = service.rollout.earlier.as_ref().map(|earlier| earlier.version);
-        let works = |task: &Task| (state.is_up(task), stability::recovered(state, service, task, clock).is_ok());
-        survey.candidates.sort_by_cached_key(|task| (works(task), Some(task.spec_version) == earlier));
-        // The new spec may be the reason why a replica has no node, or may be what makes room for it.
-        if let Some((unplaced, next)) = unplaced.zip(survey.candidates.first())
-            && !Hosts::of(state).fits_after_update(state, service, next)
-        {
-            survey.hold(format!("{} to be up", unplaced.name()), None);
-        }
-        survey
+        progress.candidates.sort_by_cached_key(|task| {
+            let condition = ReplicaCondition::for_task(state, service, task, clock);
+            (
+                condition.is_up(),
+                !matches!(condition, ReplicaCondition::Recovering { .. }),
+                Some(task.spec_version) == earlier,
+            )
+        });
+        progress
     }
 
-    /// The tasks to replace now, at most `room`.
-    fn next_batch(&self, service: &Service, room: usize, clock: &Clock) -> Result<&[Arc<Task>], Wait> {
-        match self.waits_for(service, clock) {
-            Some(wait) if service.update_policy().parallelism > 0 => Err(wait),
-            _ => Ok(&self.candidates[..self.candidates.len().min(room).min(budget::parallelism(service))]),
-        }
-    }
-
-    fn observe(&mut self, state: &ClusterState, service: &Service, slot: &Slot, clock: &Clock) {
+    fn observe(&mut self, state: &ClusterState, service: &Service, slot: &Slot, update: &Update, clock: &Clock) {
         let Some(current) = state.current_task(&service.id, slot) else { return };
         let newest = state.newest_task(&service.id, slot).unwrap_or(current);
-        let lives = |task: &&Arc<Task>| !task.status.state.is_terminal() && task.id != current.id;
-        let others_live = state.tasks_in(&service.id, slot).any(|task| lives(&task));
+        let others_live =
+            state.tasks_in(&service.id, slot).any(|task| !task.status.state.is_terminal() && task.id != current.id);
         if current.spec_version == service.spec_version {
             self.outdated += usize::from(others_live);
-            return self.observe_updated(state, service, current, others_live, clock);
+            return self.observe_updated(state, service, current, others_live, update, clock);
         }
         self.outdated += 1;
+        let current = Arc::clone(current);
         if newest.spec_version == service.spec_version {
-            // A start-first replacement was started and has terminated.
-            self.hold(format!("{}, whose new task failed", newest.name()), None);
-        } else if partner::is_surplus(state, current, clock) {
+            self.waits.push(Wait::FailedReplacement(current));
+        } else if partner::is_surplus(state, &current, clock) {
             // Its successor would have no partner to share namespaces with either.
         } else if stays_as_it_is(state, service, newest) {
             // This slot does not block the others.
         } else if current.status.state.is_terminal() || current.desired != Desired::Run {
-            self.hold(format!("{} to stop", current.name()), None);
+            self.waits.push(Wait::Stop(current));
         } else if others_live {
-            self.hold(format!("the other task of {} to stop", current.name()), None);
-        } else if can_be_replaced(state, current) {
-            self.candidates.push(Arc::clone(current));
+            self.waits.push(Wait::OtherTask(current));
+        } else if can_be_replaced(state, &current) {
+            self.candidates.push(current);
+        } else {
+            self.left_over = Some(current);
         }
     }
 
@@ -234,59 +276,20 @@ impl RolloutProgress {
         &mut self,
         state: &ClusterState,
         service: &Service,
-        task: &Task,
+        task: &Arc<Task>,
         older_lives: bool,
+        update: &Update,
         clock: &Clock,
     ) {
-        if spec_version::proves_nothing(state, service, task, clock) {
+        if proves_nothing(state, service, task, clock) {
             return;
         }
-        if task.status.state.is_terminal() {
-            return self.hold(format!("{}, which failed", task.name()), None);
+        match update.proof(state, service, task, clock) {
+            _ if task.status.state.is_terminal() => self.waits.push(Wait::Failed(Arc::clone(task))),
+            _ if task.desired == Desired::Stop(StopReason::Moved) => self.waits.push(Wait::Move(Arc::clone(task))),
+            Err(wait) => self.waits.push(wait),
+            Ok(()) if older_lives => self.waits.push(Wait::Predecessor(Arc::clone(task))),
+            Ok(()) => self.last_up = self.last_up.into_iter().chain([clock.since_transition(task)]).min(),
         }
-        if task.desired == Desired::Stop(StopReason::Moved) {
-            return self.hold(format!("{} to move to another node", task.name()), None);
-        }
-        match stability::proven(state, service, task, clock) {
-            Ok(()) if older_lives => self.hold(format!("the task that {} replaces to stop", task.name()), None),
-            Ok(()) => {
-                let up = clock.since_transition(task);
-                self.last_up = Some(self.last_up.map_or(up, |last| last.min(up)));
-            }
-            Err(Some(left)) => {
-                self.hold(format!("{} to run until {}", task.name(), clock.now.plus(left)), Some(left));
-            }
-            Err(None) => self.hold(format!("{} to be up", task.name()), None),
-        }
-    }
-
-    fn hold(&mut self, what: String, left: Option<Duration>) {
-        match &mut self.hold {
-            None => self.hold = Some(Wait { what, left }),
-            Some(hold) => hold.left = hold.left.into_iter().chain(left).min(),
-        }
-    }
-
-    /// Describes the user action that the rollout waits for. A canary rollout first waits for its current batch.
-    fn waits_for_user(&self, service: &Service) -> Option<String> {
-        let id = &service.id;
-        match service.hold()? {
-            RolloutHold::Paused(paused) => {
-                Some(format!("paused by {}: `rctl rollout resume {id}` continues", paused.by))
-            }
-            RolloutHold::Canary { .. } if self.hold.is_some() => None,
-            RolloutHold::Canary { .. } => {
-                Some(format!("`rctl rollout resume {id}` updates the others, `rctl rollout undo {id}` rolls back"))
-            }
-        }
-    }
-
-    fn waits_for(&self, service: &Service, clock: &Clock) -> Option<Wait> {
-        if let Some(hold) = &self.hold {
-            return Some(hold.clone());
-        }
-        let left = service.update_policy().delay.saturating_sub(self.last_up?);
-        let until = clock.now.plus(left);
-        (!left.is_zero()).then(|| Wait { what: format!("the delay between batches, until {until}"), left: Some(left) })
     }
 }

@@ -17,11 +17,11 @@ use crate::{
         policy::removal,
         replica::{
             cold_start,
+            condition::ReplicaCondition,
             desired_slots::DesiredSlots,
             lost::{Reachability, reachability},
             partner,
             restart::{self, Restart},
-            stability,
         },
     },
     state::{Service, command::Change},
@@ -156,6 +156,14 @@ fn keep(draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>) -> bool {
         Reachability::Known if task.spec_version != service.spec_version && hand_over_failed(draft, service, task) => {
             refill(draft, service, &task.slot);
         }
+        // The replacement of a held update never came up, and the task beside it has exited.
+        Reachability::Known
+            if service.is_held_as_failed()
+                && task.attempt == 0
+                && draft.next_version(service, Some(task)) < task.spec_version =>
+        {
+            stop(draft, task, StopReason::Restarted)
+        }
         Reachability::Known => {}
     }
     false
@@ -199,31 +207,36 @@ fn hand_over(draft: &mut Draft, service: &Arc<Service>, older: &[&Arc<Task>], ne
             return false;
         }
     }
-    let stable = |task: &Task| stability::stable(&draft.state, service, task, &draft.clock);
-    // A move never trades a stable task for one that is not.
-    let is_careful = by_choice || older.iter().any(|it| it.spec_version == newest.spec_version && stable(it).is_ok());
-    let proof =
-        if is_careful { stable(newest) } else { stability::proven(&draft.state, service, newest, &draft.clock) };
-    match proof {
-        Ok(()) => {
-            for task in older {
-                let reason = match task.spec_version == newest.spec_version {
-                    true => StopReason::Moved,
-                    false => rollout::outdated(&draft.state, service, task),
-                };
-                stop(draft, task, reason);
-            }
+    let condition = |task: &Task| ReplicaCondition::for_task(&draft.state, service, task, &draft.clock);
+    let moved = older.iter().find(|older| older.spec_version == newest.spec_version);
+    let proof = match (moved.map(|moved| condition(moved)), condition(newest)) {
+        (None, _) => {
+            draft.update(service).proof(&draft.state, service, newest, &draft.clock).map_err(|wait| wait.time_left())
         }
-        Err(Some(left)) => draft.wake_in(left),
-        Err(None) => {}
+        (_, ReplicaCondition::Stable) => Ok(()),
+        // A move never trades a stable task for one that is not.
+        (Some(old), ReplicaCondition::Monitored { .. }) if !by_choice && old != ReplicaCondition::Stable => Ok(()),
+        (_, new) => Err(new.stable_in()),
+    };
+    if let Err(left) = proof {
+        left.into_iter().for_each(|left| draft.wake_in(left));
+        return false;
+    }
+    for task in older {
+        let reason = match task.spec_version == newest.spec_version {
+            true => StopReason::Moved,
+            false => rollout::outdated(&draft.state, service, task),
+        };
+        stop(draft, task, reason);
     }
     false
 }
 
 /// Reconciles a task that has no node yet.
 fn wait(draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>) -> bool {
-    // A job's pending run keeps its spec, even if the next run will have another.
-    if task.spec_version != draft.next_version(service, Some(task)) && !service.awaits_run() {
+    // A job's pending run keeps its spec, even if the next run will have another, but a failed one is not retried.
+    let is_due_run = service.awaits_run() && task.attempt == 0;
+    if task.spec_version != draft.next_version(service, Some(task)) && !is_due_run {
         stop(draft, task, rollout::outdated(&draft.state, service, task));
         return true;
     }
@@ -255,7 +268,7 @@ pub(crate) fn refill(draft: &mut Draft, service: &Arc<Service>, slot: &Slot) {
         return;
     }
     let last = draft.state.newest_task(&service.id, slot).cloned();
-    let version = draft.next_version(service, last.as_deref());
+    let version = draft.next_version(service, last.as_ref());
     let creation = |attempt| Creation {
         service: Arc::clone(service),
         slot: slot.clone(),
@@ -290,7 +303,7 @@ fn move_away(draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>, node: 
     if replace_lost(draft, service, task, version) {
         return;
     }
-    if let Some(cause) = draft.waits_for_dependencies(service, version) {
+    if let Some(cause) = draft.waits_for_dependencies(service, &task.slot, version) {
         explain(draft, task, cause);
         return;
     }

@@ -32,6 +32,7 @@
 //! survey SERVICE NODE:PRESENCE...        what the nodes say they have at its pinned sources
 //! image-volumes SERVICE                  a node says that a replica has an anonymous volume
 //! architectures IMAGE NAME...            the CPU architectures that the image is found to be for
+//! image IMAGE downloading|missing|unreachable|present     what nodes find when they prepare it
 //! protocol N                             the only controller speaks this version
 //! volume NAME | events TEXT              its record; the events that contain the text
 //! tasks | addresses | view SERVICE | status SERVICE | why SERVICE | wake | preview SERVICE [KEY=VALUE]...
@@ -56,6 +57,7 @@ use crate::{
     state::{
         MoveStep, Presence,
         command::{Change, Command, Findings, Outcome, RolloutAction},
+        preparation::PreparationFailure,
         settings::Settings,
     },
     world::{World, node_id, service_id, stack_of},
@@ -175,6 +177,7 @@ impl Stage {
                 let outcome = self.world.note_architectures(image, names);
                 self.tell(outcome);
             }
+            ("image", [image, availability]) => self.set_image(image, availability),
             ("protocol", [number]) => self.command(Command::PutController {
                 id: PeerId(1),
                 name: "c".parse().expect("a name"),
@@ -309,6 +312,16 @@ impl Stage {
         self.tell(outcome);
     }
 
+    fn set_image(&mut self, image: &str, availability: &str) {
+        let cause = Cause::ImageUnavailable { image: image.to_owned(), reason: format!("it is {availability}") };
+        let failure = (availability != "downloading")
+            .then_some(PreparationFailure { cause, is_transient: availability == "unreachable" });
+        match availability {
+            "present" => self.world.unavailable_images.remove(image),
+            _ => self.world.unavailable_images.insert(image.to_owned(), failure),
+        };
+    }
+
     fn prune(&mut self, names: &[&str]) {
         self.specs.retain(|name, _| names.contains(&name.as_str()));
         let outcome = self.world.put(&list(&self.specs.clone()), true);
@@ -346,7 +359,8 @@ impl Stage {
     }
 
     fn print(&mut self, changes: &[Change]) {
-        for change in changes {
+        // Every replacement is followed by this change.
+        for change in changes.iter().filter(|change| !matches!(change, Change::ForgetPreparations { .. })) {
             if let Change::CreateTask { task, service, slot, .. } = change {
                 let container = self.world.state.services.get(service).and_then(|it| it.container.as_ref());
                 let name = container.map_or_else(|| format!("{}.{slot}", service.name), |it| it.name.to_string());
@@ -389,6 +403,8 @@ impl Stage {
                 format!("roll back {service}, because {} failed: {cause}", name(task))
             }
             Change::HoldUpdate { service } => format!("hold the update of {}", service.name),
+            Change::KeepEarlier { service } => format!("keep what the earlier version of {service} needs"),
+            Change::ForgetPreparations { service } => format!("forget the preparations of {service}"),
             Change::Settle { service } => format!("settle {service}"),
             Change::Balanced { service } => format!("{service} is balanced"),
         }

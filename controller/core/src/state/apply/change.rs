@@ -68,6 +68,8 @@ impl Edit<'_> {
             Change::LeaveOutRuns { service, due, count, reason } => self.leave_out_runs(service, *due, *count, *reason),
             Change::Retire { service } => self.retire(service),
             Change::RollBack { service, task, cause } => self.roll_back(service, task, cause),
+            Change::KeepEarlier { service } => self.keep_earlier(service),
+            Change::ForgetPreparations { service } => self.forget_preparations(service),
             Change::Settle { service } => self.settle(service),
             Change::HoldUpdate { service } => self.hold_update(service),
             Change::Balanced { service } => self.end_rebalancing(service),

@@ -1,10 +1,10 @@
 //! The revision history of a stack, which is removed with the stack.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use roster_model::{
     collect::CollectBTree,
-    id::StackName,
+    id::{ServiceName, StackName},
     spec::{FileKind, FileSource, StackSpec},
     time::Timestamp,
 };
@@ -13,8 +13,8 @@ use super::Edit;
 use crate::state::{History, MAX_REVISIONS, MAX_REVISIONS_BYTES, Record, Revision};
 
 impl Edit<'_> {
-    /// Adds a revision, unless it equals the last one.
-    pub(super) fn remember(&mut self, stack: &StackSpec, record: &Record) {
+    /// Adds a revision, unless it equals the last one. `never_up` describes that one.
+    pub(super) fn remember(&mut self, stack: &StackSpec, record: &Record, never_up: &BTreeSet<ServiceName>) {
         let own = stack
             .files
             .iter()
@@ -28,7 +28,17 @@ impl Edit<'_> {
         }
         let number = last.map_or(1, |last| last.number.saturating_add(1));
         let mut revisions = before.map_or_else(Vec::new, |history| history.revisions.clone());
-        revisions.push(Revision { number, at: self.at, record: record.clone(), rolled_back: false, configs });
+        if let Some(last) = revisions.last_mut() {
+            last.never_up.clone_from(never_up);
+        }
+        revisions.push(Revision {
+            number,
+            never_up: BTreeSet::new(),
+            at: self.at,
+            record: record.clone(),
+            rolled_back: false,
+            configs,
+        });
         let mut size = 0;
         let fitting = revisions.iter().rev().take(MAX_REVISIONS).take_while(|revision| {
             size += revision.size();

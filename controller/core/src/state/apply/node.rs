@@ -13,7 +13,7 @@ use roster_model::{
 
 use super::Edit;
 use crate::{
-    protocol::RESOURCE_CONDITIONS,
+    protocol::{RESOURCE_CONDITIONS, SAFE_UPDATES},
     state::{
         ClusterState, Holder, MAX_LABEL_NAME, MAX_LABEL_VALUE, MAX_NODE_LABELS, MAX_NODES, Presence, Volume,
         command::Refusal,
@@ -285,6 +285,7 @@ impl Edit<'_> {
             restarts: task.total_restarts().saturating_add(added),
             last_restart: Some(restarts.at.min(self.at)),
             was_stable: task.past.was_stable || task.status.is_confirmed() || added == 1 && has_lasted,
+            ..task.past
         };
         if std::mem::replace(&mut task.attempt, restarts.failures) != restarts.failures {
             self.raise_generation(node);
@@ -308,7 +309,8 @@ impl Edit<'_> {
         let is_restarted = self.state.allows_local_restarts()
             && report.status.local_restart_count() > task.status.local_restart_count();
         let local_restarts = if is_restarted { &report.status } else { &task.status }.local_restarts.clone();
-        let reported = TaskStatus { oom_kills, local_restarts, ..report.status.clone() };
+        let healthy_for = if self.state.controllers_support(SAFE_UPDATES) { report.status.healthy_for } else { None };
+        let reported = TaskStatus { oom_kills, local_restarts, healthy_for, is_stale: false, ..report.status.clone() };
         let Some(mut status) = next_status(task, &reported) else { return };
         // Controllers of earlier releases drop the field.
         if let Some(Cause::ShimLost { host_restarted }) = &mut status.cause {

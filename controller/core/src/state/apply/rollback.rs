@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use roster_model::{
     cause::Cause,
     event::Action,
-    id::{ServiceId, TaskId},
+    id::{ServiceId, TaskId, VolumeName},
     report::{RolledBack, Undone},
     spec::{ServiceSpec, TaskSpec},
 };
@@ -14,6 +14,33 @@ use super::Edit;
 use crate::state::{ClusterState, Earlier, Rollout, Service, command::Refusal};
 
 impl ClusterState {
+    /// A volume that the service's last update has passed to another service, with that service. Both would write to it
+    /// after a rollback of only the `rolled_back` services.
+    pub fn second_writer_after_rollback(
+        &self,
+        id: &ServiceId,
+        rolled_back: &BTreeSet<ServiceId>,
+    ) -> Option<(&VolumeName, &ServiceId)> {
+        let service = self.services.get(id)?;
+        let writes =
+            |spec: &ServiceSpec, volume: &VolumeName| spec.task.writable_volumes().any(|written| written == volume);
+        let has_taken = |other: &Service, volume: &VolumeName| {
+            let earlier = other.rollout.earlier.as_ref();
+            let is_new_writer = other.spec_version >= service.spec_version
+                && !earlier.is_some_and(|earlier| writes(&earlier.spec, volume));
+            is_new_writer && writes(&other.spec, volume) && !other.removing && !rolled_back.contains(&other.id)
+        };
+        let mut given_up = service
+            .rollout
+            .earlier
+            .as_ref()?
+            .spec
+            .task
+            .writable_volumes()
+            .filter(|volume| !writes(&service.spec, volume));
+        given_up.find_map(|volume| Some((volume, &self.services.values().find(|other| has_taken(other, volume))?.id)))
+    }
+
     /// Those of the services that were updated last, which an undo affects, each with what it returns to.
     pub fn last_updated<'a>(
         &'a self,
@@ -52,15 +79,25 @@ impl Edit<'_> {
         self.drop_unused_specs(id);
     }
 
+    pub(super) fn keep_earlier(&mut self, id: &ServiceId) {
+        if let Some(service) = self.state.services.get(id) {
+            let rollout = Rollout { keeps_earlier: true, ..service.rollout.clone() };
+            self.put_service(Service { rollout, ..Service::clone(service) });
+        }
+    }
+
     pub(super) fn settle(&mut self, id: &ServiceId) {
-        if let Some(service) = self.state.services.get(id).filter(|service| service.rollout.on_trial).cloned() {
+        if let Some(service) = self.state.services.get(id).filter(|service| service.rollout.is_provisional()).cloned() {
             self.end_trial(&service);
             self.drop_unused_files();
+            if service.rollout.keeps_earlier {
+                self.drop_unused_networks();
+            }
         }
     }
 
     fn end_trial(&mut self, service: &Service) {
-        let rollout = Rollout { on_trial: false, ..service.rollout.clone() };
+        let rollout = Rollout { on_trial: false, keeps_earlier: false, ..service.rollout.clone() };
         self.put_service(Service { rollout, ..service.clone() });
     }
 

@@ -21,7 +21,7 @@ use crate::{
 
 impl Edit<'_> {
     /// The rollout state of a service that receives this spec.
-    pub(super) fn next_rollout(&self, before: &Service, spec: &ServiceSpec) -> Rollout {
+    pub(super) fn next_rollout(&self, before: &Service, spec: &ServiceSpec, was_never_up: bool) -> Rollout {
         // Controllers of earlier releases would drop the rollout state, and the replicas of the state would diverge.
         let all_know = self.state.controllers_support(FEATURES);
         if before.removing || !all_know {
@@ -30,7 +30,7 @@ impl Edit<'_> {
         let rollout = &before.rollout;
         let same_task = before.spec.task == spec.task;
         let under_way = self.is_under_way(before);
-        let is_unproven = under_way || rollout.on_trial && !self.has_passed(before);
+        let is_unproven = was_never_up || under_way || rollout.on_trial && !self.has_passed(before);
         let earlier = match &rollout.earlier {
             // Only settings outside the task spec changed, and a rollback keeps them.
             Some(earlier) if same_task => {
@@ -57,7 +57,18 @@ impl Edit<'_> {
         // No canary hold if the canaries are all the replicas, or if the service had no tasks before.
         let has_others = (1..slots).contains(&spec.canary) && self.state.slots_of(&before.id).next().is_some();
         let canary = (rollout.canary || !same_task) && earlier.is_some() && has_others;
-        Rollout { earlier, on_trial, canary, paused: rollout.paused.clone(), rolled_back: None, undone: None }
+        let keeps_earlier = rollout.keeps_earlier && earlier.is_some();
+        let canary_failed = rollout.canary_failed && canary && same_task;
+        Rollout {
+            earlier,
+            on_trial,
+            canary,
+            keeps_earlier,
+            canary_failed,
+            paused: rollout.paused.clone(),
+            rolled_back: None,
+            undone: None,
+        }
     }
 
     /// Whether `apply` has reported its update as successful, which may be before the trial ends: every replica has
@@ -119,21 +130,22 @@ impl Edit<'_> {
         self.emit_service(Action::Pause, id, || format!("{by} paused the rollout of {id}"));
     }
 
-    /// Holds the update as a canary update without canaries. Unlike a pause, that does not hold back a corrected file.
+    /// Holds the update as a canary update that gets no canaries. Unlike a pause, that does not hold back a corrected file.
     pub(super) fn hold_update(&mut self, id: &ServiceId) {
-        let Some(service) = self.state.services.get(id).filter(|service| !service.rollout.canary) else { return };
-        let rollout = Rollout { canary: true, ..service.rollout.clone() };
+        let Some(service) = self.state.services.get(id).filter(|service| !service.is_held_as_failed()) else { return };
+        let rollout = Rollout { canary: true, canary_failed: service.spec.canary > 0, ..service.rollout.clone() };
         self.put_service(Service { rollout, ..Service::clone(service) });
         self.emit_service(Action::GiveUp, id, || {
             format!("the failed update of {id} is on hold, and is no longer retried")
         });
     }
 
-    /// Resumes the rollout. A paused one continues only to its canary hold, and waits there again.
+    /// Resumes the rollout. A paused or failed one continues only to its canary hold, and waits there again.
     fn resume_rollout(&mut self, id: &ServiceId, by: &str) {
         let Some(service) = self.state.services.get(id).filter(|service| service.rollout.is_held()) else { return };
-        let canary = service.rollout.canary && service.rollout.paused.is_some();
-        let rollout = Rollout { paused: None, canary, ..service.rollout.clone() };
+        let canary = service.rollout.canary && (service.rollout.paused.is_some() || service.rollout.canary_failed);
+        let canary_failed = service.rollout.canary_failed && service.rollout.paused.is_some();
+        let rollout = Rollout { paused: None, canary, canary_failed, ..service.rollout.clone() };
         self.put_service(Service { rollout, ..Service::clone(service) });
         self.emit_service(Action::Resume, id, || format!("{by} resumed the rollout of {id}"));
     }

@@ -7,7 +7,7 @@ use std::{
 
 use roster_model::{
     event::Action,
-    id::{ServiceId, StackName, Version},
+    id::{ServiceId, ServiceName, StackName, Version},
     report::Subject,
     spec::{Mode, ServiceSpec, StackSpec},
 };
@@ -20,7 +20,13 @@ use crate::state::{
 };
 
 impl Edit<'_> {
-    pub(super) fn put_stack(&mut self, stack: &StackSpec, prune: bool, base: Option<Version>) -> Result<(), Refusal> {
+    pub(super) fn put_stack(
+        &mut self,
+        stack: &StackSpec,
+        prune: bool,
+        base: Option<Version>,
+        never_up: &BTreeSet<ServiceName>,
+    ) -> Result<(), Refusal> {
         // `base` is a `plan_base`, which the controller's own plans raise too. Compare it with `intent_base`, so that
         // those do not make a user's plan stale.
         if let Some(base) = base.filter(|base| *base < self.state.intent_base || *base > self.state.version) {
@@ -47,7 +53,7 @@ impl Edit<'_> {
             self.refuse_one_off(&id)?;
             refuse_too_many(&id, &spec.mode, spec.task.singleton)?;
             let spec = self.with_contents(&id, spec)?;
-            if let Some((service, message)) = self.next_service(&id, &spec) {
+            if let Some((service, message)) = self.next_service(&id, &spec, never_up.contains(name)) {
                 touched.insert(id.clone());
                 versions.extend(self.state.services.get(&id).map(|before| (id.clone(), before.spec_version)));
                 let before = self.state.services.get(&id).map(|before| before.spec.placement.clone());
@@ -166,7 +172,7 @@ impl Edit<'_> {
 
     /// The service with its new spec, and the event message; `None` if nothing changes. Its ports are not allocated
     /// yet.
-    fn next_service(&self, id: &ServiceId, spec: &ServiceSpec) -> Option<(Service, String)> {
+    fn next_service(&self, id: &ServiceId, spec: &ServiceSpec, was_never_up: bool) -> Option<(Service, String)> {
         let Some(before) = self.state.services.get(id) else {
             let service = Service::new(id.clone(), spec.clone(), self.version, self.at);
             let service = Service { runs: self.runs_of(None, spec), ..service };
@@ -189,7 +195,7 @@ impl Edit<'_> {
             next.spec_version = earlier.map(|earlier| earlier.version).filter(runs).unwrap_or(self.version);
             next.specs.entry(next.spec_version).or_insert_with(|| Arc::new(spec.task.clone()));
         }
-        next.rollout = self.next_rollout(before, spec);
+        next.rollout = self.next_rollout(before, spec, was_never_up);
         next.runs = self.runs_of(Some(before), spec);
         next.put_spec(spec.clone());
         let verb = if before.removing { "is brought back" } else { "is updated" };

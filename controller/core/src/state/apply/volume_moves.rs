@@ -113,13 +113,21 @@ impl Edit<'_> {
             phase: MovePhase::Copying,
             stops: 0,
             stopped: BTreeSet::new(),
+            is_forced: false,
         }))
     }
 
     pub(super) fn advance_move(&mut self, id: Version, step: &MoveStep) -> Result<(), Refusal> {
         let moved = VolumeMove::clone(self.state.volume_moves.get(&id).ok_or(Refusal::MoveStepTooLate)?);
         match (step, &moved.phase) {
-            (MoveStep::Stop, MovePhase::Copying) => self.stop_users(moved),
+            (MoveStep::Force, _) => {
+                self.changed = true;
+                self.state.volume_moves.insert(id, Arc::new(VolumeMove { is_forced: true, ..moved }));
+            }
+            (MoveStep::StopIfUnchanged { base }, MovePhase::Copying) if *base != self.state.plan_base => {
+                return Err(Refusal::Stale { base: *base, now: self.state.plan_base });
+            }
+            (MoveStep::Stop | MoveStep::StopIfUnchanged { .. }, MovePhase::Copying) => self.stop_users(moved),
             (MoveStep::Resume { reason }, MovePhase::Stopping) if !moved.is_revert => {
                 let next = VolumeMove { phase: MovePhase::Copying, ..moved };
                 self.put_move(next, |it| format!("is in use on {} again while the move is retried: {reason}", it.from));

@@ -211,6 +211,11 @@ fn a_network_is_free_once_no_service_and_no_running_task_uses_it() {
     assert!(matches!(&refused, Outcome::Refused(Refusal::NetworkInUse { .. })), "its task still runs: {refused:?}");
     report_all(&mut state, TaskState::Shutdown);
     plan_now(&mut state);
+    let refused = apply(&mut state, Command::RemoveNetwork { name: other.clone() });
+    assert!(matches!(&refused, Outcome::Refused(Refusal::NetworkInUse { .. })), "the update may fail: {refused:?}");
+    report_all(&mut state, TaskState::Running);
+    let later = plan(&state, &Timestamp(0).plus(std::time::Duration::from_secs(60)).into(), 0);
+    apply(&mut state, Command::ApplyPlan { base: later.base, changes: later.changes });
     assert_eq!(apply(&mut state, Command::RemoveNetwork { name: other }), Outcome::Applied);
 }
 

@@ -70,6 +70,7 @@ fn an_update_waits_for_readiness() {
     world.advance(Duration::from_secs(3600));
     assert_eq!(world.plan(), []);
     report(&mut world, &updated, Readiness::Ready, false);
+    world.advance(Duration::from_secs(5));
     assert_ne!(world.plan(), []);
 }
 

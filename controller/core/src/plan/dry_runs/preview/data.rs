@@ -126,21 +126,46 @@ pub(super) fn left_behind(state: &ClusterState, service: &Service, slots: &[Slot
 
 /// Warns of each path that gets another volume, which lacks the data that was there.
 pub(super) fn changed_volumes(state: &ClusterState, [old, new]: [&Service; 2], slots: &[SlotPlan]) -> Vec<String> {
-    let node_with_data = |name: &VolumeName| state.volumes.get(name).filter(|it| it.has_data())?.nodes.keys().next();
+    let node_with_data = |name: &VolumeName, slot: &Slot| {
+        let volume = state.volumes.get(name)?;
+        match slot {
+            Slot::Node(node) => volume.per_node.get(node),
+            Slot::Replica(_) if volume.has_data() => volume.nodes.keys().next(),
+            Slot::Replica(_) => None,
+        }
+    };
     let warning = |mount: &Mount, slot: &Slot, to: Option<&NodeId>| {
         let Mount::Volume { name, target, .. } = mount else { return None };
         let in_slot = |name: Option<&VolumeName>| {
             name.map_or_else(|| VolumeName::of_replica(&new.id, slot, target), |name| name.for_slot(slot))
         };
+        let (next, path) = (in_slot(name.as_ref()), target.display());
+        if node_with_data(&next, slot).is_some() {
+            return None;
+        }
         let (earlier, condition) = match old.spec.task.mounts.iter().find(|it| it.target() == target) {
             Some(Mount::Volume { name, .. }) => (in_slot(name.as_ref()), ""),
+            Some(Mount::Bind { source, read_only: false, .. }) => {
+                return Some(format!("{path} gets the new volume {next}; its data stays in {}", source.display()));
+            }
             // Only the nodes know the paths of an image's volumes.
             None if old.has_image_volumes => (in_slot(None), "if the image has a VOLUME there, "),
             _ => return None,
         };
-        let next = Some(in_slot(name.as_ref())).filter(|next| *next != earlier && node_with_data(next).is_none())?;
-        let from = if earlier.is_of_replica() { state.last_node(old, slot) } else { node_with_data(&earlier) }?;
-        let (id, path, to) = (&new.id, target.display(), to.unwrap_or(from));
+        if next == earlier {
+            return None;
+        }
+        if state.volumes.get(&earlier).is_some_and(|volume| !volume.spec.is_local()) {
+            return Some(format!(
+                "{path} gets the volume {next}; its data stays in {earlier}, on that volume's file server"
+            ));
+        }
+        let from = match slot {
+            _ if !earlier.is_of_replica() => node_with_data(&earlier, slot)?,
+            Slot::Node(node) => node,
+            Slot::Replica(_) => state.last_node(old, slot)?,
+        };
+        let (id, to) = (&new.id, to.unwrap_or(from));
         let copy = name.as_ref().map(|_| {
             format!(
                 ". To copy it: `rctl stop {id}`, `rctl volume export --node {from} {earlier} | rctl volume import \

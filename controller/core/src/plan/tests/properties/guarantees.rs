@@ -18,12 +18,15 @@ use serde::{
 };
 
 use self::{
-    actions::{Action, NodeAction, Policy, VolumeAction, action, perform, repair},
+    actions::{Action, NodeAction, Policy, ReplicaAction, ServiceAction, VolumeAction, action, perform, repair},
     hosts::App,
     simulation::Simulation,
 };
-use super::config;
-use crate::state::command::Command;
+use super::{acts::NODES, config};
+use crate::state::{
+    ClusterState, MoveStep,
+    command::{Command, Outcome, Refusal},
+};
 
 /// The commands that neither stop nor place a container, nor change where data is. To the planner, `Autoscale` is the
 /// same as `Scale`.
@@ -37,14 +40,45 @@ proptest! {
 
     #[test]
     fn the_guarantees_hold(steps in vec((action(), prop::sample::select(&[0, 2, 20, 100, 400][..])), 1..16)) {
-        let mut simulation = Simulation::new();
-        repair(&mut simulation);
-        for (action, seconds) in steps {
-            perform(&mut simulation, action);
-            simulation.run(seconds);
-        }
-        repair(&mut simulation);
+        play(&steps);
     }
+}
+
+/// Runs each action and lets its seconds pass.
+fn play(steps: &[(Action, u64)]) {
+    let mut simulation = Simulation::new();
+    repair(&mut simulation);
+    for (action, seconds) in steps {
+        perform(&mut simulation, *action);
+        simulation.run(*seconds);
+    }
+    repair(&mut simulation);
+}
+
+/// Random histories of this length seldom combine an update with a later fault of the same service.
+#[test]
+fn the_guarantees_hold_after_each_kind_of_update() {
+    for app in App::ALL {
+        let apply = |service, seconds| (Action::Apply { service, app, policy: Policy::Default }, seconds);
+        let kill = |service| (Action::Replica(service, 0, ReplicaAction::Kill), 2);
+        play(&[
+            apply("worker", 0),
+            apply("limited", 0),
+            apply("exporter", 0),
+            apply("web", 400),
+            kill("worker"),
+            kill("web"),
+        ]);
+    }
+}
+
+#[test]
+fn the_guarantees_hold_without_spare_replicas() {
+    let update = |service| (Action::Apply { service, app: App::ExitsAtOnce, policy: Policy::Default }, 20);
+    for node in NODES {
+        play(&[(Action::Node(node, NodeAction::PowerOff), 100), update("shard"), update("exporter")]);
+    }
+    play(&[(Action::Service("db", ServiceAction::Stop), 20), (Action::Volume("data", VolumeAction::Remove), 0)]);
 }
 
 #[test]
@@ -94,4 +128,16 @@ fn a_cold_start_does_not_put_an_update_on_hold() {
         simulation.run(0);
     }
     assert!(simulation.world.state.services.values().all(|service| !service.rollout.is_held()));
+}
+
+#[test]
+fn a_volume_move_remembers_force_and_checks_the_budget_again_after_a_change() {
+    let (mut simulation, volume) = (Simulation::new(), "shard-1".parse().unwrap());
+    repair(&mut simulation);
+    perform(&mut simulation, Action::Volume("shard-1", VolumeAction::Move));
+    let stop = MoveStep::StopIfUnchanged { base: simulation.world.state.plan_base };
+    perform(&mut simulation, Action::Apply { service: "shard", app: App::ExitsLate, policy: Policy::Default });
+    assert!(matches!(simulation.world.advance_move(&volume, Some(stop)), Outcome::Refused(Refusal::Stale { .. })));
+    simulation.world.advance_move(&volume, Some(MoveStep::Force));
+    assert!(ClusterState::decode(&simulation.world.state.encode()).unwrap().move_of(&volume).unwrap().is_forced);
 }

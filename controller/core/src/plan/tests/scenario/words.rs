@@ -120,9 +120,10 @@ pub(super) fn change_spec(spec: &mut ServiceSpec, options: &[&str]) {
     }
 }
 
-/// A named volume mounted at `/NAME`.
-fn volume(name: &str) -> Mount {
-    let target = Path::new("/").join(name);
+/// `NAME[:TARGET]`. The default target is `/NAME`.
+fn volume(text: &str) -> Mount {
+    let (name, target) = text.split_once(':').unwrap_or((text, text));
+    let target = Path::new("/").join(target);
     let name = Some(name.parse().expect("a name"));
     Mount::volume(name, target)
 }

@@ -1,25 +1,26 @@
 //! The users' commands, and the faults of hosts and applications.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use proptest::{prelude::*, sample::select};
 use roster_model::{
     cause::Cause,
     container::Container,
     fault::{Fault, What},
-    id::{ServiceId, VolumeName},
+    id::{ServiceId, Slot, VolumeName},
     node::{Availability, Capacity, NodeDescription, NodeState},
     spec::{
-        Condition, Dependency, FailureAction, HealthTest, Healthcheck, Mount, Plain, RestartCondition, ServiceSpec,
-        UpdateOrder, UpdatePolicy, VolumeSpec,
+        Condition, Dependency, FailureAction, HealthTest, Healthcheck, Mode, Mount, Plain, RestartCondition,
+        ServiceSpec, UpdateOrder, UpdatePolicy, VolumeSpec,
     },
     task::{LocalRestarts, TaskState},
 };
 
-use super::{super::acts::NODES, hosts::App, simulation::Simulation};
+use super::{hosts::App, simulation::Simulation};
 use crate::{
+    plan::tests::properties::acts::NODES,
     state::{
-        MoveStep,
+        MoveStep, Service,
         command::{Command, ContainerChange, FaultEnd, Findings, Outcome, RolloutAction},
         settings::Settings,
     },
@@ -27,8 +28,9 @@ use crate::{
 };
 
 /// `web` avoids nodes with the label `excluded`, `worker` has no probes, `limited` has `max_attempts`, `shard` has a
-/// volume for each replica and depends on `web`, and `db` has one volume and may be renamed to `pg`.
-const SERVICES: [&str; 5] = ["web", "worker", "limited", "shard", "db"];
+/// volume for each replica and depends on `web`, and `db` has one volume and may be renamed to `pg`. `exporter`
+/// is global, and `migration` is a job that `limited` waits for.
+const SERVICES: [&str; 7] = ["web", "worker", "limited", "shard", "db", "exporter", "migration"];
 const VOLUMES: [&str; 3] = ["data", "shard-1", "shard-2"];
 
 #[derive(Clone, Copy, Debug)]
@@ -179,12 +181,19 @@ fn spec(service: &str, app: App, policy: Policy) -> ServiceSpec {
     let mut spec = ServiceSpec::of_image(app.image(), replicas);
     spec.task.networks = vec![connection("large")];
     let probe = Healthcheck { test: HealthTest::Shell("probe".to_owned()), ..Healthcheck::default() };
-    spec.task.healthcheck = (service != "worker").then_some(probe);
+    spec.task.healthcheck = (!matches!(service, "worker" | "exporter" | "migration")).then_some(probe);
+    spec.task.resources.reservations.memory = (app == App::FitsNowhere).then_some(1 << 40);
     let mount = |name: &str| vec![Mount::volume(Some(name.parse().unwrap()), "/data".into())];
     match service {
         "web" => spec.placement.constraints = vec!["node.labels.excluded != yes".parse().unwrap()],
         "worker" => {}
-        "limited" => spec.restart.max_attempts = Some(2),
+        "exporter" => spec.mode = Mode::Global,
+        "migration" => (spec.job, spec.restart.condition) = (true, RestartCondition::OnFailure),
+        "limited" => {
+            spec.restart.max_attempts = Some(2);
+            let dependency = Dependency { condition: Condition::Completed, restart: false, required: true };
+            spec.depends_on.insert(service_id("migration").name, dependency);
+        }
         "shard" => {
             spec.task.mounts = mount("shard-{{.Task.Slot}}");
             let dependency = Dependency { condition: Condition::Healthy, restart: false, required: true };
@@ -294,7 +303,10 @@ fn on_service(Simulation { world, hosts, .. }: &mut Simulation, service: Service
         ServiceAction::Remove => Command::RemoveService { service },
         ServiceAction::Rebalance => Command::Rebalance { services },
         ServiceAction::RunOnce => return drop(world.once("once", service.name.as_str(), true)),
-        ServiceAction::Break => return hosts.broken.extend([service]),
+        ServiceAction::Break => {
+            hosts.disturbed.insert(service.clone());
+            return hosts.broken.extend([service]);
+        }
     };
     world.apply(command);
 }
@@ -305,6 +317,7 @@ fn on_replica(
     index: usize,
     action: ReplicaAction,
 ) {
+    hosts.disturbed.insert(service.clone());
     let Some(container) = hosts.running().filter(|it| it.service == *service).take(index + 1).last() else { return };
     let tasks = || [container.task.clone()].into();
     match action {
@@ -403,6 +416,12 @@ fn on_volume(Simulation { world, hosts, .. }: &mut Simulation, volume: VolumeNam
             let volumes = || [volume.clone()].into();
             if world.apply(Command::BeginRemovingVolumes { volumes: volumes(), force: false }) == Outcome::Applied {
                 assert!(hosts.running().all(|it| it.volume.as_ref() != Some(&volume)), "{volume} is in use");
+                let needs_it = |service: &Arc<Service>| {
+                    let mut slots = (1..=service.replicas().unwrap_or_default()).map(Slot::Replica);
+                    !service.removing
+                        && slots.any(|slot| service.spec.task.volumes_in(&slot).any(|name| name == volume))
+                };
+                assert!(!world.state.services.values().any(needs_it), "a service needs {volume}");
                 hosts.data.remove(&volume);
             }
             world.apply(Command::ForgetVolumes { volumes: volumes() });

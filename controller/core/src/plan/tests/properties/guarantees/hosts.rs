@@ -16,6 +16,9 @@ const STOP_GRACE_PERIOD: u64 = 10;
 
 /// Longer than the restart window.
 const LATE: u64 = 12;
+/// How long a slow program takes to listen, and a job to complete.
+const SHORT: u64 = 3;
+const DOWNLOAD: u64 = 20;
 
 pub(super) const BAD_NODE: &str = "b";
 
@@ -31,10 +34,14 @@ pub(super) enum App {
     HealthyOnce,
     NeverReady,
     UnhealthyOnBadNode,
+    StartsSlowly,
+    DownloadsSlowly,
+    MissingImage,
+    FitsNowhere,
 }
 
 impl App {
-    pub(super) const ALL: [Self; 9] = [
+    pub(super) const ALL: [Self; 13] = [
         Self::Works,
         Self::StopsSlowly,
         Self::NeverStarts,
@@ -44,7 +51,19 @@ impl App {
         Self::HealthyOnce,
         Self::NeverReady,
         Self::UnhealthyOnBadNode,
+        Self::StartsSlowly,
+        Self::DownloadsSlowly,
+        Self::MissingImage,
+        Self::FitsNowhere,
     ];
+
+    pub(super) fn from_image(image: &str) -> Self {
+        Self::ALL.into_iter().find(|app| app.image() == image).unwrap()
+    }
+
+    pub(super) fn works(self) -> bool {
+        matches!(self, Self::Works | Self::StopsSlowly | Self::StartsSlowly | Self::DownloadsSlowly)
+    }
 
     pub(super) fn image(self) -> String {
         format!("app:{self:?}")
@@ -61,6 +80,7 @@ pub(super) struct Container {
     pub(super) node: NodeId,
     pub(super) app: App,
     pub(super) has_probes: bool,
+    pub(super) is_job: bool,
     pub(super) volume: Option<VolumeName>,
     /// Seconds since it started.
     pub(super) age: u64,
@@ -80,7 +100,16 @@ impl Container {
     }
 
     fn is_healthy(&self) -> bool {
-        !self.has_probes || self.age >= PROBE_INTERVAL && !self.is_never_healthy()
+        self.age >= self.start_time() && !self.is_never_healthy()
+    }
+
+    /// The age at which it listens, or passes its first probe.
+    pub(super) fn start_time(&self) -> u64 {
+        match self.app {
+            App::StartsSlowly => SHORT,
+            _ if self.has_probes => PROBE_INTERVAL,
+            _ => 0,
+        }
     }
 
     /// Whether it answers requests, as far as its probes can tell.
@@ -95,7 +124,10 @@ impl Container {
 
     /// Whether the application ended it, as opposed to a user, Roster or a power failure.
     pub(super) fn has_crashed(&self) -> bool {
-        matches!(self.exit, Some((_, Cause::Exited { .. } | Cause::Unhealthy { .. } | Cause::StartFailed { .. })))
+        matches!(
+            self.exit,
+            Some((_, Cause::Exited { code: 1.. } | Cause::Unhealthy { .. } | Cause::StartFailed { .. }))
+        )
     }
 
     /// At what age it will exit, and how.
@@ -110,11 +142,12 @@ impl Container {
             Some((PROBE_INTERVAL * u64::from(passed + RETRIES), TaskState::Failed, cause))
         };
         match self.app {
-            App::NeverStarts => {
+            App::NeverStarts | App::MissingImage => {
                 Some((0, TaskState::Rejected, Cause::StartFailed { step: "exec".to_owned(), error: String::new() }))
             }
             App::ExitsAtOnce => exited(1),
             App::ExitsLate => exited(LATE + if self.has_probes { PROBE_INTERVAL } else { 0 }),
+            _ if self.is_job => Some((SHORT, TaskState::Complete, Cause::Exited { code: 0 })),
             App::HealthyOnce if self.has_probes => unhealthy(1),
             _ if self.is_never_healthy() => unhealthy(0),
             _ => None,
@@ -129,7 +162,7 @@ impl Container {
     }
 
     pub(super) fn seconds_to_next_change(&self) -> Option<u64> {
-        let ages = self.end().map(|(age, ..)| age).into_iter().chain([PROBE_INTERVAL]);
+        let ages = self.end().map(|(age, ..)| age).into_iter().chain([self.start_time()]);
         ages.filter(|age| self.exit.is_none() && *age > self.age).map(|age| age - self.age).min()
     }
 
@@ -143,6 +176,8 @@ impl Container {
         if self.has_probes {
             status.health = if self.is_healthy() { Health::Healthy } else { Health::Starting };
             status.readiness = if self.answers() { Readiness::Ready } else { Readiness::NotReady };
+        } else if !self.is_healthy() {
+            status.health = Health::Starting;
         }
         status
     }
@@ -157,9 +192,18 @@ pub(super) struct Hosts {
     pub(super) data: BTreeMap<VolumeName, NodeId>,
     /// The services whose new containers exit at once, whatever their version.
     pub(super) broken: BTreeSet<ServiceId>,
+    /// The services that have had a fault for which no version is to blame.
+    pub(super) disturbed: BTreeSet<ServiceId>,
+    /// The seconds until each node has the image that downloads slowly.
+    pub(super) downloads: BTreeMap<NodeId, u64>,
 }
 
 impl Hosts {
+    /// Starts the download if necessary, and returns whether it is complete.
+    pub(super) fn download(&mut self, node: &NodeId, app: App) -> bool {
+        app != App::DownloadsSlowly || *self.downloads.entry(node.clone()).or_insert(DOWNLOAD) == 0
+    }
+
     /// The containers of each replica, oldest first.
     pub(super) fn replicas(&self, service: &ServiceId) -> BTreeMap<&Slot, Vec<&Container>> {
         let mut replicas: BTreeMap<_, Vec<_>> = BTreeMap::new();

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use roster_model::{
+    cause::Cause,
     id::NodeId,
     spec::ServiceSpec,
     task::{Desired, Task, TaskReport, TaskStatus},
@@ -17,6 +18,7 @@ use crate::{
     state::{
         MovePhase,
         command::{Command, Outcome},
+        preparation::PreparationFailure,
     },
     world::World,
 };
@@ -35,11 +37,14 @@ impl Simulation {
     pub(super) fn new() -> Self {
         let mut simulation = Self::default();
         simulation.world.advance(Duration::from_secs(1_000_000));
+        let cause = Cause::ImageUnavailable { image: App::MissingImage.image(), reason: String::new() };
+        let missing = (App::MissingImage.image(), Some(PreparationFailure { cause, is_transient: false }));
+        simulation.world.unavailable_images = [missing, (App::DownloadsSlowly.image(), None)].into();
         simulation
     }
 
     pub(super) fn checker(&self) -> Checker<'_> {
-        Checker { world: &self.world, hosts: &self.hosts }
+        Checker { world: &self.world, hosts: &self.hosts, file: &self.file }
     }
 
     pub(super) fn run(&mut self, mut seconds: u64) {
@@ -54,9 +59,11 @@ impl Simulation {
             }
             let wake = self.world.think().next_wake.map(|at| at.since(self.world.now).as_secs().max(1));
             let changes = self.hosts.containers.iter().filter_map(Container::seconds_to_next_change);
-            let step = changes.chain(wake).fold(seconds, u64::min);
+            let downloads = self.hosts.downloads.values().copied().filter(|left| *left > 0);
+            let step = changes.chain(wake).chain(downloads).fold(seconds, u64::min);
             self.world.advance(Duration::from_secs(step));
             self.hosts.running().for_each(|container| container.advance(step));
+            self.hosts.downloads.values_mut().for_each(|left| *left = left.saturating_sub(step));
             self.run_agents();
             seconds -= step;
         }
@@ -66,6 +73,7 @@ impl Simulation {
     fn round(&mut self) -> bool {
         let mut has_changed = !self.world.plan().is_empty();
         self.check_stops();
+        has_changed |= self.finish_downloads();
         let moves: Vec<_> = self.world.state.volume_moves.values().filter(|it| it.is_active()).cloned().collect();
         for moved in moves {
             let volume = moved.volumes.keys().next().unwrap();
@@ -87,6 +95,18 @@ impl Simulation {
         };
         self.hosts.containers.retain(|it| it.exit.is_none() || exists(it));
         self.run_agents() || has_changed
+    }
+
+    /// Returns whether a node has reported that it is prepared.
+    fn finish_downloads(&mut self) -> bool {
+        let mut has_reported = false;
+        for preparation in std::mem::take(&mut self.world.downloading) {
+            if self.hosts.download(&preparation.node, App::DownloadsSlowly) {
+                has_reported |=
+                    self.world.apply(Command::NotePreparation { preparation, failure: None }) == Outcome::Applied;
+            }
+        }
+        has_reported
     }
 
     fn check_stops(&mut self) {
@@ -122,6 +142,10 @@ impl Simulation {
 
     fn run_task(&mut self, task: &Task, node: &NodeId) -> Option<TaskReport> {
         if !self.hosts.containers.iter().rev().any(|container| container.task == task.id) {
+            let app = App::from_image(&self.world.state.task_spec(task)?.image);
+            if task.desired == Desired::Run && !self.hosts.download(node, app) {
+                return None;
+            }
             self.start(task, node);
         }
         let container = self.hosts.containers.iter_mut().rfind(|container| container.task == task.id)?;
@@ -136,8 +160,14 @@ impl Simulation {
         let spec = self.world.state.task_spec(task).unwrap();
         let image = self.world.state.services[&task.service].image_architectures.get(&spec.image);
         let architecture = &self.world.state.nodes[node].description.architecture;
-        assert!(image.is_none_or(|it| it.contains(architecture)), "{} cannot run on {node}", task.name());
-        let app = App::ALL.into_iter().find(|app| app.image() == spec.image).unwrap();
+        // Whether the choice of the node was right can be judged only before a download has let time pass.
+        let is_just_assigned = task.status.since == self.world.now && task.desired == Desired::Run;
+        assert!(
+            !is_just_assigned || image.is_none_or(|it| it.contains(architecture)),
+            "{} cannot run on {node}",
+            task.name()
+        );
+        let app = App::from_image(&spec.image);
         let container = Container {
             task: task.id.clone(),
             service: task.service.clone(),
@@ -147,6 +177,7 @@ impl Simulation {
             node: node.clone(),
             app: if self.hosts.broken.contains(&task.service) { App::ExitsAtOnce } else { app },
             has_probes: spec.healthcheck.is_some(),
+            is_job: self.world.state.services[&task.service].spec.job,
             volume: spec.volumes_in(&task.slot).next(),
             age: 0,
             is_move: self
@@ -158,8 +189,17 @@ impl Simulation {
             stop: if let Desired::Stop(reason) = &task.desired { Some((reason.clone(), 0)) } else { None },
             exit: None,
         };
-        self.checker().check_start(&container, task);
-        if let Some(volume) = container.volume.clone().filter(|_| container.app != App::NeverStarts) {
+        if task.desired == Desired::Run {
+            self.checker().check_data(&container);
+        }
+        if is_just_assigned {
+            self.checker().check_start(&container, task);
+        }
+        if let Some(volume) = container
+            .volume
+            .clone()
+            .filter(|_| !matches!(container.app, App::NeverStarts | App::MissingImage) && container.stop.is_none())
+        {
             self.hosts.data.insert(volume, node.clone());
         }
         self.hosts.containers.push(container);

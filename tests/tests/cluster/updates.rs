@@ -1,0 +1,162 @@
+//! Updates with default settings, as the clients of a service see them.
+
+use std::{
+    io::ErrorKind,
+    net::{SocketAddr, TcpStream},
+    time::Duration,
+};
+
+use roster_tests::{
+    clients::{self, ExternalClients},
+    drive::{Output, Rctl, pid},
+    lab::{cluster::TestCluster, is_alive},
+    netns::Netns,
+    wait,
+};
+use serde_json::{Value, json};
+
+use super::{node, pids};
+
+const PORT: u16 = 8080;
+const HOSTS: [&str; 2] = ["h1", "h2"];
+const LISTENS_LATE: &str = "sh -c 'sleep 1; exec serve'";
+const EXITS_LATE: &str = "sh -c 'serve & sleep 2; exit 1'";
+
+/// The stack `shop`, whose service `web` has these keys.
+fn shop(keys: &Value) -> String {
+    let mut web = json!({"image": "roster-hello", "init": true, "ports": ["8080:8080"]});
+    web.as_object_mut().unwrap().extend(keys.as_object().unwrap().clone());
+    json!({"name": "shop", "services": {"web": web}, "volumes": {"data": {}}}).to_string()
+}
+
+fn apply(cluster: &TestCluster, keys: &Value, flag: &str) -> Output {
+    cluster.rctl(&["apply", flag, &cluster.spec(&shop(keys)).to_string_lossy()])
+}
+
+fn outside<'a>(cluster: &'a TestCluster, hosts: &'a [&str]) -> ExternalClients<'a> {
+    ExternalClients { cluster, hosts, service: "web", port: PORT }.until_answered()
+}
+
+#[track_caller]
+fn until_services_show(cluster: &TestCluster, text: &str) {
+    wait::until(text, || {
+        let output = cluster.rctl(&["services"]);
+        if output.stdout.contains(text) || output.stderr.contains(text) { Ok(()) } else { Err(output) }
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn the_only_replica_runs_until_its_replacement_can_start() {
+    let cluster = TestCluster::up(1, 1);
+    cluster.apply(&shop(&json!({"volumes": ["data:/data"]})));
+    let before = pids(&cluster.tasks());
+    let mistakes = [
+        (json!({"command": "srve"}), "srve"),
+        (json!({"user": "wwww"}), "wwww"),
+        (json!({"deploy": {"resources": {"reservations": {"memory": "900G"}}}}), "memory"),
+        (json!({"user": "root", "deploy": {"placement": {"constraints": ["node.labels.disk == sdd"]}}}), "sdd"),
+        (json!({"image": "127.0.0.1:1/web:2"}), "can start on h1"),
+    ];
+    outside(&cluster, &["h1"]).throughout("updates with mistakes", || {
+        for (mut keys, reason) in mistakes {
+            keys["volumes"] = json!(["data:/data"]);
+            assert_eq!(apply(&cluster, &keys, "--detach").code, 0);
+            until_services_show(&cluster, reason);
+            assert_eq!(pids(&cluster.tasks()), before, "{keys}");
+        }
+        cluster.ok(&["image", "tag", "roster-hello", "127.0.0.1:1/web:2"]);
+        cluster.until_tasks("the update to continue", 1, |task| task["pid"].is_u64() && !before.contains(&pid(task)));
+        cluster.ok(&["rollout", "status", "--settle=0s", "web"]);
+    });
+    cluster.ok(&["rm", "--volumes", "shop"]);
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_first_start_with_a_mistyped_command_creates_no_volume() {
+    let cluster = TestCluster::up(1, 1);
+    let failed =
+        apply(&cluster, &json!({"command": "srve", "restart": "no", "volumes": ["data:/data"]}), "--timeout=60s");
+    assert!(failed.code == 3 && failed.stderr.contains("srve"), "{failed:?}");
+    assert!(!crate::volume_moves::data(&cluster, "h1").exists());
+    cluster.apply(&shop(&json!({"volumes": ["data:/data"]})));
+    assert!(crate::volume_moves::data(&cluster, "h1").exists());
+    cluster.ok(&["rm", "--volumes", "shop"]);
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn connections_wait_while_the_only_replica_is_replaced() {
+    let cluster = TestCluster::up(2, 1);
+    cluster.apply(&shop(&json!({"command": LISTENS_LATE})));
+    let outside = outside(&cluster, &HOSTS);
+    let home = node(&cluster.tasks()[0]);
+    let other = HOSTS.into_iter().find(|host| *host != home).unwrap();
+    cluster.ok(&["run", "-d", "--name=client", "--init", "--network=shop_default", "--node", other, "roster-hello"]);
+    let client = cluster.tasks().into_iter().find(|task| task["service"] != "web").unwrap();
+    let inside = Netns::of(pid(&client)).unwrap();
+    let lookup = cluster.ok(&["exec", "client", "nslookup", "-type=a", "web."]);
+    let virtual_ip = lookup.split_whitespace().next_back().unwrap().parse().unwrap();
+    let get = || clients::get(virtual_ip, PORT, "/").map(drop);
+    wait::until("the virtual IP", || inside.within(get));
+
+    // The first scheduled probe would come after the clients' timeout.
+    let probed = json!({"command": LISTENS_LATE, "healthcheck": {"test": "wget -qO- 127.0.0.1:8080"}});
+    clients::throughout("the virtual IP", &[(&inside, &get)], || {
+        outside.throughout("the published port", || {
+            cluster.ok(&["restart", "--settle=1s", "web"]);
+            cluster.apply(&shop(&probed));
+            cluster.ok(&["node", "drain", &home]);
+        });
+    });
+
+    cluster.ok(&["stop", "web"]);
+    let address = SocketAddr::from((cluster.host(other).address(), PORT));
+    let attempt =
+        cluster.done(cluster.lab.operator()).within(|| TcpStream::connect_timeout(&address, Duration::from_secs(5)));
+    assert_eq!(attempt.unwrap_err().kind(), ErrorKind::ConnectionRefused);
+    cluster.ok(&["container", "rm", "-f", "client"]);
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_late_crash_takes_one_replica_and_rollback_skips_its_revisions() {
+    let cluster = TestCluster::up(1, 1);
+    let version =
+        |number: u32, command| json!({"command": command, "environment": {"V": number}, "deploy": {"replicas": 3}});
+    assert_eq!(apply(&cluster, &version(1, "serve"), "--timeout=60s").code, 0);
+    let others = pids(&cluster.tasks()[1..]);
+    for number in [2, 3] {
+        let failed = apply(&cluster, &version(number, EXITS_LATE), "--timeout=4s");
+        assert!(failed.code == 3 && failed.stderr.contains("To roll back: rctl rollback shop 1"), "{failed:?}");
+        until_services_show(&cluster, "update-failed");
+    }
+    assert_eq!(cluster.ok(&["history", "shop"]).matches("never up: web").count(), 2);
+    assert!(others.iter().all(|pid| is_alive(*pid)));
+    cluster.ok(&["rollback", "--settle=0s", "shop"]);
+    assert_eq!(cluster.ok(&["exec", "web.1", "sh", "-c", "echo $V"]), "1\n");
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn apply_does_not_succeed_before_an_automatic_rollback() {
+    let cluster = TestCluster::up(1, 1);
+    let version = |command| {
+        json!({
+            "command": command, "healthcheck": {"test": "true", "interval": "200ms"},
+            "deploy": {"update_config": {"failure_action": "rollback"}},
+        })
+    };
+    cluster.apply(&shop(&version("serve")));
+    for command in ["srve", EXITS_LATE] {
+        let failed = apply(&cluster, &version(command), "--settle=0s");
+        assert!(failed.code == 3 && failed.stderr.contains("rolled back"), "{failed:?}");
+        outside(&cluster, &["h1"]);
+    }
+    cluster.down();
+}
