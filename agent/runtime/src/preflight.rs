@@ -51,6 +51,18 @@ impl<'a> ImageRoot<'a> {
         }
     }
 
+    /// Fails if the image has a file at `path`, where the container needs a directory for `purpose`.
+    pub fn check_directory(&self, path: &Path, purpose: &str) -> Result<(), StartError> {
+        let found =
+            path.parent().zip(path.file_name()).and_then(|(parent, name)| Some(self.resolve(parent)?.join(name)));
+        match found.and_then(|file| file.symlink_metadata().ok()) {
+            Some(file) if file.is_file() => {
+                Err(StartError::impossible(purpose, format!("{} is a file in the image", path.display())))
+            }
+            _ => Ok(()),
+        }
+    }
+
     pub fn check_program(&self, name: &str, path_variable: &str, working_dir: &Path) -> Result<(), StartError> {
         let mut error = not_found(name, path_variable);
         for candidate in candidates(name, path_variable) {

@@ -54,20 +54,23 @@ fn the_only_replica_runs_until_its_replacement_can_start() {
     let mistakes = [
         (json!({"command": "srve"}), "srve"),
         (json!({"user": "wwww"}), "wwww"),
+        (json!({"devices": ["/dev/nope"]}), "no such device"),
+        (json!({"working_dir": "/etc/passwd"}), "working directory"),
+        (json!({"volumes": ["data:/data", "./rn.sh:/bin/serve:ro"]}), "rn.sh, which does not exist"),
         (json!({"deploy": {"resources": {"reservations": {"memory": "900G"}}}}), "memory"),
         (json!({"user": "root", "deploy": {"placement": {"constraints": ["node.labels.disk == sdd"]}}}), "sdd"),
         (json!({"image": "127.0.0.1:1/web:2"}), "can start on h1"),
     ];
     outside(&cluster, &["h1"]).throughout("updates with mistakes", || {
         for (mut keys, reason) in mistakes {
-            keys["volumes"] = json!(["data:/data"]);
+            keys.as_object_mut().unwrap().entry("volumes").or_insert(json!(["data:/data"]));
             assert_eq!(apply(&cluster, &keys, "--detach").code, 0);
             until_services_show(&cluster, reason);
             assert_eq!(pids(&cluster.tasks()), before, "{keys}");
         }
         cluster.ok(&["image", "tag", "roster-hello", "127.0.0.1:1/web:2"]);
         cluster.until_tasks("the update to continue", 1, |task| task["pid"].is_u64() && !before.contains(&pid(task)));
-        cluster.ok(&["rollout", "status", "--settle=0s", "web"]);
+        cluster.ok(&["rollout", "status", "web"]);
     });
     cluster.ok(&["rm", "--volumes", "shop"]);
     cluster.down();

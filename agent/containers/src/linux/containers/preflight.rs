@@ -11,7 +11,10 @@ use roster_shim::report::cause;
 use roster_util::task::blocking;
 
 use super::{Containers, RootImage, api_socket};
-use crate::{RuntimeError, linux::bundle};
+use crate::{
+    RuntimeError,
+    linux::{bundle, devices::HostDevices},
+};
 
 impl Containers {
     pub(in crate::linux) async fn preflight(
@@ -30,6 +33,7 @@ impl Containers {
                 }
             }
             let impossible = |error| RuntimeError { cause: cause(error), transient: false };
+            HostDevices::of(&spec, &[]).map_err(impossible)?;
             let command = bundle::command(&spec, config.as_ref()).map_err(impossible)?;
             let path = bundle::path_variable(&spec, config.as_ref());
             // An image without layers cannot be mounted alone. Devices and other runtimes may add files of their own.
@@ -43,7 +47,18 @@ impl Containers {
             let checked = this.volumes.with_image(&layers, |directory| {
                 let root = ImageRoot::new(directory, &mount_points);
                 bundle::user(&spec, config.as_ref()).map_or(Ok(()), |user| root.check_user(&user))?;
-                root.check_program(&command[0], path, &bundle::working_dir(&spec, config.as_ref()))
+                for mount in &spec.mounts {
+                    // A source that does not exist is created as a directory.
+                    if let Mount::Bind { source, target, create_source: true, .. } = mount
+                        && !source.exists()
+                        && !placeholders::has_any(&source.to_string_lossy())
+                    {
+                        root.check_directory(target, &format!("mounting {}, which does not exist,", source.display()))?;
+                    }
+                }
+                let working_dir = bundle::working_dir(&spec, config.as_ref());
+                root.check_directory(&working_dir, "entering the working directory")?;
+                root.check_program(&command[0], path, &working_dir)
             });
             checked?.map_err(impossible)
         })
