@@ -90,7 +90,7 @@ volumes: {{data: {{name: 'db-{{{{.Task.Slot}}}}'}}}}
 
 #[test]
 #[ignore = "needs root"]
-fn an_update_waits_for_its_dependency_unless_it_is_forced() {
+fn an_update_waits_for_its_dependency_even_if_it_is_forced() {
     let spec = |version: u32| {
         format!(
             "name: shop
@@ -105,11 +105,11 @@ services:
     cluster.ok(&["exec", "db", "rm", "/www/ready"]);
     until_state(&cluster, "db", "degraded");
     let file = cluster.spec(&spec(2)).to_string_lossy().into_owned();
-    times_out(&cluster, &["apply", &file], "rctl rollout resume --force shop/web");
+    times_out(&cluster, &["apply", &file], "waits for db to be healthy");
     assert_eq!(pids(&replicas(&cluster, "web")), before);
 
     times_out(&cluster, &["apply", "--force", &file], "waits for db to be healthy");
-    cluster.until_tasks("web to stop", 2, |task| task["service"] == "db" || task["state"] == "Pending");
+    assert_eq!(pids(&replicas(&cluster, "web")), before, "its replacement could not start");
     cluster.ok(&["exec", "db", "touch", "/www/ready"]);
     until_state(&cluster, "web", "ok");
     assert_eq!(cluster.ok(&["exec", "web", "sh", "-c", "echo $V"]), "2\n");

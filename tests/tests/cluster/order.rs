@@ -190,7 +190,7 @@ fn fifty_services_on_three_hosts_come_up_in_their_order() {
 }
 
 fn stop_from_the_page(cluster: &Cluster, stack: &str) {
-    let mut page = Server::start(&mut cluster.rctl_command(&["ui", "--no-open"]));
+    let mut page = Server::start(&mut cluster.rctl_command(&["ui", "--no-open", "--write"]));
     let (link, netns) = (page.line(), Netns::of(page.pid()).unwrap());
     let (origin, token) = link.split_once("/#token=").unwrap();
     let post = |path: &str, token: &str, body: Value| {

@@ -340,8 +340,12 @@ impl Draft {
         let unmet = self
             .waiting
             .entry((service.id.clone(), version, is_repair))
-            .or_insert_with(|| unmet_dependencies(&self.state, service, version, is_repair, &self.clock));
-        if unmet.is_empty() { Ok(()) } else { Err(unmet.clone()) }
+            .or_insert_with(|| unmet_dependencies(&self.state, service, version, is_repair, &self.clock))
+            .clone();
+        if is_repair && let Some(left) = depends_on::repair_time_left(&self.state, service, &unmet, &self.clock) {
+            self.wake_in(left);
+        }
+        if unmet.is_empty() { Ok(()) } else { Err(unmet) }
     }
 
     /// Asks for another pass if a service has waited for a dependency that later steps have changed, for example by finding

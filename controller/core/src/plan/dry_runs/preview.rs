@@ -26,6 +26,7 @@ use crate::{
         MAX_CHANGES,
         cache::PlanCache,
         draft::Draft,
+        locality::placement,
         policy::{depends_on, update::Update, wait::Wait},
         replica::desired_slots::DesiredSlots,
         steps::rollout,
@@ -144,6 +145,11 @@ impl Comparison<'_> {
         warnings.extend(asked.into_iter().flat_map(|service| data::left_behind(self.asked, service, &slots)));
         if let Some((old, new)) = before.zip(asked) {
             warnings.extend(data::changed_volumes(self.asked, [old, new], &slots));
+        }
+        if before.zip(asked).is_some_and(|(old, new)| {
+            placement::allows_no_node(self.asked, new) && !placement::allows_no_node(self.before, old)
+        }) {
+            warnings.push("no node meets the new `placement.constraints`, so a replica that exits cannot start again: correct them, or label a node".to_owned());
         }
         let has_new_limits = before.zip(asked).is_some_and(|(old, new)| old.spec.log_limits != new.spec.log_limits);
         if has_new_limits && slots.iter().any(|slot| slot.action == SlotAction::Keep) {

@@ -34,6 +34,11 @@ pub(crate) fn allows(state: &ClusterState, service: &Service, node: &Node) -> bo
         || unmet(placement, node, state.has_controller(node), state.controllers.is_empty()).is_none()
 }
 
+/// Whether the service's constraints rule out every node, as after a typo.
+pub(crate) fn allows_no_node(state: &ClusterState, service: &Service) -> bool {
+    !state.nodes.values().any(|node| allows(state, service, node))
+}
+
 /// Whether the node's CPU can run the spec's image. Unlike a constraint, this only decides where new tasks go: it evicts
 /// no replica, and does not change which nodes count as having its data.
 pub(crate) fn runs_image(service: &Service, spec: &TaskSpec, node: &Node) -> bool {

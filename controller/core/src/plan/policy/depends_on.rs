@@ -11,7 +11,7 @@
 //!
 //! Only a first start checks `completed` conditions.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use roster_model::{
     cause::{Cause, Never, StopReason, Unmet},
@@ -37,6 +37,9 @@ use crate::{
 
 /// From this consecutive restart attempt on, a task has certainly been started since its last healthy run.
 const STARTED_SINCE: u32 = 2;
+
+/// How long a repair waits for a dependency that runs but is not up. Its probe may never pass.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Start {
@@ -204,6 +207,7 @@ fn is_returning(state: &ClusterState, other: &Service, slot: &Slot, clock: &Cloc
             && has_same_spec(other, earlier, task.spec_version)
     };
     let is_stuck = task.status.was_ready
+        || time_to_come_up(task, clock) == Some(Duration::ZERO)
         || task.attempt >= BROKEN_AFTER
         || matches!(task.status.cause, Some(Cause::NoNode { .. } | Cause::VolumeMissing { .. }));
     match condition {
@@ -211,6 +215,24 @@ fn is_returning(state: &ClusterState, other: &Service, slot: &Slot, clock: &Cloc
         ReplicaCondition::Completed | ReplicaCondition::Abandoned => false,
         _ => !is_stuck && state.tasks_in(&other.id, slot).any(has_run),
     }
+}
+
+fn time_to_come_up(task: &Task, clock: &Clock) -> Option<Duration> {
+    (task.status.state == TaskState::Running).then(|| REPAIR_TIMEOUT.saturating_sub(clock.since_transition(task)))
+}
+
+/// How soon a repair stops waiting for one of these dependencies.
+pub(crate) fn repair_time_left(
+    state: &ClusterState,
+    service: &Service,
+    unmet: &[Unmet],
+    clock: &Clock,
+) -> Option<Duration> {
+    let time_left = |unmet: &Unmet| {
+        let dependency = sibling(service, &unmet.service);
+        state.tasks_of(&dependency).filter_map(|task| time_to_come_up(task, clock)).filter(|left| !left.is_zero()).min()
+    };
+    unmet.iter().filter_map(time_left).min()
 }
 
 fn started(state: &ClusterState, other: &Service, slot: &Slot, again: bool, clock: &Clock) -> ConditionStatus {

@@ -139,11 +139,7 @@ impl Update {
             _ if self.has_lasted => Duration::ZERO,
             _ => monitor_left(service, task, clock),
         };
-        if left.is_zero() {
-            Ok(())
-        } else {
-            Err(Wait::Monitor { task: Arc::clone(task), left, until: clock.now.plus(left) })
-        }
+        if left.is_zero() { Ok(()) } else { Err(Wait::Monitor { task: Arc::clone(task), left }) }
     }
 }
 

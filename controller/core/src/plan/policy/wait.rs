@@ -23,7 +23,6 @@ pub(crate) enum Wait {
     Monitor {
         task: Arc<Task>,
         left: Duration,
-        until: Timestamp,
     },
     Stop(Arc<Task>),
     OtherTask(Arc<Task>),
@@ -66,7 +65,7 @@ impl fmt::Display for Wait {
         match self {
             Self::Up(task) => write!(f, "{} to be up", task.name()),
             Self::KeepRunning { task, .. } => write!(f, "{} to keep running", task.name()),
-            Self::Monitor { task, until, .. } => write!(f, "{} to run until {until}", task.name()),
+            Self::Monitor { task, .. } => write!(f, "{} to run for the `monitor` period", task.name()),
             Self::Stop(task) => write!(f, "{} to stop", task.name()),
             Self::OtherTask(task) => write!(f, "the other task of {} to stop", task.name()),
             Self::Predecessor(task) => write!(f, "the task that {} replaces to stop", task.name()),

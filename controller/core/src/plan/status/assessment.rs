@@ -13,6 +13,7 @@ use roster_model::{
 use crate::{
     plan::{
         clock::Clock,
+        locality::placement,
         policy::{
             update::{Update, UpdatePhase, monitor_left},
             wait::Wait,
@@ -123,6 +124,7 @@ fn has_come_up(state: &ClusterState, service: &Service, clock: &Clock) -> bool {
     let mut tasks = state.tasks_of(&service.id).filter(|task| versions.contains(&task.spec_version));
     let wanted = DesiredSlots::of(state, service, clock);
     let update = Update::new(state, service, &wanted, clock);
-    tasks.any(|task| is_up_without_failure(task) || condition::has_worked(state, service, task, clock))
+    !placement::allows_no_node(state, service)
+        && tasks.any(|task| is_up_without_failure(task) || condition::has_worked(state, service, task, clock))
         && assess(state, service, &wanted.slots(), &update, None, clock).problem != Some(Problem::UpdateFailed)
 }

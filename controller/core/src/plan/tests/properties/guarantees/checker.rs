@@ -91,6 +91,7 @@ impl Checker<'_> {
             let has_node = self.world.state.nodes.get(&last.node).is_some_and(|node| self.accepts(node, spec));
             !runs.iter().any(|it| it.serves())
                 && !is_surplus(last)
+                && (has_node || !matches!(last.slot, Slot::Node(_)))
                 && !self.will_not_recover(runs)
                 && (last.exit.is_none() || last.has_crashed() && has_node)
         };
