@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// Maximum number of plans before rctl reports that the cluster keeps changing.
-const MAX_PLANS: usize = 5;
+const MAX_PLANS: usize = 20;
 
 fn load(args: &SpecFile) -> Result<Loaded, Error> {
     let options = Options { send_files: args.send_files, ..args.files.options() };
