@@ -40,7 +40,8 @@ const LAYERS: &[(&str, &str)] = &[
          agent-builder",
     ),
     ("tests", ""),
-    ("bench", "model proto experiment runtime controller-core tests"),
+    ("bench", "model proto experiment runtime controller-core tests queue"),
+    ("queue", ""),
     (
         "fuzz",
         "model archive dockerfile compose experiment-file docker-api rctl load controller-raft runtime shim sync \

@@ -10,8 +10,8 @@ use crate::{
     http_load::{Http, Shape},
     links::{self, Link},
     load::{self, Load},
-    metrics::{self, Pattern},
-    values::{needed, positive, report_misplaced},
+    metrics::{self, FailurePattern, Pattern},
+    values::{needed, optional, positive, report_misplaced},
 };
 
 const MAX_REPETITIONS: u64 = 1000;
@@ -23,6 +23,7 @@ pub(crate) const EXPERIMENT: Keys = Keys {
         "vary",
         "load",
         "metrics",
+        "fail_on",
         "scaling",
         "links",
         "faults",
@@ -53,6 +54,7 @@ pub struct Definition {
     /// How long the stack may take to start.
     pub start_timeout: Option<Duration>,
     pub metrics: Vec<Pattern>,
+    pub fail_on: Option<FailurePattern>,
     pub scaling: Option<Scaling>,
     pub links: Vec<Link>,
 }
@@ -71,6 +73,7 @@ pub(crate) fn read(
     let faults: Vec<PlannedFault> = faults.iter().filter_map(|node| faults::read(context, node, load_end)).collect();
     let links = links.iter().filter_map(|node| links::read(context, node)).collect();
     let metrics = fields.get("metrics").map_or_else(Vec::new, |node| metrics::read(context, node, vary));
+    let fail_on = optional(context, fields, "fail_on", "pattern", FailurePattern::new);
     let choices = [("strong", Scaling::Strong), ("weak", Scaling::Weak)];
     let scaling = fields.get("scaling").and_then(|node| context.choice(node, "scaling", &choices));
     let [warm_up, step, fault_run, start_timeout] = ["warm_up", "step", "fault_run", "start_timeout"]
@@ -99,6 +102,7 @@ pub(crate) fn read(
         fault_run,
         start_timeout,
         metrics,
+        fail_on,
         scaling,
         links,
     })
@@ -107,7 +111,7 @@ pub(crate) fn read(
 /// Reports the keys that have no effect with this kind of load.
 fn report_unused_keys(context: &mut Context<'_>, fields: &Fields<'_>, load: &Load) {
     if let Load::Http(_) = load {
-        for entry in ["metrics", "scaling"].into_iter().filter_map(|key| fields.entry(key)) {
+        for entry in ["metrics", "fail_on", "scaling"].into_iter().filter_map(|key| fields.entry(key)) {
             report_misplaced(context, entry.key_span, &entry.key, "load.service");
         }
     }

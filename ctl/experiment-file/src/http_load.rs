@@ -3,12 +3,10 @@
 use std::time::Duration;
 
 use roster_compose::reader::{Context, Entry, Fields, Keys, Node, Value, quoted};
-use roster_experiment::{Bound, Limit, MAX_URLS, MAX_USERS, Stage};
+use roster_experiment::{Bound, Limit, MAX_RATE, MAX_URLS, MAX_USERS, Stage};
 
 use crate::values::{check_length, items, needed, positive, report_misplaced};
 
-/// Maximum requests per second; no generator can send more.
-pub const MAX_RATE: f64 = 10_000_000.0;
 /// The most rates, numbers of users or stages.
 const MAX_STEPS: usize = 1000;
 const MAX_WEIGHT: u64 = 1_000_000;

@@ -32,10 +32,10 @@ use roster_compose::{
 pub use self::{
     definition::Definition,
     faults::{Fault, PlannedFault},
-    http_load::{Http, MAX_RATE, Shape},
+    http_load::{Http, Shape},
     links::{Link, NODE_OF, Shaping},
     load::{Generator, Load, OwnLoad},
-    metrics::Pattern,
+    metrics::{FailurePattern, Pattern, Reading},
     number::NotANumber,
 };
 use self::{

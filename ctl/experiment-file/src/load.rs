@@ -30,7 +30,7 @@ const LOAD: Keys = Keys {
             ],
             "define the generator as a service of the Compose file, with this key, and name it in `load.service`",
         ),
-        (&["metrics", "scaling", "start_timeout"], "move it to the top level of the file"),
+        (&["metrics", "fail_on", "scaling", "start_timeout"], "move it to the top level of the file"),
     ],
 };
 

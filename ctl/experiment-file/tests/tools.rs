@@ -2,12 +2,12 @@
 
 use std::{collections::BTreeMap, fs, path::Path};
 
-use roster_experiment_file::ExperimentFile;
+use roster_experiment_file::{ExperimentFile, FailurePattern};
 
 const MANUAL: &str = include_str!("../../../docs/load-tools.md");
 
 #[track_caller]
-fn assert_metrics(tool: &str, output: &str, expected: &[(&str, f64)]) {
+fn assert_metrics(tool: &str, output: &str, expected: &[(&str, f64)]) -> Option<FailurePattern> {
     let (_, section) = MANUAL.split_once(&format!("\n## {tool}\n")).expect("the tool's section");
     let metrics = section.split("```").find_map(|block| block.strip_prefix("yaml")).expect("a YAML block");
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{tool}.experiment.yaml"));
@@ -17,20 +17,35 @@ fn assert_metrics(tool: &str, output: &str, expected: &[(&str, f64)]) {
     assert_eq!(definition.metrics.len(), expected.len());
     for (pattern, (name, expected)) in definition.metrics.iter().zip(expected) {
         assert_eq!(pattern.metric.name, *name);
-        let last = output.rsplit(['\n', '\r']).find_map(|line| pattern.value(line));
-        let value = last.unwrap_or_else(|| panic!("{name} has no match")).unwrap_or_else(|error| panic!("{error}"));
+        let last = output.rsplit(['\n', '\r']).find_map(|line| pattern.read(line));
+        let value =
+            last.unwrap_or_else(|| panic!("{name} has no match")).unwrap_or_else(|error| panic!("{error}")).value;
         assert!((value - expected).abs() < 1e-9, "{name} is {value} instead of {expected}");
     }
+    definition.fail_on
+}
+
+#[track_caller]
+fn assert_fails_on(pattern: Option<FailurePattern>, healthy_output: &str, lines: &[&str]) {
+    let pattern = pattern.unwrap();
+    assert!(
+        !healthy_output.lines().any(|line| pattern.matches(line)) && lines.iter().all(|line| pattern.matches(line))
+    );
 }
 
 #[test]
 fn pgbench() {
-    assert_metrics("pgbench", include_str!("tools/pgbench.txt"), &[("tps", 727.166657), ("latency", 11.002)]);
+    let failure =
+        assert_metrics("pgbench", include_str!("tools/pgbench.txt"), &[("tps", 727.166657), ("latency", 11.002)]);
+    assert_fails_on(failure, include_str!("tools/pgbench.txt"), &["number of failed transactions: 12 (0.400%)"]);
 }
 
 #[test]
 fn wrk() {
-    assert_metrics("wrk", include_str!("tools/wrk.txt"), &[("rps", 3182.78), ("p50", 0.374), ("p99", 3.32)]);
+    let failure =
+        assert_metrics("wrk", include_str!("tools/wrk.txt"), &[("rps", 3182.78), ("p50", 0.374), ("p99", 3.32)]);
+    let lines = ["  Non-2xx or 3xx responses: 7", "  Socket errors: connect 0, read 3, write 0, timeout 0"];
+    assert_fails_on(failure, include_str!("tools/wrk.txt"), &lines);
 }
 
 #[test]

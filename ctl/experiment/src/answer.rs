@@ -1,14 +1,17 @@
 //! The experiment's question and its answer, as sentences for the report.
 
+mod fixed_loads;
+
 use crate::{
     Best, Experiment, Kind, Scaling,
     grid::{CellRuns, Grid, Scaled, Series},
+    levels::Level,
     limits,
-    number::{counted, rate, significant, time, times},
-    reaction,
-    run_stats::{RunStats, StepStats, percentiles},
+    number::{counted, significant, times},
+    reaction, redaction,
+    run_stats::RunStats,
     speedup,
-    statistics::{Median, Ratio, Verdict, median},
+    statistics::{Median, Ratio, Verdict},
 };
 
 pub(crate) fn question(experiment: &Experiment, runs: &[RunStats]) -> String {
@@ -21,7 +24,7 @@ pub(crate) fn question(experiment: &Experiment, runs: &[RunStats]) -> String {
         })
         .collect();
     let has = |kind| runs.iter().any(|run| run.kind == kind);
-    let url = &experiment.url;
+    let url = redaction::urls(&experiment.url);
     let asked = match &experiment.limit {
         _ if url.is_empty() => {
             format!("What {} does the load achieve?", experiment.metrics.first().map_or("run time", |it| it.label()))
@@ -43,20 +46,20 @@ pub(crate) fn answer(experiment: &Experiment, runs: &[RunStats]) -> Vec<String> 
     if runs.is_empty() {
         return vec!["Nothing was measured yet.".to_owned()];
     }
-    let grid = Grid::new(experiment, runs);
+    let (grid, checks) = (Grid::new(experiment, runs), limits::checks(experiment, runs));
     let mut sentences = if runs.iter().all(|run| !run.doubts.is_empty()) {
         vec!["No run is valid: see the excluded runs in the report.".to_owned()]
     } else if grid.is_measured() {
         let mut sentences = speedup::sentences(experiment, runs);
         // With weak scaling the problem grows, so the lowest time is no result.
         if sentences.is_empty() || (experiment.scaling, grid.best()) != (Some(Scaling::Weak), Best::Low) {
-            sentences.extend(best_cell(experiment, &grid));
+            sentences.extend(best_cell(experiment, &grid, &checks));
         } else {
             sentences.extend(without_result(&grid));
         }
         sentences
     } else if runs.iter().any(|run| matches!(run.kind, Kind::Rates | Kind::Users)) {
-        rates(experiment, &grid)
+        fixed_loads::answer(experiment, &grid)
     } else if runs.iter().any(|run| run.kind == Kind::Stages) {
         reaction::answer(experiment, &grid)
     } else if runs.iter().any(|run| run.kind == Kind::Own) {
@@ -65,7 +68,7 @@ pub(crate) fn answer(experiment: &Experiment, runs: &[RunStats]) -> Vec<String> 
         vec!["Only fault runs were measured: see their timelines.".to_owned()]
     };
     sentences.extend(limits::errors_sentence(experiment, &grid));
-    let checks = limits::checks(experiment, runs);
+
     if !checks.is_empty() {
         let passed = checks.iter().filter(|check| check.has_result && check.missed.is_empty()).count();
         sentences.push(format!("{passed} of {} met the limits.", counted(checks.len() as u64, "combination")));
@@ -94,7 +97,7 @@ pub(crate) fn between(median: &Median) -> String {
     median.interval.map(|it| format!(" ({} to {})", significant(it.low), significant(it.high))).unwrap_or_default()
 }
 
-fn best_cell(experiment: &Experiment, grid: &Grid) -> Vec<String> {
+fn best_cell(experiment: &Experiment, grid: &Grid, checks: &[limits::Check]) -> Vec<String> {
     let known = grid.places().filter_map(|(series, place)| Some((series, place, place.median()?)));
     let (sign, extreme) = if grid.best() == Best::High { (1.0, "highest") } else { (-1.0, "lowest") };
     let Some((series, best, most)) = known.max_by(|a, b| (sign * a.2.value).total_cmp(&(sign * b.2.value))) else {
@@ -108,7 +111,12 @@ fn best_cell(experiment: &Experiment, grid: &Grid) -> Vec<String> {
         (None, _) if most.value <= 0.0 => return vec![format!("Not even the lowest rate met {kept}.")],
         (None, _) => format!("{} {value} requests per second{interval} with {kept}", subject(grid, series, best)),
     };
-    let mut sentences = vec![format!("{result}{}.", versus_baseline(grid, series, best))];
+    let mut headline = format!("{result}{}.", versus_baseline(grid, series, best));
+    headline.extend(Level::deciding(best).failures().map(|failures| format!(" At that rate, {failures}.")));
+    let name = grid.name(series, best);
+    let missed = checks.iter().find(|check| check.name == name && !check.missed.is_empty());
+    headline.extend(missed.map(|check| format!(" But {}.", check.missed.join(", and "))));
+    let mut sentences = vec![headline];
     if best.values().len() == 1 {
         sentences.push("That is the result of a single run.".to_owned());
     }
@@ -200,84 +208,4 @@ fn versus_baseline(grid: &Grid, series: &Series, best: &CellRuns) -> String {
 /// The ratio's confidence interval as ` (1.1 to 1.3)`, or an empty string.
 pub(crate) fn within(ratio: &Ratio) -> String {
     ratio.interval.map(|within| format!(" ({} to {})", times(within.low), times(within.high))).unwrap_or_default()
-}
-
-/// A step of a valid run, with the series and cell that it belongs to.
-type CellStep<'a> = (&'a Series<'a>, &'a CellRuns<'a>, &'a StepStats);
-
-fn rates(experiment: &Experiment, grid: &Grid) -> Vec<String> {
-    let steps: Vec<CellStep> = grid
-        .places()
-        .flat_map(|(series, place)| place.runs.iter().map(move |run| (series, place, run)))
-        .filter(|(_, _, run)| matches!(run.kind, Kind::Rates | Kind::Users) && run.doubts.is_empty())
-        .flat_map(|(series, place, run)| run.steps.iter().map(move |step| (series, place, step)))
-        .collect();
-    vec![match (&experiment.limit, steps.is_empty()) {
-        (_, true) => "No run is valid: see the excluded runs in the report.".to_owned(),
-        (Some(kept), _) => held(&limits::describe(kept), grid, &steps),
-        (None, _) if steps[0].2.users.is_some() => most_users(experiment, grid, &steps),
-        (None, _) => slowest(experiment, grid, &steps),
-    }]
-}
-
-fn held(limit: &str, grid: &Grid, steps: &[CellStep]) -> String {
-    let all = steps.len();
-    let missed: Vec<&CellStep> = steps.iter().filter(|(_, _, step)| step.held == Some(false)).collect();
-    let late = match missed.iter().filter(|(_, _, step)| step.inconclusive).count() {
-        0 => String::new(),
-        count => format!(" In {count} of them, the generator's lateness may be the cause."),
-    };
-    match missed.iter().min_by(|a, b| a.2.users.cmp(&b.2.users).then(a.2.rate.total_cmp(&b.2.rate))) {
-        None => format!("Yes: all {all} steps met {limit}."),
-        Some((series, place, step)) => format!(
-            "No: {} of {all} steps missed {limit}, the lowest at {}{}.{late}",
-            missed.len(),
-            step.users
-                .map_or_else(|| format!("{} requests per second", rate(step.rate)), |users| counted(users, "user")),
-            grid.with(series, place)
-        ),
-    }
-}
-
-/// Describes the p99 latency at the highest rate, which is the most informative one.
-fn slowest(experiment: &Experiment, grid: &Grid, steps: &[CellStep]) -> String {
-    let highest = steps.iter().map(|(_, _, step)| step.rate).fold(0.0, f64::max);
-    let reported = percentiles(experiment).iter().position(|percentile| *percentile == 99.0);
-    let mut times: Vec<(f64, String)> = grid
-        .places()
-        .filter_map(|(series, place)| {
-            let same = steps.iter().filter(|(_, of, step)| std::ptr::eq(*of, place) && step.rate == highest);
-            let times: Vec<f64> =
-                same.filter_map(|(_, _, step)| step.requests.latency[reported?]).map(|at| at as f64).collect();
-            Some((median(&times)?.value, grid.with(series, place)))
-        })
-        .collect();
-    times.sort_by(|a, b| a.0.total_cmp(&b.0));
-    let rate = rate(highest);
-    match &times[..] {
-        [] => format!("At {rate} requests per second there were too few requests to estimate p99 latency."),
-        [(only, with)] => format!("At {rate} requests per second{with}, p99 latency is {}.", time(*only)),
-        [(best, with), .., (worst, without)] => format!(
-            "At {rate} requests per second, p99 latency is {}{with} and {}{without}.",
-            time(*best),
-            time(*worst)
-        ),
-    }
-}
-
-/// Describes the best throughput with the most users.
-fn most_users(experiment: &Experiment, grid: &Grid, steps: &[CellStep]) -> String {
-    let users = steps.iter().filter_map(|(_, _, step)| step.users).max().unwrap_or_default();
-    let p50 = percentiles(experiment).iter().position(|percentile| *percentile == 50.0);
-    let results = grid.places().filter_map(|(series, place)| {
-        let same = || steps.iter().filter(move |(_, of, step)| std::ptr::eq(*of, place) && step.users == Some(users));
-        let throughput = median(&same().map(|(_, _, step)| step.rate).collect::<Vec<_>>())?;
-        let latencies: Vec<f64> = same().filter_map(|(_, _, step)| Some(step.requests.latency[p50?]? as f64)).collect();
-        Some((throughput.value, median(&latencies), grid.with(series, place)))
-    });
-    let (throughput, latency, with) = results.max_by(|a, b| a.0.total_cmp(&b.0)).unwrap_or_default();
-    let latency =
-        latency.map(|latency| format!(", at a median latency of {}", time(latency.value))).unwrap_or_default();
-    let get = if users == 1 { "gets" } else { "get" };
-    format!("{} {get} {} responses per second{with}{latency}.", counted(users, "user"), rate(throughput))
 }

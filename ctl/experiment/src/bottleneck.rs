@@ -100,7 +100,7 @@ impl Resource {
 pub(crate) fn limiting_steps(run: &RunStats) -> impl Iterator<Item = &StepStats> {
     let highest = run.steps.iter().max_by(|a, b| a.users.cmp(&b.users).then(a.rate.total_cmp(&b.rate)));
     let is_limiting = move |step: &&StepStats| match run.kind {
-        Kind::Capacity => step.rate >= run.capacity.unwrap_or(0.0),
+        Kind::Capacity => step.rate >= run.passed_rate.unwrap_or(0.0),
         Kind::Rates | Kind::Users | Kind::Own => highest.is_some_and(|highest| std::ptr::eq(*step, highest)),
         // The load or the replicas change within the step, so its means say little.
         Kind::Stages | Kind::Faults | Kind::CustomFaults => false,
@@ -207,6 +207,18 @@ pub(crate) fn sentences(grid: &Grid) -> Vec<String> {
     grid.series.iter().flat_map(|series| of_series(grid, series)).collect()
 }
 
+/// One sentence for the top of the report: that about the highest count of the last series.
+pub(crate) fn headline(grid: &Grid) -> Option<String> {
+    sentences(grid).pop()
+}
+
+/// What was saturated regardless of the load, as a sentence without its full stop.
+pub(crate) fn ignored(grid: &Grid) -> Option<String> {
+    let findings: Vec<Finding> = grid.places().filter_map(|(_, place)| Finding::new(place)).collect();
+    let resources = list_resources(findings.iter().map(|finding| &finding.ignored))?;
+    Some(format!("Ignored, because it is just as saturated without load: {resources}"))
+}
+
 fn of_series(grid: &Grid, series: &Series) -> Vec<String> {
     let found: Vec<(&CellRuns, Finding)> =
         series.places.iter().filter_map(|place| Some((place, Finding::new(place)?))).collect();
@@ -231,20 +243,21 @@ fn of_series(grid: &Grid, series: &Series) -> Vec<String> {
 
 fn describe(group: &[(&CellRuns, Finding)]) -> String {
     let saturated = list_resources(group.iter().map(|(_, finding)| &finding.saturated));
-    let ignored = list_resources(group.iter().map(|(_, finding)| &finding.ignored));
+
     let steps = || group.iter().flat_map(|(place, _)| &place.runs).flat_map(|run| limiting_steps(run));
-    let is_limited = steps().any(|step| step.held == Some(false) && !step.inconclusive && !step.usage.nodes.is_empty());
-    let not_measured = unmeasured(steps()).filter(|_| saturated.is_none());
+    let is_limited = steps().any(|step| {
+        (step.overloaded || step.held == Some(false)) && !step.inconclusive && !step.usage.nodes.is_empty()
+    });
+
     let cause = match &saturated {
         Some(saturated) => saturated.as_str(),
-        None if ignored.is_some() => "nothing is saturated by the load",
+        None if group.iter().any(|(_, finding)| !finding.ignored.is_empty()) => "nothing is saturated by the load",
         None if is_limited => {
             "nothing is saturated: the limit is not CPU or memory, but something like a lock or a connection pool"
         }
         None => "nothing is saturated",
     };
-    let ignored = ignored.map(|ignored| format!("Ignored, because it is just as saturated without load: {ignored}"));
-    [Some(cause.to_owned()), ignored, not_measured].into_iter().flatten().collect::<Vec<_>>().join(". ")
+    cause.to_owned()
 }
 
 /// Describes each resource with its range over the cells, the busiest of a kind first.

@@ -2,10 +2,13 @@
 
 mod answer;
 mod bottleneck;
+mod caveats;
 mod grid;
 pub mod histogram;
 mod html;
+mod imbalance;
 mod latency;
+mod levels;
 mod limits;
 pub mod line;
 mod measured;
@@ -14,6 +17,8 @@ mod outage;
 mod plot;
 mod reaction;
 mod record;
+mod recovery;
+mod redaction;
 mod report;
 mod results_dir;
 mod run_stats;
@@ -23,20 +28,24 @@ mod speedup;
 pub mod statistics;
 
 pub use self::{
+    caveats::method_note,
     latency::Latency,
     limits::missed_combinations,
-    measured::merged,
+    measured::{Responses, merged},
     record::{
-        Best, Bound, Cell, Event, Experiment, Incident, InjectedFault, Input, Kind, Limit, Metric, NodeUsage, Output,
-        ReplicaUsage, Run, SECONDS, Scaling, Second, Stage, Step, Usage, Varied,
+        Best, Bound, Cell, Event, Experiment, Incident, InjectedFault, Input, Kind, Limit, METHOD, Metric, NodeUsage,
+        Output, ReplicaUsage, Run, SECONDS, Scaling, Second, Stage, Step, Usage, Varied,
     },
+    recovery::Recovery,
     report::{compare, summary},
     results_dir::{ResultsDir, ResultsDirError},
     schedule::{Pace, Planned, cells, runs},
-    search::{Search, ramp_rates},
+    search::{Search, Trial, Verdict},
 };
 
 /// The most URLs that one load may have.
 pub const MAX_URLS: usize = 100;
 /// The most closed-loop users that a load may have.
 pub const MAX_USERS: u32 = 50_000;
+/// Maximum requests per second; no generator can send more.
+pub const MAX_RATE: f64 = 10_000_000.0;

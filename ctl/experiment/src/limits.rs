@@ -66,7 +66,7 @@ pub(crate) struct Miss {
 pub(crate) fn misses(experiment: &Experiment, place: &CellRuns) -> Vec<Miss> {
     let miss = |run: &&RunStats| {
         let limit = experiment.limit.as_ref()?;
-        let is_missed = |step: &&StepStats| step.held == Some(false) && Some(step.rate) > run.capacity;
+        let is_missed = |step: &&StepStats| step.held == Some(false) && Some(step.rate) > run.passed_rate;
         let step =
             run.steps.iter().filter(is_missed).min_by(|a, b| a.users.cmp(&b.users).then(a.rate.total_cmp(&b.rate)))?;
         let failed = step.requests.failed() as f64 / step.requests.sent.max(1) as f64;
@@ -77,6 +77,7 @@ pub(crate) fn misses(experiment: &Experiment, place: &CellRuns) -> Vec<Miss> {
                 step.requests.latency[percentiles(experiment).iter().position(|it| *it == bound.percentile)?]?;
             (micros > bound.micros).then(|| format!("p{} was {}", bound.percentile, time(micros as f64)))
         });
+        let latency = latency.or_else(|| step.overloaded.then(|| "kept growing: overloaded".to_owned()));
         // A step may have too few requests to report the percentile that missed the limit.
         let latency = latency.or_else(|| errors.is_none().then(|| "too high".to_owned()));
         Some(Miss { run: run.number, rate: rate(step.rate), errors, latency })

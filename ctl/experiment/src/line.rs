@@ -35,6 +35,9 @@ pub struct End {
     /// Successful responses that arrived while requests were still being sent.
     #[serde(default)]
     pub completed: u64,
+    /// The same for each second, by the time of their arrival.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub completions: Vec<u64>,
     /// Peak number of open connections.
     pub connections: u64,
     /// Why the generator, rather than the service, may have been the bottleneck.
@@ -67,6 +70,7 @@ mod tests {
             delays: None,
             busy: 0.43,
             completed: 7,
+            completions: Vec::new(),
             connections: 12,
             limited: None,
         });

@@ -38,14 +38,14 @@ pub(crate) fn time(micros: f64) -> String {
     format!("{} {unit}", grouped(&trimmed(value, digits)))
 }
 
-/// A ratio: `1.08`, `2.4`, `12`.
+/// A ratio: `1.08`, `2.44`, `12.2`.
 pub(crate) fn times(value: f64) -> String {
     if value.is_infinite() {
         return "∞".to_owned();
     }
     let digits = match value {
-        10.0.. => 0,
-        2.0.. => 1,
+        100.0.. => 0,
+        10.0.. => 1,
         ..0.1 => return significant(value),
         _ => 2,
     };
@@ -121,7 +121,7 @@ mod tests {
         {
             assert_eq!(time(micros), text);
         }
-        assert_eq!((times(1.084), times(2.44), times(12.2)), ("1.08".into(), "2.4".into(), "12".into()));
+        assert_eq!((times(1.084), times(2.44), times(12.2)), ("1.08".into(), "2.44".into(), "12.2".into()));
         assert_eq!((percent(0.001), percent(0.5)), ("0.1".into(), "50".into()));
         assert_eq!(count(1000), "1,000");
     }

@@ -64,7 +64,11 @@ impl Axis {
     /// A logarithmic axis for these microseconds.
     pub(crate) fn latency(name: impl Into<String>, values: impl Iterator<Item = f64>) -> Self {
         let (scale, ticks) = Scale::logarithmic(values);
-        Self { name: name.into(), scale, ticks: ticks.into_iter().map(|tick| (tick, time(tick))).collect() }
+        Self {
+            name: name.into() + " (log scale)",
+            scale,
+            ticks: ticks.into_iter().map(|tick| (tick, time(tick))).collect(),
+        }
     }
 }
 
@@ -88,8 +92,10 @@ pub(crate) enum Mark {
     Level { y: f64, text: String },
     /// The reference line of ideal scaling.
     Ideal { from: (f64, f64), to: (f64, f64) },
-    /// A vertical event marker.
-    Moment { x: f64, text: String },
+    /// A vertical event marker. `text` is its number, and a plot without a table of events lists the `event`.
+    Moment { x: f64, text: String, event: String },
+    /// A warning next to a point.
+    Note { at: (f64, f64), text: String },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]

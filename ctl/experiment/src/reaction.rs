@@ -55,7 +55,8 @@ pub(crate) fn of(step: &StepStats, replicas: &[Option<u32>], index: usize) -> Op
         let next = (index + 1..spans.len()).find(|later| rises(&step.stages, *later) == Some(rising));
         let seconds: Vec<_> =
             within(spans[index].start..next.map_or(replicas.len(), |next| spans[next].start)).collect();
-        let follows = |pair: &&[(usize, u32)]| pair[1].1 != pair[0].1 && (pair[1].1 > pair[0].1) == rising;
+        // A replica that only becomes ready again is no reaction.
+        let follows = |pair: &&[(usize, u32)]| if rising { pair[1].1 > first } else { pair[1].1 < pair[0].1 };
         seconds.windows(2).find(follows).map(|pair| pair[1].0 - spans[index].start)
     });
     let peak = counts().max()?;
@@ -79,8 +80,7 @@ fn of_cell(experiment: &Experiment, place: &CellRuns, with: &str) -> Option<Stri
     let typical = |of: &dyn Fn(&StepStats) -> Option<f64>| {
         Some(median(&steps.iter().filter_map(|step| of(step)).collect::<Vec<_>>())?.value.round())
     };
-    let requests =
-        |of: fn(&Requests) -> u64| typical(&|step| Some(of(&step.requests) as f64)).map(|value| count(value as u64));
+
     let stages = &steps.first()?.stages;
     let mut text = format!("At up to {} requests per second{with}, ", rate(Stage::peak(stages)));
     let rise = (0..stages.len()).find(|index| rises(stages, *index) == Some(true));
@@ -103,10 +103,12 @@ fn of_cell(experiment: &Experiment, place: &CellRuns, with: &str) -> Option<Stri
             text.push_str(". ");
         }
     }
+    let total = |value: fn(&Requests) -> u64| count(steps.iter().map(|step| value(&step.requests)).sum());
+    let runs = if steps.len() > 1 { format!(" in {} runs", steps.len()) } else { String::new() };
     text.push_str(&format!(
-        "{} of {} requests failed.",
-        requests(Requests::failed)?,
-        requests(|requests| requests.sent)?
+        "{} of {} requests failed{runs}.",
+        total(Requests::failed),
+        total(|requests| requests.sent)
     ));
     if let Some(kept) = &experiment.limit {
         let met = steps.iter().filter(|step| step.held == Some(true)).count();

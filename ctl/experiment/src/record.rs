@@ -10,6 +10,11 @@ use crate::latency::Latency;
 /// The metric that every run of a custom load has: its run time.
 pub const SECONDS: &str = "seconds";
 
+/// The version of the measuring method. Runs from before 0.4.0 have 0.
+pub const METHOD: u32 = 1;
+/// The reason under which [`Second::errors`] counts requests that got no response in time.
+pub(crate) const TIMEOUT: &str = "timeout";
+
 /// Settings shared by all runs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Experiment {
@@ -178,9 +183,14 @@ pub struct Run {
     pub begun: Timestamp,
     /// In execution order, excluding the warm-up.
     pub steps: Vec<Step>,
-    /// With [`Kind::Capacity`], the highest rate that met the limit, in requests per second. `None` if not even the
-    /// lowest did.
+    /// With [`Kind::Capacity`], the throughput at the highest rate that met the limit, in requests per second. `None` if not
+    /// even the lowest did.
     pub capacity: Option<f64>,
+    /// That rate. With [`METHOD`] 0, `capacity` is the rate, and this is `None`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub passed_rate: Option<f64>,
+    #[serde(default)]
+    pub method: u32,
     pub events: Vec<Event>,
     /// Set only with [`Kind::Faults`] and [`Kind::CustomFaults`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -246,7 +256,19 @@ pub struct Step {
     pub stages: Vec<Stage>,
     pub begun: Timestamp,
     pub seconds: Vec<Second>,
-    /// Whether the limit was met; `None` if there is no limit.
+    /// The successful responses that arrived during the step, per second. `None` with [`METHOD`] 0 or a custom load.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub throughput: Option<f64>,
+    /// The successful responses that arrived in each second. Empty if a generator is older than 0.4.0.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub completions: Vec<u64>,
+    /// The responses did not keep up with the requests.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub overloaded: bool,
+    /// The requests' timeout in microseconds. `None` with [`METHOD`] 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeout: Option<u64>,
+    /// Whether the limit was met without overload; `None` if there is no limit.
     pub held: Option<bool>,
     /// The limit was missed, but possibly only because a generator was late.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -14,7 +14,6 @@ mod stages;
 mod summary;
 mod tables;
 mod timeline;
-mod users;
 
 use std::collections::BTreeMap;
 
@@ -23,43 +22,37 @@ pub use self::{comparison::compare, summary::summary};
 use crate::{
     Experiment,
     answer::{answer, missing, question},
-    bottleneck,
+    bottleneck, caveats,
     grid::Grid,
+    redaction,
     run_stats::RunStats,
 };
 
 pub(crate) const REPORT_FILE: &str = "report.html";
-/// More sentences about bottlenecks than this appear only in their section.
-const MAX_HEADLINE_BOTTLENECKS: usize = 4;
 
 /// Renders the HTML report and its plots, by path. `notes` are warnings that cannot be derived from the runs.
 pub(crate) fn report(experiment: &Experiment, runs: &[RunStats], notes: &[String]) -> BTreeMap<String, String> {
     let mut page = Page::new(&experiment.name);
     page.heading(1, &experiment.name);
-    if experiment.quick {
-        page.special(
-            "note",
-            "This was a quick run, with fewer and shorter runs than a reliable result needs. Do not rely on it.",
-        );
+    let (grid, sentences) = (Grid::new(experiment, runs), answer(experiment, runs));
+    let (headline, details) = sentences.split_at(1);
+    page.special("answer", &headline.concat());
+    let details: Vec<String> = details.iter().cloned().chain(bottleneck::headline(&grid)).collect();
+    if !details.is_empty() {
+        page.special("cause", &details.join(" "));
     }
-    if let Some(missing) = missing(experiment, runs) {
-        page.special("note", &missing);
+    let quick = experiment.quick.then(|| "This was a quick run: for a reliable result, omit --quick.".to_owned());
+    let warnings: Vec<String> =
+        quick.into_iter().chain(missing(experiment, runs)).chain(caveats::all(experiment, runs)).collect();
+    if !warnings.is_empty() {
+        page.special("note", &warnings.join(" "));
     }
-    page.special("quiet", &question(experiment, runs));
-    page.special("answer", &answer(experiment, runs).join(" "));
-    let bottlenecks = bottleneck::sentences(&Grid::new(experiment, runs));
-    if (1..=MAX_HEADLINE_BOTTLENECKS).contains(&bottlenecks.len()) {
-        page.special("cause", &bottlenecks.join(" "));
-    }
-    results(&mut page, experiment, runs, notes, true);
+    let mut shown = runs.to_vec();
+    redaction::hide_credentials(experiment, &mut shown);
+    results(&mut page, experiment, &shown, notes, true);
     page.heading(2, "How to reproduce");
-    page.code(&experiment.command);
-    page.folded("Experiment file", |page| {
-        page.code(&experiment.file);
-    });
-    page.folded("Compose file", |page| {
-        page.code(&experiment.spec);
-    });
+    page.text(&question(experiment, runs)).code(&experiment.command);
+    page.special("quiet", "The input files may contain passwords, so they are only in the results directory: experiment.yaml and spec.yaml.");
     page.heading(2, "Environment");
     environment::write(&mut page, &experiment.environment);
     let row = |(name, ids): (&str, _)| vec![name.to_owned(), Vec::from_iter(ids).join(", ")];
@@ -77,17 +70,17 @@ fn results(page: &mut Page, experiment: &Experiment, runs: &[RunStats], notes: &
     let grid = Grid::new(experiment, runs);
     capacity::write(page, experiment, &grid, true);
     batch::write(page, experiment, runs);
+    latency::write(page, experiment, &grid);
+    stages::write(page, experiment, &grid);
     page.section(2, &tables::metric_limits(experiment, runs));
     if has_same_limit {
         page.section(2, &tables::misses(experiment, &grid));
     }
-    users::write(page, experiment, &grid);
+
     resources::write(page, &grid);
     for other in Grid::per_metric(experiment, runs).skip(1) {
         capacity::write(page, experiment, &other, false);
     }
-    latency::write(page, experiment, &grid);
-    stages::write(page, experiment, &grid);
     page.section(2, &tables::replica_seconds(&grid)).section(2, &tables::metrics_with_faults(experiment, runs));
     faults::write(page, experiment, &grid);
     output::write(page, &grid);

@@ -12,19 +12,24 @@ use std::{
 use roster_util::atomic::{self, Durability};
 use serde_json::json;
 
+use self::{
+    differences::{differences, stack_file},
+    results::{PRIVATE, Results},
+};
+use crate::{
+    Experiment, Run,
+    report::{REPORT_FILE, report},
+    run_stats::{RunStats, figures, percentiles},
+};
+
 mod csv;
+mod differences;
 mod error;
 mod hlog;
 mod results;
 mod tables;
 
 pub use self::error::ResultsDirError;
-use self::results::{PRIVATE, Results};
-use crate::{
-    Experiment, Input, Run,
-    report::{REPORT_FILE, report},
-    run_stats::{RunStats, figures, percentiles},
-};
 
 #[derive(Debug)]
 pub struct ResultsDir {
@@ -40,6 +45,7 @@ impl ResultsDir {
     /// lock.
     ///
     /// The command and the environment may differ from the stored ones; the values given here replace them.
+    /// Repetitions and varied values may be added.
     /// If no stored run is valid, anything but the name may differ, and the experiment then starts again.
     pub fn open(dir: &Path, experiment: &Experiment) -> Result<(Self, Vec<Run>), ResultsDirError> {
         let (mut results, mut kept) = Results::open(dir)?;
@@ -139,10 +145,6 @@ impl ResultsDir {
     }
 }
 
-fn stack_file(index: usize) -> String {
-    format!("stacks/{}.yaml", index + 1)
-}
-
 /// Renames the output of a replaced experiment, if there is any, and returns a note that says so.
 fn keep_output(dir: &Path) -> Result<Option<String>, ResultsDirError> {
     let unused = (1..u32::MAX).map(|number| format!("failed-runs-{number}")).find(|name| !dir.join(name).exists());
@@ -163,33 +165,4 @@ fn remove_files(dir: &Path, experiment: &Experiment, runs: &[Run]) -> Result<(),
         }
     }
     Ok(())
-}
-
-/// Names the settings in which the two experiments differ.
-fn differences(before: &Experiment, now: &Experiment) -> Vec<String> {
-    let all = [
-        ("the name", before.name == now.name),
-        ("the experiment file", before.file == now.file),
-        ("the Compose file", before.spec == now.spec),
-        ("the varied parameters", before.vary == now.vary),
-        ("the URL", before.url == now.url),
-        ("the limit", before.limit == now.limit),
-        ("the number of repetitions", before.repetitions == now.repetitions),
-        ("--quick", before.quick == now.quick),
-        ("the seed", before.seed == now.seed),
-    ];
-    let mut differs: Vec<String> = all.iter().filter(|(_, same)| !same).map(|(what, _)| (*what).to_owned()).collect();
-    let images = now.images();
-    let changed = before.images().into_iter().filter(|(name, ids)| images.get(name).is_some_and(|now| now != ids));
-    differs.extend(changed.map(|(name, _)| format!("the image {name}")));
-    // Any difference above also changes the stacks or their digests.
-    if differs.is_empty() {
-        let changed = |(index, input): (usize, &Input)| match now.inputs.get(index) {
-            Some(now) if now == input => None,
-            Some(now) if now.stack == input.stack => Some("a file, config or secret that the stack uses".to_owned()),
-            _ => Some(format!("a variable or included file (the earlier stack is in {})", stack_file(index))),
-        };
-        differs.extend(before.inputs.iter().enumerate().find_map(changed));
-    }
-    differs
 }

@@ -7,8 +7,9 @@ use hdrhistogram::Histogram;
 use jiff::Timestamp;
 
 use crate::{
-    Cell, Event, Experiment, InjectedFault, Kind, Output, Run, Second, Stage, Step, Usage,
+    Cell, Event, Experiment, InjectedFault, Kind, Output, Run, Second, Stage, Step, Usage, imbalance,
     number::{rate, time},
+    record::{METHOD, TIMEOUT},
     statistics::{halves, percentile},
 };
 
@@ -23,6 +24,9 @@ pub(crate) struct RunStats {
     pub(crate) kind: Kind,
     pub(crate) begun: Timestamp,
     pub(crate) capacity: Option<f64>,
+    /// The rate at which `capacity` was measured.
+    pub(crate) passed_rate: Option<f64>,
+    pub(crate) method: u32,
     pub(crate) events: Vec<Event>,
     pub(crate) faults: Vec<InjectedFault>,
     pub(crate) output: Option<Output>,
@@ -38,6 +42,9 @@ pub(crate) struct StepStats {
     pub(crate) begun: Timestamp,
     pub(crate) users: Option<u32>,
     pub(crate) stages: Vec<Stage>,
+    pub(crate) throughput: Option<f64>,
+    pub(crate) overloaded: bool,
+    pub(crate) timeout: Option<u64>,
     pub(crate) held: Option<bool>,
     pub(crate) inconclusive: bool,
     pub(crate) usage: Usage,
@@ -53,8 +60,12 @@ pub(crate) struct Requests {
     pub(crate) sent: u64,
     pub(crate) errors: BTreeMap<String, u64>,
     /// Latency in microseconds for each of [`percentiles`]; `None` if there were too few requests to estimate it.
+    /// Like `slowest` and `mean`, it counts a request that timed out as having taken the timeout.
     pub(crate) latency: Vec<Option<u64>>,
     pub(crate) slowest: Option<u64>,
+    pub(crate) mean: Option<f64>,
+    /// For a single second, the successful responses that arrived in it.
+    pub(crate) completed: Option<u64>,
     /// For a single second, see [`Second::failing`].
     pub(crate) failing: Option<(u16, u16)>,
 }
@@ -89,6 +100,8 @@ impl RunStats {
             kind: run.kind,
             begun: run.begun,
             capacity: run.capacity,
+            passed_rate: run.passed_rate.or(run.capacity),
+            method: run.method,
             events: run.events.clone(),
             faults: run.faults.clone(),
             output: run.output.clone(),
@@ -97,7 +110,13 @@ impl RunStats {
             remarks: run.remarks.clone(),
             steps: run.steps.iter().map(|step| StepStats::new(step, percentiles)).collect(),
         };
-        figures.doubts.extend(unsteady(&figures, percentiles));
+        // Runs of the earlier method have stored such remarks.
+        if run.method == METHOD && !matches!(run.kind, Kind::Stages | Kind::Faults | Kind::CustomFaults) {
+            figures.remarks.extend(run.steps.last().into_iter().flat_map(|step| imbalance::uneven_cpu(&step.usage)));
+        }
+        let drift = unsteady(&figures, percentiles);
+        // The earlier method had no other sign of overload.
+        if run.method < METHOD { &mut figures.doubts } else { &mut figures.remarks }.extend(drift);
         if figures.doubts.is_empty() {
             figures.doubts.extend(figures.failure());
         }
@@ -112,20 +131,25 @@ impl RunStats {
         }
         let ((sent, failed), last) = (self.requests(), &self.steps.last()?.requests);
         // Timeouts are a result: the service is too slow.
-        (self.kind == Kind::Capacity && sent > 0 && failed == sent && !last.errors.contains_key("timeout"))
+        (self.kind == Kind::Capacity && sent > 0 && failed == sent && !last.errors.contains_key(TIMEOUT))
             .then(|| format!("every request failed ({})", last.reasons()))
     }
 
     /// The lowest rate above the capacity that certainly missed the limit.
     pub(crate) fn missed(&self) -> Option<f64> {
-        let is_above = |step: &&StepStats| step.rate > self.capacity.unwrap_or(0.0) && !step.inconclusive;
+        let is_above = |step: &&StepStats| step.rate > self.passed_rate.unwrap_or(0.0) && !step.inconclusive;
         self.steps.iter().filter(is_above).map(|step| step.rate).min_by(f64::total_cmp)
     }
 
     /// Whether the true capacity may be much higher: no rate near it certainly missed the limit.
     pub(crate) fn is_lower_bound(&self) -> bool {
-        let is_far = |missed: f64| self.capacity.is_some_and(|capacity| missed > capacity * MAX_GAP);
+        let is_far = |missed: f64| self.passed_rate.is_some_and(|passed| missed > passed * MAX_GAP);
         self.kind == Kind::Capacity && !self.steps.is_empty() && self.missed().is_none_or(is_far)
+    }
+
+    /// The step whose throughput is the capacity.
+    pub(crate) fn deciding_step(&self) -> Option<&StepStats> {
+        self.steps.iter().rfind(|step| Some(step.rate) == self.passed_rate)
     }
 
     pub(crate) fn requests(&self) -> (u64, u64) {
@@ -139,13 +163,18 @@ impl StepStats {
         let mut whole = Histogram::new(3).expect("three digits are few enough");
         let mut errors = BTreeMap::new();
         let mut seconds = Vec::with_capacity(step.seconds.len());
-        for second in &step.seconds {
-            let latency = second.latency.histogram();
+        for (index, second) in step.seconds.iter().enumerate() {
+            let mut latency = second.latency.histogram();
+            if let Some((timeout, count)) = step.timeout.zip(second.errors.get(TIMEOUT)) {
+                latency.auto(true);
+                latency.record_n(timeout.max(latency.max()), *count).expect("it grows as needed");
+            }
             whole.add(&latency).expect("it grows as needed");
             for (reason, count) in &second.errors {
                 *errors.entry(reason.clone()).or_default() += count;
             }
-            seconds.push(Requests::of_second(second, &latency, percentiles));
+            let completed = step.completions.get(index).copied();
+            seconds.push(Requests { completed, ..Requests::of_second(second, &latency, percentiles) });
         }
         let sent = step.seconds.iter().map(|second| second.sent).sum();
         Self {
@@ -153,6 +182,9 @@ impl StepStats {
             begun: step.begun,
             users: step.users,
             stages: step.stages.clone(),
+            throughput: step.throughput.or(step.users.map(|_| step.rate)),
+            overloaded: step.overloaded,
+            timeout: step.timeout,
             held: step.held,
             inconclusive: step.inconclusive,
             usage: step.usage.clone(),
@@ -179,6 +211,8 @@ impl Requests {
             errors,
             latency: percentiles.iter().map(at).collect(),
             slowest: (!latency.is_empty()).then(|| latency.max()),
+            mean: (!latency.is_empty()).then(|| latency.mean()),
+            completed: None,
             failing: None,
         }
     }
@@ -199,9 +233,9 @@ impl Requests {
 pub(crate) fn unsteady(run: &RunStats, percentiles: &[f64]) -> Option<String> {
     let typical = percentiles.iter().position(|percentile| *percentile == 50.0)?;
     let reported = |step: &&StepStats| match run.kind {
-        Kind::Capacity => Some(step.rate) == run.capacity,
+        Kind::Capacity => Some(step.rate) == run.passed_rate,
         // Above the limit, latency is expected to keep rising.
-        Kind::Rates | Kind::Users => step.held != Some(false),
+        Kind::Rates | Kind::Users => step.held != Some(false) && !step.overloaded,
         Kind::Stages | Kind::Faults | Kind::Own | Kind::CustomFaults => false,
     };
     run.steps.iter().filter(reported).find_map(|step| {

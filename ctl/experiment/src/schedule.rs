@@ -76,6 +76,21 @@ impl Planned {
 }
 
 impl Pace {
+    pub const DEFAULT: Self = Self {
+        warm_up: Duration::from_secs(30),
+        step: Duration::from_secs(10),
+        repetitions: 6,
+        faulted: Duration::from_secs(60),
+        recovery: Duration::from_secs(20),
+    };
+    pub const QUICK: Self = Self {
+        warm_up: Duration::from_secs(5),
+        step: Duration::from_secs(2),
+        repetitions: 2,
+        faulted: Duration::from_secs(20),
+        recovery: Duration::from_secs(10),
+    };
+
     /// Estimated duration of one run. `listed` is that of the rates, users or stages in the experiment file.
     pub fn of(&self, kind: Kind, listed: Duration) -> Duration {
         let measuring = match kind {

@@ -1,113 +1,214 @@
-//! Finds the highest rate that meets a limit. Does no I/O: the caller measures.
+//! Finds the highest throughput that meets a limit. Pure: the caller sends each [`Trial`], and records what happened.
 //!
-//! The rate rises step by step until the limit is missed twice at the same rate, because a single miss may be noise.
-//! The range between the last passing rate and that one is then bisected, until the result is too low by less than a
-//! factor of [`RESOLUTION`].
+//! 1. Ever more closed-loop users measure the throughput. They wait for their responses, so they leave no backlog.
+//! 2. The rest of the warm-up runs below that throughput.
+//! 3. Steps move away from it in growing strides, until one rate has passed and a higher one has missed.
+//! 4. The range between those is bisected.
 
-/// Factor by which the rate rises from one step to the next.
-const UP: f64 = 1.15;
-/// Factor by which the rate falls while no rate has met the limit.
-const DOWN: f64 = 0.6;
-/// The search stops once the ratio of the lowest failing rate to the highest passing one is below this.
-const RESOLUTION: f64 = 1.06;
-const MISSES: u32 = 2;
-/// Lowest rate to try, in requests per second.
-const MIN_RATE: f64 = 1.0;
+use std::time::Duration;
 
-/// Rate factor of the coarse ramp-up before the search, which also serves as warm-up.
-const RAMP_FACTOR: f64 = 1.5;
+use crate::{MAX_RATE, MAX_USERS, measured::Responses, record::Limit, schedule::Pace};
 
-/// State of the search. All rates are in requests per second.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Search {
-    rate: f64,
-    misses: u32,
-    held: Option<f64>,
-    missed: Option<f64>,
+/// Rates are numbered, 3.9 % apart, so that repetitions measure at the same ones.
+const RATES_PER_DECADE: f64 = 60.0;
+/// In those numbers: 12 %, and a factor of 2.5.
+const FIRST_STRIDE: i32 = 3;
+const MAX_STRIDE: i32 = 24;
+const USERS_FACTOR: u32 = 4;
+/// The service is saturated if that many times the users get less than this many times the responses.
+const MIN_GAIN: f64 = 2.0;
+/// A closed-loop trial lasts for this many response times, and a step for more, because responses that arrive after its
+/// end do not count.
+const RESPONSE_TIMES_PER_PROBE: u32 = 10;
+const RESPONSE_TIMES_PER_STEP: u32 = 50;
+const MIN_PROBE: Duration = Duration::from_millis(500);
+/// Fractions of the closed-loop throughput.
+const WARM_UP_LOAD: f64 = 0.7;
+const LOWEST_LOAD: f64 = 0.05;
+/// Below this rate, a step is lengthened to have as many requests, by up to the factor.
+const AMPLE_RATE: f64 = 50.0;
+const MAX_STEP_FACTOR: u32 = 6;
+/// The result exceeds the true maximum by more than the tolerance only after this many standard deviations of luck.
+const TOLERANCE: f64 = 0.02;
+const DEVIATIONS: f64 = 3.0;
+
+/// A load to send for some time. Only steps are recorded as results.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Trial {
+    Users(u32, Duration),
+    WarmUp(f64, Duration),
+    Step(f64, Duration),
 }
 
-impl Search {
-    pub fn from(first: f64) -> Self {
-        Self { rate: first.max(MIN_RATE), misses: 0, held: None, missed: None }
-    }
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Passed,
+    Missed,
+    /// The generator may be to blame, however often it tries.
+    Inconclusive,
+}
 
-    /// The next rate to measure, or `None` when the search is finished.
-    pub fn rate(&self) -> Option<f64> {
-        let is_narrow = self.held.zip(self.missed).is_some_and(|(held, missed)| missed / held < RESOLUTION);
-        let is_hopeless = self.held.is_none() && self.missed.is_some_and(|missed| missed <= MIN_RATE);
-        (!is_narrow && !is_hopeless).then_some(self.rate)
-    }
+#[derive(Clone, Copy, Debug)]
+enum Phase {
+    Probing { users: u32 },
+    WarmingUp,
+    Stepping { number: i32, passes: u32, misses: u32 },
+    Done,
+}
 
-    /// Records whether the limit was met at the current rate.
-    pub fn measured(&mut self, held: bool) {
-        if held {
-            self.held = Some(self.rate);
-        } else {
-            self.misses += 1;
-            if self.misses < MISSES {
-                return;
-            }
-            self.missed = Some(self.rate);
+#[derive(Clone, Debug)]
+pub struct Search<'a> {
+    limit: &'a Limit,
+    pace: Pace,
+    phase: Phase,
+    /// The mean for a single user.
+    response_time: Duration,
+    closed_loop_throughput: f64,
+    /// The number of the highest rate that has passed, with its throughput.
+    passed: Option<(i32, f64)>,
+    missed: Option<i32>,
+    stride: i32,
+    has_failures: bool,
+    /// The completed requests and the seconds of every trial.
+    completions: Vec<(f64, f64)>,
+}
+
+impl<'a> Search<'a> {
+    pub fn new(limit: &'a Limit, pace: Pace) -> Self {
+        Self {
+            limit,
+            pace,
+            phase: Phase::Probing { users: 1 },
+            response_time: Duration::ZERO,
+            closed_loop_throughput: 0.0,
+            passed: None,
+            missed: None,
+            stride: FIRST_STRIDE,
+            has_failures: false,
+            completions: Vec::new(),
         }
-        self.misses = 0;
-        self.rate = match (self.held, self.missed) {
-            (Some(held), Some(missed)) => (held * missed).sqrt(),
-            (Some(held), None) => held * UP,
-            (None, Some(missed)) => (missed * DOWN).max(MIN_RATE),
-            (None, None) => self.rate,
+    }
+
+    /// `None` when the search is finished.
+    pub fn next_trial(&self) -> Option<Trial> {
+        Some(match self.phase {
+            Phase::Probing { users } => Trial::Users(users, self.probe_length()),
+            Phase::WarmingUp => Trial::WarmUp(self.warm_up_rate(), self.warm_up_left()),
+            Phase::Stepping { number, .. } => Trial::Step(rate(number), self.step_length(rate(number))),
+            Phase::Done => return None,
+        })
+    }
+
+    /// Records the result of [`Self::next_trial`].
+    pub fn record(&mut self, responses: &Responses, verdict: Verdict) {
+        self.completions.push((responses.completed as f64, responses.length.as_secs_f64()));
+        self.phase = match self.phase {
+            Phase::Probing { users } => self.after_probe(users, responses, verdict),
+            Phase::WarmingUp => self.first_step(),
+            Phase::Stepping { number, passes, misses } => {
+                self.has_failures |= responses.failed > 0;
+                // One miss may be a stall of the host, so it takes two of three tries to decide.
+                match (verdict, passes, misses) {
+                    (Verdict::Missed, _, 0) => Phase::Stepping { number, passes, misses: 1 },
+                    (Verdict::Passed, 0, 1) => Phase::Stepping { number, passes: 1, misses },
+                    (Verdict::Passed, ..) => self.narrow(Some((number, responses.throughput())), self.missed),
+                    (Verdict::Missed | Verdict::Inconclusive, ..) => self.narrow(self.passed, Some(number)),
+                }
+            }
+            Phase::Done => Phase::Done,
         };
     }
 
-    /// The highest rate that met the limit.
-    pub fn found(&self) -> Option<f64> {
-        self.held
+    /// The highest rate that has passed.
+    pub fn passed_rate(&self) -> Option<f64> {
+        self.passed.map(|(number, _)| rate(number))
+    }
+
+    /// The throughput at that rate, but no more than the number of requests can prove.
+    pub fn capacity(&self) -> Option<f64> {
+        let mut trials = self.completions.clone();
+        trials.sort_by(|a, b| (b.0 / b.1).total_cmp(&(a.0 / a.1)));
+        let lower_bounds = trials.iter().scan((0.0, 0.0), |(completed, seconds), trial| {
+            (*completed, *seconds) = (*completed + trial.0, *seconds + trial.1);
+            Some(*completed / *seconds / (1.0 + DEVIATIONS / completed.sqrt()))
+        });
+        let proven = lower_bounds.fold(0.0, f64::max) * (1.0 + TOLERANCE);
+        self.passed.map(|(_, throughput)| throughput.min(proven))
+    }
+
+    fn after_probe(&mut self, users: u32, responses: &Responses, verdict: Verdict) -> Phase {
+        if users == 1 {
+            self.response_time = responses.mean_latency();
+            if self.probe_length() > 2 * responses.length {
+                return Phase::Probing { users };
+            }
+        }
+        let has_grown = responses.throughput() > MIN_GAIN * self.closed_loop_throughput;
+        self.closed_loop_throughput = self.closed_loop_throughput.max(responses.throughput());
+        if has_grown && verdict != Verdict::Inconclusive && users * USERS_FACTOR <= MAX_USERS {
+            Phase::Probing { users: users * USERS_FACTOR }
+        } else if self.warm_up_left() >= self.probe_length()
+            && self.warm_up_rate() * self.warm_up_left().as_secs_f64() >= 1.0
+        {
+            Phase::WarmingUp
+        } else {
+            self.first_step()
+        }
+    }
+
+    fn first_step(&self) -> Phase {
+        self.step_at(number(self.closed_loop_throughput).saturating_sub(FIRST_STRIDE))
+    }
+
+    fn narrow(&mut self, passed: Option<(i32, f64)>, missed: Option<i32>) -> Phase {
+        let stride = self.stride;
+        (self.passed, self.missed, self.stride) = (passed, missed, MAX_STRIDE.min(2 * stride));
+        match (passed, missed) {
+            (Some((passed, _)), Some(missed)) if missed - passed > 1 => self.step_at(passed.midpoint(missed)),
+            (Some((passed, _)), None) if passed < number(MAX_RATE) => self.step_at(passed + stride),
+            (None, Some(missed)) if missed > self.lowest() => self.step_at(missed - stride),
+            _ => Phase::Done,
+        }
+    }
+
+    fn step_at(&self, wanted: i32) -> Phase {
+        Phase::Stepping { number: wanted.clamp(self.lowest(), number(MAX_RATE)), passes: 0, misses: 0 }
+    }
+
+    /// One request per second, or less for a service that is so slow, but at least one in each `step`.
+    fn lowest(&self) -> i32 {
+        number((self.closed_loop_throughput * LOWEST_LOAD).min(1.0).max(1.0 / self.pace.step.as_secs_f64()))
+    }
+
+    fn probe_length(&self) -> Duration {
+        (self.response_time * RESPONSE_TIMES_PER_PROBE).min(self.pace.step * MAX_STEP_FACTOR).max(MIN_PROBE)
+    }
+
+    fn warm_up_rate(&self) -> f64 {
+        self.closed_loop_throughput * WARM_UP_LOAD
+    }
+
+    fn warm_up_left(&self) -> Duration {
+        self.pace
+            .warm_up
+            .saturating_sub(Duration::from_secs_f64(self.completions.iter().map(|(_, seconds)| seconds).sum()))
+    }
+
+    fn step_length(&self, rate: f64) -> Duration {
+        let (step, needed) = (self.pace.step.as_secs_f64(), self.limit.needed(self.has_failures) as f64);
+        let requests = needed.max(AMPLE_RATE.max(needed) * step);
+        let seconds = (requests / rate).max((self.response_time * RESPONSE_TIMES_PER_STEP).as_secs_f64());
+        Duration::from_secs_f64(seconds.ceil().clamp(step, step * f64::from(MAX_STEP_FACTOR)))
     }
 }
 
-/// The rates of the coarse ramp-up, starting at `first`. The search starts slightly below the last one that met the
-/// limit.
-pub fn ramp_rates(first: f64) -> impl Iterator<Item = f64> {
-    std::iter::successors(Some(first.max(MIN_RATE)), |rate| Some(rate * RAMP_FACTOR))
+fn rate(number: i32) -> f64 {
+    10_f64.powf(f64::from(number) / RATES_PER_DECADE)
+}
+
+fn number(rate: f64) -> i32 {
+    (rate.log10() * RATES_PER_DECADE).floor() as i32
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Runs a search in which `holds` decides each step. Returns the rates tried and the result.
-    fn searched(first: f64, mut holds: impl FnMut(f64) -> bool) -> (Vec<f64>, Option<f64>) {
-        let mut search = Search::from(first);
-        let mut rates = Vec::new();
-        while let Some(rate) = search.rate() {
-            assert!(rates.len() < 100, "it ends: {rates:?}");
-            rates.push(rate);
-            search.measured(holds(rate));
-        }
-        (rates, search.found())
-    }
-
-    #[test]
-    fn the_limit_is_found_from_below_and_from_above() {
-        for limit in [3.0, 80.0, 1000.0, 45_678.0] {
-            for first in [0.5, 0.9, 1.0, 1.1, 4.0] {
-                let (rates, found) = searched(limit * first, |rate| rate <= limit);
-                let found = found.expect("it is above the lowest");
-                assert!(found <= limit && found * RESOLUTION > limit, "{found} of {limit} by {rates:?}");
-                assert!(rates.len() <= 14, "{rates:?}");
-            }
-        }
-    }
-
-    #[test]
-    fn one_miss_by_chance_changes_nothing() {
-        let mut first = true;
-        let (_, found) = searched(500.0, |rate| !(rate > 600.0 && std::mem::take(&mut first)) && rate <= 1000.0);
-        assert!(found.is_some_and(|found| found * RESOLUTION > 1000.0), "{found:?}");
-    }
-
-    #[test]
-    fn what_never_holds_has_no_capacity() {
-        let (rates, found) = searched(50.0, |_| false);
-        assert_eq!((found, rates.last()), (None, Some(&MIN_RATE)));
-    }
-}
+mod tests;

@@ -1,8 +1,9 @@
 //! A web server with a fixed maximum throughput, which a capacity search must find.
 //!
-//!     limited REQUESTS_A_SECOND
+//!     limited REQUESTS_A_SECOND [SERVERS [exponential]]
 //!
-//! It listens on port 8080 and serves requests in arrival order.
+//! It listens on port 8080 and serves requests in arrival order. With SERVERS, it is a plain queue in front of that many
+//! servers, whose service times are constant or exponential.
 
 use std::{
     env,
@@ -36,24 +37,54 @@ impl RateLimiter {
     }
 }
 
+struct Queue {
+    service_time: Duration,
+    is_exponential: bool,
+    /// When each server has finished its requests.
+    free: Mutex<Vec<Instant>>,
+}
+
+impl Queue {
+    /// Adds a request and returns when to send the response.
+    fn take(&self) -> Instant {
+        let mut servers = self.free.lock().unwrap_or_else(PoisonError::into_inner);
+        let free = servers.iter_mut().min().expect("there is a server");
+        let factor = if self.is_exponential { -(1.0 - rand::random::<f64>()).ln() } else { 1.0 };
+        *free = (*free).max(Instant::now()) + self.service_time.mul_f64(factor);
+        *free
+    }
+}
+
 fn main() -> Result<(), Box<dyn Error>> {
     let rate: f64 = env::args().nth(1).ok_or("usage: limited REQUESTS_A_SECOND")?.parse()?;
-    let turns = Arc::new(RateLimiter { every: Duration::from_secs_f64(1.0 / rate), next: Mutex::new(Instant::now()) });
+    let every = Duration::from_secs_f64(1.0 / rate);
+    let turns: Arc<dyn Fn() -> Instant + Send + Sync> = if let Some(servers) = env::args().nth(2) {
+        let (servers, is_exponential) = (servers.parse::<u32>()?, env::args().nth(3).is_some());
+        let queue = Queue {
+            service_time: every * servers,
+            is_exponential,
+            free: Mutex::new(vec![Instant::now(); servers as usize]),
+        };
+        Arc::new(move || queue.take())
+    } else {
+        let limiter = RateLimiter { every, next: Mutex::new(Instant::now()) };
+        Arc::new(move || limiter.take())
+    };
     for connection in TcpListener::bind((Ipv4Addr::UNSPECIFIED, 8080))?.incoming() {
         let (connection, turns) = (connection?, Arc::clone(&turns));
         // A failed connection does not affect the others.
-        thread::spawn(move || serve(&connection, &turns).unwrap_or_else(|error| eprintln!("a connection: {error}")));
+        thread::spawn(move || serve(&connection, &*turns).unwrap_or_else(|error| eprintln!("a connection: {error}")));
     }
     Ok(())
 }
 
-fn serve(connection: &TcpStream, turns: &RateLimiter) -> io::Result<()> {
+fn serve(connection: &TcpStream, turns: &dyn Fn() -> Instant) -> io::Result<()> {
     connection.set_nodelay(true)?;
     let mut lines = BufReader::new(connection).lines();
     // An empty line ends a request without a body.
     while let Some(line) = lines.next().transpose()? {
         if line.is_empty() {
-            thread::sleep(turns.take().saturating_duration_since(Instant::now()));
+            thread::sleep(turns().saturating_duration_since(Instant::now()));
             (&*connection).write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 3\r\n\r\nok\n")?;
         }
     }

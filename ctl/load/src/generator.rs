@@ -141,8 +141,8 @@ pub(super) struct Generator {
     next: Option<Instant>,
     /// Number of requests that have neither received a response nor failed.
     open: usize,
-    /// Successful responses before `end`.
-    completed: u64,
+    /// The successful responses in each second before `end`.
+    completions: Vec<u64>,
     late: Histogram<u64>,
     /// Requests that had to wait because the connection limit was reached.
     short: u64,
@@ -176,7 +176,7 @@ impl Generator {
             tally: Tally::new(plan.start),
             next: None,
             open: 0,
-            completed: 0,
+            completions: vec![0],
             late: histogram(),
             short: 0,
             used: None,
@@ -347,7 +347,11 @@ impl Generator {
             PoolEvent::None => {}
             PoolEvent::Answered { due, status } => {
                 self.tally.answer(due, status, now - due);
-                self.completed += u64::from(now <= self.end && Failure::of_status(status).is_none());
+                if now <= self.end && Failure::of_status(status).is_none() {
+                    let second = (now - self.start).as_secs() as usize;
+                    self.completions.resize(second + 1, 0);
+                    self.completions[second] += 1;
+                }
                 self.complete(now);
             }
             PoolEvent::Failed { due, failure } => self.fail(due, failure),
@@ -395,7 +399,8 @@ impl Generator {
                 late,
                 delays: Some((&self.late).into()),
                 busy: (busy * 1000.0).round() / 1000.0,
-                completed: self.completed,
+                completed: self.completions.iter().sum(),
+                completions: self.completions.clone(),
                 connections: self.queues.iter().map(|queue| queue.pool.most_open() as u64).sum(),
                 limited: (!reasons.is_empty()).then(|| reasons.join("; ")),
             },

@@ -94,6 +94,7 @@ mod tests {
         let errors = [("status 503".to_owned(), 1), ("timeout".to_owned(), 2)].into();
         summary.add(&Second { sent: 300, errors, latency: latency.clone().into(), failing: None });
         let end = End {
+            completions: Vec::new(),
             end: true,
             late: 80,
             delays: None,

@@ -10,7 +10,7 @@ mod driver;
 mod faults;
 mod generators;
 mod image;
-mod imbalance;
+
 mod inputs;
 mod isolation;
 mod links;
@@ -32,7 +32,9 @@ use std::{
 };
 
 use roster_client::ConnectOptions;
-use roster_experiment::{Cell, Experiment, Input, Kind, Pace, Planned, ResultsDir, ResultsDirError, Run, SECONDS};
+use roster_experiment::{
+    Cell, Experiment, Input, Kind, METHOD, Pace, Planned, ResultsDir, ResultsDirError, Run, SECONDS, method_note,
+};
 use roster_experiment_file::{Definition, ExperimentFile, Http, Load, Shape};
 use roster_model::{id::StackName, units::HumanDuration};
 
@@ -44,21 +46,6 @@ use crate::{
     cli::{self, RunExperiment},
     error::{Error, Outcome},
     render::counted,
-};
-
-const DEFAULT_PACE: Pace = Pace {
-    warm_up: Duration::from_secs(30),
-    step: Duration::from_secs(10),
-    repetitions: 6,
-    faulted: Duration::from_secs(60),
-    recovery: Duration::from_secs(20),
-};
-const QUICK: Pace = Pace {
-    warm_up: Duration::from_secs(5),
-    step: Duration::from_secs(2),
-    repetitions: 2,
-    faulted: Duration::from_secs(20),
-    recovery: Duration::from_secs(10),
 };
 
 pub(super) async fn run(args: cli::Experiment, connect_options: &ConnectOptions) -> Result<Outcome, Error> {
@@ -171,14 +158,14 @@ fn name(file: &Path) -> String {
 
 fn pace(definition: &Definition, quick: bool) -> Pace {
     if quick {
-        return QUICK;
+        return Pace::QUICK;
     }
     Pace {
-        warm_up: definition.warm_up.unwrap_or(DEFAULT_PACE.warm_up),
-        step: definition.step.unwrap_or(DEFAULT_PACE.step),
-        repetitions: definition.repetitions.unwrap_or(DEFAULT_PACE.repetitions),
-        faulted: definition.fault_run.unwrap_or(DEFAULT_PACE.faulted),
-        recovery: if definition.fault_run.is_some() { Duration::ZERO } else { DEFAULT_PACE.recovery },
+        warm_up: definition.warm_up.unwrap_or(Pace::DEFAULT.warm_up),
+        step: definition.step.unwrap_or(Pace::DEFAULT.step),
+        repetitions: definition.repetitions.unwrap_or(Pace::DEFAULT.repetitions),
+        faulted: definition.fault_run.unwrap_or(Pace::DEFAULT.faulted),
+        recovery: if definition.fault_run.is_some() { Duration::ZERO } else { Pace::DEFAULT.recovery },
     }
 }
 
@@ -206,6 +193,8 @@ async fn measure(args: &RunExperiment, connect_options: &ConnectOptions) -> Resu
     let left: Vec<&Planned> = planned.iter().filter(|planned| !planned.is_done(&runs)).collect();
     anstream::eprintln!("{}", announced(&plan, &left, planned.len(), &nodes));
     if !left.is_empty() {
+        let methods = runs.iter().filter(|run| run.is_valid()).map(|run| run.method);
+        warn_of(method_note(methods.chain([METHOD])).as_slice());
         let definitions: Vec<_> = plan.cells.all.iter().map(|it| &it.definition).collect();
         links::check_support(connect_options, &client, &definitions).await?;
         let generator = match http(plan.cells.common()) {
@@ -328,22 +317,21 @@ fn announced(plan: &Plan, left: &[&Planned], all: usize, nodes: &Nodes) -> Strin
 
 /// A short summary of a run's result.
 fn result(experiment: &Experiment, run: &Run) -> String {
+    let seconds = || run.steps.iter().flat_map(|step| &step.seconds);
+    let failed: u64 = seconds().flat_map(|second| second.errors.values()).sum();
+    let failures = format!("{failed} of {} requests failed", seconds().map(|second| second.sent).sum::<u64>());
     match (run.kind, run.capacity) {
-        (Kind::Capacity, Some(capacity)) => format!("{capacity:.0} requests per second"),
+        (Kind::Capacity, Some(capacity)) => format!("{capacity:.1} requests per second"),
         (Kind::Capacity, None) => "the limit was missed at every rate".to_owned(),
         (Kind::Own | Kind::CustomFaults, _) => {
             let name = experiment.metrics.first().map_or(SECONDS, |metric| &metric.name);
             let faults = if run.kind == Kind::CustomFaults { " with faults" } else { "" };
             run.metrics.get(name).map_or_else(|| "failed".to_owned(), |value| format!("{name} {value:.2}")) + faults
         }
-        (Kind::Faults | Kind::Stages, _) => {
-            let seconds = || run.steps.iter().flat_map(|step| &step.seconds);
-            let failed: u64 = seconds().flat_map(|second| second.errors.values()).sum();
-            format!("{failed} of {} requests failed", seconds().map(|second| second.sent).sum::<u64>())
-        }
+        (Kind::Faults | Kind::Stages, _) => failures,
         (Kind::Rates | Kind::Users, _) => match run.steps.iter().filter(|step| step.held == Some(false)).count() {
-            0 => "measured".to_owned(),
-            missed => format!("{missed} of {} steps missed the limit", run.steps.len()),
+            0 => failures,
+            missed => format!("{missed} of {} steps missed the limit; {failures}", run.steps.len()),
         },
     }
 }

@@ -110,9 +110,12 @@ fn bench(arguments: &Arguments) -> Result<(), String> {
     }
     environment::print(!arguments.no_peers)?;
     if !arguments.no_peers {
-        for (name, is_there) in
-            [("dockerd", dockerd::is_installed()), ("etcd", etcd::is_installed()), ("wg", wireguard::is_installed())]
-        {
+        for (name, is_there) in [
+            ("dockerd", dockerd::is_installed()),
+            ("etcd", etcd::is_installed()),
+            ("wg", wireguard::is_installed()),
+            ("httperf", accuracy::has_peer()),
+        ] {
             if !is_there {
                 eprintln!("bench: {name} is not installed, so it is not compared with (deploy/bench --peers)");
             }
@@ -148,7 +151,7 @@ fn bench(arguments: &Arguments) -> Result<(), String> {
             "writes" => clusters::writes(effort)?,
             "agents" => clusters::agents()?,
             "load" => generators::measure(!arguments.no_peers, arguments.rounds.map(usize::from))?,
-            "accuracy" => accuracy::measure(),
+            "accuracy" => accuracy::measure(!arguments.no_peers && accuracy::has_peer())?,
             "probes" => probes::measure(arguments.rounds.map(usize::from))?,
             "docker" if arguments.no_peers || !dockerd::is_installed() => Vec::new(),
             "docker" => docker_cli::measure(arguments.rounds.map(usize::from))?,

@@ -24,7 +24,13 @@ fuzz_target!(|text: &[u8]| {
     match read {
         Ok((definition, _)) => {
             for line in String::from_utf8_lossy(text).lines() {
-                assert!(definition.metrics.iter().filter_map(|pattern| pattern.value(line)?.ok()).all(f64::is_finite));
+                assert!(
+                    definition
+                        .metrics
+                        .iter()
+                        .filter_map(|pattern| pattern.read(line)?.ok())
+                        .all(|reading| reading.value.is_finite())
+                );
             }
         }
         Err(problems) => assert!(problems.found.iter().any(|problem| problem.severity == Severity::Error)),

@@ -283,3 +283,42 @@ fn an_experiment_is_refused_if_it_would_share_data_or_requests() {
     lab.cluster.ok(&["volume", "rm", "outside", "shop_data", "shop_host"]);
     lab.cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn an_overloaded_step_is_kept_and_the_next_waits_for_recovery() {
+    let cluster = Cluster::start();
+    cluster.build_limited_server();
+    cluster.spec("services: {web: {image: limited, command: ['20'], stop_grace_period: 0s}}");
+    let experiment = Experiment::new(&cluster, "results");
+    let file =
+        "spec: spec.yaml\nload: {url: 'http://web:8080/', rate: [100, 5], timeout: 3s}\nwarm_up: 500ms\nstep: 2s";
+    let summary = experiment.run(file, 0, &[]).stdout;
+    assert!(summary.contains("the stack is overloaded") && summary.contains("failed (timeout)"), "{summary}");
+    let steps = experiment.results.table("steps.csv");
+    assert!(number(&steps[0]["throughput"]) <= 20.0 && steps[1]["errors"] == "0", "{steps:?}");
+    let completed: f64 = experiment.results.table("seconds.csv")[..2].iter().map(|row| number(&row["completed"])).sum();
+    assert_eq!(completed, 2.0 * number(&steps[0]["throughput"]));
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn metrics_are_combined_and_a_build_leaves_the_files_tag_alone() {
+    let cluster = Cluster::start();
+    fs::create_dir(cluster.path("tool")).unwrap();
+    fs::write(cluster.path("tool/Dockerfile"), "FROM roster-hello\nCMD sleep 2; echo up 60%; echo failed 40\n")
+        .unwrap();
+    cluster.ok(&["image", "tag", "roster-hello", "tool:1"]);
+    cluster.spec("services: {bench: {image: 'tool:1', build: tool, deploy: {replicas: 3}}}");
+    let file = "spec: spec.yaml\nload: {service: bench}\nmetrics:\n  up: {match: 'up ([0-9]+)'}\n  \
+                failed: {match: 'failed (.+)', best: low, combine: sum}\n  bad: {match: 'bad (.+)', default: 0, max: 0}";
+    let experiment = Experiment::new(&cluster, "results");
+    experiment.run(&format!("{file}\nfail_on: '^failed [1-9]'"), 1, &["matches `fail_on`: failed 40"]);
+    experiment.run(file, 0, &[]);
+    let run = experiment.results.table("runs.csv").remove(0);
+    assert_eq!(["up", "failed", "bad"].map(|name| number(&run[name])), [60.0, 120.0, 0.0]);
+    assert_ne!(experiment.results.table("nodes.csv")[0]["cpu_busy_without_load"], "");
+    assert!(!cluster.ok(&["image", "inspect", "tool:1"]).contains("echo up"));
+    cluster.down();
+}

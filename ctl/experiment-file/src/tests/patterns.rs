@@ -10,6 +10,31 @@ fn pattern(keys: &str) -> Pattern {
     read_text(&with_metrics(&format!("a: {{{keys}}}"))).unwrap().metrics.remove(0)
 }
 
+impl Pattern {
+    fn value(&self, line: &str) -> Option<Result<f64, NotANumber>> {
+        Some(self.read(line)?.map(|reading| reading.value))
+    }
+}
+
+#[test]
+fn replicas_are_combined_as_asked_but_percentages_are_never_added() {
+    for (keys, suffix, expected) in [
+        ("", "", Some(90.0)),
+        ("best: low", "", Some(60.0)),
+        ("best: low, combine: sum", "", Some(90.0)),
+        ("combine: min", "", Some(30.0)),
+        ("unit: '%'", "", Some(45.0)),
+        ("", " %", Some(45.0)),
+        ("unit: ms, best: high", "", Some(45.0)),
+        ("combine: sum", "%", None),
+    ] {
+        let pattern = pattern(&format!("match: '([0-9]+)', {keys}"));
+        let readings = [30, 60].map(|value| pattern.read(&format!("{value}{suffix}")).unwrap().unwrap());
+        assert_eq!(pattern.combine(&readings), expected, "{keys}");
+    }
+    assert!(read_text(&with_metrics("a: {match: '(.)', unit: '%', combine: sum}")).is_err());
+}
+
 #[test]
 fn metrics_keep_their_order_and_settings() {
     let text = with_metrics("tps: {match: '(.)', min: 2k}, p99: {match: '(.)', unit: ms, best: low, max: 1.5s}");

@@ -119,6 +119,15 @@ impl Canvas {
             self.add(format_args!("<text x=\"12\" y=\"4\">{text}</text></g>"));
             (x, self.height) = (x + width(text) + 32.0, y + 8.0);
         }
+        for mark in marks {
+            if let Mark::Moment { text, event, .. } = mark
+                && !text.is_empty()
+            {
+                self.height += LINE;
+                let (y, line) = (self.height, fit(&format!("{text}: {event}"), self.width));
+                self.add(format_args!("<text x=\"0\" y=\"{y:.1}\">{}</text>", Text(line)));
+            }
+        }
     }
 
     fn draw(mut self, plot: &Plot) -> String {
@@ -184,7 +193,7 @@ impl Canvas {
         let mut moments: Vec<(f64, &str)> = marks
             .iter()
             .filter_map(|mark| match mark {
-                Mark::Moment { x, text } => Some((self.across(*x), text.as_str())),
+                Mark::Moment { x, text, .. } => Some((self.across(*x), text.as_str())),
                 _ => None,
             })
             .collect();
@@ -252,6 +261,13 @@ impl Canvas {
                     (self.path([*from, *to].into_iter()), self.across(to.0) - 10.0, self.down(to.1) - 6.0);
                 self.add(format_args!("<path class=\"level\" d=\"{path}\"/>"));
                 self.add(format_args!("<text class=\"end halo\" x=\"{x:.1}\" y=\"{y:.1}\">ideal</text>"));
+            }
+            Mark::Note { at, text } => {
+                let (x, y) = ((self.across(at.0) - 9.0).max(self.left + width(text)), self.down(at.1) - 7.0);
+                self.add(format_args!(
+                    "<text class=\"warning end halo\" x=\"{x:.1}\" y=\"{y:.1}\">{}</text>",
+                    Text(text)
+                ));
             }
             // Event markers are drawn together, underneath all other marks.
             Mark::Moment { .. } => {}

@@ -5,7 +5,8 @@ use crate::{
     Best, Experiment, Metric,
     answer::{between, within},
     grid::{CellRuns, Grid, Scaled, Series},
-    number::{capitalized, percent, significant, times},
+    levels::Level,
+    number::{capitalized, percent, rate, significant, times},
     plot::{Axis, Mark, Name, Plot, Point, Scale},
     run_stats::RunStats,
     speedup::superlinear_hint,
@@ -104,6 +105,7 @@ fn plot(experiment: &Experiment, grid: &Grid, fits: &[Option<Fit>], each: bool) 
                 let at = (x, median.value / share);
                 marks.push(Mark::Point { style, at, kind: Point::Median(interval), aside });
                 marks.extend(place.is_lower_bound().then_some(Mark::Point { style, at, kind: Point::AtLeast, aside }));
+                marks.extend(Level::deciding(place).failure_label().map(|text| Mark::Note { at, text }));
                 end = Some(at);
             }
         }
@@ -147,7 +149,7 @@ fn explanation(grid: &Grid, fits: &[Option<Fit>]) -> String {
     let (run, steps) = match grid.metric {
         Some(_) => ("one run", ""),
         None => (
-            "the highest rate at which a run met the limit",
+            "the throughput at the highest rate at which a run met the limit",
             "; because rates rise in steps, it extends to the next step",
         ),
     };
@@ -193,6 +195,8 @@ fn table(grid: &Grid) -> Table {
     let has_intervals = grid.places().any(|(_, place)| place.median().is_some_and(|it| it.interval.is_some()));
     columns.push(number(grid.title()));
     columns.extend(has_intervals.then(|| number("Confidence interval")));
+    let has_requests = grid.metric.is_none();
+    columns.extend(["Offered", "Failed"].map(number).into_iter().filter(|_| has_requests));
     columns.extend([number("Valid runs"), number("Excluded")]);
     let row = |(series, place): (&Series, &CellRuns)| {
         let excluded = place.runs.iter().filter(|run| run.kind == place.kind && !run.doubts.is_empty()).count();
@@ -201,6 +205,12 @@ fn table(grid: &Grid) -> Table {
         let mut row = names(grid, series, place);
         row.push(place.median_text().unwrap_or_else(|| "–".to_owned()));
         row.extend(has_intervals.then(|| interval.trim_matches([' ', '(', ')']).to_owned()));
+        if has_requests {
+            let level = Level::deciding(place);
+            row.extend(
+                [level.offered().map(rate), level.failed_percent()].map(|text| text.unwrap_or_else(|| "–".to_owned())),
+            );
+        }
         row.extend([trusted.to_string(), excluded.to_string()]);
         row
     };

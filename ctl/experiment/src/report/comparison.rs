@@ -6,8 +6,10 @@ use super::{differences, page::Page, results};
 use crate::{
     Experiment, Metric, Run, Varied,
     answer::{answer, missing, within},
+    caveats::method_note,
     grid::{EXPERIMENT, Grid},
     number::times,
+    redaction,
     run_stats::{RunStats, figures},
     statistics::Verdict,
 };
@@ -28,6 +30,8 @@ pub fn compare(experiments: &[(Experiment, Vec<Run>)]) -> String {
     for ((experiment, runs), name) in experiments.iter().zip(&names) {
         let mut runs = figures(&joined, runs);
         notes.extend(missing(experiment, &runs).map(|missing| format!("{name}: {missing}")));
+        redaction::hide_credentials(experiment, &mut runs);
+        notes.extend(method_note(runs.iter().map(|run| run.method)).map(|note| format!("{name}: {note}")));
         if experiment.quick {
             notes.push(format!("{name} was a quick run, with fewer and shorter runs than a comparison needs."));
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::page::{Page, Table, words};
-use crate::{Experiment, Run, limits};
+use crate::{Experiment, Run, limits, redaction};
 
 /// Maximum number of rows: more would bury the important ones.
 const MAX_ROWS: usize = 40;
@@ -19,7 +19,7 @@ pub(super) fn write(page: &mut Page, experiments: &[(Experiment, Vec<Run>)], nam
         }
     };
     let of = |value: fn(&Experiment) -> String| all.iter().map(|experiment| value(experiment)).collect::<Vec<_>>();
-    row("URL", of(|experiment| experiment.url.clone()));
+    row("URL", of(|experiment| redaction::urls(&experiment.url)));
     row("Limit", of(|experiment| experiment.limit.as_ref().map(limits::describe).unwrap_or_default()));
     row("Repetitions", of(|experiment| experiment.repetitions.to_string()));
     row("Experiment file", own_lines(&of(|experiment| experiment.file.clone())));
@@ -64,8 +64,9 @@ pub(super) fn write(page: &mut Page, experiments: &[(Experiment, Vec<Run>)], nam
 /// Returns, for each text, the lines that are missing from at least one other text.
 fn own_lines(texts: &[String]) -> Vec<String> {
     let everywhere = |line: &&str| texts.iter().all(|text| text.lines().any(|other| other.trim() == *line));
-    let own =
-        |text: &String| text.lines().map(str::trim).filter(|line| !everywhere(line)).collect::<Vec<_>>().join("; ");
+    let own = |text: &String| {
+        text.lines().map(str::trim).filter(|line| !everywhere(line)).map(redaction::line).collect::<Vec<_>>().join("; ")
+    };
     texts.iter().map(own).collect()
 }
 

@@ -1,52 +1,70 @@
-//! Report section on the latency at each rate.
-
-use std::collections::BTreeMap;
+//! Report section on the latency and throughput at each rate or number of users.
 
 use super::page::{Page, Table, number, words};
 use crate::{
-    Experiment, Kind,
-    grid::{CellRuns, Grid},
-    number::{rate, time},
+    answer::between,
+    grid::Grid,
+    levels::{Level, levels},
+    number::{significant, time},
     plot::{Axis, Mark, Name, Plot, Point},
-    run_stats::{StepStats, percentiles},
-    statistics::median,
+    record::Experiment,
+    run_stats::percentiles,
+    statistics::Median,
 };
 
-/// One line of a plot: all runs of one cell.
-struct Curve<'a> {
-    name: String,
-    place: &'a CellRuns<'a>,
+const OPEN_LOOP: &str = "Latency is measured from the time at which a request should have been sent.";
+const CLOSED_LOOP: &str = "A user waits for each response, so a slow service gets fewer requests.";
+
+/// One line of a plot: a cell's name and its levels.
+type Curve<'a> = (String, Vec<Level<'a>>);
+
+/// The plots of several cells.
+struct Figure<'a> {
+    experiment: &'a Experiment,
+    curves: Vec<Curve<'a>>,
+    /// ` with shop:2`, if each series has its own figure.
+    with: String,
+    is_closed_loop: bool,
 }
 
 pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid) {
-    if grid.places().all(|(_, place)| steps(place).next().is_none()) {
+    let table = table(experiment, grid, true);
+    if table.rows.is_empty() {
         return;
     }
-    let reported = reported(experiment);
-    page.heading(2, "Latency by rate");
+    let is_closed_loop = is_closed_loop(grid);
+    page.heading(2, if is_closed_loop { "Throughput and latency by users" } else { "Latency by rate" });
     let caption = format!(
-        "The median of the runs' p{reported}, measured from the time at which each request should have been sent. A point is \
-         missing where there were too few requests to estimate it."
+        "The medians of the runs, for the percentiles that they have enough requests for. {} A request that timed out counts \
+         with its timeout.",
+        if is_closed_loop { CLOSED_LOOP } else { OPEN_LOOP }
     );
-    if grid.axis.is_none() {
-        // Each series has one cell, so all lines fit into one plot.
-        let curves: Vec<Curve> =
-            grid.places().map(|(series, place)| Curve { name: series.name.clone(), place }).collect();
-        page.figure(&[plot(experiment, &curves, "")], &caption);
-        return fold(page, experiment, grid);
-    }
-    for series in &grid.series {
-        if !series.name.is_empty() {
-            page.heading(3, &format!("With {}", series.name));
+    // Without an axis, each series has one cell, so all fit into one figure.
+    for group in grid.series.chunks(if grid.axis.is_some() { 1 } else { grid.series.len() }) {
+        let mut figure = Figure { experiment, curves: Vec::new(), with: String::new(), is_closed_loop };
+        if group.len() < grid.series.len() {
+            page.heading(3, &format!("With {}", group[0].name));
+            figure.with = format!(" with {}", group[0].name);
         }
-        let count = |place: &CellRuns| grid.axis.zip(place.count).map(|(axis, at)| axis.short(at)).unwrap_or_default();
-        let curves: Vec<Curve> = series.places.iter().map(|place| Curve { name: count(place), place }).collect();
-        page.figure(&[plot(experiment, &curves, &series.name)], &caption);
+        for series in group {
+            let name =
+                |count| grid.axis.zip(count).map_or_else(|| series.name.clone(), |(axis, count)| axis.short(count));
+            figure.curves.extend(series.places.iter().map(|place| (name(place.count), levels(place))));
+        }
+        page.figure(&figure.plots(), &caption);
     }
-    fold(page, experiment, grid);
+    if grid.is_measured() {
+        page.folded("All rates as a table", |page| _ = page.table(&table));
+    } else {
+        page.table(&table);
+    }
 }
 
-/// The percentile to plot: the first one in the limit, or p99.
+fn is_closed_loop(grid: &Grid) -> bool {
+    grid.places().any(|(_, place)| levels(place).iter().any(Level::is_closed_loop))
+}
+
+/// The percentile of most interest: the first one in the limit, or p99.
 pub(super) fn reported(experiment: &Experiment) -> f64 {
     let limited = experiment.limit.iter().flat_map(|limit| &limit.latency).next();
     limited.map_or(99.0, |bound| bound.percentile)
@@ -59,85 +77,101 @@ pub(super) fn index(experiment: &Experiment, percentile: f64) -> usize {
         .expect("every percentile of the limit is computed")
 }
 
-/// The steps of the cell's valid runs at constant rates.
-fn steps<'a>(place: &'a CellRuns<'a>) -> impl Iterator<Item = &'a StepStats> {
-    place
-        .runs
-        .iter()
-        .filter(|run| matches!(run.kind, Kind::Capacity | Kind::Rates) && run.doubts.is_empty())
-        .flat_map(|run| &run.steps)
-}
-
-/// The steps of all runs, grouped by ascending rate.
-fn by_rate<'a>(place: &'a CellRuns<'a>) -> Vec<(f64, Vec<&'a StepStats>)> {
-    // Positive floats sort in the same order as their bit patterns.
-    let mut all: BTreeMap<u64, Vec<&StepStats>> = BTreeMap::new();
-    for step in steps(place) {
-        all.entry(step.rate.to_bits()).or_default().push(step);
+impl Figure<'_> {
+    fn levels(&self) -> impl Iterator<Item = &Level<'_>> {
+        self.curves.iter().flat_map(|(_, levels)| levels)
     }
-    all.into_iter().map(|(rate, steps)| (f64::from_bits(rate), steps)).collect()
-}
 
-pub(super) fn typical(steps: &[&StepStats], percentile: usize) -> Option<f64> {
-    let times: Vec<f64> =
-        steps.iter().filter_map(|step| step.requests.latency[percentile]).map(|at| at as f64).collect();
-    Some(median(&times)?.value)
-}
-
-fn plot(experiment: &Experiment, curves: &[Curve], whose: &str) -> Plot {
-    let percentile = reported(experiment);
-    let at = index(experiment, percentile);
-    let limit = experiment.limit.iter().flat_map(|limit| &limit.latency).next().map(|bound| bound.micros as f64);
-    let mut marks = Vec::new();
-    let mut names = Vec::new();
-    let mut heights: Vec<f64> = limit.into_iter().collect();
-    let mut fastest = 0.0_f64;
-    for (style, curve) in curves.iter().enumerate() {
-        let points: Vec<(f64, f64)> =
-            by_rate(curve.place).into_iter().filter_map(|(rate, steps)| Some((rate, typical(&steps, at)?))).collect();
-        let Some(end) = points.last().copied() else { continue };
-        heights.extend(points.iter().map(|(_, y)| *y));
-        fastest = fastest.max(end.0);
-        marks.push(Mark::Line { style, points: points.iter().copied().map(Some).collect() });
-        marks.extend(points.into_iter().map(|at| Mark::Point { style, at, kind: Point::Median(None), aside: 0.0 }));
-        if !curve.name.is_empty() {
-            names.push(Name { style, text: curve.name.clone(), at: end });
+    /// The limit's percentile or else the highest that every point has, the median, and the throughput.
+    fn plots(&self) -> Vec<Plot> {
+        let (wanted, median) = (index(self.experiment, reported(self.experiment)), index(self.experiment, 50.0));
+        let is_supported = |index: &usize| match self.experiment.limit {
+            Some(_) => self.levels().any(|level| level.latency(*index).is_some()),
+            None => self.levels().all(|level| level.latency(*index).is_some()),
+        };
+        let tail = (0..=wanted).rev().find(is_supported).filter(|tail| *tail != median);
+        let mut plots: Vec<Plot> = tail.into_iter().chain([median]).filter_map(|index| self.latency(index)).collect();
+        let name = "Responses per second";
+        if let Some(throughput) = self.plot(name, |level| level.throughput(), |values| Axis::spanning(name, &values)) {
+            plots.insert(if self.is_closed_loop { 0 } else { plots.len() }, throughput);
         }
+        plots
     }
-    marks.extend(limit.map(|y| Mark::Level { y, text: format!("limit {}", time(y)) }));
-    let with = if whose.is_empty() { String::new() } else { format!(" with {whose}") };
-    Plot {
-        title: format!("p{percentile} latency by rate{with}; the table below has the values"),
-        x: Axis::counting("Requests per second", fastest),
-        y: Axis::latency(format!("p{percentile} latency"), heights.into_iter()),
-        marks,
-        names,
-        low: false,
+
+    fn latency(&self, index: usize) -> Option<Plot> {
+        let percentile = percentiles(self.experiment)[index];
+        let bound =
+            self.experiment.limit.iter().flat_map(|limit| &limit.latency).find(|bound| bound.percentile == percentile);
+        let (name, limit) = (format!("p{percentile} latency"), bound.map(|bound| bound.micros as f64));
+        let mut plot = self.plot(
+            &name,
+            |level| level.latency(index),
+            |values| Axis::latency(&name, values.into_iter().chain(limit)),
+        )?;
+        plot.marks.extend(limit.map(|y| Mark::Level { y, text: format!("limit {}", time(y)) }));
+        Some(plot)
     }
-}
 
-fn fold(page: &mut Page, experiment: &Experiment, grid: &Grid) {
-    page.folded("All rates as a table", |page| {
-        page.table(&table(experiment, grid));
-    });
-}
-
-fn table(experiment: &Experiment, grid: &Grid) -> Table {
-    let percentiles = percentiles(experiment);
-    let mut columns = vec![words("Configuration"), number("Requests per second")];
-    columns.extend(percentiles.iter().map(|percentile| number(format!("p{percentile}"))));
-    columns.extend([number("Errors"), number("Steps")]);
-    let mut rows = Vec::new();
-    for (series, place) in grid.places() {
-        for (at, steps) in by_rate(place) {
-            let mut row = vec![grid.name(series, place), rate(at)];
-            row.extend((0..percentiles.len()).map(|at| typical(&steps, at).map_or_else(|| "–".to_owned(), time)));
-            let sum = |count: fn(&StepStats) -> u64| steps.iter().map(|step| count(step)).sum::<u64>() as f64;
-            let (sent, failed) = (sum(|step| step.requests.sent), sum(|step| step.requests.failed()));
-            row.push(format!("{} %", crate::number::percent(failed / sent.max(1.0))));
-            row.push(steps.len().to_string());
-            rows.push(row);
+    /// `None` if no level has a value.
+    fn plot(
+        &self,
+        what: &str,
+        value: impl Fn(&Level) -> Option<Median>,
+        axis: impl Fn(Vec<f64>) -> Axis,
+    ) -> Option<Plot> {
+        let (mut marks, mut names, mut heights) = (Vec::new(), Vec::new(), Vec::new());
+        for (style, (name, levels)) in self.curves.iter().enumerate() {
+            let known: Vec<(&Level, Median)> = levels.iter().filter_map(|level| Some((level, value(level)?))).collect();
+            let position = |(level, median): &(&Level, Median)| (level.load, median.value);
+            marks.push(Mark::Line { style, points: known.iter().map(position).map(Some).collect() });
+            for point @ (_, median) in &known {
+                let interval = median.interval.map(|interval| (interval.low, interval.high));
+                heights.extend(interval.map_or([median.value; 2], Into::into));
+                marks.push(Mark::Point { style, at: position(point), kind: Point::Median(interval), aside: 0.0 });
+            }
+            names.extend(known.last().filter(|_| !name.is_empty()).map(|end| Name {
+                style,
+                text: name.clone(),
+                at: position(end),
+            }));
+            // The labels of neighbouring points would overlap.
+            let worst = known.iter().max_by(|a, b| a.0.failed_fraction().total_cmp(&b.0.failed_fraction()));
+            marks.extend(
+                worst.and_then(|point| Some(Mark::Note { at: position(point), text: point.0.failure_label()? })),
+            );
         }
+        let (by, across) =
+            if self.is_closed_loop { ("users", "Users") } else { ("rate", "Offered requests per second") };
+        let title = format!("{what} by {by}{}; the table below has the values", self.with);
+        let x = Axis::counting(across, self.levels().map(|level| level.load).fold(0.0, f64::max));
+        (!heights.is_empty()).then(|| Plot { title, x, y: axis(heights), marks, names, low: true })
     }
-    Table { caption: "Medians over the runs".to_owned(), columns, rows }
+}
+
+/// A percentile for which no step has enough requests gets no column.
+pub(super) fn table(experiment: &Experiment, grid: &Grid, with_intervals: bool) -> Table {
+    let named = |(series, place)| levels(place).into_iter().map(move |level| (grid.name(series, place), level));
+    let levels: Vec<(String, Level)> = grid.places().flat_map(named).collect();
+    let is_known = |(index, _): &(usize, f64)| levels.iter().any(|(_, level)| level.latency(*index).is_some());
+    let percentiles: Vec<(usize, f64)> = percentiles(experiment).into_iter().enumerate().filter(is_known).collect();
+    let mut columns = vec![words("Configuration")];
+    columns.extend(
+        [if is_closed_loop(grid) { "Users" } else { "Offered/s" }, "Completed/s", "Failed", "Mean"].map(number),
+    );
+    columns.extend(percentiles.iter().map(|(_, percentile)| number(format!("p{percentile}"))).chain([words("Note")]));
+    let row = |(name, level): &(String, Level)| {
+        let shown = |median: Median| Median { interval: median.interval.filter(|_| with_intervals), ..median };
+        let throughput = level.throughput().map(shown).map(|median| significant(median.value) + &between(&median));
+        let mean = level.median(|step| step.requests.mean).map(shown).map(|median| match median.interval {
+            Some(interval) => format!("{} ({} to {})", time(median.value), time(interval.low), time(interval.high)),
+            None => time(median.value),
+        });
+        let latencies = percentiles.iter().map(|(index, _)| level.latency_text(*index));
+        let values = [throughput, level.failed_percent(), mean].into_iter().chain(latencies);
+        let mut row = vec![name.clone(), significant(level.load)];
+        row.extend(values.map(|value| value.unwrap_or_else(|| "–".to_owned())));
+        row.push(if level.is_overloaded() { "overloaded" } else { "" }.to_owned());
+        row
+    };
+    Table { caption: "Medians over the runs".to_owned(), columns, rows: levels.iter().map(row).collect() }
 }

@@ -17,11 +17,13 @@ pub(super) fn write(page: &mut Page, grid: &Grid) {
         return;
     }
     page.heading(2, "Bottleneck");
-    let text = sentences.join(" ");
-    page.text(&text);
+    // The top of the report has the last one.
+    if sentences.len() > 1 {
+        page.text(&sentences.join(" "));
+    }
     let steps = grid.places().flat_map(|(_, place)| &place.runs).flat_map(|run| limiting_steps(run));
-    if let Some(unmeasured) = bottleneck::unmeasured(steps).filter(|unmeasured| !text.contains(unmeasured.as_str())) {
-        page.text(&format!("{unmeasured}."));
+    for caveat in bottleneck::ignored(grid).into_iter().chain(bottleneck::unmeasured(steps)) {
+        page.text(&format!("{caveat}."));
     }
     page.special(
         "quiet",

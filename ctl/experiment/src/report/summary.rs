@@ -3,14 +3,14 @@
 use unicode_width::UnicodeWidthStr;
 
 use super::{
-    batch, faults,
+    batch, faults, latency,
     page::{Table, number, words},
     tables,
 };
 use crate::{
     Experiment, Kind, Metric, Run,
     answer::{answer, between, missing},
-    bottleneck,
+    bottleneck, caveats,
     grid::{CellRuns, Grid},
     number::counted,
     outage,
@@ -24,11 +24,13 @@ pub fn summary(experiment: &Experiment, runs: &[Run]) -> String {
     let mut out = answer(experiment, &runs).join("\n");
     out.push('\n');
     let grid = Grid::new(experiment, &runs);
-    for sentence in bottleneck::sentences(&grid) {
+    for sentence in bottleneck::sentences(&grid).into_iter().chain(caveats::all(experiment, &runs)) {
         out.push_str(&format!("{sentence}\n"));
     }
     if grid.is_measured() {
         out.push_str(&text(&medians(&grid, Grid::per_metric(experiment, &runs).skip(1))));
+    } else {
+        out.push_str(&text(&latency::table(experiment, &grid, false)));
     }
     if let Some(scaling) = experiment.scaling {
         let times = run_times(experiment, &runs);

@@ -38,10 +38,7 @@ pub(super) fn write_all(
     }
     let mut shown = Vec::new();
     for (title, run) in runs {
-        let fill = |page: &mut Page| {
-            summary(page, run);
-            write(page, experiment, run);
-        };
+        let fill = |page: &mut Page| write(page, experiment, run, summary);
         if !run.doubts.is_empty() {
             page.folded(&format!("{title} (excluded)"), fill);
         } else if shown.contains(&&run.cell) {
@@ -68,7 +65,7 @@ pub(super) fn since(beginning: Timestamp, at: Timestamp) -> f64 {
     at.duration_since(beginning).as_secs_f64()
 }
 
-fn write(page: &mut Page, experiment: &Experiment, run: &RunStats) {
+fn write(page: &mut Page, experiment: &Experiment, run: &RunStats, summary: fn(&mut Page, &RunStats)) {
     let seconds = seconds(run);
     let Some(first) = run.steps.first() else {
         page.text("Nothing was measured.");
@@ -90,7 +87,7 @@ fn write(page: &mut Page, experiment: &Experiment, run: &RunStats) {
     let moments = |named: bool| -> Vec<Mark> {
         let numbered = events.iter().enumerate().filter(|(_, (x, _))| (0.0..=end).contains(x));
         let text = |at: usize| if named { (at + 1).to_string() } else { String::new() };
-        numbered.map(|(at, (x, _))| Mark::Moment { x: *x, text: text(at) }).collect()
+        numbered.map(|(at, (x, event))| Mark::Moment { x: *x, text: text(at), event: (*event).to_owned() }).collect()
     };
     let percentile = percentile(experiment, &seconds);
     let replicas = replicas(first, axis(true), moments(seconds.is_empty()), run.number);
@@ -105,10 +102,11 @@ fn write(page: &mut Page, experiment: &Experiment, run: &RunStats) {
             .then(|| format!("One second has too few requests to estimate p{wanted}.")),
     ];
     let caption = &caption.into_iter().flatten().collect::<Vec<_>>().join(" ");
-    let plots: Vec<Plot> = plots.into_iter().filter(|_| !seconds.is_empty()).chain(replicas).collect();
+    let plots: Vec<Plot> = plots.into_iter().filter(|plot| !plot.names.is_empty()).chain(replicas).collect();
     if !plots.is_empty() {
         page.figure(&plots, caption);
     }
+    summary(page, run);
     if !events.is_empty() {
         let rows = events.iter().enumerate();
         let rows = rows.map(|(at, (x, text))| vec![(at + 1).to_string(), format!("{x:.1}"), (*text).to_owned()]);
@@ -132,14 +130,18 @@ fn percentile(experiment: &Experiment, seconds: &[(f64, &Requests)]) -> usize {
 }
 
 fn requests(seconds: &[(f64, &Requests)], x: Axis, mut marks: Vec<Mark>, run: u32) -> Plot {
-    let good = |second: &Requests| second.sent.saturating_sub(second.failed());
-    let counts: [(&str, Vec<u64>); 2] = [
-        ("succeeded", seconds.iter().map(|(_, second)| good(second)).collect()),
-        ("failed", seconds.iter().map(|(_, second)| second.failed()).collect()),
+    let per_second = |count: fn(&Requests) -> Option<u64>| {
+        seconds.iter().map(|(_, second)| count(second)).collect::<Option<Vec<_>>>()
+    };
+    let counts = [
+        (7, "sent", per_second(|second| Some(second.sent))),
+        (0, "completed", per_second(|second| second.completed)),
+        (1, "failed", per_second(|second| Some(second.failed()))),
     ];
     let mut names = Vec::new();
     let mut most = 0.0;
-    for (style, (text, counts)) in counts.into_iter().enumerate() {
+    for (style, text, counts) in counts {
+        let Some(counts) = counts else { continue };
         let points: Vec<(f64, f64)> =
             seconds.iter().zip(counts).map(|((at, _), count)| (at + 0.5, count as f64)).collect();
         most = points.iter().map(|at| at.1).fold(most, f64::max);
@@ -207,12 +209,18 @@ fn table(
     caption: String,
 ) -> Table {
     let name = format!("p{}", percentiles(experiment)[percentile]);
-    let mut columns = vec![number("Second"), number("Sent"), number("Failed"), number(name)];
+    let mut columns = vec![number("Second"), number("Sent"), number("Completed"), number("Failed"), number(name)];
     columns.extend(reaction::scaled(step).map(|(service, _)| number(format!("Replicas of {service}"))));
     columns.push(words("Why they failed"));
     let row = |(at, second): &(f64, &Requests)| {
         let latency = second.latency[percentile].map_or_else(|| "–".to_owned(), |micros| time(micros as f64));
-        let mut row = vec![format!("{at:.0}"), count(second.sent), count(second.failed()), latency];
+        let mut row = vec![
+            format!("{at:.0}"),
+            count(second.sent),
+            second.completed.map_or_else(|| "–".to_owned(), count),
+            count(second.failed()),
+            latency,
+        ];
         let replicas = reaction::scaled(step).map(|(_, counts)| counts.get(*at as usize).copied().flatten());
         row.extend(replicas.map(|count| count.map_or_else(|| "–".to_owned(), |count| count.to_string())));
         row.push(second.reasons());

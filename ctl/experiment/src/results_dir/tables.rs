@@ -19,7 +19,7 @@ pub(super) fn runs(to: &mut dyn Write, experiment: &Experiment, runs: &[RunStats
     for metric in experiment.all_metrics() {
         row.text(&metric.name)?;
     }
-    row.value("exit_code,valid")?.end()?;
+    row.value("exit_code,valid,capacity.offered")?.end()?;
     for run in runs {
         let (sent, errors) = run.requests();
         let mut row = Row::new(to);
@@ -30,7 +30,10 @@ pub(super) fn runs(to: &mut dyn Write, experiment: &Experiment, runs: &[RunStats
         for metric in experiment.all_metrics() {
             row.option(run.metrics.get(&metric.name))?;
         }
-        row.option(run.output.as_ref().and_then(Output::exit_code))?.value(run.doubts.is_empty())?.end()?;
+        row.option(run.output.as_ref().and_then(Output::exit_code))?
+            .value(run.doubts.is_empty())?
+            .option(run.passed_rate.map(rounded))?
+            .end()?;
     }
     Ok(())
 }
@@ -40,7 +43,7 @@ pub(super) fn steps(to: &mut dyn Write, experiment: &Experiment, runs: &[RunStat
     row.value("run,step")?;
     varied(&mut row, experiment)?;
     row.value("rate,begun,seconds,limit_kept,late_ms,busy")?;
-    requests_header(&mut row, experiment)?.value("users,inconclusive")?.end()?;
+    requests_header(&mut row, experiment)?.value("users,inconclusive,throughput,overloaded,mean_ms")?.end()?;
     for run in runs {
         for (index, step) in run.steps.iter().enumerate() {
             let mut row = Row::new(to);
@@ -48,7 +51,9 @@ pub(super) fn steps(to: &mut dyn Write, experiment: &Experiment, runs: &[RunStat
             cell(&mut row, run)?;
             row.value(rounded(step.rate))?.value(step.begun)?.value(step.seconds.len())?.option(step.held)?;
             row.value(millis(step.late))?.value(step.busy)?;
-            requests(&mut row, &step.requests)?.option(step.users)?.value(step.inconclusive)?.end()?;
+            requests(&mut row, &step.requests)?.option(step.users)?.value(step.inconclusive)?;
+            row.option(step.throughput.map(rounded))?.value(step.overloaded)?;
+            row.option(step.requests.mean.map(|micros| millis(micros as u64)))?.end()?;
         }
     }
     Ok(())
@@ -57,14 +62,14 @@ pub(super) fn steps(to: &mut dyn Write, experiment: &Experiment, runs: &[RunStat
 pub(super) fn seconds(to: &mut dyn Write, experiment: &Experiment, runs: &[RunStats]) -> io::Result<()> {
     let mut row = Row::new(to);
     row.value("run,step,second,begun,rate")?;
-    requests_header(&mut row, experiment)?.end()?;
+    requests_header(&mut row, experiment)?.value("completed")?.end()?;
     for run in runs {
         for (index, step) in run.steps.iter().enumerate() {
             for (second, figures) in step.seconds.iter().enumerate() {
                 let mut row = Row::new(to);
                 row.value(run.number)?.value(index + 1)?.value(second + 1)?;
                 row.value(after(step.begun, second))?.value(rounded(target_rate(step, second as f64)))?;
-                requests(&mut row, figures)?.end()?;
+                requests(&mut row, figures)?.option(figures.completed)?.end()?;
             }
         }
     }

@@ -15,6 +15,15 @@ fn usage(services: &[(&str, f64)]) -> Usage {
     run(services).steps.remove(0).usage
 }
 
+/// What was ignored or not measured is only in the report's section on the bottleneck.
+#[track_caller]
+fn assert_detail(usage: &Usage, expected: &str) {
+    let mut run = run(&[]);
+    run.steps[0].usage = usage.clone();
+    let page = page(&experiment(&[]), &[run]);
+    assert!(page.find(expected) > page.find("<h2>Bottleneck"), "{expected:?} is missing in:\n{page}");
+}
+
 #[track_caller]
 fn assert_summary(usage: &Usage, expected: &str) {
     let mut run = run(&[]);
@@ -30,9 +39,11 @@ fn what_is_just_as_saturated_without_load_is_ignored() {
     loaded.baselines.push(usage(&[("batch", 0.5), ("web", 0.0)]));
     loaded.baselines[0].replicas[0].throttled = Some(1.0);
     let ignored = "Ignored, because it is just as saturated without load: batch uses 100 % of its CPU limit.";
-    assert_summary(&loaded, &format!("load, nothing is saturated by the load. {ignored}"));
+    assert_summary(&loaded, "load, nothing is saturated by the load.\n");
+    assert_detail(&loaded, ignored);
     loaded.replicas[1].cpus = 0.97;
-    assert_summary(&loaded, &format!("load, web uses 97 % of its CPU limit. {ignored}"));
+    assert_summary(&loaded, "load, web uses 97 % of its CPU limit.\n");
+    assert_detail(&loaded, ignored);
 }
 
 #[test]
@@ -64,7 +75,8 @@ fn an_unused_disk_is_not_listed_and_missing_measurements_are() {
     let mut loaded = usage(&[("web", 0.2)]);
     loaded.baselines.push(usage(&[("web", 0.0)]));
     (loaded.replicas[0].disk_rate, loaded.nodes[0].disk_busy) = (Some(0.0), Some(1.0));
-    assert_summary(&loaded, "connection pool. Not measured: I/O pressure on vm1; network link utilization on vm1.\n");
+    assert_summary(&loaded, "connection pool.\n");
+    assert_detail(&loaded, "Not measured: I/O pressure on vm1; network link utilization on vm1.");
 }
 
 #[test]
@@ -83,4 +95,12 @@ fn busy_nodes_share_one_clause() {
     let node = |(name, busy): (&str, f64)| NodeUsage { name: name.to_owned(), busy, own: busy, ..NodeUsage::default() };
     loaded.nodes = [("vm1", 0.9), ("vm2", 0.96)].map(node).into();
     assert_summary(&loaded, "the CPUs of nodes vm1 and vm2 are 90 to 96 % busy.");
+}
+
+#[test]
+fn replicas_without_traffic_are_named() {
+    let mut loaded = usage(&[("web", 0.01), ("web", 0.0)]);
+    loaded.replicas[1].name = "web.2".to_owned();
+    (loaded.replicas[0].network_rate, loaded.replicas[1].network_rate) = (Some(9000.0), Some(0.0));
+    assert_summary(&loaded, "web.2 got almost no traffic. Load balancing is per connection");
 }

@@ -1,6 +1,6 @@
 //! What a report says about its results, and what it leaves out for lack of data.
 
-use roster_experiment::{Kind, Run, summary};
+use roster_experiment::{Experiment, Kind, Run, summary};
 
 use crate::{
     report::{found, page},
@@ -126,4 +126,43 @@ fn users_get_a_throughput() {
         "100 users get 600 responses per second, at a median latency of",
     );
     has(&page(&experiment, &[run]), "Throughput and latency by users");
+}
+
+#[test]
+fn timeouts_are_in_the_headline_the_percentiles_and_the_plots() {
+    let experiment = Experiment { limit: None, ..experiment(&[]) };
+    let mut runs = [Sample::new(1).rates(1, &[], 9000.0, &[600.0])];
+    let second = &mut runs[0].steps[0].seconds[0];
+    second.errors.insert("timeout".to_owned(), second.sent);
+    second.sent *= 2;
+    let headline = "p99 latency is over 2 s. At 600 requests per second, 50 % of the requests failed (timeout).";
+    has(summary(&experiment, &runs).lines().next().unwrap(), headline);
+    let page = page(&experiment, &runs);
+    assert_eq!(page.matches(">50 % failed</text>").count(), page.matches("<svg").count());
+}
+
+#[test]
+fn an_overloaded_step_is_a_result_and_low_rates_get_the_percentiles_that_they_support() {
+    let experiment = Experiment { limit: None, ..experiment(&[]) };
+    let runs = [Sample::new(4).rates(1, &[], 20.0, &[10.0, 30.0])];
+    has(&summary(&experiment, &runs), "At 30 requests per second, the stack is overloaded: it completes 20,");
+    let page = page(&experiment, &runs);
+    assert!(
+        page.contains("p90 latency (log scale)") && page.contains("p50 latency (log scale)") && !page.contains("p99")
+    );
+}
+
+#[test]
+fn a_replica_that_becomes_ready_again_is_no_reaction() {
+    let mut run = Sample::new(1).stages(1, &[]);
+    run.steps[0].replicas.get_mut("web").unwrap()[11] = Some(0);
+    has(&summary(&experiment(&[]), &[run]), "beginning 4 s after the load rose.");
+}
+
+#[test]
+fn a_search_with_few_requests_states_its_uncertainty() {
+    has(
+        &summary(&experiment(&[]), &[Sample::new(1).capacity(1, &[], 250.0)]),
+        "requests, so the result may be off by 4",
+    );
 }

@@ -93,6 +93,12 @@ fn results_of_5a6555ba_are_compared_and_resumed_with_a_note() {
         directory.publish().unwrap();
         has(&read(&dir, "report.html"), "The inputs up to run 6 cannot be compared");
     }
+    let newer = Vec::from_iter(runs.iter().map(|run| Run { method: roster_experiment::METHOD, ..run.clone() }));
+    has(
+        &summary(&new, &[runs.clone(), newer.clone()].concat()),
+        "of the runs used the method of releases before 0.4.0",
+    );
+    assert_eq!(compare(&[(new.clone(), runs), (new.clone(), newer)]).matches("used the method").count(), 1);
     new.inputs[0].digest.push('2');
     ResultsDir::open(dir.path(), &new).unwrap_err();
 }
@@ -113,4 +119,34 @@ fn a_stored_run_whose_generator_failed_is_repeated() {
         has(&summary(&experiment, &runs), if is_valid { "See the generator's output" } else { "No run is valid" });
         has(&read(&published(&experiment, &runs), "runs.csv"), columns);
     }
+}
+
+#[test]
+fn no_report_shows_a_password() {
+    let (mut experiment, mut runs) = recorded();
+    experiment
+        .spec
+        .push_str("    command: serve hunter3\n    environment:\n      - DB=postgres://app:hunter4@db/shop\n");
+    experiment.file.push_str("  headers: {Authorization: Bearer hunter5}\n");
+    experiment.url = "http://web/?page=1&token=hunter6".to_owned();
+    runs[0].output.as_mut().unwrap().text = "connecting with hunter2 and hunter4".to_owned();
+    for page in [read(&published(&experiment, &runs), "report.html"), compare(&[recorded(), (experiment, runs)])] {
+        assert!(page.contains("connecting with *** and ***") && !page.contains("hunter"), "{page}");
+    }
+}
+
+#[test]
+fn added_repetitions_and_values_keep_the_earlier_runs() {
+    let (experiment, runs) = recorded();
+    let (dir, mut more) = (published(&experiment, &runs), Experiment { repetitions: 7, ..experiment.clone() });
+    more.file.insert_str(0, "repetitions: 7\nvary:\n  db: [2, 1]\n");
+    more.vary[0].values.insert(0, "2".to_owned());
+    more.inputs.insert(0, Input { cell: vec!["2".to_owned()], digest: "2".to_owned(), ..more.inputs[0].clone() });
+    let kept = ResultsDir::open(dir.path(), &more).unwrap().1;
+    let planned = roster_experiment::runs(&roster_experiment::cells(&more.vary), runs[0].kind, 7, false, 0);
+    assert_eq!(planned.iter().filter(|planned| !planned.is_done(&kept)).count(), 8);
+    has(
+        &ResultsDir::open(dir.path(), &experiment).unwrap_err().to_string(),
+        "the varied parameters, the number of repetitions",
+    );
 }

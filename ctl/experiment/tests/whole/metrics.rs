@@ -88,7 +88,10 @@ fn batch_jobs_get_a_serial_fraction_only_if_amdahls_law_fits() {
     };
     let amdahl: fn(f64) -> f64 = |workers| 10.0 + 90.0 / workers;
     let strong = text(Scaling::Strong, &["1", "2", "4"], amdahl);
-    has(&strong, "speed-up over worker × 1 is 3.1, and the efficiency 77 %. Amdahl's serial fraction is about 10.0 %.");
+    has(
+        &strong,
+        "speed-up over worker × 1 is 3.08, and the efficiency 77 %. Amdahl's serial fraction is about 10.0 %.",
+    );
     assert!(!strong.contains("well above"), "{strong}");
     for (text, expected) in [
         (text(Scaling::Strong, &["2", "4"], amdahl), "over worker × 2 is 1.69, and the efficiency 85 %."),
@@ -138,9 +141,9 @@ fn runs_csv_has_numbers_and_a_tools_output_stays_text() {
     runs[1].output = Some(roster_experiment::Output { ending: text.to_owned(), text: text.to_owned(), code: Some(7) });
     let dir = published(&experiment, &runs[..2]);
     let (table, page) = (read(&dir, "runs.csv"), read(&dir, "report.html"));
-    has(&table, ",errors,doubts,tps,offset,seconds,exit_code,valid\r\n");
-    has(&table, ",,1234.56789,-2,1.5,0,true\r\n");
-    has(&table, ",' =1+1<script> [2J ,,,,7,false\r\n");
+    has(&table, ",errors,doubts,tps,offset,seconds,exit_code,valid,capacity.offered\r\n");
+    has(&table, ",,1234.56789,-2,1.5,0,true,\r\n");
+    has(&table, ",' =1+1<script> [2J ,,,,7,false,\r\n");
     has(&read(&dir, "plots/offset-s.svg"), ">-2</text>");
     has(&page, "=1+1&lt;script&gt; [2J ");
     assert!(!page.contains("<script") && !summary(&experiment, &runs).contains('\u{1b}'));

@@ -88,13 +88,14 @@ fn two_experiments_that_are_alike_are_not_called_different() {
 }
 
 #[test]
-fn a_run_that_had_not_settled_is_left_out() {
+fn drift_excludes_only_runs_of_the_earlier_method() {
     let experiment = experiment(&[("web", &["1"])]);
     let mut sample = Sample::new(10);
     let mut run = sample.rates(1, &["1"], 1000.0, &[400.0]);
     let slower = sample.rates(1, &["1"], 380.0, &[400.0]);
     run.steps[0].seconds[5..].clone_from_slice(&slower.steps[0].seconds[5..]);
-    let page = page(&experiment, &[run]);
+    assert!(run.is_valid() && page(&experiment, std::slice::from_ref(&run)).contains("not steady"));
+    let page = page(&experiment, &[Run { method: 0, ..run }]);
     assert!(page.contains("not steady: at 400 requests per second, median latency rose from"));
     assert!(page.contains("No run is valid: see the excluded runs in the report."));
 }

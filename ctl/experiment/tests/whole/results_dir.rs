@@ -139,7 +139,7 @@ fn other_tools_read_the_tables_and_the_histograms() {
     let (_, runs) = filled(dir.path());
     let read = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap();
     assert!(read("runs.csv").starts_with(
-        "run,repetition,kind,vary.web,begun,capacity,steps,sent,errors,doubts,seconds,exit_code,valid\r\n"
+        "run,repetition,kind,vary.web,begun,capacity,steps,sent,errors,doubts,seconds,exit_code,valid,capacity.offered\r\n"
     ));
     for (name, rows) in [("runs.csv", 3), ("steps.csv", 3), ("seconds.csv", 3)] {
         let table = read(name);

@@ -239,6 +239,8 @@ impl Sample {
             begun: self.clock,
             steps: Vec::new(),
             capacity: None,
+            passed_rate: None,
+            method: roster_experiment::METHOD,
             events: Vec::new(),
             faults: Vec::new(),
             output: None,
@@ -263,7 +265,18 @@ impl Sample {
             .collect();
         self.clock += SignedDuration::from_secs(seconds.len() as i64);
         let held = Some(rate <= limit);
-        Step { rate, begun, seconds, held, late: 180, busy: 0.1 + rate / 20_000.0, ..Step::default() }
+        Step {
+            rate,
+            throughput: Some(rate.min(limit)),
+            overloaded: rate > 1.2 * limit,
+            timeout: Some(2_000_000),
+            begun,
+            seconds,
+            held,
+            late: 180,
+            busy: 0.1 + rate / 20_000.0,
+            ..Step::default()
+        }
     }
 
     fn second(&mut self, rate: f64, typical: f64, failing: f64) -> Second {

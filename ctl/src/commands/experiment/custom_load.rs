@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, fs, io, path::Path, time::Duration};
 
 use roster_client::{Client, ConnectOptions, all, lookup};
-use roster_experiment::{Best, Output, Run, SECONDS};
-use roster_experiment_file::{Generator, OwnLoad, Pattern};
+use roster_experiment::{Output, Run, SECONDS};
+use roster_experiment_file::{Generator, OwnLoad, Pattern, Reading};
 use roster_model::{
     cause::Cause,
     spec::{Mode, ServiceSpec},
@@ -106,9 +106,9 @@ impl CustomLoad<'_> {
         tasks.sort_by_key(|task| (has_failed(task), !has_succeeded(task), task.slot.clone()));
         run.doubts.extend(failure.clone());
         let patterns = &self.combination.definition.metrics;
-        let (mut text, mut metrics) = (String::new(), BTreeMap::new());
+        let (mut text, mut results) = (String::new(), Vec::new());
         for task in tasks.iter().filter(|task| task.status.started.is_some() || has_succeeded(task)) {
-            let (name, mut scanner) = (task.name(), Scanner::new(patterns));
+            let (name, mut scanner) = (task.name(), Scanner::new(&self.combination.definition));
             let saved = scanner.save(self.client, task, &directory.join(format!("{name}.log"))).await;
             let copied =
                 collect::copy(self.options, self.spec(), task, &self.load.collect, &directory.join(&name)).await;
@@ -121,10 +121,18 @@ impl CustomLoad<'_> {
                 text += &format!("--- {name}\n");
             }
             text += &scanner.tail(TAIL_BYTES / tasks.len());
-            if run.doubts.is_empty() {
-                run.doubts.extend(add_metrics(&mut metrics, task, patterns, scanner.values).err());
-            }
+            run.doubts.extend(
+                scanner.failure.map(|line| clean(&format!("{name} printed a line that matches `fail_on`: {line}"))),
+            );
+            results.push(replica_result(task, patterns, scanner.values));
         }
+        let combined =
+            results.into_iter().collect::<Result<Vec<_>, _>>().and_then(|results| combine(patterns, &results));
+        let metrics = combined.unwrap_or_else(|error| {
+            // A replica that has failed is not expected to have metrics.
+            run.doubts.extend(run.doubts.is_empty().then_some(error));
+            BTreeMap::new()
+        });
         if start_spread > START_TOLERANCE
             && metrics.get(SECONDS).is_some_and(|it| start_spread.as_secs_f64() > it / 4.0)
         {
@@ -156,29 +164,38 @@ fn recreate(directory: &Path) -> io::Result<()> {
     }
 }
 
-/// Adds one replica's values: throughputs are summed, and of latencies and times the worst counts.
-fn add_metrics(
-    metrics: &mut BTreeMap<String, f64>,
+/// A replica's run time in seconds, and its reading of each metric.
+type ReplicaResult = (f64, Vec<Reading>);
+
+fn replica_result(
     task: &Task,
     patterns: &[Pattern],
-    values: Vec<Option<Result<f64, String>>>,
-) -> Result<(), String> {
-    let mut add = |name: &str, best, value: f64| {
-        let combine = |total: &mut f64| *total = if best == Best::Low { total.max(value) } else { *total + value };
-        metrics.entry(name.to_owned()).and_modify(combine).or_insert(value);
-    };
+    values: Vec<Option<Result<Reading, String>>>,
+) -> Result<ReplicaResult, String> {
     let replica = task.name();
     // Both times are from the same node, so differences between the nodes' clocks do not matter.
     let times = task.status.started.zip(task.status.finished).filter(|(started, finished)| started <= finished);
     let (started, finished) = times.ok_or_else(|| format!("the run time of {replica} is not known"))?;
-    add(SECONDS, Best::Low, finished.since(started).as_secs_f64());
-    for (Pattern { metric, .. }, value) in patterns.iter().zip(values) {
-        let value = value.unwrap_or_else(|| Err("no line of the output matches".to_owned()));
-        let explain =
-            |why| clean(&format!("the metric {0} of {replica}: {why}; check `metrics.{0}.match`", metric.name));
-        add(&metric.name, metric.best, value.map_err(explain)?);
+    let readings = patterns.iter().zip(values).map(|(Pattern { metric, .. }, value)| {
+        let value = value.unwrap_or_else(|| Err("no line of the output matches, and it has no `default`".to_owned()));
+        value.map_err(|why| {
+            clean(&format!("the metric {0} of {replica}: {why}; check `metrics.{0}.match`", metric.name))
+        })
+    });
+    Ok((finished.since(started).as_secs_f64(), readings.collect::<Result<_, _>>()?))
+}
+
+fn combine(patterns: &[Pattern], replicas: &[ReplicaResult]) -> Result<BTreeMap<String, f64>, String> {
+    let slowest = replicas.iter().map(|(seconds, _)| *seconds).fold(0.0, f64::max);
+    let mut metrics = BTreeMap::from([(SECONDS.to_owned(), slowest)]);
+    for (index, pattern) in patterns.iter().enumerate() {
+        let (name, readings) =
+            (&pattern.metric.name, Vec::from_iter(replicas.iter().map(|(_, readings)| readings[index])));
+        let refusal =
+            || format!("the metric {name} is a percentage, which cannot be added: change `metrics.{name}.combine`");
+        metrics.insert(name.clone(), pattern.combine(&readings).ok_or_else(refusal)?);
     }
-    Ok(())
+    Ok(metrics)
 }
 
 fn has_succeeded(task: &Task) -> bool {

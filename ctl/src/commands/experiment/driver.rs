@@ -11,7 +11,7 @@ use std::{
 use futures::{FutureExt, future::FusedFuture};
 use jiff::Timestamp;
 use roster_client::{Client, ConnectOptions, all, apply::Wanted, converge::Goal, lookup};
-use roster_experiment::{Event, Experiment, InjectedFault, Kind, Pace, Planned, Run, Step};
+use roster_experiment::{Event, Experiment, InjectedFault, Kind, METHOD, Pace, Planned, Run, Step};
 use roster_experiment_file::{Http, Load, OwnLoad, PlannedFault, Shape};
 use roster_model::{
     collect::CollectBTree,
@@ -29,7 +29,7 @@ use super::{
     custom_load::CustomLoad,
     faults::{self, Injector},
     generators::{Generators, Level},
-    imbalance, inputs,
+    inputs,
     isolation::{self, Deployed, LABEL},
     links,
     load_service::{GENERATORS, without_load},
@@ -91,6 +91,8 @@ impl Driver<'_> {
             begun: Timestamp::now(),
             steps: Vec::new(),
             capacity: None,
+            passed_rate: None,
+            method: METHOD,
             metrics: Default::default(),
             events: Vec::new(),
             faults: Vec::new(),
@@ -109,10 +111,7 @@ impl Driver<'_> {
         if let Err(error) = self.injector(name).add_incidents(&mut run.faults).await {
             run.remarks.push(format!("the phases of the recoveries are not known: {error}"));
         }
-        // Replicas that started late have done less work, which says nothing about load balancing.
-        if !matches!(planned.kind, Kind::Faults | Kind::CustomFaults | Kind::Stages) {
-            run.remarks.extend(imbalance::remarks(options, name, load_service.as_str()).await?);
-        }
+
         let filter = Some(lookup::by_stack(Some(name.to_owned())));
         let tasks: Vec<Task> =
             all(roster_client::tasks(&self.client, wire::ListTasksRequest { filter, all: true }).await?.tasks)?;
@@ -144,6 +143,7 @@ impl Driver<'_> {
             number: run.number,
             progress,
             found: Findings::default(),
+            recovery: None,
         };
         match &http.shape {
             shape if run.kind == Kind::Faults => match faults::level(&run.cell, before, shape) {
@@ -162,8 +162,13 @@ impl Driver<'_> {
             }
             Shape::Stages(stages) => measuring.stages(stages).await?,
         }
-        Findings { steps: run.steps, capacity: run.capacity, doubts: run.doubts, remarks: run.remarks } =
-            measuring.found;
+        Findings {
+            steps: run.steps,
+            capacity: run.capacity,
+            passed_rate: run.passed_rate,
+            doubts: run.doubts,
+            remarks: run.remarks,
+        } = measuring.found;
         Ok(())
     }
 

@@ -30,7 +30,7 @@ const EXEC_OUTPUT_BYTES: usize = 2048;
 /// The load of a run with faults, from the cell's approximate throughput without faults; `None` if that is unknown.
 pub(super) fn level(cell: &Cell, before: &[Run], shape: &Shape) -> Option<Level> {
     let of_cell = || before.iter().filter(|run| run.cell == *cell && run.kind != Kind::Faults);
-    let held = of_cell().flat_map(|run| &run.steps).filter(|step| step.held != Some(false));
+    let held = of_cell().flat_map(|run| &run.steps).filter(|step| step.held != Some(false) && !step.overloaded);
     match shape {
         Shape::Search => {
             let mut capacities: Vec<f64> = of_cell().filter_map(|run| run.capacity).collect();

@@ -6,7 +6,7 @@ use futures::future::try_join_all;
 use jiff::Timestamp;
 use roster_client::{Client, ConnectOptions, Transport, all, lookup};
 use roster_experiment::{
-    Second, Stage,
+    Responses, Second, Stage,
     line::{End, Line},
     merged,
 };
@@ -47,6 +47,7 @@ pub(super) enum Level {
 impl fmt::Display for Level {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Rate(rate @ ..10.0) => write!(f, "{rate:.1} requests per second"),
             Self::Rate(rate) => write!(f, "{rate:.0} requests per second"),
             Self::Users { count: 1, .. } => write!(f, "1 user"),
             Self::Users { count, .. } => write!(f, "{count} users"),
@@ -60,11 +61,19 @@ impl fmt::Display for Level {
 pub(super) struct Measured {
     pub(super) begun: Timestamp,
     pub(super) seconds: Vec<Second>,
+    pub(super) responses: Responses,
     /// Each generator's node and final line.
     pub(super) ends: Vec<(String, End)>,
 }
 
 impl Measured {
+    /// The successful responses that arrived in each second. Empty if a generator is too old to count them.
+    pub(super) fn completions(&self) -> Vec<u64> {
+        let counts = || self.ends.iter().map(|(_, end)| &end.completions);
+        let seconds = if counts().any(Vec::is_empty) { 0 } else { self.seconds.len() };
+        (0..seconds).map(|second| counts().filter_map(|counts| counts.get(second)).sum()).collect()
+    }
+
     /// Why a generator, not the service, may have been the bottleneck.
     pub(super) fn warning(&self) -> Option<String> {
         let of = |(node, end): &(String, End)| {
@@ -95,8 +104,8 @@ impl Generators {
         Ok(Self { client: roster_client::live(options).await?, tasks, http: http.clone(), bound })
     }
 
-    pub(super) fn count(&self) -> usize {
-        self.tasks.len()
+    pub(super) fn timeout(&self) -> Duration {
+        self.http.timeout.unwrap_or(DEFAULT_TIMEOUT)
     }
 
     /// For each URL, a single generator that requests only that URL.
@@ -130,12 +139,14 @@ impl Generators {
         let mut seconds = merged(&seconds);
         // The last seconds may have had no request.
         seconds.resize_with(seconds.len().max(length.as_secs() as usize), Second::default);
-        Ok(Measured { begun, seconds, ends })
+        let responses = Responses::new(&seconds, ends.iter().map(|(_, end)| end.completed).sum(), length);
+        Ok(Measured { begun, seconds, responses, ends })
     }
 
-    /// The arguments for one generator's share. `None`: it has no user.
+    /// The arguments for one generator's share. `None`: it has no user or no request.
     fn share(&self, level: &Level, length: Duration, index: usize) -> Option<Vec<String>> {
-        let generators = self.tasks.len() as f64;
+        let requests = if let Level::Rate(rate) = level { (rate * length.as_secs_f64()) as usize } else { usize::MAX };
+        let generators = Some(requests.clamp(1, self.tasks.len())).filter(|count| index < *count)? as f64;
         let length = format!("--for={}ms", length.as_millis());
         // Enough that only a service that misses the limit anyway can occupy them all.
         let connections = |rate: f64| {

@@ -11,6 +11,7 @@ use std::{
 };
 
 use roster_client::{Client, ConnectOptions};
+use roster_compose::Loaded;
 use roster_model::{
     collect::CollectBTree,
     id::{InvalidId, NetworkName, StackName, VolumeName},
@@ -61,6 +62,21 @@ pub(super) fn use_own_names(stack: &mut StackSpec) -> Result<(), InvalidId> {
         files.insert(FileId { kind: id.kind, name }, source);
     }
     Ok(())
+}
+
+/// Tags the built images for the experiment, so that the file's tags keep their images. Services use builds by ID.
+pub(super) fn use_own_tags(Loaded { stack, builds, .. }: &mut Loaded) {
+    let by_image = builds
+        .iter()
+        .filter_map(|(name, recipe)| Some((&stack.services.get(name)?.task.image, recipe.clone())))
+        .collect_map();
+    for (name, service) in &stack.services {
+        // A service may name the image that another one builds.
+        if let Some(recipe) = by_image.get(&service.task.image) {
+            builds.entry(name.clone()).or_insert_with(|| recipe.clone()).names =
+                vec![format!("{}-{name}", stack.name).to_lowercase()];
+        }
+    }
 }
 
 /// Two underscores keep `name: data` apart from the key `data`, whose name is `STACK_data`.

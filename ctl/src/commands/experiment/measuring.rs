@@ -5,8 +5,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use roster_experiment::{Experiment, Pace, Search, Stage, Step, line::SATURATED_GENERATOR, ramp_rates};
-use roster_experiment_file::MAX_RATE;
+use roster_experiment::{
+    Experiment, Pace, Recovery, Responses, Search, Stage, Step, Trial, Verdict, line::SATURATED_GENERATOR,
+};
+use roster_model::units::HumanDuration;
 use tokio::time::sleep;
 
 use super::{
@@ -16,19 +18,14 @@ use super::{
 };
 use crate::error::Error;
 
-/// The first rate of the coarse search, and how long each of its rates is tried.
-const FIRST_RATE: f64 = 20.0;
-const PROBE_DURATION: Duration = Duration::from_millis(500);
-/// The search begins slightly below the result of the coarse search.
-const SEARCH_START_FACTOR: f64 = 0.9;
-/// The fraction of that result used for the rest of the warm-up: busy, but not overloaded.
-const WARM_UP_FACTOR: f64 = 0.7;
-/// A step is extended by up to this factor to get enough requests for the limit's percentile.
-const MAX_STEP_FACTOR: u32 = 6;
+const MIN_WARM_UP: Duration = Duration::from_millis(500);
+/// How many times `step` a service gets to recover.
+const RECOVERY_STEPS: u32 = 30;
 /// How often a step is tried while the generator's lateness may have decided it.
 const TRIES: u32 = 3;
 /// The check of a URL sends one request in this time, and pauses as long before it tries again.
 const CHECK_DURATION: Duration = Duration::from_millis(100);
+const ONE_REQUEST: Level = Level::Rate(1.0 / CHECK_DURATION.as_secs_f64());
 const MIN_CHECKS: u32 = 5;
 
 pub(super) struct Measuring<'a> {
@@ -40,46 +37,41 @@ pub(super) struct Measuring<'a> {
     pub(super) number: u32,
     pub(super) progress: &'a Progress,
     pub(super) found: Findings,
+    /// Set while the last load may have left the service with work.
+    pub(super) recovery: Option<Recovery>,
 }
 
 #[derive(Default)]
 pub(super) struct Findings {
     pub(super) steps: Vec<Step>,
     pub(super) capacity: Option<f64>,
+    pub(super) passed_rate: Option<f64>,
     pub(super) doubts: Vec<String>,
     pub(super) remarks: Vec<String>,
 }
 
 impl Measuring<'_> {
-    /// Finds the highest rate that meets the limit. The warm-up is discarded, but determines the starting rate.
+    /// Finds the highest throughput that meets the limit.
     pub(super) async fn capacity(&mut self) -> Result<(), Error> {
         let Some(limit) = &self.experiment.limit else { return Ok(()) };
         self.check_urls().await?;
-        let begun = Instant::now();
-        let mut near = FIRST_RATE;
-        for rate in ramp_rates(FIRST_RATE) {
-            self.progress.now(&format!("warming up: {rate:.0} requests per second"));
-            let measured = self.generators.send(&Level::Rate(rate), PROBE_DURATION, self.seed(0)).await?;
-            let is_saturated = measured.ends.iter().any(|(_, end)| end.busy > SATURATED_GENERATOR);
-            if is_saturated || !limit.is_kept(&measured.seconds) {
+        let mut search = Search::new(limit, self.pace);
+        while let Some(trial) = search.next_trial() {
+            if !self.recover().await? {
+                let doubt = "the service did not recover before any rate had met the limit";
+                self.found.doubts.extend(search.capacity().is_none().then(|| doubt.to_owned()));
                 break;
             }
-            near = rate;
+            let (responses, verdict) = match trial {
+                Trial::Users(count, length) => {
+                    self.unrecorded(&Level::Users { count, think: Duration::ZERO }, length).await?
+                }
+                Trial::WarmUp(rate, length) => self.unrecorded(&Level::Rate(rate), length).await?,
+                Trial::Step(rate, length) => self.conclusive_step(&Level::Rate(rate), length).await?,
+            };
+            search.record(&responses, verdict);
         }
-        self.finish_warm_up(&Level::Rate(near * WARM_UP_FACTOR), begun.elapsed()).await?;
-        let mut search = Search::from(near * SEARCH_START_FACTOR);
-        while let Some(rate) = search.rate().filter(|rate| *rate <= MAX_RATE) {
-            let needed = Duration::from_secs_f64(limit.needed() as f64 / rate);
-            let length = needed.clamp(self.pace.step, self.pace.step * MAX_STEP_FACTOR);
-            let step = self.conclusive_step(&Level::Rate(rate), length).await?;
-            search.measured(step.held == Some(true));
-            // The search asks again after a miss, but an inconclusive step has been repeated already.
-            if step.inconclusive && search.rate() == Some(rate) {
-                search.measured(false);
-            }
-            self.found.steps.push(step);
-        }
-        self.found.capacity = search.found();
+        (self.found.capacity, self.found.passed_rate) = (search.capacity(), search.passed_rate());
         if self.found.capacity.is_none() && self.found.steps.last().is_some_and(|step| step.inconclusive) {
             self.found.doubts.push("no rate met the limit, possibly because of the generator's lateness".to_owned());
         }
@@ -92,8 +84,7 @@ impl Measuring<'_> {
             self.warm_up(first, Instant::now()).await?;
         }
         for level in levels {
-            let step = self.conclusive_step(level, self.pace.step).await?;
-            self.found.steps.push(step);
+            self.conclusive_step(level, self.pace.step).await?;
         }
         Ok(())
     }
@@ -104,7 +95,7 @@ impl Measuring<'_> {
     }
 
     /// Returns the total length of the stages.
-    pub(super) async fn warm_up_for_stages(&self, stages: &[Stage]) -> Result<Duration, Error> {
+    pub(super) async fn warm_up_for_stages(&mut self, stages: &[Stage]) -> Result<Duration, Error> {
         self.warm_up(&Level::Rate(stages.first().map_or(0.0, |stage| stage.from)), Instant::now()).await?;
         Ok(Duration::from_secs_f64(stages.iter().map(|stage| stage.seconds).sum()))
     }
@@ -113,27 +104,67 @@ impl Measuring<'_> {
     pub(super) async fn timeline(&mut self, level: &Level, length: Duration) -> Result<(), Error> {
         let (measured, mut replicas) = tokio::join!(self.step(level, length, 0), self.sampler.replicas(sleep(length)));
         replicas.values_mut().for_each(|counts| counts.resize(length.as_secs() as usize, None));
-        let (step, remarks) = measured?;
+        let (step, _, remarks) = measured?;
         self.found.steps.push(Step { replicas, ..step });
         self.note(remarks);
         Ok(())
     }
 
-    /// Measures a step, again if the generator's lateness may have made it miss the limit. Returns the last try.
-    async fn conclusive_step(&mut self, level: &Level, length: Duration) -> Result<Step, Error> {
+    /// Measures a step, again if the generator's lateness may have made it miss the limit. Records the last try.
+    async fn conclusive_step(&mut self, level: &Level, length: Duration) -> Result<(Responses, Verdict), Error> {
         let mut tries = 1;
         loop {
-            let (step, remarks) = self.step(level, length, tries).await?;
+            self.recover().await?;
+            let (step, responses, remarks) = self.step(level, length, tries).await?;
+            self.recovery = Recovery::after(&responses);
             if !step.inconclusive || tries == TRIES {
+                let verdict = match step.held {
+                    Some(true) => Verdict::Passed,
+                    _ if step.inconclusive => Verdict::Inconclusive,
+                    _ => Verdict::Missed,
+                };
                 self.note(remarks);
-                return Ok(step);
+                self.found.steps.push(step);
+                return Ok((responses, verdict));
             }
             tries += 1;
         }
     }
 
+    /// Sends a part of the warm-up.
+    async fn unrecorded(&mut self, level: &Level, length: Duration) -> Result<(Responses, Verdict), Error> {
+        self.progress.now(&format!("warming up: {level}"));
+        let measured = self.generators.send(level, length, self.seed(0)).await?;
+        self.recovery = Recovery::after(&measured.responses);
+        let is_saturated = measured.ends.iter().any(|(_, end)| end.busy > SATURATED_GENERATOR);
+        Ok((measured.responses, if is_saturated { Verdict::Inconclusive } else { Verdict::Passed }))
+    }
+
+    /// Waits until the service has finished the work of the last load. False, with a remark, if that takes too long.
+    async fn recover(&mut self) -> Result<bool, Error> {
+        let Some(mut recovery) = self.recovery.take() else { return Ok(true) };
+        self.progress.now("waiting for the service to recover");
+        let (begun, timeout) = (Instant::now(), self.pace.step * RECOVERY_STEPS);
+        for attempt in (0..).take_while(|_| begun.elapsed() < timeout) {
+            let seed = self.seed(0).wrapping_add(attempt);
+            if recovery.is_complete(&self.generators.send(&ONE_REQUEST, CHECK_DURATION, seed).await?.responses) {
+                return Ok(true);
+            }
+        }
+        let remark =
+            format!("single requests still failed {} after step {}", HumanDuration(timeout), self.found.steps.len());
+        self.progress.warn(&remark);
+        self.note(vec![remark]);
+        Ok(false)
+    }
+
     /// Also returns the remarks on the step.
-    async fn step(&self, level: &Level, length: Duration, attempt: u32) -> Result<(Step, Vec<String>), Error> {
+    async fn step(
+        &self,
+        level: &Level,
+        length: Duration,
+        attempt: u32,
+    ) -> Result<(Step, Responses, Vec<String>), Error> {
         let number = self.found.steps.len() + 1;
         let again = if attempt > 1 { ", again because the generator was late" } else { "" };
         self.progress.now(&format!("step {number}: {level}{again}"));
@@ -150,27 +181,43 @@ impl Measuring<'_> {
         let limit = self.experiment.limit.as_ref();
         // Users who think for long may send nothing.
         let is_empty = measured.seconds.iter().all(|second| second.sent == 0);
-        let held = limit.filter(|_| !is_empty).map(|limit| limit.is_kept(&measured.seconds));
+        let overloaded = matches!(level, Level::Rate(_)) && measured.responses.is_overloaded();
+        let held = limit.filter(|_| !is_empty).map(|limit| limit.is_kept(&measured.responses) && !overloaded);
         let ends = || measured.ends.iter().map(|(_, end)| end);
         let inconclusive = held == Some(false)
-            && limit.is_some_and(|limit| ends().any(|end| limit.may_be_missed_by(&measured.seconds, end)));
+            && limit.is_some_and(|limit| ends().any(|end| limit.may_be_missed_by(&measured.responses, end)));
         // Latency includes lateness, so a step that met its limit needs no warning.
         let warning = measured
             .warning()
             .filter(|_| inconclusive || held.is_none())
             .map(|warning| format!("at {level}, {warning}"));
         let unread = usage.as_ref().err().map(|error| format!("the resource usage of a step is not known: {error}"));
-        let completed: u64 = ends().map(|end| end.completed).sum();
+        let (throughput, completions) = (measured.responses.throughput(), measured.completions());
         let (rate, users, stages) = match level {
             Level::Rate(rate) => (*rate, None, Vec::new()),
-            Level::Users { count, .. } => (completed as f64 / length.as_secs_f64(), Some(*count), Vec::new()),
+            Level::Users { count, .. } => (throughput, Some(*count), Vec::new()),
             Level::Stages(stages) => (Stage::peak(stages), None, stages.clone()),
         };
         let (late, busy) = ends().fold((0, 0.0), |(late, busy), end| (end.late.max(late), end.busy.max(busy)));
         let (begun, seconds, usage) = (measured.begun, measured.seconds, usage.unwrap_or_default());
-        let step =
-            Step { rate, users, stages, begun, seconds, held, inconclusive, late, busy, usage, ..Step::default() };
-        Ok((step, warning.into_iter().chain(unread).collect()))
+        let step = Step {
+            rate,
+            users,
+            stages,
+            begun,
+            seconds,
+            held,
+            inconclusive,
+            late,
+            busy,
+            usage,
+            throughput: Some(throughput),
+            completions,
+            overloaded,
+            timeout: self.generators.timeout().as_micros().try_into().ok(),
+            ..Step::default()
+        };
+        Ok((step, measured.responses, warning.into_iter().chain(unread).collect()))
     }
 
     fn note(&mut self, remarks: Vec<String>) {
@@ -184,11 +231,10 @@ impl Measuring<'_> {
     /// Fails if a URL never responds successfully. Requests are sent one at a time and before any load, so overload
     /// cannot be the cause.
     async fn check_urls(&self) -> Result<(), Error> {
-        let level = Level::Rate(1.0 / CHECK_DURATION.as_secs_f64());
         for (url, generator) in self.generators.per_url() {
             self.progress.now(&format!("checking {url}"));
             let request = async || -> Result<Vec<String>, Error> {
-                match generator.send(&level, CHECK_DURATION, self.seed(0)).await {
+                match generator.send(&ONE_REQUEST, CHECK_DURATION, self.seed(0)).await {
                     Ok(measured) => Ok(measured.seconds.into_iter().flat_map(|it| it.errors.into_keys()).collect()),
                     // The generator exits without a measurement if it cannot resolve the name.
                     Err(Error::Refused(reason)) => Ok(vec![reason]),
@@ -201,19 +247,13 @@ impl Measuring<'_> {
     }
 
     /// Checks the URLs, and runs the rest of the warm-up that started at `begun`.
-    pub(super) async fn warm_up(&self, level: &Level, begun: Instant) -> Result<(), Error> {
-        let elapsed = begun.elapsed();
+    pub(super) async fn warm_up(&mut self, level: &Level, begun: Instant) -> Result<(), Error> {
+        let left = self.pace.warm_up.saturating_sub(begun.elapsed());
         self.check_urls().await?;
-        self.finish_warm_up(level, elapsed).await
-    }
-
-    async fn finish_warm_up(&self, level: &Level, elapsed: Duration) -> Result<(), Error> {
-        let left = self.pace.warm_up.saturating_sub(elapsed);
-        let sends_any =
-            !matches!(level, Level::Rate(rate) if rate * left.as_secs_f64() < self.generators.count() as f64);
-        if left > PROBE_DURATION && sends_any {
-            self.progress.now(&format!("warming up: {level}"));
-            self.generators.send(level, left, self.seed(0)).await?;
+        let sends_any = !matches!(level, Level::Rate(rate) if rate * left.as_secs_f64() < 1.0);
+        if left > MIN_WARM_UP && sends_any {
+            self.unrecorded(level, left).await?;
+            self.recover().await?;
         }
         Ok(())
     }

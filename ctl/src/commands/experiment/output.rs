@@ -8,7 +8,7 @@ use std::{
 };
 
 use roster_client::{Client, lookup};
-use roster_experiment_file::Pattern;
+use roster_experiment_file::{Definition, Reading};
 use roster_model::{spec::LogLimits, task::Task};
 use roster_proto::wire;
 
@@ -22,9 +22,11 @@ const MAX_LINE_BYTES: usize = 1 << 20;
 const RECORD_OVERHEAD: u64 = 48;
 
 pub(super) struct Scanner<'a> {
-    patterns: &'a [Pattern],
-    /// For each pattern, its last match, or why that is not a number.
-    pub(super) values: Vec<Option<Result<f64, String>>>,
+    definition: &'a Definition,
+    /// The first line that matches `fail_on`.
+    pub(super) failure: Option<String>,
+    /// For each pattern, its last match or its default, or why the match is not a number.
+    pub(super) values: Vec<Option<Result<Reading, String>>>,
     /// The unfinished lines of standard output and standard error.
     lines: [Vec<u8>; 2],
     tail: VecDeque<u8>,
@@ -32,9 +34,9 @@ pub(super) struct Scanner<'a> {
 }
 
 impl<'a> Scanner<'a> {
-    pub(super) fn new(patterns: &'a [Pattern]) -> Self {
-        let values = vec![None; patterns.len()];
-        Self { patterns, values, lines: Default::default(), tail: VecDeque::new(), stored_bytes: 0 }
+    pub(super) fn new(definition: &'a Definition) -> Self {
+        let values = definition.metrics.iter().map(|pattern| pattern.default.map(Ok)).collect();
+        Self { definition, failure: None, values, lines: Default::default(), tail: VecDeque::new(), stored_bytes: 0 }
     }
 
     /// Scans the task's log while it writes it to `path`.
@@ -71,12 +73,16 @@ impl<'a> Scanner<'a> {
 
     fn end_line(&mut self, stream: usize) {
         let line = std::mem::take(&mut self.lines[stream]);
-        if self.patterns.is_empty() || !(1..=MAX_LINE_BYTES).contains(&line.len()) {
+        let Definition { metrics, fail_on, .. } = self.definition;
+        if metrics.is_empty() && fail_on.is_none() || !(1..=MAX_LINE_BYTES).contains(&line.len()) {
             return;
         }
         let line = without_colors(&line);
-        for (pattern, value) in self.patterns.iter().zip(&mut self.values) {
-            if let Some(found) = pattern.value(&line) {
+        if self.failure.is_none() && fail_on.as_ref().is_some_and(|pattern| pattern.matches(&line)) {
+            self.failure = Some(format!("{:.200}", line.trim()));
+        }
+        for (pattern, value) in metrics.iter().zip(&mut self.values) {
+            if let Some(found) = pattern.read(&line) {
                 *value = Some(found.map_err(|error| error.to_string()));
             }
         }
@@ -109,14 +115,14 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "spec: a.yaml\nload: {service: a}\nmetrics: {tps: {match: '^tps ([0-9]+)$'}}").unwrap();
         let (definition, _) = ExperimentFile::read(file.path()).unwrap().0.definition(&Default::default()).unwrap();
-        let mut scanner = Scanner::new(&definition.metrics);
+        let mut scanner = Scanner::new(&definition);
         for (stream, data) in [(0, &b"tps 1\r\x1b[1mtps 4"[..]), (1, b"warning \xff\n"), (0, b"2\x1b[0m\r\ntps ")] {
             scanner.scan(stream, data);
         }
         (0..4096).for_each(|_| scanner.scan(0, &[b'7'; 1024]));
         assert!(scanner.lines[0].len() < 2 * MAX_LINE_BYTES && scanner.tail.len() == TAIL_BYTES);
         scanner.scan(0, b"\n");
-        assert_eq!(scanner.values, [Some(Ok(42.0))]);
+        assert_eq!(scanner.values[0].clone().unwrap().unwrap().value, 42.0);
         assert_eq!(scanner.tail(3), "77\n");
     }
 }

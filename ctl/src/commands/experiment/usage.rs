@@ -82,7 +82,7 @@ impl<'a> Sampler<'a> {
                 tasks.into_iter().for_each(|task| Span::note(&mut spans, task));
             }
         }
-        summarize(&spans, self.stack, &self.load_service).ok_or(error)
+        Some(summarize(&spans, self.stack, &self.load_service)).filter(|usage| !usage.replicas.is_empty()).ok_or(error)
     }
 
     /// Adds the usage without load. The load must have ended.
@@ -94,18 +94,28 @@ impl<'a> Sampler<'a> {
         }
     }
 
-    /// `None` if no container could be sampled. The report says so if a step has no baseline.
+    /// `None` if nothing could be sampled. The report says so if a step has no baseline.
     async fn measure_baseline(&self) -> Option<Usage> {
         let mut spans = BTreeMap::new();
         for pause in [Duration::ZERO, BASELINE_DURATION] {
             sleep(pause).await;
-            self.sample().await.tasks.into_iter().for_each(|task| Span::note(&mut spans, task));
+            // The load's nodes have no container yet, so all nodes are sampled themselves.
+            let (containers, hosts) =
+                tokio::join!(self.sample(), self.stats(wire::StatsRequest { targets: Vec::new(), nodes: true }));
+            containers
+                .tasks
+                .into_iter()
+                .chain(hosts.nodes.into_iter().map(host_sample))
+                .for_each(|task| Span::note(&mut spans, task));
         }
-        summarize(&spans, self.stack, &self.load_service)
+        Some(summarize(&spans, self.stack, &self.load_service)).filter(|usage| *usage != Usage::default())
     }
 
     async fn sample(&self) -> wire::StatsResponse {
-        let request = wire::StatsRequest { targets: vec![self.stack.name.to_string()], nodes: false };
+        self.stats(wire::StatsRequest { targets: vec![self.stack.name.to_string()], nodes: false }).await
+    }
+
+    async fn stats(&self, request: wire::StatsRequest) -> wire::StatsResponse {
         let failure = match timeout(SAMPLE_TIMEOUT, self.containers.clone().stats(request)).await {
             Ok(Ok(response)) => return response.into_inner(),
             Ok(Err(status)) => status.message().to_owned(),
@@ -141,6 +151,17 @@ impl<'a> Sampler<'a> {
             }
         }
         counts
+    }
+}
+
+/// A node's sample, as that of a container that belongs to no service and uses nothing.
+fn host_sample(wire::NodeUsage { node, usage }: wire::NodeUsage) -> wire::TaskUsage {
+    let usage = usage.map(|usage| wire::Usage { at: usage.at, host: usage.host, ..Default::default() });
+    wire::TaskUsage {
+        task: Some(wire::TaskName { task: node.clone(), name: String::new() }),
+        service: String::new(),
+        node,
+        usage,
     }
 }
 
@@ -220,8 +241,8 @@ fn rounded(value: f64) -> f64 {
     (value * 10_000.0).round() / 10_000.0
 }
 
-/// `None` if no container was sampled twice.
-fn summarize(spans: &BTreeMap<String, Span>, stack: &StackSpec, load_service: &str) -> Option<Usage> {
+/// The usage of the containers and nodes that were sampled twice.
+fn summarize(spans: &BTreeMap<String, Span>, stack: &StackSpec, load_service: &str) -> Usage {
     let replica = |span: &Span| {
         let (_, spec) = stack.services.iter().find(|(name, _)| name.as_str() == span.service)?;
         Some(ReplicaUsage {
@@ -259,7 +280,7 @@ fn summarize(spans: &BTreeMap<String, Span>, stack: &StackSpec, load_service: &s
     let mut replicas: Vec<ReplicaUsage> = spans.values().filter_map(replica).collect();
     replicas.sort_by(|a, b| a.name.cmp(&b.name));
     let nodes = by_node.into_iter().filter_map(node).collect();
-    (!replicas.is_empty()).then_some(Usage { replicas, nodes, baselines: Vec::new() })
+    Usage { replicas, nodes, baselines: Vec::new() }
 }
 
 /// In CPUs.
