@@ -13,6 +13,7 @@ use roster_controller_core::{
     state::{ClusterState, Service, command::Command},
 };
 use roster_model::{
+    cause::Cause,
     feature::Feature,
     id::ServiceId,
     spec::{Autoscale, MILLI, Measure},
@@ -122,6 +123,9 @@ impl Autoscaler {
                 UsageSample::Unknown => {}
             }
         }
+        let fits_nowhere =
+            |task: &&Arc<Task>| task.desired == Desired::Run && matches!(task.status.cause, Some(Cause::NoNode { .. }));
+        load.unplaced = state.tasks_of(&service.id).filter(fits_nowhere).count().try_into().unwrap_or(u32::MAX);
         (load, problem)
     }
 }

@@ -16,8 +16,9 @@
 //!
 //! **Scaling up** needs two samples whose averaging windows do not overlap. So one busy second changes nothing; and
 //! once the earlier sample shows the load starting to rise, the later one covers only the new load: a jump causes one
-//! decision, with the right count. **Scaling down** needs every sample of the whole delay to allow it, and goes to the
-//! highest count among them.
+//! decision, with the right count. A rise that is small next to the load's recent noise must show in longer means.
+//! **Scaling down** goes to the count for the mean of the whole delay, or for the highest load that lasted longer than a
+//! peak.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -27,8 +28,13 @@ use crate::leader::usage::TASK_WINDOW;
 
 /// Interval between samples. Metrics are at most this old.
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// Minimum distance between two samples whose averaging windows do not overlap.
-const APART: Duration = TASK_WINDOW.saturating_add(SAMPLE_INTERVAL);
+/// The samples between two whose averaging windows do not overlap.
+const BETWEEN: usize = (TASK_WINDOW.as_secs() / SAMPLE_INTERVAL.as_secs()) as usize;
+/// The number of samples in a mean, and by how many times the noise it must exceed what the replicas can take.
+const UP_WINDOWS: [(usize, u64); 3] = [(1, 5), (5, 3), (15, 0)];
+const NOISE_SAMPLES: usize = 120;
+/// A load that lasts for fewer samples is a peak, such as a healthcheck's.
+const SUSTAINED_SAMPLES: usize = 8;
 /// Samples further apart than this have a gap between them.
 const GAP: Duration = Duration::from_secs(5);
 /// How far a replica's load may exceed the target, in percent, before another replica is added.
@@ -41,6 +47,8 @@ pub(super) struct Load {
     pub(super) total: u64,
     /// Number of counted replicas: those that have been up long enough and have fresh metrics.
     pub(super) measured: u32,
+    /// The replicas that fit on no node, and so have no load.
+    pub(super) unplaced: u32,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,18 +59,18 @@ pub(super) struct Decision {
 
 /// The recent samples of one service's load.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Samples(VecDeque<Sample>);
+pub(super) struct Samples {
+    /// The newest first.
+    recent: VecDeque<Sample>,
+    last_up: Option<Duration>,
+}
 
 #[derive(Clone, Copy, Debug)]
 struct Sample {
     at: Duration,
     total: u64,
-    /// Fewer replicas than this would be overloaded.
-    least: u32,
-    /// The load needs more replicas than `max` allows.
-    is_capped: bool,
-    /// More replicas than this would be underused, even if the uncounted ones were at the target load.
-    most: u32,
+    /// The replicas whose load is not known.
+    unknown: u32,
 }
 
 impl Samples {
@@ -74,46 +82,72 @@ impl Samples {
         load: Load,
         now: Duration,
     ) -> Option<Decision> {
-        if self.0.back().is_some_and(|last| last.at + GAP < now) {
-            self.0.clear();
+        if self.recent.front().is_some_and(|last| last.at + GAP < now) {
+            self.recent.clear();
         }
-        let within = |count: u64| {
-            let count = u32::try_from(count).unwrap_or(u32::MAX);
-            count.min(autoscale.max).max(autoscale.min)
-        };
-        let target = autoscale.target.max(1);
-        let unknown = u64::from(replicas.saturating_sub(load.measured));
-        let least = load.total.saturating_mul(100).div_ceil(target.saturating_mul(100 + BAND));
-        let look = Sample {
-            at: now,
-            total: load.total,
-            least: within(least),
-            is_capped: least > u64::from(autoscale.max),
-            most: within(load.total.div_ceil(target).saturating_add(unknown)),
-        };
-        self.0.push_back(look);
-        let kept = autoscale.down_after.max(APART);
-        while self.0.get(1).is_some_and(|second| second.at + kept <= now) {
-            self.0.pop_front();
+        let unknown = replicas.saturating_sub(load.measured).saturating_sub(load.unplaced);
+        self.recent.push_front(Sample { at: now, total: load.total, unknown });
+        let in_delay = self
+            .recent
+            .iter()
+            .position(|sample| sample.at + autoscale.down_after <= now)
+            .map(|oldest| oldest.max(BETWEEN + 1) + 1);
+        self.recent.truncate(in_delay.map_or(usize::MAX, |count| count + NOISE_SAMPLES));
+        let totals: Vec<u64> = self.recent.iter().map(|sample| sample.total).collect();
+        if let Some(decision) = up(autoscale, replicas, &totals) {
+            self.last_up = Some(now);
+            return Some(decision);
         }
-        self.up(autoscale, replicas, look).or_else(|| self.down(autoscale, replicas, now))
+        let in_delay = in_delay.filter(|_| self.last_up.is_none_or(|at| at + autoscale.down_after < now))?;
+        let level = sustained_load(&totals, in_delay)?;
+        let unknown = self.recent.iter().take(in_delay).map(|sample| sample.unknown).max()?;
+        let to = within_bounds(autoscale, level.div_ceil(autoscale.target.max(1)).saturating_add(unknown.into()));
+        (to < replicas).then(|| Decision { to, why: words(autoscale, level, Some(autoscale.down_after)) })
     }
+}
 
-    fn up(&self, autoscale: &Autoscale, replicas: u32, look: Sample) -> Option<Decision> {
-        let earlier = self.0.iter().rev().find(|earlier| earlier.at + APART <= look.at)?;
-        if look.least <= replicas || earlier.least <= replicas {
-            return None;
-        }
-        let capped = if look.is_capped { ", and no more replicas are allowed" } else { "" };
-        Some(Decision { to: look.least, why: format!("{}{capped}", words(autoscale, look.total, None)) })
-    }
+/// `totals` begin with the newest.
+fn up(autoscale: &Autoscale, replicas: u32, totals: &[u64]) -> Option<Decision> {
+    let noise = noise(&totals[..totals.len().min(NOISE_SAMPLES)]);
+    UP_WINDOWS.into_iter().find_map(|(length, factor)| {
+        let needed = |total: u64| {
+            let certain = total.saturating_sub(noise.saturating_mul(factor));
+            certain.saturating_mul(100).div_ceil(autoscale.target.max(1).saturating_mul(100 + BAND))
+        };
+        let earlier = mean(totals.get(length + BETWEEN..2 * length + BETWEEN)?);
+        // A long mean is still high after the load has fallen.
+        let total = mean(&totals[..length]).min(totals[0]);
+        let to = within_bounds(autoscale, needed(total));
+        let capped = if needed(total) > u64::from(autoscale.max) { ", and no more replicas are allowed" } else { "" };
+        (to.min(within_bounds(autoscale, needed(earlier))) > replicas)
+            .then(|| Decision { to, why: format!("{}{capped}", words(autoscale, total, None)) })
+    })
+}
 
-    fn down(&self, autoscale: &Autoscale, replicas: u32, now: Duration) -> Option<Decision> {
-        let is_whole = self.0.front().is_some_and(|first| first.at + autoscale.down_after <= now);
-        let to = self.0.iter().map(|look| look.most).max().filter(|most| is_whole && *most < replicas)?;
-        let total = self.0.iter().map(|look| look.total).max()?;
-        Some(Decision { to, why: words(autoscale, total, Some(autoscale.down_after)) })
-    }
+/// By how much a sample lies outside the range of its independent neighbours, on average. Steps and ramps add nothing.
+fn noise(totals: &[u64]) -> u64 {
+    let outlying = |samples: &[u64]| {
+        let (first, middle, last) = (samples[0], samples[BETWEEN + 1], samples[samples.len() - 1]);
+        middle.abs_diff(middle.clamp(first.min(last), first.max(last)))
+    };
+    mean(&totals.windows(2 * BETWEEN + 3).map(outlying).collect::<Vec<_>>())
+}
+
+/// The load of the newest `count` samples without its peaks. The newest may be the beginning of a rise.
+fn sustained_load(totals: &[u64], count: usize) -> Option<u64> {
+    let runs = totals.windows(SUSTAINED_SAMPLES.min(count)).take(count);
+    let highest = runs.filter_map(|run| run.iter().copied().min()).max()?;
+    // Without the noise as a margin, a load that just fits would be scaled down and up in turn.
+    let usual = mean(totals.get(..count)?).saturating_add(noise(&totals[..count]));
+    Some(highest.max(usual).max(totals[0]))
+}
+
+fn mean(values: &[u64]) -> u64 {
+    values.iter().copied().fold(0, u64::saturating_add) / values.len().max(1) as u64
+}
+
+fn within_bounds(autoscale: &Autoscale, count: u64) -> u32 {
+    u32::try_from(count).unwrap_or(u32::MAX).min(autoscale.max).max(autoscale.min)
 }
 
 /// Formats the reason, such as `410 requests per second, target 50 per replica`.

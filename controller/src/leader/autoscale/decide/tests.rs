@@ -7,6 +7,8 @@
 //! leader                                 another one leads, which has seen nothing
 //! ```
 
+mod queues;
+
 use std::{collections::BTreeMap, fmt::Write, time::Duration};
 
 use proptest::prelude::*;
@@ -45,6 +47,8 @@ fn play(text: &str) -> String {
 
 impl Stage {
     fn configure(&mut self, options: &[&str]) {
+        // As in the leader, another policy begins without samples.
+        self.looks = Samples::default();
         let options: BTreeMap<&str, u64> = options
             .iter()
             .map(|option| option.split_once('=').expect("KEY=VALUE"))
@@ -72,7 +76,7 @@ impl Stage {
             self.now += SAMPLE_INTERVAL;
             let measured = self.replicas.saturating_sub(self.starting);
             let seen = total * MILLI * u64::from(measured) / u64::from(self.replicas.max(1));
-            let load = Load { total: seen, measured };
+            let load = Load { total: seen, measured, unplaced: 0 };
             if let Some(Decision { to, why }) = self.looks.decide(&self.autoscale, self.replicas, load, self.now) {
                 writeln!(self.output, "  {:>4} s  {} → {to}: {why}", self.now.as_secs(), self.replicas)
                     .expect("a string");
@@ -130,7 +134,7 @@ proptest! {
             now += SAMPLE_INTERVAL;
             let measured = replicas.saturating_sub(silent);
             let total = load * MILLI * u64::from(measured) / u64::from(replicas);
-            if let Some(Decision { to, .. }) = looks.decide(&autoscale, replicas, Load { total, measured }, now) {
+            if let Some(Decision { to, .. }) = looks.decide(&autoscale, replicas, Load { total, measured, unplaced: 0 }, now) {
                 prop_assert!((min..=max).contains(&to) && to != replicas, "{replicas} → {to}");
                 if to > replicas {
                     last_up = Some(now);
