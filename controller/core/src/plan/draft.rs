@@ -444,6 +444,10 @@ impl Draft {
                     (service, task.slot.clone(), task.spec_version)
                 }
             };
+            // The update may have waited for this slot to get its task.
+            if matches!(unplaced, Unplaced::New(_)) && version != service.spec_version {
+                self.wake_in(Duration::ZERO);
+            }
             let kind = (service.id.clone(), version);
             let cause = match &explained {
                 // Global, namespace-sharing and pinned tasks each need a specific node, so their causes differ.

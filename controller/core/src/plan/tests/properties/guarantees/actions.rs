@@ -413,15 +413,16 @@ fn on_volume(Simulation { world, hosts, .. }: &mut Simulation, volume: VolumeNam
             world.apply(Command::DiscardCopies { copies, expired: false });
         }
         VolumeAction::Remove => {
+            let needs_it = |service: &Arc<Service>| {
+                let mut slots = (1..=service.replicas().unwrap_or_default()).map(Slot::Replica);
+                !service.removing && slots.any(|slot| service.spec.task.volumes_in(&slot).any(|name| name == volume))
+            };
+            let is_needed = world.state.services.values().any(needs_it);
+            assert!(!is_needed || !world.state.volume_users().get(&volume).is_empty(), "a prune would remove {volume}");
             let volumes = || [volume.clone()].into();
             if world.apply(Command::BeginRemovingVolumes { volumes: volumes(), force: false }) == Outcome::Applied {
                 assert!(hosts.running().all(|it| it.volume.as_ref() != Some(&volume)), "{volume} is in use");
-                let needs_it = |service: &Arc<Service>| {
-                    let mut slots = (1..=service.replicas().unwrap_or_default()).map(Slot::Replica);
-                    !service.removing
-                        && slots.any(|slot| service.spec.task.volumes_in(&slot).any(|name| name == volume))
-                };
-                assert!(!world.state.services.values().any(needs_it), "a service needs {volume}");
+                assert!(!is_needed, "a service needs {volume}");
                 hosts.data.remove(&volume);
             }
             world.apply(Command::ForgetVolumes { volumes: volumes() });
