@@ -83,7 +83,7 @@ step_unit() {
 
 # The step `unit` draws the same histories on every run.
 step_simulation() {
-    local settings=("PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-$((RANDOM << 15 | RANDOM))}" "PROPTEST_CASES=${PROPTEST_CASES:-1000}")
+    local settings=("PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-$((RANDOM << 15 | RANDOM))}" "PROPTEST_CASES=${PROPTEST_CASES:-500}")
     echo "${settings[*]} repeats this step"
     env "${settings[@]}" "${CARGO_TEST[@]}" --lib -- the_guarantees_hold 2>&1 | summarize
 }

@@ -20,11 +20,13 @@ pub(crate) fn question(experiment: &Experiment, runs: &[RunStats]) -> String {
         .iter()
         .map(|varied| {
             let of = if varied.is_replicas { format!("replicas of {}", varied.name) } else { varied.name.clone() };
-            format!("{of}: {}", varied.values.join(", "))
+            // Several values are the labels of the results.
+            let is_hidden = varied.values.len() == 1 && redaction::is_credential(&varied.name);
+            format!("{of}: {}", if is_hidden { redaction::HIDDEN.to_owned() } else { varied.values.join(", ") })
         })
         .collect();
     let has = |kind| runs.iter().any(|run| run.kind == kind);
-    let url = redaction::urls(&experiment.url);
+    let url = redaction::text(&experiment.url);
     let asked = match &experiment.limit {
         _ if url.is_empty() => {
             format!("What {} does the load achieve?", experiment.metrics.first().map_or("run time", |it| it.label()))
@@ -115,7 +117,7 @@ fn best_cell(experiment: &Experiment, grid: &Grid, checks: &[limits::Check]) -> 
     headline.extend(Level::deciding(best).failures().map(|failures| format!(" At that rate, {failures}.")));
     let name = grid.name(series, best);
     let missed = checks.iter().find(|check| check.name == name && !check.missed.is_empty());
-    headline.extend(missed.map(|check| format!(" But {}.", check.missed.join(", and "))));
+    headline.extend(missed.map(|check| format!(" That misses a limit: {}.", check.missed.join(", and "))));
     let mut sentences = vec![headline];
     if best.values().len() == 1 {
         sentences.push("That is the result of a single run.".to_owned());

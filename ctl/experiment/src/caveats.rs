@@ -54,7 +54,7 @@ fn few_requests(experiment: &Experiment, grid: &Grid) -> Option<String> {
     let error = share(experiment.limit.as_ref()?.uncertainty(fewest as f64)?);
     let advice = if experiment.quick { "" } else { " Set a longer `step`." };
     Some(format!(
-        "The deciding step{with} had only {} requests, so the result may be off by {error}, and is more likely too high.{advice}",
+        "The deciding step{with} had only {} requests, so the result may be off by up to {error}.{advice}",
         count(fewest)
     ))
 }

@@ -15,6 +15,9 @@ use crate::{
 /// all, and by this many standard deviations of their number.
 const MAX_BACKLOG: f64 = 0.03;
 const BACKLOG_DEVIATIONS: f64 = 1.5;
+/// A queue that grows until requests time out gives the others a mean latency of about half the timeout. Requests that
+/// hang for another reason do not.
+const QUEUED_SHARE_OF_TIMEOUT: f64 = 0.4;
 
 /// What became of the requests of one period of load.
 #[derive(Clone, Debug)]
@@ -52,10 +55,14 @@ impl Responses {
     }
 
     /// Whether the responses have fallen behind requests at a constant rate.
-    pub fn is_overloaded(&self) -> bool {
+    pub fn is_overloaded(&self, timeout: Duration) -> bool {
         let (sent, backlog) = (self.sent as f64, self.latency.len().saturating_sub(self.completed) as f64);
-        let in_service = sent * self.early_latency.div_duration_f64(self.length);
-        backlog - in_service > (MAX_BACKLOG * sent).max(BACKLOG_DEVIATIONS * sent.sqrt())
+        let tolerated = (MAX_BACKLOG * sent).max(BACKLOG_DEVIATIONS * sent.sqrt());
+        // Under heavy overload, even the first second has a queue.
+        let plausible = (self.length / 4).max(2 * Duration::from_micros(self.latency.min()));
+        let in_service = sent * self.early_latency.min(plausible).div_duration_f64(self.length);
+        let is_queued = self.mean_latency() > timeout.mul_f64(QUEUED_SHARE_OF_TIMEOUT);
+        backlog - in_service > tolerated || is_queued && self.timeouts as f64 > tolerated
     }
 
     pub(crate) fn mean_latency(&self) -> Duration {

@@ -2,7 +2,7 @@
 
 use crate::{record::Experiment, run_stats::RunStats};
 
-const HIDDEN: &str = "***";
+pub(crate) const HIDDEN: &str = "***";
 /// Parts of the names of variables, headers and parameters that hold credentials.
 const CREDENTIAL_NAMES: [&str; 8] = ["pass", "pwd", "secret", "token", "key", "auth", "cookie", "credential"];
 /// Hiding a shorter value would garble numbers and words.
@@ -23,7 +23,7 @@ const PLAIN_KEYS: [&str; 12] = [
     "warm_up",
 ];
 
-fn is_credential(name: &str) -> bool {
+pub(crate) fn is_credential(name: &str) -> bool {
     CREDENTIAL_NAMES.iter().any(|part| name.to_lowercase().contains(part))
 }
 
@@ -38,16 +38,17 @@ pub(crate) fn line(line: &str) -> String {
     }
 }
 
-/// URLs without their passwords, and without the values of parameters such as `token`.
-pub(crate) fn urls(text: &str) -> String {
-    hide(text, &Vec::from_iter(url_credentials(text)))
+/// The text without the credentials that it labels as such.
+pub(crate) fn text(text: &str) -> String {
+    hide(text, &Vec::from_iter(inline_credentials(text)))
 }
 
 /// Hides the inputs' credentials where a run repeats them: in a load's output, and in the commands of `exec` actions.
 pub(crate) fn hide_credentials(experiment: &Experiment, runs: &mut [RunStats]) {
     let files = experiment.inputs.iter().map(|input| &input.stack).chain([&experiment.spec, &experiment.file]);
     let lines = files.flat_map(|file| file.lines());
-    let mut values: Vec<&str> = lines.flat_map(|line| url_credentials(line).chain(assigned_credential(line))).collect();
+    let mut values: Vec<&str> =
+        lines.flat_map(|line| inline_credentials(line).chain(assigned_credential(line))).collect();
     values.retain(|value| value.len() >= MIN_LENGTH);
     // A value may contain a shorter one.
     values.sort_by_key(|value| (std::cmp::Reverse(value.len()), *value));
@@ -59,7 +60,7 @@ pub(crate) fn hide_credentials(experiment: &Experiment, runs: &mut [RunStats]) {
             .map(|event| &mut event.text)
             .chain(run.faults.iter_mut().map(|fault| &mut fault.text));
         for text in actions.chain(run.output.as_mut().map(|output| &mut output.text)).chain(&mut run.doubts) {
-            *text = urls(&hide(text, &values));
+            *text = self::text(&hide(text, &values));
         }
     }
 }
@@ -73,11 +74,12 @@ fn assigned_credential(line: &str) -> Option<&str> {
     is_credential(name).then(|| value.trim_matches([' ', '"', '\'']))
 }
 
-fn url_credentials(text: &str) -> impl Iterator<Item = &str> {
-    let urls = text.split([' ', '\n', '"', '\'', ',']).filter_map(|word| Some(word.split_once("://")?.1));
-    let found = urls.flat_map(|url| {
-        let password = url.rsplit_once('@').and_then(|(login, _)| login.split_once(':')).map(|(_, password)| password);
-        url.split(['?', '&']).skip(1).filter_map(assigned_credential).chain(password)
-    });
-    found.filter(|value| value.len() >= MIN_LENGTH)
+/// The values in `password=VALUE`, `--password VALUE` and `scheme://user:VALUE@host`.
+fn inline_credentials(text: &str) -> impl Iterator<Item = &str> {
+    let words = || text.split([' ', '\n', '"', '\'', ',', ';', '?', '&']).filter(|word| !word.is_empty());
+    let assigned = words().filter_map(|word| word.split_once('='));
+    let options = words().zip(words().skip(1)).filter(|(name, _)| name.starts_with("--") && !name.contains('='));
+    let named = assigned.chain(options).filter(|(name, _)| is_credential(name)).map(|(_, value)| value);
+    let in_urls = words().filter_map(|word| Some(word.split_once("://")?.1.rsplit_once('@')?.0.split_once(':')?.1));
+    named.chain(in_urls).filter(|value| value.len() >= MIN_LENGTH)
 }

@@ -241,6 +241,7 @@ async fn run_all(
     // An rctl that was killed may have left its stack.
     driver.clear(plan.stack.as_str()).await?;
     let left: Vec<&Planned> = planned.iter().filter(|planned| !planned.is_done(runs)).collect();
+
     // Not `runs.len()`, which includes the excluded runs that are repeated.
     for (number, next) in (planned.len() - left.len() + 1..).zip(left) {
         let run = driver.run(next, runs, plan.cells.get(&next.cell), progress).await?;
@@ -258,7 +259,10 @@ async fn run_all(
         let cleared = driver.clear(plan.stack.as_str()).await;
         progress.done(&what, run, plan.time_of(next));
         cleared?;
-        if run.kind == Kind::Own && !runs.iter().any(Run::is_valid) {
+        // When the command is repeated, a combination that always fails must not keep the others from being tried.
+        let has_untried =
+            runs.len() > 1 && planned.iter().any(|planned| runs.iter().all(|run| run.cell != planned.cell));
+        if run.kind == Kind::Own && !has_untried && !runs.iter().any(Run::is_valid) {
             return Err(Error::Refused(format!(
                 "the first run failed, so the experiment stops: correct the files, and run the same command again. The \
                  output is in {}",
@@ -330,6 +334,7 @@ fn result(experiment: &Experiment, run: &Run) -> String {
         }
         (Kind::Faults | Kind::Stages, _) => failures,
         (Kind::Rates | Kind::Users, _) => match run.steps.iter().filter(|step| step.held == Some(false)).count() {
+            0 if run.steps.iter().any(|step| step.overloaded) => format!("overloaded; {failures}"),
             0 => failures,
             missed => format!("{missed} of {} steps missed the limit; {failures}", run.steps.len()),
         },

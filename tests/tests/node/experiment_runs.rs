@@ -58,6 +58,18 @@ fn a_failed_first_run_stops_the_experiment_and_is_repeated() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_combination_that_always_fails_does_not_block_the_others() {
+    let cluster = Cluster::start();
+    let (experiment, file) = (Experiment::new(&cluster, "results"), format!("{BENCH}\nvary: {{N: [1, 2]}}"));
+    write_bench(&cluster, "exit 1");
+    experiment.run(&file, 1, &["the first run failed"]);
+    write_bench(&cluster, &format!("echo tps $1; test $1 != {}", experiment.results.table("runs.csv")[0]["vary.N"]));
+    experiment.run(&file, 3, &["1 of 2 runs failed"]);
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_wrong_program_or_pattern_or_a_timeout_is_named_and_can_be_corrected() {
     let cluster = Cluster::start();
     let experiment = Experiment::new(&cluster, "results");

@@ -30,7 +30,7 @@ pub(super) fn answer(experiment: &Experiment, grid: &Grid) -> Vec<String> {
     let overload = all.iter().find(|(level, _)| level.is_overloaded()).and_then(|(level, with)| {
         let completed = rate(level.throughput()?.value);
         Some(format!(
-            "At {}{with}, the stack is overloaded: it completes {completed}, and latency keeps growing.",
+            "At {}{with}, the stack is overloaded: it completes {completed} of them, and latency keeps growing.",
             level.name()
         ))
     });

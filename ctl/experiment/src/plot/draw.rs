@@ -199,12 +199,13 @@ impl Canvas {
             .collect();
         moments.sort_by(|a, b| a.0.total_cmp(&b.0));
         let (top, bottom, above) = (self.top - 4.0, self.bottom, self.top - 10.0);
-        for (at, _) in &moments {
+        // Lines that touch would hide the data.
+        for (at, _) in moments.chunk_by(|a, b| b.0 - a.0 < 6.0).map(|close| close[0]) {
             self.add(format_args!("<path class=\"moment\" d=\"M{at:.1} {top:.1}V{bottom:.1}\"/>"));
         }
-        for group in moments.chunk_by(|a, b| b.0 - a.0 < 44.0) {
+        for group in moments.chunk_by(|a, b| b.0 - a.0 < 88.0) {
             let ((first, from), (last, to)) = (group[0], group[group.len() - 1]);
-            let text = if group.len() == 1 { from.to_owned() } else { format!("{from}–{to}") };
+            let text = if group.len() == 1 { format!("event {from}") } else { format!("events {from}–{to}") };
             let at = (first + last) / 2.0;
             if !from.is_empty() {
                 self.add(format_args!("<text class=\"middle\" x=\"{at:.1}\" y=\"{above:.1}\">{}</text>", Text(text)));

@@ -28,7 +28,10 @@ pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid, is_ma
     let fits: Vec<_> = grid.series.iter().map(|series| unit.and_then(|_| fit(series, experiment.seed))).collect();
     page.heading(2, &grid.axis.map_or_else(|| subject(grid), |axis| format!("{} by {}", subject(grid), axis.title())));
     if grid.places().any(|(_, place)| place.median().is_some()) {
-        page.figure(&[Plot { low: !is_main, ..plot(experiment, grid, &fits, false) }], &explanation(grid, &fits));
+        page.figure(
+            &[Plot { low: !is_main || grid.places().count() == 1, ..plot(experiment, grid, &fits, false) }],
+            &explanation(grid, &fits),
+        );
     }
     page.table(&table(grid));
     compared(page, grid);
@@ -113,6 +116,10 @@ fn plot(experiment: &Experiment, grid: &Grid, fits: &[Option<Fit>], each: bool) 
             names.push(Name { style, text: series.name.clone(), at });
         }
     }
+    for y in grid.metric.iter().filter(|_| !each).flat_map(|metric| [metric.min, metric.max]).flatten() {
+        extent.push(y);
+        marks.push(Mark::Level { y, text: format!("limit {}", significant(y)) });
+    }
     bands.extend(marks);
     let per = grid.axis.filter(|_| each).and_then(Scaled::unit).map(|unit| format!(" per {unit}")).unwrap_or_default();
     let by = grid.axis.map(|axis| format!(", by {}", axis.title())).unwrap_or_default();
@@ -136,10 +143,15 @@ pub(super) fn across(experiment: &Experiment, grid: &Grid) -> Axis {
     let counts = axis.counts();
     let most = counts.last().copied().unwrap_or(1.0);
     // The marks of single runs are left of their median.
-    let from = if counts.first() == Some(&0.0) { -0.06 * most } else { 0.0 };
+    let from = match counts.first() {
+        Some(0.0) => -0.06 * most,
+        // From zero, values such as 8080 and 8081 would be one point.
+        Some(&least) if least > 0.8 * most && least < most => least - 0.2 * (most - least),
+        _ => 0.0,
+    };
     Axis {
         name: capitalized(&axis.title()),
-        scale: Scale::Linear { from, to: most * 1.03 },
+        scale: Scale::Linear { from, to: most + 0.03 * (most - from) },
         ticks: counts.into_iter().map(|count| (count, axis.label(count))).collect(),
     }
 }
@@ -149,7 +161,7 @@ fn explanation(grid: &Grid, fits: &[Option<Fit>]) -> String {
     let (run, steps) = match grid.metric {
         Some(_) => ("one run", ""),
         None => (
-            "the throughput at the highest rate at which a run met the limit",
+            "the highest throughput that a run sustained within the limit",
             "; because rates rise in steps, it extends to the next step",
         ),
     };

@@ -19,7 +19,7 @@ pub(super) fn write(page: &mut Page, experiments: &[(Experiment, Vec<Run>)], nam
         }
     };
     let of = |value: fn(&Experiment) -> String| all.iter().map(|experiment| value(experiment)).collect::<Vec<_>>();
-    row("URL", of(|experiment| redaction::urls(&experiment.url)));
+    row("URL", of(|experiment| redaction::text(&experiment.url)));
     row("Limit", of(|experiment| experiment.limit.as_ref().map(limits::describe).unwrap_or_default()));
     row("Repetitions", of(|experiment| experiment.repetitions.to_string()));
     row("Experiment file", own_lines(&of(|experiment| experiment.file.clone())));

@@ -6,7 +6,7 @@ use crate::{
     grid::Grid,
     levels::{Level, levels},
     number::{significant, time},
-    plot::{Axis, Mark, Name, Plot, Point},
+    plot::{Axis, Mark, Name, Plot, Point, Scale},
     record::Experiment,
     run_stats::percentiles,
     statistics::Median,
@@ -119,31 +119,41 @@ impl Figure<'_> {
         value: impl Fn(&Level) -> Option<Median>,
         axis: impl Fn(Vec<f64>) -> Axis,
     ) -> Option<Plot> {
+        // With a single load, the cells stand side by side.
+        let has_one_load = self.levels().zip(self.levels().skip(1)).all(|(a, b)| a.load == b.load);
         let (mut marks, mut names, mut heights) = (Vec::new(), Vec::new(), Vec::new());
         for (style, (name, levels)) in self.curves.iter().enumerate() {
             let known: Vec<(&Level, Median)> = levels.iter().filter_map(|level| Some((level, value(level)?))).collect();
-            let position = |(level, median): &(&Level, Median)| (level.load, median.value);
+            let position = |(level, median): &(&Level, Median)| {
+                (if has_one_load { style as f64 } else { level.load }, median.value)
+            };
             marks.push(Mark::Line { style, points: known.iter().map(position).map(Some).collect() });
             for point @ (_, median) in &known {
                 let interval = median.interval.map(|interval| (interval.low, interval.high));
                 heights.extend(interval.map_or([median.value; 2], Into::into));
                 marks.push(Mark::Point { style, at: position(point), kind: Point::Median(interval), aside: 0.0 });
             }
-            names.extend(known.last().filter(|_| !name.is_empty()).map(|end| Name {
+            names.extend(known.last().filter(|_| !name.is_empty() && !has_one_load).map(|end| Name {
                 style,
                 text: name.clone(),
                 at: position(end),
             }));
             // The labels of neighbouring points would overlap.
             let worst = known.iter().max_by(|a, b| a.0.failed_fraction().total_cmp(&b.0.failed_fraction()));
-            marks.extend(
-                worst.and_then(|point| Some(Mark::Note { at: position(point), text: point.0.failure_label()? })),
-            );
+            let failed = worst.and_then(|point| Some((point, point.0.failure_label()?)));
+            let overloaded =
+                known.iter().find(|(level, _)| level.is_overloaded()).map(|point| (point, "overloaded".to_owned()));
+            marks.extend(failed.or(overloaded).map(|(point, text)| Mark::Note { at: position(point), text }));
         }
         let (by, across) =
             if self.is_closed_loop { ("users", "Users") } else { ("rate", "Offered requests per second") };
         let title = format!("{what} by {by}{}; the table below has the values", self.with);
-        let x = Axis::counting(across, self.levels().map(|level| level.load).fold(0.0, f64::max));
+        let x = if has_one_load {
+            let ticks = self.curves.iter().enumerate().map(|(index, (name, _))| (index as f64, name.clone())).collect();
+            Axis { name: format!("At {}", self.levels().next()?.name()), scale: Scale::Slots(self.curves.len()), ticks }
+        } else {
+            Axis::counting(across, self.levels().map(|level| level.load).fold(0.0, f64::max))
+        };
         (!heights.is_empty()).then(|| Plot { title, x, y: axis(heights), marks, names, low: true })
     }
 }

@@ -70,11 +70,7 @@ impl Page {
 
     /// One or more plots with a shared caption.
     pub(super) fn figure(&mut self, plots: &[Plot], caption: &str) -> &mut Self {
-        for mut plot in plots.iter().cloned() {
-            // In a figure, only the lowest plot needs the title of the shared axis.
-            plot.x.name.clone_from(&plots[plots.len() - 1].x.name);
-            self.plots.push(plot);
-        }
+        self.plots.extend_from_slice(plots);
         let drawn: String = plots.iter().map(|plot| draw(plot, plots)).collect();
         self.add(format_args!("<figure>\n{drawn}<figcaption>{}</figcaption>\n</figure>", Text(caption)))
     }

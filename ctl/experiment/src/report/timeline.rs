@@ -30,7 +30,7 @@ pub(super) fn write_all(
     let mut runs = Vec::new();
     for (series, place) in grid.places() {
         let of_kind = place.runs.iter().filter(|run| run.kind == kind);
-        runs.extend(of_kind.map(|run| (format!("Run {}: {}", run.number, grid.name(series, place)), *run)));
+        runs.extend(of_kind.map(|run| (format!("Run {}{}", run.number, grid.with(series, place)), *run)));
     }
     runs.sort_by_key(|(_, run)| run.number);
     if !runs.is_empty() {
@@ -78,8 +78,8 @@ fn write(page: &mut Page, experiment: &Experiment, run: &RunStats, summary: fn(&
         run.events.iter().map(|event| (since(first.begun, event.at), event.text.as_str())).collect();
     let scale = Scale::Linear { from: 0.0, to: end };
     let (_, ticks) = Scale::from_zero(end);
-    let axis = |named: bool| Axis {
-        name: if named { "Seconds".to_owned() } else { String::new() },
+    let axis = Axis {
+        name: "Seconds".to_owned(),
         scale,
         ticks: ticks.iter().filter(|tick| **tick <= end).map(|tick| (*tick, rate(*tick))).collect(),
     };
@@ -90,10 +90,10 @@ fn write(page: &mut Page, experiment: &Experiment, run: &RunStats, summary: fn(&
         numbered.map(|(at, (x, event))| Mark::Moment { x: *x, text: text(at), event: (*event).to_owned() }).collect()
     };
     let percentile = percentile(experiment, &seconds);
-    let replicas = replicas(first, axis(true), moments(seconds.is_empty()), run.number);
     let plots = [
-        requests(&seconds, axis(false), moments(true), run.number),
-        latencies(experiment, percentile, &seconds, axis(replicas.is_none()), moments(false), run.number),
+        Some(requests(&seconds, axis.clone(), moments(true), run.number)),
+        replicas(first, axis.clone(), moments(seconds.is_empty()), run.number),
+        Some(latencies(experiment, percentile, &seconds, axis, moments(false), run.number)),
     ];
     let wanted = latency::reported(experiment);
     let caption = [
@@ -102,7 +102,7 @@ fn write(page: &mut Page, experiment: &Experiment, run: &RunStats, summary: fn(&
             .then(|| format!("One second has too few requests to estimate p{wanted}.")),
     ];
     let caption = &caption.into_iter().flatten().collect::<Vec<_>>().join(" ");
-    let plots: Vec<Plot> = plots.into_iter().filter(|plot| !plot.names.is_empty()).chain(replicas).collect();
+    let plots: Vec<Plot> = plots.into_iter().flatten().filter(|plot| !plot.names.is_empty()).collect();
     if !plots.is_empty() {
         page.figure(&plots, caption);
     }

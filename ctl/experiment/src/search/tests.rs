@@ -6,6 +6,9 @@ use roster_queue::{Model, Outcome, Queue};
 use super::*;
 use crate::{Bound, Recovery, statistics::median};
 
+/// That of the models.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
 fn responses(requests: &[(f64, Outcome)], length: Duration) -> Responses {
     let (sent, latency) = (requests.len() as u64, Histogram::new(2).unwrap());
     let mut all =
@@ -41,7 +44,7 @@ fn run(mut queue: Queue, limit: &Limit, pace: Pace, mut stalls: impl FnMut(Trial
     for _ in 0..60 {
         let Some(trial) = search.next_trial() else { return search.capacity() };
         let responses = send(&mut queue, trial);
-        let passes = limit.is_kept(&responses) && !responses.is_overloaded() && !stalls(trial);
+        let passes = limit.is_kept(&responses) && !responses.is_overloaded(TIMEOUT) && !stalls(trial);
         search.record(&responses, if passes { Verdict::Passed } else { Verdict::Missed });
         if let Some(mut recovery) = Recovery::after(&responses) {
             let single = Trial::Step(10.0, Duration::from_millis(100));
@@ -136,8 +139,12 @@ fn recovery_outlasts_the_work_on_abandoned_requests() {
 
 #[test]
 fn overload_is_a_growing_backlog_and_not_a_long_latency() {
-    let is_overloaded =
-        |model, rate| send(&mut Queue::new(model, 0), Trial::Step(rate, Duration::from_secs(10))).is_overloaded();
-    assert!(is_overloaded(Model::new(20.0, 1), 30.0) && !is_overloaded(Model::new(20.0, 1), 15.0));
+    let is_overloaded = |model, rate| {
+        send(&mut Queue::new(model, 0), Trial::Step(rate, Duration::from_secs(10))).is_overloaded(TIMEOUT)
+    };
+    for rate in [25.0, 30.0, 40.0, 60.0, 100.0, 1000.0] {
+        assert!(is_overloaded(Model::new(20.0, 1), rate), "{rate}");
+    }
+    assert!(!is_overloaded(Model::new(20.0, 1), 15.0));
     assert!(!is_overloaded(Model::new(100.0, 400), 50.0));
 }

@@ -145,7 +145,7 @@ fn timeouts_are_in_the_headline_the_percentiles_and_the_plots() {
 fn an_overloaded_step_is_a_result_and_low_rates_get_the_percentiles_that_they_support() {
     let experiment = Experiment { limit: None, ..experiment(&[]) };
     let runs = [Sample::new(4).rates(1, &[], 20.0, &[10.0, 30.0])];
-    has(&summary(&experiment, &runs), "At 30 requests per second, the stack is overloaded: it completes 20,");
+    has(&summary(&experiment, &runs), "At 30 requests per second, the stack is overloaded: it completes 20 of them,");
     let page = page(&experiment, &runs);
     assert!(
         page.contains("p90 latency (log scale)") && page.contains("p50 latency (log scale)") && !page.contains("p99")
@@ -163,6 +163,6 @@ fn a_replica_that_becomes_ready_again_is_no_reaction() {
 fn a_search_with_few_requests_states_its_uncertainty() {
     has(
         &summary(&experiment(&[]), &[Sample::new(1).capacity(1, &[], 250.0)]),
-        "requests, so the result may be off by 4",
+        "requests, so the result may be off by up to 4",
     );
 }

@@ -129,7 +129,8 @@ fn no_report_shows_a_password() {
         .push_str("    command: serve hunter3\n    environment:\n      - DB=postgres://app:hunter4@db/shop\n");
     experiment.file.push_str("  headers: {Authorization: Bearer hunter5}\n");
     experiment.url = "http://web/?page=1&token=hunter6".to_owned();
-    runs[0].output.as_mut().unwrap().text = "connecting with hunter2 and hunter4".to_owned();
+    runs[0].output.as_mut().unwrap().text =
+        "connecting with hunter2 and hunter4: PGPASSWORD=hunter7 --password hunter8".to_owned();
     for page in [read(&published(&experiment, &runs), "report.html"), compare(&[recorded(), (experiment, runs)])] {
         assert!(page.contains("connecting with *** and ***") && !page.contains("hunter"), "{page}");
     }

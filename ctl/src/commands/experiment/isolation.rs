@@ -64,17 +64,17 @@ pub(super) fn use_own_names(stack: &mut StackSpec) -> Result<(), InvalidId> {
     Ok(())
 }
 
-/// Tags the built images for the experiment, so that the file's tags keep their images. Services use builds by ID.
+/// Tags the built images for the experiment, so that the file's tags keep their images.
 pub(super) fn use_own_tags(Loaded { stack, builds, .. }: &mut Loaded) {
     let by_image = builds
         .iter()
-        .filter_map(|(name, recipe)| Some((&stack.services.get(name)?.task.image, recipe.clone())))
+        .filter_map(|(name, recipe)| Some((stack.services.get(name)?.task.image.clone(), recipe.clone())))
         .collect_map();
-    for (name, service) in &stack.services {
+    for (name, service) in &mut stack.services {
         // A service may name the image that another one builds.
         if let Some(recipe) = by_image.get(&service.task.image) {
-            builds.entry(name.clone()).or_insert_with(|| recipe.clone()).names =
-                vec![format!("{}-{name}", stack.name).to_lowercase()];
+            service.task.image = format!("{}-{name}", stack.name).to_lowercase();
+            builds.entry(name.clone()).or_insert_with(|| recipe.clone()).names = vec![service.task.image.clone()];
         }
     }
 }

@@ -181,7 +181,7 @@ impl Measuring<'_> {
         let limit = self.experiment.limit.as_ref();
         // Users who think for long may send nothing.
         let is_empty = measured.seconds.iter().all(|second| second.sent == 0);
-        let overloaded = matches!(level, Level::Rate(_)) && measured.responses.is_overloaded();
+        let overloaded = matches!(level, Level::Rate(_)) && measured.responses.is_overloaded(self.generators.timeout());
         let held = limit.filter(|_| !is_empty).map(|limit| limit.is_kept(&measured.responses) && !overloaded);
         let ends = || measured.ends.iter().map(|(_, end)| end);
         let inconclusive = held == Some(false)
