@@ -28,7 +28,7 @@ pub struct Responses {
     pub(crate) timeouts: u64,
     /// The successful responses that arrived within `length`.
     pub(crate) completed: u64,
-    /// Of all successful responses, in microseconds.
+    /// The latencies of all successful responses, in microseconds.
     pub(crate) latency: Histogram<u64>,
     /// The mean in the first second, before much of a queue could form.
     pub(crate) early_latency: Duration,
