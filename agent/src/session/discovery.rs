@@ -87,6 +87,8 @@ pub(super) struct Search {
     pub(super) hopeless: watch::Sender<String>,
     /// Notified when the leader refuses this agent because another host has the node's session.
     pub(super) duplicate: Notify,
+    /// The last reason for which a controller has refused this node.
+    pub(super) refusal: Mutex<Option<String>>,
 }
 
 impl Search {
@@ -100,6 +102,7 @@ impl Search {
             troubles: Mutex::default(),
             hopeless: watch::Sender::default(),
             duplicate: Notify::new(),
+            refusal: Mutex::default(),
         }
     }
 
@@ -235,6 +238,9 @@ impl Search {
         let mut problem = Chain(error).to_string();
         if matches!(self.way, Way::Plain(_)) && error.leader().is_some() {
             problem += "; this node has no certificate to connect to the leader: run `rctl cluster join TOKEN --agent`";
+        }
+        if error.is_rejected() || error.is_duplicate() {
+            *self.refusal.lock() = Some(problem.clone());
         }
         troubles.insert(address.to_owned(), problem);
         if troubles.len() >= self.contacted.load(Ordering::Relaxed) {

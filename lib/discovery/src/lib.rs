@@ -138,7 +138,16 @@ impl<P: Participant> Discovery<'_, P> {
     }
 
     fn handle(&self, datagram: &[u8], sender: SocketAddr) {
-        let Some(message) = Message::decode(datagram, self.cluster) else { return };
+        let Some(mut message) = Message::decode(datagram, self.cluster) else { return };
+        // A controller whose interface was replaced still announces its old address.
+        let at_sender =
+            message.controllers.iter().filter_map(|hint| hint.on_host(&sender.ip().to_string())).collect::<Vec<_>>();
+        if sender.port() == CONTROLLER_PORT
+            && message::is_other_host(&sender)
+            && !at_sender.iter().any(|hint| message.controllers.contains(hint))
+        {
+            message.controllers.extend(at_sender);
+        }
         self.hints.insert(message.controllers, if message.is_answer { Source::Answer } else { Source::Query });
         if !message.is_answer {
             let controllers = [self.participant.controllers(), self.hints.to_relay()].concat();
