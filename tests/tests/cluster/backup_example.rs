@@ -40,10 +40,14 @@ impl Deployment {
     /// Starts a new cluster that runs the example with an empty database.
     fn start_cluster(&self) -> TestCluster {
         let cluster = TestCluster::up(1, 1);
-        stand_in_images::load(&cluster, &["postgres"]);
-        cluster.ok(&["build", "--tag", RESTIC_IMAGE, &self.path("restic")]);
-        self.apply(&cluster, DB_PASSWORD, RESTIC_PASSWORD);
+        self.deploy(&cluster);
         cluster
+    }
+
+    fn deploy(&self, cluster: &TestCluster) {
+        stand_in_images::load(cluster, &["postgres"]);
+        cluster.ok(&["build", "--tag", RESTIC_IMAGE, &self.path("restic")]);
+        self.apply(cluster, DB_PASSWORD, RESTIC_PASSWORD);
     }
 
     #[track_caller]
@@ -105,6 +109,37 @@ fn a_backup_restores_into_a_new_cluster_and_failed_runs_save_no_snapshot() {
     // A restore also replaces tables that exist.
     sql(&cluster, "DELETE FROM orders WHERE id > 10");
     restore();
+    cluster.ok(&["rm", "--volumes", "shop"]);
+    cluster.down();
+}
+
+/// Runs the commands of the manual's section.
+#[test]
+#[ignore = "needs root"]
+fn a_database_is_restored_after_its_host_is_lost() {
+    let deployment = Deployment::new();
+    let cluster = TestCluster::up_with_short_heartbeat(2, 1);
+    let overrides = fs::read_to_string(deployment.path("override.yaml")).unwrap();
+    let mut overrides: serde_json::Value = serde_json::from_str(&overrides).unwrap();
+    overrides["services"]["web"] = json!({"image": "roster-hello", "init": true});
+    fs::write(deployment.path("override.yaml"), overrides.to_string()).unwrap();
+    cluster.ok(&["node", "pause", "h1"]);
+    deployment.deploy(&cluster);
+    sql(&cluster, "CREATE TABLE orders AS SELECT generate_series(1, 1000) AS id");
+    // Unlike a file server, the directory with the repository belongs to the node that uses it first.
+    cluster.ok(&["node", "activate", "h1"]);
+    cluster.ok(&["node", "pause", "h2"]);
+    cluster.ok(&["run", "--rm", "backup", "restic", "init"]);
+    cluster.ok(&["restart", "backup"]);
+    cluster.kill("h2");
+    cluster.until_nodes("Down", &["h2"]);
+
+    let manual = fs::read_to_string(repository().join("docs/backups.md")).unwrap().replace("vm2", "h2");
+    let (_, section) = manual.split_once("host is lost\n").unwrap();
+    for command in section.lines().filter_map(|line| line.strip_prefix("rctl ")) {
+        cluster.ok(&command.split_whitespace().take_while(|word| *word != "#").collect::<Vec<_>>());
+    }
+    assert_eq!(sql(&cluster, "SELECT count(*) FROM orders"), "1000");
     cluster.ok(&["rm", "--volumes", "shop"]);
     cluster.down();
 }
