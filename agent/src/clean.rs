@@ -37,7 +37,7 @@ const DATA: [&str; 13] = [
     "identity",
     "sources",
 ];
-const RUN: [&str; 11] = [
+const RUN: [&str; 13] = [
     "tasks",
     "builds",
     "trash",
@@ -48,6 +48,8 @@ const RUN: [&str; 11] = [
     "lock",
     roster_agent_network::KEY_FILE,
     roster_proto::AGENT_NOTICE_FILE,
+    crate::reconcile::pending_restarts::FILE_NAME,
+    roster_proto::AGENT_REFUSAL_FILE,
     roster_util::exit_reason::FILE_NAME,
 ];
 /// Attempts per deletion, because another thread of this process may be deleting in the same directory.

@@ -25,6 +25,7 @@ mod hooks;
 pub mod ledger;
 pub mod membership;
 pub mod metrics;
+pub mod notice_file;
 pub mod reconcile;
 pub mod scrape;
 pub mod session;
@@ -39,8 +40,7 @@ use parking_lot::Mutex;
 use roster_agent_containers::Runtime;
 use roster_model::{id::Version, remote::Remote};
 use roster_shim::clock::BootTime;
-use roster_util::error::Chain;
-use roster_util::task::blocking;
+use roster_util::{error::Chain, task::blocking};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
@@ -51,6 +51,7 @@ use crate::{
     ledger::LedgerError,
     membership::Membership,
     metrics::Metrics,
+    notice_file::NoticeFile,
     reconcile::{Parts, Reconciler, Settled, Wanted},
     scrape::MetricsError,
     session::{ControllerDiscovery, DiskPressure, Handlers, Sessions},
@@ -119,7 +120,7 @@ pub async fn run<R: Runtime, S: Handlers>(
         lease: lease_here,
         leader_lost: leader_lost_here,
         settled: settled_here,
-        notice_file: config.run_dir.join(roster_proto::AGENT_NOTICE_FILE),
+        run_dir: config.run_dir.clone(),
     });
     let sessions = Sessions {
         controller: config.controller,
@@ -129,6 +130,7 @@ pub async fn run<R: Runtime, S: Handlers>(
         node: config.node,
         instance: config.instance,
         duplicates: Default::default(),
+        notice: Mutex::new(NoticeFile::new(config.run_dir.join(roster_proto::AGENT_REFUSAL_FILE))),
         description,
         bridge: config.bridge,
         subnet: config.subnet,

@@ -231,6 +231,12 @@ async fn sweep(flags: &Flags, purge: bool, stop_only: bool, grace: Option<Durati
         warn!("{}; containers stop together, with the default grace period", Chain(&error));
         None
     });
+    if let (Some(set), (_, Some(remote))) = (&set, ledger::open_remote(&flags.data_dir.join("ledger")))
+        && let Err(error) =
+            shutdown::leave_load_balancing(&*host.runtime, set, &remote, host.network.avoid_unresponsive_hosts()).await
+    {
+        warn!("cannot leave load balancing: {}; some connections may fail", Chain(&error));
+    }
     let stopped = shutdown::stop_all(&*host.runtime, &set.unwrap_or_default(), grace, &mut left).await;
     if stop_only {
         info!(containers = stopped, "the containers are stopped");

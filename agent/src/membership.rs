@@ -60,6 +60,8 @@ pub struct Member {
 
 #[derive(Debug)]
 pub struct Membership {
+    /// Why the certificate, which is not valid now, could not be renewed.
+    renewal_refusal: Mutex<Option<String>>,
     dir: IdentityDir,
     node: NodeId,
     seen: Mutex<Seen>,
@@ -97,7 +99,13 @@ impl IdentitySource for Membership {
 
 impl Membership {
     pub fn new(data_dir: &Path, node: NodeId) -> Self {
-        Self { dir: directory(data_dir), node, seen: Mutex::default(), reconsider: Notify::new() }
+        Self {
+            renewal_refusal: Mutex::default(),
+            dir: directory(data_dir),
+            node,
+            seen: Mutex::default(),
+            reconsider: Notify::new(),
+        }
     }
 
     /// Returns the current identity, reloading it if the file has changed. `None`: this node has not joined a cluster
@@ -191,6 +199,7 @@ impl Membership {
     /// Waits until the certificate has expired or is not valid yet, and renews it through any controller among
     /// `addresses`. Returns only once a new identity is saved. Cancel-safe.
     pub async fn renew_if_invalid(&self, addresses: watch::Receiver<Vec<String>>) {
+        self.renewal_refusal.lock().take();
         let (mut failures, mut reported) = (0, String::new());
         loop {
             let member = self.seen.lock().member.clone();
@@ -205,7 +214,8 @@ impl Membership {
             let candidates = addresses.borrow().clone();
             let reason = match self.renew_at_any(candidates, &member.identity).await {
                 Ok(()) => return,
-                Err(error) => Chain(&error).to_string(),
+                Err(error @ RenewalError::Unreachable) => error.to_string(),
+                Err(error) => self.renewal_refusal.lock().insert(Chain(&error).to_string()).clone(),
             };
             if reason != reported {
                 warn!("by this host's clock, the node's certificate {problem}; cannot renew it yet: {reason}");
@@ -214,6 +224,10 @@ impl Membership {
             failures += 1;
             tokio::time::sleep(INVALID_RETRY.delay(failures, rand::random())).await;
         }
+    }
+
+    pub fn renewal_refusal(&self) -> Option<String> {
+        self.renewal_refusal.lock().clone()
     }
 
     /// Connects concurrently, but sends one request at a time, so that the saved certificate is the last one issued.

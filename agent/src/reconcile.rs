@@ -20,6 +20,7 @@ mod leader;
 pub mod local;
 mod notice;
 mod observe;
+pub mod pending_restarts;
 mod permits;
 pub mod plan;
 mod ports;
@@ -56,6 +57,7 @@ use tracing::{Instrument, debug, error, info, info_span};
 use self::{
     execute::execute,
     local::{Done, Local, RETRY},
+    pending_restarts::PendingRestarts,
     permits::Permits,
     plan::{DesiredTask, Partner, PlanContext},
     ports::Ports,
@@ -67,6 +69,7 @@ use crate::{
     health::{Change, listener::Listener, readiness::ReadinessChange},
     ledger::{Journal, LedgerError, SetFile},
     metrics::Metrics,
+    notice_file::NoticeFile,
     status::StatusQueue,
 };
 
@@ -105,8 +108,7 @@ pub struct Parts<R> {
     /// Since when the agent has had no session with a leader.
     pub leader_lost: watch::Receiver<Option<BootTime>>,
     pub settled: watch::Sender<Settled>,
-    /// The file from which `rctl` learns that the agent has no leader.
-    pub notice_file: PathBuf,
+    pub run_dir: PathBuf,
 }
 
 #[derive(Debug)]
@@ -117,8 +119,8 @@ pub struct Reconciler<R> {
     leased: Option<BootTime>,
     /// The last result of [`plan::has_superseded_container`].
     has_superseded: bool,
-    /// The content of the notice file, once this process has written it.
-    notice: Option<String>,
+    notice: NoticeFile,
+    pending_restarts: PendingRestarts,
     tasks: BTreeMap<TaskId, Local>,
     /// The work in progress for each of `tasks`.
     upkeep: BTreeMap<TaskId, TaskWork>,
@@ -183,7 +185,8 @@ impl<R: Runtime> Reconciler<R> {
             current,
             leased: None,
             has_superseded: false,
-            notice: None,
+            notice: NoticeFile::new(parts.run_dir.join(roster_proto::AGENT_NOTICE_FILE)),
+            pending_restarts: PendingRestarts::load(parts.run_dir.join(pending_restarts::FILE_NAME)),
             parts,
             tasks: BTreeMap::new(),
             upkeep: BTreeMap::new(),
@@ -216,10 +219,10 @@ impl<R: Runtime> Reconciler<R> {
             self.plan_dirty_tasks();
             drop(gathering);
             self.report_settled();
-            self.write_notice(self.current_notice().unwrap_or_default());
+            self.notice.write(self.current_notice().unwrap_or_default());
             let wake = self.next_wake();
             tokio::select! {
-                () = shutdown.cancelled() => return self.write_notice(String::new()),
+                () = shutdown.cancelled() => return,
                 changed = self.parts.wanted.changed() => match changed {
                     Ok(()) => self.adopt_set(),
                     // The session, which sends the sets, ends only when the agent exits.
@@ -289,6 +292,7 @@ impl<R: Runtime> Reconciler<R> {
             local.facts.started = record.started;
             local.facts.outcome = record.outcome.clone();
             local.facts.restarts = record.restarts.clone();
+            local.facts.is_restarting = record.restarts.is_some() && self.pending_restarts.tasks.contains(task);
             local.facts.post_started = record.post_started;
             local.facts.ready.ready = record.ready == Some(true);
         }
@@ -472,6 +476,7 @@ impl<R: Runtime> Reconciler<R> {
             error!("{}; {task} is stopped if the agent restarts", Chain(&error));
         }
         local.restart(restarts);
+        self.pending_restarts.set(task, true);
         upkeep.pace = TaskTimings::default();
         self.parts.statuses.forget(task);
         self.dirty.insert(task.clone());
@@ -479,6 +484,7 @@ impl<R: Runtime> Reconciler<R> {
 
     fn forget(&mut self, task: &TaskId) {
         self.tasks.remove(task);
+        self.pending_restarts.set(task, false);
         if let Some(mut upkeep) = self.upkeep.remove(task) {
             upkeep.stop_probes();
             upkeep.end_watch.inspect(AbortHandle::abort);
@@ -489,6 +495,7 @@ impl<R: Runtime> Reconciler<R> {
     }
 
     fn journal_started(&mut self, task: &TaskId, at: Timestamp) {
+        self.pending_restarts.set(task, false);
         if let Err(error) = self.parts.journal.started(task, at) {
             error!("{}; {task} may be started once more if the host restarts", Chain(&error));
         }

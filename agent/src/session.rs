@@ -29,7 +29,6 @@ use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use rand::seq::SliceRandom;
 use roster_agent_containers::{cdi::Cdi, secrets::Files};
-pub use roster_agent_image::Archive;
 use roster_agent_network::{Subnet, Warnings, host};
 use roster_model::{
     assignment::DiffMismatch,
@@ -58,17 +57,20 @@ use self::{
     discovery::{Opened, Search, Way},
     stream::ActiveSession,
 };
+use crate::{
+    membership::{Member, Membership},
+    metrics::Metrics,
+    notice_file::NoticeFile,
+    reconcile::{Settled, Wanted, backoff::Backoff},
+    status::StatusQueue,
+};
+pub use roster_agent_image::Archive;
+
 pub use self::{
     disk_pressure::DiskPressure,
     duplicate::Duplicates,
     handlers::{Failure, Handlers},
     moved_controllers::ControllerDiscovery,
-};
-use crate::{
-    membership::{Member, Membership},
-    metrics::Metrics,
-    reconcile::{Settled, Wanted, backoff::Backoff},
-    status::StatusQueue,
 };
 
 /// Backoff between sessions that end right after they start.
@@ -138,6 +140,8 @@ pub struct Sessions<S> {
     /// Warnings about host settings that interfere with container networking. Part of the description.
     pub warnings: Warnings,
     pub disk_pressure: Mutex<DiskPressure>,
+    /// Says why the controllers refuse this node, while they do.
+    pub notice: Mutex<NoticeFile>,
     /// Whether containers of other hosts cannot be reached.
     pub is_cut_off: watch::Receiver<bool>,
     /// The tunnel's address, if the operator has set it. Otherwise it is `source_address`.
@@ -232,6 +236,7 @@ impl<S: Handlers> Sessions<S> {
             opened = self.find_leader(member.as_deref(), trail) => opened,
             () = self.address_replaced(controllers) => None,
         };
+        self.notice.lock().write(String::new());
         let Some(opened) = opened else { return };
         let controller = opened.controller.clone();
         self.metrics.session_opened();
@@ -284,7 +289,7 @@ impl<S: Handlers> Sessions<S> {
         if addresses.is_empty() {
             self.log_problem(trail, "this node's identity names no controller: join the cluster again");
         }
-        let search = Search::new(way, self.hello(), trail.lost.as_deref());
+        let search = Search::new(way, self.hello(member), trail.lost.as_deref());
         let mut hopeless = search.hopeless.subscribe();
         let mut join_check = tokio::time::interval(JOIN_CHECK);
         let candidates = watch::Sender::new(addresses.clone());
@@ -308,6 +313,9 @@ impl<S: Handlers> Sessions<S> {
                     return None;
                 }
                 _ = join_check.tick() => {
+                    let refusal = self.membership.renewal_refusal().or_else(|| search.refusal.lock().clone());
+                    let notice = refusal.map(|reason| format!("The cluster refuses this host's agent: {reason}\n"));
+                    self.notice.lock().write(notice.unwrap_or_default());
                     if self.membership.is_stale() {
                         return None;
                     }
@@ -349,7 +357,7 @@ impl<S: Handlers> Sessions<S> {
         Changing { warnings, disk_pressure, claims, routes6, devices: found.names(), tunnel, tunnel_key }
     }
 
-    fn hello(&self) -> wire::AgentMessage {
+    fn hello(&self, member: Option<&Member>) -> wire::AgentMessage {
         let was_refused = self.was_refused();
         discovery::hello(wire::Hello {
             node: self.node.to_string(),
@@ -357,6 +365,9 @@ impl<S: Handlers> Sessions<S> {
             generation: self.wanted.borrow().set.as_ref().map_or(0, |set| set.generation.0),
             protocol: *AGENT_PROTOCOLS.end(),
             instance: self.instance.clone(),
+            certificate_serial: member
+                .and_then(|member| Some(member.identity.certificate().ok()?.serial))
+                .unwrap_or_default(),
             was_refused,
         })
     }

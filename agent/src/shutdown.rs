@@ -1,17 +1,51 @@
 //! Stops all containers of a host while its agent does not run, as the agent would: each with its own stop signal and
-//! grace period, and dependents first.
+//! grace period, and dependents first. Before that, the host leaves load balancing.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 
 use futures::{StreamExt, stream::FuturesUnordered};
-use roster_agent_containers::{Phase, Runtime};
+use roster_agent_containers::{Phase, Runtime, RuntimeError};
 use roster_model::{
     assignment::{Assignment, AssignmentSet},
     id::TaskId,
+    remote::Remote,
     spec::{Hook, STOP_GRACE_PERIOD},
 };
 
-use crate::{clean::Leftovers, hooks};
+use crate::{
+    clean::Leftovers,
+    hooks,
+    reconcile::{local::Local, plan},
+};
+
+/// Time for other hosts to update their rules, and for requests in progress to complete.
+const WITHDRAWAL_TIME: Duration = Duration::from_secs(1);
+
+/// Takes this host's containers out of load balancing on all hosts, which needs no leader. `announce` must send the
+/// withdrawals for as long as it is polled.
+pub async fn leave_load_balancing<R: Runtime>(
+    runtime: &R,
+    set: &AssignmentSet,
+    remote: &Remote,
+    announce: impl Future<Output = Infallible>,
+) -> Result<(), RuntimeError> {
+    let mut tasks = BTreeMap::<TaskId, Local>::new();
+    for observed in runtime.list().await? {
+        if let Phase::Running(started) = observed.phase {
+            let local = tasks.entry(observed.task).or_default();
+            local.adopt(started);
+            (local.facts.ready.ready, local.facts.post_started) = (true, true);
+        }
+    }
+    if !tasks.is_empty()
+        && !remote.hosts.others.is_empty()
+        && let Some(exposure) = plan::exposure_at_shutdown(set, remote, &tasks)
+    {
+        runtime.publish(&exposure).await?;
+        let Err(_elapsed) = tokio::time::timeout(WITHDRAWAL_TIME, announce).await;
+    }
+    Ok(())
+}
 
 /// Stops and removes the running containers and returns their number. `grace` overrides their own grace periods.
 ///

@@ -105,6 +105,20 @@ pub enum Step {
     Recovered,
 }
 
+const BACKUPS: &str = "backups";
+
+/// The path of the newest daily backup, relative to the data directory.
+pub(crate) fn last_backup(dir: &Path) -> Option<String> {
+    let entries = fs::read_dir(dir.join(BACKUPS)).ok()?.flatten();
+    let mut backups: Vec<_> = entries
+        .filter_map(|entry| Some((entry.metadata().ok()?.modified().ok()?, entry.file_name().into_string().ok()?)))
+        .collect();
+    backups.retain(|(_, name)| name.ends_with(".backup"));
+    // Each cluster has its own series, in which the names give the order even if the clock has jumped.
+    let (cluster, _) = backups.iter().max()?.1.split_once('-')?;
+    Some(format!("{BACKUPS}/{}", backups.iter().map(|(_, name)| name).filter(|name| name.starts_with(cluster)).max()?))
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct DataDirectory {
     dir: PathBuf,
@@ -136,7 +150,7 @@ impl DataDirectory {
     }
 
     pub(crate) fn backups(&self) -> PathBuf {
-        self.dir.join("backups")
+        self.dir.join(BACKUPS)
     }
 
     pub(crate) fn dir(&self) -> &Path {

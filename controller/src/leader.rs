@@ -19,6 +19,7 @@ mod preparations;
 pub mod usage;
 pub mod volume_copies;
 pub mod volume_moves;
+pub mod written_volumes;
 
 use std::{
     collections::BTreeSet,

@@ -93,7 +93,13 @@ pub enum RunError {
     #[error("cannot create --data-dir: run as root, or choose a directory that this user may create")]
     DataDir(#[source] std::io::Error),
     #[error(transparent)]
-    Open(#[from] OpenError),
+    Open(OpenError),
+    #[error(
+        "the store in {dir} is damaged: {damage}. Run `mv {dir} {dir}.damaged` and start the controller. If other \
+         controllers have a quorum, join it to them again. Otherwise restore the last daily backup: \
+         `rctl cluster restore {dir}.damaged/{backup}`"
+    )]
+    Damaged { dir: String, damage: String, backup: String },
     #[error(transparent)]
     Serve(#[from] ServeError),
     #[error(transparent)]
@@ -108,6 +114,21 @@ pub enum RunError {
     Store(#[source] Arc<Fault>),
     #[error("cannot continue to serve metrics")]
     Metrics(#[source] std::io::Error),
+}
+
+impl From<OpenError> for RunError {
+    fn from(error: OpenError) -> Self {
+        if let OpenError::Damaged { dir, damage } = &error
+            && let Some(backup) = data_dir::last_backup(dir)
+        {
+            return Self::Damaged {
+                dir: dir.components().as_path().display().to_string(),
+                damage: damage.to_string(),
+                backup,
+            };
+        }
+        Self::Open(error)
+    }
 }
 
 /// Whether to exit or to restart in the same process.
@@ -365,6 +386,7 @@ async fn serve(
     let faults = Faults::new(cluster.clone(), broker.clone());
     let reconciler = Reconciler::new(cluster.clone(), broker.clone(), metrics.clone());
     let data = leader::data::Data::new(cluster.clone(), broker.clone());
+    let written_volumes = leader::written_volumes::run(cluster.clone(), broker.clone());
     let deletions = leader::containers::run(cluster.clone(), broker.clone());
     let images = Images::new(cluster.clone(), broker.clone(), config.image_care);
     let usage: Arc<UsageStore> = Arc::default();
@@ -428,6 +450,7 @@ async fn serve(
     servers.spawn(until_stopped(Box::pin(volume_moves.run())));
     servers.spawn(until_stopped(Box::pin(volume_copies)));
     servers.spawn(until_stopped(Box::pin(deletions)));
+    servers.spawn(until_stopped(Box::pin(written_volumes)));
     servers.spawn(until_stopped(Box::pin(images.run())));
     servers.spawn(until_stopped(Box::pin(Autoscaler::new(cluster.clone(), usage.clone()).run())));
     servers.spawn(until_stopped(Box::pin(NodeLoad::new(cluster.clone(), usage).run())));

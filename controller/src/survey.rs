@@ -175,7 +175,12 @@ fn presences(answers: Vec<Answer>) -> BTreeMap<PathBuf, Presence> {
             Answer::Missing(list) => (list, Presence::Nothing),
             Answer::Empty(list) => (list, Presence::Empty),
             Answer::Created(list) => (list, Presence::Created),
-            Answer::List(_) | Answer::Data(_) | Answer::Port(_) | Answer::Progress(_) | Answer::OldContent(_) => {
+            Answer::List(_)
+            | Answer::Data(_)
+            | Answer::Port(_)
+            | Answer::Progress(_)
+            | Answer::OldContent(_)
+            | Answer::Written(_) => {
                 continue;
             }
         };

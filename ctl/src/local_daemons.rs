@@ -6,7 +6,7 @@ use std::{
 };
 
 use roster_client::{ConnectOptions, Endpoint};
-use roster_proto::{AGENT_NOTICE_FILE, AGENT_RUN_DIRECTORY};
+use roster_proto::{AGENT_NOTICE_FILE, AGENT_REFUSAL_FILE, AGENT_RUN_DIRECTORY};
 use roster_util::exit_reason::ExitReason;
 
 use crate::{error::Error, render};
@@ -25,8 +25,10 @@ pub fn explain(error: &Error, options: &ConnectOptions) -> String {
         }
         _ => format!("{text}\n{}", warnings(options)),
     };
-    let leaderless = fs::read_to_string(agent_run_dir().join(AGENT_NOTICE_FILE)).unwrap_or_default();
-    format!("{text}{leaderless}")
+    text + [AGENT_NOTICE_FILE, AGENT_REFUSAL_FILE]
+        .map(|name| fs::read_to_string(agent_run_dir().join(name)).unwrap_or_default())
+        .concat()
+        .as_str()
 }
 
 /// A warning for each local daemon whose last run ended with an error.

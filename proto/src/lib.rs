@@ -32,6 +32,9 @@ pub const AGENT_RUN_DIRECTORY: &str = "/run/roster/agent";
 /// The file in that directory that exists while the agent has no leader. `rctl` adds its text to connection errors.
 pub const AGENT_NOTICE_FILE: &str = "no-leader";
 
+/// The file in the same directory that says why the controllers refuse the agent, while they do.
+pub const AGENT_REFUSAL_FILE: &str = "refused";
+
 /// Generated from `proto/`.
 #[allow(missing_debug_implementations, unreachable_pub, clippy::all)]
 pub mod wire {

@@ -58,8 +58,6 @@ pub const DEFAULT_HOSTS: u8 = 5;
 /// Limited by the address range, not by the bridge.
 pub const MAX_HOSTS: u8 = 200;
 pub const DEFAULT_CONTROLLERS: u8 = 3;
-/// Time that containers get between SIGTERM and power-off when a host is shut down.
-const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -434,12 +432,12 @@ impl Lab {
         remove_tree(&host.run)
     }
 
-    /// Shuts the host down cleanly.
+    /// Shuts the host down cleanly, in the order of the systemd units.
     pub fn stop(&self, host: &Host) -> Result<()> {
         for daemon in [Daemon::Agent, Daemon::Controller] {
             host.signal(daemon, Signal::SIGTERM)?;
         }
-        host.ask_containers_to_stop(SHUTDOWN_GRACE)?;
+        host.stop_containers()?;
         if let Some(machine) = &host.machine {
             machine.power_off()?;
         }

@@ -63,7 +63,7 @@ pub use roster_shim::throttle::OrderError;
 
 pub use self::{
     containers::Seen,
-    volumes::{ImportMode, Source, VolumeError, VolumeMoves, Wanted as WantedVolume},
+    volumes::{ImportMode, Source, VolumeError, VolumeMoves, Wanted as WantedVolume, WriteScanner},
 };
 
 /// The major and minor version of the oldest kernel that can run containers: the first with mount_setattr(2).
@@ -291,6 +291,10 @@ impl LinuxRuntime {
 
     pub fn volume_moves(&self) -> VolumeMoves {
         VolumeMoves::new(Arc::clone(self.containers.volumes()))
+    }
+
+    pub fn write_scanner(&self, prefixes: Vec<String>) -> WriteScanner {
+        WriteScanner::new(Arc::clone(self.containers.volumes()), prefixes)
     }
 
     /// Inspects the source of a bind mount. Blocks for as long as its file server is unresponsive.

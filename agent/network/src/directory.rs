@@ -36,8 +36,10 @@ pub struct RemoteHosts {
     /// The tunnel's UDP port, the same on all hosts.
     pub port: u16,
     pub encrypted: bool,
-    /// This host has lost the containers that other hosts route to, so it must look unresponsive to them.
+    /// This host is shutting down or has lost its containers, so it must look unresponsive to other hosts.
     pub ignores_probes: bool,
+    /// Local containers that do not serve, while no leader can tell other hosts so.
+    pub withdrawn: BTreeSet<Ipv4Addr>,
     pub hosts: BTreeMap<Ipv4Addr, Host>,
     /// Maps a container's address to its host.
     pub ways: BTreeMap<Ipv4Addr, Ipv4Addr>,
@@ -184,6 +186,7 @@ impl Directory {
         for (network, name, replica, address) in records {
             let Some(zone) = zones.get_mut(network) else { continue };
             zone.add(name.as_str().into(), &replica.service, vec![*address], false);
+            zone.host_names.insert(*address, name.as_str().into());
         }
     }
 }

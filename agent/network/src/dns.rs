@@ -50,6 +50,9 @@ pub(super) struct Zone {
     pub(super) names: BTreeMap<Arc<str>, Vec<Entry>>,
     /// Reverse records: the name of each address.
     pub(super) hosts: BTreeMap<Ipv4Addr, Arc<str>>,
+    /// Reverse records that take precedence: the replicas' templated host names.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) host_names: BTreeMap<Ipv4Addr, Arc<str>>,
 }
 
 /// The addresses that a name resolves to within one stack.

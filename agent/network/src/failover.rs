@@ -31,8 +31,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const GRACE_PERIOD: Duration = Duration::from_millis(500);
 
 impl Network {
-    /// Probes other hosts, and updates load balancing when one stops or resumes responding.
-    pub(crate) async fn avoid_unresponsive_hosts(&self) -> Infallible {
+    /// Probes other hosts, and updates load balancing when one stops or resumes responding. Also sends this host's
+    /// withdrawals.
+    pub async fn avoid_unresponsive_hosts(&self) -> Infallible {
         let (mut applied, mut reported) = (Some(BTreeSet::new()), None);
         loop {
             if applied.as_ref().is_some_and(BTreeSet::is_empty) {

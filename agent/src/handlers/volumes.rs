@@ -1,13 +1,12 @@
 //! Handles requests about this node's volumes, and checks which host paths exist.
 
-use std::{path::Path, sync::Arc};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use futures::StreamExt;
 use roster_agent_containers::linux::{ImportMode, LinuxRuntime, Source};
 use roster_agent_image::Archive;
 use roster_proto::wire::{self, import_order::Mode, volume_answer::Answer, volume_request::Request};
-use roster_util::chunks;
-use roster_util::task::blocking;
+use roster_util::{chunks, task::blocking};
 use tokio::{runtime::Handle, sync::Semaphore};
 
 use super::{
@@ -20,6 +19,8 @@ use crate::session::Failure;
 
 /// Number of volumes per part of a response.
 const VOLUMES_PER_PART: usize = 1000;
+/// The leader learns of the first write to an anonymous volume within this time.
+const SCAN_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Limits concurrent path lookups. The leader checks paths periodically, and a hung file server must not consume one
 /// thread after another.
@@ -33,6 +34,7 @@ pub(super) async fn answer(
 ) -> Result<(), Failure> {
     let runtime = &host.runtime;
     match request {
+        Request::WatchWrites(order) => watch_writes(runtime, order, answers).await,
         Request::Receive(order) => volume_moves::receive(host, order, answers).await,
         Request::Send(order) => volume_moves::send(host, order, archive, answers).await,
         Request::Rename(order) => volume_moves::rename(host, order).await,
@@ -79,6 +81,21 @@ pub(super) async fn answer(
             }
             Ok(())
         }
+    }
+}
+
+async fn watch_writes(runtime: &LinuxRuntime, order: wire::WatchWrites, answers: Answers) -> Result<(), Failure> {
+    let (mut scanner, mut reported) = (runtime.write_scanner(order.prefixes), None);
+    loop {
+        let scanned;
+        (scanned, scanner) = blocking(move || (scanner.scan(), scanner)).await;
+        let volumes = scanned?;
+        if reported.as_ref() != Some(&volumes) {
+            reported = Some(volumes.clone());
+            // If the leader has gone, this future is dropped.
+            _ = answers.send(output(Answer::Written(wire::WrittenVolumes { volumes }))).await;
+        }
+        tokio::time::sleep(SCAN_INTERVAL).await;
     }
 }
 

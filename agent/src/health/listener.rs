@@ -5,7 +5,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use roster_agent_containers::{Prepared, Runtime};
-use roster_model::{assignment::Assignment, cause::Cause, id::TaskId};
+use roster_model::{assignment::Assignment, cause::Cause, id::TaskId, spec::RestartCondition};
 use roster_shim::clock::BootTime;
 
 /// Most programs listen within this time. Their start then takes one report instead of two.
@@ -83,6 +83,21 @@ pub async fn next_state<R: Runtime>(
         // Once the replica is up, only the warning depends on the result.
         let longest = if state == Listener::Overdue { TIMEOUT } else { MAX_POLL_INTERVAL };
         tokio::time::sleep((age / 10).clamp(MIN_POLL_INTERVAL, longest)).await;
+    }
+}
+
+/// Whether only a listening socket tells the replica from work that runs to completion, which must not be rebalanced.
+pub fn may_be_job(assignment: &Assignment) -> bool {
+    assignment.listen_ports.is_some()
+        && assignment.restart_policy.as_ref().is_some_and(|policy| policy.condition == RestartCondition::OnFailure)
+}
+
+/// Returns once the container listens on any port.
+pub async fn any_port<R: Runtime>(runtime: &R, task: &TaskId) {
+    let mut interval = MAX_POLL_INTERVAL;
+    while !runtime.listening_ports(task).await.is_ok_and(|ports| !ports.is_empty()) {
+        tokio::time::sleep(interval).await;
+        interval = TIMEOUT.min(interval * 2);
     }
 }
 

@@ -266,7 +266,7 @@ impl Local {
     }
 
     pub fn adopt(&mut self, started: Started) {
-        self.facts.taken_back = true;
+        (self.facts.taken_back, self.facts.is_restarting) = (true, false);
         // The previous agent's published ports may still forward to it.
         self.facts.exposed = true;
         self.facts.hidden = None;
@@ -421,6 +421,7 @@ fn running(assignment: &Assignment, facts: &Facts, started: &Started) -> TaskSta
         cause: cause.or_else(|| facts.not_ready_cause(&assignment.spec)).or_else(failed_probe).or_else(no_listener),
         readiness: facts.readiness(&assignment.spec),
         flapping: facts.ready.flapping,
+        is_listening: facts.listener == Some(Listener::Found) && listener::may_be_job(assignment),
         health: if facts.awaits_listener() { Health::Starting } else { facts.health },
         pid: Some(started.pid),
         address: started.address,

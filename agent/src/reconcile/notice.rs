@@ -1,10 +1,7 @@
 //! Tells `rctl` on this host what the agent does while it has no leader, when no controller can.
 
-use std::{fs, io};
-
 use roster_agent_containers::Runtime;
 use roster_model::{assignment::Assignment, task::Desired};
-use tracing::warn;
 
 use super::{Reconciler, local::Local};
 
@@ -22,17 +19,5 @@ impl<R: Runtime> Reconciler<R> {
             ),
         };
         Some(format!("This host's agent cannot reach the cluster's leader. {effect}\n"))
-    }
-
-    /// An empty text removes the file.
-    pub(super) fn write_notice(&mut self, text: String) {
-        if self.notice.as_ref() != Some(&text) {
-            let path = &self.parts.notice_file;
-            let written = if text.is_empty() { fs::remove_file(path) } else { fs::write(path, &text) };
-            if let Some(error) = written.err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
-                warn!("cannot update {}: {error}", path.display());
-            }
-            self.notice = Some(text);
-        }
     }
 }

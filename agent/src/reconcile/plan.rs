@@ -32,7 +32,7 @@ use roster_model::{
 };
 use roster_shim::clock::BootTime;
 
-pub use self::exposure::publish;
+pub use self::exposure::{exposure_at_shutdown, publish};
 use super::{
     local::{self, Facts, KILL_RETRY_INTERVAL, Local, Stopping},
     restart,

@@ -118,7 +118,9 @@ impl<R: Runtime> Reconciler<R> {
         self.ports.basis = Some(Basis::new(set, &remote));
         self.ports.routing = remote_networks(set, &remote).cloned().collect_set();
         let held = self.ports.holds.update(&remote.replacements, now);
-        let Some(step) = plan::publish(set, &remote, &held, &self.tasks, self.ports.published.as_ref()) else {
+        let has_leader = self.parts.leader_lost.borrow().is_none();
+        let Some(step) = plan::publish(set, &remote, &held, &self.tasks, has_leader, self.ports.published.as_ref())
+        else {
             self.note_routes();
             return self.report_applied();
         };

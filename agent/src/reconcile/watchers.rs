@@ -75,6 +75,13 @@ impl<R: Runtime> Reconciler<R> {
         let task = assignment.task.clone();
         let (Some(local), Some(upkeep)) = (self.tasks.get_mut(&task), self.upkeep.get_mut(&task)) else { return };
         if ports.is_empty() || assignment.spec.readiness.is_some() || local.facts.taken_back {
+            if listener::may_be_job(assignment) && local.facts.listener.is_none() && upkeep.listener_watch.is_none() {
+                let runtime = self.parts.runtime.clone();
+                upkeep.listener_watch = Some(self.work.spawn(async move {
+                    listener::any_port(&*runtime, &task).await;
+                    Event::Listener { task, state: Listener::Found }
+                }));
+            }
             return;
         }
         let state = *local.facts.listener.get_or_insert(Listener::Expected);

@@ -80,6 +80,20 @@ async fn a_restart_that_fails_is_repeated() {
 }
 
 #[tokio::test]
+async fn the_next_agent_continues_an_interrupted_restart() {
+    let mut bench = Bench::new();
+    let agent = bench.agent_running(&set(1, [restartable("a")])).await;
+    bench.lose_leader().await;
+    bench.runtime.fail("start", [memory::error("mount", false)]);
+    bench.runtime.end(&id("a"), Exit::Code(1));
+    until("the failed restart", || (bench.calls("start a").len() >= 2).then_some(()).ok_or(())).await;
+    agent.stop().await;
+    let agent = bench.agent();
+    bench.until_started("a", 3).await;
+    agent.stop().await;
+}
+
+#[tokio::test]
 async fn the_replacement_for_an_unacknowledged_exit_waits_for_the_restarted_container() {
     let mut bench = Bench::new();
     let spec = TaskSpec { stop_grace_period: Duration::from_millis(200), ..command(&["stubborn"]) };

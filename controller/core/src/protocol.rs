@@ -80,6 +80,15 @@ pub const JOURNALD: u32 = 6;
 /// the move steps `Force` and `StopIfUnchanged`.
 pub const SAFE_UPDATES: u32 = 7;
 
+/// The version that added the records of anonymous volumes, their `x-pin`, and `Command::SetNodeOverdue`.
+pub const WRITTEN_VOLUMES: u32 = 7;
+
+/// The version since which every brake holds until all of its nodes are back.
+pub const LASTING_BRAKE: u32 = 7;
+
+/// The version that added `Command::ConfirmGrant`.
+pub const CONFIRMED_GRANTS: u32 = 7;
+
 /// The version that a controller needs in order to store a spec with this feature.
 pub fn needed_for(feature: Feature) -> u32 {
     match feature {

@@ -70,7 +70,8 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::slots::{has_short_history, sticky_node};
 pub use self::{
-    anonymous_volumes::LastNode,
+    anonymous_volumes::ReplicaVolume,
+    anonymous_volumes::{AnonymousVolume, LastNode},
     apply::Applied,
     brake::{Brake, WINDOW as BRAKE_WINDOW},
     codec::CodecError,
@@ -210,6 +211,9 @@ pub struct Service {
     /// Read it through [`ClusterState::last_node`].
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub last_nodes: OrdMap<u32, LastNode>,
+    /// What the nodes have reported about its replicas' anonymous volumes.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub anonymous_volumes: OrdMap<VolumeName, AnonymousVolume>,
     /// The CPU architectures that its images are known to be for, by image reference. They are not in the spec, so that
     /// learning them replaces no task.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -270,6 +274,7 @@ impl Service {
             container: None,
             volume_templates: BTreeMap::new(),
             last_nodes: OrdMap::new(),
+            anonymous_volumes: OrdMap::new(),
             image_architectures: BTreeMap::new(),
             preparations: OrdMap::new(),
         }
@@ -455,9 +460,22 @@ impl ClusterState {
     /// The task as users see it.
     pub fn task_view(&self, task: &Task) -> Task {
         let mut view = task.clone();
-        view.status.is_stale =
-            !task.status.state.is_terminal() && task.node.as_ref().is_some_and(|node| !self.node_is_ready(node));
+        let Some(node) = task.node.as_ref().filter(|_| !task.status.state.is_terminal()) else { return view };
+        view.status.is_stale = !self.node_is_ready(node);
+        if let Some(node) = self.nodes.get(node).filter(|_| view.status.is_stale) {
+            view.status.since = node.since;
+        }
+        view.status.data_left_behind = self.data_left_behind(task, node).map(Box::new);
         view
+    }
+
+    /// The services of the same stack, including this one.
+    pub(crate) fn stack_services<'a>(&'a self, id: &'a ServiceId) -> impl Iterator<Item = &'a Arc<Service>> {
+        // The services of a stack are adjacent in the map.
+        let is_of_stack = |other: &&Arc<Service>| other.id.stack == id.stack;
+        let before = self.services.range(..id.clone()).rev().map(|(_, other)| other).take_while(is_of_stack);
+        let first = before.last().map_or(id, |first| &first.id);
+        self.services.range(first.clone()..).map(|(_, other)| other).take_while(is_of_stack)
     }
 
     /// Whether the task is running, is healthy as far as is known, and its node is Ready.

@@ -9,7 +9,7 @@ use std::{
 use roster_model::{
     cause::Cause,
     feature::Feature,
-    id::{NodeId, ServiceId, Version, VolumeName},
+    id::{NodeId, ServiceId, Slot, Version, VolumeName},
     node::{Availability, Capacity, NodeDescription, NodeState},
     report::ServiceView,
     spec::{Connection, FileSystem, NetworkSpec, RestartCondition, ServiceSpec, StackSpec, VolumeSpec},
@@ -57,6 +57,10 @@ pub fn node_id(name: &str) -> NodeId {
 
 pub fn service_id(name: &str) -> ServiceId {
     ServiceId::new("s".parse().expect("a stack name"), name.parse().expect("a service name"))
+}
+
+pub fn anonymous_volume(service: &ServiceId, slot: &Slot) -> VolumeName {
+    VolumeName::of_replica(service, slot, "/data".as_ref())
 }
 
 impl World {
@@ -110,6 +114,13 @@ impl World {
         let registered = self.apply(Command::RegisterNode { node: node_id(node), description: description.into() });
         let settled = self.set_node(node, NodeState::Ready);
         if settled == Outcome::Unchanged { registered } else { settled }
+    }
+
+    /// The task's node reports its anonymous volume at `/data`.
+    pub fn report_volume(&mut self, task: &Task, is_written: bool) -> Outcome {
+        let name = anonymous_volume(&task.service, &task.slot);
+        let written = task.node.iter().map(|node| (node.clone(), name.clone(), Some(is_written))).collect();
+        self.apply(Command::NoteFindings { found: Findings { written, ..Findings::default() } })
     }
 
     /// Records that the image is for these architectures.

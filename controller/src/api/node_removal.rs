@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use roster_controller_core::state::{
     ClusterState, Service,
-    command::{Command, Entry, Outcome},
+    command::{Command, Entry, Outcome, Refusal},
 };
 use roster_model::{
     id::{NodeId, Slot, Version},
@@ -22,8 +22,15 @@ pub(super) async fn refuse_last_copies(api: &Api, node: &NodeId) -> Result<(), S
     let state = api.cluster.read();
     // The state machine's own refusals are more important, and it also recognizes a repeated request.
     let removal = Entry::new(api.cluster.now(), Command::RemoveNode { node: node.clone(), force: false });
-    if ClusterState::clone(&state).apply(Version(state.version.0 + 1), &removal).outcome != Outcome::Applied {
-        return Ok(());
+    match ClusterState::clone(&state).apply(Version(state.version.0 + 1), &removal).outcome {
+        Outcome::Applied => {}
+        Outcome::Refused(Refusal::OnlyCopy { data, .. }) if !state.node_is_ready(node) => {
+            return Err(Status::failed_precondition(format!(
+                "node {node} has the only copy of {data}: start its host to save that. If the host is lost, \
+                 `rctl volume rm --force NAME` abandons a volume, and --force removes the node anyway"
+            )));
+        }
+        _ => return Ok(()),
     }
     let refuse = |kind: &str, names: Vec<String>, remedy: &str| {
         if names.is_empty() {
@@ -39,7 +46,11 @@ pub(super) async fn refuse_last_copies(api: &Api, node: &NodeId) -> Result<(), S
     let answers =
         if can_list { survey::ask_briefly(&api.broker, node, survey::listing([], false)).await } else { None };
     let Some(answers) = answers else {
-        return refuse("the anonymous volumes of", last_ran_on(&state, node), "start its host to use or export them");
+        return refuse(
+            "the anonymous volumes of",
+            services_with_data(&state, node),
+            "start its host to use or export them",
+        );
     };
     // Images come first, because the user needs --force after exporting volumes, and that skips both checks.
     let remedy = "a drain copies images and sent files to an active node, so try again when one has them";
@@ -49,8 +60,10 @@ pub(super) async fn refuse_last_copies(api: &Api, node: &NodeId) -> Result<(), S
     let users = state.volume_users();
     let names = survey::listed(node, answers).into_iter().map(|volume| volume.name);
     // The replica of a global service ends with its node.
-    let used =
-        names.filter(|name| name.is_of_replica() && users.get(name).iter().any(|(it, _)| it.spec.mode != Mode::Global));
+    let used = names.filter(|name| match state.anonymous_volume(name) {
+        Some(volume) if volume.record.nodes.contains_key(node) => volume.has_data_on(node),
+        _ => name.is_of_replica() && users.get(name).iter().any(|(user, _)| user.spec.mode != Mode::Global),
+    });
     refuse(
         "anonymous volume",
         used.map(Into::into).collect(),
@@ -58,15 +71,16 @@ pub(super) async fn refuse_last_copies(api: &Api, node: &NodeId) -> Result<(), S
     )
 }
 
-/// The services with a replica whose current anonymous volumes are on the node.
-fn last_ran_on(state: &ClusterState, node: &NodeId) -> Vec<String> {
+/// The services with a replica that has data in an anonymous volume on the node, or may have.
+fn services_with_data(state: &ClusterState, node: &NodeId) -> Vec<String> {
     let ran_there = |service: &&Arc<Service>| {
         let scaled_away = service.last_nodes.keys().copied().map(Slot::Replica);
-        state
-            .slots_of(&service.id)
-            .cloned()
-            .chain(scaled_away)
-            .any(|slot| state.last_node(service, &slot) == Some(node))
+        state.slots_of(&service.id).cloned().chain(scaled_away).any(|slot| {
+            let mut volumes = state.anonymous_volumes(service, &slot);
+            volumes.retain(|volume| volume.record.nodes.contains_key(node));
+            volumes.iter().any(|volume| volume.has_data_on(node))
+                || volumes.is_empty() && state.last_node(service, &slot) == Some(node)
+        })
     };
     let services = state.services.values().filter(|it| it.is_applied() && !it.removing && it.has_anonymous_volumes());
     services.filter(ran_there).map(|service| service.id.to_string()).collect()

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-pub(super) use roster_controller_core::protocol::FEATURES;
 use roster_controller_core::{
-    protocol::{DATA, JOURNALD, PLAIN, needed_for},
+    protocol::{DATA, JOURNALD, PLAIN, WRITTEN_VOLUMES, needed_for},
     state::{ClusterState, Service},
 };
 use roster_model::{
@@ -13,6 +12,8 @@ use roster_model::{
     spec::{DEFAULT_NETWORK, EndpointMode, NetworkSpec, ServiceSpec, StackSpec, placeholders},
 };
 use tonic::Status;
+
+pub(super) use roster_controller_core::protocol::FEATURES;
 
 /// The controller protocol version that added the container operations [`Command::Restart`] and [`Command::RunOnce`].
 ///
@@ -55,6 +56,9 @@ pub(super) fn known_to_all(state: &ClusterState, mut stack: StackSpec) -> Result
         stack.services.values_mut().for_each(|service| service.task.environment_unset.clear());
     }
     for (name, spec) in &mut stack.services {
+        if !spec.volume_pins.is_empty() {
+            all_know(state, WRITTEN_VOLUMES, "does not know `x-pin` on an anonymous volume")?;
+        }
         if !spec.pins.is_empty() || spec.task.hostname.as_deref().is_some_and(placeholders::has_any) {
             all_know(state, DATA, "does not know `x-pin` and placeholders in `hostname`")?;
         }

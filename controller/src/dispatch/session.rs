@@ -8,7 +8,10 @@
 use std::{sync::Arc, time::Duration};
 
 use imbl::OrdMap;
-use roster_controller_core::state::{ClusterState, Security, command::Command, controllers::ControllerInfo};
+use roster_controller_core::{
+    protocol::CONFIRMED_GRANTS,
+    state::{ClusterState, Holder, Security, command::Command, controllers::ControllerInfo},
+};
 use roster_model::{
     assignment::AssignmentSet,
     cause::StopReason,
@@ -90,11 +93,12 @@ impl SessionTask {
     async fn run_session(&mut self) -> Result<(), Status> {
         let hello = self.hello().await?;
         duplicate::check(&self.dispatcher, &hello).await?;
-        let Hello { node, description, protocol, generation, instance, .. } = hello;
+        let Hello { node, description, protocol, generation, instance, certificate_serial, .. } = hello;
         let knows = |wanted: Feature| description.features.iter().any(|feature| feature == wanted.name());
         let (overlays, measures) = (knows(Feature::Overlay), knows(Feature::Autoscale));
         self.dispatcher.register(&node, description).await?;
         self.dispatcher.detect_lost_changes(&node, generation).await?;
+        confirm_certificate(&self.dispatcher, &node, certificate_serial).await?;
         let by_root_here = self.origin.as_ref().is_some_and(is_root_here);
         let session = self.dispatcher.sessions.open(node, by_root_here, self.outbound.clone());
         tracing::info!(node = %session.node, "an agent's session begins");
@@ -136,6 +140,7 @@ impl SessionTask {
             generation: Version(hello.generation),
             instance: hello.instance,
             was_refused: hello.was_refused,
+            certificate_serial: hello.certificate_serial,
         })
     }
 
@@ -240,6 +245,17 @@ async fn receive(
     }
 }
 
+/// Otherwise, a snapshot of the host from before it had this certificate could get another with the pending key.
+async fn confirm_certificate(dispatcher: &Dispatcher, node: &NodeId, serial: String) -> Result<(), Status> {
+    let (state, holder) = (dispatcher.cluster.read(), Holder::Agent(node.to_string()));
+    let is_unconfirmed =
+        state.security.grants.get(&holder).is_some_and(|grant| grant.serial == serial && grant.request != [0; 32]);
+    if is_unconfirmed && state.controllers_support(CONFIRMED_GRANTS) {
+        dispatcher.commit(node, Command::ConfirmGrant { holder, serial }).await?;
+    }
+    Ok(())
+}
+
 /// Records that a new or previously Down node has stopped everything that it must no longer run.
 async fn settle(dispatcher: &Dispatcher, node: &NodeId, generation: Version) -> Result<(), Status> {
     if !dispatcher.cluster.read().node_is_ready(node) {
@@ -317,7 +333,7 @@ async fn assign(
         {
             let mut next = for_protocol(protocol, state.assignment_set(&session.node));
             state.add_restart_policies(&mut next);
-            state.add_listen_ports(&mut next);
+            state.add_start_settings(&node.id, &mut next);
             if sent.as_ref().is_some_and(|sent| stops_more(sent, &next) || joins_network(sent, &next)) {
                 // The node must route its ports and DNS names to the replacements before it stops its own tasks, and
                 // must know a network's other replicas before it starts a client of them.

@@ -166,6 +166,7 @@ pub(super) struct Hello {
     pub(super) generation: Version,
     pub(super) instance: String,
     pub(super) was_refused: bool,
+    pub(super) certificate_serial: String,
 }
 
 pub(super) async fn send(session: &Session, message: wire::controller_message::Message) -> Result<(), Status> {

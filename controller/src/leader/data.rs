@@ -12,7 +12,7 @@ use std::{
 
 use futures::future::join_all;
 use roster_controller_core::state::{
-    ClusterState, Service,
+    ClusterState, Presence, Service,
     command::{Command, Findings},
 };
 use roster_model::{
@@ -37,6 +37,8 @@ use crate::{
 const MIN_INTERVAL: Duration = Duration::from_millis(200);
 /// Files appear in directories without any change of the state.
 const MAX_INTERVAL: Duration = Duration::from_secs(30);
+/// Replaces [`MAX_INTERVAL`] while a replica is free to move until its first write.
+const UNWRITTEN_INTERVAL: Duration = Duration::from_millis(500);
 /// A record may name every node, and a log entry has a maximum size.
 const MAX_SERVICES_PER_COMMAND: usize = 16;
 
@@ -80,7 +82,7 @@ impl Data {
                 self.round(&state, &mut known).await;
             }
             tokio::time::sleep(MIN_INTERVAL).await;
-            if let Ok(changed) = tokio::time::timeout(MAX_INTERVAL, states.changed()).await {
+            if let Ok(changed) = tokio::time::timeout(interval(&state), states.changed()).await {
                 changed.map_err(|_| Stopped)?;
             }
         }
@@ -135,7 +137,7 @@ impl Data {
 
     async fn sources(&self, state: &ClusterState, last: &mut Option<(Question, Instant)>) -> Findings {
         let question = Question::of(state);
-        if last.as_ref().is_some_and(|(asked, at)| *asked == question && at.elapsed() < MAX_INTERVAL) {
+        if last.as_ref().is_some_and(|(asked, at)| *asked == question && at.elapsed() < interval(state)) {
             return Findings::default();
         }
         let (question, _) = last.insert((question, Instant::now()));
@@ -187,6 +189,13 @@ impl Question {
         let nodes = if sources.is_empty() { Vec::new() } else { survey::ready(state) };
         Self { sources, nodes: nodes.into_iter().map(availability).collect() }
     }
+}
+
+fn interval(state: &ClusterState) -> Duration {
+    let mut records = state.services.values().flat_map(|service| service.directories.values());
+    let may_move =
+        records.any(|record| record.holder.is_some() && record.presence == Presence::Empty && record.nodes.len() > 1);
+    if may_move { UNWRITTEN_INTERVAL } else { MAX_INTERVAL }
 }
 
 /// The identities of the volumes on each Ready node, including abandoned ones.

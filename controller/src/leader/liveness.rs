@@ -3,7 +3,8 @@
 //!
 //! Guarantees: a node is marked Down only after [`MISSED_HEARTBEATS`] full consecutive periods of silence while this
 //! controller was the leader and was running. A node that waits for this controller's store is not silent. A new leader,
-//! or one that was itself paused, restarts every node's deadline, including the one for fencing. If most nodes go silent
+//! or one that was itself paused, restarts every node's deadline, including those for fencing and for its data.
+//! If most nodes go silent
 //! at about the same time, they are marked Down together, so that the brake (the rescheduling pause) engages before
 //! anything is moved. Not here: becoming Ready, which a node does by settling; and sessions, whose closing means nothing
 //! here.
@@ -25,7 +26,7 @@ use roster_controller_core::{
 };
 use roster_model::{
     id::NodeId,
-    node::{Node, NodeState},
+    node::{ANONYMOUS_VOLUME_WAIT, Node, NodeState},
 };
 use roster_util::error::chain;
 use tokio::{sync::watch, time::Instant};
@@ -84,6 +85,8 @@ struct Watched<'a> {
     node: &'a Node,
     /// The longest time that one of its singletons may take to stop after its lease expires.
     longest_stop: Duration,
+    /// Computed only while it is Down.
+    has_anonymous_volumes: bool,
 }
 
 impl Liveness {
@@ -185,9 +188,15 @@ impl Liveness {
         heard.retain(|id, contact| known(id) || contact.last_alive(now) + self.grace() > now);
         let mut judgement = Judgement::default();
         let mut deadlines = Vec::new();
-        for Watched { node, longest_stop } in nodes {
+        for Watched { node, longest_stop, has_anonymous_volumes } in nodes {
             let last = heard.get(&node.id).map_or(since, |contact| since.max(contact.last_alive(now)));
             let deadline = last + self.grace();
+            if node.state == NodeState::Down && !node.is_overdue && has_anonymous_volumes {
+                match deadline + ANONYMOUS_VOLUME_WAIT {
+                    end if end <= now => judgement.overdue.push(node.id.clone()),
+                    end => judgement.wake_at(end),
+                }
+            }
             match node.state {
                 NodeState::Ready => deadlines.push((deadline, node.id.clone())),
                 NodeState::Down if node.fenced => {}
@@ -227,6 +236,7 @@ struct Judgement {
     /// Down too, but probably still booting.
     awaited: Vec<NodeId>,
     fenced: Vec<NodeId>,
+    overdue: Vec<NodeId>,
     next: Option<Instant>,
 }
 
@@ -239,7 +249,8 @@ impl Judgement {
         let down = (!self.down.is_empty()).then(|| Command::SetNodesDown { nodes: self.down.clone() });
         let fenced = self.fenced.iter().map(|node| Command::SetNodeFenced { node: node.clone() });
         let awaited = (!self.awaited.is_empty()).then(|| Command::AwaitNodes { nodes: self.awaited.clone() });
-        awaited.into_iter().chain(down).chain(fenced)
+        let overdue = self.overdue.iter().map(|node| Command::SetNodeOverdue { node: node.clone() });
+        awaited.into_iter().chain(down).chain(fenced).chain(overdue)
     }
 }
 
@@ -249,7 +260,10 @@ impl<'a> Watched<'a> {
         let watched = || specs.filter(|spec| spec.is_leased()).map(|spec| spec.stop_grace_period).max();
         // Computed only where it matters, because a healthy node may have many tasks.
         let unfenced = node.state == NodeState::Down && !node.fenced;
-        Self { node, longest_stop: unfenced.then(watched).flatten().unwrap_or_default() }
+        let mut volumes = state.services.values().flat_map(|service| service.anonymous_volumes.values());
+        let has_anonymous_volumes =
+            node.state == NodeState::Down && volumes.any(|volume| volume.nodes.contains_key(&node.id));
+        Self { node, has_anonymous_volumes, longest_stop: unfenced.then(watched).flatten().unwrap_or_default() }
     }
 }
 

@@ -53,7 +53,8 @@ moved. If tasks remain after --timeout, rctl lists them with the reasons and exi
 drained, and the tasks move as soon as they can. Ctrl-C only stops the wait.
 
 A replica with a named volume stays, unless --volumes moves the volumes too, one after another as `rctl volume move` \
-does. A single replica with a writable bind mount stays if no other node has its files. Anonymous volumes are left behind. A container with `restart: \"no\"` runs to completion.
+does. A single replica with a writable bind mount stays if no other node has its files. Anonymous volumes with \
+data move with their replicas. A container with `restart: \"no\"` runs to completion.
 
 Examples:
   rctl node drain vm1

@@ -112,6 +112,8 @@ Use it when `rctl volume ls` shows the data as \"vm2 (unknown)\", as after resto
 move. The volume's replicas then start on that node. It fails if the present node still has the data, or is Down and \
 not fenced. Nothing is deleted: what the volume has on other nodes is renamed to NAME-abandoned-N.
 
+For an anonymous volume, this chooses between the data that its replica has written on different nodes.
+
 Examples:
   rctl volume adopt --node vm2 shop_data")]
     Adopt {

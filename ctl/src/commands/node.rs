@@ -14,7 +14,7 @@ use super::{
     fault,
     inspect::OutputOptions,
     node_list::{Listed, listed, no_such},
-    now, print_listing, write_out,
+    now, print_listing, volume, write_out,
 };
 use crate::{
     cli::{self, Label, LabelChange, Listing, Maintain, RemoveNodes},
@@ -54,7 +54,7 @@ pub(super) async fn run(args: cli::Node, options: &ConnectOptions) -> Result<Out
             }
             Ok(Outcome::Done)
         }
-        cli::Node::Rm(args) => remove(args, &mut connect().await?).await,
+        cli::Node::Rm(args) => remove(args, &mut connect().await?, options).await,
     }
 }
 
@@ -159,12 +159,22 @@ async fn label(args: Label, client: &mut Client) -> Result<Outcome, Error> {
     Ok(Outcome::Done)
 }
 
-async fn remove(args: RemoveNodes, client: &mut Client) -> Result<Outcome, Error> {
+async fn remove(args: RemoveNodes, client: &mut Client, options: &ConnectOptions) -> Result<Outcome, Error> {
     let RemoveNodes { nodes, force } = args;
     check_names(client, &nodes.nodes).await?;
+    let volumes = volume::listed(&mut roster_client::volumes(options).await?, Vec::new(), false).await?;
     for node in nodes.nodes {
         client.remove_node(wire::RemoveNodeRequest { node: node.clone(), force }).await?;
         write_out(&format!("removed {node}\n"))?;
+        let stored = volumes.iter().filter(|volume| volume.nodes.iter().any(|holder| holder.as_str() == node));
+        let names: Vec<&str> =
+            stored.filter(|volume| !volume.services.is_empty()).map(|volume| volume.name.as_str()).collect();
+        if !names.is_empty() {
+            anstream::eprintln!(
+                "{BUSY}warning:{BUSY:#} its data of these volumes stays on its disk: {}",
+                names.join(", ")
+            );
+        }
     }
     Ok(Outcome::Done)
 }

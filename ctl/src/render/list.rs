@@ -111,7 +111,8 @@ pub fn tasks(tasks: &[Task], wide: bool, now: Timestamp) -> Table {
         Table::new(["STACK", "TASK", "ID", "NODE", "STATE", "FOR", "RESTARTS", "REASON"])
     };
     for task in tasks {
-        let reason = task.status.cause.as_ref().map(|known| cause(known, now)).unwrap_or_default();
+        let reasons = task.status.cause.iter().map(|known| cause(known, now)).chain(task.data_warning());
+        let reason = reasons.collect::<Vec<_>>().join("; ");
         let or_dash = |text: Option<String>| Cell::from(text.unwrap_or_else(|| "-".to_owned()));
         let mut cells = vec![
             or_dash(task.container.is_none().then(|| task.service.stack.to_string())),
@@ -279,8 +280,9 @@ pub fn nodes(nodes: &[Node], load: impl Fn(&Node) -> Load, wide: bool, now: Time
         let state = if node.state == NodeState::Ready { GOOD } else { BAD };
         let is_plain = node.maintenance.is_none() && node.availability == Availability::Active;
         let availability = if is_plain { Style::new() } else { BUSY };
-        let addresses = if wide { description.addresses.len() } else { 1 };
-        let addresses: Vec<_> = description.addresses.iter().take(addresses).cloned().collect();
+        // The first address may be one that all VMs share, as with VirtualBox's NAT card.
+        let in_use = description.tunnel.map(|address| address.to_string()).or(description.addresses.first().cloned());
+        let addresses = if wide { description.addresses.clone() } else { Vec::from_iter(in_use) };
         let or_dash = |text: String| if text.is_empty() { "-".to_owned() } else { text };
         let mut cells = vec![
             node.id.to_string().into(),

@@ -53,7 +53,7 @@ pub fn plan(plan: &StackPlan, now: Timestamp) -> String {
         }
         if let Some(access) = service.docker_api {
             let (style, rights) = match access {
-                Access::Discover => (FAINT, "names, labels, addresses, ports and states"),
+                Access::Discover => (FAINT, "names, labels, addresses, ports and states; `x-docker-api` grants more"),
                 Access::View => (BUSY, "also environments, commands and logs"),
                 Access::Operate => (BAD, "root on every node, and every secret"),
             };

@@ -193,6 +193,7 @@ fn services_nodes_images_events() {
         fenced: false,
         maintenance: None,
         off: false,
+        is_overdue: false,
         busy: 0,
         joined: before(90_000),
     };

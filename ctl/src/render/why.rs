@@ -57,6 +57,9 @@ pub fn why(known: &Known, now: Timestamp) -> String {
     }
     for alike in alike(&known.tasks) {
         replicas(&mut out, &alike, &known.choices, now);
+        for (task, warning) in alike.iter().filter_map(|task| Some((task, task.data_warning()?))) {
+            let _ = writeln!(out, "  {BUSY}{} {warning}{BUSY:#}", task.name());
+        }
         if let [task] = alike.as_slice()
             && let Some(earlier) = known.earlier.iter().find(|earlier| Some(&earlier.id) == task.replaces.as_ref())
         {

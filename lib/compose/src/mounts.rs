@@ -36,15 +36,19 @@ const PROPAGATIONS: [(&str, Propagation); 6] = [
 const TMPFS_OPTIONS: [&str; 11] =
     ["size", "mode", "uid", "gid", "nr_inodes", "ro", "rw", "exec", "noexec", "suid", "nosuid"];
 
-/// Whether a replica is pinned to the node that has the data in a bind mount's source.
+/// Whether a replica is pinned to the node that has the data of a bind mount or an anonymous volume.
 const PIN: &str = "x-pin";
 
-/// Returns the mounts, the `x-pin` value for each source, and the bind mounts whose files could be sent.
-pub(super) fn read(
-    context: &mut Context<'_>,
-    fields: &Fields<'_>,
-) -> (Vec<Mount>, BTreeMap<PathBuf, bool>, Vec<send::Bind>) {
-    let (mut mounts, mut pins, mut binds) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
+/// `x-pin` of bind mounts, and of anonymous volumes.
+#[derive(Default)]
+pub(super) struct Pins {
+    pub(super) by_source: BTreeMap<PathBuf, bool>,
+    pub(super) by_target: BTreeMap<PathBuf, bool>,
+}
+
+/// Returns the mounts, their `x-pin` values, and the bind mounts whose files could be sent.
+pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> (Vec<Mount>, Pins, Vec<send::Bind>) {
+    let (mut mounts, mut pins, mut binds) = (Vec::new(), Pins::default(), BTreeMap::new());
     if let Some(node) = fields.get("volumes") {
         for (index, item) in context.list(node, "volumes").unwrap_or_default().iter().enumerate() {
             let mount = match &item.value {
@@ -52,10 +56,9 @@ pub(super) fn read(
                 _ => context.item(item, "volumes").and_then(|text| short(context, text, item.span)),
             };
             let Some(mount) = mount else { continue };
-            let pin = pin(context, item, &mount);
+            let pin = read_pin(context, item, &mount, &mut pins);
             // The last mount at a target wins.
             binds.insert(mount.target().to_owned(), send::read(context, item, index, &mount, pin.is_some()));
-            pins.extend(pin);
             mounts.push((mount, item.span));
         }
     }
@@ -74,14 +77,20 @@ pub(super) fn read(
     (unique(context, mounts), pins, binds.into_values().flatten().collect())
 }
 
-fn pin(context: &mut Context<'_>, item: &Node, mount: &Mount) -> Option<(PathBuf, bool)> {
+fn read_pin(context: &mut Context<'_>, item: &Node, mount: &Mount, pins: &mut Pins) -> Option<bool> {
     let entry = item.entry(PIN)?;
-    let Mount::Bind { source, .. } = mount else {
-        let help = "remove it: a named volume always pins a replica to its node, and an anonymous one never does";
-        context.error(entry.key_span, format!("`{PIN}` is only for bind mounts")).help(help);
-        return None;
+    let (pins, path) = match mount {
+        Mount::Bind { source, .. } => (&mut pins.by_source, source),
+        Mount::Volume { name: None, target, .. } => (&mut pins.by_target, target),
+        _ => {
+            let help = "remove it: a named volume always pins a replica to its node";
+            context.error(entry.key_span, format!("`{PIN}` is only for bind mounts and anonymous volumes")).help(help);
+            return None;
+        }
     };
-    Some((source.clone(), context.boolean(&entry.value, PIN)?))
+    let pin = context.boolean(&entry.value, PIN)?;
+    pins.insert(path.clone(), pin);
+    Some(pin)
 }
 
 /// Deduplicates mounts by target. As in Compose, the last one wins. It takes the first one's position, because order

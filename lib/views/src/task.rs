@@ -37,6 +37,9 @@ pub struct TaskView {
     pub ready: Option<bool>,
     pub paused: bool,
     pub cause: Option<Why>,
+    /// Set if it runs without the data that it has written on another node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub data_warning: Option<String>,
     pub pid: Option<u32>,
     pub address: Option<String>,
     /// Consecutive restarts, which decide the backoff.
@@ -76,6 +79,7 @@ impl From<&Task> for TaskView {
             ready: status.readiness.is_ready(),
             paused: status.paused,
             cause: status.cause.as_ref().map(Why::from),
+            data_warning: task.data_warning(),
             pid: status.pid,
             address: status.address.map(|address| address.to_string()),
             restarts: task.attempt,

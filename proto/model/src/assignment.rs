@@ -6,6 +6,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::Ipv4Addr,
+    path::PathBuf,
     sync::Arc,
 };
 
@@ -60,6 +61,9 @@ pub struct Assignment {
     /// that its image exposes. `None`: it is up when it runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listen_ports: Option<BTreeSet<u16>>,
+    /// The bind mount sources that pin it to the node, whose file systems must therefore be mounted.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub pinned_sources: BTreeSet<PathBuf>,
 }
 
 /// Distinguishes a volume's data from another directory of the same name.
@@ -154,12 +158,19 @@ impl Assignment {
             restarts: 0,
             restart_policy: None,
             listen_ports: None,
+            pinned_sources: BTreeSet::new(),
         }
     }
 
     /// `web.2`: the replica's name within its stack.
     pub fn name(&self) -> String {
         format!("{}.{}", self.service.name, self.slot)
+    }
+
+    /// `web-2`.
+    pub fn default_hostname(&self) -> String {
+        // HOST_NAME_MAX, gethostname(2).
+        format!("{:.64}", self.name().replace(['.', '_'], "-"))
     }
 }
 

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     id::{NetworkName, NodeId, VolumeName},
+    node::ANONYMOUS_VOLUME_WAIT,
     spec::Protocol,
     subnet::Subnet,
     time::Timestamp,
@@ -441,6 +442,11 @@ impl fmt::Display for Cause {
 /// Formats [`Cause::NodeDown`]. `when` is `since TIME` or `for DURATION`.
 pub fn node_down(node: &NodeId, when: &str, volume: Option<&VolumeName>, directory: Option<&Path>) -> String {
     match (volume, directory) {
+        (Some(volume), _) if volume.is_of_replica() => format!(
+            "node {node}, which has the data of its anonymous volume, has been Down {when}. Unless that has `x-pin: \
+             true`, the replica starts elsewhere without it after {} minutes, or after `rctl node fence {node}`",
+            ANONYMOUS_VOLUME_WAIT.as_secs() / 60
+        ),
         (Some(volume), _) => format!(
             "node {node}, which has its volume {volume}, has been Down {when}; the replica returns with its host. If \
              that is lost and `rctl why` names no copy, `rctl volume rm --force {volume}` abandons the data"

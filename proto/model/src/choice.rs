@@ -78,7 +78,7 @@ impl fmt::Display for Choice {
                 Measure::Spread { .. } | Measure::Replicas { .. } => {
                     write!(
                         f,
-                        "the best node when it was placed; {other} is better now, and `rctl rebalance` moves it there"
+                        "the best node when it was placed; {other} is better now, and `rctl rebalance --dry-run` shows whether it can move"
                     )
                 }
                 Measure::Reserved { .. } | Measure::Tasks { .. } | Measure::Name => {

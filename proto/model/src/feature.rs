@@ -71,11 +71,13 @@ pub enum Feature {
     VolumeMoves,
     /// [`Mount::Volume`]
     Volumes,
+    /// Reporting which anonymous volumes were written to. No spec requires it.
+    WrittenVolumes,
 }
 
 impl Feature {
     /// Sorted by name.
-    pub const ALL: [Self; 31] = [
+    pub const ALL: [Self; 32] = [
         Self::Autoscale,
         Self::AvailableSingletons,
         Self::Builds,
@@ -107,6 +109,7 @@ impl Feature {
         Self::VolumeLabels,
         Self::VolumeMoves,
         Self::Volumes,
+        Self::WrittenVolumes,
     ];
 
     /// The name that is exchanged between daemons and shown to users.
@@ -143,6 +146,7 @@ impl Feature {
             Self::VolumeLabels => "volume_labels",
             Self::VolumeMoves => "volume_moves",
             Self::Volumes => "volumes",
+            Self::WrittenVolumes => "written_volumes",
         }
     }
 }

@@ -187,7 +187,12 @@ impl VolumeName {
 
     /// The common prefix of all anonymous volumes of a replica, regardless of their mount paths.
     pub fn prefix_of_replica(service: &ServiceId, slot: &Slot) -> String {
-        format!("_{}_{}.{slot}_", service.stack, service.name)
+        format!("{}{slot}_", Self::prefix_of_service(service))
+    }
+
+    /// The common prefix of the anonymous volumes of all replicas.
+    pub fn prefix_of_service(service: &ServiceId) -> String {
+        format!("_{}_{}.", service.stack, service.name)
     }
 
     /// Whether this is a replica's anonymous volume.
@@ -239,7 +244,12 @@ impl VolumeName {
 
     /// The name of the volume's copy with this epoch. Fails if that would be too long.
     pub fn of_copy(&self, epoch: Version) -> Result<Self, InvalidId> {
-        Self::new(format!("{self}.copy-{epoch}"))
+        Self::new(format!("{}.copy-{epoch}", self.stem_for_copies()))
+    }
+
+    /// How the names of the volume's other directories begin. With a leading underscore, they would be pruned as anonymous.
+    pub fn stem_for_copies(&self) -> String {
+        if self.is_of_replica() { format!("anonymous{self}") } else { self.to_string() }
     }
 }
 

@@ -1,6 +1,6 @@
 //! A host as the cluster sees it.
 
-use std::{collections::BTreeMap, fmt, net::Ipv4Addr};
+use std::{collections::BTreeMap, fmt, net::Ipv4Addr, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -41,11 +41,17 @@ pub struct Node {
     /// A user has declared the host powered off, so nothing can be running there.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub off: bool,
+    /// It has been Down for [`ANONYMOUS_VOLUME_WAIT`] under one leader. Only the controllers know this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_overdue: bool,
     /// Recent CPU or memory utilization, in whole quarters; 0 if unknown. It is coarse so that it rarely changes:
     /// placement depends on it, and plans show users the placement in advance.
     #[serde(default, skip_serializing_if = "is_idle")]
     pub busy: u8,
 }
+
+/// How long a replica waits for a Down node that has the data of its anonymous volumes.
+pub const ANONYMOUS_VOLUME_WAIT: Duration = Duration::from_secs(300);
 
 fn is_idle(busy: &u8) -> bool {
     *busy == 0

@@ -106,6 +106,9 @@ pub struct ServiceSpec {
     /// `x-pin` of its bind mounts, by source.
     #[serde(default, skip_serializing_if = "is_default")]
     pub pins: BTreeMap<PathBuf, bool>,
+    /// `x-pin` of its anonymous volumes, by target.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub volume_pins: BTreeMap<PathBuf, bool>,
     /// Ports that it listens on without publishing them. Changing them replaces no task.
     #[serde(default, skip_serializing_if = "is_default")]
     pub expose: BTreeSet<ExposedPort>,
@@ -533,6 +536,7 @@ impl ServiceSpec {
             autoscale: None,
             job: false,
             pins: BTreeMap::new(),
+            volume_pins: BTreeMap::new(),
             expose: BTreeSet::new(),
             log_limits: LogLimits::default(),
         }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     cause::{Cause, StopReason},
-    id::{ContainerName, NetworkName, NodeId, ServiceId, Slot, TaskId, Version},
+    id::{ContainerName, NetworkName, NodeId, ServiceId, Slot, TaskId, Version, VolumeName},
     spec::is_default,
     time::Timestamp,
 };
@@ -99,6 +99,19 @@ pub struct TaskStatus {
     /// Its node is Down. The controller adds this when it lists the task.
     #[serde(skip)]
     pub is_stale: bool,
+    /// Its restart policy is `on-failure`, and it accepts TCP connections, so it is a server.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_listening: bool,
+    /// The controller adds this when it lists the task.
+    #[serde(skip)]
+    pub data_left_behind: Option<Box<DataLeftBehind>>,
+}
+
+/// An anonymous volume that the replica has written to on another node than its present one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct DataLeftBehind {
+    pub volume: VolumeName,
+    pub node: NodeId,
 }
 
 /// The restarts of a task's container that its agent has made while it had no leader.
@@ -193,6 +206,15 @@ impl Task {
         }
     }
 
+    /// Says where the replica's earlier data is, if it runs without that, and how to choose between the two.
+    pub fn data_warning(&self) -> Option<String> {
+        let (DataLeftBehind { volume, node }, own) = (self.status.data_left_behind.as_deref()?, self.node.as_ref()?);
+        Some(format!(
+            "runs without its earlier data, which is on {node}: `rctl volume adopt --node {node} {volume}` returns to \
+             it, and `--node {own}` keeps the present data"
+        ))
+    }
+
     /// The replica's restarts since its last update. Earlier releases counted only consecutive ones.
     pub fn total_restarts(&self) -> u32 {
         self.past.restarts.max(self.attempt)
@@ -233,6 +255,8 @@ impl TaskStatus {
             local_restarts: None,
             healthy_for: None,
             is_stale: false,
+            is_listening: false,
+            data_left_behind: None,
         }
     }
 

@@ -53,6 +53,7 @@ impl TryFrom<wire::Node> for Node {
             fenced: node.fenced,
             joined: Timestamp(node.joined),
             off: node.off,
+            is_overdue: false,
             maintenance: node
                 .maintenance
                 .map(|it| Maintenance { since: Timestamp(it.since), until: Timestamp(it.until) }),

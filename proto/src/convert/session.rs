@@ -35,6 +35,7 @@ impl From<Assignment> for wire::Assignment {
             log_limits: super::spec::log_limits(assignment.log_limits),
             restarts: assignment.restarts,
             restart_policy: assignment.restart_policy.map(Into::into),
+            pinned_sources: assignment.pinned_sources.iter().map(|source| source.display().to_string()).collect(),
             awaits_listener: assignment.listen_ports.is_some(),
             listen_ports: assignment.listen_ports.into_iter().flatten().map(Into::into).collect(),
         }
@@ -62,6 +63,7 @@ impl TryFrom<wire::Assignment> for Assignment {
             restarts: assignment.restarts,
             restart_policy: optional("restart_policy", assignment.restart_policy)?,
             listen_ports: assignment.awaits_listener.then_some(listen_ports),
+            pinned_sources: assignment.pinned_sources.iter().map(Into::into).collect_set(),
             depends_on: assignment.depends_on.iter().map(|it| name("depends_on", it)).try_collect_set()?,
         })
     }

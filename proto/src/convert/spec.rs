@@ -84,6 +84,11 @@ impl From<ServiceSpec> for wire::ServiceSpec {
             autoscale: spec.autoscale.map(Into::into),
             job: spec.job,
             pins: spec.pins.into_iter().map(|(source, pin)| (source.display().to_string(), pin)).collect_map(),
+            volume_pins: spec
+                .volume_pins
+                .into_iter()
+                .map(|(target, pin)| (target.display().to_string(), pin))
+                .collect_map(),
             log_limits: log_limits(spec.log_limits),
             expose: spec.expose.iter().map(ToString::to_string).collect(),
         }
@@ -114,6 +119,7 @@ impl TryFrom<wire::ServiceSpec> for ServiceSpec {
             autoscale: optional("autoscale", spec.autoscale)?,
             job: spec.job,
             pins: spec.pins.into_iter().map(|(source, pin)| (source.into(), pin)).collect_map(),
+            volume_pins: spec.volume_pins.into_iter().map(|(target, pin)| (target.into(), pin)).collect_map(),
             log_limits: spec.log_limits.map(Into::into).unwrap_or_default(),
             expose: spec.expose.iter().map(|port| exposed(port)).try_collect_set()?,
         })

@@ -5,7 +5,9 @@ use std::time::Duration;
 use roster_model::{
     cause::StopReason,
     id::{Slot, Version},
-    task::{Desired, Health, LocalRestarts, PastRuns, Readiness, Task, TaskReport, TaskState, TaskStatus},
+    task::{
+        DataLeftBehind, Desired, Health, LocalRestarts, PastRuns, Readiness, Task, TaskReport, TaskState, TaskStatus,
+    },
     time::Timestamp,
 };
 
@@ -145,6 +147,10 @@ impl From<TaskStatus> for wire::TaskStatus {
             flapping: status.flapping,
             oom_kills: status.oom_kills,
             healthy_for: status.healthy_for.map(micros),
+            is_listening: status.is_listening,
+            data_left_behind: status
+                .data_left_behind
+                .map(|left| wire::DataLeftBehind { volume: left.volume.into(), node: left.node.into() }),
             is_stale: status.is_stale,
             local_restarts: status.local_restarts.map(|restarts| (*restarts).into()),
             paused: status.paused,
@@ -173,6 +179,8 @@ impl TryFrom<wire::TaskStatus> for TaskStatus {
             flapping: status.flapping,
             oom_kills: status.oom_kills,
             healthy_for: status.healthy_for.map(Duration::from_micros),
+            is_listening: status.is_listening,
+            data_left_behind: optional("data_left_behind", status.data_left_behind)?.map(Box::new),
             is_stale: status.is_stale,
             local_restarts: optional("local_restarts", status.local_restarts)?.map(Box::new),
             paused: status.paused,
@@ -203,5 +211,13 @@ impl TryFrom<wire::TaskReport> for TaskReport {
     type Error = ConvertError;
     fn try_from(report: wire::TaskReport) -> Result<Self, ConvertError> {
         Ok(Self { task: name("task", &report.task)?, status: required("status", report.status)? })
+    }
+}
+
+impl TryFrom<wire::DataLeftBehind> for DataLeftBehind {
+    type Error = ConvertError;
+
+    fn try_from(left: wire::DataLeftBehind) -> Result<Self, Self::Error> {
+        Ok(Self { volume: name("volume", &left.volume)?, node: name("node", &left.node)? })
     }
 }

@@ -161,6 +161,7 @@ fn networks(generation: u64) -> BTreeMap<NetworkName, Arc<NetworkView>> {
 fn a_diff_turns_one_set_into_the_other() {
     let assignment = |id: &str, desired| Assignment {
         listen_ports: Some([80].into()),
+        pinned_sources: ["/srv".into()].into(),
         task: id.parse::<TaskId>().unwrap(),
         service: service(),
         slot: Slot::Replica(1),

@@ -1,7 +1,8 @@
-//! What clients see while a host loses power, with default settings.
+//! What clients see while a host loses power or shuts down, with default settings.
 //!
 //! Four hosts run one replica each of an echo server. One client uses a surviving host's published port from outside,
-//! and one in a container on that host uses the service's name. Neither retries.
+//! and one in a container on that host uses the service's name. Neither retries. Each host also has a container that
+//! ignores its stop signal, so that a shutdown outlasts the echo server.
 
 use std::{
     io::{self, ErrorKind, Read, Write},
@@ -35,6 +36,22 @@ const DURATION: Duration = Duration::from_secs(8);
 /// A connection that hangs counts with this time.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
+#[derive(Clone, Copy)]
+struct Case {
+    name: &'static str,
+    controllers: u8,
+    is_leader: bool,
+    is_shutdown: bool,
+}
+
+const CASES: [Case; 5] = [
+    Case { name: "worker", controllers: CONTROLLERS, is_leader: false, is_shutdown: false },
+    Case { name: "leader", controllers: CONTROLLERS, is_leader: true, is_shutdown: false },
+    Case { name: "worker shutdown", controllers: CONTROLLERS, is_leader: false, is_shutdown: true },
+    Case { name: "leader shutdown", controllers: CONTROLLERS, is_leader: true, is_shutdown: true },
+    Case { name: "only controller shutdown", controllers: 1, is_leader: true, is_shutdown: true },
+];
+
 /// One client's results of all rounds. Times are in seconds.
 #[derive(Debug, Default)]
 struct Results {
@@ -48,11 +65,11 @@ struct Results {
 
 pub fn measure(programs: &Path, rounds: usize) -> Result<Vec<Row>, String> {
     let mut rows = Vec::new();
-    for (host, is_leader) in [("worker", false), ("leader", true)] {
+    for case @ Case { name: host, controllers, is_shutdown, .. } in CASES {
         let mut results: [Results; 2] = Default::default();
         for _ in 0..rounds {
-            let cluster = TestCluster::up_of(HOSTS, CONTROLLERS, programs);
-            lose_host(&cluster, is_leader, &mut results).map_err(|error| format!("outage of the {host}: {error}"))?;
+            let cluster = TestCluster::up_of(HOSTS, controllers, programs);
+            lose_host(&cluster, case, &mut results).map_err(|error| format!("outage of the {host}: {error}"))?;
             cluster.down();
         }
         for (client, Results { failed, new, broken, not_reset }) in ["port", "name"].into_iter().zip(results) {
@@ -65,19 +82,27 @@ pub fn measure(programs: &Path, rounds: usize) -> Result<Vec<Row>, String> {
                 row("failed new connections", (failed as f64, ""), 0.0, new.len()),
                 row("slowest new connection", longest(&new), 1.5, new.len()),
                 row("established, last reset", longest(&broken), 8.0, broken.len()),
-                row("established, not reset in 10 s", (not_reset as f64, ""), 0.0, broken.len()),
             ]);
+            // At a shutdown, the server closes its connections.
+            if !is_shutdown {
+                rows.push(row("established, not reset in 10 s", (not_reset as f64, ""), 0.0, broken.len()));
+            }
         }
     }
     Ok(rows)
 }
 
-fn lose_host(cluster: &TestCluster, is_leader: bool, results: &mut [Results; 2]) -> io::Result<()> {
+fn lose_host(
+    cluster: &TestCluster,
+    Case { is_leader, is_shutdown, .. }: Case,
+    results: &mut [Results; 2],
+) -> io::Result<()> {
     let (leader, hosts) = (cluster.leader(), &cluster.lab.hosts);
     let victim = if is_leader { &leader } else { &hosts[usize::from(CONTROLLERS)].name };
     let survivor = hosts.iter().find(|host| host.name != leader).expect("the lab has several hosts");
     cluster.apply(&format!(
-        "name: bench\nservices:\n  echo: {{image: roster-hello, command: nc -ll -p {PORT} -e cat, \
+        "name: bench\nservices:\n  slow: {{image: roster-hello, stop_grace_period: 4s, deploy: {{mode: global}}}}\n  \
+         echo: {{image: roster-hello, init: true, command: nc -ll -p {PORT} -e cat, \
          ports: ['{PORT}:{PORT}'], deploy: {{replicas: {HOSTS}}}}}\n  client: {{image: roster-hello, \
          command: sleep inf, deploy: {{placement: {{constraints: [node.hostname == {}]}}}}}}\n",
         survivor.name
@@ -98,9 +123,15 @@ fn lose_host(cluster: &TestCluster, is_leader: bool, results: &mut [Results; 2])
         sleep(BEFORE_FAILURE);
         // The link goes first, which gives the failure a known time: killing the processes takes longer.
         let before_failure = Instant::now();
-        cluster.cut(victim);
+        if !is_shutdown {
+            cluster.cut(victim);
+        }
         let after_failure = Instant::now();
-        cluster.kill(victim);
+        if is_shutdown {
+            cluster.stop(victim)
+        } else {
+            cluster.kill(victim)
+        }
         for ((attempts, broken), results) in running.map(join).into_iter().zip(results) {
             if broken.is_empty() {
                 return Err(io::Error::other(format!("no established connection went to {victim}")));

@@ -249,6 +249,11 @@ impl TestCluster {
     }
 
     #[track_caller]
+    pub fn stop(&self, name: &str) {
+        self.done(self.lab.stop(self.host(name)));
+    }
+
+    #[track_caller]
     pub fn suspend(&self, name: &str) {
         self.done(self.lab.suspend(self.host(name)));
     }

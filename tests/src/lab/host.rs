@@ -13,7 +13,7 @@ use std::{
     os::unix::{net::UnixStream, process::CommandExt},
     path::{Path, PathBuf},
     process::{Command, Stdio},
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use nix::{
@@ -326,14 +326,10 @@ impl Host {
         })
     }
 
-    /// Sends SIGTERM to the remaining containers and waits briefly, as a shutdown does. Survivors are no error.
-    pub fn ask_containers_to_stop(&self, timeout: Duration) -> Result<()> {
-        for process in self.contained()? {
-            self.send(process.pid, Signal::SIGTERM)?;
-        }
-        let deadline = Instant::now() + timeout;
-        while Instant::now() < deadline && !self.contained()?.is_empty() {
-            std::thread::sleep(POLL_INTERVAL);
+    /// Does what `roster-containers.service` does at a shutdown.
+    pub(super) fn stop_containers(&self) -> Result<()> {
+        if self.is_on()? {
+            run(self.command(self.bin.join(Daemon::Agent.program()))?.args(["clean", "--stop-only"]))?;
         }
         Ok(())
     }

@@ -86,6 +86,7 @@ fn containers_are_restarted_without_a_leader_except_after_a_reboot() {
     });
     assert!(restarted["id"] == web["id"] && is_alive(pid(&restarted)), "{restarted}");
     assert_eq!(cluster.ok(&["logs", "web"]).matches("started").count(), 2);
+    wait::until("the incident", || cluster.ok(&["incidents"]).contains("web.1").then_some(()).ok_or(()));
     let events = cluster.ok(&["events"]);
     assert!(events.contains("web.1 was restarted once on h2 while it had no leader"), "{events}");
     until_starts(&cluster, 2);

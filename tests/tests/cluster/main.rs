@@ -6,6 +6,7 @@ mod backup_example;
 mod bad_night;
 mod check;
 mod clustered_examples;
+mod database_members;
 mod docker_swarm;
 mod experiment_examples;
 mod experiment_nodes;
@@ -31,6 +32,7 @@ mod overlay;
 mod plain;
 mod readiness;
 mod rebalance;
+mod reboots;
 #[path = "../../released/records.rs"]
 mod records;
 mod released_data;

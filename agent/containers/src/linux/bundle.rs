@@ -226,12 +226,7 @@ pub(super) fn user(task: &TaskSpec, image: Option<&ImageConfig>) -> Option<Strin
 
 /// The spec's host name, or else the replica's name in host name syntax, such as `web-2`.
 fn hostname(assignment: &Assignment) -> String {
-    assignment.spec.hostname.clone().unwrap_or_else(|| {
-        let mut name = assignment.name().replace(['.', '_'], "-");
-        // HOST_NAME_MAX, gethostname(2).
-        name.truncate(64);
-        name
-    })
+    assignment.spec.hostname.clone().unwrap_or_else(|| assignment.default_hostname())
 }
 
 /// Follows Docker's rules: the spec's entrypoint discards the image's command, and the spec's command replaces it.

@@ -3,6 +3,7 @@
 //! ```text
 //! DATA/volumes/NAME/data     its files
 //! DATA/volumes/NAME/mark     its identity: see [`mark`]
+//! DATA/volumes/NAME/initial  see [`written`]
 //! DATA/volumes/NAME/labels   see [`labels`]
 //! DATA/volumes/NAME/...      staging for the image's files and for archives: see [`fill`] and [`import`]
 //! RUN/volumes/N              temporary mounts, while a container is created or a volume's files are read
@@ -27,6 +28,7 @@ mod replace;
 mod sources;
 #[cfg(test)]
 mod tests;
+mod written;
 
 use std::{
     collections::BTreeMap,
@@ -61,7 +63,7 @@ use super::disk::{self, private_dir};
 use crate::RuntimeError;
 
 pub(super) use self::{declared::with_declared, sources::without_absent_sockets};
-pub use self::{import::ImportMode, moves::VolumeMoves, sources::Source};
+pub use self::{import::ImportMode, moves::VolumeMoves, sources::Source, written::WriteScanner};
 
 /// The file system type, in mount(8) and Compose, whose files exist only while it is mounted.
 const TMPFS: &str = "tmpfs";
@@ -183,8 +185,14 @@ impl Volumes {
         let mut ready = Ready::default();
         for mount in &assignment.spec.mounts {
             if let Mount::Bind { source, target, create_source, .. } = mount.clone() {
-                let this = Arc::clone(self);
-                blocking(move || this.provide(&source, &target, create_source)).await?;
+                let (this, is_pinned) = (Arc::clone(self), assignment.pinned_sources.contains(&source));
+                blocking(move || {
+                    if is_pinned {
+                        this.require_file_system(&source, &target)?;
+                    }
+                    this.provide(&source, &target, create_source)
+                })
+                .await?;
             }
             let Mount::Volume { name, target, no_copy, subpath, labels, .. } = mount else { continue };
             let own = || VolumeName::of_replica(&assignment.service, &assignment.slot, target);
@@ -366,6 +374,9 @@ impl Volumes {
         fill::mount_image(layers, &place.0).map_err(failed(step()))?;
         let Some(from) = open_within(&place.0, at).map_err(failed(step()))? else { return Ok(()) };
         let filled = match home {
+            Some(home) if name.is_of_replica() => {
+                fill::copy_staged(&from, home, &volume.path).and_then(|()| written::record_initial_files(home))
+            }
             Some(home) => fill::copy_staged(&from, home, &volume.path),
             None => fill::copy_to_external(&from, &volume.path),
         };

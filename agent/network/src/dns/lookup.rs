@@ -62,7 +62,9 @@ impl View<'_> {
 
     /// Reverse lookup. `Err`: the address is outside the container's networks.
     pub(super) fn name(&self, address: Ipv4Addr) -> Result<Option<String>, NotHere> {
-        let named = |(network, zone): &(&str, &Zone)| Some(format!("{}.{network}", zone.hosts.get(&address)?));
+        let named = |(network, zone): &(&str, &Zone)| {
+            Some(format!("{}.{network}", zone.host_names.get(&address).or(zone.hosts.get(&address))?))
+        };
         match self.networks.iter().find_map(named) {
             Some(name) => Ok(Some(name)),
             None if self.networks.iter().any(|(_, zone)| zone.has(address)) => Ok(None),

@@ -2,6 +2,9 @@
 //!
 //! Every host's tunnel device has the same IP address and its own MAC address. The kernel replies to a probe for that
 //! address without an agent, a route or IPv6, and probes take the same path as container traffic.
+//!
+//! A host withdraws containers from load balancing with an experimental operation, which kernels and agents before
+//! 0.4.0 ignore. Their addresses follow the header.
 
 use std::{
     collections::BTreeSet,
@@ -25,6 +28,10 @@ use crate::{ifname::tunnel_mac, netns};
 /// What follows a frame's MAC addresses: the EtherType, the types and sizes of ARP's addresses, and the operation.
 const REQUEST: [u8; 10] = [8, 6, 0, 1, 8, 0, 6, 4, 0, 1];
 const REPLY: [u8; 10] = [8, 6, 0, 1, 8, 0, 6, 4, 0, 2];
+/// OP_EXP1 of RFC 5494.
+const WITHDRAWAL: [u8; 10] = [8, 6, 0, 1, 8, 0, 6, 4, 0, 24];
+/// Fits the smallest MTU.
+const ADDRESSES_PER_FRAME: usize = 100;
 const MACS_SIZE: usize = 12;
 
 /// Probes of failed hosts wait in the kernel's queues, where they count against this limit. They must not block the
@@ -33,6 +40,14 @@ const SEND_BUFFER: usize = 64 << 20;
 /// Room for a round of requests and replies from thousands of hosts.
 const RECEIVE_BUFFER: usize = 4 << 20;
 const MAX_FRAMES: usize = 1 << 16;
+
+#[derive(Debug, Default)]
+pub(super) struct Received {
+    /// The hosts that have replied to a probe.
+    pub(super) replies: BTreeSet<Ipv4Addr>,
+    /// Each host with a container that it has withdrawn.
+    pub(super) withdrawals: BTreeSet<(Ipv4Addr, Ipv4Addr)>,
+}
 
 #[derive(Debug)]
 pub(super) struct ArpSocket {
@@ -70,20 +85,36 @@ impl ArpSocket {
         (&self.socket).write_all(&frame)
     }
 
-    /// The hosts that have replied since the last call.
-    pub(super) fn replies(&self) -> io::Result<BTreeSet<Ipv4Addr>> {
-        let (mut hosts, mut frame) = (BTreeSet::new(), [0; MACS_SIZE + REPLY.len()]);
+    pub(super) fn withdraw(&self, host: Ipv4Addr, containers: &BTreeSet<Ipv4Addr>) -> io::Result<()> {
+        let addresses: Vec<_> = containers.iter().map(Ipv4Addr::octets).collect();
+        addresses.chunks(ADDRESSES_PER_FRAME).try_for_each(|addresses| {
+            (&self.socket).write_all(
+                &[&tunnel_mac(host)[..], &tunnel_mac(self.own), &WITHDRAWAL, addresses.as_flattened()].concat(),
+            )
+        })
+    }
+
+    /// What has arrived since the last call.
+    pub(super) fn receive(&self) -> io::Result<Received> {
+        let (mut received, mut frame) =
+            (Received::default(), [0; MACS_SIZE + WITHDRAWAL.len() + 4 * ADDRESSES_PER_FRAME]);
         for _ in 0..MAX_FRAMES {
             let length = match (&self.socket).read(&mut frame) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 result => result?,
             };
+            // The source MAC address ends in the host's IP address.
+            let Some((&[.., a, b, c, d], packet)) = frame[..length].split_first_chunk::<MACS_SIZE>() else { continue };
+            let host = Ipv4Addr::new(a, b, c, d);
             // Another host's request does not show that this host's packets reach it.
-            if let Some(&[.., a, b, c, d]) = frame[..length].strip_suffix(&REPLY) {
-                // The source MAC address ends in the host's IP address.
-                hosts.insert(Ipv4Addr::new(a, b, c, d));
+            if packet.starts_with(&REPLY) {
+                received.replies.insert(host);
+            } else if let Some(addresses) = packet.strip_prefix(&WITHDRAWAL) {
+                received
+                    .withdrawals
+                    .extend(addresses.as_chunks::<4>().0.iter().map(|address| (host, Ipv4Addr::from(*address))));
             }
         }
-        Ok(hosts)
+        Ok(received)
     }
 }

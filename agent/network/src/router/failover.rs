@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, io, net::Ipv4Addr};
 use roster_model::collect::CollectBTree;
 use tracing::{info, warn};
 
-use super::{OpenRouter, Router, Routing, failover_rules};
+use super::{OpenRouter, Router, Routing, arp::Received, failover_rules};
 use crate::{NetworkError, backends, directory::RemoteHosts, netfilter::Netfilter, netns};
 
 impl Router {
@@ -22,19 +22,19 @@ impl Router {
             .filter(|(address, host)| host.silent && peers.contains(address));
         let down = down.map(|(address, _)| *address).collect_set();
         routing.liveness.set_peers(peers, down);
-        if !routes.is_empty() {
+        if routing.needs_probes() {
             self.has_peers.notify_one();
         }
     }
 
-    /// Waits until this host has routes to containers on other hosts.
+    /// Waits until this host has routes to containers on other hosts, or withdraws some of its own.
     pub(crate) async fn wait_for_peers(&self) {
-        while self.routing.lock().await.directory.remote_hosts.ways.is_empty() {
+        while !self.routing.lock().await.needs_probes() {
             self.has_peers.notified().await;
         }
     }
 
-    /// Reads the replies to earlier probes and sends the next ones. Returns the unresponsive hosts.
+    /// Reads the replies to earlier probes and sends the next ones. Returns the containers to avoid.
     pub(crate) async fn probe_peers(&self) -> Result<BTreeSet<Ipv4Addr>, NetworkError> {
         let mut routing = self.routing.lock().await;
         let (before, failed_before) = (routing.liveness.unresponsive(), routing.liveness.failed().clone());
@@ -48,7 +48,7 @@ impl Router {
                 false => info!("{node} ({address}) responds again"),
             }
         }
-        Ok(after)
+        Ok(routing.unresponsive_addresses())
     }
 
     pub(crate) async fn unresponsive_addresses(&self) -> BTreeSet<Ipv4Addr> {
@@ -112,9 +112,17 @@ impl Router {
 }
 
 impl Routing {
-    /// The addresses of the containers on unresponsive hosts.
+    /// The addresses of the containers that are withdrawn, or on unresponsive hosts.
     pub(super) fn unresponsive_addresses(&self) -> BTreeSet<Ipv4Addr> {
-        self.addresses_on(&self.liveness.unresponsive())
+        let mut addresses = self.addresses_on(&self.liveness.unresponsive());
+        // The address may have moved to this host since.
+        addresses
+            .extend(self.liveness.withdrawn().filter(|address| self.directory.remote_hosts.ways.contains_key(address)));
+        addresses
+    }
+
+    fn needs_probes(&self) -> bool {
+        !self.directory.remote_hosts.ways.is_empty() || !self.directory.remote_hosts.withdrawn.is_empty()
     }
 
     fn addresses_on(&self, hosts: &BTreeSet<Ipv4Addr>) -> BTreeSet<Ipv4Addr> {
@@ -129,8 +137,15 @@ impl Routing {
         let Some(OpenRouter { netns, netfilter, v6, tunnel: Some(tunnel), .. }) = &mut self.router else {
             return Ok(());
         };
-        let contacted = failover_rules::contacted_hosts(netfilter, v6.is_some())?;
+        let mut contacted = failover_rules::contacted_hosts(netfilter, v6.is_some())?;
         let socket = tunnel.arp(&netns.file)?;
-        self.liveness.next_round(&socket.replies()?, &contacted).into_iter().try_for_each(|host| socket.probe(host))
+        let RemoteHosts { hosts, ways: routes, withdrawn, .. } = &self.directory.remote_hosts;
+        hosts.keys().try_for_each(|host| socket.withdraw(*host, withdrawn))?;
+        let Received { replies, mut withdrawals } = socket.receive()?;
+        withdrawals.retain(|(host, container)| routes.get(container) == Some(host));
+        // The host may be shutting down, and then sends no more of them.
+        contacted.extend(withdrawals.iter().map(|(host, _)| host));
+        self.liveness.renew_withdrawals(withdrawals.into_iter().map(|(_, container)| container));
+        self.liveness.next_round(&replies, &contacted).into_iter().try_for_each(|host| socket.probe(host))
     }
 }

@@ -21,6 +21,8 @@ const SUSPECT: usize = 2;
 const FAILED_IF_DOWN: usize = 16;
 /// The same for any other host, because there may be no leader to mark it Down.
 const FAILED: usize = 40;
+/// Rounds for which a withdrawal holds. A host that shuts down is unresponsive before its last one expires.
+const WITHDRAWN: usize = 2 * UNRESPONSIVE;
 
 #[derive(Debug, Default)]
 pub(super) struct Liveness {
@@ -32,6 +34,8 @@ pub(super) struct Liveness {
     failed: BTreeSet<Ipv4Addr>,
     /// The peers with an unanswered probe, each with the number of rounds that it has missed.
     missed: BTreeMap<Ipv4Addr, usize>,
+    /// The containers that their hosts have withdrawn, each with the number of rounds since.
+    withdrawn: BTreeMap<Ipv4Addr, usize>,
 }
 
 impl Liveness {
@@ -50,6 +54,17 @@ impl Liveness {
 
     pub(super) fn unresponsive(&self) -> BTreeSet<Ipv4Addr> {
         self.missed.iter().filter(|(_, missed)| **missed >= UNRESPONSIVE).map(|(host, _)| *host).collect_set()
+    }
+
+    pub(super) fn withdrawn(&self) -> impl Iterator<Item = Ipv4Addr> {
+        self.withdrawn.keys().copied()
+    }
+
+    /// Called once per round, with the withdrawals that have arrived in it.
+    pub(super) fn renew_withdrawals(&mut self, containers: impl Iterator<Item = Ipv4Addr>) {
+        self.withdrawn.values_mut().for_each(|age| *age += 1);
+        self.withdrawn.extend(containers.map(|container| (container, 0)));
+        self.withdrawn.retain(|_, age| *age < WITHDRAWN);
     }
 
     /// Returns the destination of each probe to send. `contacted`: the hosts that have recently got new connections.

@@ -32,6 +32,7 @@ pub fn publish(
     remote: &Remote,
     held: &[&Replacement],
     tasks: &BTreeMap<TaskId, Local>,
+    has_leader: bool,
     published: Option<&Exposure>,
 ) -> Option<Step> {
     let mut ports = Ports::new();
@@ -59,7 +60,14 @@ pub fn publish(
     }
     // After a reboot, other hosts route to this one's former containers until a leader tells them otherwise.
     let ignores_probes = behind.is_empty() && set.tasks.keys().any(|id| tasks.get(id).is_some_and(Local::is_lost));
-    let remote_hosts = RemoteHosts { ignores_probes, ..remote_hosts(set, remote, &alone, &mut ports, &mut replicas) };
+    let serves = |assignment: &Assignment| {
+        tasks
+            .get(&assignment.task)
+            .is_some_and(|local| stays_up(assignment, local) && local.facts.is_serving(&assignment.spec))
+    };
+    let withdrawn = addresses(set.tasks.values().filter(|assignment| !has_leader && !serves(assignment)));
+    let remote_hosts =
+        RemoteHosts { ignores_probes, withdrawn, ..remote_hosts(set, remote, &alone, &mut ports, &mut replicas) };
     for port in held.iter().flat_map(|held| &held.ports).filter(|port| port.protocol == Protocol::Tcp) {
         ports.entry(key(port)).or_default();
     }
@@ -91,6 +99,30 @@ pub fn publish(
     let directory = Directory { networks: set.networks.clone(), replicas, held, remote_hosts };
     let exposure = Exposure { ports, directory };
     (published != Some(&exposure)).then_some(Step::Publish { exposure, behind })
+}
+
+/// The exposure of a host that is shutting down. Other hosts and published ports prefer replicas elsewhere, but its
+/// containers still reach each other, because they stop in dependency order.
+pub fn exposure_at_shutdown(set: &AssignmentSet, remote: &Remote, tasks: &BTreeMap<TaskId, Local>) -> Option<Exposure> {
+    let exposure_with = |tasks| match publish(set, remote, &[], tasks, true, None)? {
+        Step::Publish { exposure, .. } => Some(exposure),
+        _ => None,
+    };
+    let no_tasks = BTreeMap::new();
+    let (mut exposure, elsewhere) = (exposure_with(tasks)?, exposure_with(&no_tasks)?);
+    let key = |port: &Publication| (port.host_ip, port.port, port.protocol);
+    for port in &mut exposure.ports {
+        if let Some(remote_only) = elsewhere.ports.iter().find(|other| key(other) == key(port)) {
+            port.clone_from(remote_only);
+        }
+    }
+    let remote_hosts = &mut exposure.directory.remote_hosts;
+    (remote_hosts.ignores_probes, remote_hosts.withdrawn) = (true, addresses(set.tasks.values()));
+    Some(exposure)
+}
+
+fn addresses<'a>(assignments: impl Iterator<Item = &'a Assignment>) -> BTreeSet<Ipv4Addr> {
+    assignments.flat_map(|assignment| assignment.addresses.values().copied()).collect_set()
 }
 
 fn key(port: &PublishedPort) -> PortKey {

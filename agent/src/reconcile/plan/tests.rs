@@ -80,6 +80,7 @@ fn plan(view: View<'_>) -> Plan {
         view.remote,
         &Vec::from_iter(view.remote.replacements.values()),
         view.tasks,
+        true,
         view.published,
     ));
     let nothing = Local::default();

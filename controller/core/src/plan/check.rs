@@ -8,7 +8,7 @@ use roster_model::{
     task::{Desired, Task, TaskState},
 };
 
-use super::{Plan, clock::Clock, locality::placement, replica::cold_start};
+use super::{Plan, clock::Clock, locality::placement, replica::brake};
 use crate::state::{ClusterState, command::Change, overlap};
 
 /// A broken invariant.
@@ -146,7 +146,8 @@ pub fn check_plan(state: &ClusterState, plan: &Plan, clock: &Clock) -> Vec<Viola
             let wrong = task.filter(|task| !placement::admits(&after, task, node));
             violations.extend(wrong.map(|task| Violation::AgainstPlacement { task: task.id.clone() }));
             let spec = task.and_then(|task| Some((task, after.task_spec(task)?)));
-            let early = spec.filter(|(task, spec)| after.busy_volume(spec, &task.slot).is_some());
+            let early = spec
+                .filter(|(task, spec)| after.busy_volume(&after.services[&task.service], spec, &task.slot).is_some());
             violations.extend(early.map(|(task, _)| Violation::VolumeBusy { task: task.id.clone() }));
             violations.extend(
                 spec.filter(|(task, spec)| {
@@ -182,7 +183,7 @@ fn check_orphan(state: &ClusterState, id: &TaskId, clock: &Clock) -> Option<Viol
     if spec.is_some_and(|spec| node.may_still_run(spec)) {
         return Some(Violation::SingletonNotFenced { task: id.clone() });
     }
-    let exempt = cold_start::exempt_task(state, clock, state.services.get(&task.service)?);
+    let exempt = brake::exempt_task(state, clock, state.services.get(&task.service)?);
     let braked = clock.brake_of(state, &node.id).is_some() && exempt.is_none_or(|exempt| exempt.id != *id)
         || node.maintenance.is_some() && !spec.is_some_and(|spec| spec.is_leased());
     (braked && task.desired == Desired::Run).then(|| Violation::Braked { task: id.clone() })

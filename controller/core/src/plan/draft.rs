@@ -34,7 +34,7 @@ use super::{
         wait::Wait,
     },
     replica::{
-        cold_start,
+        brake,
         desired_slots::DesiredSlots,
         former_writers::FormerWriters,
         history::{self, Exit},
@@ -377,7 +377,7 @@ impl Draft {
     ) -> Option<NodeId> {
         if self.waits_for_dependencies(service, slot, version).is_some()
             || self.busy_volume(service, slot, version).is_some()
-            || cold_start::awaited_node(&self.state, &self.clock, service, slot).is_some()
+            || brake::awaited_node(&self.state, &self.clock, service, slot).is_some()
         {
             return None;
         }
@@ -391,8 +391,7 @@ impl Draft {
         let pinned = matches!(slot, Slot::Node(_))
             || beside.is_some()
             || service.spec.placement.max_replicas_per_node > 0
-            || volumes::differ_by_slot(service)
-            || service.has_anonymous_volumes();
+            || volumes::differ_by_slot(&self.state, service);
         let is_refused = !pinned && self.refused.as_ref() == Some(&kind);
         let placed = || self.state.tasks_in(&service.id, slot).filter(|task| task.node.is_some());
         // A job's next run is new work.
@@ -456,8 +455,8 @@ impl Draft {
                         && matches!(slot, Slot::Replica(_))
                         && !partner::shares(&service)
                         && service.spec.depends_on.is_empty()
-                        && self.state.brake.as_ref().is_none_or(|brake| !brake.cold_start)
-                        && !volumes::differ_by_slot(&service) =>
+                        && self.state.brake.is_none()
+                        && !volumes::differ_by_slot(&self.state, &service) =>
                 {
                     cause.clone()
                 }
@@ -480,7 +479,7 @@ impl Draft {
         if let Some(cause) = self.waits_for_dependencies(service, slot, version) {
             return cause;
         }
-        let awaited = || cold_start::awaited_node(&self.state, &self.clock, service, slot);
+        let awaited = || brake::awaited_node(&self.state, &self.clock, service, slot);
         if let Some(cause) = self.busy_volume(service, slot, version).or_else(awaited) {
             return cause;
         }
@@ -500,7 +499,7 @@ impl Draft {
 
     fn busy_volume(&self, service: &Service, slot: &Slot, version: Version) -> Option<Cause> {
         let spec = service.specs.get(&version)?;
-        let moving = self.state.busy_volume(spec, slot);
+        let moving = self.state.busy_volume(service, spec, slot);
         if moving.is_some() || !service.is_applied() || !replacement::writes_shared_data(spec) {
             return moving;
         }

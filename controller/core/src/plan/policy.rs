@@ -2,6 +2,7 @@
 
 pub(super) mod budget;
 pub(super) mod depends_on;
+mod quorum;
 pub(super) mod removal;
 pub(super) mod spec_version;
 pub(super) mod update;

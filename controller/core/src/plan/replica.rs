@@ -1,6 +1,6 @@
 //! Facts about single replicas, derived from their tasks. Nothing here changes a plan.
 
-pub(super) mod cold_start;
+pub(super) mod brake;
 pub(super) mod condition;
 pub(super) mod desired_slots;
 pub(super) mod former_writers;

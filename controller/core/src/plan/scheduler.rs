@@ -33,7 +33,10 @@ use roster_model::{
 pub(super) use self::{balance::Spread, explain::MAX_REJECTIONS};
 use self::{ranking::Ranking, score::Rank, sticky_node::home};
 use super::{
-    locality::volumes::{self, Data, Pin},
+    locality::{
+        members,
+        volumes::{self, Data, Pin},
+    },
     replica::history,
 };
 use crate::state::{ClusterState, Service};
@@ -322,8 +325,9 @@ impl Hosts {
     /// Picks the node for services that must run together, each given with its number of unplaced replicas. The first
     /// is being placed now. A full or unreachable node is chosen if no other suits them all, because that is temporary,
     /// whereas data split across two nodes is permanent.
-    pub(super) fn best_for_all(&self, asks: &[(Requirements<'_>, u64)]) -> Option<NodeId> {
+    pub(super) fn best_for_all(&self, state: &ClusterState, asks: &[(Requirements<'_>, u64)]) -> Option<NodeId> {
         let (first, _) = asks.first()?;
+        let peers: Vec<_> = asks.iter().map(|(ask, _)| peer_counts(state, ask)).collect();
         let total = |of: fn(&Reservations) -> Option<u64>| {
             let each =
                 asks.iter().map(|(ask, count)| of(&ask.resources.reservations).unwrap_or(0).saturating_mul(*count));
@@ -339,7 +343,7 @@ impl Hosts {
                 asks.iter().filter(leaves_data).count(),
                 filter::rejection(host, first).is_some(),
                 is_full || refuses_any,
-                score::rank(host, 0),
+                score::rank(host, peers.iter().filter_map(|counts| counts.get(&host.node.id)).sum()),
             )
         };
         suited.min_by_key(order).map(|host| host.node.id.clone())
@@ -351,6 +355,7 @@ impl Hosts {
         state: &'a ClusterState,
         asks: &'a [(Requirements<'_>, bool)],
     ) -> impl Iterator<Item = (&'a NodeId, Result<Rank, RejectReason>)> {
+        let peers: Vec<_> = asks.iter().map(|(ask, _)| peer_counts(state, ask)).collect();
         let rank = move |host: &Host| {
             let mut filled = host.clone();
             for (ask, live) in asks {
@@ -362,7 +367,8 @@ impl Hosts {
             filter::state(host).map_or(Ok(()), Err)?;
             let is_sibling = |task: &&Arc<Task>| asks.iter().any(|(ask, _)| *ask.service == task.service);
             let siblings = state.tasks_on(&host.node.id).filter(is_sibling).count();
-            Ok(score::rank(host, u32::try_from(siblings).unwrap_or(u32::MAX)))
+            let peers: u32 = peers.iter().filter_map(|counts| counts.get(&host.node.id)).sum();
+            Ok(score::rank(host, u32::try_from(siblings).unwrap_or(u32::MAX).saturating_add(peers)))
         };
         self.hosts.iter().map(move |host| (&host.node.id, rank(host)))
     }
@@ -373,7 +379,7 @@ impl Hosts {
         (filter::rejection(host, ask).is_none() && !filter::is_full(host, ask)).then(|| score::rank(host, 0))
     }
 
-    /// For each host, how many of the service's slots have it as their sticky node.
+    /// For each host, how many of the service's slots have it as their sticky node. Its [`members::peers`] count too.
     fn homes(&self, state: &ClusterState, ask: &Requirements<'_>) -> Vec<u32> {
         let tasks = state.tasks_now(ask.service);
         // Both are sorted by node name. A sticky node may have been removed from the cluster.
@@ -386,7 +392,13 @@ impl Hosts {
             }
             0
         };
-        self.hosts.iter().map(count).collect()
+        let peers = peer_counts(state, ask);
+        self.hosts
+            .iter()
+            .map(count)
+            .zip(&self.hosts)
+            .map(|(own, host)| own + peers.get(&host.node.id).unwrap_or(&0))
+            .collect()
     }
 
     fn candidates<'a>(&'a self, ask: &'a Requirements<'_>) -> &'a [Host] {
@@ -457,4 +469,14 @@ impl Host {
     fn free_memory(&self) -> u64 {
         self.node.description.capacity.memory.saturating_sub(self.memory)
     }
+}
+
+/// How many other members of the task's database each node has.
+fn peer_counts<'a>(state: &'a ClusterState, ask: &Requirements<'_>) -> BTreeMap<&'a NodeId, u32> {
+    let peers = state.services.get(ask.service).into_iter().flat_map(|service| members::peers(state, service));
+    let mut counts = BTreeMap::new();
+    for node in peers.flat_map(|peer| members::nodes(state, peer)) {
+        *counts.entry(node).or_default() += 1;
+    }
+    counts
 }

@@ -1,13 +1,21 @@
-//! Where anonymous volumes are. They have no records: a replica's current ones are on the node where it last ran.
+//! Where anonymous volumes are, and which have data.
+//!
+//! A replica's current volumes are on the node where it last ran, or to which they were moved. Other nodes may have
+//! earlier ones under the same names. Agents before 0.4.0 report none, so a missing record does not mean that there is no
+//! data.
+
+use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use roster_model::{
-    id::{NodeId, Slot, TaskId},
-    task::Task,
+    feature::Feature,
+    id::{NodeId, Slot, TaskId, Version, VolumeName},
+    spec::Mode,
+    task::{DataLeftBehind, Task},
 };
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Service};
-use crate::protocol::ANONYMOUS_VOLUMES;
+use crate::protocol::{ANONYMOUS_VOLUMES, WRITTEN_VOLUMES};
 
 /// What remains of a replica's last started task once that is removed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,7 +26,46 @@ pub struct LastNode {
     pub supersedes: Vec<TaskId>,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AnonymousVolume {
+    /// Names its copy in the next move.
+    pub epoch: Version,
+    /// The nodes that have it, and whether the replica has written to it there.
+    pub nodes: BTreeMap<NodeId, bool>,
+}
+
+/// The record of an anonymous volume, with its replica.
+#[derive(Clone, Copy, Debug)]
+pub struct ReplicaVolume<'a> {
+    pub name: &'a VolumeName,
+    pub record: &'a AnonymousVolume,
+    pub service: &'a Service,
+    pub replica: u32,
+    /// The node with the current data.
+    pub node: Option<&'a NodeId>,
+}
+
+impl ReplicaVolume<'_> {
+    /// The `x-pin` of its mount.
+    pub fn pin(&self) -> Option<bool> {
+        let is_own = |target: &Path| {
+            VolumeName::of_replica(&self.service.id, &Slot::Replica(self.replica), target) == *self.name
+        };
+        self.service.spec.volume_pins.iter().find_map(|(target, pin)| is_own(target).then_some(*pin))
+    }
+
+    /// Whether the node has data in it that the replica should not lose.
+    pub fn has_data_on(&self, node: &NodeId) -> bool {
+        self.record.nodes.get(node).is_some_and(|is_written| self.pin().unwrap_or(*is_written))
+    }
+}
+
 impl Service {
+    /// Whether its anonymous volumes get records. Those of global replicas and plain containers never change nodes.
+    pub fn tracks_anonymous_volumes(&self) -> bool {
+        self.has_anonymous_volumes() && self.is_applied() && !self.removing && self.spec.mode != Mode::Global
+    }
+
     /// Whether its spec or its image gives each replica an anonymous volume.
     pub fn has_anonymous_volumes(&self) -> bool {
         self.has_image_volumes || self.spec.task.has_anonymous_volumes()
@@ -26,6 +73,74 @@ impl Service {
 }
 
 impl ClusterState {
+    /// The service and the number of the replica that an anonymous volume of this name belongs to.
+    pub(super) fn replica_with_volume(&self, name: &VolumeName) -> Option<(&Service, u32)> {
+        let Slot::Replica(number) = name.possible_slots().next()? else { return None };
+        let mut owners = name.possible_owners().filter_map(|id| self.services.get(&id));
+        Some((owners.find(|service| service.tracks_anonymous_volumes())?, number))
+    }
+
+    pub fn anonymous_volume(&self, name: &VolumeName) -> Option<ReplicaVolume<'_>> {
+        let (service, replica) = self.replica_with_volume(name)?;
+        let (name, record) = service.anonymous_volumes.get_key_value(name)?;
+        let node = self.last_node(service, &Slot::Replica(replica)).filter(|node| record.nodes.contains_key(node));
+        Some(ReplicaVolume { name, record, service, replica, node })
+    }
+
+    pub(super) fn own_anonymous_volumes<'a>(&'a self, service: &Service, slot: &Slot) -> Vec<ReplicaVolume<'a>> {
+        if service.anonymous_volumes.is_empty() {
+            return Vec::new();
+        }
+        let Ok(prefix) = VolumeName::new(VolumeName::prefix_of_replica(&service.id, slot)) else { return Vec::new() };
+        let names = service.anonymous_volumes.range(prefix.clone()..).map(|(name, _)| name);
+        names
+            .take_while(|name| name.as_str().starts_with(prefix.as_str()))
+            .filter_map(|name| self.anonymous_volume(name))
+            .collect()
+    }
+
+    /// The service, and those that share its namespaces and so run wherever it does.
+    pub(crate) fn with_followers<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = &'a Service> {
+        let others =
+            service.is_applied().then(|| self.stack_services(&service.id)).into_iter().flatten().map(Arc::as_ref);
+        others.filter(|other| other.spec.task.shares_with() == Some(&service.id.name)).chain([service])
+    }
+
+    /// The anonymous volumes of the replica and of its followers.
+    pub fn anonymous_volumes<'a>(&'a self, service: &Service, slot: &Slot) -> Vec<ReplicaVolume<'a>> {
+        self.with_followers(service).flat_map(|service| self.own_anonymous_volumes(service, slot)).collect()
+    }
+
+    pub(super) fn data_left_behind(&self, task: &Task, own_node: &NodeId) -> Option<DataLeftBehind> {
+        let volumes = self.own_anonymous_volumes(self.services.get(&task.service)?, &task.slot);
+        volumes.iter().filter(|volume| volume.node == Some(own_node)).find_map(|volume| {
+            let mut others =
+                volume.record.nodes.keys().filter(|node| *node != own_node && self.nodes.contains_key(*node));
+            Some(DataLeftBehind {
+                volume: volume.name.clone(),
+                node: others.find(|node| volume.has_data_on(node))?.clone(),
+            })
+        })
+    }
+
+    /// How the records differ from the node's list of its anonymous volumes, in the form of `Findings::written`.
+    pub fn written_changes(
+        &self,
+        node: &NodeId,
+        listed: &BTreeMap<VolumeName, bool>,
+    ) -> Vec<(NodeId, VolumeName, Option<bool>)> {
+        let recorded = |name| self.anonymous_volume(name)?.record.nodes.get(node).copied();
+        let added = listed.iter().filter(|(name, is_written)| recorded(name) < Some(**is_written));
+        let all = self.services.values().flat_map(|service| &service.anonymous_volumes);
+        let gone = all.filter(|(name, record)| record.nodes.contains_key(node) && !listed.contains_key(name));
+        let changes =
+            added.map(|(name, is_written)| (name, Some(*is_written))).chain(gone.map(|(name, _)| (name, None)));
+        changes
+            .filter(|(name, _)| self.replica_with_volume(name).is_some())
+            .map(|(name, found)| (node.clone(), name.clone(), found))
+            .collect()
+    }
+
     /// The node on which a container of the replica last started. If the service has anonymous volumes, this is known
     /// even after the replica was scaled away.
     pub fn last_node<'a>(&'a self, service: &'a Service, slot: &Slot) -> Option<&'a NodeId> {
@@ -53,6 +168,12 @@ impl ClusterState {
             self.tasks_in(&service.id, &task.slot).filter(|it| it.id != task.id && it.status.started.is_some());
         let last = LastNode { node: task.node.clone()?, supersedes: earlier.map(|it| it.id.clone()).collect() };
         Some(Service { last_nodes: service.last_nodes.update(*number, last), ..Service::clone(service) })
+    }
+
+    /// Whether no daemon is too old for [`Service::anonymous_volumes`].
+    pub(crate) fn knows_written_volumes(&self) -> bool {
+        self.controllers_support(WRITTEN_VOLUMES)
+            && self.nodes.keys().all(|node| self.node_knows(node, Feature::WrittenVolumes))
     }
 
     /// Whether all controllers store [`Service::last_nodes`].

@@ -6,6 +6,7 @@
 //! Event messages and the strings inside a refusal are part of the replicated state, which controllers of different
 //! releases must compute identically. Do not reword them here: `api::events` rewords events for display.
 
+mod anonymous_volumes;
 mod autoscale;
 mod brake;
 mod change;
@@ -138,6 +139,7 @@ impl ClusterState {
             | Command::RevokeToken { .. }
             | Command::UseToken { .. }
             | Command::PutGrant { .. }
+            | Command::ConfirmGrant { .. }
             | Command::ReadmitNode { .. }
             | Command::PutUser { .. }
             | Command::RemoveUser { .. }
@@ -192,6 +194,7 @@ impl ClusterState {
             | Command::SetNodeLabels { .. }
             | Command::RemoveNode { .. }
             | Command::SetNodeFenced { .. }
+            | Command::SetNodeOverdue { .. }
             | Command::CreateVolume { .. }
             | Command::BeginRemovingVolumes { .. }
             | Command::ForgetVolumes { .. }
@@ -301,6 +304,11 @@ impl<'a> Edit<'a> {
             Command::SetNodeLabels { node, put, remove } => self.set_node_labels(node, put, remove),
             Command::RemoveNode { node, force } => self.remove_node(node, *force),
             Command::SetNodeFenced { node } => self.set_node_fenced(node),
+            Command::SetNodeOverdue { node } => self.set_node_overdue(node),
+            Command::ConfirmGrant { holder, serial } => {
+                self.confirm_grant(holder, serial);
+                Ok(())
+            }
             Command::ReleaseBrake => {
                 self.release_brake();
                 Ok(())

@@ -3,10 +3,10 @@
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 use roster_model::{
-    assignment::{Assignment, AssignmentSet},
+    assignment::{Assignment, AssignmentSet, VolumeIdentity},
     collect::CollectBTree,
     container::Container,
-    id::{NodeId, ServiceName, Version},
+    id::{NodeId, ServiceId, ServiceName, Version},
     node::Node,
     spec::{
         Mount, NetworkMode, Protocol, TaskSpec,
@@ -29,16 +29,39 @@ impl ClusterState {
         AssignmentSet { generation, tasks, kept, networks: self.views_of(id), ..AssignmentSet::default() }
     }
 
-    /// Adds the ports on which the replicas are expected to listen. They matter only when a container starts, so their
-    /// changes raise no generation.
-    pub fn add_listen_ports(&self, set: &mut AssignmentSet) {
+    /// Adds the settings that matter only when a container starts, so that their changes raise no generation.
+    pub fn add_start_settings(&self, node: &NodeId, set: &mut AssignmentSet) {
         for assignment in set.tasks.values_mut() {
-            assignment.listen_ports = self.listen_ports(assignment);
+            let Some(service) = self.services.get(&assignment.service) else { continue };
+            assignment.listen_ports = self.listen_ports(service, assignment);
+            if service.is_applied() {
+                assignment.pinned_sources = service.spec.pinned_sources().map(Path::to_owned).collect_set();
+            }
+            for volume in self.own_anonymous_volumes(service, &assignment.slot) {
+                if let Some(epoch) = self.abandoned_before(volume.name, node) {
+                    assignment.identities.insert(
+                        volume.name.clone(),
+                        VolumeIdentity { epoch, filled: false, abandoned_before: Some(epoch) },
+                    );
+                }
+            }
+            if let Some(hostname) = self.unambiguous_hostname(assignment) {
+                Arc::make_mut(&mut assignment.spec).hostname = Some(hostname);
+            }
         }
     }
 
-    fn listen_ports(&self, Assignment { service, spec, ports, .. }: &Assignment) -> Option<BTreeSet<u16>> {
-        let service = self.services.get(service)?;
+    /// Another host name for a replica whose default, such as `nats-1`, would hide a service of its stack.
+    fn unambiguous_hostname(&self, assignment: &Assignment) -> Option<String> {
+        let default = assignment.default_hostname();
+        let hidden = ServiceId::new(assignment.service.stack.clone(), default.parse().ok()?);
+        let has_default = assignment.spec.hostname.is_none() && assignment.spec.network == NetworkMode::Bridge;
+        // Compose's name for the container, which DNS also resolves.
+        (has_default && self.services.contains_key(&hidden))
+            .then(|| format!("{:.64}", format!("{}-{default}", hidden.stack)))
+    }
+
+    fn listen_ports(&self, service: &Service, Assignment { spec, ports, .. }: &Assignment) -> Option<BTreeSet<u16>> {
         let is_server = service.is_applied() && !service.spec.is_job() && !self.runs_to_completion(&service.id);
         // Another runtime may have its own network stack, whose sockets the agent cannot see.
         let has_own_sockets = spec.network == NetworkMode::Bridge && spec.runtime.is_none();
@@ -92,9 +115,10 @@ impl ClusterState {
             },
             log_limits: service.spec.log_limits,
             restarts: task.attempt,
-            // See `add_restart_policies` and `add_listen_ports`.
+            // See `add_restart_policies` and `add_start_settings`.
             restart_policy: None,
             listen_ports: None,
+            pinned_sources: BTreeSet::new(),
         })
     }
 }

@@ -1,11 +1,9 @@
 //! The brake, a circuit breaker for rescheduling. When most nodes vanish at once, the fault is more likely in the
 //! network or the controller than in the nodes, and moving everything onto the few that remain would make it worse.
 //!
-//! It engages when more than half of the nodes that were Ready within [`WINDOW`] are gone, and at least two. It holds
-//! until it is released manually, by its timer, or because enough nodes are back.
-//!
-//! It also engages after a cold start, for any number of nodes. Then it holds until all of them are back, at most for
-//! [`COLD_START_WAIT`], so that the boot order does not decide placement.
+//! It engages when more than half of the nodes that were Ready within [`WINDOW`] are gone, and at least two, or after a
+//! cold start. It holds until all of its nodes are back, so that the order of their return does not decide placement,
+//! or until its timer or a user releases it.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -405,6 +405,15 @@ pub enum Command {
         base: Version,
         changes: Vec<Change>,
     },
+    /// The node has been Down for so long that replicas no longer wait for its anonymous volumes.
+    SetNodeOverdue {
+        node: NodeId,
+    },
+    /// The certificate with this serial number is in use, so a request with the same key is no retry any more.
+    ConfirmGrant {
+        holder: Holder,
+        serial: String,
+    },
 }
 
 /// What the leader has found out, mostly from the nodes' disks. Entries for objects that no longer exist are ignored.
@@ -416,6 +425,9 @@ pub struct Findings {
     pub directories: BTreeMap<ServiceId, BTreeMap<PathBuf, Directory>>,
     /// Services with a replica that has an anonymous volume.
     pub anonymous: BTreeSet<ServiceId>,
+    /// Whether an anonymous volume was written to on a node. `None`: the node no longer has it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub written: Vec<(NodeId, VolumeName, Option<bool>)>,
     /// Entries of [`super::Abandoned`] whose directories have been renamed.
     pub renamed: BTreeSet<(NodeId, VolumeName, Version)>,
     /// Generations in the nodes' ledgers that come from changes which this state lacks.

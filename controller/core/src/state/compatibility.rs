@@ -15,7 +15,8 @@ use super::{
 };
 use crate::protocol::{
     ANONYMOUS_VOLUMES, COLD_START, DATA, FEATURES, IMAGE_ARCHITECTURES, JOURNALD, LATE_RENEWAL, LINKS, MOVES,
-    PAST_RUNS, PLAIN, PROBES, RESOURCE_CONDITIONS, SAFE_UPDATES, STABLE_ADDRESSES, SUBNET_POOL, needed_for,
+    PAST_RUNS, PLAIN, PROBES, RESOURCE_CONDITIONS, SAFE_UPDATES, STABLE_ADDRESSES, SUBNET_POOL, WRITTEN_VOLUMES,
+    needed_for,
 };
 
 impl ClusterState {
@@ -63,14 +64,23 @@ impl ClusterState {
             !service.preparations.is_empty() || service.rollout.keeps_earlier || service.rollout.canary_failed
         };
         let needs_safe_updates = self.services.values().any(is_updating)
-            || self.tasks.values().any(|task| task.past.was_broken || task.status.healthy_for.is_some())
+            || self
+                .tasks
+                .values()
+                .any(|task| task.past.was_broken || task.status.healthy_for.is_some() || task.status.is_listening)
             || self
                 .history
                 .values()
                 .flat_map(|history| &history.revisions)
                 .any(|revision| !revision.never_up.is_empty())
             || self.volume_moves.values().any(|moved| moved.is_forced);
+        let needs_written = self.nodes.values().any(|node| node.is_overdue)
+            || self
+                .services
+                .values()
+                .any(|service| !service.anonymous_volumes.is_empty() || !service.spec.volume_pins.is_empty());
         let needed = [
+            (needs_written, WRITTEN_VOLUMES),
             (needs_safe_updates, SAFE_UPDATES),
             (needs_architectures, IMAGE_ARCHITECTURES),
             (needs_conditions, RESOURCE_CONDITIONS),

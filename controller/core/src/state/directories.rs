@@ -119,8 +119,11 @@ impl ClusterState {
     /// [`Self::local_data`] for messages that are not events, and so may change between releases.
     pub fn local_data_warnings(&self, service: &Service) -> Vec<String> {
         let (mut data, spec) = (self.local_data(service), service.task_spec());
-        // Nothing records that a named volume has taken the place of an image's `VOLUME`.
-        if service.has_image_volumes && !spec.has_anonymous_volumes() && spec.volumes().next().is_some() {
+        if service.tracks_anonymous_volumes() && self.knows_written_volumes() {
+            // Those with data move with their replicas.
+            data.remove(0);
+        } else if service.has_image_volumes && !spec.has_anonymous_volumes() && spec.volumes().next().is_some() {
+            // Nothing records that a named volume has taken the place of an image's `VOLUME`.
             data[0] += " (unless named volumes cover each VOLUME of its image)";
         }
         data

@@ -62,7 +62,8 @@ pub struct AuthorityRecord {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
     pub serial: String,
-    /// SHA-256 of the certificate signing request, so that a retry is not taken for a second holder.
+    /// SHA-256 of the certificate signing request, so that a retry is not taken for a second holder. Zero once the
+    /// holder has used the certificate.
     pub request: [u8; 32],
     /// SHA-256 of the signing CA's certificate.
     pub authority: [u8; 32],

@@ -19,7 +19,7 @@ use roster_model::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, command::Refusal};
+use super::{ClusterState, Service, command::Refusal};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeMove {
@@ -142,6 +142,12 @@ impl VolumeCopy {
 impl ClusterState {
     /// The one node that has the volume's data, and the volume's epoch. Fails for a volume that cannot be moved.
     pub fn owner_of(&self, name: &VolumeName) -> Result<(&NodeId, Version), Refusal> {
+        if name.is_of_replica() {
+            let owner = self.anonymous_volume(name).and_then(|volume| Some((volume.node?, volume.record.epoch)));
+            let why = "an anonymous volume moves only with a replica of a replicated service, and only if all daemons have \
+                       release 0.4.0 or later; export and import its files";
+            return owner.ok_or_else(|| Refusal::CannotMove { volume: name.clone(), why: why.to_owned() });
+        }
         let volume = self.volumes.get(name).ok_or_else(|| Refusal::NoSuchVolume(name.clone()))?;
         let why = match (volume.nodes.keys().next(), volume.epoch) {
             _ if volume.removing => return Err(Refusal::VolumeBeingRemoved(name.clone())),
@@ -167,14 +173,13 @@ impl ClusterState {
 
     /// The live tasks on the move's old node that mount one of its volumes.
     pub fn tasks_holding<'a>(&'a self, moved: &'a VolumeMove) -> impl Iterator<Item = &'a Arc<Task>> {
-        let mounts =
-            |task: &Task, spec: &TaskSpec| spec.volumes_in(&task.slot).any(|it| moved.volumes.contains_key(&it));
-        self.tasks_on(&moved.from).filter(move |task| self.task_spec(task).is_some_and(|spec| mounts(task, spec)))
+        self.tasks_on(&moved.from).filter(|task| moved.volumes.keys().any(|name| self.mounts(task, name)))
     }
 
     /// Why no task of the slot may be assigned now, if one of its volumes must not be mounted.
-    pub fn busy_volume(&self, spec: &TaskSpec, slot: &Slot) -> Option<Cause> {
-        spec.volumes().find_map(|name| {
+    pub fn busy_volume(&self, service: &Service, spec: &TaskSpec, slot: &Slot) -> Option<Cause> {
+        let anonymous = self.anonymous_volumes(service, slot).into_iter().map(|volume| volume.name);
+        spec.volumes().chain(anonymous).find_map(|name| {
             let volume = name.for_slot(slot);
             let activity = match self.move_of(&volume).filter(|moved| moved.phase != MovePhase::Copying) {
                 Some(moved) => format!("being moved to {}", moved.to),

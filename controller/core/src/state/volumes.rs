@@ -72,14 +72,18 @@ impl Volume {
 impl ClusterState {
     /// The identity that the node must find on disk for the volume. A volume that mounts another file system has none.
     pub fn identity(&self, volume: &Volume, node: &NodeId) -> Option<VolumeIdentity> {
-        let abandoned = self.abandoned.get(&(node.clone(), volume.name.clone())).copied();
-        // Data that has moved away must not be mounted again before it is renamed.
-        let moved = self.copies_of(&volume.name).filter(|copy| copy.node == *node && !copy.is_renamed);
         Some(VolumeIdentity {
             epoch: volume.epoch.filter(|_| volume.spec.file_system.is_none())?,
             filled: volume.nodes.get(node) == Some(&Hold::Filled),
-            abandoned_before: moved.map(|copy| Version(copy.epoch.0.saturating_add(1))).chain(abandoned).max(),
+            abandoned_before: self.abandoned_before(&volume.name, node),
         })
+    }
+
+    /// The node must rename its data of this name instead of mounting it, if that is older than the result.
+    pub(super) fn abandoned_before(&self, name: &VolumeName, node: &NodeId) -> Option<Version> {
+        let abandoned = self.abandoned.get(&(node.clone(), name.clone())).copied();
+        let moved = self.copies_of(name).filter(|copy| copy.node == *node && !copy.is_renamed);
+        moved.map(|copy| Version(copy.epoch.0.saturating_add(1))).chain(abandoned).max()
     }
 
     /// The volumes that a task of the slot mounts.
@@ -107,7 +111,11 @@ impl ClusterState {
         self.services.values().filter(move |service| wants(service) || runs(service)).map(|service| &service.id)
     }
 
+    /// An anonymous volume also counts for the task whose namespaces its replica shares.
     pub fn mounts(&self, task: &Task, volume: &VolumeName) -> bool {
+        let is_own =
+            |service: &Arc<Service>| self.anonymous_volumes(service, &task.slot).iter().any(|own| own.name == volume);
         self.task_spec(task).is_some_and(|spec| spec.volumes_in(&task.slot).any(|name| name == *volume))
+            || volume.is_of_replica() && self.services.get(&task.service).is_some_and(is_own)
     }
 }

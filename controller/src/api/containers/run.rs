@@ -161,6 +161,7 @@ fn once(of: &ServiceSpec, request: wire::RunRequest) -> Result<ServiceSpec, Stat
         autoscale: None,
         job: false,
         pins: of.pins.clone(),
+        volume_pins: of.volume_pins.clone(),
     })
 }
 

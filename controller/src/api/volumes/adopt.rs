@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use futures::future::try_join_all;
 use roster_controller_core::{
+    plan::VolumeGroup,
     protocol::ADOPTION,
     state::{
-        ClusterState, Volume,
+        ClusterState, ReplicaVolume, Volume,
         command::{Command, Refusal},
     },
 };
@@ -33,6 +34,10 @@ pub(super) async fn command(
     all_know(state, ADOPTION, "cannot adopt volumes")?;
     let name = VolumeName::new(request.name).map_err(invalid_id)?;
     let node = resolve_node(state, &request.node)?;
+    let cannot = |why| Status::failed_precondition(format!("cannot adopt volume {name} on {node}: {why}"));
+    if let Some(volume) = state.anonymous_volume(&name) {
+        return checked_anonymous(state, volume, &node).map_err(cannot);
+    }
     let volume = state.volumes.get(&name).ok_or_else(|| refused(Refusal::NoSuchVolume(name.clone())))?;
     let mut nodes: Vec<NodeId> =
         volume.nodes.keys().filter(|it| **it != node && state.node_is_ready(it)).cloned().collect();
@@ -41,8 +46,28 @@ pub(super) async fn command(
         survey::ask(broker, &node, survey::listing([&name], false)).await.map(|answers| survey::listed(&node, answers))
     };
     let found = try_join_all(nodes.into_iter().map(list)).await?.concat();
-    checked(state, volume, &node, &found)
-        .map_err(|why| Status::failed_precondition(format!("cannot adopt volume {name} on {node}: {why}")))
+    checked(state, volume, &node, &found).map_err(cannot)
+}
+
+fn checked_anonymous(state: &ClusterState, volume: ReplicaVolume<'_>, node: &NodeId) -> Result<Command, String> {
+    if !volume.record.nodes.contains_key(node) {
+        return Err("that node has no data of it; `rctl volume ls` shows which nodes do".to_owned());
+    }
+    if state.move_of(volume.name).is_some() {
+        return Err("it is being moved".to_owned());
+    }
+    if volume.node.is_some_and(|current| current != node) {
+        let reason = |refusal| match refusal {
+            Refusal::CannotMove { why, .. } => why,
+            other => other.to_string(),
+        };
+        let group = VolumeGroup::of(state, volume.name).map_err(reason)?;
+        if let Some(named) = group.volumes.iter().find(|name| !name.is_of_replica()) {
+            return Err(format!("volume {named} keeps its replica on {}; export and import the files", group.node));
+        }
+        group.target(Some(node)).map_err(reason)?;
+    }
+    Ok(Command::AdoptVolume { volume: volume.name.clone(), node: node.clone(), mark: None, base: state.version })
 }
 
 /// `found` is what `node` and the volume's present node have under its name.

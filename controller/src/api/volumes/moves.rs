@@ -58,7 +58,11 @@ pub(super) async fn begin(
         let to = group.target(wanted.as_ref()).map_err(refused)?;
         let sizes = survey::ask(&api.broker, group.node, survey::listing(&group.volumes, true)).await?;
         options.bytes = survey::listed(group.node, sizes).iter().filter_map(|volume| volume.bytes).sum();
-        let mut described = wire::VolumeMove { bytes: options.bytes, ..described(&group, &to) };
+        let mut described = wire::VolumeMove {
+            bytes: options.bytes,
+            has_anonymous_data: has_anonymous_data(&state, &group.volumes, group.node),
+            ..described(&group, &to)
+        };
         if !request.force
             && let Some(what) = group.waits_for(&api.cluster.clock(&state))
         {
@@ -100,12 +104,6 @@ fn cannot(volume: &VolumeName, why: impl Into<String>) -> Refusal {
 
 /// The volume's group, if its node can send it now.
 fn movable<'a>(state: &'a ClusterState, name: &VolumeName) -> Result<VolumeGroup<'a>, Refusal> {
-    if name.is_of_replica() {
-        return Err(cannot(
-            name,
-            "it is anonymous; give it a name in the Compose file, and export and import its files",
-        ));
-    }
     if let Some(copy) = state.volume_copies.get(name) {
         return Err(Refusal::IsCopy { copy: name.clone(), of: copy.of.clone() });
     }
@@ -179,6 +177,14 @@ fn described(group: &VolumeGroup<'_>, to: &NodeId) -> wire::VolumeMove {
     }
 }
 
+fn has_anonymous_data<'a>(
+    state: &ClusterState,
+    names: impl IntoIterator<Item = &'a VolumeName>,
+    node: &NodeId,
+) -> bool {
+    names.into_iter().filter_map(|name| state.anonymous_volume(name)).any(|volume| volume.has_data_on(node))
+}
+
 fn replica(service: &ServiceId, slot: &Slot) -> String {
     format!("{service}.{slot}")
 }
@@ -201,6 +207,7 @@ pub(super) fn view(api: &Api, state: &ClusterState, moved: &VolumeMove) -> wire:
     let left = state.volume_copies.values().filter(|copy| copy.moved_by == moved.id && copy.is_restorable());
     wire::VolumeMove {
         id: moved.id.0,
+        has_anonymous_data: has_anonymous_data(state, moved.volumes.keys(), &moved.from),
         volumes: moved.volumes.keys().map(ToString::to_string).collect(),
         from: moved.from.to_string(),
         to: moved.to.to_string(),

@@ -24,6 +24,7 @@ pub(super) fn all(state: &ClusterState, names: &[VolumeName], here: Vec<NodeVolu
         let view = views.entry(found.name.clone()).or_insert_with(|| unrecorded_view(&users, &found.name));
         if found.name.is_of_replica() {
             view.nodes.push(found.node.clone());
+            view.moving_to = state.move_of(&found.name).map(|moved| moved.to.clone());
             view.spec.labels.extend(found.labels.clone());
         }
         view.here.push(found);

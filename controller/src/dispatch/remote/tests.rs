@@ -82,6 +82,7 @@ fn make(state: &mut ClusterState, change: &Change) {
                 fenced: false,
                 maintenance: None,
                 off: false,
+                is_overdue: false,
                 busy: 0,
                 joined: Timestamp(0),
             };

@@ -60,8 +60,13 @@ impl Watch {
         let is_first = self.seen.is_none();
         let (tasks, nodes) = self.seen.replace((state.tasks.clone(), state.nodes.clone())).unwrap_or_default();
         let mut slots = BTreeSet::new();
-        let mut gone = Vec::new();
+        let (mut gone, mut over) = (Vec::new(), Vec::new());
         for change in tasks.diff(&state.tasks) {
+            if let DiffItem::Update { old: (_, old), new: (_, new) } = change
+                && new.status.local_restart_count() > old.status.local_restart_count()
+            {
+                over.extend(local_restart(new));
+            }
             let (DiffItem::Add(id, task) | DiffItem::Remove(id, task) | DiffItem::Update { new: (id, task), .. }) =
                 change;
             slots.insert((task.service.clone(), task.slot.clone()));
@@ -76,7 +81,7 @@ impl Watch {
                 slots.extend(state.tasks_on(id).map(|task| (task.service.clone(), task.slot.clone())));
             }
         }
-        let over = slots.into_iter().filter_map(|slot| self.turn(slot, look, notes, is_first)).collect();
+        over.extend(slots.into_iter().filter_map(|slot| self.turn(slot, look, notes, is_first)));
         gone.iter().for_each(|task| notes.forget(task));
         over
     }
@@ -175,6 +180,22 @@ impl Open {
         let successor = Some(Successor { task: up.id.clone(), node: up.node.clone() });
         Incident { successor, steps, sum: between(self.failed, Some(since)), ..self.incident }
     }
+}
+
+/// The last restart that an agent made while it had no leader, which therefore has not measured its steps.
+fn local_restart(task: &Task) -> Option<Incident> {
+    let restart = task.status.local_restarts.as_ref().filter(|_| task.container.is_none())?;
+    Some(Incident {
+        task: task.id.clone(),
+        service: task.service.clone(),
+        slot: task.slot.clone(),
+        node: task.node.clone(),
+        at: restart.at,
+        cause: brief(restart.cause.clone()),
+        successor: Some(Successor { task: task.id.clone(), node: task.node.clone() }),
+        steps: Steps::default(),
+        sum: None,
+    })
 }
 
 /// The time between two instants, in microseconds.

@@ -58,8 +58,8 @@ async fn follows_live_leader(cluster: &Cluster) -> bool {
     follows() && matches!(timeout(LEADER_TIMEOUT, cluster.read_linearizable()).await, Ok(Ok(_))) && follows()
 }
 
-/// Hosts that were switched off before the controllers may have engaged the brake, which the first of them to return
-/// would release. Returns false if this must be retried.
+/// Hosts that were switched off before the controllers may have engaged the brake, whose time may be nearly
+/// over. Returns false if this must be retried.
 async fn extend_brake(cluster: &Cluster) -> bool {
     let state = cluster.read();
     if state.brake.is_none() || !state.controllers_support(COLD_START) {

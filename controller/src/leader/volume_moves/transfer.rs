@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use roster_controller_core::state::{ClusterState, VolumeMove};
-use roster_model::id::Version;
+use roster_controller_core::state::{ClusterState, MovedVolume, VolumeMove};
+use roster_model::{assignment::VolumeIdentity, id::Version};
 use roster_proto::wire::{self, volume_answer::Answer as Reply, volume_request::Request as Asked};
 use tokio::time::Instant;
 
@@ -52,11 +52,19 @@ impl<'a> Transfer<'a> {
             Some(Reply::Port(port)) => u16::try_from(port).ok(),
             _ => None,
         };
+        let source = |(name, volume): (_, &MovedVolume)| {
+            let mut place = place(state, name, &moved.from);
+            // An anonymous volume gets its mark only now.
+            place.identity.get_or_insert(
+                VolumeIdentity { epoch: volume.old_epoch, filled: false, abandoned_before: None }.into(),
+            );
+            place
+        };
         let send = wire::SendVolumes {
             node: moved.to.to_string(),
             addresses: peer_addresses(state, &moved.to, port.ok_or_else(|| unexpected(&receiver))?),
             ticket,
-            volumes: moved.volumes.keys().map(|name| place(state, name, &moved.from)).collect(),
+            volumes: moved.volumes.iter().map(source).collect(),
             bits_per_second: moved.options.bits_per_second,
             verify: moved.options.verify,
         };

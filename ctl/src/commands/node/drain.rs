@@ -53,6 +53,7 @@ pub(super) async fn drain(args: Drain, options: &ConnectOptions) -> Result<Outco
                 anstream::eprintln!("{} leaves behind {}", full_name(task), clean(&data));
             }
         }
+        drain_volumes::move_all(options, &names, &services, &args).await?;
         drain_volumes::warn_of_remaining(options, &names, &services).await;
         write_out(&format!("{spoken}: being drained; `rctl ps --node NODE` shows what is left\n"))?;
         return Ok(Outcome::Done);
@@ -60,7 +61,7 @@ pub(super) async fn drain(args: Drain, options: &ConnectOptions) -> Result<Outco
     if !tasks.is_empty() {
         anstream::eprintln!("{} to leave", task_count(tasks.len()));
     }
-    if args.volumes && drain_volumes::move_all(options, &names, &services, &args).await? == Outcome::Detached {
+    if drain_volumes::move_all(options, &names, &services, &args).await? == Outcome::Detached {
         return Ok(Outcome::Detached);
     }
     let mut departure = DrainTracker {
@@ -156,7 +157,11 @@ impl DrainTracker {
             // As in an apply, the monitor period may extend past the timeout.
             let is_settling = left.is_empty() && self.not_up.is_empty();
             let over = timeout > Duration::ZERO && began.elapsed() >= timeout && !is_settling;
-            if over || !is_moving && left.iter().all(is_pinned) {
+            if over
+                || !is_moving
+                    && left.iter().all(is_pinned)
+                    && (left.is_empty() || !drain_volumes::is_moving(options, nodes).await?)
+            {
                 return Ok(left);
             }
             self.report_waits(&left);

@@ -1,17 +1,22 @@
-//! `node drain --volumes`: moves the named volumes off nodes, one group at a time.
+//! Moves volumes off drained nodes, one group at a time: anonymous volumes that keep a replica there, and with
+//! `--volumes` all others too.
 
 use std::collections::BTreeSet;
 
 use roster_client::{ConnectOptions, Volumes};
 use roster_model::{
+    id::VolumeName,
     report::{ServiceView, VolumeView},
     spec::Mode,
 };
+use roster_proto::wire;
+use tonic::Code;
 
 use crate::{
     cli::Drain,
     commands::volume::{listed, moves},
     error::{Error, Outcome},
+    render::volume_moves,
 };
 
 /// Continues after a volume that cannot move, and then reports all of them.
@@ -30,9 +35,20 @@ pub(super) async fn move_all(
         let moved = async {
             let mut request = moves::request(volume.name.to_string(), &args.limits);
             request.force = args.force;
+            if (volume.name.is_of_replica() || !args.volumes)
+                && !must_move(client, &request, nodes, args.volumes).await?
+            {
+                return Ok(Outcome::Done);
+            }
             let moved = moves::begin(client, request).await?;
             tried.extend(moved.volumes.iter().cloned());
-            moves::follow(client, moved, args.timeout).await
+            // Without `--volumes`, the drain's own timeout applies to the move.
+            if args.volumes {
+                moves::follow(client, moved, args.timeout).await
+            } else {
+                anstream::eprintln!("{}", volume_moves::beginning(&moved));
+                Ok(Outcome::Done)
+            }
         };
         match moved.await {
             Ok(Outcome::Detached) => return Ok(Outcome::Detached),
@@ -47,9 +63,44 @@ pub(super) async fn move_all(
     Err(Error::NotConverged { summary: "not all volumes have moved:\n".to_owned(), details })
 }
 
+/// Whether this is an anonymous volume whose current data is on one of the nodes, and it takes no named volume along
+/// that the user has not asked to move. If it cannot move, the drain reports its replica.
+async fn must_move(
+    client: &mut Volumes,
+    request: &wire::MoveVolumeRequest,
+    nodes: &BTreeSet<String>,
+    with_named: bool,
+) -> Result<bool, Error> {
+    let is_anonymous = |name: &String| VolumeName::new(name.as_str()).is_ok_and(|name| name.is_of_replica());
+    if !is_anonymous(&request.name) {
+        return Ok(false);
+    }
+    match client
+        .r#move(wire::MoveVolumeRequest { dry_run: true, ..request.clone() })
+        .await
+        .map(tonic::Response::into_inner)
+    {
+        Ok(moved) => Ok(nodes.contains(&moved.from)
+            && moved.has_anonymous_data
+            && (with_named || moved.volumes.iter().all(is_anonymous))),
+        Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::Unimplemented) => Ok(false),
+        Err(status) => Err(status.into()),
+    }
+}
+
+/// Whether an anonymous volume is on its way from one of the nodes.
+pub(super) async fn is_moving(options: &ConnectOptions, nodes: &BTreeSet<String>) -> Result<bool, Error> {
+    let volumes = on_nodes(&mut roster_client::volumes(options).await?, nodes, &[]).await?;
+    Ok(volumes.iter().any(|volume| volume.name.is_of_replica() && volume.moving_to.is_some()))
+}
+
 /// Names the volumes that are still there, such as those of stopped services.
 pub(super) async fn warn_of_remaining(options: &ConnectOptions, nodes: &BTreeSet<String>, services: &[ServiceView]) {
-    let volumes = async { on_nodes(&mut roster_client::volumes(options).await?, nodes, services).await };
+    let volumes = async {
+        let mut volumes = on_nodes(&mut roster_client::volumes(options).await?, nodes, services).await?;
+        volumes.retain(|volume| !volume.name.is_of_replica());
+        Ok::<_, Error>(volumes)
+    };
     match volumes.await.as_deref() {
         Ok([]) => {}
         Ok([first, rest @ ..]) => {
@@ -72,7 +123,8 @@ async fn on_nodes(
     let must_leave = |volume: &VolumeView| {
         // The data of a global service belongs to its node.
         let is_per_node = !volume.services.is_empty() && volume.services.iter().all(is_global);
-        let is_stored = volume.created.0 != 0 && volume.spec.file_system.is_none();
+        let is_stored = volume.created.0 != 0 && volume.spec.file_system.is_none()
+            || volume.name.is_of_replica() && !volume.services.is_empty();
         is_stored && !is_per_node && volume.nodes.iter().any(|node| nodes.contains(node.as_str()))
     };
     Ok(listed(client, Vec::new(), false).await?.into_iter().filter(must_leave).collect())

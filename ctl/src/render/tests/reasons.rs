@@ -83,6 +83,7 @@ fn why_a_node_has_what_it_has() {
         joined: before(90_000),
         maintenance: None,
         off: false,
+        is_overdue: false,
         busy: 0,
     };
     let event = Event {

@@ -17,7 +17,7 @@ use crate::{
     units::Cpus,
 };
 
-pub(super) fn put(out: &mut Mapping, task: &TaskSpec, pins: &BTreeMap<PathBuf, bool>) {
+pub(super) fn put(out: &mut Mapping, task: &TaskSpec, pins: mounts::Pins<'_>) {
     let TaskSpec {
         image,
         entrypoint,

@@ -11,7 +11,14 @@ use serde_json::{Value, json};
 use super::mapping::{Entry, Mapping, object};
 use crate::spec::{FileKind, FileMount, Mount, TmpfsOptions, sent_files};
 
-pub(super) fn put_mounts(out: &mut Mapping, mounts: &[Mount], pins: &BTreeMap<PathBuf, bool>) {
+/// `x-pin` of bind mounts, and of anonymous volumes.
+#[derive(Clone, Copy)]
+pub(super) struct Pins<'a> {
+    pub(super) by_source: &'a BTreeMap<PathBuf, bool>,
+    pub(super) by_target: &'a BTreeMap<PathBuf, bool>,
+}
+
+pub(super) fn put_mounts(out: &mut Mapping, mounts: &[Mount], pins: Pins<'_>) {
     let (mut volumes, mut short_tmpfs) = (Vec::new(), Vec::new());
     for mount in mounts {
         let (target, Entry { json, text }) = mount_entry(mount, pins);
@@ -20,7 +27,10 @@ pub(super) fn put_mounts(out: &mut Mapping, mounts: &[Mount], pins: &BTreeMap<Pa
     }
     out.put_document("volumes", volumes);
     out.put_document("tmpfs", short_tmpfs);
-    pins.iter().for_each(|(source, pin)| out.put_field(format!("x-pin of {}", source.display()), pin));
+    pins.by_source
+        .iter()
+        .chain(pins.by_target)
+        .for_each(|(source, pin)| out.put_field(format!("x-pin of {}", source.display()), pin));
 }
 
 fn access(read_only: bool) -> &'static str {
@@ -28,14 +38,14 @@ fn access(read_only: bool) -> &'static str {
 }
 
 /// The mount's target, and its entry.
-fn mount_entry<'a>(mount: &'a Mount, pins: &BTreeMap<PathBuf, bool>) -> (&'a Path, Entry) {
+fn mount_entry<'a>(mount: &'a Mount, pins: Pins<'_>) -> (&'a Path, Entry) {
     match mount {
         Mount::Bind { source, target, read_only, create_source, propagation } => {
             let propagation = propagation.as_str();
             let bind = json!({"create_host_path": create_source, "propagation": propagation});
             let mut json =
                 json!({"type": "bind", "source": source, "target": target, "read_only": read_only, "bind": bind});
-            pins.get(source).iter().for_each(|pin| json["x-pin"] = json!(pin));
+            pins.by_source.get(source).iter().for_each(|pin| json["x-pin"] = json!(pin));
             let missing = if *create_source { "created when missing" } else { "must exist" };
             let text = format!("bind {} ({}, {missing}, {propagation})", source.display(), access(*read_only));
             (target, Entry::new(json, text))
@@ -54,6 +64,7 @@ fn mount_entry<'a>(mount: &'a Mount, pins: &BTreeMap<PathBuf, bool>) -> (&'a Pat
             let json = object([
                 ("type", "volume".into()),
                 ("source", json!(name.as_ref().map(volume_key))),
+                ("x-pin", json!(pins.by_target.get(target))),
                 ("target", json!(target)),
                 ("read_only", json!(read_only)),
                 (

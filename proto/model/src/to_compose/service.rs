@@ -5,6 +5,7 @@ use serde_json::{Map, Value, json};
 use super::{
     container,
     mapping::{Entry, Mapping, is_empty, object},
+    mounts::Pins,
 };
 use crate::spec::{
     Autoscale, Dependency, EndpointMode, FailureAction, LogLimits, Mode, Overlap, Placement, RestartCondition,
@@ -29,11 +30,12 @@ pub(super) fn map(spec: &ServiceSpec) -> Mapping {
         autoscale,
         job,
         pins,
+        volume_pins,
         expose,
         log_limits,
     } = spec;
     let mut out = Mapping::default();
-    container::put(&mut out, task, pins);
+    container::put(&mut out, task, Pins { by_source: pins, by_target: volume_pins });
     out.put("expose", Entry::strings(expose));
     if log_limits.journald {
         out.put("logging.driver", "journald");

@@ -195,6 +195,7 @@ pub(super) fn full_spec() -> ServiceSpec {
         }),
         canary: 2,
         job: true,
+        volume_pins: [("/cache".into(), false)].into(),
         pins: [("/srv".into(), false)].into(),
         autoscale: Some(Autoscale {
             min: 2,

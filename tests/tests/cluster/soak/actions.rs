@@ -14,7 +14,8 @@ use serde_json::Value;
 use super::{
     application::{Behavior, REPLICAS, write_project},
     commands::{TIMEOUT, attempt, list, remove_stacks, retry, stacks, until_listed, until_service},
-    faults, hypervisor,
+    faults,
+    hypervisor::{self, Absence},
     observer::{Observer, in_background, served_slot},
 };
 use crate::{
@@ -54,6 +55,7 @@ pub(super) enum Action {
     NewAddress,
     ClockStep,
     Suspend,
+    Staggered(Absence),
     LongBreak,
     Revert,
     SlowLink,
@@ -71,6 +73,7 @@ impl Action {
         all.extend([Self::CrashLoop, Self::UnhealthyOnOneNode, Self::DependencyDown, Self::Kill, Self::Scale]);
         all.extend([Self::Drain, Self::MoveVolume, Self::Rename, Self::Prune, Self::Restore, Self::KillWithoutLeader]);
         all.extend([Self::NewAddress, Self::ClockStep, Self::Suspend, Self::LongBreak, Self::Revert, Self::SlowLink]);
+        all.extend([Absence::Stall, Absence::Suspend, Absence::Shutdown].map(Self::Staggered));
         all.extend([Self::ImportVolume, Self::UnpreparedUpdate]);
         all
     }
@@ -78,7 +81,18 @@ impl Action {
     /// Whether it interrupts the agents' heartbeats on purpose.
     fn may_take_nodes_down(self) -> bool {
         use Action::{ClockStep, Faults, KillWithoutLeader, LongBreak, NewAddress, Restore, Revert, Suspend};
-        matches!(self, Faults | KillWithoutLeader | Restore | NewAddress | ClockStep | Suspend | LongBreak | Revert)
+        matches!(
+            self,
+            Faults
+                | KillWithoutLeader
+                | Restore
+                | NewAddress
+                | ClockStep
+                | Suspend
+                | LongBreak
+                | Revert
+                | Self::Staggered(_)
+        )
     }
 }
 
@@ -131,6 +145,7 @@ impl<'a> Soak<'a> {
             Action::NewAddress => hypervisor::change_address(self.cluster, &mut self.rng),
             Action::ClockStep => hypervisor::step_clock(self.cluster, &mut self.rng),
             Action::Suspend => hypervisor::suspend_all(self.cluster, &mut self.rng),
+            Action::Staggered(absence) => hypervisor::leave_and_return(self.cluster, absence, &mut self.rng),
             Action::LongBreak => {
                 hypervisor::long_break(self.cluster, &mut self.rng);
                 self.verify();

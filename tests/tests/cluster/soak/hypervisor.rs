@@ -1,11 +1,15 @@
-//! New addresses, clock steps, suspends and long breaks. None of these functions waits for the cluster to recover.
+//! New addresses, clock steps, suspends and long breaks.
 
 use std::{net::Ipv4Addr, thread, time::Duration};
 
 use roster_tests::{
+    drive::Rctl,
     lab::{Host, Offset, cluster::TestCluster},
     rng::Rng,
 };
+
+use super::commands::{list, retry};
+use crate::node;
 
 /// Few enough that a host often gets another's previous address.
 fn address_pool() -> Vec<Ipv4Addr> {
@@ -55,4 +59,53 @@ pub(super) fn long_break(cluster: &TestCluster, rng: &mut Rng) {
         cluster.set_address(host, address);
         cluster.start(host);
     }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Absence {
+    /// Only one host is suspended.
+    Stall,
+    Suspend,
+    Shutdown,
+}
+
+/// The hosts leave and return one after another, and every replica must still have its anonymous volume.
+pub(super) fn leave_and_return(cluster: &TestCluster, absence: Absence, rng: &mut Rng) {
+    cluster.apply(
+        "name: notes
+services:
+  notes:
+    image: roster-hello
+    init: true
+    command: [sh, -c, 'test -e /data/first || echo $$ROSTER_NODE > /data/first; exec sleep inf']
+    volumes: [/data]
+    deploy: {replicas: 3}",
+    );
+    let read =
+        || ["notes.1", "notes.2", "notes.3"].map(|replica| retry(cluster, &["exec", replica, "cat", "/data/first"]));
+    let (before, singleton) = (read(), node(&list(cluster, &["ps", "site/singleton"])[0]));
+    let mut hosts: Vec<&str> = cluster.lab.hosts.iter().map(|host| host.name.as_str()).collect();
+    // The singleton's process on a suspended host would count next to its replacement, so that host is last.
+    hosts.sort_by_cached_key(|host| (absence != Absence::Shutdown && *host == singleton, rng.roll(1000)));
+    if absence == Absence::Stall {
+        hosts.truncate(1);
+    }
+    for host in &hosts {
+        if absence == Absence::Shutdown {
+            cluster.stop(host)
+        } else {
+            cluster.suspend(host)
+        }
+        sleep_up_to(20, rng);
+    }
+    for host in hosts.iter().rev() {
+        if absence == Absence::Shutdown {
+            cluster.start(host)
+        } else {
+            cluster.resume(host)
+        }
+        sleep_up_to(5, rng);
+    }
+    assert_eq!(read(), before);
+    retry(cluster, &["rm", "--volumes", "notes"]);
 }

@@ -20,7 +20,15 @@ use crate::linux::disk::private_dir;
 
 const MARK: &str = "mark";
 /// Characters of a volume's name that are kept in the name of its abandoned or replaced data, which must be valid too.
-pub(super) const MAX_KEPT_NAME: usize = 64;
+const MAX_KEPT_NAME: usize = 64;
+/// More for an anonymous volume, whose name differs from those of its replica's others only at the end.
+const MAX_KEPT_ANONYMOUS_NAME: usize = 185;
+
+/// How the name of a volume's abandoned or replaced data begins.
+pub(super) fn kept_stem(name: &VolumeName) -> String {
+    let length = if name.is_of_replica() { MAX_KEPT_ANONYMOUS_NAME } else { MAX_KEPT_NAME };
+    format!("{:.length$}", name.stem_for_copies())
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Mark {
@@ -60,7 +68,8 @@ impl Volumes {
         let _guard = self.marking.lock();
         let (home, data) = (self.home(name), self.home(name).join("data"));
         let mark = identity.map(|identity| self.current_mark(name, identity)).transpose()?.flatten();
-        if let Some(identity) = identity.filter(|identity| identity.filled)
+        if let Some(identity) = identity
+            .filter(|identity| identity.filled || mark.is_some_and(|mark| mark.epoch == identity.epoch && mark.mounted))
             && let Some(found) = self.describe_mismatch(name, identity, mark)
         {
             return Err(VolumeError::Missing { volume: name.clone(), found });
@@ -131,7 +140,7 @@ impl Volumes {
 
     /// Renames data that is in the way of the volume with this epoch.
     pub(super) fn set_aside(&self, name: &VolumeName, epoch: Version) -> Result<(), VolumeError> {
-        let aside = self.dir.join(format!("{:.MAX_KEPT_NAME$}-abandoned-{epoch}", name.as_str()));
+        let aside = self.dir.join(format!("{}-abandoned-{epoch}", kept_stem(name)));
         let renamed = fs::rename(self.home(name), &aside).and_then(|()| File::open(&self.dir)?.sync_all());
         renamed.map_err(failed(format!("rename the abandoned data of volume {name}")))?;
         tracing::warn!(volume = %name, path = %aside.display(), "renamed abandoned volume data");

@@ -12,7 +12,7 @@ use std::{
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use roster_model::id::VolumeName;
 
-use super::mark::MAX_KEPT_NAME;
+use super::mark::kept_stem;
 use crate::linux::disk::private_dir;
 
 /// Gives the new root directory the old one's owner and mode, because an archive may have no entry for it.
@@ -44,9 +44,7 @@ pub(super) fn swap(volumes: &Path, name: &VolumeName, staged: &Path) -> io::Resu
 
 /// Ends with the time, so that it differs from the names on other nodes.
 fn unused_name(volumes: &Path, name: &VolumeName) -> String {
-    // With a leading underscore, it would be pruned as an anonymous volume.
-    let prefix = if name.is_of_replica() { "anonymous" } else { "" };
     let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-    let mut names = (now..).map(|number| format!("{prefix}{:.MAX_KEPT_NAME$}-replaced-{number}", name.as_str()));
+    let mut names = (now..).map(|number| format!("{}-replaced-{number}", kept_stem(name)));
     names.find(|name| !volumes.join(name).exists()).expect("the range is endless")
 }

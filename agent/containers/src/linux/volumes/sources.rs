@@ -2,11 +2,13 @@
 //! there.
 //!
 //! ```text
-//! DATA/sources/HASH     empty; named after the SHA-256 of a directory's path
+//! DATA/sources/HASH         empty; named after the SHA-256 of a directory's path
+//! DATA/sources/HASH.mount   the mount point of a pinned source's file system
 //! ```
 
 use std::{
     borrow::Cow,
+    ffi::OsStr,
     fs::{self, File},
     io,
     os::unix::ffi::OsStrExt,
@@ -19,6 +21,8 @@ use roster_model::{
     assignment::Assignment,
     spec::{Mount, is_socket_name},
 };
+use roster_runtime::rootfs::mount_points;
+use roster_util::atomic::{self, Durability};
 use sha2::{Digest, Sha256};
 
 use super::{VolumeError, Volumes, failed};
@@ -73,6 +77,39 @@ impl Volumes {
             fs::create_dir_all(source)
         };
         created().map_err(failed(format!("create the bind mount's source {}", source.display())))
+    }
+
+    /// Fails if the file system that had the source at its last use is not mounted. Otherwise records the present one.
+    pub(super) fn require_file_system(&self, source: &Path, target: &Path) -> Result<(), VolumeError> {
+        let record = self.record_of(source).with_extension("mount");
+        let step = || failed(format!("check the file system of {}", source.display()));
+        let mounted = mount_points().map_err(step())?;
+        let earlier = match fs::read(&record) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            bytes => Some(PathBuf::from(OsStr::from_bytes(&bytes.map_err(step())?))),
+        };
+        if let Some(missing) = earlier.as_ref().filter(|path| !mounted.contains(path)) {
+            return Err(VolumeError::Impossible {
+                what: format!("the bind mount on {}", target.display()),
+                reason: format!(
+                    "nothing is mounted on {} of node {} any more; mount it, or delete {} to start without it",
+                    missing.display(),
+                    self.node,
+                    record.display()
+                ),
+            });
+        }
+        let resolved = source.ancestors().find_map(|path| path.canonicalize().ok()).unwrap_or_default();
+        let current = mounted
+            .iter()
+            .filter(|path| resolved.starts_with(path))
+            .max()
+            .filter(|path| earlier.as_ref() != Some(path));
+        // The root file system needs no record, so a full disk does not keep such a replica from restarting.
+        let Some(current) = current.filter(|path| path.parent().is_some() || earlier.is_some()) else { return Ok(()) };
+        private_dir(&self.sources)
+            .and_then(|()| atomic::write(&record, current.as_os_str().as_bytes(), 0o600, Durability::PowerCut))
+            .map_err(step())
     }
 
     /// Returns `None` if the path does not exist.

@@ -36,14 +36,14 @@ fn ports_forward_only_to_serving_containers() {
     add("starting", 5, RUN, &|facts| facts.health = roster_model::task::Health::Starting);
     add("unhealthy", 6, RUN, &|facts| facts.health = roster_model::task::Health::Unhealthy);
     add("told", 7, down(), &|_| {});
-    let Some(Step::Publish { exposure, behind }) = publish(&set, &Remote::default(), &[], &tasks, None) else {
+    let Some(Step::Publish { exposure, behind }) = publish(&set, &Remote::default(), &[], &tasks, true, None) else {
         panic!("nothing is published")
     };
     let ports = &exposure.ports;
     assert_eq!(ports.len(), 1);
     assert_eq!(ports[0].backends, [(address(2), 80), (address(3), 80), (address(4), 80)]);
     assert_eq!(behind, [id("c"), id("healthy"), id("taken-back")].into());
-    assert_eq!(publish(&set, &Remote::default(), &[], &tasks, Some(&exposure)), None, "published already");
+    assert_eq!(publish(&set, &Remote::default(), &[], &tasks, true, Some(&exposure)), None, "published already");
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn a_container_leaves_dns_before_it_stops() {
     add("starting", 3, RUN, Health::Starting);
     add("unhealthy", 4, RUN, Health::Unhealthy);
     add("told", 5, down(), Health::Healthy);
-    let Some(Step::Publish { exposure, behind }) = publish(&set, &Remote::default(), &[], &tasks, None) else {
+    let Some(Step::Publish { exposure, behind }) = publish(&set, &Remote::default(), &[], &tasks, true, None) else {
         panic!("nothing is published")
     };
     let found =
@@ -140,7 +140,7 @@ fn remote_replicas_are_exposed_according_to_their_state() {
         ..Remote::default()
     };
     let exposure = |set: &AssignmentSet, remote: &Remote| {
-        let Some(Step::Publish { exposure, .. }) = publish(set, remote, &[], &BTreeMap::new(), None) else {
+        let Some(Step::Publish { exposure, .. }) = publish(set, remote, &[], &BTreeMap::new(), true, None) else {
             panic!("nothing is published")
         };
         exposure

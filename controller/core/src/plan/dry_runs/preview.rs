@@ -142,6 +142,9 @@ impl Comparison<'_> {
         warnings.retain(|warning| !known.contains(warning));
         warnings.extend(asked.into_iter().flat_map(|new| data::shared_by_replicas(before.map(Arc::as_ref), new)));
         warnings.extend(asked.and_then(|service| data::crowding(service, &volumes)));
+        warnings.extend(
+            settled.filter(|_| self.stack.is_some()).and_then(|service| data::crowded_members(self.after, service)),
+        );
         warnings.extend(asked.into_iter().flat_map(|service| data::left_behind(self.asked, service, &slots)));
         if let Some((old, new)) = before.zip(asked) {
             warnings.extend(data::changed_volumes(self.asked, [old, new], &slots));

@@ -85,10 +85,7 @@ pub(crate) fn shared_sources(service: &Service) -> impl Iterator<Item = &Path> {
 }
 
 fn of_stack<'a>(state: &'a ClusterState, service: &'a Service) -> impl Iterator<Item = &'a Arc<Service>> {
-    // The services of a stack are adjacent in the map.
-    let is_of_stack = |other: &&Arc<Service>| other.id.stack == service.id.stack;
-    let before = state.services.range(..service.id.clone()).rev().map(|(_, other)| other).take_while(is_of_stack);
-    let first = before.last().map_or(&service.id, |first| &first.id);
-    let others = state.services.range(first.clone()..).map(|(_, other)| other).take_while(is_of_stack);
-    others.filter(|other| !other.removing && other.is_applied() && other.spec.mode != Mode::Global)
+    state
+        .stack_services(&service.id)
+        .filter(|other| !other.removing && other.is_applied() && other.spec.mode != Mode::Global)
 }

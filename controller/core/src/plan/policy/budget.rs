@@ -1,7 +1,8 @@
 //! The disruption budget, which decides whether Roster may stop a replica for an update or a move.
 //!
 //! A service has at most `parallelism` replicas down, whatever the reason, and another one keeps serving. Replicas that
-//! waiting would not bring back do not count as down. One that does not serve may always be replaced.
+//! waiting would not bring back do not count as down. One that does not serve may always be replaced. The members of
+//! a database also keep their [`Quorum`].
 //!
 //! With three replicas and a parallelism of 1, web.1 may stop as follows:
 //!
@@ -20,7 +21,7 @@ use std::{
 
 use roster_model::{id::Slot, task::Task};
 
-use super::{update::Update, wait::Wait};
+use super::{quorum::Quorum, update::Update, wait::Wait};
 use crate::{
     plan::{
         clock::Clock,
@@ -57,6 +58,7 @@ pub(crate) struct Budget {
     reliable: BTreeSet<Slot>,
     /// The start-first replacements that are under way.
     handovers: usize,
+    quorum: Quorum,
 }
 
 impl Budget {
@@ -68,13 +70,15 @@ impl Budget {
         unplaced: &BTreeSet<&Slot>,
         clock: &Clock,
     ) -> Self {
-        let mut budget = Self { parallelism: parallelism(service), ..Self::default() };
+        let mut budget =
+            Self { parallelism: parallelism(service), quorum: Quorum::new(state, service, clock), ..Self::default() };
         for slot in DesiredSlots::of(state, service, clock).slots() {
             let Some((task, mut condition)) = ReplicaCondition::for_slot(state, service, &slot, clock) else {
                 continue;
             };
             if !condition.is_up() && condition != Lost && (condition == Unplaced || unplaced.contains(&slot)) {
-                condition = if state.busy_volume(service.task_spec(), &slot).is_some() { Starting } else { Unplaced };
+                condition =
+                    if state.busy_volume(service, service.task_spec(), &slot).is_some() { Starting } else { Unplaced };
             }
             budget.handovers += usize::from(is_handing_over(state.slot(&service.id, &slot)));
             budget.add(service, disruption, task, condition);
@@ -124,12 +128,16 @@ impl Budget {
         let is_reliable = slots.iter().any(|slot| self.reliable.contains(slot));
         let one_remains = self.reliable.iter().any(|slot| !slots.contains(&slot))
             || !is_reliable && uncertain().any(|(slot, _)| self.serving.contains_key(slot));
-        if must_remain && !one_remains { wait_for(uncertain().chain(down())) } else { Ok(()) }
+        if must_remain && !one_remains {
+            wait_for(uncertain().chain(down()))?;
+        }
+        self.quorum.allows(slots.len(), self.parallelism)
     }
 
     /// Records that the replica is being stopped.
     pub(crate) fn spend(&mut self, slot: &Slot) {
         if let Some(task) = self.serving.remove(slot) {
+            self.quorum.spend();
             self.reliable.remove(slot);
             self.uncertain.remove(slot);
             self.down.insert(slot.clone(), (task, None));

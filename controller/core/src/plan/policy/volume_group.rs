@@ -56,7 +56,10 @@ impl<'a> VolumeGroup<'a> {
         let (node, _) = state.owner_of(name)?;
         let mut rest: Vec<Member<'a>> = state.services.values().flat_map(|it| Member::all(state, it)).collect();
         let mut group = Self { state, name: name.clone(), node, volumes: [name.clone()].into(), members: Vec::new() };
-        let is_here = |name: &&VolumeName| state.volumes.get(*name).is_some_and(|it| it.nodes.contains_key(node));
+        let is_here = |name: &&VolumeName| {
+            state.volumes.get(*name).is_some_and(|it| it.nodes.contains_key(node))
+                || state.anonymous_volume(name).is_some_and(|volume| volume.node == Some(node))
+        };
         loop {
             let (joining, others): (Vec<_>, Vec<_>) = rest.into_iter().partition(|member| group.ties(member));
             if joining.is_empty() {
@@ -183,7 +186,9 @@ impl<'a> Member<'a> {
     /// The service's desired and live replicas, if it has volumes or shares namespaces.
     fn all(state: &'a ClusterState, service: &'a Service) -> Vec<Self> {
         let is_tied = |spec: &Arc<TaskSpec>| spec.volumes().next().is_some() || spec.shares_with().is_some();
-        if !service.specs.values().any(is_tied) {
+        let anonymous = state.with_followers(service).flat_map(|service| service.anonymous_volumes.keys());
+        let with_data: Vec<_> = anonymous.filter_map(|name| Some(state.anonymous_volume(name)?.replica)).collect();
+        if !service.specs.values().any(is_tied) && with_data.is_empty() {
             return Vec::new();
         }
         let live = state.tasks_of(&service.id).filter(|task| !task.status.state.is_terminal());
@@ -194,13 +199,14 @@ impl<'a> Member<'a> {
             true => service.replicas().unwrap_or_default(),
             false => live.is_empty().into(),
         };
-        let slots = (1..=count).map(Slot::Replica).chain(live.iter().map(|(slot, _)| slot.clone()));
+        let slots = (1..=count).chain(with_data).map(Slot::Replica).chain(live.iter().map(|(slot, _)| slot.clone()));
         let wanted: Vec<_> = slots.filter(|_| is_wanted).map(|slot| (slot, service.task_spec())).collect();
         let mut members = BTreeMap::new();
         for (slot, spec) in live.into_iter().chain(wanted) {
             let new = || Self { service, slot: slot.clone(), volumes: BTreeSet::new(), partners: BTreeSet::new() };
             let member = members.entry(slot.clone()).or_insert_with(new);
             member.volumes.extend(spec.volumes_in(&slot));
+            member.volumes.extend(state.anonymous_volumes(service, &slot).iter().map(|volume| volume.name.clone()));
             member.partners.extend(spec.shares_with().map(|name| restart::sibling(service, name)));
         }
         members.into_values().collect()

@@ -14,6 +14,8 @@ use crate::state::preparation::PreparationFailure;
 #[derive(Clone, Debug)]
 pub(crate) enum Wait {
     Up(Arc<Task>),
+    /// Without this member of a database, a stop would leave no majority.
+    Quorum(Arc<Task>),
     /// Another replica must be stable before this one may stop.
     KeepRunning {
         task: Arc<Task>,
@@ -64,6 +66,9 @@ impl fmt::Display for Wait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Up(task) => write!(f, "{} to be up", task.name()),
+            Self::Quorum(task) => {
+                write!(f, "{} to be up, because no majority of the members would remain", task.name())
+            }
             Self::KeepRunning { task, .. } => write!(f, "{} to keep running", task.name()),
             Self::Monitor { task, .. } => write!(f, "{} to run for the `monitor` period", task.name()),
             Self::Stop(task) => write!(f, "{} to stop", task.name()),

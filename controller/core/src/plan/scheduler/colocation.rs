@@ -36,7 +36,7 @@ pub(crate) fn node(state: &ClusterState, hosts: &Hosts, service: &Service, slot:
     let members = others.into_iter().map(|other| (other, &Slot::Replica(1)));
     let ask = |(member, slot)| Some((Requirements::of(state, member, slot, member.spec_version)?, unplaced(member)));
     let asks: Vec<(Requirements<'_>, u64)> = [(service, slot)].into_iter().chain(members).filter_map(ask).collect();
-    hosts.best_for_all(&asks)
+    hosts.best_for_all(state, &asks)
 }
 
 fn decides(state: &ClusterState, service: &Service, slot: &Slot) -> bool {

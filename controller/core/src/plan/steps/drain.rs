@@ -179,7 +179,7 @@ pub(crate) fn explain(draft: &mut Draft, stuck: &[Stuck]) {
 fn explain_service(draft: &mut Draft, stuck: &[Stuck], hosts: &Hosts) {
     let mut fitting = None;
     for (service, task) in stuck {
-        let kind = (!volumes::differ_by_slot(service)).then_some(task.spec_version);
+        let kind = (!volumes::differ_by_slot(&draft.state, service)).then_some(task.spec_version);
         if kind.is_some() && kind == fitting {
             continue;
         }

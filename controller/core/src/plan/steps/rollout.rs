@@ -163,8 +163,10 @@ impl Decision {
                 }
                 Err(wait) => {
                     is_preparing |= matches!(wait, Wait::Preparation(_));
-                    self.blocked
-                        .extend(matches!(wait, Wait::Up(_) | Wait::KeepRunning { .. }).then(|| task.id.clone()));
+                    self.blocked.extend(
+                        matches!(wait, Wait::Up(_) | Wait::Quorum(_) | Wait::KeepRunning { .. })
+                            .then(|| task.id.clone()),
+                    );
                     draft.wake_after(&wait);
                     self.wait.get_or_insert(wait);
                 }

@@ -16,7 +16,7 @@ use crate::{
         locality::volumes::{self, Data},
         policy::removal,
         replica::{
-            cold_start,
+            brake,
             condition::ReplicaCondition,
             desired_slots::DesiredSlots,
             lost::{Reachability, reachability},
@@ -332,10 +332,10 @@ fn replace_lost(draft: &mut Draft, service: &Arc<Service>, task: &Task, version:
     true
 }
 
-/// See [`cold_start::exempt_task`]. Runs after the service's slots were refilled, so that it sees the restarts.
+/// See [`brake::exempt_task`]. Runs after the service's slots were refilled, so that it sees the restarts.
 pub(crate) fn replace_exempt_task(draft: &mut Draft, id: &ServiceId) {
     let Some(service) = draft.state.services.get(id).cloned() else { return };
-    let Some(task) = cold_start::exempt_task(&draft.state, &draft.clock, &service).cloned() else { return };
+    let Some(task) = brake::exempt_task(&draft.state, &draft.clock, &service).cloned() else { return };
     if draft.unplaced_slots(&service).is_empty() && !draft.full() {
         let version = draft.next_version(&service, Some(&task));
         replace_lost(draft, &service, &task, version);

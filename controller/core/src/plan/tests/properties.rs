@@ -5,6 +5,7 @@ mod acts;
 mod anonymous_volumes;
 mod guarantees;
 mod incremental;
+mod reboots;
 mod rollouts;
 mod rules;
 mod spreading;

@@ -31,6 +31,8 @@
 //! step VOLUME [resume|abort]             the next phase of its move; or the reaction to a failure
 //! survey SERVICE NODE:PRESENCE...        what the nodes say they have at its pinned sources
 //! image-volumes SERVICE                  a node says that a replica has an anonymous volume
+//! written SLOT | unwritten SLOT          its node reports the state of its anonymous volume, which `move` takes as SLOT
+//! overdue NODE | adopt SLOT NODE         the wait for the node's data ends; the replica returns to its data there
 //! architectures IMAGE NAME...            the CPU architectures that the image is found to be for
 //! image IMAGE downloading|missing|unreachable|present     what nodes find when they prepare it
 //! protocol N                             the only controller speaks this version
@@ -45,7 +47,7 @@ use std::{collections::BTreeMap, fmt::Write as _, sync::Arc};
 use roster_model::{
     cause::{Cause, StopReason},
     container::Container,
-    id::{PeerId, ServiceId, TaskId},
+    id::{PeerId, ServiceId, TaskId, VolumeName},
     node::{Availability, NodeState},
     spec::{Plain, ServiceSpec},
     task::{Desired, Task, TaskState},
@@ -60,7 +62,7 @@ use crate::{
         preparation::PreparationFailure,
         settings::Settings,
     },
-    world::{World, node_id, service_id, stack_of},
+    world::{World, anonymous_volume, node_id, service_id, stack_of},
 };
 
 /// Plays a scenario and returns its output.
@@ -168,6 +170,17 @@ impl Stage {
                 self.command(Command::BeginRemovingVolumes { volumes, force: force == ["force"] });
             }
             ("move" | "revert" | "step", [name, option @ ..]) => self.move_volume(verb, name, option.first().copied()),
+            ("written" | "unwritten", [slot]) => {
+                let outcome = self.world.report_volume(&self.current(slot), verb == "written");
+                self.tell(outcome);
+            }
+            ("overdue", [name]) => self.command(Command::SetNodeOverdue { node: node_id(name) }),
+            ("adopt", [slot, node]) => self.command(Command::AdoptVolume {
+                volume: self.volume(slot),
+                node: node_id(node),
+                mark: None,
+                base: self.world.state.version,
+            }),
             ("survey", [name, answers @ ..]) => self.survey(name, answers),
             ("image-volumes", [name]) => {
                 let found = Findings { anonymous: [service_id(name)].into(), ..Findings::default() };
@@ -299,8 +312,14 @@ impl Stage {
         self.command(Command::NoteFindings { found });
     }
 
+    /// A named volume, or the anonymous one of a slot.
+    fn volume(&self, name: &str) -> VolumeName {
+        let task = name.contains('.').then(|| self.current(name));
+        task.map_or_else(|| name.parse().expect("a name"), |task| anonymous_volume(&task.service, &task.slot))
+    }
+
     fn move_volume(&mut self, verb: &str, name: &str, option: Option<&str>) {
-        let (volume, reason) = (name.parse().expect("a name"), "it failed".to_owned());
+        let (volume, reason) = (self.volume(name), "it failed".to_owned());
         let outcome = match (verb, option) {
             ("move", node) => self.world.begin_move(&volume, node),
             ("revert", None) => self.world.begin_revert(&volume),
@@ -453,6 +472,7 @@ impl Stage {
             let cause = task.status.cause.as_ref().map(|cause| format!("  {cause}")).unwrap_or_default();
             let name = self.names.get(&task.id).cloned().unwrap_or_default();
             lines.push(format!("{name:<8} {node:<3} {desired:<4} {}{cause}", task.status.state));
+            lines.extend(self.world.state.task_view(task).data_warning());
         }
         lines.iter().for_each(|line| self.say(line));
     }

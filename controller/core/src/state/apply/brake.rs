@@ -5,7 +5,10 @@ use std::{collections::BTreeSet, time::Duration};
 use roster_model::{collect::CollectBTree, event::Action, id::NodeId, node::NodeState};
 
 use super::Edit;
-use crate::state::brake::{Brake, COLD_START_WAIT, WINDOW, too_many};
+use crate::{
+    protocol::LASTING_BRAKE,
+    state::brake::{Brake, COLD_START_WAIT, WINDOW, too_many},
+};
 
 impl Edit<'_> {
     /// Marks the nodes Down, and waits for them and for those that the brake already holds.
@@ -31,16 +34,20 @@ impl Edit<'_> {
 
     /// Records that a node outside maintenance is no longer Ready, and engages the brake if too many are gone.
     pub(super) fn note_departure(&mut self, id: &NodeId) {
-        let cold_start = self.state.brake.as_ref().filter(|brake| brake.cold_start);
-        if cold_start.is_some_and(|brake| brake.nodes.contains(id)) {
+        let lasting = self.state.brake.as_ref().filter(|_| self.is_brake_lasting());
+        let awaited = lasting.map(|brake| brake.nodes.clone()).unwrap_or_default();
+        if awaited.contains(id) {
             return;
         }
-        let awaited = cold_start.map(|brake| brake.nodes.clone()).unwrap_or_default();
+        let joins = match self.state.controllers_support(LASTING_BRAKE) {
+            true => too_many(awaited.len() + 1, self.ready_nodes()),
+            false => lasting.is_none(),
+        };
         let at = self.at;
         let recent = self.state.departed.iter().filter(|(_, departed)| at.since(**departed) < WINDOW);
         self.state.departed = recent.map(|(node, departed)| (node.clone(), *departed)).collect();
         self.state.departed.insert(id.clone(), at);
-        if let Some(brake) = self.state.brake.as_mut().filter(|brake| !brake.cold_start && !brake.is_over(at)) {
+        if let Some(brake) = self.state.brake.as_mut().filter(|brake| joins && !brake.is_over(at)) {
             brake.nodes.insert(id.clone());
             return;
         }
@@ -58,13 +65,13 @@ impl Edit<'_> {
         });
     }
 
-    /// Records that the node is back or was removed, and releases the brake if few enough are still gone.
+    /// Records that the node is back or was removed, and releases the brake if it was the last.
     pub(super) fn note_return(&mut self, id: &NodeId) {
         self.state.departed.remove(id);
         let Some(brake) = &mut self.state.brake else { return };
         brake.nodes.remove(id);
         let gone = brake.nodes.len();
-        if gone == 0 || !brake.cold_start && !too_many(gone, self.ready_nodes()) {
+        if gone == 0 || !self.is_brake_lasting() && !too_many(gone, self.ready_nodes()) {
             self.lift_brake("enough nodes are back");
         }
     }
@@ -87,6 +94,11 @@ impl Edit<'_> {
             self.state.departed.clear();
             self.emit_cluster(Action::Resume, || format!("the brake is released: {why}"));
         }
+    }
+
+    /// Controllers before 0.4.0 release the brake of a mass failure as soon as enough nodes are back.
+    fn is_brake_lasting(&self) -> bool {
+        self.state.controllers_support(LASTING_BRAKE) || self.state.brake.as_ref().is_some_and(|brake| brake.cold_start)
     }
 
     fn ready_nodes(&self) -> usize {

@@ -149,7 +149,11 @@ impl Edit<'_> {
         let Some(former) = self.state.last_node(service, &task.slot).filter(|former| *former != node).cloned() else {
             return;
         };
-        let left = self.state.local_data(service);
+        let mut left = self.state.local_data(service);
+        let volumes = self.state.own_anonymous_volumes(service, &task.slot);
+        if !volumes.is_empty() && volumes.iter().all(|volume| volume.node.is_some() && !volume.has_data_on(&former)) {
+            left.remove(0);
+        }
         if !left.is_empty() && self.state.tracks_data() {
             self.emit_task(Action::Warn, task, || {
                 format!("{} leaves data on {former}: {}", task.name(), left.join(", "))

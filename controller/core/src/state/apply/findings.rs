@@ -39,6 +39,9 @@ impl Edit<'_> {
                 self.put_service(Service { has_image_volumes: true, ..Service::clone(service) });
             }
         }
+        for (node, name, is_written) in &found.written {
+            self.note_anonymous_volume(node, name, *is_written);
+        }
         for (node, name, version) in &found.renamed {
             let key = (node.clone(), name.clone());
             if self.state.abandoned.get(&key) == Some(version) {

@@ -64,6 +64,7 @@ impl Edit<'_> {
             joined: self.at,
             maintenance: None,
             off: false,
+            is_overdue: false,
             busy: 0,
         });
         self.emit_node(Action::Join, id, || format!("node {id} has joined"));
@@ -100,7 +101,7 @@ impl Edit<'_> {
         let mut next = Node::clone(node);
         next.state = state;
         next.since = self.at;
-        (next.fenced, next.off) = (false, false);
+        (next.fenced, next.off, next.is_overdue) = (false, false, false);
         self.put_node(next);
         match state {
             NodeState::Ready => {
@@ -132,6 +133,14 @@ impl Edit<'_> {
             next.fenced = true;
             self.put_node(next);
             self.emit_node(Action::Fence, id, || format!("every lease of node {id} has run out"));
+        }
+        Ok(())
+    }
+
+    pub(super) fn set_node_overdue(&mut self, id: &NodeId) -> Result<(), Refusal> {
+        let node = self.state.nodes.get(id).ok_or_else(|| Refusal::NoSuchNode(id.clone()))?;
+        if node.state == NodeState::Down && !node.is_overdue {
+            self.put_node(Node { is_overdue: true, ..Node::clone(node) });
         }
         Ok(())
     }
@@ -310,7 +319,15 @@ impl Edit<'_> {
             && report.status.local_restart_count() > task.status.local_restart_count();
         let local_restarts = if is_restarted { &report.status } else { &task.status }.local_restarts.clone();
         let healthy_for = if self.state.controllers_support(SAFE_UPDATES) { report.status.healthy_for } else { None };
-        let reported = TaskStatus { oom_kills, local_restarts, healthy_for, is_stale: false, ..report.status.clone() };
+        let reported = TaskStatus {
+            oom_kills,
+            local_restarts,
+            healthy_for,
+            is_stale: false,
+            data_left_behind: None,
+            is_listening: report.status.is_listening && self.state.controllers_support(SAFE_UPDATES),
+            ..report.status.clone()
+        };
         let Some(mut status) = next_status(task, &reported) else { return };
         // Controllers of earlier releases drop the field.
         if let Some(Cause::ShimLost { host_restarted }) = &mut status.cause {

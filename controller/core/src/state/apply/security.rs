@@ -160,6 +160,12 @@ impl Edit<'_> {
         Ok(())
     }
 
+    pub(super) fn confirm_grant(&mut self, holder: &Holder, serial: &str) {
+        if let Some(grant) = self.edit_security().grants.get_mut(holder).filter(|grant| grant.serial == serial) {
+            grant.request = Default::default();
+        }
+    }
+
     fn put_grant(&mut self, holder: &Holder, grant: &Grant) {
         let at = self.at;
         let keeps_expired = self.state.supports_late_renewal();

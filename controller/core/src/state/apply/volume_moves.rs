@@ -174,9 +174,16 @@ impl Edit<'_> {
         // After a revert, the replaced data has the only record of what was written since the move.
         let role = if moved.is_revert { CopyRole::Kept } else { CopyRole::Old };
         for (name, part) in &moved.volumes {
-            let Some(volume) = self.state.volumes.get(name) else { continue };
-            let nodes = [(moved.to.clone(), Hold::Filled)].into_iter().collect_map();
-            self.put_volume(Volume { nodes, epoch: Some(moved.epoch), ..Volume::clone(volume) });
+            match self.state.volumes.get(name) {
+                Some(volume) => {
+                    let nodes = [(moved.to.clone(), Hold::Filled)].into_iter().collect_map();
+                    self.put_volume(Volume { nodes, epoch: Some(moved.epoch), ..Volume::clone(volume) });
+                }
+                None if name.is_of_replica() => {
+                    self.switch_anonymous_volume(name, [&moved.from, &moved.to], moved.epoch)
+                }
+                None => continue,
+            }
             self.state.volume_copies.remove(&part.incoming);
             let old = self.new_copy(&moved, name, &part.old, (&moved.from, part.old_epoch), role);
             self.put_copy(VolumeCopy { is_renamed: false, ..old });

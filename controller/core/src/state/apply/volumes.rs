@@ -225,6 +225,10 @@ impl Edit<'_> {
         if base < self.state.intent_base || self.state.move_of(name).is_some() {
             return Err(Refusal::Stale { base, now: self.state.version });
         }
+        if self.state.anonymous_volume(name).is_some() {
+            self.adopt_anonymous_volumes(name, node);
+            return Ok(());
+        }
         let volume = self.state.volumes.get(name).cloned().ok_or_else(|| Refusal::NoSuchVolume(name.clone()))?;
         let nodes = [(node.clone(), Hold::Filled)].into_iter().collect_map();
         let next = Volume { nodes, per_node: BTreeSet::new(), epoch: mark.or(volume.epoch), ..Volume::clone(&volume) };
@@ -250,8 +254,10 @@ impl Edit<'_> {
     /// An epoch later than every on-disk mark for this name. An adopted mark may be from another cluster, whose log was
     /// longer.
     pub(super) fn next_epoch(&self, name: &VolumeName) -> Version {
-        let current =
-            self.state.volumes.get(name).and_then(|volume| volume.epoch).map(|it| Version(it.0.saturating_add(1)));
+        let current = self.state.volumes.get(name).and_then(|volume| volume.epoch);
+        let current = current
+            .or_else(|| Some(self.state.anonymous_volume(name)?.record.epoch))
+            .map(|epoch| Version(epoch.0.saturating_add(1)));
         let abandoned =
             self.state.abandoned.iter().filter(|((_, other), _)| other == name).map(|(_, version)| *version);
         let copies = self.state.copies_of(name).map(|copy| Version(copy.epoch.0.saturating_add(1)));
@@ -259,15 +265,19 @@ impl Edit<'_> {
     }
 
     pub(super) fn abandon(&mut self, volume: &Volume, node: &NodeId, before: Version) {
-        if self.state.identity(volume, node).is_none() {
-            return;
+        if self.state.identity(volume, node).is_some() {
+            self.rename_abandoned(&volume.name, node, before);
         }
+    }
+
+    /// Has the node rename its data of this name, unless the mark has this epoch or a later one.
+    pub(super) fn rename_abandoned(&mut self, name: &VolumeName, node: &NodeId, before: Version) {
         // Entries of nodes that never return would pile up.
         if self.state.abandoned.len() >= MAX_VOLUMES {
             let oldest = self.state.abandoned.iter().min_by_key(|(_, version)| **version).map(|(key, _)| key.clone());
             oldest.iter().for_each(|key| _ = self.state.abandoned.remove(key));
         }
-        self.state.abandoned.insert((node.clone(), volume.name.clone()), before);
+        self.state.abandoned.insert((node.clone(), name.clone()), before);
     }
 
     /// Removes the records of volumes whose data has been deleted.
@@ -335,13 +345,13 @@ impl Edit<'_> {
         self.users_on(&volume.name, node).iter().any(holds)
     }
 
-    fn users_on(&self, name: &VolumeName, node: &NodeId) -> Vec<Arc<Task>> {
+    pub(super) fn users_on(&self, name: &VolumeName, node: &NodeId) -> Vec<Arc<Task>> {
         self.state.tasks_on(node).filter(|task| self.state.mounts(task, name)).cloned().collect()
     }
 
     /// Sends the node new assignments if they use the volume, because its identity is part of them and has changed.
     pub(super) fn refresh_assignments(&mut self, name: &VolumeName, node: &NodeId) {
-        if !self.users_on(name, node).is_empty() {
+        if !name.is_of_replica() && !self.users_on(name, node).is_empty() {
             self.raise_generation(node);
         }
     }

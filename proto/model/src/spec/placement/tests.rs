@@ -22,6 +22,7 @@ fn node() -> Node {
         fenced: false,
         maintenance: None,
         off: false,
+        is_overdue: false,
         busy: 0,
         joined: Timestamp(0),
     }

@@ -5,13 +5,17 @@ use std::{collections::BTreeSet, path::Path, sync::Arc};
 use roster_model::{
     collect::CollectBTree,
     id::{NodeId, Slot, VolumeName},
+    node::ANONYMOUS_VOLUME_WAIT,
     report::{DirectoryPin, SlotAction, SlotPlan, VolumePin},
     spec::{Mode, Mount, StackSpec, Storage, UpdateOrder},
 };
 
 use crate::{
     plan::{
-        locality::volumes::{self, Data, Pin},
+        locality::{
+            members,
+            volumes::{self, Data, Pin},
+        },
         replica::replacement,
     },
     state::{ClusterState, Service, Volume},
@@ -32,6 +36,7 @@ pub(super) fn pins(
     for Pin { data, nodes } in pins {
         let nodes: Vec<NodeId> = nodes.into_iter().cloned().collect();
         match data {
+            Data::Volume(name) if name.is_of_replica() => {}
             Data::Volume(name) => {
                 let has_data = |state: &ClusterState| {
                     state.volumes.get(name).is_some_and(|volume| volume.has_data() || !volume.per_node.is_empty())
@@ -63,6 +68,18 @@ pub(super) fn crowding(service: &Service, pins: &[VolumePin]) -> Option<String> 
         "several replicas get their volumes on {}, and stay there until `rctl volume move`; \
          `max_replicas_per_node: 1` makes a replica wait for a node of its own",
         shared.nodes.first()?
+    ))
+}
+
+/// Warns if the service has its data on the same node as an earlier member of the same database.
+pub(super) fn crowded_members(after: &ClusterState, service: &Service) -> Option<String> {
+    let node = members::nodes(after, service).next().filter(|_| after.nodes.len() > 1)?;
+    let mut peers = members::peers(after, service).into_iter().filter(|peer| peer.id < service.id);
+    let peer = peers.find(|peer| members::nodes(after, peer).any(|other| other == node))?;
+    Some(format!(
+        "it has its data on {node}, like {}, which has the same image; if they replicate each other, one failure stops \
+         both: `rctl volume move` separates them",
+        peer.id.name
     ))
 }
 
@@ -117,7 +134,9 @@ pub(super) fn left_behind(state: &ClusterState, service: &Service, slots: &[Slot
     let warning = |SlotPlan { slot, node, .. }: &SlotPlan| {
         let (from, to) = (state.last_node(service, slot)?, node.as_ref()?);
         let name = &service.id.name;
-        (from != to)
+        let volumes = state.anonymous_volumes(service, slot);
+        let has_data = volumes.is_empty() || volumes.iter().any(|volume| volume.has_data_on(from));
+        (from != to && has_data)
             .then(|| format!("{name}.{slot} starts on {to} without its anonymous volumes, which stay on {from}"))
     };
     let starts = |slot: &&SlotPlan| matches!(slot.action, SlotAction::Start | SlotAction::Replace);
@@ -190,8 +209,15 @@ pub(super) fn warnings(state: &ClusterState, service: &Service, file: Option<&St
     let volumes = || state.volumes_of(&spec.task, &Slot::Replica(1));
     let moves = state.nodes.len() > 1 && spec.mode != Mode::Global;
     let is_pinned = |volume: &Arc<Volume>| volume.spec.is_local();
-    let left = state.local_data(service);
-    if moves && !left.is_empty() && !volumes().any(is_pinned) && !spec.task.has_volume_templates() {
+    let left = state.local_data_warnings(service);
+    let is_unpinned = moves && !volumes().any(is_pinned) && !spec.task.has_volume_templates();
+    if is_unpinned && left.is_empty() && service.has_anonymous_volumes() && spec.volume_pins.is_empty() {
+        warnings.push(format!(
+            "a replica whose node is Down for {} minutes leaves behind its anonymous volumes; a named volume, or \
+             `x-pin: true`, keeps it with its data",
+            ANONYMOUS_VOLUME_WAIT.as_secs() / 60
+        ));
+    } else if is_unpinned && !left.is_empty() {
         warnings.push(format!(
             "a replica that moves to another node, in a drain or after a failure, leaves behind {}; a named volume, or \
              `x-pin: true` on a bind mount, keeps it with its data",

@@ -33,7 +33,8 @@ use crate::state::{
 const NOT_SIMULATED: &str = "\
     SetUnmeasured CreateNetwork RemoveNetwork RenewFault KeepIncidents CreateFile RemoveFiles UseFilesKey \
     InitCluster PutController SetControllerSilent SetSpares DismissController RemoveController SetAuthorities \
-    PutToken RevokeToken UseToken PutGrant ReadmitNode PutUser RemoveUser NoteCopies ForgetContainers Autoscale";
+    PutToken RevokeToken UseToken PutGrant ReadmitNode PutUser RemoveUser NoteCopies ForgetContainers Autoscale \
+    ConfirmGrant";
 
 proptest! {
     #![proptest_config(config(48))]

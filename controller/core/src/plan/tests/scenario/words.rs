@@ -102,6 +102,11 @@ pub(super) fn change_spec(spec: &mut ServiceSpec, options: &[&str]) {
                 spec.autoscale = Some(Autoscale { min, max, measure, target, down_after });
             }
             "volumes" => spec.task.mounts = value.split(',').map(volume).collect(),
+            // The value is its `x-pin`, or `default`.
+            "anonymous" => {
+                spec.task.mounts = vec![Mount::volume(None, "/data".into())];
+                spec.volume_pins = value.parse().into_iter().map(|pin| ("/data".into(), pin)).collect();
+            }
             "binds" => spec.task.mounts = value.split(',').map(bind).collect(),
             "pin" => spec.pins = spec.task.sources().map(|source| (source.to_owned(), value == "true")).collect(),
             "cpus" => spec.task.resources.reservations.nano_cpus = Some(cpus(value)),

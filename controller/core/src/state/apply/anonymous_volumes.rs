@@ -1,0 +1,83 @@
+//! The records of anonymous volumes: what the nodes report, and which node has a replica's current data.
+
+use std::collections::BTreeMap;
+
+use roster_model::{
+    cause::StopReason,
+    event::Action,
+    id::{NodeId, Slot, Version, VolumeName},
+    report::CopyRole,
+};
+
+use super::Edit;
+use crate::state::{AnonymousVolume, LastNode, Service};
+
+impl Edit<'_> {
+    /// Applies one entry of `Findings::written`.
+    pub(super) fn note_anonymous_volume(&mut self, node: &NodeId, name: &VolumeName, is_written: Option<bool>) {
+        // The directories are about to be renamed, and the record is ahead of them.
+        match is_written {
+            Some(_) if self.state.abandoned_before(name, node).is_some() => {}
+            None if self.state.move_of(name).is_some() => {}
+            Some(is_written) => self
+                .change_anonymous_volume(name, |record| *record.nodes.entry(node.clone()).or_default() |= is_written),
+            None => self.change_anonymous_volume(name, |record| _ = record.nodes.remove(node)),
+        }
+    }
+
+    pub(super) fn switch_anonymous_volume(&mut self, name: &VolumeName, [from, to]: [&NodeId; 2], epoch: Version) {
+        self.change_anonymous_volume(name, |record| {
+            let is_written = record.nodes.remove(from).unwrap_or(true);
+            record.nodes.insert(to.clone(), is_written);
+            record.epoch = epoch;
+        });
+        self.set_last_node(name, to);
+    }
+
+    /// Restarts the volume's replica with all its anonymous volumes on the node. Those on other nodes are renamed.
+    pub(super) fn adopt_anonymous_volumes(&mut self, name: &VolumeName, node: &NodeId) {
+        let before = self.state.clone();
+        let Some(adopted) = before.anonymous_volume(name) else { return };
+        let partner = adopted.service.spec.task.shares_with();
+        let partner = before.stack_services(&adopted.service.id).find(|other| Some(&other.id.name) == partner);
+        for volume in before
+            .anonymous_volumes(partner.map_or(adopted.service, |partner| partner), &Slot::Replica(adopted.replica))
+        {
+            let epoch = self.next_epoch(volume.name);
+            for other in volume.record.nodes.keys().filter(|other| *other != node) {
+                for task in self.users_on(volume.name, other) {
+                    self.stop_task(&task.id, &StopReason::Restarted);
+                }
+                self.rename_abandoned(volume.name, other, epoch);
+            }
+            self.change_anonymous_volume(volume.name, |record| record.nodes.retain(|other, _| other == node));
+            self.set_last_node(volume.name, node);
+            self.change_old_copies(volume.name, CopyRole::Kept);
+        }
+        self.emit_volume(Action::Update, Some(&adopted.service.id.stack), || {
+            format!("volume {name} now uses the data on {node}")
+        });
+    }
+
+    fn set_last_node(&mut self, name: &VolumeName, node: &NodeId) {
+        let Some((service, number)) = self.state.replica_with_volume(name) else { return };
+        let placed = self.state.tasks_in(&service.id, &Slot::Replica(number)).filter(|task| task.node.is_some());
+        let last = LastNode { node: node.clone(), supersedes: placed.map(|task| task.id.clone()).collect() };
+        self.put_service(Service { last_nodes: service.last_nodes.update(number, last), ..service.clone() });
+    }
+
+    fn change_anonymous_volume(&mut self, name: &VolumeName, change: impl FnOnce(&mut AnonymousVolume)) {
+        let Some((service, _)) = self.state.replica_with_volume(name) else { return };
+        let mut anonymous_volumes = service.anonymous_volumes.clone();
+        let mut record = anonymous_volumes
+            .remove(name)
+            .unwrap_or_else(|| AnonymousVolume { epoch: self.next_epoch(name), nodes: BTreeMap::new() });
+        change(&mut record);
+        if !record.nodes.is_empty() {
+            anonymous_volumes.insert(name.clone(), record);
+        }
+        if anonymous_volumes.get(name) != service.anonymous_volumes.get(name) {
+            self.put_service(Service { anonymous_volumes, ..service.clone() });
+        }
+    }
+}
