@@ -174,8 +174,6 @@ container_problem() {
         kernel_problem
     elif ! error=$(unshare --mount --pid --net --uts --ipc --fork --mount-proc true 2>&1); then
         echo "root cannot create namespaces here ($error): use a virtual machine"
-    elif [ -e /proc/self/uid_map ] && ! grep -qE '^ *0 +0 +4294967295$' /proc/self/uid_map; then
-        echo "this is an unprivileged container: use a virtual machine"
     elif [ ! -w /sys/fs/cgroup/cgroup.procs ] && [ ! -w /sys/fs/cgroup/pids/cgroup.procs ]; then
         echo "/sys/fs/cgroup is not mounted, or is read-only: mount it, or use a virtual machine"
     elif ! command -v mount > /dev/null; then

@@ -63,6 +63,13 @@ enum StartError {
         running.0, running.1, MINIMUM_KERNEL.0, MINIMUM_KERNEL.1
     )]
     OldKernel { running: (u32, u32) },
+    #[error(
+        "this host is an unprivileged container, such as LXC, whose user namespace does not let Roster unpack images \
+         or set up container networks: use a virtual machine"
+    )]
+    UserNamespace,
+    #[error("cannot read /proc/self/uid_map: {0}")]
+    UidMap(io::Error),
     #[error("another agent uses {}: stop it, or choose another --run-dir", .0.display())]
     Locked(PathBuf),
     #[error("cannot lock {}: {source}", path.display())]
@@ -164,6 +171,7 @@ async fn begin(cli: Cli) -> Result<(), Failure> {
 }
 
 async fn serve(flags: &Flags) -> Result<(), Failure> {
+    check_user_namespace()?;
     // No core dump: it would hold the secrets of this node's containers.
     prctl::set_dumpable(false)?;
     let _lock = lock(&flags.run_dir)?;
@@ -216,6 +224,17 @@ async fn serve(flags: &Flags) -> Result<(), Failure> {
         never = host.network.keep() => match never {},
         never = serve => match never {},
         never = docker_api.run() => match never {},
+    }
+}
+
+/// Fails unless all user IDs are the host's own. `deploy/kernel.sh` has the same check for the installers.
+fn check_user_namespace() -> Result<(), StartError> {
+    match fs::read_to_string("/proc/self/uid_map") {
+        Ok(map) if map.split_whitespace().eq(["0", "0", "4294967295"]) => Ok(()),
+        Ok(_) => Err(StartError::UserNamespace),
+        // The kernel has no user namespaces.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(StartError::UidMap(error)),
     }
 }
 

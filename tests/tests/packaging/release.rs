@@ -17,14 +17,16 @@ use roster_tests::{
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Runs the command on this machine, which then seems to have systemd, and with `old@` to have Linux 2.6.
+/// Runs the command on this machine, which then seems to have systemd, and with `old@` to have Linux 2.6. With `lxc@`,
+/// the command runs in a user namespace.
 const SSH: &str = r#"#!/bin/sh
 while [ "$1" != -- ]; do
     case $1 in -G | -O) exit ;; esac
     shift
 done
 case $2 in old@*) kernel=--uname-2.6 ;; *) kernel= ;; esac
-exec setarch "$(uname -m)" $kernel unshare --mount sh -ec "
+case $2 in lxc@*) user=--map-root-user ;; *) user= ;; esac
+exec setarch "$(uname -m)" $kernel unshare $user --mount sh -ec "
     for directory in /run /etc/systemd /usr/local; do mount -t tmpfs tmpfs \$directory; done
     mkdir -p /run/systemd/system
     $3"
@@ -168,4 +170,22 @@ fn a_build_runs_only_as_many_compilers_as_fit_into_memory() {
     assert_eq!(build(64000).stderr, "jobs: all\n");
     let refused = build(1700);
     assert!(refused.code == 1 && refused.stderr.contains("but 1700 MiB are available"), "{refused:?}");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn setup_and_the_agent_refuse_an_unprivileged_container_with_the_same_reason() {
+    let (laptop, package) = (Laptop::new(), format!("roster_9.0.0_{}.tar.gz", architecture()));
+    let directory = laptop.directory.path();
+    shell(&format!("echo | gzip > {package}"), directory);
+    let printed = laptop.refusal(&package, "lxc@vm1");
+    let reason = printed.lines().find_map(|line| line.trim().strip_prefix("lxc@vm1: ")).unwrap_or_default();
+    assert!(reason.contains("unprivileged container"), "{printed}");
+
+    let mut agent = Command::new("timeout");
+    agent.args(["60", "unshare", "--map-root-user", "--net", "--mount"]).arg(bin("roster-agent"));
+    agent.arg("--run-dir").arg(directory.join("run")).arg("--data-dir").arg(directory.join("data"));
+    let refused = Output::from(agent.output().unwrap());
+    assert!(refused.code == 1 && refused.stderr.contains(reason), "{refused:?}");
+    assert!(!directory.join("data").exists());
 }
