@@ -32,6 +32,11 @@ exec setarch "$(uname -m)" $kernel unshare $user --mount sh -ec "
     $3"
 "#;
 
+/// curl with a private `/tmp`, as in a snap.
+const CURL: &str = r#"#!/bin/sh
+exec unshare --mount sh -c 'mount -t tmpfs tmpfs /tmp && exec /usr/bin/curl "$@"' curl "$@"
+"#;
+
 fn shell(script: &str, directory: &Path) -> String {
     let printed = run(Command::new("sh").args(["-ec", script]).current_dir(directory));
     printed.unwrap_or_else(|error| panic!("{error}")).trim().to_owned()
@@ -57,9 +62,11 @@ struct Laptop {
 impl Laptop {
     fn new() -> Self {
         let laptop = Self { netns: Netns::new().unwrap(), directory: tempfile::tempdir().unwrap() };
-        let ssh = laptop.directory.path().join("ssh");
-        fs::write(&ssh, SSH).unwrap();
-        fs::set_permissions(ssh, fs::Permissions::from_mode(0o755)).unwrap();
+        for (name, script) in [("ssh", SSH), ("curl", CURL)] {
+            let program = laptop.directory.path().join(name);
+            fs::write(&program, script).unwrap();
+            fs::set_permissions(program, fs::Permissions::from_mode(0o755)).unwrap();
+        }
         laptop
     }
 

@@ -5,9 +5,10 @@ use std::{
     env, fs,
     path::{Path, PathBuf},
     process::Stdio,
+    time::Duration,
 };
 
-use tokio::process::Command;
+use tokio::{io::AsyncReadExt, process::Command};
 
 use super::{
     artifact::{self, Artifact, Format},
@@ -21,6 +22,8 @@ use crate::error::Error;
 const OWN_RELEASE: Option<&str> = option_env!("ROSTER_RELEASE_URL");
 const CHECKSUMS: &str = "SHA256SUMS";
 const MAX_CHECKSUMS_BYTES: u64 = 1 << 20;
+const DOWNLOAD_RETRIES: usize = 2;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 pub(super) struct Packages {
     /// `None`: there is only the one loaded file, or none.
@@ -180,22 +183,37 @@ impl Release {
     }
 }
 
-/// Uses the system's curl, which has the user's proxies and CA certificates.
+/// curl's own `--retry` would append the next attempt to the partial output.
 async fn download(url: &str, max_bytes: u64) -> Result<Vec<u8>, Error> {
     anstream::eprintln!("Downloading {url}");
-    let file = tempfile::NamedTempFile::new().map_err(|error| Error::io("cannot create a temporary file", error))?;
+    for _ in 0..DOWNLOAD_RETRIES {
+        match run_curl(url, max_bytes).await {
+            Err(Error::Refused(_)) => tokio::time::sleep(RETRY_DELAY).await,
+            result => return result,
+        }
+    }
+    run_curl(url, max_bytes).await
+}
+
+/// The system's curl has the user's proxies and CA certificates. It writes to a pipe, because a snap has its own `/tmp`.
+async fn run_curl(url: &str, max_bytes: u64) -> Result<Vec<u8>, Error> {
     let redirects = if url.starts_with("https:") { "=https" } else { "=http,https" };
     let mut curl = Command::new("curl");
     curl.args(["--fail", "--silent", "--show-error", "--globoff", "--location", "--proto-redir", redirects]);
-    curl.args(["--retry", "2", "--connect-timeout", "20", "--speed-limit", "1", "--speed-time", "60"]);
-    curl.args(["--max-filesize", &max_bytes.to_string(), "--url", url, "--output"]).arg(file.path());
-    let output = curl.stdin(Stdio::null()).kill_on_drop(true).output().await;
-    let output = output.map_err(|error| Error::io(format!("cannot run curl to download {url}"), error))?;
+    curl.args(["--connect-timeout", "20", "--speed-limit", "1", "--speed-time", "60"]);
+    curl.args(["--url", url]).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let failed = |error: std::io::Error| Error::io(format!("cannot run curl to download {url}"), error);
+    let mut child = curl.kill_on_drop(true).spawn().map_err(failed)?;
+    let (stdout, mut data) = (child.stdout.take().expect("the output is piped"), Vec::new());
+    if stdout.take(max_bytes + 1).read_to_end(&mut data).await.map_err(failed)? as u64 > max_bytes {
+        return Err(Error::Usage(format!("{url} is larger than {} MiB", max_bytes >> 20)));
+    }
+    let output = child.wait_with_output().await.map_err(failed)?;
     if !output.status.success() {
         let said = String::from_utf8_lossy(&output.stderr);
         return Err(Error::Refused(format!("cannot download {url}: {}", said.lines().last().unwrap_or_default())));
     }
-    package::read(file.path(), max_bytes)
+    Ok(data)
 }
 
 /// What `deploy/deb` or `deploy/release` has built last, below the working directory or in rctl's own checkout.
