@@ -7,6 +7,11 @@ use super::survey::{Firewall, Survey};
 /// Container traffic between hosts, and discovery.
 const UDP_PORTS: (u16, u16) = (7638, 7640);
 const IMAGE_PORT: u16 = 7641;
+const EXPOSURE: &str = "\
+These commands expose every published port to all clients, even one that the firewall denies.
+To restrict a port, publish it on one address, as in 127.0.0.1:5432:5432, or see \"Restricting a \
+published port\" in the manual.
+";
 
 /// The commands for all of the hosts that have a firewall, or nothing.
 pub(super) fn advice<'a>(hosts: impl Iterator<Item = &'a Survey>) -> String {
@@ -15,6 +20,9 @@ pub(super) fn advice<'a>(hosts: impl Iterator<Item = &'a Survey>) -> String {
         let Some(firewall) = &host.firewall else { continue };
         let _ = writeln!(text, "{} has a firewall. Unless it is open for Roster, run there as root:", host.destination);
         text.extend(commands(firewall, host.controller_port, &host.bridge).iter().map(|it| format!("    {it}\n")));
+    }
+    if !text.is_empty() {
+        text += EXPOSURE;
     }
     text
 }
