@@ -6,6 +6,7 @@ mod git;
 pub mod input;
 mod named;
 mod progress;
+mod proxies;
 mod scope;
 mod screen;
 mod ssh;
@@ -161,11 +162,18 @@ async fn attempt(
     let digest = listing.as_ref().map(Listing::digest).unwrap_or_default();
     let mut named = named::open(&recipe.contexts).await?;
     named.folders.extend(listing.map(|listing| (String::new(), listing)));
+    let mut args = recipe.args.clone();
+    // A client of the Docker API has already added the proxies of its own configuration.
+    if !screen.is_forwarding()
+        && let Err(error) = proxies::add_defaults(&mut args)
+    {
+        screen.say(&format!("warning: {error}\n"));
+    }
     let order = wire::BuildOrder {
         dockerfile: text.clone(),
         names: recipe.names.clone(),
         target: recipe.target.clone(),
-        args: recipe.args.clone(),
+        args,
         labels: recipe.labels.clone(),
         no_cache: recipe.no_cache,
         pull: recipe.pull,

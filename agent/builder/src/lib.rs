@@ -29,6 +29,7 @@ mod error;
 mod fetch;
 mod files;
 mod mounts;
+mod proxies;
 mod run;
 mod run_options;
 mod ssh;

@@ -18,6 +18,7 @@ use super::{
     STEP_MOUNTS_DIR, content,
     copy::Copying,
     error::BuildError,
+    proxies,
     run::{Order, Place, write_step_file},
     run_options::RunOptions,
     ssh::Socket,
@@ -88,6 +89,7 @@ impl Build {
             },
             places: Vec::new(),
         };
+        proxies::add_defaults(&mut order.env, &order.surroundings.network, |name| std::env::var(name).ok());
         if let Some((target, text)) = &step.script {
             // Not in the run directory, because most hosts mount /run with noexec.
             let source = work.join("script");

@@ -36,7 +36,7 @@ pub use self::{
     mounts::{MountFlag, MountKind, Sharing},
     parse::{Dockerfile, decode, parse},
     settings::{Healthcheck, Settings},
-    steps::{Action, CopyStep, References, RunMount, RunStep, StageState, Step, Steps},
+    steps::{Action, CopyStep, PROXIES, References, RunMount, RunStep, StageState, Step, Steps},
 };
 
 /// Maximum size of a Dockerfile.

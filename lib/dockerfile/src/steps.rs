@@ -20,7 +20,7 @@ use crate::{
 
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Predefined build arguments: available to every RUN without an ARG, and not part of the cache key.
-const PROXIES: [&str; 5] = ["HTTP_PROXY", "HTTPS_PROXY", "FTP_PROXY", "NO_PROXY", "ALL_PROXY"];
+pub const PROXIES: [&str; 5] = ["HTTP_PROXY", "HTTPS_PROXY", "FTP_PROXY", "NO_PROXY", "ALL_PROXY"];
 /// The directory for heredocs that run as scripts (those with a shebang).
 const SCRIPTS: &str = "/dev/pipes";
 /// Memory overhead of a step and its image history entry, excluding their text.
