@@ -13,6 +13,7 @@ mod package;
 mod plan;
 mod release;
 mod repair;
+mod restart;
 mod ssh;
 mod subnets;
 mod survey;

@@ -105,6 +105,10 @@ impl Access {
         Ok(self.cluster().status(wire::ClusterStatusRequest {}).await?.into_inner())
     }
 
+    pub(super) async fn node(&self, name: &str) -> Result<Option<Node>, Error> {
+        Ok(self.nodes().await?.into_iter().find(|node| node.id.as_str() == name))
+    }
+
     pub(super) async fn nodes(&self) -> Result<Vec<Node>, Error> {
         Ok(all(roster_client::nodes(&self.control()).await?.nodes)?)
     }

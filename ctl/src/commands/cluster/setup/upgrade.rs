@@ -3,17 +3,15 @@
 use std::{path::PathBuf, time::Duration};
 
 use roster_client::{ConnectOptions, all, context::Config, now};
-use roster_model::{
-    node::{Availability, Node, NodeState},
-    report::ServiceView,
-};
-use roster_proto::wire::{self, controller::Role};
+use roster_model::{node::Node, report::ServiceView};
+use roster_proto::wire;
 
 use super::{
     access::{self, Access, until},
     inventory::Inventory,
     plan,
     release::{self, Packages},
+    restart,
     ssh::{Ssh, SshError},
     survey::{Survey, UNCHANGED, refusal, refuse, survey_all},
 };
@@ -30,8 +28,6 @@ use crate::{
 
 /// After a failure, the user has this long to repair the host before its containers are started elsewhere.
 const MAINTENANCE: Duration = Duration::from_secs(60 * 60);
-/// The least that the controllers accept.
-const SHORTEST_MAINTENANCE: Duration = Duration::from_secs(1);
 
 struct Rollout {
     packages: Packages,
@@ -206,24 +202,16 @@ impl Rollout {
     ) -> Result<(), Error> {
         let name = &host.name;
         let progress = |text: &str| anstream::eprintln!("{name}: {text}");
-        let node = async || Ok::<_, Error>(access.nodes().await?.into_iter().find(|node| node.id.as_str() == name));
-        let before = node().await?;
+        let before = access.node(name).await?;
         // A maintenance that the user has begun is theirs to end.
         let is_resumed = self.inventory.upgrading.replace(name.clone()).as_ref() == Some(name);
         self.inventory.ends_maintenance =
             is_resumed && self.inventory.ends_maintenance || before.as_ref().is_some_and(|it| it.maintenance.is_none());
         self.inventory.store()?;
         if before.as_ref().is_some_and(|node| node.maintenance.is_none_or(|it| it.until < now().plus(MAINTENANCE))) {
-            maintain(access, name, MAINTENANCE).await?;
+            restart::maintain(access, name, MAINTENANCE).await?;
         }
-        let is_successor = |it: &&wire::Controller| it.id != status.leader && it.role() == Role::Voter && it.reachable;
-        if host.controller.as_ref().is_some_and(|it| it.id == status.leader)
-            && let Some(successor) = status.controllers.iter().find(is_successor)
-        {
-            progress(&format!("making {} the leader", successor.name));
-            let controller = roster_views::cluster::peer(successor.id);
-            access.cluster().transfer_leadership(wire::ControllerRequest { controller }).await?;
-        }
+        restart::transfer_leadership(access, host, status).await?;
 
         progress("installing the package");
         let install = async {
@@ -235,16 +223,10 @@ impl Rollout {
         };
         install.await.map_err(|error| Error::Refused(error.to_string()))?;
         if before.is_some() {
-            let responds = async || {
-                // The node may not be Down yet, but only the new agent can respond to a request.
-                access.control().list_images(wire::ListImagesRequest { nodes: vec![name.clone()] }).await?;
-                let is_ready = node().await?.is_some_and(|node| node.state == NodeState::Ready);
-                is_ready.then_some(()).ok_or_else(|| Error::Refused("its node is Down".to_owned()))
-            };
-            until(responds).await?;
+            restart::wait_for_agent(access, name).await?;
         }
-        if let Some(node) = node().await?.filter(|_| self.inventory.ends_maintenance) {
-            end_maintenance(access, &node).await?;
+        if let Some(node) = access.node(name).await?.filter(|_| self.inventory.ends_maintenance) {
+            restart::end_maintenance(access, &node).await?;
         }
         (self.inventory.upgrading, self.inventory.ends_maintenance) = (None, false);
         self.inventory.store()?;
@@ -271,23 +253,4 @@ fn problems(hosts: &[Survey], cluster: Option<&str>) -> Vec<String> {
         Some(format!("{}: {problem}", host.destination))
     };
     hosts.iter().filter_map(problem).collect()
-}
-
-async fn maintain(access: &Access, node: &str, duration: Duration) -> Result<(), Error> {
-    let duration = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
-    access.control().begin_maintenance(wire::BeginMaintenanceRequest { node: node.to_owned(), duration }).await?;
-    Ok(())
-}
-
-/// Keeps the node's availability.
-async fn end_maintenance(access: &Access, node: &Node) -> Result<(), Error> {
-    let availability = match node.availability {
-        Availability::Active => wire::node::Availability::Active,
-        Availability::Drain => wire::node::Availability::Drain,
-        // Pausing a node does not end its maintenance.
-        Availability::Pause => return maintain(access, node.id.as_str(), SHORTEST_MAINTENANCE).await,
-    };
-    let request = wire::SetAvailabilityRequest { node: node.id.to_string(), availability: availability.into() };
-    access.control().set_availability(request).await?;
-    Ok(())
 }
