@@ -2,7 +2,7 @@
 # The reader of roster.env for everything that systemd does not start with it. deploy/install copies this file into
 # `clean`, and rctl sends it with its SSH scripts, because a host may have no package yet, or an older one.
 
-# load_settings FILE: exports the file's ROSTER_ variables, by the rules of EnvironmentFile= in systemd.exec(5).
+# load_settings FILE: exports the file's ROSTER_ and proxy variables, by the rules of EnvironmentFile= in systemd.exec(5).
 load_settings() {
     [ -e "$1" ] || return 0
     assignments=$(LC_ALL=C awk -v quote="'" '
@@ -49,7 +49,7 @@ load_settings() {
                 sub(/[ \t]+$/, "", name)
                 escaped = value()
                 gsub(quote, quote "\"" quote "\"" quote, escaped)
-                if (name ~ /^ROSTER_[A-Za-z0-9_]*$/) print "export " name "=" quote escaped quote
+                if (name ~ /^(ROSTER_[A-Za-z0-9_]*|(HTTPS?|NO)_PROXY)$/) print "export " name "=" quote escaped quote
             }
         }' < "$1") || return
     eval "$assignments"

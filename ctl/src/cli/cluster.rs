@@ -20,11 +20,12 @@ pub enum Cluster {
     #[command(after_help = "\
 The hosts need systemd, Linux 5.12 or newer, and a user who may use sudo. rctl uses your ssh with its configuration, checks all \
 hosts before it changes any, and saves the new cluster as the current context. Run it again to continue after an \
-interruption; a host that is set up already, or belongs to another cluster, is not changed.
+interruption; a host that is set up already only gets changed settings, and one of another cluster is refused.
 
 Examples:
   rctl cluster up lab@vm1 lab@vm2 lab@vm3 lab@vm4      three controllers, an agent on each host
   rctl cluster up --dry-run lab@vm1 lab@vm2
+  rctl cluster up --set HTTPS_PROXY=http://proxy.lan:3128 lab@vm1 lab@vm2
   rctl cluster up --name lab --package roster_0.4.0_amd64.deb root@10.0.0.1
   rctl cluster up --package ./release lab@vm1          each host gets its file of this release")]
     Up(Up),

@@ -15,7 +15,10 @@ fn load(text: &str) -> Vec<(String, String)> {
     shell.env_clear().env("PATH", "/usr/bin:/bin").args(["-euc", r#". "$0"; load_settings "$1"; env -0"#]);
     shell.arg(repository().join("deploy/systemd/settings.sh")).arg(file.path());
     let printed = run(&mut shell).unwrap_or_else(|error| panic!("{error}"));
-    let variables = printed.split('\0').filter(|it| it.starts_with("ROSTER_")).filter_map(|it| it.split_once('='));
+    let variables = printed
+        .split('\0')
+        .filter(|it| it.starts_with("ROSTER_") || it.contains("_PROXY="))
+        .filter_map(|it| it.split_once('='));
     variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 

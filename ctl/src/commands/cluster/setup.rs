@@ -14,6 +14,7 @@ mod plan;
 mod release;
 mod repair;
 mod restart;
+mod settings;
 mod ssh;
 mod subnets;
 mod survey;

@@ -1,6 +1,6 @@
 //! How this machine reaches a cluster's hosts over SSH: a file beside the context's credentials.
 
-use std::{fs, io, path::PathBuf};
+use std::{collections::BTreeMap, fs, io, path::PathBuf};
 
 use roster_client::context::{self, Config};
 use serde::{Deserialize, Serialize};
@@ -15,6 +15,9 @@ pub(super) struct Inventory {
     path: Option<PathBuf>,
     pub(super) ssh_config: Option<PathBuf>,
     pub(super) hosts: Vec<KnownHost>,
+    /// The settings of `cluster up --set`, which later hosts get too.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) settings: BTreeMap<String, String>,
     /// The host whose upgrade has begun and not succeeded.
     pub(super) upgrading: Option<String>,
     /// The upgrade has put that host under maintenance, and must end it.

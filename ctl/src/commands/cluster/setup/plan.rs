@@ -7,6 +7,7 @@ use std::{cmp::Reverse, collections::BTreeSet, net::SocketAddrV4};
 
 use super::{
     inventory::KnownHost,
+    settings::Settings,
     survey::{Survey, is_too_old},
 };
 
@@ -33,6 +34,8 @@ pub(super) struct Existing {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Steps {
     pub(super) install: bool,
+    /// The changes to `roster.env`.
+    pub(super) settings: Settings,
     pub(super) controller: bool,
     pub(super) agent: bool,
 }
@@ -50,6 +53,7 @@ pub(super) fn steps(hosts: &[Survey], cluster: &Existing, controllers: usize) ->
         Steps {
             install: host.installed.is_none()
                 || host.clusters().next().is_none() && (host.differs_from_package() || host.is_too_old()),
+            settings: host.setting_changes.clone(),
             controller: is_new || is_counted && !is_member,
             // A node that was removed still has its certificate, which is revoked.
             agent: host.agent_cluster.is_none() || !cluster.nodes.contains(&host.name) || rejoins,

@@ -281,6 +281,18 @@ mod tests {
     }
 
     #[test]
+    fn settings_are_read_back_as_they_were_written() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "ROSTER_DNS=old\n NO_PROXY = old").unwrap();
+        let value = "'a' \"b\" $(echo c) `d` * # e=f \\";
+        let settings = format!("NO_PROXY={value}\nROSTER_DNS=");
+        let text =
+            r#"write_settings "$file" "$settings"; load_settings "$file"; printf %s "$NO_PROXY${ROSTER_DNS+set}";"#;
+        let inputs = [("file", file.path().to_str().unwrap()), ("settings", settings.as_str())];
+        assert_eq!(run(&script(text, &inputs)), value);
+    }
+
+    #[test]
     fn a_script_that_is_cut_off_does_nothing() {
         let whole = script("echo first\necho second\n", &[]);
         assert_eq!(run(&whole), "first\nsecond\n");

@@ -1,6 +1,6 @@
 //! Finds out the state of the hosts, without changing them.
 
-use std::{net::Ipv4Addr, path::Path};
+use std::{collections::BTreeMap, net::Ipv4Addr, path::Path};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use roster_model::{id::NodeId, time::Timestamp};
@@ -76,6 +76,8 @@ pub(super) struct Survey {
     pub(super) package: Option<Offered>,
     /// Why none of the given packages is for this host.
     pub(super) missing_package: Option<String>,
+    /// The cluster's settings that differ from this host's.
+    pub(super) setting_changes: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug)]
@@ -192,6 +194,7 @@ impl Survey {
             agent_cluster: get("agent_cluster"),
             package: None,
             missing_package: None,
+            setting_changes: BTreeMap::new(),
         }
     }
 

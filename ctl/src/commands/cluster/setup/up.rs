@@ -13,6 +13,7 @@ use super::{
     plan::{self, Existing, Steps},
     release::{self, Packages},
     repair,
+    settings::{self, Settings},
     ssh::{Ssh, SshError, parallel},
     subnets::{self, Subnets},
     survey::{Survey, UNCHANGED, all_or_errors, is_too_old, refusal, refuse, survey_all},
@@ -34,6 +35,8 @@ struct Setup {
     hosts: Vec<Survey>,
     context: Option<String>,
     inventory: Inventory,
+    /// The remembered settings, with those of `--set`.
+    settings: Settings,
     options: ConnectOptions,
     /// `None`: the first host starts the cluster.
     access: Option<Access>,
@@ -69,8 +72,14 @@ pub(in crate::commands) async fn up(args: Up, options: &ConnectOptions) -> Resul
             hosts.iter().filter(|host| host.controller.is_some()).for_each(|host| inventory.remember(host, false));
         }
         let access = if known.is_some() { Some(Access::open(&options, &inventory).await?) } else { None };
+        if known.is_none() {
+            // The inventory may be left from an earlier cluster with this name.
+            inventory.settings.clear();
+        }
+        let mut settings = inventory.settings.clone();
+        settings.extend(args.settings.iter().cloned());
         let (context, controllers) = (Some(context), Controllers::Total(controllers));
-        Ok(Some(Setup { packages, connections, hosts, context, inventory, options, access, controllers }))
+        Ok(Some(Setup { packages, connections, hosts, context, inventory, settings, options, access, controllers }))
     };
     run(prepare, &args.remote).await
 }
@@ -84,8 +93,9 @@ pub(in crate::commands) async fn add(args: AddNodes, options: &ConnectOptions) -
         inventory.use_ssh_config(args.remote.ssh_config.as_ref())?;
         let access = Some(Access::open(&options, &inventory).await?);
         let (connections, hosts) = survey_all(&args.hosts, inventory.ssh_config.as_deref()).await?;
+        let settings = inventory.settings.clone();
         let controllers = if args.controller { Controllers::OnEveryHost } else { Controllers::Total(0) };
-        Ok(Some(Setup { packages, connections, hosts, context, inventory, options, access, controllers }))
+        Ok(Some(Setup { packages, connections, hosts, context, inventory, settings, options, access, controllers }))
     };
     run(prepare, &args.remote).await
 }
@@ -125,6 +135,7 @@ impl Setup {
             Controllers::Total(total) => total,
             Controllers::OnEveryHost => usize::MAX,
         };
+        self.compare_settings(&cluster).await?;
         let steps = plan::steps(&self.hosts, &cluster, controllers);
         refuse(&plan::problems(&self.hosts, &steps, &cluster), UNCHANGED)?;
 
@@ -134,6 +145,20 @@ impl Setup {
             refusal(&problems, UNCHANGED)
         });
         Ok((steps, addresses?))
+    }
+
+    async fn compare_settings(&mut self, cluster: &Existing) -> Result<(), Error> {
+        let results = parallel(self.connections.iter().map(|ssh| settings::changes(ssh, &self.settings))).await;
+        let changes = all_or_errors(self.connections.iter().map(|ssh| &ssh.destination).zip(results), UNCHANGED)?;
+        self.hosts.iter_mut().zip(changes).for_each(|(host, changes)| host.setting_changes = changes);
+        if self.settings != self.inventory.settings {
+            for node in cluster.nodes.iter().filter(|node| self.hosts.iter().all(|host| host.name != **node)) {
+                let warning =
+                    format!("warning: node {node} is not among the hosts, and keeps its settings: name it too");
+                anstream::eprintln!("{}", problem(&warning));
+            }
+        }
+        Ok(())
     }
 
     /// By host, which of the cluster's and the new controllers' possible addresses it can connect to.
@@ -212,8 +237,9 @@ impl Setup {
             let install =
                 host.package.as_ref().filter(|_| steps.install).map(|it| format!("install {}", it.build.version));
             let controller = address.as_ref().map(|address| format!("{verb} at {address}"));
+            let agent = steps.agent.then(|| "join the agent".to_owned());
             let words: Vec<String> =
-                [install, controller, steps.agent.then(|| "join the agent".to_owned())].into_iter().flatten().collect();
+                [install, settings::describe(&steps.settings), controller, agent].into_iter().flatten().collect();
             let words = if words.is_empty() { "nothing to do".to_owned() } else { words.join(", ") };
             let system = format!("{}, {}", host.system, host.architecture);
             table.row([&host.destination, &host.name, &system, &words].map(Into::into));
@@ -257,6 +283,7 @@ impl Setup {
             let new = (0..steps.len()).filter(|index| subnets::accepts_bridge(&self.hosts[*index]));
             self.on_hosts(new, ["setting the bridge subnet", "set the bridge subnet"], configure).await?;
         }
+        self.apply_settings(steps).await?;
         let is_new = self.access.is_none();
         let access = match self.access.take() {
             Some(access) => access,
@@ -277,6 +304,29 @@ impl Setup {
         }
         until(async || self.all_joined(&access).await).await?;
         self.finish(&access).await.map(|()| access)
+    }
+
+    /// Changes new hosts in parallel, and members one at a time. Only settings that they accept are remembered.
+    async fn apply_settings(&mut self, steps: &[Steps]) -> Result<(), Error> {
+        let [doing, done] = ["changing the settings", "changed the settings"];
+        let mut new = Vec::new();
+        for index in (0..steps.len()).filter(|index| !steps[*index].settings.is_empty()) {
+            let host = &self.hosts[index];
+            let Some(access) = self.access.as_ref().filter(|_| host.clusters().next().is_some()) else {
+                new.push(index);
+                continue;
+            };
+            anstream::eprintln!("{}: {doing}", host.name);
+            let applied =
+                settings::apply_to_member(access, &self.connections[index], host, &steps[index].settings).await;
+            applied.map_err(|error| refusal(&[format!("{}: {error}", host.name)], STOPPED))?;
+            anstream::eprintln!("{}: {done}", host.name);
+        }
+        let apply = async |index: usize| settings::apply(&self.connections[index], &steps[index].settings).await;
+        self.on_hosts(new, [doing, done], apply).await?;
+        self.inventory.settings.clone_from(&self.settings);
+        self.inventory.settings.retain(|_, value| !value.is_empty());
+        self.inventory.store()
     }
 
     async fn start_cluster(&self, address: &str) -> Result<Access, Error> {

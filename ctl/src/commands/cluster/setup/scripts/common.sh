@@ -14,6 +14,18 @@ setting() (
     printenv "$1" || true
 )
 
+# write_settings FILE LINES: each line is NAME=VALUE, and an empty value removes the setting.
+write_settings() {
+    printf '%s\n' "$2" | while IFS= read -r assignment; do
+        touch "$1"
+        # A URL may have a password.
+        case $assignment in *@*) chmod go= "$1" ;; esac
+        sed -i --follow-symlinks "s/^[[:space:]]*${assignment%%=*}[[:space:]]*=/#&/" "$1"
+        escaped=$(printf '%s\n' "$assignment" | sed "s/[\\\\\"' ]/\\\\&/g")
+        [ -z "${assignment#*=}" ] || printf '\n# Set by rctl over SSH.\n%s\n' "$escaped" >> "$1"
+    done
+}
+
 # rctl for this host's daemons, whatever context root has selected.
 local_rctl() {
     socket=$(setting ROSTER_CONTROLLER_SOCKET)
