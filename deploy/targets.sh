@@ -10,6 +10,8 @@ declare -A TRIPLES=(
 # conda-forge has the standard library of all targets in this version.
 CONDA_RUST=1.94.0
 ZIG_PACKAGES=(cargo-zigbuild==0.24.1 ziglang==0.17.1)
+# The oldest macOS that rctl runs on. zig's own default is much newer.
+MACOS_FLOOR=12.0
 
 # use_target TARGET: installs what is missing, and sets up the environment, so call it in a subshell. Sets $triple, and
 # $cargo to the command whose `build` and `check` work for the target.
@@ -47,6 +49,7 @@ use_zig() {
         "$directory/bin/pip" install --quiet "${ZIG_PACKAGES[@]}" || die "pip cannot install ${ZIG_PACKAGES[*]}"
     fi
     PATH=$directory/bin:$PATH cargo=cargo-zigbuild
+    export MACOSX_DEPLOYMENT_TARGET=$MACOS_FLOOR
 }
 
 # A Rust from conda-forge leaves the user's own toolchain unchanged, and works where that is not from rustup.
@@ -64,4 +67,19 @@ use_standard_library() {
         cargo=rustup cargo_as_caller target add "$triple" \
             || die "Rust's standard library for $triple is missing: install rustup or micromamba"
     fi
+}
+
+# needed_macos FILE: prints the oldest macOS that a 64-bit Mach-O program declares, and fails for other files.
+needed_macos() {
+    local magic=$((0xfeedfacf)) build_version=$((0x32)) offset=32 found count command size version
+    read -r found _ _ _ count < <(od -An -tu4 -w20 -N20 "$1")
+    [ "$found" = "$magic" ] || return 1
+    while ((count-- > 0)) && read -r command size _ version < <(od -An -tu4 -j "$offset" -N16 "$1"); do
+        if [ "$command" = "$build_version" ]; then
+            echo "$((version >> 16)).$((version >> 8 & 255))"
+            return
+        fi
+        offset=$((offset + size))
+    done
+    return 1
 }

@@ -196,3 +196,16 @@ fn setup_and_the_agent_refuse_an_unprivileged_container_with_the_same_reason() {
     assert!(refused.code == 1 && refused.stderr.contains(reason), "{refused:?}");
     assert!(!directory.join("data").exists());
 }
+
+#[test]
+fn the_oldest_macos_is_read_from_a_program() {
+    let directory = tempfile::tempdir().unwrap();
+    let header = [0xfeed_facf_u32, 0x0100_000c, 0, 2, 2, 48, 0, 0];
+    let (uuid, build_version) = ([0x1b_u32, 24, 0, 0, 0, 0], [0x32_u32, 24, 1, 0x000c_0300, 0x000f_0000, 0]);
+    let program: Vec<u8> = header.into_iter().chain(uuid).chain(build_version).flat_map(u32::to_le_bytes).collect();
+    fs::write(directory.path().join("rctl"), program).unwrap();
+    let mut bash = Command::new("bash");
+    bash.args(["-euc", r#". "$0"; needed_macos rctl; needed_macos /bin/sh || echo refused"#]);
+    let output = bash.arg(repository().join("deploy/targets.sh")).current_dir(directory.path()).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "12.3\nrefused\n");
+}
