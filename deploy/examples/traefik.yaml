@@ -20,6 +20,7 @@ services:
   shop:
     image: roster-hello
     init: true
+    pre_stop: [{command: sleep 5}]    # keeps serving until Traefik has dropped this replica
     deploy:
       replicas: 3
       labels:
@@ -29,6 +30,7 @@ services:
   blog:
     image: roster-hello
     init: true
+    pre_stop: [{command: sleep 5}]    # keeps serving until Traefik has dropped this replica
     deploy:
       replicas: 2
       labels:
