@@ -33,6 +33,7 @@ mod plain;
 mod readiness;
 mod rebalance;
 mod reboots;
+mod recipes;
 #[path = "../../released/records.rs"]
 mod records;
 mod released_data;

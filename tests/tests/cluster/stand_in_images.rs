@@ -10,6 +10,8 @@ use roster_tests::{cluster::repository, drive::Rctl, lab::cluster::TestCluster};
 /// Loads the named images, which are built once per checkout: `nginx` (`nginx:1`), `python` (`python:3`), `redis`
 /// (`redis:7`), `etcd` (as in `deploy/examples/etcd.yaml`) and `postgres` (`postgres:15`).
 ///
+/// `traefik` has the program from `PATH`. `debian` (`debian:12-slim`) already has the packages that the recipes install.
+///
 /// `postgres:15` has a shell and PostgreSQL's client programs. It initializes `/var/lib/postgresql/data` if that is
 /// empty, which requires `POSTGRES_PASSWORD_FILE`. `POSTGRES_USER` and `POSTGRES_DB` are optional.
 #[track_caller]
