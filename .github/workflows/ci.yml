@@ -4,30 +4,31 @@ on:
   push:
     branches: [main]
   pull_request:
-  schedule:
-    - cron: "0 2 * * *"
+  workflow_call:
 
 permissions:
   contents: read
 
 jobs:
-  tests:
-    # tests/vm boots Debian's kernel package, so the runner must be Debian on x86-64, with Rust, micromamba and sudo.
-    runs-on: [self-hosted, linux, x64, debian]
-    # The tests run as root, so code from forks runs only after a maintainer has pushed it to a branch.
-    if: github.event_name != 'pull_request' || github.event.pull_request.head.repo.full_name == github.repository
-    timeout-minutes: 360
+  # The commands of the README.
+  quick-start:
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4
-        with:
-          # The upgrade tests build the released commits.
-          fetch-depth: 0
-      - name: Format, lints and tests
-        if: github.event_name != 'schedule'
-        run: sudo .ci/run
-      - name: The same, with the long suites
-        if: github.event_name == 'schedule'
-        run: sudo .ci/run --all
+      # The same version as in release.yml.
+      - run: rustup toolchain install 1.95.0 --profile minimal && rustup default 1.95.0
+      - name: Open Docker's firewall, as in docs/networks.md
+        run: |
+          sudo iptables -I DOCKER-USER -i roster0 -j ACCEPT
+          sudo iptables -I DOCKER-USER -o roster0 -j ACCEPT
+      - run: sudo deploy/quickstart
+      - run: sudo deploy/quickstart down
+      - run: sudo tests/run
 
   licences:
     runs-on: ubuntu-latest

@@ -3,19 +3,25 @@ name: Release
 on:
   push:
     tags: ["v*"]
+  # Builds and tests the artifacts without publishing them.
+  workflow_dispatch:
 
 permissions:
   contents: read
 
 jobs:
+  tests:
+    uses: ./.github/workflows/ci.yml
+
   build:
     runs-on: ubuntu-latest
     # deploy/release needs its glibc.
-    container: rust:1-bookworm
+    container: rust:1.95.0-bookworm
     timeout-minutes: 240
     steps:
       - uses: actions/checkout@v4
       - name: Check that the tag is the version
+        if: github.ref_type == 'tag'
         shell: bash
         run: |
           . deploy/common.sh
@@ -33,9 +39,61 @@ jobs:
           path: target/dist
           if-no-files-found: error
 
+  linux:
+    needs: build
+    strategy:
+      fail-fast: false
+      matrix:
+        architecture: [amd64, arm64]
+        format: [deb, tar.gz]
+        include:
+          - {architecture: amd64, runner: ubuntu-24.04}
+          - {architecture: arm64, runner: ubuntu-24.04-arm}
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 30
+    env:
+      RCTL: dist/rctl-linux-${{ matrix.architecture }}
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with:
+          name: release
+          path: dist
+      - run: chmod +x "$RCTL" && tests/smoke/run client "$RCTL"
+      - run: sudo apt-get update && sudo apt-get install -y nftables openssh-server
+      - name: Open Docker's firewall, as in docs/networks.md
+        run: |
+          sudo iptables -I DOCKER-USER -i roster0 -j ACCEPT
+          sudo iptables -I DOCKER-USER -o roster0 -j ACCEPT
+      - run: tests/smoke/run install "$RCTL" dist/roster_*_${{ matrix.architecture }}.${{ matrix.format }}
+      - run: tests/smoke/run stack "$RCTL"
+      - if: failure()
+        run: sudo journalctl --no-pager -u 'roster-*'
+
+  macos:
+    needs: build
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - {architecture: amd64, runner: macos-15-intel}
+          - {architecture: arm64, runner: macos-15}
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 30
+    env:
+      RCTL: dist/rctl-macos-${{ matrix.architecture }}
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with:
+          name: release
+          path: dist
+      - run: chmod +x "$RCTL" && tests/smoke/run client "$RCTL"
+
   # A job of its own, so that no build script of a dependency runs with the permission to write.
   publish:
-    needs: build
+    needs: [tests, linux, macos]
+    if: github.event_name == 'push'
     runs-on: ubuntu-latest
     permissions:
       contents: write
