@@ -486,7 +486,9 @@ fn by_exit(exit: Exit) -> (TaskState, Cause) {
 
 /// The final status of a task whose container has vanished without a record of its exit.
 pub fn lost_status(facts: &Facts, now: Moment) -> TaskStatus {
-    let host_restarted = facts.started.is_some_and(|started| now.wall.since(started) > now.boot.0);
+    // Only a reboot empties the run directory while no agent runs. The clocks may not show one, as in a lab.
+    let host_restarted =
+        facts.started.is_some_and(|started| facts.up_since.is_none() || now.wall.since(started) > now.boot.0);
     last_status(TaskState::Failed, Cause::ShimLost { host_restarted }, now.wall, facts)
 }
 

@@ -157,7 +157,7 @@ async fn a_task_is_one_shot_over_restarts_of_agent_and_host() {
 
     let agent = bench.agent();
     let lost = bench.controller.until_task(&id("lost"), |status| status.state == TaskState::Failed).await;
-    assert_eq!(lost.cause, Some(Cause::ShimLost { host_restarted: false }));
+    assert_eq!(lost.cause, Some(Cause::ShimLost { host_restarted: true }));
     let twice = |reports: &[roster_model::task::TaskReport]| {
         let ended = reports.iter().filter(|report| report.task == id("ended") && report.status.state.is_terminal());
         ended.count() == 2
@@ -176,7 +176,7 @@ async fn without_a_ledger_a_running_task_fails_only_if_it_has_no_container() {
     bench.controller.want(AssignmentSet { started: [(id("adopted"), at), (id("lost"), at)].into(), ..set(1, tasks) });
     let agent = bench.agent();
     let lost = bench.controller.until_task(&id("lost"), |status| status.state == TaskState::Failed).await;
-    assert_eq!((lost.cause, lost.started), (Some(Cause::ShimLost { host_restarted: false }), Some(at)));
+    assert_eq!((lost.cause, lost.started), (Some(Cause::ShimLost { host_restarted: true }), Some(at)));
     for name in ["adopted", "new"] {
         bench.controller.until_task(&id(name), |status| status.state == TaskState::Running).await;
     }
