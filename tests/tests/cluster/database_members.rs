@@ -1,6 +1,6 @@
 //! Databases that replicate themselves, with a service for each member.
 
-use std::{collections::BTreeSet, thread, time::Duration};
+use std::{collections::BTreeSet, path::PathBuf, thread, time::Duration};
 
 use roster_tests::{
     drive::Rctl,
@@ -36,11 +36,15 @@ fn file(version: u32) -> String {
     file.to_string()
 }
 
+fn client_path(cluster: &TestCluster) -> PathBuf {
+    cluster.spec_file().with_file_name("etcdctl")
+}
+
 /// Runs etcd's client outside the cluster, through the host that is never rebooted.
 fn etcdctl(cluster: &TestCluster, members: &[u16], arguments: &[&str]) -> Result<String, String> {
     let endpoints: Vec<_> =
         members.iter().map(|number| format!("{}:2370{number}", cluster.host("h4").address())).collect();
-    let mut client = cluster.done(cluster.lab.operator()).command("etcdctl");
+    let mut client = cluster.done(cluster.lab.operator()).command(client_path(cluster));
     run(client.args(["--command-timeout=2s", "--endpoints", &endpoints.join(",")]).args(arguments))
         .map_err(|error| error.to_string())
 }
@@ -76,6 +80,7 @@ fn etcd_keeps_its_quorum_and_every_write() {
     stand_in_images::load(&cluster, &["etcd"]);
     cluster.ok(&["node", "pause", "h4"]);
     cluster.apply(&file(1));
+    cluster.ok(&["cp", "-L", "etcd1:/usr/bin/etcdctl", &client_path(&cluster).to_string_lossy()]);
     until_healthy(&cluster);
     let mut acknowledged = BTreeSet::new();
     thread::scope(|scope| {

@@ -105,7 +105,7 @@ fn a_replica_waits_for_its_anonymous_volume_and_can_return_to_it() {
         Some(task(&cluster, "unused")).filter(|task| is_running(task) && node(task) == "h1").ok_or(())
     });
     cluster.resume("h2");
-    cluster.until_nodes("Ready", &["h2"]);
+    cluster.until_nodes("Ready", &["h1", "h2"]);
     until_note_is_served_from(&cluster, "h2");
 
     cluster.stop("h2");
@@ -116,7 +116,7 @@ fn a_replica_waits_for_its_anonymous_volume_and_can_return_to_it() {
     assert!(cluster.rctl(&["node", "rm", "h2"]).stderr.contains("the anonymous volumes of s/notes:"));
     cluster.ok(&["exec", "notes", "sh", "-c", "echo second > /data/note"]);
     cluster.start("h2");
-    cluster.until_nodes("Ready", &["h2"]);
+    cluster.until_nodes("Ready", &["h1", "h2"]);
     cluster.ok(&warning.split('`').nth(1).unwrap().split(' ').skip(1).collect::<Vec<_>>());
     until_note_is_served_from(&cluster, "h2");
     let listed = until_prints(&cluster, &["volume", "ls"], "-abandoned-");
@@ -165,7 +165,7 @@ fn workers_find_a_controller_whose_interface_was_replaced() {
                   ip address add 10.77.0.21/24 dev enp1s0";
     let on_h1 = |script| cluster.done(run(cluster.done(cluster.host("h1").command("sh")).args(["-ec", script])));
     on_h1(script);
-    cluster.until_nodes("Down", &["h2"]);
+    cluster.until_nodes("Down", &["h1", "h2"]);
     on_h1("ip link set enp1s0 up");
     cluster.until_nodes("Ready", &["h1", "h2"]);
 

@@ -240,7 +240,7 @@ fn a_replica_never_starts_without_its_volume_and_abandoned_data_stays_away() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_drain_keeps_a_replica_with_its_directory_and_names_what_others_leave() {
+fn a_drain_keeps_a_replica_with_its_directory_and_moves_those_without_data() {
     let test_cluster = TestCluster::up(2, 1);
     let directory = tempfile::TempDir::with_prefix_in(roster_util::testing::unique_id(), "/var/tmp").expect("created");
     let root = directory.path();
@@ -280,10 +280,12 @@ services:
     test_cluster.ok(&["node", "activate", "h1"]);
     let printed = refusal(&test_cluster, &["node", "drain", "h2", "--timeout=5s"]);
     assert!(printed.contains(&format!("its data in {}/new keeps it there", root.display())), "{printed}");
-    until_says(&test_cluster, &["events"], "cache.1 leaves data on h2: its anonymous volumes");
+
     wait::until("the others to move", || {
         if nodes() == ["cache h1", "db h2", "shared h1"] { Ok(()) } else { Err(nodes()) }
     });
+
+    assert!(!test_cluster.ok(&["events"]).contains("cache.1 leaves data"), "it has written nothing");
 
     // Simulate that the disk with the directory is not mounted.
     fs::rename(root.join("new"), root.join("away")).expect("renamed");
@@ -341,13 +343,13 @@ volumes: {{data: {{name: 'shard-{{{{.Task.Slot}}}}'}}}}
         assert!(refusal(&cluster, &["volume", "rm", "--force", name]).contains("is used by service my_shop/"));
     }
 
-    // A replica starts empty only on request, or after a warning.
+    // A replica starts empty only on request: a drain takes its anonymous volume along.
     scale_down();
     cluster.ok(&["volume", "rm", "--force", "shard-1"]);
     cluster.ok(&["node", "drain", "h1"]);
-    let scaled = cluster.rctl(&["scale", "db=1", "shard=1"]);
-    assert!(scaled.stderr.contains("db.1 starts on h2 without its anonymous volumes, which stay on h1"), "{scaled:?}");
-    assert_eq!(rows(), [""; 2]);
+    cluster.ok(&["scale", "db=1", "shard=1"]);
+    cluster.until_tasks("all to run on h2", 3, |task| is_running(task) && task["node"] == "h2");
+    assert_eq!(rows(), ["row\n", ""]);
     cluster.down();
 }
 
@@ -398,6 +400,7 @@ fn a_node_is_not_removed_with_the_last_copy_of_an_image_or_an_anonymous_volume()
     cluster.kill("h3");
     cluster.until_nodes("Down", &["h3"]);
     cluster.apply("name: s\nservices: {db: {image: roster-hello, init: true, network_mode: none, volumes: [/own]}}");
+    cluster.ok(&["exec", "db", "sh", "-c", "echo data > /own/file"]);
     cluster.ok(&["commit", "db", "mine"]);
     cluster.ok(&["scale", "db=0"]);
     let until_refused = |text: &str| {

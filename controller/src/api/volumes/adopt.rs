@@ -65,7 +65,7 @@ fn checked_anonymous(state: &ClusterState, volume: ReplicaVolume<'_>, node: &Nod
         if let Some(named) = group.volumes.iter().find(|name| !name.is_of_replica()) {
             return Err(format!("volume {named} keeps its replica on {}; export and import the files", group.node));
         }
-        group.target(Some(node)).map_err(reason)?;
+        group.check_adoption(node).map_err(reason)?;
     }
     Ok(Command::AdoptVolume { volume: volume.name.clone(), node: node.clone(), mark: None, base: state.version })
 }

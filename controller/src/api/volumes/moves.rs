@@ -166,13 +166,17 @@ fn revert(state: &ClusterState, copy: &VolumeCopy) -> Result<(wire::VolumeMove, 
 fn described(group: &VolumeGroup<'_>, to: &NodeId) -> wire::VolumeMove {
     let left = |(service, data): (_, Vec<String>)| format!("{service} leaves behind {}", data.join(", "));
     let awaited = group.awaited_task().map(|task| format!("the move waits until {} has exited", task.name()));
+    let peers = group
+        .peers_on(to)
+        .into_iter()
+        .map(|peer| format!("{to} also has {peer}; if they replicate each other, one failure stops both"));
     let replicas: BTreeSet<String> = group.tasks().map(|task| replica(&task.service, &task.slot)).collect_set();
     wire::VolumeMove {
         volumes: group.volumes.iter().map(ToString::to_string).collect(),
         from: group.node.to_string(),
         to: to.to_string(),
         replicas: replicas.into_iter().collect(),
-        warnings: group.left_behind().into_iter().map(left).chain(awaited).collect(),
+        warnings: group.left_behind().into_iter().map(left).chain(awaited).chain(peers).collect(),
         ..Default::default()
     }
 }

@@ -44,8 +44,8 @@ pub(super) fn risk(task: &TaskSpec, service: &ServicePlan, path: &str) -> Option
         _ if !service.warnings.is_empty() || !service.volumes.is_empty() || is_global => return None,
         _ => {
             return Some(format!(
-                "the image's VOLUME {path} is an anonymous volume, which a replica leaves behind when it moves to another \
-                 node; mount a named volume there to keep it with its data"
+                "the image's VOLUME {path} is an anonymous volume, which a replica leaves behind if its node stays \
+                 down; mount a named volume there to keep it with its data"
             ));
         }
     };

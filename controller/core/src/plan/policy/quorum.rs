@@ -6,7 +6,7 @@
 //! | second | third | the first may stop |
 //! |---|---|---|
 //! | up | up | yes |
-//! | up | being replaced, or has not lasted since its update | no: one at a time |
+//! | up | being replaced, or has not lasted since its restart | no: one at a time |
 //! | up | failing, or waits for its data on a Down node | no: no majority would remain |
 //! | failing | failing | yes: there is no quorum to lose, and the update may be the repair |
 
@@ -65,18 +65,22 @@ impl Quorum {
     }
 
     fn add_peer(&mut self, peer: &Service, task: &Arc<Task>, condition: ReplicaCondition, clock: &Clock) {
-        let is_unproven = peer.rollout.earlier.is_some() && !history::has_lasted(peer, task, clock);
+        let has_lasted = history::has_lasted(peer, task, clock);
         let is_replaced = condition == ReplicaCondition::Stopping
             || condition == ReplicaCondition::Starting && task.replaces.is_some();
         let task = Arc::clone(task);
         match condition.is_up() {
-            true if is_unproven => {
-                self.replacements.push(Wait::KeepRunning { left: update::monitor_left(peer, &task, clock), task })
+            // It may still be rejoining the others.
+            true if task.replaces.is_some() && (!has_lasted || condition != ReplicaCondition::Stable) => {
+                let left = condition.stable_in().unwrap_or_else(|| update::monitor_left(peer, &task, clock));
+                self.replacements.push(Wait::KeepRunning { left, task });
             }
             true => {}
             // It may be waiting for this service.
             false if matches!(task.status.cause, Some(Cause::Dependencies { .. })) => {}
-            false if is_unproven || is_replaced => self.replacements.push(Wait::Up(task)),
+            false if !has_lasted && peer.rollout.earlier.is_some() || is_replaced => {
+                self.replacements.push(Wait::Up(task))
+            }
             false => self.failing = Some(task),
         }
     }

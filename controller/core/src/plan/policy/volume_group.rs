@@ -22,6 +22,7 @@ use super::{
 use crate::{
     plan::{
         clock::Clock,
+        locality::members,
         replica::restart,
         scheduler::{Hosts, Requirements},
     },
@@ -101,6 +102,15 @@ impl<'a> VolumeGroup<'a> {
 
     /// Checks that `wanted` can run the replicas, or picks the node that suits them best.
     pub fn target(&self, wanted: Option<&NodeId>) -> Result<NodeId, Refusal> {
+        self.choose(wanted, false)
+    }
+
+    /// Checks that the node can run the replicas with the data that it already has.
+    pub fn check_adoption(&self, node: &NodeId) -> Result<(), Refusal> {
+        self.choose(Some(node), true).map(drop)
+    }
+
+    fn choose(&self, wanted: Option<&NodeId>, is_adoption: bool) -> Result<NodeId, Refusal> {
         if wanted == Some(self.node) {
             return Err(self.refusal(format!("it is already on {}", self.node)));
         }
@@ -118,6 +128,19 @@ impl<'a> VolumeGroup<'a> {
         let (mut able, mut unable) = (BTreeSet::new(), Vec::new());
         let is_candidate = |node: &NodeId| node != self.node && wanted.is_none_or(|wanted| wanted == node);
         for (node, rank) in hosts.ranks_for_all(state, &asks).filter(|(node, _)| is_candidate(node)) {
+            if !is_adoption
+                && let Some(volume) = self
+                    .volumes
+                    .iter()
+                    .filter_map(|name| state.anonymous_volume(name))
+                    .find(|volume| volume.has_data_on(node))
+            {
+                unable.push(format!(
+                    "{node} has earlier data of it; choose one with `rctl volume adopt --node NODE {}`",
+                    volume.name
+                ));
+                continue;
+            }
             let too_old = RejectReason::OldAgent { lacks: Feature::VolumeMoves.name().to_owned() };
             match rank.and_then(|rank| state.node_knows(node, Feature::VolumeMoves).then_some(rank).ok_or(too_old)) {
                 Ok(rank) => _ = able.insert((rank, node)),
@@ -172,6 +195,12 @@ impl<'a> VolumeGroup<'a> {
         };
         let members = self.members.iter().filter(|member| member.service.is_applied());
         members.map(spec).flat_map(TaskSpec::images).map(ToString::to_string).collect_set()
+    }
+
+    /// The other members of a replicated database that have their data on the node.
+    pub fn peers_on(&self, node: &NodeId) -> BTreeSet<&'a ServiceId> {
+        let peers = self.members.iter().flat_map(|member| members::peers(self.state, member.service));
+        peers.filter(|peer| members::nodes(self.state, peer).any(|other| other == node)).map(|peer| &peer.id).collect()
     }
 
     /// The data of each service that stays behind.

@@ -194,8 +194,10 @@ fn the_brake_is_released_by_hand_by_time_or_by_those_who_return() {
     assert_eq!(brake.nodes, nodes[..4].iter().cloned().collect());
     assert_eq!(ClusterState::decode(&state.encode()).expect("a good snapshot"), state);
     turn(&mut state, 110, &nodes[0], NodeState::Ready);
-    assert!(state.brake.is_some(), "three of five are away");
-    turn(&mut state, 110, &nodes[1], NodeState::Ready);
+    for node in &nodes[1..4] {
+        assert!(state.brake.is_some(), "{node} is away");
+        turn(&mut state, 110, node, NodeState::Ready);
+    }
     assert_eq!(state.brake, None);
     assert_eq!(last_event(&state), "the brake is released: enough nodes are back");
 
@@ -205,11 +207,11 @@ fn the_brake_is_released_by_hand_by_time_or_by_those_who_return() {
     assert_eq!(apply(&mut state, Command::ReleaseBrake), Outcome::Unchanged);
 
     let (mut state, nodes) = engaged();
-    for node in &nodes[..2] {
+    for node in &nodes[..3] {
         apply(&mut state, Command::RemoveNode { node: node.clone(), force: false });
     }
-    assert!(state.brake.is_some(), "two of three are away");
-    apply(&mut state, Command::RemoveNode { node: nodes[2].clone(), force: false });
+    assert!(state.brake.is_some(), "one is still away");
+    apply(&mut state, Command::RemoveNode { node: nodes[3].clone(), force: false });
     assert_eq!(state.brake, None);
 }
 

@@ -1,6 +1,6 @@
 //! Hosts stall, shut down and return in any order. Every replica keeps its data, and a service without data stays up.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use proptest::{collection::vec, prelude::*};
 use roster_model::{
@@ -8,7 +8,7 @@ use roster_model::{
     id::NodeId,
     node::{NodeDescription, NodeState},
     spec::{Mount, ServiceSpec},
-    task::TaskState,
+    task::{Task, TaskState},
 };
 
 use super::{NODES, config};
@@ -86,7 +86,10 @@ fn placement(world: &World) -> BTreeMap<String, Option<NodeId>> {
 fn run(world: &mut World, seconds: u64, data: &BTreeMap<String, Option<NodeId>>) {
     let members_up = |world: &World| placement(world).keys().filter(|name| name.starts_with("db")).count();
     for _ in 0..seconds {
-        let before = members_up(world);
+        // A member that has been failing is replaced at once, because the update may be its repair.
+        let is_working =
+            |task: &&Arc<Task>| task.name().starts_with("db") && task.attempt == 0 && world.state.is_up(task);
+        let before = world.state.tasks.values().filter(is_working).count();
         world.plan();
         world.simulate_agents();
         assert!(before < 2 || members_up(world) >= 2, "Roster has taken the quorum: {:#?}", world.events);
