@@ -1,0 +1,7 @@
+name: everywhere
+services:
+  front:
+    image: roster-hello
+    init: true
+    ports: ["8089:8080"]
+    deploy: {mode: global}
