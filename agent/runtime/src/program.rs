@@ -5,6 +5,8 @@ use std::{
     collections::BTreeSet,
     convert::Infallible,
     ffi::CString,
+    fs::File,
+    io::{BufRead, BufReader, Read},
     os::{
         fd::{BorrowedFd, RawFd},
         unix::ffi::OsStrExt,
@@ -280,6 +282,7 @@ pub(crate) fn cannot_run(path: &Path, error: Errno) -> StartError {
         Errno::EACCES => {
             "permission denied: it is not executable, or its directory may not be entered (a shell calls this exit code 126)"
         }
+        Errno::ENOENT if is_crlf_script(path) => "the script has Windows line endings (CRLF); save it with LF",
         Errno::ENOENT => "the file is there, but the interpreter or dynamic linker it names is not",
         Errno::ENOEXEC => {
             "it is not an executable for this machine: exec format error (a shell calls this exit code 126)"
@@ -288,6 +291,15 @@ pub(crate) fn cannot_run(path: &Path, error: Errno) -> StartError {
     };
     let what = format!("running {:?}", path.display().to_string());
     StartError::NotRun { what, reason: reason.to_owned(), code: NOT_EXECUTABLE }
+}
+
+/// The kernel takes the carriage return for a part of the interpreter's name.
+fn is_crlf_script(path: &Path) -> bool {
+    /// The kernel's limit for the first line: execve(2).
+    const MAX_LINE: u64 = 256;
+    let mut line = Vec::new();
+    let read = File::open(path).and_then(|file| BufReader::new(file.take(MAX_LINE)).read_until(b'\n', &mut line));
+    read.is_ok() && line.starts_with(b"#!") && line.ends_with(b"\r\n")
 }
 
 fn c_strings(strings: &[String]) -> Result<Vec<CString>, StartError> {
