@@ -19,7 +19,10 @@ const ROUTES: &str = "/proc/thread-self/net/route";
 
 #[derive(Debug, thiserror::Error)]
 pub enum DelayError {
-    #[error("this kernel has no netem (sch_netem), so packets cannot be delayed: use a loss or a rate instead")]
+    #[error(
+        "this kernel has no netem (sch_netem), so packets cannot be delayed: install it (kernel-modules-extra on \
+         Fedora and Rocky), or use a loss or a rate instead"
+    )]
     NoNetem,
     #[error("{} faults already delay this host's packets: end one first (`rctl fault end`)", BANDS.count())]
     TooMany,
