@@ -2,6 +2,7 @@
 //! slow or reconnects too late gets an error and never misses an event silently.
 
 mod summary;
+mod text;
 
 use std::sync::Arc;
 
@@ -20,25 +21,6 @@ use tonic::{Request, Status};
 use self::summary::Summary;
 use super::{Api, Reply, ReplyStream, filter::Selection, is_stale, read};
 use crate::status::retry_safe;
-
-/// Maps the stored wording of events to the current one. The state keeps the original wording, because it must be
-/// identical on all controllers.
-const REWORDINGS: [(&str, &str); 14] = [
-    (" is to stop: ", " is being stopped: "),
-    (" is to be restarted", " is being restarted"),
-    (" is to stand still", " is being paused"),
-    (" stands still on ", " is paused on "),
-    (" is to go on", " is being resumed"),
-    (" goes on on ", " is resumed on "),
-    (" is to run once, for ", " runs once, for "),
-    (" is to be a ", " becomes a "),
-    (" is to leave", " is being removed"),
-    (" is Shutdown on ", " is stopped on "),
-    (" is given up with its node", " is lost with its node"),
-    (" has run out", " has expired"),
-    ("a newer spec takes its place", "replaced by a newer version"),
-    ("it was to be restarted", "restarted on request"),
-];
 
 pub(super) async fn asked(api: &Api, request: Request<wire::EventsRequest>) -> Reply<ReplyStream<wire::Event>> {
     let stale = is_stale(&request)?;
@@ -104,7 +86,7 @@ impl Query {
                     && selected(state, &self.selection, event)
             });
             candidates
-                .map(|(event, number)| (reworded(event), number))
+                .map(|(event, number)| (Event { message: text::message(event), ..event.clone() }, number))
                 .filter(|(it, _)| it.contains(&self.search))
                 .collect()
         };
@@ -180,16 +162,6 @@ impl Numbers {
         *self = if self.0 == version { Self(version, self.1 + 1) } else { Self(version, 1) };
         self.1
     }
-}
-
-fn reworded(event: &Event) -> Event {
-    let mut event = event.clone();
-    for (logged, plain) in REWORDINGS {
-        if event.message.contains(logged) {
-            event.message = event.message.replace(logged, plain);
-        }
-    }
-    event
 }
 
 fn selected(state: &ClusterState, selection: &Selection, event: &Event) -> bool {

@@ -2,12 +2,15 @@
 //!
 //! A group is placed at its last event, so that the final state of a subject is still the last thing said about it.
 
-use std::collections::{BTreeMap, HashMap};
+use std::{
+    collections::{BTreeMap, HashMap},
+    mem::{Discriminant, discriminant},
+};
 
 use roster_model::{
     cause::Cause,
     event::{Action, REPEAT_WINDOW},
-    id::{NodeId, Version},
+    id::Version,
     report::{Event, Subject},
     time::Timestamp,
 };
@@ -16,13 +19,17 @@ use roster_proto::wire;
 /// An event's version, and its number within that.
 type Position = (Version, u32);
 
+/// Fewer events than this stay apart, so that a single restart shows each step.
+const MIN_GROUP: u32 = 3;
+
 /// What repetitions have in common.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Key {
     subject: String,
     action: Option<Action>,
-    node: Option<NodeId>,
     text: String,
+    /// The kind of a replica's cause, and its exit code.
+    cause: Option<(Discriminant<Cause>, i32)>,
 }
 
 impl Key {
@@ -32,12 +39,18 @@ impl Key {
             _ if event.user.is_some() => return None,
             // These name a time, which differs for each.
             (Some(Action::Run | Action::Skip), ..) => String::new(),
-            (_, _, Some(Cause::Backoff { .. })) => event.message.clone(),
+
             // This one has a count.
             (Some(Action::Oom), Subject::Task { .. }, None) => String::new(),
+            // A failing replica changes its node, and its probe's output may differ each time.
+            (_, Subject::Task { .. }, _) => {
+                let words = event.message.split(':').next().unwrap_or_default().split(' ');
+                words.filter(|word| event.node.as_ref().is_none_or(|node| node.as_str() != *word)).collect()
+            }
             _ => event.text(Cause::to_string),
         };
-        Some(Self { subject: event.subject.to_string(), action: event.action, node: event.node.clone(), text })
+        let cause = event.cause.as_ref().map(|cause| (discriminant(cause), cause.exit_code()));
+        Some(Self { subject: event.subject.to_string(), action: event.action, text, cause })
     }
 }
 
@@ -51,8 +64,8 @@ struct Group {
 #[derive(Debug)]
 pub(super) struct Summary {
     groups: BTreeMap<Position, Group>,
-    /// The latest group of each key. `None`: events are not grouped.
-    open: Option<HashMap<Key, Position>>,
+    /// The groups of each key's latest series, oldest first. `None`: events are not grouped.
+    open: Option<HashMap<Key, Vec<Position>>>,
     limit: usize,
 }
 
@@ -66,19 +79,35 @@ impl Summary {
     /// Events must be added oldest first.
     pub(super) fn add(&mut self, event: Event, number: u32) {
         let position = (event.version, number);
-        let earlier = self.open.as_mut().and_then(|open| open.insert(Key::new(&event)?, position));
-        let is_repeated = |earlier: &Position| {
-            self.groups.get(earlier).is_some_and(|group| event.at.since(group.last.at) <= REPEAT_WINDOW)
-        };
-        let earlier = earlier.filter(is_repeated).and_then(|earlier| self.groups.remove(&earlier));
-        let (repeats, first_at) = earlier.map_or((0, event.at), |group| (group.repeats + 1, group.first_at));
-        self.groups.insert(position, Group { last: event, repeats, first_at });
-        if self.groups.len() > self.limit
-            && let Some((position, oldest)) = self.groups.pop_first()
+        let mut group = Group { repeats: 0, first_at: event.at, last: event };
+        if let Some((open, key)) = self.open.as_mut().zip(Key::new(&group.last)) {
+            let series = open.entry(key).or_default();
+            if series.last().is_some_and(|last| group.last.at.since(self.groups[last].last.at) > REPEAT_WINDOW) {
+                series.clear();
+            }
+            let earlier: u32 = series.iter().map(|position| self.groups[position].repeats + 1).sum();
+            if earlier + 1 >= MIN_GROUP {
+                (group.repeats, group.first_at) = (earlier, self.groups[&series[0]].first_at);
+                series.drain(..).for_each(|position| _ = self.groups.remove(&position));
+            }
+            series.push(position);
+        }
+        self.groups.insert(position, group);
+        // The margin lets a series reach the size of a group before it displaces other events.
+        if self.groups.len() > self.limit.saturating_mul(MIN_GROUP as usize) {
+            self.drop_oldest();
+        }
+    }
+
+    fn drop_oldest(&mut self) {
+        if let Some((position, oldest)) = self.groups.pop_first()
             && let Some((open, key)) = self.open.as_mut().zip(Key::new(&oldest.last))
-            && open.get(&key) == Some(&position)
+            && let Some(series) = open.get_mut(&key)
         {
-            open.remove(&key);
+            series.retain(|other| *other != position);
+            if series.is_empty() {
+                open.remove(&key);
+            }
         }
     }
 
@@ -89,7 +118,8 @@ impl Summary {
             first_at: if repeats > 0 { first_at.0 } else { 0 },
             ..last.into()
         };
-        self.groups.into_iter().map(event)
+        let excess = self.groups.len().saturating_sub(self.limit);
+        self.groups.into_iter().skip(excess).map(event)
     }
 }
 
@@ -132,10 +162,22 @@ mod tests {
             |second, code| Event { cause: Some(Cause::Exited { code }), ..event(second, Action::Fail, "fails") };
         let by_user =
             |second| Event { user: Some("admin/ann".to_owned()), ..event(second, Action::Restart, "restarts") };
-        let events = [exited(1, 2), exited(2, 1), exited(3, 1), exited(700, 1), by_user(701), by_user(702)];
+        let events =
+            [exited(1, 2), exited(2, 1), exited(3, 1), exited(4, 1), exited(700, 1), by_user(701), by_user(702)];
         let repeats =
             |limit| summary(events.clone(), limit).into_iter().map(|(_, repeats, _)| repeats).collect::<Vec<_>>();
-        assert_eq!(repeats(0), [0, 1, 0, 0, 0]);
-        assert_eq!(repeats(4), [1, 0, 0, 0]);
+        assert_eq!(repeats(0), [0, 2, 0, 0, 0]);
+        assert_eq!(repeats(4), [2, 0, 0, 0]);
+    }
+
+    #[test]
+    fn the_third_failure_of_a_kind_forms_a_group_whatever_its_node_and_output() {
+        let failure = |second: u64| Event {
+            cause: Some(Cause::Unhealthy { failures: 3, output: format!("at second {second}") }),
+            node: Some(format!("h{second}").parse().unwrap()),
+            ..event(second, Action::Fail, &format!("app.1 is Failed on h{second}"))
+        };
+        assert_eq!(summary((1..=2).map(failure), 0).len(), 2);
+        assert_eq!(summary((1..=3).map(failure), 0), [("app.1 is Failed on h3".to_owned(), 2, 1)]);
     }
 }
