@@ -99,7 +99,7 @@ function chart(title, { lines, start, end, marks, isLive }, key, format, least) 
   const mark = (/** @type {ClusterEvent} */ event) => {
     const [from, to] = [event.first_at, event.at].map((time) => x(Date.parse(time)));
     const text = `${moment(event.at)} ${withLocalTimes(event.text)}`;
-    return svg`<rect class=${MARKS[event.action ?? ""]} x=${Math.min(from, 99.2)} width=${Math.max(0.8, to - from)} y="0" height="100"><title>${text}</title></rect>`;
+    return svg`<rect class=${MARKS[event.action ?? ""]} x=${Math.min(from, 99.2)} width=${Math.max(0.8, to - from)} y=${MARKS[event.action ?? ""] === "failed" ? 103 : 111} height="7"><title>${text}</title></rect>`;
   };
   return html`
     <figure class="chart">

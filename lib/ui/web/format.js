@@ -59,7 +59,7 @@ export function taskState(task) {
   if (task.paused) return ["off", "Paused"];
   if (task.health === "unhealthy") return ["bad", "Unhealthy"];
   if (task.up) return ["good", task.health ? "Healthy" : "Running"];
-  if (task.cause?.kind === "backoff") return ["bad", "Backoff"];
+  if (task.cause?.kind === "backoff") return ["bad", task.state];
   if (task.state !== "Running") return [task.cause?.kind === "no_node" ? "bad" : "busy", task.state];
   return ["busy", task.ready === false ? "Not ready" : "Starting"];
 }
@@ -73,7 +73,6 @@ const SERVICE_TONES = {
 /** @param {Service} service @returns {[Tone, string]} */
 export function serviceState(service) {
   if (["ok", "starting", "updating"].includes(service.state)) {
-    if (service.rollout === "rolled_back") return ["bad", "Rolled back"];
     if (service.rollout === "canary") return ["busy", "Canary"];
     if (service.rollout === "paused") return ["busy", "Update paused"];
     if (service.wanted === 0) return ["off", "No replicas"];

@@ -20,6 +20,12 @@ const MAX_NAMED = 150;
 /** A node's box then shows this many of those, the ones that are not up first. */
 const MAX_GROUPS = 6;
 
+/** Explains a service whose replicas are all up at this moment. @param {string} id */
+function lastError(id) {
+  const event = findEvents({ last: RECENT_SECONDS, severity: "error" }).data?.events.find((event) => event.service === id);
+  return event ? html`<p>${age(event.at)}: ${withCode(event.text)}</p>` : nothing;
+}
+
 /** @param {Task} task */
 function lastLines(task) {
   const failed = [task, state.tasks.get(task.replaces ?? "")].find((task) => task?.started);
@@ -41,7 +47,7 @@ function serviceProblem(id, service, tasks, withLog) {
     ? html`<p>${replicaLink(first)}: ${withCode(why(first.cause))}${waiting.length > 1 ? `; ${waiting.length - 1} more not up` : ""}
         ${isAhead ? html` · <b>Next attempt ${relative(first.not_before ?? "")}</b>` : nothing}
         ${first.total_restarts > 1 && !first.container ? html` · <a href="#/replicas/${replicaOf(first)}/logs/first-failure">First failure</a>` : nothing}</p>${withLog ? lastLines(first) : nothing}`
-    : service.waits ? html`<p>${withCode(service.waits)}</p>` : nothing;
+    : service.waits ? html`<p>${withCode(service.waits)}</p>` : lastError(id);
   return problem(serviceState(service), serviceLink(id), service.job ? "" : `${service.up} of ${service.wanted} up`, details);
 }
 
@@ -54,12 +60,14 @@ function problems() {
   const tasks = Map.groupBy(currentTasks(), serviceOf);
   const rank = (/** @type {Service} */ service) => ["bad", "busy"].indexOf(serviceState(service)[0]);
   const services = [...state.services].filter(([, service]) => rank(service) >= 0).sort(([, a], [, b]) => rank(a) - rank(b));
+  const rolledBack = [...state.services].filter(([, service]) => rank(service) < 0 && service.rollout === "rolled_back");
   const nodes = [...state.nodes.values()];
   const all = [
     ...(listed?.rescheduling_paused ? [problem(["bad", "Paused"], "Rescheduling", "too many nodes are down; `rctl cluster release` resumes it")] : []),
     ...unreachable.map(({ name }) => problem(["bad", "Unreachable"], html`<a href="#/nodes">controller ${name}</a>`, "")),
     ...nodes.filter((node) => nodeState(node)[0] === "bad").map((node) => problem(nodeState(node), nodeLink(node.name), html`its agent stopped responding ${age(node.since)}`)),
     ...services.map(([id, service], index) => serviceProblem(id, service, tasks.get(id) ?? [], index < MAX_LOGS)),
+    ...rolledBack.map(([id, service]) => problem(serviceState(service), serviceLink(id), "its last update was rolled back", lastError(id))),
     ...(listed?.faults ?? []).map((fault) => problem(["busy", "Fault"], html`<a href="#/faults">${fault.what}</a>`, `by ${fault.by}, ends ${relative(fault.until)}`)),
   ];
   if (!all.length) return html`<p class="no-problems">${badge(["good", "Nothing is wrong."])}</p>`;
