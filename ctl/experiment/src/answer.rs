@@ -2,6 +2,8 @@
 
 mod fixed_loads;
 
+use roster_util::credentials;
+
 use crate::{
     Best, Experiment, Kind, Scaling,
     grid::{CellRuns, Grid, Scaled, Series},
@@ -21,8 +23,8 @@ pub(crate) fn question(experiment: &Experiment, runs: &[RunStats]) -> String {
         .map(|varied| {
             let of = if varied.is_replicas { format!("replicas of {}", varied.name) } else { varied.name.clone() };
             // Several values are the labels of the results.
-            let is_hidden = varied.values.len() == 1 && redaction::is_credential(&varied.name);
-            format!("{of}: {}", if is_hidden { redaction::HIDDEN.to_owned() } else { varied.values.join(", ") })
+            let is_hidden = varied.values.len() == 1 && credentials::is_credential(&varied.name);
+            format!("{of}: {}", if is_hidden { credentials::HIDDEN.to_owned() } else { varied.values.join(", ") })
         })
         .collect();
     let has = |kind| runs.iter().any(|run| run.kind == kind);

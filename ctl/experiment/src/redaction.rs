@@ -1,10 +1,9 @@
 //! Keeps credentials out of reports, which are made to be shared.
 
+use roster_util::credentials::{self, HIDDEN, is_credential};
+
 use crate::{record::Experiment, run_stats::RunStats};
 
-pub(crate) const HIDDEN: &str = "***";
-/// Parts of the names of variables, headers and parameters that hold credentials.
-const CREDENTIAL_NAMES: [&str; 8] = ["pass", "pwd", "secret", "token", "key", "auth", "cookie", "credential"];
 /// Hiding a shorter value would garble numbers and words.
 const MIN_LENGTH: usize = 4;
 /// The keys of the input files whose values a comparison may show.
@@ -22,10 +21,6 @@ const PLAIN_KEYS: [&str; 12] = [
     "step",
     "warm_up",
 ];
-
-pub(crate) fn is_credential(name: &str) -> bool {
-    CREDENTIAL_NAMES.iter().any(|part| name.to_lowercase().contains(part))
-}
 
 /// A line of an input file, without whatever could be a credential.
 pub(crate) fn line(line: &str) -> String {
@@ -74,12 +69,6 @@ fn assigned_credential(line: &str) -> Option<&str> {
     is_credential(name).then(|| value.trim_matches([' ', '"', '\'']))
 }
 
-/// The values in `password=VALUE`, `--password VALUE` and `scheme://user:VALUE@host`.
 fn inline_credentials(text: &str) -> impl Iterator<Item = &str> {
-    let words = || text.split([' ', '\n', '"', '\'', ',', ';', '?', '&']).filter(|word| !word.is_empty());
-    let assigned = words().filter_map(|word| word.split_once('='));
-    let options = words().zip(words().skip(1)).filter(|(name, _)| name.starts_with("--") && !name.contains('='));
-    let named = assigned.chain(options).filter(|(name, _)| is_credential(name)).map(|(_, value)| value);
-    let in_urls = words().filter_map(|word| Some(word.split_once("://")?.1.rsplit_once('@')?.0.split_once(':')?.1));
-    named.chain(in_urls).filter(|value| value.len() >= MIN_LENGTH)
+    credentials::labelled(text).filter(|value| value.len() >= MIN_LENGTH)
 }

@@ -2,6 +2,7 @@
 
 pub mod atomic;
 pub mod chunks;
+pub mod credentials;
 #[cfg(target_os = "linux")]
 pub mod disk_space;
 pub mod error;

@@ -1,0 +1,58 @@
+//! Recognizes values that look like credentials, so that they stay out of output that is shared or logged.
+
+pub const HIDDEN: &str = "***";
+
+/// Parts of the names of variables, headers and parameters that hold credentials.
+const NAMES: [&str; 8] = ["pass", "pwd", "secret", "token", "key", "auth", "cookie", "credential"];
+
+pub fn is_credential(name: &str) -> bool {
+    let name = name.to_lowercase();
+    NAMES.iter().any(|part| name.contains(part))
+}
+
+/// The values in `password=VALUE`, `--password VALUE` and `scheme://user:VALUE@host`, as slices of `text`.
+pub fn labelled(text: &str) -> impl Iterator<Item = &str> {
+    let words = || text.split([' ', '\n', '"', '\'', ',', ';', '?', '&']).filter(|word| !word.is_empty());
+    let assigned = words().filter_map(|word| word.split_once('='));
+    let options = words().zip(words().skip(1)).filter(|(name, _)| name.starts_with("--") && !name.contains('='));
+    let named = assigned.chain(options).filter(|(name, _)| is_credential(name)).map(|(_, value)| value);
+    let urls = text.split("://").skip(1).filter_map(|rest| rest.split([' ', '\n', '"']).next());
+    let in_urls = urls.filter_map(|url| Some(url.rsplit_once('@')?.0.split_once(':')?.1));
+    // Go's MySQL driver has no scheme.
+    let in_mysql = text.split_once("@tcp(").and_then(|(login, _)| Some(login.rsplit(' ').next()?.split_once(':')?.1));
+    named.chain(in_urls).chain(in_mysql).filter(|value| !value.is_empty())
+}
+
+/// The text without its [`labelled`] values. Equal text elsewhere stays, because hiding it would reveal the value.
+pub fn hide_labelled(text: &str) -> String {
+    let mut spans: Vec<(usize, usize)> =
+        labelled(text).map(|value| (value.as_ptr().addr() - text.as_ptr().addr(), value.len())).collect();
+    spans.sort_unstable();
+    let (mut shown, mut end) = (String::new(), 0);
+    for (start, length) in spans {
+        if start >= end {
+            shown.extend([&text[end..start], HIDDEN]);
+        }
+        end = end.max(start + length);
+    }
+    shown + &text[end..]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_credential_is_hidden() {
+        for (text, shown) in [
+            ("postgres://postgres:postgres@db/app", "postgres://postgres:***@db/app"),
+            ("redis://:a&b@one,redis://:p@ss@two", "redis://:***@one,redis://:***@two"),
+            ("serve --password x --port 80", "serve --password *** --port 80"),
+            ("token=https://ann:x@host ü", "token=*** ü"),
+            ("ann:x@tcp(db:3306)/app", "ann:***@tcp(db:3306)/app"),
+            ("http://web:8080/path", "http://web:8080/path"),
+        ] {
+            assert_eq!(hide_labelled(text), shown);
+        }
+    }
+}
