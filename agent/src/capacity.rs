@@ -9,6 +9,7 @@ use std::{
 use nix::sys::utsname::{UtsName, uname};
 use roster_agent_network::host::{HostError, addresses};
 use roster_model::{
+    architecture::EMULATES_LABEL,
     feature::Feature,
     node::{Capacity, NodeDescription},
 };
@@ -29,11 +30,12 @@ pub enum CapacityError {
 
 /// Describes this host. The addresses of `own_bridge` are excluded.
 pub fn describe(
-    labels: BTreeMap<String, String>,
+    mut labels: BTreeMap<String, String>,
     runtimes: BTreeSet<String>,
     own_bridge: &str,
 ) -> Result<NodeDescription, CapacityError> {
     let names = uname().map_err(|error| CapacityError::Kernel { what: "its name (uname)", source: error.into() })?;
+    labels.extend(roster_agent_image::emulated_architecture().map(|emulated| (EMULATES_LABEL.to_owned(), emulated)));
     Ok(NodeDescription {
         hostname: text(&names, UtsName::nodename),
         addresses: addresses(own_bridge)?,

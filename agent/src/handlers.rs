@@ -8,6 +8,7 @@ mod files;
 pub mod history;
 mod host;
 mod kept;
+mod listeners;
 mod logs;
 mod processes;
 mod push;
@@ -128,6 +129,10 @@ impl Handlers for HostHandlers {
                     Failure::Unavailable(error.to_string())
                 })
             }
+            container_request::Request::Listeners(asked) => listeners::list(&self.runtime, asked.tasks, answers).await,
+            container_request::Request::Downloads(_) => {
+                send_all(self.images.downloads().into_iter().map(Answer::Download).collect(), answers).await
+            }
             container_request::Request::Kept(task) => kept::tell(&self.runtime, task, answers).await,
             container_request::Request::Measure(asked) => stats::measure(&self.runtime, asked.tasks, answers).await,
             container_request::Request::FindLogs(query) => {
@@ -237,6 +242,9 @@ impl Handlers for HostHandlers {
         let (reference, credentials) = (asked.reference, asked.credentials.map(Into::into));
         let (digest, architectures) = match asked.architectures {
             true => self.images.remote_architectures(&reference, credentials).await?,
+            false if !asked.variant.is_empty() => {
+                (self.images.remote_variant(&reference, credentials, &asked.variant).await?, Vec::new())
+            }
             false => (self.images.remote_digest(&reference, credentials, asked.download).await?, Vec::new()),
         };
         Ok(wire::ImageSeen { reference, digest, architectures, ..Default::default() })
@@ -309,10 +317,15 @@ impl Handlers for HostHandlers {
 
     async fn pull(&self, pull: wire::ImagePull) -> Result<Vec<ImageInfo>, Failure> {
         let reference = &pull.reference;
-        if !pull.image.is_empty()
-            && let Err(error) = self.images.ensure(&pull.image).await
-        {
-            tracing::info!(reference, "its layers come from the registry: {}", error.describe());
+        if !pull.image.is_empty() {
+            match self.images.ensure(&pull.image).await {
+                Ok(image) if !pull.digest.is_empty() => {
+                    return Ok(self.reported(&[self.images.record_pull(reference, &image, &pull.digest).await?]));
+                }
+                Ok(_) => {}
+                Err(error @ ImageError::NoSpace { .. }) => return Err(error.into()),
+                Err(error) => tracing::info!(reference, "its layers come from the registry: {}", error.describe()),
+            }
         }
         let image = match pull.credentials {
             Some(credentials) => self.images.pull_as(reference, credentials.into()).await?,

@@ -8,6 +8,7 @@ mod builds;
 pub(crate) mod checks;
 pub(crate) mod cluster;
 mod containers;
+mod diagnostics;
 pub(crate) mod enroll;
 mod events;
 mod faults;
@@ -26,6 +27,7 @@ mod networks;
 mod node_history;
 mod node_removal;
 mod pages;
+mod partial_stack;
 mod placement;
 pub(crate) mod plain;
 mod plans;
@@ -137,7 +139,9 @@ impl Control for Api {
 
     async fn plan(&self, request: Request<wire::PlanRequest>) -> Reply<wire::PlanResponse> {
         let state = read(&self.cluster, &request).await?;
+        let user = requester(&request)?.name();
         let (metadata, extensions, request) = request.into_parts();
+        let is_file = request.stack.is_some();
         let is_trusted = !files::is_viewer(&extensions);
         let mut stack = match (request.earlier, request.service) {
             (Some(earlier), _) => version_gate::known_to_all(&state, history::earlier(&state, &earlier)?.0)?,
@@ -147,6 +151,7 @@ impl Control for Api {
             (None, Some(service)) => put_service::stack_to_plan(&state, service)?,
             (None, None) => {
                 let stack = version_gate::known_to_all(&state, checked_stack(request.stack)?)?;
+                let stack = partial_stack::select(stack, &request.services, request.prune)?;
                 files::refuse_guesses(&Request::from_parts(metadata, extensions, ()), &stack)?;
                 self.vault.seal(&state, stack, true).await?
             }
@@ -155,7 +160,8 @@ impl Control for Api {
             volumes::ignore_passwords(&state, &mut stack);
         }
         let found = self.findings(&state, &stack, is_trusted).await;
-        Ok(Response::new(self.plan_of(state, stack, request.prune, found, request.choices).await?))
+        let warning = if is_file { history::other_user(&state, &stack.name, &user) } else { None };
+        Ok(Response::new(self.plan_of(state, stack, request.prune, found, request.choices, warning).await?))
     }
 
     async fn apply(&self, request: Request<wire::ApplyRequest>) -> Reply<wire::ApplyResponse> {
@@ -176,15 +182,17 @@ impl Control for Api {
             }
             None => {
                 let stack = version_gate::known_to_all(&state, checked_stack(request.stack)?)?;
+                let stack = partial_stack::select(stack, &request.services, request.prune)?;
                 (self.vault.seal(&state, stack, false).await?, None)
             }
         };
-        let record = history::record(&state, &stack, by, again)?;
+        let whole = (!request.services.is_empty()).then(|| partial_stack::completed(&state, stack.clone()));
+        let record = history::record(&state, whole.as_ref().unwrap_or(&stack), by, again)?;
         let (prune, base) = (request.prune, request.base.map(Version));
         let found = self.findings(&state, &stack, true).await;
         let command = Command::PutStack { stack: stack.clone(), prune, base, record, found: Box::new(found.clone()) };
         // Run both concurrently, so that the rollout does not wait for the plan that describes it.
-        let plan = self.plan_of(state, stack, prune, found, false);
+        let plan = self.plan_of(state, stack, prune, found, false, None);
         let (plan, changed) = tokio::join!(plan, self.cluster.change_for(requester, command));
         let changed = changed?;
         Ok(Response::new(wire::ApplyResponse { version: changed.version.0, plan: plan?.plan }))
@@ -192,6 +200,14 @@ impl Control for Api {
 
     async fn put_service(&self, request: Request<wire::PutServiceRequest>) -> Reply<wire::ChangeResponse> {
         put_service::put(self, request).await
+    }
+
+    async fn listeners(&self, request: Request<wire::ListenersRequest>) -> Reply<wire::ListenersResponse> {
+        Ok(Response::new(diagnostics::listeners(&self.cluster.read(), &self.broker, &request.into_inner().tasks).await))
+    }
+
+    async fn downloads(&self, _: Request<wire::DownloadsRequest>) -> Reply<wire::DownloadsResponse> {
+        Ok(Response::new(diagnostics::downloads(&self.cluster.read(), &self.broker).await))
     }
 
     async fn revisions(&self, request: Request<wire::RevisionsRequest>) -> Reply<wire::RevisionsResponse> {

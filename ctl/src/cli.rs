@@ -33,6 +33,7 @@ use std::{path::PathBuf, time::Duration};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::ArgValueCompleter;
 use roster_client::{ConnectOptions, Variables};
+use roster_model::report::ServicePlan;
 
 pub use self::build::{Build, StepNetwork};
 pub use self::cluster::{
@@ -76,8 +77,8 @@ Cluster selection (the first of these that is set applies):
   none of them         this host's controller, at /run/roster/controller.sock
 
 Examples:
-  rctl plan spec.yaml            preview an apply
-  rctl apply spec.yaml           apply, and wait until it is done
+  rctl plan                      preview an apply of compose.yaml
+  rctl apply                     apply, and wait until it is done
   rctl ps                        every replica, and why it is not running
   rctl logs -f web               follow the logs of all replicas of web
   rctl exec -it web.2 sh         a shell in one of them
@@ -165,8 +166,9 @@ Shows the plan, applies it (planning again if the cluster changed in between), t
 Services of the stack that are missing from the file are listed, and removed only with --prune.
 
 Examples:
-  rctl apply spec.yaml
-  rctl apply --prune --timeout 2m spec.yaml
+  rctl apply
+  rctl apply web                 only this service, with its edited sources
+  rctl apply --prune --rollback-on-failure
   rctl apply -f compose.yaml -f compose.prod.yaml
   TAG=1.4 rctl apply -p shop compose.yaml
   generate-spec | rctl apply -p lab -")]
@@ -458,20 +460,46 @@ Examples:
     },
 }
 
-#[derive(Debug, Args)]
+#[derive(Clone, Copy, Debug, Default, Args)]
 pub struct Waiting {
     /// Return once the change is stored, without waiting for it to take effect
     #[arg(short, long)]
     pub detach: bool,
 
-    /// How long to wait for the change to take effect, such as 90s or 5m; 0 waits forever
-    #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = duration)]
-    pub timeout: std::time::Duration,
+    /// How long to wait for the change to take effect, such as 90s or 5m; 0 waits forever [default: 5m after any
+    /// download; on a terminal, only until a failure keeps repeating]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub timeout: Option<Duration>,
 
     /// How long a replica without a healthcheck must run to count as up, unless an automatic rollback is still
     /// possible [default: its service's update_config.monitor, 5s]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
-    pub settle: Option<std::time::Duration>,
+    pub settle: Option<Duration>,
+    /// A failure that keeps repeating ends the default wait, even without a terminal.
+    #[arg(skip)]
+    pub stops_at_stall: bool,
+}
+
+impl Waiting {
+    pub fn timeout(&self) -> Duration {
+        self.timeout.unwrap_or(Duration::from_secs(300))
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, Args)]
+pub struct Reveal {
+    /// Also print values that look like credentials
+    #[arg(long)]
+    pub show_secrets: bool,
+}
+
+impl Reveal {
+    /// Prepares changes for being printed as text.
+    pub fn redact(self, services: &mut [ServicePlan]) {
+        if !self.show_secrets {
+            roster_views::plan::hide_credentials(services);
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, Args)]
@@ -489,6 +517,15 @@ pub struct Apply {
     pub waiting: Waiting,
     #[command(flatten)]
     pub force: ForceUpdate,
+    /// If the stack does not come up, return to the last revision that did. The exit code is still 3
+    #[arg(long, conflicts_with = "detach")]
+    pub rollback_on_failure: bool,
+    /// Ignored: images are always built
+    #[arg(long, hide = true)]
+    build: bool,
+    /// As in Compose, wait even with --detach
+    #[arg(long, hide = true)]
+    pub wait: bool,
     /// Print neither the plan nor progress
     #[arg(short, long)]
     pub quiet: bool,

@@ -9,6 +9,7 @@ mod context;
 mod converge;
 mod distribution;
 mod docker_api;
+mod downloads;
 mod environment;
 mod events;
 mod experiment;
@@ -30,6 +31,7 @@ mod node_list;
 mod placement;
 mod plain;
 mod port_forward;
+mod project;
 mod registry;
 mod remove;
 mod rollout;
@@ -60,8 +62,9 @@ use crate::{
     render::{self, Format, filter, table::Table, template::get},
 };
 
-pub async fn run(cli: Cli) -> Result<Outcome, Error> {
+pub async fn run(mut cli: Cli) -> Result<Outcome, Error> {
     let options = cli.connection.options();
+    project::resolve_targets(&mut cli.command, &options).await?;
     let connect = || async { Ok::<_, Error>(roster_client::control(&options).await?) };
     match cli.command {
         Command::Apply(args) if args.dry_run => apply::plan(args.into_plan(), &options).await,
@@ -103,7 +106,7 @@ pub async fn run(cli: Cli) -> Result<Outcome, Error> {
         Command::DockerApi(args) => docker_api::run(args, options).await,
         Command::Ui(args) => ui::run(args, &options).await,
         Command::PortForward(args) => port_forward::run(args, &options).await,
-        Command::Exec(args) => live::exec(args, roster_client::live(&options).await?).await,
+        Command::Exec(args) => live::exec(args, &options).await,
         Command::Scale(args) => scale::run(args, &mut connect().await?).await,
         Command::Rebalance(args) => placement::rebalance(args, &options).await,
         Command::Simulate(args) => placement::simulate(args, &options).await,
@@ -193,7 +196,8 @@ fn print<V: Serialize>(
 ) -> Result<(), Error> {
     match format {
         Format::Json | Format::Yaml => write_out(&format.document(&views()).unwrap_or_default()),
-        Format::Table | Format::Wide => write_out(&table(format == Format::Wide).render()),
+        Format::Table => write_out(&table(false).render()),
+        Format::Wide => write_out(&table(true).render_wide()),
     }
 }
 

@@ -8,7 +8,9 @@ use nix::{
 };
 use rctl::{
     cli::{self, Color, Command},
-    commands, complete, local_daemons, terminal,
+    commands, complete, local_daemons,
+    render::screen,
+    terminal,
 };
 
 fn main() -> ExitCode {
@@ -18,6 +20,7 @@ fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
     complete::answer(cli::command);
+    screen::detect();
     let cli = match cli::parse(std::env::args_os().collect()) {
         Ok(cli) => cli,
         Err(error) => {
@@ -28,6 +31,7 @@ fn main() -> ExitCode {
             return ExitCode::from(code);
         }
     };
+
     match cli.color {
         Color::Auto => {}
         Color::Always => anstream::ColorChoice::Always.write_global(),
@@ -53,7 +57,7 @@ fn main() -> ExitCode {
             ExitCode::from(ending.exit_code())
         }
         Err(error) => {
-            anstream::eprint!("{}", local_daemons::explain(&error, &options));
+            anstream::eprint!("{}", screen::wrapped(&local_daemons::explain(&error, &options)));
             ExitCode::from(error.exit_code())
         }
     }

@@ -1,6 +1,9 @@
 //! Asks the user for a line of text on the terminal.
 
-use std::io::{self, Write};
+use std::{
+    fs::File,
+    io::{self, BufRead, BufReader, Write},
+};
 
 use nix::sys::termios::{LocalFlags, SetArg, Termios, tcgetattr, tcsetattr};
 
@@ -9,6 +12,14 @@ pub(crate) async fn line(question: &str) -> io::Result<String> {
     // On another thread, so that a command that handles Ctrl-C can still do so.
     let read = tokio::task::spawn_blocking(|| io::stdin().lines().next().transpose());
     Ok(read.await??.unwrap_or_default())
+}
+
+/// Reads the answer from the controlling terminal, because standard input may be data for the command.
+pub(crate) fn is_confirmed(question: &str) -> io::Result<bool> {
+    write!(io::stderr(), "{question} [y/N] ")?;
+    let mut answer = String::new();
+    BufReader::new(File::open("/dev/tty")?).read_line(&mut answer)?;
+    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }
 
 /// With echo turned off.

@@ -12,12 +12,13 @@ use std::{
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use roster_client::Notice;
 use roster_model::image::{DEFAULT_REGISTRY, ImageName};
 use roster_proto::wire::RegistryLogin;
 use roster_util::atomic::{self, Durability};
 use serde_json::{Map, Value, json};
 
-use crate::error::Error;
+use crate::{error::Error, render::notice};
 
 /// Docker Hub's key in that file.
 const DOCKER_HUB_KEY: &str = "https://index.docker.io/v1/";
@@ -31,14 +32,17 @@ pub(crate) struct Logins {
     config: Map<String, Value>,
 }
 
-/// The stored credentials for the image's registry, if any.
-pub(crate) fn for_image(reference: &str) -> Result<Option<RegistryLogin>, Error> {
-    Logins::read()?.find(ImageName::split(reference).registry())
+/// The stored credentials for the image's registry, if any. A failure is only a warning, because most images need none.
+pub(crate) fn for_image(reference: &str) -> Option<RegistryLogin> {
+    find_login(reference).unwrap_or_else(|error| {
+        notice::print(Notice::Image(format!("continuing without a login for {reference}: {error}")));
+        None
+    })
 }
 
-/// [`for_image`], as the client library takes it.
+/// Like [`for_image`], but leaves a failure to the caller.
 pub(crate) fn find_login(reference: &str) -> roster_client::images::LoginResult {
-    Ok(for_image(reference)?)
+    Ok(Logins::read()?.find(ImageName::split(reference).registry())?)
 }
 
 /// Credentials that a client of the Docker API has sent, under the keys of its own configuration file.
@@ -49,8 +53,17 @@ impl GivenLogins {
     /// The given credentials for the image's registry, or else the stored ones.
     pub(crate) fn for_image(&self, reference: &str) -> Result<Option<RegistryLogin>, Error> {
         let given = self.0.iter().find(|(name, _)| key(host(name)) == key(ImageName::split(reference).registry()));
-        given.map_or_else(|| for_image(reference), |(_, login)| Ok(Some(login.clone())))
+        given.map_or_else(
+            || Logins::read()?.find(ImageName::split(reference).registry()),
+            |(_, login)| Ok(Some(login.clone())),
+        )
     }
+}
+
+/// The path of Docker's configuration file.
+pub(crate) fn config_path() -> PathBuf {
+    let directory = env::var_os("DOCKER_CONFIG").map(PathBuf::from);
+    directory.or_else(|| Some(Path::new(&env::var_os("HOME")?).join(".docker"))).unwrap_or_default().join("config.json")
 }
 
 fn key(registry: &str) -> &str {
@@ -69,9 +82,7 @@ fn host(key: &str) -> &str {
 
 impl Logins {
     pub(crate) fn read() -> Result<Self, Error> {
-        let directory = env::var_os("DOCKER_CONFIG").map(PathBuf::from);
-        let directory = directory.or_else(|| Some(Path::new(&env::var_os("HOME")?).join(".docker")));
-        Self::at(directory.unwrap_or_default().join("config.json"))
+        Self::at(config_path())
     }
 
     fn at(path: PathBuf) -> Result<Self, Error> {
@@ -96,7 +107,8 @@ impl Logins {
     fn stored(&self, registry: &str) -> Result<Option<RegistryLogin>, Error> {
         let key = key(registry);
         if let Some(helper) = self.helper(key) {
-            let answer = call(&helper, "get", key.as_bytes())?;
+            let answer = call(&helper, "get", key.as_bytes())
+                .map_err(|error| Error::Refused(format!("{error}; it is configured in {}", self.path.display())))?;
             let Some(answer) = answer else { return Ok(None) };
             let text = |name: &str| answer.get(name).and_then(Value::as_str).unwrap_or_default().to_owned();
             let (user, secret) = (text("Username"), text("Secret"));

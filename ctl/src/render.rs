@@ -1,7 +1,8 @@
-//! Formats domain values as text. Pure: the current time and the terminal width are arguments.
+//! Formats domain values as text. The current time is an argument, and only [`screen`] knows of the terminal.
 
 pub mod check;
 pub mod cluster;
+pub mod diagnosis;
 pub mod fault;
 pub mod files;
 pub mod filter;
@@ -17,6 +18,7 @@ pub mod placement;
 pub mod plan;
 pub mod progress;
 pub mod rollout;
+pub mod screen;
 pub mod style;
 pub mod table;
 pub mod template;
@@ -88,5 +90,5 @@ pub fn problem(text: &impl ToString) -> String {
 }
 
 pub(crate) fn line(out: &mut String, key: &str, value: impl std::fmt::Display) {
-    let _ = writeln!(out, "{:<14}{}", format!("{key}:"), clean(&value.to_string()));
+    let _ = writeln!(out, "{:<14}{}", format!("{key}:"), screen::local_times(&clean(&value.to_string())));
 }

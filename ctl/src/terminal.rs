@@ -68,6 +68,15 @@ pub fn restore() {
     }
 }
 
+/// Whether a user can see and answer rctl: it runs in the foreground of the terminal on its standard error.
+pub fn is_attended() -> bool {
+    is_in_foreground(io::stderr())
+}
+
+pub fn is_in_foreground(terminal: impl AsFd) -> bool {
+    nix::unistd::tcgetpgrp(terminal) == Ok(nix::unistd::getpgrp())
+}
+
 /// The size of the terminal on stdout, or else of the one on stdin.
 pub fn size() -> TerminalSize {
     let (stdout, stdin) = (io::stdout(), io::stdin());

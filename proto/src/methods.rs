@@ -86,6 +86,8 @@ const METHODS: &[Method] = &[
     row("Containers/Remove", Kind::Change, Operators, "remove containers"),
     row("Control/Plan", Kind::Read, Viewers, "plan a stack"),
     row("Control/Apply", Kind::Change, Operators, "apply a stack"),
+    row("Control/Listeners", Kind::Agents, Viewers, "see listening sockets"),
+    row("Control/Downloads", Kind::Agents, Viewers, "see image downloads"),
     row("Control/PutService", Kind::Change, Operators, "change services"),
     row("Control/Revisions", Kind::Read, Viewers, "see the revision history"),
     row("Control/CompareRevisions", Kind::Read, Viewers, "see the revision history"),

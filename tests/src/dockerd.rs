@@ -22,7 +22,7 @@ use crate::{
 
 #[derive(Debug)]
 pub struct Dockerd {
-    netns: Netns,
+    pub netns: Netns,
     /// Taken on drop, to remove the directory.
     root: Option<TempDir>,
     /// The parent of all its containers' cgroups.

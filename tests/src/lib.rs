@@ -24,6 +24,7 @@ pub mod names;
 pub mod netns;
 pub mod processes;
 pub mod rng;
+pub mod slow_registry;
 pub mod tmpfs;
 pub mod ui;
 pub mod wait;

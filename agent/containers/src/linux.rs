@@ -21,7 +21,7 @@ mod volumes;
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{self, Read, Write},
-    net::Ipv4Addr,
+    net::{Ipv4Addr, SocketAddr},
     os::fd::OwnedFd,
     path::{Path, PathBuf},
     sync::Arc,
@@ -141,6 +141,12 @@ impl LinuxRuntime {
     /// The init process, cgroup and disk of a container, if it is running.
     pub fn see(&self, task: &TaskId) -> Result<Option<Seen>, RuntimeError> {
         self.containers.see(task)
+    }
+
+    /// The listening TCP sockets in a container's network namespace.
+    pub async fn tcp_listeners(&self, task: TaskId) -> io::Result<BTreeSet<SocketAddr>> {
+        let containers = self.containers.clone();
+        blocking(move || containers.tcp_listeners(&task)).await
     }
 
     /// See [`Network::count_requests`].

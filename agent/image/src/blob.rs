@@ -13,11 +13,11 @@ use reqwest::{
     header::{CONTENT_RANGE, HeaderMap, RANGE},
 };
 
-use super::{
+use crate::{
     digest::Digest,
     error::ImageError,
     reference::Name,
-    registry::{Registries, failed, unreachable},
+    registry::{Registries, chunk, failed},
 };
 
 const TRIES: u32 = 5;
@@ -94,7 +94,7 @@ impl<'d> Download<'d> {
             None => self.ask().await?,
         };
         let answer = self.answer.insert(answer);
-        while let Some(mut piece) = answer.response.chunk().await.map_err(|error| unreachable(self.name, &error))? {
+        while let Some(mut piece) = chunk(self.name, &mut answer.response).await? {
             let known = piece.len().min(usize::try_from(answer.known).unwrap_or(usize::MAX));
             piece.advance(known);
             answer.known -= known as u64;

@@ -13,7 +13,7 @@ use std::{
     collections::HashMap,
     fs::{self, File, OpenOptions},
     io::{self, Read, Write},
-    os::unix::fs::OpenOptionsExt,
+    os::unix::fs::{FileExt, OpenOptionsExt},
     path::{Path, PathBuf},
     sync::{
         Arc, Weak,
@@ -23,17 +23,16 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use roster_util::disk_space::has_room;
-use roster_util::task::blocking;
+use roster_util::{disk_space::has_room, task::blocking};
 use tokio::sync::OwnedMutexGuard;
 
-use super::{digest::Digest, error::ImageError};
+use crate::{digest::Digest, error::ImageError};
 
 const MAX_AGE: Duration = Duration::from_secs(24 * 3600);
 /// Interval between cleanups of leftover downloads.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(3600);
 /// Bytes written between checks of free disk space.
-const SPACE_CHECK_BYTES: u64 = 16 << 20;
+const SPACE_CHECK_BYTES: u64 = 1 << 20;
 
 type BlobLock = tokio::sync::Mutex<()>;
 
@@ -54,17 +53,32 @@ impl Downloads {
 
     /// Waits for exclusive access to the blob.
     pub(super) async fn claim(self: &Arc<Self>, digest: Digest) -> Claim {
-        let turn = {
-            let mut turns = self.turns.lock();
-            turns.retain(|_, turn| turn.strong_count() > 0);
-            let known = turns.get(&digest).and_then(Weak::upgrade);
-            known.unwrap_or_else(|| {
-                let turn = Arc::new(BlobLock::default());
-                turns.insert(digest, Arc::downgrade(&turn));
-                turn
-            })
-        };
-        Claim { downloads: self.clone(), path: self.dir.join(digest.hex()), _turn: turn.lock_owned().await }
+        Claim {
+            downloads: self.clone(),
+            path: self.dir.join(digest.hex()),
+            _turn: self.lock(digest).lock_owned().await,
+        }
+    }
+
+    /// `None` if the blob is in use.
+    pub(super) fn try_claim(self: &Arc<Self>, digest: Digest) -> Option<Claim> {
+        Some(Claim {
+            downloads: self.clone(),
+            path: self.dir.join(digest.hex()),
+            _turn: self.lock(digest).try_lock_owned().ok()?,
+        })
+    }
+
+    fn lock(&self, digest: Digest) -> Arc<BlobLock> {
+        let mut turns = self.turns.lock();
+        turns.retain(|_, turn| turn.strong_count() > 0);
+        let turn = turns.get(&digest).and_then(Weak::upgrade).unwrap_or_default();
+        turns.insert(digest, Arc::downgrade(&turn));
+        turn
+    }
+
+    pub(super) fn stored_bytes(&self, digest: Digest) -> u64 {
+        fs::metadata(self.dir.join(digest.hex())).map_or(0, |file| file.len())
     }
 
     /// Removes the downloads of these blobs once their image is complete.
@@ -183,15 +197,15 @@ impl Claim {
 }
 
 impl PartialBlob {
-    /// Returns a reader of the downloaded part followed by `rest`, which is appended to the file as it is read.
-    pub(super) fn then<R: Read>(&self, rest: R) -> ResumingReader<'_, R> {
-        ResumingReader {
-            arrived: self,
-            here: (&self.file).take(self.bytes),
-            rest,
-            is_kept: true,
-            unchecked: SPACE_CHECK_BYTES,
-        }
+    /// Returns a reader of the downloaded part followed by `rest`. With `is_kept`, that is appended to the file.
+    pub(super) fn then<R: Read>(&self, rest: R, is_kept: bool) -> ResumingReader<'_, R> {
+        ResumingReader { arrived: self, offset: 0, rest, is_kept, unchecked: SPACE_CHECK_BYTES }
+    }
+
+    pub(super) fn append(&mut self, piece: &[u8]) -> Result<(), ImageError> {
+        self.keep(piece, &mut (self.bytes % SPACE_CHECK_BYTES))?;
+        self.bytes += piece.len() as u64;
+        Ok(())
     }
 
     /// Deletes the file because its content is invalid.
@@ -217,7 +231,8 @@ impl PartialBlob {
 #[derive(Debug)]
 pub(super) struct ResumingReader<'a, R> {
     arrived: &'a PartialBlob,
-    here: io::Take<&'a File>,
+    /// Bytes read from the file.
+    offset: u64,
     rest: R,
     is_kept: bool,
     /// Bytes written since the last check of free disk space.
@@ -226,8 +241,9 @@ pub(super) struct ResumingReader<'a, R> {
 
 impl<R: Read> Read for ResumingReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.here.limit() > 0 {
-            let read = self.here.read(buffer)?;
+        if self.offset < self.arrived.bytes {
+            let read = self.arrived.file.read_at(buffer, self.offset)?;
+            self.offset += read as u64;
             // EOF here means that another process truncated the file.
             return if read > 0 || buffer.is_empty() { Ok(read) } else { Err(io::ErrorKind::UnexpectedEof.into()) };
         }

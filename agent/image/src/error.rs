@@ -1,8 +1,14 @@
 //! Errors of the image store, worded for the user.
 
-use std::{io, path::Path, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use roster_archive::{TreeError, read::TarError};
+use roster_model::units::Bytes;
 
 /// `Clone`, because all callers waiting for one pull get its error.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -27,6 +33,14 @@ pub enum ImageError {
         /// Set if the registry responded that it is overloaded or failing: the minimum delay before a retry.
         busy_for: Option<Duration>,
     },
+    /// `spare` is the free space beyond the disk's reserve.
+    #[error(
+        "not enough disk space: the image needs {}, and {} are free beyond the disk's reserve; run `rctl image prune \
+         --all`, or enlarge the disk",
+        needed.map_or_else(|| "more".to_owned(), |bytes| format!("{} or more", Bytes(bytes))),
+        Bytes(*spare)
+    )]
+    NoSpace { needed: Option<u64>, spare: u64 },
     /// Both the fetch from other nodes and the pull failed.
     #[error("no other node has sent it ({problem}), and {}", pulled.describe())]
     Nowhere { problem: String, pulled: Box<ImageError> },
@@ -71,9 +85,11 @@ impl ImageError {
             | Self::NoPlatform { .. } => ErrorKind::Invalid,
             Self::InUse { .. } | Self::Registry { transient: false, .. } => ErrorKind::Precondition,
             Self::Nowhere { pulled, .. } => pulled.kind(),
-            Self::Registry { .. } | Self::Interrupted { .. } | Self::Io { .. } | Self::DamagedIndex { .. } => {
-                ErrorKind::Unavailable
-            }
+            Self::Registry { .. }
+            | Self::Interrupted { .. }
+            | Self::Io { .. }
+            | Self::NoSpace { .. }
+            | Self::DamagedIndex { .. } => ErrorKind::Unavailable,
         }
     }
 

@@ -12,19 +12,21 @@ use std::{
     sync::Arc,
 };
 
-use super::{
+use crate::{
     config::ParsedConfig,
     digest::Digest,
     error::ImageError,
     index::{ImageRecord, LayerRecord, Origin, sync_dir, write_durably},
     inflight::{InflightImage, Layer, PendingImage},
+    layer::Content,
+    limits::Limits,
     partial_layer::PartialLayer,
+    progress::UnpackProgress,
     reference::Name,
-    store::{Staging, Store},
+    store::{Staging, Store, is_taken},
     tar_split::Recorder,
     unpack,
 };
-use crate::{layer::Content, progress::UnpackProgress, store::is_taken};
 
 #[derive(Debug)]
 pub(super) struct Import {
@@ -158,7 +160,8 @@ impl Import {
         growth: &Arc<UnpackProgress>,
     ) -> Result<u64, ImageError> {
         let lowers: Vec<PathBuf> = image.layers.iter().map(|layer| self.path_of(layer.chain)).collect();
-        let limits = &self.store.limits;
+        // Downloads start on their own, whereas a user who loads an image may need the reserve for a repair.
+        let limits = &Limits { keeps_reserve: self.origin != Some(Origin::Given), ..self.store.limits.clone() };
         let recipe = recipe_of(target);
         let recorder = Recorder::create(&recipe, growth.clone());
         let recorder = recorder.map_err(|error| ImageError::io("write", &recipe, error))?;

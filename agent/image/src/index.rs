@@ -3,7 +3,7 @@
 //! The index alone defines what is in the store. A layer or blob that it does not list is a leftover.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File},
     io,
     path::Path,
@@ -12,7 +12,7 @@ use std::{
 use roster_util::atomic::{self, Durability};
 use serde::{Deserialize, Serialize};
 
-use super::{digest::Digest, error::ImageError, reference::Name};
+use crate::{digest::Digest, error::ImageError, reference::Name};
 
 /// Version of the file format.
 const FORMAT: u32 = 1;
@@ -30,6 +30,9 @@ pub(super) struct Index {
     /// `NAME@DIGEST` of each push. These are not in `names`, where they would mark an image as pulled.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) pushed: BTreeMap<String, Digest>,
+    /// Tags that a user has given to an image that only other nodes have.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) given_elsewhere: BTreeSet<String>,
 }
 
 /// How a tag came to refer to its image on this node.
@@ -65,6 +68,7 @@ impl Default for Index {
             names: BTreeMap::new(),
             origins: BTreeMap::new(),
             pushed: BTreeMap::new(),
+            given_elsewhere: BTreeSet::new(),
         }
     }
 }
@@ -97,6 +101,7 @@ impl Index {
     /// Points `name` at the image. Returns false if nothing changed.
     pub(super) fn name(&mut self, name: &Name, id: Digest, origin: Option<Origin>) -> bool {
         let key = name.to_string();
+        self.given_elsewhere.remove(&key);
         let before = match origin.filter(|_| name.is_tag()) {
             Some(origin) => self.origins.insert(key.clone(), origin),
             None => self.origins.remove(&key),

@@ -7,12 +7,14 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::{partial_layer::PartialLayer, reference::Name};
-use crate::layer::Content;
+use crate::{layer::Content, meter::Meter, partial_layer::PartialLayer, reference::Name};
 
 /// An image being fetched. Dropped with its last waiter.
 #[derive(Debug, Default)]
-pub(super) struct PendingImage(watch::Sender<Option<Arc<InflightImage>>>);
+pub(super) struct PendingImage {
+    attempt: watch::Sender<Option<Arc<InflightImage>>>,
+    pub(super) meter: Meter,
+}
 
 /// The image metadata that is known before its layers arrive.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,12 +50,12 @@ impl PendingImage {
     pub(super) fn begin(&self, config: &[u8], names: &[Name], layers: usize) -> Arc<InflightImage> {
         let head = Head { config: config.to_vec(), names: names.iter().map(ToString::to_string).collect(), layers };
         let inflight = Arc::new(InflightImage { head, layers: watch::Sender::default() });
-        self.0.send_replace(Some(inflight.clone()));
+        self.attempt.send_replace(Some(inflight.clone()));
         inflight
     }
 
     pub(super) fn watch(&self) -> watch::Receiver<Option<Arc<InflightImage>>> {
-        self.0.subscribe()
+        self.attempt.subscribe()
     }
 }
 

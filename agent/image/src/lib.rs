@@ -38,6 +38,7 @@ mod layer;
 pub mod layers;
 mod limits;
 mod manifest;
+mod meter;
 pub mod overlay;
 mod p2p;
 mod partial_layer;
@@ -52,6 +53,7 @@ mod reference;
 mod registry;
 mod reserve;
 mod save;
+mod space;
 mod store;
 mod tags;
 mod tar_split;
@@ -74,7 +76,7 @@ use futures::{
 };
 use oci_spec::image::ImageConfiguration;
 use parking_lot::Mutex;
-use roster_model::{id::NodeId, report::ImageInfo, spec::Healthcheck};
+use roster_model::{architecture::normalize, id::NodeId, report::ImageInfo, spec::Healthcheck};
 use roster_util::task::blocking;
 use tokio::io::AsyncRead;
 use tokio_util::io::ReaderStream;
@@ -93,7 +95,7 @@ pub use self::{
     push::Pushed,
     registry::{Credentials, Found, Mirror, Registry, RegistryCaError, RegistryConfig},
 };
-use self::{
+use crate::{
     index::Origin,
     limits::Limits,
     p2p::Offers,
@@ -195,14 +197,17 @@ impl ImageStore {
         let pulling = pullable(reference).map(|name| self.pulling(name));
         let (store, peer_source, wanted) = (self.store.clone(), self.peer_source.lock().clone(), reference.to_owned());
         let found = self.join_or_start(FetchKey::Found(reference.to_owned()), || async move {
-            match peers::fetch(peer_source, &store, &wanted).await {
-                Ok(id) => Ok(id),
-                Err(PeerMiss::Turn(turn)) => {
-                    let pulled = async { pulling?.await };
-                    pulled.await.map_err(|error| turn.explain(error))
+            let fetch = async {
+                match peers::fetch(peer_source, &store, &wanted).await {
+                    Ok(id) => Ok(id),
+                    Err(PeerMiss::Turn(turn)) => {
+                        let pulled = async { pulling?.await };
+                        pulled.await.map_err(|error| turn.explain(error))
+                    }
+                    Err(PeerMiss::Here(error)) => Err(error),
                 }
-                Err(PeerMiss::Here(error)) => Err(error),
-            }
+            };
+            store.fetch_if_it_may_fit(&wanted, fetch).await
         });
         self.brought(reference, found.await?).await
     }
@@ -247,6 +252,7 @@ impl ImageStore {
             reference: reference.to_owned(),
             place: "it was removed right after it arrived".into(),
         };
+        self.record_pinned_tag(reference, id).await?;
         self.image(id).await?.ok_or_else(gone)
     }
 
@@ -356,6 +362,11 @@ pub fn host_platform() -> roster_dockerfile::Platform {
         architecture: platform::host_architecture().to_owned(),
         variant: String::new(),
     }
+}
+
+/// The other common CPU architecture, if this host emulates it.
+pub fn emulated_architecture() -> Option<String> {
+    platform::Host::emulated().map(|host| normalize(host.architecture))
 }
 
 /// The upload stream of an image load: a docker-archive or an OCI layout.

@@ -42,6 +42,8 @@ pub(super) struct Limits {
     pub(super) extension_bytes: u64,
     pub(super) directory_path_bytes: usize,
     pub(super) index_depth: usize,
+    /// Unpacking stops at the disk's reserve.
+    pub(super) keeps_reserve: bool,
 }
 
 impl Limits {
@@ -66,6 +68,7 @@ impl Default for Limits {
             extension_bytes: EXTENSION_BYTES,
             directory_path_bytes: DIRECTORY_PATH_BYTES,
             index_depth: INDEX_DEPTH,
+            keeps_reserve: false,
         }
     }
 }

@@ -5,17 +5,16 @@
 use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures::{Stream, StreamExt, future, stream};
+use futures::{Stream, StreamExt, TryStreamExt, future, stream};
 use parking_lot::Mutex;
 use roster_model::id::NodeId;
 use roster_proto::wire::{self, dispatch_client::DispatchClient, image_answer::Answer};
-use roster_util::error::Chain;
-use roster_util::task::blocking;
+use roster_util::{error::Chain, task::blocking};
 use tokio::time::Instant;
 use tonic::{Status, Streaming, transport::Channel};
 use tracing::{debug, info, warn};
 
-use super::{
+use crate::{
     ImageStore, archive,
     digest::Digest,
     error::ImageError,
@@ -81,6 +80,7 @@ impl Turn {
     /// Adds the other node's failure to the error of a failed pull.
     pub(super) fn explain(&self, pulled: ImageError) -> ImageError {
         match &self.problem {
+            Some(_) if matches!(pulled, ImageError::NoSpace { .. }) => pulled,
             Some(problem) => ImageError::Nowhere { problem: problem.clone(), pulled: Box::new(pulled) },
             None => pulled,
         }
@@ -129,7 +129,9 @@ pub(super) async fn fetch(
                         return Ok(id);
                     }
                     Ok(None) => last = Some("it is a different image".to_owned()),
-                    Err(error @ ImageError::Io { .. }) => return Err(PeerMiss::Here(error)),
+                    Err(error @ (ImageError::Io { .. } | ImageError::NoSpace { .. })) => {
+                        return Err(PeerMiss::Here(error));
+                    }
                     Err(error) => last = Some(error.describe()),
                 }
                 warn!(reference, problem = last, "another node's image cannot be used; pulling it");
@@ -151,7 +153,9 @@ pub(super) async fn fetch(
                 return Ok(id);
             }
             Ok(_) => "it sent a different image".to_owned(),
-            Err(TransferError::Image(error @ ImageError::Io { .. })) => return Err(PeerMiss::Here(error)),
+            Err(TransferError::Image(error @ (ImageError::Io { .. } | ImageError::NoSpace { .. }))) => {
+                return Err(PeerMiss::Here(error));
+            }
             Err(problem) => {
                 if matches!(problem, TransferError::Unreachable(_)) {
                     peer_source.reach.fail();
@@ -177,7 +181,10 @@ async fn load_relayed(
     first: Bytes,
     rest: Streaming<wire::ImageAnswer>,
 ) -> Result<Option<Digest>, ImageError> {
-    let pieces = stream::once(future::ready(Ok(first))).chain(pieces(rest));
+    let expected = store.expect(reference);
+    let pieces = stream::once(future::ready(Ok(first)))
+        .chain(pieces(rest))
+        .inspect_ok(|piece| expected.meter.count(piece.len()));
     // No origin is recorded: only the nodes that got the image first know whether a user supplied it.
     load(store, None, Vec::new(), pieces).await?;
     store.find(&store.index(), reference)

@@ -14,7 +14,7 @@ use super::error::ImageError;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Host {
     /// The architecture by its Go name (`GOARCH`), which images use.
-    architecture: &'static str,
+    pub(super) architecture: &'static str,
     /// The highest supported variant: 1 to 4 for amd64, 5 to 8 for arm, otherwise unused.
     variant: u32,
 }
@@ -23,6 +23,18 @@ impl Host {
     pub(super) fn this() -> Self {
         let architecture = host_architecture();
         Self { architecture, variant: host_variant(architecture) }
+    }
+
+    /// The baseline CPU of one of the two common architectures.
+    pub(super) fn baseline(architecture: &str) -> Option<Self> {
+        BASELINES.into_iter().find(|host| normalize(host.architecture) == normalize(architecture))
+    }
+
+    /// The other common architecture, if this host emulates it.
+    pub(super) fn emulated() -> Option<Self> {
+        BASELINES.into_iter().find(|host| {
+            host.architecture != host_architecture() && is_emulated(BINFMT_MISC.as_ref(), host.architecture)
+        })
     }
 
     /// Ranks an image's platform: lower is better, and `None` means that the host cannot run it.
@@ -51,6 +63,7 @@ impl Host {
 /// The first rank of images for an older compatible architecture.
 const OLDER: u32 = 100;
 const PLAIN_ARM: u32 = 7;
+const BASELINES: [Host; 2] = [Host { architecture: "amd64", variant: 1 }, Host { architecture: "arm64", variant: 0 }];
 
 /// The host's architecture by its Go name (`GOARCH`).
 pub(super) fn host_architecture() -> &'static str {

@@ -4,8 +4,9 @@
 //! manifest; a layer is unpacked as it arrives and is never held in memory. A failed pull keeps its downloads, and the
 //! next one resumes from them ([`super::downloads`]).
 //!
-//! Deliberately absent: parallel downloads (a layer's directory depends on those below). Retries and backoff are left
-//! to the caller: see [`ImageError::is_transient`].
+//! Retries and backoff are left to the caller: see [`ImageError::is_transient`].
+
+mod layers;
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,16 +18,14 @@ use roster_model::{
 };
 use roster_util::task::blocking;
 
-use super::{
-    blob::Download,
+use crate::{
     digest::Digest,
     downloads,
     error::ImageError,
-    import::{Blob, Import, Pending},
+    import::{Blob, Import},
     index::Origin,
     manifest::{Document, digest_of, select_platform},
-    pipe::pipe,
-    platform,
+    platform::{self, Host},
     reference::{Name, NameVersion},
     registry::{self, Credentials, Registries},
     store::Store,
@@ -105,6 +104,29 @@ pub(super) async fn architectures(
     Ok((Digest::of(&bytes), architectures))
 }
 
+/// Like [`resolve`], but returns the manifest for this architecture if the name resolves to an index.
+pub(super) async fn variant(
+    store: &Arc<Store>,
+    name: &Name,
+    credentials: Option<Credentials>,
+    architecture: &str,
+) -> Result<Digest, ImageError> {
+    let place = name.familiar();
+    let host = Host::baseline(architecture)
+        .ok_or_else(|| ImageError::bad(&place, format!("{architecture} cannot be emulated")))?;
+    let own = credentials.is_some().then(|| store.registries.with(credentials));
+    let (reference, expected) = manifest_reference(name);
+    let bytes = Pull { name, store, registries: own.as_ref().unwrap_or(&store.registries) }
+        .fetch_manifest(&reference, expected)
+        .await?;
+    match Document::parse(&bytes, &format!("the manifest of {place}"), &store.limits)? {
+        Document::Index(index) => {
+            digest_of(platform::best(&Vec::from_iter(index.manifests()), host, &place)?[0], &place)
+        }
+        Document::Manifest(_) => Ok(Digest::of(&bytes)),
+    }
+}
+
 /// The tag or digest by which the manifest is requested, and the digest that it must have.
 fn manifest_reference(name: &Name) -> (String, Option<Digest>) {
     match &name.version {
@@ -141,7 +163,7 @@ impl Pull<'_> {
         let layers = manifest.layers().len();
         let place = format!("the configuration of {}", self.name.familiar());
         let origin = digests.first().copied().map(Origin::Pulled);
-        let (mut import, mut image) = blocking(move || {
+        let (import, mut image) = blocking(move || {
             let import = Import::begin(store, origin)?;
             let image = import.image(config, layers, &place)?;
             Ok((import, image))
@@ -153,9 +175,7 @@ impl Pull<'_> {
         }
         let expected = self.store.expect(&self.name.to_string());
         image.show(&expected);
-        for blob in &blobs {
-            (import, image) = self.layer(import, image, *blob).await?;
-        }
+        let (mut import, image) = layers::add_all(&self, &expected.meter, &blobs, import, image).await?;
         let id = image.id();
         import.add_image(image);
         let store = self.store.clone();
@@ -196,7 +216,10 @@ impl Pull<'_> {
                 Document::Manifest(manifest) => return Ok((*manifest, digests)),
                 Document::Index(index) => {
                     let offered: Vec<&Descriptor> = index.manifests().iter().collect();
-                    let chosen = digest_of(select_platform(&offered, &self.name.familiar())?, &place)?;
+                    let emulated = || Some(platform::best(&offered, Host::emulated()?, &place).ok()?[0]);
+                    let chosen =
+                        select_platform(&offered, &self.name.familiar()).or_else(|error| emulated().ok_or(error))?;
+                    let chosen = digest_of(chosen, &place)?;
                     reference = chosen.to_string();
                     expected = Some(chosen);
                 }
@@ -249,38 +272,6 @@ impl Pull<'_> {
     async fn config(&self, descriptor: &Descriptor) -> Result<Vec<u8>, ImageError> {
         let digest = digest_of(descriptor, &self.name.familiar())?;
         self.document(&format!("blobs/{digest}"), HeaderMap::new(), Some(digest)).await
-    }
-
-    async fn layer(&self, mut import: Import, mut image: Pending, blob: Blob) -> Result<(Import, Pending), ImageError> {
-        loop {
-            let claim = self.store.downloads.claim(blob.digest).await;
-            if import.reuse_layer(&mut image) {
-                return Ok((import, image));
-            }
-            let arrived = blocking(move || claim.open(blob.size)).await?;
-            let from = arrived.bytes;
-            let place = format!("layer {} of {}", blob.digest, self.name.familiar());
-            let (writer, reader) = pipe();
-            let unpacking = blocking(move || {
-                let unpacked = import.add_layer(&mut image, arrived.then(reader), Some(blob), &place);
-                if unpacked.as_ref().is_err_and(|error| !error.is_transient()) {
-                    arrived.discard();
-                }
-                Ok((import, image, unpacked))
-            });
-            let rest = Download::stream(self.registries, self.name, blob.digest, blob.size, from);
-            let (done, ()) = futures::join!(unpacking, writer.send(rest));
-            let unpacked;
-            (import, image, unpacked) = done?;
-            match unpacked {
-                Ok(()) => return Ok((import, image)),
-                // The resumed part may be corrupt, for example after a host crash.
-                Err(error) if from > 0 && !error.is_transient() => {
-                    tracing::info!("downloading the layer again from the start: {}", error.describe());
-                }
-                Err(error) => return Err(error),
-            }
-        }
     }
 }
 

@@ -15,6 +15,7 @@
 mod hosts;
 mod refusal;
 mod search;
+mod tls;
 mod token;
 mod write;
 
@@ -26,6 +27,7 @@ use std::{
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use reqwest::{
     Client, Method, Response, StatusCode, Url,
@@ -43,7 +45,7 @@ use self::{
     refusal::{is_transient_status, refusal, retry_after},
     token::{Challenge, Purpose, Token},
 };
-use super::{
+use crate::{
     error::ImageError,
     reference::{Name, is_loopback},
 };
@@ -51,6 +53,8 @@ use super::{
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum wait between two chunks of a response.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum wait for the start of a blob. Some caches send nothing until they have fetched all of it.
+const BLOB_TIMEOUT: Duration = Duration::from_secs(600);
 /// Timeout of the TLS probe of an insecure registry. Some plain HTTP servers do not reject it but wait for a newline.
 const TLS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of the second TLS probe, after plain HTTP has failed too.
@@ -77,9 +81,9 @@ const BODY_LIMIT_HINT: &str = " (raise the request size limit of the registry or
 /// pull.
 #[derive(Default)]
 pub(super) struct Registries {
-    outside: OnceLock<Client>,
+    outside: Mutex<Option<Client>>,
     /// The client for insecure registries, which accepts any certificate.
-    trusting: OnceLock<Client>,
+    trusting: Mutex<Option<Client>>,
     known: Mutex<HashMap<String, Known>>,
     places: RegistryConfig,
     credentials: Option<Credentials>,
@@ -193,6 +197,7 @@ impl Registries {
             self.rest(name).await?;
             let base = self.base(name, tls_timeout).await?;
             let url = url(name, &format!("{base}{root}/v2/{}/{path}", name.repository))?;
+            let origin = url.origin();
             let answer = self.follow(method, name, url, &headers, self.authorization(name, Purpose::Pull)).await;
             if self.is_trusted(name) {
                 self.known(name).is_plain = was_understood(&answer).then(|| base.starts_with("http:"));
@@ -201,7 +206,11 @@ impl Registries {
                     continue;
                 }
             }
-            let response = answer?;
+            let mut response = answer?;
+            if response.status() == StatusCode::UNAUTHORIZED && response.url().origin() != origin {
+                is_authorized = true;
+                response = self.ask_other_registry(method, name, response, &headers).await?;
+            }
             let status = response.status();
             if status.is_success() || status == StatusCode::RANGE_NOT_SATISFIABLE {
                 return Ok(response);
@@ -218,6 +227,23 @@ impl Registries {
             }
             return Err(self.refused(name, response, Purpose::Pull).await);
         }
+    }
+
+    /// Repeats a request that was redirected to another registry, with an anonymous token from there. The credentials are
+    /// not for that registry.
+    async fn ask_other_registry(
+        &self,
+        method: &Method,
+        name: &Name,
+        refusal: Response,
+        headers: &HeaderMap,
+    ) -> Result<Response, ImageError> {
+        let Some(challenge) = Challenge::of(refusal.headers().get_all(WWW_AUTHENTICATE)) else { return Ok(refusal) };
+        let anonymous = self.anonymous.as_deref().unwrap_or(self);
+        let token = anonymous.token(name, &challenge, Purpose::Pull).await?.valid();
+        anonymous
+            .follow(method, name, refusal.url().clone(), headers, token.map(|token| format!("Bearer {token}")))
+            .await
     }
 
     /// The cached `Authorization` header for a request, if there is one.
@@ -324,18 +350,18 @@ impl Registries {
     }
 
     fn client(&self, name: &Name, is_trusted: bool) -> Result<Client, ImageError> {
-        let slot = if is_trusted { &self.trusting } else { &self.outside };
-        if let Some(client) = slot.get() {
+        let mut slot = if is_trusted { self.trusting.lock() } else { self.outside.lock() };
+        if let Some(client) = &*slot {
             return Ok(client.clone());
         }
         let builder = self
             .places
             .client(is_trusted)
             .connect_timeout(CONNECT_TIMEOUT)
-            .read_timeout(READ_TIMEOUT)
+            .read_timeout(BLOB_TIMEOUT)
             .redirect(Policy::none());
         let client = builder.build().map_err(|error| unreachable(name, &error))?;
-        Ok(slot.get_or_init(|| client).clone())
+        Ok(slot.insert(client).clone())
     }
 
     /// Follows redirects. Registries serve blobs from other hosts, which have their own TLS rules and must not get the
@@ -349,13 +375,15 @@ impl Registries {
         authorization: Option<String>,
     ) -> Result<Response, ImageError> {
         let asked = url.origin();
+        let timeout = if url.path().contains("/blobs/") { BLOB_TIMEOUT } else { READ_TIMEOUT };
         for _ in 0..REDIRECTS {
             let client = self.client(name, self.is_trusted_at(&url))?;
             let mut request = client.request(method.clone(), url.clone()).headers(headers.clone());
             if let Some(authorization) = authorization.as_ref().filter(|_| url.origin() == asked) {
                 request = request.header(AUTHORIZATION, authorization);
             }
-            let response = request.send().await.map_err(|error| unreachable(name, &error))?;
+            // A new client reads the host's CA certificates again, which the operator may have fixed meanwhile.
+            let response = within(timeout, name, request.send()).await.inspect_err(|_| *self.outside.lock() = None)?;
             let location = response.headers().get(LOCATION).and_then(|location| location.to_str().ok());
             url = match location.filter(|_| response.status().is_redirection()) {
                 None => return Ok(response),
@@ -382,7 +410,7 @@ impl Registries {
                 let client = self.client(name, self.is_trusted_at(&url))?;
                 let (address, form) = token::exchange(url, identity_token);
                 let request = client.post(address).header(CONTENT_TYPE, "application/x-www-form-urlencoded").body(form);
-                request.send().await.map_err(|error| unreachable(name, &error))?
+                within(READ_TIMEOUT, name, request.send()).await?
             }
             credentials => {
                 let basic = credentials.as_ref().map(Credentials::basic);
@@ -428,7 +456,7 @@ impl std::ops::DerefMut for Entry<'_> {
 /// Reads at most `limit + 1` bytes of a response, so that the caller can detect an oversized one.
 pub(super) async fn read(name: &Name, mut response: Response, limit: usize) -> Result<Vec<u8>, ImageError> {
     let mut bytes = Vec::new();
-    while let Some(piece) = response.chunk().await.map_err(|error| unreachable(name, &error))? {
+    while let Some(piece) = chunk(name, &mut response).await? {
         let left = limit + 1 - bytes.len();
         bytes.extend_from_slice(&piece[..piece.len().min(left)]);
         if bytes.len() > limit {
@@ -438,16 +466,40 @@ pub(super) async fn read(name: &Name, mut response: Response, limit: usize) -> R
     Ok(bytes)
 }
 
+/// The next chunk of a response, or `None` at its end.
+pub(super) async fn chunk(name: &Name, response: &mut Response) -> Result<Option<Bytes>, ImageError> {
+    within(READ_TIMEOUT, name, response.chunk()).await
+}
+
+async fn within<T>(
+    timeout: Duration,
+    name: &Name,
+    call: impl Future<Output = reqwest::Result<T>>,
+) -> Result<T, ImageError> {
+    match tokio::time::timeout(timeout, call).await {
+        Ok(result) => result.map_err(|error| unreachable(name, &error)),
+        Err(_) => Err(failed(
+            name,
+            format!("{}: timed out after {} s without data", name.familiar(), timeout.as_secs()),
+            true,
+        )),
+    }
+}
+
 /// The error for a failed or interrupted connection to the registry.
 pub(super) fn unreachable(name: &Name, error: &reqwest::Error) -> ImageError {
     let cause = chain(error);
     // The HTTP client exposes rustls errors only as text.
     let remedy = match &cause {
         _ if cause.contains("InvalidContentType") => " (if it uses plain HTTP, add it to `ROSTER_INSECURE_REGISTRIES`)",
-        _ if cause.contains("UnknownIssuer") => " (add its CA certificate to `ROSTER_REGISTRY_CA`)",
+        _ if cause.contains("UnknownIssuer") => {
+            " (add its CA certificate to `ROSTER_REGISTRY_CA`, and restart the agent)"
+        }
         _ => "",
     };
-    failed(name, format!("{}: {cause}{remedy}", name.familiar()), !error.is_builder())
+    // Invalid dates are transient, because the host's clock may be corrected.
+    let is_permanent = error.is_builder() || cause.contains("UnknownIssuer") || cause.contains("not valid for name");
+    failed(name, format!("{}: {cause}{remedy}", name.familiar()), !is_permanent)
 }
 
 pub(super) fn failed(name: &Name, what: String, transient: bool) -> ImageError {

@@ -20,7 +20,7 @@ use nix::errno::Errno;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use roster_util::atomic;
 
-use super::{
+use crate::{
     Image, Removed,
     cache::BuildCache,
     config::ParsedConfig,
@@ -32,6 +32,7 @@ use super::{
     limits::Limits,
     reference::{Name, Reference},
     registry::{Registries, RegistryConfig},
+    space::Shortages,
 };
 
 /// Maximum number of parsed image configurations cached in memory.
@@ -52,6 +53,7 @@ pub(super) struct Store {
     pub(super) expected: Mutex<HashMap<String, Weak<PendingImage>>>,
     /// The build cache.
     pub(super) built: Mutex<BuildCache>,
+    pub(super) shortages: Shortages,
     users: Users,
 }
 
@@ -88,9 +90,10 @@ impl Store {
             staged: AtomicU64::new(0),
             expected: Mutex::default(),
             built: Mutex::default(),
+            shortages: Shortages::default(),
             users,
         };
-        let staging = store.root.join("staging");
+        let staging = store.staging_dir();
         match fs::remove_dir_all(&staging) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 return Err(ImageError::io("remove", &staging, error));
@@ -180,10 +183,14 @@ impl Store {
         self.layer_dir().join(chain.hex())
     }
 
+    pub(super) fn staging_dir(&self) -> PathBuf {
+        self.root.join("staging")
+    }
+
     /// A new directory for unfinished work, removed with everything in it when dropped.
     pub(super) fn staging(&self) -> Result<Staging, ImageError> {
         let number = self.staged.fetch_add(1, Ordering::Relaxed);
-        let path = self.root.join("staging").join(number.to_string());
+        let path = self.staging_dir().join(number.to_string());
         DirBuilder::new().mode(0o700).create(&path).map_err(|error| ImageError::io("create", &path, error))?;
         Ok(Staging { path })
     }

@@ -1,10 +1,13 @@
 //! Tags: setting them, and resolving them locally and at their registries.
 
-use roster_model::architecture::{normalize, runs};
+use roster_model::{
+    architecture::{normalize, runs},
+    image::ImageName,
+};
 use roster_proto::wire;
 use roster_util::task::blocking;
 
-use super::{
+use crate::{
     Image, ImageStore,
     digest::Digest,
     error::ImageError,
@@ -46,8 +49,10 @@ impl ImageStore {
         })?;
         let names = names.iter().map(|name| Name::parse(name)).collect::<Result<Vec<_>, ImageError>>()?;
         let is_settled = |index: &Index| {
-            let meant = index.images.contains_key(&id).then_some(&id);
-            names.iter().all(|name| index.names.get(&name.to_string()) == meant)
+            names.iter().map(Name::to_string).all(|name| match index.images.contains_key(&id) {
+                true => index.names.get(&name) == Some(&id),
+                false => index.given_elsewhere.contains(&name),
+            })
         };
         if !is_settled(&self.store.index()) {
             let (store, names) = (self.store.clone(), names.clone());
@@ -57,7 +62,10 @@ impl ImageStore {
                 for name in &names {
                     match index.images.contains_key(&id) {
                         true => _ = index.name(name, id, Some(Origin::Given)),
-                        false => _ = index.names.remove(&name.to_string()),
+                        false => {
+                            index.names.remove(&name.to_string());
+                            index.given_elsewhere.insert(name.to_string());
+                        }
                     }
                 }
                 store.replace_index(&writing, index)
@@ -65,6 +73,68 @@ impl ImageStore {
             settling.await?;
         }
         self.image(id).await
+    }
+
+    /// Gives the tag of `NAME:TAG@DIGEST` to the image that has just arrived, so that the tag works without the
+    /// registry. A tag that a user has given to another image stays.
+    pub(super) async fn record_pinned_tag(&self, reference: &str, id: Digest) -> Result<(), ImageError> {
+        let (Some((tagged, digest)), Some(_)) = (reference.split_once('@'), ImageName::split(reference).tag) else {
+            return Ok(());
+        };
+        // A built image is pinned to its own ID.
+        let Some(digest) = digest.parse::<Digest>().ok().filter(|digest| *digest != id) else { return Ok(()) };
+        // A service without `platform` must not get an emulated variant.
+        if self
+            .image(id)
+            .await?
+            .is_none_or(|image| !runs(host_architecture(), &image.config.architecture().to_string()))
+        {
+            return Ok(());
+        }
+        let (tag, index) = (Name::parse(tagged)?, self.store.index());
+        let key = tag.to_string();
+        let is_given = match (index.origins.get(&key), index.names.get(&key)) {
+            (Some(origin), _) => *origin == Origin::Given,
+            (None, Some(named)) => *named != id,
+            (None, None) => index.given_elsewhere.contains(&key),
+        };
+        if is_given { Ok(()) } else { self.name_as_pulled(tag, id, digest).await }
+    }
+
+    /// Records that `reference` has resolved to the manifest `digest` on the node from which this one got the image.
+    pub async fn record_pull(&self, reference: &str, image: &Image, digest: &str) -> Result<Image, ImageError> {
+        let parse = |text: &str| {
+            text.parse::<Digest>()
+                .map_err(|error| ImageError::BadReference { reference: text.to_owned(), reason: error.to_string() })
+        };
+        let id = parse(&image.id)?;
+        self.name_as_pulled(Name::parse(reference)?, id, parse(digest)?).await?;
+        self.brought(reference, id).await
+    }
+
+    async fn name_as_pulled(&self, name: Name, id: Digest, digest: Digest) -> Result<(), ImageError> {
+        let store = self.store.clone();
+        blocking(move || {
+            let writing = store.write_lock();
+            let mut index = (*store.index()).clone();
+            let changed =
+                [name.with_digest(digest), name].map(|name| index.name(&name, id, Some(Origin::Pulled(digest))));
+            if changed.contains(&true) && index.images.contains_key(&id) {
+                store.replace_index(&writing, index)?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Returns the digest of the image's variant for a CPU architecture, at its registry.
+    pub async fn remote_variant(
+        &self,
+        reference: &str,
+        credentials: Option<Credentials>,
+        architecture: &str,
+    ) -> Result<String, ImageError> {
+        Ok(pull::variant(&self.store, &Name::parse(reference)?, credentials, architecture).await?.to_string())
     }
 
     /// The names by which registries know the image with this ID. A built image's `NAME@ID` is not one of them.

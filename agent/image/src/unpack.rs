@@ -21,11 +21,12 @@ use std::{
 use roster_archive::read::{TarReader, Trailer};
 
 use self::layer::Layer;
-use super::{
+use crate::{
     compression::CompressionFormat,
     digest::{Digest, Hashing},
     error::ImageError,
     limits::Limits,
+    space::Guarded,
     tar_split::{Recorded, Recorder},
 };
 
@@ -55,6 +56,7 @@ pub(super) fn unpack(
 ) -> Result<Unpacked, ImageError> {
     let failed = |error| ImageError::reading(place, error);
     let extract = |plain: &mut dyn Read| {
+        let plain = Guarded::new(plain, limits.keeps_reserve.then_some(target));
         let plain = Budgeted { inner: plain, left: budget, limit: limits.unpacked_bytes, place };
         extract(plain, place, target, lowers, limits, recorder)
     };

@@ -81,7 +81,7 @@ pub use self::{
     faults::{DelayError, NetworkFault},
     ifname::{check_table, is_bridge},
     ipv6_addresses::has_ipv6,
-    listening::{listener, listening, listening_ports, reachable_tcp_ports},
+    listening::{listener, listening, listening_ports, reachable_tcp_ports, tcp_listeners},
     nft::NftError,
     repair::{FirewallWarning, Warnings},
     resolv_conf::ResolvConf,

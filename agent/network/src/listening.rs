@@ -59,23 +59,29 @@ pub fn listener(port: u16, protocol: Protocol) -> io::Result<Option<String>> {
 
 /// All ports that have a listener, as defined by [`listening`].
 pub fn listening_ports(protocol: Protocol) -> io::Result<BTreeSet<u16>> {
-    match protocol {
-        // The kernel may lack the module tcp_diag.
-        Protocol::Tcp => tcp_ports_by_netlink(|_| true).or_else(|_| ports_in_proc(protocol, |_| true)),
-        Protocol::Udp => ports_in_proc(protocol, |_| true),
-    }
+    let listeners = match protocol {
+        Protocol::Tcp => tcp_listeners()?,
+        Protocol::Udp => listeners_in_proc(protocol)?,
+    };
+    Ok(listeners.iter().map(SocketAddr::port).collect())
+}
+
+/// The addresses of all listening TCP sockets.
+pub fn tcp_listeners() -> io::Result<BTreeSet<SocketAddr>> {
+    // The kernel may lack the module tcp_diag.
+    tcp_listeners_by_netlink().or_else(|_| listeners_in_proc(Protocol::Tcp))
 }
 
 /// The TCP ports with a listener that can be reached from outside the network namespace.
 pub fn reachable_tcp_ports() -> io::Result<BTreeSet<u16>> {
-    let is_reachable = |address: IpAddr| !address.to_canonical().is_loopback();
-    tcp_ports_by_netlink(is_reachable).or_else(|_| ports_in_proc(Protocol::Tcp, is_reachable))
+    let is_reachable = |listener: &&SocketAddr| !listener.ip().to_canonical().is_loopback();
+    Ok(tcp_listeners()?.iter().filter(is_reachable).map(SocketAddr::port).collect())
 }
 
 /// Asks for listeners only. For `/proc`, the kernel scans the table of all connections, which takes milliseconds.
-fn tcp_ports_by_netlink(is_selected: fn(IpAddr) -> bool) -> io::Result<BTreeSet<u16>> {
+fn tcp_listeners_by_netlink() -> io::Result<BTreeSet<SocketAddr>> {
     let socket = Socket::open(NETLINK_SOCK_DIAG)?;
-    let mut ports = BTreeSet::new();
+    let mut listeners = BTreeSet::new();
     for family in [AF_INET, AF_INET6] {
         // struct inet_diag_req_v2.
         let (header, states) = ([family as u8, IPPROTO_TCP as u8, 0, 0], 1u32 << TCP_LISTEN);
@@ -84,23 +90,22 @@ fn tcp_ports_by_netlink(is_selected: fn(IpAddr) -> bool) -> io::Result<BTreeSet<
         socket.receive(true, |listener| {
             // struct inet_diag_msg.
             if let [_family, _state, _timer, _retransmits, high, low, _, _, ref source @ ..] = *listener
-                && source.get(..if family == AF_INET { 4 } else { 16 }).and_then(ip_address).is_some_and(is_selected)
+                && let Some(address) = source.get(..if family == AF_INET { 4 } else { 16 }).and_then(ip_address)
             {
-                ports.insert(u16::from_be_bytes([high, low]));
+                listeners.insert(SocketAddr::new(address, u16::from_be_bytes([high, low])));
             }
         })?;
     }
-    Ok(ports)
+    Ok(listeners)
 }
 
-fn ports_in_proc(protocol: Protocol, is_selected: fn(IpAddr) -> bool) -> io::Result<BTreeSet<u16>> {
-    let ports = RefCell::new(BTreeSet::new());
+fn listeners_in_proc(protocol: Protocol) -> io::Result<BTreeSet<SocketAddr>> {
+    let listeners = RefCell::new(BTreeSet::new());
     any_socket(protocol, |local| {
-        let selected = parse_local_address(local).filter(|local| is_selected(local.ip()));
-        ports.borrow_mut().extend(selected.map(|local| local.port()));
+        listeners.borrow_mut().extend(parse_local_address(local));
         false
     })?;
-    Ok(ports.into_inner())
+    Ok(listeners.into_inner())
 }
 
 /// `/proc` prints an address as hexadecimal 32-bit words in host byte order.
@@ -180,15 +185,14 @@ mod tests {
     #[ignore = "needs root"]
     fn netlink_and_proc_list_the_same_tcp_listeners() {
         on_a_host(async |_| {
-            let listeners = ["127.0.0.1:80", "0.0.0.0:443", "[::]:8080"].map(|at| TcpListener::bind(at).unwrap());
+            let listeners =
+                ["127.0.0.1:80", "0.0.0.0:443", "[::]:8080", "[::1]:81"].map(|at| TcpListener::bind(at).unwrap());
             let _client = TcpStream::connect(listeners[0].local_addr().unwrap()).unwrap();
             let _udp = UdpSocket::bind("0.0.0.0:53").unwrap();
-            assert_eq!(tcp_ports_by_netlink(|_| true).unwrap(), [80, 443, 8080].into());
-            assert_eq!(ports_in_proc(Protocol::Tcp, |_| true).unwrap(), [80, 443, 8080].into());
-
-            let _ipv6_loopback = TcpListener::bind("[::1]:81").unwrap();
+            let bound: BTreeSet<_> = listeners.iter().map(|listener| listener.local_addr().unwrap()).collect();
+            assert_eq!(tcp_listeners_by_netlink().unwrap(), bound);
+            assert_eq!(listeners_in_proc(Protocol::Tcp).unwrap(), bound);
             assert_eq!(reachable_tcp_ports().unwrap(), [443, 8080].into());
-            assert_eq!(ports_in_proc(Protocol::Tcp, |address| address.is_loopback()).unwrap(), [80, 81].into());
         });
     }
 

@@ -89,12 +89,19 @@ pub const LASTING_BRAKE: u32 = 7;
 /// The version that added `Command::ConfirmGrant`.
 pub const CONFIRMED_GRANTS: u32 = 7;
 
+/// The version that added `x-env` of secrets and configs.
+pub const SECRET_VARIABLES: u32 = 7;
+
+/// The version that added `Command::NoteSignal`.
+pub const SIGNAL_EVENTS: u32 = 7;
+
 /// The version that a controller needs in order to store a spec with this feature.
 pub fn needed_for(feature: Feature) -> u32 {
     match feature {
         Feature::Probes | Feature::Hooks => PROBES,
         Feature::PlainContainers => PLAIN,
         Feature::SentFiles => SENT_FILES,
+        Feature::SecretVariables => SECRET_VARIABLES,
         Feature::ReplicaVolumes => MOVES,
         Feature::VolumeLabels => ANONYMOUS_VOLUMES,
         _ => FEATURES,

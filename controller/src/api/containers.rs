@@ -39,6 +39,7 @@ impl Containers for Api {
     type UsageHistoryStream = ReplyStream<wire::UsageHistoryResponse>;
 
     async fn kill(&self, request: Request<wire::KillRequest>) -> Reply<wire::KillResponse> {
+        let requester = requester(&request)?;
         let wire::KillRequest { targets, signal } = request.into_inner();
         let tasks = targets::running(&self.cluster.read(), &targets)?;
         // As in Docker, a plain container that a user kills is not restarted.
@@ -46,7 +47,9 @@ impl Containers for Api {
             let (service, change) = (task.service.clone(), ContainerChange::KeepStopped);
             self.cluster.change(Command::ChangeContainer { service, change }).await?;
         }
-        Ok(Response::new(kill::kill(&self.broker, &tasks, signal).await?))
+        let response = kill::kill(&self.broker, &tasks, signal.clone()).await?;
+        kill::record(&self.cluster, requester, &response.tasks, signal).await;
+        Ok(Response::new(response))
     }
 
     async fn set_paused(&self, request: Request<wire::SetPausedRequest>) -> Reply<wire::SetPausedResponse> {

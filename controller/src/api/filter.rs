@@ -74,7 +74,7 @@ impl Selection {
     }
 
     /// Resolves a name as a replica (`web.2`, which looks like no other kind of name), a service, a stack or a task id.
-    /// The first match in this order wins.
+    /// The first match in this order wins. `NAME/` is always a stack.
     pub fn named(state: &ClusterState, name: &str) -> Result<Self, FilterError> {
         let shown = || name.chars().take(MAX_NAME).collect();
         if name.len() > MAX_NAME {
@@ -84,9 +84,10 @@ impl Selection {
         let text = || Some(name.to_owned());
         let task = wire::Filter { task: text(), ..Default::default() };
         let service = wire::Filter { service: text(), ..Default::default() };
-        let stack = wire::Filter { stack: text(), ..Default::default() };
+        let stack = wire::Filter { stack: Some(name.trim_end_matches('/').to_owned()), ..Default::default() };
         let readings = match (name.contains('.'), name.contains('/')) {
             (true, _) => vec![task],
+            (false, true) if name.ends_with('/') => vec![stack],
             (false, true) => vec![service],
             (false, false) => vec![service, stack, task],
         };

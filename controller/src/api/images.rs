@@ -20,7 +20,7 @@ use futures::{
 };
 use roster_controller_core::state::ClusterState;
 use roster_model::{architecture::runs_any, id::NodeId, node::NodeState};
-use roster_proto::wire::{self, load_image_request::Part, request::Request};
+use roster_proto::wire::{self, failure::Kind, load_image_request::Part, request::Request};
 use tonic::{Status, Streaming};
 
 use self::{
@@ -60,7 +60,7 @@ pub(super) fn nodes(state: &ClusterState, names: &[String]) -> Result<Vec<NodeId
     Ok(nodes)
 }
 
-/// Pulls on one node per architecture first, so that the others can fetch the layers from it. Skips the
+/// Pulls on one node per architecture first, so that the others get the image from it. Skips the
 /// architectures that the image is not for, unless that leaves none.
 pub(super) async fn pull(
     state: &ClusterState,
@@ -70,9 +70,18 @@ pub(super) async fn pull(
     credentials: Option<wire::RegistryLogin>,
 ) -> Result<Images, Status> {
     checked(&reference)?;
-    let pull = |node, image: &str| {
+    let pull = |node, image: &str, digest: &str| {
         let (reference, credentials) = (reference.clone(), credentials.clone());
-        ask(broker, node, Request::ImagePull(wire::ImagePull { reference, image: image.to_owned(), credentials }))
+        ask(
+            broker,
+            node,
+            Request::ImagePull(wire::ImagePull {
+                reference,
+                image: image.to_owned(),
+                credentials,
+                digest: digest.to_owned(),
+            }),
+        )
     };
     let mut alike: BTreeMap<String, Vec<&NodeId>> = BTreeMap::new();
     for node in nodes {
@@ -88,13 +97,19 @@ pub(super) async fn pull(
     let mut answers = Answers::new();
     for nodes in alike.into_values() {
         let Some((first, others)) = nodes.split_first() else { continue };
-        let pulled = pull(*first, "").await;
-        if let Err(busy @ AskError::RegistryBusy { .. }) = pulled {
-            return Err(busy.into());
+        let pulled = pull(*first, "", "").await;
+        // The registry would give every node the same response.
+        if let Err(
+            refusal @ (AskError::RegistryBusy { .. }
+            | AskError::Failed { kind: Kind::NotFound | Kind::Precondition, .. }),
+        ) = pulled
+        {
+            return Err(refusal.into());
         }
+        let digest = resolve::pulled_digest(state, broker, first, &reference).await.unwrap_or_default();
         let image = pulled.iter().flatten().next().map(|image| image.id.clone()).unwrap_or_default();
         answers.push(pulled);
-        let others: Vec<_> = others.iter().map(|node| pull(*node, &image)).collect();
+        let others: Vec<_> = others.iter().map(|node| pull(*node, &image, &digest)).collect();
         answers.extend(join_all(others).await);
     }
     whole(answers)

@@ -1,10 +1,6 @@
 //! Default build arguments from `proxies.default` in Docker's `config.json`.
 
-use std::{
-    collections::BTreeMap,
-    env, fs, io,
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeMap, fs, io};
 
 use roster_dockerfile::PROXIES;
 use serde_json::Value;
@@ -13,9 +9,7 @@ use crate::error::Error;
 
 /// Adds each proxy in upper and lower case, unless `args` has it in either.
 pub(super) fn add_defaults(args: &mut BTreeMap<String, String>) -> Result<(), Error> {
-    let directory = env::var_os("DOCKER_CONFIG").map(PathBuf::from);
-    let directory = directory.or_else(|| Some(Path::new(&env::var_os("HOME")?).join(".docker")));
-    let Some(path) = directory.map(|directory| directory.join("config.json")) else { return Ok(()) };
+    let path = crate::registry::config_path();
     match fs::read(&path).and_then(|config| add_from(&config, args)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result.map_err(|error| Error::io(format!("cannot read the proxies in {}", path.display()), error)),

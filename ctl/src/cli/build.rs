@@ -59,9 +59,9 @@ pub struct IgnoredOptions {
 
 #[derive(Debug, Args)]
 pub struct Build {
-    /// The build context: a directory, or a git repository as URL.git#REF:DIR; - reads only a Dockerfile from standard
-    /// input [default: build the services of the Compose file in this directory]
-    #[arg(value_name = "DIR", value_hint = clap::ValueHint::DirPath)]
+    /// A service of the project, or the build context: a directory, or a git repository as URL.git#REF:DIR; - reads only a
+    /// Dockerfile from standard input [default: all services of the project]
+    #[arg(value_name = "SERVICE|DIR", value_hint = clap::ValueHint::DirPath)]
     pub folder: Option<PathBuf>,
     /// A name for the image; can be repeated
     #[arg(short, long = "tag", value_name = "NAME:TAG")]

@@ -9,6 +9,9 @@ use clap::{Arg, Command};
 
 use super::settings::HEADING;
 
+/// After the service, release 0.3.0 passed these options to the program.
+const ONLY_BEFORE_SERVICE: [&str; 2] = ["build", "no_tty"];
+
 /// Inserts `--` before the program's first argument if that could be taken for an option. `at` is the index of the
 /// subcommand.
 pub(super) fn mark(grammar: &Command, words: &mut Vec<OsString>, at: usize) {
@@ -20,8 +23,14 @@ pub(super) fn mark(grammar: &Command, words: &mut Vec<OsString>, at: usize) {
         return;
     };
     let may_be_service = command.get_name() == "run" && !name.contains([':', '@', '.']);
-    let of_service: Vec<&Arg> =
-        all.into_iter().filter(|arg| may_be_service && arg.get_help_heading() != Some(HEADING)).collect();
+    let of_service: Vec<&Arg> = all
+        .into_iter()
+        .filter(|arg| {
+            may_be_service
+                && arg.get_help_heading() != Some(HEADING)
+                && !ONLY_BEFORE_SERVICE.contains(&arg.get_id().as_str())
+        })
+        .collect();
     let start = skip_options(&of_service, words, target + 1, false);
     let is_option = |word: &OsString| word.as_encoded_bytes().starts_with(b"-") && word != "--";
     let asks_for_help = may_be_service && words.get(start).is_some_and(|word| word == "--help" || word == "-h");

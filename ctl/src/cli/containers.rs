@@ -5,8 +5,10 @@ use std::path::PathBuf;
 use clap::Args;
 use clap_complete::ArgValueCompleter;
 
-use super::values::{Moment, moment};
-use super::{Output, Revisions, Shape, Waiting};
+use super::{
+    Output, Reveal, Revisions, Shape, Waiting,
+    values::{Moment, moment},
+};
 use crate::complete;
 
 #[derive(Debug, Args)]
@@ -40,8 +42,8 @@ Examples:
   rctl restart web.2
   rctl restart hello --detach")]
 pub struct Restart {
-    /// Services, stacks, replicas, or task ids or id prefixes
-    #[arg(required = true, value_name = "TARGET", add = ArgValueCompleter::new(complete::targets))]
+    /// Services, stacks, replicas, or task ids or id prefixes [default: the project]
+    #[arg(value_name = "TARGET", add = ArgValueCompleter::new(complete::targets))]
     pub targets: Vec<String>,
     #[command(flatten)]
     pub waiting: Waiting,
@@ -57,8 +59,8 @@ Examples:
   rctl top web                    every replica
   rctl top -o json web.2")]
 pub struct Top {
-    /// A service, a stack, a replica, or a task id or id prefix
-    #[arg(required = true, value_name = "TARGET", add = ArgValueCompleter::new(complete::targets))]
+    /// A service, a stack, a replica, or a task id or id prefix [default: the project]
+    #[arg(value_name = "TARGET", add = ArgValueCompleter::new(complete::targets))]
     pub targets: Vec<String>,
     #[command(flatten)]
     pub output: Output,
@@ -148,6 +150,8 @@ pub struct Diff {
     #[arg(value_name = "REVISION[..REVISION]", conflicts_with = "failed")]
     #[arg(add = ArgValueCompleter::new(complete::revisions))]
     pub revisions: Option<Revisions>,
+    #[command(flatten)]
+    pub reveal: Reveal,
     /// Use the last failed container instead of the running one
     #[arg(long)]
     pub failed: bool,

@@ -12,6 +12,7 @@ use super::{
     aliases::{self, Answer},
     command_start,
 };
+use crate::render::screen;
 
 /// The command groups in `--help`. Every command is in exactly one.
 const GROUPS: [(&str, &[&str]); 7] = [
@@ -150,12 +151,19 @@ pub fn parse(mut words: Vec<OsString>) -> Result<Cli, Error> {
                 command_start::mark(&grammar, &mut words, at);
             }
             Some((count, Answer::Say(text))) => {
-                return Err(Error::raw(ErrorKind::InvalidSubcommand, aliases::say(text, &words[at..], count) + "\n"));
+                return Err(Error::raw(ErrorKind::InvalidSubcommand, hint(&aliases::say(text, &words[at..], count))));
             }
             None => return Err(trim_suggestions(error)),
         }
     }
     Err(Error::raw(ErrorKind::InvalidSubcommand, "there is no such command: `rctl --help` lists the commands\n"))
+}
+
+/// Wraps the text for the terminal, leaving room for the prefix that clap adds.
+fn hint(text: &str) -> String {
+    screen::width()
+        .map_or_else(|| text.to_owned(), |width| screen::wrap(text, width.saturating_sub("error: ".len()), "  "))
+        + "\n"
 }
 
 /// Names the equivalent if the command `name` was given another tool's option.
@@ -167,7 +175,7 @@ fn option_hint(error: &Error, name: Option<&OsString>) -> Option<Error> {
         let name = name?.to_str()?;
         aliases::OPTIONS.iter().find(|(command, options, _)| *command == name && options.contains(&option.as_str()))?.2
     };
-    Some(Error::raw(ErrorKind::UnknownArgument, format!("there is no `{option}`: {hint}\n")))
+    Some(Error::raw(ErrorKind::UnknownArgument, self::hint(&format!("there is no `{option}`: {hint}"))))
 }
 
 /// The index of the command's first word, after the program name and any global options.

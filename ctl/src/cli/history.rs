@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use clap_complete::ArgValueCompleter;
 
-use super::{ComposeOptions, ForceUpdate, Kind, Output, Waiting};
+use super::{ComposeOptions, ForceUpdate, Kind, Output, Reveal, Waiting};
 use crate::complete;
 
 pub(super) const HISTORY: &str = "\
@@ -45,8 +45,8 @@ Examples:
 
 #[derive(Debug, Args)]
 pub struct Why {
-    /// A stack, a service, a replica, a task id, or a node; with --file, one of its services [default: all of them]
-    #[arg(required_unless_present = "files", add = ArgValueCompleter::new(complete::targets_and_nodes))]
+    /// A stack, a service, a replica, a task id, or a node; with --file, one of its services [default: the project]
+    #[arg( add = ArgValueCompleter::new(complete::targets_and_nodes))]
     pub target: Option<String>,
     /// The type of TARGET, if the name is ambiguous
     #[arg(long = "type", value_enum, value_name = "KIND", conflicts_with = "files")]
@@ -69,6 +69,8 @@ pub struct History {
     #[arg(requires = "stack", add = ArgValueCompleter::new(complete::revisions))]
     pub revision: Option<u32>,
     #[command(flatten)]
+    pub reveal: Reveal,
+    #[command(flatten)]
     pub output: Output,
 }
 
@@ -80,6 +82,8 @@ pub struct Rollback {
     /// The revision number in `rctl history`
     #[arg(value_parser = clap::value_parser!(u32).range(1..), add = ArgValueCompleter::new(complete::revisions))]
     pub revision: Option<u32>,
+    #[command(flatten)]
+    pub reveal: Reveal,
     /// Also remove the stack's services that this revision did not have
     #[arg(long)]
     pub prune: bool,
@@ -90,4 +94,7 @@ pub struct Rollback {
     /// Print neither the plan nor progress
     #[arg(short, long)]
     pub quiet: bool,
+    /// Only show the plan; exit with 2 if there are changes
+    #[arg(long, conflicts_with = "quiet")]
+    pub dry_run: bool,
 }

@@ -45,6 +45,8 @@ TARGET is a service (its first running replica), a replica (web.2) or a task id.
 environment, user, limits and security settings. Signals and terminal resizes are forwarded; a third Ctrl-C in a row \
 kills a program that does not react.
 
+On a terminal, a service gets -it by default. In a script, pass input with -i.
+
 If the connection breaks or rctl exits, the program and its children are killed. To keep it running, press the detach \
 keys (ctrl-p, then ctrl-q) or start it with -d; its output is then discarded.
 
@@ -53,7 +55,7 @@ Exit codes: the program's own; 128 plus the number of the signal that killed it;
 
 Examples:
   rctl exec web ls -l /etc
-  rctl exec -it web.2 sh
+  rctl exec web.2 sh
   rctl exec -d web.2 ./reindex --all
   rctl exec -i db.1 -- psql -U app < dump.sql
   rctl exec -u root -w /tmp -e DEBUG=1 web ./check";
@@ -65,6 +67,9 @@ pub struct Exec {
     /// Return as soon as the program has started; its output is discarded, and -i has no effect
     #[arg(short, long)]
     pub detach: bool,
+    /// Pass standard input, but allocate no terminal, as in Compose
+    #[arg(short = 'T', long, alias = "no-TTY", conflicts_with = "tty")]
+    pub no_tty: bool,
     #[command(flatten)]
     pub leaving: DetachOptions,
     /// A service, a replica, or a task id or id prefix
@@ -109,9 +114,15 @@ pub struct Run {
     /// Print the container's ID or the task's name, and return once it is running
     #[arg(short, long)]
     pub detach: bool,
+    /// Pass standard input, but allocate no terminal, as in Compose
+    #[arg(short = 'T', long, alias = "no-TTY", conflicts_with = "tty")]
+    pub no_tty: bool,
     /// For a service with a volume for each replica: the replica whose volumes to mount
     #[arg(long, value_name = "N")]
     pub replica: Option<u32>,
+    /// For a service of the project: use its edited sources [default on a terminal, if it has `build`]
+    #[arg(long)]
+    pub build: bool,
     #[command(flatten)]
     pub process: Process,
     #[command(flatten)]

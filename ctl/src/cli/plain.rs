@@ -51,8 +51,8 @@ pub struct Start {
     pub leaving: DetachOptions,
     #[command(flatten)]
     pub waiting: Waiting,
-    /// Containers, services or stacks
-    #[arg(required = true, value_name = "TARGET", add = ArgValueCompleter::new(complete::targets))]
+    /// Containers, services or stacks [default: the project]
+    #[arg(value_name = "TARGET", add = ArgValueCompleter::new(complete::targets))]
     pub targets: Vec<String>,
 }
 
@@ -70,8 +70,8 @@ pub struct Stop {
     /// For containers: the grace period in seconds [default: 10]
     #[arg(short, long, alias = "timeout", value_name = "SECONDS")]
     pub time: Option<u32>,
-    /// Containers, services or stacks
-    #[arg(required = true, value_name = "TARGET", add = ArgValueCompleter::new(complete::targets))]
+    /// Containers, services or stacks [default: the project]
+    #[arg(value_name = "TARGET", add = ArgValueCompleter::new(complete::targets))]
     pub targets: Vec<String>,
 }
 

@@ -84,9 +84,9 @@ pub struct RolloutStatus {
     #[arg(short, long, value_name = "BOOL", default_value_t = true, default_missing_value = "true")]
     #[arg(num_args = 0..=1, require_equals = true, action = ArgAction::Set)]
     pub watch: bool,
-    /// How long to follow the update, such as 90s or 5m; 0 follows forever
-    #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = duration)]
-    pub timeout: Duration,
+    /// How long to follow the update, such as 90s or 5m; 0 follows forever [default: as for `rctl apply`]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub timeout: Option<Duration>,
     #[command(flatten)]
     pub output: Output,
 }

@@ -58,6 +58,9 @@ pub struct Ps {
     /// Only tasks of this node
     #[arg(long, add = ArgValueCompleter::new(complete::nodes))]
     pub node: Option<String>,
+    /// For `compose ps`: on a terminal, default to the project
+    #[arg(long, hide = true)]
+    pub compose: bool,
     #[command(flatten)]
     pub listing: Listing,
 }
@@ -99,8 +102,8 @@ pub struct Inspect {
 
 #[derive(Debug, Args)]
 pub struct Logs {
-    /// Stacks, services, replicas, or task ids or id prefixes, even removed ones
-    #[arg(required = true, value_name = "TARGET", add = ArgValueCompleter::new(complete::targets))]
+    /// Stacks, services, replicas, or task ids or id prefixes, even removed ones [default: the project]
+    #[arg(value_name = "TARGET", add = ArgValueCompleter::new(complete::targets))]
     pub targets: Vec<String>,
     /// Show the logs of the replica's last failed container
     #[arg(long)]
@@ -120,7 +123,7 @@ pub struct Logs {
     /// Keep printing new lines
     #[arg(short, long)]
     pub follow: bool,
-    /// Only lines since this time: 10m (ago), 2026-01-31T12:00:00Z, or without the Z in the local time zone
+    /// Only lines since this time: 10m (ago), 22:00, 2026-01-31T12:00:00Z, or without the Z in the local time zone
     #[arg(long, value_name = "WHEN", value_parser = moment)]
     pub since: Option<Moment>,
     /// Only lines up to this time; --follow stops there
@@ -132,6 +135,9 @@ pub struct Logs {
     /// Prefix each line with its timestamp
     #[arg(short, long)]
     pub timestamps: bool,
+    /// Do not prefix lines with their replica's name
+    #[arg(long)]
+    pub no_log_prefix: bool,
 }
 
 fn pattern(text: &str) -> Result<String, PatternError> {

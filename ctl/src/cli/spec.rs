@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 use roster_compose::Options;
 
-use super::Kept;
+use super::{Kept, Reveal};
 
 #[derive(Debug, Args)]
 pub struct Files {
@@ -40,12 +40,19 @@ pub struct ComposeOptions {
 }
 
 #[derive(Debug, Args)]
+// After -f, the first argument is a service.
+#[command(mut_arg("named", |named| named.conflicts_with(clap::builder::Resettable::Reset)))]
 pub struct SpecFile {
     #[command(flatten)]
     pub files: Files,
+    /// Only these services, and their dependencies that are not deployed yet. FILE can be omitted before them
+    #[arg(value_name = "SERVICE")]
+    pub services: Vec<String>,
+    #[command(flatten)]
+    pub reveal: Reveal,
 
     /// Also remove the stack's services that are not in the file
-    #[arg(long)]
+    #[arg(long, alias = "remove-orphans")]
     pub prune: bool,
 
     /// Send the files of relative bind mounts to the nodes, as `x-send: true` does

@@ -12,7 +12,7 @@ use crate::{complete, render::Filter};
 
 pub(super) const EVENTS: &str = "\
 Shows the last 1000 events, oldest first; with --since, also older ones, including those of removed objects. All \
-controllers retain the last 100000. An event that repeats within ten minutes is shown once, at its last time and with \
+controllers retain the last 100000. An event that keeps repeating is shown once, at its last time and with \
 its count. In JSON, each event has a `cursor`: pass it to --since to get the following events, with no duplicates and \
 no gaps.
 
@@ -21,7 +21,7 @@ Examples:
   rctl events -f --since 1m
   rctl events --since 12h --severity error
   rctl events --since 2h --until 1h shop    even if the stack was removed
-  rctl events --search ann                  what this user did
+  rctl events --filter user=ann             what this user did
   rctl events --filter action=scale
   rctl events -f -o json web
   rctl events -o json --since 4711.2        the events after that cursor";

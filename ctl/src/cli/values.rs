@@ -57,9 +57,19 @@ pub(super) fn moment(text: &str) -> Result<Moment, String> {
     {
         return Ok(Moment::At(at.timestamp()));
     }
+    if let Ok(time) = text.parse::<jiff::civil::Time>()
+        && text.contains(':')
+    {
+        return last_occurrence(time, &jiff::Zoned::now()).map(Moment::At).map_err(|error| error.to_string());
+    }
     duration(text)
         .map(Moment::Ago)
-        .map_err(|_| "write how long ago (10m, 2h) or a time (2026-01-31T12:00:00Z, 2026-01-31)".to_owned())
+        .map_err(|_| "write how long ago (10m, 2h) or a time (22:00, 2026-01-31T12:00:00Z, 2026-01-31)".to_owned())
+}
+
+fn last_occurrence(time: jiff::civil::Time, now: &jiff::Zoned) -> Result<jiff::Timestamp, jiff::Error> {
+    let day = if time <= now.time() { now.clone() } else { now.yesterday()? };
+    Ok(day.with().time(time).build()?.timestamp())
 }
 
 /// Number of lines from the end of a log; `None` means all.
@@ -119,6 +129,9 @@ mod tests {
             assert!(matches!(moment(local), Ok(Moment::At(_))), "{local}");
         }
         assert!(moment("yesterday").is_err());
+        let morning = "2026-01-31T08:00+01:00[+01:00]".parse().unwrap();
+        let last = |time: &str| last_occurrence(time.parse().unwrap(), &morning).unwrap().to_string();
+        assert_eq!([last("07:30"), last("22:00")], ["2026-01-31T06:30:00Z", "2026-01-30T21:00:00Z"]);
         assert_eq!("3..5".parse(), Ok(Revisions { before: 3, after: Some(5) }));
         assert_eq!("3".parse(), Ok(Revisions { before: 3, after: None }));
         assert_eq!("3..".parse(), Ok(Revisions { before: 3, after: None }));

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, env, fs, path::Path};
 
 use roster_client::ConnectOptions;
 use roster_compose::{
-    Builds, Options,
+    Builds,
     build_spec::{self, BuildSpec, Dockerfile, Named},
 };
 use roster_model::{
@@ -14,15 +14,16 @@ use roster_model::{
 };
 
 use super::{
+    apply::sources::Sources,
     distribution::{report_distribution, warn_of},
-    registry, write_out,
+    project, registry, write_out,
 };
 use crate::{
     build::{self, Screen, input},
     cli::{Build, StepNetwork},
     error::{Error, Outcome},
     registry::GivenLogins,
-    render::list::short,
+    render::{list::short, notice, screen},
 };
 
 /// The controller's limit for all secrets of a build together.
@@ -74,6 +75,9 @@ pub(super) async fn services(
         if choices.unnamed {
             recipe.names.clear();
         }
+        if !quiet {
+            anstream::eprintln!("Building {service}");
+        }
         let built = build::build(
             &mut client,
             &recipe,
@@ -98,10 +102,11 @@ pub(super) async fn services(
     Ok(())
 }
 
-/// Builds the services of the Compose file in the current directory.
-async fn of_file(args: &Build, connect_options: &ConnectOptions) -> Result<Outcome, Error> {
-    let needs_directory = !args.tags.is_empty() || args.file.is_some() || args.target.is_some();
-    if needs_directory
+/// Whether the options describe a build, which the Compose file does for a service.
+fn needs_directory(args: &Build) -> bool {
+    !args.tags.is_empty()
+        || args.file.is_some()
+        || args.target.is_some()
         || !args.labels.is_empty()
         || !args.secrets.is_empty()
         || !args.ssh.is_empty()
@@ -112,15 +117,39 @@ async fn of_file(args: &Build, connect_options: &ConnectOptions) -> Result<Outco
         || args.network.is_some()
         || args.shm_size.is_some()
         || args.iidfile.is_some()
+}
+
+/// Whether the argument names a service of the project. For scripts, a directory of the same name takes precedence.
+fn is_service(args: &Build, directory: &Path) -> bool {
+    let name = directory.to_string_lossy();
+    if needs_directory(args)
+        || !project::current_if_readable().is_some_and(|project| project.services.contains_key(&*name))
     {
+        return false;
+    }
+    let is_directory = directory.join("Dockerfile").is_file() && screen::width().is_none();
+    if is_directory {
+        notice::note(&format!("this builds the directory {name}; `rctl apply {name}` builds and deploys the service"));
+    }
+    !is_directory
+}
+
+/// Builds these services of the project, or all of them.
+async fn of_file(args: &Build, names: &[String], connect_options: &ConnectOptions) -> Result<Outcome, Error> {
+    if needs_directory(args) {
         return Err(Error::Usage("specify the build context directory, such as . for the current one".to_owned()));
     }
-    if Path::new("Dockerfile").is_file() && !roster_compose::is_here() {
+    if names.is_empty() && Path::new("Dockerfile").is_file() && !roster_compose::is_here() {
         return Err(Error::Usage("there is no Compose file here: `rctl build .` builds the Dockerfile".to_owned()));
     }
-    let options = Options { environment: Options::process_environment(), ..Options::default() };
-    let mut loaded = roster_compose::load(&[] as &[&Path], &options)?;
-    super::warn(&loaded.warnings);
+    let mut sources = Sources::load(&[], project::compose_options(), names)?;
+    sources.drop_unselected();
+    let mut loaded = sources.loaded;
+    if let [name] = names
+        && loaded.builds.is_empty()
+    {
+        return Err(Error::Refused(format!("service {name} has no `build`; `rctl build ./{name}` builds a directory")));
+    }
     if loaded.builds.is_empty() {
         return Err(Error::Refused(
             "no service of the Compose file has `build`; to build a directory, specify it".to_owned(),
@@ -148,7 +177,10 @@ async fn of_file(args: &Build, connect_options: &ConnectOptions) -> Result<Outco
 }
 
 pub(super) async fn run(args: Build, connect_options: &ConnectOptions) -> Result<Outcome, Error> {
-    let Some(directory) = &args.folder else { return of_file(&args, connect_options).await };
+    let Some(directory) = &args.folder else { return of_file(&args, &[], connect_options).await };
+    if is_service(&args, directory) {
+        return of_file(&args, &[directory.display().to_string()], connect_options).await;
+    }
     let recipe = recipe(&args, directory)?;
     if args.push && recipe.names.is_empty() {
         return Err(Error::Usage("--push needs a name: set one with --tag".to_owned()));

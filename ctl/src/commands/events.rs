@@ -10,7 +10,7 @@ use roster_model::{event::Severity, time::Timestamp};
 use roster_proto::{call, wire};
 use roster_views::event::{Placed, PlacedView};
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::now;
 use crate::{
@@ -34,7 +34,8 @@ pub(super) async fn run(mut args: Events, client: &mut Client) -> Result<Outcome
     if span.since.zip(span.until).is_some_and(|(since, until)| since > until) {
         return Err(Error::Usage("--until is before --since: there can be no event between them".to_owned()));
     }
-    filter::chosen(&args.filter, &[document(&BTreeMap::<String, String>::new())]).map_err(Error::Usage)?;
+    filter::chosen(&args.filter, &[with_docker_fields(document(&BTreeMap::<String, String>::new()))])
+        .map_err(Error::Usage)?;
     args.follow &= span.until.is_none_or(|until| until > now.0);
     let over = span.until.filter(|_| args.follow).map(|until| Duration::from_micros(until - now.0));
     // Fetch past events in a separate, finite stream, so that the last few can be picked out. JSON and YAML get all of
@@ -246,13 +247,31 @@ fn document(view: &impl Serialize) -> Value {
     Value::Object(all)
 }
 
+/// Adds the fields that the filters of `docker events` name.
+fn with_docker_fields(mut event: Value) -> Value {
+    let text = |field: &str| event[field].as_str().unwrap_or_default();
+    let name = text("message").split(' ').next();
+    let container = if event["task"].is_null() {
+        json!([])
+    } else {
+        json!([text("task"), text("service"), text("service").rsplit('/').next(), name])
+    };
+    let action = match text("action") {
+        action @ ("complete" | "fail" | "oom") => json!([action, "die"]),
+        action @ ("healthy" | "unhealthy") => json!([action, "health_status"]),
+        action => json!([action]),
+    };
+    (event["container"], event["event"]) = (container, action);
+    event
+}
+
 fn is_wanted(args: &Events, event: &Placed) -> Result<bool, Error> {
     // An older controller does not search.
     let is_found = args.search.as_ref().is_none_or(|search| event.event.contains(&search.to_lowercase()));
     if !is_found || Some(event.event.severity()) < args.severity {
         return Ok(false);
     }
-    let document = document(&PlacedView::from(event));
+    let document = with_docker_fields(document(&PlacedView::from(event)));
     filter::chosen(&args.filter, &[document]).map(|chosen| chosen == [true]).map_err(Error::Usage)
 }
 

@@ -2,7 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use roster_client::{Client, ConnectOptions, all, apply::Wanted, force};
+use roster_client::{
+    Client, ConnectOptions, all,
+    apply::{Wanted, request_plan},
+    force,
+};
 use roster_model::{
     collect::CollectBTree,
     report::{Revision, ServiceView, StackPlan},
@@ -31,12 +35,13 @@ pub(super) async fn list(args: History, client: &mut Client) -> Result<Outcome, 
     let mut revisions: Vec<Revision> = all(answer?.into_inner().revisions)?;
     if let Some(number) = args.revision {
         revisions.retain(|revision| revision.number == number);
-        let Some(revision) = revisions.first() else {
+        let Some(revision) = revisions.first_mut() else {
             return Err(Error::Refused(format!(
                 "stack {stack} has no revision {number}: `rctl history {stack}` lists them"
             )));
         };
-        let document = args.output.output.document(&RevisionInfo::from(revision));
+        let document = args.output.output.document(&RevisionInfo::from(&*revision));
+        args.reveal.redact(&mut revision.changes);
         write_out(&document.unwrap_or_else(|| history::one(revision, now())))?;
         return Ok(Outcome::Done);
     }
@@ -55,8 +60,9 @@ pub(super) async fn diff(args: Diff, client: &mut Client) -> Result<Outcome, Err
     let answer =
         client.compare_revisions(request).await.map_err(|status| unknown(status, "compare revisions"))?.into_inner();
     let changes = answer.changes.ok_or_else(|| Error::Refused("the controller's response is empty".to_owned()))?;
-    let changes = StackPlan::try_from(changes)?;
+    let mut changes = StackPlan::try_from(changes)?;
     let document = args.output.output.document(&DifferenceInfo::new(answer.before, answer.after, &changes));
+    args.reveal.redact(&mut changes.services);
     write_out(&document.unwrap_or_else(|| history::difference(answer.before, answer.after, &changes)))?;
     Ok(Outcome::Done)
 }
@@ -73,7 +79,13 @@ async fn only_stack(client: &mut Client, typed: &str) -> Result<String, Error> {
 
 pub(super) async fn roll_back(args: Rollback, client: &mut Client, options: &ConnectOptions) -> Result<Outcome, Error> {
     let wanted = Wanted::Earlier(wire::EarlierStack { stack: args.stack, revision: args.revision.unwrap_or_default() });
-    let carried = apply::plan_and_apply(client, &wanted, args.prune, args.quiet, async |_| {}).await?;
+    if args.dry_run {
+        let plan = request_plan(client, &wanted, args.prune).await?;
+        write_out(&apply::plan_text(&plan, args.reveal))?;
+        return Ok(if plan.changes_anything() { Outcome::Changes } else { Outcome::Done });
+    }
+    let carried =
+        apply::plan_and_apply(client, &wanted, args.prune, (!args.quiet).then_some(args.reveal), async |_| {}).await?;
     let services = carried.1.services.iter().map(|it| it.service.clone()).collect_set();
     force::updates(args.force.force, services, options, apply::converged(client, carried, args.waiting, args.quiet))
         .await

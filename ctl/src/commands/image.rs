@@ -44,7 +44,7 @@ pub(super) async fn run(args: Image, client: &mut Client, options: &ConnectOptio
             load(&file, nodes, Some(import), client).await?;
         }
         Image::Pull { reference, nodes } => {
-            let credentials = for_image(&reference)?;
+            let credentials = for_image(&reference);
             let request = wire::PullImageRequest { reference: reference.clone(), nodes: nodes.nodes, credentials };
             for image in super::registry::pull(client, request).await? {
                 write_out(&format!("pulled {reference} on {}\n", image.node))?;

@@ -1,9 +1,11 @@
 //! `ps`, `services`.
 
-use roster_client::{Client, ConnectOptions, all, lookup};
+use roster_client::{Client, ConnectOptions, all, diagnosis, lookup};
 use roster_model::{
+    cause::Cause,
     report::{RolloutHold, ServiceView},
-    task::Task,
+    service_state::Problem,
+    task::{Task, TaskState},
     time::Timestamp,
 };
 use roster_proto::wire;
@@ -13,14 +15,14 @@ use super::{fault, node_list::problems_behind, note_if_empty, now, print_listing
 use crate::{
     cli::{Ps, Services},
     error::{Error, Outcome},
-    render::{self, list, rollout},
+    render::{self, list, rollout, screen, table::clean},
 };
 
 pub(super) async fn tasks(mut args: Ps, client: &mut Client, options: &ConnectOptions) -> Result<Outcome, Error> {
     let filters: Result<Vec<_>, _> = args.listing.filter.iter().map(|filter| filter.for_tasks()).collect();
     args.listing.filter = filters.map_err(Error::Usage)?.concat();
     let readings = args.target.as_deref().map_or_else(|| vec![wire::Filter::default()], lookup::readings);
-    let (_, answer) =
+    let (filter, answer) =
         lookup::first_that_exists(readings, |filter| {
             let client = client.clone();
             let filter = wire::Filter { node: args.node.clone(), ..filter };
@@ -29,7 +31,9 @@ pub(super) async fn tasks(mut args: Ps, client: &mut Client, options: &ConnectOp
             }
         })
         .await?;
-    let tasks: Vec<Task> = all(answer.tasks)?;
+    let mut tasks: Vec<Task> = all(answer.tasks)?;
+    let preparations =
+        if args.listing.is_for_people() { preparations(client, filter, &mut tasks).await? } else { Vec::new() };
     note_if_empty(&args.listing, &tasks, "no tasks; `rctl services` shows how many are wanted");
     let node_problems =
         if args.listing.is_for_people() { problems_behind(client, &tasks).await } else { String::new() };
@@ -37,6 +41,7 @@ pub(super) async fn tasks(mut args: Ps, client: &mut Client, options: &ConnectOp
     print_listing(&args.listing, tasks, |task| TaskView::from(task), |tasks, wide| list::tasks(tasks, wide, now()))?;
     if args.listing.is_for_people() {
         anstream::eprint!("{node_problems}");
+        preparations.iter().for_each(|line| anstream::eprintln!("{}", screen::wrapped(line)));
         copies::print(&waiting, options).await;
         for warning in &answer.warnings {
             anstream::eprintln!("{}", render::problem(&format!("warning: {warning}")));
@@ -56,6 +61,38 @@ pub(super) async fn tasks(mut args: Ps, client: &mut Client, options: &ConnectOp
         }
     }
     Ok(Outcome::Done)
+}
+
+/// Lines about downloads, and about updates that have failed before they had a task. A task whose image is arriving
+/// loses the error of an earlier attempt.
+async fn preparations(client: &Client, filter: wire::Filter, tasks: &mut [Task]) -> Result<Vec<String>, Error> {
+    let services: Vec<ServiceView> =
+        match roster_client::services(client, wire::ListServicesRequest { filter: Some(filter), containers: true })
+            .await
+        {
+            // It was removed just now.
+            Err(status) if status.code() == tonic::Code::NotFound => Vec::new(),
+            listed => all(listed?.services)?,
+        };
+    let downloads = diagnosis::service_downloads(client, &services, tasks).await;
+    for task in tasks.iter_mut().filter(|task| task.status.state == TaskState::Preparing) {
+        if let (Some(Cause::ImageUnavailable { image, .. }), Some(node)) = (&task.status.cause, &task.node)
+            && downloads.iter().any(|download| {
+                download.node == node.as_str()
+                    && download.bytes_per_second > 0
+                    && diagnosis::is_download_of(download, image)
+            })
+        {
+            task.status.cause = Some(Cause::Pulling { image: image.clone() });
+        }
+    }
+    let failed =
+        services.iter().filter(|view| view.assessment.problem == Some(Problem::UpdateFailed) && view.updated == 0);
+    Ok(downloads
+        .iter()
+        .map(render::diagnosis::download)
+        .chain(failed.map(|view| clean(&list::service_line(view, &[]))))
+        .collect())
 }
 
 pub(super) async fn services(args: Services, client: &mut Client) -> Result<Outcome, Error> {

@@ -4,10 +4,12 @@ mod attach;
 mod attend;
 mod copy;
 mod debug;
+mod edited_sources;
 mod exec;
 mod output;
 mod run;
 mod session;
+mod streams;
 
 pub(super) use self::{
     attach::run as attach,

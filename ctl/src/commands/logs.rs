@@ -4,7 +4,7 @@ mod unfinished;
 
 use std::{
     collections::BTreeMap,
-    io::{self, Write},
+    io::{self, IsTerminal, Write},
     sync::Mutex,
 };
 
@@ -19,7 +19,11 @@ use super::now;
 use crate::{
     cli::{Logs, Moment},
     error::{Error, Outcome},
-    render::{style, table::clean},
+    render::{
+        notice, screen,
+        style::{self, FAINT},
+        table::clean,
+    },
 };
 
 /// Whether the filter selects one task or one plain container, whose lines need no prefix. Also explains why a service
@@ -64,7 +68,9 @@ pub(super) async fn run(args: Logs, client: &mut Client) -> Result<Outcome, Erro
     }
     let is_coloured = |choice| choice != ColorChoice::Never;
     let printer = Mutex::new(Printer {
-        prefixed,
+        prefixed: prefixed && !args.no_log_prefix,
+        marks_ends: attempts == Attempts::All && (prefixed || io::stderr().is_terminal()),
+        is_terminal: [io::stdout().is_terminal(), io::stderr().is_terminal()],
         timestamps: args.timestamps,
         is_coloured: [AutoStream::choice(&io::stdout()), AutoStream::choice(&io::stderr())].map(is_coloured),
         colours: BTreeMap::new(),
@@ -96,6 +102,9 @@ struct Printer {
     timestamps: bool,
     /// For stdout and stderr.
     is_coloured: [bool; 2],
+    is_terminal: [bool; 2],
+    /// The output may have several containers of a replica, and need not be their unchanged bytes.
+    marks_ends: bool,
     /// The colour of each replica, assigned in the order of their first lines.
     colours: BTreeMap<String, Style>,
     unfinished: Unfinished,
@@ -105,7 +114,7 @@ impl Printer {
     /// A container's stderr goes to rctl's stderr, as in Docker. Consecutive lines of one stream take one write.
     fn print(&mut self, batch: &wire::LogBatch) -> io::Result<()> {
         for gap in &batch.gaps {
-            anstream::eprintln!("{}note:{:#} {}", style::BUSY, style::BUSY, clean(gap));
+            notice::note(gap);
         }
         let (mut text, mut is_stderr) = (Vec::new(), false);
         for run in &batch.runs {
@@ -122,15 +131,24 @@ impl Printer {
                 if place != Place::GoesOn {
                     text.extend_from_slice(prefixes[usize::from(is_stderr)].as_bytes());
                     if self.timestamps {
-                        write!(text, "{} ", Timestamp(line.nanos / 1000))?;
+                        write!(text, "{} ", screen::local_times(&Timestamp(line.nanos / 1000).to_string()))?;
                     }
                 }
-                // The container's bytes stay unchanged; only the prefix is coloured.
-                text.extend_from_slice(&line.line);
+                match self.is_terminal[usize::from(is_stderr)] {
+                    true => text.extend_from_slice(&screen::only_colours(&line.line)),
+                    false => text.extend_from_slice(&line.line),
+                }
                 text.extend((!line.partial).then_some(b'\n'));
             }
         }
-        write(is_stderr, &mut text)
+        write(is_stderr, &mut text)?;
+        if self.marks_ends {
+            for end in &batch.ends {
+                let is_in_line = self.unfinished.place("", true, false) == Place::AfterAnother;
+                anstream::eprintln!("{}{FAINT}--- {}{FAINT:#}", if is_in_line { "\n" } else { "" }, clean(&end.text));
+            }
+        }
+        Ok(())
     }
 
     /// Ends a last line that has no newline, unless the output is one container's, unchanged.

@@ -92,7 +92,7 @@ pub(super) async fn create(
             let nodes = settings.node.iter().cloned().collect();
             registry::pull(
                 &client,
-                wire::PullImageRequest { reference: image.to_owned(), nodes, credentials: for_image(image)? },
+                wire::PullImageRequest { reference: image.to_owned(), nodes, credentials: for_image(image) },
             )
             .await?;
             containers.create(request).await

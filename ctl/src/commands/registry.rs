@@ -7,7 +7,7 @@ use roster_proto::wire::{self, RegistryLogin, image_pushed::Pushed};
 use roster_views::image::FoundView;
 use tonic::Status;
 
-use super::{print_listing, unknown, write_out};
+use super::{downloads, print_listing, unknown, write_out};
 use crate::{
     cli::{Login, Logout, Push, Search},
     error::{Error, Outcome},
@@ -67,7 +67,7 @@ pub(super) async fn push(args: Push, options: &ConnectOptions) -> Result<Outcome
 
 /// Pushes an image and returns the line to print.
 pub(super) async fn send(reference: String, node: Option<String>, options: &ConnectOptions) -> Result<String, Error> {
-    let credentials = for_image(&reference)?;
+    let credentials = for_image(&reference);
     let request = wire::PushImageRequest { reference: reference.clone(), node: node.unwrap_or_default(), credentials };
     let library = roster_client::library(options).await?;
     let attempt = || async {
@@ -87,12 +87,13 @@ pub(super) async fn send(reference: String, node: Option<String>, options: &Conn
 }
 
 pub(super) async fn pull(client: &Client, request: wire::PullImageRequest) -> Result<Vec<wire::ImageInfo>, Error> {
-    Ok(images::pull(client, request, notice::print).await?)
+    let image = [request.reference.clone()];
+    Ok(downloads::during(client, &image, images::pull(client, request, notice::print)).await??)
 }
 
 pub(super) async fn search(args: Search, options: &ConnectOptions) -> Result<Outcome, Error> {
     let Search { term, limit, listing } = args;
-    let request = wire::SearchImagesRequest { credentials: for_image(&term)?, term, limit };
+    let request = wire::SearchImagesRequest { credentials: for_image(&term), term, limit };
     let found = roster_client::library(options).await?.search(request).await;
     let found = found.map_err(|status| unknown(status, "search registries"))?.into_inner().images;
     print_listing(&listing, found, |image| FoundView::from(image), list::found)?;

@@ -33,7 +33,11 @@ pub(super) async fn run(args: Rollout, client: &mut Client, options: &ConnectOpt
     }
 }
 
-async fn change(client: &mut Client, target: &str, action: Action) -> Result<(Version, BTreeSet<ServiceId>), Error> {
+pub(super) async fn change(
+    client: &mut Client,
+    target: &str,
+    action: Action,
+) -> Result<(Version, BTreeSet<ServiceId>), Error> {
     let request = wire::ChangeRolloutRequest { target: target.to_owned(), action: action.into() };
     let answer = client.change_rollout(request).await;
     let answer = answer.map_err(|status| unknown(status, "pause, resume or undo updates"))?.into_inner();
@@ -77,7 +81,7 @@ async fn status(args: RolloutStatus, client: &mut Client) -> Result<Outcome, Err
     let mut end = Ok(Outcome::Done);
     if args.watch {
         let goal = Goal { version, services: services.clone(), gone: BTreeSet::new() };
-        let waiting = Waiting { detach: false, timeout: args.timeout, settle: None };
+        let waiting = Waiting { timeout: args.timeout, ..Waiting::default() };
         end = converge::wait(client, goal, waiting, is_document).await;
     }
     let views = if args.watch { target_services(client, name).await?.1 } else { before };

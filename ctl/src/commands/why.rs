@@ -5,12 +5,12 @@ mod node;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use roster_client::{Client, ConnectOptions, all, lookup};
+use roster_client::{Client, ConnectOptions, all, diagnosis, lookup};
 use roster_model::{
     choice::Choice,
     collect::CollectBTree,
     id::ServiceId,
-    report::{Event, Revision, Subject},
+    report::{Event, Revision, ServiceView, Subject},
     task::Task,
 };
 use roster_proto::wire;
@@ -20,7 +20,7 @@ use super::{node_list::problems_behind, now, volume::copies, write_out};
 use crate::{
     cli::{Kind, Why},
     error::{Error, Outcome},
-    render::why,
+    render::{self, notice, screen, why},
 };
 
 /// The number of recent events shown.
@@ -76,15 +76,48 @@ where
     }
     known.choices = choices(client, filter.clone()).await?;
     let autoscales = known.services.iter().any(|view| view.spec.autoscale.is_some());
-    known.events = events(client, filter, autoscales).await?;
+    known.events = events(client, filter.clone(), autoscales).await?;
     let asked_about = known.tasks.iter().map(|task| &task.service);
     let services = asked_about.chain(known.services.iter().map(|view| &view.id)).cloned().collect_set();
     known.revision = revision(client, services).await?;
-    write_out(&format.document(&WhyView::from(&known)).unwrap_or_else(|| why::why(&known, now())))?;
+    match format.document(&WhyView::from(&known)) {
+        Some(document) => write_out(&document)?,
+        None => {
+            write_out(&screen::wrapped(&(why::why(&known, now()) + &diagnose(client, filter, &known.tasks).await?)))?
+        }
+    }
     let node_problems = problems_behind(client, &known.tasks).await;
     anstream::eprint!("{node_problems}");
     copies::print(&copies::waiting(&known.tasks), options).await;
     Ok(Outcome::Done)
+}
+
+/// What only the nodes know: the output of each failing service, ports that cannot be reached, and downloads.
+async fn diagnose(client: &Client, filter: wire::Filter, tasks: &[Task]) -> Result<String, Error> {
+    let request = wire::ListServicesRequest { filter: Some(filter), containers: false };
+    let services: Vec<ServiceView> = all(roster_client::services(client, request).await?.services)?;
+    let mut text = String::new();
+    for view in services.iter().filter(|view| !view.converged || view.assessment.problem.is_some()) {
+        let failed = tasks.iter().filter(|task| task.service == view.id && diagnosis::failed_task(task).is_some());
+        if let Some(task) = failed.max_by_key(|task| task.created) {
+            text.extend(
+                diagnosis::last_failure(client, task).await.map(|failure| render::diagnosis::failure(&failure, now())),
+            );
+        }
+    }
+    text.extend(
+        diagnosis::port_mismatches(client, &services, tasks)
+            .await
+            .values()
+            .map(|mismatch| notice::warning(mismatch) + "\n"),
+    );
+    text.extend(
+        diagnosis::service_downloads(client, &services, tasks)
+            .await
+            .iter()
+            .map(|download| render::diagnosis::download(download) + "\n"),
+    );
+    Ok(if text.is_empty() { text } else { format!("\n{text}") })
 }
 
 /// The task that this one replaced, if it is still retained.

@@ -85,6 +85,8 @@ impl Filter {
                     numbers.is_some_and(|(found, wanted)| found >= wanted)
                 }
                 "id" => found.trim_start_matches("sha256:").starts_with(wanted.trim_start_matches("sha256:")),
+                // Users are recorded as ROLE/NAME.
+                "user" => found == wanted || found.split_once('/').is_some_and(|(_, name)| name == wanted),
                 _ => found == wanted,
             }
         };

@@ -3,8 +3,7 @@
 use std::fmt::Write;
 
 use roster_model::{
-    report::{FilePlan, Revision, ServiceAction, ServicePlan, StackPlan},
-    spec::FileKind,
+    report::{Revision, ServiceAction, ServicePlan, StackPlan},
     time::Timestamp,
 };
 use roster_views::time::ago;
@@ -100,24 +99,4 @@ pub fn difference(before: u32, after: u32, changes: &StackPlan) -> String {
     beside(&mut out, changes);
     services(&mut out, &changes.services);
     out
-}
-
-/// How to get back to what worked, after the stack's latest revision has failed. `None` if nothing earlier would help.
-pub fn rollback_advice(revisions: &[Revision], plan: &StackPlan) -> Option<String> {
-    let (latest, earlier) = revisions.split_last()?;
-    let is_changed_secret =
-        |file: &&FilePlan| file.file.kind == FileKind::Secret && file.action == ServiceAction::Update;
-    if let Some(secret) = plan.files.iter().find(is_changed_secret) {
-        return Some(format!(
-            "To roll back, with the earlier content of {}: rctl rollout undo {}",
-            secret.file, plan.stack
-        ));
-    }
-    let target = match earlier.iter().find(|revision| revision.is_rollback_target) {
-        Some(target) if latest.never_up.iter().all(|service| target.never_up.contains(service)) => return None,
-        Some(target) => target,
-        // Controllers before 0.4.0 mark no revision.
-        None => earlier.last()?,
-    };
-    Some(format!("To roll back: rctl rollback {} {}", plan.stack, target.number))
 }

@@ -14,14 +14,15 @@ use roster_model::{
     units::{Bytes, Cpus, HumanDuration},
 };
 use roster_proto::wire;
-use roster_views::event::Placed;
 use roster_views::{
+    event::Placed,
     node::Load,
     service,
     time::{ago, ago_or_ahead},
 };
 
 use super::{
+    screen,
     style::{BAD, BUSY, FAINT, GOOD},
     table::{Cell, Table, cut},
 };
@@ -220,7 +221,7 @@ pub fn services(services: &[ServiceView], wide: bool, now: Timestamp) -> Table {
             view.id.name.to_string().into(),
             service::kind(view).into(),
             if is_idle_job { "-".into() } else { format!("{}/{}", view.up, view.wanted).into() },
-            Cell::styled(state, style),
+            Cell::with_remark(state, style),
             format!("{} ago", ago(now, view.updated_at)).into(),
             (if wide { &view.spec.task.image } else { image_name(&view.spec.task.image) }).into(),
             service::ports(view).join(", ").into(),
@@ -374,7 +375,14 @@ pub fn event(Placed { event, group, .. }: &Placed, wide: bool) -> String {
         .unwrap_or_default();
     let repeats = group.map(|(count, first)| format!(" ({count} times since {first})")).unwrap_or_default();
     let text = super::table::clean(&(event.text(Cause::to_string) + &by + &repeats));
-    format!("{FAINT}{}{FAINT:#}  {style}{:<7}{style:#}  {subject:<24}  {text}", event.at, severity.name())
+    let width = screen::width().filter(|_| !wide);
+    let column = if width.is_some() { 12 } else { 24 };
+    let line =
+        format!("{FAINT}{}{FAINT:#}  {style}{:<7}{style:#}  {subject:<column$}  {text}", event.at, severity.name());
+    match width {
+        Some(width) => screen::wrap(&screen::local_times(&line), width, "          "),
+        None => line,
+    }
 }
 
 /// The short form of an id, as in Docker.

@@ -7,7 +7,7 @@ use std::{
 
 use roster_client::{Notice, warnings::Warning};
 
-use super::{style::BUSY, table::clean};
+use super::{screen, style::BUSY, table::clean};
 
 pub fn print(notice: Notice) {
     // A command may connect several times.
@@ -30,6 +30,18 @@ pub fn print(notice: Notice) {
 pub fn print_warning(warning: &Warning) {
     match warning {
         Warning::MissingPath(text) => anstream::eprintln!("{BUSY}warning:{BUSY:#} {text}\n"),
-        _ => anstream::eprintln!("{BUSY}warning:{BUSY:#} {}", clean(&warning.to_string())),
+        _ => warn(&warning.to_string()),
     }
+}
+
+pub fn warn(text: &str) {
+    anstream::eprintln!("{}", screen::wrapped(&warning(text)));
+}
+
+pub fn warning(text: &str) -> String {
+    format!("{BUSY}warning:{BUSY:#} {}", clean(text))
+}
+
+pub fn note(text: &str) {
+    anstream::eprintln!("{}", screen::wrapped(&format!("{BUSY}note:{BUSY:#} {}", clean(text))));
 }

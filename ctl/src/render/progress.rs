@@ -3,13 +3,14 @@
 use std::{
     fmt::Write as _,
     io::{self, Write as _},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use roster_model::{report::ServiceView, task::Task, time::Timestamp};
+use roster_proto::wire;
 
 use super::{
-    list,
+    diagnosis, list, screen,
     style::{BUSY, FAINT, GOOD},
     table::{clean, cut},
 };
@@ -17,6 +18,8 @@ use super::{
 /// Maximum number of listed tasks that are not up; the rest are only counted.
 const TASKS_SHOWN: usize = 8;
 const BAR: usize = 20;
+/// How often downloads are printed without a terminal.
+const DOWNLOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub struct Progress {
@@ -25,6 +28,10 @@ pub struct Progress {
     /// Number of lines of the block on the screen.
     drawn: usize,
     last: String,
+    /// A line for each download in progress.
+    downloads: Vec<String>,
+    /// When those were last printed, without a terminal.
+    downloads_printed: Option<Instant>,
 }
 
 impl Progress {
@@ -33,7 +40,7 @@ impl Progress {
         let width = io::stderr()
             .is_terminal()
             .then(|| terminal_size::terminal_size_of(io::stderr()).map_or(80, |(width, _)| width.0.into()));
-        Self { width, drawn: 0, last: String::new() }
+        Self { width, drawn: 0, last: String::new(), downloads: Vec::new(), downloads_printed: None }
     }
 
     /// Draws the state if it has changed. `settles_in`: once all replicas are up, the remaining settle time.
@@ -47,6 +54,7 @@ impl Progress {
         match self.width {
             Some(width) => {
                 let mut text = block(services, tasks, now, width);
+                text.extend(self.downloads.iter().map(|line| format!("  {}\n", cut(line, width.saturating_sub(3)))));
                 if let Some(left) = settles_in {
                     let _ = writeln!(text, "{FAINT}  checking that it stays up: {}s{FAINT:#}", left.as_secs() + 1);
                 }
@@ -58,6 +66,12 @@ impl Progress {
                 }
             }
             None => {
+                if !self.downloads.is_empty()
+                    && self.downloads_printed.is_none_or(|at| at.elapsed() >= DOWNLOAD_INTERVAL)
+                {
+                    self.downloads_printed = Some(Instant::now());
+                    self.downloads.iter().for_each(|line| anstream::eprintln!("{line}"));
+                }
                 let text = lines(services, tasks);
                 for line in text.lines().filter(|line| !self.last.lines().any(|old| old == *line)) {
                     anstream::eprintln!("{line}");
@@ -66,6 +80,20 @@ impl Progress {
             }
         }
         io::stderr().flush()
+    }
+
+    /// Sets the downloads that [`Self::draw`] shows.
+    pub fn set_downloads(&mut self, downloads: &[wire::Download]) {
+        self.downloads = downloads.iter().map(diagnosis::download).collect();
+    }
+
+    /// Prints text that stays above the block.
+    pub fn say(&mut self, text: &str) -> io::Result<()> {
+        self.erase()?;
+        if self.width.is_some() {
+            self.last.clear();
+        }
+        writeln!(anstream::stderr(), "{}", screen::wrapped(text.trim_end()))
     }
 
     /// Erases the block from the screen.

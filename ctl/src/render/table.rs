@@ -1,7 +1,11 @@
 //! Text tables: each column is as wide as its widest cell, with two spaces between columns and none after the last.
 
+mod narrow;
+
 use anstyle::Style;
 use unicode_width::UnicodeWidthStr;
+
+use super::screen;
 
 #[derive(Debug)]
 pub struct Table {
@@ -13,11 +17,20 @@ pub struct Table {
 pub struct Cell {
     text: String,
     style: Style,
+    /// The length of the part that stays in its column on a narrow terminal.
+    head: usize,
 }
 
 impl Cell {
     pub fn styled(text: impl Into<String>, style: Style) -> Self {
-        Self { text: clean(&text.into()), style }
+        let text = screen::local_times(&clean(&text.into())).into_owned();
+        Self { head: text.len(), text, style }
+    }
+
+    /// A word that may be followed by a colon or a comma and a long remark.
+    pub fn with_remark(text: String, style: Style) -> Self {
+        let cell = Self::styled(text, style);
+        Self { head: cell.text.find([':', ',']).unwrap_or(cell.head), ..cell }
     }
 }
 
@@ -43,23 +56,37 @@ impl Table {
         self.rows.push(cells.into_iter().collect());
     }
 
-    /// Never truncates, however narrow the terminal, because the last column holds the reason and must stay readable.
+    /// Fits the terminal, if there is one.
     pub fn render(&self) -> String {
-        let mut widths: Vec<usize> = self.header.iter().map(|title| title.width()).collect();
-        for row in &self.rows {
-            for (column, cell) in row.iter().enumerate().take(widths.len()) {
-                widths[column] = widths[column].max(cell.text.width());
-            }
-        }
-        let header: Vec<Cell> = self.header.iter().map(|title| Cell::styled(*title, super::style::STRONG)).collect();
-        std::iter::once(&header).chain(&self.rows).map(|row| line(row, &widths)).collect()
+        screen::width().map_or_else(|| self.render_wide(), |width| self.fit(width))
+    }
+
+    /// One line for each row, however long.
+    pub fn render_wide(&self) -> String {
+        let widths = self.widths(|cell| &cell.text);
+        std::iter::once(&self.header_cells()).chain(&self.rows).map(|row| line(row, &widths)).collect()
+    }
+
+    fn header_cells(&self) -> Vec<Cell> {
+        self.header.iter().map(|title| Cell::styled(*title, super::style::STRONG)).collect()
+    }
+
+    fn widths(&self, text: fn(&Cell) -> &str) -> Vec<usize> {
+        let width = |(column, title): (usize, &&str)| {
+            self.rows
+                .iter()
+                .filter_map(|row| row.get(column))
+                .map(|cell| text(cell).width())
+                .fold(title.width(), usize::max)
+        };
+        self.header.iter().enumerate().map(width).collect()
     }
 }
 
 fn line(row: &[Cell], widths: &[usize]) -> String {
     let mut out = String::new();
     let last = row.iter().rposition(|cell| !cell.text.is_empty()).unwrap_or(0);
-    for (column, Cell { text, style }) in row.iter().enumerate().take(last + 1) {
+    for (column, Cell { text, style, .. }) in row.iter().enumerate().take(last + 1) {
         out.push_str(&format!("{style}{text}{style:#}"));
         if column < last {
             out.extend(std::iter::repeat_n(' ', widths[column] - text.width() + 2));

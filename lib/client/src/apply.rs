@@ -1,23 +1,31 @@
 //! Plans and applies a stack.
 
-use roster_model::{id::Version, report::StackPlan};
+use roster_model::{
+    id::Version,
+    report::{ServiceAction, StackPlan},
+};
 use roster_proto::wire;
 
-use super::Client;
-use crate::Error;
+use crate::{Client, Error};
 
 /// What is to be applied.
 #[derive(Debug)]
 pub enum Wanted {
     File(wire::StackSpec),
+    /// Only these services of the file.
+    Services(wire::StackSpec, Vec<String>),
     /// An earlier revision of the stack.
     Earlier(wire::EarlierStack),
 }
 
 impl Wanted {
+    fn services(&self) -> Vec<String> {
+        if let Self::Services(_, names) = self { names.clone() } else { Vec::new() }
+    }
+
     fn parts(&self) -> (Option<wire::StackSpec>, Option<wire::EarlierStack>) {
         match self {
-            Self::File(stack) => (Some(stack.clone()), None),
+            Self::File(stack) | Self::Services(stack, _) => (Some(stack.clone()), None),
             Self::Earlier(earlier) => (None, Some(earlier.clone())),
         }
     }
@@ -25,14 +33,22 @@ impl Wanted {
 
 pub async fn request_plan(client: &mut Client, wanted: &Wanted, prune: bool) -> Result<StackPlan, Error> {
     let (stack, earlier) = wanted.parts();
-    let request = wire::PlanRequest { stack, prune, earlier, ..Default::default() };
+    let request = wire::PlanRequest { stack, prune, earlier, services: wanted.services(), ..Default::default() };
     let response = client.plan(request).await?.into_inner();
     if matches!(wanted, Wanted::File(stack) if has_probes(stack)) && !response.knows_probes {
         let message = "the controller runs an earlier release, which does not know `x-http`, `x-tcp`, `x-grpc`, \
                        `x-readiness`, `post_start` and `pre_stop`: upgrade the controllers first";
         return Err(tonic::Status::failed_precondition(message).into());
     }
-    Ok(response.plan.unwrap_or_default().try_into()?)
+    let mut plan: StackPlan = response.plan.unwrap_or_default().try_into()?;
+    if matches!(wanted, Wanted::Services(..)) {
+        if !response.knows_services {
+            let message = "the controller runs an earlier release, which applies only whole files: upgrade it first";
+            return Err(tonic::Status::failed_precondition(message).into());
+        }
+        plan.services.retain(|service| service.action != ServiceAction::NotInFile);
+    }
+    Ok(plan)
 }
 
 /// The plan of the stack after `PutService`.
@@ -52,6 +68,6 @@ fn has_probes(stack: &wire::StackSpec) -> bool {
 /// then.
 pub async fn apply_plan(client: &mut Client, wanted: &Wanted, prune: bool, base: Version) -> Result<Version, Error> {
     let (stack, earlier) = wanted.parts();
-    let request = wire::ApplyRequest { stack, prune, base: Some(base.into()), earlier };
+    let request = wire::ApplyRequest { stack, prune, base: Some(base.into()), earlier, services: wanted.services() };
     Ok(Version(client.apply(request).await?.into_inner().version))
 }

@@ -1,6 +1,7 @@
 //! Decides whether the cluster has reached what was applied, and waits for that.
 
 pub mod settling;
+pub mod stall;
 #[cfg(test)]
 mod tests;
 
@@ -31,7 +32,7 @@ pub struct Goal {
     pub gone: BTreeSet<ServiceId>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Seen {
     pub services: Vec<ServiceView>,
     pub tasks: Vec<Task>,
@@ -144,14 +145,14 @@ impl Goal {
 }
 
 /// Watches the cluster until there is a verdict or the deadline passes. All replicas must be up by the deadline; the
-/// settle time that follows may extend past it.
+/// settle time that follows may extend past it. The deadline is read again every second.
 ///
 /// `on_progress` is called after each change and every second, with the remaining settle time.
 pub async fn watch(
     mut client: Client,
     goal: &Goal,
     settle: Option<Duration>,
-    deadline: Option<Instant>,
+    deadline: impl Fn() -> Option<Instant>,
     seen: &mut Seen,
     mut on_progress: impl FnMut(&Seen, Option<Duration>) -> Result<(), Error>,
 ) -> Result<Verdict, Error> {
@@ -160,7 +161,7 @@ pub async fn watch(
             Some(stream) => stream,
             None => return Ok(Verdict::Reached),
         },
-        () = until(deadline) => return Ok(Verdict::NotYet),
+        () = until(deadline()) => return Ok(Verdict::NotYet),
     };
     let mut timeout = Reconnect::default();
     let mut last = 0;
@@ -173,7 +174,7 @@ pub async fn watch(
                 true => settled = None,
                 false => return Ok(Verdict::Reached),
             },
-            () = until(deadline), if settled.is_none() => return Ok(Verdict::NotYet),
+            () = until(deadline()), if settled.is_none() => return Ok(Verdict::NotYet),
             message = stream.next() => {
                 let message = match message {
                     Ok(Some(message)) => message,
@@ -189,7 +190,7 @@ pub async fn watch(
                                 Some(again) => again,
                                 None => return Ok(Verdict::Reached),
                             },
-                            () = until(deadline.max(settled)), if deadline.is_some() => return Ok(Verdict::NotYet),
+                            () = until(deadline().max(settled)), if deadline().is_some() => return Ok(Verdict::NotYet),
                         };
                         continue;
                     }

@@ -1,9 +1,17 @@
 //! Resolves the tags of a stack's images to digests, once for all replicas, and pulls images into the cluster.
 
+mod emulation;
+
 use std::{collections::BTreeSet, time::Duration};
 
 use roster_compose::Loaded;
-use roster_model::{collect::CollectBTree, id::ServiceName, image::ImageName, spec::StackSpec};
+use roster_model::{
+    collect::CollectBTree,
+    id::ServiceName,
+    image::ImageName,
+    node::{Node, NodeDescription},
+    spec::StackSpec,
+};
 use roster_proto::{
     call,
     wire::{self, RegistryLogin},
@@ -11,7 +19,7 @@ use roster_proto::{
 use roster_util::task::blocking;
 use tonic::{Code, Status};
 
-use crate::{Client, Error, Notice};
+use crate::{Client, Error, Notice, all};
 
 /// The user's login for an image's registry, if there is one.
 pub type LoginResult = Result<Option<RegistryLogin>, Box<dyn std::error::Error + Send + Sync>>;
@@ -35,20 +43,40 @@ pub async fn pin_file(
     loaded: &mut Loaded,
     purpose: Purpose,
     login: impl FindLogin,
-    report: impl FnMut(Notice),
+    mut report: impl FnMut(Notice),
 ) -> Result<(), Error> {
     // No registry knows the digest of an image that was just built.
     let is_built = |(name, _): &(&ServiceName, _)| {
         loaded.stack.services.get(*name).is_some_and(|service| ImageName::split(&service.task.image).digest.is_some())
     };
-    let built = loaded.builds.iter().filter(is_built).map(|(name, _)| name.clone()).collect_set();
+    let mut pinned = loaded.builds.iter().filter(is_built).map(|(name, _)| name.clone()).collect_set();
     let names = |services: &BTreeSet<ServiceName>| services.iter().map(ToString::to_string).collect();
     let policies = wire::ResolveImagesRequest {
         settled: names(&loaded.settled),
         always: names(&loaded.always_pulled),
         ..Default::default()
     };
-    pin_except(client, &mut loaded.stack, &built, policies, purpose, login, report).await
+    let nodes: Vec<Node> = match loaded.with_platform.is_empty() {
+        true => Vec::new(),
+        false => all(crate::nodes(client).await?.nodes)?,
+    };
+    let nodes: Vec<NodeDescription> = nodes.into_iter().map(|node| node.description).collect();
+    for name in &loaded.with_platform {
+        let Some(variant) =
+            loaded.stack.services.get_mut(name).and_then(|service| emulation::place(&mut service.placement, &nodes))
+        else {
+            continue;
+        };
+        report(Notice::Image(format!(
+            "service {name}: no node has the architecture {variant}, so it runs emulated, which is slower"
+        )));
+        if pinned.insert(name.clone()) {
+            let others = loaded.stack.services.keys().filter(|other| *other != name).cloned().collect_set();
+            let policies = wire::ResolveImagesRequest { variant, ..policies.clone() };
+            pin_except(client, &mut loaded.stack, &others, policies, purpose, login.clone(), &mut report).await?;
+        }
+    }
+    pin_except(client, &mut loaded.stack, &pinned, policies, purpose, login, report).await
 }
 
 /// Pins the services to the images that their tags refer to now, so that a service is replaced if its tag has moved.
@@ -62,17 +90,17 @@ pub async fn pin(
     pin_except(client, stack, &BTreeSet::new(), Default::default(), purpose, login, report).await
 }
 
-/// The `built` services are left as they are. `policies` is a request with only the pull policies.
+/// The `skipped` services are left as they are. `policies` is a request with only the pull policies.
 async fn pin_except(
     client: &Client,
     stack: &mut StackSpec,
-    built: &BTreeSet<ServiceName>,
+    skipped: &BTreeSet<ServiceName>,
     policies: wire::ResolveImagesRequest,
     purpose: Purpose,
     login: impl FindLogin,
     mut report: impl FnMut(Notice),
 ) -> Result<(), Error> {
-    let services = stack.services.iter().filter(|(name, _)| !built.contains(*name));
+    let services = stack.services.iter().filter(|(name, _)| !skipped.contains(*name));
     let mut request = wire::ResolveImagesRequest {
         stack: stack.name.to_string(),
         images: services.map(|(name, service)| (name.to_string(), service.task.image.clone())).collect_map(),

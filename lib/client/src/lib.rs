@@ -16,6 +16,7 @@ mod clock;
 pub mod context;
 pub mod converge;
 pub mod detach_keys;
+pub mod diagnosis;
 mod endpoint;
 mod error;
 pub mod force;

@@ -89,6 +89,9 @@ async fn call(client: &mut Client, request: &wire::LogsRequest) -> Result<Stream
 fn into_batch(mut message: wire::LogLine) -> wire::LogBatch {
     message.batch.take().unwrap_or_else(|| {
         let (task, name) = (std::mem::take(&mut message.task), std::mem::take(&mut message.name));
-        wire::LogBatch { runs: vec![Run { task, name, stack: String::new(), lines: vec![message] }], gaps: Vec::new() }
+        wire::LogBatch {
+            runs: vec![Run { task, name, stack: String::new(), lines: vec![message] }],
+            ..Default::default()
+        }
     })
 }

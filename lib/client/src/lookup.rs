@@ -23,6 +23,8 @@ pub fn by_task(task: &str) -> wire::Filter {
 pub fn readings(target: &str) -> Vec<wire::Filter> {
     if is_replica(target) {
         vec![by_task(target)]
+    } else if let Some(stack) = target.strip_suffix('/') {
+        vec![by_stack(Some(stack.to_owned()))]
     } else if target.contains('/') {
         vec![by_service(target)]
     } else {

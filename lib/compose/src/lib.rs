@@ -62,6 +62,7 @@ mod merge;
 mod mounts;
 mod names;
 mod networks;
+pub mod outline;
 mod placement;
 mod ports;
 mod print;
@@ -130,6 +131,8 @@ pub struct Loaded {
     pub settled: BTreeSet<ServiceName>,
     /// The services with `pull_policy: always`.
     pub always_pulled: BTreeSet<ServiceName>,
+    /// The services with `platform`. Unlike a constraint on the architecture, that allows emulation.
+    pub with_platform: BTreeSet<ServiceName>,
     /// The bind mounts whose files must be sent first. They are still bind mounts in `stack`.
     pub sent: Vec<SentMount>,
     /// The project directory: the base of relative paths.
@@ -173,8 +176,9 @@ pub fn load(files: &[impl AsRef<Path>], options: &Options) -> Result<Loaded, Pro
         let directory = given.directory.clone();
         Some((read(given, options, &mut diagnostics)?, directory))
     });
-    let (((stack, Images { builds, settled, always_pulled, sent }), directory), warnings) = diagnostics.finish(read)?;
-    Ok(Loaded { stack, builds, settled, always_pulled, sent, directory, warnings })
+    let (((stack, Images { builds, settled, always_pulled, with_platform, sent }), directory), warnings) =
+        diagnostics.finish(read)?;
+    Ok(Loaded { stack, builds, settled, always_pulled, with_platform, sent, directory, warnings })
 }
 
 /// Loads a Compose file that a program has generated. Paths are relative to `directory`, whose `.env` is not read.
@@ -204,8 +208,9 @@ pub fn load_input(name: &str, text: String, directory: PathBuf, options: &Option
         let given = Given { files: vec![(source, None)], directory: directory.clone(), variables: BTreeMap::new() };
         read(given, options, &mut diagnostics)
     });
-    let ((stack, Images { builds, settled, always_pulled, sent }), warnings) = diagnostics.finish(read)?;
-    Ok(Loaded { stack, builds, settled, always_pulled, sent, directory, warnings })
+    let ((stack, Images { builds, settled, always_pulled, with_platform, sent }), warnings) =
+        diagnostics.finish(read)?;
+    Ok(Loaded { stack, builds, settled, always_pulled, with_platform, sent, directory, warnings })
 }
 
 /// Splits a command line into a program and its arguments, by shell quoting rules.
@@ -289,6 +294,7 @@ struct Images {
     builds: Builds,
     settled: BTreeSet<ServiceName>,
     always_pulled: BTreeSet<ServiceName>,
+    with_platform: BTreeSet<ServiceName>,
     sent: Vec<SentMount>,
 }
 
@@ -401,6 +407,7 @@ fn services(
                 images.builds.extend(service.build.map(|recipe| (name.clone(), recipe)));
                 images.settled.extend((service.pull_policy == PullPolicy::Missing).then(|| name.clone()));
                 images.always_pulled.extend((service.pull_policy == PullPolicy::Always).then(|| name.clone()));
+                images.with_platform.extend(entry.value.entry("platform").map(|_| name.clone()));
                 binds.extend(service.binds.into_iter().map(|bind| (name.clone(), bind)));
                 services.insert(name, service.spec);
             }

@@ -4,7 +4,7 @@
 //! name (`STACK_KEY`, or the value of `name`) and reads the contents of those in use.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::File,
     io::{self, Read},
     path::{Path, PathBuf},
@@ -13,10 +13,10 @@ use std::{
 use roster_model::{
     collect::CollectBTree,
     id::{FileName, ServiceName, StackName},
-    spec::{Content, FileId, FileKind, FileMount, FileSource, MAX_FILE, ServiceSpec},
+    spec::{Content, FileId, FileKind, FileMount, FileSource, MAX_FILE, ServiceSpec, TaskSpec},
 };
 
-use super::{
+use crate::{
     Builds, build,
     context::{Context, Fields, clean},
     files,
@@ -30,6 +30,7 @@ use super::{
 const MAX_TOTAL_BYTES: usize = 3 << 20;
 /// World-readable, as in Docker.
 const MODE: u32 = 0o444;
+const VARIABLE_KEY: &str = "x-env";
 
 /// The Compose key for this kind.
 fn key(kind: FileKind) -> &'static str {
@@ -80,6 +81,7 @@ fn named(context: &mut Context<'_>, kind: FileKind, span: Span, text: &str) -> O
         uid: 0,
         gid: 0,
         mode: MODE,
+        variable: None,
     })
 }
 
@@ -102,7 +104,38 @@ fn long(context: &mut Context<'_>, kind: FileKind, node: &Node) -> Option<FileMo
     if let Some(node) = fields.get("mode") {
         mount.mode = context.mode(node)?;
     }
+    if let Some(entry) = node.entry(VARIABLE_KEY) {
+        mount.variable = Some(variable(context, &entry.value)?);
+    }
     Some(mount)
+}
+
+fn variable(context: &mut Context<'_>, node: &Node) -> Option<String> {
+    let name = context.word(node, VARIABLE_KEY)?;
+    if matches!(name, "true" | "false") || name.contains(|c: char| c == '=' || c.is_whitespace() || c.is_control()) {
+        let message = format!("{} is not the name of a variable", quoted(name));
+        context.error(node.span, message).help("write only a name, like `x-env: DB_PASSWORD`");
+        return None;
+    }
+    Some(name.to_owned())
+}
+
+/// Checks the service's `x-env` variables. The nodes check the content of external secrets.
+fn check_variables(context: &mut Context<'_>, span: Span, task: &TaskSpec, sources: &BTreeMap<FileId, FileSource>) {
+    let mut names: BTreeSet<&String> = task.environment.keys().collect();
+    for FileMount { file, variable, .. } in &task.files {
+        let Some(name) = variable else { continue };
+        if !names.insert(name) {
+            let help = "remove it from `environment` and `env_file`, and name it in only one `x-env`";
+            context.error(span, format!("the variable {} is set twice", quoted(name))).help(help);
+        }
+        if let Some(FileSource::Open(content)) = sources.get(file)
+            && let Err(reason) = content.as_variable(name)
+        {
+            let message = format!("the {file} cannot be the variable {}: {reason}", quoted(name));
+            context.error(span, message).help("change its content, or remove `x-env` and read the mounted file");
+        }
+    }
 }
 
 fn target(context: &mut Context<'_>, kind: FileKind, node: &Node) -> Option<PathBuf> {
@@ -127,7 +160,7 @@ pub(super) fn resolve(
     let declared = [FileKind::Config, FileKind::Secret].map(|kind| (kind, declared(context, root, kind, stack)));
     let declared = declared.into_iter().collect_map();
     let mut used = BTreeMap::new();
-    for (service, spec) in services {
+    for (service, spec) in &mut *services {
         for mount in &mut spec.task.files {
             let (kind, name) = (mount.file.kind, mount.file.name.as_str().to_owned());
             match declared[&kind].get(name.as_str()) {
@@ -171,6 +204,12 @@ pub(super) fn resolve(
             }
         }
         sources.insert(id, source);
+    }
+    for (service, spec) in
+        services.iter().filter(|(_, spec)| spec.task.files.iter().any(|mount| mount.variable.is_some()))
+    {
+        let entry = root.entry("services").and_then(|services| services.value.entry(service.as_str()));
+        check_variables(context, entry.map_or(root.span, |entry| entry.key_span), &spec.task, &sources);
     }
     sources
 }

@@ -53,7 +53,7 @@ struct Base {
 
 fn digest(wanted: &Wanted) -> String {
     let spec = match wanted {
-        Wanted::File(stack) => stack.encode_to_vec(),
+        Wanted::File(stack) | Wanted::Services(stack, _) => stack.encode_to_vec(),
         Wanted::Earlier(earlier) => earlier.encode_to_vec(),
     };
     hex::encode(Sha256::digest(spec))
@@ -139,7 +139,8 @@ pub(crate) async fn plan(State(app): Shared, Json(action): Json<Action>) -> Resu
     let command = action.command(app.options.context.as_deref());
     Ok(Json(match call(&app, action, Purpose::Plan).await? {
         Call::Apply { wanted, prune, file, mut warnings } => {
-            let plan = request_plan(&mut app.control(), &wanted, prune).await?;
+            let mut plan = request_plan(&mut app.control(), &wanted, prune).await?;
+            roster_views::plan::hide_credentials(&mut plan.services);
             if let Some(file) = file {
                 let report = check(&app.transport, &file.stack, &plan, |_| true, Some(&file.directory)).await;
                 // The page shows the controller's warnings with each service.

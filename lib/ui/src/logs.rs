@@ -65,6 +65,11 @@ pub(crate) struct Line {
 }
 
 impl Line {
+    fn end(end: &wire::log_batch::End) -> Option<Self> {
+        let line = wire::LogLine { nanos: end.nanos, line: format!("--- {}", end.text).into(), ..Default::default() };
+        Some(Self::new(end.run.as_ref()?, &line))
+    }
+
     fn new(run: &Run, line: &wire::LogLine) -> Self {
         let mut text = String::from_utf8_lossy(&line.line[..line.line.len().min(LINE_BYTES)]).into_owned();
         text.extend((line.line.len() > LINE_BYTES).then_some('…'));
@@ -180,7 +185,7 @@ pub(crate) async fn open(
             let mut reader = read(&app, filter, range, selected, true).await?;
             while let Some(received) = reader.next().await? {
                 let mut batch = lock();
-                batch.lines.extend(lines(&received));
+                batch.lines.extend(lines(&received).chain(received.ends.iter().filter_map(Line::end)));
                 batch.gaps.extend(received.gaps);
                 if batch.lines.len() > 2 * BATCH_LINES {
                     batch.trim(opened);

@@ -71,7 +71,9 @@ pub(crate) async fn choices(
 
 pub(crate) async fn revisions(State(app): Shared, Query(filter): Query<Filter>) -> Result<Json<Vec<RevisionInfo>>> {
     let request = wire::RevisionsRequest { stack: filter.stack.unwrap_or_default() };
-    Ok(views::<Revision, _>(&all(app.control().revisions(request).await?.into_inner().revisions)?))
+    let mut revisions: Vec<Revision> = all(app.control().revisions(request).await?.into_inner().revisions)?;
+    revisions.iter_mut().for_each(|revision| roster_views::plan::hide_credentials(&mut revision.changes));
+    Ok(views(&revisions))
 }
 
 #[derive(Deserialize)]

@@ -5,6 +5,9 @@ use std::collections::BTreeSet;
 /// The architectures that an image is for, by their [normalized](normalize) names.
 pub type Architectures = BTreeSet<String>;
 
+/// The label with which an agent reports the architecture that its host emulates.
+pub const EMULATES_LABEL: &str = "roster.emulates";
+
 /// Normalizes an architecture name to the kernel's, because Go, images and users spell some differently.
 pub fn normalize(name: &str) -> String {
     let name = name.to_ascii_lowercase();

@@ -19,6 +19,8 @@ pub enum Feature {
     /// Updates that wait for a user after their canary replicas. Agents need no support.
     Canary,
     DependsOn,
+    /// Listing downloads and listening sockets, and resolving an image to one variant. No spec requires it.
+    Diagnostics,
     /// Fetching images from other nodes, and serving them to others while they arrive. No spec requires it.
     DirectImages,
     /// Faults that expire automatically. No spec requires it.
@@ -55,6 +57,8 @@ pub enum Feature {
     Rollback,
     /// Scheduled jobs. Agents need no support.
     Schedules,
+    /// Secrets and configs as environment variables.
+    SecretVariables,
     /// Secrets and configs.
     Secrets,
     /// [`Mount::Sent`]
@@ -77,12 +81,13 @@ pub enum Feature {
 
 impl Feature {
     /// Sorted by name.
-    pub const ALL: [Self; 32] = [
+    pub const ALL: [Self; 34] = [
         Self::Autoscale,
         Self::AvailableSingletons,
         Self::Builds,
         Self::Canary,
         Self::DependsOn,
+        Self::Diagnostics,
         Self::DirectImages,
         Self::Faults,
         Self::Gpus,
@@ -101,6 +106,7 @@ impl Feature {
         Self::ReplicaVolumes,
         Self::Rollback,
         Self::Schedules,
+        Self::SecretVariables,
         Self::Secrets,
         Self::SentFiles,
         Self::SharedImages,
@@ -120,6 +126,7 @@ impl Feature {
             Self::Builds => "builds",
             Self::Canary => "canary",
             Self::DependsOn => "depends_on",
+            Self::Diagnostics => "diagnostics",
             Self::DirectImages => "direct_images",
             Self::Faults => "faults",
             Self::Gpus => "gpus",
@@ -138,6 +145,7 @@ impl Feature {
             Self::ReplicaVolumes => "replica_volumes",
             Self::Rollback => "rollback",
             Self::Schedules => "schedules",
+            Self::SecretVariables => "secret_variables",
             Self::Secrets => "secrets",
             Self::SentFiles => "sent_files",
             Self::SharedImages => "shared_images",
@@ -169,6 +177,7 @@ impl TaskSpec {
             (networks, Feature::Networks),
             (self.plain.is_some(), Feature::PlainContainers),
             (has_network_probe || self.readiness.is_some(), Feature::Probes),
+            (self.files.iter().any(|mount| mount.variable.is_some()), Feature::SecretVariables),
             (!self.files.is_empty(), Feature::Secrets),
             (self.sent_files().next().is_some(), Feature::SentFiles),
             (self.mounts.iter().any(is_labelled), Feature::VolumeLabels),

@@ -76,6 +76,7 @@ impl From<FileMount> for wire::FileMount {
             uid: mount.uid,
             gid: mount.gid,
             mode: mount.mode,
+            variable: mount.variable,
             revision: mount.revision,
         }
     }
@@ -91,6 +92,7 @@ impl TryFrom<wire::FileMount> for FileMount {
             uid: mount.uid,
             gid: mount.gid,
             mode: mount.mode,
+            variable: mount.variable,
         })
     }
 }

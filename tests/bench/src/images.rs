@@ -1,6 +1,8 @@
 //! Builds a three-stage application and unpacks a large layer, compared with dockerd and its containerd. The runs are
 //! interleaved, so that background load affects all equally.
 
+pub mod pull;
+
 use std::{
     fs::{self, File},
     io::{self, BufWriter, Write},
@@ -167,28 +169,7 @@ pub fn build(docker: Option<&Dockerd>, rounds: Option<usize>) -> Result<Vec<Row>
 fn large_image(directory: &Path) -> Result<PathBuf, String> {
     let made = || -> io::Result<PathBuf> {
         let packed = directory.join("layer.tar.gz");
-        let diff = {
-            let file = BufWriter::new(File::create(&packed)?);
-            let mut archive =
-                tar::Builder::new(Hashing { out: GzEncoder::new(file, Compression::fast()), hasher: Sha256::new() });
-            let mut open = vec![PathBuf::from("/usr/share"), PathBuf::from("/usr/lib"), PathBuf::from("/usr/bin")];
-            while let Some(path) = open.pop().filter(|_| packed.metadata().is_ok_and(|packed| packed.len() < LAYER)) {
-                let metadata = path.symlink_metadata()?;
-                if metadata.is_dir() {
-                    let mut inner: Vec<_> =
-                        fs::read_dir(&path)?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
-                    inner.sort();
-                    open.extend(inner);
-                } else if metadata.is_file() {
-                    let name = path.to_string_lossy().trim_start_matches('/').to_owned();
-                    append(&mut archive, &name, metadata.len(), File::open(&path)?)?;
-                }
-            }
-            let Hashing { out, hasher } = archive.into_inner()?;
-            out.finish()?.flush()?;
-            hasher.finalize()
-        };
-        let diff: String = diff.iter().map(|byte| format!("{byte:02x}")).collect();
+        let diff = write_layer(&packed, &mut host_directories(), LAYER)?;
         let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
         let config = json!({
             "architecture": architecture, "os": "linux", "config": {},
@@ -207,6 +188,32 @@ fn large_image(directory: &Path) -> Result<PathBuf, String> {
         Ok(image)
     };
     made().map_err(failed("cannot write a large image"))
+}
+
+fn host_directories() -> Vec<PathBuf> {
+    ["/usr/share", "/usr/lib", "/usr/bin"].map(PathBuf::from).into()
+}
+
+/// Takes files from the end of `open` until the compressed layer has about `size` bytes. Returns its DiffID's digits.
+fn write_layer(packed: &Path, open: &mut Vec<PathBuf>, size: u64) -> io::Result<String> {
+    let file = BufWriter::new(File::create(packed)?);
+    let mut archive =
+        tar::Builder::new(Hashing { out: GzEncoder::new(file, Compression::fast()), hasher: Sha256::new() });
+    while packed.metadata()?.len() < size
+        && let Some(path) = open.pop()
+    {
+        let metadata = path.symlink_metadata()?;
+        if metadata.is_dir() {
+            let mut inner: Vec<_> = fs::read_dir(&path)?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
+            inner.sort();
+            open.extend(inner);
+        } else if metadata.is_file() && metadata.len() < size / 2 {
+            archive.append_path_with_name(&path, path.to_string_lossy().trim_start_matches('/'))?;
+        }
+    }
+    let Hashing { out, hasher } = archive.into_inner()?;
+    out.finish()?.flush()?;
+    Ok(hex::encode(hasher.finalize()))
 }
 
 struct Hashing<W> {

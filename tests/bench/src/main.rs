@@ -17,7 +17,7 @@ use roster_tests::{
     lab::cluster::programs,
 };
 
-const BENCHES: [&str; 39] = [
+const BENCHES: [&str; 40] = [
     "apply",
     "network",
     "scale",
@@ -30,6 +30,7 @@ const BENCHES: [&str; 39] = [
     "container",
     "build",
     "unpack",
+    "pull",
     "failover",
     "cut",
     "recovery",
@@ -141,6 +142,7 @@ fn bench(arguments: &Arguments) -> Result<(), String> {
             "health" => on_one_host(health, rounds(ROUNDS))?,
             "container" => runtimes::measure(!arguments.no_peers, rounds(runtimes::SERIES))?,
             "build" => images::build(dockerd(arguments)?.as_ref(), arguments.rounds.map(usize::from))?,
+            "pull" => images::pull::measure(dockerd(arguments)?.as_ref(), arguments.rounds.map(usize::from))?,
             "unpack" => images::unpack(dockerd(arguments)?.as_ref(), arguments.rounds.map(usize::from))?,
             "failover" => clusters::failover(effort)?,
             "cut" => clusters::cut(effort)?,

@@ -10,7 +10,11 @@ use nix::{time::clock_getcpuclockid, unistd::Pid};
 pub const MIB: f64 = 1024.0 * 1024.0;
 
 fn rollup(pid: u32, field: &str) -> Option<f64> {
-    let text = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).ok()?;
+    mebibytes(pid, "smaps_rollup", field)
+}
+
+fn mebibytes(pid: u32, file: &str, field: &str) -> Option<f64> {
+    let text = fs::read_to_string(format!("/proc/{pid}/{file}")).ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'))?;
     line.split_whitespace().next()?.parse::<f64>().ok().map(|kib| kib * 1024.0 / MIB)
 }
@@ -23,6 +27,11 @@ pub fn total(pids: &[u32], field: &str) -> f64 {
 /// Total resident memory of these processes, in MiB.
 pub fn rss(pids: &[u32]) -> f64 {
     total(pids, "Rss")
+}
+
+/// The peak resident memory of a process, in MiB.
+pub fn peak_rss(pid: u32) -> Option<f64> {
+    mebibytes(pid, "status", "VmHWM")
 }
 
 /// Seconds.

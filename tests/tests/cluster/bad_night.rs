@@ -93,6 +93,8 @@ fn night(directory: &Path, while_down: impl FnOnce(&TestCluster)) -> TestCluster
     cluster.until_nodes("Ready", &["h1", "h2", "h3"]);
     let scaled = as_user(&cluster, &directory.join("ann"), &["scale", "shop/web=2"]);
     assert_eq!(scaled.code, 0, "{scaled:?}");
+    let planned = as_user(&cluster, &directory.join("ann"), &["plan", &spec.to_string_lossy()]);
+    assert!(planned.stderr.contains("stack shop was last applied by "), "{planned:?}");
 
     wait::within(std::time::Duration::from_secs(400), "the leak and the crash loop to end", || {
         let events = cluster.ok(&["events", "--severity", "error"]);
@@ -113,7 +115,8 @@ fn each_cause_is_found_with_one_command() {
     // A viewer may read all of it, as they may read current logs.
     let rctl = |arguments: &[&str]| {
         let output = as_user(&cluster, &directory.path().join("bob"), arguments);
-        assert_eq!((output.code, output.stderr.as_str()), (0, ""), "{arguments:?}");
+        let has_only_marks = output.stderr.lines().all(|line| line.starts_with("--- "));
+        assert!(output.code == 0 && has_only_marks, "{arguments:?}: {output:?}");
         output.stdout
     };
     let line = |text: &str, parts: &[&str]| {

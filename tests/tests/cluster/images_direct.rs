@@ -154,7 +154,7 @@ fn a_disk_that_fills_up_during_a_transfer_damages_no_existing_image() {
     cluster.ok(&["apply", "--detach", &cluster.spec(EVERYWHERE).to_string_lossy()]);
     wait::until("the cause", || {
         let tasks = cluster.ok(&["ps", "--all", "-o", "json"]);
-        if tasks.contains("No space left on device") { Ok(()) } else { Err(tasks) }
+        if tasks.contains("not enough disk space: the image needs") { Ok(()) } else { Err(tasks) }
     });
     cluster.ok(&["rm", "data"]);
     wait::until("what had arrived to be gone", || {

@@ -1,5 +1,6 @@
 //! Image builds, driven by `rctl` on the real kernel.
 
+mod downloads;
 mod files;
 mod full;
 mod git;

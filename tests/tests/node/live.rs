@@ -5,7 +5,7 @@ mod copy;
 mod exec;
 mod far;
 mod run;
-mod terminal;
+pub(crate) mod terminal;
 
 use std::{
     collections::BTreeSet,
@@ -53,10 +53,10 @@ fn until_inside(cluster: &Cluster, what: &str, is_so: impl Fn(&BTreeSet<String>)
 }
 
 /// A child process that is killed when the test ends, whatever the outcome.
-struct Running(Child);
+pub(crate) struct Running(Child);
 
 impl Running {
-    fn start(command: &mut Command) -> Self {
+    pub(crate) fn start(command: &mut Command) -> Self {
         Self(command.spawn().expect("rctl starts"))
     }
 
@@ -66,7 +66,7 @@ impl Running {
     }
 
     #[track_caller]
-    fn code(&mut self) -> Option<i32> {
+    pub(crate) fn code(&mut self) -> Option<i32> {
         let ended = wait::until("rctl to end", || self.0.try_wait().expect("our child").ok_or("it runs"));
         ended.code()
     }

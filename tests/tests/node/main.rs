@@ -28,6 +28,7 @@ mod nodes;
 mod observing;
 mod past_logs;
 mod plain;
+mod project;
 #[path = "../../released/records.rs"]
 mod records;
 mod released_json;

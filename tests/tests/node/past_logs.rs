@@ -105,10 +105,13 @@ volumes: {data: {}}
     assert!(output.code == 0 && output.stdout.starts_with("attempt 1\n"), "{output:?}");
     assert!(output.stderr.contains("RETENTION_SIZE is 1 MiB"), "{output:?}");
     assert_eq!(output.stderr.lines().count(), 1, "{output:?}");
-    assert_eq!(cluster.rctl(&["logs", "--tail", "1", "flood"]).stderr, "");
+    assert_eq!(
+        cluster.rctl(&["logs", "--tail", "1", "flood"]).stderr,
+        "--- flood.1 on vm1: gave up after 19 restarts: exited with code 1\n"
+    );
     until_lines(&cluster, &["--first-failure", "--grep", "attempt", "flood"], &["attempt 1"]);
     until_lines(&cluster, &["web"], &["web.1 v1", "web.1 v2"]);
-    assert_eq!(cluster.rctl(&["logs", "web"]).stderr, "");
+    assert_eq!(cluster.rctl(&["logs", "web"]).stderr, "--- web.1 on vm1: stopped: replaced by a newer version\n");
     cluster.ok(&["rm", "--volumes", "b"]);
     cluster.down();
 }

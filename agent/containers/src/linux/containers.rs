@@ -25,6 +25,7 @@ mod links;
 pub mod plain;
 mod preflight;
 mod removal;
+mod secret_variables;
 mod sent_files;
 mod throttle;
 

@@ -3,7 +3,7 @@
 use std::{io, sync::Arc};
 
 use bytes::Bytes;
-use futures::{Stream, stream};
+use futures::{Stream, TryStreamExt, stream};
 use roster_proto::wire::{self, layers_answer::Answer, layers_request::Request};
 use roster_tls::{Identity, dial, node_client_config};
 use roster_util::task::blocking;
@@ -65,7 +65,8 @@ pub(crate) async fn fetch(
             let unpacked = import.add_layer(&mut image, reader, None, &place);
             (import, image, unpacked)
         });
-        let (done, ()) = futures::join!(unpacking, writer.send(pieces(&mut talk)));
+        let pieces = pieces(&mut talk).inspect_ok(|piece| expected.meter.count(piece.len()));
+        let (done, ()) = futures::join!(unpacking, writer.send(pieces));
         let unpacked;
         (import, image, unpacked) = done;
         if let Err(error) = unpacked {

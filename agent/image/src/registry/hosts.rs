@@ -2,16 +2,18 @@
 
 use std::{collections::BTreeSet, path::PathBuf, str::FromStr};
 
-use reqwest::{Certificate, ClientBuilder, Url};
+use reqwest::{ClientBuilder, Url};
 use roster_model::image::DEFAULT_REGISTRY;
+use rustls::pki_types::{CertificateDer, pem::PemObject};
 
+use super::tls;
 use crate::reference::{Name, is_component, is_registry};
 
 #[derive(Clone, Debug, Default)]
 pub struct RegistryConfig {
     insecure: BTreeSet<String>,
     mirrors: Vec<Mirror>,
-    authorities: Vec<Certificate>,
+    authorities: Vec<CertificateDer<'static>>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -64,7 +66,9 @@ impl RegistryConfig {
         for path in files {
             let bad = |problem| RegistryCaError { path: path.clone(), problem };
             let text = std::fs::read(path).map_err(|error| bad(format!("cannot read it: {error}")))?;
-            match Certificate::from_pem_bundle(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text)) {
+            match CertificateDer::pem_slice_iter(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text))
+                .collect::<Result<Vec<_>, _>>()
+            {
                 Ok(found) if !found.is_empty() => self.authorities.extend(found),
                 _ => return Err(bad("it must hold certificates as PEM (-----BEGIN CERTIFICATE-----)".to_owned())),
             }
@@ -77,7 +81,7 @@ impl RegistryConfig {
         let builder = ClientBuilder::new().user_agent(concat!("roster-agent/", env!("CARGO_PKG_VERSION")));
         match is_insecure {
             true => builder.no_proxy().tls_danger_accept_invalid_certs(true),
-            false => builder.tls_certs_merge(self.authorities.clone()),
+            false => builder.tls_backend_preconfigured(tls::client_config(&self.authorities)),
         }
     }
 

@@ -282,3 +282,80 @@ async fn a_registry_on_loopback_may_be_slow_to_speak_tls() {
     let (reference, _script) = script.serve_by_tls("127.0.0.1:0", 1).await;
     assert_eq!(fixture.store.ensure(&reference).await.unwrap().id, source.id());
 }
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn an_image_may_have_the_same_layer_several_times() {
+    let (fixture, layers) = (Fixture::new(), large(300_000).layers);
+    let source = ImageSource::new("web", [0, 1, 0, 0, 1].map(|layer| layers[layer].clone()).to_vec());
+    let mut script = Script::default();
+    script.image(&source);
+    let (reference, script) = script.serve().await;
+    assert_eq!(fixture.store.ensure(&reference).await.unwrap().layers.len(), 5);
+    assert_eq!([0, 1].map(|layer| script.asked(&blob_of(&source, layer).to_string()).len()), [1, 1]);
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_registry_may_redirect_to_another_that_has_its_own_tokens() {
+    let (fixture, source) = (Fixture::new(), large(1_000));
+    let (mut first, mut other) = (Script::default(), Script { wants_token: true, ..Script::default() });
+    first.image(&source);
+    other.image(&source);
+    let (name, other) = other.serve().await;
+    let location = format!("http://{}/manifests/latest", name.replace("/web", "/v2/web"));
+    first.first.lock().unwrap().push_back((
+        "manifests",
+        StatusCode::TEMPORARY_REDIRECT,
+        vec![(header::LOCATION, location)],
+    ));
+    let credentials =
+        crate::Credentials { user: "ann".to_owned(), password: "x".to_owned(), identity_token: String::new() };
+    assert_eq!(fixture.store.pull_as(&first.serve().await.0, credentials).await.unwrap().id, source.id());
+    assert_eq!(other.asked("/token").len(), 1);
+    assert_eq!(other.asked("with a password"), [""; 0]);
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_pinned_pull_sets_the_tag_unless_a_user_gave_it_to_another_image() {
+    let mut script = Script::default();
+    let manifest = script.image(&large(1_000)).to_string();
+    let digest = Digest::of(manifest.as_bytes()).to_string();
+    script.manifest(&digest, manifest, "application/vnd.oci.image.manifest.v1+json");
+    let tag = script.serve().await.0 + ":1";
+    for is_given in [false, true] {
+        let fixture = Fixture::new();
+        if is_given {
+            fixture
+                .store
+                .settle_names(&Digest::of(b"elsewhere").to_string(), std::slice::from_ref(&tag))
+                .await
+                .unwrap();
+        }
+        fixture.store.ensure(&format!("{tag}@{digest}")).await.unwrap();
+        assert_eq!(fixture.store.origin(&tag).map(|seen| seen.digest), (!is_given).then(|| digest.clone()));
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn an_index_resolves_to_the_variant_that_is_asked_for() {
+    let variants = ["amd64", "arm64"].map(|architecture| {
+let platform = serde_json::json!({"os": "linux", "architecture": architecture});
+serde_json::json!({"mediaType": "x/y", "digest": Digest::of(architecture.as_bytes()), "size": 1, "platform": platform})
+});
+    let (fixture, mut script) = (Fixture::new(), Script::default());
+    script.manifest(
+        "latest",
+        serde_json::json!({"schemaVersion": 2, "manifests": variants}).to_string(),
+        "application/vnd.oci.image.index.v1+json",
+    );
+    let (reference, _) = script.serve().await;
+    for (architecture, variant) in [("x86_64", b"amd64"), ("aarch64", b"arm64")] {
+        assert_eq!(
+            fixture.store.remote_variant(&reference, None, architecture).await.unwrap(),
+            Digest::of(variant).to_string()
+        );
+    }
+}

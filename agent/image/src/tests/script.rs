@@ -120,6 +120,9 @@ impl Script {
     fn answer(&self, path: &str, headers: &HeaderMap, host: &str) -> Response {
         let range = headers.get(header::RANGE).map(|range| range.to_str().unwrap()).unwrap_or_default();
         self.log.lock().unwrap().push(format!("{path} {range}").trim_end().to_owned());
+        if headers.get(header::AUTHORIZATION).is_some_and(|value| value.as_bytes().starts_with(b"Basic")) {
+            self.log.lock().unwrap().push("with a password".to_owned());
+        }
         let mut response = Response::builder();
         let mut first = self.first.lock().unwrap();
         if first.front().is_some_and(|(what, ..)| path.contains(what)) {

@@ -140,6 +140,7 @@ impl ClusterState {
             | Command::UseToken { .. }
             | Command::PutGrant { .. }
             | Command::ConfirmGrant { .. }
+            | Command::NoteSignal { .. }
             | Command::ReadmitNode { .. }
             | Command::PutUser { .. }
             | Command::RemoveUser { .. }
@@ -305,6 +306,10 @@ impl<'a> Edit<'a> {
             Command::RemoveNode { node, force } => self.remove_node(node, *force),
             Command::SetNodeFenced { node } => self.set_node_fenced(node),
             Command::SetNodeOverdue { node } => self.set_node_overdue(node),
+            Command::NoteSignal { tasks, signal } => {
+                self.note_signal(tasks, signal);
+                Ok(())
+            }
             Command::ConfirmGrant { holder, serial } => {
                 self.confirm_grant(holder, serial);
                 Ok(())

@@ -414,6 +414,11 @@ pub enum Command {
         holder: Holder,
         serial: String,
     },
+    /// Records an event: a user has sent this signal to the tasks.
+    NoteSignal {
+        tasks: BTreeSet<TaskId>,
+        signal: String,
+    },
 }
 
 /// What the leader has found out, mostly from the nodes' disks. Entries for objects that no longer exist are ignored.

@@ -2,12 +2,17 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use roster_controller_core::{protocol::SIGNAL_EVENTS, state::command::Command};
 use roster_model::{collect::CollectBTree, task::Task};
 use roster_proto::wire::{self, container_answer::Answer, container_request::Request};
+use roster_util::error::chain;
 use tonic::Status;
 
 use super::targets::ask_all;
-use crate::dispatch::broker::{AskErrors, Broker};
+use crate::{
+    cluster::{Cluster, Requester},
+    dispatch::broker::{AskErrors, Broker},
+};
 
 const KILL: &str = "SIGKILL";
 /// Longer than any signal name.
@@ -42,6 +47,19 @@ pub(super) async fn kill(
     }
     response.failures.extend(errors.iter().map(ToString::to_string));
     Ok(response)
+}
+
+/// Records who has sent the signal, because its result looks like a crash. A failure is only logged: the caller might
+/// otherwise send the signal again.
+pub(super) async fn record(cluster: &Cluster, requester: Requester, tasks: &[wire::TaskName], signal: String) {
+    if tasks.is_empty() || !cluster.read().controllers_support(SIGNAL_EVENTS) {
+        return;
+    }
+    let tasks = tasks.iter().filter_map(|name| name.task.parse().ok()).collect();
+    let signal = if is_sigkill(&signal) { KILL.to_owned() } else { signal };
+    if let Err(error) = cluster.change_for(requester, Command::NoteSignal { tasks, signal }).await {
+        tracing::warn!(error = chain(&error), "cannot record a signal");
+    }
 }
 
 fn note(names: &BTreeMap<String, String>, answer: wire::ContainerAnswer, response: &mut wire::KillResponse) {

@@ -20,7 +20,7 @@ use crate::{
         filter::{FilterError, Selection},
         validate::validated,
     },
-    status::invalid_id,
+    status::{invalid_id, malformed},
 };
 
 /// Number of letters and digits after `-run-`: enough to avoid collisions between requests.
@@ -122,6 +122,14 @@ fn once(of: &ServiceSpec, request: wire::RunRequest) -> Result<ServiceSpec, Stat
         attended: request.attended,
         ..of.task.clone()
     };
+    if let Some(sources) = request.sources {
+        let sources = ServiceSpec::try_from(sources).map_err(malformed)?.task;
+        task.image = sources.image;
+        for sent in sources.mounts.into_iter().filter(|mount| matches!(mount, Mount::Sent { .. })) {
+            task.mounts.retain(|mount| mount.target() != sent.target());
+            task.mounts.push(sent);
+        }
+    }
     if let Some(entrypoint) = request.entrypoint {
         // The service's command is an argument of its own entrypoint.
         (task.entrypoint, task.command) = (Some(entrypoint.values), None);

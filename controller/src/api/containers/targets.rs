@@ -99,7 +99,7 @@ fn why_not(state: &ClusterState, selection: &Selection, name: &str) -> String {
     }
 }
 
-pub(super) fn by_node(tasks: &[Arc<Task>]) -> BTreeMap<&NodeId, Vec<String>> {
+pub(in crate::api) fn by_node(tasks: &[Arc<Task>]) -> BTreeMap<&NodeId, Vec<String>> {
     let mut nodes: BTreeMap<&NodeId, Vec<String>> = BTreeMap::new();
     for task in tasks {
         if let Some(node) = &task.node {
@@ -138,7 +138,7 @@ pub(in crate::api) async fn ask(
 }
 
 /// Collects at most one response per task and ignores anything further from the agent.
-async fn whole(mut answer: Answer, most: usize) -> Result<Vec<wire::ContainerAnswer>, AskError> {
+pub(in crate::api) async fn whole(mut answer: Answer, most: usize) -> Result<Vec<wire::ContainerAnswer>, AskError> {
     let mut answers = Vec::new();
     while answers.len() < most
         && let Some(part) = answer.next_container().await

@@ -198,7 +198,13 @@ pub(super) async fn ask_registry(
     let mut nodes = able(state);
     nodes.retain(|node| state.node_knows(node, Feature::ImageArchitectures));
     let Some(node) = nodes.choose(&mut rand::rng()).copied() else { return Registry::Unknown };
-    let resolve = wire::ImageResolve { reference: image.to_owned(), credentials, download: true, architectures: true };
+    let resolve = wire::ImageResolve {
+        reference: image.to_owned(),
+        credentials,
+        download: true,
+        architectures: true,
+        variant: String::new(),
+    };
     let reason = match tokio::time::timeout(REGISTRY_TIMEOUT, seen_by(broker, node, Request::ImageResolve(resolve)))
         .await
     {

@@ -15,12 +15,12 @@ use futures::future::join_all;
 use rand::seq::IndexedRandom;
 use roster_controller_core::state::ClusterState;
 use roster_model::{
-    architecture::{Architectures, normalize},
+    architecture::{Architectures, EMULATES_LABEL, normalize},
     feature::Feature,
     id::{NodeId, ServiceId, ServiceName, StackName},
     image::ImageName,
     node::NodeState,
-    spec::TaskSpec,
+    spec::{Attribute, Constraint, ServiceSpec, TaskSpec},
 };
 use roster_proto::wire::{self, failure::Kind, request::Request};
 use tonic::Status;
@@ -35,6 +35,8 @@ use crate::{
 const NODE_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a registry lookup. The apply waits for it.
 pub(super) const REGISTRY_TIMEOUT: Duration = Duration::from_secs(4);
+/// The same if there is no good fallback. For example, nodes cannot pull a private image later: they keep no logins.
+const SLOW_REGISTRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The nodes' combined information about a tagged image.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -84,24 +86,38 @@ pub(in crate::api) async fn resolve(
     request: wire::ResolveImagesRequest,
     may_ask: bool,
 ) -> Result<wire::ResolveImagesResponse, Status> {
-    let wire::ResolveImagesRequest { stack, images, settled, logins, always } = request;
+    let wire::ResolveImagesRequest { stack, images, settled, logins, always, variant } = request;
     let stack = StackName::new(stack).map_err(invalid_id)?;
     let mut services = BTreeMap::new();
     for (service, image) in images.into_iter().filter(|(_, image)| !is_id(image)) {
         let id = ServiceId::new(stack.clone(), ServiceName::new(service.as_str()).map_err(invalid_id)?);
-        let current = state.services.get(&id).map(|service| service.spec.task.image.clone());
+        let current = state
+            .services
+            .get(&id)
+            .filter(|service| emulated_variant(&service.spec) == variant)
+            .map(|service| service.spec.task.image.clone());
         services.insert(service, (image, current));
     }
     let all: BTreeSet<&String> = services.values().map(|(image, _)| image).collect();
     let seen = look(broker, able(state), &all).await;
     let (services_of, seen_of, settled_of, logins_of) = (&services, &seen, &settled, &logins);
+    let (variant, always_of) = (variant.as_str(), &always);
     let asked = all.into_iter().map(|image| async move {
         let of_it = services_of.iter().filter(|(_, (other, _))| other == image);
+        // A tag on the nodes is never that of an emulated variant.
+        let lacks_variant = !variant.is_empty()
+            && of_it.clone().any(|(_, (_, current))| current.as_ref().is_none_or(|current| !is_pinned(image, current)));
+        let needs_response = lacks_variant
+            || of_it.clone().any(|(service, _)| always_of.contains(service))
+            || logins_of.contains_key(image) && !seen_of[image].is_here;
         let wanted = of_it.into_iter().any(|(service, (_, current))| {
-            is_to_be_asked(image, current.as_deref(), &seen_of[image], settled_of.contains(service))
+            is_to_be_asked(image, current.as_deref(), &seen_of[image], settled_of.contains(service) && !lacks_variant)
         });
         let message = match may_ask && wanted {
-            true => ask(state, broker, image, logins_of.get(image)).await,
+            true => {
+                let timeout = if needs_response { SLOW_REGISTRY_TIMEOUT } else { REGISTRY_TIMEOUT };
+                ask(state, broker, image, variant, logins_of.get(image), timeout).await
+            }
             false => RegistryLookup::Nothing,
         };
         (image.clone(), message)
@@ -110,10 +126,25 @@ pub(in crate::api) async fn resolve(
 
     let mut answer = wire::ResolveImagesResponse::default();
     for (service, (image, current)) in &services {
-        let keeps = settled.contains(service) && current.is_some() && !has_digest(image);
+        let keeps = settled.contains(service)
+            && current.as_ref().is_some_and(|current| variant.is_empty() || is_pinned(image, current))
+            && !has_digest(image);
         let message = if keeps { &RegistryLookup::Nothing } else { &message[image] };
-        let (pinned, problem) = decided(image, current.as_deref(), &seen[image], message);
+        let (mut pinned, mut problem) = decided(image, current.as_deref(), &seen[image], message);
+        if pinned.is_none()
+            && variant.is_empty()
+            && current.as_ref() != Some(image)
+            && let Some((version, warning)) = one_version(image, &seen[image])
+        {
+            (pinned, problem) = (Some(version), Some(warning));
+        }
         let error = match message {
+            // Each node would select its own variant.
+            RegistryLookup::Refused(why) | RegistryLookup::Failed(why) | RegistryLookup::PrivateFailed(why)
+                if !variant.is_empty() && pinned.is_none() =>
+            {
+                Some(why)
+            }
             RegistryLookup::Refused(why) if logins.contains_key(image) || always.contains(service) => Some(why),
             RegistryLookup::PrivateFailed(why) if pinned.is_none() && !seen[image].is_here => Some(why),
             _ => None,
@@ -147,7 +178,8 @@ pub(in crate::api) async fn lookup(
     if look(broker, nodes, &BTreeSet::from([&reference])).await[&reference].is_local(&reference) {
         return Err(Status::not_found(format!("{reference} names an image on the nodes, not one in a registry")));
     }
-    let resolve = wire::ImageResolve { reference, credentials, download: false, architectures: true };
+    let resolve =
+        wire::ImageResolve { reference, credentials, download: false, architectures: true, variant: String::new() };
     let seen = tokio::time::timeout(REGISTRY_TIMEOUT, seen_by(broker, node, Request::ImageResolve(resolve))).await;
     let seen = seen.map_err(|_| Status::deadline_exceeded(format!("node {node}: the registry does not respond")))??;
     let seen = seen.into_iter().next().ok_or_else(|| Status::internal(format!("node {node} returned no digest")))?;
@@ -180,7 +212,7 @@ pub(in crate::api) async fn refuse_missing(
         let what = match target {
             Some(target) => format!("the files that were sent for {}; apply a file that has them", target.display()),
             None if is_id(&image) => format!("image {image}; load or build it again"),
-            None => match ask(state, broker, &image, None).await {
+            None => match ask(state, broker, &image, "", None, REGISTRY_TIMEOUT).await {
                 RegistryLookup::Refused(why) | RegistryLookup::Failed(why) | RegistryLookup::PrivateFailed(why) => {
                     format!("image {image} ({why}); pull, load or build it again")
                 }
@@ -190,6 +222,24 @@ pub(in crate::api) async fn refuse_missing(
         return Err(Status::failed_precondition(format!("cannot roll back {id}: no node that responds has {what}")));
     }
     Ok(())
+}
+
+/// The architecture that nodes emulate for the service. Empty if they run it natively.
+fn emulated_variant(spec: &ServiceSpec) -> &str {
+    let is_emulation = |constraint: &&Constraint| matches!(&constraint.attribute, Attribute::OwnLabel(label) if label == EMULATES_LABEL);
+    spec.placement.constraints.iter().find(is_emulation).map_or("", |constraint| &constraint.value)
+}
+
+/// If the nodes have pulled different images under a tag that was not looked up: one of those, and a warning.
+fn one_version(image: &str, seen: &Seen) -> Option<(String, String)> {
+    if seen.given || seen.digests.len() < 2 {
+        return None;
+    }
+    let version = pinned(image, seen.digests.first()?);
+    let warning = format!(
+        "the nodes have different versions of {image}; all replicas get {version}, which may not be the latest"
+    );
+    Some((version, warning))
 }
 
 /// Whether this is an image id, which no registry can resolve.
@@ -268,6 +318,20 @@ fn decided(
     }
 }
 
+/// The manifest that the image's name resolved to when this node pulled it.
+pub(super) async fn pulled_digest(
+    state: &ClusterState,
+    broker: &Arc<Broker>,
+    node: &NodeId,
+    image: &String,
+) -> Option<String> {
+    if let Some(digest) = ImageName::split(image).digest {
+        return Some(digest.to_owned());
+    }
+    let nodes = able(state).into_iter().filter(|able| *able == node).collect();
+    look(broker, nodes, &BTreeSet::from([image])).await.remove(image)?.digests.pop_first()
+}
+
 /// Asks the nodes which of these images they have.
 pub(super) async fn look(
     broker: &Arc<Broker>,
@@ -307,14 +371,25 @@ async fn ask(
     state: &ClusterState,
     broker: &Arc<Broker>,
     image: &str,
+    variant: &str,
     login: Option<&wire::RegistryLogin>,
+    timeout: Duration,
 ) -> RegistryLookup {
-    let Some(node) = able(state).choose(&mut rand::rng()).copied() else { return RegistryLookup::Nothing };
+    let mut nodes = able(state);
+    nodes.retain(|node| variant.is_empty() || state.node_knows(node, Feature::Diagnostics));
+    let Some(node) = nodes.choose(&mut rand::rng()).copied() else { return RegistryLookup::Nothing };
     let ask = |credentials, download| {
         ask_node(
             broker,
             node,
-            wire::ImageResolve { reference: image.to_owned(), credentials, download, architectures: false },
+            wire::ImageResolve {
+                reference: image.to_owned(),
+                credentials,
+                download,
+                architectures: false,
+                variant: variant.to_owned(),
+            },
+            timeout,
         )
     };
     let Some(login) = login else { return ask(None, false).await };
@@ -331,8 +406,13 @@ async fn ask(
     }
 }
 
-async fn ask_node(broker: &Arc<Broker>, node: &NodeId, resolve: wire::ImageResolve) -> RegistryLookup {
-    match tokio::time::timeout(REGISTRY_TIMEOUT, seen_by(broker, node, Request::ImageResolve(resolve))).await {
+async fn ask_node(
+    broker: &Arc<Broker>,
+    node: &NodeId,
+    resolve: wire::ImageResolve,
+    timeout: Duration,
+) -> RegistryLookup {
+    match tokio::time::timeout(timeout, seen_by(broker, node, Request::ImageResolve(resolve))).await {
         Ok(Ok(seen)) => match seen.into_iter().next() {
             Some(seen) => RegistryLookup::Digest(seen.digest),
             None => RegistryLookup::Failed(format!("node {node} returned no digest")),
@@ -340,7 +420,7 @@ async fn ask_node(broker: &Arc<Broker>, node: &NodeId, resolve: wire::ImageResol
         // Every node would be refused, so the message names none.
         Ok(Err(AskError::Failed { kind: Kind::Precondition, message, .. })) => RegistryLookup::Refused(message),
         Ok(Err(error)) => RegistryLookup::Failed(error.to_string()),
-        Err(_) => RegistryLookup::Failed(format!("node {node}: no answer within {} s", REGISTRY_TIMEOUT.as_secs())),
+        Err(_) => RegistryLookup::Failed(format!("node {node}: no answer within {} s", timeout.as_secs())),
     }
 }
 
@@ -421,6 +501,14 @@ mod tests {
         // A reference by digest is looked up only while no node has it.
         assert!(is_to_be_asked("web@sha256:1", Some("web@sha256:1"), &nothing, true));
         assert!(!is_to_be_asked("web@sha256:1", None, &unknown, false));
+    }
+
+    #[test]
+    fn replicas_get_one_version_without_the_registry() {
+        let mut seen = pulled("sha256:1");
+        assert_eq!(one_version("web:1", &seen), None);
+        seen.digests.insert("sha256:2".to_owned());
+        assert_eq!(one_version("web:1", &seen).unwrap().0, "web:1@sha256:1");
     }
 
     #[test]

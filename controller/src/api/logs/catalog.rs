@@ -8,11 +8,12 @@ use std::{
 use futures::StreamExt;
 use roster_controller_core::state::ClusterState;
 use roster_model::{
-    cause::StopReason,
+    cause::{Cause, StopReason},
     collect::CollectBTree,
-    event::REPEAT_WINDOW,
+    event::{Action, REPEAT_WINDOW},
     feature::Feature,
     id::{NodeId, ServiceId, Slot, TaskId},
+    report::Subject,
     task::{Desired, Task, TaskState},
     time::Timestamp,
 };
@@ -52,6 +53,8 @@ pub(super) struct Log {
     /// `None` while it is live.
     pub(super) ended: Option<Timestamp>,
     failure: Option<Failure>,
+    /// Why its container ended, if the state still knows that.
+    pub(super) cause: Option<Cause>,
 }
 
 #[derive(Clone, Debug)]
@@ -62,6 +65,16 @@ struct Failure {
 }
 
 impl Log {
+    /// Where and why its container ended.
+    pub(super) fn ending(&self) -> String {
+        let how = match (&self.cause, &self.failure) {
+            (Some(cause), _) => cause.to_string(),
+            (None, Some(_)) => "failed".to_owned(),
+            (None, None) => "ended".to_owned(),
+        };
+        format!("{} on {}: {how}", self.name, self.node)
+    }
+
     /// `None`: the task has no node.
     fn from_task(task: &Task) -> Option<Self> {
         let is_plain = task.container.is_some();
@@ -79,6 +92,7 @@ impl Log {
             not_before: Timestamp(0),
             ended: (!is_live).then_some(task.status.since),
             failure: None,
+            cause: task.status.cause.clone(),
         })
     }
 
@@ -102,6 +116,7 @@ impl Log {
             not_before: started,
             ended: Some(Timestamp(found.written)),
             failure: found.failed.map(failure),
+            cause: None,
         })
     }
 }
@@ -181,6 +196,16 @@ impl Scope {
         }
         // The others in the state have not started yet.
         listed.retain(|id, _| state.tasks.get(id).is_none_or(|task| task.status.state.is_terminal()));
+        for event in state.recent_events() {
+            if let (
+                Subject::Task { task, .. },
+                Some(Action::Complete | Action::Fail | Action::Oom | Action::Stop | Action::Lost),
+            ) = (&event.subject, event.action)
+                && let Some(log) = listed.get_mut(task)
+            {
+                log.cause.clone_from(&event.cause);
+            }
+        }
         let has_range =
             self.query.since.is_some() || self.query.until.is_some() || self.selection.single_task().is_some();
         let is_of_removed = |log: &Log| {

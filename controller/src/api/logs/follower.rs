@@ -20,6 +20,8 @@ use crate::{
 
 /// Delay before retrying a request to an agent.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// How long after the end of a log its task's final status may arrive.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Follower {
     pub(super) cluster: Cluster,
@@ -38,7 +40,10 @@ impl Follower {
         loop {
             opened.mark_unchanged();
             match self.forward().await {
-                Ok(()) => return Ok(()),
+                Ok(()) => {
+                    self.mark_end().await;
+                    return Ok(());
+                }
                 Err(AskError::Failed { kind: wire::failure::Kind::NotFound, .. })
                     if self.read.position.is_some() || !self.is_named =>
                 {
@@ -52,6 +57,21 @@ impl Follower {
                 Err(error) => return Err(error.into()),
             }
         }
+    }
+
+    async fn mark_end(&mut self) {
+        let Read { log, query, position } = &mut self.read;
+        if log.is_plain || self.is_named || query.until.is_some() || query.pattern.is_some() {
+            return;
+        }
+        let mut states = self.cluster.watch();
+        let has_ended =
+            |state: &Arc<ClusterState>| state.tasks.get(&log.task).is_none_or(|task| task.status.state.is_terminal());
+        log.cause = match tokio::time::timeout(STATUS_TIMEOUT, states.wait_for(has_ended)).await {
+            Ok(Ok(state)) => state.tasks.get(&log.task).and_then(|task| task.status.cause.clone()),
+            _ => None,
+        };
+        self.output.end(log, position.map_or_else(|| self.cluster.now().0 * 1_000, |position| position.nanos)).await;
     }
 
     async fn forward(&mut self) -> Result<(), AskError> {

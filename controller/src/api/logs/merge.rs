@@ -43,7 +43,7 @@ pub(super) async fn merge(broker: &Arc<Broker>, mut reads: Vec<Read>, output: &m
             heads.pop();
             let end = heads.peek().map(|head| head.0.0).into_iter().chain(next_start).min().unwrap_or(u64::MAX);
             let Some(mut source) = sources[index].take() else { continue };
-            (index, send_until(&reads[index].log, &mut source, end, output).await.map(|()| source))
+            (index, send_until(&reads[index], &mut source, end, output).await.map(|()| source))
         } else if let Some(result) = opened.next().await {
             sources.push(None);
             (sources.len() - 1, result)
@@ -65,14 +65,19 @@ pub(super) async fn merge(broker: &Arc<Broker>, mut reads: Vec<Read>, output: &m
 
 /// Sends the source's next line, and those after it that are earlier than `end`. The source has a line afterwards, unless
 /// its log has ended.
-async fn send_until(log: &Log, source: &mut Source, end: u64, output: &mut Output) -> Result<(), AskError> {
+async fn send_until(read: &Read, source: &mut Source, end: u64, output: &mut Output) -> Result<(), AskError> {
+    let log = &read.log;
+    let has_end = log.ended.is_some_and(|ended| read.query.until.is_none_or(|until| ended.0 <= until))
+        && read.query.pattern.is_none();
     while let Some(line) = source.lines.pop_front() {
         // Do not interleave other lines with the parts of a partial line.
-        let continues = line.partial;
+        let (continues, nanos) = (line.partial, line.nanos);
         output.line(log, line);
         if output.is_full() || source.lines.is_empty() {
             output.flush().await;
-            source.fill().await?;
+            if !source.fill().await? && has_end {
+                output.end(log, nanos).await;
+            }
         }
         if !continues && source.lines.front().is_some_and(|next| next.nanos >= end) {
             break;

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use roster_proto::wire::{self, log_batch::Run};
+use roster_proto::wire::{
+    self,
+    log_batch::{End, Run},
+};
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -62,11 +65,15 @@ impl Output {
         let line = wire::LogLine { nanos, stream, line, partial, ..Default::default() };
         match self.pending.runs.last_mut().filter(|run| run.task == log.task.as_str()) {
             Some(run) => run.lines.push(line),
-            None => {
-                let (task, name, stack) = (log.task.to_string(), log.name.clone(), log.service.stack.to_string());
-                self.pending.runs.push(Run { task, name, stack, lines: vec![line] });
-            }
+            None => self.pending.runs.push(run(log, vec![line])),
         }
+    }
+
+    /// Marks the end of a replica's container, after its last line at `nanos`.
+    pub(super) async fn end(&mut self, log: &Log, nanos: u64) {
+        self.bytes += OVERHEAD;
+        self.pending.ends.push(End { run: Some(run(log, Vec::new())), nanos, text: log.ending() });
+        self.flush().await;
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -89,4 +96,8 @@ impl Output {
             }
         }
     }
+}
+
+fn run(log: &Log, lines: Vec<wire::LogLine>) -> Run {
+    Run { task: log.task.to_string(), name: log.name.clone(), stack: log.service.stack.to_string(), lines }
 }

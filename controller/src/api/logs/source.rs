@@ -11,7 +11,7 @@ use crate::dispatch::broker::{Answer, AskError, Broker, Part};
 /// The last line of a task that a caller has received. Many lines can share one timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Position {
-    nanos: u64,
+    pub(super) nanos: u64,
     /// Number of lines received with this timestamp.
     lines: u32,
 }

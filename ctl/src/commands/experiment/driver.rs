@@ -269,7 +269,7 @@ impl Driver<'_> {
 
     async fn apply(&self, stack: &StackSpec) -> Result<(Version, report::StackPlan), Error> {
         let wanted = Wanted::File(stack.clone().into());
-        apply::plan_and_apply(&mut self.client.clone(), &wanted, false, true, async |_| {}).await
+        apply::plan_and_apply(&mut self.client.clone(), &wanted, false, None, async |_| {}).await
     }
 
     async fn deploy(&self, stack: &StackSpec, timeout: Duration) -> Result<(), Error> {
@@ -277,7 +277,7 @@ impl Driver<'_> {
             return Ok(());
         }
         let carried = self.apply(stack).await?;
-        let waiting = Waiting { detach: false, timeout, settle: Some(SETTLE_TIME) };
+        let waiting = Waiting { timeout: Some(timeout), settle: Some(SETTLE_TIME), ..Waiting::default() };
         match apply::converged(&mut self.client.clone(), carried, waiting, true).await {
             Ok(_) => Ok(()),
             // The summary's advice applies only to stacks that are kept.
@@ -324,7 +324,7 @@ impl Driver<'_> {
             let answer = self.client.clone().remove_stack(wire::RemoveStackRequest { stack: stack.to_owned() }).await?;
             let goal =
                 Goal { version: Version(answer.into_inner().version), services: BTreeSet::new(), gone: gone.clone() };
-            let waiting = Waiting { detach: false, timeout: STACK_TIMEOUT, settle: None };
+            let waiting = Waiting { timeout: Some(STACK_TIMEOUT), ..Waiting::default() };
             converge::wait(&mut self.client.clone(), goal, waiting, true).await?;
         }
         let mut volumes = roster_client::volumes(self.connect_options).await?;

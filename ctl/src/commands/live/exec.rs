@@ -2,21 +2,30 @@
 
 use std::io::{self, IsTerminal};
 
-use roster_client::Transport;
+use roster_client::ConnectOptions;
 use roster_proto::wire::{self, live_client::LiveClient, live_work::Work};
 
-use super::session::{Session, SessionResult};
+use super::{
+    session::{Session, SessionResult},
+    streams::Streams,
+};
 use crate::{
     cli::Exec,
-    commands::environment::environment,
+    commands::{environment::environment, plain},
     error::{Error, Outcome},
     terminal,
 };
 
-pub(in crate::commands) async fn run(args: Exec, client: LiveClient<Transport>) -> Result<Outcome, Error> {
-    let Exec { inside, detach, leaving, target, command } = args;
-    // A detached program gets no input.
-    let (input, terminal) = (inside.interactive && !detach, inside.tty);
+pub(in crate::commands) async fn run(args: Exec, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let Exec { inside, detach, no_tty, leaving, target, command } = args;
+    let transport = roster_client::connected(options).await?;
+    let (client, control) = (LiveClient::new(transport.clone()), roster_client::control_over(transport));
+    // The session reports any error of this lookup.
+    let is_service = async || plain::find(&control, &target).await.is_err();
+    let Streams { input, tty: terminal } = match detach {
+        true => Streams { input: false, tty: inside.tty },
+        false => Streams { input: inside.interactive || no_tty, tty: inside.tty }.with_defaults(is_service()).await,
+    };
     must_be_at_terminal(terminal, input)?;
     let program = wire::Program {
         args: command,

@@ -16,7 +16,8 @@ use roster_proto::{call, wire};
 
 use super::{
     attend::{Attachment, Ending, attend},
-    exec,
+    edited_sources, exec,
+    streams::Streams,
 };
 use crate::{
     cli::{Run, Settings, Waiting},
@@ -28,17 +29,24 @@ use crate::{
 /// that.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(in crate::commands) async fn run(args: Run, options: &ConnectOptions) -> Result<Outcome, Error> {
-    let Run { process, leaving, .. } = &args;
-    let attachment =
-        Attachment { input: process.interactive, tty: process.tty, detach_keys: leaving.detach_keys.clone() };
-    let attachment = (!args.detach).then_some(attachment);
-    if attachment.is_some() {
-        exec::must_be_at_terminal(process.tty, process.interactive)?;
+pub(in crate::commands) async fn run(mut args: Run, options: &ConnectOptions) -> Result<Outcome, Error> {
+    let mut streams = Streams { input: args.process.interactive || args.no_tty, tty: args.process.tty };
+    if !args.detach {
+        exec::must_be_at_terminal(streams.tty, streams.input)?;
     }
     let request = request(&args)?;
     let transport = roster_client::connected(options).await?;
-    match is_service(&roster_client::control_over(transport.clone()), &args.service).await? {
+    let mut client = roster_client::control_over(transport.clone());
+    let sources = edited_sources::prepare(&mut args, &mut client, options).await?.map(Into::into);
+    let is_service = is_service(&client, &args.service).await?;
+    if !args.detach {
+        streams = streams.with_defaults(async { is_service }).await;
+    }
+    let Streams { input, tty } = streams;
+    (args.process.interactive, args.process.tty) = (input, tty);
+    let request = wire::RunRequest { service: args.service.clone(), input, tty, sources, ..request };
+    let attachment = (!args.detach).then(|| Attachment { input, tty, detach_keys: args.leaving.detach_keys.clone() });
+    match is_service {
         false if args.replica.is_some() => {
             Err(Error::Usage(format!("--replica is only for a service, and there is no service {}", args.service)))
         }
@@ -136,6 +144,7 @@ fn request(args: &Run) -> Result<wire::RunRequest, Error> {
         attended: !args.detach,
         remove_when_ended: process.rm,
         replica: args.replica,
+        sources: None,
     })
 }
 
@@ -148,6 +157,6 @@ async fn forget(client: &mut Client, id: &ServiceId) -> Result<(), Error> {
     };
     let goal =
         Goal { version: Version(version), services: Default::default(), gone: [id.clone()].into_iter().collect_set() };
-    let waiting = Waiting { detach: false, timeout: REMOVE_TIMEOUT, settle: None };
+    let waiting = Waiting { timeout: Some(REMOVE_TIMEOUT), ..Waiting::default() };
     converge::wait(client, goal, waiting, true).await.map(drop)
 }

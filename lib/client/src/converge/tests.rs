@@ -214,3 +214,25 @@ fn an_undone_update_is_reported_to_the_waiter() {
     assert!(matches!(judge(5), Verdict::Undone));
     assert!(matches!(judge(4), Verdict::Reached), "it is what was asked for");
 }
+
+/// The first second at which a wait ends, if `web` fails every second with `code`, and `db` is up from `db_up` on.
+fn stalls_at(db_up: u32, code: fn(u32) -> i32, is_downloading: bool) -> Option<u32> {
+    let (mut stall, start) = (stall::Stall::default(), Instant::now());
+    (1..100).find(|&second| {
+        let mut web = view("hello/web", 0, 0);
+        web.assessment.problem = Some(roster_model::service_state::Problem::CrashLooping);
+        let backoff =
+            Cause::Backoff { until: NOW, failures: second, last: Box::new(Cause::Exited { code: code(second) }) };
+        let tasks = vec![Task { attempt: second, ..task("hello/web", 1, TaskState::Pending, Some(backoff)) }];
+        let seen = Seen { services: vec![web, view("hello/db", if second < db_up { 0 } else { 2 }, 0)], tasks };
+        stall.observe(&seen, is_downloading, start + Duration::from_secs(second.into()))
+    })
+}
+
+#[test]
+fn a_stack_stalls_only_with_the_same_failure_after_the_rest_is_up() {
+    assert_eq!(stalls_at(0, |_| 1, false), Some(6));
+    assert_eq!(stalls_at(60, |_| 1, false), Some(65), "it may be waiting for its database");
+    assert_eq!(stalls_at(0, u32::cast_signed, false), None, "each failure is another one");
+    assert_eq!(stalls_at(0, |_| 1, true), None);
+}

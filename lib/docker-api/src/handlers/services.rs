@@ -144,6 +144,16 @@ pub(crate) async fn update(name: &str, mut request: Request) -> Result<Response>
     // A secret or config may have new content. The controller finds that out, and otherwise changes nothing.
     let may_change = if view.stopped { sent.spec.mode != shown.spec.mode } else { !view.spec.task.files.is_empty() };
     sent.spec = service::merge(&view.spec, &shown.spec, &sent.spec).map_err(Error::internal)?;
+    // Docker's API has no field for `x-env`, and a list that the client has changed is replaced whole.
+    for mount in &mut sent.spec.task.files {
+        mount.variable = view
+            .spec
+            .task
+            .files
+            .iter()
+            .find(|stored| stored.target == mount.target)
+            .and_then(|stored| stored.variable.clone());
+    }
     if renews_tag && ImageName::split(&sent.spec.task.image).digest.is_some() {
         sent.spec.task.image = written;
     }

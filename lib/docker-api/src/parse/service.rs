@@ -199,7 +199,7 @@ fn file(kind: FileKind, fields: &mut Fields) -> Result<FileMount> {
             |key| file.set::<String>(key)?.map_or(Ok(0), |text| text.parse().map_err(|error| file.wrong(key, error)));
         let (uid, gid) = (id("UID")?, id("GID")?);
         let mode = file.optional("Mode")?.unwrap_or(0o444);
-        Ok(FileMount { file: FileId { kind, name }, revision: String::new(), target, uid, gid, mode })
+        Ok(FileMount { file: FileId { kind, name }, revision: String::new(), target, uid, gid, mode, variable: None })
     })
 }
 

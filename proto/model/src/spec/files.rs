@@ -50,11 +50,31 @@ pub struct FileMount {
     pub gid: u32,
     /// Permission bits.
     pub mode: u32,
+    /// The environment variable that also gets the content.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub variable: Option<String>,
 }
 
 /// Plaintext content, which must not appear in logs, errors or debug output.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Content(pub Bytes);
+
+impl Content {
+    /// The value of the variable `name`: the text without one final line ending. The error says why there is none.
+    pub fn as_variable(&self, name: &str) -> Result<&str, &'static str> {
+        /// The kernel's limit for `NAME=VALUE` with its final NUL: execve(2).
+        const MAX_ARG_STRLEN: usize = 128 << 10;
+        let text = std::str::from_utf8(&self.0).map_err(|_| "it is not UTF-8 text")?;
+        if text.contains('\0') {
+            return Err("it contains a NUL byte");
+        }
+        if name.len() + text.len() + 2 > MAX_ARG_STRLEN {
+            return Err("it is larger than 128 KiB");
+        }
+        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+        Ok(text.strip_suffix("\r\n").or(text.strip_suffix('\n')).unwrap_or(text))
+    }
+}
 
 impl fmt::Debug for Content {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

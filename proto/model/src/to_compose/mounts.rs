@@ -132,14 +132,18 @@ pub(super) fn key(kind: FileKind) -> &'static str {
 /// A plan shows the start of each file's revision, never its content.
 pub(super) fn put_files(out: &mut Mapping, mounts: &[FileMount]) {
     let mut lists: BTreeMap<&str, Vec<Value>> = BTreeMap::new();
-    for FileMount { file, revision, target, uid, gid, mode } in mounts {
+    for FileMount { file, revision, target, uid, gid, mode, variable } in mounts {
         let (key, mode) = (key(file.kind), format!("{mode:04o}"));
         let owner = if (*uid, *gid) == (0, 0) { String::new() } else { format!(", owner {uid}:{gid}") };
         let content = revision.get(..8).unwrap_or(revision);
-        let text = format!("{} ({mode}{owner}), content {content}", file.name);
+        let exported = variable.as_ref().map(|name| format!(", variable {name}")).unwrap_or_default();
+        let text = format!("{} ({mode}{owner}{exported}), content {content}", file.name);
         out.put_field(format!("{key}.{}", target.display()), text);
         let (uid, gid) = (uid.to_string(), gid.to_string());
-        let json = json!({"source": file.name, "target": target, "uid": uid, "gid": gid, "mode": mode});
+        let mut json = json!({"source": file.name, "target": target, "uid": uid, "gid": gid, "mode": mode});
+        if let Some(name) = variable {
+            json["x-env"] = json!(name);
+        }
         lists.entry(key).or_default().push(json);
     }
     lists.into_iter().for_each(|(key, list)| out.put_document(key, list));

@@ -102,7 +102,12 @@ fn an_image_that_does_not_fit_damages_no_existing_image() {
         &["image", "pull", &pulled],
     ] {
         let output = cluster.rctl(arguments);
-        assert!(output.code == 1 && output.stderr.contains("No space left on device"), "{arguments:?}: {output:?}");
+        let cause = if arguments[1] == "pull" {
+            "not enough disk space: the image needs 100"
+        } else {
+            "No space left on device"
+        };
+        assert!(output.code == 1 && output.stderr.contains(cause), "{arguments:?}: {output:?}");
         assert_eq!(images(), there, "{arguments:?}");
         no_traces(&cluster);
     }

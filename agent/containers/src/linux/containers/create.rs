@@ -17,7 +17,7 @@ use roster_shim::{
 };
 use roster_util::task::blocking;
 
-use super::{Containers, RootImage, plain, sent_files::SentFiles, stop_signal};
+use super::{Containers, RootImage, plain, secret_variables, sent_files::SentFiles, stop_signal};
 use crate::{
     Phase, RuntimeError, Started,
     linux::{
@@ -131,7 +131,8 @@ impl Containers {
             volumes: &volumes.sources,
             kept,
         });
-        let spec = spec.map_err(impossible)?;
+        let mut spec = spec.map_err(impossible)?;
+        secret_variables::add(&mut spec, &assignment.spec.files, kept)?;
         stop_signal(&spec)?;
         Ok(spec)
     }

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeSet,
     fs, io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     os::fd::OwnedFd,
     path::PathBuf,
     sync::Arc,
@@ -73,6 +73,10 @@ impl Containers {
 
     pub(in crate::linux) fn listening_ports(&self, task: &TaskId) -> io::Result<BTreeSet<u16>> {
         in_network_namespace(&self.init_process(task)?.1, roster_agent_network::reachable_tcp_ports)
+    }
+
+    pub(in crate::linux) fn tcp_listeners(&self, task: &TaskId) -> io::Result<BTreeSet<SocketAddr>> {
+        in_network_namespace(&self.init_process(task)?.1, roster_agent_network::tcp_listeners)
     }
 
     fn init_process(&self, task: &TaskId) -> io::Result<(Running, OwnedFd)> {

@@ -29,16 +29,14 @@ use roster_archive::Root;
 use roster_model::{id::TaskId, time::Timestamp};
 use roster_proto::wire;
 use roster_runtime::cgroup::CgroupDirs;
-use roster_shim::clock;
 use roster_shim::{
-    Call,
+    Call, clock,
     record::{self, BundleDir},
 };
-use roster_util::disk_space::has_room;
-use roster_util::task::blocking;
+use roster_util::{disk_space::has_room, task::blocking};
 use serde::{Deserialize, Serialize};
 
-use super::Containers;
+use super::{Containers, secret_variables};
 use crate::{
     Ended, Exit, RuntimeError,
     linux::{
@@ -199,6 +197,7 @@ impl Containers {
         let mut spec = bundle.spec().map_err(io::Error::other)?;
         let files = self.kept_place(task).join(if self.disks.of(task).exists() { FILES } else { "" });
         rewrite_paths(&mut spec, &dir, &files);
+        secret_variables::remove(&mut spec);
         // The container's own disk may be full, so move its mount aside and write the metadata outside of it.
         disk::move_mount(&dir, &dir.join(FILES))?;
         fs::write(aside.config(), serde_json::to_vec(&spec)?)?;

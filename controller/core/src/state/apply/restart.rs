@@ -13,6 +13,14 @@ use super::Edit;
 use crate::state::{Runs, Service, command::Refusal};
 
 impl Edit<'_> {
+    pub(super) fn note_signal(&mut self, tasks: &BTreeSet<TaskId>, signal: &str) {
+        for id in tasks {
+            let Some(task) = self.state.tasks.get(id).cloned() else { continue };
+            self.changed = true;
+            self.emit_task(Action::Warn, &task, || format!("{} got the signal {signal}", task.name()));
+        }
+    }
+
     pub(super) fn restart(&mut self, services: &BTreeSet<ServiceId>, tasks: &BTreeSet<TaskId>) -> Result<(), Refusal> {
         services.iter().try_for_each(|id| self.restart_service(id))?;
         self.restart_dependents(services.clone());

@@ -20,6 +20,7 @@ fn sealed(content: &str) -> Sealed {
 fn reading(names: &[&str]) -> ServiceSpec {
     let mut spec = web(1);
     let mount = |name: &&str| FileMount {
+        variable: None,
         file: file(name),
         revision: String::new(),
         target: format!("/run/secrets/{name}").into(),

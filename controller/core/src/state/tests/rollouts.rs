@@ -20,6 +20,7 @@ fn reading(content: &str) -> Command {
     let kinds = [FileKind::Secret, FileKind::Config];
     let file = |kind| FileId { kind, name: "a".parse().expect("a name") };
     let mount = |kind: FileKind| FileMount {
+        variable: None,
         file: file(kind),
         revision: String::new(),
         target: format!("/{}", kind.as_str()).into(),

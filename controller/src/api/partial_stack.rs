@@ -1,0 +1,82 @@
+//! Applies only some services of a stack. The revision still records the whole stack, so that a rollback restores it.
+
+use std::collections::BTreeMap;
+
+use roster_controller_core::state::ClusterState;
+use roster_model::{
+    collect::CollectBTree,
+    id::{NetworkName, ServiceName, StackName, VolumeName},
+    spec::{DEFAULT_NETWORK, FileSource, NetworkSpec, ServiceSpec, StackSpec, VolumeSpec},
+};
+use tonic::Status;
+
+use super::history;
+
+/// Reduces the stack to the named services and what they mount. No name means all.
+pub(super) fn select(mut stack: StackSpec, names: &[String], prune: bool) -> Result<StackSpec, Status> {
+    if names.is_empty() {
+        return Ok(stack);
+    }
+    if prune {
+        return Err(Status::invalid_argument("field prune: cannot be used with `services`"));
+    }
+    if let Some(unknown) = names.iter().find(|name| stack.services.keys().all(|known| known.as_str() != *name)) {
+        return Err(Status::invalid_argument(format!("field services: the stack has no service {unknown:?}")));
+    }
+    stack.services.retain(|service, _| names.iter().any(|name| name == service.as_str()));
+    let tasks = || stack.services.values().map(|service| &service.task);
+    stack.files.retain(|file, _| tasks().flat_map(|task| &task.files).any(|mount| mount.file == *file));
+    stack.volumes.retain(|volume, _| tasks().flat_map(|task| task.volumes()).any(|mounted| mounted == volume));
+    Ok(stack)
+}
+
+/// The whole stack after this part of it has been applied.
+pub(super) fn completed(state: &ClusterState, part: StackSpec) -> StackSpec {
+    let mut stack = whole_stack(state, &part.name, part.services, &part.volumes);
+    stack.networks.extend(part.networks);
+    stack.volumes.extend(part.volumes);
+    stack.files.extend(part.files);
+    stack
+}
+
+/// The stack as it is stored, with these specs for some of its services.
+pub(super) fn whole_stack(
+    state: &ClusterState,
+    stack_name: &StackName,
+    specs: BTreeMap<ServiceName, ServiceSpec>,
+    new_volumes: &BTreeMap<VolumeName, VolumeSpec>,
+) -> StackSpec {
+    let others = state.services.values().filter(|it| it.id.stack == *stack_name && it.is_applied() && !it.removing);
+    let services =
+        others.map(|other| (other.id.name.clone(), history::without_revisions(other.spec.clone()))).chain(specs);
+    let mut stack = StackSpec::of_services(stack_name.clone(), services.collect_map());
+    let owner = Some(stack_name);
+    let networks = state.networks.values().filter(|network| network.stack.as_ref() == owner);
+    stack.networks = networks.map(|network| (network.name.clone(), network.spec.clone())).collect_map();
+    for task in stack.services.values().map(|service| &service.task) {
+        let used = task.networks.iter().map(|connection| &connection.network);
+        let is_missing =
+            |name: &&NetworkName| name.is_of_stack(stack_name, DEFAULT_NETWORK) && !state.networks.contains_key(*name);
+        stack.networks.extend(used.filter(is_missing).map(|name| (name.clone(), NetworkSpec::default())));
+        stack.volumes.extend(task.volumes().map(|name| {
+            let spec = match state.volumes.get(name) {
+                Some(volume) if volume.stack.as_ref() == owner => volume.spec.clone(),
+                Some(_) => VolumeSpec { external: true, ..VolumeSpec::default() },
+                None => {
+                    let mut services = state.services.values().filter(|it| it.id.stack == *stack_name);
+                    let template = services.find_map(|service| service.volume_templates.get(name));
+                    new_volumes.get(name).or(template).cloned().unwrap_or_default()
+                }
+            };
+            (name.clone(), spec)
+        }));
+        stack.files.extend(task.files.iter().map(|mount| {
+            let own = state.files.get(&mount.file).filter(|file| file.stack.as_ref() == owner);
+            (
+                mount.file.clone(),
+                own.map_or(FileSource::External, |it| FileSource::Kept { revision: it.revision.clone() }),
+            )
+        }));
+    }
+    stack
+}

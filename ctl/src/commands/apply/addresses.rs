@@ -1,0 +1,74 @@
+//! The addresses at which a stack's published ports can be opened.
+
+use std::net::{IpAddr, SocketAddr};
+
+use roster_client::{Client, all, diagnosis, lookup};
+use roster_model::{
+    assignment::PublishedPort,
+    node::Node,
+    report::ServiceView,
+    spec::{Protocol, StackSpec},
+    task::Task,
+};
+use roster_proto::wire;
+
+use crate::{error::Error, render::notice};
+
+/// Further ports of a service, as in a range, are left to `rctl services`.
+const MAX_PORTS: usize = 4;
+/// The usual ports of databases and message brokers, which a browser cannot open.
+const NOT_HTTP: [u16; 10] = [1433, 1883, 3306, 4222, 5432, 5672, 6379, 9092, 11211, 27017];
+
+/// Prints them on stderr, because scripts read the last line of stdout. The apply has succeeded even if this fails.
+pub(super) async fn print(client: &Client, stack: &StackSpec) {
+    if stack.services.values().all(|service| service.task.ports.is_empty()) {
+        return;
+    }
+    match lines(client, stack).await {
+        Ok(lines) => anstream::eprint!("{lines}"),
+        Err(error) => notice::warn(&format!("cannot list the published addresses: {error}")),
+    }
+}
+
+async fn lines(client: &Client, stack: &StackSpec) -> Result<String, Error> {
+    let filter = Some(lookup::by_stack(Some(stack.name.to_string())));
+    let (services, tasks, nodes) = tokio::try_join!(
+        roster_client::services(client, wire::ListServicesRequest { filter: filter.clone(), containers: false }),
+        roster_client::tasks(client, wire::ListTasksRequest { filter, all: false }),
+        roster_client::nodes(client),
+    )?;
+    let (services, tasks, nodes): (Vec<ServiceView>, Vec<Task>, Vec<Node>) =
+        (all(services.services)?, all(tasks.tasks)?, all(nodes.nodes)?);
+    let (unreachable, mut lines) = (diagnosis::port_mismatches(client, &services, &tasks).await, String::new());
+    for view in services.iter().filter(|view| stack.services.contains_key(&view.id.name)) {
+        // A port in host mode is open only on a replica's node.
+        let replica = tasks.iter().find(|task| task.service == view.id && task.is_up());
+        let Some(node) = nodes.iter().find(|node| replica.is_some_and(|task| task.node.as_ref() == Some(&node.id)))
+        else {
+            continue;
+        };
+        let remark = if unreachable.contains_key(&view.id) { " (see the warning above)" } else { "" };
+        lines.extend(
+            view.ports
+                .iter()
+                .take(MAX_PORTS)
+                .map(|port| format!("  {}: {}{remark}\n", view.id.name, address(port, node))),
+        );
+    }
+    Ok(lines)
+}
+
+fn address(port: &PublishedPort, node: &Node) -> String {
+    let of_node =
+        || node.description.tunnel.map(IpAddr::V4).or_else(|| node.description.addresses.first()?.parse().ok());
+    let host =
+        port.host_ip.filter(|address| !address.is_unspecified()).or_else(of_node).unwrap_or([127, 0, 0, 1].into());
+    let socket = SocketAddr::new(host, port.published);
+    let address = match (port.protocol, port.target) {
+        (Protocol::Udp, _) => format!("{socket}/udp"),
+        (_, 443 | 8443) => format!("https://{socket}"),
+        (_, target) if target != 80 && target < 1024 || NOT_HTTP.contains(&target) => socket.to_string(),
+        _ => format!("http://{socket}"),
+    };
+    if host.is_loopback() { format!("{address} (on node {} itself)", node.id) } else { address }
+}

@@ -1,0 +1,116 @@
+//! Returns to what worked before a failed apply, or says how to.
+
+use roster_client::{Client, all, apply::Wanted, converge::Goal};
+use roster_model::{
+    id::StackName,
+    report::{FilePlan, Revision, ServiceAction, StackPlan},
+    spec::{FileId, FileKind},
+};
+use roster_proto::wire::{self, change_rollout_request::Action};
+
+use super::plan_and_apply;
+use crate::{
+    cli::{Reveal, Waiting},
+    commands::{converge, rollout},
+    error::{Error, Outcome},
+    render::{self, screen},
+};
+
+/// How to get back to what worked.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Rollback {
+    Revision(u32),
+    /// Revisions do not have the earlier content of this secret, but the services' last versions do.
+    Undo(FileId),
+}
+
+impl Rollback {
+    /// The rollback after the stack's latest revision has failed. `None` if none is known to help.
+    pub(super) async fn find(client: &mut Client, plan: &StackPlan) -> Option<Self> {
+        let response = client.revisions(wire::RevisionsRequest { stack: plan.stack.to_string() }).await.ok()?;
+        let revisions: Vec<Revision> = all(response.into_inner().revisions).ok()?;
+        let (latest, earlier) = revisions.split_last()?;
+        // An earlier apply of the same file has made the change.
+        let files =
+            if plan.changes_anything() { plan.files.clone() } else { changed_files(client, earlier.last()?).await? };
+        let is_changed_secret =
+            |file: &&FilePlan| file.file.kind == FileKind::Secret && file.action == ServiceAction::Update;
+        if let Some(secret) = files.iter().find(is_changed_secret)
+            && (plan.changes_anything() || !latest.never_up.is_empty())
+        {
+            return Some(Self::Undo(secret.file.clone()));
+        }
+        let target = match earlier.iter().find(|revision| revision.is_rollback_target) {
+            Some(target)
+                if !latest.rolled_back && latest.never_up.iter().all(|service| target.never_up.contains(service)) =>
+            {
+                return None;
+            }
+            Some(target) => target,
+            // Controllers before 0.4.0 mark no revision.
+            None => earlier.last()?,
+        };
+        Some(Self::Revision(target.number))
+    }
+
+    pub(super) fn advice(&self, stack: &StackName) -> String {
+        match self {
+            Self::Revision(number) => format!("To roll back: rctl rollback {stack} {number}"),
+            Self::Undo(secret) => {
+                format!("To roll back, with the earlier content of {secret}: rctl rollout undo {stack}")
+            }
+        }
+    }
+}
+
+/// The changes of secrets and configs since the revision.
+async fn changed_files(client: &mut Client, since: &Revision) -> Option<Vec<FilePlan>> {
+    let request = wire::CompareRevisionsRequest { stack: since.stack.to_string(), before: since.number, after: 0 };
+    Some(StackPlan::try_from(client.compare_revisions(request).await.ok()?.into_inner().changes?).ok()?.files)
+}
+
+/// Waits for an apply. If that fails, rolls the stack back, and fails too.
+pub(super) async fn wait_or_roll_back(
+    client: &mut Client,
+    goal: Goal,
+    plan: &StackPlan,
+    waiting: Waiting,
+    quiet: bool,
+) -> Result<Outcome, Error> {
+    let failure = match converge::wait(client, goal, waiting, quiet).await {
+        Err(failure @ (Error::NotConverged { .. } | Error::RolledBack(_))) => failure,
+        ending => return ending,
+    };
+    anstream::eprintln!("{}", screen::wrapped(&render::error(&failure)));
+    let stack = &plan.stack;
+    let (goal, mut result) = match Rollback::find(client, plan).await {
+        None => {
+            return Err(Error::Missed(format!(
+                "stack {stack} was not rolled back: no earlier revision is known to work better"
+            )));
+        }
+        Some(Rollback::Undo(_)) if matches!(failure, Error::RolledBack(_)) => {
+            return Err(Error::RolledBack(format!("the update of stack {stack} was rolled back")));
+        }
+        Some(Rollback::Undo(_)) => {
+            let (version, services) = rollout::change(client, &format!("{stack}/"), Action::Undo).await?;
+            (Goal { version, services, gone: Default::default() }, "its earlier secrets and services".to_owned())
+        }
+        Some(Rollback::Revision(revision)) => {
+            let wanted = Wanted::Earlier(wire::EarlierStack { stack: stack.to_string(), revision });
+            let (version, mut plan) =
+                plan_and_apply(client, &wanted, false, (!quiet).then(Reveal::default), async |_| {}).await?;
+            plan.services.retain(|service| service.action != ServiceAction::NotInFile);
+            (Goal::of_plan(version, &plan), format!("revision {revision}"))
+        }
+    };
+    for added in plan.services.iter().filter(|service| service.action == ServiceAction::Create) {
+        result += &format!("\n  {0} is new, and stays; `rctl rm {0}` removes it", added.service);
+    }
+    match converge::wait(client, goal, waiting, quiet).await? {
+        Outcome::Done => {
+            Err(Error::RolledBack(format!("the apply failed, so stack {stack} was rolled back to {result}")))
+        }
+        interrupted => Ok(interrupted),
+    }
+}

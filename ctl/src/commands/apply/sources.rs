@@ -1,0 +1,168 @@
+//! Reads a Compose file, and builds, sends and resolves what all or some of its services need.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+};
+
+use roster_client::{
+    Client, ConnectOptions,
+    apply::Wanted,
+    images::{self, Purpose},
+};
+use roster_compose::{Loaded, Options, build_spec::Named, outline::outline};
+use roster_model::{id::ServiceName, report::ServiceView, spec::ServiceSpec};
+
+use crate::{
+    cli::SpecFile,
+    commands::{
+        self,
+        build::{self, Choices},
+        downloads, plain,
+        sent_files::{SentFiles, exclude_data},
+    },
+    error::Error,
+    registry::find_login,
+    render::notice,
+};
+
+pub(in crate::commands) struct Sources {
+    /// After [`Self::prepare`], it has only the selected services.
+    pub(in crate::commands) loaded: Loaded,
+    /// Empty: all.
+    selected: BTreeSet<ServiceName>,
+    /// The controller needs them to check the references between services.
+    unselected: BTreeMap<ServiceName, ServiceSpec>,
+}
+
+impl Sources {
+    pub(super) fn from_arguments(args: &SpecFile) -> Result<Self, Error> {
+        let options = Options { send_files: args.send_files, ..args.files.options() };
+        let (mut files, mut services) = (args.files.named.clone(), args.services.clone());
+        if let Some(first) = &args.files.file {
+            let name = first.to_string_lossy();
+            let may_be_service = (first.is_dir() || !first.exists()) && ServiceName::new(&*name).is_ok();
+            match !files.is_empty() || may_be_service && outline(&[], &options)?.is_some() {
+                true => services.push(name.into_owned()),
+                false => files.push(first.clone()),
+            }
+        }
+        if args.prune && !services.is_empty() {
+            return Err(Error::Usage("--prune needs the whole file: name no service".to_owned()));
+        }
+        Self::load(&files, options, &services)
+    }
+
+    /// As in Compose, naming a service activates its profiles.
+    pub(in crate::commands) fn load(
+        files: &[PathBuf],
+        mut options: Options,
+        services: &[String],
+    ) -> Result<Self, Error> {
+        if !services.is_empty()
+            && let Some(mut project) = outline(files, &options)?
+        {
+            options.profiles.extend(
+                services
+                    .iter()
+                    .filter_map(|name| project.services.remove(name))
+                    .flat_map(|service| service.inactive_profiles),
+            );
+        }
+        let loaded = roster_compose::load(files, &options)?;
+        commands::warn(&loaded.warnings);
+        let known = || loaded.stack.services.keys();
+        let find = |name: &String| {
+            known().find(|known| known.as_str() == name).cloned().ok_or_else(|| {
+                let known = Vec::from_iter(known().map(ServiceName::as_str)).join(", ");
+                Error::NotFound(format!(
+                    "the Compose file has no service {name:?}, only {known}; name each file with -f"
+                ))
+            })
+        };
+        let selected = services.iter().map(find).collect::<Result<_, _>>()?;
+        Ok(Self { loaded, selected, unselected: BTreeMap::new() })
+    }
+
+    /// Pins the selected services to their images and files. For a plan, nothing is stored under a name.
+    pub(in crate::commands) async fn prepare(
+        &mut self,
+        purpose: Purpose,
+        quiet: bool,
+        client: &mut Client,
+        options: &ConnectOptions,
+    ) -> Result<(), Error> {
+        // This needs all services, because any of them may write to a directory.
+        exclude_data(&mut self.loaded, client, options).await?;
+        if !self.selected.is_empty() {
+            self.add_dependencies(&plain::listed(client, false).await?);
+            self.drop_unselected();
+        }
+        let (loaded, mut sent) = (&mut self.loaded, SentFiles::default());
+        sent.pack(loaded)?;
+        sent.report(loaded, quiet);
+        let choices = Choices { unnamed: purpose == Purpose::Plan, ..Choices::default() };
+        build::services(&mut loaded.stack, &loaded.builds, &choices, quiet, options).await?;
+        let shown = if quiet {
+            Vec::new()
+        } else {
+            loaded.stack.services.values().map(|service| service.task.image.clone()).collect()
+        };
+        downloads::during(client, &shown, images::pin_file(client, loaded, purpose, find_login, notice::print))
+            .await??;
+        if purpose == Purpose::Apply {
+            sent.upload(client, options).await?;
+        }
+        Ok(())
+    }
+
+    /// Selects the dependencies that are not deployed, or are stopped.
+    fn add_dependencies(&mut self, deployed: &[ServiceView]) {
+        let stack = &self.loaded.stack;
+        let is_missing = |name: &&ServiceName| {
+            stack.services.contains_key(*name)
+                && !deployed.iter().any(|view| {
+                    view.id.stack == stack.name && view.id.name == **name && !view.stopped && !view.removing
+                })
+        };
+        self.selected = reachable(&self.selected, |name| {
+            let service = &stack.services[name];
+            service.depends_on.keys().chain(service.task.shares_with()).filter(is_missing).cloned().collect()
+        });
+    }
+
+    /// Keeps the builds that those of the selected services use.
+    pub(in crate::commands) fn drop_unselected(&mut self) {
+        let Self { loaded, selected, unselected } = self;
+        if selected.is_empty() {
+            return;
+        }
+        let built = reachable(selected, |name| {
+            let contexts = loaded.builds.get(name).into_iter().flat_map(|build| build.contexts.values());
+            contexts
+                .filter_map(|context| if let Named::Service(service) = context { Some(service.clone()) } else { None })
+                .collect()
+        });
+        loaded.builds.retain(|name, _| built.contains(name));
+        loaded.sent.retain(|mount| selected.contains(&mount.service));
+        (loaded.stack.services, *unselected) =
+            std::mem::take(&mut loaded.stack.services).into_iter().partition(|(name, _)| selected.contains(name));
+    }
+
+    pub(in crate::commands) fn wanted(&self) -> Wanted {
+        let mut stack = self.loaded.stack.clone();
+        stack.services.extend(self.unselected.clone());
+        match self.selected.is_empty() {
+            true => Wanted::File(stack.into()),
+            false => Wanted::Services(stack.into(), self.selected.iter().map(ToString::to_string).collect()),
+        }
+    }
+}
+
+fn reachable(start: &BTreeSet<ServiceName>, next: impl Fn(&ServiceName) -> Vec<ServiceName>) -> BTreeSet<ServiceName> {
+    let (mut found, mut open) = (start.clone(), Vec::from_iter(start.clone()));
+    while let Some(name) = open.pop() {
+        open.extend(next(&name).into_iter().filter(|name| found.insert(name.clone())));
+    }
+    found
+}

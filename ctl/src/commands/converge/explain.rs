@@ -1,0 +1,140 @@
+//! Explains why the cluster has not converged.
+
+use std::{collections::BTreeMap, fmt::Write as _, time::Duration};
+
+use roster_client::{
+    Client,
+    converge::{Goal, Seen, Verdict, in_the_way},
+    diagnosis,
+};
+use roster_model::{
+    cause::Cause, id::ServiceId, report::ServiceView, spec::RestartCondition, task::Task, units::HumanDuration,
+};
+
+use crate::{
+    commands::now,
+    render::{diagnosis::output, list, table::clean},
+};
+
+/// Maximum number of tasks whose problems are explained in full.
+const MAX_TASKS_SHOWN: usize = 3;
+
+/// Lists the services that were rolled back, the task that caused it, and its last log lines.
+pub(super) async fn rollback(client: &Client, goal: &Goal, seen: &Seen) -> String {
+    let mut out = "the update failed and was rolled back:\n".to_owned();
+    for (view, back) in goal.rolled_back(seen) {
+        let why = clean(&list::cause(&back.cause, now()));
+        // No container has run, and the task may be the one that was to be replaced.
+        if matches!(back.cause, Cause::ImageUnavailable { .. } | Cause::Impossible { .. } | Cause::NotRun { .. }) {
+            let _ = writeln!(
+                out,
+                "  {} runs its earlier spec again, because the new {} could not start: {why}",
+                view.id, back.name
+            );
+            continue;
+        }
+        let _ = writeln!(
+            out,
+            "  {} runs its earlier spec again, because {} ({}) failed: {why}",
+            view.id, back.name, back.task
+        );
+        out += &output(&diagnosis::last_lines(client, &back.task).await);
+    }
+    out.truncate(out.trim_end().len());
+    out
+}
+
+/// `timeout`: `None` if the wait ended because the stack had stalled.
+pub(super) fn summary(seen: &Seen, verdict: &Verdict, timeout: Option<Duration>) -> String {
+    match (verdict, timeout) {
+        (Verdict::Stuck, _) if !seen.services.iter().any(ServiceView::has_failed_permanently) => {
+            "accepted, but a replica is waiting for a condition that cannot be met without intervention:".to_owned()
+        }
+        (Verdict::Stuck, _) => {
+            "accepted, but a replica failed and its restart policy allows no more retries:".to_owned()
+        }
+        (_, None) => {
+            "accepted, but the same failure keeps repeating. Roster keeps trying; use --timeout to wait longer:"
+                .to_owned()
+        }
+        (_, Some(timeout))
+            if seen.services.iter().all(|view| view.up + view.finished >= view.wanted)
+                && seen.services.iter().any(|view| view.updated < view.wanted) =>
+        {
+            format!(
+                "accepted, but the update is not complete after {}, and the earlier version keeps running. Roster keeps trying:",
+                HumanDuration(timeout)
+            )
+        }
+        (_, Some(timeout)) => format!(
+            "accepted, but some replicas are not up after {}. Roster keeps trying; use --timeout to wait longer:",
+            HumanDuration(timeout)
+        ),
+    }
+}
+
+/// Lists the tasks that are not up, with their causes and last log lines. Omits the lines of failures that were `shown`.
+pub(super) async fn details(client: &Client, goal: &Goal, seen: &Seen, shown: &BTreeMap<ServiceId, Cause>) -> String {
+    let mut out = "\n".to_owned();
+    for view in seen.services.iter().filter(|view| !view.converged) {
+        let _ = writeln!(out, "  {}", list::service_line(view, &seen.tasks));
+        if view.assessment.blocked_update.is_some() {
+            let _ =
+                writeln!(out, "    `rctl rollout resume --force {}` continues anyway, and may interrupt it", view.id);
+        }
+    }
+    for view in seen.services.iter().filter(|view| view.converged && seen.is_still_running(view)) {
+        let _ = writeln!(out, "  {}: the job is still running; `rctl logs -f {0}` follows it", view.id);
+    }
+    let waiting = in_the_way(seen);
+    for task in waiting.iter().take(MAX_TASKS_SHOWN) {
+        let why = task.status.cause.as_ref().map(|cause| format!(": {}", list::cause(cause, now())));
+        let why = clean(&why.unwrap_or_default());
+        let _ = writeln!(out, "  {} ({}) is {}{why}", task.name(), task.id, list::state(task));
+        let failure = diagnosis::last_failure(client, task).await;
+        let is_told = task.status.state.is_terminal() || matches!(task.status.cause, Some(Cause::Backoff { .. }));
+        if let Some(failure) = &failure
+            && !is_told
+        {
+            let _ = writeln!(out, "    the previous attempt failed: {}", clean(&list::cause(&failure.cause, now())));
+        }
+        match failure {
+            Some(failure) if shown.get(&task.service) == Some(&failure.cause) => {}
+            Some(failure) => out += &output(&failure.lines),
+            None => out += &output(&diagnosis::last_lines(client, &task.id).await),
+        }
+    }
+    for view in seen.services.iter().filter(|view| keeps_completing(view, &waiting)) {
+        let _ = writeln!(
+            out,
+            "  {} exits with code 0 and is restarted; if it is meant to run once, set `restart: \"no\"`",
+            view.id
+        );
+    }
+    match waiting.len().saturating_sub(MAX_TASKS_SHOWN) {
+        0 => {}
+        1 => out.push_str("  and one more task: `rctl ps` lists it\n"),
+        more => {
+            let _ = writeln!(out, "  and {more} more tasks: `rctl ps` lists them");
+        }
+    }
+    if seen.services.is_empty() && goal.gone.is_empty() {
+        out.push_str("  the controller has not reported anything about it yet\n");
+    }
+    if goal.rolled_back(seen).next().is_some() {
+        out += &format!("Also, {}", rollback(client, goal, seen).await);
+    }
+    out.truncate(out.trim_end().len());
+    out
+}
+
+/// Docker Compose does not restart a service without `restart`, so Compose files often omit it for one-shot services.
+fn keeps_completing(view: &ServiceView, waiting: &[&Task]) -> bool {
+    let completed = |cause: &Cause| match cause {
+        Cause::Backoff { last, .. } => **last == Cause::Exited { code: 0 },
+        cause => *cause == Cause::Exited { code: 0 },
+    };
+    let mut tasks = waiting.iter().filter(|task| task.service == view.id);
+    view.spec.restart.condition == RestartCondition::Always
+        && tasks.any(|task| task.status.cause.as_ref().is_some_and(completed))
+}

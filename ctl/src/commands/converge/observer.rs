@@ -1,0 +1,221 @@
+//! Says what is happening while a command waits, and decides how long it waits.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
+    io::{self, IsTerminal},
+    sync::{Arc, Mutex, MutexGuard},
+    time::{Duration, Instant},
+};
+
+use roster_client::{
+    Client,
+    converge::{Seen, stall::Stall},
+    diagnosis,
+};
+use roster_model::{
+    cause::Cause,
+    id::{ServiceId, Version},
+    service_state::Problem,
+    task::Task,
+};
+
+use crate::{
+    cli::Waiting,
+    commands::now,
+    render::{self, list, notice, progress::Progress, table::clean},
+};
+
+const INTERVAL: Duration = Duration::from_millis(500);
+/// A wait that is part of many ordinary starts is mentioned only after this time.
+const NOTE_DELAY: Duration = Duration::from_secs(3);
+
+pub(super) struct Observer {
+    /// The version of the change that the command waits for.
+    version: Version,
+    /// The default timeout, if it applies. It counts from the last progress of a download.
+    sliding_timeout: Option<Duration>,
+    stops_at_stall: bool,
+    state: Mutex<State>,
+}
+
+struct State {
+    /// `None` with `--quiet`.
+    progress: Option<Progress>,
+    seen: Arc<Seen>,
+    deadline: Option<Instant>,
+    observed: Observed,
+}
+
+/// What the final message must know.
+#[derive(Default)]
+pub(super) struct Observed {
+    /// The failure that was printed for each service.
+    pub(super) failures: BTreeMap<ServiceId, Cause>,
+    pub(super) port_warnings: BTreeSet<ServiceId>,
+    pub(super) has_stalled: bool,
+}
+
+/// Each service gets at most one note on each topic.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Topic {
+    Port,
+    Probe,
+    Start,
+    Stop,
+    Update,
+}
+
+type Notes = BTreeMap<(ServiceId, Topic), String>;
+
+impl Observer {
+    pub(super) fn new(waiting: &Waiting, version: Version, quiet: bool) -> Self {
+        let (timeout, is_default) = (waiting.timeout(), waiting.timeout.is_none());
+        let state = State {
+            progress: (!quiet).then(Progress::on_stderr),
+            seen: Arc::default(),
+            deadline: (!timeout.is_zero()).then(|| Instant::now() + timeout),
+            observed: Observed::default(),
+        };
+        Self {
+            version,
+            sliding_timeout: is_default.then_some(timeout),
+            stops_at_stall: is_default && (waiting.stops_at_stall || io::stderr().is_terminal()),
+            state: Mutex::new(state),
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("nobody panics with the lock")
+    }
+
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        let state = self.state();
+        if state.observed.has_stalled { Some(Instant::now()) } else { state.deadline }
+    }
+
+    pub(super) fn draw(&self, seen: &Seen, settling: Option<Duration>) -> io::Result<()> {
+        let mut state = self.state();
+        state.seen = Arc::new(seen.clone());
+        state.progress.iter_mut().try_for_each(|progress| progress.draw(&seen.services, &seen.tasks, settling, now()))
+    }
+
+    pub(super) fn finish(self) -> io::Result<Observed> {
+        let mut state = self.state();
+        state.progress.iter_mut().try_for_each(Progress::erase)?;
+        Ok(std::mem::take(&mut state.observed))
+    }
+
+    fn say(&self, text: &str) -> io::Result<()> {
+        self.state().progress.iter_mut().try_for_each(|progress| progress.say(text))
+    }
+
+    /// Examines the latest state, until it is dropped.
+    pub(super) async fn run(&self, client: &Client) -> io::Result<Infallible> {
+        let (mut stall, mut downloaded) = (Stall::default(), 0);
+        let (mut pending, mut said) = (BTreeMap::new(), BTreeSet::new());
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let seen = self.state().seen.clone();
+            let is_downloading = self.follow_downloads(client, &seen, &mut downloaded).await;
+            if self.state().progress.is_some() {
+                self.report_failures(client, &seen).await?;
+                let notes = notes(client, &seen).await;
+                pending.retain(|key, _| notes.contains_key(key));
+                for (key, text) in notes {
+                    if pending.entry(key.clone()).or_insert_with(Instant::now).elapsed() >= NOTE_DELAY
+                        && said.insert(key.clone())
+                    {
+                        self.say(&text)?;
+                        self.state().observed.port_warnings.extend((key.1 == Topic::Port).then_some(key.0));
+                    }
+                }
+            }
+            self.state().observed.has_stalled =
+                self.stops_at_stall && stall.observe(&seen, is_downloading, Instant::now());
+        }
+    }
+
+    /// Returns whether there is a download. `downloaded` is their total size at the last call.
+    async fn follow_downloads(&self, client: &Client, seen: &Seen, downloaded: &mut u64) -> bool {
+        let downloads = diagnosis::service_downloads(client, &seen.services, &seen.tasks).await;
+        let (bytes, mut state) = (downloads.iter().map(|download| download.bytes).sum(), self.state());
+        if let Some(timeout) = self.sliding_timeout
+            && std::mem::replace(downloaded, bytes) < bytes
+        {
+            state.deadline = Some(Instant::now() + timeout);
+        }
+        state.progress.iter_mut().for_each(|progress| progress.set_downloads(&downloads));
+        !downloads.is_empty()
+    }
+
+    /// Prints the first failure of each service's current version.
+    async fn report_failures(&self, client: &Client, seen: &Seen) -> io::Result<()> {
+        for view in seen.services.iter().filter(|view| !view.removing) {
+            // The failures of an unchanged service that works now are in the past.
+            let is_current = view.spec_version >= self.version || view.assessment.problem.is_some();
+            if !is_current || self.state().observed.failures.contains_key(&view.id) {
+                continue;
+            }
+            let has_failed = |task: &&Task| {
+                task.service == view.id
+                    && task.spec_version == view.spec_version
+                    && diagnosis::failed_task(task).is_some()
+            };
+            if let Some(task) = seen.tasks.iter().find(has_failed)
+                && let Some(failure) = diagnosis::last_failure(client, task).await
+            {
+                self.say(&render::diagnosis::failure(&failure, now()))?;
+                self.state().observed.failures.insert(failure.service, failure.cause);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// What keeps the services waiting, other than failures of their containers.
+async fn notes(client: &Client, seen: &Seen) -> Notes {
+    let mismatches = diagnosis::port_mismatches(client, &seen.services, &seen.tasks).await;
+    let mut notes: Notes =
+        mismatches.into_iter().map(|(service, text)| ((service, Topic::Port), notice::warning(&text))).collect();
+    for view in &seen.services {
+        if let (Some(Problem::UpdateFailed), Some(reason), 0) = (view.assessment.problem, &view.waits, view.updated) {
+            notes.insert(
+                (view.id.clone(), Topic::Update),
+                clean(&format!("{} keeps its earlier version: {reason}", view.id.name)),
+            );
+        }
+    }
+    for task in seen.tasks.iter().filter(|task| !task.status.state.is_terminal()) {
+        if let Some((topic, text)) = task_note(task) {
+            notes.entry((task.service.clone(), topic)).or_insert(text);
+        }
+    }
+    notes
+}
+
+fn task_note(task: &Task) -> Option<(Topic, String)> {
+    let (name, cause) = (task.name(), task.status.cause.as_ref()?);
+    let topic = match cause {
+        Cause::Stopping { .. } => {
+            return Some((
+                Topic::Stop,
+                format!("{name} is still stopping. If its program ignores SIGTERM, set `init: true`."),
+            ));
+        }
+        Cause::Unhealthy { .. } => Topic::Probe,
+        Cause::NoNode { .. }
+        | Cause::ImageUnavailable { .. }
+        | Cause::StartFailed { .. }
+        | Cause::VolumeMissing { .. } => Topic::Start,
+        _ => return None,
+    };
+    Some((
+        topic,
+        format!(
+            "{name}: {}\n  {}",
+            clean(&list::cause(cause, now())),
+            render::diagnosis::next_step(&task.service, cause)
+        ),
+    ))
+}

@@ -1,0 +1,96 @@
+//! Builds a service of the project for `run`, without updating its replicas.
+
+use roster_client::{Client, ConnectOptions, apply::request_plan, images::Purpose};
+use roster_model::{
+    id::ServiceId,
+    report::ServiceView,
+    spec::{Mode, ServiceSpec},
+};
+
+use crate::{
+    cli::{Run, Settings, Waiting},
+    commands::{
+        apply::{self, sources::Sources},
+        plain, project,
+    },
+    error::{Error, Outcome},
+    render::notice,
+    terminal,
+};
+
+/// The spec with the edited sources, if the task is to use them. The service's name then includes its stack.
+pub(super) async fn prepare(
+    args: &mut Run,
+    client: &mut Client,
+    options: &ConnectOptions,
+) -> Result<Option<ServiceSpec>, Error> {
+    let project = if args.build { project::current()? } else { project::current_if_readable() };
+    let service = project.and_then(|project| {
+        let name = args.service.strip_prefix(&format!("{}/", project.name)).unwrap_or(&args.service);
+        let is_built = project.services.get(name)?.is_built;
+        Some((ServiceId::new(project.name, name.parse().ok()?), is_built))
+    });
+    let (Some((id, is_built)), true) = (service, args.settings == Settings::default()) else {
+        return match args.build {
+            true => Err(Error::Usage(
+                "--build needs a service of this directory's Compose file, and no options for images".to_owned(),
+            )),
+            false => Ok(None),
+        };
+    };
+    let services = plain::listed(client, false).await?;
+    if !args.build && args.service.contains('/') && terminal::is_attended() && services.iter().all(|view| view.id != id)
+    {
+        return Err(Error::NotFound(format!("{id} is not deployed: `rctl run --build {id}` runs it anyway")));
+    }
+    if !args.build && !builds_by_default(&id, is_built, &services)? {
+        return Ok(None);
+    }
+    let mut sources = Sources::load(&[], project::compose_options(), &[id.name.to_string()])?;
+    sources.prepare(Purpose::Apply, false, client, options).await?;
+    let spec = sources.loaded.stack.services.get(&id.name).cloned();
+    // A service without replicas can be updated without stopping anything.
+    if services.iter().any(|view| view.id == id && view.spec.mode != NO_REPLICAS) {
+        // An older controller refuses this plan. It would ignore the sources.
+        request_plan(client, &sources.wanted(), false).await?;
+    } else {
+        deploy_without_replicas(&id, sources, client).await?;
+    }
+    args.service = id.to_string();
+    Ok(spec)
+}
+
+const NO_REPLICAS: Mode = Mode::Replicated { replicas: 0 };
+
+fn builds_by_default(id: &ServiceId, is_built: bool, deployed: &[ServiceView]) -> Result<bool, Error> {
+    let name = &id.name;
+    if deployed.iter().all(|view| view.id.name != *name) {
+        let text = format!(
+            "this project's {name} is not deployed, so the name means an image: `rctl run --build {name}` runs the service, `rctl run {name}:latest` the image"
+        );
+        if terminal::is_attended() {
+            return Err(Error::Usage(text));
+        }
+        notice::note(&text);
+    }
+    if !is_built || deployed.iter().all(|view| view.id != *id) {
+        return Ok(false);
+    }
+    if !terminal::is_attended() {
+        notice::note(&format!("this runs the deployed image of {id}; --build uses the edited sources"));
+    }
+    Ok(terminal::is_attended())
+}
+
+/// A one-off task needs its service's networks, volumes, secrets and dependencies.
+async fn deploy_without_replicas(id: &ServiceId, mut sources: Sources, client: &mut Client) -> Result<(), Error> {
+    notice::note(&format!("deploying {id} without replicas, and its dependencies"));
+    if let Some(spec) = sources.loaded.stack.services.get_mut(&id.name) {
+        (spec.mode, spec.autoscale, spec.schedule) = (NO_REPLICAS, None, None);
+    }
+    let applied = apply::plan_and_apply(client, &sources.wanted(), false, None, async |_| {}).await?;
+    match apply::converged(client, applied, Waiting::default(), true).await? {
+        Outcome::Done => Ok(()),
+        _ => Err(Error::Usage("the command was not run".to_owned())),
+    }
+}

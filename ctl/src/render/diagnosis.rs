@@ -1,0 +1,53 @@
+//! Renders failures with their output and the next step, and downloads.
+
+use roster_client::diagnosis::Failure;
+use roster_model::{cause::Cause, id::ServiceId, time::Timestamp};
+use roster_proto::wire;
+
+use super::{
+    list::{self, bytes, image_name},
+    style::BAD,
+    table::clean,
+};
+
+pub fn failure(Failure { service, name, cause, lines }: &Failure, now: Timestamp) -> String {
+    let verb = if *cause == (Cause::Exited { code: 0 }) { "ended" } else { "failed" };
+    format!(
+        "{BAD}{name} {verb}:{BAD:#} {}\n{}  {}\n",
+        clean(&list::cause(cause, now)),
+        output(lines),
+        next_step(service, cause)
+    )
+}
+
+/// A container's lines, quoted.
+pub fn output(lines: &[String]) -> String {
+    lines.iter().map(|line| format!("    | {}\n", clean(line))).collect()
+}
+
+pub fn next_step(service: &ServiceId, cause: &Cause) -> String {
+    match cause {
+        Cause::GaveUp { last, .. } => next_step(service, last),
+        // Docker Compose does not restart a service without `restart`, so Compose files often omit it.
+        Cause::Exited { code: 0 } => {
+            "If it is meant to run once, set `restart: \"no\"`. A server must stay in the foreground.".to_owned()
+        }
+        Cause::NotRun { reason, .. } if reason.starts_with("permission denied") => {
+            "Make the file executable with `chmod +x`, and apply again.".to_owned()
+        }
+        Cause::NotRun { .. } => "Check `command` and `entrypoint`, and the files that they name.".to_owned(),
+        Cause::OomKilled { limit: Some(_) } => "Raise `mem_limit` or `deploy.resources.limits.memory`.".to_owned(),
+        Cause::Unhealthy { .. } => {
+            format!("If it keeps failing, try the `healthcheck` with `rctl exec {service} COMMAND`.")
+        }
+        Cause::ImageUnavailable { .. } => "Check `image`; `rctl image ls` lists the cluster's images.".to_owned(),
+        Cause::Exited { .. } | Cause::Signaled { .. } => format!("`rctl logs {service}` shows all of its output."),
+        _ => format!("`rctl why {service}` shows more."),
+    }
+}
+
+pub fn download(download: &wire::Download) -> String {
+    let total = if download.total_bytes > 0 { format!(" of {}", bytes(download.total_bytes)) } else { String::new() };
+    let (arrived, rate) = (bytes(download.bytes), bytes(download.bytes_per_second));
+    clean(&format!("{}: downloading {arrived}{total} at {rate}/s: {}", download.node, image_name(&download.image)))
+}

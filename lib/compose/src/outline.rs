@@ -1,0 +1,50 @@
+//! A project's name and the names of its services, which can be read even if the services have errors.
+
+use std::{collections::BTreeMap, path::PathBuf};
+
+use roster_model::id::StackName;
+
+use crate::{
+    Options, given, model,
+    problem::{Diagnostics, Problems},
+    yaml::Value,
+};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Outline {
+    pub name: StackName,
+    pub services: BTreeMap<String, ServiceOutline>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ServiceOutline {
+    /// The profiles that would enable it, if it is disabled.
+    pub inactive_profiles: Vec<String>,
+    /// It is enabled, and has `build`.
+    pub is_built: bool,
+}
+
+/// The project that [`load`](crate::load) would read. `None`: there is no such file, or it is standard input.
+///
+/// # Errors
+/// The files cannot be parsed or merged.
+pub fn outline(files: &[PathBuf], options: &Options) -> Result<Option<Outline>, Problems> {
+    let mut diagnostics = Diagnostics::default();
+    let is_stdin = files.iter().any(|file| file.as_os_str() == "-")
+        || options.environment.get("COMPOSE_FILE").is_some_and(|file| file == "-");
+    let given = if is_stdin { None } else { given(files, options, &mut diagnostics) };
+    let Some(given) = given else { return Ok(None) };
+    let Some((name, model)) =
+        model(given, options, &mut diagnostics).and_then(|model| Some((model.name.clone()?, model)))
+    else {
+        return diagnostics.finish(None).map(|(outline, _)| outline);
+    };
+    let disabled = |(name, inactive_profiles)| (name, ServiceOutline { inactive_profiles, is_built: false });
+    let mut services: BTreeMap<String, ServiceOutline> = model.left_out.into_iter().map(disabled).collect();
+    if let Some(Value::Mapping(enabled)) = model.root.entry("services").map(|entry| &entry.value.value) {
+        for entry in enabled {
+            services.entry(entry.key.clone()).or_default().is_built = entry.value.entry("build").is_some();
+        }
+    }
+    Ok(Some(Outline { name, services }))
+}

@@ -1,0 +1,248 @@
+//! The edit-apply loop in a project's directory.
+
+mod mistakes;
+
+use std::{fs, process::Command};
+
+use roster_tests::{
+    cluster::Cluster,
+    drive::{Output, Rctl},
+    wait,
+};
+use tempfile::TempDir;
+
+use crate::live::terminal::Terminal;
+
+const IDLE: &str = "command: sleep inf, init: true, deploy: {update_config: {monitor: 1s}}";
+
+struct Project<'a> {
+    cluster: &'a Cluster,
+    directory: TempDir,
+}
+
+impl<'a> Project<'a> {
+    fn new(cluster: &'a Cluster, compose: &str) -> Self {
+        let project = Self { cluster, directory: tempfile::tempdir().expect("a directory") };
+        project.write("compose.yaml", compose);
+        project
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        fs::write(self.directory.path().join(name), text).expect("written");
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = self.cluster.rctl_command(&Vec::from_iter(line.split(' ')));
+        command.current_dir(self.directory.path()).env("NO_COLOR", "1");
+        command
+    }
+
+    fn rctl(&self, line: &str) -> Output {
+        self.command(line).output().expect("rctl").into()
+    }
+
+    #[track_caller]
+    fn ok(&self, line: &str) -> String {
+        let output = self.rctl(line);
+        assert_eq!(output.code, 0, "{line}: {output:?}");
+        output.stdout
+    }
+
+    fn on_terminal(&self, line: &str) -> Terminal {
+        Terminal::start(self.command(line), 24, 80)
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn names_mean_the_services_of_the_project() {
+    let cluster = Cluster::start();
+    let compose =
+        |name| format!("name: {name}\nservices:\n  db: &idle {{image: roster-hello, {IDLE}}}\n  blog: *idle\n");
+    let (todo, blog) = (Project::new(&cluster, &compose("todo")), Project::new(&cluster, &compose("blog")));
+    todo.ok("apply");
+
+    let entered = blog.rctl("exec db env");
+    assert!(entered.stdout.contains("ROSTER_STACK=todo") && entered.stderr.contains("db means todo/db"), "{entered:?}");
+    let mut asked = blog.on_terminal("rm db");
+    asked.until("Continue with todo/db?");
+    asked.type_in(b"\n");
+    assert_eq!(asked.rctl.code(), Some(1));
+    assert!(blog.rctl("stop").stderr.contains("blog, is not deployed"));
+    cluster.until_running(2);
+
+    blog.ok("apply");
+    assert!(blog.ok("exec db.1 env").contains("ROSTER_STACK=blog"));
+    for line in ["logs", "why", "top", "restart"] {
+        assert!(!blog.ok(line).contains("todo"));
+    }
+    // One of the services has the project's name.
+    assert_eq!(blog.ok("stop").lines().filter(|line| line.starts_with("blog/")).count(), 2);
+    assert_eq!(blog.ok("services -q --filter stopped=false"), "todo/blog\ntodo/db\n");
+    blog.ok("start");
+
+    let mut shell = blog.on_terminal("exec db sh");
+    shell.until("# ");
+    shell.type_in(b"exit 7\n");
+    assert_eq!(shell.rctl.code(), Some(7));
+    let with_input = |line| {
+        Output::from(
+            blog.command(line)
+                .stdin(fs::File::open(blog.directory.path().join("compose.yaml")).expect("there"))
+                .output()
+                .expect("rctl"),
+        )
+    };
+    let ignored = with_input("exec db cat");
+    assert!(ignored.stdout.is_empty() && ignored.stderr.contains("standard input is ignored"), "{ignored:?}");
+    assert_eq!(with_input("exec -T db cat").stdout, compose("blog"));
+
+    blog.ok("kill db");
+    assert!(blog.ok("events --filter container=db --filter event=warn").contains("db.1 got the signal SIGKILL (by "));
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn one_service_is_built_applied_or_run_with_its_edited_sources() {
+    let cluster = Cluster::start();
+    let project = Project::new(
+        &cluster,
+        &format!(
+            "name: p
+services:
+  db: {{image: roster-hello, {IDLE}}}
+  web: {{build: ., depends_on: [db], {IDLE}}}
+  worker: {{build: ., {IDLE}}}
+  migrate: {{build: ., command: cat /version, profiles: [tools]}}
+"
+        ),
+    );
+    project.write("Dockerfile", "FROM roster-hello\nCOPY version /\n");
+    project.write("version", "1");
+    project.ok("apply web");
+    assert_eq!(project.ok("services -q"), "p/db\np/web\n");
+    project.ok("apply --build");
+
+    project.write("version", "2");
+    assert!(project.ok("build web").lines().all(|line| line.starts_with("built p-web@")));
+    let deployed = project.rctl("run --rm web cat /version");
+    assert!(deployed.stdout == "1" && deployed.stderr.contains("--build uses the edited sources"), "{deployed:?}");
+    assert_eq!(project.ok("run --rm --build web cat /version"), "2");
+    let versions = || project.ok("exec web cat /version") + &project.ok("exec worker cat /version");
+    assert_eq!(versions(), "11");
+    project.ok("apply -f compose.yaml web");
+    assert_eq!(versions(), "21");
+    assert_eq!(project.rctl("rollback --dry-run --prune p 3").code, 0, "the revision has the whole stack");
+    assert_eq!(project.ok("run --rm --build migrate"), "2");
+    assert!(project.rctl("apply wbe").stderr.contains("no service \"wbe\", only db, web, worker"));
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_crash_is_explained_and_rolled_back() {
+    let cluster = Cluster::start();
+    let compose = |script| {
+        format!(
+            "name: p\nservices:\n  web: {{image: roster-hello, init: true, ports: ['8080:8080'], command: [sh, -c, '{script}']}}\n"
+        )
+    };
+    let project = Project::new(&cluster, &compose("exec serve"));
+    let applied = project.rctl("apply -d --wait");
+    let url = applied.stderr.split_whitespace().find(|word| word.starts_with("http://")).expect("an address");
+    cluster.netns.get(url).expect("it can be opened");
+
+    project.write("compose.yaml", &compose("echo no module $$((6*7)); exit 1"));
+    let mut apply = project.on_terminal("apply");
+    assert_eq!(apply.rctl.code(), Some(3));
+    apply.until("To roll back: rctl rollback p 1");
+    assert_eq!(apply.shown().matches("| no module 42").count(), 1, "{}", apply.shown());
+    assert!(project.ok("why").contains("| no module 42"));
+    assert!(project.rctl("logs").stderr.contains("--- web.1 on vm1: exited with code 1"));
+    for line in ["ps -a", "services", "events", "incidents", "why", "history", "node ls", "image ls"] {
+        let mut terminal = project.on_terminal(line);
+        assert_eq!(terminal.rctl.code(), Some(0));
+        terminal.until("\n");
+        assert!(terminal.shown().lines().all(|line| line.chars().count() <= 80), "{}", terminal.shown());
+    }
+    let mut interrupted = project.on_terminal("apply --timeout 5m");
+    interrupted.until("| no module 42");
+    interrupted.type_in(&[3]);
+    assert_eq!(interrupted.rctl.code(), Some(130));
+    wait::until("the output again", || {
+        Some(interrupted.shown())
+            .filter(|shown| shown.matches("| no module 42").count() == 2)
+            .ok_or(interrupted.shown())
+    });
+
+    project.write("compose.yaml", &compose("exit 2"));
+    let failed = project.rctl("apply --rollback-on-failure");
+    assert!(failed.code == 3 && failed.stderr.contains("was rolled back to revision 1"), "{failed:?}");
+    cluster.netns.get(url).expect("it serves again");
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn passwords_stay_out_of_plans_and_off_the_disk() {
+    let cluster = Cluster::start();
+    let compose = |password| {
+        format!(
+            "name: p
+services:
+  web: {{image: roster-hello, {IDLE}, secrets: [{{source: token, x-env: TOKEN}}],
+    environment: {{DB_PASSWORD: {password}, URL: 'db://ann:{password}@db'}}}}
+secrets: {{token: {{file: token}}}}
+"
+        )
+    };
+    let project = Project::new(&cluster, &compose("hunter2"));
+    project.write("token", "a\0b");
+    assert!(project.rctl("plan").stderr.contains("it contains a NUL byte"));
+    project.write("token", "open-sesame\r\n");
+    project.ok("apply");
+    project.write("compose.yaml", &compose("hunter3"));
+    for text in ["apply", "history p 2", "diff p 1..2"].map(|line| project.ok(line)) {
+        assert!(text.contains("db://ann:***@db") && !text.contains("hunter"), "{text}");
+    }
+    assert!(project.ok("history --show-secrets p 2").contains("hunter2 → hunter3"));
+
+    assert!(project.ok("exec web env").contains("TOKEN=open-sesame\n"));
+    assert!(!project.ok("inspect -o json web").contains("open-sesame"));
+    project.ok("commit web.1 copy");
+    project.ok("kill web");
+    wait::until("the failed container to be kept", || {
+        Some(project.rctl("debug --info web.1")).filter(|output| output.code == 0).ok_or("not yet")
+    });
+    let found = Output::from(
+        Command::new("grep")
+            .args(["-rl", "open-sesame"])
+            .arg(cluster.path("agent"))
+            .arg(cluster.path("controller"))
+            .output()
+            .expect("grep"),
+    );
+    assert_eq!((found.code, found.stdout.as_str()), (1, ""), "{found:?}");
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_rollback_restores_a_secret_that_an_earlier_apply_has_broken() {
+    let cluster = Cluster::start();
+    let compose = "name: p
+services:
+  db: {image: roster-hello, init: true, command: sh -c '$$CHECK && sleep inf', secrets: [{source: check, x-env: CHECK}]}
+secrets: {check: {file: check}}
+";
+    let project = Project::new(&cluster, compose);
+    project.write("check", "true");
+    project.ok("apply");
+    project.write("check", "false");
+    project.ok("apply -d");
+    let failed = project.rctl("apply --rollback-on-failure");
+    assert!(failed.code == 3 && failed.stderr.contains("rolled back to its earlier secrets"), "{failed:?}");
+    assert!(project.ok("exec db env").contains("CHECK=true\n"));
+    cluster.down();
+}
