@@ -24,7 +24,7 @@ const LAYER_BYTES: u64 = 30_000_000;
 const PROGRAM: &str = "/bin/busybox";
 
 pub fn measure(docker: Option<&Dockerd>, rounds: Option<usize>) -> Result<Vec<Row>, String> {
-    let docker = docker.ok_or("this benchmark needs --against docker")?;
+    let docker = docker.ok_or("this benchmark needs dockerd: add --peers")?;
     let (cluster, directory) = (Cluster::start(), tempfile::tempdir().map_err(failed("cannot create a directory"))?);
     let registry = Arc::new(SlowRegistry {
         directory: directory.path().to_owned(),
