@@ -12,7 +12,7 @@ use super::{
 };
 use crate::error::Error;
 
-/// Longer than a restart. After an interruption, the maintenance ends by itself.
+/// Longer than a restart. After an interruption, the maintenance expires.
 const MAINTENANCE: Duration = Duration::from_secs(10 * 60);
 
 /// Values by name. An empty value removes the setting.
