@@ -285,6 +285,8 @@ mod tests {
                 assert_eq!(read.join().unwrap(), CONTENT);
             }
         });
-        assert_eq!(*TAKEN.lock(), 0);
+        // Other tests of this process take permits too, so the count is known only while this one holds them all.
+        let decoders: Vec<_> = (0..WIDE_STREAMS).map(|_| decompress(&wide[..], "the layer").unwrap()).collect();
+        assert_eq!(*TAKEN.lock(), decoders.len());
     }
 }
