@@ -10,6 +10,7 @@
 
 pub mod call;
 pub mod convert;
+pub mod event_summary;
 pub mod methods;
 pub mod paging;
 pub mod pattern;

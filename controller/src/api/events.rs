@@ -1,7 +1,6 @@
 //! Streams stored events, then new ones as they occur. They are read from the state by version, so a reader that is too
 //! slow or reconnects too late gets an error and never misses an event silently.
 
-mod summary;
 mod text;
 
 use std::sync::Arc;
@@ -13,12 +12,11 @@ use roster_model::{
     report::{Event, Subject},
     time::Timestamp,
 };
-use roster_proto::{call, wire};
+use roster_proto::{call, event_summary::Summary, wire};
 use roster_util::task::blocking;
 use tokio::sync::{mpsc, watch};
 use tonic::{Request, Status};
 
-use self::summary::Summary;
 use super::{Api, Reply, ReplyStream, filter::Selection, is_stale, read};
 use crate::status::retry_safe;
 

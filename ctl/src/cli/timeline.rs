@@ -76,7 +76,7 @@ pub struct Events {
     /// Only events of at least this severity: info, warning or error
     #[arg(long, value_name = "LEVEL")]
     pub severity: Option<Severity>,
-    /// Show each repetition [default with --follow, --filter, --format, a cursor, JSON and YAML]
+    /// Show each repetition [default with --follow, --format, a cursor, JSON, YAML, and --filter in a pipe]
     #[arg(long)]
     pub no_group: bool,
     /// Only events with this value, such as kind=node; != excludes. Repeat it to combine filters

@@ -7,7 +7,7 @@ use std::{
 
 use roster_client::{Client, lookup, reconnect::Reconnect};
 use roster_model::{event::Severity, time::Timestamp};
-use roster_proto::{call, wire};
+use roster_proto::{call, event_summary::Summary, wire};
 use roster_views::event::{Placed, PlacedView};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ use super::now;
 use crate::{
     cli::{Events, Since},
     error::{Error, Outcome},
-    render::{Format, filter, list},
+    render::{Format, filter, list, screen},
 };
 
 /// Number of past events shown before following, as in `journalctl -f`.
@@ -49,10 +49,14 @@ pub(super) async fn run(mut args: Events, client: &mut Client) -> Result<Outcome
     let everything = args.since == Some(Since::Place { version: 0, number: 0 });
     let (after, since) = if everything { (None, Some(0)) } else { (reported.resume(), span.since) };
     let is_cursor = matches!(args.since, Some(Since::Place { .. })) && !everything;
-    let group = for_people
-        && !(args.no_group || args.follow || is_cursor)
-        && args.filter.is_empty()
-        && args.shape.format.is_none();
+    let may_group = for_people && !(args.no_group || args.follow || is_cursor) && args.shape.format.is_none();
+    let group = may_group && args.filter.is_empty();
+    let pending = match earlier {
+        Some(earlier) => Pending::Last(earlier),
+        // Only rctl can evaluate filters, so it groups the matches itself. Scripts count their lines.
+        None if may_group && !group && screen::width().is_some() => Pending::Groups(Summary::new(true, 0)),
+        None => Pending::Nothing,
+    };
     let request = wire::EventsRequest {
         follow: follow_at_once,
         after,
@@ -78,7 +82,7 @@ pub(super) async fn run(mut args: Events, client: &mut Client) -> Result<Outcome
     }
     let (request, stream) = (wire::EventsRequest { filter: Some(filter), ..request }, answer.into_inner());
     tokio::select! {
-        ended = follow(client.clone(), args, span, earlier, request, reported, stream) => ended.map(|()| Outcome::Done),
+        ended = follow(client.clone(), args, span, pending, request, reported, stream) => ended.map(|()| Outcome::Done),
         () = after_time(over) => Ok(Outcome::Done),
         interrupt = tokio::signal::ctrl_c() => {
             interrupt.map_err(|error| Error::io("cannot listen for Ctrl-C", error))?;
@@ -141,12 +145,44 @@ impl EventCursor {
     }
 }
 
-/// With `earlier`, the stream holds only past events: prints the last few of them, then follows new ones.
+/// Past events that cannot be printed before all of them have arrived.
+#[derive(Debug, Default)]
+enum Pending {
+    #[default]
+    Nothing,
+    /// The last few, which precede the followed ones.
+    Last(VecDeque<Placed>),
+    Groups(Summary),
+}
+
+impl Pending {
+    fn add(&mut self, args: &Events, event: Placed) -> Result<(), Error> {
+        match self {
+            Self::Nothing => print(args, &event)?,
+            Self::Last(events) => {
+                events.push_back(event);
+                events.drain(..events.len().saturating_sub(EARLIER));
+            }
+            Self::Groups(summary) => summary.add(event.event, event.place.1),
+        }
+        Ok(())
+    }
+
+    fn flush(&mut self, args: &Events) -> Result<(), Error> {
+        match std::mem::take(self) {
+            Self::Nothing => Ok(()),
+            Self::Last(events) => events.iter().try_for_each(|event| print(args, event)),
+            Self::Groups(summary) => summary.into_events().try_for_each(|event| print(args, &event.try_into()?)),
+        }
+    }
+}
+
+/// With [`Pending::Last`], the stream holds only past events, and a second one follows the new ones.
 async fn follow(
     mut client: Client,
     args: Events,
     span: Span,
-    mut earlier: Option<VecDeque<Placed>>,
+    mut pending: Pending,
     request: wire::EventsRequest,
     mut reported: EventCursor,
     mut stream: tonic::Streaming<wire::Event>,
@@ -160,30 +196,23 @@ async fn follow(
                 timeout.renew();
                 anew = false;
                 if span.until.is_some_and(|until| event.at > until) {
-                    return Ok(());
+                    return pending.flush(&args);
                 }
                 let Some(place) = reported.place_of(&event) else { continue };
                 if span.since.is_some_and(|since| event.at < since) {
                     continue;
                 }
                 let event = Placed { place, ..Placed::try_from(event)? };
-                match &mut earlier {
-                    _ if !is_wanted(&args, &event)? => {}
-                    None => print(&args, &event)?,
-                    Some(earlier) => {
-                        earlier.push_back(event);
-                        earlier.drain(..earlier.len().saturating_sub(EARLIER));
-                    }
+                if is_wanted(&args, &event)? {
+                    pending.add(&args, event)?;
                 }
                 continue;
             }
-            Ok(None) => match earlier.take() {
-                None => return Ok(()),
-                Some(earlier) => {
-                    earlier.iter().try_for_each(|event| print(&args, event))?;
-                    None
-                }
-            },
+            Ok(None) if matches!(pending, Pending::Last(_)) => {
+                pending.flush(&args)?;
+                None
+            }
+            Ok(None) => return pending.flush(&args),
             Err(status) => Some(status),
         };
         stream = loop {
@@ -202,7 +231,7 @@ async fn follow(
                     reported.resume()
                 }
             };
-            let follow = args.follow && earlier.is_none();
+            let follow = args.follow && matches!(pending, Pending::Nothing);
             // Without a version to resume from, `since` also includes the compressed older events.
             let since = after.is_none().then_some(span.since).flatten().or(anew.then_some(0));
             // Groups cannot be resumed; those that were already printed are skipped by their positions.

@@ -246,3 +246,21 @@ secrets: {check: {file: check}}
     assert!(project.ok("exec db env").contains("CHECK=true\n"));
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn filtered_events_are_grouped_only_on_a_terminal() {
+    let cluster = Cluster::start();
+    let service = "image: roster-hello, command: 'false', deploy: {restart_policy: {delay: 10ms, max_attempts: 3}}";
+    let project = Project::new(&cluster, &format!("name: todo\nservices:\n  web: {{{service}}}\n"));
+    project.ok("apply --detach");
+    let failures = "events -o wide --filter container=web --filter action=fail";
+    wait::until("a line for each failure", || {
+        let lines = project.ok(failures);
+        if lines.lines().count() == 4 { Ok(()) } else { Err(lines) }
+    });
+    let mut grouped = project.on_terminal(failures);
+    grouped.until("(4 times since");
+    assert_eq!(grouped.rctl.code(), Some(0));
+    cluster.down();
+}

@@ -14,7 +14,8 @@ use roster_model::{
     report::{Event, Subject},
     time::Timestamp,
 };
-use roster_proto::wire;
+
+use crate::wire;
 
 /// An event's version, and its number within that.
 type Position = (Version, u32);
@@ -62,7 +63,7 @@ struct Group {
 }
 
 #[derive(Debug)]
-pub(super) struct Summary {
+pub struct Summary {
     groups: BTreeMap<Position, Group>,
     /// The groups of each key's latest series, oldest first. `None`: events are not grouped.
     open: Option<HashMap<Key, Vec<Position>>>,
@@ -71,13 +72,13 @@ pub(super) struct Summary {
 
 impl Summary {
     /// A `limit` of 0 keeps all groups.
-    pub(super) fn new(group: bool, limit: u32) -> Self {
+    pub fn new(group: bool, limit: u32) -> Self {
         let limit = if limit == 0 { usize::MAX } else { limit as usize };
         Self { groups: BTreeMap::new(), open: group.then(HashMap::new), limit }
     }
 
     /// Events must be added oldest first.
-    pub(super) fn add(&mut self, event: Event, number: u32) {
+    pub fn add(&mut self, event: Event, number: u32) {
         let position = (event.version, number);
         let mut group = Group { repeats: 0, first_at: event.at, last: event };
         if let Some((open, key)) = self.open.as_mut().zip(Key::new(&group.last)) {
@@ -111,7 +112,7 @@ impl Summary {
         }
     }
 
-    pub(super) fn into_events(self) -> impl Iterator<Item = wire::Event> {
+    pub fn into_events(self) -> impl Iterator<Item = wire::Event> {
         let event = |((_, number), Group { last, repeats, first_at })| wire::Event {
             number,
             repeats,
