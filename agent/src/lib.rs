@@ -129,6 +129,7 @@ pub async fn run<R: Runtime, S: Handlers>(
         discovery: ControllerDiscovery::new(&config.data_dir, config.discovery),
         node: config.node,
         instance: config.instance,
+        machine: session::machine::Machine::new(&config.data_dir),
         duplicates: Default::default(),
         notice: Mutex::new(NoticeFile::new(config.run_dir.join(roster_proto::AGENT_REFUSAL_FILE))),
         description,

@@ -19,6 +19,7 @@ mod files;
 mod handlers;
 mod heartbeat;
 mod live;
+pub mod machine;
 mod moved_controllers;
 mod requests;
 mod stream;
@@ -129,6 +130,7 @@ pub struct Sessions<S> {
     pub node: NodeId,
     /// Distinguishes this host from a clone with the same node name.
     pub instance: String,
+    pub machine: machine::Machine,
     pub duplicates: Duplicates,
     /// The description from when the agent started. Addresses are reread, because a host may get them after boot or
     /// change them later.
@@ -350,6 +352,7 @@ impl<S: Handlers> Sessions<S> {
         let mut warnings = [self.warnings.borrow().as_slice(), &found.problems].concat();
         warnings.extend(self.address_warning());
         warnings.extend(self.duplicates.warnings(Instant::now()));
+        warnings.extend(self.machine.check(&self.node));
         let disk_pressure = self.disk_pressure.lock().check();
         warnings
             .extend(disk_pressure.iter().map(|it| format!("{it}: delete files there, or run `rctl image prune -a`")));
