@@ -12,7 +12,8 @@ impl<R: Runtime> Reconciler<R> {
         let waits =
             |it: &&Assignment| it.desired == Desired::Run && self.tasks.get(&it.task).is_some_and(Local::is_lost);
         let effect = match set.tasks.values().filter(waits).count() {
-            0 => "Its containers keep running, except for singletons with a lease.".to_owned(),
+            0 => "Its containers keep running, except for singletons with a lease. A replica that was already waiting to \
+                  be restarted waits for the leader, which may have started it elsewhere.".to_owned(),
             count => format!(
                 "After a reboot it waits for a controller before it starts its containers ({count}), because they may \
                  run elsewhere by now."

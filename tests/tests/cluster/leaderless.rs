@@ -94,6 +94,8 @@ fn containers_are_restarted_without_a_leader_except_after_a_reboot() {
     cluster.kill("h1");
     signal(pid(&restarted), Signal::SIGKILL);
     until_starts(&cluster, 3);
+    let notice = cluster.on("h2").rctl(&["--request-timeout=1s", "ps"]).stderr;
+    assert!(notice.contains("already waiting to be restarted waits for the leader"), "{notice}");
 
     cluster.kill("h2");
     cluster.start("h2");
