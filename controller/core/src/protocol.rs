@@ -95,6 +95,9 @@ pub const SECRET_VARIABLES: u32 = 7;
 /// The version that added `Command::NoteSignal`.
 pub const SIGNAL_EVENTS: u32 = 7;
 
+/// The version that added `Findings::without_ledger`.
+pub const LOST_LEDGERS: u32 = 7;
+
 /// The version that a controller needs in order to store a spec with this feature.
 pub fn needed_for(feature: Feature) -> u32 {
     match feature {

@@ -1,9 +1,12 @@
-//! Detects an agent whose assignment set comes from changes that the controllers no longer have.
+//! Detects an agent whose assignment set comes from changes that the controllers no longer have, or that has lost its set.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::{Mutex, MutexGuard};
-use roster_controller_core::state::command::{Command, Findings};
+use roster_controller_core::{
+    protocol::LOST_LEDGERS,
+    state::command::{Command, Findings},
+};
 use roster_model::{
     collect::CollectBTree,
     id::{NodeId, Version},
@@ -47,6 +50,11 @@ impl Dispatcher {
         let initial = self.initial_generations.current(&self.cluster).and_then(|mut recorded| recorded.1.remove(id));
         // A node that was never Ready may still have the set of another cluster.
         let Some(node) = state.nodes.get(id).filter(|node| node.since != node.joined) else { return Ok(()) };
+        let has_global_volumes = || state.volumes.values().any(|volume| volume.per_node.contains(id));
+        if seen == Version(0) && has_global_volumes() && state.controllers_support(LOST_LEDGERS) {
+            let found = Findings { without_ledger: [id.clone()].into(), ..Findings::default() };
+            return self.commit(id, Command::NoteFindings { found }).await;
+        }
         let is_lost = seen > initial.unwrap_or(node.generation) || state.lost_changes.is_skipped(seen);
         if !is_lost || !state.records_lost_changes() {
             return Ok(());

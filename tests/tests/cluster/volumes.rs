@@ -433,3 +433,31 @@ fn a_node_is_not_removed_with_the_last_copy_of_an_image_or_an_anonymous_volume()
     cluster.until_nodes("Ready", &["h1", "h2", "h3"]);
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn the_data_of_a_global_replica_is_not_lost_or_left_silently() {
+    let cluster = TestCluster::up_with_short_heartbeat(2, 1);
+    cluster.apply(&spec("deploy: {mode: global}").replace(", /own", ""));
+    cluster.kill("h2");
+    let data = crate::volume_moves::data(&cluster, "h2");
+    let data_dir = data.ancestors().nth(3).unwrap();
+    for lost in ["ledger", "volumes"] {
+        fs::remove_dir_all(data_dir.join(lost)).unwrap();
+    }
+    cluster.start("h2");
+    wait::until("the warning, and the replica's first write", || {
+        let events = cluster.ok(&["events", "shop"]);
+        if events.contains("volume shop_data starts empty there") && data.join("starts").exists() {
+            Ok(())
+        } else {
+            Err(events)
+        }
+    });
+
+    cluster.ok(&["node", "drain", "h2"]);
+    let removed = cluster.rctl(&["node", "rm", "h2"]);
+    assert!(removed.code == 0 && removed.stderr.contains("stays on its disk: shop_data"), "{removed:?}");
+    assert!(data.join("starts").exists());
+    cluster.down();
+}

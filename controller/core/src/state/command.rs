@@ -438,6 +438,9 @@ pub struct Findings {
     /// Generations in the nodes' ledgers that come from changes which this state lacks.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub lost_generations: BTreeMap<NodeId, Version>,
+    /// Known nodes whose agents have connected without a ledger, as after the loss of a disk.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub without_ledger: BTreeSet<NodeId>,
     /// The CPU architectures that images are for, by image reference.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub image_architectures: BTreeMap<String, Architectures>,

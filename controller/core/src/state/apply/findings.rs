@@ -34,6 +34,7 @@ impl Edit<'_> {
                 format!("the controllers' state is older than what node {node} has seen: later changes are lost")
             });
         }
+        found.without_ledger.iter().for_each(|node| self.warn_of_global_volumes(node));
         for id in &found.anonymous {
             if let Some(service) = self.state.services.get(id).filter(|service| !service.has_image_volumes) {
                 self.put_service(Service { has_image_volumes: true, ..Service::clone(service) });
@@ -49,6 +50,20 @@ impl Edit<'_> {
                 self.state.abandoned.remove(&key);
                 self.refresh_assignments(name, node);
             }
+        }
+    }
+
+    /// Global replicas do not wait for lost data, because they also start without data on each new node.
+    fn warn_of_global_volumes(&mut self, node: &NodeId) {
+        for volume in self.state.volumes.clone().values().filter(|volume| volume.per_node.contains(node)) {
+            self.changed = true;
+            self.emit_volume(Action::Warn, volume.stack.as_ref(), || {
+                format!(
+                    "node {node} has lost its agent's state. If its disk was replaced, volume {0} starts empty there: \
+                     `rctl volume import --node {node} {0} FILE` restores an export",
+                    volume.name
+                )
+            });
         }
     }
 
