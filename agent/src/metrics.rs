@@ -30,6 +30,7 @@ pub struct Metrics {
     failed_steps: Family<Label, Counter>,
     probes: Family<Label, Counter>,
     session_up: Gauge,
+    has_leader: Gauge,
     sessions: Counter,
     generation: Gauge,
 }
@@ -46,6 +47,7 @@ impl Default for Metrics {
             failed_steps: Family::default(),
             probes: Family::default(),
             session_up: Gauge::default(),
+            has_leader: Gauge::default(),
             sessions: Counter::default(),
             generation: Gauge::default(),
         };
@@ -67,6 +69,7 @@ impl Default for Metrics {
         registry.register("failed_steps", "Steps that failed and are retried", metrics.failed_steps.clone());
         registry.register("probes", "Health probes by result", metrics.probes.clone());
         registry.register("session_up", "1 while a controller is connected", metrics.session_up.clone());
+        registry.register("has_leader", "1 while that controller is the leader", metrics.has_leader.clone());
         registry.register("sessions", "Sessions opened", metrics.sessions.clone());
         registry.register("generation", "Generation of the current assignment set", metrics.generation.clone());
         metrics
@@ -115,8 +118,13 @@ impl Metrics {
         self.session_up.set(1);
     }
 
+    pub fn leader_found(&self) {
+        self.has_leader.set(1);
+    }
+
     pub fn session_closed(&self) {
         self.session_up.set(0);
+        self.has_leader.set(0);
     }
 
     pub fn generation(&self, generation: u64) {

@@ -171,6 +171,7 @@ impl<'a, S: Handlers> ActiveSession<'a, S> {
         self.given = Some(given.clone());
         self.sessions.wanted.send_replace(Wanted { set: Some(given), authoritative: true });
         self.sessions.leader_lost.send_if_modified(|since| since.take().is_some());
+        self.sessions.metrics.leader_found();
     }
 
     /// Handles a set that the reconciler has settled on. It may be from an earlier session, or no longer the latest.

@@ -26,8 +26,14 @@ groups:
           summary: "The last run of {{ $labels.stack }}/{{ $labels.service }} failed"
           description: "Run `rctl logs {{ $labels.stack }}/{{ $labels.service }}`."
       - alert: QuorumLost
-        expr: absent(roster_raft_leader == 1)
+        expr: absent(roster_raft_leader == 1 or roster_agent_has_leader == 1)
         for: 30s
         annotations:
-          summary: No controller is the leader, or the leader's host has no collector
+          summary: No controller is the leader
           description: "Containers keep running, but none is replaced. Run `rctl cluster status`."
+      - alert: LeaderNotScraped
+        expr: absent(roster_raft_leader == 1) and on () roster_agent_has_leader == 1
+        for: 10m
+        annotations:
+          summary: The leader's host has no collector, so the alerts about services and nodes have no data
+          description: "Activate its node, or choose another leader with `rctl cluster transfer`."

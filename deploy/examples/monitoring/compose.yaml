@@ -15,6 +15,8 @@ services:
       - {source: prometheus, target: /config/prometheus.yml}
       - {source: alerts, target: /config/alerts.yml}
     volumes: ["data:/prometheus"]
+    # `rctl port-forward` needs a leader. Without one, reach this port on Prometheus's host, as with `ssh -L`.
+    ports: ["127.0.0.1:9643:9090"]
 
   # Roster's daemons serve their metrics only on loopback, so a collector on every host forwards them.
   collector:

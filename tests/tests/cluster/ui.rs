@@ -68,6 +68,8 @@ fn the_monitoring_example_finds_all_hosts_and_raises_its_alerts() {
         ("network_mode: host", format!("network_mode: host\n    volumes: [{program}]")),
         ("_interval: 5s", "_interval: 1s".to_owned()),
         ("for: 1m", "for: 3s".to_owned()),
+        ("for: 10m", "for: 3s".to_owned()),
+        ("delta=30s", "delta=10s".to_owned()),
         ("for: 30s", "for: 3s".to_owned()),
     ];
     let directory = tempfile::tempdir().unwrap();
@@ -115,15 +117,19 @@ services:
     until(firing, "alertname", &["NodeDown", "ServiceBelowCount"]);
     cluster.start_daemon("h3", Daemon::Agent);
 
-    // Port forwarding needs a controller, so this alert is read inside the container's network.
-    let server = cluster.tasks().into_iter().find(|task| task["service"] == "prometheus").unwrap();
-    let inside = roster_tests::netns::Netns::of(roster_tests::drive::pid(&server)).unwrap();
+    cluster.until_nodes("Ready", &["h1", "h2", "h3"]);
+    cluster.ok(&["node", "drain", "h1"]);
+    until(firing, "alertname", &["LeaderNotScraped"]);
+    cluster.ok(&["node", "activate", "h1"]);
+    until(firing, "alertname", &[]);
+
+    let host = cluster.host("h2").here().unwrap();
     cluster.signal("h1", Daemon::Controller, Signal::SIGKILL);
     wait::until("the alert for the lost quorum", || {
-        let alerts = inside.get(&format!("http://127.0.0.1:9090/api/v1/query?query={firing}"))?;
+        let alerts = host.get(&format!("http://127.0.0.1:9643/api/v1/query?query={firing}"))?;
         if alerts.contains("QuorumLost") { Ok(()) } else { Err(alerts) }
     });
-    drop(inside);
+    drop(host);
     cluster.start_daemon("h1", Daemon::Controller);
     cluster.until_nodes("Ready", &["h1", "h2", "h3"]);
     cluster.ok(&["rm", "--volumes", "monitoring"]);
