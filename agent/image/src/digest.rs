@@ -2,6 +2,7 @@
 
 use std::{fmt, io, str::FromStr};
 
+use aws_lc_rs::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -95,10 +96,10 @@ impl From<Digest> for String {
 }
 
 /// A reader or writer that hashes and counts the bytes passing through it.
-#[derive(Debug)]
 pub struct Hashing<T> {
     inner: T,
-    hasher: Sha256,
+    /// Whole images pass through this. Unlike `sha2`, aws-lc is also fast on CPUs without x86's SHA extensions.
+    hasher: Context,
     count: u64,
     limit: u64,
 }
@@ -110,18 +111,24 @@ impl<T> Hashing<T> {
 
     /// Fails once more than `limit` bytes have passed.
     pub(super) fn with_limit(inner: T, limit: u64) -> Self {
-        Self { inner, hasher: Sha256::new(), count: 0, limit }
+        Self { inner, hasher: Context::new(&SHA256), count: 0, limit }
     }
 
     /// The digest and the number of the bytes so far.
     pub fn finish(self) -> (Digest, u64) {
-        (Digest::finished(self.hasher), self.count)
+        (Digest(self.hasher.finish().as_ref().try_into().expect("SHA-256 has 32 bytes")), self.count)
     }
 
     fn pass(&mut self, data: &[u8]) -> io::Result<usize> {
         self.hasher.update(data);
         self.count += data.len() as u64;
         if self.count > self.limit { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(data.len()) }
+    }
+}
+
+impl<T> fmt::Debug for Hashing<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Hashing").field("count", &self.count).finish_non_exhaustive()
     }
 }
 
