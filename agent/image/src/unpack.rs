@@ -10,6 +10,7 @@
 //! whiteout.
 
 mod layer;
+mod read_ahead;
 mod route;
 
 use std::{
@@ -20,7 +21,7 @@ use std::{
 
 use roster_archive::read::{TarReader, Trailer};
 
-use self::layer::Layer;
+use self::{layer::Layer, read_ahead::read_ahead};
 use crate::{
     compression::CompressionFormat,
     digest::{Digest, Hashing},
@@ -65,7 +66,9 @@ pub(super) fn unpack(
         (packing @ CompressionFormat::Plain, input) => extract(&mut packing.decoder_for(input, place).map_err(failed)?),
         (packing, input) => {
             let mut blob = Hashing::new(input);
-            let unpacked = extract(&mut packing.decoder_for(&mut blob, place).map_err(failed)?)?;
+            let decoder = packing.decoder_for(&mut blob, place).map_err(failed)?;
+            let unpacked =
+                read_ahead(decoder, extract).map_err(|error| ImageError::io("start a thread for", target, error))??;
             io::copy(&mut blob, &mut io::sink()).map_err(failed)?;
             let (blob, blob_size) = blob.finish();
             Ok(Unpacked { blob, blob_size, ..unpacked })
