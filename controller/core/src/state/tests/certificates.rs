@@ -76,3 +76,15 @@ fn an_expired_grant_is_kept_unless_an_older_controller_would_delete_it() {
     issue(&mut state, 201, "bob");
     assert!(!state.security.grants.contains_key(&ann()));
 }
+
+#[test]
+fn only_the_latest_certificate_confirms_its_request() {
+    let mut state = founded();
+    issue(&mut state, 1, "ann");
+    let grant = Grant { serial: "2".to_owned(), request: [7; 32], ..state.security.grants[&ann()].clone() };
+    apply_on(&mut state, 2, Command::PutUser { name: "ann".to_owned(), role: UserRole::Viewer, grant });
+    for (serial, request) in [("1", [7; 32]), ("2", [0; 32])] {
+        apply_on(&mut state, 3, Command::ConfirmGrant { holder: ann(), serial: serial.to_owned() });
+        assert_eq!(state.security.grants[&ann()].request, request);
+    }
+}
