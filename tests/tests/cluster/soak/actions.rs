@@ -191,7 +191,8 @@ impl<'a> Soak<'a> {
         self.version += 1;
         eprintln!("    version {} is {behavior:?}", self.version);
         let file = write_project(self.cluster, self.version, behavior);
-        retry(self.cluster, &["apply", "--detach", &file]);
+        let services = if self.version.is_multiple_of(2) { &["web"][..] } else { &[] };
+        retry(self.cluster, &[&["apply", "--detach", &file], services].concat());
         file
     }
 

@@ -38,7 +38,7 @@ pub(super) fn write_project(cluster: &TestCluster, version: u32, behavior: Behav
         Behavior::Working | Behavior::MissingProgram => format!("exec {httpd}"),
     };
     let script = format!(
-        "set -e; read version < /site/version; echo $$version $$ROSTER_SLOT > /www/index.html; \
+        "set -e; [ $$TOKEN = secret ]; read version < /site/version; echo $$version $$ROSTER_SLOT > /www/index.html; \
          touch /www/healthy /www/ready; {script}"
     );
     let shell = if matches!(behavior, Behavior::MissingProgram) { "/missing" } else { "sh" };
@@ -55,6 +55,7 @@ pub(super) fn write_project(cluster: &TestCluster, version: u32, behavior: Behav
             "command": [shell, "-c", script],
             "ports": [format!("{PORT}:{PORT}")],
             "volumes": [{"type": "bind", "source": "./site", "target": "/site", "read_only": true, "x-send": true}],
+            "secrets": [{"source": "token", "x-env": "TOKEN"}],
             "healthcheck": healthcheck,
             "x-readiness": probe("/ready"),
             "depends_on": {"backend": {"condition": "service_healthy"}},
@@ -72,6 +73,8 @@ pub(super) fn write_project(cluster: &TestCluster, version: u32, behavior: Behav
     let sent = file.with_file_name("site");
     fs::create_dir_all(&sent).unwrap();
     fs::write(sent.join("version"), format!("{version}\n")).unwrap();
-    fs::write(&file, format!("{:#}", json!({"name": "site", "services": services}))).unwrap();
+    fs::write(file.with_file_name("site.token"), "secret\n").unwrap();
+    let stack = json!({"name": "site", "services": services, "secrets": {"token": {"file": "site.token"}}});
+    fs::write(&file, format!("{stack:#}")).unwrap();
     file.to_string_lossy().into_owned()
 }
