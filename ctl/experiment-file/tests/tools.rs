@@ -1,14 +1,14 @@
-//! Applies the patterns of `docs/load-tools.md` to the tools' real output, which is saved in `tools/`.
+//! Applies the patterns of `docs/experiment-file.md` to the tools' real output, which is saved in `tools/`.
 
 use std::{collections::BTreeMap, fs, path::Path};
 
 use roster_experiment_file::{ExperimentFile, FailurePattern};
 
-const MANUAL: &str = include_str!("../../../docs/load-tools.md");
+const MANUAL: &str = include_str!("../../../docs/experiment-file.md");
 
 #[track_caller]
 fn assert_metrics(tool: &str, output: &str, expected: &[(&str, f64)]) -> Option<FailurePattern> {
-    let (_, section) = MANUAL.split_once(&format!("\n## {tool}\n")).expect("the tool's section");
+    let (_, section) = MANUAL.split_once(&format!("\n### {tool}\n")).expect("the tool's section");
     let metrics = section.split("```").find_map(|block| block.strip_prefix("yaml")).expect("a YAML block");
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{tool}.experiment.yaml"));
     fs::write(&path, format!("spec: compose.yaml\nload: {{service: bench}}{metrics}")).unwrap();
