@@ -1,4 +1,4 @@
-//! The files of `docs/https.md` and `docs/recipes.md`, with real Traefik and keepalived, through updates and a host's failure.
+//! The files of `docs/recipes.md`, with real Traefik and keepalived, through updates and a host's failure.
 
 use std::{fs, path::PathBuf, process::Command, thread};
 
@@ -112,20 +112,20 @@ fn run(command: &mut Command) -> Result<String, Output> {
 #[test]
 fn the_manual_shows_the_tested_files() {
     let read = |path: String| fs::read_to_string(repository().join(path)).unwrap();
-    for (page, example) in [
-        ("https.md", "https/shop.yaml"),
-        ("https.md", "https/blog.yaml"),
-        ("recipes.md", "floating-ip/compose.yaml"),
-        ("recipes.md", "floating-ip/Dockerfile"),
-        ("recipes.md", "notify/compose.yaml"),
-        ("recipes.md", "notify/Dockerfile"),
-        ("recipes.md", "ci/deploy.yml"),
-        ("recipes.md", "ci/compose.yaml"),
+    let text = read("docs/recipes.md".to_owned());
+    for example in [
+        "https/shop.yaml",
+        "https/blog.yaml",
+        "floating-ip/compose.yaml",
+        "floating-ip/Dockerfile",
+        "notify/compose.yaml",
+        "notify/Dockerfile",
+        "ci/deploy.yml",
+        "ci/compose.yaml",
     ] {
         let content = read(format!("deploy/examples/{example}"));
-        let text = read(format!("docs/{page}"));
         let mut blocks = text.split("```").filter_map(|block| block.split_once('\n'));
-        assert!(blocks.any(|(_, code)| code == content), "docs/{page} differs from deploy/examples/{example}");
+        assert!(blocks.any(|(_, code)| code == content), "docs/recipes.md differs from deploy/examples/{example}");
     }
 }
 
