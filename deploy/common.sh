@@ -78,7 +78,7 @@ limit_jobs() {
     if [ "$jobs" -eq 0 ]; then
         # After a complete build there is usually nothing to compile.
         [ -e "target/${triple:+$triple/}$1/rctl" ] || die "the build needs $needed MiB of memory, but $available MiB are available:" \
-            "install a release instead (docs/installing.md), add swap, or try anyway with CARGO_BUILD_JOBS=1"
+            "build on another machine (docs/setup.md), add swap, or try anyway with CARGO_BUILD_JOBS=1"
         jobs=1
     fi
     [ "$jobs" -ge "$(nproc)" ] || export CARGO_BUILD_JOBS=$jobs

@@ -22,7 +22,7 @@ jobs:
       - uses: actions/checkout@v4
       # The same version as in release.yml.
       - run: rustup toolchain install 1.95.0 --profile minimal && rustup default 1.95.0
-      - name: Open Docker's firewall, as in docs/networks.md
+      - name: Open Docker's firewall, as in docs/setup.md
         run: |
           sudo iptables -I DOCKER-USER -i roster0 -j ACCEPT
           sudo iptables -I DOCKER-USER -o roster0 -j ACCEPT

@@ -61,7 +61,7 @@ jobs:
           path: dist
       - run: chmod +x "$RCTL" && tests/smoke/run client "$RCTL"
       - run: sudo apt-get update && sudo apt-get install -y nftables openssh-server
-      - name: Open Docker's firewall, as in docs/networks.md
+      - name: Open Docker's firewall, as in docs/setup.md
         run: |
           sudo iptables -I DOCKER-USER -i roster0 -j ACCEPT
           sudo iptables -I DOCKER-USER -o roster0 -j ACCEPT
