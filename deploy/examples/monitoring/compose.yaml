@@ -1,4 +1,4 @@
-# Prometheus for the whole cluster, with alert rules. See docs/metrics.md.
+# Prometheus for the whole cluster, with alert rules. See docs/operating.md.
 #   rctl apply deploy/examples/monitoring/compose.yaml
 #   rctl port-forward monitoring/prometheus 9090      # then open http://127.0.0.1:9090/alerts
 name: monitoring
