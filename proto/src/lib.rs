@@ -1,4 +1,5 @@
-//! Roster's gRPC API: the contract between clients, controllers and agents. `docs/api.md` describes it for users.
+//! Roster's gRPC API: the contract between clients, controllers and agents.
+//! `docs/contributing/api.md` describes it for users.
 //!
 //! * [`wire`]: the generated messages and services, documented by the comments in `proto/roster/v1/*.proto`.
 //! * [`methods`]: the table of methods: which controller serves each, whether it may be retried, and who may call it.

@@ -1,4 +1,4 @@
-//! The dependencies between the workspace's crates, as `docs/architecture.md` describes them.
+//! The dependencies between the workspace's crates, as `docs/contributing/architecture.md` describes them.
 
 use std::{collections::BTreeSet, fs, path::Path, process::Command};
 

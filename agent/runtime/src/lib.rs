@@ -11,7 +11,8 @@
 //! ([`container`]).
 //!
 //! Guarantees: a setting that cannot be honored is rejected before anything is created, or aborts the creation;
-//! `docs/roster-runtime.md` lists the few that are ignored. A partially created container is rolled back on failure.
+//! `docs/contributing/roster-runtime.md` lists the few that are ignored. A partially created container is rolled
+//! back on failure.
 //!
 //! Deliberately absent: the systemd cgroup driver, rootless mode, checkpoints, Intel RDT.
 

@@ -1,4 +1,5 @@
-//! Lists the cluster's tasks. Given `STACK/SERVICE REPLICAS`, scales that service first. See `docs/api.md`.
+//! Lists the cluster's tasks. Given `STACK/SERVICE REPLICAS`, scales that service first.
+//! See `docs/contributing/api.md`.
 
 use std::{env, process::ExitCode, time::Duration};
 

@@ -49,7 +49,8 @@ fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 /// The pages that a package installs, by their canonical paths.
 fn pages() -> BTreeMap<PathBuf, Page> {
     let top = ["README.md", "CONTRIBUTING.md", "SECURITY.md"].map(|name| repository().join(name));
-    let paths = entries(&repository().join("docs")).filter(|path| path.extension().is_some_and(|it| it == "md"));
+    let files = entries(&repository().join("docs")).chain(entries(&repository().join("docs/contributing")));
+    let paths = files.filter(|path| path.extension().is_some_and(|it| it == "md"));
     paths.chain(top).map(|path| (path.canonicalize().unwrap(), Page::read(&path))).collect()
 }
 
@@ -94,7 +95,8 @@ fn collect_mentions(path: &Path, found: &mut Vec<(String, PathBuf)>) {
         entries(path).for_each(|entry| collect_mentions(&entry, found));
     } else if let Ok(text) = String::from_utf8(fs::read(path).unwrap()) {
         for rest in text.split("docs/").skip(1) {
-            let name = rest.split(|c: char| !c.is_ascii_alphanumeric() && c != '-').next().unwrap_or_default();
+            let ends_path = |c: char| !c.is_ascii_alphanumeric() && c != '-' && c != '/';
+            let name = rest.split(ends_path).next().unwrap_or_default();
             if rest[name.len()..].starts_with(".md") {
                 found.push((format!("docs/{name}.md"), path.to_owned()));
             }

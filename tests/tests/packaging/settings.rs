@@ -62,7 +62,9 @@ fn the_daemons_accept_every_setting_in_the_manual() {
     let template = fs::read_to_string(repository().join("deploy/roster.env")).expect("it exists");
     let is_setting =
         |text: &&str| text.split_once('=').is_some_and(|it| template.contains(&format!("#{}=", it.0.trim())));
-    let pages = fs::read_dir(repository().join("docs")).expect("it exists").map(|it| it.expect("an entry").path());
+    let entries = |directory: &str| fs::read_dir(repository().join(directory)).expect("it exists");
+    let pages = entries("docs").chain(entries("docs/contributing")).map(|it| it.expect("an entry").path());
+    let pages = pages.chain([repository().join("CONTRIBUTING.md")]);
     let mut count = 0;
     for page in pages.filter(|path| path.extension().is_some_and(|it| it == "md")) {
         for example in fs::read_to_string(&page).expect("a page").split(['\n', '`']).filter(is_setting) {
