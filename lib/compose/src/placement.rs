@@ -73,6 +73,15 @@ pub(super) fn platform(context: &mut Context<'_>, service: &Fields<'_>) -> Optio
             return None;
         }
     };
+    // Selecting these would change the image of a deployed service when its unchanged file is applied.
+    if matches!(architecture, "386" | "i386" | "arm")
+        || ["amd64/v2", "amd64/v3", "amd64/v4"].iter().any(|level| text.ends_with(level))
+    {
+        let message = format!("`platform`: nodes prefer an image's baseline 64-bit variant to {}", quoted(text));
+        context
+            .warning(node.span, message)
+            .help("if the image has both, name the variant by its digest: IMAGE@sha256:...");
+    }
     // 64-bit nodes also run images for the corresponding 32-bit architecture.
     let value = match architecture {
         "amd64" | "386" | "i386" => "x86_64",

@@ -21,9 +21,7 @@ fn placement_is_read() {
     for (platform, want) in [
         ("linux/amd64", Some("x86_64")),
         ("linux/x86_64", Some("x86_64")),
-        ("linux/386", Some("x86_64")),
         ("arm64", Some("aarch64")),
-        ("linux/arm/v7", Some("aarch64")),
         ("linux/riscv64", Some("riscv64")),
         ("linux", None),
         ("''", None),
@@ -33,4 +31,16 @@ fn placement_is_read() {
     }
     let both = placement("platform: linux/arm64\ndeploy: {placement: {constraints: [node.platform.arch == aarch64]}}");
     assert_eq!(texts(&both), ["node.platform.arch == aarch64"]);
+}
+
+#[test]
+fn a_platform_that_selects_no_variant_has_a_warning() {
+    for (platform, node) in [("linux/386", "x86_64"), ("linux/amd64/v2", "x86_64"), ("linux/arm/v7", "aarch64")] {
+        let constraints = service_with_warnings(&format!("platform: {platform}")).placement.constraints;
+        assert_eq!(constraints, [format!("node.platform.arch == {node}").parse().unwrap()]);
+        assert_eq!(
+            output(&format!("services: {{a: {{image: x, platform: {platform}}}}}")),
+            [format!("`platform`: nodes prefer an image's baseline 64-bit variant to {platform:?}")]
+        );
+    }
 }
