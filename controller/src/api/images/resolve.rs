@@ -306,10 +306,15 @@ fn decided(
             let kept = Some(current.to_owned()).filter(|current| current != image);
             (kept, Some(format!("it keeps the image that it has, because {image} cannot be looked up: {why}")))
         }
-        (RegistryLookup::Refused(_) | RegistryLookup::Failed(_) | RegistryLookup::PrivateFailed(_), None)
+        (RegistryLookup::Refused(why) | RegistryLookup::Failed(why) | RegistryLookup::PrivateFailed(why), None)
             if seen.is_here =>
         {
-            (None, None)
+            let was_pulled = !seen.is_local(image);
+            (
+                None,
+                was_pulled
+                    .then(|| format!("it uses the image on the nodes, because {image} cannot be looked up: {why}")),
+            )
         }
         (RegistryLookup::Refused(why) | RegistryLookup::PrivateFailed(why), None) => (None, Some(why.clone())),
         (RegistryLookup::Failed(why), None) => {
@@ -539,7 +544,8 @@ mod tests {
         let (kept, problem) = decided("web:1", Some("other:1"), &nothing, &failed);
         assert_eq!(kept, None);
         insta::assert_snapshot!(problem.expect("words"), @"no route; each node will try to pull web:1 when it needs it");
-        assert_eq!(decided("web:1", None, &pulled("sha256:1"), &failed), (None, None));
+        let warning = "it uses the image on the nodes, because web:1 cannot be looked up: no route";
+        assert_eq!(decided("web:1", None, &pulled("sha256:1"), &failed), (None, Some(warning.to_owned())));
         let refused = RegistryLookup::Refused("log in".to_owned());
         for image in ["web:1", "web:1@sha256:1"] {
             assert_eq!(decided(image, None, &nothing, &refused), (None, Some("log in".to_owned())));
