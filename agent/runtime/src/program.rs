@@ -4,6 +4,7 @@
 use std::{
     collections::BTreeSet,
     convert::Infallible,
+    env::consts::ARCH,
     ffi::CString,
     fs::File,
     io::{BufRead, BufReader, Read},
@@ -290,7 +291,26 @@ pub(crate) fn cannot_run(path: &Path, error: Errno) -> StartError {
         _ => error.desc(),
     };
     let what = format!("running {:?}", path.display().to_string());
-    StartError::NotRun { what, reason: reason.to_owned(), code: NOT_EXECUTABLE }
+    let reason = match (error == Errno::ENOEXEC).then(|| foreign_architecture(path)).flatten() {
+        Some(foreign) => format!("{reason}. It is built for {foreign}: use an image for {ARCH}"),
+        None => reason.to_owned(),
+    };
+    StartError::NotRun { what, reason, code: NOT_EXECUTABLE }
+}
+
+/// The architecture of a little-endian ELF file, if it is a common one and not this machine's: elf(5).
+fn foreign_architecture(path: &Path) -> Option<&'static str> {
+    let mut header = [0; 20];
+    File::open(path).and_then(|mut file| file.read_exact(&mut header)).ok()?;
+    let [0x7f, b'E', b'L', b'F', .., low, high] = header else { return None };
+    let architecture = match u16::from_le_bytes([low, high]) {
+        libc::EM_386 => "x86",
+        libc::EM_ARM => "arm",
+        libc::EM_X86_64 => "x86_64",
+        libc::EM_AARCH64 => "aarch64",
+        _ => return None,
+    };
+    (architecture != ARCH).then_some(architecture)
 }
 
 /// The kernel takes the carriage return for a part of the interpreter's name.
@@ -316,6 +336,14 @@ fn c_string(bytes: &[u8]) -> Result<CString, StartError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_program_for_another_architecture_is_named() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, [&b"\x7fELF"[..], &[0; 14], &libc::EM_ARM.to_le_bytes()].concat()).unwrap();
+        let error = cannot_run(file.path(), Errno::ENOEXEC).to_string();
+        assert!(error.ends_with(&format!("It is built for arm: use an image for {ARCH}")), "{error}");
+    }
 
     #[test]
     fn of_a_variable_that_is_set_twice_the_last_counts() {
