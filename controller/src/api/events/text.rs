@@ -26,6 +26,13 @@ fn render(event: &Event, action: Action) -> Option<String> {
         (Subject::Service { service }, Action::Run) => {
             format!("{service} runs once, for {}", stored.split_once(" once, for ")?.1)
         }
+        (Subject::Service { service }, Action::Skip) => {
+            let (due, _) = stored.split_once(" leaves out the run of ")?.1.split_once(": ")?;
+            format!("{service} skips the run of {due}: the previous run is still active")
+        }
+        (Subject::Service { service }, Action::Rollback) => {
+            format!("{service} is rolled back because {}", stored.split_once(" is rolled back, for ")?.1)
+        }
         (Subject::Controller { .. }, Action::Remove) => {
             format!("{} is being removed", stored.strip_suffix(" is to leave")?)
         }
@@ -78,5 +85,21 @@ mod tests {
         assert_eq!(shown(Action::Fence, None, "stored"), "every lease of node h2 has expired");
         let label = "node h2 has the label note=toner has run out";
         assert_eq!(shown(Action::Update, None, label), label);
+    }
+
+    #[test]
+    fn skipped_runs_and_rollbacks_are_reworded() {
+        for (action, stored, shown) in [
+            (Action::Rollback, "a/b is rolled back, for b.1 failed", "a/b is rolled back because b.1 failed"),
+            (
+                Action::Skip,
+                "a/b leaves out the run of 03:00: the last one still goes on",
+                "a/b skips the run of 03:00: the previous run is still active",
+            ),
+        ] {
+            let subject = Subject::Service { service: "a/b".parse().unwrap() };
+            let event = Event::new(Version(1), Timestamp(1), subject, stored.to_owned());
+            assert_eq!(message(&Event { action: Some(action), ..event }), shown);
+        }
     }
 }
