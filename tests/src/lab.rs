@@ -329,11 +329,16 @@ impl Lab {
         self.controllers().map(endpoint).collect::<Vec<_>>().join(",")
     }
 
-    /// `rctl` as the lab's administrator, against any controller that responds.
-    pub fn rctl_command(&self) -> Result<Command> {
+    /// `rctl` as the lab's administrator, against any controller that responds. If it uses their Unix sockets, it stays on
+    /// this machine's network, where a browser reaches `rctl ui`. The lab's addresses would mean other machines there.
+    pub fn rctl_command(&self, arguments: &[impl AsRef<str>]) -> Result<Command> {
+        let arguments = arguments.iter().map(AsRef::as_ref);
+        let selects_controller =
+            |word: &str| matches!(word.split('=').next(), Some("--credentials" | "--endpoint" | "--context"));
+        let uses_tcp = self.size.machines || arguments.clone().any(selects_controller);
         let program = self.place.bin.join("rctl");
-        let mut command = if self.size.machines { self.operator()?.command(program) } else { Command::new(program) };
-        self.operator_clock().apply_to(command.envs(self.environment()))?;
+        let mut command = if uses_tcp { self.operator()?.command(program) } else { Command::new(program) };
+        self.operator_clock().apply_to(command.args(arguments).envs(self.environment()))?;
         Ok(command)
     }
 

@@ -227,7 +227,7 @@ fn begin(arguments: Arguments) -> Result<()> {
         Verb::Snapshot(hosts) => hosts.for_each(&lab, Lab::snapshot),
         Verb::Revert(hosts) => hosts.for_each(&lab, Lab::revert),
         Verb::Shell { host, command } => shell(&lab, &host, &command),
-        Verb::Rctl { arguments } => Err(replace_by(lab.rctl_command()?.args(arguments))),
+        Verb::Rctl { arguments } => Err(replace_by(&mut lab.rctl_command(&arguments)?)),
         Verb::Env => {
             // A shell function, because a lab's virtual machines are not on this machine's network.
             let program = lab.place.bin.join("roster-lab");

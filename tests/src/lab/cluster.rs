@@ -383,8 +383,8 @@ impl Drop for TestCluster {
 impl Rctl for TestCluster {
     /// Uses any controller that responds.
     fn rctl_command(&self, arguments: &[&str]) -> Command {
-        let mut command = self.done(self.lab.rctl_command());
-        command.args(arguments).env("NO_COLOR", "1").stdin(Stdio::null());
+        let mut command = self.done(self.lab.rctl_command(arguments));
+        command.env("NO_COLOR", "1").stdin(Stdio::null());
         command
     }
 

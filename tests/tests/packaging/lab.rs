@@ -9,6 +9,7 @@ use std::{
 
 use roster_tests::{
     cluster::{bin, repository},
+    drive::Rctl,
     lab::{Cut, Daemon, Error, Lab, OPERATOR, Offset, Slowness, cluster::TestCluster},
     wait,
 };
@@ -278,4 +279,19 @@ fn the_script_refuses_what_is_wrong() {
         output.status.success() && String::from_utf8_lossy(&output.stdout).contains("lists the hosts"),
         "{output:?}"
     );
+}
+
+#[test]
+#[ignore = "needs root"]
+fn rctl_with_credentials_connects_inside_the_lab() {
+    let cluster = TestCluster::up(1, 1);
+    let file = cluster.spec_file().with_file_name("ben.json").to_string_lossy().into_owned();
+    cluster.ok(&["user", "add", "ben", "--role", "viewer", "--out", &file]);
+    let list_nodes = || {
+        // Without a network, so that a connection outside the lab fails instead of leaving this machine.
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
+        cluster.ok(&["--credentials", &file, "node", "ls", "-q"])
+    };
+    assert_eq!(std::thread::scope(|scope| scope.spawn(list_nodes).join().unwrap()), "h1\n");
+    cluster.down();
 }
