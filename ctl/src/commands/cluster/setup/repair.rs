@@ -56,6 +56,10 @@ pub(super) async fn run(
     let settings: Vec<String> = hosts.iter_mut().map(replace_stale_settings).collect();
     let hosts = &*hosts;
     let mut health = examine(connections, hosts).await?;
+    // An election, or a busy host that misses one probe, needs no repair.
+    if !controller_problems(hosts, &health).is_empty() {
+        health = examine(connections, hosts).await?;
+    }
     let mut reasons = [controller_problems(hosts, &health), agent_problems(hosts, &health)].concat();
     let changed = hosts.iter().zip(&settings).filter(|(_, settings)| !settings.is_empty());
     reasons
