@@ -1,4 +1,4 @@
-//! Searches for violations of the guarantees in `docs/guarantees.md`, with applications that misbehave.
+//! Searches for violations of the guarantees in `docs/deploying.md`, with applications that misbehave.
 //!
 //! [`hosts`] models containers and disks, [`actions`] has the users' commands and the faults, and [`checker`] judges by
 //! that model alone. Time jumps from event to event, so that probes have their default intervals.
