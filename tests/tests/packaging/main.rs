@@ -10,3 +10,5 @@ mod quickstart;
 mod records;
 mod release;
 mod settings;
+mod tutorial;
+mod walkthrough;

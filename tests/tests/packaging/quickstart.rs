@@ -1,4 +1,4 @@
-//! `deploy/quickstart` as a new user runs it: twice in a row, or with the first steps of the manual, and then `down`,
+//! `deploy/quickstart` as a new user runs it: twice in a row, or with the commands of `quickstart.md`, and then `down`,
 //! which must leave nothing behind.
 
 use std::{
@@ -12,8 +12,10 @@ use roster_tests::{
     cluster::{Cluster, bin, repository},
     drive::{Output, Rctl},
     lab::run,
-    leftovers, wait,
+    leftovers,
 };
+
+use crate::walkthrough::{self, Shell};
 
 /// A command for which the quick start is under the `root` directory of a cluster that only provides a directory, name
 /// and network namespace.
@@ -63,23 +65,6 @@ fn up_twice_then_down_leaves_nothing() {
     quickstart("down");
 }
 
-/// The commands in a page's code blocks, each with the output that the page shows for it.
-fn commands_in(page: &str) -> Vec<(&str, Vec<&str>)> {
-    let mut commands: Vec<(&str, Vec<&str>)> = Vec::new();
-    for block in page.split("```").skip(1).step_by(2) {
-        let (language, text) = block.split_once('\n').expect("a code block has several lines");
-        for line in text.lines() {
-            match (language, line.strip_prefix("$ ")) {
-                ("sh", _) => commands.push((line, Vec::new())),
-                ("console", Some(command)) => commands.push((command, Vec::new())),
-                ("console", None) => commands.last_mut().expect("output follows a command").1.push(line),
-                _ => panic!("cannot run a code block in {language:?}"),
-            }
-        }
-    }
-    commands
-}
-
 /// Stops the quick start's daemons and containers, also if the test fails.
 struct Cleanup<'a>(&'a Cluster);
 
@@ -92,11 +77,9 @@ impl Drop for Cleanup<'_> {
     }
 }
 
-/// Each command must exit with 0, or as its comment says, and print the words that the page shows. Words with a digit
-/// are exempt, because they are IDs, times and names that vary.
 #[test]
 #[ignore = "needs root"]
-fn the_commands_of_the_first_steps_work() {
+fn everyday_commands_work_after_the_quick_start() {
     let place = Cluster::empty();
     let _cleanup = Cleanup(&place);
     let (root, checkout) = (place.path("root"), place.path("checkout"));
@@ -104,30 +87,14 @@ fn the_commands_of_the_first_steps_work() {
     symlink(repository().join("deploy"), checkout.join("deploy")).expect("ours");
     symlink(bin("rctl").parent().expect("a directory"), checkout.join("target/quick")).expect("ours");
 
-    let page = fs::read_to_string(repository().join("docs/first-steps.md")).expect("the page exists");
-    let page = page.replace("/run/roster", &root.join("run/roster").to_string_lossy());
-    let commands = commands_in(&page);
-    assert!(commands.len() > 10, "only these commands were found: {commands:#?}");
-    // The test is root already, and the real sudo would drop the variables that select this test's cluster.
-    let mut prelude = "shopt -s expand_aliases; set -o pipefail; sudo() { \"$@\"; }\n".to_owned();
-    for (command, shown) in commands {
-        if command.starts_with("alias ") {
-            prelude = format!("{prelude}{command}\n");
-            continue;
-        }
-        let code = command.split_once("# exits with ").map_or(0, |(_, code)| code[..1].parse().expect("a digit"));
-        let words = shown.iter().flat_map(|line| line.split_whitespace());
-        let words: Vec<&str> = words.filter(|word| *word != "..." && !word.contains(char::is_numeric)).collect();
-        // A reader would also repeat a command until it shows the effect of the previous one.
-        wait::until(&format!("`{command}` to print what the page shows"), || {
-            let mut shell = in_place(&place, "bash");
-            shell.env("ROSTER_ENDPOINT", format!("unix://{}/run/roster/controller.sock", root.display()));
-            shell.args(["-c", &format!("{prelude}{command}")]).current_dir(&checkout);
-            let output = Output::from(shell.output().expect("bash runs it"));
-            assert_eq!(output.code, code, "{command}\n{}{}", output.stdout, output.stderr);
-            let missing: Vec<_> = words.iter().filter(|word| !output.stdout.contains(**word)).collect();
-            if missing.is_empty() { Ok(()) } else { Err((missing, output)) }
-        });
+    let page = include_str!("quickstart.md").replace("/run/roster", &root.join("run/roster").to_string_lossy());
+    let mut shell = Shell::new(checkout, || {
+        let mut bash = in_place(&place, "bash");
+        bash.env("ROSTER_ENDPOINT", format!("unix://{}/run/roster/controller.sock", root.display()));
+        bash
+    });
+    for step in walkthrough::steps(&page) {
+        shell.repeat_until_shown(&step);
     }
     assert_eq!(leftovers::of(&place.name, &root, &place.netns), [""; 0]);
 }
