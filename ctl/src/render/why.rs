@@ -10,7 +10,8 @@ use std::{collections::BTreeMap, fmt::Write};
 use roster_model::{
     cause::{Cause, Rejection},
     choice::Choice,
-    report::{Event, ServiceView},
+    report::{Event, ServiceAction, ServiceView},
+    service_state::Problem,
     task::Task,
     time::Timestamp,
 };
@@ -48,6 +49,13 @@ pub fn why(known: &Known, now: Timestamp) -> String {
         if let Some(undone) = &view.undone {
             let _ = writeln!(out, "  rolled back {} ago by {}", ago(now, undone.at), clean(&undone.by));
         }
+        if fails_after_update(view, known) {
+            let _ = writeln!(
+                out,
+                "  only failures within `monitor` stop an update. If the last one is the cause: rctl rollout undo {}",
+                view.id
+            );
+        }
         if let Some(autoscale) = &view.spec.autoscale {
             let _ = writeln!(out, "  x-autoscale: {autoscale}");
         }
@@ -83,6 +91,15 @@ pub fn why(known: &Known, now: Timestamp) -> String {
     events(&mut out, &known.events, now);
     // For a single replica, no service line precedes the first blank line.
     out.trim_start_matches('\n').to_owned()
+}
+
+/// Whether the service crash-loops with a version that the latest revision has given to all of its replicas.
+fn fails_after_update(view: &ServiceView, known: &Known) -> bool {
+    let mut changes = known.revision.iter().flat_map(|revision| &revision.changes);
+    view.assessment.problem == Some(Problem::CrashLooping)
+        && view.rolled_back.is_none()
+        && view.undone.is_none()
+        && changes.any(|change| change.service == view.id && change.action == ServiceAction::Update)
 }
 
 fn events(out: &mut String, events: &[Event], now: Timestamp) {

@@ -75,4 +75,10 @@ fn what_was_applied_and_what_came_of_it() {
         ..roster_views::why::Known::default()
     };
     insta::assert_snapshot!("why", plain(&why::why(&known, NOW)));
+
+    let mut late_crash = roster_views::why::Known { services: vec![service()], ..known };
+    late_crash.services[0].assessment.problem = Some(roster_model::service_state::Problem::CrashLooping);
+    assert!(why::why(&late_crash, NOW).contains("If the last one is the cause: rctl rollout undo hello/web"));
+    late_crash.revision = Some(revisions[0].clone());
+    assert!(!why::why(&late_crash, NOW).contains("rollout undo"), "a new service has no earlier version");
 }
