@@ -269,12 +269,14 @@ impl Handlers for HostHandlers {
         only: Option<Vec<String>>,
     ) -> Result<wire::PrunedImages, Failure> {
         let ids = self.ids(in_use).await;
-        if all {
+        // Filters select images, and say nothing about the build cache.
+        let clears_cache = all && only.is_none();
+        if clears_cache {
             let forgotten = self.builder.forget().await;
             forgotten.map_err(|error| Failure::Unavailable(format!("cannot remove the build cache: {error}")))?;
         }
         let may_remove = |id: &String| !ids.contains(id) && only.as_ref().is_none_or(|only| only.contains(id));
-        let (images, bytes) = self.images.prune(all, may_remove).await?;
+        let (images, bytes) = self.images.prune(all, clears_cache, may_remove).await?;
         let images = self.reported(&images).into_iter().map(Into::into).collect();
         Ok(wire::PrunedImages { node: self.node.to_string(), images, bytes })
     }

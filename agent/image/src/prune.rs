@@ -25,11 +25,12 @@ impl ImageStore {
         .await
     }
 
-    /// Removes untagged images or, with `all`, every image and the build cache. An image is kept unless `may_remove`
-    /// accepts its ID. Returns the removed images and the number of bytes freed.
+    /// Removes untagged images or, with `all`, every image. An image is kept unless `may_remove` accepts its ID.
+    /// `clears_cache` also removes the build cache. Returns the removed images and the number of bytes freed.
     pub async fn prune(
         &self,
         all: bool,
+        clears_cache: bool,
         may_remove: impl Fn(&String) -> bool,
     ) -> Result<(Vec<Image>, u64), ImageError> {
         let unwanted = |image: &Image| {
@@ -44,7 +45,7 @@ impl ImageStore {
             let before = free(&store)?;
             let writing = store.write_lock();
             store.freeing(|| {
-                if all {
+                if clears_cache {
                     let mut cache = store.built.lock();
                     cache.clear();
                     cache.write(&store.builds_path())?;

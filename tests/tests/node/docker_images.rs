@@ -90,3 +90,19 @@ fn a_commit_keeps_the_containers_settings_and_needs_no_name() {
     });
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn only_an_unfiltered_prune_deletes_the_build_cache() {
+    let cluster = Cluster::start();
+    let api = DockerApi::start(&cluster);
+    let build = || api.ok("printf 'FROM roster-hello\\nRUN touch /built\\n' | docker build -t app -");
+    api.ok("docker create --name keeps-base-image roster-hello");
+    build();
+    for (filter, is_cached) in [("--filter label=absent", true), ("--filter until=24h", true), ("", false)] {
+        api.ok(&format!("docker image prune -af {filter}"));
+        assert_eq!(build().contains("Using cache"), is_cached, "{filter}");
+    }
+    api.ok("docker rm keeps-base-image");
+    cluster.down();
+}
