@@ -33,6 +33,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "InventoryChange.change.task",
         "InventoryChange.change.node",
         "InventoryChange.change.network",
+        "InventoryChange.change.earlier_spec",
     ];
     // These messages hold secrets, which must not be logged: `convert::files` implements a redacted `Debug` for them.
     let secret = [

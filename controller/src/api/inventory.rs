@@ -15,7 +15,12 @@ use roster_controller_core::{
     state::ClusterState,
 };
 use roster_model::{
-    collect::CollectBTree, id::ServiceId, node::Node, service_state::Assessment, spec::docker_api::Access,
+    assignment::PublishedPort,
+    collect::CollectBTree,
+    id::{ServiceId, Version},
+    node::Node,
+    service_state::Assessment,
+    spec::{TaskSpec, docker_api::Access},
 };
 use roster_proto::wire::{self, inventory_change::Change, inventory_server::Inventory};
 use tokio::{sync::mpsc, time::MissedTickBehavior};
@@ -125,6 +130,7 @@ fn changes<'a>(
     outdated: &'a [ServiceId],
     assessments: &'a mut Assessments,
 ) -> impl Iterator<Item = Change> + Send + 'a {
+    let changed_services = changed(&before.services, &after.services);
     let mut tasks = BTreeSet::from_iter(changed(&before.tasks, &after.tasks));
     let nodes = changed(&before.nodes, &after.nodes);
     // A node's record also changes with its assignments, which are of no interest here.
@@ -138,11 +144,8 @@ fn changes<'a>(
     tasks.extend(toggled.flat_map(|node| after.tasks_on(node)).map(|task| &task.id));
     // A service's view counts its tasks, and for a global service the nodes.
     let of_tasks = tasks.iter().filter_map(|id| after.tasks.get(*id).or_else(|| before.tasks.get(*id)));
-    let services: BTreeSet<&ServiceId> = changed(&before.services, &after.services)
-        .into_iter()
-        .chain(of_tasks.map(|task| &task.service))
-        .chain(outdated)
-        .collect_set();
+    let services: BTreeSet<&ServiceId> =
+        changed_services.iter().copied().chain(of_tasks.map(|task| &task.service)).chain(outdated).collect_set();
     let managers = (!nodes.is_empty() || !before.controllers.ptr_eq(&after.controllers)).then(|| {
         let managers = after.nodes.values().filter(|node| after.has_controller(node));
         Change::Managers(wire::StringList { values: managers.map(|node| node.id.to_string()).collect() })
@@ -158,6 +161,7 @@ fn changes<'a>(
         }
         Change::Service(Box::new(if is_full { view } else { discover::service(view) }.into()))
     });
+    let specs = changed_services.into_iter().flat_map(move |id| earlier_spec_changes(before, after, id, is_full));
     let tasks = tasks.into_iter().map(move |id| match after.tasks.get(id).map(|task| after.task_view(task)) {
         Some(task) => Change::Task(Box::new(if is_full { task } else { discover::task(task) }.into())),
         None => Change::RemovedTask(id.to_string()),
@@ -173,7 +177,35 @@ fn changes<'a>(
         }
         None => Change::RemovedNetwork(name.to_string()),
     });
-    services.chain(tasks).chain(nodes).chain(networks).chain(managers)
+    services.chain(specs).chain(tasks).chain(nodes).chain(networks).chain(managers)
+}
+
+/// The retained task specs of a service other than the current one, with their ports.
+fn earlier_specs<'a>(
+    state: &'a ClusterState,
+    id: &ServiceId,
+) -> BTreeMap<Version, (&'a Arc<TaskSpec>, &'a [PublishedPort])> {
+    let Some(service) = state.services.get(id).filter(|service| service.container.is_none()) else {
+        return BTreeMap::new();
+    };
+    let ports = |version: &Version| service.published.get(version).map(Vec::as_slice).unwrap_or_default();
+    let earlier = service.specs.iter().filter(|(version, _)| **version != service.spec_version);
+    earlier.map(|(version, spec)| (*version, (spec, ports(version)))).collect_map()
+}
+
+fn earlier_spec_changes(before: &ClusterState, after: &ClusterState, id: &ServiceId, is_full: bool) -> Vec<Change> {
+    let (old, new) = (earlier_specs(before, id), earlier_specs(after, id));
+    let versions = old.keys().chain(new.keys()).filter(|version| old.get(version) != new.get(version)).collect_set();
+    let change = |version: &Version| {
+        let (spec, ports) = new.get(version).map(|(spec, ports)| (TaskSpec::clone(spec), ports.to_vec())).unzip();
+        Change::EarlierSpec(Box::new(wire::EarlierSpec {
+            service: id.to_string(),
+            spec_version: version.0,
+            spec: spec.map(|spec| if is_full { spec } else { discover::task_spec(spec) }.into()),
+            ports: ports.into_iter().flatten().map(Into::into).collect(),
+        }))
+    };
+    versions.into_iter().map(change).collect()
 }
 
 /// The keys that were added, removed or changed.

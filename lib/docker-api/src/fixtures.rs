@@ -67,7 +67,11 @@ pub(crate) fn network(name: &str, spec: NetworkSpec) -> Arc<NetworkInfo> {
 pub(crate) fn snapshot(view: ServiceView, tasks: impl IntoIterator<Item = Task>) -> Snapshot {
     let run = |task: Task| (task.id.clone(), Arc::new(Run { digest: digest(task.id.as_str()), task }));
     let mut snapshot = Snapshot::default();
-    let service = Service { tasks: tasks.into_iter().map(run).collect(), view: Arc::new(view) };
+    let service = Service {
+        tasks: tasks.into_iter().map(run).collect(),
+        view: Arc::new(view),
+        earlier_specs: Default::default(),
+    };
     snapshot.services.insert(service.view.id.clone(), service);
     snapshot
 }

@@ -51,9 +51,9 @@ impl Images {
 
     /// Empty for a container whose node does not have the image yet, or is unreachable.
     pub(crate) async fn of(&self, container: &Container, access: Access) -> Arc<Image> {
-        let reference = &container.service.spec.task.image;
-        let key =
-            (reference.clone(), (!reference.contains("sha256:")).then_some(container.service.spec_version), access);
+        let reference = &container.spec().image;
+        let version = container.task().map_or(container.service.spec_version, |task| task.spec_version);
+        let key = (reference.clone(), (!reference.contains("sha256:")).then_some(version), access);
         if let Some(image) = self.cache.lock().get(&key) {
             return image.clone();
         }

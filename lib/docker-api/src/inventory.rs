@@ -9,11 +9,12 @@ use imbl::OrdMap;
 use parking_lot::Mutex;
 use roster_client::Transport;
 use roster_model::{
+    assignment::PublishedPort,
     collect::CollectBTree,
-    id::{NetworkName, NodeId, ServiceId, TaskId},
+    id::{NetworkName, NodeId, ServiceId, TaskId, Version},
     node::Node,
     report::{NetworkInfo, ServiceView},
-    spec::docker_api::Access,
+    spec::{TaskSpec, docker_api::Access},
     task::Task,
 };
 use roster_proto::wire::{self, inventory_change::Change, inventory_client::InventoryClient};
@@ -48,6 +49,15 @@ pub(crate) struct Snapshot {
 pub(crate) struct Service {
     pub(crate) view: Arc<ServiceView>,
     pub(crate) tasks: OrdMap<TaskId, Arc<Run>>,
+    /// By spec version. Controllers of earlier releases send none.
+    pub(crate) earlier_specs: OrdMap<Version, Arc<EarlierSpec>>,
+}
+
+/// What the tasks from before an update run.
+#[derive(Debug, PartialEq)]
+pub(crate) struct EarlierSpec {
+    pub(crate) task: TaskSpec,
+    pub(crate) ports: Vec<PublishedPort>,
 }
 
 #[derive(Debug, PartialEq)]
@@ -149,8 +159,21 @@ impl Snapshot {
         match change {
             Change::Service(view) => {
                 let view = Arc::new(ServiceView::try_from(*view)?);
-                let tasks = self.services.get(&view.id).map(|known| known.tasks.clone()).unwrap_or_default();
-                self.services.insert(view.id.clone(), Service { view, tasks });
+                let known = self.services.get(&view.id).map(|known| (known.tasks.clone(), known.earlier_specs.clone()));
+                let (tasks, earlier_specs) = known.unwrap_or_default();
+                self.services.insert(view.id.clone(), Service { view, tasks, earlier_specs });
+            }
+            Change::EarlierSpec(earlier) => {
+                let wire::EarlierSpec { service, spec_version, spec, ports } = *earlier;
+                if let Some(Service { earlier_specs, .. }) = self.services.get_mut(&service.parse::<ServiceId>()?) {
+                    let ports = ports.into_iter().map(|port| Ok(port.try_into()?)).collect::<Result<_>>()?;
+                    match spec.map(TaskSpec::try_from).transpose()? {
+                        Some(task) => {
+                            earlier_specs.insert(Version(spec_version), Arc::new(EarlierSpec { task, ports }))
+                        }
+                        None => earlier_specs.remove(&Version(spec_version)),
+                    };
+                }
             }
             Change::Task(task) => {
                 let task = Task::try_from(*task)?;

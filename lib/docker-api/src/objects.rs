@@ -3,12 +3,13 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use roster_model::{
+    assignment::PublishedPort,
     cause::Cause,
     collect::CollectBTree,
     id::{NodeId, ServiceId, ServiceName, Slot, StackName, TaskId},
     report::{NetworkInfo, ServiceView},
     spec::{
-        Attribute, Constraint, Mode,
+        Attribute, Constraint, Mode, TaskSpec,
         docker_api::{self, Grant, Scope},
     },
     task::{Task, TaskState},
@@ -17,7 +18,7 @@ use roster_model::{
 
 use crate::{
     error::{Error, Result},
-    inventory::{Run, Service, Snapshot, digest},
+    inventory::{EarlierSpec, Run, Service, Snapshot, digest},
 };
 
 /// The label by which Docker's tools group the objects of a stack.
@@ -124,6 +125,8 @@ pub(crate) struct Container {
     pub(crate) run: Option<Arc<Run>>,
     /// The newest task whose program has run.
     pub(crate) ran: Option<Arc<Run>>,
+    /// Set if its task does not run the service's current spec.
+    pub(crate) earlier_spec: Option<Arc<EarlierSpec>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -154,23 +157,30 @@ impl State {
 }
 
 impl Service {
+    /// The container of one of its tasks, whether or not the node has created it.
+    pub(crate) fn task_container(&self, run: &Arc<Run>) -> Container {
+        Container {
+            service: self.view.clone(),
+            run: Some(run.clone()),
+            ran: run.task.status.started.map(|_| run.clone()),
+            earlier_spec: self.earlier_specs.get(&run.task.spec_version).cloned(),
+        }
+    }
+
     /// Its containers. Includes a plain container that is removed but still recorded.
     pub(crate) fn containers(&self) -> Vec<Container> {
         let has_run = |run: &&Arc<Run>| run.task.status.started.is_some();
-        let container = |run: Option<&Arc<Run>>, ran: Option<&Arc<Run>>| Container {
-            service: self.view.clone(),
-            run: run.cloned(),
-            ran: ran.cloned(),
-        };
         if self.view.container.is_some() {
             let created = |run: &&Arc<Run>| run.task.created;
-            return vec![container(
-                self.tasks.values().max_by_key(created),
-                self.tasks.values().filter(has_run).max_by_key(created),
-            )];
+            return vec![Container {
+                service: self.view.clone(),
+                run: self.tasks.values().max_by_key(created).cloned(),
+                ran: self.tasks.values().filter(has_run).max_by_key(created).cloned(),
+                earlier_spec: None,
+            }];
         }
         let exists = |run: &&Arc<Run>| has_run(run) || run.task.node.is_some() && !run.task.status.state.is_terminal();
-        self.tasks.values().filter(exists).map(|run| container(Some(run), Some(run).filter(has_run))).collect()
+        self.tasks.values().filter(exists).map(|run| self.task_container(run)).collect()
     }
 }
 
@@ -181,6 +191,14 @@ impl Container {
 
     pub(crate) fn task(&self) -> Option<&Task> {
         self.run.as_ref().map(|run| &run.task)
+    }
+
+    pub(crate) fn spec(&self) -> &TaskSpec {
+        self.earlier_spec.as_ref().map_or(&self.service.spec.task, |earlier| &earlier.task)
+    }
+
+    pub(crate) fn ports(&self) -> &[PublishedPort] {
+        self.earlier_spec.as_ref().map_or(&self.service.ports, |earlier| &earlier.ports).as_slice()
     }
 
     pub(crate) fn id(&self) -> &str {
@@ -202,7 +220,7 @@ impl Container {
 
     /// The image as the user named it.
     pub(crate) fn image(&self) -> &str {
-        self.service.container.as_ref().map_or(&self.service.spec.task.image, |container| &container.image)
+        self.service.container.as_ref().map_or(&self.spec().image, |container| &container.image)
     }
 
     pub(crate) fn node(&self) -> Option<&NodeId> {
@@ -263,7 +281,7 @@ impl Container {
     /// The spec's labels, plus those that Swarm adds. Without the image's.
     pub(crate) fn labels(&self) -> BTreeMap<String, String> {
         let service = &self.service;
-        let mut labels = with_namespace(&service.spec.task.labels, Some(&service.id.stack));
+        let mut labels = with_namespace(&self.spec().labels, Some(&service.id.stack));
         if let Some(run) = self.run.as_ref().filter(|_| !self.is_plain()) {
             let node = self.node().map(ToString::to_string).unwrap_or_default();
             let of_swarm = [

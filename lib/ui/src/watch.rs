@@ -112,7 +112,7 @@ fn convert(change: inventory_change::Change) -> Result<Option<Change>> {
         Wire::RemovedService(key) => Change::Services { key, value: None },
         Wire::RemovedTask(key) => Change::Tasks { key, value: None },
         Wire::RemovedNode(key) => Change::Nodes { key, value: None },
-        Wire::Network(_) | Wire::RemovedNetwork(_) | Wire::Managers(_) => return Ok(None),
+        Wire::Network(_) | Wire::RemovedNetwork(_) | Wire::Managers(_) | Wire::EarlierSpec(_) => return Ok(None),
     }))
 }
 

@@ -259,3 +259,25 @@ fn a_second_run_of_an_ansible_playbook_changes_nothing() {
     assert!(second.contains("ok=4 ") && second.contains("changed=0 "), "{second}");
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn tasks_and_their_containers_show_the_spec_that_they_run() {
+    let cluster = Cluster::start();
+    let (api, discover) = (DockerApi::start(&cluster), apply_grant(&cluster, "discover"));
+    api.ok("docker tag roster-hello app:1; docker tag roster-hello app:2");
+    api.ok(&format!("{CREATE} --name s -e V=1 --container-label v=1 --replicas 2 --update-delay 1h app:1"));
+    cluster.until_running(3);
+    api.ok("docker service update -d --no-resolve-image --image app:2 --env-add V=2 --container-label-add v=2 s");
+    // The first server has followed the update, and the second starts after it.
+    for api in [&api, &DockerApi::start(&cluster)] {
+        let containers = "docker ps -f label=v --format '{{.Image}} {{.Label \"v\"}}' | sort";
+        until_printed(api, containers, "app:1 1\napp:2 2\n");
+        let tasks = "$(docker service ps -q -f desired-state=running s)";
+        let environments = format!("docker inspect -f '{{{{.Spec.ContainerSpec.Env}}}}' {tasks} | sort");
+        assert_eq!(api.ok(&environments), "[V=1]\n[V=2]\n");
+    }
+    let tasks = get(&discover, "/tasks").to_string();
+    assert!(tasks.contains("app:1") && !tasks.contains("V=1"), "{tasks}");
+    cluster.down();
+}

@@ -44,7 +44,6 @@ pub(super) fn service(view: ServiceView) -> ServiceView {
 
 fn spec(mut spec: ServiceSpec) -> ServiceSpec {
     spec.extensions.retain(|key, value| key == docker_api::KEY && docker_api::Grant::parse(value).is_some());
-    let task = spec.task;
     ServiceSpec {
         mode: spec.mode,
         job: spec.job,
@@ -53,17 +52,21 @@ fn spec(mut spec: ServiceSpec) -> ServiceSpec {
         extensions: spec.extensions,
         endpoint_mode: spec.endpoint_mode,
         expose: spec.expose,
-        task: TaskSpec {
-            hostname: task.hostname,
-            labels: task.labels,
-            network: task.network,
-            networks: task.networks,
-            ports: task.ports,
-            tty: task.tty,
-            plain: task.plain,
-            ..TaskSpec::of_image(task.image)
-        },
+        task: task_spec(spec.task),
         ..ServiceSpec::of_image("", 0)
+    }
+}
+
+pub(super) fn task_spec(task: TaskSpec) -> TaskSpec {
+    TaskSpec {
+        hostname: task.hostname,
+        labels: task.labels,
+        network: task.network,
+        networks: task.networks,
+        ports: task.ports,
+        tty: task.tty,
+        plain: task.plain,
+        ..TaskSpec::of_image(task.image)
     }
 }
 

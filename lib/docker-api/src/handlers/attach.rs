@@ -32,7 +32,7 @@ pub(crate) fn attach(container: Container, request: Request) -> Result<Response>
             container.id()
         )));
     }
-    let (query, spec) = (&request.query, &container.service.spec.task);
+    let (query, spec) = (&request.query, container.spec());
     let (tty, outputs, logs, follows) =
         (spec.tty, [query.flag("stdout"), query.flag("stderr")], query.flag("logs"), query.flag("stream"));
     let detach_keys = live::detach_keys(tty, query.get("detachKeys"))?;

@@ -29,7 +29,11 @@ async fn of_kind(kind: FileKind, request: &Request) -> Result<Vec<FileView>> {
 
 /// All secrets and configs, if any service uses one.
 pub(super) async fn in_use(request: &Request) -> Result<Vec<FileView>> {
-    if request.snapshot.services.values().all(|service| service.view.spec.task.files.is_empty()) {
+    let uses_files = request.snapshot.services.values().any(|service| {
+        let earlier = service.earlier_specs.values().map(|earlier| &earlier.task);
+        earlier.chain([&service.view.spec.task]).any(|spec| !spec.files.is_empty())
+    });
+    if !uses_files {
         return Ok(Vec::new());
     }
     let (secrets, configs) = tokio::try_join!(of_kind(FileKind::Secret, request), of_kind(FileKind::Config, request))?;

@@ -30,7 +30,7 @@ pub(super) fn filter_of(container: &Container) -> wire::Filter {
 }
 
 pub(crate) async fn of_container(container: Container, request: Request) -> Result<Response> {
-    respond(filter_of(&container), container.service.spec.task.tty, false, request).await
+    respond(filter_of(&container), container.spec().tty, false, request).await
 }
 
 pub(crate) async fn of_service(name: &str, request: Request) -> Result<Response> {
@@ -40,8 +40,8 @@ pub(crate) async fn of_service(name: &str, request: Request) -> Result<Response>
 
 pub(crate) async fn of_task(id: &str, request: Request) -> Result<Response> {
     let (service, run) = super::swarm::find_task(&request.snapshot, id)?;
-    respond(lookup::by_task(run.task.id.as_str()), service.view.spec.task.tty, request.query.flag("details"), request)
-        .await
+    let tty = service.task_container(run).spec().tty;
+    respond(lookup::by_task(run.task.id.as_str()), tty, request.query.flag("details"), request).await
 }
 
 async fn respond(filter: wire::Filter, tty: bool, details: bool, request: Request) -> Result<Response> {

@@ -42,15 +42,14 @@ pub(crate) async fn tasks(request: Request) -> Result<Response> {
             && (!filters.has("_up-to-date") || task.spec_version == view.spec_version)
             && (!filters.has("label") || filters.labels(&with_namespace(&view.spec.labels, Some(&view.id.stack))))
     };
-    let tasks =
-        all_tasks(snapshot).filter(is_wanted).map(|(service, run)| swarm::task(snapshot, &service.view, run, &files));
+    let tasks = all_tasks(snapshot).filter(is_wanted).map(|(service, run)| swarm::task(snapshot, service, run, &files));
     response::json(tasks.collect::<Vec<_>>())
 }
 
 pub(crate) async fn task(id: &str, request: Request) -> Result<Response> {
     let files = files::in_use(&request).await?;
     let (service, run) = find_task(&request.snapshot, id)?;
-    response::json(swarm::task(&request.snapshot, &service.view, run, &files))
+    response::json(swarm::task(&request.snapshot, service, run, &files))
 }
 
 fn find_node<'a>(snapshot: &'a Snapshot, given: &str) -> Result<&'a Arc<Node>> {

@@ -31,7 +31,7 @@ pub(crate) struct Shown<'a> {
 
 impl Shown<'_> {
     fn spec(&self) -> &TaskSpec {
-        &self.container.service.spec.task
+        self.container.spec()
     }
 
     pub(crate) fn labels(&self) -> BTreeMap<String, String> {
@@ -224,7 +224,7 @@ impl Shown<'_> {
     /// The exposed ports of a running container, each with its addresses and ports on the host.
     pub(crate) fn ports(&self) -> BTreeMap<ExposedPort, Vec<(String, u16)>> {
         let bindings = |exposed: &ExposedPort| {
-            let published = self.container.service.ports.iter();
+            let published = self.container.ports().iter();
             let published = published.filter(|port| (port.target, port.protocol) == (exposed.port, exposed.protocol));
             published
                 .map(|port| (port.host_ip.map_or_else(|| "0.0.0.0".to_owned(), |ip| ip.to_string()), port.published))

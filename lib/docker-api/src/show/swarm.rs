@@ -1,6 +1,6 @@
 //! Services, tasks, nodes and networks.
 
-use std::path::Path;
+use std::{path::Path, sync::Arc};
 
 use roster_model::{
     assignment::PublishedPort,
@@ -114,7 +114,7 @@ pub(crate) fn normalised_spec(snapshot: &Snapshot, id: &ServiceId, spec: &Servic
     let mut shown = json!({
         "Name": service_name(id),
         "Labels": with_namespace(&spec.labels, Some(&id.stack)),
-        "TaskTemplate": template(snapshot, spec, files),
+        "TaskTemplate": template(snapshot, spec, &spec.task, files),
         "Mode": mode,
         "UpdateConfig": update_policy(&spec.update),
         "EndpointSpec": {
@@ -154,8 +154,9 @@ fn update_policy(policy: &UpdatePolicy) -> Value {
     })
 }
 
-fn template(snapshot: &Snapshot, spec: &ServiceSpec, files: &[FileView]) -> Value {
-    let (task, restart, placement) = (&spec.task, &spec.restart, &spec.placement);
+/// `task` is `spec.task` or an earlier version of it.
+fn template(snapshot: &Snapshot, spec: &ServiceSpec, task: &TaskSpec, files: &[FileView]) -> Value {
+    let (restart, placement) = (&spec.restart, &spec.placement);
     let (limits, reservations) = (&task.resources.limits, &task.resources.reservations);
     let networks = task.networks.iter().filter_map(|connection| {
         Some(json!({"Target": network_id(snapshot.networks.get(&connection.network)?), "Aliases": connection.aliases}))
@@ -302,7 +303,8 @@ pub(crate) fn desired_state(task: &Task, is_job: bool) -> &'static str {
     }
 }
 
-pub(crate) fn task(snapshot: &Snapshot, view: &ServiceView, run: &Run, files: &[FileView]) -> Value {
+pub(crate) fn task(snapshot: &Snapshot, service: &Service, run: &Arc<Run>, files: &[FileView]) -> Value {
+    let (view, container) = (&service.view, service.task_container(run));
     let (task, status) = (&run.task, &run.task.status);
     let state = match status.state {
         // Swarm's term for a task whose node is down.
@@ -320,14 +322,15 @@ pub(crate) fn task(snapshot: &Snapshot, view: &ServiceView, run: &Run, files: &[
     let is_problem =
         |cause: &&Cause| !matches!(cause, Cause::Exited { code: 0 } | Cause::Stopped { .. } | Cause::Stopping { .. });
     let exit_code = status.cause.as_ref().filter(|_| status.state.is_terminal()).map_or(0, Cause::exit_code);
-    let container = json!({"ContainerID": run.digest, "PID": status.pid.unwrap_or_default(), "ExitCode": exit_code});
+    let container_status =
+        json!({"ContainerID": run.digest, "PID": status.pid.unwrap_or_default(), "ExitCode": exit_code});
     without_nulls(json!({
         "ID": task_id(run),
         "Version": {"Index": task.spec_version.0},
         "CreatedAt": time(task.created),
         "UpdatedAt": time(status.since),
         "Labels": {},
-        "Spec": template(snapshot, &view.spec, files),
+        "Spec": template(snapshot, &view.spec, container.spec(), files),
         "ServiceID": service_id(view),
         "Slot": if let Slot::Replica(number) = task.slot { Some(number) } else { None },
         "NodeID": task.node.as_ref().map(node_id),
@@ -336,8 +339,8 @@ pub(crate) fn task(snapshot: &Snapshot, view: &ServiceView, run: &Run, files: &[
             "Message": if state == "running" { "started" } else { &state },
             "State": state,
             "Err": status.cause.as_ref().filter(is_problem).map(ToString::to_string),
-            "ContainerStatus": status.started.map(|_| container),
-            "PortStatus": {"Ports": published(view.ports.iter().filter(|port| port.host_mode))},
+            "ContainerStatus": status.started.map(|_| container_status),
+            "PortStatus": {"Ports": published(container.ports().iter().filter(|port| port.host_mode))},
         },
         "DesiredState": desired_state(task, view.spec.is_job()),
         "JobIteration": view.spec.is_job().then(|| json!({"Index": task.spec_version.0})),

@@ -31,7 +31,7 @@ fn container(request: &Value, status: Option<TaskStatus>) -> Container {
         });
         Arc::new(Run { task: serde_json::from_value::<Task>(task).unwrap(), digest: String::new() })
     });
-    Container { service: Arc::new(serde_json::from_value(service).unwrap()), ran: run.clone(), run }
+    Container { service: Arc::new(serde_json::from_value(service).unwrap()), ran: run.clone(), run, earlier_spec: None }
 }
 
 fn details(container: &Container, config: Value) -> Value {

@@ -79,7 +79,7 @@ fn a_task_is_running_only_while_it_can_take_requests() {
     let states = |task: Task| {
         let snapshot = with_tasks([task]);
         let service = snapshot.service("shop_web").unwrap();
-        let shown = super::task(&snapshot, &service.view, service.tasks.values().next().unwrap(), &[]);
+        let shown = super::task(&snapshot, service, service.tasks.values().next().unwrap(), &[]);
         json!([shown["Status"]["State"], shown["DesiredState"], shown["Status"]["ContainerStatus"]["ExitCode"]])
     };
     let mut task = fixtures::task("t1", TaskState::Running);
@@ -104,7 +104,7 @@ fn a_network_reports_the_requested_driver_without_the_label_that_stores_it() {
 #[test]
 fn only_the_leaders_node_is_marked() {
     let mut snapshot = Snapshot::default();
-    snapshot.managers = std::sync::Arc::new(["a", "b"].map(str::to_owned).into());
+    snapshot.managers = Arc::new(["a", "b"].map(str::to_owned).into());
     let status = |name| node(&snapshot, &fixtures::node(name, name), "a")["ManagerStatus"].clone();
     assert_eq!(status("a")["Leader"], true);
     assert_eq!(status("b"), json!({"Reachability": "reachable", "Addr": "127.0.0.1"}));
