@@ -17,7 +17,7 @@ use roster_controller_core::{
 use roster_model::{
     assignment::PublishedPort,
     collect::CollectBTree,
-    id::{ServiceId, Version},
+    id::{ServiceId, TaskId, Version},
     node::Node,
     service_state::Assessment,
     spec::{TaskSpec, docker_api::Access},
@@ -142,6 +142,10 @@ fn changes<'a>(
     // A task's view says whether its node is Down.
     let toggled = nodes.iter().filter(|node| before.node_is_ready(node) != after.node_is_ready(node));
     tasks.extend(toggled.flat_map(|node| after.tasks_on(node)).map(|task| &task.id));
+    // It also says whether the replica has data on another node, which ends when that node is removed.
+    let is_node_removed = nodes.iter().any(|node| !after.nodes.contains_key(*node));
+    let affected = if is_node_removed { after.services.keys().collect() } else { changed_services.clone() };
+    tasks.extend(affected.into_iter().flat_map(|id| tasks_with_changed_data_warning(before, after, id)));
     // A service's view counts its tasks, and for a global service the nodes.
     let of_tasks = tasks.iter().filter_map(|id| after.tasks.get(*id).or_else(|| before.tasks.get(*id)));
     let services: BTreeSet<&ServiceId> =
@@ -178,6 +182,20 @@ fn changes<'a>(
         None => Change::RemovedNetwork(name.to_string()),
     });
     services.chain(specs).chain(tasks).chain(nodes).chain(networks).chain(managers)
+}
+
+fn tasks_with_changed_data_warning<'a>(
+    before: &ClusterState,
+    after: &'a ClusterState,
+    id: &'a ServiceId,
+) -> Vec<&'a TaskId> {
+    let services = [before, after].into_iter().filter_map(|state| state.services.get(id));
+    if services.flat_map(|service| service.anonymous_volumes.values()).all(|volume| volume.nodes.len() < 2) {
+        return Vec::new();
+    }
+    let tasks =
+        after.tasks_of(id).filter(|task| before.task_view(task).data_warning() != after.task_view(task).data_warning());
+    tasks.map(|task| &task.id).collect()
 }
 
 /// The retained task specs of a service other than the current one, with their ports.

@@ -257,6 +257,24 @@ services:
   await ask("rctl", "rm", "odd");
 }
 
+/** Sets the warning in the page's state, because a real one takes a fenced node. */
+async function dataWarning() {
+  const warning = "runs without its earlier data, which is on h2: `rctl volume adopt --node h2 _shop_web.1_data` returns to it";
+  const setWarning = async (warning) => {
+    const { state } = await import("/store.js");
+    for (const task of state.tasks.values()) task.data_warning = warning;
+  };
+  await page.evaluate(setWarning, warning);
+  for (const path of ["services/shop/web", "replicas/shop/web.1"]) {
+    await go(path);
+    await see(path.replace(/^\w+\//, ""), "h1");
+    await row("runs without its earlier data");
+  }
+  await see("runs without its earlier data", ".facts");
+  await audit("data-warning");
+  await page.evaluate(setWarning, undefined);
+}
+
 async function outage() {
   await go("services");
   await ask("kill-controller");
@@ -287,4 +305,4 @@ async function rights() {
   assert.doesNotMatch(await ask("rctl", "ps", "api"), /api\.9/);
 }
 
-await run(applyAndViews, failuresAndShells, updates, nodesAndFaults, jobsContainersAndRemoval, markupAndFloods, outage, rights);
+await run(applyAndViews, dataWarning, failuresAndShells, updates, nodesAndFaults, jobsContainersAndRemoval, markupAndFloods, outage, rights);

@@ -21,6 +21,7 @@ interface Task {
   desired: "run" | "stop"; state: string; health: string | null; ready: boolean | null; paused: boolean; up: boolean;
   cause: Cause | null; address: string | null; total_restarts: number; spec_version: number; container: boolean;
   created: string; since: string; started: string | null; not_before: string | null; replaces: string | null;
+  data_warning?: string;
 }
 
 interface ClusterNode {

@@ -71,6 +71,7 @@ pub(super) fn task_spec(task: TaskSpec) -> TaskSpec {
 }
 
 pub(super) fn task(mut task: Task) -> Task {
+    task.status.data_left_behind = None;
     let has_ended = task.status.state.is_terminal();
     task.status.cause = task.status.cause.and_then(|cause| match cause {
         Cause::OomKilled { .. } => Some(cause),

@@ -321,6 +321,9 @@ pub(crate) fn task(snapshot: &Snapshot, service: &Service, run: &Arc<Run>, files
     });
     let is_problem =
         |cause: &&Cause| !matches!(cause, Cause::Exited { code: 0 } | Cause::Stopped { .. } | Cause::Stopping { .. });
+    // `Err` is the only text that `docker service ps` shows.
+    let problems: Vec<_> =
+        status.cause.iter().filter(is_problem).map(ToString::to_string).chain(task.data_warning()).collect();
     let exit_code = status.cause.as_ref().filter(|_| status.state.is_terminal()).map_or(0, Cause::exit_code);
     let container_status =
         json!({"ContainerID": run.digest, "PID": status.pid.unwrap_or_default(), "ExitCode": exit_code});
@@ -338,7 +341,7 @@ pub(crate) fn task(snapshot: &Snapshot, service: &Service, run: &Arc<Run>, files
             "Timestamp": time(status.since),
             "Message": if state == "running" { "started" } else { &state },
             "State": state,
-            "Err": status.cause.as_ref().filter(is_problem).map(ToString::to_string),
+            "Err": (!problems.is_empty()).then(|| problems.join("; ")),
             "ContainerStatus": status.started.map(|_| container_status),
             "PortStatus": {"Ports": published(container.ports().iter().filter(|port| port.host_mode))},
         },

@@ -44,6 +44,9 @@ export function services() {
   ];
 }
 
+/** Why a task is not up, and whether it lacks its earlier data. @param {Task} task */
+const reasons = (task) => [why(task.cause), task.data_warning].filter(Boolean).join("; ");
+
 /** @param {Task[]} tasks @param {Record<string, {message: string}>} [choices] Why each is on its node, by ID. */
 export const replicaTable = (tasks, choices = {}) =>
   table("replicas", tasks.filter((task) => matches(titleOf(task), task.node, taskState(task)[1])), {
@@ -52,7 +55,7 @@ export const replicaTable = (tasks, choices = {}) =>
     Node: (task) => nodeLink(task.node),
     Since: (task) => age(task.since),
     Restarts: (task) => task.total_restarts,
-    Why: (task) => prose(why(task.cause) || choices[task.id]?.message),
+    Why: (task) => prose(reasons(task) || choices[task.id]?.message),
   });
 
 /** Tasks that may have ended, newest first, each with a link to its log. @param {string} name @param {Task[]} tasks */
@@ -62,5 +65,5 @@ export const attemptTable = (name, tasks) =>
     State: (task) => badge(taskState(task)),
     Node: (task) => nodeLink(task.node),
     Since: (task) => age(task.since),
-    Cause: (task) => prose(why(task.cause)),
+    Cause: (task) => prose(reasons(task)),
   });

@@ -1,4 +1,9 @@
-use roster_model::{id::Version, report::Undone, spec::NetworkSpec, task::Health};
+use roster_model::{
+    id::Version,
+    report::Undone,
+    spec::NetworkSpec,
+    task::{DataLeftBehind, Health},
+};
 
 use super::*;
 use crate::{
@@ -109,4 +114,16 @@ fn only_the_leaders_node_is_marked() {
     assert_eq!(status("a")["Leader"], true);
     assert_eq!(status("b"), json!({"Reachability": "reachable", "Addr": "127.0.0.1"}));
     assert_eq!(status("c"), Value::Null);
+}
+
+#[test]
+fn a_task_says_that_it_runs_without_its_earlier_data() {
+    let mut task = fixtures::task("t1", TaskState::Running);
+    let left = DataLeftBehind { volume: "data".parse().unwrap(), node: "b".parse().unwrap() };
+    task.status.data_left_behind = Some(left.into());
+    let snapshot = with_tasks([task]);
+    let service = snapshot.service("shop_web").unwrap();
+    let status = &super::task(&snapshot, service, service.tasks.values().next().unwrap(), &[])["Status"];
+    assert_eq!(status["State"], "running");
+    assert!(status["Err"].as_str().unwrap().starts_with("runs without its earlier data, which is on b"), "{status}");
 }
