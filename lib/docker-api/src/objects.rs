@@ -30,9 +30,11 @@ const NODE_LABEL: &str = "roster.node";
 /// The stack of services that were created without one.
 const NO_STACK: &str = "docker-services";
 
-/// The labels that store the driver and the scope that a client has asked for. Neither changes how a network works.
+/// The labels that store what a client has asked for, so that it reads back. None changes how a network works.
 pub(crate) const DRIVER_LABEL: &str = "roster.docker.driver";
 pub(crate) const SCOPE_LABEL: &str = "roster.docker.scope";
+pub(crate) const ATTACHABLE_LABEL: &str = "roster.docker.attachable";
+pub(crate) const ENCRYPTED_LABEL: &str = "roster.docker.encrypted";
 
 /// The network modes that Docker lists as networks. The ID of each is the [`digest`] of its name.
 pub(crate) const BUILTIN_NETWORKS: [&str; 3] = ["bridge", "host", "none"];
@@ -62,9 +64,13 @@ pub(crate) fn network_scope(network: &NetworkInfo) -> &str {
     network.spec.labels.get(SCOPE_LABEL).map_or("swarm", String::as_str)
 }
 
+pub(crate) fn is_attachable(network: &NetworkInfo) -> bool {
+    network.spec.labels.get(ATTACHABLE_LABEL).is_none_or(|value| value != "false")
+}
+
 pub(crate) fn network_labels(network: &NetworkInfo) -> BTreeMap<String, String> {
     let mut labels = with_namespace(&network.spec.labels, network.stack.as_ref());
-    labels.retain(|key, _| key != DRIVER_LABEL && key != SCOPE_LABEL);
+    labels.retain(|key, _| ![DRIVER_LABEL, SCOPE_LABEL, ATTACHABLE_LABEL, ENCRYPTED_LABEL].contains(&key.as_str()));
     labels
 }
 

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use roster_model::spec::ServiceSpec;
+use roster_model::spec::{FileSystem, ServiceSpec};
 use serde_json::Value;
 
 /// The extension that stores the [`Spellings`].
@@ -16,8 +16,8 @@ const KEY: &str = "x-docker-spelling";
 pub(crate) const IMAGE: &str = "/TaskTemplate/ContainerSpec/Image";
 
 /// JSON pointers into Swarm's `ServiceSpec`. `*` is any index of a list whose order is kept. Viewers can read
-/// extensions, so none of these may hold a password.
-const FIELDS: [&str; 18] = [
+/// extensions, so none of these may hold a password that [`has_mount_password`] does not find.
+const FIELDS: [&str; 20] = [
     "/TaskTemplate/ContainerSpec/CapabilityAdd",
     "/TaskTemplate/ContainerSpec/CapabilityDrop",
     "/TaskTemplate/ContainerSpec/Configs/*/File/Name",
@@ -26,6 +26,9 @@ const FIELDS: [&str; 18] = [
     IMAGE,
     "/TaskTemplate/ContainerSpec/Mounts/*/Source",
     "/TaskTemplate/ContainerSpec/Mounts/*/Target",
+    // For a named volume, these are stored with the volume.
+    "/TaskTemplate/ContainerSpec/Mounts/*/VolumeOptions/DriverConfig",
+    "/TaskTemplate/ContainerSpec/Mounts/*/VolumeOptions/Labels",
     "/TaskTemplate/ContainerSpec/Privileges/SELinuxContext",
     "/TaskTemplate/LogDriver",
     "/TaskTemplate/Placement/Constraints",
@@ -48,7 +51,9 @@ pub(crate) fn record(spec: &mut ServiceSpec, sent: &Value, normalised: &Value, i
     let mut spellings = serde_json::Map::new();
     for pointer in FIELDS.into_iter().filter(|field| !is_ignored(field)).flat_map(|field| expand(field, sent)) {
         let normalised = normalised.pointer(&pointer).unwrap_or(&Value::Null);
-        if let Some(written) = sent.pointer(&pointer).filter(|written| is_set(written) && *written != normalised) {
+        if let Some(written) = sent.pointer(&pointer).filter(|written| is_set(written) && *written != normalised)
+            && !has_mount_password(written)
+        {
             spellings.insert(pointer, Value::Array(vec![normalised.clone(), written.clone()]));
         }
     }
@@ -80,6 +85,16 @@ fn expand(field: &str, spec: &Value) -> Vec<String> {
     let Some((list, rest)) = field.split_once("/*") else { return vec![field.to_owned()] };
     let length = spec.pointer(list).and_then(Value::as_array).map_or(0, Vec::len);
     (0..length).map(|index| format!("{list}/{index}{rest}")).collect()
+}
+
+fn has_mount_password(value: &Value) -> bool {
+    match value {
+        Value::String(options) => {
+            FileSystem { options: options.clone(), ..FileSystem::default() }.options_without_password() != *options
+        }
+        Value::Object(fields) => fields.values().any(has_mount_password),
+        _ => false,
+    }
 }
 
 fn is_set(value: &Value) -> bool {

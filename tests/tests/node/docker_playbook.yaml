@@ -6,6 +6,8 @@
     - community.docker.docker_network:
         name: front
         labels: {tier: front}
+        attachable: false
+        driver_options: {encrypted: ''}
         ipam_config: [{subnet: 172.28.0.0/24, aux_addresses: {router: 172.28.0.9}}]
         appends: true
     - community.docker.docker_network: {name: back, driver: overlay, attachable: true, appends: true}
@@ -17,7 +19,13 @@
         env: {B: '2', A: '1'}
         networks: [front, back]
         configs: [{config_name: site, filename: site.conf}]
-        mounts: [{type: tmpfs, target: /cache/}]
+        mounts:
+          - {type: tmpfs, target: /cache/}
+          - type: volume
+            source: scratch
+            target: /scratch
+            labels: {tier: front}
+            driver_config: {name: local, options: {type: tmpfs, device: tmpfs, o: size=1m}}
         cap_add: [net_admin]
         publish: [{published_port: 8000, target_port: 8080}]
         placement: {constraints: [node.platform.os==linux]}

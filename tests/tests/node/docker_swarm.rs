@@ -257,6 +257,7 @@ fn a_second_run_of_an_ansible_playbook_changes_nothing() {
     cluster.until_running(1);
     let second = api.ok(play);
     assert!(second.contains("ok=4 ") && second.contains("changed=0 "), "{second}");
+    cluster.ok(&["rm", "--volumes", "docker-services"]);
     cluster.down();
 }
 

@@ -16,7 +16,10 @@ use super::lifecycle::removed_services;
 use crate::{
     error::{Error, Result},
     inventory::{Snapshot, digest},
-    objects::{BUILTIN_NETWORKS, DRIVER_LABEL, SCOPE_LABEL, network_id, network_labels, network_scope},
+    objects::{
+        ATTACHABLE_LABEL, BUILTIN_NETWORKS, DRIVER_LABEL, ENCRYPTED_LABEL, SCOPE_LABEL, network_id, network_labels,
+        network_scope,
+    },
     parse::{Fields, container},
     request::{self, Request},
     response::{self, Response},
@@ -80,13 +83,17 @@ pub(crate) async fn create(mut request: Request) -> Result<Response> {
             format!("{name} is a pre-defined network and cannot be created"),
         ));
     }
+    let warning = match spec.labels.contains_key(ENCRYPTED_LABEL) {
+        true => "the option encrypted has no effect: encryption is a setting of the whole cluster, and on by default",
+        false => "",
+    };
     let create = wire::CreateNetworkRequest { name: name.clone(), spec: Some(spec.into()) };
     let created = request.api.networks().create(create).await.map_err(|status| match status.code() {
         tonic::Code::AlreadyExists => Error::conflict(format!("network with name {name} already exists")),
         _ => status.into(),
     })?;
     let snapshot = request.api.inventory.at(created.into_inner().version).await?;
-    response::created(&json!({"Id": network_id(snapshot.network(&name)?), "Warning": ""}))
+    response::created(&json!({"Id": network_id(snapshot.network(&name)?), "Warning": warning}))
 }
 
 fn spec(fields: &mut Fields) -> Result<(String, NetworkSpec)> {
@@ -108,10 +115,16 @@ fn spec(fields: &mut Fields) -> Result<(String, NetworkSpec)> {
     if fields.get::<String>("Scope")? == "local" {
         spec.labels.insert(SCOPE_LABEL.to_owned(), "local".to_owned());
     }
-    fields.ignore(&["CheckDuplicate", "Attachable", "EnableIPv4"]);
+    if fields.optional("Attachable")? == Some(false) {
+        spec.labels.insert(ATTACHABLE_LABEL.to_owned(), false.to_string());
+    }
+    fields.ignore(&["CheckDuplicate", "EnableIPv4"]);
     spec.mtu = fields.object("Options", |options| {
         // Encryption is a setting of the whole cluster, and on by default.
-        options.ignore(&["encrypted"]);
+        if let Some(value) = options.optional::<Value>("encrypted")? {
+            spec.labels
+                .insert(ENCRYPTED_LABEL.to_owned(), value.as_str().map_or_else(|| value.to_string(), str::to_owned));
+        }
         parsed(options, "com.docker.network.driver.mtu")
     })?;
     fields.object("IPAM", |ipam| {

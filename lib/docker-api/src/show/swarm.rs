@@ -22,8 +22,8 @@ use super::{container::healthcheck, duration, time};
 use crate::{
     inventory::{Run, Service, Snapshot, digest},
     objects::{
-        network_driver, network_id, network_labels, network_scope, node_id, service_id, service_name, swarm_id,
-        task_id, with_namespace,
+        ENCRYPTED_LABEL, is_attachable, network_driver, network_id, network_labels, network_scope, node_id, service_id,
+        service_name, swarm_id, task_id, with_namespace,
     },
     parse::service::{FORCE_UPDATE, ROLLBACK},
     spelling,
@@ -359,7 +359,7 @@ fn swarm_network(network: &NetworkInfo) -> Value {
         "ID": network_id(network), "Version": {"Index": 1}, "CreatedAt": time(network.created), "UpdatedAt": time(network.created),
         "Spec": {
             "Name": network.name, "Labels": network_labels(network), "DriverConfiguration": {"Name": network_driver(network)},
-            "Attachable": true, "Scope": network_scope(network), "IPAMOptions": ipam,
+            "Attachable": is_attachable(network), "Scope": network_scope(network), "IPAMOptions": ipam,
         },
         "DriverState": {"Name": network_driver(network), "Options": {}},
         "IPAMOptions": ipam,
@@ -376,8 +376,11 @@ pub(crate) fn network(network: &NetworkInfo) -> Value {
     let mut shown = bare_network(network.name.as_str(), &network_id(network), network_driver(network), network.created);
     shown["IPAM"]["Config"] = [v4].into_iter().chain(v6).collect();
     shown["Options"] = spec.mtu.map_or(json!({}), |mtu| json!({"com.docker.network.driver.mtu": mtu.to_string()}));
+    if let Some(value) = spec.labels.get(ENCRYPTED_LABEL) {
+        shown["Options"]["encrypted"] = json!(value);
+    }
     (shown["Scope"], shown["Attachable"], shown["Labels"]) =
-        (json!(network_scope(network)), json!(true), json!(network_labels(network)));
+        (json!(network_scope(network)), json!(is_attachable(network)), json!(network_labels(network)));
     (shown["Internal"], shown["EnableIPv6"]) = (json!(spec.internal), json!(spec.ipv6.is_some()));
     shown
 }

@@ -127,3 +127,20 @@ fn a_task_says_that_it_runs_without_its_earlier_data() {
     assert_eq!(status["State"], "running");
     assert!(status["Err"].as_str().unwrap().starts_with("runs without its earlier data, which is on b"), "{status}");
 }
+
+#[test]
+fn the_options_of_a_named_volume_read_back_unless_they_have_a_password() {
+    for (options, is_shown) in [("username=shop,ro", true), ("username=shop,password=hunter2", false)] {
+        let driver = json!({"Name": "local", "Options": {"type": "cifs", "device": "//nas/shop", "o": options}});
+        let volume = json!({"Labels": {"tier": "db"}, "DriverConfig": driver});
+        let mount = json!({"Source": "data", "Target": "/data", "VolumeOptions": volume});
+        let sent = json!({"TaskTemplate": {"ContainerSpec": {"Mounts": [mount]}}});
+        let mut spec = parse(sent.clone()).unwrap().spec;
+        let normalised = shown(&spec);
+        spelling::record(&mut spec, &sent, &normalised, |_| false);
+        let read = &shown(&spec)["TaskTemplate"]["ContainerSpec"]["Mounts"][0]["VolumeOptions"];
+        assert_eq!(read["Labels"], volume["Labels"]);
+        assert_eq!(read.get("DriverConfig"), is_shown.then_some(&driver));
+        assert!(!json!(spec).to_string().contains("hunter2"));
+    }
+}
