@@ -25,6 +25,7 @@ use tokio_util::io::ReaderStream;
 
 use crate::{
     error::{Error, Result},
+    request_line::QuoteEncoder,
     response::{self, Response, STDERR, STDOUT},
     sessions::Connection,
 };
@@ -72,8 +73,9 @@ pub(crate) fn take_over(
     };
     tokio::spawn(async move {
         // An error means that the client has left.
-        if let Ok(Ok(parts)) = upgrade.await.map(|upgraded| upgraded.downcast::<TokioIo<UnixStream>>()) {
-            let client = Client { stream: parts.io.into_inner(), early: parts.read_buf };
+        if let Ok(Ok(parts)) = upgrade.await.map(|upgraded| upgraded.downcast::<TokioIo<QuoteEncoder>>()) {
+            let (stream, unread) = parts.io.into_inner().into_parts();
+            let client = Client { stream, early: [parts.read_buf, unread].concat().into() };
             client.has_read_headers().await;
             serve(client).await;
         }

@@ -6,14 +6,14 @@ use http::{HeaderValue, header::UPGRADE};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use roster_client::Transport;
-use tokio::{net::UnixListener, sync::Semaphore, time::timeout};
+use tokio::{net::UnixListener, sync::Semaphore};
 
 use crate::{
     api::{Api, Options},
     error::Result,
     handlers::system,
     request::{Query, Request},
-    request_line::with_encoded_quotes,
+    request_line::{MAX_HEAD, QuoteEncoder},
     response::{self, Response},
     routes,
     sessions::Connection,
@@ -21,9 +21,6 @@ use crate::{
 
 /// Further clients wait in the socket's backlog. A log collector has one connection for each container.
 const MAX_CONNECTIONS: usize = 900;
-
-/// Limits a request's line and headers together.
-const MAX_BUFFER: usize = 128 << 10;
 
 /// Also closes idle connections. Clients close theirs earlier, so they do not find one closed when they reuse it.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(600);
@@ -43,12 +40,11 @@ pub async fn serve(listener: UnixListener, transport: Transport, options: Option
         server
             .timer(TokioTimer::new())
             .header_read_timeout(HEADER_TIMEOUT)
-            .max_buf_size(MAX_BUFFER)
+            .max_buf_size(MAX_HEAD)
             .title_case_headers(true);
         // A connection's error concerns only its client, which notices it.
         tokio::spawn(async move {
-            let stream = timeout(HEADER_TIMEOUT, with_encoded_quotes(stream)).await.ok()?.ok()?;
-            server.serve_connection(TokioIo::new(stream), service).with_upgrades().await.ok()
+            server.serve_connection(TokioIo::new(QuoteEncoder::new(stream)), service).with_upgrades().await.ok()
         });
     }
 }

@@ -41,6 +41,7 @@ fn requests_are_answered_as_docker_answers_them() {
         ),
         ("docker run --rm --platform linux/$(uname -m) roster-hello echo native", 0, "native\n"),
         (&format!(r#"{curl} 'http://d/containers/json?all=1&filters={{"name":["c"]}}'"#), 0, r#""Names":["/c"]"#),
+        (&format!(r#"{curl} http://d/_ping 'http://d/containers/json?all=1&filters={{"name":["c"]}}'"#), 0, "/c"),
         ("seq 200 > f; tar -cf f.tar f", 0, ""),
         (&put(2), 22, ""),
         (&format!("{}; docker cp c:/tmp/f g; cmp f g", put(3)), 0, ""),
