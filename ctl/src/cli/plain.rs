@@ -164,7 +164,7 @@ pub struct DockerApi {
     /// The socket's path [default: roster-docker.sock in $XDG_RUNTIME_DIR, or in a temporary directory]
     #[arg(long, value_name = "PATH", value_hint = ValueHint::FilePath)]
     pub socket: Option<PathBuf>,
-    /// Create containers on this node [default: this host if it is a node, else the oldest node that is not drained]
+    /// Create containers on this node [default: this host if it is a node, else the oldest that is Ready and Active]
     #[arg(long, value_name = "NODE", add = ArgValueCompleter::new(complete::nodes))]
     pub node: Option<String>,
     /// For the agent: serve this task's socket, which is standard input

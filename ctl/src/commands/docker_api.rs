@@ -16,8 +16,8 @@ use futures::{FutureExt, future::BoxFuture};
 use nix::sys::stat::{Mode, umask};
 use roster_client::{ConnectOptions, Transport};
 use roster_compose::quoted_word;
-use roster_docker_api::{Build, Options};
-use roster_model::id::NodeId;
+use roster_docker_api::{Build, Options, default_node, unavailability};
+use roster_model::{id::NodeId, node::Node};
 use roster_proto::wire::builds_client::BuildsClient;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -65,8 +65,7 @@ pub(super) async fn run(args: DockerApi, mut connect_options: ConnectOptions) ->
 async fn node(transport: &Transport, name: Option<&str>) -> Result<Option<NodeId>, Error> {
     let nodes = node_list::listed(&mut roster_client::control_over(transport.clone())).await?.nodes;
     let Some(name) = name else {
-        let print = |node: &NodeId| anstream::eprintln!("Containers are created on {node}; --node chooses another.");
-        return Ok(roster_docker_api::default_node(&nodes).inspect(print));
+        return Ok(default_node(&nodes).inspect(|chosen| print_choice(chosen, &nodes)));
     };
     nodes
         .into_iter()
@@ -74,6 +73,17 @@ async fn node(transport: &Transport, name: Option<&str>) -> Result<Option<NodeId
         .find(|id| id.as_str() == name)
         .map(Some)
         .ok_or_else(|| node_list::no_such(name))
+}
+
+/// Also names the unavailable nodes up to the chosen one's age, because an earlier session may have used one of them.
+fn print_choice(chosen: &NodeId, nodes: &[Node]) {
+    anstream::eprintln!("Containers are created on {chosen}; --node chooses another.");
+    let joined = nodes.iter().find(|node| node.id == *chosen).map(|node| node.joined);
+    for node in nodes.iter().filter(|node| Some(node.joined) <= joined) {
+        if let Some(state) = unavailability(node) {
+            anstream::eprintln!("Node {} is {state}, so new containers cannot use it or the data on it.", node.id);
+        }
+    }
 }
 
 /// Replaces only a socket on which nothing listens.

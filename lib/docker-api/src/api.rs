@@ -7,7 +7,7 @@ use roster_client::{Client, Containers, Networks, Transport, Volumes};
 use roster_compose::build_spec::BuildSpec;
 use roster_model::{
     id::{NodeId, TaskId},
-    node::{Availability, Node},
+    node::{Availability, Node, NodeState},
 };
 use roster_proto::wire::{
     RegistryLogin, files_client::FilesClient, inventory_client::InventoryClient, library_client::LibraryClient,
@@ -38,14 +38,31 @@ pub struct Options {
     pub builder: Builder,
 }
 
-/// This host, or else the oldest node that is not drained. The choice ignores containers and node failures, so that a
-/// later session finds the data of an earlier one.
+/// The node for new containers. It is this host in any state, because the client's paths and `localhost` mean this
+/// host. Otherwise it is the oldest node that accepts containers: load is ignored, so that a later session finds the
+/// data of an earlier one.
 pub fn default_node<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Option<NodeId> {
     let hostname = nix::unistd::gethostname().unwrap_or_default();
     let rank = |node: &&'a Node| {
-        (hostname != *node.description.hostname, node.availability == Availability::Drain, node.joined, &node.id)
+        (
+            hostname != *node.description.hostname,
+            unavailability(node).is_some(),
+            node.availability == Availability::Drain,
+            node.joined,
+            &node.id,
+        )
     };
     nodes.into_iter().min_by_key(rank).map(|node| node.id.clone())
+}
+
+/// The state that keeps a node from accepting new containers, if any.
+pub fn unavailability(node: &Node) -> Option<&'static str> {
+    match (node.state, node.current_availability()) {
+        (NodeState::Down, _) => Some("Down"),
+        (NodeState::Ready, Availability::Pause) => Some("paused"),
+        (NodeState::Ready, Availability::Drain) => Some("drained"),
+        (NodeState::Ready, Availability::Active) => None,
+    }
 }
 
 pub(crate) struct Api {
@@ -105,5 +122,27 @@ pub(crate) fn if_supported<T>(response: std::result::Result<tonic::Response<T>, 
     match response {
         Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => Ok(None),
         response => Ok(Some(response?.into_inner())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures;
+
+    #[test]
+    fn the_default_node_accepts_containers_unless_it_is_this_host() {
+        let node = |name| Node::clone(&fixtures::node(name, "another host"));
+        let chosen = |first: &Node| default_node([first, &node("b")]).unwrap().to_string();
+        assert_eq!(chosen(&node("a")), "a");
+        for mut unavailable in [
+            Node { state: NodeState::Down, ..node("a") },
+            Node { availability: Availability::Pause, ..node("a") },
+            Node { availability: Availability::Drain, ..node("a") },
+        ] {
+            assert_eq!(chosen(&unavailable), "b");
+            unavailable.description.hostname = nix::unistd::gethostname().unwrap().into_string().unwrap();
+            assert_eq!(chosen(&unavailable), "a");
+        }
     }
 }

@@ -33,7 +33,7 @@ mod show;
 mod spelling;
 
 pub use self::{
-    api::{Build, Builder, Options, default_node},
+    api::{Build, Builder, Options, default_node, unavailability},
     error::Error,
     server::serve,
 };
