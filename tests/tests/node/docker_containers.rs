@@ -128,3 +128,18 @@ fn a_container_that_names_an_anonymous_volume_only_borrows_it() {
     assert_eq!(api.ok(&format!("docker volume rm {volume}")).trim(), volume);
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn inspect_shows_the_gateway_of_the_default_bridge() {
+    let cluster = Cluster::start();
+    let api = DockerApi::start(&cluster);
+    api.ok("docker run -d --init --name c roster-hello");
+    let routes = api.ok("docker exec c ip route");
+    for field in ["Gateway", "Networks.bridge.Gateway"] {
+        let gateway = api.ok(&format!("docker inspect -f '{{{{.NetworkSettings.{field}}}}}' c"));
+        assert!(routes.contains(&format!("default via {} ", gateway.trim())), "{gateway}: {routes}");
+    }
+    api.ok("docker rm -f c");
+    cluster.down();
+}

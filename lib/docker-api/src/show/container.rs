@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
     path::Path,
     time::Duration,
 };
@@ -10,7 +11,9 @@ use roster_model::{
     cause::Cause,
     collect::CollectBTree,
     id::{Slot, VolumeName},
+    node::NodeDescription,
     spec::{ExposedPort, HealthTest, Healthcheck, Mount, NetworkMode, RestartCondition, TaskSpec},
+    subnet::{ClaimKind, Subnet},
     task::Health,
     time::Timestamp,
 };
@@ -32,6 +35,10 @@ pub(crate) struct Shown<'a> {
 impl Shown<'_> {
     fn spec(&self) -> &TaskSpec {
         self.container.spec()
+    }
+
+    fn host(&self) -> Option<&NodeDescription> {
+        Some(&self.snapshot.nodes.get(self.container.node()?)?.description)
     }
 
     pub(crate) fn labels(&self) -> BTreeMap<String, String> {
@@ -236,7 +243,7 @@ impl Shown<'_> {
 
     pub(crate) fn networks(&self) -> Map<String, Value> {
         let task = self.container.task().filter(|_| self.container.state().is_running());
-        let endpoint = |name: String, id: String, address: Option<std::net::Ipv4Addr>, prefix: u8, gateway: String| {
+        let endpoint = |name: String, id: String, address: Option<Ipv4Addr>, prefix: u8, gateway: String| {
             let endpoint = json!({
                 "IPAMConfig": null, "Links": null, "Aliases": null, "DNSNames": null, "DriverOpts": null,
                 "NetworkID": id,
@@ -250,7 +257,10 @@ impl Shown<'_> {
         };
         if self.spec().network != NetworkMode::Bridge || self.spec().networks.is_empty() {
             let (name, address) = (self.network_mode(), task.and_then(|task| task.status.address));
-            return Map::from_iter([endpoint(name.clone(), digest(&name), address, 32, String::new())]);
+            let subnet = address.filter(|_| name == "bridge").and_then(|address| self.bridge_subnet(address));
+            let (prefix, gateway) =
+                subnet.map_or((32, String::new()), |subnet| (subnet.prefix(), subnet.gateway().to_string()));
+            return Map::from_iter([endpoint(name.clone(), digest(&name), address, prefix, gateway)]);
         }
         let connected = self.spec().networks.iter().filter_map(|connection| {
             let network = self.snapshot.networks.get(&connection.network)?;
@@ -270,6 +280,13 @@ impl Shown<'_> {
         connected.collect()
     }
 
+    /// The subnet of the node's default bridge, which is its most specific route to a container there.
+    fn bridge_subnet(&self, address: Ipv4Addr) -> Option<Subnet> {
+        let routes = self.host()?.claims.iter().filter(|claim| claim.what == ClaimKind::Route);
+        let subnets = routes.filter_map(|route| Subnet::new(route.address, route.prefix).ok());
+        subnets.filter(|subnet| subnet.contains(address)).max_by_key(Subnet::prefix)
+    }
+
     fn network_settings(&self) -> Value {
         let networks = self.networks();
         let binding = |(ip, port): (String, u16)| json!({"HostIp": ip, "HostPort": port.to_string()});
@@ -283,8 +300,8 @@ impl Shown<'_> {
         json!({
             "Ports": ports.collect::<Map<_, _>>(),
             "IPAddress": of_bridge("IPAddress", json!("")), "IPPrefixLen": of_bridge("IPPrefixLen", json!(0)),
-            "EndpointID": of_bridge("EndpointID", json!("")),
-            "Bridge": "", "SandboxID": "", "SandboxKey": "", "HairpinMode": false, "Gateway": "", "MacAddress": "",
+            "EndpointID": of_bridge("EndpointID", json!("")), "Gateway": of_bridge("Gateway", json!("")),
+            "Bridge": "", "SandboxID": "", "SandboxKey": "", "HairpinMode": false, "MacAddress": "",
             "LinkLocalIPv6Address": "", "LinkLocalIPv6PrefixLen": 0, "GlobalIPv6Address": "", "GlobalIPv6PrefixLen": 0,
             "IPv6Gateway": "", "SecondaryIPAddresses": null, "SecondaryIPv6Addresses": null,
             "Networks": networks,
