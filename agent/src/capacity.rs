@@ -59,8 +59,11 @@ pub fn describe(
 
 /// All features that this agent supports, except those that the host's kernel lacks.
 fn features() -> Vec<String> {
-    let known =
-        Feature::ALL.into_iter().filter(|feature| *feature != Feature::Ipv6 || roster_agent_network::has_ipv6());
+    let known = Feature::ALL.into_iter().filter(|feature| match feature {
+        Feature::DefaultAppArmor => roster_agent_containers::linux::has_default_apparmor(),
+        Feature::Ipv6 => roster_agent_network::has_ipv6(),
+        _ => true,
+    });
     known.map(|feature| feature.name().to_owned()).collect()
 }
 

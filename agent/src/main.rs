@@ -176,6 +176,8 @@ async fn serve(flags: &Flags) -> Result<(), Failure> {
     prctl::set_dumpable(false)?;
     let _lock = lock(&flags.run_dir)?;
     let host = Host::open(flags).await?;
+    // The node's description says whether this has succeeded.
+    host.runtime.load_default_apparmor().await;
     let config = flags.config(&host.network, host.runtime.files(), host.runtime.cdi())?;
     if let Err(error) = host.builder.clear().await {
         tracing::warn!(%error, "cannot remove the leftovers of earlier builds until the next start");

@@ -62,6 +62,7 @@ use crate::{
 pub use roster_shim::throttle::OrderError;
 
 pub use self::{
+    apparmor::has_default_apparmor,
     containers::Seen,
     volumes::{ImportMode, Source, VolumeError, VolumeMoves, Wanted as WantedVolume, WriteScanner},
 };
@@ -136,6 +137,10 @@ impl LinuxRuntime {
     /// The CDI devices available to its containers.
     pub fn cdi(&self) -> Arc<Cdi> {
         self.containers.config.cdi.clone()
+    }
+
+    pub async fn load_default_apparmor(&self) {
+        self.containers.load_default_apparmor().await;
     }
 
     /// The init process, cgroup and disk of a container, if it is running.

@@ -18,6 +18,8 @@ pub enum Feature {
     Builds,
     /// Updates that wait for a user after their canary replicas. Agents need no support.
     Canary,
+    /// The agent has loaded the default AppArmor profile. No spec requires it.
+    DefaultAppArmor,
     DependsOn,
     /// Listing downloads and listening sockets, and resolving an image to one variant. No spec requires it.
     Diagnostics,
@@ -81,11 +83,12 @@ pub enum Feature {
 
 impl Feature {
     /// Sorted by name.
-    pub const ALL: [Self; 34] = [
+    pub const ALL: [Self; 35] = [
         Self::Autoscale,
         Self::AvailableSingletons,
         Self::Builds,
         Self::Canary,
+        Self::DefaultAppArmor,
         Self::DependsOn,
         Self::Diagnostics,
         Self::DirectImages,
@@ -125,6 +128,7 @@ impl Feature {
             Self::AvailableSingletons => "available_singletons",
             Self::Builds => "builds",
             Self::Canary => "canary",
+            Self::DefaultAppArmor => "default_apparmor",
             Self::DependsOn => "depends_on",
             Self::Diagnostics => "diagnostics",
             Self::DirectImages => "direct_images",

@@ -51,9 +51,7 @@ pub(super) struct DefaultProfile {
 
 impl DefaultProfile {
     pub(super) fn new() -> Self {
-        // Reading the label fails if AppArmor is disabled.
-        let is_needed = fs::read_to_string(OWN_LABEL).is_ok_and(|label| label.contains("unconfined"));
-        Self { is_needed, failed_at: Mutex::default() }
+        Self { is_needed: is_needed(), failed_at: Mutex::default() }
     }
 
     /// Loads the profile if it is needed and missing, and returns whether it can be used. Call this before each new
@@ -83,6 +81,16 @@ impl DefaultProfile {
     }
 }
 
+/// Whether new containers get the default AppArmor profile.
+pub fn has_default_apparmor() -> bool {
+    is_needed() && is_loaded()
+}
+
+fn is_needed() -> bool {
+    // Reading the label fails if AppArmor is disabled.
+    fs::read_to_string(OWN_LABEL).is_ok_and(|label| label.contains("unconfined"))
+}
+
 /// An unreadable list counts as empty: the parser then reports the cause.
 fn is_loaded() -> bool {
     let prefix = format!("{DEFAULT_APPARMOR_PROFILE} (");
@@ -103,4 +111,16 @@ async fn load() -> Result<(), LoadError> {
         return Err(LoadError::Parser(format!("{}: {message}", output.status)));
     }
     Ok(written?)
+}
+
+#[cfg(test)]
+mod tests {
+    use roster_model::spec::Rights;
+
+    use super::*;
+
+    #[test]
+    fn specs_default_to_the_profile_that_is_loaded() {
+        assert_eq!(Rights::default().apparmor_profile(true), Some(DEFAULT_APPARMOR_PROFILE));
+    }
 }

@@ -180,7 +180,7 @@ fn build(contents: &Contents<'_>) -> Result<Spec, BundleError> {
         .rlimits(limits::rlimits(task)?)
         .oom_score_adj(task.kernel.oom_score_adj.unwrap_or(0))
         .build()?;
-    process.set_apparmor_profile(rights::apparmor(rights, contents.default_apparmor));
+    process.set_apparmor_profile(rights.apparmor_profile(contents.default_apparmor).map(str::to_owned));
     let mut resources = limits::resources(&task.resources, contents.devices)?;
     let device_rules = rights::device_rules(rights, contents.devices)?;
     resources.set_devices(Some(device_rules).filter(|rules| !rules.is_empty()));

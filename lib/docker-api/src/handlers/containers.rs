@@ -110,7 +110,12 @@ fn matches_details(filters: &Filters, shown: &Shown<'_>) -> bool {
 
 pub(crate) async fn inspect(container: Container, request: Request) -> Result<Response> {
     let image = request.api.images.of(&container, request.caller.access).await;
-    response::json(Shown { container: &container, image: &image, snapshot: &request.snapshot }.details())
+    let mut details = Shown { container: &container, image: &image, snapshot: &request.snapshot }.details();
+    // The profile depends on the container's privileges, which this caller is not told.
+    if request.caller.access == Access::Discover {
+        details["AppArmorProfile"] = json!("");
+    }
+    response::json(details)
 }
 
 pub(super) fn refuse_stopped(container: &Container) -> Result<()> {

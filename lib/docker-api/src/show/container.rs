@@ -10,6 +10,7 @@ use std::{
 use roster_model::{
     cause::Cause,
     collect::CollectBTree,
+    feature::Feature,
     id::{Slot, VolumeName},
     node::NodeDescription,
     spec::{ExposedPort, HealthTest, Healthcheck, Mount, NetworkMode, RestartCondition, TaskSpec},
@@ -81,6 +82,8 @@ impl Shown<'_> {
         let request = container.service.container.as_ref().map(|plain| plain.request.as_str());
         let request: Value = request.and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default();
         let (entrypoint, command) = self.command();
+        let has_default_apparmor =
+            self.host().is_some_and(|host| host.features.iter().any(|name| name == Feature::DefaultAppArmor.name()));
         let mut words = entrypoint.iter().chain(&command);
         json!({
             "Id": container.id(),
@@ -95,7 +98,7 @@ impl Shown<'_> {
             "Driver": "overlay2",
             "Platform": "linux",
             "MountLabel": "", "ProcessLabel": "",
-            "AppArmorProfile": self.spec().rights.apparmor.clone().unwrap_or_default(),
+            "AppArmorProfile": self.spec().rights.apparmor_profile(has_default_apparmor).unwrap_or_default(),
             "ExecIDs": null,
             "HostConfig": self.host_config(&request["HostConfig"]),
             "GraphDriver": {"Data": {}, "Name": "overlay2"},

@@ -33,6 +33,18 @@ pub struct Rights {
     pub pid: PidMode,
 }
 
+impl Rights {
+    /// The container's AppArmor profile, given whether its node has the default one.
+    ///
+    /// Two kinds of container stay unconfined unless the spec names a profile. In a privileged one, a nested runtime
+    /// must be able to change profiles under `no_new_privs`. With the host's PID namespace, signals must reach the
+    /// host's confined processes, which usually accept them only from unconfined ones.
+    pub fn apparmor_profile(&self, has_default: bool) -> Option<&str> {
+        let uses_default = has_default && !self.privileged && self.pid != PidMode::Host;
+        self.apparmor.as_deref().or(uses_default.then_some("roster-default"))
+    }
+}
+
 /// The seccomp profile.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Seccomp {

@@ -9,8 +9,8 @@ use oci_spec::{
         LinuxSeccomp,
     },
 };
-use roster_model::spec::{PidMode, Rights, Seccomp, rules};
-use roster_runtime::{error::StartError, process::labels::DEFAULT_APPARMOR_PROFILE, seccomp};
+use roster_model::spec::{Rights, Seccomp, rules};
+use roster_runtime::{error::StartError, seccomp};
 
 use super::profile::{self, Platform};
 use crate::linux::devices::{HostDevice, HostDevices};
@@ -75,14 +75,6 @@ pub(super) fn capabilities(rights: &Rights) -> HashSet<Capability> {
 
 pub(super) fn no_new_privileges(rights: &Rights) -> bool {
     rights.no_new_privileges.unwrap_or(!rights.privileged)
-}
-
-/// Two kinds of container stay unconfined unless the spec names a profile. In a privileged one, a nested runtime must be
-/// able to change profiles under `no_new_privs`. With the host's PID namespace, signals must reach the host's confined
-/// processes, which usually accept them only from unconfined ones.
-pub(super) fn apparmor(rights: &Rights, has_default: bool) -> Option<String> {
-    let uses_default = has_default && !rights.privileged && rights.pid != PidMode::Host;
-    rights.apparmor.clone().or_else(|| uses_default.then(|| DEFAULT_APPARMOR_PROFILE.to_owned()))
 }
 
 /// A privileged container has no seccomp profile unless the spec gives it one.

@@ -33,6 +33,11 @@ use crate::{
 };
 
 impl Containers {
+    /// Loads the default AppArmor profile if the host needs it. A failure is logged.
+    pub async fn load_default_apparmor(&self) {
+        self.apparmor.ensure_loaded().await;
+    }
+
     /// Creates and starts the container. Leftovers of an earlier attempt are removed first; a running container is left
     /// alone.
     pub async fn start(

@@ -7,6 +7,7 @@ use roster_model::{
 
 use super::*;
 use crate::{
+    fixtures,
     inventory::Run,
     parse::{Fields, container::creation},
 };
@@ -96,4 +97,23 @@ fn durations_are_rounded_down_to_one_unit() {
         shown,
         ["Less than a second", "1 second", "59 seconds", "About an hour", "47 hours", "13 days", "2 weeks"]
     );
+}
+
+#[test]
+fn the_default_apparmor_profile_is_shown_where_the_node_applies_it() {
+    for (is_loaded, host_config, expected) in [
+        (true, json!({}), "roster-default"),
+        (true, json!({"SecurityOpt": ["apparmor=mine"]}), "mine"),
+        (true, json!({"Privileged": true}), ""),
+        (true, json!({"PidMode": "host"}), ""),
+        (false, json!({}), ""),
+    ] {
+        let (mut snapshot, mut node) = (Snapshot::default(), fixtures::node("h1", "h1"));
+        let feature = is_loaded.then(|| Feature::DefaultAppArmor.name().to_owned());
+        Arc::make_mut(&mut node).description.features.extend(feature);
+        snapshot.nodes.insert(node.id.clone(), node);
+        let container = container(&json!({"HostConfig": host_config}), Some(running()));
+        let shown = Shown { container: &container, image: &Image::default(), snapshot: &snapshot }.details();
+        assert_eq!(shown["AppArmorProfile"], expected, "{host_config}");
+    }
 }
