@@ -23,6 +23,10 @@ const MAX_WAIT: Duration = Duration::from_millis(200);
 pub fn fields(assignment: &Assignment) -> String {
     let Assignment { task, service, slot, .. } = assignment;
     let (stack, name) = (&service.stack, &service.name);
+    if let Some(container) = &assignment.container {
+        // A plain container's service is named after its short ID.
+        return format!("SYSLOG_IDENTIFIER={container}\nCONTAINER_NAME={container}\nCONTAINER_ID={name}\n");
+    }
     format!(
         "SYSLOG_IDENTIFIER={service}.{slot}\nCONTAINER_NAME={service}.{slot}\nCONTAINER_ID={task}\n\
          ROSTER_STACK={stack}\nROSTER_SERVICE={name}\nROSTER_REPLICA={slot}\n"

@@ -9,7 +9,7 @@ use std::{
 
 use roster_controller_core::{
     plan::node_for,
-    protocol::PLAIN,
+    protocol::{JOURNALD, PLAIN},
     state::{
         ClusterState, Hold, Service,
         command::{Command, ContainerChange},
@@ -80,6 +80,7 @@ pub(super) async fn creation(
         restart: given.restart,
         extensions: given.extensions,
         expose: given.expose,
+        log_limits: given.log_limits,
         task: given.task,
         endpoint_mode: EndpointMode::Replicas,
         placement: Placement { constraints: given.placement.constraints, ..Placement::default() },
@@ -122,7 +123,11 @@ pub(super) async fn creation(
     if is_mixed {
         spec.task.image = variant_id(api, &state, &image, &node).await?;
     }
-    let warnings = data.warnings(&spec.task, &node);
+    let mut warnings = data.warnings(&spec.task, &node);
+    if spec.log_limits.journald && !state.controllers_support(JOURNALD) {
+        spec.log_limits.journald = false;
+        warnings.push("the log driver journald is ignored, because a controller runs an earlier release".to_owned());
+    }
     spec.placement.constraints = vec![on_node(&node)];
     let name = match request.name {
         Some(name) => ContainerName::new(name).map_err(invalid_id)?,

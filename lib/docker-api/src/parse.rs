@@ -5,6 +5,7 @@
 
 pub mod container;
 mod fields;
+mod logging;
 mod mounts;
 pub(crate) mod platform;
 pub mod service;

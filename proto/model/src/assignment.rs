@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     collect::CollectBTree,
-    id::{NetworkName, ServiceId, ServiceName, Slot, TaskId, Version, VolumeName},
+    id::{ContainerName, NetworkName, ServiceId, ServiceName, Slot, TaskId, Version, VolumeName},
     network::{NetworkDiff, NetworkView},
     spec::{FileId, FileSystem, LogLimits, Protocol, RestartPolicy, TaskSpec, is_default},
     task::Desired,
@@ -51,6 +51,9 @@ pub struct Assignment {
     pub depends_on: BTreeSet<ServiceName>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub log_limits: LogLimits,
+    /// The name of the plain container that it is a run of, for the journal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub container: Option<ContainerName>,
     /// Restarts of the replica since it last ran without failing.
     #[serde(default, skip_serializing_if = "is_default")]
     pub restarts: u32,
@@ -155,6 +158,7 @@ impl Assignment {
             identities: BTreeMap::new(),
             depends_on: BTreeSet::new(),
             log_limits: LogLimits::default(),
+            container: None,
             restarts: 0,
             restart_policy: None,
             listen_ports: None,

@@ -6,7 +6,7 @@ use nix::{
     mount::{MsFlags, mount},
     sched::{CloneFlags, unshare},
 };
-use roster_tests::{cluster::Cluster, drive::Rctl, wait};
+use roster_tests::{cluster::Cluster, docker_api::DockerApi, drive::Rctl, wait};
 
 /// A stack whose replicas print their name and this version.
 fn web(version: u8, replicas: u8) -> String {
@@ -116,9 +116,7 @@ volumes: {data: {}}
     cluster.down();
 }
 
-#[test]
-#[ignore = "needs root"]
-fn the_journald_driver_also_writes_to_the_journal() {
+fn mock_journal() -> UnixDatagram {
     // The daemons inherit this thread's mount namespace, in which the test owns the journal's socket.
     unshare(CloneFlags::CLONE_NEWNS).unwrap();
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>).unwrap();
@@ -126,7 +124,13 @@ fn the_journald_driver_also_writes_to_the_journal() {
     fs::create_dir_all("/run/systemd/journal").unwrap();
     let journal = UnixDatagram::bind("/run/systemd/journal/socket").unwrap();
     journal.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    journal
+}
 
+#[test]
+#[ignore = "needs root"]
+fn the_journald_driver_also_writes_to_the_journal() {
+    let journal = mock_journal();
     let cluster = Cluster::start();
     cluster.apply(
         "name: a
@@ -152,5 +156,26 @@ services:
         ["PRIORITY=3\nMESSAGE=PRIORITY=0\n", "PRIORITY=6\nMESSAGE=1\n"].map(|rest| format!("{fields}{rest}"));
     assert!(expected.contains(&entry.to_string()), "{entry}");
     assert!(cluster.ok(&["inspect", "--compose", "a"]).contains("driver: journald"));
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn plain_containers_write_to_the_journal_under_their_names() {
+    let journal = mock_journal();
+    let cluster = Cluster::start();
+    let api = DockerApi::start(&cluster);
+    assert_eq!(cluster.ok(&["run", "--name=a", "--log-driver=journald", "roster-hello", "echo", "hi"]), "hi\n");
+    assert_eq!(api.ok("docker run --name=b --log-driver=journald roster-hello echo hi"), "hi\n");
+    for name in ["a", "b"] {
+        let inspect = |field| api.ok(&format!("docker inspect -f '{{{{.{field}}}}}' {name}"));
+        let fields = format!("SYSLOG_IDENTIFIER={name}\nCONTAINER_NAME={name}\nCONTAINER_ID={:.12}", inspect("Id"));
+        let mut buffer = [0; 1024];
+        let length = journal.recv(&mut buffer).unwrap();
+        assert_eq!(String::from_utf8_lossy(&buffer[..length]), format!("{fields}\nPRIORITY=6\nMESSAGE=hi\n"));
+        assert_eq!(inspect("HostConfig.LogConfig.Type"), "journald\n");
+        assert_eq!(cluster.ok(&["logs", name]), "hi\n");
+    }
+    api.ok("docker rm a b");
     cluster.down();
 }

@@ -33,6 +33,7 @@ impl ClusterState {
     pub fn add_start_settings(&self, node: &NodeId, set: &mut AssignmentSet) {
         for assignment in set.tasks.values_mut() {
             let Some(service) = self.services.get(&assignment.service) else { continue };
+            assignment.container = service.container.as_ref().map(|container| container.name.clone());
             assignment.listen_ports = self.listen_ports(service, assignment);
             if service.is_applied() {
                 assignment.pinned_sources = service.spec.pinned_sources().map(Path::to_owned).collect_set();
@@ -117,6 +118,7 @@ impl ClusterState {
             restarts: task.attempt,
             // See `add_restart_policies` and `add_start_settings`.
             restart_policy: None,
+            container: None,
             listen_ports: None,
             pinned_sources: BTreeSet::new(),
         })

@@ -110,6 +110,7 @@ fn of_process(process: &Process) -> Result<[Key; 7], Error> {
 
 fn of_settings(settings: &Settings) -> Vec<Key> {
     let env_files = settings.env_file.iter().map(|path| json!({"path": path, "format": "raw"}));
+    let logging = json!({"driver": settings.log_driver, "options": pairs(&settings.log_opt)});
     vec![
         ("--publish", "ports", json!(settings.publish)),
         ("--expose", "expose", json!(settings.expose)),
@@ -130,6 +131,7 @@ fn of_settings(settings: &Settings) -> Vec<Key> {
         ("--read-only", "read_only", json!(settings.read_only)),
         ("--init", "init", json!(settings.init)),
         ("--label", "labels", pairs(&settings.label)),
+        ("--log-driver or --log-opt", "logging", logging),
     ]
 }
 

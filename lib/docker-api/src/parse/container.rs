@@ -15,6 +15,7 @@ use serde_json::Value;
 
 use super::{
     fields::Fields,
+    logging::log_driver,
     mounts::{self, Volumes},
 };
 use crate::error::{Error, Result};
@@ -154,13 +155,8 @@ fn host_config(host: &mut Fields, creation: &mut Creation) -> Result<String> {
     kernel(task, host)?;
     resources(task, host)?;
     rights(task, host)?;
-    let driver = host.object("LogConfig", |log| {
-        log.ignore(&["Config"]);
-        log.get::<String>("Type")
-    })?;
-    if !["", "json-file", "local"].contains(&driver.as_str()) {
-        creation.warnings.push(format!("Roster ignores the log driver {driver}, and keeps the log itself"));
-    }
+    let limits = &mut creation.spec.log_limits;
+    creation.warnings.extend(host.object("LogConfig", |log| log_driver(limits, log, "Type", "Config"))?);
     host.allow("VolumeDriver", &["local"])?;
     host.allow("CgroupnsMode", &["private"])?;
     host.allow("Isolation", &["default"])?;

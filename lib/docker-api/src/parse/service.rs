@@ -6,17 +6,16 @@ use roster_model::{
     collect::CollectBTree,
     id::FileName,
     spec::{
-        Connection, EndpointMode, FailureAction, FileId, FileKind, FileMount, LogLimits, Mode, NetworkMode, Placement,
-        Port, Protocol, RestartCondition, RestartPolicy, Seccomp, ServiceSpec, TaskSpec, UpdateOrder, UpdatePolicy,
-        WHOLE,
+        Connection, EndpointMode, FailureAction, FileId, FileKind, FileMount, Mode, NetworkMode, Placement, Port,
+        Protocol, RestartCondition, RestartPolicy, Seccomp, ServiceSpec, TaskSpec, UpdateOrder, UpdatePolicy, WHOLE,
     },
-    units,
 };
 use serde_json::Value;
 
 use super::{
     container::{FindNetwork, capabilities, duration, environment, extra_host, healthcheck, ulimits},
     fields::Fields,
+    logging::log_driver,
     mounts::{self, Volumes},
 };
 use crate::error::Result;
@@ -109,42 +108,15 @@ fn template(service: &mut Service, template: &mut Fields, network: FindNetwork<'
         }
         placement(it)
     })?;
-    let unsupported = template.object("LogDriver", |it| log_driver(&mut spec.log_limits, it))?;
-    if !unsupported.is_empty() {
-        let warning = format!(
-            "Roster ignores the log settings {}: it supports the drivers json-file, local and journald, with max-size \
-             and max-file",
-            unsupported.join(", ")
-        );
+    if let Some(warning) =
+        template.object("LogDriver", |log| log_driver(&mut spec.log_limits, log, "Name", "Options"))?
+    {
         service.ignored.insert("/TaskTemplate/LogDriver", warning);
     }
     if let Some(count) = template.set::<u64>("ForceUpdate")? {
         spec.extensions.insert(FORCE_UPDATE.to_owned(), count.to_string());
     }
     template.allow("Runtime", &["container"])
-}
-
-/// Returns the driver and options that have no effect. As in a Compose file they are no error, because earlier releases
-/// accepted them.
-fn log_driver(limits: &mut LogLimits, fields: &mut Fields) -> Result<Vec<String>> {
-    let mut unsupported = Vec::new();
-    match fields.get::<String>("Name")?.as_str() {
-        "" | "json-file" | "local" => {}
-        "journald" => limits.journald = true,
-        other => unsupported.push(format!("driver={other}")),
-    }
-    for (key, value) in fields.get::<BTreeMap<String, String>>("Options")? {
-        let size = units::bytes(&value).ok().filter(|size| LogLimits::SIZES.contains(size));
-        let count = value.parse().ok().filter(|count| LogLimits::FILES.contains(count));
-        match (key.as_str(), size, count) {
-            ("max-size", Some(size), _) => limits.max_size = size,
-            ("max-file", _, Some(count)) => limits.max_files = count,
-            ("max-size" | "max-file", ..) => unsupported.push(format!("{key}={value}")),
-            // The value may be a token.
-            _ => unsupported.push(key),
-        }
-    }
-    Ok(unsupported)
 }
 
 fn container(task: &mut TaskSpec, volumes: &mut Volumes, fields: &mut Fields) -> Result<()> {

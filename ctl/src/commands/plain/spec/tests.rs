@@ -65,3 +65,9 @@ fn an_error_names_its_option() {
         assert!(error.starts_with(begins), "{options}: {error}");
     }
 }
+
+#[test]
+fn log_options_reach_the_spec() {
+    let logging = &read_line("--log-driver journald --log-opt max-file=2 app").unwrap()["service"]["logging"];
+    assert_eq!((&logging["driver"], &logging["options"]["max-file"]), (&json!("journald"), &json!(2)));
+}

@@ -1,4 +1,4 @@
-use roster_model::spec::Protocol;
+use roster_model::spec::{LogLimits, Protocol};
 use serde_json::json;
 
 use super::*;
@@ -103,4 +103,12 @@ fn swap_defaults_to_twice_the_memory_limit() {
     assert_eq!(swap(json!({"Memory": 100})), Some(MemorySwap::Bytes(200)));
     assert_eq!(swap(json!({"Memory": 100, "MemorySwap": -1})), Some(MemorySwap::Unlimited));
     assert_eq!(swap(json!({"MemorySwap": 100})), None);
+}
+
+#[test]
+fn log_settings_apply_or_cause_a_warning() {
+    let log = |driver| with_host(json!({"LogConfig": {"Type": driver, "Config": {"max-file": "2"}}})).unwrap();
+    assert_eq!(log("journald").spec.log_limits, LogLimits { journald: true, max_files: 2, ..LogLimits::default() });
+    assert!(log("journald").warnings.is_empty());
+    assert!(log("syslog").warnings[0].contains("driver=syslog"));
 }

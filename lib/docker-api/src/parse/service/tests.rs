@@ -1,3 +1,4 @@
+use roster_model::spec::LogLimits;
 use serde_json::json;
 
 use super::*;
