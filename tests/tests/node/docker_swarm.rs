@@ -282,3 +282,32 @@ fn tasks_and_their_containers_show_the_spec_that_they_run() {
     assert!(tasks.contains("app:1") && !tasks.contains("V=1"), "{tasks}");
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn an_update_keeps_the_environment_variable_of_a_secret() {
+    let cluster = Cluster::start();
+    let api = DockerApi::start(&cluster);
+    api.ok("for name in old new other; do printf $name-value | docker secret create $name -; done");
+    cluster.apply(
+        "name: a
+services:
+  web:
+    image: roster-hello
+    init: true
+    secrets: [{source: old, target: token, x-env: TOKEN}]
+    deploy: {update_config: {monitor: 0s}}
+secrets: {old: {external: true}}
+",
+    );
+    for (step, options, token) in [
+        (1, "", "old-value"),
+        (2, "--secret-add other", "old-value"),
+        (3, "--secret-rm old --secret-add source=new,target=token", "new-value"),
+    ] {
+        api.ok(&format!("docker service update -d --env-add STEP={step} {options} a_web"));
+        until_printed(&api, "docker exec a_web.1 sh -c 'echo $STEP $TOKEN'", &format!("{step} {token}\n"));
+        assert!(!api.ok("docker inspect a_web a_web.1").contains(token));
+    }
+    cluster.down();
+}
