@@ -153,6 +153,22 @@ pub(crate) async fn created(broker: &Arc<Broker>, state: &ClusterState, mut path
     paths
 }
 
+/// The paths that a container on any node has had as a writable bind mount, and that now have files.
+pub(crate) async fn mounted_writable(broker: &Arc<Broker>, state: &ClusterState, paths: Vec<String>) -> Vec<String> {
+    if paths.is_empty() {
+        return Vec::new();
+    }
+    let asked = Asked::Missing(wire::PathList { paths });
+    let ask_node = async |node: NodeId| ask_briefly(broker, &node, asked.clone()).await;
+    let mut found = BTreeSet::new();
+    for answer in join_all(ready(state).into_iter().map(ask_node)).await.into_iter().flatten().flatten() {
+        if let Answer::MountedWritable(list) = answer {
+            found.extend(list.paths);
+        }
+    }
+    found.into_iter().collect()
+}
+
 /// What each node that responds has at these paths.
 pub(crate) async fn inspect_paths(
     broker: &Arc<Broker>,
@@ -177,6 +193,7 @@ fn presences(answers: Vec<Answer>) -> BTreeMap<PathBuf, Presence> {
             Answer::Created(list) => (list, Presence::Created),
             Answer::List(_)
             | Answer::Data(_)
+            | Answer::MountedWritable(_)
             | Answer::Port(_)
             | Answer::Progress(_)
             | Answer::OldContent(_)

@@ -119,7 +119,7 @@ async fn import(
     Ok(())
 }
 
-fn inspect(runtime: &LinuxRuntime, paths: Vec<String>) -> [Answer; 3] {
+fn inspect(runtime: &LinuxRuntime, paths: Vec<String>) -> [Answer; 4] {
     let found: Vec<_> = paths.into_iter().map(|path| (runtime.inspect_source(Path::new(&path)), path)).collect();
     let those = |wanted: fn(Option<Source>) -> bool| wire::PathList {
         paths: found.iter().filter(|(source, _)| wanted(*source)).map(|(_, path)| path.clone()).collect(),
@@ -128,5 +128,8 @@ fn inspect(runtime: &LinuxRuntime, paths: Vec<String>) -> [Answer; 3] {
         Answer::Missing(those(|source| source.is_none())),
         Answer::Empty(those(|source| source.is_some_and(|source| source.is_empty))),
         Answer::Created(those(|source| source.is_some_and(|source| source.is_created))),
+        Answer::MountedWritable(those(|source| {
+            source.is_some_and(|source| source.was_mounted_writable && !source.is_empty)
+        })),
     ]
 }

@@ -203,8 +203,12 @@ impl Volumes for Api {
             Some((node.to_string(), missing?))
         });
         let paths = join_all(asked).await.into_iter().flatten().collect_map();
-        let created = survey::created(&self.broker, &self.cluster.read(), find_created).await;
-        Ok(Response::new(wire::MissingPathsResponse { paths, created }))
+        let state = self.cluster.read();
+        let (created, mounted_writable) = tokio::join!(
+            survey::created(&self.broker, &state, find_created.clone()),
+            survey::mounted_writable(&self.broker, &state, find_created)
+        );
+        Ok(Response::new(wire::MissingPathsResponse { paths, created, mounted_writable }))
     }
 }
 

@@ -223,3 +223,21 @@ fn a_rollback_to_pruned_files_is_refused_before_anything_stops() {
     cluster.ok(&["rm", "shop"]);
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_data_directory_that_the_user_created_stays_a_bind_mount_after_removal() {
+    let cluster = Cluster::start();
+    let project = Project::new(&format!("x-send: true\n{}", compose("'./data:/data'")), "");
+    fs::create_dir(project.0.path().join("data")).expect("created");
+    project.apply(&cluster, &[]);
+    shell(&cluster, "echo 1 >> /data/rows");
+    cluster.ok(&["rm", "shop"]);
+
+    let again = project.apply(&cluster, &[]);
+    assert!(again.stderr.contains("an earlier container may have written data to it"), "{again:?}");
+    shell(&cluster, "echo 2 >> /data/rows");
+    assert_eq!(fs::read_to_string(project.0.path().join("data/rows")).expect("read"), "1\n2\n");
+    cluster.ok(&["rm", "shop"]);
+    cluster.down();
+}

@@ -184,11 +184,14 @@ impl Volumes {
     ) -> Result<Ready, VolumeError> {
         let mut ready = Ready::default();
         for mount in &assignment.spec.mounts {
-            if let Mount::Bind { source, target, create_source, .. } = mount.clone() {
+            if let Mount::Bind { source, target, create_source, read_only, .. } = mount.clone() {
                 let (this, is_pinned) = (Arc::clone(self), assignment.pinned_sources.contains(&source));
                 blocking(move || {
                     if is_pinned {
                         this.require_file_system(&source, &target)?;
+                    }
+                    if !read_only {
+                        this.record_writable_mount(&source);
                     }
                     this.provide(&source, &target, create_source)
                 })

@@ -30,6 +30,8 @@ struct Deployed {
     services: BTreeMap<ServiceId, (String, TaskSpec)>,
     /// The sources that Roster has created, whose files were therefore written by a container.
     created: Vec<PathBuf>,
+    /// The sources that a container has had as a writable bind mount, even if its service no longer exists.
+    mounted_writable: Vec<PathBuf>,
 }
 
 /// Removes the mounts of data from `loaded.sent`, with a warning for each.
@@ -44,15 +46,17 @@ pub(in crate::commands) async fn exclude_data(
     }
     let find_created = implicit().filter(|it| !it.read_only).map(|it| it.source.display().to_string()).collect();
     let request = wire::MissingPathsRequest { paths: BTreeMap::new(), find_created };
-    let created = match roster_client::volumes(options).await?.missing(request).await {
-        Ok(response) => response.into_inner().created.into_iter().map(PathBuf::from).collect(),
+    let found = match roster_client::volumes(options).await?.missing(request).await {
+        Ok(response) => response.into_inner(),
         // A viewer may plan but not query the nodes, and cannot apply the plan.
-        Err(status) if status.code() == tonic::Code::PermissionDenied => Vec::new(),
+        Err(status) if status.code() == tonic::Code::PermissionDenied => wire::MissingPathsResponse::default(),
         Err(status) => return Err(status.into()),
     };
+    let [created, mounted_writable] =
+        [found.created, found.mounted_writable].map(|paths| paths.into_iter().map(PathBuf::from).collect());
     let services = plain::listed(client, true).await?.into_iter();
     let services = services.map(|view| (view.id.clone(), (view.title(), view.spec.task))).collect_map();
-    warn_of(&Deployed { services, created }.exclude(loaded));
+    warn_of(&Deployed { services, created, mounted_writable }.exclude(loaded));
     Ok(())
 }
 
@@ -109,6 +113,8 @@ impl Deployed {
             Some(format!("{name} may have written data to it"))
         } else if self.created.contains(&mount.source) {
             Some("Roster created it for a container's data".to_owned())
+        } else if self.mounted_writable.contains(&mount.source) {
+            Some("an earlier container may have written data to it".to_owned())
         } else {
             let (reader, _) = others.find(|(_, spec)| spec.task.sources().any(is_source))?;
             Some(format!("{reader} would not see what {} writes", mount.service))
@@ -171,7 +177,7 @@ mod tests {
             .into_iter()
             .map(|(name, spec)| (format!("p/{name}").parse().unwrap(), (name.to_string(), spec.task)));
         let selected = file.sent.len();
-        let warnings = Deployed { services: services.collect(), created: Vec::new() }.exclude(&mut file);
+        let warnings = Deployed { services: services.collect(), ..Deployed::default() }.exclude(&mut file);
         assert_eq!(warnings.len(), selected - file.sent.len());
         file.sent.iter().map(|mount| mount.target.display().to_string()).collect()
     }

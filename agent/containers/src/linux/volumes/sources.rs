@@ -2,8 +2,9 @@
 //! there.
 //!
 //! ```text
-//! DATA/sources/HASH         empty; named after the SHA-256 of a directory's path
-//! DATA/sources/HASH.mount   the mount point of a pinned source's file system
+//! DATA/sources/HASH            empty; named after the SHA-256 of a directory's path
+//! DATA/sources/HASH.mount      the mount point of a pinned source's file system
+//! DATA/sources/HASH.writable   empty; a container has had the source as a writable mount
 //! ```
 
 use std::{
@@ -43,12 +44,13 @@ const NETWORK_FILE_SYSTEMS: [u32; 10] = [
     0x5346_414f,
 ];
 
-/// The state of a bind mount's source on this node. Both fields are false on a network file system, which other nodes
-/// may mount too.
+/// The state of a bind mount's source on this node. `is_empty` and `is_created` are false on a network file system,
+/// which other nodes may mount too.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Source {
     pub is_empty: bool,
     pub is_created: bool,
+    pub was_mounted_writable: bool,
 }
 
 impl Volumes {
@@ -77,6 +79,18 @@ impl Volumes {
             fs::create_dir_all(source)
         };
         created().map_err(failed(format!("create the bind mount's source {}", source.display())))
+    }
+
+    /// Records that the source may hold data, which keeps rctl from sending it after its service was removed. A failure
+    /// is only logged, because a full disk must not keep a replica from restarting.
+    pub(super) fn record_writable_mount(&self, source: &Path) {
+        if let Err(error) = private_dir(&self.sources).and_then(|()| File::create(self.writable_record(source))) {
+            tracing::warn!("cannot record that {} is mounted writable: {error}", source.display());
+        }
+    }
+
+    fn writable_record(&self, source: &Path) -> PathBuf {
+        self.record_of(source).with_extension("writable")
     }
 
     /// Fails if the file system that had the source at its last use is not mounted. Otherwise records the present one.
@@ -115,12 +129,13 @@ impl Volumes {
     /// Returns `None` if the path does not exist.
     pub(in crate::linux) fn inspect(&self, source: &Path) -> Option<Source> {
         let file_system = statfs(source).ok()?.filesystem_type().0;
+        let was_mounted_writable = self.writable_record(source).exists();
         // The field's type differs between architectures; the magic numbers have 32 bits.
         if NETWORK_FILE_SYSTEMS.contains(&(file_system as u32)) {
-            return Some(Source::default());
+            return Some(Source { was_mounted_writable, ..Source::default() });
         }
         let is_empty = fs::read_dir(source).is_ok_and(|mut entries| entries.next().is_none());
-        Some(Source { is_empty, is_created: self.record_of(source).exists() })
+        Some(Source { is_empty, is_created: self.record_of(source).exists(), was_mounted_writable })
     }
 
     fn record_of(&self, source: &Path) -> PathBuf {

@@ -246,8 +246,9 @@ fn the_agent_knows_which_sources_it_has_created() {
         volumes.provide(source, Path::new("/data"), true).unwrap();
     }
     fs::write(new.join("file"), "").unwrap();
-    assert_eq!(volumes.inspect(&new), Some(Source { is_empty: false, is_created: true }));
-    assert_eq!(volumes.inspect(&old), Some(Source { is_empty: true, is_created: false }));
+    volumes.record_writable_mount(&old);
+    assert_eq!(volumes.inspect(&new), Some(Source { is_empty: false, is_created: true, was_mounted_writable: false }));
+    assert_eq!(volumes.inspect(&old), Some(Source { is_empty: true, is_created: false, was_mounted_writable: true }));
 }
 
 #[test]
