@@ -11,7 +11,7 @@ use super::{
     deploy, environment,
     keys::SERVICE,
     problem::Span,
-    send::SentMount,
+    send::{self, SentMount},
     yaml::{Entry, Node, Value},
 };
 
@@ -57,14 +57,15 @@ pub(super) fn document(context: &mut Context<'_>, name: &str, root: &Node, sent:
         out.insert(entry.key.clone(), value);
     }
     let mut out = Json::Object(out);
-    // The top-level `x-send` does not apply to absolute paths, so each mount gets its own.
-    for SentMount { service, source, target, read_only, index, is_explicit: _ } in sent {
+    // The top-level `x-send` does not apply to absolute paths, so each mount gets its own. Only the cluster can tell
+    // which sources hold data, so `auto` leaves that decision to the apply.
+    for SentMount { service, source, target, read_only, index, is_explicit } in sent {
         let Some(mount) = out.pointer_mut(&format!("/services/{service}/volumes/{index}")) else { continue };
         if mount.is_string() {
             let (source, target) = (source.to_string_lossy(), target.to_string_lossy());
             *mount = json!({"type": "bind", "source": source, "target": target, "read_only": read_only});
         }
-        mount[sent_files::KEY] = true.into();
+        mount[sent_files::KEY] = if *is_explicit { true.into() } else { send::AUTO.into() };
     }
     to_compose::escape(&mut out);
     out

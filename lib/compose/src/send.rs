@@ -23,6 +23,9 @@ use super::{
 /// Files that only keep an otherwise empty directory in a repository.
 const PLACEHOLDERS: [&str; 3] = [".gitignore", ".gitkeep", ".keep"];
 
+/// The value of a mount's `x-send` that selects it as the top-level key does: it is sent unless it holds data.
+pub(super) const AUTO: &str = "auto";
+
 /// A bind mount whose files are to be sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SentMount {
@@ -31,7 +34,7 @@ pub struct SentMount {
     pub source: PathBuf,
     pub target: PathBuf,
     pub read_only: bool,
-    /// Whether the mount itself has `x-send: true`, rather than the file or the command line.
+    /// Whether the mount itself has `x-send: true`, which sends even a data directory.
     pub is_explicit: bool,
     /// Its position in the service's `volumes`.
     pub(super) index: usize,
@@ -52,7 +55,14 @@ pub(super) struct Bind {
     /// The source before it was made absolute.
     written: String,
     /// The mount's own `x-send`.
-    send: Option<bool>,
+    send: Option<SendMode>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SendMode {
+    Always,
+    Auto,
+    Never,
 }
 
 /// Why a source is not sent.
@@ -98,8 +108,11 @@ pub(super) fn read(context: &mut Context<'_>, item: &Node, index: usize, mount: 
         }
         return None;
     };
-    let send = entry.and_then(|entry| context.boolean(&entry.value, KEY));
-    if let Some(entry) = entry.filter(|_| has_pin && send == Some(true)) {
+    let send = entry.and_then(|entry| match &entry.value.value {
+        Value::Scalar { text, .. } if text == AUTO => Some(SendMode::Auto),
+        _ => context.boolean(&entry.value, KEY).map(|send| if send { SendMode::Always } else { SendMode::Never }),
+    });
+    if let Some(entry) = entry.filter(|_| has_pin && send.is_some_and(|mode| mode != SendMode::Never)) {
         let help = "remove one of them: sent files are available on every node";
         context.error(entry.key_span, format!("`{KEY}` cannot be used with `x-pin`")).help(help);
     }
@@ -109,7 +122,7 @@ pub(super) fn read(context: &mut Context<'_>, item: &Node, index: usize, mount: 
         _ => return None,
     };
     // `x-pin` says that the source holds data on the nodes.
-    let send = send.or(has_pin.then_some(false));
+    let send = send.or(has_pin.then_some(SendMode::Never));
     Some(Bind { source, target, read_only, index, span: item.span, written: written.to_owned(), send })
 }
 
@@ -129,11 +142,11 @@ pub(super) fn select(
     let mut sent = Vec::new();
     for (service, bind) in binds {
         let is_relative = !bind.written.starts_with(['/', '~']);
-        if !bind.send.unwrap_or(send_all && is_relative) {
+        if !bind.send.map_or(send_all && is_relative, |mode| mode != SendMode::Never) {
             continue;
         }
-        let (is_explicit, path) = (bind.send.is_some(), quoted(&bind.written));
-        match check(&bind.source, (!is_explicit).then_some(directory), writers.get(bind.source.as_path())) {
+        let (is_explicit, path) = (bind.send == Some(SendMode::Always), quoted(&bind.written));
+        match check(&bind.source, bind.send.is_none().then_some(directory), writers.get(bind.source.as_path())) {
             Ok(()) => sent.push(SentMount {
                 service: service.clone(),
                 source: bind.source.clone(),

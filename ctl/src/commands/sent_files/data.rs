@@ -195,6 +195,7 @@ mod tests {
         assert_eq!(sent(&[("db", "'/other/checkout/data:/data'")], &[DB, WEB]), ["/site"]);
         assert_eq!(sent(&[DB], &[("db", "'.:/app'"), WEB]), ["/site"]);
         assert_eq!(sent(&[DB], &[("app", "'.:/app'"), DB]), ["/app"]);
+        assert_eq!(sent(&[DB], &[("db", &EXPLICIT.1.replace("true", "auto")), WEB]), ["/site"]);
         assert_eq!(sent(&[DB], &[EXPLICIT]), ["/data"]);
         assert_eq!(sent(&[DB], &[("db", "'./data:/data:ro'")]), ["/data"]);
     }

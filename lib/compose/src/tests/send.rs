@@ -131,13 +131,13 @@ fn the_resolved_file_sends_the_same_mounts_from_another_directory() {
     let project = Project::new();
     let text = format!(
         "x-send: true\n{}",
-        web("'./data:/data', './site:/www:ro', {type: bind, source: web.conf, target: /c}")
+        web("'./data:/data', './site:/www:ro', {type: bind, source: web.conf, target: /c}, \
+             {type: bind, source: site, target: /explicit, x-send: true}")
     );
     let first = project.load(&text, false).unwrap();
     let resolved = resolve(&[project.write("shop", &text)], &Options::default()).unwrap();
     let again = load(&[project.write("outside", &resolved.document.to_string())], &Options::default()).unwrap();
-    let explicit = first.sent.into_iter().map(|mount| SentMount { is_explicit: true, ..mount }).collect();
-    assert_eq!((again.stack, again.sent), (first.stack, explicit));
+    assert_eq!((again.stack, again.sent), (first.stack, first.sent));
 }
 
 #[test]
