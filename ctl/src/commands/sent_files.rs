@@ -4,7 +4,7 @@ mod data;
 mod layer;
 
 use std::{
-    collections::{BTreeMap, btree_map::Entry},
+    collections::BTreeMap,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -12,15 +12,19 @@ use std::{
 use bytes::Bytes;
 use roster_client::{Client, ConnectOptions};
 use roster_compose::{Loaded, SentMount};
-use roster_model::spec::{
-    Mount,
-    sent_files::{NAME_PREFIX, short_id},
+use roster_model::{
+    id::ServiceName,
+    spec::{
+        Mount,
+        sent_files::{NAME_PREFIX, short_id},
+    },
 };
 use roster_proto::wire;
 use serde_json::json;
 
 pub(super) use self::data::exclude_data;
-use super::{distribution::warn_of, image_archive};
+use self::layer::Owner;
+use super::{distribution::warn_of, image_archive, plain};
 use crate::{
     error::Error,
     render::{list::bytes, table::clean},
@@ -29,9 +33,13 @@ use crate::{
 /// After this time, uploading the image again is likely to be faster than waiting for a node that does not respond.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The images by source.
 #[derive(Debug, Default)]
-pub(super) struct SentFiles(BTreeMap<PathBuf, Image>);
+pub(super) struct SentFiles {
+    /// By source, and by the checkout's owner if the image does not depend on it.
+    images: BTreeMap<(PathBuf, Option<Owner>), Image>,
+    /// The IDs of the images that the stack mounts now, by service and target.
+    deployed: BTreeMap<(ServiceName, PathBuf), String>,
+}
 
 #[derive(Debug)]
 struct Image {
@@ -42,8 +50,8 @@ struct Image {
 }
 
 impl Image {
-    fn of(source: &Path) -> Result<Self, Error> {
-        let (layer, size) = layer::pack(source)?;
+    fn pack(source: &Path, checkout_owner: Option<Owner>) -> Result<Self, Error> {
+        let (layer, size) = layer::pack(source, checkout_owner)?;
         // Without an architecture, every node accepts the image as its own.
         let config = image_archive::config(json!({"config": {}, "os": "linux"}), &layer);
         let id = format!("sha256:{}", image_archive::hex(config.as_bytes()));
@@ -54,25 +62,61 @@ impl Image {
 }
 
 impl SentFiles {
+    /// For a stack that may already be deployed.
+    pub(super) async fn for_update(loaded: &Loaded, client: &Client) -> Result<Self, Error> {
+        let mut sent = Self::default();
+        if loaded.sent.is_empty() {
+            return Ok(sent);
+        }
+        for view in plain::listed(client, false).await?.iter().filter(|view| view.id.stack == loaded.stack.name) {
+            for (target, image) in view.spec.task.sent_files() {
+                sent.deployed.insert((view.id.name.clone(), target.to_owned()), image.to_owned());
+            }
+        }
+        Ok(sent)
+    }
+
     /// Packs the project's sources, and replaces their bind mounts with mounts of the images.
     pub(super) fn pack(&mut self, loaded: &mut Loaded) -> Result<(), Error> {
-        for SentMount { service, source, target, read_only, .. } in &loaded.sent {
-            let image = match self.0.entry(source.clone()) {
-                Entry::Occupied(packed) => packed.into_mut(),
-                Entry::Vacant(entry) => entry.insert(Image::of(source)?),
-            };
+        for sent in &loaded.sent {
+            let id = self.pack_mount(sent, &loaded.directory)?;
+            let SentMount { service, target, read_only, .. } = sent;
             let mounts = loaded.stack.services.get_mut(service).into_iter().flat_map(|spec| &mut spec.task.mounts);
             for mount in mounts.filter(|mount| mount.target() == target) {
-                *mount = Mount::Sent { image: image.id.clone(), target: target.clone(), read_only: *read_only };
+                *mount = Mount::Sent { image: id.clone(), target: target.clone(), read_only: *read_only };
             }
         }
         Ok(())
     }
 
+    /// Returns the ID of the mount's image.
+    fn pack_mount(&mut self, mount: &SentMount, project: &Path) -> Result<String, Error> {
+        let source = &mount.source;
+        // A source with another owner than the directory around it was given that owner on purpose.
+        let checkout = source.parent().filter(|_| source != project).unwrap_or(source);
+        let checkout_owner = mount.read_only.then(|| layer::owner(checkout)).transpose()?;
+        let key = (source.clone(), checkout_owner);
+        let packed = if self.images.contains_key(&key) { None } else { Some(Image::pack(source, checkout_owner)?) };
+        let id = packed.as_ref().unwrap_or_else(|| &self.images[&key]).id.clone();
+        // Earlier releases kept all owners. Their image stays until the files change, so that nothing restarts.
+        let deployed = self.deployed.get(&(mount.service.clone(), mount.target.clone()));
+        if let Some(deployed) = deployed.filter(|deployed| mount.read_only && **deployed != id) {
+            let with_owners = Image::pack(source, None)?;
+            if with_owners.id == *deployed {
+                self.images.insert((source.clone(), None), with_owners);
+                return Ok(deployed.clone());
+            }
+        }
+        self.images.extend(packed.map(|image| (key, image)));
+        Ok(id)
+    }
+
     /// Lists what is sent, unless `quiet`, and warns about writable mounts.
     pub(super) fn report(&self, loaded: &Loaded, quiet: bool) {
         for SentMount { service, source, target, read_only, .. } in &loaded.sent {
-            let Some(image) = self.0.get(source) else { continue };
+            let mut mounts = loaded.stack.services.get(service).into_iter().flat_map(|spec| spec.task.sent_files());
+            let id = mounts.find_map(|(mounted, id)| (mounted == target).then_some(id));
+            let Some(image) = self.images.values().find(|image| id == Some(&image.id)) else { continue };
             let service = format!("{}/{service}", loaded.stack.name);
             let (source, target) = (clean(&source.to_string_lossy()), clean(&target.to_string_lossy()));
             if !quiet {
@@ -90,11 +134,11 @@ impl SentFiles {
 
     /// Uploads the images that the cluster does not have yet.
     pub(super) async fn upload(&self, client: &mut Client, options: &ConnectOptions) -> Result<(), Error> {
-        if self.0.is_empty() {
+        if self.images.is_empty() {
             return Ok(());
         }
         let mut library = roster_client::library(options).await?;
-        for (source, image) in &self.0 {
+        for ((source, _), image) in &self.images {
             let request = wire::InspectImageRequest { reference: image.id.clone(), node: String::new() };
             // If the lookup fails for another reason than a missing image, the upload reports it.
             if let Ok(Ok(_)) = tokio::time::timeout(LOOKUP_TIMEOUT, library.inspect(request)).await {
@@ -110,5 +154,33 @@ impl SentFiles {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, os::unix::fs::PermissionsExt};
+
+    use super::*;
+
+    #[test]
+    fn the_image_of_an_earlier_release_stays_until_the_files_change() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("page");
+        fs::write(&file, "first").unwrap();
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o664)).unwrap();
+        let text = "{name: p, x-send: true, services: {web: {image: a, volumes: ['./page:/page:ro']}}}".to_owned();
+        let loaded = roster_compose::load_input("file", text, directory.path().into(), &Default::default()).unwrap();
+        let mount = &loaded.sent[0];
+        let packed = |deployed: Option<&String>| {
+            let mut sent = SentFiles::default();
+            sent.deployed.extend(deployed.map(|id| ((mount.service.clone(), mount.target.clone()), id.clone())));
+            sent.pack_mount(mount, &loaded.directory).unwrap()
+        };
+        let earlier = Image::pack(&file, None).unwrap().id;
+        assert_ne!(packed(None), earlier);
+        assert_eq!(packed(Some(&earlier)), earlier);
+        fs::write(&file, "second").unwrap();
+        assert_eq!(packed(Some(&earlier)), packed(None));
     }
 }

@@ -79,8 +79,11 @@ fn sent_files_follow_updates_rollbacks_and_moves() {
     assert_eq!(shell(&cluster, "ls -A /site; stat -c '%u:%g %a' /etc/web.conf"), "index.html\n33:34 640\n");
     assert_ne!(cluster.rctl(&["exec", "web", "touch", "/site/new"]).code, 0);
 
-    // The same files in another directory, with other times, are no change.
+    // The same files in another user's checkout, with other times, are no change.
     let same = project("first");
+    for name in ["", "site", "site/index.html"] {
+        chown(same.0.path().join(name), Some(1001), Some(1001)).expect("root may change owners");
+    }
     let page = File::open(same.0.path().join("site/index.html")).expect("opened");
     page.set_modified(SystemTime::UNIX_EPOCH).expect("changed");
     assert!(same.apply(&cluster, &[]).stdout.contains("Nothing to do"));

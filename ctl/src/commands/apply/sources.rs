@@ -98,7 +98,8 @@ impl Sources {
             self.add_dependencies(&plain::listed(client, false).await?);
             self.drop_unselected();
         }
-        let (loaded, mut sent) = (&mut self.loaded, SentFiles::default());
+        let loaded = &mut self.loaded;
+        let mut sent = SentFiles::for_update(loaded, client).await?;
         sent.pack(loaded)?;
         sent.report(loaded, quiet);
         let choices = Choices { unnamed: purpose == Purpose::Plan, ..Choices::default() };

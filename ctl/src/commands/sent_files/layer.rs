@@ -29,12 +29,19 @@ struct File {
     metadata: Metadata,
 }
 
-/// Returns the layer, and the total size of its files.
-pub(super) fn pack(source: &Path) -> Result<(Vec<u8>, u64), Error> {
+/// A user ID and a group ID.
+pub(super) type Owner = (u32, u32);
+
+pub(super) fn owner(path: &Path) -> Result<Owner, Error> {
+    fs::metadata(path).map(|metadata| (metadata.uid(), metadata.gid())).map_err(unreadable(path))
+}
+
+/// Returns the layer, and the total size of its files. `checkout_owner` is for read-only mounts: see [`permissions`].
+pub(super) fn pack(source: &Path, checkout_owner: Option<Owner>) -> Result<(Vec<u8>, u64), Error> {
     let files = list(source)?;
     let mut layer = Builder::new(Vec::new());
     for file in &files {
-        append(&mut layer, file).map_err(unreadable(&file.path))?;
+        append(&mut layer, file, checkout_owner).map_err(unreadable(&file.path))?;
     }
     Ok((layer.into_inner().map_err(unreadable(source))?, files.iter().map(File::size).sum()))
 }
@@ -91,13 +98,34 @@ fn children(directory: &File) -> Result<Vec<File>, Error> {
     Ok(children)
 }
 
-fn append(layer: &mut Builder<Vec<u8>>, File { path, name, metadata }: &File) -> io::Result<()> {
+/// The owner and mode in the layer. In a read-only mount, a file that everyone may read and execute alike gives its
+/// owner no extra access. Such a file of the checkout's owner becomes root's, and loses the group's write permission,
+/// which depends on the umask, so that all users' checkouts give the same layer.
+fn permissions(metadata: &Metadata, checkout_owner: Option<Owner>) -> (Owner, u32) {
+    const ROOT: Owner = (0, 0);
+    let (owner, mode) = ((metadata.uid(), metadata.gid()), metadata.mode() & 0o7777);
+    if checkout_owner != Some(owner) || !matches!(mode & !0o222, 0o444 | 0o555) {
+        (owner, mode)
+    } else if metadata.is_symlink() {
+        // macOS applies the umask to symlinks too.
+        (ROOT, 0o777)
+    } else {
+        (ROOT, mode & !0o020)
+    }
+}
+
+fn append(
+    layer: &mut Builder<Vec<u8>>,
+    File { path, name, metadata }: &File,
+    checkout_owner: Option<Owner>,
+) -> io::Result<()> {
     let content = if metadata.is_file() { fs::read(path)? } else { Vec::new() };
     let mut header = Header::new_gnu();
     header.set_size(content.len() as u64);
-    header.set_mode(metadata.mode() & 0o7777);
-    header.set_uid(metadata.uid().into());
-    header.set_gid(metadata.gid().into());
+    let ((uid, gid), mode) = permissions(metadata, checkout_owner);
+    header.set_mode(mode);
+    header.set_uid(uid.into());
+    header.set_gid(gid.into());
     header.set_mtime(0);
     if metadata.is_symlink() {
         header.set_entry_type(EntryType::Symlink);
@@ -132,7 +160,7 @@ mod tests {
     }
 
     fn names(source: &Path) -> Vec<String> {
-        let (layer, _) = pack(source).unwrap();
+        let (layer, _) = pack(source, None).unwrap();
         let mut archive = tar::Archive::new(layer.as_slice());
         archive.entries().unwrap().map(|entry| entry.unwrap().path().unwrap().display().to_string()).collect()
     }
@@ -140,7 +168,7 @@ mod tests {
     #[test]
     fn contents_and_modes_change_the_layer_but_paths_and_times_do_not() {
         let (one, other) = (directory(&["a", "b/c", "d"]), directory(&["d", "b/c", "a"]));
-        let is_same = || pack(one.path()).unwrap() == pack(other.path()).unwrap();
+        let is_same = || pack(one.path(), None).unwrap() == pack(other.path(), None).unwrap();
         let file = other.path().join("a");
         fs::File::open(&file).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
         assert!(is_same());
@@ -165,7 +193,28 @@ mod tests {
     fn large_sources_and_whiteout_names_are_refused() {
         let source = directory(&["a"]);
         fs::File::create(source.path().join("sparse")).unwrap().set_len(MAX_MIB << 20).unwrap();
-        assert!(pack(source.path()).unwrap_err().to_string().contains("is larger than 100 MiB"));
-        assert!(pack(directory(&[".wh.a"]).path()).unwrap_err().to_string().contains("rename it"));
+        assert!(pack(source.path(), None).unwrap_err().to_string().contains("is larger than 100 MiB"));
+        assert!(pack(directory(&[".wh.a"]).path(), None).unwrap_err().to_string().contains("rename it"));
+    }
+
+    #[test]
+    fn the_checkout_owner_is_kept_only_where_it_decides_access() {
+        let source = directory(&["a"]);
+        let (file, user) = (source.path().join("a"), owner(source.path()).unwrap());
+        let packed = |mode, checkout_owner| {
+            fs::set_permissions(&file, fs::Permissions::from_mode(mode)).unwrap();
+            permissions(&fs::metadata(&file).unwrap(), checkout_owner)
+        };
+        assert_eq!(packed(0o664, Some(user)), ((0, 0), 0o644));
+        assert_eq!(packed(0o775, Some(user)), ((0, 0), 0o755));
+        for (mode, checkout_owner) in [
+            (0o660, Some(user)),
+            (0o774, Some(user)),
+            (0o4775, Some(user)),
+            (0o664, Some((user.0 + 1, 0))),
+            (0o664, None),
+        ] {
+            assert_eq!(packed(mode, checkout_owner), (user, mode));
+        }
     }
 }

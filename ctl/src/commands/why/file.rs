@@ -27,7 +27,7 @@ where
     let mut client = connect().await?;
     exclude_data(&mut loaded, &client, options).await?;
     // Unlike bind mounts, sent files do not pin a replica to a node.
-    SentFiles::default().pack(&mut loaded)?;
+    SentFiles::for_update(&loaded, &client).await?.pack(&mut loaded)?;
     // Where a replica can run does not depend on its image, so none is built.
     let stack = Some(loaded.stack.into());
     let request = wire::PlanRequest { stack, choices: true, ..Default::default() };
