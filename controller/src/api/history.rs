@@ -218,7 +218,8 @@ fn changes(before: Option<&StackSpec>, after: &StackSpec) -> Vec<ServicePlan> {
         warnings: Vec::new(),
         docker_api: None,
     };
-    let gone = earlier.keys().filter(|name| !after.services.contains_key(*name));
+    let gone =
+        earlier.keys().filter(|name| !after.services.contains_key(*name) && !after.disabled_services.contains(name));
     let gone = gone.map(|name| plan(name, ServiceAction::Remove, Vec::new()));
     let here = after.services.iter().filter_map(|(name, spec)| match earlier.get(name) {
         None => Some(plan(name, ServiceAction::Create, service_changes(None, Some(spec)))),

@@ -21,6 +21,9 @@ pub(super) use roster_controller_core::protocol::FEATURES;
 /// [`Command::RunOnce`]: roster_controller_core::state::command::Command::RunOnce
 pub(super) const CONTAINERS: u32 = 2;
 
+/// The controller protocol version that added [`StackSpec::disabled_services`].
+const DISABLED_SERVICES: u32 = 7;
+
 /// Whether every member supports the commands of [`FEATURES`].
 pub(crate) fn all_know_features(state: &ClusterState) -> bool {
     state.controllers_support(FEATURES)
@@ -49,6 +52,11 @@ pub(super) fn known_to_all(state: &ClusterState, mut stack: StackSpec) -> Result
     if older {
         do_without_default(&mut stack);
     }
+    // Only deployed services matter, and others would give an unchanged file a new revision.
+    stack.disabled_services.retain(|name| {
+        let is_deployed = state.services.contains_key(&ServiceId::new(stack.name.clone(), name.clone()));
+        state.controllers_support(DISABLED_SERVICES) && !stack.services.contains_key(name) && is_deployed
+    });
     let secrets = (!stack.files.is_empty()).then_some(Feature::Secrets);
     all_support(state, stack.services.values().flat_map(ServiceSpec::features).chain(secrets))?;
     if older {

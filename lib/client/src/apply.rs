@@ -2,7 +2,7 @@
 
 use roster_model::{
     id::Version,
-    report::{ServiceAction, StackPlan},
+    report::{ServiceAction, ServicePlan, StackPlan},
 };
 use roster_proto::wire;
 
@@ -48,7 +48,25 @@ pub async fn request_plan(client: &mut Client, wanted: &Wanted, prune: bool) -> 
         }
         plan.services.retain(|service| service.action != ServiceAction::NotInFile);
     }
+    if let Wanted::File(stack) = wanted {
+        protect_disabled_services(&mut plan, &stack.disabled_services, prune)?;
+    }
     Ok(plan)
+}
+
+/// While a controller runs an earlier release, the services of inactive profiles are planned as absent from the file.
+fn protect_disabled_services(plan: &mut StackPlan, disabled: &[String], prune: bool) -> Result<(), Error> {
+    let is_disabled = |service: &ServicePlan| disabled.iter().any(|name| name == service.service.name.as_str());
+    if let Some(pruned) = plan.services.iter().find(|service| prune && is_disabled(service)) {
+        let message = format!(
+            "a controller runs an earlier release, which would prune {} because its profile is not active: activate \
+             the profile, or upgrade the controllers first",
+            pruned.service
+        );
+        return Err(tonic::Status::failed_precondition(message).into());
+    }
+    plan.services.retain(|service| !is_disabled(service));
+    Ok(())
 }
 
 /// The plan of the stack after `PutService`.
@@ -70,4 +88,21 @@ pub async fn apply_plan(client: &mut Client, wanted: &Wanted, prune: bool, base:
     let (stack, earlier) = wanted.parts();
     let request = wire::ApplyRequest { stack, prune, base: Some(base.into()), earlier, services: wanted.services() };
     Ok(Version(client.apply(request).await?.into_inner().version))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_earlier_controller_may_not_prune_a_disabled_service() {
+        let action = wire::service_plan::Action::Remove.into();
+        let services = vec![wire::ServicePlan { service: "shop/debug".into(), action, ..Default::default() }];
+        let mut plan =
+            StackPlan::try_from(wire::StackPlan { stack: "shop".into(), services, ..Default::default() }).unwrap();
+        assert!(protect_disabled_services(&mut plan, &["other".into()], true).is_ok());
+        assert!(protect_disabled_services(&mut plan, &["debug".into()], true).is_err());
+        protect_disabled_services(&mut plan, &["debug".into()], false).unwrap();
+        assert!(plan.services.is_empty());
+    }
 }

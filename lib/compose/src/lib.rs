@@ -318,7 +318,10 @@ fn stack(model: &Model, options: &Options, diagnostics: &mut Diagnostics) -> Opt
     let volumes = volumes::resolve(&mut context, &model.root, &name, &mut services);
     let files = secrets::resolve(&mut context, &model.root, &name, &mut services, &mut images.builds);
     build::check(&mut context, &model.root, &services, &model.left_out, &mut images.builds);
-    Some((StackSpec { name, services, networks, volumes, files }, images))
+    // A service with an invalid name cannot have been deployed.
+    let disabled_services =
+        model.left_out.keys().filter_map(|name| ServiceName::new(names::normalized(name)).ok()).collect();
+    Some((StackSpec { name, services, networks, volumes, files, disabled_services }, images))
 }
 
 fn model(given: Given, options: &Options, diagnostics: &mut Diagnostics) -> Option<Model> {

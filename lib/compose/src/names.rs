@@ -21,6 +21,10 @@ const LISTS: [&str; 3] = ["depends_on", "links", "volumes_from"];
 /// Keys that refer to another service as `service:NAME`.
 const SHARES: [&str; 3] = ["network_mode", "ipc", "pid"];
 
+pub(super) fn normalized(name: &str) -> String {
+    name.to_ascii_lowercase().replace('.', "-")
+}
+
 pub(super) fn normalize(context: &mut Context<'_>, root: &mut Node) {
     let Value::Mapping(entries) = &mut root.value else { return };
     let Some(services) = entries.iter_mut().find(|entry| entry.key == "services") else { return };
@@ -38,7 +42,7 @@ pub(super) fn normalize(context: &mut Context<'_>, root: &mut Node) {
     }
     let mut changed = HashMap::new();
     for service in services.iter_mut() {
-        let name = service.key.to_ascii_lowercase().replace('.', "-");
+        let name = normalized(&service.key);
         let has_dot = service.key.contains('.');
         let is_valid = ServiceName::new(name.as_str()).is_ok() && (!has_dot || naming::host_name(&service.key).is_ok());
         if !is_valid || !taken.insert(name.clone()) {

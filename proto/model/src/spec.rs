@@ -66,6 +66,9 @@ pub struct StackSpec {
     /// The secrets and configs that its services use.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub files: BTreeMap<FileId, FileSource>,
+    /// Services of the file whose profiles are not active. They are neither applied nor pruned.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub disabled_services: Vec<ServiceName>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -513,7 +516,14 @@ impl TaskSpec {
 impl StackSpec {
     /// A stack of these services, without networks, volumes, secrets or configs.
     pub fn of_services(name: StackName, services: BTreeMap<ServiceName, ServiceSpec>) -> Self {
-        Self { name, services, networks: BTreeMap::new(), volumes: BTreeMap::new(), files: BTreeMap::new() }
+        Self {
+            name,
+            services,
+            networks: BTreeMap::new(),
+            volumes: BTreeMap::new(),
+            files: BTreeMap::new(),
+            disabled_services: Vec::new(),
+        }
     }
 }
 

@@ -31,6 +31,7 @@ impl From<StackSpec> for wire::StackSpec {
             services: stack.services.into_iter().map(|(name, service)| (name.into(), service.into())).collect_map(),
             volumes: volumes::to_wire(stack.volumes),
             files: files::to_wire(stack.files),
+            disabled_services: stack.disabled_services.into_iter().map(Into::into).collect(),
             networks: stack.networks.into_iter().map(|(name, network)| (name.into(), network.into())).collect_map(),
         }
     }
@@ -57,6 +58,11 @@ impl TryFrom<wire::StackSpec> for StackSpec {
             networks,
             volumes: volumes::from_wire(stack.volumes)?,
             files: files::from_wire(stack.files)?,
+            disabled_services: stack
+                .disabled_services
+                .iter()
+                .map(|service| name("disabled_services", service))
+                .collect::<Result<_, _>>()?,
         })
     }
 }

@@ -91,6 +91,16 @@ fn apply_scale_update_remove() {
         assert!(String::from_utf8_lossy(&environ).contains("MODE=two"), "{task:#}");
     }
 
+    // A service of an inactive profile is still in the file, also under a name that is normalized.
+    let disabled =
+        web("environment: {MODE: two}\n    deploy: {replicas: 2}\n  IDLE: {image: other, profiles: [debug]}");
+    let disabled = cluster.spec(&disabled);
+    for command in [&["plan"][..], &["apply", "--prune"]] {
+        let output = cluster.ok(&[command, &[&*disabled.to_string_lossy()]].concat());
+        assert!(!output.contains("idle"), "{output}");
+    }
+    assert_eq!(pid(&idle(&cluster)), before);
+
     // A service that is missing from the file is shown, and removed only with --prune.
     let alone = cluster.spec(&web("environment: {MODE: two}\n    deploy: {replicas: 2}"));
     let shown = cluster.rctl(&["plan", &alone.to_string_lossy()]);

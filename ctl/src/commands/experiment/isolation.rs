@@ -30,7 +30,7 @@ pub(super) const LABEL: &str = "roster.experiment";
 
 /// Renames the volumes, networks, secrets and configs to which the file gives a `name` that every stack would share.
 pub(super) fn use_own_names(stack: &mut StackSpec) -> Result<(), InvalidId> {
-    let StackSpec { name: stack, services, networks, volumes, files } = stack;
+    let StackSpec { name: stack, services, networks, volumes, files, disabled_services: _ } = stack;
     for task in services.values_mut().map(|service| &mut service.task) {
         for mount in &mut task.mounts {
             if let Mount::Volume { name: Some(name), .. } = mount

@@ -30,6 +30,7 @@ pub(super) fn full_stack() -> StackSpec {
     };
     let services = BTreeMap::from([("web".parse().unwrap(), full_spec())]);
     StackSpec {
+        disabled_services: vec!["debug".parse().unwrap()],
         networks: BTreeMap::from([("hello_back.End".parse().unwrap(), network)]),
         volumes: BTreeMap::from([(
             volume(),

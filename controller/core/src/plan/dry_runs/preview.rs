@@ -61,7 +61,9 @@ pub fn dry_run(
     }
     let asked = after.clone();
     settle(&mut after, Some(&stack.name), now);
-    let listed = |service: &&Arc<Service>| service.id.stack == stack.name && service.is_applied();
+    let listed = |service: &&Arc<Service>| {
+        service.id.stack == stack.name && service.is_applied() && !stack.disabled_services.contains(&service.id.name)
+    };
     let ids: BTreeSet<&ServiceId> =
         state.services.values().chain(asked.services.values()).filter(listed).map(|service| &service.id).collect_set();
     let comparison = Comparison { before: state, asked: &asked, after: &after, stack: Some(stack), now };

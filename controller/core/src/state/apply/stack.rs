@@ -34,7 +34,8 @@ impl Edit<'_> {
         }
         self.refuse_stack_of_containers(&stack.name)?;
         if prune {
-            let named = |id: &ServiceId| stack.services.contains_key(&id.name);
+            let named =
+                |id: &ServiceId| stack.services.contains_key(&id.name) || stack.disabled_services.contains(&id.name);
             for id in self.services_of(&stack.name).into_iter().filter(|id| !named(id)) {
                 // One-offs are never in the Compose file, so they are not pruned.
                 if self.refuse_one_off(&id).is_ok() {
