@@ -198,6 +198,9 @@ impl Builder {
             while let Some(Ok(batch)) = lines.next().await {
                 let mut data = Vec::new();
                 for line in batch {
+                    if line.follows_gap {
+                        data.extend_from_slice(b"[roster: output was lost here, because it was read too slowly]\n");
+                    }
                     data.extend_from_slice(&line.line);
                     data.extend((!line.partial).then_some(b'\n'));
                 }

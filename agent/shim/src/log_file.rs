@@ -7,7 +7,7 @@
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, Write},
-    os::unix::fs::FileExt,
+    os::unix::fs::{FileExt, MetadataExt},
     path::{Path, PathBuf},
 };
 
@@ -144,8 +144,10 @@ impl LogFile {
     /// Creates the new file first, so that nothing has been renamed if that fails.
     fn rotate(&mut self) -> io::Result<()> {
         let fresh = append_to(&self.dir, NEXT_FILE)?;
-        if self.dir.join(file_name(self.limits.max_files.saturating_sub(1))).exists() {
-            append_to(&self.dir, ROTATED)?;
+        if let Ok(oldest) = fs::metadata(self.dir.join(file_name(self.limits.max_files.saturating_sub(1)))) {
+            let mut marker = File::create(self.dir.join(ROTATED))?;
+            // A full disk must not prevent the rotation, which frees space. Without the number, readers assume a gap.
+            _ = marker.write_all(oldest.ino().to_string().as_bytes());
         }
         for number in (1..self.limits.max_files).rev() {
             match fs::rename(self.dir.join(file_name(number - 1)), self.dir.join(file_name(number))) {

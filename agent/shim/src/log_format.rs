@@ -10,7 +10,8 @@ pub fn file_name(number: u32) -> String {
     format!("{number}.log")
 }
 
-/// An empty file that exists once rotation has deleted the log's first lines.
+/// A file that exists once rotation has deleted the log's first lines. It has the inode number of the last deleted
+/// file, or is empty if that is unknown.
 pub const ROTATED: &str = "rotated";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

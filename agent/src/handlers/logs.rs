@@ -69,14 +69,15 @@ async fn forward(
     let mut read = pin!(read_logs(source, query, stop));
     while let Some(lines) = read.next().await {
         let mut lines = lines?;
+        let rotated_before = lines.iter().find(|line| line.follows_gap).map(|line| line.nanos / 1000);
         if let Some(pattern) = &pattern {
             lines.retain(|line| pattern.is_match(&line.line));
             // The rest of a very long line may not match.
             lines.iter_mut().for_each(|line| line.partial = false);
             skip -= lines.drain(..skip.min(lines.len())).count();
         }
-        let batch = wire::LogLines { lines: lines.into_iter().map(to_wire).collect(), rotated_before: None };
-        if !batch.lines.is_empty() && batches.send(batch).await.is_err() {
+        let batch = wire::LogLines { lines: lines.into_iter().map(to_wire).collect(), rotated_before };
+        if (!batch.lines.is_empty() || rotated_before.is_some()) && batches.send(batch).await.is_err() {
             break;
         }
     }
@@ -127,7 +128,7 @@ async fn last_matches(
     Ok(first.map_or((all, 0), |(micros, before)| (LogQuery { since: Some(Timestamp(*micros)), ..all }, *before)))
 }
 
-fn to_wire(Line { nanos, stream, partial, line }: Line) -> wire::LogLine {
+fn to_wire(Line { nanos, stream, partial, line, .. }: Line) -> wire::LogLine {
     let stream = wire::log_line::Stream::from(stream).into();
     wire::LogLine { nanos, stream, partial, line: line.into(), ..Default::default() }
 }
@@ -185,5 +186,21 @@ mod tests {
         assert_eq!(sent(&source, tail(1), None).await, ["b5"]);
         assert_eq!(sent(&source, tail(6), None).await[0], "gap");
         assert_eq!(sent(&source, LogQuery { since: Some(Timestamp(6)), ..all }, None).await, ["a4", "b5"]);
+    }
+
+    #[tokio::test]
+    async fn a_slow_follower_is_told_of_deleted_lines_even_if_no_later_line_matches() {
+        let directory = tempfile::tempdir().unwrap();
+        let source = LogSource { dir: directory.path().to_owned(), task: "t".parse().unwrap() };
+        let mut log = LogFile::open(&source.dir, LogLimits { max_size: 1, max_files: 1, journald: false }).unwrap();
+        log.write(LogStream::Stdout, b"match\n", 1_000);
+        let ((sender, mut batches), stop) = (mpsc::channel(100), CancellationToken::new());
+        let query = LogQuery { follow: true, ..LogQuery::default() };
+        tokio::spawn(forward(source, query, Some(pattern::compile("match").unwrap()), stop.clone(), sender));
+        assert_eq!(batches.recv().await.unwrap().rotated_before, None);
+        // The follower cannot keep up, because it shares this thread.
+        (2..=9).for_each(|micros| log.write(LogStream::Stdout, b"other\n", micros * 1_000));
+        stop.cancel();
+        assert!(batches.recv().await.unwrap().rotated_before.is_some());
     }
 }

@@ -5,7 +5,7 @@
 
 use std::{
     collections::VecDeque,
-    fs::File,
+    fs::{self, File},
     io::{self, Read, Seek, SeekFrom},
     os::{
         fd::OwnedFd,
@@ -63,6 +63,11 @@ impl LogSource {
         self.dir.join(ROTATED).exists()
     }
 
+    /// Whether rotation is known to have deleted no file after this one.
+    fn was_deleted_last(&self, inode: u64) -> bool {
+        fs::read_to_string(self.dir.join(ROTATED)).is_ok_and(|last| last == inode.to_string())
+    }
+
     fn error(&self, source: io::Error) -> LogError {
         match source.kind() {
             io::ErrorKind::NotFound => LogError::NotFound { task: self.task.clone() },
@@ -79,11 +84,13 @@ pub struct Line {
     pub stream: LogStream,
     pub partial: bool,
     pub line: Vec<u8>,
+    /// Rotation deleted the lines before this one faster than the follower read them.
+    pub follows_gap: bool,
 }
 
 impl From<Entry<'_>> for Line {
     fn from(Entry { nanos, stream, partial, line }: Entry<'_>) -> Self {
-        Self { nanos, stream, partial, line: line.to_vec() }
+        Self { nanos, stream, partial, line: line.to_vec(), follows_gap: false }
     }
 }
 
@@ -242,6 +249,14 @@ struct Reader {
     joiner: Joiner,
     /// Complete lines to skip, which lie between the pieces of a wanted long line.
     pass_over: u64,
+    gap: Option<Gap>,
+}
+
+/// Where files are missing that rotation deleted before they were opened.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Gap {
+    AfterCurrentFile,
+    BeforeNextLine,
 }
 
 impl Reader {
@@ -259,7 +274,7 @@ impl Reader {
         let left = lengths.last().map_or(0, |length| length.saturating_sub(position));
         let left = (!query.follow).then_some(left);
         let (unfinished, joiner) = (Vec::new(), Joiner::default());
-        Ok(Self { source, since, until, past_until: false, files, left, unfinished, joiner, pass_over })
+        Ok(Self { source, since, until, past_until: false, files, left, unfinished, joiner, pass_over, gap: None })
     }
 
     /// Returns `None` at the current end of the log.
@@ -299,6 +314,10 @@ impl Reader {
             if length == 0 {
                 self.files.pop_front();
                 self.unfinished.clear();
+                if self.gap == Some(Gap::AfterCurrentFile) {
+                    self.gap = Some(Gap::BeforeNextLine);
+                    return Ok(Some(self.take_parts()));
+                }
             }
             return Ok(Some(self.take_lines()));
         }
@@ -312,6 +331,9 @@ impl Reader {
         let identities = found.iter().map(identity).collect::<io::Result<Vec<_>>>()?;
         // If the current file is not among them, it was rotated out and all of them are newer.
         let newer = identities.iter().position(|found| *found == current).map_or(0, |at| at + 1);
+        if newer == 0 && !found.is_empty() && !self.source.was_deleted_last(current.1) {
+            self.gap = Some(Gap::AfterCurrentFile);
+        }
         self.files.extend(found.drain(newer..));
         Ok(())
     }
@@ -334,6 +356,9 @@ impl Reader {
             lines.extend(line.filter(|line| !is_skipped && line.nanos >= self.since));
         }
         self.past_until = entries.peek().is_some();
+        if let Some(first) = lines.first_mut() {
+            first.follows_gap = self.gap.take_if(|gap| *gap == Gap::BeforeNextLine).is_some();
+        }
         lines
     }
 

@@ -1,6 +1,7 @@
 use std::{fs, io::Write, path::Path, time::Duration};
 
-use roster_model::report::LogStream;
+use roster_model::{report::LogStream, spec::LogLimits};
+use roster_shim::LogFile;
 use tokio_stream::StreamExt;
 
 use super::*;
@@ -251,5 +252,20 @@ async fn since_skips_most_earlier_lines_but_no_piece_of_a_long_line() {
     assert_eq!(lines.iter().map(|line| &line.line[..]).collect::<Vec<_>>(), [b"piecepiece"]);
     for at in [1, 50_000, 50_001, 149_999] {
         assert_eq!(all(dir.path(), since(at)).await.len() as u64, 150_002 - at, "since {at}");
+    }
+}
+
+#[test]
+fn a_follower_reports_a_gap_only_if_it_has_missed_a_file() {
+    for (max_files, rotations, expected) in [(1, 1, None), (1, 2, Some(2)), (3, 2, None), (3, 3, None), (3, 5, Some(3))]
+    {
+        let dir = tempfile::tempdir().expect("tempdir");
+        let mut log = LogFile::open(dir.path(), LogLimits { max_size: 1, max_files, journald: false }).expect("log");
+        let mut reader =
+            Reader::open(source(dir.path()), LogQuery { follow: true, ..LogQuery::default() }).expect("opened");
+        (0..=rotations).for_each(|nanos| log.write(LogStream::Stdout, b"line\n", nanos));
+        let lines = std::iter::from_fn(|| reader.next_batch().expect("readable")).flatten();
+        let gaps: Vec<u64> = lines.filter(|line| line.follows_gap).map(|line| line.nanos).collect();
+        assert_eq!(gaps, expected.as_slice(), "{max_files} files, {rotations} rotations");
     }
 }
