@@ -192,7 +192,7 @@ impl Builder {
     async fn watch(&self, task: &TaskId, id: u32, events: &mpsc::Sender<wire::BuildEvent>) -> Result<(), BuildError> {
         let source = LogSource { dir: self.containers.log_dir(task), task: task.clone() };
         let stop = CancellationToken::new();
-        let query = LogQuery { since: None, until: None, tail: None, follow: true };
+        let query = LogQuery { follow: true, ..LogQuery::default() };
         let mut lines = std::pin::pin!(read_logs(source, query, stop.clone()));
         let printed = async {
             while let Some(Ok(batch)) = lines.next().await {

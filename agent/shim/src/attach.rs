@@ -91,15 +91,10 @@ impl Watchers {
         self.all.iter().any(|watcher| watcher.waiting.is_some())
     }
 
-    /// The time until the next stalled client is disconnected.
-    pub(crate) fn timeout(&self) -> PollTimeout {
+    /// When the next stalled client is disconnected.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         let limited = self.all.iter().filter(|watcher| watcher.is_limited(self.has_ended));
-        match limited.filter_map(|watcher| watcher.waiting.as_ref().map(|(_, since)| *since)).min() {
-            Some(since) => {
-                PollTimeout::try_from(WRITE_TIMEOUT.saturating_sub(since.elapsed())).unwrap_or(PollTimeout::MAX)
-            }
-            None => PollTimeout::NONE,
-        }
+        limited.filter_map(|watcher| watcher.waiting.as_ref().map(|(_, since)| *since + WRITE_TIMEOUT)).min()
     }
 
     /// Accepts new clients, and sends pending packets to those that can receive again.
@@ -173,7 +168,7 @@ impl Watchers {
         self.send_pending();
         while self.is_backlogged() {
             let mut polled: Vec<PollFd<'_>> = self.polled().skip(1).collect();
-            match poll(&mut polled, self.timeout()) {
+            match poll(&mut polled, poll_timeout(self.deadline())) {
                 Ok(_) | Err(Errno::EINTR) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -231,4 +226,12 @@ fn send_input_fd(socket: &OwnedFd, streams: &Streams) -> nix::Result<()> {
 /// Works for a directory path of any length: a socket address holds only 107 bytes, unix(7).
 pub fn address_in(directory: &File) -> io::Result<UnixAddr> {
     Ok(UnixAddr::new(format!("/proc/self/fd/{}/{SOCKET}", directory.as_raw_fd()).as_str())?)
+}
+
+/// Rounds up, because poll(2) counts milliseconds and would otherwise return before the deadline.
+pub(crate) fn poll_timeout(deadline: Option<Instant>) -> PollTimeout {
+    deadline.map_or(PollTimeout::NONE, |deadline| {
+        let remaining = deadline.saturating_duration_since(Instant::now()) + Duration::from_millis(1);
+        PollTimeout::try_from(remaining).unwrap_or(PollTimeout::MAX)
+    })
 }

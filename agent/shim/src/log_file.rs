@@ -9,6 +9,7 @@ use std::{
     io::{self, Write},
     os::unix::fs::{FileExt, MetadataExt},
     path::{Path, PathBuf},
+    time::{Duration, Instant},
 };
 
 use roster_model::{report::LogStream, spec::LogLimits};
@@ -16,13 +17,25 @@ use roster_model::{report::LogStream, spec::LogLimits};
 use crate::{
     clock,
     journal::Journal,
-    log_format::{Entry, ROTATED, file_name},
+    log_format::{Entry, MAX_LINE, ROTATED, file_name},
 };
 
-/// Maximum bytes per entry; longer lines are split, as in the Container Runtime Interface (CRI).
-const MAX_LINE: usize = 16 * 1024;
 /// The temporary name of the new `0.log` during a rotation.
 const NEXT_FILE: &str = "next.log";
+/// How long a line without a newline, such as a progress bar, waits for its end before it is written.
+const UNFINISHED_DELAY: Duration = Duration::from_millis(500);
+/// The smallest buffer of common C libraries. Output of this size ends within a line only because a buffer was full.
+const STDIO_BUFFER: usize = 1024;
+
+/// The incomplete last line of a stream.
+#[derive(Debug, Default)]
+struct Unfinished {
+    line: Vec<u8>,
+    /// How many of its bytes are in the file. They are kept, because the journal gets whole lines.
+    written: usize,
+    /// When to write the others.
+    deadline: Option<Instant>,
+}
 
 #[derive(Debug)]
 pub struct LogFile {
@@ -30,8 +43,7 @@ pub struct LogFile {
     file: File,
     size: u64,
     limits: LogLimits,
-    /// The incomplete last line of each stream.
-    unfinished: [Vec<u8>; 2],
+    unfinished: [Unfinished; 2],
     /// Entries that are not written to the file yet.
     pending: Vec<u8>,
     /// Bytes lost since the last note about a loss.
@@ -49,7 +61,7 @@ impl LogFile {
         }
         // A power failure may have left half an entry or zeros, which must not swallow the next entry.
         let pending = if last == *b"\n" { Vec::new() } else { b"\n".to_vec() };
-        let unfinished = [Vec::new(), Vec::new()];
+        let unfinished = Default::default();
         Ok(Self { dir: dir.to_owned(), file, size, limits, unfinished, pending, lost: 0, journal: None })
     }
 
@@ -61,13 +73,18 @@ impl LogFile {
     pub fn write(&mut self, stream: LogStream, mut bytes: &[u8], nanos: u64) {
         self.note_loss(nanos);
         self.journal.iter_mut().for_each(Journal::renew_deadline);
+        let is_full_buffer = bytes.len() >= STDIO_BUFFER;
         while !bytes.is_empty() {
-            let room = MAX_LINE - self.unfinished[stream as usize].len();
+            let room = MAX_LINE - self.unfinished[stream as usize].line.len();
             let (piece, partial) = match bytes.iter().take(room + 1).position(|byte| *byte == b'\n') {
                 Some(end) => (end, false),
                 None if bytes.len() > room => (room, true),
                 None => {
-                    self.unfinished[stream as usize].extend_from_slice(bytes);
+                    let unfinished = &mut self.unfinished[stream as usize];
+                    unfinished.line.extend_from_slice(bytes);
+                    if !is_full_buffer || bytes.contains(&b'\r') {
+                        unfinished.deadline.get_or_insert_with(|| Instant::now() + UNFINISHED_DELAY);
+                    }
                     break;
                 }
             };
@@ -77,10 +94,29 @@ impl LogFile {
         self.flush();
     }
 
+    /// When [`Self::write_overdue`] has something to write.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.unfinished.iter().filter_map(|unfinished| unfinished.deadline).min()
+    }
+
+    /// Writes the new bytes of lines that have waited too long for their end, as partial entries.
+    pub(crate) fn write_overdue(&mut self, now: Instant) {
+        for stream in [LogStream::Stdout, LogStream::Stderr] {
+            if self.unfinished[stream as usize].deadline.take_if(|deadline| *deadline <= now).is_some() {
+                let nanos = clock::nanos();
+                self.note_loss(nanos);
+                let Unfinished { line, written, .. } = &mut self.unfinished[stream as usize];
+                Entry { nanos, stream, partial: true, line: &line[*written..] }.write(&mut self.pending);
+                *written = line.len();
+                self.flush();
+            }
+        }
+    }
+
     /// Writes the last line if it has no newline. It is marked as partial, so that readers add none. An empty partial
     /// entry follows, so that they do not join it to the first line of the next run.
     pub fn finish(&mut self, stream: LogStream) {
-        if !self.unfinished[stream as usize].is_empty() {
+        if !self.unfinished[stream as usize].line.is_empty() {
             let nanos = clock::nanos();
             self.entry(stream, true, &[], nanos);
             Entry { nanos, stream, partial: true, line: &[] }.write(&mut self.pending);
@@ -90,17 +126,18 @@ impl LogFile {
     }
 
     fn entry(&mut self, stream: LogStream, partial: bool, rest: &[u8], nanos: u64) {
-        let start = &mut self.unfinished[stream as usize];
-        let whole;
+        let Unfinished { line: mut start, written, .. } = std::mem::take(&mut self.unfinished[stream as usize]);
         let line = if start.is_empty() {
             rest
         } else {
             start.extend_from_slice(rest);
-            whole = std::mem::take(start);
-            &whole
+            &start
         };
         let entry = Entry { nanos, stream, partial, line };
-        entry.write(&mut self.pending);
+        // An empty partial entry would end the line.
+        if !partial || written < line.len() {
+            Entry { line: &line[written..], ..entry }.write(&mut self.pending);
+        }
         if let Some(journal) = &mut self.journal {
             journal.write(entry);
         }
@@ -256,5 +293,20 @@ mod tests {
         assert_eq!(reported[1..], ["after"]);
         assert!(!logs.join(ROTATED).exists(), "no file was deleted");
         assert_eq!(lines(logs, 1), kept, "what was written before has moved on as a whole");
+    }
+
+    #[test]
+    fn a_progress_bar_is_written_before_its_line_ends() {
+        let dir = tempfile::tempdir().expect("tempdir");
+        let mut log = LogFile::open(dir.path(), LogLimits::default()).expect("log");
+        for output in ["1%", "\r2%", "\nlast"] {
+            log.write(LogStream::Stdout, output.as_bytes(), 1);
+            log.write_overdue(log.deadline().expect("a line is unfinished"));
+        }
+        log.finish(LogStream::Stdout);
+        let expected = [(true, "1%"), (true, "\r2%"), (false, ""), (true, "last"), (true, "")];
+        assert_eq!(lines(dir.path(), 0), expected.map(|(partial, line)| (partial, line.as_bytes().to_vec())));
+        log.write(LogStream::Stdout, &[b'x'; STDIO_BUFFER], 2);
+        assert_eq!(log.deadline(), None, "a line that a full buffer has cut waits for its end");
     }
 }

@@ -5,6 +5,9 @@
 
 use roster_model::report::LogStream;
 
+/// Maximum bytes per entry; longer lines are split, as in the Container Runtime Interface (CRI).
+pub const MAX_LINE: usize = 16 * 1024;
+
 /// `0.log` is the newest.
 pub fn file_name(number: u32) -> String {
     format!("{number}.log")

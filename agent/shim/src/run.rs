@@ -6,6 +6,7 @@ use std::{
     io::{self, Read},
     net::Ipv4Addr,
     os::fd::{AsFd, OwnedFd},
+    time::Instant,
 };
 
 use nix::{
@@ -24,7 +25,7 @@ use roster_runtime::{
 
 use crate::{
     api_socket,
-    attach::{Last, Watchers},
+    attach::{Last, Watchers, poll_timeout},
     clock,
     create::{Begun, CreateArgs, Streams},
     exit::{Ended, Exit},
@@ -223,7 +224,7 @@ fn supervise(
         let faults = polled.len()..polled.len() + 2;
         polled.extend(squeezer.polled());
         polled.extend(guard.iter().map(|guard| PollFd::new(guard.timer(), PollFlags::POLLIN)));
-        match poll(&mut polled, watchers.timeout()) {
+        match poll(&mut polled, poll_timeout(watchers.deadline().into_iter().chain(log.deadline()).min())) {
             Ok(_) | Err(nix::Error::EINTR) => {}
             Err(error) => return Err(error.into()),
         }
@@ -244,6 +245,7 @@ fn supervise(
                 open[index] = copy(&mut log, &mut watchers, *stream, fd, &mut buffer)? != Copied::End;
             }
         }
+        log.write_overdue(Instant::now());
         if ended {
             // A pid namespace is empty before its init can be reaped, so no more output comes. In a shared namespace
             // the other processes keep running until they are killed.

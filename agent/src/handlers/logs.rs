@@ -34,7 +34,9 @@ pub(super) async fn send(
     let pattern = query.pattern.as_deref().map(pattern::compile).transpose();
     let pattern = pattern.map_err(|error| Failure::Invalid(error.to_string()))?;
     let wire::LogQuery { since, until, tail, follow, .. } = query;
-    let query = LogQuery { since: since.map(Timestamp), until: until.map(Timestamp), tail, follow };
+    // A pattern may span the parts of a line.
+    let unfinished_lines = query.unfinished_lines && pattern.is_none();
+    let query = LogQuery { since: since.map(Timestamp), until: until.map(Timestamp), tail, follow, unfinished_lines };
     let stop = CancellationToken::new();
     let end = async {
         tokio::select! {

@@ -53,7 +53,8 @@ pub(super) async fn run(args: Logs, client: &mut Client) -> Result<Outcome, Erro
         (_, true) => Attempts::FirstFailure,
         _ => Attempts::All,
     };
-    let query = Some(wire::LogQuery { since, until, tail: args.tail, follow: args.follow, pattern });
+    let query =
+        Some(wire::LogQuery { since, until, tail: args.tail, follow: args.follow, pattern, unfinished_lines: true });
     let request = wire::LogsRequest { query, attempts: attempts.into(), ..Default::default() };
     let (mut readers, mut prefixed) = (Vec::new(), args.targets.len() > 1);
     for target in &args.targets {

@@ -116,7 +116,14 @@ async fn read(app: &App, filter: Filter, range: Range, lines: Lines, follow: boo
     };
     let follow =
         follow && attempts == Attempts::All && range.until().is_none_or(|until| until > roster_client::now().0);
-    let query = Some(wire::LogQuery { since: range.since(), until: range.until(), tail: lines.tail, follow, pattern });
+    let query = Some(wire::LogQuery {
+        since: range.since(),
+        until: range.until(),
+        tail: lines.tail,
+        follow,
+        pattern,
+        unfinished_lines: false,
+    });
     let request = wire::LogsRequest {
         filter: filter.into(),
         query,

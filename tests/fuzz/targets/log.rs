@@ -109,5 +109,5 @@ fn found(directory: &Path, since: Option<u64>, until: Option<u64>, tail: u64) {
     let last = read(directory, LogQuery { tail: Some(tail), ..LogQuery::default() });
     assert!(all.ends_with(&last), "the last {tail} are none of the last: {last:?} of {all:?}");
     // This uses binary search, which assumes ordered lines, so only check that it terminates.
-    read(directory, LogQuery { since, until, tail: Some(tail), follow: false });
+    read(directory, LogQuery { since, until, tail: Some(tail), ..LogQuery::default() });
 }

@@ -57,6 +57,7 @@ async fn respond(filter: wire::Filter, tty: bool, details: bool, request: Reques
         tail: parameters.get("tail").and_then(|lines| lines.parse().ok()),
         follow: parameters.flag("follow"),
         pattern: None,
+        unfinished_lines: false,
     };
     let format = Format { tty, outputs, timestamps: parameters.flag("timestamps"), details };
     Ok(response::stream(response::output_type(tty), lines(&request.api, filter, query, format).await?))

@@ -85,6 +85,16 @@ fn the_last_lines_are_the_replicas_not_those_of_each_container_it_had() {
     cluster.down();
 }
 
+#[test]
+#[ignore = "needs root"]
+fn a_line_without_a_newline_appears_while_its_container_runs() {
+    let cluster = Cluster::start();
+    cluster.apply(&shell("talk", "init: true", "printf loading; sleep 1; printf ...; exec sleep inf"));
+    until_logged(&cluster, "talk", "loading...");
+    assert_eq!(cluster.ok(&["logs", "--tail", "1", "talk.1"]), "loading...");
+    cluster.down();
+}
+
 /// The time one second from now, in RFC 3339 format.
 fn in_a_second() -> String {
     let date = std::process::Command::new("date").args(["-u", "-d", "+1 second", "+%Y-%m-%dT%H:%M:%S.%NZ"]).output();

@@ -46,9 +46,9 @@ impl Joiner {
         }
     }
 
-    /// Whether any stream has an unfinished line.
-    pub(super) fn has_begun(&self) -> bool {
-        self.0.iter().any(Option::is_some)
+    /// Whether any stream has an unfinished line of at least this length.
+    pub(super) fn has_begun(&self, min_bytes: usize) -> bool {
+        self.0.iter().flatten().any(|begun| begun.line.len() >= min_bytes)
     }
 
     /// Takes the unfinished lines, marked as partial.

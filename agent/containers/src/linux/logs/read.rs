@@ -20,7 +20,7 @@ use nix::{
     sys::inotify::{AddWatchFlags, InitFlags, Inotify},
 };
 use roster_model::{id::TaskId, report::LogStream, time::Timestamp};
-use roster_shim::log_format::ROTATED;
+use roster_shim::log_format::{MAX_LINE, ROTATED};
 use roster_util::task::blocking;
 use tokio::{
     io::unix::AsyncFd,
@@ -45,8 +45,8 @@ const BLOCK: usize = 32 * 1024;
 /// need some.
 const INSTANCES: usize = 32;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a follower waits for the end of a long line before it gets the partial line.
-const LONG_LINE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a follower waits for the end of a line before it gets the partial line.
+const LINE_END_TIMEOUT: Duration = Duration::from_secs(1);
 /// Data longer than this without a newline is discarded as not being a log entry.
 const MAX_ENTRY_BYTES: usize = 1 << 20;
 
@@ -106,6 +106,8 @@ pub struct LogQuery {
     /// Keep streaming new lines until stopped. Otherwise lines written after the call are omitted, because the stream
     /// would never end for a container that writes faster than it is read.
     pub follow: bool,
+    /// While following, also stream short lines that have no newline yet, in parts.
+    pub unfinished_lines: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -141,8 +143,9 @@ async fn send_all(source: &LogSource, query: LogQuery, stop: CancellationToken, 
     // Start watching before the first read, so that a write in between wakes the first wait.
     let watch = if query.follow { Some(Watch::on(source)?) } else { None };
     let mut reader = Reader::open(source.clone(), query)?;
-    // When the wait for the end of a long line began.
+    // When the wait for the end of a line began.
     let mut begun = None;
+    let mut last_sent = 0;
     loop {
         let stopped = stop.is_cancelled();
         loop {
@@ -157,6 +160,7 @@ async fn send_all(source: &LogSource, query: LogQuery, stop: CancellationToken, 
                 Some(_) if to.is_closed() => return Ok(()),
                 Some(lines) if lines.is_empty() => {}
                 Some(lines) => {
+                    last_sent = lines.last().map_or(last_sent, |line| line.nanos);
                     if to.send(Ok(lines)).await.is_err() {
                         return Ok(());
                     }
@@ -165,19 +169,27 @@ async fn send_all(source: &LogSource, query: LogQuery, stop: CancellationToken, 
         }
         let over = stopped || reader.past_until;
         let watch = watch.as_ref().filter(|_| !over);
-        let is_late = begun.is_some_and(|begun: Instant| begun.elapsed() >= LONG_LINE_TIMEOUT);
+        let is_late = begun.is_some_and(|begun: Instant| begun.elapsed() >= LINE_END_TIMEOUT);
         // Do not flush partial lines once past `until`: a line that ends after it counts as later.
         if watch.is_none() && !reader.past_until || is_late {
-            let parts = reader.take_parts();
+            let mut parts = reader.take_parts();
+            if query.follow {
+                // A follower resumes after the time of its last line, which must therefore not go back.
+                parts.iter_mut().for_each(|part| part.nanos = part.nanos.max(last_sent));
+                parts.sort_by_key(|part| part.nanos);
+            }
             if !parts.is_empty() && to.send(Ok(parts)).await.is_err() {
                 return Ok(());
             }
         }
         let Some(watch) = watch else { return Ok(()) };
-        begun = reader.joiner.has_begun().then(|| begun.unwrap_or_else(Instant::now));
+        begun = reader
+            .joiner
+            .has_begun(if query.unfinished_lines { 1 } else { MAX_LINE })
+            .then(|| begun.unwrap_or_else(Instant::now));
         tokio::select! {
             changed = watch.changed() => changed?,
-            () = tokio::time::sleep(LONG_LINE_TIMEOUT), if begun.is_some() => {}
+            () = tokio::time::sleep(LINE_END_TIMEOUT), if begun.is_some() => {}
             () = stop.cancelled() => {}
             () = to.closed() => return Ok(()),
         }

@@ -269,3 +269,19 @@ fn a_follower_reports_a_gap_only_if_it_has_missed_a_file() {
         assert_eq!(gaps, expected.as_slice(), "{max_files} files, {rotations} rotations");
     }
 }
+
+#[tokio::test]
+async fn a_follower_gets_a_short_unfinished_line_only_on_request() {
+    let dir = tempfile::tempdir().expect("tempdir");
+    write_pieces(dir.path(), 0, 1, "O");
+    let [mut whole, mut parts] = [false, true].map(|unfinished_lines| {
+        let query = LogQuery { follow: true, unfinished_lines, ..LogQuery::default() };
+        Box::pin(read_logs(source(dir.path()), query, CancellationToken::new()))
+    });
+    let first = tokio::time::timeout(DEADLINE, parts.next()).await.expect("a batch in time");
+    assert_eq!(first.expect("a batch").expect("readable")[0].line, b"O1 ");
+    write(dir.path(), 0, [2]);
+    for (follower, expected) in [(&mut parts, "line 2"), (&mut whole, "O1 line 2")] {
+        assert_eq!(follower.next().await.expect("a batch").expect("readable")[0].line, expected.as_bytes());
+    }
+}
