@@ -1,11 +1,18 @@
 //! Asks the nodes for what only they know: past logs and resource usage.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream};
-use roster_controller_core::state::ClusterState;
-use roster_model::{feature::Feature, id::NodeId, node::NodeState};
+use roster_controller_core::state::{ClusterState, Holder};
+use roster_model::{
+    feature::Feature,
+    id::NodeId,
+    node::NodeState,
+    report::{Event, Subject},
+    time::Timestamp,
+};
 use roster_proto::wire::{self, container_answer::Answer, container_request::Request};
+use roster_util::task::blocking;
 use tonic::Status;
 
 use super::filter::Selection;
@@ -82,4 +89,35 @@ async fn collect(broker: &Arc<Broker>, node: &NodeId, request: Request) -> Resul
 
 pub(super) fn selected_nodes(state: &ClusterState, selection: &Selection) -> Vec<NodeId> {
     state.nodes.keys().filter(|node| selection.has_node(node)).cloned().collect()
+}
+
+/// Why data is missing, for each removed node that had a selected task at or after `since`, according to the events.
+pub(super) async fn removed_nodes(state: Arc<ClusterState>, selection: Selection, since: Timestamp) -> Vec<String> {
+    blocking(move || match find_removed_nodes(&state, &selection, since) {
+        Ok(nodes) => nodes.into_iter().map(|node| reason(&state, &AskError::NoSession(node))).collect(),
+        Err(error) => vec![format!("a node was removed, and the events that list its tasks are damaged: {error}")],
+    })
+    .await
+}
+
+fn find_removed_nodes(state: &ClusterState, selection: &Selection, since: Timestamp) -> io::Result<BTreeSet<NodeId>> {
+    let removed_node = |event: &Event| {
+        let (Subject::Task { task, service, slot }, Some(node)) = (&event.subject, &event.node) else { return None };
+        let is_selected = event.at >= since && selection.has_past_task(task, service, slot, Some(node));
+        (is_selected && !state.nodes.contains_key(node)).then(|| node.clone())
+    };
+    let mut nodes = BTreeSet::new();
+    nodes.extend(state.recent_events().filter_map(|event| removed_node(event)));
+    // Compressed events are slow to read, so stop at the last removal, which revoked the node's certificate.
+    let removals = state.security.revoked.iter().filter(|(holder, _)| matches!(holder, Holder::Agent(_)));
+    let last_removal = removals.map(|(_, at)| *at).max();
+    let mut read_until = since.max(state.forgotten_events().at);
+    for pack in state.packed_events().filter(|pack| pack.until >= since) {
+        if last_removal.is_none_or(|at| at < read_until) {
+            break;
+        }
+        nodes.extend(pack.events()?.iter().filter_map(removed_node));
+        read_until = pack.until;
+    }
+    Ok(nodes)
 }

@@ -174,3 +174,28 @@ async fn a_caller_that_comes_back_goes_on_behind_its_last_line() {
     assert_eq!(line(&mut stream).await.1, 7_000_900);
     controller.stop().await;
 }
+
+#[tokio::test]
+async fn a_removed_node_is_reported_for_the_stacks_and_times_that_it_ran() {
+    let controller = Controller::start().await;
+    let mut agent = Agent::join(&controller, "vm1").await;
+    controller.apply(stack("hello", &[("web", 1)])).await.expect("applied");
+    agent.work_until(controller.watch("convergence", converged)).await;
+    controller.apply(stack("hello", &[("web", 0)])).await.expect("applied");
+    agent.work_until(controller.watch("no tasks", |seen| seen.tasks.is_empty())).await;
+    controller.apply(stack("other", &[("web", 0)])).await.expect("applied");
+    let removal = wire::RemoveNodeRequest { node: "vm1".into(), force: true };
+    controller.control().remove_node(removal).await.expect("removed");
+
+    let note = "past logs may be missing: node vm1 was removed";
+    for (stack, since, expected) in [("hello", None, &[note][..]), ("hello", Some(u64::MAX), &[]), ("other", None, &[])]
+    {
+        let filter = Some(wire::Filter { stack: Some(stack.to_owned()), ..Default::default() });
+        let query = Some(wire::LogQuery { since, ..Default::default() });
+        let request = wire::LogsRequest { filter, query, batches: true, ..Default::default() };
+        let mut stream = controller.control().logs(request).await.expect("logs").into_inner();
+        let message = within("the notes", stream.message()).await.expect("no error");
+        assert_eq!(message.and_then(|line| line.batch).unwrap_or_default().gaps, expected, "{stack} {since:?}");
+    }
+    controller.stop().await;
+}

@@ -4,14 +4,17 @@ use std::{ops::RangeInclusive, pin::pin, sync::Arc};
 
 use futures::StreamExt;
 use roster_controller_core::state::ClusterState;
-use roster_model::id::{NodeId, ServiceId};
+use roster_model::{
+    id::{NodeId, ServiceId},
+    time::Timestamp,
+};
 use roster_proto::wire::{self, container_answer::Answer, container_request::Request};
 use tonic::Status;
 
 use crate::api::{
     Api, Reply, ReplyStream,
     filter::Selection,
-    node_history::{ask_nodes, scope, selected_nodes, selection},
+    node_history::{ask_nodes, removed_nodes, scope, selected_nodes, selection},
     pages::Pages,
 };
 
@@ -33,9 +36,15 @@ pub(super) fn stream(api: &Api, request: wire::UsageHistoryRequest) -> Reply<Rep
     let until = until.unwrap_or(u64::MAX).min(api.cluster.now().0);
     let request = Request::ReadUsage(wire::ReadUsage { stack, service, host, since, until, points });
     Ok(api.stream(async move |replies| {
+        for reason in removed_nodes(state.clone(), selection.clone(), Timestamp(since)).await {
+            let response = wire::UsageHistoryResponse { series: Vec::new(), gaps: vec![missing(&reason)] };
+            if replies.send(Ok(response)).await.is_err() {
+                return Ok(());
+            }
+        }
         let mut answers = pin!(ask_nodes(&state, &broker, selected_nodes(&state, &selection), request));
         while let Some((node, answers)) = answers.next().await {
-            let gap = answers.as_ref().err().map(|reason| format!("samples are missing: {reason}"));
+            let gap = answers.as_ref().err().map(|reason| missing(reason));
             let series = answers.into_iter().flatten().filter_map(|answer| named(&state, &selection, &node, answer));
             for series in Pages::of(series.collect::<Vec<_>>()) {
                 let response = wire::UsageHistoryResponse { series, gaps: gap.iter().cloned().collect() };
@@ -46,6 +55,10 @@ pub(super) fn stream(api: &Api, request: wire::UsageHistoryRequest) -> Reply<Rep
         }
         Ok(())
     }))
+}
+
+fn missing(reason: &str) -> String {
+    format!("samples are missing: {reason}")
 }
 
 /// The series with its node and name, if it is selected.

@@ -264,7 +264,7 @@ impl Scope {
         Ok(())
     }
 
-    async fn on_nodes(&self, state: &ClusterState, broker: &Arc<Broker>) -> Result<Catalog, Status> {
+    async fn on_nodes(&self, state: &Arc<ClusterState>, broker: &Arc<Broker>) -> Result<Catalog, Status> {
         let mut catalog = Catalog::default();
         let is_known = self.attempts == Attempts::All
             && self.selection.single_task().is_some_and(|id| state.tasks.contains_key(id));
@@ -293,6 +293,11 @@ impl Scope {
                 return Err(Status::resource_exhausted(text));
             }
         }
+        let removed =
+            node_history::removed_nodes(state.clone(), self.selection.clone(), Timestamp(since.unwrap_or(0))).await;
+        // The attempt that was asked for may have run there, whereas a full tail needs no older lines.
+        let notes = if self.attempts == Attempts::All { &mut catalog.deletions } else { &mut catalog.gaps };
+        notes.extend(removed.iter().map(|reason| unreadable(reason)));
         if self.selection.single_task().is_some() && !catalog.logs.is_empty() {
             catalog = Catalog { logs: catalog.logs, ..Catalog::default() };
         }
