@@ -75,7 +75,8 @@ of the last ten seconds in which some process waited for CPU / memory / disk, if
 
 Without a TARGET, a table of the nodes that are Ready follows. Its FILES is the file system of the agent's data directory.
 
---since prints past usage once. The nodes keep a sample per minute for a day. NETWORK and DISK are then mean rates.
+--since prints past usage once. The nodes keep a sample per minute for a day. NETWORK and DISK are then mean rates. \
+A spike or a whole container between two samples is missed.
 
 Examples:
   rctl stats                      every container and node

@@ -17,6 +17,8 @@ const WIDTH: u64 = 20;
 /// The smallest value that fills a chart, so that noise stays flat: thousandths of a CPU, and bytes.
 const LEAST_CPU: u64 = 100;
 const LEAST_MEMORY: u64 = 1 << 20;
+const SAMPLING_NOTE: &str = "Peaks are those of the samples: a spike or a whole container between two samples is missed.\n\
+    ROSTER_USAGE_INTERVAL sets their interval; `rctl debug --info` has the exact memory peak of a failed container.";
 
 type Value = fn(&UsagePoint) -> Option<u64>;
 
@@ -24,7 +26,8 @@ type Value = fn(&UsagePoint) -> Option<u64>;
 pub fn tables(all: &[UsageSeries]) -> String {
     let times = || all.iter().flat_map(|series| series.points.iter().map(|point| (point.at, point.at + series.step)));
     let Some((start, end)) = times().map(|(start, _)| start).min().zip(times().map(|(_, end)| end).max()) else {
-        return "No samples in this time range. By default, the nodes take one per minute and keep them for a day.\n"
+        return "No samples in this time range. By default, the nodes take one per minute and keep them for a day.\n\
+                A container that ran only between two samples has none.\n"
             .to_owned();
     };
     let mut replicas = Table::new(["STACK", "TASK", "NODE", "CPU", "PEAK", "", "PEAK MEMORY", "", "NETWORK", "DISK"]);
@@ -62,7 +65,11 @@ pub fn tables(all: &[UsageSeries]) -> String {
     let has = |is_node: bool| all.iter().any(|series| series.service.is_empty() == is_node);
     let tables = [(replicas, has(false)), (nodes, has(true))].into_iter().filter(|(_, has_rows)| *has_rows);
     let tables: String = tables.map(|(table, _)| table.render() + "\n").collect();
-    format!("{tables}The charts go from {} to {}; a dot means no sample.\n", Timestamp(start), Timestamp(end))
+    format!(
+        "{tables}The charts go from {} to {}; a dot means no sample.\n{SAMPLING_NOTE}\n",
+        Timestamp(start),
+        Timestamp(end)
+    )
 }
 
 /// The highest value in each part of the time range, relative to the highest of all.
@@ -102,5 +109,10 @@ mod tests {
         let node = UsageSeries { node: "h1".into(), name: "h1".into(), step: MINUTE, points, ..Default::default() };
         let replica = UsageSeries { service: "shop/web".into(), name: "web.1".into(), ..node.clone() };
         insta::assert_snapshot!(anstream::adapter::strip_str(&tables(&[node, replica])).to_string());
+    }
+
+    #[test]
+    fn an_empty_result_says_that_short_containers_are_missed() {
+        assert!(tables(&[]).contains("ran only between two samples"));
     }
 }
