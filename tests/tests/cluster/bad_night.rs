@@ -63,8 +63,8 @@ fn until_logged(cluster: &TestCluster, target: &str, lines: usize) {
 }
 
 /// `while_down` runs once the replicas of the dead host have been replaced. `directory` gets the credentials of the
-/// operator `ann` and the viewer `bob`.
-fn night(directory: &Path, while_down: impl FnOnce(&TestCluster)) -> TestCluster {
+/// operator `ann` and the viewer `bob`. Also returns the marks that end the logs of web's two past containers.
+fn night(directory: &Path, while_down: impl FnOnce(&TestCluster)) -> (TestCluster, [String; 2]) {
     let cluster = TestCluster::up_with(3, 1, &programs(), |cluster| {
         cluster.configure(heartbeat::SETTING, heartbeat::DEFAULT);
         cluster.configure("ROSTER_USAGE_INTERVAL", "1s");
@@ -78,15 +78,15 @@ fn night(directory: &Path, while_down: impl FnOnce(&TestCluster)) -> TestCluster
         wait::until("the replicas of web", || {
             let tasks = cluster.json(&["ps", "web", "--filter", "state=running", "-o", "json"]);
             let is_right = tasks.len() == count && tasks.iter().filter(|task| node(task) == "h3").count() == on_h3;
-            if is_right { Ok(()) } else { Err(tasks) }
-        });
+            if is_right { Ok(tasks) } else { Err(tasks) }
+        })
     };
-    until_web_runs(3, 1);
+    let lost = until_web_runs(3, 1).into_iter().find(|task| node(task) == "h3").unwrap();
     until_logged(&cluster, "web", 3);
 
     cluster.kill("h3");
     cluster.until_nodes("Down", &["h3"]);
-    until_web_runs(3, 0);
+    let scaled_away = until_web_runs(3, 0).into_iter().find(|task| task["name"] == "web.3").unwrap();
     until_logged(&cluster, "web", 3);
     while_down(&cluster);
     cluster.start("h3");
@@ -100,23 +100,27 @@ fn night(directory: &Path, while_down: impl FnOnce(&TestCluster)) -> TestCluster
         let events = cluster.ok(&["events", "--severity", "error"]);
         if events.contains("out of memory") && events.contains("is not restarted again") { Ok(()) } else { Err(events) }
     });
-    cluster
+    let marks = [
+        format!("--- {} on h3: node h3 was lost", lost["name"].as_str().unwrap()),
+        format!("--- web.3 on {}: stopped: the service was scaled down", node(&scaled_away)),
+    ];
+    (cluster, marks)
 }
 
 #[test]
 #[ignore = "needs root"]
 fn each_cause_is_found_with_one_command() {
     let directory = tempfile::tempdir().unwrap();
-    let cluster = night(directory.path(), |cluster| {
+    let (cluster, expected_marks) = night(directory.path(), |cluster| {
         let output = cluster.rctl(&["logs", "web"]);
         assert!(output.code == 0 && output.stderr.contains("missing: node h3 has been Down since"), "{output:?}");
         assert!(cluster.rctl(&["stats", "--since", "1h"]).stderr.contains("samples are missing: node h3"));
     });
     // A viewer may read all of it, as they may read current logs.
+    let as_viewer = |arguments: &[&str]| as_user(&cluster, &directory.path().join("bob"), arguments);
     let rctl = |arguments: &[&str]| {
-        let output = as_user(&cluster, &directory.path().join("bob"), arguments);
-        let has_only_marks = output.stderr.lines().all(|line| line.starts_with("--- "));
-        assert!(output.code == 0 && has_only_marks, "{arguments:?}: {output:?}");
+        let output = as_viewer(arguments);
+        assert_eq!((output.code, output.stderr.as_str()), (0, ""), "{arguments:?}");
         output.stdout
     };
     let line = |text: &str, parts: &[&str]| {
@@ -141,7 +145,12 @@ fn each_cause_is_found_with_one_command() {
     assert_eq!(rctl(&["logs", "--tail", "40", "indexer.1"]).lines().count(), 40);
     line(&rctl(&["logs", "--previous", "cache"]), &["5 entries"]);
     // One replica of web ran on the dead host, and one was scaled away.
-    assert!(rctl(&["logs", "web"]).lines().count() >= 4);
+    let output = as_viewer(&["logs", "web"]);
+    assert!(output.code == 0 && output.stdout.lines().count() >= 4, "{output:?}");
+    // The marks follow each container's last line, so their order depends on which replica started first.
+    let mut marks: Vec<&str> = output.stderr.lines().collect();
+    marks.sort_by_key(|mark| !mark.contains(" on h3:"));
+    assert_eq!(marks, expected_marks);
     line(&rctl(&["logs", "web.3"]), &["web.3 serves"]);
 
     let usage = rctl(&["stats", "--since", "12h"]);
@@ -169,7 +178,7 @@ fn each_cause_is_found_with_one_command() {
 #[ignore = "needs root"]
 fn each_cause_is_found_in_a_browser_within_three_clicks() {
     let directory = tempfile::tempdir().unwrap();
-    let cluster = night(directory.path(), |_| {});
+    let (cluster, _) = night(directory.path(), |_| {});
     let operator = cluster.lab.operator().unwrap();
     let mut ui = operator.command(bin("rctl"));
     let mut server = Server::start(ui.args(["ui", "--no-open", "--credentials"]).arg(directory.path().join("bob")));
