@@ -14,7 +14,7 @@ use std::{
 
 use futures::future::join_all;
 use roster_controller_core::{protocol::IMAGE_ARCHITECTURES, state::ClusterState};
-use roster_model::{feature::Feature, id::NodeId, node::Availability};
+use roster_model::{feature::Feature, id::NodeId, image::ImageName, node::Availability};
 use roster_proto::wire::{self, request::Request};
 use tokio::time::{Instant, sleep_until};
 
@@ -50,6 +50,15 @@ struct Copies(BTreeMap<Key, Copy>);
 struct Copy {
     nodes: BTreeSet<NodeId>,
     names: BTreeSet<String>,
+    /// A reference by ID through which a service or a rollback uses the image, which then needs no tag.
+    used_as: Option<String>,
+}
+
+impl Copy {
+    /// The image's name in messages. `None` if nothing refers to the image.
+    fn reference(&self) -> Option<&String> {
+        self.names.first().or(self.used_as.as_ref())
+    }
 }
 
 /// The parts of the state whose change makes a lookup of architectures necessary.
@@ -143,7 +152,7 @@ impl Images {
         if to.is_empty() {
             return;
         }
-        let names = copy.names.iter().cloned().collect::<Vec<_>>().join(", ");
+        let names = copy.names.iter().chain(&copy.used_as).cloned().collect::<Vec<_>>().join(", ");
         let copied = images::copy(&self.broker, from, &to, id, "").await;
         let errors = match copied {
             Ok(answers) => answers.into_iter().filter_map(|answer| Some(answer.err()?.to_string())).collect(),
@@ -190,6 +199,7 @@ async fn collect_copies(state: &ClusterState, broker: &Arc<Broker>, before: &Cop
         copies.add(state, &node, images);
         responded.push(node);
     }
+    copies.mark_used(&in_use);
     (copies, responded)
 }
 
@@ -198,7 +208,7 @@ async fn collect_copies(state: &ClusterState, broker: &Arc<Broker>, before: &Cop
 pub(crate) async fn only_on(state: &ClusterState, broker: &Arc<Broker>, node: &NodeId) -> Option<Vec<String>> {
     let (copies, responded) = collect_copies(state, broker, &Copies::default()).await;
     let keys = copies.current(|holders| holders.iter().eq([node]));
-    let names = keys.iter().filter_map(|key| copies.0[key].names.first().cloned()).collect();
+    let names = keys.iter().filter_map(|key| copies.0[key].reference().cloned()).collect();
     (responded.contains(node) || !state.node_knows(node, Feature::DirectImages)).then_some(names)
 }
 
@@ -227,12 +237,24 @@ impl Copies {
         }
     }
 
+    /// Marks the images that the references name by an ID, by the start of one, or as `NAME@ID`.
+    fn mark_used(&mut self, references: &[String]) {
+        for reference in references {
+            let used = ImageName::split(reference).digest.unwrap_or(reference).trim_start_matches("sha256:");
+            for ((_, id), copy) in &mut self.0 {
+                if id.trim_start_matches("sha256:").starts_with(used) {
+                    copy.used_as = Some(reference.clone());
+                }
+            }
+        }
+    }
+
     /// The images that only one node has.
     fn alone(&self) -> BTreeSet<Key> {
         self.current(|holders| holders.len() == 1)
     }
 
-    /// Selects images by their nodes. Excludes unnamed images, which are no longer used, and images whose name refers
+    /// Selects images by their nodes. Excludes untagged images that nothing uses, and images whose name refers
     /// to another image elsewhere: those are outdated, because their node was offline when the name moved.
     fn current(&self, selects: impl Fn(&BTreeSet<NodeId>) -> bool) -> BTreeSet<Key> {
         let mut meant: BTreeMap<(&str, &str), usize> = BTreeMap::new();
@@ -241,7 +263,7 @@ impl Copies {
         }
         let is_selected = |((kind, _), copy): &(&Key, &Copy)| {
             let clear = copy.names.iter().all(|name| meant[&(kind.as_str(), name.as_str())] == 1);
-            selects(&copy.nodes) && !copy.names.is_empty() && clear
+            selects(&copy.nodes) && copy.reference().is_some() && clear
         };
         self.0.iter().filter(is_selected).map(|(key, _)| key.clone()).collect()
     }
@@ -308,5 +330,17 @@ mod tests {
         let mut older = copies(&world, &["a", "b"], &kept("2", &["shop:1"]));
         older.add(&world.state, &node_id("c"), vec![kept("1", &["shop:1"])]);
         assert!(older.alone().is_empty());
+    }
+
+    #[test]
+    fn an_untagged_image_is_replicated_while_it_is_used() {
+        let id = format!("sha256:{}", "ab".repeat(32));
+        let is_replicated = |reference: &str| {
+            let mut copies = copies(&world(), &["a"], &kept(&id, &[]));
+            copies.mark_used(&[reference.to_owned()]);
+            !copies.alone().is_empty()
+        };
+        assert!(is_replicated(&id) && is_replicated("abababababab") && is_replicated(&format!("shop:1@{id}")));
+        assert!(!is_replicated("shop:1") && !is_replicated(&id.replace("ab", "cd")));
     }
 }

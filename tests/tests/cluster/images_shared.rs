@@ -142,6 +142,26 @@ fn another_node_keeps_an_image_when_one_of_two_goes_away() {
     cluster.down();
 }
 
+#[test]
+#[ignore = "needs root"]
+fn a_drain_copies_an_untagged_image_that_a_service_needs() {
+    let cluster = TestCluster::up(2, 1);
+    let directory = tempfile::tempdir().expect("a directory");
+    fs::write(directory.path().join("Dockerfile"), format!("FROM {IMAGE}\nENV VERSION=2\n")).expect("a Dockerfile");
+    cluster.ok(&["build", "--node", "h2", &directory.path().to_string_lossy()]);
+    let untagged_on = |node: &str| {
+        let images = cluster.json(&["image", "ls", "--node", node, "-o", "json"]);
+        let image = images.iter().find(|image| image["names"].as_array().is_some_and(Vec::is_empty))?;
+        image["id"].as_str().map(str::to_owned)
+    };
+    let id = untagged_on("h2").expect("the built image");
+    cluster.apply(&everywhere(&id).replace("mode: global", "replicas: 0"));
+    assert_eq!(untagged_on("h1"), None);
+    cluster.ok(&["node", "drain", "h2"]);
+    assert_eq!(wait::until("h1 to have the image", || untagged_on("h1").ok_or(())), id);
+    cluster.down();
+}
+
 /// Debian's docker-registry in the operator's network, with an access log.
 struct Registry {
     process: Child,
