@@ -23,14 +23,14 @@ mod sessions;
 #[cfg(test)]
 mod tests;
 
-use std::{pin::Pin, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, pin::Pin, sync::Arc, time::Duration};
 
 use futures::Stream;
 use roster_proto::{
     call,
     wire::{self, dispatch_server::Dispatch},
 };
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
@@ -75,6 +75,8 @@ pub struct Dispatcher {
     pub(crate) usage: Arc<UsageStore>,
     pub(crate) incidents: Arc<Incidents>,
     pub(crate) search_locks: Arc<SearchLocks>,
+    /// The nodes' architectures when the leader last looked up those of the images.
+    pub(crate) checked_architectures: watch::Receiver<BTreeSet<String>>,
     pub(crate) vault: Vault,
     pub(crate) shutdown: CancellationToken,
 }

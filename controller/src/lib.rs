@@ -411,6 +411,7 @@ async fn serve(
         usage: usage.clone(),
         incidents: incidents.clone(),
         search_locks: Arc::default(),
+        checked_architectures: images.checked_architectures(),
         vault: vault.clone(),
         shutdown: stopping.clone(),
     };

@@ -304,6 +304,20 @@ async fn report(
     Ok(())
 }
 
+/// Delays a new node of a new architecture until the leader knows which images it can run. A node becomes Ready only
+/// after its first set, so nothing is placed on it meanwhile.
+async fn await_architecture_lookup(dispatcher: &Dispatcher, node: &NodeId) -> Result<(), Status> {
+    let state = dispatcher.cluster.read();
+    let Some(node) = state.nodes.get(node).filter(|node| node.since == node.joined) else { return Ok(()) };
+    let architecture = &node.description.architecture;
+    if state.nodes.values().all(|other| other.description.architecture == *architecture) {
+        return Ok(());
+    }
+    let mut checked = dispatcher.checked_architectures.clone();
+    let done = checked.wait_for(|checked| checked.contains(architecture)).await.map(drop);
+    done.map_err(|_| Status::unavailable("the controller is stopping: connect again"))
+}
+
 /// Sends the node's assignment set, then a diff for every generation observed; also the cluster's controllers and CAs
 /// whenever they change. A slow agent skips generations.
 async fn assign(
@@ -312,6 +326,7 @@ async fn assign(
     protocol: u32,
     mut others_told: watch::Receiver<Version>,
 ) -> Result<(), Status> {
+    await_architecture_lookup(dispatcher, &session.node).await?;
     let mut states = dispatcher.cluster.watch();
     let mut sent: Option<AssignmentSet> = None;
     let (mut reported, mut seen) = (None, None);

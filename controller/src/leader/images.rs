@@ -16,7 +16,10 @@ use futures::future::join_all;
 use roster_controller_core::{protocol::IMAGE_ARCHITECTURES, state::ClusterState};
 use roster_model::{feature::Feature, id::NodeId, image::ImageName, node::Availability};
 use roster_proto::wire::{self, request::Request};
-use tokio::time::{Instant, sleep_until};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep_until},
+};
 
 use super::{Stopped, whenever_leading};
 use crate::{
@@ -37,6 +40,7 @@ pub struct Images {
     cluster: Cluster,
     broker: Arc<Broker>,
     every: Duration,
+    checked_architectures: watch::Sender<BTreeSet<String>>,
 }
 
 /// Architecture and image id.
@@ -66,6 +70,8 @@ impl Copy {
 struct LookupInputs {
     /// The Ready nodes, with whether each reports architectures.
     nodes: Vec<(NodeId, bool)>,
+    /// The architectures of all nodes, including those that are joining.
+    architectures: BTreeSet<String>,
     can_record: bool,
 }
 
@@ -73,13 +79,19 @@ impl LookupInputs {
     fn new(state: &ClusterState) -> Self {
         let ready = state.nodes.keys().filter(|node| state.node_is_ready(node));
         let nodes = ready.map(|node| (node.clone(), state.node_knows(node, Feature::ImageArchitectures))).collect();
-        Self { nodes, can_record: state.controllers_support(IMAGE_ARCHITECTURES) }
+        let architectures = state.nodes.values().map(|node| node.description.architecture.clone()).collect();
+        Self { nodes, architectures, can_record: state.controllers_support(IMAGE_ARCHITECTURES) }
     }
 }
 
 impl Images {
     pub fn new(cluster: Cluster, broker: Arc<Broker>, every: Duration) -> Self {
-        Self { cluster, broker, every }
+        Self { cluster, broker, every, checked_architectures: watch::Sender::default() }
+    }
+
+    /// The nodes' architectures at the last lookup of the images' architectures.
+    pub fn checked_architectures(&self) -> watch::Receiver<BTreeSet<String>> {
+        self.checked_architectures.subscribe()
     }
 
     /// Runs whenever this controller is the leader, until the store stops.
@@ -97,15 +109,17 @@ impl Images {
         let (mut refreshed, mut asked_registries) = (Instant::now(), Instant::now());
         loop {
             let state = states.borrow_and_update().clone();
-            let now = Some(LookupInputs::new(&state));
-            let may_ask = now != inputs || asked_registries.elapsed() >= self.every;
-            let is_due = now != inputs || refreshed.elapsed() >= MAX_LOOKUP_INTERVAL;
+            let now = LookupInputs::new(&state);
+            let has_changed = inputs.as_ref() != Some(&now);
+            let may_ask = has_changed || asked_registries.elapsed() >= self.every;
+            let is_due = has_changed || refreshed.elapsed() >= MAX_LOOKUP_INTERVAL;
             if is_due && architectures::affect_placement(&state) {
                 architectures::refresh(&self.cluster, &self.broker, may_ask).await;
                 refreshed = Instant::now();
                 asked_registries = if may_ask { refreshed } else { asked_registries };
             }
-            inputs = now;
+            self.checked_architectures.send_replace(now.architectures.clone());
+            inputs = Some(now);
             drop(state);
             tokio::time::sleep(MIN_LOOKUP_INTERVAL).await;
             if let Ok(changed) = tokio::time::timeout(MAX_LOOKUP_INTERVAL, states.changed()).await {

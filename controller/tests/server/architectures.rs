@@ -162,8 +162,10 @@ async fn the_registry_is_asked_once_a_second_architecture_joins() {
     cluster.runs_on(&["aarch64"]).await;
     assert_eq!(cluster.registry_requests.load(Ordering::Relaxed), 0);
     cluster.join("x86_64").await;
+    assert!(cluster.registry_requests.load(Ordering::Relaxed) > 0, "the lookup ends before the node is Ready");
     cluster.runs_on(&["aarch64"]).await;
-    assert!(cluster.registry_requests.load(Ordering::Relaxed) > 0);
+    let seen = cluster.controller.watch("convergence", converged).await;
+    assert_eq!(tasks(&seen).len(), 1, "the new node never had a task");
     cluster.stop().await;
 }
 

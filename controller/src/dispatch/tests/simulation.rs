@@ -133,6 +133,7 @@ fn start_controller(peer: &Peer<ClusterState>) -> Dispatcher {
         usage: Arc::default(),
         incidents: Arc::new(Incidents::new(cluster.clone(), liveness.clone())),
         search_locks: Arc::default(),
+        checked_architectures: tokio::sync::watch::Sender::default().subscribe(),
         vault: Vault::new(KeyFiles::new(DataDirectory::new("unused".into(), None)), cluster.clone(), None),
         shutdown: peer.shutdown.clone(),
     };
