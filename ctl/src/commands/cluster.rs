@@ -12,7 +12,7 @@ use roster_client::{ConnectOptions, Transport};
 use roster_proto::wire::{self, cluster_client::ClusterClient};
 use roster_views::cluster::{ClusterView, peer};
 
-use super::{confirm, now, write_out};
+use super::{confirm, distribution::warn_of, now, write_out};
 use crate::{
     cli::{Cluster, Setting},
     error::{Error, Outcome},
@@ -64,7 +64,7 @@ pub(super) async fn run(args: Cluster, options: &ConnectOptions) -> Result<Outco
             let status = status(&mut roster_client::cluster(options).await?).await?;
             show(&status, output.output)
         }
-        Cluster::Set { settings } => set(settings, &mut roster_client::cluster(options).await?).await,
+        Cluster::Set { settings } => set(settings, &roster_client::connected(options).await?).await,
         Cluster::Release => {
             let mut client = roster_client::cluster(options).await?;
             let held = status(&mut client).await?.brake.is_some();
@@ -106,8 +106,10 @@ fn show(status: &wire::ClusterStatus, format: Format) -> Result<Outcome, Error> 
 }
 
 /// The request carries all settings, so those that were not specified are sent with their current values.
-async fn set(settings: Vec<Setting>, client: &mut ClusterClient<Transport>) -> Result<Outcome, Error> {
-    let mut wanted = status(client).await?.settings.unwrap_or_default();
+async fn set(settings: Vec<Setting>, transport: &Transport) -> Result<Outcome, Error> {
+    let mut client = roster_client::cluster_over(transport.clone());
+    let sets_pool = settings.iter().any(|setting| matches!(setting, Setting::SubnetPool(_)));
+    let mut wanted = status(&mut client).await?.settings.unwrap_or_default();
     let micros = |value: Duration| u64::try_from(value.as_micros()).unwrap_or(u64::MAX);
     for setting in settings {
         match setting {
@@ -128,5 +130,9 @@ async fn set(settings: Vec<Setting>, client: &mut ClusterClient<Transport>) -> R
     }
     let now = client.configure(wanted).await?.into_inner();
     write_out(&cluster::settings(&now))?;
+    if sets_pool {
+        let warnings = check::subnet_warnings(transport).await;
+        warn_of(&warnings.unwrap_or_else(|error| vec![format!("cannot check the subnet pool for overlaps: {error}")]));
+    }
     Ok(Outcome::Done)
 }

@@ -263,3 +263,21 @@ fn faults_of_clocks_and_disks_are_diagnosed() {
     }
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn setting_a_subnet_pool_warns_of_overlaps() {
+    let cluster = cluster(2, 1);
+    let warnings = |pool: &str| {
+        let output = cluster.rctl(&["cluster", "set", &format!("subnet-pool={pool}")]);
+        assert!(output.code == 0 && output.stdout.contains(pool), "{output:?}");
+        output.stderr
+    };
+    let [first, second, ..] = roster_tests::lab::OPERATOR.octets();
+    let pool = format!("{first}.{second}.0.0/16");
+    let overlapping = warnings(&pool);
+    assert!(overlapping.contains(&format!("h2, the subnet pool ({pool}) overlaps")), "{overlapping}");
+    let unused = warnings("172.29.0.0/16");
+    assert!(!unused.contains("the subnet pool"), "{unused}");
+    cluster.down();
+}

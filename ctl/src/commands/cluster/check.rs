@@ -69,6 +69,11 @@ pub(super) async fn run(format: Format, skip: &[Check], options: &ConnectOptions
     }
 }
 
+/// Warnings about the ranges that overlap the site's network, from the check `subnets` alone.
+pub(super) async fn subnet_warnings(transport: &Transport) -> Result<Vec<String>, Error> {
+    Ok(subnets::warnings(subnets::check(transport, &reports(transport).await?).await?))
+}
+
 fn print(report: &Report, format: Format) -> Result<(), Error> {
     write_out(&format.document(report).unwrap_or_else(|| render::check::report(report, format == Format::Wide)))
 }

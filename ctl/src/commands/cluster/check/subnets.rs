@@ -1,11 +1,14 @@
 //! Warns if a range that Roster occupies hides a part of the site's network from a host.
 
-use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr, UdpSocket},
+};
 
 use roster_client::Transport;
 use roster_model::subnet::{Claim, Subnet};
 use roster_proto::wire;
-use roster_views::check::{Check, Finding};
+use roster_views::check::{Check, Finding, Status};
 
 use super::hosts::Reports;
 use crate::error::Error;
@@ -28,6 +31,15 @@ pub(super) async fn check(transport: &Transport, reports: &Reports) -> Result<Ve
         ranges.findings(host.name(), host.state, &description.claims, description.tunnel.and_then(source_address))
     });
     Ok(findings.collect())
+}
+
+/// One line for each overlap, with the hosts that have it.
+pub(super) fn warnings(findings: Vec<Finding>) -> Vec<String> {
+    let mut overlaps: BTreeMap<(String, String), Vec<String>> = BTreeMap::new();
+    for finding in findings.into_iter().filter(|finding| finding.status == Status::Warning) {
+        overlaps.entry((finding.detail, finding.fix.unwrap_or_default())).or_default().push(finding.host);
+    }
+    overlaps.into_iter().map(|((detail, fix), hosts)| format!("on {}, {detail}; {fix}", hosts.join(", "))).collect()
 }
 
 /// This machine's address on the route to a host. Connecting a UDP socket sends nothing, so any port will do.
