@@ -161,6 +161,12 @@ impl Netlink {
         self.0.link().set(LinkUnspec::new_with_index(index).up().build()).execute().await
     }
 
+    /// Raises an interface's MTU, unless it is already as large or the interface is gone.
+    pub(super) async fn raise_mtu(&self, name: &str, mtu: u32) -> Result<(), Error> {
+        let Some(link) = self.link(name).await?.filter(|link| link.mtu < Some(mtu)) else { return Ok(()) };
+        self.0.link().set(LinkUnspec::new_with_index(link.index).mtu(mtu).build()).execute().await
+    }
+
     /// Waits until a veth whose peer was just set up can send. The kernel activates its queue in a background task, and
     /// drops its packets until then.
     pub(super) async fn await_carrier(&self, name: &str) -> Result<(), Error> {

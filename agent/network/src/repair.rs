@@ -78,6 +78,9 @@ impl Network {
             }
             if probed.elapsed() >= PROBE_INTERVAL {
                 probed = Instant::now();
+                if let Err(error) = self.router.reconcile_mtu().await {
+                    report(&error);
+                }
                 if let Err(error) = self.router.reconcile_fast_path().await {
                     report(&error);
                 }

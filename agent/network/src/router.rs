@@ -45,7 +45,7 @@ use roster_util::error::Chain;
 use roster_util::task::blocking;
 use rtnetlink::RouteMessageBuilder;
 use tokio::sync::{Mutex, Notify, watch};
-use tracing::warn;
+use tracing::{info, warn};
 
 use self::{
     fast_path::FastPath,
@@ -293,6 +293,26 @@ impl Router {
             }
         }
         self.is_cut_off.send_replace(routing.tunnel_error.is_some());
+    }
+
+    /// Adapts the router to a new MTU of the host's uplink. A brief loss of the default route changes nothing.
+    pub(super) async fn reconcile_mtu(&self) -> Result<(), NetworkError> {
+        let mut routing = self.routing.lock().await;
+        let Some(router) = &mut routing.router else { return Ok(()) };
+        let Some(mtu) = self.bridge.uplink_mtu().await? else { return Ok(()) };
+        // The link to the host is never lowered, because running containers keep their MTU. The host reports packets
+        // that are too large for its uplink, whereas a veth would drop them silently.
+        let raised = async {
+            self.netlink.raise_mtu(&ifname::router(&self.config.bridge), mtu).await?;
+            router.netns.netlink.raise_mtu(ifname::CONTAINER_INTERFACE, mtu).await
+        };
+        raised.await.map_err(NetworkError::netlink("raise the MTU of the containers' router"))?;
+        if router.tunnel.take_if(|tunnel| tunnel.uplink_mtu != mtu).is_none() {
+            return Ok(());
+        }
+        info!(mtu, "the host's MTU has changed; updating the tunnel to other hosts");
+        // Subnet conflicts have already been reported.
+        self.reconcile(&mut routing).await.map(drop)
     }
 
     /// Retries opening the tunnel. The cause of the failure may be gone: a module was loaded, or a port was freed.

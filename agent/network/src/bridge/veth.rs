@@ -81,10 +81,15 @@ impl Bridge {
 
     /// The MTU of the host's uplink. Larger packets could be dropped silently.
     pub(crate) async fn mtu(&self) -> Result<u32, NetworkError> {
+        Ok(self.uplink_mtu().await?.unwrap_or(DEFAULT_MTU))
+    }
+
+    /// `None` if the host has no default route.
+    pub(crate) async fn uplink_mtu(&self) -> Result<Option<u32>, NetworkError> {
         let failed = || NetworkError::netlink("find the default route's MTU");
-        let Some(uplink) = self.netlink.uplink().await.map_err(failed())? else { return Ok(DEFAULT_MTU) };
+        let Some(uplink) = self.netlink.uplink().await.map_err(failed())? else { return Ok(None) };
         let link = self.netlink.link_at(uplink).await.map_err(failed())?;
-        Ok(link.and_then(|link| link.mtu).map_or(DEFAULT_MTU, |mtu| mtu.clamp(MIN_MTU, MAX_MTU)))
+        Ok(link.and_then(|link| link.mtu).map(|mtu| mtu.clamp(MIN_MTU, MAX_MTU)))
     }
 
     pub(super) async fn connect(&self, name: &str, bridge: u32) -> Result<(), NetworkError> {

@@ -49,6 +49,8 @@ const ARP_IGNORE: &str = "/proc/sys/net/ipv4/conf/rst0/arp_ignore";
 pub(super) struct Tunnel {
     own: Ipv4Addr,
     port: u16,
+    /// The MTU of the host's uplink, from which the tunnel's was derived.
+    pub(super) uplink_mtu: u32,
     /// `None`: the tunnel is not encrypted.
     wireguard: Option<Wireguard>,
     /// The key last given to WireGuard. It differs from the host's key after a rotation.
@@ -161,6 +163,7 @@ impl Router {
             return Ok(Tunnel {
                 own,
                 port,
+                uplink_mtu,
                 wireguard,
                 own_key,
                 keys,
@@ -216,6 +219,7 @@ impl Router {
         Ok(Tunnel {
             own,
             port,
+            uplink_mtu,
             wireguard,
             own_key,
             keys,

@@ -491,3 +491,28 @@ fn an_idle_router_follows_new_settings_when_the_agent_restarts() {
         assert_eq!(ask([10, 201, 1, 11], 80).unwrap().0, "web");
     });
 }
+
+#[test]
+#[ignore = "needs root"]
+fn the_router_follows_the_hosts_mtu_without_a_restart() {
+    on_a_host(|dir| async move {
+        neighbour(&dir).await;
+        run(&format!("ip route replace default via {NEIGHBOUR}"));
+        let network = Network::open(config(&dir)).await.unwrap();
+        network.apply_directory(&hosts::stage(WIRE, NEIGHBOUR, &[[10, 201, 1, 12]]).0).await.unwrap();
+        for (change, tunnel_mtu, link_mtu) in [
+            ("ip link set wire mtu 1400", 1350, 1500),
+            ("ip link set wire mtu 9000", 8950, 9000),
+            ("ip route delete default", 8950, 9000),
+        ] {
+            run(change);
+            network.router.reconcile_mtu().await.unwrap();
+            let [tunnel, link, routes] = within(&dir.join("run/router/netns"), || {
+                ["ip link show rst0", "ip link show eth0", "ip route show dev rst0"].map(run)
+            });
+            assert!(tunnel.contains(&format!("mtu {tunnel_mtu}")), "{change}: {tunnel}");
+            assert!(link.contains(&format!("mtu {link_mtu}")), "{change}: {link}");
+            assert!(routes.contains("10.201.1.12"), "{change}: {routes}");
+        }
+    });
+}
