@@ -17,9 +17,15 @@ pub mod cdi;
 pub mod linux;
 pub mod secrets;
 
-use std::{collections::BTreeSet, future::Future, io, net::Ipv4Addr, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    future::Future,
+    io,
+    net::Ipv4Addr,
+    time::Duration,
+};
 
-use roster_agent_network::{Directory, NetworkEndpoint, Publication};
+use roster_agent_network::{Directory, HostsEntries, NetworkEndpoint, Publication};
 use roster_model::{
     assignment::Assignment,
     cause::Cause,
@@ -149,6 +155,8 @@ pub struct Exposure {
     pub ports: Vec<Publication>,
     /// The DNS records and other state of the containers' networks.
     pub directory: Directory,
+    /// The entries that each running container's hosts file must not have, because other replicas have the names too.
+    pub shared_names: BTreeMap<TaskId, HostsEntries>,
 }
 
 /// A failed operation. `cause` is recorded on the task if the failure terminates it.

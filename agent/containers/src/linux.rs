@@ -29,7 +29,7 @@ use std::{
 };
 
 use roster_agent_image::{Image, ImageError, ImageStore};
-use roster_agent_network::{Attachment, Network, NetworkEndpoint, NetworkError};
+use roster_agent_network::{Attachment, HostsEntries, Network, NetworkEndpoint, NetworkError};
 use roster_archive::Root;
 use roster_model::{
     assignment::{Assignment, PublishedPort, VolumeIdentity},
@@ -102,6 +102,8 @@ pub struct LinuxRuntime {
     network: Arc<Network>,
     /// Published ports that this host does not forward, because something else on it uses them.
     withheld: Arc<Mutex<BTreeSet<(u16, Protocol)>>>,
+    /// The last [`Exposure::shared_names`], so that only changes cause I/O.
+    shared_names: Arc<Mutex<BTreeMap<TaskId, HostsEntries>>>,
 }
 
 /// The path of `roster-shim`, which is installed next to the running executable.
@@ -117,7 +119,28 @@ impl LinuxRuntime {
         let config =
             ContainersConfig { data_dir, run_dir, cgroup_parent, node, shim, runtimes, cdi, disk, keep_failed };
         let containers = Containers::open(config)?;
-        Ok(Self { containers: Arc::new(containers), images, network, withheld: Arc::default() })
+        Ok(Self {
+            containers: Arc::new(containers),
+            images,
+            network,
+            withheld: Arc::default(),
+            shared_names: Arc::default(),
+        })
+    }
+
+    /// Removes the entries from the containers' hosts files. A failure is only logged, because a container can cause
+    /// one, which must not hold up the ports of the others.
+    async fn remove_hosts_entries(&self, shared_names: &BTreeMap<TaskId, HostsEntries>) {
+        let mut applied = self.shared_names.lock().await;
+        for (task, entries) in shared_names {
+            if applied.get(task) != Some(entries) {
+                let (path, entries) = (self.containers.hosts_file(task), entries.clone());
+                if let Err(error) = blocking(move || etc::remove_service_entries(&path, &entries)).await {
+                    tracing::warn!(%task, "cannot remove the service's names from the container's /etc/hosts: {error}");
+                }
+            }
+        }
+        applied.clone_from(shared_names);
     }
 
     /// The task's log, which outlives its container.
@@ -523,6 +546,7 @@ impl Runtime for LinuxRuntime {
     async fn publish(&self, exposure: &Exposure) -> Result<(), RuntimeError> {
         let arranged = self.network.apply_directory(&exposure.directory).await;
         let published = self.network.publish(&self.forwardable_ports(exposure).await).await;
+        self.remove_hosts_entries(&exposure.shared_names).await;
         published.map_err(|error| no_network("publish ports", &error))?;
         arranged.map_err(|error| no_network("bring the networks up to date", &error))
     }

@@ -13,6 +13,9 @@ use roster_model::{
     network::{Endpoint, NetworkSettings, NetworkView},
 };
 
+/// Lines of a hosts file: an address and a name.
+pub type HostsEntries = Vec<(Ipv4Addr, String)>;
+
 /// A container's endpoint on one network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetworkEndpoint {
@@ -54,6 +57,20 @@ pub fn endpoints(assignment: &Assignment, networks: &BTreeMap<NetworkName, Arc<N
         one.settings.internal.cmp(&other.settings.internal).then(b.cmp(a)).then_with(|| one.network.cmp(&other.network))
     });
     all.into_iter().map(|(_, endpoint)| endpoint).collect()
+}
+
+/// The names of the task's service that must resolve through DNS, each with the task's address on that network. Its
+/// container may have started while they were among its [own names](NetworkEndpoint::own_names).
+pub fn shared_names(assignment: &Assignment, networks: &BTreeMap<NetworkName, Arc<NetworkView>>) -> HostsEntries {
+    let mut shared = Vec::new();
+    for (network, address) in &assignment.addresses {
+        let Some(view) = networks.get(network) else { continue };
+        let own = own_names(assignment, view);
+        let names = view.services.get_key_value(&assignment.service).into_iter().flat_map(service_names);
+        shared
+            .extend(names.map(str::to_ascii_lowercase).filter(|name| !own.contains(name)).map(|name| (*address, name)));
+    }
+    shared
 }
 
 /// The name and aliases of a service with a single replica and a virtual IP, to which a server cannot bind. Names that

@@ -75,7 +75,7 @@ pub use self::wireguard_keys::FILE as KEY_FILE;
 use self::{bridge::Bridge, firewall::Firewall, netlink::Netlink, router::Router};
 pub use self::{
     directory::{Directory, Host, RemoteHosts, Replica},
-    endpoints::{NetworkEndpoint, endpoints},
+    endpoints::{HostsEntries, NetworkEndpoint, endpoints, shared_names},
     error::{Errors, MAX_BRIDGE_PORTS, NetworkError},
     faults::Faults,
     faults::{DelayError, NetworkFault},

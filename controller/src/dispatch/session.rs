@@ -342,10 +342,11 @@ async fn assign(
             return Err(Status::aborted("this node missed its heartbeats and counts as Down: connect again"));
         }
         seen = Some(now);
-        if sent
-            .as_ref()
-            .is_none_or(|it| it.generation != node.generation || state.has_new_restart_policies(&previous, it))
-        {
+        if sent.as_ref().is_none_or(|it| {
+            it.generation != node.generation
+                || state.has_new_restart_policies(&previous, it)
+                || !previous.services.ptr_eq(&state.services) && is_scaled_up_from_one(it, &state)
+        }) {
             let mut next = for_protocol(protocol, state.assignment_set(&session.node));
             state.add_restart_policies(&mut next);
             state.add_start_settings(&node.id, &mut next);
@@ -375,6 +376,17 @@ async fn assign(
         previous = state;
         states.changed().await.map_err(|_| Status::unavailable("the controller's store stopped: connect again"))?;
     }
+}
+
+/// Whether a task in the set is no longer its service's only replica. That raises no generation, but changes what the
+/// service's name resolves to in the container.
+fn is_scaled_up_from_one(sent: &AssignmentSet, state: &ClusterState) -> bool {
+    sent.tasks.values().any(|task| {
+        let mut endpoints =
+            task.addresses.keys().filter_map(|network| sent.networks.get(network)?.services.get(&task.service));
+        endpoints.any(|endpoint| endpoint.single)
+            && state.services.get(&task.service).is_some_and(|service| !service.spec.is_single())
+    })
 }
 
 fn joins_network(sent: &AssignmentSet, next: &AssignmentSet) -> bool {

@@ -23,6 +23,12 @@ volumes:
   data:
 ";
 
+const ONE_PER_NODE: &str = "
+name: spread
+services:
+  web: {image: roster-hello, init: true, stop_grace_period: 1s, deploy: {placement: {max_replicas_per_node: 1}}}
+";
+
 const BINDS_TO_ITS_NAME: &str = "
 name: bind
 services:
@@ -68,7 +74,14 @@ fn templated_host_names_resolve_and_a_single_replica_listens_on_its_service_name
 
     cluster.ok(&["scale", "db=2"]);
     until_reaches(&cluster, "db.2", "db:8080", "db.1");
+    until_reaches(&cluster, "db.1", "db:8080", "db.2");
+    until_reaches(&cluster, "db.1", "primary:8080", "db.2");
     assert_eq!(task(&cluster, "db.1")["id"], first["id"]);
+
+    // The first replica's node gets no new task here.
+    cluster.apply(ONE_PER_NODE);
+    cluster.ok(&["scale", "web=2"]);
+    until_reaches(&cluster, "web.1", "web:8080", "web.2");
 
     stand_in_images::load(&cluster, &["redis"]);
     cluster.apply(BINDS_TO_ITS_NAME);

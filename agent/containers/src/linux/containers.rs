@@ -229,6 +229,11 @@ impl Containers {
         self.config.data_dir.join("containers").join(task.as_str())
     }
 
+    /// The file that is mounted on the container's `/etc/hosts`.
+    pub(super) fn hosts_file(&self, task: &TaskId) -> PathBuf {
+        self.layer_dir(task).join("hosts")
+    }
+
     /// Lists every container of which any trace exists, including those of earlier agents.
     pub fn list(&self) -> Result<Vec<Observed>, RuntimeError> {
         let mut tasks = BTreeSet::new();

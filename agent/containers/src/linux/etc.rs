@@ -5,7 +5,7 @@ mod hosts;
 
 use std::{
     fs::{self, Permissions},
-    io::{self, Write},
+    io::{self, Read, Write},
     net::Ipv4Addr,
     os::unix::fs::{PermissionsExt, symlink},
     path::Path,
@@ -22,6 +22,9 @@ const IPV6_ADDRESSES: &str = "/proc/net/if_inet6";
 /// Modes that are set explicitly, regardless of the agent's umask, because the container runs as other users.
 const READABLE: u32 = 0o644;
 pub(super) const ENTERABLE: u32 = 0o755;
+
+/// The container can write to its hosts file. A larger one is left alone.
+const MAX_HOSTS_BYTES: u64 = 1 << 20;
 
 /// Creates the base layer. It holds only mount points and is below the image, so the image's own files always win.
 pub(super) fn make_base_layer(dir: &Path) -> io::Result<()> {
@@ -93,6 +96,32 @@ impl Files {
         }
         Ok(())
     }
+}
+
+/// Changes the hosts file of a running container.
+pub(super) fn edit_hosts(path: &Path, edit: impl FnOnce(&str) -> String) -> io::Result<()> {
+    let mut hosts = Vec::new();
+    match fs::File::open(path) {
+        // The container is stopped.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        file => file?.take(MAX_HOSTS_BYTES).read_to_end(&mut hosts)?,
+    };
+    if hosts.len() as u64 == MAX_HOSTS_BYTES {
+        return Ok(());
+    }
+    let before = String::from_utf8_lossy(&hosts);
+    let after = edit(&before);
+    if after == before {
+        return Ok(());
+    }
+    // In place, because the file is mounted in the container. Truncating it first would fail concurrent lookups.
+    let mut file = fs::OpenOptions::new().write(true).open(path)?;
+    file.write_all(after.as_bytes())?;
+    file.set_len(after.len() as u64)
+}
+
+pub(super) fn remove_service_entries(path: &Path, entries: &[(Ipv4Addr, String)]) -> io::Result<()> {
+    edit_hosts(path, |text| hosts::without_service_entries(text, entries))
 }
 
 fn or_empty(path: &str) -> io::Result<String> {

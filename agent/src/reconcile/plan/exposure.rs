@@ -37,11 +37,20 @@ pub fn publish(
 ) -> Option<Step> {
     let mut ports = Ports::new();
     let mut replicas = Vec::new();
+    let mut shared_names = BTreeMap::new();
     let (mut behind, mut alone) = (BTreeSet::new(), BTreeSet::new());
     for (id, assignment) in &set.tasks {
         let Some(local) = tasks.get(id).filter(|local| stays_up(assignment, local)) else { continue };
         if Partner::of(Some(assignment), tasks) == Partner::Gone {
             continue;
+        }
+        // A container in another's network namespace has a copy of that one's hosts file.
+        let partner =
+            assignment.shares_with.as_ref().filter(|_| matches!(assignment.spec.network, NetworkMode::Service(_)));
+        let owner = partner.and_then(|partner| set.tasks.get(partner)).unwrap_or(assignment);
+        let names = roster_agent_network::shared_names(owner, &set.networks);
+        if !names.is_empty() {
+            shared_names.insert(id.clone(), names);
         }
         if let Some(address) = serving_address(assignment, local) {
             if !assignment.ports.is_empty() {
@@ -97,7 +106,7 @@ pub fn publish(
     let ports = ports.collect();
     let held = held.iter().map(|held| held.service.clone()).collect_set();
     let directory = Directory { networks: set.networks.clone(), replicas, held, remote_hosts };
-    let exposure = Exposure { ports, directory };
+    let exposure = Exposure { ports, directory, shared_names };
     (published != Some(&exposure)).then_some(Step::Publish { exposure, behind })
 }
 

@@ -4,12 +4,7 @@
 //! A container gets a new address at each start, and then corrects the lines of those that link to it. It finds them in
 //! `DATA/plain/ID/linked/`, which has an empty file for each.
 
-use std::{
-    fs::{self, File},
-    io::{self, Read},
-    net::Ipv4Addr,
-    path::Path,
-};
+use std::{fs, io, net::Ipv4Addr, path::Path};
 
 use roster_model::{
     assignment::Assignment,
@@ -18,12 +13,12 @@ use roster_model::{
 };
 
 use super::{Containers, plain::container_of};
-use crate::{Phase, RuntimeError, Started, linux::failure::failed};
+use crate::{
+    Phase, RuntimeError, Started,
+    linux::{etc, failure::failed},
+};
 
 const LINKED: &str = "linked";
-
-/// The container can write to its hosts file. A larger one is left alone.
-const MAX_HOSTS_BYTES: u64 = 1 << 20;
 
 impl Containers {
     /// The lines for the container's links. Fails unless each linked container runs.
@@ -61,7 +56,7 @@ impl Containers {
             let other =
                 TaskId::new(entry.file_name().to_string_lossy()).ok().filter(|other| self.plain(other).is_some());
             first_error = first_error.and(match other {
-                Some(other) => update_hosts(&self.layer_dir(&self.task_of(&other)).join("hosts"), id, address),
+                Some(other) => update_hosts(&self.hosts_file(&self.task_of(&other)), id, address),
                 None => fs::remove_file(entry.path()),
             });
         }
@@ -70,20 +65,10 @@ impl Containers {
 }
 
 fn update_hosts(path: &Path, id: &TaskId, address: Ipv4Addr) -> io::Result<()> {
-    let mut hosts = Vec::new();
-    match File::open(path) {
-        // The container is stopped.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        file => file?.take(MAX_HOSTS_BYTES).read_to_end(&mut hosts)?,
-    };
-    if hosts.len() as u64 == MAX_HOSTS_BYTES {
-        return Ok(());
-    }
     let suffix = format!(" {id}");
     let updated = |line: &str| match line.split_once('\t') {
         Some((_, names)) if names.ends_with(&suffix) => format!("{address}\t{names}\n"),
         _ => format!("{line}\n"),
     };
-    // In place, because the file is mounted in the container.
-    fs::write(path, String::from_utf8_lossy(&hosts).lines().map(updated).collect::<String>())
+    etc::edit_hosts(path, |hosts| hosts.lines().map(updated).collect())
 }

@@ -1,6 +1,9 @@
 //! Generates a container's `/etc/hosts` as Docker does. No I/O.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr},
+};
 
 use roster_agent_network::NetworkEndpoint;
 use roster_model::spec::{ExtraHost, HostAddress, Names};
@@ -34,6 +37,17 @@ pub(super) fn service_entries(hostname: &str, names: &Names, endpoints: &[Networ
         entries.extend(own_names.iter().filter(is_new).map(|name| format!("{address}\t{name}\n")));
     }
     entries
+}
+
+/// Removes entries that [`service_entries`] has added. The first line of an address stays: it has the host name, which
+/// may equal the service's name.
+pub(super) fn without_service_entries(hosts: &str, entries: &[(Ipv4Addr, String)]) -> String {
+    let removed: Vec<String> = entries.iter().map(|(address, name)| format!("{address}\t{name}\n")).collect();
+    let mut addresses = BTreeSet::new();
+    let lines = hosts.split_inclusive('\n');
+    lines
+        .filter(|&line| addresses.insert(line.split('\t').next()) || !removed.iter().any(|entry| entry == line))
+        .collect()
 }
 
 /// The hosts file of a host-network container: the host's file, plus the container's host name if it is missing.
@@ -112,5 +126,14 @@ mod tests {
         assert_eq!(of_host("", &Names::default()), "127.0.1.1\tBox\n");
         let more = "127.0.0.1\thost.docker.internal\n192.0.2.7\tlegacy\n";
         assert_eq!(of_host("1.2.3.4 box", &names()), format!("1.2.3.4 box\n{more}"));
+    }
+
+    #[test]
+    fn removing_service_entries_keeps_the_host_name_and_the_containers_own_lines() {
+        let entries = ["db", "primary"].map(|name| (Ipv4Addr::new(10, 0, 0, 2), name.to_owned()));
+        assert_eq!(
+            without_service_entries("10.0.0.2\tdb\n10.0.0.2\tprimary\n10.0.0.2\tadded", &entries),
+            "10.0.0.2\tdb\n10.0.0.2\tadded"
+        );
     }
 }
