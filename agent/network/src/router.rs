@@ -115,6 +115,8 @@ struct Routing {
     joined: Joined,
     tunnel_error: Option<TunnelError>,
     missed: probe::Missed,
+    /// The hosts with containers that have not answered a probe since this host rotated its WireGuard key.
+    may_lack_key: BTreeSet<Ipv4Addr>,
     liveness: liveness::Liveness,
     /// Subnets that conflict with an address or route of this host and have already been logged.
     unrouted: BTreeSet<Subnet>,
@@ -191,7 +193,9 @@ impl Router {
             routing.directory.disable_ipv6();
         }
         routing.has_directory.send_replace(true);
-        self.keyring.use_next_key(&directory.remote_hosts).await?;
+        if self.keyring.use_next_key(&directory.remote_hosts).await? && directory.remote_hosts.encrypted {
+            routing.may_lack_key = directory.remote_hosts.ways.values().copied().collect_set();
+        }
         self.firewall.allow_tunnel_hosts(&directory.remote_hosts).await?;
         if directory.is_empty() && !self.config.router_directory().exists() {
             return Ok(());

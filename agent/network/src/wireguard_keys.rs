@@ -179,16 +179,17 @@ impl Keyring {
         Ok(())
     }
 
-    /// The second step of a key rotation, once the controller has distributed the next key.
-    pub(super) async fn use_next_key(&self, remote_hosts: &RemoteHosts) -> Result<(), NetworkError> {
+    /// The second step of a key rotation, once the controller has distributed the next key. Returns whether the key
+    /// has changed.
+    pub(super) async fn use_next_key(&self, remote_hosts: &RemoteHosts) -> Result<bool, NetworkError> {
         if !self.keys.lock().as_ref().is_some_and(|keys| keys.is_next_known(remote_hosts)) {
-            return Ok(());
+            return Ok(false);
         }
         tokio::time::sleep(HEAD_START).await;
         let advanced = self.keys.lock().as_mut().map_or(Ok(()), Keys::advance);
         advanced.map_err(NetworkError::file("renew", &self.path))?;
         info!("rotated this host's WireGuard key");
-        Ok(())
+        Ok(true)
     }
 }
 

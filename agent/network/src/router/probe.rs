@@ -46,7 +46,10 @@ impl Router {
             };
             // Hosts without containers have no tunnel yet.
             let with_containers: BTreeSet<&Ipv4Addr> = remote_hosts.ways.values().collect_set();
-            let expected = remote_hosts.hosts.iter().filter(|(ip, host)| !host.silent && with_containers.contains(ip));
+            // A host whose agent has stopped before it got the new key is Down, but its containers still run.
+            let expected = remote_hosts.hosts.iter().filter(|(ip, host)| {
+                (!host.silent || routing.may_lack_key.contains(*ip)) && with_containers.contains(ip)
+            });
             let hosts: BTreeMap<Ipv4Addr, NodeId> = expected.map(|(ip, host)| (*ip, host.node.clone())).collect_map();
             let failed = NetworkError::file("use the network namespace of", self.config.router_directory());
             (hosts, remote_hosts.port, router.netns.file.try_clone().map_err(failed)?, tunnel.index())
@@ -61,12 +64,24 @@ impl Router {
         let missed = hosts.keys().filter(|host| !answered.contains(host));
         routing.missed =
             missed.map(|host| (*host, routing.missed.get(host).map_or(1, |count| count + 1))).collect_map();
+        routing.may_lack_key.retain(|host| hosts.contains_key(host) && !answered.contains(host));
         let silent = routing.missed.iter().filter(|(_, count)| **count >= MAX_MISSED);
-        Ok(warning(silent.filter_map(|(host, _)| Some((host, hosts.get(host)?))), port))
+        Ok(warning(silent.filter_map(|(host, _)| Some((host, hosts.get(host)?))), port, &routing.may_lack_key))
     }
 }
 
-fn warning<'a>(silent: impl Iterator<Item = (&'a Ipv4Addr, &'a NodeId)>, port: u16) -> Option<String> {
+fn warning<'a>(
+    silent: impl Iterator<Item = (&'a Ipv4Addr, &'a NodeId)> + Clone,
+    port: u16,
+    may_lack_key: &BTreeSet<Ipv4Addr>,
+) -> Option<String> {
+    let remedy = match silent.clone().find(|(address, _)| may_lack_key.contains(*address)) {
+        Some((_, node)) => format!(
+            "This host has rotated its WireGuard key, which {node} gets only while its agent runs: start that agent \
+             if it is stopped. Otherwise, allow the port"
+        ),
+        None => "Allow it".to_owned(),
+    };
     let all: Vec<String> = silent.map(|(address, node)| format!("{node} ({address})")).collect();
     let named = all.iter().take(NAMED).cloned().collect::<Vec<_>>().join(", ");
     let others = match all.len().saturating_sub(NAMED) {
@@ -75,7 +90,7 @@ fn warning<'a>(silent: impl Iterator<Item = (&'a Ipv4Addr, &'a NodeId)>, port: u
     };
     (!all.is_empty()).then(|| {
         format!(
-            "containers on this host cannot reach those on {named}{others}: no response on UDP port {port}. Allow it in the firewalls \
+            "containers on this host cannot reach those on {named}{others}: no response on UDP port {port}. {remedy} in the firewalls \
              of both hosts, without a condition on the connection's state, or choose another with `rctl cluster set \
              overlay-port=N`. Hosts behind NAT need ROSTER_ADVERTISE"
         )
@@ -113,4 +128,17 @@ fn echo(netns: &File, tunnel: u32, hosts: &BTreeSet<Ipv4Addr>) -> io::Result<BTr
         }
     }
     Ok(answered)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_warning_names_a_host_that_may_have_missed_a_key_rotation() {
+        let (address, node) = (Ipv4Addr::new(192, 0, 2, 2), "vm2".parse().unwrap());
+        let text = |may_lack_key| warning([(&address, &node)].into_iter(), 7640, &may_lack_key).unwrap();
+        assert!(text(BTreeSet::new()).contains("no response on UDP port 7640. Allow it in the firewalls"));
+        assert!(text([address].into()).contains("WireGuard key, which vm2 gets only while its agent runs"));
+    }
 }
