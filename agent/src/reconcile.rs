@@ -52,7 +52,7 @@ use tokio::{
     time::Instant,
 };
 use tokio_util::sync::CancellationToken;
-use tracing::{Instrument, debug, error, info, info_span};
+use tracing::{Instrument, debug, error, info, info_span, warn};
 
 use self::{
     execute::execute,
@@ -472,6 +472,16 @@ impl<R: Runtime> Reconciler<R> {
     fn restart(&mut self, task: &TaskId, restarts: LocalRestarts) {
         let (Some(local), Some(upkeep)) = (self.tasks.get_mut(task), self.upkeep.get_mut(task)) else { return };
         info!(%task, failures = restarts.failures, "restarting the container, because there is no leader");
+        if let Some(assignment) = self.current.set.as_ref().and_then(|set| set.tasks.get(task))
+            && let Some(leader_lost) = *self.parts.leader_lost.borrow()
+            && restart::may_share_addresses(assignment, &local.facts, leader_lost)
+        {
+            warn!(
+                %task,
+                "the leader may have received the container's exit; if it has replaced the replica on another node, \
+                 both containers may have the same address until this host reaches a leader"
+            );
+        }
         if let Err(error) = self.parts.journal.restarted(task, &restarts) {
             error!("{}; {task} is stopped if the agent restarts", Chain(&error));
         }

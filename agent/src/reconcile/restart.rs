@@ -32,7 +32,7 @@ pub fn decide(
     // A reboot leaves no exited container. The host may have been off for so long that its tasks run elsewhere.
     let has_exited = matches!(phase, Some(Phase::Ended(_))) && cause != Cause::Unattended || facts.is_restarting;
     // A leader that has received the outcome may have started the singleton elsewhere.
-    let may_run_twice = spec.is_leased() || spec.singleton && facts.settled.is_none_or(|at| at < leader_lost);
+    let may_run_twice = spec.is_leased() || spec.singleton && may_have_reported_exit(facts, leader_lost);
     let is_wanted =
         assignment.desired == Desired::Run && policy.condition.restarts(outcome.state == TaskState::Complete);
     if !has_exited || may_run_twice || !is_wanted || assignment.paused || facts.acknowledged {
@@ -52,6 +52,19 @@ pub fn decide(
     let due = facts.settled.unwrap_or(leader_lost).plus(delay).max(leader_lost.plus(LEADER_TIMEOUT));
     let restarts = LocalRestarts { count: count.saturating_add(1), failures, at: now, cause };
     (!policy.gives_up_after(failures)).then_some((due, restarts))
+}
+
+/// Whether a replacement on another node may have the addresses of a task that is about to restart: a leader may have
+/// received its exit, and a replica with its own data passes its addresses on. The restart happens anyway, because
+/// the exit has usually reached no leader, and most such replicas cannot leave their node.
+pub fn may_share_addresses(assignment: &Assignment, facts: &Facts, leader_lost: BootTime) -> bool {
+    let spec = &assignment.spec;
+    let has_data = spec.writable_volumes().next().is_some() || spec.writable_sources().next().is_some();
+    has_data && !assignment.addresses.is_empty() && may_have_reported_exit(facts, leader_lost)
+}
+
+fn may_have_reported_exit(facts: &Facts, leader_lost: BootTime) -> bool {
+    facts.settled.is_none_or(|at| at < leader_lost)
 }
 
 /// How long the container was up, if at all: with a healthcheck, only while its probes passed.

@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use roster_agent_containers::{Ended, Exit};
-use roster_model::spec::{RestartCondition, RestartPolicy};
+use roster_model::spec::{Mount, RestartCondition, RestartPolicy};
 
 use super::*;
 use crate::{reconcile::local::ended_status, tests::restartable};
@@ -82,4 +82,17 @@ fn a_singleton_restarts_only_if_it_cannot_have_been_replaced() {
         restart(CRASH, change).is_some()
     };
     assert_eq!([restarts(true, 51), restarts(true, 49), restarts(false, 51)], [true, false, false]);
+}
+
+#[test]
+fn an_address_may_be_shared_if_the_leader_may_know_that_a_replica_with_data_has_exited() {
+    let may_share = |has_volume: bool, exit| {
+        let (mut assignment, mut local) = (restartable("a"), Local::default());
+        assignment.addresses.insert("front".parse().unwrap(), [10, 192, 0, 2].into());
+        let volume = Mount::volume(Some("data".parse().unwrap()), "/data".into());
+        Arc::make_mut(&mut assignment.spec).mounts.extend(has_volume.then_some(volume));
+        local.facts.settled = Some(at(exit));
+        may_share_addresses(&assignment, &local.facts, at(50))
+    };
+    assert_eq!([may_share(true, 49), may_share(true, 51), may_share(false, 49)], [true, false, false]);
 }
