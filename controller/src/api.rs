@@ -42,7 +42,7 @@ use std::{collections::BTreeSet, future::Future, ops::RangeInclusive, sync::Arc,
 
 use roster_controller_core::{
     plan::never_up,
-    protocol::SAFE_UPDATES,
+    protocol::{MISSED_TAGS, SAFE_UPDATES},
     state::{
         ClusterState, MAX_NODE_LABELS,
         command::{Command, Findings},
@@ -388,7 +388,7 @@ impl Control for Api {
     }
 
     async fn load_image(&self, request: Request<Streaming<wire::LoadImageRequest>>) -> Reply<wire::LoadImageResponse> {
-        let loaded = images::load(&self.cluster.read(), &self.broker, request.into_inner()).await?;
+        let loaded = images::load(&self.cluster, &self.broker, request.into_inner()).await?;
         images::architectures::note_new_image(&self.cluster, &self.broker).await;
         Ok(Response::new(wire::LoadImageResponse { images: loaded.images, problems: loaded.problems }))
     }
@@ -440,6 +440,7 @@ impl Control for Api {
             state_version: self.cluster.read().version.0,
             leader: leadership.leader.map_or(0, |leader| leader.0),
             term: leadership.term,
+            records_missed_tags: self.cluster.read().controllers_support(MISSED_TAGS),
         }))
     }
 }

@@ -15,6 +15,7 @@ mod leader;
 mod leaderless_session;
 mod lost_changes;
 mod measure;
+mod missed_tags;
 mod proposals;
 mod remote;
 mod route_acks;

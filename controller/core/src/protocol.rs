@@ -83,6 +83,9 @@ pub const SAFE_UPDATES: u32 = 7;
 /// The version that added the records of anonymous volumes, their `x-pin`, and `Command::SetNodeOverdue`.
 pub const WRITTEN_VOLUMES: u32 = 7;
 
+/// The version that added the record of the image tags that nodes have missed.
+pub const MISSED_TAGS: u32 = 7;
+
 /// The version since which every brake holds until all of its nodes are back.
 pub const LASTING_BRAKE: u32 = 7;
 

@@ -24,6 +24,7 @@ mod index;
 mod limits;
 mod lost_changes;
 mod machine;
+mod missed_tags;
 mod networks;
 mod ports;
 pub mod preparation;
@@ -85,6 +86,7 @@ pub use self::{
         MAX_TOTAL_REPLICAS, MAX_USERS, MAX_VOLUMES,
     },
     lost_changes::LostChanges,
+    missed_tags::{MissedTags, MissedTagsChange},
     networks::Network,
     ports::AUTOMATIC_PORTS,
     requests::{MAX_REQUEST_ID, REQUESTS_KEPT},
@@ -121,6 +123,7 @@ pub struct ClusterState {
     pub volume_moves: OrdMap<Version, Arc<VolumeMove>>,
     pub volume_copies: OrdMap<VolumeName, Arc<VolumeCopy>>,
     pub lost_changes: LostChanges,
+    pub missed_tags: OrdMap<NodeId, MissedTags>,
     /// Secrets and configs.
     pub files: OrdMap<FileId, Arc<StoredFile>>,
     /// The applied revisions of each stack.

@@ -65,7 +65,14 @@ impl Builds for Api {
             };
             let Some(result) = result else { return Ok(()) };
             let state = cluster.read();
-            let sharing = Sharing { state: &state, broker: &broker, reach, base: &result.base, refused: Vec::new() };
+            let sharing = Sharing {
+                cluster: &cluster,
+                state: &state,
+                broker: &broker,
+                reach,
+                base: &result.base,
+                refused: Vec::new(),
+            };
             let kind = share::kind(&state, node.as_str());
             let Shared { images, problems } = sharing.one(&kind, &result.image, order.names, Vec::new()).await;
             images::architectures::note_new_image(&cluster, &broker).await;

@@ -28,9 +28,12 @@ use self::{
     share::{Reach, Shared, Sharing},
 };
 use super::{filter::resolve_node, history::previous_images, validate::image_reference_allowed};
-use crate::dispatch::{
-    broker::{Answer, AskError, AskErrors, Broker, Part as Said, Upload},
-    not_cancelled,
+use crate::{
+    cluster::Cluster,
+    dispatch::{
+        broker::{Answer, AskError, AskErrors, Broker, Part as Said, Upload},
+        not_cancelled,
+    },
 };
 
 /// Maximum chunk size when forwarding an archive.
@@ -131,10 +134,11 @@ pub(super) fn partial_failure(errors: Vec<AskError>, done: &str, nodes: &[String
 
 /// Loads an image archive that the caller uploads.
 pub(super) async fn load(
-    state: &ClusterState,
+    cluster: &Cluster,
     broker: &Arc<Broker>,
     mut archive: Streaming<wire::LoadImageRequest>,
 ) -> Result<Shared, Status> {
+    let state = &*cluster.read();
     let Some(Part::Header(header)) = archive.message().await?.and_then(|first| first.part) else {
         return Err(Status::invalid_argument("the first message must name the nodes"));
     };
@@ -170,7 +174,7 @@ pub(super) async fn load(
     }
     let refused = nodes.into_iter().filter(|node| !share::has(&images, node)).collect();
     let loaded: BTreeSet<String> = images.iter().flat_map(|image| image.names.clone()).collect();
-    let mut shared = Sharing { state, broker, reach, base: "", refused }.all(images).await;
+    let mut shared = Sharing { cluster, state, broker, reach, base: "", refused }.all(images).await;
     // The nodes that had the image already report its earlier names too.
     shared.images.iter_mut().for_each(|image| image.names.retain(|name| loaded.contains(name)));
     shared.problems.extend(errors.iter().map(ToString::to_string));

@@ -50,8 +50,14 @@ impl Library for Api {
             (true, false) => {
                 let state = self.cluster.read();
                 let images = images.into_iter().map(|image| wire::ImageInfo { names: vec![name.clone()], ..image });
-                let sharing =
-                    Sharing { state: &state, broker: &self.broker, reach: Reach::Named, base: "", refused: Vec::new() };
+                let sharing = Sharing {
+                    cluster: &self.cluster,
+                    state: &state,
+                    broker: &self.broker,
+                    reach: Reach::Named,
+                    base: "",
+                    refused: Vec::new(),
+                };
                 let Shared { images, problems } = sharing.all(images.collect()).await;
                 Ok(Response::new(wire::TagImageResponse { images, problems }))
             }

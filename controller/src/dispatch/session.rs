@@ -342,6 +342,13 @@ async fn assign(
             return Err(Status::aborted("this node missed its heartbeats and counts as Down: connect again"));
         }
         seen = Some(now);
+        // Tags come before each set, whose containers may need them.
+        if let Some(tags) = state.missed_tags.get(&node.id)
+            && (previous.missed_tags.get(&node.id) != Some(tags)
+                || sent.as_ref().is_none_or(|set| set.generation != node.generation))
+        {
+            dispatcher.send_missed_tags(&node.id, tags).await?;
+        }
         if sent.as_ref().is_none_or(|it| {
             it.generation != node.generation
                 || state.has_new_restart_policies(&previous, it)

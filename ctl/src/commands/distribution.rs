@@ -9,6 +9,7 @@ use roster_model::{
     node::{Node, NodeState},
     report::ImageInfo,
 };
+use roster_proto::wire;
 
 use super::node_list;
 use crate::{
@@ -27,10 +28,12 @@ pub(super) async fn report_distribution(
     let nodes = node_list::listed(client).await?.nodes;
     let without = nodes.iter().filter(|node| !has_it.contains(&node.id));
     let (ready, away): (Vec<&Node>, Vec<&Node>) = without.partition(|node| node.state == NodeState::Ready);
+    let misses_tags =
+        !away.is_empty() && !client.version(wire::VersionRequest {}).await?.into_inner().records_missed_tags;
     if !ready.is_empty() {
         anstream::eprintln!("Other nodes fetch the image from there when they need it.");
     }
-    if !away.is_empty() {
+    if misses_tags {
         anstream::eprintln!("{BUSY}warning:{BUSY:#} {}", unreachable_warning(&away, images));
     }
     Ok(())
@@ -42,7 +45,7 @@ pub(super) fn warn_of(problems: &[String]) {
     problems.iter().for_each(|problem| _ = writeln!(anstream::stderr(), "{BUSY}warning:{BUSY:#} {problem}"));
 }
 
-/// The warning for unreachable nodes, which do not learn about the moved tags.
+/// The warning for unreachable nodes, which older controllers do not tell about the moved tags.
 fn unreachable_warning(away: &[&Node], images: &[ImageInfo]) -> String {
     let names: Vec<&str> = away.iter().map(|node| node.id.as_str()).collect();
     let (they, go, are) = if names.len() == 1 { ("it", "goes", "it is") } else { ("they", "go", "they are") };

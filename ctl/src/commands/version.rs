@@ -13,7 +13,7 @@ pub(super) async fn run(args: Version, options: &ConnectOptions) -> Result<Outco
     let mut versions = Versions { rctl: env!("CARGO_PKG_VERSION"), controller: None, leader: None };
     if !args.client {
         let answer = roster_client::control(options).await?.version(wire::VersionRequest {}).await?.into_inner();
-        let wire::VersionResponse { version, state_version, leader, term } = answer;
+        let wire::VersionResponse { version, state_version, leader, term, .. } = answer;
         versions.leader = find_leader(options, leader).await?;
         versions.controller = Some(Controller { version, state_version, leader, term });
     }

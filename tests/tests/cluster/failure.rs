@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use roster_tests::{
-    cluster::IMAGE,
     drive::Rctl,
     lab::{Daemon, cluster::TestCluster},
     processes::sleepers as processes_of,
@@ -32,13 +31,7 @@ fn tasks_of_a_host_that_loses_power_run_elsewhere() {
     let archive = cluster.image();
     let loaded = cluster.rctl(&["image", "load", &archive]);
     assert_eq!(loaded.stdout.lines().count(), 4, "all that are there have it: {}", loaded.stdout);
-    let id = cluster.ok(&["image", "inspect", IMAGE, "--format", "{{.Id}}"]);
-    let id = id.trim().trim_start_matches("sha256:")[..12].to_owned();
-    let warning = format!(
-        "warning: h5 could not be reached, so it goes on using any older image of that name. When it is Ready: \
-         rctl image tag {id} {IMAGE}:latest\n"
-    );
-    assert_eq!((loaded.code, loaded.stderr), (0, warning));
+    assert_eq!((loaded.code, loaded.stderr.as_str()), (0, ""));
 
     cluster.start("h5");
     cluster.until_nodes("Ready", &ALL);

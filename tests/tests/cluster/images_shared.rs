@@ -98,18 +98,16 @@ fn two_nodes_keep_an_image_and_all_run_what_its_name_means_now() {
     cluster.until_nodes("Down", &["h4"]);
     fs::write(directory.path().join("Dockerfile"), "FROM shop:1\nRUN echo second > /version\n").expect("ours");
     let built = cluster.rctl(&["build", "-t", "shop:1", &directory.path().to_string_lossy()]);
-    assert!(built.code == 0 && built.stderr.contains("warning: h4 could not be reached"), "{built:?}");
+    assert!(built.code == 0 && !built.stderr.contains("warning"), "{built:?}");
     let holding = holders(&cluster, "shop:1");
     assert_eq!(holding.values().map(Vec::len).collect::<Vec<_>>(), [2], "{holding:?}");
 
-    // A host that was down is updated by the command in the warning.
+    // A host that was down gets the tag before it starts a container.
     cluster.start("h4");
     cluster.until_nodes("Ready", &["h1", "h2", "h3", "h4"]);
-    assert_eq!(holders(&cluster, "shop:1").len(), 2);
-    let command = built.stderr.split_once("rctl image tag ").expect("a command").1;
-    let arguments: Vec<&str> = ["image", "tag"].into_iter().chain(command.split_whitespace()).collect();
-    cluster.ok(&arguments);
-    assert_eq!(holders(&cluster, "shop:1"), holding);
+    assert!(holders(&cluster, "shop:1").keys().eq(holding.keys()));
+    cluster.until_running(4);
+    assert_eq!(cluster.ok(&["exec", "web.h4", "cat", "/version"]), "second\n");
     cluster.ok(&["rm", "shop"]);
     cluster.apply(&everywhere("shop:1"));
     cluster.until_running(4);

@@ -17,8 +17,8 @@ use roster_model::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    Brake, ClusterState, Forgotten, History, LostChanges, Network, Pack, Security, Service, StoredFile, Volume,
-    VolumeCopy, VolumeMove, brake::Departed, command::Entry, controllers::ControllerInfo, index::Index,
+    Brake, ClusterState, Forgotten, History, LostChanges, MissedTags, Network, Pack, Security, Service, StoredFile,
+    Volume, VolumeCopy, VolumeMove, brake::Departed, command::Entry, controllers::ControllerInfo, index::Index,
     networks::Addresses, requests::Answered, settings::Settings, stable_addresses::Reservation, timeline::Timeline,
 };
 use crate::message_pack;
@@ -88,6 +88,8 @@ struct SnapshotRef<'a> {
     stable_addresses: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     address_reservations: Vec<&'a Reservation>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    missed_tags: Vec<(&'a NodeId, Vec<(&'a String, &'a String)>)>,
 }
 
 #[derive(Deserialize)]
@@ -139,6 +141,8 @@ struct Snapshot {
     stable_addresses: bool,
     #[serde(default)]
     address_reservations: Vec<Reservation>,
+    #[serde(default)]
+    missed_tags: Vec<(NodeId, Vec<(String, String)>)>,
 }
 
 impl ClusterState {
@@ -162,6 +166,7 @@ impl ClusterState {
             volumes: self.volumes.values().map(Arc::as_ref).collect(),
             abandoned: self.abandoned.iter().collect(),
             lost_changes: self.lost_changes,
+            missed_tags: self.missed_tags.iter().map(|(node, tags)| (node, tags.iter().collect())).collect(),
             volume_moves: self.volume_moves.values().map(Arc::as_ref).collect(),
             volume_copies: self.volume_copies.values().map(Arc::as_ref).collect(),
             stable_addresses: self.stable_addresses,
@@ -203,6 +208,11 @@ impl ClusterState {
             volumes: snapshot.volumes.into_iter().map(|volume| (volume.name.clone(), volume)).collect(),
             abandoned: snapshot.abandoned.into_iter().collect(),
             lost_changes: snapshot.lost_changes,
+            missed_tags: snapshot
+                .missed_tags
+                .into_iter()
+                .map(|(node, tags)| (node, MissedTags::from_iter(tags)))
+                .collect(),
             volume_moves: snapshot.volume_moves.into_iter().map(|moved| (moved.id, moved)).collect(),
             volume_copies: snapshot.volume_copies.into_iter().map(|copy| (copy.name.clone(), copy)).collect(),
             files: snapshot.files.into_iter().map(|file| (file.id.clone(), file)).collect(),

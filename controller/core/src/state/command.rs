@@ -444,6 +444,8 @@ pub struct Findings {
     /// The CPU architectures that images are for, by image reference.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub image_architectures: BTreeMap<String, Architectures>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub missed_tags: Vec<super::MissedTagsChange>,
     /// For an apply: the stack's services that have not come up with the specs that they have had until now.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub never_up: BTreeSet<ServiceName>,

@@ -14,8 +14,8 @@ use super::{
     settings::{is_default_pool, is_default_renewal},
 };
 use crate::protocol::{
-    ANONYMOUS_VOLUMES, COLD_START, DATA, FEATURES, IMAGE_ARCHITECTURES, JOURNALD, LATE_RENEWAL, LINKS, MOVES,
-    PAST_RUNS, PLAIN, PROBES, RESOURCE_CONDITIONS, SAFE_UPDATES, STABLE_ADDRESSES, SUBNET_POOL, WRITTEN_VOLUMES,
+    ANONYMOUS_VOLUMES, COLD_START, DATA, FEATURES, IMAGE_ARCHITECTURES, JOURNALD, LATE_RENEWAL, LINKS, MISSED_TAGS,
+    MOVES, PAST_RUNS, PLAIN, PROBES, RESOURCE_CONDITIONS, SAFE_UPDATES, STABLE_ADDRESSES, SUBNET_POOL, WRITTEN_VOLUMES,
     needed_for,
 };
 
@@ -95,6 +95,7 @@ impl ClusterState {
             (needs_plain, PLAIN),
             (self.services.values().any(|service| service.spec.log_limits.journald), JOURNALD),
             (needs_moves, MOVES),
+            (!self.missed_tags.is_empty(), MISSED_TAGS),
             (!is_default_pool(&self.settings.subnet_pool), SUBNET_POOL),
             (self.stable_addresses, STABLE_ADDRESSES),
             (needs_last_nodes, ANONYMOUS_VOLUMES),

@@ -48,7 +48,9 @@ pub(super) async fn commit(api: &Api, request: wire::CommitRequest) -> Result<Sh
     let (there, errors) = images::reported(answers);
     let Some(id) = there.first().map(|image| image.id.clone()) else { return Err(AskErrors(errors).into()) };
     let names = Some(name).filter(|name| !name.is_empty()).into_iter().collect();
-    Ok(Sharing { state, broker, reach, base: "", refused: Vec::new() }.one(&kind, &id, names, there).await)
+    Ok(Sharing { cluster: &api.cluster, state, broker, reach, base: "", refused: Vec::new() }
+        .one(&kind, &id, names, there)
+        .await)
 }
 
 fn pieces(archive: Answer) -> impl Stream<Item = Result<Bytes, Status>> {

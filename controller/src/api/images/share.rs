@@ -1,10 +1,10 @@
 //! Distribution of images that users load or build. A few nodes store them; the others fetch them when a task needs
 //! them, coordinated by [`crate::dispatch`].
 //!
-//! Guarantees: on every reachable node, the image's names then refer to this image or to nothing. Two nodes store it if
-//! there are two, so that one may fail. Failures are reported and roll nothing back. Nodes of another architecture are
-//! not touched: they have their own images under the same names. Not here: re-replication after node loss, which the
-//! leader does ([`crate::leader::images`]).
+//! Guarantees: on every reachable node, the image's names then refer to this image or to nothing, and on the others
+//! once they return. Two nodes store it if there are two, so that one may fail. Failures are reported and roll nothing
+//! back. Nodes of another architecture are not touched: they have their own images under the same names. Not here:
+//! re-replication after node loss, which the leader does ([`crate::leader::images`]).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,18 +13,29 @@ use std::{
 };
 
 use futures::future::join_all;
-use roster_controller_core::state::ClusterState;
+use roster_controller_core::{
+    protocol::MISSED_TAGS,
+    state::{
+        ClusterState, MissedTagsChange,
+        command::{Command, Findings},
+    },
+};
 use roster_model::{
     collect::CollectBTree,
     feature::Feature,
     id::NodeId,
     image::ImageName,
     node::{Availability, Node, NodeState},
+    spec::sent_files,
 };
 use roster_proto::wire::{self, request::Request};
+use roster_util::error::chain;
 
 use super::{Images, ask, copy};
-use crate::dispatch::broker::{AskError, Broker};
+use crate::{
+    cluster::Cluster,
+    dispatch::broker::{AskError, Broker},
+};
 
 /// Number of nodes that store an image which may not be in any registry.
 pub(crate) const COPIES: usize = 2;
@@ -55,6 +66,7 @@ pub(in crate::api) struct Shared {
 
 /// Propagates images that are new on some nodes to the other nodes.
 pub(in crate::api) struct Sharing<'a> {
+    pub(in crate::api) cluster: &'a Cluster,
     pub(in crate::api) state: &'a ClusterState,
     pub(in crate::api) broker: &'a Arc<Broker>,
     pub(in crate::api) reach: Reach,
@@ -87,11 +99,20 @@ impl Sharing<'_> {
         names.retain(|name| !name.contains('@'));
         let mut shared = Shared { images: there, problems: Vec::new() };
         let others: Vec<&Node> = ready(self.state, kind).filter(|node| !has(&shared.images, &node.id)).collect();
-        for message in join_all(others.iter().map(|node| self.learn(&node.id, id, &names))).await {
+        let mut reached: BTreeSet<&NodeId> = ready(self.state, kind).map(|node| &node.id).collect_set();
+        let messages = join_all(others.iter().map(|node| self.learn(&node.id, id, &names))).await;
+        for (node, message) in others.iter().zip(messages) {
             match message {
                 Ok(image) => shared.images.extend(image),
-                Err(error) => shared.problems.push(format!("{error} (it may still have another image of that name)")),
+                Err(error) => {
+                    reached.remove(&node.id);
+                    shared.problems.push(format!("{error} (it may still have another image of that name)"));
+                }
             }
+        }
+        // The tags of sent files never move.
+        for name in names.iter().filter(|name| !name.starts_with(sent_files::NAME_PREFIX)) {
+            shared.problems.extend(self.record_missed_tag(kind, id, name, &reached).await);
         }
         // An image without a name is only looked up, not copied.
         if !names.is_empty() {
@@ -99,6 +120,34 @@ impl Sharing<'_> {
         }
         shared.images.sort_by(|one, other| one.node.cmp(&other.node));
         shared
+    }
+
+    /// Records the tag for the nodes that were not `reached`. Returns a warning for each one that will not get it.
+    async fn record_missed_tag(&self, kind: &str, id: &str, name: &str, reached: &BTreeSet<&NodeId>) -> Vec<String> {
+        let (state, tag) = (self.cluster.read(), ImageName::split(name).familiar());
+        let alike = state.nodes.values().filter(|node| node.description.architecture == kind).map(|node| &node.id);
+        // An earlier record of the tag would move it back.
+        let missed: Vec<&NodeId> =
+            alike.filter(|node| !reached.contains(node) || state.missed_tag(node, &tag).is_some()).collect();
+        if missed.is_empty() || !state.controllers_support(MISSED_TAGS) {
+            return Vec::new();
+        }
+        let nodes =
+            missed.iter().copied().filter(|node| state.node_knows(node, Feature::SharedImages)).cloned().collect_set();
+        let missed_tags = vec![MissedTagsChange::Missed { nodes, tag: tag.clone(), image: id.to_owned() }];
+        let recorded =
+            self.cluster.change(Command::NoteFindings { found: Findings { missed_tags, ..Findings::default() } }).await;
+        if let Err(error) = recorded {
+            tracing::warn!(tag, error = chain(&error), "cannot record a tag for unreachable nodes");
+        }
+        let after = self.cluster.read();
+        let unrecorded =
+            missed.into_iter().filter(|node| !after.node_is_ready(node) && after.missed_tag(node, &tag) != Some(id));
+        unrecorded
+            .map(|node| {
+                format!("{node} keeps any older image of that name. When it is Ready: rctl image tag {id} {tag}")
+            })
+            .collect()
     }
 
     /// Points the names at the image on this node. Returns the image if the node has it.
@@ -208,10 +257,7 @@ fn is_called(image: &wire::ImageInfo, names: &[String]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use roster_controller_core::{
-        state::command::Command,
-        world::{World, node_id},
-    };
+    use roster_controller_core::world::{World, node_id};
     use roster_model::node::NodeDescription;
 
     use super::*;

@@ -17,6 +17,9 @@ impl Edit<'_> {
         if !found.image_architectures.is_empty() {
             self.note_architectures(&found.image_architectures);
         }
+        for change in &found.missed_tags {
+            self.changed |= self.state.change_missed_tags(change);
+        }
         for (id, directories) in &found.directories {
             let Some(service) = self.state.services.get(id) else { continue };
             let mut next = Service::clone(service);

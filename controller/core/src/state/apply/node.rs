@@ -244,6 +244,7 @@ impl Edit<'_> {
         }
         self.changed = true;
         self.state.nodes.remove(id);
+        self.state.missed_tags.remove(id);
         self.forget_drain_fault(id);
         self.forget_copies_on(id);
         self.emit_node(Action::Remove, id, || match data.is_empty() {
