@@ -24,7 +24,7 @@ mod live;
 mod objects;
 pub mod parse;
 mod request;
-mod request_line;
+pub mod request_line;
 mod response;
 mod routes;
 mod server;

@@ -68,8 +68,8 @@ impl AsyncWrite for QuoteEncoder {
 }
 
 /// The position in a sequence of HTTP/1 requests.
-#[derive(Default)]
-struct Framing {
+#[derive(Debug, Default)]
+pub struct Framing {
     /// The bytes of a body or a chunk that precede the next line.
     data_left: usize,
     state: State,
@@ -77,7 +77,7 @@ struct Framing {
     line: Vec<u8>,
 }
 
-#[derive(Clone, Copy, Default, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 enum State {
     #[default]
     RequestLine,
@@ -92,7 +92,8 @@ enum State {
 }
 
 impl Framing {
-    fn encode(&mut self, mut input: &[u8], output: &mut BytesMut) {
+    /// Appends the next bytes of the connection to `output`, with the quotes of request lines encoded.
+    pub fn encode(&mut self, mut input: &[u8], output: &mut BytesMut) {
         while self.state != State::Passthrough {
             let (data, rest) = input.split_at(self.data_left.min(input.len()));
             output.extend_from_slice(data);
