@@ -69,6 +69,8 @@ fn night(directory: &Path, while_down: impl FnOnce(&TestCluster)) -> (TestCluste
         cluster.configure(heartbeat::SETTING, heartbeat::DEFAULT);
         cluster.configure("ROSTER_USAGE_INTERVAL", "1s");
     });
+    // Otherwise a replica of web moves back to h3 whenever the crash loop takes long enough.
+    cluster.ok(&["cluster", "set", "rebalance=off"]);
     for (user, role) in [("ann", "operator"), ("bob", "viewer")] {
         cluster.ok(&["user", "add", user, "--role", role, "--out", &directory.join(user).to_string_lossy()]);
     }
