@@ -26,6 +26,8 @@ pub(super) struct View<'a> {
 }
 
 #[derive(Debug, PartialEq)]
+// The size does not matter: each value is carried out at once, and none is stored.
+#[allow(clippy::large_enum_variant)]
 pub(super) enum Move {
     Propose(Command),
     /// Raft configuration changes, applied atomically.
