@@ -38,7 +38,11 @@ async function memoryLeak() {
 async function crashLoop() {
   await follow(["First failure", "299 times"]);
   await see("checksum mismatch", ".log");
-  assert.equal(await page.locator(".log div").count(), 1);
+  await see("exited with code 2", ".log");
+  assert.deepEqual(await page.locator(".log div span").allTextContents(), [
+    "fatal: checksum mismatch in index",
+    "--- indexer.1 on h2: exited with code 2",
+  ]);
   await audit("night-first-failure");
   await follow("shop/indexer", "Logs");
   await see("checksum mismatch", ".log");
