@@ -18,8 +18,8 @@ use roster_tests::{
 };
 use roster_util::testing::skip;
 
-/// Debian's client, which can build with BuildKit without a plugin.
-const CLIENT: &str = "/usr/bin/docker";
+/// Debian's client, which can build with BuildKit without a plugin. `tests/tools.sh` unpacks it there.
+const CLIENT: &str = "target/tools/debian/usr/bin/docker";
 
 /// Number of bytes of a file to show in a difference.
 const SHOWN: usize = 40;
@@ -32,7 +32,8 @@ type Tree = BTreeMap<String, (u32, u64, u64, String, String)>;
 #[test]
 #[ignore = "needs root"]
 fn images_are_as_docker_builds_them() {
-    if !dockerd::is_installed() || !Path::new(CLIENT).exists() {
+    let client = repository().join(CLIENT);
+    if !dockerd::is_installed() || !client.exists() {
         return skip("needs Debian's docker.io");
     }
     let (cluster, docker) = (Cluster::start(), Dockerd::start().expect("dockerd"));
@@ -56,7 +57,8 @@ fn images_are_as_docker_builds_them() {
         let name = dockerfile.file_name().expect("a name").to_string_lossy().into_owned();
         let (dockerfile, context) = (dockerfile.to_string_lossy().into_owned(), context.to_string_lossy().into_owned());
         let build = ["build", "-q", "--network=none", "-t", "theirs", "-f", &dockerfile, &context];
-        let built = docker.command(CLIENT).env("DOCKER_BUILDKIT", "1").args(build).output().expect("docker");
+        let built =
+            docker.command(&client.to_string_lossy()).env("DOCKER_BUILDKIT", "1").args(build).output().expect("docker");
         assert!(built.status.success(), "{name}: {}", String::from_utf8_lossy(&built.stderr));
         cluster.ok(&["build", "-q", "-t", "ours", "-f", &dockerfile, &context]);
         let archive = file("ours.tar").to_string_lossy().into_owned();
