@@ -34,6 +34,7 @@ mod run;
 mod run_options;
 mod ssh;
 mod stages;
+mod step_output;
 mod tree;
 
 use std::{fs, io, path::PathBuf, sync::Arc, time::Duration};

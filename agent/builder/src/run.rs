@@ -41,7 +41,7 @@ use roster_util::disk_space;
 use tokio::{sync::mpsc, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
-use super::{Builder, error::BuildError, event, run_options::RunOptions};
+use super::{Builder, error::BuildError, event, run_options::RunOptions, step_output};
 
 /// `oom_score_adj` above that of every service, so that the OOM killer picks builds first.
 const OOM_SCORE: i32 = 900;
@@ -195,16 +195,8 @@ impl Builder {
         let query = LogQuery { follow: true, ..LogQuery::default() };
         let mut lines = std::pin::pin!(read_logs(source, query, stop.clone()));
         let printed = async {
-            while let Some(Ok(batch)) = lines.next().await {
-                let mut data = Vec::new();
-                for line in batch {
-                    if line.follows_gap {
-                        data.extend_from_slice(b"[roster: output was lost here, because it was read too slowly]\n");
-                    }
-                    data.extend_from_slice(&line.line);
-                    data.extend((!line.partial).then_some(b'\n'));
-                }
-                let output = wire::BuildOutput { id, data: data.into() };
+            while let Some(batch) = lines.next().await {
+                let output = wire::BuildOutput { id, data: step_output::render(batch).into() };
                 if events.send(event(wire::build_event::Event::Output(output))).await.is_err() {
                     break;
                 }
