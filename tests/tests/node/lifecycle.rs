@@ -101,6 +101,11 @@ fn apply_scale_update_remove() {
     }
     assert_eq!(pid(&idle(&cluster)), before);
 
+    // The output of `rctl config` omits that service, and still protects it.
+    let printed = cluster.spec(&cluster.ok(&["config", &disabled.to_string_lossy()]));
+    cluster.ok(&["apply", "--prune", &printed.to_string_lossy()]);
+    assert_eq!(pid(&idle(&cluster)), before);
+
     // A service that is missing from the file is shown, and removed only with --prune.
     let alone = cluster.spec(&web("environment: {MODE: two}\n    deploy: {replicas: 2}"));
     let shown = cluster.rctl(&["plan", &alone.to_string_lossy()]);
