@@ -81,6 +81,20 @@ fn a_download_shows_its_progress_and_then_works_offline() {
 
 #[test]
 #[ignore = "needs root"]
+fn an_apply_waits_for_a_download_that_exceeds_the_default_timeout() {
+    let (cluster, directory) = (Cluster::start(), directory_with(&[]));
+    write_image(&cluster, "head -c 16000000 /dev/urandom > /data", directory.path());
+    // The largest layer takes 320 s.
+    let registry = SlowRegistry { directory: directory.path().into(), bytes_per_second: 50e3, ..Default::default() };
+    Arc::new(registry).serve(&cluster.netns).expect("the port is free");
+
+    cluster.ok(&["apply", &cluster.spec(&spec()).to_string_lossy()]);
+    assert_eq!(cluster.ok(&["exec", "web", "stat", "-c%s", "/data"]), "16000000\n");
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
 fn an_image_that_does_not_fit_is_downloaded_again_only_with_more_space() {
     let (builder, directory) = (Cluster::start(), directory_with(&[]));
     // It compresses well, so that only unpacking shows its size.
