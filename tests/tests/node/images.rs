@@ -124,6 +124,16 @@ fn what_is_built_runs_and_only_what_changed_is_built_again() {
 
 #[test]
 #[ignore = "needs root"]
+fn silent_and_short_steps_get_no_note_of_missing_output() {
+    let cluster = Cluster::start();
+    let context = directory_with(&[("Dockerfile", "FROM roster-hello\nRUN true\nRUN echo result $((6 * 7))\n")]);
+    let output = built(&cluster, context.path(), &["-t", "short"]);
+    assert!(output.contains("result 42") && !output.contains("[roster:"), "{output}");
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_step_is_made_again_when_only_names_around_it_changed() {
     let cluster = Cluster::start();
     let directory = directory_with(&[("a/f", "same"), ("one", "1"), ("two", "2")]);
