@@ -1,5 +1,5 @@
 //! A subreaper for an exec process: reaps what the program leaves behind when it is killed. Otherwise that falls to the
-//! container's process 1, which often never reaps, until no new process can be created.
+//! container's process 1, which may never reap them, or take them for crashed children of its own.
 //!
 //! ```text
 //! maker
@@ -20,7 +20,10 @@ use std::{
 use nix::{
     fcntl::OFlag,
     libc,
-    sys::signal::{SigSet, SigmaskHow, sigprocmask},
+    sys::{
+        signal::{SigSet, SigmaskHow, sigprocmask},
+        wait::waitpid,
+    },
     unistd::{Pid, pipe2},
 };
 use oci_spec::runtime::Process;
@@ -77,6 +80,9 @@ pub(crate) fn part(
         sys::Forked::Parent { child, pidfd } => {
             drop(ready);
             let Err(error) = stay(shared, confinement, channel, child, pidfd, tell);
+            // The child exits now that `tell` is closed, and the container's process 1 must not inherit it. The first
+            // error is the one to report.
+            let _ = waitpid(Pid::from_raw(child as i32), None);
             channel.fail(error)
         }
     }

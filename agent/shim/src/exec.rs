@@ -1,10 +1,19 @@
 //! `roster-shim exec`: runs one command in a running container, with its identity and limits, and with a timeout.
 //!
-//! The command gets a child cgroup of the container's, so that everything it started is killed when it exits or times
-//! out. A reaper ensures that no zombies remain.
+//! The command gets a child cgroup of the container's, so that everything it started is killed when it exits, times
+//! out, or is cancelled. The agent cancels it by closing the report pipe, which also happens when the agent stops.
 
-use std::{ffi::OsString, os::fd::OwnedFd, time::Duration};
+use std::{
+    ffi::OsString,
+    io,
+    os::fd::{AsFd, OwnedFd},
+    time::Duration,
+};
 
+use nix::{
+    errno::Errno,
+    poll::{PollFd, PollFlags, PollTimeout, poll},
+};
 use oci_spec::runtime::Spec;
 use roster_runtime::{
     cgroup::CgroupDirs,
@@ -18,7 +27,8 @@ use roster_runtime::{
 
 use crate::{
     external_container,
-    process::{PROGRAM, kill, report},
+    process::{detach_from_agent, report},
+    program_group::ProgramGroup,
     record::BundleDir,
     report::ExecReport,
 };
@@ -29,6 +39,7 @@ pub(crate) fn exec(
     timeout: Duration,
     command: &[OsString],
 ) -> Result<(), StartError> {
+    detach_from_agent()?;
     if let Some(runtime) = bundle.foreign().step(|| "read which runtime created the container".to_owned())? {
         report(&external_container::exec(&runtime, bundle, timeout, command)?);
         return Ok(());
@@ -42,34 +53,27 @@ pub(crate) fn exec(
         process.set_args(Some(command.iter().map(|arg| arg.to_string_lossy().into_owned()).collect()));
     }
 
-    let name = format!("exec-{}", std::process::id());
-    let group = cgroup.child(&name).step(|| "create a cgroup for the command".to_owned())?;
+    let group = ProgramGroup::create(cgroup, &format!("exec-{}", std::process::id()))?;
     let result = run(&group, &container, &spec, timeout);
-    // Remove only the command's own directory: the others are the container's.
-    let removed = own(&group).remove().step(|| "remove the command's cgroup".to_owned());
+    let removed = group.cgroup().remove().step(|| "remove the command's cgroup".to_owned());
     let answer = result?;
     removed?;
     report(&answer);
     Ok(())
 }
 
-fn own(group: &CgroupDirs) -> CgroupDirs {
-    CgroupDirs(group.0[..1].to_vec())
-}
-
-fn run(group: &CgroupDirs, container: &OwnedFd, spec: &Spec, timeout: Duration) -> Result<ExecReport, StartError> {
+fn run(group: &ProgramGroup, container: &OwnedFd, spec: &Spec, timeout: Duration) -> Result<ExecReport, StartError> {
     let missing = || StartError::impossible("running a command in the container", "config.json has no process");
     let linux = spec.linux().as_ref();
-    let commands = group.child(PROGRAM).step(|| "create a cgroup for the command".to_owned())?;
     // Standard output is the agent's pipe for the command's output. The container must not get the report pipe.
     let output = || {
-        let output = std::os::fd::AsFd::as_fd(&std::io::stdout()).try_clone_to_owned();
+        let output = io::stdout().as_fd().try_clone_to_owned();
         output.step(|| "connect standard output".to_owned())
     };
     let entry = Entry {
         container,
         namespaces: Namespaces::of(spec)?.flags(),
-        cgroup_handles: commands.join_handles().step(|| "open the command's cgroup".to_owned())?,
+        cgroup_handles: group.program_handles()?,
         stdio: Stdio::Given {
             input: sys::open_null().step(|| "open /dev/null".to_owned())?.into(),
             out: output()?,
@@ -81,20 +85,31 @@ fn run(group: &CgroupDirs, container: &OwnedFd, spec: &Spec, timeout: Duration) 
         dies_with_maker: true,
         preserved: 0,
         toolbox: None,
-        reaper: Some(group.join_handles().step(|| "open the reaper's cgroup".to_owned())?),
+        reaper: Some(group.reaper_handles()?),
     };
     // SAFETY: the shim never starts a thread.
     let entered = unsafe { enter(entry) }?;
-    let ended = sys::wait_readable(&entered.pidfd, timeout).step(|| "wait for the command".to_owned())?;
-    if !ended {
-        // Kill it directly, because it may not have joined its cgroup yet.
-        kill(&entered.pidfd).step(|| "kill the command".to_owned())?;
-    }
-    own(&commands).kill().step(|| "kill what the command started".to_owned())?;
-    let status = entered.wait().step(|| "wait for the command".to_owned())?;
-    if !ended {
+    let has_exited = wait_for_exit(&entered.pidfd, timeout);
+    let status = group.kill(&entered)?;
+    if !has_exited.step(|| "wait for the command".to_owned())? {
         return Ok(ExecReport::TimedOut);
     }
     await_exec(&entered.channel, drop)?;
     Ok(ExecReport::Exited(status.shell_code()))
+}
+
+/// Returns false if the command is still running at the timeout, or when the agent closes the report pipe.
+fn wait_for_exit(command: &OwnedFd, timeout: Duration) -> io::Result<bool> {
+    let timeout = PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX);
+    let report_pipe = io::stderr();
+    // A pipe without a reader reports POLLERR, which need not be requested.
+    let mut polled =
+        [PollFd::new(command.as_fd(), PollFlags::POLLIN), PollFd::new(report_pipe.as_fd(), PollFlags::empty())];
+    loop {
+        match poll(&mut polled, timeout) {
+            Ok(_) => return Ok(polled[0].any() == Some(true)),
+            Err(Errno::EINTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
 }

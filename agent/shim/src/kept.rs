@@ -20,6 +20,7 @@ use roster_runtime::{
 
 use crate::{
     live::{Agent, serve, streams, take_over, watch},
+    process::kill,
     record::BundleDir,
 };
 
@@ -65,7 +66,13 @@ fn begin(agent: &Agent, bundle: &BundleDir, cgroup: &CgroupDirs) -> Result<Optio
             drop((process, cgroup_handles, stdio, toolbox));
             let init = i32::try_from(child).map_err(std::io::Error::other);
             let init = Pid::from_raw(init.step(|| "read a process id".to_owned())?);
-            watch(agent, &Entered { pid: child, pidfd, channel, reaper: None }, init, ours)
+            let entered = Entered { pid: child, pidfd, channel, reaper: None };
+            let ended = watch(agent, &entered, init, ours);
+            if let Ok(Some(_)) = ended {
+                return ended;
+            }
+            let killed = kill(&entered.pidfd).and_then(|()| entered.wait());
+            ended.and(killed.map(|_| None).step(|| "kill the program".to_owned()))
         }
     }
 }

@@ -36,6 +36,7 @@ mod live;
 mod log_file;
 pub mod log_format;
 mod process;
+mod program_group;
 pub mod record;
 pub mod report;
 mod run;

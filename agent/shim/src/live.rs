@@ -43,7 +43,8 @@ use roster_runtime::{
 };
 
 use crate::{
-    process::{self, PROGRAM},
+    process,
+    program_group::ProgramGroup,
     record::BundleDir,
     report::{DETACH, LiveReport, Order},
 };
@@ -60,6 +61,9 @@ const DISCARD_BUFFER: usize = 16 * 1024;
 const TERM: &str = "TERM=xterm";
 /// Timeout for moving leftover processes to the container's own cgroup.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the reaper stays after a program that may have been interrupted. The signal also went to the program's
+/// children, and the container's process 1 must not inherit them while they exit.
+const INTERRUPT_GRACE: Duration = Duration::from_secs(2);
 
 pub(crate) fn live(bundle: &BundleDir, cgroup: &CgroupDirs, group: &str) -> Result<(), StartError> {
     serve(|agent| begin(agent, bundle, cgroup, group))
@@ -87,16 +91,14 @@ fn begin(agent: &Agent, bundle: &BundleDir, cgroup: &CgroupDirs, group: &str) ->
     let container = running.init.pidfd().step(|| "open the container's first process".to_owned())?.ok_or_else(gone)?;
     let mut spec = bundle.spec()?;
     take_over(&mut spec, &order)?;
-    let own = cgroup.child(group).step(|| "create a cgroup for the program".to_owned())?;
     let toolbox = order.tools.then(|| Toolbox::of_host(&bundle.rootfs())).transpose()?;
-    let result = run(agent, &own, &container, &spec, &order, toolbox);
-    // Only the program's own directory: the others are the container's.
-    let alone = CgroupDirs(own.0[..1].to_vec());
-    let left = match result {
-        Ok(Some(_)) => cgroup.beside(running.init.pid).and_then(|home| move_leftovers(&alone, &home)),
-        _ => alone.kill(),
+    let group = ProgramGroup::create(cgroup, group)?;
+    let result = run(agent, &group, &container, &spec, &order, toolbox);
+    let moved = match result {
+        Ok(Some(_)) => cgroup.beside(running.init.pid).and_then(|home| move_leftovers(&group.cgroup(), &home)),
+        _ => Ok(()),
     };
-    let cleared = left.and_then(|()| alone.remove()).step(|| "clear the program's cgroup".to_owned());
+    let cleared = moved.and_then(|()| group.cgroup().remove()).step(|| "clear the program's cgroup".to_owned());
     let code = result?;
     cleared.map(|()| code)
 }
@@ -161,7 +163,7 @@ fn environment(process: &Process, order: &Order) -> Vec<String> {
 
 fn run(
     agent: &Agent,
-    group: &CgroupDirs,
+    group: &ProgramGroup,
     container: &OwnedFd,
     spec: &Spec,
     order: &Order,
@@ -170,11 +172,10 @@ fn run(
     let linux = spec.linux().as_ref();
     let missing = || StartError::impossible("running a program in the container", "config.json has no process");
     let (stdio, ours) = streams(order)?;
-    let programs = group.child(PROGRAM).step(|| "create a cgroup for the program".to_owned())?;
     let entry = Entry {
         container,
         namespaces: Namespaces::of(spec)?.flags(),
-        cgroup_handles: programs.join_handles().step(|| "open the program's cgroup".to_owned())?,
+        cgroup_handles: group.program_handles()?,
         stdio,
         process: spec.process().as_ref().ok_or_else(missing)?,
         seccomp: linux.and_then(|linux| linux.seccomp().as_ref()),
@@ -182,22 +183,21 @@ fn run(
         dies_with_maker: true,
         preserved: 0,
         toolbox,
-        reaper: Some(group.join_handles().step(|| "open the reaper's cgroup".to_owned())?),
+        reaper: Some(group.reaper_handles()?),
     };
     // SAFETY: the shim never starts a thread.
     let entered = unsafe { enter(entry) }?;
     let leader = i32::try_from(entered.pid).map_err(io::Error::other).step(|| "read a process id".to_owned())?;
-    let ended = watch(agent, &entered, Pid::from_raw(-leader), ours)?;
-    if ended.is_none() {
-        // Kill all its processes before its reaper exits.
-        CgroupDirs(programs.0[..1].to_vec()).kill().step(|| "kill the program".to_owned())?;
-        entered.wait().step(|| "wait for the program".to_owned())?;
+    let ended = watch(agent, &entered, Pid::from_raw(-leader), ours);
+    if let Ok(Some(_)) = ended {
+        return ended;
     }
-    Ok(ended)
+    let killed = group.kill(&entered);
+    ended.and(killed.map(|_| None))
 }
 
 /// Runs until the program exits or the agent is gone. Forwards signals to `whom`. `ours` are the stream ends to send to
-/// the agent, unless there is a terminal.
+/// the agent, unless there is a terminal. Unless this returns an exit code, the caller kills and reaps the program.
 pub(crate) fn watch(
     agent: &Agent,
     entered: &Entered,
@@ -206,6 +206,7 @@ pub(crate) fn watch(
 ) -> Result<Option<i32>, StartError> {
     let Entered { pidfd, channel, .. } = entered;
     let (mut executing, mut reported) = (false, false);
+    let mut may_be_interrupted = false;
     loop {
         let mut polled = vec![PollFd::new(agent.socket.as_fd(), PollFlags::POLLIN)];
         // Always report that the program is running before reporting its exit, however briefly it ran.
@@ -219,29 +220,25 @@ pub(crate) fn watch(
         drop(polled);
         if spoke {
             match forward_signals(agent, whom).step(|| "forward a signal".to_owned())? {
-                AgentEvent::Signals => {}
+                AgentEvent::Signals => may_be_interrupted = true,
                 AgentEvent::Detached if reported => {
                     discard_output(pidfd, ours).step(|| "watch the program".to_owned())?;
-                    return leave(entered).map(Some);
+                    return leave(entered, may_be_interrupted).map(Some);
                 }
-                AgentEvent::Detached | AgentEvent::Gone => {
-                    // Kill it directly, because it may not have joined its cgroup yet.
-                    let _ = sys::pidfd_send_signal(pidfd, libc::SIGKILL);
-                    return Ok(None);
-                }
+                AgentEvent::Detached | AgentEvent::Gone => return Ok(None),
             }
         }
         match moved {
-            true if reported => return leave(entered).map(Some),
+            true if reported => return leave(entered, may_be_interrupted).map(Some),
             true => match channel.recv_message().step(|| "read from the program".to_owned())? {
-                Some(InitMessage::Terminal(master)) => ours = vec![master],
+                Some(InitMessage::Terminal(master)) => {
+                    ours = vec![master];
+                    // A terminal sends signals itself.
+                    may_be_interrupted = true;
+                }
                 Some(InitMessage::Executing) => executing = true,
                 Some(InitMessage::Warning(_)) => {}
-                Some(InitMessage::Failed(error)) => {
-                    // Reap it, or it would stay in the container as a zombie.
-                    entered.wait().step(|| "wait for the program".to_owned())?;
-                    return Err(error);
-                }
+                Some(InitMessage::Failed(error)) => return Err(error),
                 Some(other) => {
                     return Err(io::Error::other(format!("unexpected message {other:?}")))
                         .step(|| "read from it".to_owned());
@@ -260,7 +257,11 @@ pub(crate) fn watch(
     }
 }
 
-fn leave(entered: &Entered) -> Result<i32, StartError> {
+fn leave(entered: &Entered, may_be_interrupted: bool) -> Result<i32, StartError> {
+    if may_be_interrupted && let Some(reaper) = &entered.reaper {
+        // The reaper exits with its last child, so only background processes that keep running cause a delay.
+        sys::wait_readable(reaper, INTERRUPT_GRACE).step(|| "wait for the program's children".to_owned())?;
+    }
     Ok(entered.leave().step(|| "wait for the program".to_owned())?.shell_code())
 }
 

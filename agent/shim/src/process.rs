@@ -11,8 +11,6 @@ use roster_runtime::{
     sys,
 };
 
-/// The cgroup for a program and its descendants, below the cgroup of its reaper.
-pub(crate) const PROGRAM: &str = "program";
 /// Makes the shim nearly the OOM killer's last choice, because losing a shim loses its container.
 const OOM_SCORE: &str = "-998";
 

@@ -33,3 +33,4 @@ mod project;
 mod records;
 mod released_json;
 mod standalone;
+mod unknown_children;

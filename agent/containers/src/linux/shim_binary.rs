@@ -88,12 +88,13 @@ impl ShimBinary {
         Ok(LiveShim { socket })
     }
 
-    /// Runs a command in a container; the shim itself kills it at the timeout.
+    /// Runs a command in a container. The shim kills it at the timeout, or when the future is dropped, which closes the
+    /// report pipe. The shim itself is never killed, because the container's process 1 would inherit the command.
     pub(super) async fn exec(&self, call: &Call, timeout: Duration) -> Result<Probed, RuntimeError> {
         let mut command = self.command(call);
         command.stdout(Stdio::piped());
         let step = |error: io::Error| failed("run a command in the container".to_owned(), error);
-        let mut shim = tokio::process::Command::from(command).kill_on_drop(true).spawn().map_err(step)?;
+        let mut shim = tokio::process::Command::from(command).spawn().map_err(step)?;
         let mut output = Tail::default();
         let (stdout, stderr) = (shim.stdout.take(), shim.stderr.take());
         let mut report = Vec::new();
