@@ -265,7 +265,8 @@ pub(crate) fn refuse_certificate(
         return Err(format!("the certificate of {subject} {problem}: check the clocks of both hosts; {remedy}"));
     }
     if is_removed(state, certificate) {
-        return Err(removed(&holder(subject.role, &subject.name)));
+        let holder = holder(subject.role, &subject.name);
+        return Err(if state.security.is_existing_user(&holder) { replaced(&subject.name) } else { removed(&holder) });
     }
     refuse_holder(state, subject.role, &subject.name)
 }
@@ -287,6 +288,13 @@ fn refuse_holder(state: &ClusterState, role: Role, name: &str) -> Result<(), Str
 fn is_removed(state: &ClusterState, certificate: &Certificate) -> bool {
     let holder = holder(certificate.subject.role, &certificate.subject.name);
     state.security.refuses(&holder, certificate.logical_time, &certificate.serial)
+}
+
+fn replaced(user: &str) -> String {
+    format!(
+        "this certificate of user {user} was replaced by a later `rctl user add`: use the new file, with `rctl context \
+         set NAME --from FILE`"
+    )
 }
 
 fn removed(holder: &Holder) -> String {

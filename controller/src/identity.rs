@@ -11,7 +11,7 @@ use roster_tls::{Identity, IdentityDir, IdentityError, TlsError, client_config, 
 use rustls::{ClientConfig, ServerConfig};
 use tokio::sync::watch;
 
-pub(crate) use self::issue::{IssueError, credentials, holder, new_authority, sign};
+pub(crate) use self::issue::{IssueError, credentials, holder, new_authority, sign, sign_after_revocation};
 
 /// The current identity and its TLS configurations. Clones share it; a swap applies to every later connection.
 #[derive(Clone)]

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use roster_controller_core::state::{ClusterState, Grant, Holder, Security, command::Command};
 use roster_model::{id::PeerId, time::Timestamp};
 use roster_proto::wire;
-use roster_tls::{Identity, KeyAndRequest, connect};
+use roster_tls::{Certificate, Identity, KeyAndRequest, Role, connect};
 use roster_util::error::chain;
 use roster_util::task::blocking;
 use tokio::{sync::watch, time::Instant};
@@ -46,6 +46,17 @@ enum RenewError {
     NoAddress(PeerId),
 }
 
+/// An admin who has replaced their own certificate still needs the response, which has the new one. New calls with the
+/// old certificate are refused at once.
+fn closing_delay(state: &ClusterState, certificate: &Certificate) -> Duration {
+    let subject = &certificate.subject;
+    if subject.role == Role::Admin && state.security.is_existing_user(&holder(subject.role, &subject.name)) {
+        Duration::from_secs(3)
+    } else {
+        Duration::ZERO
+    }
+}
+
 /// Runs the renewal loop. Never returns.
 pub(crate) async fn run_renewal(own: OwnIdentity, cluster: Cluster, connections: Connections) {
     let mut states = cluster.watch();
@@ -56,10 +67,15 @@ pub(crate) async fn run_renewal(own: OwnIdentity, cluster: Cluster, connections:
         let state = states.borrow_and_update().clone();
         let identity = own.identity();
         // Also without a change of the state, because a clock step can invalidate certificates.
-        connections.end_refused(|certificate, signer| {
-            signer.check(certificate.subject.role, &state, &identity.authorities).map_err(|error| error.to_string())?;
-            refuse_certificate(&state, certificate, cluster.now())
-        });
+        connections.end_refused(
+            |certificate, signer| {
+                signer
+                    .check(certificate.subject.role, &state, &identity.authorities)
+                    .map_err(|error| error.to_string())?;
+                refuse_certificate(&state, certificate, cluster.now())
+            },
+            |certificate| closing_delay(&state, certificate),
+        );
         if let Err(error) = adopt(&own, &state).await {
             tracing::error!(error = chain(&error), "cannot save the cluster's CAs");
         }

@@ -9,7 +9,7 @@ use roster_model::feature::Feature;
 /// Raise the upper bound when a message or command that older controllers do not know, or interpret differently, would
 /// break a guarantee. Keep the previous version for one release, to allow rolling upgrades; until every controller in
 /// the state supports the new version, propose nothing that needs it.
-pub const PROTOCOLS: RangeInclusive<u32> = 1..=7;
+pub const PROTOCOLS: RangeInclusive<u32> = 1..=8;
 
 /// The version that added most [`Feature`]s that specs use, `environment_unset`, and the stored
 /// history of updates.
@@ -100,6 +100,9 @@ pub const SIGNAL_EVENTS: u32 = 7;
 
 /// The version that added `Findings::without_ledger`.
 pub const LOST_LEDGERS: u32 = 7;
+
+/// The version that added `revokes_until` to `Command::PutUser`.
+pub const REPLACED_CERTIFICATES: u32 = 8;
 
 /// The version that a controller needs in order to store a spec with this feature.
 pub fn needed_for(feature: Feature) -> u32 {

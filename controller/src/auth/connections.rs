@@ -7,6 +7,7 @@
 use std::{
     collections::{BTreeMap, HashMap},
     sync::Arc,
+    time::Duration,
 };
 
 use parking_lot::Mutex;
@@ -45,14 +46,21 @@ struct Member {
     certificate: Arc<Certificate>,
     signer: Signer,
     ended: CancellationToken,
+    is_refused: bool,
 }
 
 impl Member {
-    fn end(&self, reason: &str) {
-        if !self.ended.is_cancelled() {
-            tracing::warn!(caller = %self.certificate.subject, reason, "closed a connection");
-            self.ended.cancel();
+    fn end(&mut self, reason: &str, delay: Duration) {
+        self.is_refused = true;
+        tracing::warn!(caller = %self.certificate.subject, reason, "closed a connection");
+        if delay.is_zero() {
+            return self.ended.cancel();
         }
+        let ended = self.ended.clone();
+        tokio::spawn(async move {
+            tokio::time::sleep(delay).await;
+            ended.cancel();
+        });
     }
 }
 
@@ -84,11 +92,15 @@ impl Connections {
         Place { open: self.open.clone(), number, ended }
     }
 
-    /// Closes the connections whose certificate is refused.
-    pub(crate) fn end_refused(&self, refused: impl Fn(&Certificate, Signer) -> Result<(), String>) {
-        for member in self.open.lock().members.values() {
+    /// Closes the connections whose certificate is refused, each after its `delay`.
+    pub(crate) fn end_refused(
+        &self,
+        refused: impl Fn(&Certificate, Signer) -> Result<(), String>,
+        delay: impl Fn(&Certificate) -> Duration,
+    ) {
+        for member in self.open.lock().members.values_mut().filter(|member| !member.is_refused) {
             if let Err(reason) = refused(&member.certificate, member.signer) {
-                member.end(&reason);
+                member.end(&reason, delay(&member.certificate));
             }
         }
     }
@@ -119,7 +131,8 @@ impl Place {
         }
         *held += 1;
         open.shaking.remove(&self.number);
-        let member = Member { certificate: certificate.clone(), signer: *signer, ended: self.ended.clone() };
+        let member =
+            Member { certificate: certificate.clone(), signer: *signer, ended: self.ended.clone(), is_refused: false };
         open.members.insert(self.number, member);
         Ok(())
     }

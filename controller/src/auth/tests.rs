@@ -125,7 +125,8 @@ fn revoked_or_expired_certificates_are_rejected() {
         logical_time: None,
         expires: now().plus(DAY),
     };
-    let add = |role, serial| Command::PutUser { name: "eve".to_owned(), role, grant: grant(serial) };
+    let add =
+        |role, serial| Command::PutUser { name: "eve".to_owned(), role, grant: grant(serial), revokes_until: None };
     let eve = member(Role::Admin, "eve");
     assert!(ask(&auth(vec![add(UserRole::Admin, "01")]), &eve, LIST, None).is_ok());
     let removed = auth(vec![add(UserRole::Admin, "01"), Command::RemoveUser { name: "eve".to_owned() }]);
@@ -176,8 +177,10 @@ fn member_connections_are_limited_per_subject() {
     assert_eq!(place().settle(Some(&(certificate(Role::Viewer, "ann"), signer(2)))), Ok(()));
     held.pop();
     assert_eq!(place().settle(Some(&(eve.clone(), signer(1)))), Ok(()));
-    connections
-        .end_refused(|certificate, _| if certificate.subject.name == "eve" { Err("gone".into()) } else { Ok(()) });
+    connections.end_refused(
+        |certificate, _| if certificate.subject.name == "eve" { Err("gone".into()) } else { Ok(()) },
+        |_| Duration::ZERO,
+    );
     assert!(held.iter().all(|place| place.ended.is_cancelled()));
 }
 
@@ -247,7 +250,10 @@ fn removing_a_ca_closes_its_connections() {
     stranger.settle(None).expect("there is room");
     let trust = |authorities: &[u8]| {
         let (state, own) = (state_with(authorities), [vec![2], vec![1]]);
-        connections.end_refused(|_, signer| signer.check(Role::Agent, &state, &own).map_err(|error| error.to_string()));
+        connections.end_refused(
+            |_, signer| signer.check(Role::Agent, &state, &own).map_err(|error| error.to_string()),
+            |_| Duration::ZERO,
+        );
     };
     trust(&[2, 1]);
     assert!(!old.ended.is_cancelled());
@@ -274,7 +280,7 @@ fn a_removal_that_the_other_controller_has_not_heard_of_counts() {
         logical_time: None,
         expires: now().plus(DAY),
     };
-    let add = Command::PutUser { name: "eve".to_owned(), role: UserRole::Viewer, grant };
+    let add = Command::PutUser { name: "eve".to_owned(), role: UserRole::Viewer, grant, revokes_until: None };
     let here = auth(vec![add.clone()]);
     let other = member(Role::Controller, "c2");
     assert!(ask(&here, &other, LIST, Some("viewer/eve")).is_ok());

@@ -43,13 +43,30 @@ pub(crate) fn sign(
     name: &str,
     lifetime: Duration,
 ) -> Result<Signed, IssueError> {
+    sign_after_revocation(state, request, role, name, lifetime, None)
+}
+
+/// Like [`sign`], for a certificate that stays valid when those up to the logical time `revoked_until` are revoked.
+pub(crate) fn sign_after_revocation(
+    state: &ClusterState,
+    request: &[u8],
+    role: Role,
+    name: &str,
+    lifetime: Duration,
+    revoked_until: Option<Timestamp>,
+) -> Result<Signed, IssueError> {
     let cluster = state.security.cluster.as_ref().ok_or(IssueError::NotInitialised)?;
     let authority = authority_of(state.security.signing().ok_or(IssueError::NotInitialised)?)?;
     let subject = Subject { cluster: cluster.to_string(), role, name: name.to_owned() };
     let now = SystemTime::now();
     let issued = Timestamp::from(now);
+    let earliest = match revoked_until {
+        // Certificates store whole seconds.
+        Some(until) => until.plus(Duration::from_secs(1)).max(issued),
+        None => issued,
+    };
     let logical_time =
-        Some(state.security.next_logical_time(&holder(role, name), issued)).filter(|_| state.supports_late_renewal());
+        state.supports_late_renewal().then(|| state.security.next_logical_time(&holder(role, name), earliest));
     let certificate = authority.sign_with_logical_time(request, &subject, lifetime, now, logical_time)?;
     let read = Certificate::read(&certificate)?;
     let grant = Grant {

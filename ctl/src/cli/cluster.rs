@@ -425,11 +425,11 @@ An admin can do everything. An operator can change stacks, containers and images
 but not remove them. A viewer has read-only access.
 
 Writes a key and a certificate to a file, for use with `rctl context set NAME --from FILE` or --credentials. Anyone \
-who has the file can act as that user. Adding the same user again replaces the earlier certificate.
+who has the file can act as that user. Adding the same user again revokes all earlier certificates.
 
 Examples:
   rctl user add ann --role operator --out ann.json
-  rctl user add root --role admin --save-as lab       for yourself, as the context lab")]
+  rctl user add ben --role admin --save-as lab        for yourself, as the context lab")]
     Add {
         /// The user's name, in lower case like a node name
         name: String,

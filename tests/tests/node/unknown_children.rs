@@ -99,7 +99,8 @@ fn process_1_inherits_no_cancelled_probe() {
     until_reaped(probe);
     assert!(!has_unknown_child(&cluster, "after a pause"));
 
-    for (request, end) in [("after SIGTERM", Cluster::stop_agent as fn(&mut _)), ("after SIGKILL", Cluster::kill_agent)] {
+    for (request, end) in [("after SIGTERM", Cluster::stop_agent as fn(&mut _)), ("after SIGKILL", Cluster::kill_agent)]
+    {
         let probe = until_started(&cluster, PROBE);
         end(&mut cluster);
         until_reaped(probe);
@@ -149,7 +150,8 @@ fn process_1_inherits_no_cancelled_exec() {
 #[ignore = "needs root"]
 fn process_1_inherits_no_cancelled_hook() {
     let mut cluster = Cluster::start();
-    let hook = "    post_start: [{command: [sh, -c, 'test -e /tmp/hooked || { touch /tmp/hooked; sleep 1004 | cat; }']}]\n";
+    let hook =
+        "    post_start: [{command: [sh, -c, 'test -e /tmp/hooked || { touch /tmp/hooked; sleep 1004 | cat; }']}]\n";
     cluster.ok(&["apply", "--detach", &cluster.spec(&format!("{SPEC}{hook}")).to_string_lossy()]);
     let program = until_started(&cluster, "sleep 1004");
     cluster.stop_agent();

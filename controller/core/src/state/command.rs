@@ -395,6 +395,10 @@ pub enum Command {
         name: String,
         role: UserRole,
         grant: Grant,
+        /// Revokes the user's certificates up to this logical time, and any later one that is recorded. The logical
+        /// time of `grant` is at least a second later.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        revokes_until: Option<Timestamp>,
     },
     RemoveUser {
         name: String,

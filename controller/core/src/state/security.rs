@@ -142,6 +142,11 @@ impl Security {
         self.revoked.contains_key(holder) && !self.grants.contains_key(holder)
     }
 
+    /// A revoked certificate of such a holder was replaced by a newer one.
+    pub fn is_existing_user(&self, holder: &Holder) -> bool {
+        matches!(holder, Holder::User(name) if self.users.contains_key(name))
+    }
+
     /// The time by which a new certificate is compared with revocations and with the holder's other certificates. It
     /// never goes back, even if the clock does.
     pub fn next_logical_time(&self, holder: &Holder, now: Timestamp) -> Timestamp {
@@ -153,7 +158,7 @@ impl Security {
 
     /// The time to record for a removal. It covers all of the holder's certificates, and is not earlier than any trusted
     /// CA, because the revocation would then be deleted while that CA is still trusted.
-    pub(super) fn revocation_time(&self, holder: &Holder, now: Timestamp) -> Timestamp {
+    pub fn revocation_time(&self, holder: &Holder, now: Timestamp) -> Timestamp {
         let authorities = self.authorities.iter().map(|authority| authority.since);
         authorities.fold(self.next_logical_time(holder, now), Timestamp::max)
     }

@@ -2,17 +2,20 @@
 
 use std::time::Duration;
 
-use roster_controller_core::state::{ClusterState, UserRole, command::Command};
-use roster_model::id::NodeId;
+use roster_controller_core::{
+    protocol::REPLACED_CERTIFICATES,
+    state::{ClusterState, Holder, UserRole, command::Command},
+};
+use roster_model::{id::NodeId, time::Timestamp};
 use roster_proto::wire;
 use roster_tls::Role;
 use tonic::{Request, Response, Status};
 
 use super::{ClusterApi, Reply};
 use crate::{
-    api::enroll::USER_LIFETIME,
+    api::{enroll::USER_LIFETIME, version_gate::all_know},
     forward::requester,
-    identity::{credentials, sign},
+    identity::{credentials, sign_after_revocation},
 };
 
 /// Reserved: the controllers use this name for the local root user.
@@ -20,7 +23,7 @@ const ROOT: &str = "root";
 const MAX_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 impl ClusterApi {
-    /// Adds a user. An existing user gets a new certificate and the requested role.
+    /// Adds a user. An existing user gets the requested role, and a certificate that replaces all earlier ones.
     pub(super) async fn put_user(&self, request: Request<wire::AddUserRequest>) -> Reply<wire::Credentials> {
         let requester = requester(&request)?;
         let wire::AddUserRequest { name, role, signing_request, lifetime } = request.into_inner();
@@ -49,9 +52,29 @@ impl ClusterApi {
             let reported = format!("a certificate is valid for {} days at most", MAX_LIFETIME.as_secs() / 86_400);
             return Err(Status::invalid_argument(reported));
         }
-        let signed = sign(&self.cluster.read(), &signing_request, certified, &name, lifetime)?;
-        self.cluster.change_for(requester, Command::PutUser { name, role, grant: signed.grant }).await?;
+        let state = self.cluster.read();
+        let revokes_until = self.revocation_of_earlier_certificates(&state, &name)?;
+        let signed = sign_after_revocation(&state, &signing_request, certified, &name, lifetime, revokes_until)?;
+        self.cluster.change_for(requester, Command::PutUser { name, role, grant: signed.grant, revokes_until }).await?;
         Ok(Response::new(credentials(&self.cluster.read(), signed.certificate, 0)))
+    }
+
+    /// `None` for a new user.
+    fn revocation_of_earlier_certificates(
+        &self,
+        state: &ClusterState,
+        name: &str,
+    ) -> Result<Option<Timestamp>, Status> {
+        if !state.security.users.contains_key(name) {
+            return Ok(None);
+        }
+        if let Err(status) = all_know(state, REPLACED_CERTIFICATES, "cannot replace a user's certificate") {
+            return Err(Status::failed_precondition(format!(
+                "{}; or run `rctl user rm {name}` first",
+                status.message()
+            )));
+        }
+        Ok(Some(state.security.revocation_time(&Holder::User(name.to_owned()), self.cluster.now())))
     }
 
     pub(super) fn users(&self, state: &ClusterState) -> wire::ListUsersResponse {

@@ -125,6 +125,30 @@ async fn hooks_are_refused_beside_a_controller_that_would_drop_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_user_is_not_added_again_beside_a_controller_that_would_keep_the_old_certificate() {
+    let c1 = Member::start("c1").await;
+    let founded = c1.init().await.expect("founded");
+    let old = Member::start_with("c2", speaks(1, 7)).await;
+    old.join(&founded.controller_token, false).await.expect("joined");
+    c1.until("its version to be known", |status| of(status, "c2").is_some_and(|one| one.protocol == 7)).await;
+
+    let mut client = wire::cluster_client::ClusterClient::new(c1.channel.clone());
+    let signing_request = roster_tls::KeyAndRequest::generate("ann").expect("a key").request_der.into();
+    let add = wire::AddUserRequest { name: "ann".to_owned(), role: "viewer".to_owned(), signing_request, lifetime: 0 };
+    client.add_user(add.clone()).await.expect("a new user is added");
+    let refused = client.add_user(add.clone()).await.expect_err("c2 is old");
+    assert!(
+        refused.message().contains("controller c2") && refused.message().contains("`rctl user rm ann`"),
+        "{refused}"
+    );
+    client.remove_user(wire::RemoveUserRequest { name: "ann".to_owned() }).await.expect("removed");
+    client.add_user(add).await.expect("added again");
+    for member in [c1, old] {
+        member.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn volumes_and_secrets_are_not_removed_beside_a_controller_that_lacks_them() {
     let c1 = Member::start("c1").await;
     let founded = c1.init().await.expect("founded");

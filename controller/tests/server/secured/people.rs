@@ -173,6 +173,50 @@ async fn a_removed_user_is_locked_out_at_once() {
 }
 
 #[tokio::test]
+async fn adding_a_user_again_revokes_all_earlier_certificates() {
+    let cluster = Secured::start().await;
+    let first = cluster.person("eve", "admin").await;
+    let renewed = renew(cluster.member(&first).await, &first).await.expect("renewed");
+    let open = [cluster.member(&first).await, cluster.member(&renewed).await];
+    let second = cluster.person("eve", "admin").await;
+    for (earlier, open) in [&first, &renewed].into_iter().zip(open) {
+        is_shut_out(&cluster, earlier, open).await;
+    }
+
+    // The new file may be on two machines, of which one renews its copy.
+    let copy = renew(cluster.member(&second).await, &second).await.expect("renewed");
+    for identity in [&second, &copy] {
+        list(cluster.member(identity).await).await.expect("it is valid");
+    }
+
+    let open = cluster.member(&second).await;
+    cluster.person("eve", "viewer").await;
+    let promoted = cluster.person("eve", "admin").await;
+    is_shut_out(&cluster, &second, open).await;
+    list(cluster.member(&promoted).await).await.expect("it is valid");
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn an_admin_receives_the_replacement_of_their_own_certificate() {
+    let cluster = Secured::start().await;
+    let mut ann = cluster.person("ann", "admin").await;
+    for _ in 0..10 {
+        let key = KeyAndRequest::generate("ann").expect("a key");
+        let signing_request = key.request_der.clone().into();
+        let add =
+            wire::AddUserRequest { name: "ann".to_owned(), role: "admin".to_owned(), signing_request, lifetime: 0 };
+        let old = cluster.member(&ann).await;
+        let credentials = ClusterClient::new(old.clone()).add_user(add).await.expect("the response").into_inner();
+        ann = Identity::assemble(key, credentials).expect("it fits");
+        let refused = list(old).await.expect_err("it was replaced");
+        assert!(refused.message().contains("was replaced by a later `rctl user add`"), "{refused}");
+    }
+    list(cluster.member(&ann).await).await.expect("the newest is valid");
+    cluster.stop().await;
+}
+
+#[tokio::test]
 async fn members_renew_and_stay_who_they_are() {
     let cluster = Secured::start().await;
     let agent = cluster.agent("vm1").await;

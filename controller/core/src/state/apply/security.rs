@@ -180,15 +180,27 @@ impl Edit<'_> {
         self.edit_security().grants = grants;
     }
 
-    pub(super) fn put_user(&mut self, name: &str, role: UserRole, grant: &Grant) -> Result<(), Refusal> {
+    pub(super) fn put_user(
+        &mut self,
+        name: &str,
+        role: UserRole,
+        grant: &Grant,
+        revokes_until: Option<Timestamp>,
+    ) -> Result<(), Refusal> {
         self.refuse_uninitialised()?;
         let before = self.state.security.users.get(name).cloned();
         if before.is_none() && self.state.security.users.len() >= MAX_USERS {
             return Err(Refusal::Limit(format!("{MAX_USERS} users are allowed: remove some first")));
         }
+        let holder = Holder::User(name.to_owned());
+        if let Some(until) = revokes_until {
+            // The user may have renewed a certificate since the leader chose the time.
+            let until = self.state.security.revocation_time(&holder, until);
+            self.revoke_until(holder.clone(), until)?;
+        }
         let created = before.as_ref().map_or(self.at, |before| before.created);
         let user = UserRecord { role, created, expires: grant.expires };
-        self.put_grant(&Holder::User(name.to_owned()), grant);
+        self.put_grant(&holder, grant);
         self.edit_security().users.insert(name.to_owned(), user);
         self.emit_cluster(if before.is_none() { Action::Create } else { Action::Update }, || match before {
             None => format!("user {name} is added as {role}"),
@@ -214,6 +226,10 @@ impl Edit<'_> {
             true => self.state.security.revocation_time(&holder, self.at),
             false => self.at,
         };
+        self.revoke_until(holder, at)
+    }
+
+    fn revoke_until(&mut self, holder: Holder, at: Timestamp) -> Result<(), Refusal> {
         if self.state.security.cluster.is_none() {
             return Ok(());
         }

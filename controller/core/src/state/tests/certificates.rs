@@ -1,8 +1,10 @@
 //! Revocations and the records of certificates, when the clock jumps.
 
 use roster_model::{id::Version, time::Timestamp};
+use serde::Serialize;
 
 use super::cluster::{controller, founded};
+use crate::protocol::{PROTOCOLS, REPLACED_CERTIFICATES};
 use crate::state::{
     AuthorityRecord, ClusterState, Grant, Holder, Secret, UserRole,
     command::{Command, Entry, Outcome},
@@ -32,7 +34,11 @@ fn issue(state: &mut ClusterState, today: u64, name: &str) -> Timestamp {
         expires: day(today + 90),
         logical_time: Some(time),
     };
-    apply_on(state, today, Command::PutUser { name: name.to_owned(), role: UserRole::Viewer, grant });
+    apply_on(
+        state,
+        today,
+        Command::PutUser { name: name.to_owned(), role: UserRole::Viewer, grant, revokes_until: None },
+    );
     time
 }
 
@@ -82,9 +88,44 @@ fn only_the_latest_certificate_confirms_its_request() {
     let mut state = founded();
     issue(&mut state, 1, "ann");
     let grant = Grant { serial: "2".to_owned(), request: [7; 32], ..state.security.grants[&ann()].clone() };
-    apply_on(&mut state, 2, Command::PutUser { name: "ann".to_owned(), role: UserRole::Viewer, grant });
+    apply_on(
+        &mut state,
+        2,
+        Command::PutUser { name: "ann".to_owned(), role: UserRole::Viewer, grant, revokes_until: None },
+    );
     for (serial, request) in [("1", [7; 32]), ("2", [0; 32])] {
         apply_on(&mut state, 3, Command::ConfirmGrant { holder: ann(), serial: serial.to_owned() });
         assert_eq!(state.security.grants[&ann()].request, request);
     }
+}
+
+#[test]
+fn a_replacement_also_revokes_a_certificate_that_was_renewed_meanwhile() {
+    let mut state = founded();
+    let first = issue(&mut state, 1, "ann");
+    let revokes_until = Some(state.security.revocation_time(&ann(), day(2)));
+    let renewed =
+        Grant { serial: "renewed".to_owned(), logical_time: Some(day(3)), ..state.security.grants[&ann()].clone() };
+    let grant = Grant { serial: "new".to_owned(), logical_time: Some(day(2)), ..renewed.clone() };
+    apply_on(&mut state, 3, Command::PutGrant { holder: ann(), grant: renewed });
+    apply_on(&mut state, 3, Command::PutUser { name: "ann".to_owned(), role: UserRole::Viewer, grant, revokes_until });
+    assert!(state.security.refuses(&ann(), first, "1") && state.security.refuses(&ann(), day(3), "renewed"));
+    assert!(!state.security.refuses(&ann(), day(2), "new"));
+    assert_eq!(*state.joinable_protocols(&PROTOCOLS).start(), REPLACED_CERTIFICATES);
+}
+
+#[test]
+fn a_user_that_an_earlier_release_added_again_keeps_both_certificates() {
+    #[derive(Serialize)]
+    enum ReleasedCommand<'a> {
+        PutUser { name: &'a str, role: UserRole, grant: &'a Grant },
+    }
+    let mut state = founded();
+    let first = issue(&mut state, 1, "ann");
+    let grant = Grant { serial: "2".to_owned(), logical_time: Some(day(2)), ..state.security.grants[&ann()].clone() };
+    let stored =
+        rmp_serde::to_vec_named(&ReleasedCommand::PutUser { name: "ann", role: UserRole::Viewer, grant: &grant });
+    apply_on(&mut state, 2, rmp_serde::from_slice(&stored.unwrap()).unwrap());
+    assert!(state.security.revoked.is_empty() && !state.security.refuses(&ann(), first, "1"));
+    assert_eq!(state.security.grants[&ann()], grant);
 }
