@@ -38,6 +38,7 @@ mod rollout;
 mod scale;
 mod secret;
 mod sent_files;
+mod service_builds;
 mod start_stop;
 mod system;
 mod token;

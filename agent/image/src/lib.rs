@@ -207,7 +207,7 @@ impl ImageStore {
                     Err(PeerMiss::Here(error)) => Err(error),
                 }
             };
-            store.fetch_if_it_may_fit(&wanted, fetch).await
+            store.shortages.fetch_if_it_may_fit(&store.staging_dir(), &wanted, fetch).await
         });
         self.brought(reference, found.await?).await
     }

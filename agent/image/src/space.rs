@@ -9,7 +9,7 @@ use std::{
 use parking_lot::Mutex;
 use roster_util::disk_space;
 
-use crate::{error::ImageError, store::Store};
+use crate::error::ImageError;
 
 /// Bytes unpacked between checks. Small files take up to eight times their size in the archive.
 const CHECK_BYTES: usize = 256 << 10;
@@ -62,16 +62,17 @@ struct Shortage {
     spare: u64,
 }
 
-impl Store {
-    /// Runs `fetch`, unless the image did not fit before and the disk has hardly more space now.
+impl Shortages {
+    /// Runs `fetch`, unless the image did not fit before and the disk of `directory` has hardly more space now.
     pub(super) async fn fetch_if_it_may_fit<T>(
         &self,
+        directory: &Path,
         reference: &str,
         fetch: impl Future<Output = Result<T, ImageError>>,
     ) -> Result<T, ImageError> {
-        let spare = spare(&self.staging_dir())?;
+        let spare = spare(directory)?;
         {
-            let mut shortages = self.shortages.0.lock();
+            let mut shortages = self.0.lock();
             shortages.retain(|_, earlier| spare < earlier.spare + MIN_GROWTH.max(earlier.spare / 10));
             if let Some(earlier) = shortages.get(reference) {
                 return Err(ImageError::NoSpace { needed: earlier.needed, spare });
@@ -79,7 +80,7 @@ impl Store {
         }
         let result = fetch.await;
         let Err(ImageError::NoSpace { needed, .. }) = result else { return result };
-        self.shortages.0.lock().insert(reference.to_owned(), Shortage { needed, spare });
+        self.0.lock().insert(reference.to_owned(), Shortage { needed, spare });
         Err(ImageError::NoSpace { needed, spare })
     }
 }

@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use roster_model::{
     id::{PeerId, Version},
-    machine::{Machine, Undecodable},
+    machine::Machine,
 };
 use tokio::{
     sync::{Semaphore, mpsc, oneshot, watch},

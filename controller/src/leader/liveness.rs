@@ -26,7 +26,8 @@ use roster_controller_core::{
 };
 use roster_model::{
     id::NodeId,
-    node::{ANONYMOUS_VOLUME_WAIT, Node, NodeState},
+    node::{Node, NodeState},
+    spec::ANONYMOUS_VOLUME_WAIT,
 };
 use roster_util::error::chain;
 use tokio::{sync::watch, time::Instant};

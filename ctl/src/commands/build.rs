@@ -3,20 +3,15 @@
 use std::{collections::BTreeMap, env, fs, path::Path};
 
 use roster_client::ConnectOptions;
-use roster_compose::{
-    Builds,
-    build_spec::{self, BuildSpec, Dockerfile, Named},
-};
-use roster_model::{
-    architecture::normalize,
-    id::ServiceName,
-    spec::{ExtraHost, KernelSettings, NetworkMode, StackSpec, Ulimit, naming, rules},
-};
+use roster_compose::build_spec::{self, BuildSpec, Dockerfile, Named};
+use roster_model::spec::{ExtraHost, KernelSettings, NetworkMode, Ulimit, naming, rules};
 
 use super::{
     apply::sources::Sources,
     distribution::{report_distribution, warn_of},
-    project, registry, write_out,
+    project, registry,
+    service_builds::{Choices, build_services},
+    write_out,
 };
 use crate::{
     build::{self, Screen, input},
@@ -28,79 +23,6 @@ use crate::{
 
 /// The controller's limit for all secrets of a build together.
 const MAX_SECRET_BYTES: usize = 1 << 20;
-
-/// Options of `rctl build` that apply on top of the Compose file.
-#[derive(Debug, Default)]
-pub(super) struct Choices {
-    pub(super) node: String,
-    pub(super) args: BTreeMap<String, String>,
-    pub(super) no_cache: bool,
-    pub(super) pull: bool,
-    /// Build only to learn the image id, without moving any tag.
-    pub(super) unnamed: bool,
-}
-
-/// Builds the images of a stack's services and pins their specs to the resulting ids, so that a service is replaced
-/// exactly when its image changed.
-pub(super) async fn services(
-    stack: &mut StackSpec,
-    builds: &Builds,
-    choices: &Choices,
-    quiet: bool,
-    connect_options: &ConnectOptions,
-) -> Result<(), Error> {
-    if builds.is_empty() {
-        return Ok(());
-    }
-    let mut client = roster_client::builds(connect_options).await?;
-    let refused = |_| Error::Refused("the builds of the services depend on each other in a cycle".to_owned());
-    let mut images: BTreeMap<&ServiceName, String> = BTreeMap::new();
-    for service in build_spec::in_order(builds).map_err(refused)? {
-        let mut recipe = builds[service].clone();
-        for named in recipe.contexts.values_mut() {
-            if let Named::Service(from) = named
-                && let Some(image) = images.get(from)
-            {
-                *named = Named::Image(image.clone());
-            }
-        }
-        // As in Docker Compose, the service's `platform` is also the one to build for.
-        let architecture = stack.services.get(service).and_then(|spec| spec.placement.architecture());
-        if let Some(architecture) = architecture.filter(|_| recipe.platform.is_empty()) {
-            recipe.platform = format!("linux/{}", normalize(architecture));
-        }
-        recipe.args.extend(choices.args.clone());
-        recipe.no_cache |= choices.no_cache;
-        recipe.pull |= choices.pull;
-        if choices.unnamed {
-            recipe.names.clear();
-        }
-        if !quiet {
-            anstream::eprintln!("Building {service}");
-        }
-        let built = build::build(
-            &mut client,
-            &recipe,
-            &choices.node,
-            stack.name.as_str(),
-            &GivenLogins::default(),
-            &mut Screen::new(quiet),
-        )
-        .await;
-        let built = built.map_err(|error| match error {
-            Error::Refused(words) => Error::Refused(format!("service {service}: {words}")),
-            error => error,
-        })?;
-        warn_of(&built.problems);
-        if let Some(spec) = stack.services.get_mut(service) {
-            let name = &spec.task.image;
-            let name = name.split_once('@').map_or(name.as_str(), |(name, _)| name);
-            spec.task.image = format!("{name}@{}", built.image);
-            images.insert(service, built.image);
-        }
-    }
-    Ok(())
-}
 
 /// Whether the options describe a build, which the Compose file does for a service.
 fn needs_directory(args: &Build) -> bool {
@@ -162,7 +84,7 @@ async fn of_file(args: &Build, names: &[String], connect_options: &ConnectOption
         pull: args.pull,
         unnamed: false,
     };
-    services(&mut loaded.stack, &loaded.builds, &choices, args.quiet, connect_options).await?;
+    build_services(&mut loaded.stack, &loaded.builds, &choices, args.quiet, connect_options).await?;
     for (service, recipe) in &loaded.builds {
         if let Some(spec) = loaded.stack.services.get(service) {
             write_out(&format!("built {}\n", spec.task.image))?;

@@ -11,8 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     id::{NetworkName, NodeId, VolumeName},
-    node::ANONYMOUS_VOLUME_WAIT,
-    spec::Protocol,
+    spec::{ANONYMOUS_VOLUME_WAIT, Protocol},
     subnet::Subnet,
     time::Timestamp,
     units::{Bytes, Cpus},

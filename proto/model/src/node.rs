@@ -1,6 +1,6 @@
 //! A host as the cluster sees it.
 
-use std::{collections::BTreeMap, fmt, net::Ipv4Addr, time::Duration};
+use std::{collections::BTreeMap, fmt, net::Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 
@@ -41,7 +41,7 @@ pub struct Node {
     /// A user has declared the host powered off, so nothing can be running there.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub off: bool,
-    /// It has been Down for [`ANONYMOUS_VOLUME_WAIT`] under one leader. Only the controllers know this.
+    /// It has been Down for [`crate::spec::ANONYMOUS_VOLUME_WAIT`] under one leader. Only the controllers know this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_overdue: bool,
     /// Recent CPU or memory utilization, in whole quarters; 0 if unknown. It is coarse so that it rarely changes:
@@ -49,9 +49,6 @@ pub struct Node {
     #[serde(default, skip_serializing_if = "is_idle")]
     pub busy: u8,
 }
-
-/// How long a replica waits for a Down node that has the data of its anonymous volumes.
-pub const ANONYMOUS_VOLUME_WAIT: Duration = Duration::from_secs(300);
 
 fn is_idle(busy: &u8) -> bool {
     *busy == 0

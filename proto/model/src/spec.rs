@@ -50,7 +50,7 @@ pub use self::{
     rights::{Device, IpcMode, PidMode, Rights, Seccomp},
     schedule::{Overlap, Schedule},
     storage::Storage,
-    volumes::{FileSystem, VolumeSpec, is_socket_name},
+    volumes::{ANONYMOUS_VOLUME_WAIT, FileSystem, VolumeSpec, is_socket_name},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -16,10 +16,9 @@ use roster_model::{id::ServiceName, report::ServiceView, spec::ServiceSpec};
 use crate::{
     cli::SpecFile,
     commands::{
-        self,
-        build::{self, Choices},
-        downloads, plain,
+        self, downloads, plain,
         sent_files::{SentFiles, exclude_data},
+        service_builds::{Choices, build_services},
     },
     error::Error,
     registry::find_login,
@@ -103,7 +102,7 @@ impl Sources {
         sent.pack(loaded)?;
         sent.report(loaded, quiet);
         let choices = Choices { unnamed: purpose == Purpose::Plan, ..Choices::default() };
-        build::services(&mut loaded.stack, &loaded.builds, &choices, quiet, options).await?;
+        build_services(&mut loaded.stack, &loaded.builds, &choices, quiet, options).await?;
         let shown = if quiet {
             Vec::new()
         } else {

@@ -17,7 +17,10 @@ use tonic::Code;
 
 use super::cells::{Cells, Combination};
 use crate::{
-    commands::{build, image_archive::hex},
+    commands::{
+        image_archive::hex,
+        service_builds::{Choices, build_services},
+    },
     error::Error,
     registry::find_login,
     render::{Format, notice},
@@ -33,7 +36,7 @@ pub(super) async fn resolve(
     let mut resolved: BTreeMap<String, (String, Option<String>)> = BTreeMap::new();
     let mut inputs = Vec::new();
     for Combination { cell, loaded, .. } in &mut cells.all {
-        build::services(&mut loaded.stack, &loaded.builds, &build::Choices::default(), true, options).await?;
+        build_services(&mut loaded.stack, &loaded.builds, &Choices::default(), true, options).await?;
         let written: Vec<String> = loaded.stack.services.values().map(|it| it.task.image.clone()).collect();
         if !written.iter().all(|image| resolved.contains_key(image)) {
             images::pin_file(client, loaded, Purpose::Apply, find_login, notice::print).await?;

@@ -3,12 +3,16 @@
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use serde::{Deserialize, Serialize};
 
 use super::{Mode, Mount, ServiceSpec, TaskSpec, UpdateOrder};
 use crate::id::{Slot, VolumeName};
+
+/// How long a replica waits for a Down node that has the data of its anonymous volumes.
+pub const ANONYMOUS_VOLUME_WAIT: Duration = Duration::from_secs(300);
 
 /// Network and cluster file systems, whose data every node can reach. Any other type counts as node-local.
 const REMOTE: [&str; 13] = [

@@ -5,8 +5,8 @@ use std::{collections::BTreeSet, path::Path, sync::Arc};
 use roster_model::{
     collect::CollectBTree,
     id::{NodeId, Slot, VolumeName},
-    node::ANONYMOUS_VOLUME_WAIT,
     report::{DirectoryPin, SlotAction, SlotPlan, VolumePin},
+    spec::ANONYMOUS_VOLUME_WAIT,
     spec::{Mode, Mount, StackSpec, Storage, UpdateOrder},
 };
 

@@ -1,8 +1,8 @@
 //! The dependencies between the workspace's crates, as `docs/contributing/architecture.md` describes them.
 
-use std::{collections::BTreeSet, fs, path::Path, process::Command};
+use std::collections::BTreeSet;
 
-use serde_json::Value;
+use crate::package::{Package, short};
 
 /// Each crate, and the crates of the workspace that its code may use, all without the prefix `roster-`. Every crate may
 /// use `util`, except those in `STANDALONE`.
@@ -59,46 +59,6 @@ const FORBIDDEN: &[(&str, &str)] = &[
     // No terminal, so that other front ends can use them.
     ("compose views client docker-api ui", "clap anstream anstyle terminal_size"),
 ];
-
-struct Package {
-    name: String,
-    metadata: Value,
-}
-
-impl Package {
-    fn all() -> Vec<Self> {
-        let mut cargo = Command::new(env!("CARGO"));
-        let output = cargo.args(["metadata", "--no-deps", "--offline", "--format-version=1"]).output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        let metadata: Value = serde_json::from_slice(&output.stdout).unwrap();
-        let package = |metadata: &Value| Self { name: short(&metadata["name"]), metadata: metadata.clone() };
-        metadata["packages"].as_array().unwrap().iter().map(package).collect()
-    }
-
-    fn dependencies(&self) -> impl Iterator<Item = &Value> {
-        self.metadata["dependencies"].as_array().unwrap().iter()
-    }
-
-    /// The text of all its Rust files.
-    fn source(&self) -> String {
-        fn read(directory: &Path, text: &mut String) {
-            for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
-                if path.is_dir() && !path.join("Cargo.toml").exists() {
-                    read(&path, text);
-                } else if path.extension().is_some_and(|extension| extension == "rs") {
-                    text.push_str(&fs::read_to_string(path).unwrap());
-                }
-            }
-        }
-        let mut text = String::new();
-        read(Path::new(self.metadata["manifest_path"].as_str().unwrap()).parent().unwrap(), &mut text);
-        text
-    }
-}
-
-fn short(name: &Value) -> String {
-    name.as_str().unwrap().trim_start_matches("roster-").to_owned()
-}
 
 fn lists(names: &str, name: &str) -> bool {
     names.split(' ').any(|listed| listed == name)
