@@ -46,6 +46,7 @@ use roster_model::{
 };
 use roster_shim::clock::BootTime;
 use roster_util::error::Chain;
+use roster_util::task::start_blocking;
 use tokio::{
     sync::{mpsc, watch},
     task::{AbortHandle, JoinSet},
@@ -333,10 +334,10 @@ impl<R: Runtime> Reconciler<R> {
         }
         self.writing = true;
         let (file, set) = (self.parts.set_file.clone(), set.clone());
-        self.work.spawn_blocking(move || {
+        self.work.spawn(start_blocking(move || {
             let result = file.write(&set);
             Event::Written { set, result }
-        });
+        }));
     }
 
     fn list(&mut self) {

@@ -6,12 +6,13 @@ use std::{
 };
 
 use nix::sys::termios::{LocalFlags, SetArg, Termios, tcgetattr, tcsetattr};
+use roster_util::task::blocking;
 
 pub(crate) async fn line(question: &str) -> io::Result<String> {
     io::stderr().write_all(question.as_bytes())?;
     // On another thread, so that a command that handles Ctrl-C can still do so.
-    let read = tokio::task::spawn_blocking(|| io::stdin().lines().next().transpose());
-    Ok(read.await??.unwrap_or_default())
+    let line = blocking(|| io::stdin().lines().next().transpose()).await?;
+    Ok(line.unwrap_or_default())
 }
 
 /// Reads the answer from the controlling terminal, because standard input may be data for the command.

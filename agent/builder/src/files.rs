@@ -10,7 +10,7 @@ use std::{
 use roster_agent_containers::linux::containers::kept::merged;
 use roster_agent_image::{BuiltLayer, Digest};
 use roster_dockerfile::{CopyStep, Ignore, Source};
-use roster_util::task::blocking;
+use roster_util::task::{blocking, blocking_in_place};
 use serde_json::json;
 
 use super::{
@@ -122,7 +122,7 @@ impl Build {
         if let Some(known) = self.building.known_content(key) {
             return Ok(Some(known));
         }
-        let found = tokio::task::block_in_place(|| {
+        let found = blocking_in_place(|| {
             let tree = files.open(work).map_err(BuildError::io("open the sources"))?;
             let paths: Vec<PathBuf> = sources(&tree, step)?.into_iter().map(|(path, _)| path).collect();
             content::digest(&tree, &paths, exclude, step.parents).map_err(BuildError::io("read the sources"))
@@ -133,7 +133,7 @@ impl Build {
 
     fn has_directory(&self, below: &[BuiltLayer], path: &str, work: &Path) -> Result<bool, BuildError> {
         let layers: Vec<PathBuf> = below.iter().rev().map(|layer| self.building.path(layer)).collect();
-        let found = tokio::task::block_in_place(|| {
+        let found = blocking_in_place(|| {
             Tree::of(merged(&with_empty(&layers, work)?, None, work)?).existing_directory(Path::new(path))
         });
         found.map(|found| found.is_some()).map_err(BuildError::file("look up", path))
@@ -288,7 +288,7 @@ fn test_sources(
     test: impl Fn(&Tree, &Path) -> Result<bool, BuildError>,
 ) -> Result<Vec<bool>, BuildError> {
     let Some(files) = files else { return Ok(Vec::new()) };
-    tokio::task::block_in_place(|| {
+    blocking_in_place(|| {
         let tree = files.open(work).map_err(BuildError::io("open the sources"))?;
         sources(&tree, step)?.iter().map(|(path, _)| test(&tree, path)).collect()
     })

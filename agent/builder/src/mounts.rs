@@ -11,6 +11,7 @@ use std::{
 use roster_agent_image::{BuiltLayer, Digest};
 use roster_dockerfile::{Ignore, MountKind, RunMount, RunStep, Source};
 use roster_model::{collect::CollectBTree, spec::NetworkMode};
+use roster_util::task::blocking_in_place;
 use serde_json::json;
 use tokio::sync::OwnedMutexGuard;
 
@@ -113,7 +114,7 @@ impl Build {
             return Ok(known);
         }
         let work = self.work_dir()?;
-        let found = tokio::task::block_in_place(|| {
+        let found = blocking_in_place(|| {
             let tree = files.open(&work)?;
             content::digest(&tree, &[PathBuf::from(&mount.source)], &Ignore::default(), false)
         });
@@ -177,7 +178,7 @@ impl Build {
         let files = self.files(&from).await?;
         let source = PathBuf::from(&mount.source);
         let cannot = &BuildError::file("mount", &mount.source);
-        tokio::task::block_in_place(|| {
+        blocking_in_place(|| {
             fs::create_dir(copy).map_err(cannot)?;
             let tree = files.open(copy).map_err(cannot)?;
             let found = tree.find(&source, true).map_err(|errno| cannot(errno.into()))?;

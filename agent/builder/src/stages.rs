@@ -18,11 +18,9 @@ use roster_agent_image::{Building, BuiltLayer, Digest, ImageError, host_platform
 use roster_dockerfile::{Action, Base, Graph, Named, Options, Platform, Problem, Settings, StageState, Step};
 use roster_model::collect::CollectBTree;
 use roster_proto::wire::{self, build_context::From as Origin, build_event::Event, build_question::Question};
+use roster_util::task::blocking_in_place;
 use serde_json::{Map, Value, json};
-use tokio::{
-    sync::{Mutex, OnceCell, mpsc},
-    task::block_in_place,
-};
+use tokio::sync::{Mutex, OnceCell, mpsc};
 
 use super::{
     Builder,
@@ -111,7 +109,7 @@ pub(super) async fn build(
     events: mpsc::Sender<wire::BuildEvent>,
 ) -> Result<(), ImageError> {
     let building = Arc::new(builder.images.building()?);
-    let output = match block_in_place(|| prepared(builder, building.clone(), order, events.clone())) {
+    let output = match blocking_in_place(|| prepared(builder, building.clone(), order, events.clone())) {
         Ok(build) => {
             let output = tokio::select! {
                 output = build.whole() => output,
@@ -220,7 +218,7 @@ impl Build {
         {
             return Ok(wire::BuildResult { image: id.to_string(), base: stage.base.clone() });
         }
-        let config = block_in_place(|| self.config(&stage, &settings))?;
+        let config = blocking_in_place(|| self.config(&stage, &settings))?;
         self.building.remember_content(key, Digest::of(&config));
         self.building.save_cache().await?;
         let id = self.building.finish(config, stage.layers.clone(), names).await?;
@@ -275,7 +273,7 @@ impl Build {
                 base: String::new(),
             }),
         };
-        let plan = block_in_place(|| self.graph.steps(index, base.state.clone()))?;
+        let plan = blocking_in_place(|| self.graph.steps(index, base.state.clone()))?;
         let (mut layers, mut history) = (base.layers.clone(), Vec::new());
         let count = plan.steps.iter().filter(|step| step.action != Action::None).count();
         let (count, mut number) = (u32::try_from(count).unwrap_or(u32::MAX), 0);

@@ -7,6 +7,7 @@ use std::{
 };
 
 use roster_model::{id::PeerId, machine::Machine};
+use roster_util::task::blocking;
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::{Instant, Interval, MissedTickBehavior},
@@ -95,9 +96,7 @@ pub(super) async fn run<M: Machine, D: Disk>(
         refuse(request, &end);
     }
     // Dropping the driver checkpoints the journal into sled, which blocks.
-    if let Err(panicked) = tokio::task::spawn_blocking(move || drop(driver)).await {
-        std::panic::resume_unwind(panicked.into_panic());
-    }
+    blocking(move || drop(driver)).await;
     result
 }
 

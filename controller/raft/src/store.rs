@@ -10,6 +10,7 @@ use roster_model::{
     id::{PeerId, Version},
     machine::Machine,
 };
+use roster_util::task::blocking;
 use tokio::{
     sync::{Semaphore, mpsc, oneshot, watch},
     task::JoinHandle,
@@ -92,9 +93,7 @@ impl<M: Machine> Store<M> {
         transport: impl Transport,
         shutdown: CancellationToken,
     ) -> Result<(Self, StoreTask), OpenError> {
-        let dir = config.dir.clone();
-        let opened = tokio::task::spawn_blocking(move || open_driver(&config, Box::new(transport))).await;
-        let driver = opened.map_err(|_| OpenError::Replay { dir, source: Arc::new(Fault::Ended) })??;
+        let driver = blocking(move || open_driver(&config, Box::new(transport))).await?;
         let (store, queues) = connect(&driver);
         let task = tokio::spawn(run(driver, queues, shutdown, store.ended.clone()));
         Ok((store, StoreTask(task)))
@@ -171,8 +170,7 @@ impl<M: Machine> Store<M> {
     pub async fn receive_snapshot(&self, message: &[u8], data: Bytes) -> Result<(), StepError> {
         let message = self.decode(message)?;
         // Decoding takes time proportional to the machine's size.
-        let received = tokio::task::spawn_blocking(move || Received::decode(data).map(Box::new));
-        let received = received.await.map_err(|panic| StepError::Undecodable(Undecodable::new(panic)))??;
+        let received = blocking(move || Received::decode(data).map(Box::new)).await?;
         let (done, installed) = oneshot::channel();
         self.arrive(Arrival::Snapshot { message, received, done }).await?;
         installed.await.map_err(|_| StepError::Ended)

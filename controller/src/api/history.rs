@@ -117,7 +117,7 @@ pub(super) fn previous_images(state: &ClusterState) -> Result<Vec<String>, Statu
 }
 
 pub(super) async fn previous_spec(state: Arc<ClusterState>, id: ServiceId) -> Reply<wire::PreviousSpecResponse> {
-    let found = tokio::task::spawn_blocking(move || {
+    blocking(move || {
         let service = state.services.get(&id).ok_or_else(|| Status::not_found(format!("there is no service {id}")))?;
         let undo_target = service.rollout.earlier.as_ref().map(|earlier| ServiceSpec::clone(&earlier.spec));
         let spec = match &service.rollout.earlier {
@@ -129,8 +129,8 @@ pub(super) async fn previous_spec(state: Arc<ClusterState>, id: ServiceId) -> Re
         let spec = spec.map(without_revisions);
         let is_undo_target = spec.is_some() && spec == undo_target.map(without_revisions);
         Ok(Response::new(wire::PreviousSpecResponse { spec: spec.map(Into::into), is_undo_target }))
-    });
-    found.await.map_err(|error| Status::internal(format!("reading the revisions failed: {error}")))?
+    })
+    .await
 }
 
 /// The service's spec in the newest revision in which it differs from the current one.

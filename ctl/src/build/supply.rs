@@ -12,8 +12,8 @@ use std::{
 use futures::FutureExt;
 use roster_proto::wire::{self, build_question::Question, build_request};
 use roster_util::chunks;
-use roster_util::task::blocking;
-use tokio::{sync::mpsc, task::JoinHandle};
+use roster_util::task::{Blocking, blocking, start_blocking};
+use tokio::sync::mpsc;
 
 use super::{
     context::{Context, Listing},
@@ -41,7 +41,7 @@ pub(super) struct Supply {
     scope: Arc<Scope>,
     wants: mpsc::UnboundedSender<wire::BuildWantsContext>,
     /// The task that sends the requested archives in order, until one cannot be read. `None` once it has finished.
-    sending: Option<JoinHandle<Result<(), Error>>>,
+    sending: Option<Blocking<Result<(), Error>>>,
     /// Bytes sent in the current transfer; 0 if there is none.
     sent: Arc<AtomicU64>,
 }
@@ -58,7 +58,7 @@ impl Supply {
         let (to, sent) = (requests.clone(), Arc::new(AtomicU64::new(0)));
         let scope = Arc::new(scope);
         let (counted, allowed) = (sent.clone(), scope.clone());
-        let sending = tokio::task::spawn_blocking(move || {
+        let sending = start_blocking(move || {
             while let Some(wants) = wanted.blocking_recv() {
                 match supplied(wants, &directories, &allowed, &to, &counted) {
                     // If the receiver is gone, the node reports the reason.
@@ -82,10 +82,8 @@ impl Supply {
         if let Some(sending) = &mut self.sending {
             let ended = sending.await;
             self.sending = None;
-            match ended {
-                Ok(Err(error)) => return error,
-                Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-                _ => {}
+            if let Err(error) = ended {
+                return error;
             }
         }
         std::future::pending().await

@@ -1,20 +1,53 @@
 //! Runs blocking work and competing attempts from async code.
 
-use std::{future::pending, panic::resume_unwind, time::Duration};
+use std::{
+    panic::resume_unwind,
+    pin::Pin,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
 
 use futures::{StreamExt, stream::FuturesUnordered};
-use tokio::time::sleep;
+use tokio::{task::JoinHandle, time::sleep};
 use tracing::Span;
 
 /// Runs `work` on a blocking thread, in the current tracing span. It starts when the future is first polled, and
 /// dropping the future does not stop it.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    start_blocking(work).await
+}
+
+/// Like [`blocking`], but starts at once, for work that runs beside its caller or whose result is not awaited.
+#[expect(clippy::disallowed_methods, reason = "all other code uses this function")]
+pub fn start_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Blocking<T> {
     let span = Span::current();
-    match tokio::task::spawn_blocking(move || span.in_scope(work)).await {
-        Ok(result) => result,
-        Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
-        // Only a runtime that shuts down cancels the work, and it drops this future next.
-        Err(_) => pending().await,
+    Blocking(Some(tokio::task::spawn_blocking(move || span.in_scope(work))))
+}
+
+/// Runs `work` on this thread, so that it can borrow. Other futures of the same task do not run meanwhile. Panics on a
+/// single-threaded runtime.
+#[expect(clippy::disallowed_methods, reason = "all other code uses this function")]
+pub fn blocking_in_place<T>(work: impl FnOnce() -> T) -> T {
+    tokio::task::block_in_place(work)
+}
+
+/// The result of work on a blocking thread. A panic of the work continues in the task that awaits this.
+#[derive(Debug)]
+pub struct Blocking<T>(Option<JoinHandle<T>>);
+
+impl<T> Future for Blocking<T> {
+    type Output = T;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
+        let Some(thread) = &mut self.0 else { return Poll::Pending };
+        let result = ready!(Pin::new(thread).poll(context));
+        self.0 = None;
+        match result {
+            Ok(value) => Poll::Ready(value),
+            Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
+            // Only a runtime that shuts down cancels the work, and it drops this future next.
+            Err(_) => Poll::Pending,
+        }
     }
 }
 
@@ -59,6 +92,19 @@ mod tests {
             })
         });
         (staggered(attempts).await, began.elapsed().as_secs())
+    }
+
+    #[tokio::test]
+    async fn started_work_runs_without_being_polled() {
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        drop(start_blocking(move || sender.send(7)));
+        assert_eq!(receiver.await, Ok(7));
+    }
+
+    #[tokio::test]
+    #[should_panic = "in the work"]
+    async fn a_panic_continues_in_the_caller() {
+        blocking(|| panic!("in the work")).await
     }
 
     #[tokio::test(start_paused = true)]

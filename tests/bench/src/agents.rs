@@ -32,6 +32,7 @@ use roster_tests::{
     lab::{Daemon, cluster::TestCluster},
     netns::Netns,
 };
+use roster_util::task::start_blocking;
 use tokio::{
     sync::mpsc,
     task::{AbortHandle, JoinSet},
@@ -237,7 +238,7 @@ pub fn measure(cluster: &TestCluster) -> Result<Figures, String> {
 
         let began = Instant::now();
         // On another thread, because rctl waits for the agents to describe the image, which they cannot.
-        agents.spawn_blocking(move || roster_tests::processes::run(&mut apply).map(drop));
+        agents.spawn(start_blocking(move || roster_tests::processes::run(&mut apply).map(drop)));
         until("all tasks to run", POLL_INTERVAL, &mut agents, || running.load(Ordering::Relaxed) == TASKS).await?;
         let placed = began.elapsed().as_secs_f64();
 

@@ -15,6 +15,7 @@ use roster_tests::{
     processes::run,
     ui::{Server, browse},
 };
+use roster_util::task::{blocking, start_blocking};
 use serde_json::{Value, json};
 use tokio::{sync::mpsc, task::JoinSet};
 use tonic::transport::Channel;
@@ -57,14 +58,13 @@ fn with_replicas(bench: &'static str, replicas: usize) -> Result<Vec<Row>, Strin
         }
         agents::until("the agents", POLL_INTERVAL, &mut agents, || cluster.nodes("Ready").len() == HOSTS).await?;
         // On another thread, because rctl waits for the agents to describe the image, which they cannot.
-        agents.spawn_blocking(move || run(&mut apply).map(drop));
+        agents.spawn(start_blocking(move || run(&mut apply).map(drop)));
         agents::until("the tasks", POLL_INTERVAL, &mut agents, || running.load(Ordering::Relaxed) == replicas).await?;
         let (seen, times) = mpsc::unbounded_channel();
         agents.spawn(report_new_replicas(channel, seen));
         // On another thread, so that the agents keep running.
         let (netns, variables) = (cluster.lab.operator().map_err(|it| it.to_string())?, cluster.lab.environment());
-        let browser = tokio::task::spawn_blocking(move || in_browser(&netns, &variables, bench, replicas, times));
-        browser.await.map_err(|error| error.to_string())?
+        blocking(move || in_browser(&netns, &variables, bench, replicas, times)).await
     });
     cluster.down();
     rows

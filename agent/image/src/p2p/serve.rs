@@ -17,6 +17,7 @@ use roster_proto::wire::{self, layers_answer::Answer, layers_request::Request};
 use roster_tls::{Role, accept, node_server_config};
 use roster_util::chunks;
 use roster_util::error::Chain;
+use roster_util::task::start_blocking;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
@@ -264,7 +265,7 @@ async fn send_layer<S: AsyncRead + AsyncWrite + Unpin>(
     layer: Layer,
 ) -> Result<(), TransferError> {
     let (outlet, mut pieces) = mpsc::channel(BUFFERED_CHUNKS);
-    let written = tokio::task::spawn_blocking(move || {
+    let written = start_blocking(move || {
         let heartbeat = || chunks::send(&outlet, Answer::Waiting(wire::layers_answer::Waiting {}));
         let mut out = chunks::writer(outlet.clone(), CHUNK_BYTES, Answer::Data);
         match layer {
@@ -276,7 +277,7 @@ async fn send_layer<S: AsyncRead + AsyncWrite + Unpin>(
     while let Some(piece) = pieces.recv().await {
         talk.send_message(&answer(piece)).await?;
     }
-    written.await.unwrap_or_else(|error| Err(io::Error::other(error)))?;
+    written.await?;
     talk.send_message(&answer(Answer::Done(wire::layers_answer::Done {}))).await
 }
 

@@ -253,8 +253,7 @@ async fn a_registry_on_loopback_may_change_to_tls_and_back() {
     // Shutting down a registry's runtime also closes its connections.
     let runtime = || tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let end = async |registry: tokio::runtime::Runtime| {
-        let ended = tokio::task::spawn_blocking(|| registry.shutdown_timeout(Duration::from_secs(20)));
-        ended.await.unwrap();
+        roster_util::task::blocking(|| registry.shutdown_timeout(Duration::from_secs(20))).await;
     };
     let first = runtime();
     let (reference, _) = first.spawn(script().serve()).await.unwrap();

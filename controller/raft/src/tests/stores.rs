@@ -64,7 +64,7 @@ async fn deliver(network: Network, mut queue: mpsc::Receiver<(Message, Option<Ar
             (None, None) => sender.report_unreachable(to),
             (receiver, Some(machine)) => {
                 tokio::spawn(async move {
-                    let data = tokio::task::spawn_blocking(move || machine.bytes()).await.unwrap();
+                    let data = roster_util::task::blocking(move || machine.bytes()).await;
                     let ok = match receiver {
                         Some(receiver) => receiver.receive_snapshot(&bytes, data).await.is_ok(),
                         None => false,

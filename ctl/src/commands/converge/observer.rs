@@ -4,10 +4,11 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
     io::{self, IsTerminal},
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use roster_client::{
     Client,
     converge::{Seen, stall::Stall},
@@ -86,7 +87,7 @@ impl Observer {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("nobody panics with the lock")
+        self.state.lock()
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {

@@ -2,7 +2,6 @@
 
 use std::{
     fs::File,
-    io,
     path::{self, Path, PathBuf},
 };
 
@@ -11,11 +10,11 @@ use roster_archive::{Root, Target, TreeError, pack, pack::means_contents, unpack
 use roster_client::Transport;
 use roster_model::live::INPUT_WINDOW;
 use roster_proto::wire::{self, live_client::LiveClient, live_input::Input, live_output::Output, live_work::Work};
+use roster_util::task::{Blocking, start_blocking};
 use roster_util::{chunks, error::chain};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     sync::{Semaphore, mpsc},
-    task::JoinHandle,
 };
 use tonic::Streaming;
 
@@ -75,10 +74,6 @@ fn tree_error(error: TreeError) -> Error {
     Error::Refused(chain(&error))
 }
 
-fn join_error(error: tokio::task::JoinError) -> Error {
-    Error::io("the copy failed", io::Error::other(error))
-}
-
 /// Streams the archive to standard output.
 async fn streamed(mut replies: Streaming<wire::LiveResponse>) -> Result<Outcome, Error> {
     let mut stdout = tokio::io::stdout();
@@ -122,7 +117,7 @@ async fn unpacked(mut replies: Streaming<wire::LiveResponse>, to: PathBuf, conte
     let (root, target) = place(&to, contents)?;
     let (pieces, mut archive) = mpsc::channel(QUEUED_CHUNKS);
     let archive = chunks::reader(move || chunks::receive(&mut archive));
-    let mut unpacking = tokio::task::spawn_blocking(move || unpack(&root, &target, archive));
+    let mut unpacking = start_blocking(move || unpack(&root, &target, archive));
     let mut received = Box::pin(async {
         loop {
             match next(&mut replies).await? {
@@ -137,7 +132,7 @@ async fn unpacked(mut replies: Streaming<wire::LiveResponse>, to: PathBuf, conte
         }
     });
     tokio::select! {
-        unpacked = &mut unpacking => match unpacked.map_err(join_error)? {
+        unpacked = &mut unpacking => match unpacked {
             // The archive is incomplete: prefer the remote side's error, which says why.
             Err(error @ (TreeError::Archive(_) | TreeError::BrokenOff(_))) => {
                 received.await?;
@@ -148,13 +143,13 @@ async fn unpacked(mut replies: Streaming<wire::LiveResponse>, to: PathBuf, conte
         },
         received = &mut received => {
             let exit = received?;
-            unpacking.await.map_err(join_error)?.map_err(tree_error)?;
+            unpacking.await.map_err(tree_error)?;
             Ok(done(&exit))
         }
     }
 }
 
-type Packed = (mpsc::Receiver<Bytes>, JoinHandle<Result<(), TreeError>>);
+type Packed = (mpsc::Receiver<Bytes>, Blocking<Result<(), TreeError>>);
 
 /// Starts archiving a local path, and returns the stream of chunks.
 fn packed(from: &Path, follow: bool) -> Result<Packed, Error> {
@@ -163,7 +158,7 @@ fn packed(from: &Path, follow: bool) -> Result<Packed, Error> {
     let whole = Root::whole(File::open("/").map_err(cannot)?);
     let absolute = path::absolute(from).map_err(cannot)?;
     let (pieces, archive) = mpsc::channel(QUEUED_CHUNKS);
-    let packing = tokio::task::spawn_blocking(move || {
+    let packing = start_blocking(move || {
         let left_out = pack(&whole, &absolute, follow, chunks::writer(pieces, CHUNK_BYTES as usize, |chunk| chunk))?;
         if let Some(words) = left_out.words() {
             anstream::eprintln!("{words}");
@@ -200,7 +195,7 @@ async fn sent(mut call: Call, mut packed: Option<Packed>) -> Result<Outcome, Err
         }
         if let Some((_, packing)) = &mut packed {
             // Do not signal the end after an error: a partial archive must not look complete.
-            packing.await.map_err(join_error)?.map_err(tree_error)?;
+            packing.await.map_err(tree_error)?;
         }
         say(&requests, Input::End(wire::LiveEnd {})).await;
         std::future::pending::<Result<std::convert::Infallible, Error>>().await

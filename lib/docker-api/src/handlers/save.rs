@@ -8,6 +8,7 @@ use std::{
 
 use futures::{FutureExt, TryFutureExt, TryStreamExt, future::BoxFuture};
 use roster_proto::wire;
+use roster_util::task::start_blocking;
 use serde_json::{Map, Value, json};
 use tokio_util::io::{ReaderStream, StreamReader, SyncIoBridge};
 
@@ -47,13 +48,13 @@ pub(crate) async fn save(name: Option<&str>, request: Request) -> Result<Respons
     let archives: Vec<_> = calls.into_iter().map(|(call, tags)| (reader(call), tags)).collect();
     let (output, input) = tokio::io::duplex(CHUNK);
     let input = BufWriter::with_capacity(CHUNK, SyncIoBridge::new(input));
-    let merged = tokio::task::spawn_blocking(move || merge(archives, input));
+    let merged = start_blocking(move || merge(archives, input));
     response::written(TAR, async move |body| {
         let mut chunks = ReaderStream::with_capacity(output, CHUNK);
         while let Some(chunk) = chunks.try_next().await.map_err(Error::internal)? {
             body.write(chunk).await;
         }
-        merged.await.map_err(Error::internal)?.map_err(Error::internal)
+        merged.await.map_err(Error::internal)
     })
 }
 

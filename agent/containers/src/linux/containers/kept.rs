@@ -33,6 +33,7 @@ use roster_shim::{
     Call, clock,
     record::{self, BundleDir},
 };
+use roster_util::task::start_blocking;
 use roster_util::{disk_space::has_room, task::blocking};
 use serde::{Deserialize, Serialize};
 
@@ -334,7 +335,7 @@ impl Drop for Cleared {
             }
         };
         match tokio::runtime::Handle::try_current() {
-            Ok(runtime) => drop(runtime.spawn_blocking(clear)),
+            Ok(_) => drop(start_blocking(clear)),
             Err(_) => clear(),
         }
     }

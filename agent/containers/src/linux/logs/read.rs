@@ -21,7 +21,7 @@ use nix::{
 };
 use roster_model::{id::TaskId, report::LogStream, time::Timestamp};
 use roster_shim::log_format::{MAX_LINE, ROTATED};
-use roster_util::task::blocking;
+use roster_util::task::{blocking, start_blocking};
 use tokio::{
     io::unix::AsyncFd,
     runtime::Handle,
@@ -236,9 +236,11 @@ struct Instance(Option<(AsyncFd<OwnedFd>, SemaphorePermit<'static>)>);
 impl Drop for Instance {
     /// Closes the instance on a blocking thread, because the kernel takes 10 ms or more to do so.
     fn drop(&mut self) {
-        if let (Some((events, permit)), Ok(runtime)) = (self.0.take(), Handle::try_current()) {
+        if let Some((events, permit)) = self.0.take()
+            && Handle::try_current().is_ok()
+        {
             let inotify = events.into_inner();
-            runtime.spawn_blocking(move || {
+            start_blocking(move || {
                 drop(inotify);
                 drop(permit);
             });
