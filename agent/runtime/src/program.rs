@@ -281,7 +281,8 @@ pub(crate) fn not_found(name: &str, path: &str) -> StartError {
 pub(crate) fn cannot_run(path: &Path, error: Errno) -> StartError {
     let reason = match error {
         Errno::EACCES => {
-            "permission denied: it is not executable, or its directory may not be entered (a shell calls this exit code 126)"
+            "permission denied: it is not executable, or its directory may not be entered (a shell calls this exit code \
+             126); correct that with `chmod +x`"
         }
         Errno::ENOENT if is_crlf_script(path) => "the script has Windows line endings (CRLF); save it with LF",
         Errno::ENOENT => "the file is there, but the interpreter or dynamic linker it names is not",

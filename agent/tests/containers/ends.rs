@@ -46,7 +46,7 @@ async fn what_cannot_start_says_why() {
     insta::assert_snapshot!(messages, @r#"
     running "nope" is impossible here: executable file not found in PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin: no such program there (a shell calls this exit code 127)
     running "/bin/nope" is impossible here: executable file not found: no such program there (a shell calls this exit code 127)
-    running "/plain" is impossible here: permission denied: it is not executable, or its directory may not be entered (a shell calls this exit code 126)
+    running "/plain" is impossible here: permission denied: it is not executable, or its directory may not be entered (a shell calls this exit code 126); correct that with `chmod +x`
     running "/script" is impossible here: the file is there, but the interpreter or dynamic linker it names is not
     running "/garbage" is impossible here: it is not an executable for this machine: exec format error (a shell calls this exit code 126)
     running as user "ghost" is impossible here: the container's /etc/passwd has no user "ghost"

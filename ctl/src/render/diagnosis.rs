@@ -32,9 +32,6 @@ pub fn next_step(service: &ServiceId, cause: &Cause) -> String {
         Cause::Exited { code: 0 } => {
             "If it is meant to run once, set `restart: \"no\"`. A server must stay in the foreground.".to_owned()
         }
-        Cause::NotRun { reason, .. } if reason.starts_with("permission denied") => {
-            "Make the file executable with `chmod +x`, and apply again.".to_owned()
-        }
         Cause::NotRun { .. } => "Check `command` and `entrypoint`, and the files that they name.".to_owned(),
         Cause::OomKilled { limit: Some(_) } => "Raise `mem_limit` or `deploy.resources.limits.memory`.".to_owned(),
         Cause::Unhealthy { .. } => {
