@@ -41,13 +41,13 @@ mod watch;
 use std::{collections::BTreeSet, future::Future, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use roster_controller_core::{
-    plan::never_up,
     protocol::{MISSED_TAGS, SAFE_UPDATES},
     state::{
         ClusterState, MAX_NODE_LABELS,
         command::{Command, Findings},
     },
 };
+use roster_controller_planner::never_up;
 use roster_model::{
     id::{NodeId, ServiceId, StackName, Version},
     spec::StackSpec,

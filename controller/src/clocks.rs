@@ -6,7 +6,8 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use roster_controller_core::{plan::Clock, state::ClusterState};
+use roster_controller_core::state::ClusterState;
+use roster_controller_planner::Clock;
 use roster_model::time::Timestamp;
 use tokio::sync::watch;
 

@@ -7,13 +7,11 @@ use std::{
     time::{Instant, SystemTime},
 };
 
-use roster_controller_core::{
-    plan::Clock,
-    state::{
-        ClusterState,
-        command::{Command, Entry, Outcome, Refusal},
-    },
+use roster_controller_core::state::{
+    ClusterState,
+    command::{Command, Entry, Outcome, Refusal},
 };
+use roster_controller_planner::Clock;
 use roster_controller_raft::{Leadership, MemberChange, MembersError, ProposeError, RaftStatus, ReadError, Store};
 use roster_model::{
     id::{PeerId, Version},

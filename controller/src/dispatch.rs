@@ -5,7 +5,7 @@
 //!
 //! Guarantees: a session's statuses apply only to the node named in its Hello; statuses are acknowledged in order and
 //! only once they are durable; the assignment set is sent in full first, then as a chain of diffs. Not here: deciding
-//! whether a node is alive ([`crate::leader::liveness`]) and what it should run ([`roster_controller_core::plan`]).
+//! whether a node is alive ([`crate::leader::liveness`]) and what it should run ([`roster_controller_planner`]).
 
 pub mod broker;
 mod duplicate;

@@ -2,7 +2,7 @@
 //!
 //! Level-triggered: a state change, a wake-up time from the last plan, or gaining leadership only wakes the loop, which
 //! then plans against the whole state. While a plan is being persisted, changes accumulate and the next pass sees them
-//! all. Nothing runs when idle. Not here: the decisions, which are in [`roster_controller_core::plan`].
+//! all. Nothing runs when idle. Not here: the decisions, which are in [`roster_controller_planner`].
 
 pub mod autoscale;
 pub(crate) mod backups;
@@ -27,14 +27,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use roster_controller_core::{
-    plan::PlanCache,
-    state::{
-        ClusterState,
-        command::{Change, Command, Refusal},
-        preparation::Preparation,
-    },
+use roster_controller_core::state::{
+    ClusterState,
+    command::{Change, Command, Refusal},
+    preparation::Preparation,
 };
+use roster_controller_planner::PlanCache;
 use roster_controller_raft::Leadership;
 use roster_util::{error::chain, task::blocking};
 use tokio::sync::watch;

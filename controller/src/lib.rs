@@ -1,6 +1,7 @@
 //! The controller daemon: serves the gRPC API, replicates the cluster state, and assigns tasks to the agents.
 //!
-//! The state machine and the planner are in `roster-controller-core`, and the Raft log is in `roster-controller-raft`.
+//! The state machine is in `roster-controller-core`, the planner in `roster-controller-planner`, and the Raft log in
+//! `roster-controller-raft`.
 //! This crate connects them to the network and the clock. [`run`] is the whole controller, so tests can start one in
 //! their own process, as `tests/server/harness.rs` does.
 //!

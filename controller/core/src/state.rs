@@ -6,7 +6,7 @@
 //! [`ClusterState::version`] and its request's id; a repeated request has no effect and gets the original outcome; task
 //! states only move forward; a node's generation increases exactly when its assignment set changes; equal states encode
 //! to equal bytes. Absent: clocks, randomness, files, and any decision about what to do next, which belongs to
-//! [`crate::plan`].
+//! `roster-controller-planner`.
 
 mod anonymous_volumes;
 mod apply;
@@ -37,8 +37,6 @@ pub mod settings;
 mod slots;
 mod stable_addresses;
 mod subnets;
-#[cfg(test)]
-mod tests;
 mod timeline;
 mod usage;
 mod volume_moves;
@@ -69,7 +67,6 @@ use roster_model::{
 };
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::slots::{has_short_history, sticky_node};
 pub use self::{
     anonymous_volumes::ReplicaVolume,
     anonymous_volumes::{AnonymousVolume, LastNode},
@@ -86,13 +83,13 @@ pub use self::{
         MAX_TOTAL_REPLICAS, MAX_USERS, MAX_VOLUMES,
     },
     lost_changes::LostChanges,
-    missed_tags::{MissedTags, MissedTagsChange},
+    missed_tags::{MAX_TAGS_PER_NODE, MissedTags, MissedTagsChange},
     networks::Network,
     ports::AUTOMATIC_PORTS,
     requests::{MAX_REQUEST_ID, REQUESTS_KEPT},
     rollout::{Earlier, Rollout},
     security::{AuthorityRecord, Grant, Holder, Secret, Security, TokenRecord, TokenRole, UserRecord, UserRole},
-    slots::Tasks,
+    slots::{Tasks, has_short_history, sticky_node},
     timeline::{Forgotten, Pack},
     usage::{VolumeUse, VolumeUsers},
     volume_moves::{MoveOptions, MovePhase, MoveStep, MovedVolume, VolumeCopy, VolumeMove},
@@ -140,7 +137,7 @@ pub struct ClusterState {
     /// Resolved failures, oldest first: the last [`INCIDENTS_KEPT`].
     pub incidents: Vector<Arc<Incident>>,
     /// Set by [`command::Change::EnableStableAddresses`].
-    pub(crate) stable_addresses: bool,
+    pub stable_addresses: bool,
     reservations: Reservations,
     addresses: Addresses,
     departed: Departed,
@@ -250,7 +247,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 
 impl Service {
     /// A new record, whose ports and addresses are not allocated yet.
-    pub(crate) fn new(id: ServiceId, spec: ServiceSpec, version: Version, at: Timestamp) -> Self {
+    pub fn new(id: ServiceId, spec: ServiceSpec, version: Version, at: Timestamp) -> Self {
         Self {
             id,
             version,
@@ -378,7 +375,7 @@ impl ClusterState {
     }
 
     /// The tasks of one slot, oldest first.
-    pub(crate) fn slot(&self, service: &ServiceId, slot: &Slot) -> &[Arc<Task>] {
+    pub fn slot(&self, service: &ServiceId, slot: &Slot) -> &[Arc<Task>] {
         self.index.slot(service, slot)
     }
 
@@ -421,7 +418,7 @@ impl ClusterState {
 
     /// The specs still in use: the latest, a pending rollback target, and those of live tasks. Terminated tasks do not
     /// count.
-    pub(crate) fn specs_in_force<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = &'a Arc<TaskSpec>> {
+    pub fn specs_in_force<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = &'a Arc<TaskSpec>> {
         let latest = (!service.removing).then_some(service.spec_version);
         let running = self.tasks_of(&service.id).filter(|task| !task.status.state.is_terminal());
         let earlier = service.rollout.needed();
@@ -473,7 +470,7 @@ impl ClusterState {
     }
 
     /// The services of the same stack, including this one.
-    pub(crate) fn stack_services<'a>(&'a self, id: &'a ServiceId) -> impl Iterator<Item = &'a Arc<Service>> {
+    pub fn stack_services<'a>(&'a self, id: &'a ServiceId) -> impl Iterator<Item = &'a Arc<Service>> {
         // The services of a stack are adjacent in the map.
         let is_of_stack = |other: &&Arc<Service>| other.id.stack == id.stack;
         let before = self.services.range(..id.clone()).rev().map(|(_, other)| other).take_while(is_of_stack);

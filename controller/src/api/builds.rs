@@ -204,7 +204,7 @@ async fn feed(mut input: Streaming<wire::BuildRequest>, upload: Upload) -> Resul
 
 #[cfg(test)]
 mod tests {
-    use roster_controller_core::world::{World, node_id};
+    use roster_controller_planner::world::{World, node_id};
     use roster_model::node::{Capacity, NodeDescription};
 
     use super::*;
@@ -216,7 +216,7 @@ mod tests {
             world.describe(node, NodeDescription { architecture: architecture.to_owned(), ..Default::default() });
         }
         world.put(&[("db", roster_model::spec::ServiceSpec::of_image("db:1", 1))], false);
-        let stack = roster_controller_core::world::service_id("db").stack;
+        let stack = roster_controller_planner::world::service_id("db").stack;
         for (node, architecture) in [("amd", "x86_64"), ("arm", "aarch64")] {
             world.note_architectures("db:1", &[architecture]);
             assert_eq!(candidates(&world.state, "", stack.as_str(), "", &[]).expect("two")[0], node_id(node));

@@ -2,10 +2,8 @@
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
-use roster_controller_core::{
-    plan::{Clock, network_differences, never_up},
-    state::{ClusterState, History, Record, Revision, Service},
-};
+use roster_controller_core::state::{ClusterState, History, Record, Revision, Service};
+use roster_controller_planner::{Clock, network_differences, never_up};
 use roster_model::{
     id::{ServiceId, StackName, Version},
     report::{self, FilePlan, ServiceAction, ServicePlan, StackPlan},

@@ -10,10 +10,8 @@ use std::{
 };
 
 use imbl::{OrdMap, ordmap::DiffItem};
-use roster_controller_core::{
-    plan::{Clock, ServiceViews},
-    state::ClusterState,
-};
+use roster_controller_core::state::ClusterState;
+use roster_controller_planner::{Clock, ServiceViews};
 use roster_model::{
     assignment::PublishedPort,
     collect::CollectBTree,

@@ -6,10 +6,9 @@ use std::{
     time::Instant,
 };
 
-use roster_controller_core::{
-    plan::{self, Clock, Rebalancing, ReplicaMove, SimulatedNode},
-    state::{ClusterState, command::Command},
-};
+use roster_controller_core::state::{ClusterState, command::Command};
+use roster_controller_planner as planner;
+use roster_controller_planner::{Clock, Rebalancing, ReplicaMove, SimulatedNode};
 use roster_model::{
     cause::Cause,
     collect::CollectBTree,
@@ -87,7 +86,7 @@ impl Api {
         services: BTreeSet<ServiceId>,
     ) -> Result<Rebalancing, Status> {
         let now = self.cluster.now();
-        blocking(move || plan::rebalanced(&state, &services, now)).await.map_err(refused)
+        blocking(move || planner::rebalanced(&state, &services, now)).await.map_err(refused)
     }
 }
 
@@ -111,7 +110,7 @@ fn services(state: &ClusterState, names: &[String]) -> Result<BTreeSet<ServiceId
 
 /// For each node, the future time from which replicas are rebalanced onto it.
 pub(super) fn settling(state: &ClusterState, clock: &Clock) -> BTreeMap<String, u64> {
-    plan::settling(state, clock).into_iter().map(|(node, at)| (node.to_string(), at.0)).collect_map()
+    planner::settling(state, clock).into_iter().map(|(node, at)| (node.to_string(), at.0)).collect_map()
 }
 
 fn pretended(nodes: Vec<wire::PretendedNode>) -> Result<Vec<SimulatedNode>, Status> {
@@ -151,17 +150,17 @@ fn simulated(
     seed: u64,
 ) -> Result<wire::SimulateResponse, Status> {
     let begun = Instant::now();
-    let before = plan::simulate(nodes, stack).map_err(refused)?;
+    let before = planner::simulate(nodes, stack).map_err(refused)?;
     let mut after = before.clone();
-    let loss = if lose > 0 { Some(plan::lose(&mut after, lose, seed).map_err(refused)?) } else { None };
+    let loss = if lose > 0 { Some(planner::lose(&mut after, lose, seed).map_err(refused)?) } else { None };
     let took = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
     Ok(wire::SimulateResponse {
         nodes: before.nodes.keys().map(|node| simulated_node(&before, node)).collect(),
-        unplaced: plan::unplaced(&before).into_iter().map(unplaced).collect(),
+        unplaced: planner::unplaced(&before).into_iter().map(unplaced).collect(),
         loss: loss.map(|loss| wire::SimulatedLoss {
             nodes: loss.nodes.iter().map(ToString::to_string).collect(),
-            moves: plan::moves(&before, &after).into_iter().map(move_to_wire).collect(),
-            unplaced: plan::unplaced(&after).into_iter().map(unplaced).collect(),
+            moves: planner::moves(&before, &after).into_iter().map(move_to_wire).collect(),
+            unplaced: planner::unplaced(&after).into_iter().map(unplaced).collect(),
             braked: loss.braked,
         }),
         took,

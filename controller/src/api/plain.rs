@@ -8,13 +8,13 @@ use std::{
 };
 
 use roster_controller_core::{
-    plan::node_for,
     protocol::{JOURNALD, PLAIN},
     state::{
         ClusterState, Hold, Service,
         command::{Command, ContainerChange},
     },
 };
+use roster_controller_planner::node_for;
 use roster_model::{
     collect::CollectBTree,
     container::Container,

@@ -5,13 +5,11 @@ use std::{
     sync::Arc,
 };
 
-use roster_controller_core::{
-    plan::{choice_of_slots, choices, dry_run, effects},
-    state::{
-        ClusterState, Service,
-        command::{Command, ContainerChange, Findings, Refusal},
-    },
+use roster_controller_core::state::{
+    ClusterState, Service,
+    command::{Command, ContainerChange, Findings, Refusal},
 };
+use roster_controller_planner::{choice_of_slots, choices, dry_run, effects};
 use roster_model::{
     choice::Choice,
     collect::CollectBTree,

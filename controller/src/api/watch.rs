@@ -2,10 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use roster_controller_core::{
-    plan::{Clock, ServiceViews},
-    state::{ClusterState, Service},
-};
+use roster_controller_core::state::{ClusterState, Service};
+use roster_controller_planner::{Clock, ServiceViews};
 use roster_model::{collect::CollectBTree, id::Version, task::Task};
 use roster_proto::wire;
 use tokio::sync::mpsc;
@@ -145,7 +143,7 @@ pub(super) fn all_tasks<'a>(state: &'a ClusterState, selection: &'a Selection) -
 
 #[cfg(test)]
 mod tests {
-    use roster_controller_core::world::World;
+    use roster_controller_planner::world::World;
     use roster_model::{
         cause::Cause,
         node::Capacity,

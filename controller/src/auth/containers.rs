@@ -102,7 +102,7 @@ fn access(caller: &str) -> Access {
 
 #[cfg(test)]
 mod tests {
-    use roster_controller_core::world::World;
+    use roster_controller_planner::world::World;
     use roster_model::{
         cause::Cause,
         node::Capacity,

@@ -310,7 +310,7 @@ fn answer(answer: image_answer::Answer) -> wire::ImageAnswer {
 
 #[cfg(test)]
 mod tests {
-    use roster_controller_core::world::{World, node_id};
+    use roster_controller_planner::world::{World, node_id};
     use roster_model::node::NodeDescription;
 
     use super::*;

@@ -4,7 +4,8 @@ mod simulation;
 
 use std::time::Duration;
 
-use roster_controller_core::{state::command::Command, world::node_id};
+use roster_controller_core::state::command::Command;
+use roster_controller_planner::world::node_id;
 use roster_model::node::NodeDescription;
 use tokio::time::{advance, sleep, sleep_until, timeout};
 

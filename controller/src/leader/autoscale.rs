@@ -8,10 +8,8 @@ mod decide;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use roster_controller_core::{
-    plan::Clock,
-    state::{ClusterState, Service, command::Command},
-};
+use roster_controller_core::state::{ClusterState, Service, command::Command};
+use roster_controller_planner::Clock;
 use roster_model::{
     cause::Cause,
     feature::Feature,

@@ -7,10 +7,8 @@ use std::{
 };
 
 use futures::future::join_all;
-use roster_controller_core::{
-    plan::LINGER,
-    state::{ClusterState, Service, command::Command},
-};
+use roster_controller_core::state::{ClusterState, Service, command::Command};
+use roster_controller_planner::LINGER;
 use roster_model::{
     collect::CollectBTree,
     container::Container,

@@ -296,7 +296,7 @@ impl Copies {
 
 #[cfg(test)]
 mod tests {
-    use roster_controller_core::world::{World, node_id};
+    use roster_controller_planner::world::{World, node_id};
     use roster_model::node::NodeState;
 
     use super::*;

@@ -14,13 +14,13 @@ use std::{
 use futures::{StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use roster_controller_core::{
-    plan::VolumeGroup,
     protocol::SAFE_UPDATES,
     state::{
         ClusterState, MovePhase, MoveStep, VolumeMove,
         command::{Command, Refusal},
     },
 };
+use roster_controller_planner::VolumeGroup;
 use roster_model::{id::Version, units::HumanDuration};
 use roster_proto::wire::failure::Kind;
 use roster_util::error::chain;

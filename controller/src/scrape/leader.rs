@@ -6,10 +6,8 @@ use prometheus_client::{
     encoding::{DescriptorEncoder, EncodeMetric},
     metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
 };
-use roster_controller_core::{
-    plan::{Clock, ServiceViews, current_tasks},
-    state::ClusterState,
-};
+use roster_controller_core::state::ClusterState;
+use roster_controller_planner::{Clock, ServiceViews, current_tasks};
 use roster_model::{
     collect::CollectBTree,
     id::ServiceId,

@@ -2,13 +2,11 @@
 
 use std::{collections::BTreeMap, time::Instant};
 
-use roster_controller_core::{
-    plan::PlanCache,
-    state::{
-        ClusterState,
-        command::{Change, Command, Entry},
-    },
+use roster_controller_core::state::{
+    ClusterState,
+    command::{Change, Command, Entry},
 };
+use roster_controller_planner::PlanCache;
 use roster_model::{
     id::{NodeId, Version},
     node::{Capacity, NodeDescription},

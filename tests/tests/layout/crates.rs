@@ -24,8 +24,9 @@ const LAYERS: &[(&str, &str)] = &[
     ("rctl", "model proto tls archive dockerfile experiment compose experiment-file views client docker-api ui"),
     ("load", "model experiment tls"),
     ("controller-core", "model"),
+    ("controller-planner", "model controller-core"),
     ("controller-raft", "model"),
-    ("controller", "model proto tls discovery controller-core controller-raft"),
+    ("controller", "model proto tls discovery controller-core controller-planner controller-raft"),
     ("runtime", "archive"),
     ("shim", "model runtime"),
     ("probe", "model"),
@@ -40,7 +41,7 @@ const LAYERS: &[(&str, &str)] = &[
          agent-builder",
     ),
     ("tests", ""),
-    ("bench", "model proto experiment runtime controller-core tests queue"),
+    ("bench", "model proto experiment runtime controller-core controller-planner tests queue"),
     ("queue", ""),
     (
         "fuzz",
@@ -50,12 +51,12 @@ const LAYERS: &[(&str, &str)] = &[
 ];
 
 /// These start with every container or are pure, so they do without the file helpers of `util`.
-const STANDALONE: &str = "model controller-core runtime shim";
+const STANDALONE: &str = "model controller-core controller-planner runtime shim";
 
 /// Crates, and the third-party crates that they must not use.
 const FORBIDDEN: &[(&str, &str)] = &[
     // No I/O.
-    ("model controller-core", "tokio tonic nix tracing"),
+    ("model controller-core controller-planner", "tokio tonic nix tracing"),
     // No terminal, so that other front ends can use them.
     ("compose views client docker-api ui", "clap anstream anstyle terminal_size"),
 ];

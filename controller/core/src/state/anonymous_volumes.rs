@@ -100,7 +100,7 @@ impl ClusterState {
     }
 
     /// The service, and those that share its namespaces and so run wherever it does.
-    pub(crate) fn with_followers<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = &'a Service> {
+    pub fn with_followers<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = &'a Service> {
         let others =
             service.is_applied().then(|| self.stack_services(&service.id)).into_iter().flatten().map(Arc::as_ref);
         others.filter(|other| other.spec.task.shares_with() == Some(&service.id.name)).chain([service])
@@ -171,7 +171,7 @@ impl ClusterState {
     }
 
     /// Whether no daemon is too old for [`Service::anonymous_volumes`].
-    pub(crate) fn knows_written_volumes(&self) -> bool {
+    pub fn knows_written_volumes(&self) -> bool {
         self.controllers_support(WRITTEN_VOLUMES)
             && self.nodes.keys().all(|node| self.node_knows(node, Feature::WrittenVolumes))
     }

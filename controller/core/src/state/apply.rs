@@ -116,7 +116,7 @@ impl ClusterState {
     }
 
     /// Applies one change of a plan to this state without recording events, for planning.
-    pub(crate) fn apply_change_silently(&mut self, at: Timestamp, change: &Change) {
+    pub fn apply_change_silently(&mut self, at: Timestamp, change: &Change) {
         let version = self.version;
         let mut edit = Edit::new(self, version, at);
         edit.silent = true;

@@ -33,11 +33,11 @@ pub struct Brake {
 
 impl Brake {
     /// Distinguishes this engagement of the brake from others.
-    pub(crate) fn id(&self) -> Timestamp {
+    pub fn id(&self) -> Timestamp {
         self.original_since.unwrap_or(self.since)
     }
 
-    pub(crate) fn cause(&self, node: &NodeId) -> Cause {
+    pub fn cause(&self, node: &NodeId) -> Cause {
         Cause::Braked { node: node.clone(), since: self.since, until: self.until, cold_start: self.cold_start }
     }
 

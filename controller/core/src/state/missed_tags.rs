@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::ClusterState;
 
 /// Limits the state's growth while a node stays Down.
-const MAX_TAGS_PER_NODE: usize = 1_000;
+pub const MAX_TAGS_PER_NODE: usize = 1_000;
 
 /// Image IDs by tag.
 pub type MissedTags = OrdMap<String, String>;
@@ -49,47 +49,5 @@ impl ClusterState {
             }
         }
         self.missed_tags != before
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{
-        protocol::{MISSED_TAGS, PROTOCOLS},
-        state::command::{Command, Findings},
-        world::{World, node_id},
-    };
-
-    fn missed(tag: &str, image: &str) -> MissedTagsChange {
-        MissedTagsChange::Missed { nodes: [node_id("a")].into(), tag: tag.to_owned(), image: image.to_owned() }
-    }
-
-    fn applied(image: &str) -> MissedTagsChange {
-        MissedTagsChange::Applied { node: node_id("a"), tag: "shop:1".to_owned(), image: image.to_owned() }
-    }
-
-    fn world_after(missed_tags: Vec<MissedTagsChange>) -> World {
-        let mut world = World::default();
-        world.describe("a", Default::default());
-        world.apply(Command::NoteFindings { found: Findings { missed_tags, ..Findings::default() } });
-        world
-    }
-
-    #[test]
-    fn a_tag_is_stored_until_its_latest_move_is_applied() {
-        let world = world_after(vec![missed("shop:1", "old"), missed("shop:1", "new"), applied("old")]);
-        assert_eq!(world.state.missed_tag(&node_id("a"), "shop:1"), Some("new"));
-        assert_eq!(ClusterState::decode(&world.state.encode()).unwrap(), world.state);
-        assert_eq!(*world.state.joinable_protocols(&PROTOCOLS).start(), MISSED_TAGS);
-        assert!(world_after(vec![missed("shop:1", "new"), applied("new")]).state.missed_tags.is_empty());
-    }
-
-    #[test]
-    fn the_records_are_limited_and_end_with_their_node() {
-        let mut world = world_after((0..=MAX_TAGS_PER_NODE).map(|tag| missed(&tag.to_string(), "new")).collect());
-        assert_eq!(world.state.missed_tags[&node_id("a")].len(), MAX_TAGS_PER_NODE);
-        world.apply(Command::RemoveNode { node: node_id("a"), force: true });
-        assert!(world.state.missed_tags.is_empty());
     }
 }

@@ -196,7 +196,7 @@ pub(super) fn endpoints(service: &Service) -> BTreeMap<&NetworkName, Endpoint> {
 impl ClusterState {
     /// The addresses that a task of the replica would get, or why it cannot get them. Those of the task `instead_of`,
     /// which it replaces, count as free.
-    pub(crate) fn addresses_for(
+    pub fn addresses_for(
         &self,
         service: &ServiceId,
         slot: &Slot,
@@ -332,7 +332,7 @@ impl ClusterState {
 
     /// Every service that is on the network, or has tasks that are. Host-network services count, because its gateway is
     /// their DNS server.
-    pub(crate) fn services_on<'a>(&'a self, network: &'a NetworkName) -> impl Iterator<Item = &'a Arc<Service>> {
+    pub fn services_on<'a>(&'a self, network: &'a NetworkName) -> impl Iterator<Item = &'a Arc<Service>> {
         self.services.values().filter(move |service| {
             self.specs_in_force(service).any(|spec| {
                 spec.networks.iter().any(|connection| connection.network == *network)

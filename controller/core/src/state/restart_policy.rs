@@ -15,7 +15,7 @@ use crate::protocol::LOCAL_RESTARTS;
 
 impl Service {
     /// The services that must complete before this one starts.
-    pub(crate) fn awaited_completions(&self) -> impl Iterator<Item = ServiceId> {
+    pub fn awaited_completions(&self) -> impl Iterator<Item = ServiceId> {
         let awaited =
             self.spec.depends_on.iter().filter(|(_, it)| it.condition == Condition::Completed && !self.removing);
         awaited.map(|(name, _)| ServiceId::new(self.id.stack.clone(), name.clone()))
@@ -24,13 +24,13 @@ impl Service {
 
 impl ClusterState {
     /// Whether another service waits for this one to complete.
-    pub(crate) fn runs_to_completion(&self, id: &ServiceId) -> bool {
+    pub fn runs_to_completion(&self, id: &ServiceId) -> bool {
         let before = self.services.range(..id.clone()).rev().take_while(|(other, _)| other.stack == id.stack);
         let after = self.services.range(id.clone()..).take_while(|(other, _)| other.stack == id.stack);
         before.chain(after).any(|(_, other)| other.awaited_completions().any(|awaited| awaited == *id))
     }
 
-    pub(crate) fn restart_condition(&self, service: &Service) -> RestartCondition {
+    pub fn restart_condition(&self, service: &Service) -> RestartCondition {
         match service.spec.restart.condition {
             RestartCondition::Always if self.runs_to_completion(&service.id) => RestartCondition::OnFailure,
             condition => condition,

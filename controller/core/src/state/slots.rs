@@ -36,7 +36,7 @@ impl Tasks {
         self.slots.iter().map(|(slot, tasks)| (slot, tasks.as_slice()))
     }
 
-    pub(crate) fn slot_count(&self) -> usize {
+    pub fn slot_count(&self) -> usize {
         self.slots.len()
     }
 
@@ -45,22 +45,22 @@ impl Tasks {
     }
 
     /// The slots that may need a change even if the service's spec and the nodes stay as they are, in order.
-    pub(crate) fn unsteady(&self) -> impl Iterator<Item = (&Slot, &[Arc<Task>])> {
+    pub fn unsteady(&self) -> impl Iterator<Item = (&Slot, &[Arc<Task>])> {
         self.unsteady.iter().map(|slot| (slot, self.slot(slot)))
     }
 
     /// Whether every live task has this spec version.
-    pub(crate) fn all_run(&self, version: Version) -> bool {
+    pub fn all_run(&self, version: Version) -> bool {
         self.versions.keys().all(|other| *other == version)
     }
 
     /// Whether a live task has this spec version.
-    pub(crate) fn any_runs(&self, version: Version) -> bool {
+    pub fn any_runs(&self, version: Version) -> bool {
         self.versions.contains_key(&version)
     }
 
     /// The nodes that are the sticky node of any slot, in order, each with the number of those slots.
-    pub(crate) fn sticky_nodes(&self) -> impl Iterator<Item = (&NodeId, &u32)> {
+    pub fn sticky_nodes(&self) -> impl Iterator<Item = (&NodeId, &u32)> {
         self.sticky_nodes.iter()
     }
 
@@ -127,7 +127,7 @@ fn is_steady(tasks: &[Arc<Task>]) -> bool {
 }
 
 /// Whether a slot is within the history limit. Its last failed task is kept beyond that limit.
-pub(crate) fn has_short_history(tasks: &[Arc<Task>]) -> bool {
+pub fn has_short_history(tasks: &[Arc<Task>]) -> bool {
     let is_kept = |first: &Arc<Task>| last_failed(tasks).is_some_and(|kept| kept.id == first.id);
     tasks.len() <= 1 + HISTORY || tasks.len() == 2 + HISTORY && tasks.first().is_some_and(is_kept)
 }
@@ -145,7 +145,7 @@ pub(super) fn last_failed(tasks: &[Arc<Task>]) -> Option<&Arc<Task>> {
 
 /// The node that a slot's next task prefers: that of its last assigned task, even while that is being replaced. `None`
 /// if the slot is leaving the node, or the task was rejected or orphaned there.
-pub(crate) fn sticky_node(tasks: &[Arc<Task>]) -> Option<&NodeId> {
+pub fn sticky_node(tasks: &[Arc<Task>]) -> Option<&NodeId> {
     let task = tasks.iter().rfind(|task| task.node.is_some())?;
     let leaves =
         matches!(task.desired, Desired::Stop(StopReason::ScaledDown | StopReason::Removed | StopReason::Moved));

@@ -98,7 +98,7 @@ impl Service {
 
 impl ClusterState {
     /// Whether a service needs stable addresses, and all controllers support them, but they are not enabled yet.
-    pub(crate) fn should_enable_stable_addresses(&self) -> bool {
+    pub fn should_enable_stable_addresses(&self) -> bool {
         !self.stable_addresses
             && self.controllers_support(STABLE_ADDRESSES)
             && self.services.values().any(|service| service.needs_stable_addresses())

@@ -2,10 +2,8 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use roster_controller_core::{
-    plan::current_tasks,
-    state::{ClusterState, Service, command::Command},
-};
+use roster_controller_core::state::{ClusterState, Service, command::Command};
+use roster_controller_planner::current_tasks;
 use roster_model::id::{ServiceId, TaskId};
 use tonic::Status;
 

@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use roster_controller_core::world::{World, node_id};
+use roster_controller_planner::world::{World, node_id};
 use roster_model::node::{Availability, Capacity, NodeDescription};
 
 use super::*;

@@ -31,7 +31,7 @@ pub(super) fn importers(state: &ClusterState, mut nodes: Vec<NodeId>) -> Result<
 
 #[cfg(test)]
 mod tests {
-    use roster_controller_core::world::{World, node_id};
+    use roster_controller_planner::world::{World, node_id};
     use roster_model::node::NodeDescription;
 
     use super::*;

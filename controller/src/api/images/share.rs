@@ -257,7 +257,7 @@ fn is_called(image: &wire::ImageInfo, names: &[String]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use roster_controller_core::world::{World, node_id};
+    use roster_controller_planner::world::{World, node_id};
     use roster_model::node::NodeDescription;
 
     use super::*;

@@ -131,10 +131,8 @@ fn names<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use roster_controller_core::{
-        state::Presence::{Created, Empty, Files, Nothing},
-        world::{World, node_id},
-    };
+    use roster_controller_core::state::Presence::{Created, Empty, Files, Nothing};
+    use roster_controller_planner::world::{World, node_id};
     use roster_model::{
         node::NodeDescription,
         spec::{Mount, Propagation, ServiceSpec},

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use futures::future::try_join_all;
 use roster_controller_core::{
-    plan::VolumeGroup,
     protocol::ADOPTION,
     state::{
         ClusterState, ReplicaVolume, Volume,
         command::{Command, Refusal},
     },
 };
+use roster_controller_planner::VolumeGroup;
 use roster_model::{
     id::{NodeId, VolumeName},
     report::NodeVolume,
@@ -102,10 +102,8 @@ fn checked(state: &ClusterState, volume: &Volume, node: &NodeId, found: &[NodeVo
 mod tests {
     use std::collections::BTreeMap;
 
-    use roster_controller_core::{
-        state::command::Outcome,
-        world::{World, node_id, service_id},
-    };
+    use roster_controller_core::state::command::Outcome;
+    use roster_controller_planner::world::{World, node_id, service_id};
     use roster_model::{
         id::{Slot, Version},
         node::{NodeDescription, NodeState},

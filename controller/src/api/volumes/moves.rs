@@ -3,13 +3,13 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use roster_controller_core::{
-    plan::{Clock, VolumeGroup, is_stable},
     protocol::MOVES,
     state::{
         ClusterState, MoveOptions, MovePhase, MoveStep, VolumeCopy, VolumeMove,
         command::{Command, Refusal},
     },
 };
+use roster_controller_planner::{Clock, VolumeGroup, is_stable};
 use roster_model::{
     cause::StopReason,
     collect::CollectBTree,

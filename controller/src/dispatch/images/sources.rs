@@ -95,7 +95,7 @@ impl Drop for Claim {
 
 #[cfg(test)]
 mod tests {
-    use roster_controller_core::world::node_id;
+    use roster_controller_planner::world::node_id;
 
     use super::*;
 

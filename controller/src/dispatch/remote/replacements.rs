@@ -59,10 +59,8 @@ impl Interruptions {
 
 #[cfg(test)]
 mod tests {
-    use roster_controller_core::{
-        state::command::Command,
-        world::{World, node_id, service_id},
-    };
+    use roster_controller_core::state::command::Command;
+    use roster_controller_planner::world::{World, node_id, service_id};
     use roster_model::{id::Slot, spec::ServiceSpec, task::TaskState};
 
     use super::*;

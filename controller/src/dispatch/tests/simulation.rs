@@ -3,10 +3,8 @@
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use futures::future::select_all;
-use roster_controller_core::{
-    state::{ClusterState, command::Command},
-    world::node_id,
-};
+use roster_controller_core::state::{ClusterState, command::Command};
+use roster_controller_planner::world::node_id;
 use roster_controller_raft::simulated::{self, Peer};
 use roster_model::{
     node::NodeDescription,

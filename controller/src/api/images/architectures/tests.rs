@@ -1,4 +1,4 @@
-use roster_controller_core::world::{World, node_id, service_id};
+use roster_controller_planner::world::{World, node_id, service_id};
 use roster_model::{node::NodeDescription, spec::ServiceSpec};
 
 use super::*;

@@ -1,9 +1,7 @@
 //! Tests with a cluster without agents, whose failures are timed by a test clock.
 
-use roster_controller_core::{
-    state::command::Command,
-    world::{World, node_id, service_id},
-};
+use roster_controller_core::state::command::Command;
+use roster_controller_planner::world::{World, node_id, service_id};
 use roster_model::{
     node::{Capacity, NodeState},
     spec::ServiceSpec,

@@ -15,10 +15,8 @@ use std::{
 };
 
 use rand::{Rng, SeedableRng, rngs::StdRng};
-use roster_controller_core::{
-    state::command::Command,
-    world::{World, node_id},
-};
+use roster_controller_core::state::command::Command;
+use roster_controller_planner::world::{World, node_id};
 use roster_model::{
     assignment::AssignmentSet,
     cause::Cause,

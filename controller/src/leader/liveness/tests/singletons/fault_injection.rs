@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use rand::Rng;
-use roster_controller_core::{state::command::Command, world::node_id};
+use roster_controller_core::state::command::Command;
+use roster_controller_planner::world::node_id;
 use roster_model::{node::Availability, task::TaskState};
 use tokio::time::Instant;
 

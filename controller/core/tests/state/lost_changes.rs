@@ -1,0 +1,51 @@
+//! A state that is older than what an agent has seen.
+
+use std::{sync::Arc, time::Duration};
+
+use roster_controller_core::state::{
+    ClusterState, VolumeCopy,
+    command::{Command, Entry, Findings},
+};
+use roster_controller_planner::world::node_id;
+use roster_model::{
+    id::{Version, VolumeName},
+    report::CopyRole,
+    time::Timestamp,
+};
+
+const AT: Timestamp = Timestamp(1 << 50);
+
+fn detect(state: &mut ClusterState) {
+    let found = Findings { lost_generations: [(node_id("a"), Version(20))].into(), ..Findings::default() };
+    state.apply(Version(40), &Entry::new(AT, Command::NoteFindings { found }));
+}
+
+#[test]
+fn an_older_state_deletes_none_of_its_copies() {
+    let mut state = ClusterState::default();
+    let copies = [
+        ("discarded", CopyRole::Discarded, 10),
+        ("incoming", CopyRole::Incoming, 10),
+        ("later", CopyRole::Old, 30),
+        ("old", CopyRole::Old, 10),
+    ];
+    for (name, role, moved_by) in copies {
+        let [name, of] = [name, "data"].map(|name| VolumeName::new(name).unwrap());
+        let (node, epoch, moved_by, keep) = (node_id("b"), Version(1), Version(moved_by), Duration::ZERO);
+        let copy = VolumeCopy { name, of, node, epoch, role, since: AT, moved_by, keep, is_renamed: true };
+        state.volume_copies.insert(copy.name.clone(), Arc::new(copy));
+    }
+    detect(&mut state);
+    let left: Vec<_> = state.volume_copies.values().map(|copy| (copy.name.as_str(), copy.role)).collect();
+    assert_eq!(left, [("later", CopyRole::Old), ("old", CopyRole::Kept)]);
+}
+
+#[test]
+fn the_warning_about_an_older_state_is_stored_and_ends() {
+    let mut state = ClusterState::default();
+    assert_eq!(state.lost_changes.warning(AT), None);
+    detect(&mut state);
+    let lost = ClusterState::decode(&state.encode()).unwrap().lost_changes;
+    let times = [Timestamp(0), AT, AT.plus(Duration::from_secs(3600))];
+    assert_eq!(times.map(|now| lost.warning(now).is_some()), [false, true, false]);
+}

@@ -1,0 +1,84 @@
+//! Every replica that an update, a rollback, a restart or a drain stops before its replacement runs needs a [`Permit`].
+
+use std::sync::Arc;
+
+use roster_controller_core::state::{Service, command::Change};
+use roster_model::{
+    cause::StopReason,
+    id::{Slot, Version},
+    task::Task,
+};
+
+use super::Draft;
+use crate::{
+    policy::{
+        budget::{Budget, Disruption},
+        wait::Wait,
+    },
+    replica::former_writers::passes_volume_on,
+    scheduler::{Hosts, Requirements},
+};
+
+/// Issues the permits for one service in one pass.
+pub(crate) struct Gate<'a> {
+    service: &'a Service,
+    disruption: Disruption<'a>,
+    budget: Budget,
+    handovers_left: usize,
+    /// The hosts with the replacements considered so far. Computed lazily.
+    hosts: Option<Hosts>,
+}
+
+/// The task may stop: its replacement is prepared, its dependencies are met, and the budget allows it.
+pub(crate) struct Permit(Arc<Task>);
+
+impl<'a> Gate<'a> {
+    pub(crate) fn new(draft: &Draft, service: &'a Service, disruption: Disruption<'a>) -> Self {
+        let budget = draft.budget(service, disruption);
+        Self { service, disruption, handovers_left: budget.handovers_left(), budget, hosts: None }
+    }
+
+    /// `version` is that of the replacement.
+    pub(crate) fn permit(&mut self, draft: &mut Draft, task: &Arc<Task>, version: Version) -> Result<Permit, Wait> {
+        let is_update = matches!(self.disruption, Disruption::Update(_));
+        let dependencies = match is_update && passes_volume_on(&draft.state, self.service, task) {
+            // The dependency may be what waits for this task to exit.
+            true => Ok(()),
+            false => draft.check_dependencies(self.service, version, false).map_err(Wait::Dependencies),
+        };
+        let budget = self.budget.allows(&[&task.slot]);
+        // An update prepares its batch while it waits. A drain considers all replicas, and one that has to wait must not
+        // take the room of another.
+        let prepared = if is_update || dependencies.is_ok() && budget.is_ok() {
+            let hosts = self.hosts.get_or_insert_with(|| draft.projected_hosts(self.service));
+            draft.prepare(hosts, self.service, task, version, is_update)
+        } else {
+            Ok(())
+        };
+        dependencies.and(prepared).and(budget)?;
+        self.budget.spend(&task.slot);
+        Ok(Permit(Arc::clone(task)))
+    }
+
+    /// Whether one more replica may get a second task. That stops nothing, so it needs no preparation.
+    pub(crate) fn allow_handover(&self, draft: &mut Draft, version: Version) -> Result<(), Wait> {
+        draft.check_dependencies(self.service, version, false).map_err(Wait::Dependencies)?;
+        if self.handovers_left == 0 { Err(Wait::OtherReplacement) } else { Ok(()) }
+    }
+
+    /// Reserves room for a second task on another node, beside the replacements that are under way.
+    pub(crate) fn reserve_handover(&mut self, draft: &mut Draft, slot: &Slot, version: Version) -> bool {
+        let hosts = self.hosts.get_or_insert_with(|| draft.projected_hosts(self.service));
+        let fits = Requirements::of(&draft.state, self.service, slot, version)
+            .is_some_and(|ask| hosts.take(&draft.state, &ask).is_some());
+        self.handovers_left -= usize::from(fits);
+        fits
+    }
+}
+
+impl Permit {
+    pub(crate) fn stop(self, draft: &mut Draft, reason: StopReason) {
+        draft.push(Change::StopTask { task: self.0.id.clone(), reason });
+        draft.claim_room(&self.0.id);
+    }
+}

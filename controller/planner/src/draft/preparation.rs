@@ -1,0 +1,196 @@
+//! Whether a replica's replacement could start: it fits on a node, and that node has checked its image.
+//!
+//! The replacement does not exist before the replica has stopped. So its node is predicted on a copy of the hosts, and the
+//! plan lists that node among its [`Preparation`]s. The later placement avoids the nodes that are not prepared.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use roster_controller_core::{
+    protocol::SAFE_UPDATES,
+    state::{ClusterState, Service, preparation::Preparation},
+};
+use roster_model::{
+    assignment::PublishedPort,
+    cause::{Cause, StopReason},
+    collect::CollectBTree,
+    feature::Feature,
+    id::{NodeId, ServiceId, Slot, TaskId, Version},
+    spec::Reservations,
+    task::{Desired, Task, TaskState},
+};
+
+use super::Draft;
+use crate::{
+    locality::placement,
+    policy::wait::Wait,
+    replica::partner::Partner,
+    scheduler::{Hosts, Requirements, colocation},
+};
+
+/// After failures on this many nodes, the spec is to blame, and no further node is tried.
+const MAX_FAILED_NODES: usize = 3;
+
+#[derive(Default)]
+pub(super) struct Preparations {
+    pub(super) needed: BTreeSet<Preparation>,
+    /// Cache of the nodes that are not prepared for a service's spec version.
+    unprepared: BTreeMap<(ServiceId, Version), Arc<BTreeSet<NodeId>>>,
+    /// Cache of the stopping tasks whose replacements need resources that are not reserved yet.
+    claims: Option<Vec<Arc<Task>>>,
+}
+
+impl Draft {
+    /// A copy of the hosts on which the replacements that are under way have their room, as far as that can affect the
+    /// service.
+    pub(crate) fn projected_hosts(&mut self, service: &Service) -> Hosts {
+        let (state, mut hosts) = (&self.state, self.room.hosts().clone());
+        let mut stopping = stopping_tasks(state, service);
+        if service.specs.values().any(|spec| spec.resources.reservations != Reservations::default()) {
+            let all = state.services.values().flat_map(|other| stopping_tasks(state, other));
+            let claims =
+                self.preparations.claims.get_or_insert_with(|| all.filter(|task| claims_room(state, task)).collect());
+            stopping.extend(claims.iter().filter(|task| task.service != service.id).cloned());
+        }
+        for task in &stopping {
+            let owner = state.services.get(&task.service);
+            if let Some(ask) =
+                owner.and_then(|owner| Requirements::of(state, owner, &task.slot, successor_version(owner, task)))
+            {
+                // One that no longer fits takes no room.
+                _ = hosts.take_after(state, &ask, task, true);
+            }
+        }
+        hosts
+    }
+
+    /// Records that the task has just been stopped for a replacement.
+    pub(super) fn claim_room(&mut self, task: &TaskId) {
+        if let Some(claims) = &mut self.preparations.claims {
+            claims.extend(self.state.tasks.get(task).filter(|task| claims_room(&self.state, task)).cloned());
+        }
+    }
+
+    /// Reserves room on `hosts` for the task's successor, and has its node prepared. `may_stay`: the task's own node will do.
+    pub(super) fn prepare(
+        &mut self,
+        hosts: &mut Hosts,
+        service: &Service,
+        task: &Arc<Task>,
+        version: Version,
+        may_stay: bool,
+    ) -> Result<(), Wait> {
+        let node = self.predict_node(hosts, service, task, version, may_stay).map_err(Wait::Room)?;
+        if !self.unprepared(service, version).contains(&node) {
+            return Ok(());
+        }
+        self.preparations.needed.insert(Preparation { service: service.id.clone(), version, node: node.clone() });
+        Err(match service.preparations.get(&version).and_then(|results| results.get(&node)?.clone()) {
+            Some(failure) => Wait::FailedPreparation { task: Arc::clone(task), node, failure: Box::new(failure) },
+            None => Wait::Preparation(node),
+        })
+    }
+
+    fn predict_node(
+        &mut self,
+        hosts: &mut Hosts,
+        service: &Service,
+        task: &Task,
+        version: Version,
+        may_stay: bool,
+    ) -> Result<NodeId, Cause> {
+        let slot = &task.slot;
+        if let Some(full @ Cause::NetworkFull { .. }) = self.lacks_address(service, slot, version, Some(task)) {
+            return Err(full);
+        }
+        let avoided = match task.desired {
+            Desired::Stop(StopReason::Moved) => self.avoided_after_stop(service, slot, version),
+            _ => Some(Arc::new(failed_elsewhere(service, task, version))),
+        };
+        let state = &self.state;
+        let beside = match Partner::of(state, service, slot, version) {
+            Partner::Runs { node, .. } => Some(node),
+            Partner::None | Partner::Missing(_) => colocation::node(state, hosts, service, slot),
+        };
+        let ask = Requirements::of(state, service, slot, version).ok_or(Cause::NoNode { rejections: Vec::new() })?;
+        let ask = ask.beside(beside.as_ref()).avoiding(avoided.as_deref());
+        // Two services that exchange their ports would wait for each other.
+        let ask = if passes_port_on(state, service, task) { ask.without_ports() } else { ask };
+        hosts.take_after(state, &ask, task, may_stay).map_err(|rejections| Cause::NoNode { rejections })
+    }
+
+    /// The nodes that the slot's next task avoids because its predecessor was stopped for a prepared one.
+    pub(super) fn avoided_after_stop(
+        &mut self,
+        service: &Service,
+        slot: &Slot,
+        version: Version,
+    ) -> Option<Arc<BTreeSet<NodeId>>> {
+        let last = self.state.tasks_in(&service.id, slot).rfind(|task| task.node.is_some())?;
+        let was_prepared = match last.desired {
+            Desired::Stop(StopReason::Moved) => true,
+            Desired::Stop(StopReason::Updated | StopReason::Restarted) => last.spec_version != version,
+            _ => false,
+        };
+        (was_prepared && last.status.state != TaskState::Orphaned).then(|| self.unprepared(service, version))
+    }
+
+    /// A node that runs the version is prepared. So is one that cannot be asked, because a daemon has an earlier release.
+    fn unprepared(&mut self, service: &Service, version: Version) -> Arc<BTreeSet<NodeId>> {
+        let state = &self.state;
+        let compute = || {
+            let running = state
+                .tasks_of(&service.id)
+                .filter(|task| task.spec_version == version && task.status.state == TaskState::Running);
+            let checked =
+                service.preparations.get(&version).into_iter().flatten().filter(|(_, failure)| failure.is_none());
+            let prepared: BTreeSet<&NodeId> =
+                running.filter_map(|task| task.node.as_ref()).chain(checked.map(|(node, _)| node)).collect();
+            let can_ask =
+                |node| state.controllers_support(SAFE_UPDATES) && state.node_knows(node, Feature::Preparation);
+            Arc::new(state.nodes.keys().filter(|node| !prepared.contains(node) && can_ask(node)).cloned().collect())
+        };
+        Arc::clone(self.preparations.unprepared.entry((service.id.clone(), version)).or_insert_with(compute))
+    }
+}
+
+/// The nodes to avoid because their preparation has failed. A failure does not drive a replica from its own node.
+fn failed_elsewhere(service: &Service, task: &Task, version: Version) -> BTreeSet<NodeId> {
+    let results = service.preparations.get(&version).into_iter().flatten();
+    let failed =
+        results.filter(|(node, failure)| failure.is_some() && task.node.as_ref().is_some_and(|own| own != *node));
+    let nodes = failed.map(|(node, _)| node.clone()).collect_set();
+    if nodes.len() < MAX_FAILED_NODES { nodes } else { BTreeSet::new() }
+}
+
+/// The tasks that were stopped for a replacement that has no node yet.
+fn stopping_tasks(state: &ClusterState, service: &Service) -> Vec<Arc<Task>> {
+    let tasks = state.tasks_now(&service.id);
+    let newest = tasks.unsteady().filter_map(|(_, tasks)| tasks.last());
+    newest.filter(|task| !task.status.state.is_terminal() && task.is_stopped_for_replacement()).cloned().collect()
+}
+
+fn successor_version(service: &Service, task: &Task) -> Version {
+    if task.desired == Desired::Stop(StopReason::Updated) { service.spec_version } else { task.spec_version }
+}
+
+/// Whether the task's replacement needs more than the room that the task leaves.
+fn claims_room(state: &ClusterState, task: &Task) -> bool {
+    let (Some(service), Some(spec)) = (state.services.get(&task.service), state.task_spec(task)) else { return false };
+    let is_leaving = task.desired == Desired::Stop(StopReason::Moved) || placement::is_limited(service);
+    let reserved = &spec.resources.reservations;
+    *reserved != service.task_spec().resources.reservations || is_leaving && *reserved != Reservations::default()
+}
+
+/// Whether the task publishes a port that now belongs to another service.
+fn passes_port_on(state: &ClusterState, service: &Service, task: &Task) -> bool {
+    let has = |service: &Service, port: &PublishedPort| {
+        service.ports.iter().any(|own| (own.published, own.protocol) == (port.published, port.protocol))
+    };
+    state
+        .task_ports(task)
+        .iter()
+        .any(|port| !has(service, port) && state.services.values().any(|other| has(other, port)))
+}

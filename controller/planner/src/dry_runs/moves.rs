@@ -1,0 +1,100 @@
+//! Which replicas change nodes: between two states, or if services were rebalanced.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use roster_controller_core::state::{
+    ClusterState,
+    command::{Command, Outcome, Refusal},
+};
+use roster_model::{
+    id::{NodeId, ServiceId, Slot},
+    time::Timestamp,
+};
+
+use super::preview::{all_at_once, apply, simulate_agents};
+use crate::{cache::PlanCache, scheduler::movable};
+
+/// More rounds than any service needs for its moves.
+const MAX_ROUNDS: usize = 4_000;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReplicaMove {
+    pub service: ServiceId,
+    pub slot: Slot,
+    pub from: NodeId,
+    pub to: NodeId,
+}
+
+/// The result of a rebalancing dry run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rebalancing {
+    pub moves: Vec<ReplicaMove>,
+    /// The services of which no replica moves, each with the reason, phrased to follow the service's name.
+    pub at_rest: BTreeMap<ServiceId, &'static str>,
+}
+
+/// The slots whose node differs between the two states.
+pub fn moves(before: &ClusterState, after: &ClusterState) -> Vec<ReplicaMove> {
+    let mut moves = Vec::new();
+    for service in before.services.keys() {
+        for slot in before.slots_of(service) {
+            let node = |state: &ClusterState| state.current_task(service, slot).and_then(|task| task.node.clone());
+            if let Some((from, to)) = node(before).zip(node(after)).filter(|(from, to)| from != to) {
+                moves.push(ReplicaMove { service: service.clone(), slot: slot.clone(), from, to });
+            }
+        }
+    }
+    moves
+}
+
+/// Simulates rebalancing the services now, assuming that nothing else happens meanwhile.
+pub fn rebalanced(
+    state: &ClusterState,
+    services: &BTreeSet<ServiceId>,
+    now: Timestamp,
+) -> Result<Rebalancing, Refusal> {
+    let is_fixed = |id: &&ServiceId| state.services.get(*id).is_some_and(|it| movable::fixed(state, it).is_some());
+    let movable: BTreeSet<ServiceId> = services.iter().filter(|id| !is_fixed(id)).cloned().collect();
+    let mut after = state.clone();
+    all_at_once(&mut after, None);
+    after.settings.rebalance = false;
+    if let Outcome::Refused(refusal) = apply(&mut after, now, Command::Rebalance { services: movable.clone() }) {
+        return Err(refusal);
+    }
+    simulate_rebalancing(&mut after, &movable, now);
+    let mut moves = moves(state, &after);
+    moves.retain(|it| movable.contains(&it.service));
+    let moving: BTreeSet<&ServiceId> = moves.iter().map(|it| &it.service).collect();
+    let why = |id: &ServiceId| {
+        let service = state.services.get(id)?;
+        let words = movable::fixed(state, service).unwrap_or(match movable::is_uneven(&after, service) {
+            _ if after.services.get(id).is_some_and(|service| service.rebalance.is_some()) => "is busy or waiting",
+            true => "has no other node with room for it",
+            false => "is spread evenly",
+        });
+        Some((id.clone(), words))
+    };
+    let at_rest = services.iter().filter(|id| !moving.contains(id)).filter_map(why).collect();
+    Ok(Rebalancing { moves, at_rest })
+}
+
+/// Simulates the moves: every agent carries out its assignments at once, and each round advances the time past the
+/// monitor period and the update delay.
+fn simulate_rebalancing(state: &mut ClusterState, services: &BTreeSet<ServiceId>, mut now: Timestamp) {
+    let times = services.iter().filter_map(|id| state.services.get(id)).map(|service| service.update_policy());
+    let proof = times.map(|policy| policy.monitor.max(policy.delay)).max().unwrap_or_default() + Duration::from_secs(1);
+    let mut memory = PlanCache::default();
+    for round in 0..MAX_ROUNDS {
+        now = now.plus(proof);
+        let plan = memory.plan(state, &now.into(), round as u64);
+        let idle = plan.changes.is_empty();
+        apply(state, now, Command::ApplyPlan { base: plan.base, changes: plan.changes });
+        let done = services.iter().all(|id| state.services.get(id).is_none_or(|it| it.rebalance.is_none()));
+        if !simulate_agents(state, now) && idle || done {
+            return;
+        }
+    }
+}

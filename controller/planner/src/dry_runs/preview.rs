@@ -1,0 +1,365 @@
+//! Dry run of an apply: puts the stack into a copy of the state, plans until the copy converges, and compares the two.
+//!
+//! Placements are those the planner would choose if every task came up at once; a real apply may differ.
+
+mod data;
+#[cfg(test)]
+mod tests;
+
+use std::{cell::LazyCell, collections::BTreeSet, sync::Arc, time::Duration};
+
+use roster_controller_core::state::{
+    ClusterState, MAX_TOTAL_REPLICAS, Service,
+    command::{Command, Entry, Findings, Outcome, Refusal},
+};
+use roster_model::{
+    cause::Cause,
+    collect::CollectBTree,
+    feature::Feature,
+    id::{ServiceId, Slot, StackName, Version},
+    report::{FieldChange, ServiceAction, ServicePlan, SlotAction, SlotPlan, StackPlan},
+    spec::{ServiceSpec, StackSpec},
+    task::{Desired, Health, Task, TaskReport, TaskState, TaskStatus},
+    time::Timestamp,
+    to_compose,
+};
+
+use super::spec_diff;
+use crate::{
+    MAX_CHANGES,
+    cache::PlanCache,
+    draft::Draft,
+    locality::placement,
+    policy::{depends_on, update::Update, wait::Wait},
+    replica::desired_slots::DesiredSlots,
+    steps::rollout,
+};
+
+/// Planning rounds in which the copy must converge: enough to stop, replace and start a batch, plus the extra rounds
+/// that the plan size limit causes in the largest cluster.
+const MAX_ROUNDS: usize = 8 + 4 * (MAX_TOTAL_REPLICAS as usize / MAX_CHANGES);
+
+/// What `PutStack` with these arguments would do now. Returns the same refusal as the real command.
+pub fn preview(state: &ClusterState, stack: &StackSpec, prune: bool, now: Timestamp) -> Result<StackPlan, Refusal> {
+    dry_run(state, stack, prune, Findings::default(), now).map(|(plan, _)| plan)
+}
+
+/// Runs the dry run and also returns the resulting cluster state.
+pub fn dry_run(
+    state: &ClusterState,
+    stack: &StackSpec,
+    prune: bool,
+    found: Findings,
+    now: Timestamp,
+) -> Result<(StackPlan, ClusterState), Refusal> {
+    let mut after = state.clone();
+    let put = Command::PutStack { stack: stack.clone(), prune, base: None, record: None, found: Box::new(found) };
+    if let Outcome::Refused(refusal) = apply(&mut after, now, put) {
+        return Err(refusal);
+    }
+    let asked = after.clone();
+    settle(&mut after, Some(&stack.name), now);
+    let listed = |service: &&Arc<Service>| {
+        service.id.stack == stack.name && service.is_applied() && !stack.disabled_services.contains(&service.id.name)
+    };
+    let ids: BTreeSet<&ServiceId> =
+        state.services.values().chain(asked.services.values()).filter(listed).map(|service| &service.id).collect_set();
+    let comparison = Comparison { before: state, asked: &asked, after: &after, stack: Some(stack), now };
+    let plan = StackPlan {
+        networks: spec_diff::networks(state, &asked, &stack.name),
+        files: spec_diff::files(state, &asked, &stack.name),
+        stack: stack.name.clone(),
+        base: state.plan_base,
+        services: ids.into_iter().map(|id| comparison.of_service(id)).collect(),
+    };
+    Ok((plan, after))
+}
+
+/// What a command other than an apply would do to these services. Returns the same refusal as the real command.
+pub fn effects(
+    state: &ClusterState,
+    command: Command,
+    services: &BTreeSet<ServiceId>,
+    now: Timestamp,
+) -> Result<Vec<ServicePlan>, Refusal> {
+    let mut after = state.clone();
+    if let Outcome::Refused(refusal) = apply(&mut after, now, command) {
+        return Err(refusal);
+    }
+    let asked = after.clone();
+    settle(&mut after, None, now);
+    let comparison = Comparison { before: state, asked: &asked, after: &after, stack: None, now };
+    Ok(services.iter().map(|id| comparison.of_service(id)).collect())
+}
+
+struct Comparison<'a> {
+    before: &'a ClusterState,
+    /// The state after the command, before any planning.
+    asked: &'a ClusterState,
+    /// The converged state.
+    after: &'a ClusterState,
+    /// The file, if one is being applied.
+    stack: Option<&'a StackSpec>,
+    now: Timestamp,
+}
+
+/// Earlier releases accepted `expose` without storing it, so an unchanged file adds it. It affects no container.
+fn only_adds_expose(before: &Service, asked: &Service) -> bool {
+    let filled = ServiceSpec { expose: asked.spec.expose.clone(), ..before.spec.clone() };
+    before.spec.expose.is_empty() && !asked.spec.expose.is_empty() && !before.stopped && filled == asked.spec
+}
+
+impl Comparison<'_> {
+    fn of_service(&self, id: &ServiceId) -> ServicePlan {
+        let before = self.before.services.get(id).filter(|service| !service.removing);
+        let asked = self.asked.services.get(id).filter(|service| !service.removing);
+        let in_file = self.stack.is_none_or(|stack| stack.services.contains_key(&id.name));
+        let action = match (before, asked) {
+            (None, Some(_)) => ServiceAction::Create,
+            (_, None) => ServiceAction::Remove,
+            (Some(_), Some(_)) if !in_file => ServiceAction::NotInFile,
+            (Some(before), Some(asked)) if before.version == asked.version => ServiceAction::Unchanged,
+            (Some(before), Some(asked)) if only_adds_expose(before, asked) => ServiceAction::Unchanged,
+            (Some(_), Some(_)) => ServiceAction::Update,
+        };
+        let mut fields = match action {
+            ServiceAction::Remove => Vec::new(),
+            _ => to_compose::service_changes(before.map(|s| &s.spec), asked.map(|s| &s.spec)),
+        };
+        if let Some((old, new)) = before.zip(asked).filter(|(old, new)| old.stopped != new.stopped) {
+            let [before, after] = [old, new].map(|it| Some(if it.stopped { "stopped" } else { "running" }.to_owned()));
+            fields.push(FieldChange { path: "state".to_owned(), before, after });
+        }
+        let settled = asked.and_then(|_| self.after.services.get(id));
+        let pins = settled.map(|service| data::pins([self.before, self.asked, self.after], service));
+        let (volumes, directories) = pins.unwrap_or_default();
+        let slots = self.slots(id);
+        let mut warnings = asked.map(|service| data::warnings(self.asked, service, self.stack)).unwrap_or_default();
+        // Scaling changes little in a spec, and would repeat the warnings of its apply.
+        let is_scaled =
+            |old: &&Arc<Service>| self.stack.is_none() && asked.is_some_and(|new| new.spec.mode != old.spec.mode);
+        let known = before.filter(is_scaled).map(|old| data::warnings(self.before, old, None)).unwrap_or_default();
+        warnings.retain(|warning| !known.contains(warning));
+        warnings.extend(asked.into_iter().flat_map(|new| data::shared_by_replicas(before.map(Arc::as_ref), new)));
+        warnings.extend(asked.and_then(|service| data::crowding(service, &volumes)));
+        warnings.extend(
+            settled.filter(|_| self.stack.is_some()).and_then(|service| data::crowded_members(self.after, service)),
+        );
+        warnings.extend(asked.into_iter().flat_map(|service| data::left_behind(self.asked, service, &slots)));
+        if let Some((old, new)) = before.zip(asked) {
+            warnings.extend(data::changed_volumes(self.asked, [old, new], &slots));
+        }
+        if before.zip(asked).is_some_and(|(old, new)| {
+            placement::allows_no_node(self.asked, new) && !placement::allows_no_node(self.before, old)
+        }) {
+            warnings.push("no node meets the new `placement.constraints`, so a replica that exits cannot start again: correct them, or label a node".to_owned());
+        }
+        let has_new_limits = before.zip(asked).is_some_and(|(old, new)| old.spec.log_limits != new.spec.log_limits);
+        if has_new_limits && slots.iter().any(|slot| slot.action == SlotAction::Keep) {
+            warnings.push(format!("running replicas keep their log settings until `rctl restart {id}`"));
+        }
+        if asked.is_some_and(|service| service.spec.log_limits.journald) {
+            let older = self.before.nodes.keys().filter(|node| !self.before.node_knows(node, Feature::History));
+            warnings.extend(
+                older.take(1).map(|node| format!("node {node} runs an earlier release, which ignores `journald`")),
+            );
+        }
+        ServicePlan {
+            service: id.clone(),
+            action,
+            fields,
+            slots,
+            volumes,
+            directories,
+            warnings,
+            docker_api: asked.and_then(|asked| asked.spec.docker_api()).map(|grant| grant.access),
+            hold: asked.and_then(|asked| asked.hold()),
+            scaling: asked.and_then(|service| scaling(service)),
+        }
+    }
+
+    fn slots(&self, id: &ServiceId) -> Vec<SlotPlan> {
+        let service = self.asked.services.get(id);
+        // A scheduled job starts only when it is due, and its running tasks continue.
+        if service.is_some_and(|service| service.runs.is_some() && !service.removing && !service.stopped) {
+            let live = self.before.slots_of(id).filter(|slot| self.lives(id, slot));
+            let node = |slot: &Slot| self.before.current_task(id, slot).and_then(|task| task.node.clone());
+            let keep =
+                |slot: &Slot| SlotPlan { slot: slot.clone(), action: SlotAction::Keep, node: node(slot), cause: None };
+            return live.map(keep).collect();
+        }
+        let active = service.filter(|service| !service.stopped && !service.removing);
+        let wanted =
+            active.map_or(DesiredSlots::First(0), |service| DesiredSlots::of(self.asked, service, &self.now.into()));
+        let mut slots: BTreeSet<Slot> = wanted.slots().into_iter().collect_set();
+        slots.extend(self.before.slots_of(id).filter(|slot| self.lives(id, slot)).cloned());
+        let mut plans: Vec<SlotPlan> = slots.into_iter().map(|slot| self.slot(service, id, slot, &wanted)).collect();
+        // These replicas keep running, but the plan is about their replacements.
+        let is_outdated = |slot: &Slot| {
+            self.after
+                .current_task(id, slot)
+                .zip(service)
+                .is_some_and(|(task, service)| task.spec_version != service.spec_version)
+        };
+        let no_room = LazyCell::new(|| self.lack_of_room(id));
+        for plan in plans
+            .iter_mut()
+            .filter(|plan| plan.action == SlotAction::Replace && is_outdated(&plan.slot) && no_room.is_some())
+        {
+            (plan.node, plan.cause) = (None, no_room.clone());
+        }
+        plans
+    }
+
+    /// The cause, if the service's update would stop at a replacement that fits nowhere.
+    fn lack_of_room(&self, id: &ServiceId) -> Option<Cause> {
+        let (service, clock) = (self.after.services.get(id)?, self.now.into());
+        let wanted = DesiredSlots::of(self.after, service, &clock);
+        let (mut draft, update) = (
+            Draft::new(self.after, &clock, 0, PlanCache::default()),
+            Update::new(self.after, service, &wanted, &clock),
+        );
+        match rollout::decide(&mut draft, service, &wanted, &update).wait? {
+            Wait::Room(cause) => Some(cause),
+            _ => None,
+        }
+    }
+
+    fn lives(&self, id: &ServiceId, slot: &Slot) -> bool {
+        self.before.tasks_in(id, slot).any(|task| !task.status.state.is_terminal())
+    }
+
+    fn slot(&self, service: Option<&Arc<Service>>, id: &ServiceId, slot: Slot, wanted: &DesiredSlots) -> SlotPlan {
+        let before = self.before.current_task(id, &slot);
+        let after = self.after.current_task(id, &slot);
+        // A held update leaves older replicas alone until it is resumed.
+        let is_held = self.stack.is_none() && service.is_some_and(|service| service.hold().is_some());
+        let current = |task: &&Arc<Task>| match is_held {
+            true => after.is_some_and(|after| after.id == task.id),
+            false => service.is_some_and(|service| service.spec_version == task.spec_version),
+        };
+        let moves = |task: &Task| {
+            let now = after.and_then(|after| after.node.as_ref());
+            task.node.as_ref().zip(now).is_some_and(|(before, after)| before != after)
+        };
+        let action = match before {
+            _ if !wanted.contains(&slot) => SlotAction::Stop,
+            None => SlotAction::Start,
+            Some(_) if self.before.services.get(id).is_some_and(|it| it.stopped) && !self.lives(id, &slot) => {
+                SlotAction::Start
+            }
+            Some(task) if current(&task) && task.desired == Desired::Run && !moves(task) => SlotAction::Keep,
+            Some(_) => SlotAction::Replace,
+        };
+        let task = if action == SlotAction::Stop { before } else { after };
+        let unplaced = |task: &&Arc<Task>| {
+            task.node.is_none() || task.status.cause.as_ref().and_then(Cause::silent_node).is_some()
+        };
+        SlotPlan {
+            slot,
+            action,
+            node: task.and_then(|task| task.node.clone()),
+            cause: task
+                .filter(unplaced)
+                .and_then(|task| task.status.cause.clone())
+                .or_else(|| self.waits(service, action)),
+        }
+    }
+
+    /// The cause for a task that will be placed only after its dependencies are met.
+    fn waits(&self, service: Option<&Arc<Service>>, action: SlotAction) -> Option<Cause> {
+        let service = service.filter(|_| matches!(action, SlotAction::Start | SlotAction::Replace))?;
+        let start_order = depends_on::check(self.asked, service, service.spec_version, &self.now.into());
+        start_order.err().map(|unmet| Cause::Dependencies { unmet })
+    }
+}
+
+/// Describes what decides the replica count, if the Compose file alone does not.
+fn scaling(service: &Service) -> Option<String> {
+    let autoscale = service.spec.autoscale.as_ref()?;
+    Some(match &service.scaled {
+        Some(scaled) => format!("x-autoscale decides how many replicas run: {}", scaled.why),
+        None => format!("x-autoscale decides how many replicas run: {autoscale}"),
+    })
+}
+
+/// Plans on the copy until nothing is left to do, as if every agent carried out its assignments at once.
+pub(crate) fn settle(state: &mut ClusterState, stack: Option<&StackName>, now: Timestamp) {
+    all_at_once(state, stack);
+    // Rebalancing would happen without this apply too, so leave it out.
+    state.settings.rebalance = false;
+    let mut memory = PlanCache::default();
+    for round in 0..MAX_ROUNDS {
+        let plan = memory.plan(state, &now.into(), round as u64);
+        let idle = plan.changes.is_empty();
+        let apply_plan = Command::ApplyPlan { base: plan.base, changes: plan.changes };
+        apply(state, now, apply_plan);
+        if !simulate_agents(state, now) && idle {
+            return;
+        }
+    }
+}
+
+/// Makes rollouts run in one batch, because their result does not depend on batch size, downloads, waits or holds.
+/// Paused and canary rollouts of other stacks keep waiting.
+pub(crate) fn all_at_once(state: &mut ClusterState, stack: Option<&StackName>) {
+    // A node without this feature counts as prepared.
+    for id in state.nodes.keys().cloned().collect::<Vec<_>>() {
+        Arc::make_mut(&mut state.nodes[&id])
+            .description
+            .features
+            .retain(|feature| feature != Feature::Preparation.name());
+    }
+    let batches = |service: &&Arc<Service>| {
+        service.spec.update.parallelism != 0
+            || !service.spec.update.monitor.is_zero()
+            || service.rollout.on_trial
+            || service.rollout.is_held()
+    };
+    let ids: Vec<ServiceId> = state.services.values().filter(batches).map(|service| service.id.clone()).collect();
+    for id in ids {
+        if let Some(service) = state.services.get_mut(&id) {
+            let service = Arc::make_mut(service);
+            (service.spec.update.parallelism, service.rollout.on_trial) = (0, false);
+            service.spec.update.monitor = Duration::ZERO;
+            if let Some(policy) = &mut service.spec.rollback {
+                (policy.parallelism, policy.monitor) = (0, Duration::ZERO);
+            }
+            if stack == Some(&id.stack) {
+                (service.rollout.canary, service.rollout.paused) = (false, None);
+            }
+        }
+    }
+}
+
+/// Simulates the agents: every Ready node reports its tasks as running, stopped, or completed if other services wait
+/// for that. Returns true if the state changed.
+pub(crate) fn simulate_agents(state: &mut ClusterState, now: Timestamp) -> bool {
+    let nodes: Vec<_> = state.nodes.keys().filter(|node| state.node_is_ready(node)).cloned().collect();
+    let end: BTreeSet<ServiceId> = state.services.values().flat_map(|it| it.awaited_completions()).collect_set();
+    let mut news = false;
+    for node in nodes {
+        let reported = |task: &Arc<Task>| match &task.desired {
+            Desired::Stop(_) => {
+                Some(TaskReport { task: task.id.clone(), status: TaskStatus::new(TaskState::Shutdown, now) })
+            }
+            Desired::Run if end.contains(&task.service) => {
+                let status = TaskStatus { started: Some(now), ..TaskStatus::new(TaskState::Complete, now) };
+                Some(TaskReport { task: task.id.clone(), status })
+            }
+            Desired::Run if task.status.state < TaskState::Running => {
+                let status = TaskStatus { health: Health::Healthy, ..TaskStatus::new(TaskState::Running, now) };
+                Some(TaskReport { task: task.id.clone(), status })
+            }
+            Desired::Run => None,
+        };
+        let reports: Vec<TaskReport> = state.tasks_on(&node).filter_map(reported).collect();
+        news |= apply(state, now, Command::Report { node, reports }) == Outcome::Applied;
+    }
+    news
+}
+
+pub(crate) fn apply(state: &mut ClusterState, at: Timestamp, command: Command) -> Outcome {
+    let version = Version(state.version.0.saturating_add(1));
+    state.apply(version, &Entry::new(at, command)).outcome
+}

@@ -1,0 +1,258 @@
+//! The data-related part of a dry run: which nodes a service's data pins it to, and warnings about data loss.
+
+use std::{collections::BTreeSet, path::Path, sync::Arc};
+
+use roster_controller_core::state::{ClusterState, Service, Volume};
+use roster_model::{
+    collect::CollectBTree,
+    id::{NodeId, Slot, VolumeName},
+    report::{DirectoryPin, SlotAction, SlotPlan, VolumePin},
+    spec::ANONYMOUS_VOLUME_WAIT,
+    spec::{Mode, Mount, StackSpec, Storage, UpdateOrder},
+};
+
+use crate::{
+    locality::{
+        members,
+        volumes::{self, Data, Pin},
+    },
+    replica::replacement,
+};
+
+/// `before` is the state without the stack, `asked` has it before any planning, and `after` has converged.
+pub(super) fn pins(
+    [before, asked, after]: [&ClusterState; 3],
+    service: &Service,
+) -> (Vec<VolumePin>, Vec<DirectoryPin>) {
+    let distinct = if service.spec.task.has_volume_templates() { usize::MAX } else { 1 };
+    let slots = after.slots_of(&service.id).take(distinct).chain(service.runs.map(|_| &Slot::Replica(1)));
+    let slots = slots.filter(|_| service.spec.mode != Mode::Global);
+    // A set, because one volume or directory may be mounted at several targets.
+    let pins: BTreeSet<Pin<'_>> =
+        slots.flat_map(|slot| volumes::pins(after, service, service.task_spec(), slot)).collect_set();
+    let (mut volumes, mut directories) = (Vec::new(), Vec::new());
+    for Pin { data, nodes } in pins {
+        let nodes: Vec<NodeId> = nodes.into_iter().cloned().collect();
+        match data {
+            Data::Volume(name) if name.is_of_replica() => {}
+            Data::Volume(name) => {
+                let has_data = |state: &ClusterState| {
+                    state.volumes.get(name).is_some_and(|volume| volume.has_data() || !volume.per_node.is_empty())
+                };
+                let (is_new, is_found) = (!has_data(asked), has_data(asked) && !has_data(before));
+                volumes.push(VolumePin { volume: name.clone(), nodes, is_new, is_found });
+            }
+            Data::Directory(source) if nodes.len() < after.nodes.len() && !has_own_directories(service, source) => {
+                directories.push(DirectoryPin { source: source.to_owned(), nodes });
+            }
+            Data::Directory(_) => {}
+        }
+    }
+    (volumes, directories)
+}
+
+/// Whether each replica is pinned to its own node.
+fn has_own_directories(service: &Service, source: &Path) -> bool {
+    !service.spec.is_single() && service.spec.pins.get(source) == Some(&true)
+}
+
+/// Warns if replicas get their own volumes on one node, where a single failure affects them all.
+pub(super) fn crowding(service: &Service, pins: &[VolumePin]) -> Option<String> {
+    let template = service.spec.task.volumes().find(|name| name.is_template())?;
+    let own = || pins.iter().filter(|pin| template.matches(&pin.volume));
+    let shared =
+        own().find(|pin| pin.is_new && own().any(|other| other.volume != pin.volume && other.nodes == pin.nodes))?;
+    Some(format!(
+        "several replicas get their volumes on {}, and stay there until `rctl volume move`; \
+         `max_replicas_per_node: 1` makes a replica wait for a node of its own",
+        shared.nodes.first()?
+    ))
+}
+
+/// Warns if the service has its data on the same node as an earlier member of the same database.
+pub(super) fn crowded_members(after: &ClusterState, service: &Service) -> Option<String> {
+    let node = members::nodes(after, service).next().filter(|_| after.nodes.len() > 1)?;
+    let mut peers = members::peers(after, service).into_iter().filter(|peer| peer.id < service.id);
+    let peer = peers.find(|peer| members::nodes(after, peer).any(|other| other == node))?;
+    Some(format!(
+        "it has its data on {node}, like {}, which has the same image; if they replicate each other, one failure stops \
+         both: `rctl volume move` separates them",
+        peer.id.name
+    ))
+}
+
+/// Warns of what the service writes to together with a service or plain container that is not in its file.
+fn other_writers<'a>(state: &'a ClusterState, service: &'a Service, file: Option<&StackSpec>) -> Vec<String> {
+    let is_in_file = |it: &Service| {
+        it.id.stack == service.id.stack && file.is_none_or(|file| file.services.contains_key(&it.id.name))
+    };
+    if !is_in_file(service) {
+        return Vec::new();
+    }
+    let written =
+        |service: &'a Service| service.spec.task.writable_storage(|name| Some(&state.volumes.get(name)?.spec));
+    let warning = |storage: Storage<'_>| {
+        let mut others = state.services.values().filter(|it| !is_in_file(it) && !it.removing && it.one_off.is_none());
+        let other = others.find(|other| written(other).any(|it| it.overlaps(storage)))?;
+        let (place, remedy) = match storage {
+            Storage::Volume(_) => ("", "give the volume a name of its own"),
+            Storage::Host(_) => (" on its node", "use another directory"),
+            Storage::Remote { .. } => ("", "use another directory"),
+        };
+        let remedy = if other.id.stack == service.id.stack { "remove that service with --prune" } else { remedy };
+        let other = other.title();
+        Some(format!(
+            "{other} also writes to {storage}{place}, and two writers corrupt most databases; {remedy}, or mount it read-only"
+        ))
+    };
+    BTreeSet::from_iter(written(service)).into_iter().filter_map(warning).collect()
+}
+
+/// Warns of each volume that several replicas of the service write to from now on.
+pub(super) fn shared_by_replicas(old: Option<&Service>, new: &Service) -> Vec<String> {
+    fn shared(service: &Service) -> BTreeSet<&VolumeName> {
+        service
+            .spec
+            .task
+            .writable_volumes()
+            .filter(|it| !it.is_template() && service.spec.max_replicas() > Some(1))
+            .collect_set()
+    }
+    let warning = |name| {
+        format!(
+            "its replicas all write to volume {name}, and two writers corrupt most databases; `{{{{.Task.Slot}}}}` in \
+         the volume's name gives each its own"
+        )
+    };
+    shared(new).difference(&old.map(shared).unwrap_or_default()).map(warning).collect()
+}
+
+/// Warns of each replica that will start on another node than the one with its anonymous volumes.
+pub(super) fn left_behind(state: &ClusterState, service: &Service, slots: &[SlotPlan]) -> Vec<String> {
+    let warning = |SlotPlan { slot, node, .. }: &SlotPlan| {
+        let (from, to) = (state.last_node(service, slot)?, node.as_ref()?);
+        let name = &service.id.name;
+        let volumes = state.anonymous_volumes(service, slot);
+        let has_data = volumes.is_empty() || volumes.iter().any(|volume| volume.has_data_on(from));
+        (from != to && has_data)
+            .then(|| format!("{name}.{slot} starts on {to} without its anonymous volumes, which stay on {from}"))
+    };
+    let starts = |slot: &&SlotPlan| matches!(slot.action, SlotAction::Start | SlotAction::Replace);
+    slots.iter().filter(|_| service.has_anonymous_volumes()).filter(starts).filter_map(warning).collect()
+}
+
+/// Warns of each path that gets another volume, which lacks the data that was there.
+pub(super) fn changed_volumes(state: &ClusterState, [old, new]: [&Service; 2], slots: &[SlotPlan]) -> Vec<String> {
+    let node_with_data = |name: &VolumeName, slot: &Slot| {
+        let volume = state.volumes.get(name)?;
+        match slot {
+            Slot::Node(node) => volume.per_node.get(node),
+            Slot::Replica(_) if volume.has_data() => volume.nodes.keys().next(),
+            Slot::Replica(_) => None,
+        }
+    };
+    let warning = |mount: &Mount, slot: &Slot, to: Option<&NodeId>| {
+        let Mount::Volume { name, target, .. } = mount else { return None };
+        let in_slot = |name: Option<&VolumeName>| {
+            name.map_or_else(|| VolumeName::of_replica(&new.id, slot, target), |name| name.for_slot(slot))
+        };
+        let (next, path) = (in_slot(name.as_ref()), target.display());
+        if node_with_data(&next, slot).is_some() {
+            return None;
+        }
+        let (earlier, condition) = match old.spec.task.mounts.iter().find(|it| it.target() == target) {
+            Some(Mount::Volume { name, .. }) => (in_slot(name.as_ref()), ""),
+            Some(Mount::Bind { source, read_only: false, .. }) => {
+                return Some(format!("{path} gets the new volume {next}; its data stays in {}", source.display()));
+            }
+            // Only the nodes know the paths of an image's volumes.
+            None if old.has_image_volumes => (in_slot(None), "if the image has a VOLUME there, "),
+            _ => return None,
+        };
+        if next == earlier {
+            return None;
+        }
+        if state.volumes.get(&earlier).is_some_and(|volume| !volume.spec.is_local()) {
+            return Some(format!(
+                "{path} gets the volume {next}; its data stays in {earlier}, on that volume's file server"
+            ));
+        }
+        let from = match slot {
+            _ if !earlier.is_of_replica() => node_with_data(&earlier, slot)?,
+            Slot::Node(node) => node,
+            Slot::Replica(_) => state.last_node(old, slot)?,
+        };
+        let (id, to) = (&new.id, to.unwrap_or(from));
+        let copy = name.as_ref().map(|_| {
+            format!(
+                ". To copy it: `rctl stop {id}`, `rctl volume export --node {from} {earlier} | rctl volume import \
+             --node {to} {next} -`, then apply"
+            )
+        });
+        let copy = copy.unwrap_or_default();
+        Some(format!("{path} gets the new volume {next}; {condition}its data stays in {earlier} on {from}{copy}"))
+    };
+    // A scheduled job, or a service that is scaled to 0, has no slots in the plan.
+    let kept = slots.iter().filter(|it| it.action != SlotAction::Stop).map(|it| (&it.slot, it.node.as_ref()));
+    let replicas = kept.chain(slots.is_empty().then_some((&Slot::Replica(1), None)));
+    let changed = new.spec.task.mounts.iter().filter(|mount| !old.spec.task.mounts.contains(mount));
+    let warnings = changed.flat_map(|mount| replicas.clone().filter_map(move |(slot, to)| warning(mount, slot, to)));
+    let mut warnings: Vec<String> = warnings.collect();
+    warnings.dedup();
+    warnings
+}
+
+pub(super) fn warnings(state: &ClusterState, service: &Service, file: Option<&StackSpec>) -> Vec<String> {
+    let (spec, mut warnings) = (&service.spec, other_writers(state, service, file));
+    let volumes = || state.volumes_of(&spec.task, &Slot::Replica(1));
+    let moves = state.nodes.len() > 1 && spec.mode != Mode::Global;
+    let is_pinned = |volume: &Arc<Volume>| volume.spec.is_local();
+    let left = state.local_data_warnings(service);
+    let is_unpinned = moves && !volumes().any(is_pinned) && !spec.task.has_volume_templates();
+    if is_unpinned && left.is_empty() && service.has_anonymous_volumes() && spec.volume_pins.is_empty() {
+        warnings.push(format!(
+            "a replica whose node is Down for {} minutes leaves behind its anonymous volumes; a named volume, or \
+             `x-pin: true`, keeps it with its data",
+            ANONYMOUS_VOLUME_WAIT.as_secs() / 60
+        ));
+    } else if is_unpinned && !left.is_empty() {
+        warnings.push(format!(
+            "a replica that moves to another node, in a drain or after a failure, leaves behind {}; a named volume, or \
+             `x-pin: true` on a bind mount, keeps it with its data",
+            left.join(", ")
+        ));
+    }
+    let starts_first = [Some(&spec.update), spec.rollback.as_ref()]
+        .into_iter()
+        .flatten()
+        .any(|it| it.order == UpdateOrder::StartFirst);
+    if starts_first && !replacement::is_alone(&spec.task) {
+        // Several replicas always write to shared data concurrently, so start-first adds no risk for them.
+        let is_sole_writer = spec.is_single() || spec.mode == Mode::Global;
+        let volumes = spec.task.writable_volumes().map(|name| format!("volume {name}"));
+        let sources = spec.task.writable_sources().map(|source| source.display().to_string());
+        let mut written: BTreeSet<String> = volumes.chain(sources).filter(|_| is_sole_writer).collect_set();
+        written.extend(service.has_anonymous_volumes().then(|| "its anonymous volumes".to_owned()));
+        if !written.is_empty() {
+            warnings.push(format!(
+                "with `order: start-first`, the old and the new container write to {} at the same time, which corrupts \
+                 most databases; use `stop-first`",
+                Vec::from_iter(written).join(", ")
+            ));
+        }
+    }
+    let is_new = volumes().any(|it| it.spec.file_system.is_none() && it.all_nodes().is_empty())
+        || spec.pinned_sources().any(|source| state.holder_of(service, None, source).is_none());
+    if let Some(down) = state.nodes.keys().find(|node| is_new && !state.node_is_ready(node)) {
+        warnings.push(format!("node {down} is unreachable: any existing data of this service on it will not be used"));
+    }
+    for volume in volumes().filter(|it| it.nodes.is_empty() && it.per_node.len() > 1 && moves) {
+        let nodes: Vec<&str> = volume.per_node.iter().map(NodeId::as_str).collect();
+        warnings.push(format!(
+            "{} each have separate data of volume {}, and it will use one of them; a placement constraint chooses which",
+            nodes.join(", "),
+            volume.name
+        ));
+    }
+    warnings
+}

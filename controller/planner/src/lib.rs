@@ -1,0 +1,212 @@
+//! The planner: computes the changes that take the reported state to the desired state.
+//!
+//! [`plan`] is pure and level-triggered: it works from the whole state each time, and planning again right after its
+//! changes were applied yields nothing (unless [`MAX_CHANGES`] truncated the plan; then it asks to be called again at
+//! once). The clock and the random seed are arguments. A [`PlanCache`] of earlier passes speeds it up without changing the
+//! result.
+//!
+//! Each group of modules uses only those above it:
+//!
+//! | module | job |
+//! |---|---|
+//! | [`locality`] | which nodes a replica may use |
+//! | [`replica`] | the condition of each replica, and when it restarts |
+//! | [`scheduler`] | which node a task gets |
+//! | [`policy`] | the phase of an update, dependencies, and the disruption budget |
+//! | [`draft`] | the plan under construction |
+//! | [`steps`] | the decisions, which [`pass`] runs in order |
+//! | [`status`], [`dry_runs`] | what users see, and what a change would do |
+//!
+//! A pass visits every service that is not steady ([`cache`]), in dependency order, and skips its steady slots. It starts
+//! jobs that are due, stops surplus tasks, refills empty slots and replaces outdated tasks. Then tasks leave nodes that
+//! are drained or no longer allowed, replicas move for a more even spread, tasks without a node get a cause, and records
+//! that are no longer needed are removed.
+//!
+//! Guarantees, asserted on every plan in debug builds by [`check()`]: a slot has at most one task that is meant to run,
+//! or two during a start-first handover; reservations never exceed capacity and host ports are never assigned twice; no
+//! task is Pending or failed without a cause. Absent: I/O, threads, clocks and randomness.
+//!
+//! The leader proposes a plan's changes as one log entry, and `rctl plan` previews an apply with the same planner. The
+//! scenarios in `src/scenarios`, with their output in `src/tests/snapshots`, show what it does.
+
+mod cache;
+mod check;
+mod clock;
+mod draft;
+mod dry_runs;
+mod locality;
+mod policy;
+mod replica;
+mod scheduler;
+mod status;
+mod steps;
+#[cfg(test)]
+mod tests;
+#[cfg(any(test, feature = "test-support"))]
+pub mod world;
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use roster_controller_core::state::{ClusterState, Service, command::Change, preparation::Preparation};
+use roster_model::{id::Version, node::Node, spec::Reservations, task::Task, time::Timestamp};
+
+pub use self::{
+    cache::PlanCache,
+    check::{Violation, check, check_plan},
+    clock::Clock,
+    dry_runs::{
+        moves::{Rebalancing, ReplicaMove, moves, rebalanced},
+        preview::{dry_run, effects, preview},
+        simulate::{Loss, SimulatedNode, lose, simulate, unplaced},
+        spec_diff::network_differences,
+    },
+    policy::volume_group::VolumeGroup,
+    replica::condition::is_stable,
+    scheduler::container::node_for,
+    status::{
+        assessment::never_up,
+        choices::{choice_of_slots, choices},
+        view::{ServiceViews, current_tasks},
+    },
+    steps::{reap::LINGER, rebalance::settling},
+};
+use self::{
+    draft::Draft,
+    policy::depends_on,
+    steps::{drain, reap, rebalance, sharing, slot},
+};
+pub use roster_controller_core::state::HISTORY;
+
+/// A plan is truncated at this weight. A change weighs one, or more if it carries a long cause. This many changes take
+/// well under 2 MiB in the log.
+pub const MAX_CHANGES: usize = 4_000;
+
+/// The changes that bring the state closer to the desired state, in the order to apply them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Plan {
+    /// For `Command::ApplyPlan`: the state's `plan_base` the plan was made for.
+    pub base: Version,
+    /// The timestamp for the plan's log entry, which dates all of its changes.
+    pub at: Timestamp,
+    pub changes: Vec<Change>,
+    /// What nodes must prepare before replicas can be replaced. `Command::NotePreparation` records each result.
+    pub preparations: BTreeSet<Preparation>,
+    /// Plan again at this time even if nothing is reported until then.
+    pub next_wake: Option<Timestamp>,
+}
+
+fn reconcile_brake(draft: &mut Draft) {
+    let Some(brake) = draft.state.brake.as_ref() else { return };
+    match draft.clock.brake_time_left(brake) {
+        Some(Duration::ZERO) => draft.push(Change::EndBrake),
+        Some(left) => draft.wake_in(left),
+        None => {}
+    }
+}
+
+fn await_maintenance(draft: &mut Draft) {
+    let left = |node: &Arc<Node>| draft.clock.maintenance_time_left(node);
+    let soonest = draft.state.nodes.values().filter_map(left).min();
+    soonest.into_iter().for_each(|left| draft.wake_in(left));
+}
+
+/// Ends expired maintenance periods. This is a separate plan because it changes which nodes can take tasks.
+fn end_of_maintenance(state: &ClusterState, clock: &Clock) -> Option<Plan> {
+    let over = |node: &&Arc<Node>| clock.maintenance_time_left(node) == Some(Duration::ZERO);
+    let over = state.nodes.values().filter(over).map(|node| Change::EndMaintenance { node: node.id.clone() });
+    let changes: Vec<Change> = over.collect();
+    let plan = Plan {
+        base: state.plan_base,
+        at: clock.now,
+        changes,
+        preparations: BTreeSet::new(),
+        next_wake: Some(clock.now),
+    };
+    (!plan.changes.is_empty()).then_some(plan)
+}
+
+/// Ends a brake that has expired although the wall clock was set back. This is a separate plan, logged with the brake's
+/// deadline as its timestamp, so that no other change gets that future timestamp.
+fn end_of_brake(state: &ClusterState, clock: &Clock) -> Option<Plan> {
+    let brake = state.brake.as_ref().filter(|brake| clock.brake_time_left(brake) == Some(Duration::ZERO))?;
+    let at = brake.until.filter(|until| *until > clock.now)?;
+    Some(Plan {
+        base: state.plan_base,
+        at,
+        changes: vec![Change::EndBrake],
+        preparations: BTreeSet::new(),
+        next_wake: Some(clock.now),
+    })
+}
+
+/// Decides everything that must be done now. `seed` generates the new tasks' ids: use a fresh one for each plan.
+pub fn plan(state: &ClusterState, clock: &Clock, seed: u64) -> Plan {
+    PlanCache::default().plan(state, clock, seed)
+}
+
+impl PlanCache {
+    /// Gives the same result as [`plan`], but faster, because it skips services that have not changed.
+    pub fn plan(&mut self, state: &ClusterState, clock: &Clock, seed: u64) -> Plan {
+        self.observe(state);
+        let plan = pass(state, clock, seed, self);
+        #[cfg(debug_assertions)]
+        {
+            let violations = check_plan(state, &plan, clock);
+            debug_assert!(violations.is_empty(), "the planner broke its own rules: {violations:?}");
+        }
+        plan
+    }
+}
+
+/// Runs one pass, skipping the services cached as steady. Stores what later passes can reuse in the cache.
+fn pass(state: &ClusterState, clock: &Clock, seed: u64, memory: &mut PlanCache) -> Plan {
+    if let Some(plan) = end_of_brake(state, clock).or_else(|| end_of_maintenance(state, clock)) {
+        return plan;
+    }
+    let mut draft = Draft::new(state, clock, seed, memory.clone());
+    if state.should_enable_stable_addresses() {
+        draft.push(Change::EnableStableAddresses);
+    }
+    reconcile_brake(&mut draft);
+    await_maintenance(&mut draft);
+    if state.services.keys().any(|service| !draft.is_steady(service)) {
+        let mut services = depends_on::sorted(state);
+        // The room that a replica has left is for its replacement, not for a task that has been waiting for a node.
+        services.sort_by_cached_key(|service| !has_left_room(state, service));
+        for service in services {
+            if !draft.is_steady(&service.id) {
+                slot::reconcile_service(&mut draft, &service);
+                slot::replace_exempt_task(&mut draft, &service.id);
+            }
+        }
+    }
+    draft.refresh();
+    let stuck = drain::reconcile(&mut draft);
+    let helpless = rebalance::reconcile(&mut draft);
+    draft.refresh();
+    drain::explain(&mut draft, &stuck);
+    draft.create_unplaced();
+    draft.recheck_dependencies();
+    sharing::reconcile(&mut draft);
+    reap::reconcile(&mut draft);
+    let (plan, hosts) = draft.finish();
+    memory.remember_unbalanceable(helpless);
+    hosts.into_iter().for_each(|hosts| memory.hosts = Arc::new(hosts));
+    plan
+}
+
+/// Whether a replica with reservations has exited for a replacement that does not exist yet.
+fn has_left_room(state: &ClusterState, service: &Service) -> bool {
+    let has_exited = |task: &Arc<Task>| task.status.state.is_terminal() && task.is_stopped_for_replacement();
+    service.task_spec().resources.reservations != Reservations::default()
+        && state.tasks_now(&service.id).unsteady().any(|(_, tasks)| tasks.last().is_some_and(has_exited))
+}
+
+/// Plans without the cache, visiting every service and slot.
+#[cfg(any(test, feature = "test-support"))]
+pub(crate) fn whole(state: &ClusterState, clock: &Clock, seed: u64) -> Plan {
+    let mut memory = PlanCache::default();
+    memory.observe(state);
+    memory.is_thorough = true;
+    pass(state, clock, seed, &mut memory)
+}

@@ -1,0 +1,91 @@
+//! Which nodes a bind mount allows.
+//!
+//! A replica that is pinned to a source ([`ServiceSpec::pinned_sources`]) is only placed on nodes that have its data.
+//! Until the nodes have reported which do, that is the node on which it last ran. Other services of its stack that
+//! mount the source, or a path inside it, are placed there too, unless their constraints forbid it: the same path may
+//! mean separate data on each node.
+//!
+//! [`ServiceSpec::pinned_sources`]: roster_model::spec::ServiceSpec::pinned_sources
+
+use std::{collections::BTreeSet, path::Path, sync::Arc};
+
+use roster_controller_core::state::{ClusterState, Directory, Presence, Service};
+use roster_model::{
+    id::{NodeId, Slot},
+    spec::Mode,
+};
+
+use super::placement;
+
+/// The nodes on which the slot may mount `source`. An empty set means any node.
+pub(crate) fn nodes<'a>(
+    state: &'a ClusterState,
+    service: &'a Service,
+    slot: &Slot,
+    source: &Path,
+) -> BTreeSet<&'a NodeId> {
+    let is_pinned = service.spec.pinned_sources().any(|pinned| pinned == source);
+    if let Some(holder) = state.holder_of(service, Some(slot), source).filter(|_| is_pinned) {
+        return record(service, source, holder).map_or_else(|| [holder].into(), |record| record.nodes.iter().collect());
+    }
+    let candidates = owners(state, service, source).flat_map(|(owner, root)| of_owner(state, owner, root));
+    candidates
+        .map(|nodes| placement::allowed(state, service, nodes))
+        .find(|nodes| !nodes.is_empty())
+        .unwrap_or_default()
+}
+
+/// The record of which nodes have the holder's data. `None` if the user pinned the replica to its node regardless of
+/// what other nodes have.
+fn record<'a>(service: &'a Service, source: &Path, holder: &NodeId) -> Option<&'a Directory> {
+    let known = service.directories.get(source).filter(|record| record.nodes.contains(holder));
+    known.filter(|_| !service.spec.pins.contains_key(source))
+}
+
+/// Candidate node sets for a replica that shares the owner's directory, best first.
+fn of_owner<'a>(state: &'a ClusterState, owner: &'a Service, root: &'a Path) -> Vec<Vec<&'a NodeId>> {
+    if let Some(holder) = state.holder_of(owner, None, root) {
+        let shared = record(owner, root, holder).filter(|record| record.is_shared());
+        return vec![shared.map_or_else(|| vec![holder], |record| record.nodes.iter().collect())];
+    }
+    let found = |presences: &[Presence]| {
+        let record = owner.directories.get(root).filter(|record| presences.contains(&record.presence));
+        record.into_iter().flat_map(|record| &record.nodes).collect()
+    };
+    // The owner has not run yet: the first replica that is placed decides.
+    let users = of_stack(state, owner).filter(|user| shared_sources(user).any(|source| source.starts_with(root)));
+    let live = users.flat_map(|user| state.tasks_of(&user.id)).filter(|task| !task.status.state.is_terminal());
+    let first = live.filter(|_| owner.replicas() != Some(0)).find_map(|task| task.node.as_ref());
+    vec![found(&[Presence::Files, Presence::Created]), first.into_iter().collect(), found(&[Presence::Empty])]
+}
+
+/// The services that are pinned to the source or to a directory above it, each with that directory.
+fn owners<'a>(
+    state: &'a ClusterState,
+    service: &'a Service,
+    source: &Path,
+) -> impl Iterator<Item = (&'a Service, &'a Path)> {
+    let shares = shared_sources(service).any(|shared| shared == source);
+    // Only single-replica services are owners: with several replicas, each has its own directory.
+    let owners = of_stack(state, service).filter(move |owner| shares && owner.spec.is_single());
+    let roots = owners.flat_map(|owner| owner.spec.pinned_sources().map(move |root| (&**owner, root)));
+    roots.filter(move |(_, root)| source.starts_with(root))
+}
+
+/// The directories of the service's stack whose users must be on one node.
+pub(crate) fn roots<'a>(state: &'a ClusterState, service: &'a Service) -> BTreeSet<&'a Path> {
+    let is_local = |owner: &Service, root: &Path| !owner.directories.get(root).is_some_and(Directory::is_shared);
+    let owners = of_stack(state, service).filter(|owner| owner.spec.is_single());
+    let roots = owners.flat_map(|owner| owner.spec.pinned_sources().filter(move |root| is_local(owner, root)));
+    if state.tracks_data() { roots.collect() } else { BTreeSet::new() }
+}
+
+pub(crate) fn shared_sources(service: &Service) -> impl Iterator<Item = &Path> {
+    service.spec.task.sources().filter(|source| service.spec.pins.get(*source) != Some(&false))
+}
+
+fn of_stack<'a>(state: &'a ClusterState, service: &'a Service) -> impl Iterator<Item = &'a Arc<Service>> {
+    state
+        .stack_services(&service.id)
+        .filter(|other| !other.removing && other.is_applied() && other.spec.mode != Mode::Global)
+}

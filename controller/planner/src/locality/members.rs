@@ -1,0 +1,59 @@
+//! Recognizes a database that replicates itself and has a service for each member: services of one stack with the same
+//! image and separate data.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use roster_controller_core::state::{ClusterState, Service, sticky_node};
+use roster_model::{
+    id::{NodeId, Slot},
+    spec::Mode,
+};
+
+use super::volumes::{self, Data};
+
+/// The other members. Empty for most services.
+pub(crate) fn peers<'a>(state: &'a ClusterState, service: &'a Service) -> Vec<&'a Service> {
+    let own = written_data(state, service);
+    if own.is_empty() {
+        return Vec::new();
+    }
+    let has_separate_data = |other: &&Service| {
+        let theirs = written_data(state, other);
+        !theirs.is_subset(&own) && !own.is_subset(&theirs)
+    };
+    let others = state.stack_services(&service.id).map(Arc::as_ref);
+    others.filter(|other| repository(other) == repository(service)).filter(has_separate_data).collect()
+}
+
+/// The node of each of the member's replicas: the one with its data, or else the one that it is assigned to.
+pub(crate) fn nodes<'a>(state: &'a ClusterState, member: &'a Service) -> impl Iterator<Item = &'a NodeId> {
+    (1..=member.replicas().unwrap_or_default()).map(Slot::Replica).filter_map(|slot| {
+        let pin = volumes::pins(state, member, member.task_spec(), &slot).into_iter().find(|pin| pin.nodes.len() == 1);
+        pin.and_then(|pin| pin.nodes.first().copied()).or_else(|| sticky_node(state.slot(&member.id, &slot)))
+    })
+}
+
+/// The image without its tag and digest, because users may upgrade one member at a time.
+fn repository(service: &Service) -> &str {
+    let image = &service.task_spec().image;
+    let name = image.split_once('@').map_or(image.as_str(), |(name, _)| name);
+    name.rsplit_once(':')
+        .filter(|(repository, tag)| !tag.contains('/') && *repository != "sha256")
+        .map_or(name, |(repository, _)| repository)
+}
+
+/// What the service writes to its node's disk. Empty if it cannot be a member.
+fn written_data<'a>(state: &'a ClusterState, service: &'a Service) -> BTreeSet<Data<'a>> {
+    let spec = &service.spec;
+    if !service.is_applied() || service.removing || spec.is_job() || spec.mode == Mode::Global {
+        return BTreeSet::new();
+    }
+    let named = spec
+        .task
+        .writable_volumes()
+        .filter(|name| state.volumes.get(*name).is_none_or(|volume| volume.spec.is_local()));
+    let anonymous = service.anonymous_volumes.keys().take_while(|_| spec.is_single()).filter(|name| {
+        state.anonymous_volume(name).is_some_and(|volume| volume.node.is_some_and(|node| volume.has_data_on(node)))
+    });
+    named.chain(anonymous).map(Data::Volume).chain(spec.pinned_sources().map(Data::Directory)).collect()
+}

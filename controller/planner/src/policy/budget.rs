@@ -1,0 +1,177 @@
+//! The disruption budget, which decides whether Roster may stop a replica for an update or a move.
+//!
+//! A service has at most `parallelism` replicas down, whatever the reason, and another one keeps serving. Replicas that
+//! waiting would not bring back do not count as down. One that does not serve may always be replaced. The members of
+//! a database also keep their [`Quorum`].
+//!
+//! With three replicas and a parallelism of 1, web.1 may stop as follows:
+//!
+//! | web.2 | web.3 | web.1 may stop |
+//! |---|---|---|
+//! | `Stable` | `Stable` | yes |
+//! | `Stable` | `Starting`, `Failing` or `Recovering` | no: one is down already |
+//! | `Stable` | `Lost`, `Abandoned`, or broken before the update | yes |
+//! | `Lost` | `Lost` | no: none would serve |
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use roster_controller_core::state::{ClusterState, Service};
+use roster_model::{id::Slot, task::Task};
+
+use super::{quorum::Quorum, update::Update, wait::Wait};
+use crate::{
+    clock::Clock,
+    replica::{
+        condition::ReplicaCondition::{
+            self, Abandoned, Completed, Failing, Lost, Monitored, Recovering, Stable, Starting, Stopping, Unplaced,
+        },
+        desired_slots::DesiredSlots,
+    },
+};
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Disruption<'a> {
+    /// The replacement has another spec version, which may be a repair.
+    Update(&'a Update),
+    Move,
+}
+
+/// A replica that cannot be relied on now, and how long it has to keep running if that is all.
+type Awaited = (Arc<Task>, Option<Duration>);
+
+#[derive(Debug, Default)]
+pub(crate) struct Budget {
+    parallelism: usize,
+
+    /// The replicas that clients would miss.
+    serving: BTreeMap<Slot, Arc<Task>>,
+    // Each replica that could run is in one of the next three.
+    down: BTreeMap<Slot, Awaited>,
+    /// These do not count as down, but cannot be the only ones left: they will not recover, or have just started.
+    uncertain: BTreeMap<Slot, Awaited>,
+    reliable: BTreeSet<Slot>,
+    /// The start-first replacements that are under way.
+    handovers: usize,
+    quorum: Quorum,
+}
+
+impl Budget {
+    /// `unplaced` has the slots that have found no node, if their tasks do not say so yet.
+    pub(crate) fn new(
+        state: &ClusterState,
+        service: &Service,
+        disruption: Disruption<'_>,
+        unplaced: &BTreeSet<&Slot>,
+        clock: &Clock,
+    ) -> Self {
+        let mut budget =
+            Self { parallelism: parallelism(service), quorum: Quorum::new(state, service, clock), ..Self::default() };
+        for slot in DesiredSlots::of(state, service, clock).slots() {
+            let Some((task, mut condition)) = ReplicaCondition::for_slot(state, service, &slot, clock) else {
+                continue;
+            };
+            if !condition.is_up() && condition != Lost && (condition == Unplaced || unplaced.contains(&slot)) {
+                condition =
+                    if state.busy_volume(service, service.task_spec(), &slot).is_some() { Starting } else { Unplaced };
+            }
+            budget.handovers += usize::from(is_handing_over(state.slot(&service.id, &slot)));
+            budget.add(service, disruption, task, condition);
+        }
+        budget
+    }
+
+    fn add(&mut self, service: &Service, disruption: Disruption<'_>, task: &Arc<Task>, condition: ReplicaCondition) {
+        let (slot, is_update) = (&task.slot, matches!(disruption, Disruption::Update(_)));
+        let was_broken = match disruption {
+            // Replicas with their own volumes may be the members of a quorum.
+            Disruption::Update(update) if update.broken_before.contains(slot) => {
+                !service.spec.task.has_volume_templates()
+            }
+            Disruption::Update(update) if update.skipped.contains(slot) => return,
+            Disruption::Update(_) | Disruption::Move => false,
+        };
+        if condition.is_up() && !(is_update && condition.is_crash_looping()) {
+            self.serving.insert(slot.clone(), Arc::clone(task));
+        }
+        let awaited = [(slot.clone(), (Arc::clone(task), condition.stable_in()))];
+        match condition {
+            Completed => {}
+            // The update may be what makes room for it.
+            Unplaced if is_update => {}
+            // An update has its own proof.
+            Monitored { .. } if is_update => self.reliable.extend([slot.clone()]),
+            Stable => self.reliable.extend([slot.clone()]),
+            Monitored { .. } | Unplaced | Lost | Abandoned => self.uncertain.extend(awaited),
+            Failing { .. } | Recovering { .. } if was_broken => self.uncertain.extend(awaited),
+            Starting | Stopping | Failing { .. } | Recovering { .. } => self.down.extend(awaited),
+        }
+    }
+
+    /// Whether these replicas may be stopped together now.
+    pub(crate) fn allows(&self, slots: &[&Slot]) -> Result<(), Wait> {
+        if !slots.iter().any(|slot| self.serving.contains_key(slot)) {
+            return Ok(());
+        }
+        let is_other = |(slot, _): &(&Slot, &Awaited)| !slots.contains(slot);
+        let (down, uncertain) = (|| self.down.iter().filter(is_other), || self.uncertain.iter().filter(is_other));
+        if self.down.len() - slots.iter().filter(|slot| self.down.contains_key(slot)).count() >= self.parallelism {
+            return wait_for(down().take(self.parallelism));
+        }
+        // A file whose parallelism covers all replicas accepts an interruption.
+        let must_remain = self.down.len() + self.uncertain.len() + self.reliable.len() > self.parallelism;
+        let is_reliable = slots.iter().any(|slot| self.reliable.contains(slot));
+        let one_remains = self.reliable.iter().any(|slot| !slots.contains(&slot))
+            || !is_reliable && uncertain().any(|(slot, _)| self.serving.contains_key(slot));
+        if must_remain && !one_remains {
+            wait_for(uncertain().chain(down()))?;
+        }
+        self.quorum.allows(slots.len(), self.parallelism)
+    }
+
+    /// Records that the replica is being stopped.
+    pub(crate) fn spend(&mut self, slot: &Slot) {
+        if let Some(task) = self.serving.remove(slot) {
+            self.quorum.spend();
+            self.reliable.remove(slot);
+            self.uncertain.remove(slot);
+            self.down.insert(slot.clone(), (task, None));
+        }
+    }
+
+    /// How many more replicas may get a second task. That interrupts nothing, so replicas that are down do not matter.
+    pub(crate) fn handovers_left(&self) -> usize {
+        self.parallelism.saturating_sub(self.handovers)
+    }
+}
+
+/// How many of the service's replicas may be replaced at a time.
+pub(crate) fn parallelism(service: &Service) -> usize {
+    match service.update_policy().parallelism {
+        0 => usize::MAX,
+        most => most as usize,
+    }
+}
+
+/// Whether a slot's newest task is starting for the first time while an older one runs.
+fn is_handing_over(tasks: &[Arc<Task>]) -> bool {
+    let lives = |task: &Arc<Task>| !task.status.state.is_terminal();
+    tasks.split_last().is_some_and(|(newest, older)| {
+        lives(newest) && newest.attempt == 0 && !newest.status.has_come_up() && older.iter().any(lives)
+    })
+}
+
+/// Names the replica that will be reliable soonest. `Ok` if there is none to wait for.
+fn wait_for<'a>(replicas: impl Iterator<Item = (&'a Slot, &'a Awaited)>) -> Result<(), Wait> {
+    let Some((_, (task, left))) = replicas.min_by_key(|(_, (_, left))| left.unwrap_or(Duration::MAX)) else {
+        return Ok(());
+    };
+    let task = Arc::clone(task);
+    Err(match *left {
+        Some(left) => Wait::KeepRunning { task, left },
+        None => Wait::Up(task),
+    })
+}

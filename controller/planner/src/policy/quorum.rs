@@ -1,0 +1,109 @@
+//! The part of the disruption budget that protects a database that replicates itself. Its members are the replicas of one
+//! service that each have their own data, or the replicas of several [services](members).
+//!
+//! With three members, the first may stop as follows:
+//!
+//! | second | third | the first may stop |
+//! |---|---|---|
+//! | up | up | yes |
+//! | up | being replaced, or has not lasted since its restart | no: one at a time |
+//! | up | failing, or waits for its data on a Down node | no: no majority would remain |
+//! | failing | failing | yes: there is no quorum to lose, and the update may be the repair |
+
+use std::sync::Arc;
+
+use roster_controller_core::state::{ClusterState, Service};
+use roster_model::{cause::Cause, task::Task};
+
+use super::{depends_on, update, wait::Wait};
+use crate::{
+    Clock,
+    locality::{members, volumes},
+    replica::{condition::ReplicaCondition, desired_slots::DesiredSlots, history},
+};
+
+#[derive(Debug, Default)]
+pub(super) struct Quorum {
+    members: usize,
+    up: usize,
+    /// A member that waits for its data on a Down node.
+    lost: Option<Arc<Task>>,
+    /// A member in another service that is not up.
+    failing: Option<Arc<Task>>,
+    /// The members in other services that are being replaced.
+    replacements: Vec<Wait>,
+}
+
+impl Quorum {
+    pub(super) fn new(state: &ClusterState, service: &Service, clock: &Clock) -> Self {
+        let (mut quorum, peers) = (Self::default(), members::peers(state, service));
+        if peers.is_empty() && !volumes::differ_by_slot(state, service) {
+            return quorum;
+        }
+        for member in peers.into_iter().filter(|peer| !peer.stopped).chain([service]) {
+            for slot in DesiredSlots::of(state, member, clock).slots() {
+                // A member that has never had a node has not joined, and may be waiting for this update.
+                let Some(node) = state.tasks_in(&member.id, &slot).rev().find_map(|task| task.node.as_ref()) else {
+                    continue;
+                };
+                let Some((task, condition)) = ReplicaCondition::for_slot(state, member, &slot, clock) else { continue };
+                if condition == ReplicaCondition::Completed {
+                    continue;
+                }
+                quorum.members += 1;
+                quorum.up += usize::from(condition.is_up());
+                if condition == ReplicaCondition::Lost && volumes::keeps(state, member, &slot, node).is_some() {
+                    quorum.lost = Some(Arc::clone(task));
+                } else if member.id != service.id && !waits_for(state, member, task, service) {
+                    quorum.add_peer(member, task, condition, clock);
+                }
+            }
+        }
+        quorum
+    }
+
+    fn add_peer(&mut self, peer: &Service, task: &Arc<Task>, condition: ReplicaCondition, clock: &Clock) {
+        let has_lasted = history::has_lasted(peer, task, clock);
+        let is_replaced = condition == ReplicaCondition::Stopping
+            || condition == ReplicaCondition::Starting && task.replaces.is_some();
+        let task = Arc::clone(task);
+        match condition.is_up() {
+            // It may still be rejoining the others.
+            true if task.replaces.is_some() && (!has_lasted || condition != ReplicaCondition::Stable) => {
+                let left = condition.stable_in().unwrap_or_else(|| update::monitor_left(peer, &task, clock));
+                self.replacements.push(Wait::KeepRunning { left, task });
+            }
+            true => {}
+            false if !has_lasted && peer.rollout.earlier.is_some() || is_replaced => {
+                self.replacements.push(Wait::Up(task))
+            }
+            false => self.failing = Some(task),
+        }
+    }
+
+    /// Whether `count` more members may stop. A `parallelism` that covers all members accepts an interruption.
+    pub(super) fn allows(&self, count: usize, parallelism: usize) -> Result<(), Wait> {
+        if parallelism >= self.members {
+            return Ok(());
+        }
+        if let Some(wait) = self.replacements.get(parallelism - 1) {
+            return Err(wait.clone());
+        }
+        let is_majority = |up: usize| up * 2 > self.members;
+        match self.lost.as_ref().or(self.failing.as_ref().filter(|_| is_majority(self.up))) {
+            Some(task) if !is_majority(self.up.saturating_sub(count)) => Err(Wait::Quorum(Arc::clone(task))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Records that a member is being stopped.
+    pub(super) fn spend(&mut self) {
+        self.up = self.up.saturating_sub(1);
+    }
+}
+
+/// Whether the peer's task may be unable to start before the service is updated. Waiting for it would be a deadlock.
+fn waits_for(state: &ClusterState, peer: &Service, task: &Task, service: &Service) -> bool {
+    matches!(task.status.cause, Some(Cause::Dependencies { .. }))
+        && depends_on::transitive(state, peer).contains(&service.id.name)
+}

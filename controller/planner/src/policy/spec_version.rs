@@ -1,0 +1,120 @@
+//! Which version of its spec a slot's next task runs during an update.
+//!
+//! A slot that the update has not reached keeps its version through restarts and moves, unless the new version is
+//! working wherever it has been tried.
+
+use std::sync::Arc;
+
+use roster_controller_core::state::{ClusterState, Service};
+use roster_model::{
+    cause::StopReason,
+    id::Version,
+    spec::{FileMount, RestartCondition, UpdateOrder},
+    task::{Desired, Task},
+};
+
+use super::update::UpdatePhase;
+use crate::{
+    clock::Clock,
+    replica::{
+        history::{self, BROKEN_AFTER, Exit},
+        restart::{self, Restart},
+    },
+};
+
+/// The spec version for a slot's next task. `last` is the slot's last task, if it ever had one. `phase` takes time in
+/// proportion to the service's size, and is called only if it matters.
+pub(crate) fn next_version(
+    state: &ClusterState,
+    service: &Service,
+    last: Option<&Task>,
+    phase: impl FnOnce() -> UpdatePhase,
+) -> Version {
+    let starts_first = service.update_policy().order == UpdateOrder::StartFirst;
+    let kept = match last {
+        // A job's run always starts with the spec that is current at that time.
+        _ if service.runs.is_some() => service.spec_version,
+        None => of_new_slot(state, service),
+        Some(last) if service.is_held_as_failed() && starts_first && is_failing_update(service, last) => {
+            service.rollout.needed().filter(|it| can_still_start(state, service, *it)).unwrap_or(service.spec_version)
+        }
+        Some(last) if is_begun(state, service, last) => service.spec_version,
+        Some(last) => last.spec_version,
+    };
+    if kept == service.spec_version || service.rollout.is_held() {
+        return kept;
+    }
+    // An update of all replicas at once has reached every slot.
+    let is_rolling = service.update_policy().parallelism > 0 && is_server(service);
+    let was_working = |last: &Task| {
+        let was_unwanted = [StopReason::ScaledDown, StopReason::Removed].map(Desired::Stop);
+        // The last task with a node decides, so that the result is the same during the backoff that follows it.
+        let placed = state.tasks_in(&service.id, &last.slot).rfind(|task| task.node.is_some());
+        placed.is_some_and(|task| task.attempt < BROKEN_AFTER)
+            && !was_unwanted.contains(&last.desired)
+            && !service.rollout.goes_back()
+    };
+    let keeps = is_rolling
+        && can_still_start(state, service, kept)
+        && match phase() {
+            UpdatePhase::Failed => true,
+            UpdatePhase::Trying => last.is_none_or(was_working),
+            UpdatePhase::Advancing | UpdatePhase::Monitoring | UpdatePhase::Complete => false,
+        };
+    if keeps { kept } else { service.spec_version }
+}
+
+/// Whether the task has the latest spec, and has failed, follows a failure or has never come up.
+fn is_failing_update(service: &Service, task: &Task) -> bool {
+    let has_failed = task.attempt > 0 || history::exit(task) == Some(Exit::ByItself);
+    task.spec_version == service.spec_version && (has_failed || !task.status.has_come_up() && !task.past.was_stable)
+}
+
+/// Whether the slot has run the version of its last task, and would simply restart with it if there were no update.
+pub(crate) fn can_keep_version(state: &ClusterState, service: &Service, last: &Task, clock: &Clock) -> bool {
+    let was_unwanted =
+        matches!(last.desired, Desired::Stop(StopReason::Requested | StopReason::ScaledDown | StopReason::Removed));
+    let has_run = |task: &Arc<Task>| task.spec_version == last.spec_version && task.status.started.is_some();
+    let restarts = || {
+        !last.status.state.is_terminal()
+            || matches!(
+                restart::decide(state, service, last, last.spec_version, clock),
+                Restart::Now { .. } | Restart::After { .. }
+            )
+    };
+    !is_begun(state, service, last)
+        && !was_unwanted
+        && is_server(service)
+        && state.tasks_in(&service.id, &last.slot).any(has_run)
+        && can_still_start(state, service, last.spec_version)
+        && restarts()
+}
+
+fn is_server(service: &Service) -> bool {
+    service.is_applied() && !service.spec.is_job() && service.spec.restart.condition != RestartCondition::Never
+}
+
+/// What only an earlier spec uses can be removed while no task runs that spec, as in a stopped service.
+fn can_still_start(state: &ClusterState, service: &Service, version: Version) -> bool {
+    let exists =
+        |it: &FileMount| state.files.get(&it.file).is_some_and(|file| file.contents.contains_key(&it.revision));
+    service.specs.get(&version).is_some_and(|spec| {
+        spec.files.iter().all(exists)
+            && spec.networks.iter().all(|it| state.networks.contains_key(&it.network))
+            && spec.volumes().all(|name| name.is_template() || state.volumes.get(name).is_some_and(|it| !it.removing))
+    })
+}
+
+/// Whether the slot, whose last task is `last`, has the latest spec or is being updated to it.
+pub(crate) fn is_begun(state: &ClusterState, service: &Service, last: &Task) -> bool {
+    // The same spec under another version is only a restart, which carries no risk.
+    let same = || state.task_spec(last).is_none_or(|spec| **spec == service.spec.task);
+    last.spec_version == service.spec_version || last.desired == Desired::Stop(StopReason::Updated) || same()
+}
+
+/// The spec version for a new slot. Scaling up must not spread the unconfirmed spec, so this prefers the earlier one.
+fn of_new_slot(state: &ClusterState, service: &Service) -> Version {
+    let earlier = service.rollout.earlier.as_ref().map(|earlier| earlier.version);
+    let runs = |version: &Version| service.rollout.canary || state.tasks_now(&service.id).any_runs(*version);
+    earlier.filter(|version| service.specs.contains_key(version) && runs(version)).unwrap_or(service.spec_version)
+}

@@ -1,0 +1,174 @@
+//! The phase of a service's update: the one answer to whether its latest version works. It is derived from the
+//! replicas' conditions, and not stored. A pause or a canary only limits how many replicas an update takes.
+//!
+//! | from | when | to |
+//! |---|---|---|
+//! | any | the spec changes, or the service is restarted or rolled back | `Advancing` |
+//! | `Advancing` | a batch of replicas is replaced | `Trying` |
+//! | `Trying` | they have [proved the version](Update::proof), and others remain | `Advancing` |
+//! | `Trying` | they have, and none remains | `Monitoring` |
+//! | `Monitoring` | each has been up for `monitor` | `Complete` |
+//! | any | more replicas crash with the version than `max_failure_ratio` allows | `Failed` |
+//! | `Failed` | they have recovered | `Advancing` or `Complete` |
+
+use std::{
+    cell::LazyCell,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use roster_controller_core::state::{ClusterState, Service};
+use roster_model::{
+    cause::StopReason,
+    collect::CollectBTree,
+    id::Slot,
+    task::{Desired, Task, TaskState},
+};
+
+use super::wait::Wait;
+use crate::{
+    clock::Clock,
+    replica::{
+        condition::{self, ReplicaCondition},
+        desired_slots::DesiredSlots,
+        history, partner, restart,
+    },
+};
+
+/// The update is in the least phase that any of its replicas is in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum UpdatePhase {
+    Failed,
+    Trying,
+    Advancing,
+    Monitoring,
+    Complete,
+}
+
+#[derive(Debug)]
+pub(crate) struct Update {
+    pub(crate) phase: UpdatePhase,
+    /// How soon the phase may improve without any event.
+    pub(crate) changes_in: Option<Duration>,
+    /// The last crash of each replica that fails because of the latest version.
+    pub(crate) failures: BTreeMap<Slot, Arc<Task>>,
+    /// The replicas that failed already with a version that works in others.
+    pub(crate) broken_before: BTreeSet<Slot>,
+    /// The failing replicas that the update does not wait for: those broken before, and those that its policy tolerates.
+    pub(crate) skipped: BTreeSet<Slot>,
+    /// A replica has been up with the latest version for the monitor period.
+    has_lasted: bool,
+}
+
+impl Update {
+    pub(crate) fn new(state: &ClusterState, service: &Service, wanted: &DesiredSlots, clock: &Clock) -> Self {
+        let slots = wanted.slots();
+        let mut updated = state.tasks_of(&service.id).filter(|task| task.spec_version == service.spec_version);
+        let mut update = Self {
+            phase: UpdatePhase::Complete,
+            changes_in: None,
+            failures: BTreeMap::new(),
+            broken_before: broken_before(state, service, &slots, clock),
+            skipped: BTreeSet::new(),
+            has_lasted: updated.any(|task| history::has_lasted(service, task, clock)),
+        };
+        for slot in slots {
+            update.add_slot(state, service, slot, clock);
+        }
+        if service.update_policy().tolerates(update.failures.len().try_into().unwrap_or(u32::MAX), wanted.count()) {
+            update.skipped.extend(update.failures.keys().cloned());
+        } else {
+            update.phase = UpdatePhase::Failed;
+        }
+        update
+    }
+
+    fn add_slot(&mut self, state: &ClusterState, service: &Service, slot: Slot, clock: &Clock) {
+        let (phase, left) = state
+            .current_task(&service.id, &slot)
+            .map_or((UpdatePhase::Advancing, None), |task| self.phase_of_task(state, service, task, clock));
+        self.changes_in = self.changes_in.into_iter().chain(left).min();
+        match history::failure(state, service, &slot, clock) {
+            Some(_) if self.broken_before.contains(&slot) => _ = self.skipped.insert(slot),
+            Some(crash) => _ = self.failures.insert(slot, crash),
+            None => self.phase = self.phase.min(phase),
+        }
+    }
+
+    fn phase_of_task(
+        &self,
+        state: &ClusterState,
+        service: &Service,
+        task: &Arc<Task>,
+        clock: &Clock,
+    ) -> (UpdatePhase, Option<Duration>) {
+        if task.spec_version != service.spec_version {
+            let is_replaced = task.desired == Desired::Stop(StopReason::Updated);
+            return (if is_replaced { UpdatePhase::Trying } else { UpdatePhase::Advancing }, None);
+        }
+        if proves_nothing(state, service, task, clock) {
+            return (
+                if task.status.state.is_terminal() { UpdatePhase::Complete } else { UpdatePhase::Advancing },
+                None,
+            );
+        }
+        match (self.proof(state, service, task, clock), monitor_left(service, task, clock)) {
+            (Err(wait), _) => (UpdatePhase::Trying, wait.time_left()),
+            (Ok(()), Duration::ZERO) => (UpdatePhase::Complete, None),
+            (Ok(()), left) => (UpdatePhase::Monitoring, Some(left)),
+        }
+    }
+
+    /// Whether the update may continue after this new task. The first must last for the monitor period, also if a probe
+    /// has passed, so that a program that crashes after a moment takes only one batch. Later ones need only be up,
+    /// unless they have failed, or have no probe and could still be rolled back.
+    pub(crate) fn proof(
+        &self,
+        state: &ClusterState,
+        service: &Service,
+        task: &Arc<Task>,
+        clock: &Clock,
+    ) -> Result<(), Wait> {
+        let left = match ReplicaCondition::for_task(state, service, task, clock) {
+            ReplicaCondition::Recovering { left, .. } => left,
+            ReplicaCondition::Monitored { left } if service.rollout.on_trial => left,
+            condition if !condition.is_up() => return Err(Wait::Up(Arc::clone(task))),
+            _ if self.has_lasted => Duration::ZERO,
+            _ => monitor_left(service, task, clock),
+        };
+        if left.is_zero() { Ok(()) } else { Err(Wait::Monitor { task: Arc::clone(task), left }) }
+    }
+}
+
+/// How much longer a task that is up must run to complete the monitor period.
+pub(crate) fn monitor_left(service: &Service, task: &Task, clock: &Clock) -> Duration {
+    service.update_policy().monitor.saturating_sub(clock.since_transition(task))
+}
+
+/// Whether the task's spec is not to blame that it does not run: it has completed, is a new slot's and fits on no node,
+/// or has no partner to share namespaces with.
+pub(crate) fn proves_nothing(state: &ClusterState, service: &Service, task: &Task, clock: &Clock) -> bool {
+    if task.status.state.is_terminal() {
+        return task.status.state == TaskState::Complete && restart::finished(state, service, TaskState::Complete);
+    }
+    task.node.is_none() && task.replaces.is_none() || partner::is_surplus(state, task, clock)
+}
+
+/// A replica that an earlier update has broken is not among them. Otherwise each wrong correction would take another.
+fn broken_before(state: &ClusterState, service: &Service, slots: &[Slot], clock: &Clock) -> BTreeSet<Slot> {
+    let stable = state.tasks_of(&service.id).filter(|task| condition::is_stable(state, task, clock));
+    let working_versions = LazyCell::new(|| stable.map(|task| task.spec_version).collect_set());
+    let was_broken = |task: &&Arc<Task>| {
+        let is_outdated_and_broken =
+            task.spec_version != service.spec_version && history::is_broken(state, service, task, clock);
+        is_outdated_and_broken && working_versions.contains(&task.spec_version)
+            || task.past.was_broken && !history::has_lasted(service, task, clock)
+    };
+    slots
+        .iter()
+        .filter_map(|slot| state.newest_task(&service.id, slot))
+        .filter(was_broken)
+        .map(|task| task.slot.clone())
+        .collect()
+}

@@ -1,0 +1,192 @@
+//! The slots that a service should have now.
+//!
+//! New replicas get the lowest free numbers. When scaling down, replicas that are not running go first, then the
+//! highest numbers. The remaining replicas keep their names, so there may be gaps. A service with a volume for each
+//! replica always loses its highest numbers, so that its count alone says which volumes are in use.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use roster_controller_core::state::{ClusterState, Service, Tasks};
+use roster_model::{
+    cause::StopReason,
+    id::{NodeId, ServiceId, Slot},
+    node::{Availability, NodeState},
+    task::{Desired, Health, Task, TaskState},
+};
+
+use super::restart;
+use crate::{clock::Clock, locality::placement};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum DesiredSlots {
+    /// Replicas 1 to N.
+    First(u32),
+    Replicas(BTreeSet<u32>),
+    /// Global mode.
+    Nodes(BTreeSet<NodeId>),
+}
+
+/// The health of a slot; the worst are removed first when scaling down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum SlotHealth {
+    Runs,
+    Starts,
+    /// The task is up, but follows a recent failure.
+    Recovers,
+    /// The task is pending or terminated, or its node is unreachable.
+    Lacks,
+}
+
+impl DesiredSlots {
+    pub(crate) fn of(state: &ClusterState, service: &Service, clock: &Clock) -> Self {
+        if service.removing {
+            return DesiredSlots::First(0);
+        }
+        match service.replicas() {
+            Some(replicas) => {
+                // A replica shares namespaces with the partner's replica of the same number. A partner never has a
+                // partner itself.
+                let partner = service.spec.task.shares_with();
+                let partner = partner.map(|name| ServiceId::new(service.id.stack.clone(), name.clone()));
+                let partner = partner.and_then(|id| state.services.get(&id)).filter(|partner| !partner.removing);
+                let of_partner =
+                    |partner: &Arc<Service>| Some(chosen(state, partner, partner.replicas()?, None, clock));
+                let numbers = partner.and_then(of_partner);
+                chosen(state, service, replicas, numbers.as_ref(), clock)
+            }
+            None => DesiredSlots::Nodes(
+                state.nodes.keys().filter(|node| wants_global(state, service, node)).cloned().collect(),
+            ),
+        }
+    }
+
+    pub(crate) fn contains(&self, slot: &Slot) -> bool {
+        match (self, slot) {
+            (DesiredSlots::First(count), Slot::Replica(number)) => (1..=*count).contains(number),
+            (DesiredSlots::Replicas(numbers), Slot::Replica(number)) => numbers.contains(number),
+            (DesiredSlots::Nodes(nodes), Slot::Node(node)) => nodes.contains(node),
+            (DesiredSlots::First(_) | DesiredSlots::Replicas(_), Slot::Node(_))
+            | (DesiredSlots::Nodes(_), Slot::Replica(_)) => false,
+        }
+    }
+
+    /// Whether exactly these slots have tasks.
+    pub(crate) fn are_filled(&self, tasks: &Tasks) -> bool {
+        let is_desired = |(slot, _)| self.contains(slot);
+        tasks.slot_count() == self.count() as usize
+            && match self {
+                // Slots are sorted, so the first and the last decide for a range.
+                DesiredSlots::First(_) => tasks.slots().take(1).chain(tasks.slots().next_back()).all(is_desired),
+                DesiredSlots::Replicas(_) | DesiredSlots::Nodes(_) => tasks.slots().all(is_desired),
+            }
+    }
+
+    pub(crate) fn count(&self) -> u32 {
+        match self {
+            DesiredSlots::First(count) => *count,
+            DesiredSlots::Replicas(numbers) => u32::try_from(numbers.len()).unwrap_or(u32::MAX),
+            DesiredSlots::Nodes(nodes) => u32::try_from(nodes.len()).unwrap_or(u32::MAX),
+        }
+    }
+
+    pub(crate) fn slots(&self) -> Vec<Slot> {
+        match self {
+            DesiredSlots::First(count) => (1..=*count).map(Slot::Replica).collect(),
+            DesiredSlots::Replicas(numbers) => numbers.iter().copied().map(Slot::Replica).collect(),
+            DesiredSlots::Nodes(nodes) => nodes.iter().cloned().map(Slot::Node).collect(),
+        }
+    }
+}
+
+fn number(slot: &Slot) -> Option<u32> {
+    match slot {
+        Slot::Replica(number) => Some(*number),
+        Slot::Node(_) => None,
+    }
+}
+
+/// Chooses `count` slots: existing ones first, then new ones, preferring the numbers that the partner service has.
+fn chosen(
+    state: &ClusterState,
+    service: &Service,
+    count: u32,
+    partner: Option<&DesiredSlots>,
+    clock: &Clock,
+) -> DesiredSlots {
+    let highest = state.slots_of(&service.id).rev().find_map(number);
+    let of_partner = match partner {
+        Some(DesiredSlots::Replicas(numbers)) => Some(numbers),
+        _ => None,
+    };
+    let is_within = of_partner.is_none() && highest.is_none_or(|highest| highest <= count);
+    if is_within || service.spec.task.has_volume_templates() {
+        return DesiredSlots::First(count);
+    }
+    let mut standing: Vec<(SlotHealth, u32)> = state
+        .slots_of(&service.id)
+        .filter(|slot| partner.is_none_or(|partner| partner.contains(slot)))
+        .filter_map(|slot| Some((SlotHealth::of(state, service, slot, clock)?, number(slot)?)))
+        .collect();
+    standing.sort_unstable();
+    let mut numbers: BTreeSet<u32> = standing.into_iter().map(|(_, number)| number).take(count as usize).collect();
+    for free in of_partner.into_iter().flatten().copied().chain(1..) {
+        if numbers.len() >= count as usize {
+            break;
+        }
+        numbers.insert(free);
+    }
+    DesiredSlots::Replicas(numbers)
+}
+
+impl SlotHealth {
+    /// `None` for a slot that was already scaled down or removed.
+    fn of(state: &ClusterState, service: &Service, slot: &Slot, clock: &Clock) -> Option<Self> {
+        let task = state.current_task(&service.id, slot)?;
+        if matches!(task.desired, Desired::Stop(StopReason::ScaledDown | StopReason::Removed)) {
+            return None;
+        }
+        let recovered =
+            |task: &Task| task.attempt == 0 || clock.since_transition(task) >= service.spec.restart.window();
+        let starts = |task: &Arc<Task>| {
+            task.attempt == 0
+                && (TaskState::Assigned..=TaskState::Running).contains(&task.status.state)
+                && task.status.health != Health::Unhealthy
+                && task.node.as_ref().is_some_and(|node| state.node_is_ready(node))
+        };
+        Some(if state.tasks_in(&service.id, slot).any(|task| state.is_up(task) && recovered(task)) {
+            SlotHealth::Runs
+        } else if state.tasks_in(&service.id, slot).any(starts) {
+            SlotHealth::Starts
+        } else if state.tasks_in(&service.id, slot).any(|task| state.is_up(task)) {
+            SlotHealth::Recovers
+        } else {
+            SlotHealth::Lacks
+        })
+    }
+}
+
+/// Whether a global service should have a slot on the node. A node that takes new tasks gets one; a paused or
+/// unreachable node keeps the one it has. A slot that has run with `restart: "no"` always stays, because it would run
+/// again if it were forgotten.
+fn wants_global(state: &ClusterState, service: &Service, id: &NodeId) -> bool {
+    let Some(node) = state.nodes.get(id) else { return false };
+    let slot = Slot::Node(id.clone());
+    let placed = || state.tasks_in(&service.id, &slot).filter(|task| task.node.is_some());
+    let last = placed().next_back();
+    let lives = || placed().any(|task| !task.status.state.is_terminal() && task.desired == Desired::Run);
+    let has_run = |last: &Arc<Task>| {
+        let is_done = restart::finished(state, service, last.status.state) && last.desired == Desired::Run;
+        last.spec_version == service.spec_version && (is_done || restart::was_interrupted(service, last))
+    };
+    match (node.state, node.current_availability()) {
+        _ if last.is_some_and(has_run) && placement::allows(state, service, node) => true,
+        (_, Availability::Drain) => false,
+        (NodeState::Down, _) => lives(),
+        _ if placement::skips(state, service, node) => false,
+        (NodeState::Ready, Availability::Active) => placement::allows(state, service, node),
+        (NodeState::Ready, Availability::Pause) => {
+            let crashed = |last: &Arc<Task>| last.desired == Desired::Run && last.status.state != TaskState::Rejected;
+            placement::allows(state, service, node) && (lives() || service.runs.is_none() && last.is_some_and(crashed))
+        }
+    }
+}

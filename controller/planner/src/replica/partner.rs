@@ -1,0 +1,68 @@
+//! Finds the task whose namespaces another task shares.
+
+use std::sync::Arc;
+
+use roster_controller_core::state::{ClusterState, Service};
+use roster_model::{
+    cause::{Cause, StopReason},
+    id::{NodeId, ServiceId, Slot, Version},
+    task::{Desired, Task, TaskState},
+};
+
+use super::desired_slots::DesiredSlots;
+use crate::clock::Clock;
+
+/// The task whose namespaces a slot's task will share.
+pub(crate) enum Partner {
+    /// The spec shares no namespaces.
+    None,
+    Runs {
+        task: Arc<Task>,
+        node: NodeId,
+    },
+    Missing(Cause),
+}
+
+impl Partner {
+    pub(crate) fn of(state: &ClusterState, service: &Service, slot: &Slot, version: Version) -> Self {
+        let Some(name) = service.specs.get(&version).and_then(|spec| spec.shares_with()) else {
+            return Partner::None;
+        };
+        let id = ServiceId { stack: service.id.stack.clone(), name: name.clone() };
+        // The sharing task may report its partner's exit before the partner's own report arrives.
+        let ends = |partner: &Task| state.tasks_in(&service.id, slot).any(|task| was_severed_from(task, partner));
+        let task = state.current_task(&id, slot);
+        match task.filter(|task| can_be_joined(task) && !ends(task)).and_then(|task| Some((task, task.node.clone()?))) {
+            Some((task, node)) => Partner::Runs { task: Arc::clone(task), node },
+            None => Partner::Missing(Cause::Partner { task: format!("{name}.{slot}") }),
+        }
+    }
+}
+
+/// Whether the service's tasks, by its latest spec or by one that some still run, share another's namespaces.
+pub(crate) fn shares(service: &Service) -> bool {
+    service.specs.values().any(|spec| spec.shares_with().is_some())
+}
+
+/// Whether the task waits for a partner that will never exist, because the other service has fewer replicas.
+pub(crate) fn is_surplus(state: &ClusterState, task: &Task, clock: &Clock) -> bool {
+    let partner = state.task_spec(task).and_then(|spec| spec.shares_with());
+    let Some(name) = partner.filter(|_| task.node.is_none()) else { return false };
+    let id = ServiceId { stack: task.service.stack.clone(), name: name.clone() };
+    !state.services.get(&id).is_some_and(|partner| DesiredSlots::of(state, partner, clock).contains(&task.slot))
+}
+
+/// Whether the partner whose namespaces the task shares is stopping or gone.
+pub(crate) fn is_severed(state: &ClusterState, task: &Task) -> bool {
+    let Some(partner) = &task.shares_with else { return false };
+    !state.tasks.get(partner).is_some_and(|partner| can_be_joined(partner))
+}
+
+fn was_severed_from(task: &Task, partner: &Task) -> bool {
+    task.shares_with.as_ref() == Some(&partner.id)
+        && task.status.cause == Some(Cause::Stopped { reason: StopReason::Severed })
+}
+
+fn can_be_joined(task: &Task) -> bool {
+    task.desired == Desired::Run && task.status.state == TaskState::Running
+}

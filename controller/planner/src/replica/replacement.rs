@@ -1,0 +1,27 @@
+//! Rules for replacing a task: whether it can have a successor, and whether both may run at once.
+
+use roster_controller_core::state::ClusterState;
+use roster_model::{
+    id::Slot,
+    node::{Availability, NodeState},
+    spec::TaskSpec,
+    task::Task,
+};
+
+/// Whether a slot with this spec must never have two tasks at once.
+pub(crate) fn is_alone(spec: &TaskSpec) -> bool {
+    let has_own_address = || spec.networks.iter().any(|connection| connection.address.is_some());
+    spec.singleton || spec.shares_with().is_some() || has_own_address()
+}
+
+/// Whether a task on another node could write to the same files.
+pub(crate) fn writes_shared_data(spec: &TaskSpec) -> bool {
+    spec.writable_volumes().next().is_some() || spec.writable_sources().next().is_some()
+}
+
+/// Whether the task could get a successor if it were stopped. A global task cannot, on a node that takes no new tasks.
+pub(crate) fn can_be_replaced(state: &ClusterState, task: &Task) -> bool {
+    let Some(node) = task.node.as_ref().and_then(|node| state.nodes.get(node)) else { return false };
+    node.state == NodeState::Ready
+        && (matches!(task.slot, Slot::Replica(_)) || node.current_availability() == Availability::Active)
+}

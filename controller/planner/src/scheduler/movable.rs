@@ -1,0 +1,85 @@
+//! Which services rebalancing may move, and whether it would.
+
+use std::{path::Path, sync::Arc};
+
+use roster_controller_core::state::{ClusterState, Service};
+use roster_model::{
+    id::Slot,
+    node::Node,
+    spec::{Mode, RestartCondition},
+    task::Task,
+};
+
+use super::Spread;
+use crate::{
+    locality::{
+        placement::{self, is_schedulable},
+        volumes,
+    },
+    replica::replacement,
+};
+
+/// What containers often read from the host's operating system.
+const HOST_FILES: [&str; 9] = [
+    "/etc/group",
+    "/etc/hosts",
+    "/etc/machine-id",
+    "/etc/passwd",
+    "/etc/pki",
+    "/etc/resolv.conf",
+    "/etc/ssl/certs",
+    "/lib/modules",
+    "/usr/share/zoneinfo",
+];
+
+/// Whether moving replicas would spread the service more evenly, assuming that they may move and that they fit.
+pub(crate) fn is_uneven(state: &ClusterState, service: &Service) -> bool {
+    let runs = |node: &Node| placement::runs_image(service, service.task_spec(), node);
+    let takes = |node: &Node| is_schedulable(node) && placement::allows(state, service, node) && runs(node);
+    let several = service.replicas().is_some_and(|replicas| replicas > 1);
+    several && Spread::of(state, service, |node| takes(node).then_some(())).next().is_some()
+}
+
+/// Why the service is never rebalanced, phrased to follow the service's name.
+pub(crate) fn fixed(state: &ClusterState, service: &Service) -> Option<&'static str> {
+    let spec = service.task_spec();
+    let is_job = service.spec.is_job()
+        || service.spec.restart.condition == RestartCondition::Never
+        || state.runs_to_completion(&service.id);
+    if service.spec.mode == Mode::Global {
+        Some("runs on every node")
+    } else if !service.is_applied() || is_job {
+        Some("runs to completion, and a move would start it again")
+    } else if service.spec.restart.condition == RestartCondition::OnFailure && !is_server(state, service) {
+        Some("may run to completion, because it restarts only on failure and has no port or probe")
+    } else if spec.singleton {
+        Some("is a singleton")
+    } else if spec.shares_with().is_some() || state.with_followers(service).count() > 1 {
+        Some("shares namespaces with another service")
+    } else if replacement::is_alone(spec) {
+        Some("has a static IP address")
+    } else if keeps_data(state, service) {
+        Some("keeps data on its nodes, in volumes or in host directories")
+    } else if replacement::writes_shared_data(spec) {
+        Some("writes to a volume, and a move would run two containers of a replica on it")
+    } else {
+        None
+    }
+}
+
+fn is_server(state: &ClusterState, service: &Service) -> bool {
+    let spec = service.task_spec();
+    let serves = |task: &Arc<Task>| task.status.is_listening || task.status.is_confirmed();
+    !spec.ports.is_empty() || !service.spec.expose.is_empty() || state.tasks_of(&service.id).any(serves)
+}
+
+/// A read-only bind mount counts too, because another node may lack its files.
+fn keeps_data(state: &ClusterState, service: &Service) -> bool {
+    let spec = service.task_spec();
+    let is_on_every_host = |source: &Path| HOST_FILES.iter().any(|path| source.starts_with(path));
+    let has_data =
+        |slot| state.last_node(service, slot).is_some_and(|node| volumes::may_have_data_on(state, service, slot, node));
+    !spec.data_sources().all(is_on_every_host)
+        || !volumes::pins(state, service, spec, &Slot::Replica(1)).is_empty()
+        || service.has_anonymous_volumes() && state.slots_of(&service.id).any(has_data)
+}

@@ -1,0 +1,42 @@
+//! Explains to the user why tasks are on their nodes.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use roster_controller_core::state::ClusterState;
+use roster_model::{
+    choice::Choice,
+    id::{StackName, TaskId},
+    task::{Desired, Task},
+};
+
+use crate::scheduler::{Hosts, Requirements};
+
+/// Maximum number of node evaluations (tasks times nodes) per response: about a tenth of a second of work.
+const MAX_EVALUATIONS: usize = 200_000;
+/// Maximum number of tasks per response.
+const MAX_CHOICES: usize = 1_000;
+
+/// Explains the placement of each task that is meant to run and has a node. With very many, only the first are
+/// explained.
+pub fn choices<'a>(state: &ClusterState, tasks: impl Iterator<Item = &'a Arc<Task>>) -> BTreeMap<TaskId, Choice> {
+    let mut hosts = Hosts::of(state);
+    let most = (MAX_EVALUATIONS / hosts.len().max(1)).clamp(1, MAX_CHOICES);
+    let placed =
+        |task: &&Arc<Task>| task.node.is_some() && !task.status.state.is_terminal() && task.desired == Desired::Run;
+    let choice = |task: &Arc<Task>| {
+        let service = state.services.get(&task.service)?;
+        let beside = task.node.as_ref().filter(|_| task.shares_with.is_some());
+        let ask = Requirements::of(state, service, &task.slot, task.spec_version)?.beside(beside);
+        Some((task.id.clone(), hosts.choice(state, &ask, task)?))
+    };
+    tasks.filter(placed).take(most).filter_map(choice).collect()
+}
+
+/// Explains the placements of a whole stack, keyed by `STACK/SERVICE.SLOT` because task ids from a dry run mean nothing
+/// to the caller.
+pub fn choice_of_slots(state: &ClusterState, stack: &StackName) -> BTreeMap<String, Choice> {
+    let services = state.services.keys().filter(|id| id.stack == *stack);
+    let choices = choices(state, services.flat_map(|id| state.tasks_of(id)));
+    let name = |task: &Task| format!("{}.{}", task.service, task.slot);
+    choices.into_iter().filter_map(|(id, choice)| Some((name(state.tasks.get(&id)?), choice))).collect()
+}

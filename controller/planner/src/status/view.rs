@@ -1,0 +1,192 @@
+//! Services as shown to the user: the spec and task counts, computed from the state on each call.
+
+use std::{collections::BTreeSet, fmt, sync::Arc};
+
+use roster_controller_core::state::{ClusterState, Service};
+use roster_model::{
+    cause::Cause,
+    id::{ServiceId, Slot},
+    report::{RolloutHold, ServiceView},
+    service_state::{Assessment, Blocked},
+    task::{Desired, Task, TaskState},
+};
+
+use super::assessment::assess;
+use crate::{
+    cache::PlanCache,
+    clock::Clock,
+    draft::Draft,
+    policy::{
+        removal,
+        update::{Update, UpdatePhase},
+        wait::Wait,
+    },
+    replica::{desired_slots::DesiredSlots, restart},
+    steps::{
+        cron, drain,
+        rollout::{self, Decision},
+    },
+};
+
+/// Describes the services of one state. What they wait for comes from the planner's own decisions, on a draft that they
+/// share and that is never applied.
+pub struct ServiceViews(Draft);
+
+impl ServiceViews {
+    pub fn new(state: &ClusterState, clock: &Clock) -> Self {
+        Self(Draft::new(state, clock, 0, PlanCache::default()))
+    }
+
+    /// `None` when there is no such service.
+    pub fn get(&mut self, id: &ServiceId) -> Option<ServiceView> {
+        let draft = &mut self.0;
+        let service = &Arc::clone(draft.state.services.get(id)?);
+        let wanted = DesiredSlots::of(&draft.state, service, &draft.clock);
+        let mut view = counted_view(&draft.state, service, &wanted, &draft.clock);
+        if view.stopped && !service.removing {
+            return Some(view);
+        }
+        let update = Update::new(&draft.state, service, &wanted, &draft.clock);
+        let decision = rollout::decide(draft, service, &wanted, &update);
+        view.waits = waits(&draft.state, service, &wanted, &update, &decision);
+        if !service.awaits_run() {
+            let Decision { wait, blocked, .. } = decision;
+            view.assessment = assess(&draft.state, service, &wanted.slots(), &update, wait.as_ref(), &draft.clock);
+            view.assessment.blocked_moves = drain::blocked(draft, service);
+            if !blocked.is_empty() {
+                view.assessment.blocked_update =
+                    wait.map(|wait| Blocked { tasks: blocked, waits_for: wait.to_string() });
+            }
+        }
+        Some(view)
+    }
+}
+
+impl fmt::Debug for ServiceViews {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("ServiceViews").field(&self.0.state.version).finish()
+    }
+}
+
+fn waits(
+    state: &ClusterState,
+    service: &Service,
+    wanted: &DesiredSlots,
+    update: &Update,
+    decision: &Decision,
+) -> Option<String> {
+    let id = &service.id;
+    if let Some(task) = removal::waits_for(state, service) {
+        return Some(format!("waits for {}", Wait::Stop(Arc::clone(task))));
+    }
+    if let Some(Err(error)) = service.spec.schedule.as_ref().map(|schedule| schedule.times()) {
+        return Some(format!("invalid schedule: {error}"));
+    }
+    if service.rollout.on_trial
+        && update.phase == UpdatePhase::Failed
+        && let Some((volume, writer)) = state.second_writer_after_rollback(id, &BTreeSet::new())
+    {
+        return Some(format!(
+            "not rolled back, because {writer} now writes to volume {volume}; use `rctl rollback --prune {}`",
+            id.stack
+        ));
+    }
+    let (resume, undo) = (format!("`rctl rollout resume {id}`"), format!("`rctl rollout undo {id}`"));
+    let reason = match &decision.hold {
+        Some(RolloutHold::Paused(paused)) => format!("paused by {}: {resume} continues", paused.by),
+        Some(RolloutHold::Canary { .. }) => format!("{resume} updates the others, {undo} rolls back"),
+        Some(RolloutHold::Failed) => format!("{resume} tries the failed version again, {undo} rolls back"),
+        None => format!("waits for {}", decision.wait.as_ref()?),
+    };
+    let total = wanted.count() as usize;
+    Some(format!("{} of {total} updated, {reason}", total.saturating_sub(decision.outdated)))
+}
+
+/// `converged` depends on the state alone, not on the clock, so that a watcher of the state never misses it. A slot
+/// that failed permanently counts as finished, but keeps the service from converging.
+fn counted_view(state: &ClusterState, service: &Service, wanted: &DesiredSlots, clock: &Clock) -> ServiceView {
+    let id = &service.id;
+    let mut view = ServiceView {
+        id: id.clone(),
+        spec: service.spec.clone(),
+        version: service.version,
+        spec_version: service.spec_version,
+        ports: service.ports.clone(),
+        wanted: wanted.count(),
+        up: 0,
+        updated: 0,
+        finished: 0,
+        removing: service.removing,
+        converged: !service.removing && service.rebalance.is_none(),
+        waits: None,
+        created: service.created,
+        updated_at: service.updated_at,
+        one_off: service.one_off.as_ref().map(|it| it.of.clone()),
+        rolled_back: service.rollout.rolled_back.clone(),
+        hold: service.hold(),
+        undone: service.rollout.undone.clone(),
+        runs: cron::view(state, service, clock),
+        scaled: service.scaled.clone(),
+        unmeasured: service.unmeasured.clone(),
+        local_data: state.local_data_warnings(service),
+        waits_for_node: None,
+        addresses: service.addresses.clone(),
+        stopped: state.is_stopped(service),
+        container: service.container.clone(),
+        assessment: Assessment::default(),
+    };
+    if view.stopped && !service.removing {
+        view.up = u32::try_from(state.tasks_of(id).filter(|task| state.is_up(task)).count()).unwrap_or(u32::MAX);
+        (view.wanted, view.converged) = (0, !state.has_live_task(id));
+        return view;
+    }
+    for slot in &wanted.slots() {
+        count_slot(state, service, slot, &mut view);
+    }
+
+    let surplus = state.slots_of(id).any(|slot| !wanted.contains(slot));
+    view.converged &= !surplus;
+    view
+}
+
+fn count_slot(state: &ClusterState, service: &Service, slot: &Slot, view: &mut ServiceView) {
+    if service.awaits_run() {
+        // Nothing has to run before the job is due, and tasks left from the last run do not affect convergence.
+        view.up += u32::from(state.tasks_in(&service.id, slot).any(|task| state.is_up(task)));
+        return;
+    }
+    let Some(task) = state.current_task(&service.id, slot) else {
+        view.converged = false;
+        return;
+    };
+    let up = state.tasks_in(&service.id, slot).any(|task| state.is_up(task));
+    let updated = task.spec_version == service.spec_version;
+    let finished = updated && is_finished(state, service, task);
+    let alone = state.tasks_in(&service.id, slot).filter(|task| !task.status.state.is_terminal()).count() <= 1;
+    let silent = task.status.cause.as_ref().filter(|_| !task.status.state.is_terminal()).and_then(Cause::silent_node);
+    view.waits_for_node = view.waits_for_node.take().or_else(|| silent.cloned());
+    view.up += u32::from(up);
+    view.updated += u32::from(updated);
+    view.finished += u32::from(finished);
+    let done = finished && task.status.state == TaskState::Complete;
+    // A stopping task in a desired slot will be replaced, so the slot has not converged.
+    let stays = task.desired == Desired::Run;
+    view.converged &= alone && updated && stays && (up || done);
+}
+
+/// Whether the task has terminated and will not be restarted.
+fn is_finished(cluster: &ClusterState, service: &Service, task: &Task) -> bool {
+    let state = task.status.state;
+    if service.one_off.is_some() {
+        return state.is_terminal();
+    }
+    let gave_up = matches!(task.status.cause, Some(Cause::GaveUp { .. }));
+    let by_itself = matches!(state, TaskState::Complete | TaskState::Failed | TaskState::Rejected);
+    restart::was_interrupted(service, task)
+        || task.desired == Desired::Run && (gave_up || (by_itself && restart::finished(cluster, service, state)))
+}
+
+/// The current task of each slot of the service, in slot order.
+pub fn current_tasks<'a>(state: &'a ClusterState, service: &ServiceId) -> Vec<&'a Arc<Task>> {
+    state.slots_of(service).filter_map(|slot| state.current_task(service, slot)).collect()
+}

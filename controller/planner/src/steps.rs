@@ -1,0 +1,12 @@
+//! The steps of a pass. Each adds changes to the [`Draft`](super::draft::Draft).
+
+pub(crate) mod cron;
+pub(crate) mod drain;
+pub(crate) mod failed_update;
+pub(crate) mod hold;
+pub(crate) mod reap;
+pub(crate) mod rebalance;
+pub(crate) mod rollback;
+pub(crate) mod rollout;
+pub(crate) mod sharing;
+pub(crate) mod slot;

@@ -1,0 +1,246 @@
+//! Moves tasks off nodes that are being drained or that violate their service's [`placement`] rules, in the order of the
+//! service's update policy and within its disruption budget.
+//!
+//! With stop-first, a task is stopped once another node is prepared for it, and its slot is refilled there after it has
+//! exited. With start-first, a replacement starts first and takes over when it is up.
+//!
+//! A task that fits nowhere else stays, and its cause says why. A task that runs only once stays until it exits,
+//! because it would not be restarted.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use roster_controller_core::state::{ClusterState, Service};
+use roster_model::{
+    cause::{Cause, StopReason},
+    id::{ServiceId, Slot, TaskId, Version},
+    node::{Availability, Node, NodeState},
+    service_state::Blocked,
+    spec::UpdateOrder,
+    task::{Desired, Task, TaskState},
+};
+
+use super::{rollout, slot};
+use crate::{
+    draft::{
+        Creation, Draft,
+        gate::{Gate, Permit},
+    },
+    locality::{placement, volumes},
+    policy::{budget::Disruption, wait::Wait},
+    replica::{desired_slots::DesiredSlots, replacement, restart},
+    scheduler::{Hosts, MAX_REJECTIONS, Requirements},
+};
+
+/// A task that cannot be moved, with its service.
+pub(crate) type Stuck = (Arc<Service>, Arc<Task>);
+
+enum Move {
+    Stop(Permit),
+    StartBeside(Version),
+    /// A start-first replacement has terminated.
+    Retry,
+    /// Its data is only on its node.
+    Pinned,
+}
+
+/// Starts the moves. Returns the tasks that may fit nowhere else; [`explain`] records why, after all placements.
+pub(crate) fn reconcile(draft: &mut Draft) -> Vec<Stuck> {
+    let mut staying: BTreeMap<ServiceId, Vec<Arc<Task>>> = BTreeMap::new();
+    for task in tasks_to_evict(draft).filter(|task| stays(&draft.state, task)) {
+        staying.entry(task.service.clone()).or_default().push(Arc::clone(task));
+    }
+
+    let mut stuck = Vec::new();
+    for (id, mut tasks) in staying {
+        let Some(service) = draft.state.services.get(&id).cloned() else { continue };
+        let wanted = DesiredSlots::of(&draft.state, &service, &draft.clock);
+        // These slots already have a start-first replacement, which waits for a node.
+        let unplaced = draft.unplaced_slots(&service);
+        tasks.retain(|it| {
+            matches!(it.slot, Slot::Replica(_)) && wanted.contains(&it.slot) && !unplaced.contains(&it.slot)
+        });
+        tasks.sort_by(|a, b| a.slot.cmp(&b.slot));
+        let mut gate = Gate::new(draft, &service, Disruption::Move);
+        for task in tasks {
+            if draft.full() {
+                return Vec::new();
+            }
+            if try_move(draft, &mut gate, &service, &task) {
+                stuck.push((Arc::clone(&service), task));
+            }
+        }
+    }
+    stuck
+}
+
+fn decide(draft: &mut Draft, gate: &mut Gate<'_>, service: &Service, task: &Arc<Task>) -> Result<Move, Wait> {
+    if has_failed_elsewhere(&draft.state, service, task) {
+        return Ok(Move::Retry);
+    }
+    if is_pinned(&draft.state, service, task) {
+        return Ok(Move::Pinned);
+    }
+    let version = draft.next_version(service, Some(task));
+    match order(&draft.state, service, task) {
+        UpdateOrder::StartFirst => gate.allow_handover(draft, version).map(|()| Move::StartBeside(version)),
+        UpdateOrder::StopFirst => gate.permit(draft, task, version).map(Move::Stop),
+    }
+}
+
+/// Returns true if the task stays, and may fit on no other node.
+fn try_move(draft: &mut Draft, gate: &mut Gate<'_>, service: &Arc<Service>, task: &Arc<Task>) -> bool {
+    match decide(draft, gate, service, task) {
+        Ok(Move::Stop(permit)) => permit.stop(draft, StopReason::Moved),
+        Ok(Move::Retry) => slot::refill(draft, service, &task.slot),
+        Ok(Move::StartBeside(version)) => {
+            let slot = task.slot.clone();
+            let node = if gate.reserve_handover(draft, &slot, version) {
+                draft.find_node(service, &slot, version)
+            } else {
+                None
+            };
+            let Some(node) = node else { return true };
+            draft.create_on(
+                Creation { service: Arc::clone(service), slot, version, attempt: 0, replaces: Some(task.id.clone()) },
+                node,
+            );
+        }
+        // While it starts, each report of its agent would replace the cause.
+        Ok(Move::Pinned) => return task.status.state == TaskState::Running,
+        Err(Wait::Room(_)) => return true,
+        Err(Wait::Dependencies(unmet)) => slot::explain(draft, task, Cause::Dependencies { unmet }),
+        Err(Wait::OtherReplacement) => {}
+        Err(wait) => {
+            draft.wake_after(&wait);
+            // If it fits nowhere either, that is what the user must know: `--force` would not help.
+            return task.is_up();
+        }
+    }
+    false
+}
+
+/// The service's tasks that must leave their nodes and could, but have to wait. Adds no change to the draft.
+pub(crate) fn blocked(draft: &mut Draft, service: &Service) -> Option<Blocked> {
+    let state = &draft.state;
+    let mut tasks = if placement::is_limited(service) { placement::misplaced(state, service) } else { Vec::new() };
+    tasks.retain(|task| !is_on_drained_node(state, task));
+    if on_drained_nodes(state).next().is_some() {
+        tasks.extend(
+            state.tasks_of(&service.id).filter(|it| !it.status.state.is_terminal() && is_on_drained_node(state, it)),
+        );
+    }
+    tasks.retain(|task| {
+        is_movable(state, task) && matches!(task.slot, Slot::Replica(_)) && !is_pinned(state, service, task)
+    });
+    let first = Arc::clone(tasks.iter().min_by_key(|task| &task.slot)?);
+    tasks.retain(|task| !matches!(task.status.cause, Some(Cause::NoNode { .. })));
+    let ids: Vec<TaskId> = tasks.iter().map(|task| task.id.clone()).collect();
+    let has_successor =
+        |task: &&Arc<Task>| state.newest_task(&service.id, &task.slot).is_some_and(|newest| newest.id != task.id);
+    let wait = match tasks.into_iter().find(has_successor) {
+        Some(task) => Wait::Replacement(Arc::clone(task)),
+        None => {
+            let mut gate = Gate::new(draft, service, Disruption::Move);
+            decide(draft, &mut gate, service, &first).err()?
+        }
+    };
+    let waits_for = wait.to_string();
+    match wait {
+        // The task's own cause says that it fits nowhere.
+        Wait::Room(_) => None,
+        Wait::Preparation(_) | Wait::FailedPreparation { .. } => Some(Blocked { tasks: Vec::new(), waits_for }),
+        _ => (!ids.is_empty()).then_some(Blocked { tasks: ids, waits_for }),
+    }
+}
+
+/// `start-first` is the user's choice for updates. A move never runs two writers on the same data.
+fn order(state: &ClusterState, service: &Service, task: &Task) -> UpdateOrder {
+    let writes = state.task_spec(task).is_some_and(|spec| replacement::writes_shared_data(spec));
+    if writes { UpdateOrder::StopFirst } else { rollout::order(state, service, task) }
+}
+
+/// Whether the task has data that is only on its node.
+fn is_pinned(state: &ClusterState, service: &Service, task: &Task) -> bool {
+    let Some(spec) = state.task_spec(task) else { return false };
+    volumes::pins(state, service, spec, &task.slot).iter().any(|pin| pin.nodes.iter().copied().eq(&task.node))
+}
+
+/// Records why the tasks cannot move. Uses the capacity left after this pass's moves, so that the next pass finds the
+/// same causes.
+pub(crate) fn explain(draft: &mut Draft, stuck: &[Stuck]) {
+    for tasks in stuck.chunk_by(|(one, _), (other, _)| one.id == other.id) {
+        let hosts = draft.projected_hosts(&tasks[0].0);
+        explain_service(draft, tasks, &hosts);
+    }
+}
+
+fn explain_service(draft: &mut Draft, stuck: &[Stuck], hosts: &Hosts) {
+    let mut fitting = None;
+    for (service, task) in stuck {
+        let kind = (!volumes::differ_by_slot(&draft.state, service)).then_some(task.spec_version);
+        if kind.is_some() && kind == fitting {
+            continue;
+        }
+        if draft.full() {
+            return;
+        }
+        // A missing volume is the more important cause, and `volume rm --force` depends on it.
+        if matches!(task.status.cause, Some(Cause::VolumeMissing { .. })) {
+            continue;
+        }
+        match why_not(draft, service, task, hosts) {
+            Some(cause) => slot::explain(draft, task, cause),
+            None => fitting = kind,
+        }
+    }
+}
+
+/// Why no node can take the task; `None` if one can after all.
+fn why_not(draft: &mut Draft, service: &Service, task: &Arc<Task>, hosts: &Hosts) -> Option<Cause> {
+    let version = draft.next_version(service, Some(task));
+    let rejections = hosts.explain(&Requirements::of(&draft.state, service, &task.slot, version)?);
+    (rejections.len() == hosts.len().min(MAX_REJECTIONS)).then_some(Cause::NoNode { rejections })
+}
+
+/// The tasks that must leave their node.
+fn tasks_to_evict(draft: &Draft) -> impl Iterator<Item = &Arc<Task>> {
+    let state = &draft.state;
+    let placed =
+        state.services.values().filter(move |service| placement::is_limited(service) && !draft.is_steady(&service.id));
+    let misplaced = placed.flat_map(move |service| placement::misplaced(state, service));
+    on_drained_nodes(state).chain(misplaced.filter(|task| !is_on_drained_node(state, task)))
+}
+
+fn is_drained(node: &Node) -> bool {
+    node.current_availability() == Availability::Drain
+}
+
+fn on_drained_nodes(state: &ClusterState) -> impl Iterator<Item = &Arc<Task>> {
+    state.nodes.values().filter(|node| is_drained(node)).flat_map(|node| state.tasks_on(&node.id))
+}
+
+fn is_on_drained_node(state: &ClusterState, task: &Task) -> bool {
+    task.node.as_ref().and_then(|node| state.nodes.get(node)).is_some_and(|node| is_drained(node))
+}
+
+/// Whether the task is a candidate for a move, and not in the middle of a handover.
+fn stays(state: &ClusterState, task: &Task) -> bool {
+    let live = state.tasks_in(&task.service, &task.slot).filter(|other| !other.status.state.is_terminal());
+    is_movable(state, task) && live.count() == 1
+}
+
+fn is_movable(state: &ClusterState, task: &Task) -> bool {
+    let node = task.node.as_ref().and_then(|node| state.nodes.get(node));
+    let once = state.services.get(&task.service).is_some_and(|service| restart::runs_once(service, task));
+    task.desired == Desired::Run
+        && !once
+        // A task that shares namespaces moves when its partner does.
+        && task.shares_with.is_none()
+        && node.is_some_and(|node| node.state == NodeState::Ready)
+}
+
+/// Whether a start-first replacement of the task has terminated. The restart policy then decides when to retry.
+fn has_failed_elsewhere(state: &ClusterState, service: &Service, task: &Task) -> bool {
+    let is_retried = |newest: &Task| newest.spec_version == task.spec_version || !service.is_held_as_failed();
+    state.newest_task(&task.service, &task.slot).is_some_and(|newest| newest.id != task.id && is_retried(newest))
+}

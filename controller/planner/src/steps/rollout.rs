@@ -1,0 +1,295 @@
+//! Rolling updates: replaces the tasks of an outdated spec, batch by batch.
+//!
+//! No progress is stored. A batch is in progress while any slot with the latest spec has not proved to work. The next
+//! batch starts when all have, and the delay has passed since the last of them came up.
+
+use std::{sync::Arc, time::Duration};
+
+use roster_controller_core::state::{ClusterState, Service};
+use roster_model::{
+    cause::StopReason,
+    id::{Slot, TaskId},
+    report::RolloutHold,
+    spec::UpdateOrder,
+    task::{Desired, Task},
+};
+
+use super::{hold, rollback};
+use crate::{
+    clock::Clock,
+    draft::{
+        Creation, Draft,
+        gate::{Gate, Permit},
+    },
+    policy::{
+        budget::{self, Disruption},
+        depends_on, spec_version,
+        update::{Update, UpdatePhase, proves_nothing},
+        wait::Wait,
+    },
+    replica::{
+        condition::ReplicaCondition,
+        desired_slots::DesiredSlots,
+        former_writers::passes_volume_on,
+        partner,
+        replacement::{can_be_replaced, is_alone},
+    },
+};
+
+/// What a rollout does next. The status shows the same decision.
+#[derive(Default)]
+pub(crate) struct Decision {
+    actions: Vec<Action>,
+    pub(crate) wait: Option<Wait>,
+    /// The tasks that only the budget keeps running.
+    pub(crate) blocked: Vec<TaskId>,
+    /// The rollout continues only after `rctl rollout resume`.
+    pub(crate) hold: Option<RolloutHold>,
+    /// Slots still on an outdated spec, whatever their state.
+    pub(crate) outdated: usize,
+}
+
+enum Action {
+    Stop(Permit, StopReason),
+    StartBeside(Arc<Task>),
+}
+
+/// The slots of a rollout.
+#[derive(Default)]
+struct Progress {
+    /// Outdated tasks that can be replaced, in replacement order.
+    candidates: Vec<Arc<Task>>,
+    outdated: usize,
+    /// What the batch in progress waits for.
+    waits: Vec<Wait>,
+    /// An outdated task that cannot be replaced, but does not keep others from it.
+    left_over: Option<Arc<Task>>,
+    /// How long the last updated slot has been up.
+    last_up: Option<Duration>,
+}
+
+pub(crate) fn reconcile(draft: &mut Draft, service: &Arc<Service>, wanted: &DesiredSlots) {
+    let update = Update::new(&draft.state, service, wanted, &draft.clock);
+    let Decision { actions, wait, .. } = decide(draft, service, wanted, &update);
+    if let Some(wait) = wait
+        && actions.is_empty()
+        && !draft.full()
+    {
+        rollback::after_preparation(draft, service, &wait);
+    }
+    for action in actions {
+        if draft.full() {
+            return;
+        }
+        match action {
+            Action::Stop(permit, reason) => permit.stop(draft, reason),
+            Action::StartBeside(task) => draft.create(Creation {
+                service: Arc::clone(service),
+                slot: task.slot.clone(),
+                version: service.spec_version,
+                attempt: 0,
+                replaces: Some(task.id.clone()),
+            }),
+        }
+    }
+}
+
+/// Adds no change to the draft.
+pub(crate) fn decide(draft: &mut Draft, service: &Service, wanted: &DesiredSlots, update: &Update) -> Decision {
+    // A job's running tasks keep their spec until they exit.
+    if service.awaits_run() {
+        return Decision::default();
+    }
+    let Progress { candidates, outdated, waits, left_over, .. } =
+        Progress::new(&draft.state, service, wanted, update, &draft.clock);
+    let mut decision = Decision { outdated, ..Decision::default() };
+    if outdated == 0 {
+        return decision;
+    }
+    let room = hold::room(&draft.state, service, wanted);
+    if room == 0 {
+        // A canary rollout first waits for its current batch.
+        let is_idle = waits.iter().all(|wait| matches!(wait, Wait::Delay { .. } | Wait::Monitor { .. }))
+            && update.phase != UpdatePhase::Failed;
+        decision.hold = service.hold().filter(|hold| is_idle || !matches!(hold, RolloutHold::Canary { .. }));
+    } else if !candidates.is_empty() {
+        if waits.is_empty() || service.update_policy().parallelism == 0 {
+            decision.add_batch(draft, service, update, &candidates, room.min(budget::parallelism(service)));
+        } else {
+            waits.iter().for_each(|wait| draft.wake_after(wait));
+        }
+    }
+    if decision.wait.is_none() {
+        let unmet = depends_on::check(&draft.state, service, service.spec_version, &draft.clock).err();
+        decision.wait = unmet.map(Wait::Dependencies).or(waits.into_iter().next()).or_else(|| match left_over? {
+            task if task.node.is_some() => Some(Wait::UnavailableNode),
+            task => draft.may_change_version(service, &task).err(),
+        });
+    }
+    decision
+}
+
+impl Decision {
+    /// Replaces up to `size` of the candidates.
+    fn add_batch(
+        &mut self,
+        draft: &mut Draft,
+        service: &Service,
+        update: &Update,
+        candidates: &[Arc<Task>],
+        mut size: usize,
+    ) {
+        let (mut gate, version) = (Gate::new(draft, service, Disruption::Update(update)), service.spec_version);
+        let (mut is_preparing, mut skipped) = (false, None);
+        for task in candidates {
+            let action = match order(&draft.state, service, task) {
+                UpdateOrder::StopFirst => gate
+                    .permit(draft, task, version)
+                    .map(|permit| Action::Stop(permit, outdated(&draft.state, service, task))),
+                UpdateOrder::StartFirst => {
+                    gate.allow_handover(draft, version).map(|()| Action::StartBeside(Arc::clone(task)))
+                }
+            };
+            // A node on which neither version can start does not keep the others from being updated.
+            let is_skipped =
+                matches!(action, Err(Wait::FailedPreparation { .. })) && update.broken_before.contains(&task.slot);
+            match action {
+                Ok(action) => self.actions.push(action),
+                Err(wait) if is_skipped => {
+                    skipped = Some(wait);
+                    continue;
+                }
+                Err(wait) => {
+                    is_preparing |= matches!(wait, Wait::Preparation(_));
+                    self.blocked.extend(
+                        matches!(wait, Wait::Up(_) | Wait::Quorum(_) | Wait::KeepRunning { .. })
+                            .then(|| task.id.clone()),
+                    );
+                    draft.wake_after(&wait);
+                    self.wait.get_or_insert(wait);
+                }
+            }
+            size -= 1;
+            if size == 0 {
+                break;
+            }
+        }
+        self.wait = self.wait.take().or(skipped);
+        // The batch begins together, or it would be only as large as the fastest node's share.
+        if is_preparing {
+            self.actions.clear();
+        }
+    }
+}
+
+/// The stop reason for a task of another spec version: an update, or a restart with the same spec.
+pub(crate) fn outdated(state: &ClusterState, service: &Service, task: &Task) -> StopReason {
+    let same = state.task_spec(task).is_some_and(|spec| **spec == service.spec.task)
+        && state.task_ports(task) == service.ports.as_slice();
+    if same { StopReason::Restarted } else { StopReason::Updated }
+}
+
+/// The update order for this task. Singletons, tasks with shared namespaces or a static address, and tasks whose volume
+/// another service waits for are always stop-first.
+pub(crate) fn order(state: &ClusterState, service: &Service, task: &Task) -> UpdateOrder {
+    if is_alone(&service.spec.task)
+        || state.task_spec(task).is_some_and(|spec| is_alone(spec))
+        || passes_volume_on(state, service, task)
+    {
+        UpdateOrder::StopFirst
+    } else {
+        service.update_policy().order
+    }
+}
+
+/// Whether the slot, whose last task is `last`, runs nothing and a held rollout has not reached it yet.
+fn stays_as_it_is(state: &ClusterState, service: &Service, last: &Task) -> bool {
+    let vacant = last.node.is_none() || last.status.state.is_terminal();
+    vacant && service.rollout.is_held() && !spec_version::is_begun(state, service, last)
+}
+
+/// Whether the slot has found no node with an earlier spec, nor with the latest. The update may make room for it.
+fn is_still_unplaced(state: &ClusterState, service: &Service, slot: &Slot) -> bool {
+    let tasks = state.slot(&service.id, slot);
+    let mut unplaced = tasks.iter().rev().take_while(|task| task.node.is_none());
+    unplaced.any(|task| task.spec_version != service.spec_version)
+        && tasks.last().is_some_and(|last| spec_version::is_begun(state, service, last))
+        && !tasks.iter().any(|task| task.node.is_some() && !task.status.state.is_terminal())
+}
+
+impl Progress {
+    fn new(state: &ClusterState, service: &Service, wanted: &DesiredSlots, update: &Update, clock: &Clock) -> Self {
+        let mut progress = Self::default();
+        for slot in wanted
+            .slots()
+            .iter()
+            .filter(|slot| !update.skipped.contains(slot) && !is_still_unplaced(state, service, slot))
+        {
+            progress.observe(state, service, slot, update, clock);
+        }
+        let left = progress.last_up.map_or(Duration::ZERO, |up| service.update_policy().delay.saturating_sub(up));
+        if progress.waits.is_empty() && !left.is_zero() {
+            progress.waits.push(Wait::Delay { left, until: clock.now.plus(left) });
+        }
+        // Replace tasks that are down first, and last those that would stay if the update were rolled back.
+        let earlier = service.rollout.earlier.as_ref().map(|earlier| earlier.version);
+        progress.candidates.sort_by_cached_key(|task| {
+            let condition = ReplicaCondition::for_task(state, service, task, clock);
+            (
+                condition.is_up(),
+                !matches!(condition, ReplicaCondition::Recovering { .. }),
+                Some(task.spec_version) == earlier,
+            )
+        });
+        progress
+    }
+
+    fn observe(&mut self, state: &ClusterState, service: &Service, slot: &Slot, update: &Update, clock: &Clock) {
+        let Some(current) = state.current_task(&service.id, slot) else { return };
+        let newest = state.newest_task(&service.id, slot).unwrap_or(current);
+        let others_live =
+            state.tasks_in(&service.id, slot).any(|task| !task.status.state.is_terminal() && task.id != current.id);
+        if current.spec_version == service.spec_version {
+            self.outdated += usize::from(others_live);
+            return self.observe_updated(state, service, current, others_live, update, clock);
+        }
+        self.outdated += 1;
+        let current = Arc::clone(current);
+        if newest.spec_version == service.spec_version {
+            self.waits.push(Wait::FailedReplacement(current));
+        } else if partner::is_surplus(state, &current, clock) {
+            // Its successor would have no partner to share namespaces with either.
+        } else if stays_as_it_is(state, service, newest) {
+            // This slot does not block the others.
+        } else if current.status.state.is_terminal() || current.desired != Desired::Run {
+            self.waits.push(Wait::Stop(current));
+        } else if others_live {
+            self.waits.push(Wait::OtherTask(current));
+        } else if can_be_replaced(state, &current) {
+            self.candidates.push(current);
+        } else {
+            self.left_over = Some(current);
+        }
+    }
+
+    fn observe_updated(
+        &mut self,
+        state: &ClusterState,
+        service: &Service,
+        task: &Arc<Task>,
+        older_lives: bool,
+        update: &Update,
+        clock: &Clock,
+    ) {
+        if proves_nothing(state, service, task, clock) {
+            return;
+        }
+        match update.proof(state, service, task, clock) {
+            _ if task.status.state.is_terminal() => self.waits.push(Wait::Failed(Arc::clone(task))),
+            _ if task.desired == Desired::Stop(StopReason::Moved) => self.waits.push(Wait::Move(Arc::clone(task))),
+            Err(wait) => self.waits.push(wait),
+            Ok(()) if older_lives => self.waits.push(Wait::Predecessor(Arc::clone(task))),
+            Ok(()) => self.last_up = self.last_up.into_iter().chain([clock.since_transition(task)]).min(),
+        }
+    }
+}

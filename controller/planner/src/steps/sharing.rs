@@ -1,0 +1,39 @@
+//! Containers that share another service's namespaces (`ipc: service:NAME`, `pid: service:NAME`): where they are
+//! placed, and when they must be replaced.
+//!
+//! A replica's partner is the replica with the same number in the named service; a global task's is the task on the
+//! same node. The task is assigned to its partner's node once the partner runs. The pairing is fixed at assignment, and
+//! the task is replaced when its partner exits.
+
+use std::sync::Arc;
+
+use roster_controller_core::state::{Service, command::Change};
+use roster_model::{
+    cause::StopReason,
+    task::{Desired, Task},
+};
+
+use crate::{
+    draft::Draft,
+    replica::partner::{is_severed, shares},
+};
+
+/// Stops tasks whose partner was stopped later in the pass, after their own service was reconciled.
+pub(crate) fn reconcile(draft: &mut Draft) {
+    let sharing: Vec<Arc<Service>> = draft.state.services.values().filter(|service| shares(service)).cloned().collect();
+    for service in sharing {
+        let severed: Vec<Arc<Task>> = draft
+            .state
+            .tasks_of(&service.id)
+            .filter(|task| !task.status.state.is_terminal() && task.desired == Desired::Run)
+            .filter(|task| draft.answers(task) && is_severed(&draft.state, task))
+            .cloned()
+            .collect();
+        for task in severed {
+            if draft.full() {
+                return;
+            }
+            draft.push(Change::StopTask { task: task.id.clone(), reason: StopReason::Severed });
+        }
+    }
+}

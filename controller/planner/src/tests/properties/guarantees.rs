@@ -1,0 +1,174 @@
+//! Searches for violations of the guarantees in `docs/deploying.md`, with applications that misbehave.
+//!
+//! [`hosts`] models containers and disks, [`actions`] has the users' commands and the faults, and [`checker`] judges by
+//! that model alone. Time jumps from event to event, so that probes have their default intervals.
+
+mod actions;
+mod checker;
+mod hosts;
+mod simulation;
+
+use std::collections::BTreeSet;
+
+use proptest::{collection::vec, prelude::*, strategy::ValueTree, test_runner::TestRunner};
+use roster_controller_core::state::{
+    ClusterState, MoveStep,
+    command::{Command, Outcome, Refusal},
+};
+use roster_model::node::Availability;
+use serde::{
+    Deserialize,
+    de::value::{Error, StrDeserializer},
+};
+
+use self::{
+    actions::{
+        Action, NodeAction, Policy, ReplicaAction, ServiceAction, VolumeAction, action, apply_file, perform, repair,
+    },
+    hosts::App,
+    simulation::Simulation,
+};
+use super::{acts::NODES, config};
+use crate::world::service_id;
+
+/// The commands that neither stop nor place a container, nor change where data is. To the planner, `Autoscale` is the
+/// same as `Scale`.
+const NOT_SIMULATED: &str = "\
+    SetUnmeasured CreateNetwork RemoveNetwork RenewFault KeepIncidents CreateFile RemoveFiles UseFilesKey \
+    InitCluster PutController SetControllerSilent SetSpares DismissController RemoveController SetAuthorities \
+    PutToken RevokeToken UseToken PutGrant ReadmitNode PutUser RemoveUser NoteCopies ForgetContainers Autoscale \
+    ConfirmGrant NoteSignal";
+
+proptest! {
+    #![proptest_config(config(48))]
+
+    #[test]
+    fn the_guarantees_hold(steps in vec((action(), prop::sample::select(&[0, 2, 20, 100, 400][..])), 1..16)) {
+        play(&steps);
+    }
+}
+
+/// Runs each action and lets its seconds pass.
+fn play(steps: &[(Action, u64)]) {
+    let mut simulation = Simulation::new();
+    repair(&mut simulation);
+    for (action, seconds) in steps {
+        perform(&mut simulation, *action);
+        simulation.run(*seconds);
+    }
+    repair(&mut simulation);
+}
+
+/// Random histories of this length seldom combine an update with a later fault of the same service.
+#[test]
+fn the_guarantees_hold_after_each_kind_of_update() {
+    for app in App::ALL {
+        let apply = |service, seconds| (Action::Apply { service, app, policy: Policy::Default }, seconds);
+        let kill = |service| (Action::Replica(service, 0, ReplicaAction::Kill), 2);
+        play(&[
+            apply("worker", 0),
+            apply("limited", 0),
+            apply("exporter", 0),
+            apply("web", 400),
+            kill("worker"),
+            kill("web"),
+        ]);
+    }
+}
+
+#[test]
+fn the_guarantees_hold_without_spare_replicas() {
+    let update = |service| (Action::Apply { service, app: App::ExitsAtOnce, policy: Policy::Default }, 20);
+    for node in NODES {
+        play(&[(Action::Node(node, NodeAction::PowerOff), 100), update("shard"), update("exporter")]);
+    }
+    play(&[(Action::Service("db", ServiceAction::Stop), 20), (Action::Volume("data", VolumeAction::Remove), 0)]);
+}
+
+#[test]
+fn every_command_has_an_action() {
+    let (mut runner, mut seen) = (TestRunner::deterministic(), BTreeSet::new());
+    for _ in 0..20 {
+        let mut simulation = Simulation::new();
+        repair(&mut simulation);
+        for action in vec(action(), 30).new_tree(&mut runner).unwrap().current() {
+            perform(&mut simulation, action);
+            simulation.run(0);
+        }
+        let name = |command: &Command| format!("{command:?}").split(' ').next().unwrap().to_owned();
+        seen.extend(simulation.world.log.iter().map(|(_, entry)| name(&entry.command)));
+    }
+    // The error for an unknown variant lists all variants.
+    let error = Command::deserialize(StrDeserializer::<Error>::new("")).unwrap_err().to_string();
+    let missing: BTreeSet<&str> = error.split('`').skip(3).step_by(2).filter(|name| !seen.contains(*name)).collect();
+    assert_eq!(missing, NOT_SIMULATED.split(' ').collect());
+}
+
+#[test]
+fn a_volume_move_waits_for_the_replica_of_the_previous_move() {
+    let [first, second] = ["shard-2", "shard-1"].map(|volume| Action::Volume(volume, VolumeAction::Move));
+    // With this drain, the first replica cannot start on its new node.
+    let drain = Action::Node("a", NodeAction::Set(Availability::Drain));
+    for actions in [&[first, second][..], &[first, drain, second]] {
+        let mut simulation = Simulation::new();
+        repair(&mut simulation);
+        for action in actions {
+            perform(&mut simulation, *action);
+            simulation.run(0);
+        }
+        simulation.run(20);
+        assert!(simulation.world.state.move_of(&"shard-1".parse().unwrap()).is_some());
+        repair(&mut simulation);
+    }
+}
+
+#[test]
+fn a_cold_start_does_not_put_an_update_on_hold() {
+    let mut simulation = Simulation::new();
+    repair(&mut simulation);
+    let update = Action::Apply { service: "web", app: App::ExitsLate, policy: Policy::StartFirst };
+    for action in [update, Action::ColdStart("c")] {
+        perform(&mut simulation, action);
+        simulation.run(0);
+    }
+    assert!(simulation.world.state.services.values().all(|service| !service.rollout.is_held()));
+}
+
+#[test]
+fn a_volume_move_remembers_force_and_checks_the_budget_again_after_a_change() {
+    let (mut simulation, volume) = (Simulation::new(), "shard-1".parse().unwrap());
+    repair(&mut simulation);
+    perform(&mut simulation, Action::Volume("shard-1", VolumeAction::Move));
+    let stop = MoveStep::StopIfUnchanged { base: simulation.world.state.plan_base };
+    perform(&mut simulation, Action::Apply { service: "shard", app: App::ExitsLate, policy: Policy::Default });
+    assert!(matches!(simulation.world.advance_move(&volume, Some(stop)), Outcome::Refused(Refusal::Stale { .. })));
+    simulation.world.advance_move(&volume, Some(MoveStep::Force));
+    assert!(ClusterState::decode(&simulation.world.state.encode()).unwrap().move_of(&volume).unwrap().is_forced);
+}
+
+/// With the same image, `db` and the two replicas of `shard` count as the members of one database.
+#[test]
+fn a_member_that_waits_for_a_dependency_counts_as_down_unless_it_waits_for_the_next_member() {
+    for web_needs_db in [false, true] {
+        let mut simulation = Simulation::new();
+        repair(&mut simulation);
+        let working = simulation.file.clone();
+        perform(&mut simulation, Action::Apply { service: "shard", app: App::NeverStarts, policy: Policy::Default });
+        simulation.run(0);
+
+        // The replacement of shard.1 has to wait for the update of web.
+        simulation.file = working;
+        simulation.file.values_mut().for_each(|spec| spec.task.command = Some(vec!["next".to_owned()]));
+        if web_needs_db {
+            let dependency = simulation.file["shard"].depends_on[&service_id("web").name];
+            simulation.file.get_mut("web").unwrap().depends_on.insert(service_id("db").name, dependency);
+        }
+        apply_file(&mut simulation);
+        for _ in 0..100 {
+            simulation.run(9);
+            let members = simulation.hosts.running().filter(|it| it.volume.is_some() && it.stop.is_none());
+            assert!(web_needs_db || members.count() >= 2, "{:#?}", simulation.world.events);
+        }
+        simulation.file.keys().for_each(|service| simulation.checker().check_repaired(&service_id(service)));
+    }
+}

@@ -1,0 +1,466 @@
+//! The users' commands, and the faults of hosts and applications.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use proptest::{prelude::*, sample::select};
+use roster_controller_core::state::{
+    MoveStep, Service,
+    command::{Command, ContainerChange, FaultEnd, Findings, Outcome, RolloutAction},
+    settings::Settings,
+};
+use roster_model::{
+    cause::Cause,
+    container::Container,
+    fault::{Fault, What},
+    id::{ServiceId, Slot, VolumeName},
+    node::{Availability, Capacity, NodeDescription, NodeState},
+    spec::{
+        Condition, Dependency, FailureAction, HealthTest, Healthcheck, Mode, Mount, Plain, RestartCondition,
+        ServiceSpec, StackSpec, UpdateOrder, UpdatePolicy, VolumeSpec,
+    },
+    task::{LocalRestarts, TaskState},
+};
+
+use super::{hosts::App, simulation::Simulation};
+use crate::{
+    tests::properties::acts::NODES,
+    world::{connection, node_id, service_id, stack_of},
+};
+
+/// `web` avoids nodes with the label `excluded`, `worker` has no probes, `limited` has `max_attempts`, `shard` has a
+/// volume for each replica and depends on `web`, and `db` has one volume and may be renamed to `pg`. `exporter`
+/// is global, and `migration` is a job that `limited` waits for.
+const SERVICES: [&str; 7] = ["web", "worker", "limited", "shard", "db", "exporter", "migration"];
+const VOLUMES: [&str; 3] = ["data", "shard-1", "shard-2"];
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Action {
+    Apply {
+        service: &'static str,
+        app: App,
+        policy: Policy,
+    },
+    Rename,
+    /// The file is applied and pruned while the profile of `worker` is not active.
+    ApplyWithoutProfile,
+    RemoveStack,
+    ReleaseBrake,
+    /// All hosts lose power, and this one boots.
+    ColdStart(&'static str),
+    /// All clocks are stepped by this many seconds, and back.
+    ClockStep(i64),
+    Rebalancing(bool),
+    /// The images of all services are found to have a variant for the arm64 node, or to lack it.
+    ArmVariants(bool),
+    Service(&'static str, ServiceAction),
+    /// Applies to one of the service's running containers.
+    Replica(&'static str, usize, ReplicaAction),
+    Node(&'static str, NodeAction),
+    Volume(&'static str, VolumeAction),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Policy {
+    Default,
+    TwoAtOnce,
+    StartFirst,
+    Canary,
+    OnFailure(FailureAction),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ServiceAction {
+    Scale(u32),
+    Rollout(RolloutAction),
+    Restart,
+    Stop,
+    Start,
+    Remove,
+    Rebalance,
+    RunOnce,
+    /// From now on its program cannot start.
+    Break,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ReplicaAction {
+    Kill,
+    /// Its agent restarts it, and reports that when the leader is back.
+    KillWithoutLeader,
+    Restart,
+    PauseBriefly,
+    ToggleReadiness,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum NodeAction {
+    Set(Availability),
+    /// The drain of an experiment begins, and the previous one expires.
+    DrainFault,
+    Exclude,
+    Maintain,
+    PowerOff,
+    PowerOn,
+    Fence,
+    Remove,
+    Busy,
+    FillDisk,
+    /// Runs a plain container there, or removes the one that exists.
+    ToggleContainer,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum VolumeAction {
+    Move,
+    Cancel,
+    Revert,
+    DiscardCopies,
+    Remove,
+    Import,
+    Adopt,
+    /// Its node reports that it has the data.
+    Survey,
+}
+
+pub(super) fn action() -> impl Strategy<Value = Action> {
+    use {NodeAction as N, ReplicaAction as R, ServiceAction as S, VolumeAction as V};
+    let (service, node, volume) = (|| select(&SERVICES[..]), || select(&NODES[..]), || select(&VOLUMES[..]));
+    let policy = prop_oneof![
+        Just(Policy::Default),
+        select(&[Policy::TwoAtOnce, Policy::StartFirst, Policy::Canary][..]),
+        select(&[FailureAction::Pause, FailureAction::Rollback, FailureAction::Continue][..])
+            .prop_map(Policy::OnFailure),
+    ];
+    let for_service = prop_oneof![
+        1 => (0..5_u32).prop_map(S::Scale),
+        1 => select(&[RolloutAction::Pause, RolloutAction::Resume, RolloutAction::Undo][..]).prop_map(S::Rollout),
+        3 => select(&[S::Restart, S::Stop, S::Start, S::Remove, S::Rebalance, S::RunOnce, S::Break, S::Break][..]),
+    ];
+    let for_replica =
+        select(&[R::Kill, R::Kill, R::KillWithoutLeader, R::Restart, R::PauseBriefly, R::ToggleReadiness][..]);
+    let for_node = prop_oneof![
+        select(&[Availability::Drain, Availability::Drain, Availability::Active, Availability::Pause][..])
+            .prop_map(N::Set),
+        select(
+            &[
+                N::DrainFault,
+                N::Exclude,
+                N::Maintain,
+                N::PowerOff,
+                N::PowerOn,
+                N::Fence,
+                N::Remove,
+                N::Busy,
+                N::FillDisk,
+                N::ToggleContainer,
+                N::ToggleContainer
+            ][..]
+        ),
+    ];
+    let for_volume = prop_oneof![
+        Just(V::Move),
+        select(&[V::Cancel, V::Revert, V::DiscardCopies, V::Remove, V::Import, V::Adopt, V::Survey][..])
+    ];
+    prop_oneof![
+        6 => (service(), select(&App::ALL[..]), policy).prop_map(|(service, app, policy)| Action::Apply { service, app, policy }),
+        1 => select(&[Action::Rename, Action::Rename, Action::ApplyWithoutProfile][..]),
+        1 => prop_oneof![node().prop_map(Action::ColdStart), select(&[-7_200, 8_640_000][..]).prop_map(Action::ClockStep)],
+        1 => select(&[Action::RemoveStack, Action::ReleaseBrake, Action::Rebalancing(false), Action::Rebalancing(true)][..]),
+        1 => any::<bool>().prop_map(Action::ArmVariants),
+        4 => (service(), for_service).prop_map(|(service, action)| Action::Service(service, action)),
+        3 => (service(), 0..3_usize, for_replica).prop_map(|(service, index, action)| Action::Replica(service, index, action)),
+        7 => (node(), for_node).prop_map(|(node, action)| Action::Node(node, action)),
+        3 => (volume(), for_volume).prop_map(|(volume, action)| Action::Volume(volume, action)),
+    ]
+}
+
+fn spec(service: &str, app: App, policy: Policy) -> ServiceSpec {
+    let replicas = match service {
+        "web" => 3,
+        "worker" | "shard" => 2,
+        _ => 1,
+    };
+    let mut spec = ServiceSpec::of_image(app.image(), replicas);
+    spec.task.networks = vec![connection("large")];
+    let probe = Healthcheck { test: HealthTest::Shell("probe".to_owned()), ..Healthcheck::default() };
+    spec.task.healthcheck = (!matches!(service, "worker" | "exporter" | "migration")).then_some(probe);
+    spec.task.resources.reservations.memory = (app == App::FitsNowhere).then_some(1 << 40);
+    let mount = |name: &str| vec![Mount::volume(Some(name.parse().unwrap()), "/data".into())];
+    match service {
+        "web" => spec.placement.constraints = vec!["node.labels.excluded != yes".parse().unwrap()],
+        "worker" => {}
+        "exporter" => spec.mode = Mode::Global,
+        "migration" => (spec.job, spec.restart.condition) = (true, RestartCondition::OnFailure),
+        "limited" => {
+            spec.restart.max_attempts = Some(2);
+            let dependency = Dependency { condition: Condition::Completed, restart: false, required: true };
+            spec.depends_on.insert(service_id("migration").name, dependency);
+        }
+        "shard" => {
+            spec.task.mounts = mount("shard-{{.Task.Slot}}");
+            let dependency = Dependency { condition: Condition::Healthy, restart: false, required: true };
+            spec.depends_on.insert(service_id("web").name, dependency);
+        }
+        _ => spec.task.mounts = mount("data"),
+    }
+    match policy {
+        // With a volume, this would ask for two writers.
+        Policy::StartFirst if spec.task.mounts.is_empty() => spec.update.order = UpdateOrder::StartFirst,
+        Policy::Default | Policy::StartFirst => {}
+        Policy::TwoAtOnce => spec.update.parallelism = 2,
+        Policy::Canary => spec.canary = 1,
+        Policy::OnFailure(failure_action) => spec.update = UpdatePolicy { failure_action, ..spec.update },
+    }
+    spec
+}
+
+fn current_name(simulation: &Simulation, service: &'static str) -> &'static str {
+    if service == "db" && simulation.file.contains_key("pg") { "pg" } else { service }
+}
+
+pub(super) fn apply_file(simulation: &mut Simulation) {
+    let services: Vec<_> = simulation.file.clone().into_iter().collect();
+    let outcome = simulation.world.put(&services, true);
+    assert!(!matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
+}
+
+fn apply_without_profile(Simulation { world, file, .. }: &mut Simulation) {
+    let worker = service_id("worker");
+    let enabled: Vec<_> = file.clone().into_iter().filter(|(name, _)| *name != "worker").collect();
+    let stack = StackSpec { disabled_services: vec![worker.name.clone()], ..stack_of(&enabled) };
+    let before = world.state.services.get(&worker).cloned();
+    let outcome =
+        world.apply(Command::PutStack { stack, prune: true, base: None, record: None, found: Box::default() });
+    assert!(!matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
+    assert_eq!(world.state.services.get(&worker), before.as_ref());
+}
+
+/// Ends the faults of the hosts, and checks that a file that works is all that it takes to repair the services.
+pub(super) fn repair(simulation: &mut Simulation) {
+    simulation.hosts.broken.clear();
+    for node in NODES {
+        on_node(simulation, node, NodeAction::PowerOn);
+        on_node(simulation, node, NodeAction::Set(Availability::Active));
+        let remove = vec!["excluded".to_owned()];
+        simulation.world.apply(Command::SetNodeLabels { node: node_id(node), put: BTreeMap::new(), remove });
+    }
+    let revision = simulation.world.state.version.to_string();
+    for service in SERVICES.map(|service| current_name(simulation, service)) {
+        let mut spec = spec(service, App::StopsSlowly, Policy::Default);
+        spec.task.command = Some(vec![revision.clone()]);
+        simulation.file.insert(service, spec);
+        on_service(simulation, service_id(service), ServiceAction::Rollout(RolloutAction::Resume));
+    }
+    apply_file(simulation);
+    perform(simulation, Action::ArmVariants(true));
+    simulation.run(900);
+    simulation.file.keys().for_each(|service| simulation.checker().check_repaired(&service_id(service)));
+}
+
+pub(super) fn perform(simulation: &mut Simulation, action: Action) {
+    match action {
+        Action::Apply { service, app, policy } => {
+            simulation.file.insert(current_name(simulation, service), spec(service, app, policy));
+            apply_file(simulation);
+        }
+        Action::Rename => {
+            let old = current_name(simulation, "db");
+            let spec = simulation.file.remove(old).unwrap();
+            simulation.file.insert(if old == "db" { "pg" } else { "db" }, spec);
+            apply_file(simulation);
+        }
+        Action::ApplyWithoutProfile => apply_without_profile(simulation),
+        Action::RemoveStack => _ = simulation.world.apply(Command::RemoveStack { stack: service_id("web").stack }),
+        Action::ReleaseBrake => _ = simulation.world.apply(Command::ReleaseBrake),
+        Action::ColdStart(first) => {
+            simulation.world.apply(Command::AwaitNodes { nodes: NODES.map(node_id).into() });
+            NODES.into_iter().for_each(|node| on_node(simulation, node, NodeAction::PowerOff));
+            on_node(simulation, first, NodeAction::PowerOn);
+        }
+        Action::ClockStep(seconds) => {
+            for step in [seconds * 1_000_000, seconds * -1_000_000] {
+                simulation.world.set_clock(step);
+                simulation.world.apply(Command::CorrectTimes { step });
+            }
+        }
+        Action::Rebalancing(rebalance) => {
+            let settings = Settings { rebalance, ..simulation.world.state.settings.clone() };
+            simulation.world.apply(Command::Configure { settings });
+        }
+        Action::ArmVariants(exist) => {
+            let architectures: &[&str] = if exist { &["aarch64", "x86_64"] } else { &["x86_64"] };
+            for app in App::ALL {
+                simulation.world.note_architectures(&app.image(), architectures);
+            }
+        }
+        Action::Service(name, action) => on_service(simulation, service_id(current_name(simulation, name)), action),
+        Action::Replica(name, index, action) => {
+            on_replica(simulation, &service_id(current_name(simulation, name)), index, action);
+        }
+        Action::Node(name, action) => on_node(simulation, name, action),
+        Action::Volume(name, action) => on_volume(simulation, name.parse().unwrap(), action),
+    }
+}
+
+fn on_service(Simulation { world, hosts, .. }: &mut Simulation, service: ServiceId, action: ServiceAction) {
+    let services = [service.clone()].into();
+    let command = match action {
+        ServiceAction::Scale(replicas) => {
+            // More replicas on one volume would ask for more writers.
+            let most = if matches!(service.name.as_str(), "db" | "pg") { 1 } else { replicas };
+            Command::Scale { replicas: [(service, replicas.min(most))].into() }
+        }
+        ServiceAction::Rollout(action) => Command::ChangeRollout { services, action, by: "admin".to_owned() },
+        ServiceAction::Restart => Command::Restart { services, tasks: [].into() },
+        ServiceAction::Stop => Command::Stop { services, grace: None },
+        ServiceAction::Start => Command::Start { services, attended: false, restart: false, grace: None },
+        ServiceAction::Remove => Command::RemoveService { service },
+        ServiceAction::Rebalance => Command::Rebalance { services },
+        ServiceAction::RunOnce => return drop(world.once("once", service.name.as_str(), true)),
+        ServiceAction::Break => {
+            hosts.disturbed.insert(service.clone());
+            return hosts.broken.extend([service]);
+        }
+    };
+    world.apply(command);
+}
+
+fn on_replica(
+    Simulation { world, hosts, .. }: &mut Simulation,
+    service: &ServiceId,
+    index: usize,
+    action: ReplicaAction,
+) {
+    hosts.disturbed.insert(service.clone());
+    let Some(container) = hosts.running().filter(|it| it.service == *service).take(index + 1).last() else { return };
+    let tasks = || [container.task.clone()].into();
+    match action {
+        ReplicaAction::Kill => container.exit = Some((TaskState::Failed, Cause::Signaled { signal: 9 })),
+        ReplicaAction::KillWithoutLeader if container.stop.is_some() => {}
+        ReplicaAction::KillWithoutLeader => {
+            let count = container.local_restarts.as_ref().map_or(1, |it| it.count + 1);
+            let failures = world.state.tasks[&container.task].attempt + 1;
+            let restarts = LocalRestarts { count, failures, at: world.now, cause: Cause::Signaled { signal: 9 } };
+            (container.age, container.local_restarts) = (0, Some(restarts.into()));
+        }
+        ReplicaAction::Restart => _ = world.apply(Command::Restart { services: [].into(), tasks: tasks() }),
+        ReplicaAction::PauseBriefly => {
+            _ = [true, false].map(|paused| world.apply(Command::SetPaused { tasks: tasks(), paused }))
+        }
+        ReplicaAction::ToggleReadiness => container.is_overloaded ^= true,
+    }
+}
+
+fn on_node(simulation: &mut Simulation, name: &str, action: NodeAction) {
+    let (Simulation { world, hosts, .. }, node) = (&mut *simulation, node_id(name));
+    let command = match action {
+        NodeAction::Set(availability) => Command::SetAvailability { node, availability },
+        NodeAction::DrainFault => {
+            let faults = world.state.faults.keys().cloned().collect();
+            world.apply(Command::EndFaults { faults, end: FaultEnd::Time });
+            let (id, since, until) = ("1a".parse().unwrap(), world.now, world.now.plus(Duration::from_secs(60)));
+            let fault = Fault { id, what: What::Drain { node }, by: "admin".to_owned(), since, until };
+            Command::BeginFault { fault: Box::new(fault) }
+        }
+        NodeAction::Exclude => {
+            Command::SetNodeLabels { node, put: [("excluded".to_owned(), "yes".to_owned())].into(), remove: Vec::new() }
+        }
+        NodeAction::Maintain => Command::BeginMaintenance { node, until: world.now.plus(Duration::from_secs(60)) },
+        NodeAction::PowerOff => {
+            let lost = Some((TaskState::Failed, Cause::ShimLost { host_restarted: true }));
+            hosts.running().filter(|it| it.node == node).for_each(|it| it.exit.clone_from(&lost));
+            hosts.off.insert(node.clone());
+            world.set_node(name, NodeState::Down);
+            Command::SetNodeFenced { node }
+        }
+        NodeAction::PowerOn => {
+            hosts.off.remove(&node);
+            simulation.run_agents();
+            let capacity = Capacity { nano_cpus: 1_000_000_000, memory: 1 << 30 };
+            let architecture = if name == NODES[2] { "aarch64" } else { "x86_64" }.to_owned();
+            return drop(
+                simulation.world.describe(name, NodeDescription { capacity, architecture, ..Default::default() }),
+            );
+        }
+        NodeAction::FillDisk => {
+            let Some(mut description) = world.state.nodes.get(&node).map(|it| it.description.clone()) else { return };
+            description.disk_pressure = Some("no inodes".to_owned());
+            Command::RegisterNode { node, description: description.into() }
+        }
+        NodeAction::Fence => {
+            world.apply(Command::SetNodeOverdue { node: node.clone() });
+            Command::FenceNode { node }
+        }
+        NodeAction::Remove => Command::RemoveNode { node, force: false },
+        NodeAction::Busy => Command::SetNodesBusy { nodes: [(node, 3)].into() },
+        NodeAction::ToggleContainer => return toggle_container(simulation, name),
+    };
+    world.apply(command);
+}
+
+fn toggle_container(Simulation { world, .. }: &mut Simulation, node: &str) {
+    if let Some(service) = world.state.container_named("plain").map(|it| it.id.clone()) {
+        let change = ContainerChange::Remove { force: true, volumes: false };
+        return drop(world.apply(Command::ChangeContainer { service, change }));
+    }
+    let mut spec = ServiceSpec::of_image(App::Works.image(), 1);
+    (spec.task.plain, spec.restart.condition) = (Some(Plain::default()), RestartCondition::Never);
+    spec.placement.constraints = vec![format!("node.id == {node}").parse().unwrap()];
+    let container = Container {
+        id: format!("{:a<64}", world.state.version.0).parse().unwrap(),
+        name: "plain".parse().unwrap(),
+        node: node_id(node),
+        image: spec.task.image.clone(),
+        request: String::new(),
+        stop_grace: None,
+        remove_volumes: false,
+    };
+    world.apply(Command::CreateContainer { container, spec: Box::new(spec), volumes: BTreeMap::new() });
+    let services = world.state.container_named("plain").map(|it| it.id.clone()).into_iter().collect();
+    world.apply(Command::Start { services, attended: false, restart: false, grace: None });
+}
+
+fn on_volume(Simulation { world, hosts, .. }: &mut Simulation, volume: VolumeName, action: VolumeAction) {
+    match action {
+        VolumeAction::Move => _ = world.begin_move(&volume, None),
+        VolumeAction::Cancel => _ = world.advance_move(&volume, Some(MoveStep::Abort { reason: String::new() })),
+        VolumeAction::Revert => _ = world.begin_revert(&volume),
+        VolumeAction::DiscardCopies => {
+            let copies = world.state.copies_of(&volume).map(|copy| copy.name.clone()).collect();
+            world.apply(Command::DiscardCopies { copies, expired: false });
+        }
+        VolumeAction::Remove => {
+            let needs_it = |service: &Arc<Service>| {
+                let mut slots = (1..=service.replicas().unwrap_or_default()).map(Slot::Replica);
+                !service.removing && slots.any(|slot| service.spec.task.volumes_in(&slot).any(|name| name == volume))
+            };
+            let is_needed = world.state.services.values().any(needs_it);
+            assert!(!is_needed || !world.state.volume_users().get(&volume).is_empty(), "a prune would remove {volume}");
+            let volumes = || [volume.clone()].into();
+            if world.apply(Command::BeginRemovingVolumes { volumes: volumes(), force: false }) == Outcome::Applied {
+                assert!(hosts.running().all(|it| it.volume.as_ref() != Some(&volume)), "{volume} is in use");
+                assert!(!is_needed, "a service needs {volume}");
+                hosts.data.remove(&volume);
+            }
+            world.apply(Command::ForgetVolumes { volumes: volumes() });
+        }
+        VolumeAction::Import => {
+            let node = hosts.data.get(&volume).cloned().unwrap_or_else(|| node_id(NODES[0]));
+            world.apply(Command::CreateVolume { volume: volume.clone(), spec: VolumeSpec::default() });
+            if world.apply(Command::FillVolume { volume: volume.clone(), node: node.clone() }) == Outcome::Applied {
+                hosts.data.insert(volume, node);
+            }
+        }
+        VolumeAction::Adopt => {
+            if let Some(node) = hosts.data.get(&volume).cloned() {
+                world.apply(Command::AdoptVolume { volume, node, mark: None, base: world.state.version });
+            }
+        }
+        VolumeAction::Survey => {
+            let epoch = world.state.volumes.get(&volume).and_then(|it| it.epoch);
+            let node = hosts.data.get(&volume).filter(|_| world.state.move_of(&volume).is_none());
+            let volumes = node.map(|node| (volume, [(node.clone(), epoch)].into())).into_iter().collect();
+            world.apply(Command::NoteFindings { found: Findings { volumes, ..Findings::default() } });
+        }
+    }
+}

@@ -1,0 +1,304 @@
+//! The guarantees, stated in terms of containers and disks. The cluster state only supplies what users have asked for,
+//! and the status that is being checked.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use roster_controller_core::state::Service;
+use roster_model::{
+    cause::{Cause, StopReason},
+    id::{ServiceId, Slot},
+    node::{Availability, Node},
+    service_state::ServiceState,
+    spec::{Condition, FailureAction, ServiceSpec, UpdateOrder},
+    task::{Desired, Task},
+};
+
+use super::hosts::{App, Container, Hosts};
+use crate::world::{World, service_id};
+
+pub(super) struct Checker<'a> {
+    pub(super) world: &'a World,
+    pub(super) hosts: &'a Hosts,
+    pub(super) file: &'a BTreeMap<&'static str, ServiceSpec>,
+}
+
+impl Checker<'_> {
+    #[track_caller]
+    fn require(&self, holds: bool, rule: &str, service: &ServiceId) {
+        if !holds {
+            let is_relevant = |event: &&str| event.contains(service.name.as_str()) || event.starts_with("node");
+            let events: Vec<&str> = self.world.events.iter().map(String::as_str).filter(is_relevant).collect();
+            panic!("{service} violates \"{rule}\" after:\n{}", events[events.len().saturating_sub(40)..].join("\n"));
+        }
+    }
+
+    fn spec(&self, service: &ServiceId) -> &ServiceSpec {
+        &self.world.state.services[service].spec
+    }
+
+    fn serving(&self, service: &ServiceId) -> usize {
+        self.hosts.replicas(service).values().filter(|runs| runs.iter().any(|it| it.serves())).count()
+    }
+
+    fn accepts(&self, node: &Node, spec: &ServiceSpec) -> bool {
+        let is_allowed = spec.placement.constraints.is_empty() || !node.labels.contains_key("excluded");
+        let is_active =
+            node.availability == Availability::Active && node.maintenance.is_none() && node.disk_pressure().is_none();
+        let mut known =
+            self.world.state.services.values().filter_map(|it| it.image_architectures.get(&spec.task.image));
+        let has_variant = known.all(|image| image.contains(&node.description.architecture));
+        is_allowed && has_variant && is_active && !self.hosts.off.contains(&node.id)
+    }
+
+    /// Roster has chosen to stop a container that served.
+    pub(super) fn check_stop(&self, stopped: &Container) {
+        let (service, spec) = (&stopped.service, self.spec(&stopped.service));
+        let replicas = self.hosts.replicas(service);
+        let own = &replicas[&stopped.slot];
+        let is_move = stopped.version == self.world.state.services[service].spec_version;
+        let is_repair = !is_move && own.iter().filter(|it| it.exit.is_some() && it.stop.is_none()).count() >= 2;
+        if is_surplus(stopped) {
+            return;
+        }
+        if matches!(stopped.stop, Some((StopReason::Updated, _))) {
+            self.check_update_step(stopped);
+        }
+        if is_repair || stopped.is_job || own.iter().any(|it| it.serves()) {
+            return;
+        }
+        for dependency in servers_needed_by(spec) {
+            let wanted = self.world.state.services.get(&dependency).filter(|it| !it.removing && !it.stopped);
+            let answers = self.hosts.containers.iter().any(|it| it.service == dependency && it.answers());
+            let has_host = self
+                .hosts
+                .replicas(&dependency)
+                .values()
+                .any(|runs| !self.hosts.off.contains(&runs[runs.len() - 1].node));
+            let is_met = answers || !has_host || wanted.is_none_or(|it| it.replicas() == Some(0));
+            self.require(is_met, "no stop while a dependency is failing", service);
+        }
+        // A replica that was already stopping is not told that it has been scaled away.
+        let count = replicas.values().filter(|runs| !is_surplus(runs[runs.len() - 1])).count();
+        let is_shrinking = self.world.state.services[service].replicas().is_some_and(|wanted| count > wanted as usize);
+        if is_shrinking || spec.update.failure_action == FailureAction::Continue && !is_move {
+            return;
+        }
+        // A replica without a container counts only if its node could run it.
+        let is_down = |runs: &&Vec<&Container>| {
+            let last = runs[runs.len() - 1];
+            let has_node = self.world.state.nodes.get(&last.node).is_some_and(|node| self.accepts(node, spec));
+            !runs.iter().any(|it| it.serves())
+                && !is_surplus(last)
+                && (has_node || !matches!(last.slot, Slot::Node(_)))
+                && !self.will_not_recover(runs)
+                && (last.exit.is_none() || last.has_crashed() && has_node)
+        };
+        let down = replicas.values().filter(is_down).count();
+        let parallelism = spec.update.parallelism as usize;
+        self.require(down <= parallelism, "at most `parallelism` replicas are down after a stop", service);
+        let has_spare = count > parallelism;
+        self.require(!is_move || !has_spare || self.serving(service) > 0, "a move leaves a replica serving", service);
+        // An update may make room for replicas that have no node, so only those count that have one.
+        let placed = replicas
+            .keys()
+            .filter_map(|slot| self.world.state.current_task(service, slot))
+            .filter(|task| task.node.is_some() && task.desired == Desired::Run);
+        self.require(
+            placed.count() < parallelism || self.serving(service) > 0,
+            "an update leaves a replica serving",
+            service,
+        );
+    }
+
+    /// Whether the replica has used up its attempts, or has crashed with a version before the latest too.
+    fn will_not_recover(&self, runs: &[&Container]) -> bool {
+        let service = &self.world.state.services[&runs[0].service];
+        let crashes = || runs.iter().filter(|run| run.exit.is_some() && run.stop.is_none()).map(|run| run.version);
+        let task = self.world.state.newest_task(&service.id, &runs[0].slot);
+        task.is_some_and(|task| matches!(task.status.cause, Some(Cause::GaveUp { .. })))
+            || crashes().filter(|version| *version != service.spec_version).count() >= 2
+    }
+
+    /// Roster has stopped a container that served, for the latest version.
+    fn check_update_step(&self, stopped: &Container) {
+        let service = &self.world.state.services[&stopped.service];
+        let (replicas, policy) = (self.hosts.replicas(&service.id), service.update_policy());
+        // A start-first replacement that is itself outdated leaves the older container running.
+        if replicas[&stopped.slot]
+            .iter()
+            .any(|other| other.exit.is_none() && other.stop.is_none() && other.version != service.spec_version)
+        {
+            return;
+        }
+        let is_prepared = match App::from_image(&service.spec.task.image) {
+            App::MissingImage | App::FitsNowhere => false,
+            App::DownloadsSlowly => self.hosts.downloads.values().any(|left| *left == 0),
+            _ => true,
+        };
+        self.require(is_prepared, "a replica stops only for a prepared replacement", &service.id);
+        let updated = || {
+            replicas
+                .values()
+                .filter(|runs| !self.will_not_recover(runs))
+                .flatten()
+                .filter(|run| run.version == service.spec_version)
+        };
+        let has_lasted = |run: &&Container| {
+            run.version == service.spec_version && run.age >= run.start_time() + policy.monitor.as_secs()
+        };
+        let is_exempt = policy.failure_action == FailureAction::Continue || self.hosts.disturbed.contains(&service.id);
+        let is_proved = replicas.values().flatten().any(has_lasted) || !updated().any(|run| run.serves());
+        self.require(is_exempt || is_proved, "the first new replica lasts for `monitor`", &service.id);
+    }
+
+    /// An agent is about to start a container.
+    pub(super) fn check_data(&self, new: &Container) {
+        let service = &new.service;
+        if let Some(volume) = &new.volume {
+            let has_writer = self.hosts.containers.iter().any(|it| it.volume == new.volume && it.exit.is_none());
+            self.require(!has_writer, "a volume has one writer", service);
+            let has_data = self.hosts.data.get(volume).is_none_or(|node| *node == new.node);
+            self.require(has_data, "a container starts with its data", service);
+        }
+    }
+
+    /// The planner has just chosen the node and the version of this container.
+    pub(super) fn check_start(&self, new: &Container, task: &Task) {
+        let (service, spec) = (&new.service, self.spec(&new.service));
+
+        let replicas = self.hosts.replicas(service);
+        let Some(own) = replicas.get(&new.slot) else {
+            let has_space = self.world.state.nodes[&new.node].disk_pressure().is_none();
+            return self.require(has_space, "a full node gets no new replica", service);
+        };
+        let last = own[own.len() - 1];
+        let never_works = |it: &&Container| it.version == new.version && it.has_crashed() && it.app != App::ExitsLate;
+        let keeps_failing = |runs: &Vec<&Container>| {
+            !runs.iter().any(|it| it.answers())
+                && !self.will_not_recover(runs)
+                && runs.iter().rev().take(2).any(never_works)
+                && runs[runs.len() - 1].stop.is_none()
+        };
+        let has_failed = spec.update.failure_action == FailureAction::Pause
+            && replicas.iter().any(|(slot, runs)| **slot != new.slot && keeps_failing(runs));
+        // The update has reached a replica once it has stopped it, or has created its next task.
+        let was_reached = matches!(last.stop, Some((StopReason::Updated, _)))
+            || is_surplus(last)
+            || task.created < self.world.now
+            || task.replaces.as_ref() != Some(&last.task);
+        let is_instant = replicas
+            .values()
+            .flatten()
+            .filter(|it| never_works(it))
+            .all(|it| self.world.state.tasks.get(&it.task).is_some_and(|task| task.created >= self.world.now));
+        let is_latest = new.version == self.world.state.services[service].spec_version;
+        let spreads = !new.is_job && is_latest && has_failed && !is_instant && !was_reached && last.image != new.image;
+        self.require(!spreads, "a failed update does not spread", service);
+        let is_needless = last.image != new.image
+            && last.age > 0
+            && last.stop.is_none()
+            && last.exit.is_some()
+            && !new.is_job
+            && spec.restart.max_attempts.is_none()
+            && spec.update.order == UpdateOrder::StopFirst
+            && !was_reached;
+        self.require(!is_needless || new.app != App::MissingImage, "a replica keeps a version that can start", service);
+
+        let failures: Vec<&Container> =
+            own.iter().rev().copied().take_while(|it| never_works(it) && !it.is_move).collect();
+        // Whatever stops a waiting task, such as `rctl restart`, begins a new count.
+        let tasks = || self.world.state.tasks_in(service, &new.slot);
+        if tasks().all(|task| task.desired == Desired::Run) && own.iter().all(|it| it.exit.is_some()) {
+            let is_allowed = spec.restart.max_attempts.is_none_or(|most| failures.len() <= most as usize);
+            self.require(is_allowed, "`max_attempts` limits the restarts", service);
+            let is_stuck = failures.iter().take_while(|it| it.node == new.node).count() >= 3;
+            let has_choice = self.world.state.nodes.values().any(|it| it.id != new.node && self.accepts(it, spec));
+            self.require(
+                !is_stuck || !has_choice || new.volume.is_some() || matches!(new.slot, Slot::Node(_)),
+                "a failing replica tries another node",
+                service,
+            );
+        }
+    }
+
+    pub(super) fn check_status(&self) {
+        for service in self.world.state.services.values().filter(|it| it.is_applied() && !it.removing && !it.stopped) {
+            let (id, view) = (&service.id, self.world.view(service.id.name.as_str()).unwrap());
+            let (replicas, state) = (self.hosts.replicas(id), view.state());
+            let is_looping = |runs: &Vec<&Container>| {
+                let is_like_last =
+                    |it: &&Container| it.app == runs[runs.len() - 1].app && it.version == service.spec_version;
+                let had_no_pause =
+                    |it: &Container| self.world.state.tasks_in(id, &it.slot).all(|it| it.desired == Desired::Run);
+                matches!(runs[..], [.., first, second, last] if [first, second].iter().all(|it| it.has_crashed() && is_like_last(it))
+                    && is_like_last(&last) && last.app != App::UnhealthyOnBadNode && last.exit.is_none() && had_no_pause(last))
+                    && runs.iter().filter(|it| it.exit.is_none()).count() == 1
+            };
+            let is_calm = matches!(state, ServiceState::Ok | ServiceState::Starting);
+            self.require(!is_calm || !replicas.values().any(is_looping), "a crash loop is shown", id);
+            let all_serve = self.serving(id) == service.replicas().unwrap_or(view.wanted) as usize;
+            self.require(state != ServiceState::Ok || all_serve, "`ok` means that all replicas serve", id);
+            let answering = replicas.values().filter(|runs| runs.iter().any(|it| it.answers())).count();
+            self.require((self.serving(id)..=answering).contains(&(view.up as usize)), "the count is true", id);
+            self.check_verdict(service);
+            self.check_repairs(service);
+        }
+    }
+
+    fn check_verdict(&self, service: &Service) {
+        let works = |spec: &ServiceSpec| {
+            App::from_image(&spec.task.image).works() && !self.hosts.disturbed.contains(&service.id)
+        };
+        let is_rolled_back =
+            service.rollout.rolled_back.is_some() && self.file.get(service.id.name.as_str()).is_some_and(works);
+        let is_held = service.is_held_as_failed() && works(&service.spec);
+        self.require(!is_rolled_back && !is_held, "a working version is never rolled back or held", &service.id);
+    }
+
+    fn check_repairs(&self, service: &Service) {
+        let state = &self.world.state;
+        let waits = self.hosts.replicas(&service.id).into_iter().any(|(slot, runs)| {
+            let (last, task) = (runs[runs.len() - 1], state.newest_task(&service.id, slot));
+            let is_repair =
+                |task: &&Arc<Task>| last.exit.is_some() && last.stop.is_none() && task.spec_version == last.version;
+            task.filter(is_repair).is_some_and(|task| matches!(task.status.cause, Some(Cause::Dependencies { .. })))
+        });
+        let is_starting = |id: ServiceId| {
+            let can_start = |task: &Arc<Task>| {
+                !task.status.state.is_terminal() && task.node.as_ref().is_none_or(|node| !self.hosts.off.contains(node))
+            };
+            self.serving(&id) == 0 && (state.brake.is_some() || state.tasks_of(&id).any(can_start))
+        };
+        self.require(
+            !waits || servers_needed_by(&service.spec).any(is_starting),
+            "a repair waits only for a dependency that is starting",
+            &service.id,
+        );
+    }
+
+    /// Every host is on, and a file that works has had time to roll out.
+    pub(super) fn check_repaired(&self, service: &ServiceId) {
+        let (wanted, expected) = match self.world.state.services[service].replicas() {
+            _ if self.spec(service).job => (0, ServiceState::Finished),
+            Some(replicas) => (replicas as usize, ServiceState::Ok),
+            None => (self.world.state.nodes.len(), ServiceState::Ok),
+        };
+        let running = || self.hosts.containers.iter().filter(|it| it.service == *service && it.exit.is_none());
+        let is_updated = running().all(|it| it.version == self.world.state.services[service].spec_version);
+        self.require(is_updated && self.serving(service) == wanted, "a corrected file rolls out", service);
+        let state = self.world.view(service.name.as_str()).unwrap().state();
+        self.require(state == expected, "a repaired service is `ok`", service);
+    }
+}
+
+fn is_surplus(container: &Container) -> bool {
+    let leaves_its_node = matches!((&container.slot, &container.stop), (Slot::Node(_), Some((StopReason::Moved, _))));
+    leaves_its_node || matches!(container.stop, Some((StopReason::ScaledDown | StopReason::Removed, _)))
+}
+
+fn servers_needed_by(spec: &ServiceSpec) -> impl Iterator<Item = ServiceId> {
+    spec.depends_on
+        .iter()
+        .filter(|(_, dependency)| dependency.condition != Condition::Completed)
+        .map(|(name, _)| service_id(name.as_str()))
+}

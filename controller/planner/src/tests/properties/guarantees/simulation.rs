@@ -1,0 +1,204 @@
+//! Runs the planner, the volume moves and the agents against the model of the hosts.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use roster_controller_core::state::{
+    MovePhase,
+    command::{Command, Outcome},
+    preparation::PreparationFailure,
+};
+use roster_model::{
+    cause::Cause,
+    id::NodeId,
+    spec::ServiceSpec,
+    task::{Desired, Task, TaskReport, TaskStatus},
+};
+
+use super::{
+    checker::Checker,
+    hosts::{App, Container, Hosts},
+};
+use crate::{VolumeGroup, world::World};
+
+const MAX_ROUNDS: usize = 200;
+
+#[derive(Debug, Default)]
+pub(super) struct Simulation {
+    pub(super) world: World,
+    pub(super) hosts: Hosts,
+    /// The user's Compose file.
+    pub(super) file: BTreeMap<&'static str, ServiceSpec>,
+}
+
+impl Simulation {
+    pub(super) fn new() -> Self {
+        let mut simulation = Self::default();
+        simulation.world.advance(Duration::from_secs(1_000_000));
+        let cause = Cause::ImageUnavailable { image: App::MissingImage.image(), reason: String::new() };
+        let missing = (App::MissingImage.image(), Some(PreparationFailure { cause, is_transient: false }));
+        simulation.world.unavailable_images = [missing, (App::DownloadsSlowly.image(), None)].into();
+        simulation
+    }
+
+    pub(super) fn checker(&self) -> Checker<'_> {
+        Checker { world: &self.world, hosts: &self.hosts, file: &self.file }
+    }
+
+    pub(super) fn run(&mut self, mut seconds: u64) {
+        // These are the stops that the user's command asked for.
+        self.signal_stops();
+        self.run_agents();
+        loop {
+            assert!((0..MAX_ROUNDS).any(|_| !self.round()), "the cluster keeps changing while no time passes");
+            self.checker().check_status();
+            if seconds == 0 {
+                return;
+            }
+            let wake = self.world.think().next_wake.map(|at| at.since(self.world.now).as_secs().max(1));
+            let changes = self.hosts.containers.iter().filter_map(Container::seconds_to_next_change);
+            let downloads = self.hosts.downloads.values().copied().filter(|left| *left > 0);
+            let step = changes.chain(wake).chain(downloads).fold(seconds, u64::min);
+            self.world.advance(Duration::from_secs(step));
+            self.hosts.running().for_each(|container| container.advance(step));
+            self.hosts.downloads.values_mut().for_each(|left| *left = left.saturating_sub(step));
+            self.run_agents();
+            seconds -= step;
+        }
+    }
+
+    /// Returns whether anything happened.
+    fn round(&mut self) -> bool {
+        let mut has_changed = !self.world.plan().is_empty();
+        self.check_stops();
+        has_changed |= self.finish_downloads();
+        let moves: Vec<_> = self.world.state.volume_moves.values().filter(|it| it.is_active()).cloned().collect();
+        for moved in moves {
+            let volume = moved.volumes.keys().next().unwrap();
+            let can_copy = !self.hosts.off.contains(&moved.from) && !self.hosts.off.contains(&moved.to);
+            let group = VolumeGroup::of(&self.world.state, volume);
+            let waits =
+                moved.phase == MovePhase::Copying && group.is_ok_and(|it| it.waits_for(&self.world.clock).is_some());
+            if can_copy && !waits && self.world.advance_move(volume, None) == Outcome::Applied {
+                has_changed = true;
+                self.check_stops();
+                if moved.phase == MovePhase::Switching {
+                    self.hosts.data.insert(volume.clone(), moved.to.clone());
+                }
+            }
+        }
+        let state = &self.world.state;
+        let exists = |it: &Container| {
+            state.newest_task(&it.service, &it.slot).is_some() && !state.services[&it.service].removing
+        };
+        self.hosts.containers.retain(|it| it.exit.is_none() || exists(it));
+        self.run_agents() || has_changed
+    }
+
+    /// Returns whether a node has reported that it is prepared.
+    fn finish_downloads(&mut self) -> bool {
+        let mut has_reported = false;
+        for preparation in std::mem::take(&mut self.world.downloading) {
+            if self.hosts.download(&preparation.node, App::DownloadsSlowly) {
+                has_reported |=
+                    self.world.apply(Command::NotePreparation { preparation, failure: None }) == Outcome::Applied;
+            }
+        }
+        has_reported
+    }
+
+    fn check_stops(&mut self) {
+        for container in self.signal_stops() {
+            self.checker().check_stop(&container);
+        }
+    }
+
+    /// Returns the containers that served until now.
+    fn signal_stops(&mut self) -> Vec<Container> {
+        let mut stopped = Vec::new();
+        for container in self.hosts.running().filter(|container| container.stop.is_none()) {
+            if let Desired::Stop(reason) = &self.world.state.tasks[&container.task].desired {
+                container.stop = Some((reason.clone(), container.age));
+                stopped.extend(container.answers().then(|| container.clone()));
+            }
+        }
+        stopped
+    }
+
+    /// Returns whether any agent had something to report.
+    pub(super) fn run_agents(&mut self) -> bool {
+        let (state, mut has_reported) = (self.world.state.clone(), false);
+        let nodes: Vec<&NodeId> = state.nodes.keys().filter(|node| !self.hosts.off.contains(node)).collect();
+        for node in nodes {
+            let reports: Vec<_> = state.tasks_on(node).filter_map(|task| self.run_task(task, node)).collect();
+            if !reports.is_empty() {
+                has_reported |= self.world.apply(Command::Report { node: node.clone(), reports }) == Outcome::Applied;
+            }
+        }
+        has_reported
+    }
+
+    fn run_task(&mut self, task: &Task, node: &NodeId) -> Option<TaskReport> {
+        if !self.hosts.containers.iter().rev().any(|container| container.task == task.id) {
+            let app = App::from_image(&self.world.state.task_spec(task)?.image);
+            if task.desired == Desired::Run && !self.hosts.download(node, app) {
+                return None;
+            }
+            self.start(task, node);
+        }
+        let container = self.hosts.containers.iter_mut().rfind(|container| container.task == task.id)?;
+        container.advance(0);
+        let status = container.status(self.world.now);
+        let observed =
+            |status: &TaskStatus| (status.state, status.health, status.readiness, status.local_restart_count());
+        (observed(&status) != observed(&task.status)).then(|| TaskReport { task: task.id.clone(), status })
+    }
+
+    fn start(&mut self, task: &Task, node: &NodeId) {
+        let spec = self.world.state.task_spec(task).unwrap();
+        let image = self.world.state.services[&task.service].image_architectures.get(&spec.image);
+        let architecture = &self.world.state.nodes[node].description.architecture;
+        // Whether the choice of the node was right can be judged only before a download has let time pass.
+        let is_just_assigned = task.status.since == self.world.now && task.desired == Desired::Run;
+        assert!(
+            !is_just_assigned || image.is_none_or(|it| it.contains(architecture)),
+            "{} cannot run on {node}",
+            task.name()
+        );
+        let app = App::from_image(&spec.image);
+        let container = Container {
+            task: task.id.clone(),
+            service: task.service.clone(),
+            slot: task.slot.clone(),
+            version: task.spec_version,
+            image: spec.image.clone(),
+            node: node.clone(),
+            app: if self.hosts.broken.contains(&task.service) { App::ExitsAtOnce } else { app },
+            has_probes: spec.healthcheck.is_some(),
+            is_job: self.world.state.services[&task.service].spec.job,
+            volume: spec.volumes_in(&task.slot).next(),
+            age: 0,
+            is_move: self
+                .hosts
+                .running()
+                .any(|it| (&it.service, &it.slot, it.version) == (&task.service, &task.slot, task.spec_version)),
+            is_overloaded: false,
+            local_restarts: None,
+            stop: if let Desired::Stop(reason) = &task.desired { Some((reason.clone(), 0)) } else { None },
+            exit: None,
+        };
+        if task.desired == Desired::Run {
+            self.checker().check_data(&container);
+        }
+        if is_just_assigned {
+            self.checker().check_start(&container, task);
+        }
+        if let Some(volume) = container
+            .volume
+            .clone()
+            .filter(|_| !matches!(container.app, App::NeverStarts | App::MissingImage) && container.stop.is_none())
+        {
+            self.hosts.data.insert(volume, node.clone());
+        }
+        self.hosts.containers.push(container);
+    }
+}

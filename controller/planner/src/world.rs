@@ -1,0 +1,306 @@
+//! A model cluster for tests: the log, the clock, and agents that carry out their assignments.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use roster_controller_core::{
+    protocol::SAFE_UPDATES,
+    state::{
+        ClusterState, MoveOptions, MovePhase, MoveStep, OneOff,
+        command::{Change, Command, Entry, Findings, Outcome},
+        preparation::{Preparation, PreparationFailure},
+    },
+};
+use roster_model::{
+    cause::Cause,
+    feature::Feature,
+    id::{NodeId, ServiceId, Slot, Version, VolumeName},
+    node::{Availability, Capacity, NodeDescription, NodeState},
+    report::ServiceView,
+    spec::{Connection, FileSystem, NetworkSpec, RestartCondition, ServiceSpec, StackSpec, VolumeSpec},
+    task::{Desired, Health, Readiness, Task, TaskReport, TaskState, TaskStatus},
+    time::Timestamp,
+};
+
+use crate::{Clock, Plan, PlanCache, VolumeGroup};
+
+/// The command of a task that completes as soon as it is started.
+pub const ENDS: &str = "ends";
+
+#[derive(Debug, Default)]
+pub struct World {
+    pub state: ClusterState,
+    /// The controller's wall clock.
+    pub now: Timestamp,
+    /// Monotonic time, unaffected by clock adjustments.
+    pub steady: Timestamp,
+    pub clock: Clock,
+    /// How far the hosts' clocks are ahead, in microseconds.
+    ahead: BTreeMap<NodeId, i64>,
+    pub log: Vec<(Version, Entry)>,
+    pub events: Vec<String>,
+    /// The images that nodes cannot prepare, with the failure. `None`: the download does not end. Others take no time.
+    pub unavailable_images: BTreeMap<String, Option<PreparationFailure>>,
+    /// The preparations that have met such a download.
+    pub downloading: BTreeSet<Preparation>,
+    /// The leader's plan cache.
+    memory: PlanCache,
+    seed: u64,
+}
+
+pub fn node_id(name: &str) -> NodeId {
+    name.parse().expect("a node name")
+}
+
+pub fn service_id(name: &str) -> ServiceId {
+    ServiceId::new("s".parse().expect("a stack name"), name.parse().expect("a service name"))
+}
+
+pub fn anonymous_volume(service: &ServiceId, slot: &Slot) -> VolumeName {
+    VolumeName::of_replica(service, slot, "/data".as_ref())
+}
+
+impl World {
+    pub fn apply(&mut self, command: Command) -> Outcome {
+        self.apply_at(self.now, command)
+    }
+
+    pub fn apply_at(&mut self, at: Timestamp, command: Command) -> Outcome {
+        let version = Version(self.state.version.0 + 1);
+        let entry = Entry::new(at, command);
+        let applied = self.state.apply(version, &entry);
+        self.log.push((version, entry));
+        self.events.extend(applied.events.into_iter().map(|event| event.message));
+        self.clock.observe(&self.state, self.now, self.steady);
+        applied.outcome
+    }
+
+    pub fn advance(&mut self, by: Duration) {
+        self.now = self.now.plus(by);
+        self.steady = self.steady.plus(by);
+        self.clock.observe(&self.state, self.now, self.steady);
+    }
+
+    /// The controller's clock is adjusted, or a new leader has a different clock.
+    pub fn set_clock(&mut self, ahead: i64) {
+        self.now = Timestamp(self.now.0.saturating_add_signed(ahead));
+        self.clock.observe(&self.state, self.now, self.steady);
+    }
+
+    pub fn set_clock_of(&mut self, node: &str, ahead: i64) {
+        self.ahead.insert(node_id(node), ahead);
+    }
+
+    /// The current time on the node's clock.
+    fn now_at(&self, node: Option<&NodeId>) -> Timestamp {
+        let ahead = node.and_then(|node| self.ahead.get(node)).copied().unwrap_or_default();
+        Timestamp(self.now.0.saturating_add_signed(ahead))
+    }
+
+    pub fn view(&self, service: &str) -> Option<ServiceView> {
+        crate::ServiceViews::new(&self.state, &self.clock).get(&service_id(service))
+    }
+
+    pub fn register(&mut self, node: &str, capacity: Capacity) -> Outcome {
+        self.describe(node, NodeDescription { capacity, ..NodeDescription::default() })
+    }
+
+    pub fn describe(&mut self, node: &str, description: NodeDescription) -> Outcome {
+        let features = Feature::ALL.map(|feature| feature.name().to_owned()).to_vec();
+        let description = NodeDescription { hostname: node.to_owned(), features, ..description };
+        let registered = self.apply(Command::RegisterNode { node: node_id(node), description: description.into() });
+        let settled = self.set_node(node, NodeState::Ready);
+        if settled == Outcome::Unchanged { registered } else { settled }
+    }
+
+    /// The task's node reports its anonymous volume at `/data`.
+    pub fn report_volume(&mut self, task: &Task, is_written: bool) -> Outcome {
+        let name = anonymous_volume(&task.service, &task.slot);
+        let written = task.node.iter().map(|node| (node.clone(), name.clone(), Some(is_written))).collect();
+        self.apply(Command::NoteFindings { found: Findings { written, ..Findings::default() } })
+    }
+
+    /// Records that the image is for these architectures.
+    pub fn note_architectures(&mut self, image: &str, architectures: &[&str]) -> Outcome {
+        let image_architectures = [(image.to_owned(), architectures.iter().map(ToString::to_string).collect())].into();
+        let found = Findings { image_architectures, ..Default::default() };
+        self.apply(Command::NoteFindings { found })
+    }
+
+    pub fn set_node(&mut self, node: &str, state: NodeState) -> Outcome {
+        let id = node_id(node);
+        match state {
+            NodeState::Down => self.apply(Command::SetNodesDown { nodes: vec![id] }),
+            NodeState::Ready => {
+                let generation = self.state.nodes.get(&id).map_or(Version(0), |node| node.generation);
+                self.apply(Command::SettleNode { node: id, generation })
+            }
+        }
+    }
+
+    pub fn set_availability(&mut self, node: &str, availability: Availability) -> Outcome {
+        self.apply(Command::SetAvailability { node: node_id(node), availability })
+    }
+
+    pub fn put(&mut self, services: &[(&str, ServiceSpec)], prune: bool) -> Outcome {
+        let stack = stack_of(services);
+        let mut found = Box::<Findings>::default();
+        if self.state.controllers_support(SAFE_UPDATES) {
+            found.never_up = crate::never_up(&self.state, &stack.name, &self.clock);
+        }
+        self.apply(Command::PutStack { stack, prune, base: None, record: None, found })
+    }
+
+    /// Runs one task of a service's spec, as `rctl run` does.
+    pub fn once(&mut self, name: &str, of: &str, remove_when_ended: bool) -> Outcome {
+        let Some(service) = self.state.services.get(&service_id(of)) else { return Outcome::Unchanged };
+        let mut spec = ServiceSpec::of_image(service.spec.task.image.clone(), 1);
+        spec.task.resources = service.spec.task.resources.clone();
+        spec.restart.condition = RestartCondition::Never;
+        let one_off = OneOff { of: service_id(of).name, remove_when_ended };
+        self.apply(Command::RunOnce { service: service_id(name), one_off, spec: Box::new(spec) })
+    }
+
+    /// Begins to move the volume's group, as `rctl volume move` does.
+    pub fn begin_move(&mut self, volume: &VolumeName, to: Option<&str>) -> Outcome {
+        let command = VolumeGroup::of(&self.state, volume).and_then(|group| {
+            let to = group.target(to.map(node_id).as_ref())?;
+            Ok(Command::BeginMove { volumes: group.volumes, to, options: MoveOptions::default() })
+        });
+        command.map_or_else(Outcome::Refused, |command| self.apply(command))
+    }
+
+    /// Begins to return to the copies that the volume's last move has left.
+    pub fn begin_revert(&mut self, volume: &VolumeName) -> Outcome {
+        let last = self.state.copies_of(volume).filter(|copy| copy.is_restorable()).map(|copy| copy.moved_by).max();
+        let copies = self.state.volume_copies.values().filter(|copy| Some(copy.moved_by) == last);
+        let copies = copies.map(|copy| copy.name.clone()).collect();
+        self.apply(Command::BeginRevert { copies, options: MoveOptions::default() })
+    }
+
+    /// Proposes this step of the volume's move, or else the step that follows if nothing fails.
+    pub fn advance_move(&mut self, volume: &VolumeName, step: Option<MoveStep>) -> Outcome {
+        let Some(moved) = self.state.move_of(volume) else { return Outcome::Unchanged };
+        let step = step.unwrap_or(match moved.phase {
+            MovePhase::Copying => MoveStep::StopIfUnchanged { base: self.state.plan_base },
+            MovePhase::Stopping => MoveStep::Switch { stop: moved.stops, base: self.state.version },
+            _ => MoveStep::Finish,
+        });
+        self.apply(Command::AdvanceMove { id: moved.id, step })
+    }
+
+    /// Computes one plan without applying it, and asserts that it equals the uncached plan.
+    pub fn think(&mut self) -> Plan {
+        self.seed += 1;
+        let plan = self.memory.plan(&self.state, &self.clock, self.seed);
+        let whole = crate::whole(&self.state, &self.clock, self.seed);
+        assert_eq!(plan, whole, "what is remembered changes the plan");
+        plan
+    }
+
+    /// Lets the nodes respond to the plan's preparations; true if the state changed.
+    fn prepare(&mut self, plan: &Plan) -> bool {
+        let mut has_changed = false;
+        for preparation in plan.preparations.iter().cloned() {
+            let assignment = self.state.assignment_to_prepare(&preparation);
+            let failure = match assignment.and_then(|assignment| self.unavailable_images.get(&assignment.spec.image)) {
+                Some(None) => {
+                    self.downloading.insert(preparation);
+                    continue;
+                }
+                failure => failure.cloned().flatten(),
+            };
+            has_changed |= self.apply(Command::NotePreparation { preparation, failure }) == Outcome::Applied;
+        }
+        has_changed
+    }
+
+    /// Computes and applies one plan, and asserts that planning again yields nothing.
+    pub fn plan(&mut self) -> Vec<Change> {
+        let mut plan = self.think();
+        while self.prepare(&plan) {
+            // The IDs of new tasks do not depend on how many nodes had to prepare.
+            self.seed -= 1;
+            plan = self.think();
+        }
+        if plan.changes.is_empty() {
+            return plan.changes;
+        }
+        let outcome = self.apply_at(plan.at, Command::ApplyPlan { base: plan.base, changes: plan.changes.clone() });
+        assert_eq!(outcome, Outcome::Applied);
+        let again = self.think();
+        let cut_short = plan.next_wake == Some(self.now);
+        assert!(cut_short || again.changes.is_empty(), "planned again right after {:#?}: {again:#?}", plan.changes);
+        plan.changes
+    }
+
+    /// Every Ready node's agent carries out its assignments at once; true if the state changed.
+    pub fn simulate_agents(&mut self) -> bool {
+        let nodes: Vec<NodeId> =
+            self.state.nodes.values().filter(|n| n.state == NodeState::Ready).map(|n| n.id.clone()).collect();
+        let mut moved = false;
+        for node in nodes {
+            let now = self.now_at(Some(&node));
+            let reported = |task: &Arc<Task>| {
+                let spec = self.state.task_spec(task);
+                let ends = spec.and_then(|spec| spec.command.as_ref()).is_some_and(|command| command == &[ENDS]);
+                let state = match task.desired {
+                    Desired::Stop(_) => TaskState::Shutdown,
+                    Desired::Run if ends => TaskState::Complete,
+                    Desired::Run if task.status.state < TaskState::Running => TaskState::Running,
+                    Desired::Run => return None,
+                };
+                let checked = spec.is_some_and(|spec| spec.healthcheck.is_some());
+                let health = if checked { Health::Healthy } else { Health::None };
+                let readiness =
+                    if spec.is_some_and(|spec| spec.readiness.is_some()) { Readiness::Ready } else { Readiness::None };
+                Some(TaskReport {
+                    task: task.id.clone(),
+                    status: TaskStatus { health, readiness, ..TaskStatus::new(state, now) },
+                })
+            };
+            let reports: Vec<TaskReport> = self.state.tasks_on(&node).filter_map(reported).collect();
+            moved |= self.apply(Command::Report { node, reports }) == Outcome::Applied;
+        }
+        moved
+    }
+
+    /// Reports this state for the task, as its node's agent would.
+    pub fn report(&mut self, task: &Task, state: TaskState, cause: Option<Cause>) -> Outcome {
+        let mut status = TaskStatus::new(state, self.now_at(task.node.as_ref()));
+        status.cause = cause;
+        self.report_status(task, status)
+    }
+
+    pub fn report_status(&mut self, task: &Task, status: TaskStatus) -> Outcome {
+        let Some(node) = task.node.clone() else { return Outcome::Unchanged };
+        self.apply(Command::Report { node, reports: vec![TaskReport { task: task.id.clone(), status }] })
+    }
+}
+
+pub fn stack_of(services: &[(&str, ServiceSpec)]) -> StackSpec {
+    let services: BTreeMap<_, _> = services.iter().map(|(name, spec)| (service_id(name).name, spec.clone())).collect();
+    let specs = services.values().map(|service: &ServiceSpec| &service.task);
+    let networks = specs.clone().flat_map(|task| &task.networks).map(|it| (it.network.clone(), network(it))).collect();
+    let volumes = specs.flat_map(|task| task.volumes()).map(|name| (name.clone(), volume(name))).collect();
+    StackSpec { volumes, networks, ..StackSpec::of_services(service_id("x").stack, services) }
+}
+
+/// A volume whose name begins with `nfs` is remote, and so not tied to a node.
+fn volume(name: &VolumeName) -> VolumeSpec {
+    let remote = || FileSystem { kind: "nfs".to_owned(), options: String::new(), device: "files:/".to_owned() };
+    VolumeSpec { file_system: name.as_str().starts_with("nfs").then(remote), ..VolumeSpec::default() }
+}
+
+pub fn connection(network: &str) -> Connection {
+    Connection { network: network.parse().expect("a name"), aliases: [].into(), address: None, gateway_priority: 0 }
+}
+
+/// The network named `small` has five usable addresses.
+fn network(connection: &Connection) -> NetworkSpec {
+    let subnet = (connection.network.as_str() == "small").then(|| "10.1.0.0/29".parse().expect("a subnet"));
+    NetworkSpec { subnet, ..NetworkSpec::default() }
+}
