@@ -194,7 +194,8 @@ fn a_released_snapshot_is_read_and_written_whole() {
             "fbd0efa" => (PARTS.to_vec(), 1),
             "89596bf" => ([&PARTS[..], &LATER_PARTS].concat(), 1),
             "5a6555b" => ([&PARTS[..], &LATER_PARTS, &MOVE_PARTS].concat(), 2),
-            _ => ([&PARTS[..], &LATER_PARTS, &MOVE_PARTS, &ADDRESS_PARTS].concat(), 2),
+            "d792608" => ([&PARTS[..], &LATER_PARTS, &MOVE_PARTS, &ADDRESS_PARTS].concat(), 2),
+            _ => ([&PARTS[..], &LATER_PARTS, &MOVE_PARTS, &ADDRESS_PARTS, &["missed_tags"]].concat(), 2),
         };
         assert_eq!(then.parts(), BTreeSet::from_iter(parts), "of {release}");
         let count = |part: &str| then.get(part).map_or(0, Stored::len);

@@ -73,9 +73,22 @@ fn has_its_history(cluster: &Cluster) {
     assert_eq!(usage.len(), 3, "{usage:?}");
 }
 
+/// Checks what releases after d792608a store: a written anonymous volume, `x-env`, and a revision that never came up.
+fn has_its_written_volume(cluster: &Cluster) {
+    assert_eq!(sh(cluster, "written/db", "cat /data/rows; echo $PASSWORD"), "written\nin a variable\n");
+    let text = cluster.ok(&["apply", "--detach", &cluster.path("stacks/written/compose.yaml").to_string_lossy()]);
+    assert!(text.contains("Nothing to do"), "{text}");
+    let history = cluster.json(&["history", "written", "-o", "json"]);
+    assert_eq!(history.iter().filter(|revision| revision["never_up"][0] == "db").count(), 1, "{history:?}");
+    cluster.ok(&["rm", "--force", "--volumes", "written"]);
+}
+
 fn runs_the_store(release: &str, mut cluster: Cluster) {
     cluster.start_agent();
     cluster.ok(&["node", "activate", "vm1"]);
+    if !["89596bf", "5a6555b", "d792608"].contains(&release) {
+        has_its_written_volume(&cluster);
+    }
     if !["89596bf", "5a6555b"].contains(&release) {
         has_its_history(&cluster);
     }

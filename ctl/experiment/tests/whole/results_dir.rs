@@ -176,7 +176,13 @@ fn the_results_of_89596bf_open() {
 
 #[test]
 fn released_directories_are_resumed_and_give_the_same_tables() {
-    for (directory, runs) in [("5a6555b/results", 6), ("d792608/results", 6), ("d792608/custom-results", 4)] {
+    for (directory, runs) in [
+        ("5a6555b/results", 6),
+        ("d792608/results", 6),
+        ("d792608/custom-results", 4),
+        ("ec0fe43/results", 6),
+        ("ec0fe43/custom-results", 4),
+    ] {
         assert_resumed_with_the_same_tables(directory, runs);
     }
 }

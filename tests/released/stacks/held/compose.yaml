@@ -4,5 +4,5 @@ services:
   web:
     image: roster-hello
     init: true
-    command: ["${PROGRAM:-/absent}"]
+    command: ["${PROGRAM:-false}"]
     deploy: {replicas: "${REPLICAS:-1}"}
