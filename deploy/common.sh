@@ -104,6 +104,22 @@ build_with_progress() {
     return "${PIPESTATUS[0]}"
 }
 
+# Incremental compilation makes a first build slower. Where cargo has used it already, that build is reused.
+choose_incremental() {
+    compgen -G 'target/debug/incremental/*' > /dev/null || export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
+}
+
+# The features that the dev-dependencies enable in the workspace's own crates.
+TEST_FEATURES=(roster-test-dependencies/tests roster-controller-core/test-support roster-controller-planner/test-support
+    roster-controller-raft/test-support)
+
+# build_like_tests PROGRAM...: builds them in target/debug, such that tests/run compiles none of it again.
+build_like_tests() {
+    choose_incremental
+    limit_jobs debug
+    build_with_progress --locked --workspace "${TEST_FEATURES[@]/#/--features=}" "${@/#/--bin=}"
+}
+
 # need PROGRAM PACKAGE: remembers the package where the program is missing, for install_missing.
 missing=()
 need() { command -v "$1" > /dev/null || missing+=("$2"); }

@@ -47,8 +47,8 @@ main_mechanisms() { grep '^[a-z]' tests/main-mechanisms; }
 
 # Tests talk to servers in their own namespaces, and compare the messages of other programs.
 TEST_ENVIRONMENT=(env --unset={http_proxy,https_proxy,all_proxy,HTTP_PROXY,HTTPS_PROXY,ALL_PROXY,LANGUAGE} LC_ALL=C.UTF-8)
-# Always the whole workspace: one package's dependencies have other features, and would be compiled again. Four threads
-# even on two CPUs, because tests mostly wait.
+# Always the whole workspace: with one package, the workspace's own crates may have other features. Four threads even
+# on two CPUs, because tests mostly wait.
 CARGO_TEST=("${TEST_ENVIRONMENT[@]}" "RUST_TEST_THREADS=${RUST_TEST_THREADS:-4}" cargo test --locked --workspace --no-fail-fast)
 # Tests with this prefix are programs that other tests start.
 NO_SUBPROCESSES=(--skip subprocess_)

@@ -90,14 +90,15 @@ pub use self::{
     rollout::{Earlier, Rollout},
     security::{AuthorityRecord, Grant, Holder, Secret, Security, TokenRecord, TokenRole, UserRecord, UserRole},
     slots::{Tasks, has_short_history, sticky_node},
-    timeline::{Forgotten, Pack},
+    stable_addresses::{Reservation, Reservations},
+    timeline::{Forgotten, Pack, Timeline},
     usage::{VolumeUse, VolumeUsers},
     volume_moves::{MoveOptions, MovePhase, MoveStep, MovedVolume, VolumeCopy, VolumeMove},
     volumes::{Abandoned, Hold, Volume},
 };
 use self::{
     brake::Departed, controllers::ControllerInfo, index::Index, networks::Addresses, requests::Requests,
-    settings::Settings, stable_addresses::Reservations, timeline::Timeline,
+    settings::Settings,
 };
 pub use self::{brake::too_many, ports::overlap};
 use crate::protocol::DATA;
@@ -138,13 +139,13 @@ pub struct ClusterState {
     pub incidents: Vector<Arc<Incident>>,
     /// Set by [`command::Change::EnableStableAddresses`].
     pub stable_addresses: bool,
-    reservations: Reservations,
+    pub reservations: Reservations,
     addresses: Addresses,
     departed: Departed,
     requests: Requests,
     /// The version of the last change to specs or nodes, which a user's plan depends on.
-    intent_base: Version,
-    timeline: Timeline,
+    pub intent_base: Version,
+    pub timeline: Timeline,
     index: Index,
 }
 

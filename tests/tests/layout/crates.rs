@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::package::{Package, short};
+use crate::package::{Package, TEST_DEPENDENCIES, short};
 
 /// Each crate, and the crates of the workspace that its code may use, all without the prefix `roster-`. Every crate may
 /// use `util`, except those in `STANDALONE`.
@@ -40,6 +40,7 @@ const LAYERS: &[(&str, &str)] = &[
         "model proto tls discovery archive runtime shim probe sync agent-network agent-image agent-containers \
          agent-builder",
     ),
+    ("test-dependencies", ""),
     ("tests", ""),
     ("bench", "model proto experiment runtime controller-core controller-planner tests queue"),
     ("queue", ""),
@@ -87,12 +88,15 @@ fn crates_use_only_the_layers_below_them() {
 #[test]
 fn every_dependency_is_used() {
     let mut unused = Vec::new();
-    for package in Package::all() {
+    for package in Package::all().iter().filter(|package| package.name != TEST_DEPENDENCIES) {
         let source = package.source();
         for name in package.dependencies().map(|dependency| dependency["name"].as_str().unwrap()) {
             // Only the generated gRPC code names it.
             let is_generated = package.name == "proto" && name == "tonic-prost";
-            if !is_generated && !source.contains(&format!("{}::", name.replace('-', "_"))) {
+            if !is_generated
+                && short(&name.into()) != TEST_DEPENDENCIES
+                && !source.contains(&format!("{}::", name.replace('-', "_")))
+            {
                 unused.push(format!("{name} in {}", package.name));
             }
         }

@@ -4,10 +4,13 @@ use std::{fs, path::Path, process::Command};
 
 use serde_json::Value;
 
+/// The package that only unifies the features of third-party crates.
+pub(crate) const TEST_DEPENDENCIES: &str = "test-dependencies";
+
 pub(crate) struct Package {
     /// Without the prefix `roster-`.
     pub(crate) name: String,
-    metadata: Value,
+    pub(crate) metadata: Value,
 }
 
 impl Package {

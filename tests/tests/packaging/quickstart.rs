@@ -85,7 +85,7 @@ fn everyday_commands_work_after_the_quick_start() {
     let (root, checkout) = (place.path("root"), place.path("checkout"));
     fs::create_dir_all(checkout.join("target")).expect("ours");
     symlink(repository().join("deploy"), checkout.join("deploy")).expect("ours");
-    symlink(bin("rctl").parent().expect("a directory"), checkout.join("target/quick")).expect("ours");
+    symlink(bin("rctl").parent().expect("a directory"), checkout.join("target/debug")).expect("ours");
 
     let page = include_str!("quickstart.md").replace("/run/roster", &root.join("run/roster").to_string_lossy());
     let mut shell = Shell::new(checkout, || {
@@ -174,7 +174,7 @@ fn sudo_finds_the_callers_rust_and_builds_as_the_caller() {
     fs::create_dir_all(checkout.join("target")).expect("ours");
     // Instead of compiling, the fake cargo records its user and links the binaries that this test was built with.
     let cargo = format!(
-        "#!/bin/sh\nid -un > \"$HOME/builder\"\nmkdir -p target/quick\nln -sf {}/r* target/quick/\n",
+        "#!/bin/sh\nid -un > \"$HOME/builder\"\nmkdir -p target/debug\nln -sf {}/r* target/debug/\n",
         bin("rctl").parent().expect("a directory").display()
     );
     fs::write(tools.join("cargo"), cargo).expect("ours");
@@ -202,7 +202,7 @@ fn sudo_finds_the_callers_rust_and_builds_as_the_caller() {
         .output()
         .expect("util-linux is there");
     let printed = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && printed.contains("sudo target/quick/rctl"), "{printed}");
+    assert!(output.status.success() && printed.contains("sudo target/debug/rctl"), "{printed}");
     assert_eq!(fs::read_to_string(home.join("builder")).expect("cargo ran").trim(), USER);
 }
 

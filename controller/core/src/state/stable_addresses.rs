@@ -21,7 +21,7 @@ use crate::protocol::STABLE_ADDRESSES;
 
 /// An address that is reserved for a replica's next task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Reservation {
+pub struct Reservation {
     network: NetworkName,
     address: Ipv4Addr,
     service: ServiceId,
@@ -33,7 +33,7 @@ pub(super) struct Reservation {
 
 /// A replica has at most one reservation on each network, and no reserved address is allocated.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Reservations {
+pub struct Reservations {
     by_address: OrdMap<(NetworkName, Ipv4Addr), Reservation>,
     by_replica: OrdMap<(NetworkName, ServiceId, Slot), Ipv4Addr>,
 }
@@ -47,7 +47,7 @@ impl FromIterator<Reservation> for Reservations {
 }
 
 impl Reservations {
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Reservation> {
+    pub fn iter(&self) -> impl Iterator<Item = &Reservation> {
         self.by_address.values()
     }
 

@@ -15,7 +15,7 @@ use crate::message_pack;
 const LEVEL: i32 = 3;
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Timeline {
+pub struct Timeline {
     pub(super) packs: Vector<Arc<Pack>>,
     /// Oldest first. Contains either all events of a version or none.
     pub(super) recent: Vector<Arc<Event>>,

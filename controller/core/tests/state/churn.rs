@@ -42,7 +42,9 @@ fn removed_services_leave_only_their_events() {
 
         // Every other field must be empty again, including indexes. The timeline's limit has a test of its own.
         let ClusterState { version, plan_base, intent_base, nodes, timeline, .. } = world.state.clone();
-        let expected = ClusterState { version, plan_base, intent_base, nodes, timeline, ..ClusterState::default() };
+        let mut expected = ClusterState::default();
+        (expected.version, expected.plan_base, expected.intent_base) = (version, plan_base, intent_base);
+        (expected.nodes, expected.timeline) = (nodes, timeline);
         assert_eq!(world.state, expected);
     }
 }
