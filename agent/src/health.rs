@@ -18,7 +18,7 @@ use roster_shim::clock::BootTime;
 use roster_util::error::Chain;
 use tokio::{sync::mpsc, time::Instant};
 
-pub use self::verdict::{Check, resolve, resolve_readiness};
+pub use self::verdict::{Check, StartAllowance, resolve, resolve_readiness};
 use self::{
     network::ProbeError,
     verdict::{OUTPUT_LIMIT, Probe, ProbeResult, Verdict},
@@ -30,6 +30,8 @@ use crate::metrics::Metrics;
 pub struct Change {
     pub task: TaskId,
     pub health: Health,
+    /// The container is unhealthy, and gets no more time.
+    pub is_final: bool,
     /// Start time of the first probe that led to this result.
     pub since: BootTime,
     /// Whether the last probe passed.
@@ -56,12 +58,13 @@ pub async fn watch<R: Runtime>(
     runtime: Arc<R>,
     subject: Subject,
     initial: Health,
+    allowance: StartAllowance,
     changes: mpsc::Sender<Change>,
     metrics: Arc<Metrics>,
 ) {
     let Subject { ref task, ref check, started, taken_back, .. } = subject;
     let mut verdict = Verdict::with_health(started, initial);
-    let (mut since, mut last_passed) = (started, None);
+    let (mut since, mut last_result) = (started, None);
     let mut pause = if taken_back {
         Duration::ZERO
     } else {
@@ -88,11 +91,12 @@ pub async fn watch<R: Runtime>(
             since = began;
         }
         let passed = finding.passed;
-        let result_changed = last_passed.replace(passed) != Some(passed);
-        if verdict.observe(check, finding, now) || result_changed {
-            let health = verdict.health();
-            let output = verdict.output().to_owned();
-            let change = Change { task: task.clone(), health, since, passed, failures: verdict.failures(), output };
+        let health_changed = verdict.observe(check, finding, now);
+        let is_final = verdict.is_final(check, allowance, now);
+        let result_changed = last_result.replace((passed, is_final)) != Some((passed, is_final));
+        if health_changed || result_changed {
+            let (health, failures, output) = (verdict.health(), verdict.failures(), verdict.output().to_owned());
+            let change = Change { task: task.clone(), health, is_final, since, passed, failures, output };
             if changes.send(change).await.is_err() {
                 return;
             }

@@ -129,6 +129,8 @@ pub struct Prepared {
     pub healthcheck: Option<Healthcheck>,
     /// The TCP ports of the image's `EXPOSE`.
     pub exposed_ports: BTreeSet<u16>,
+    /// The image has a `VOLUME`.
+    pub has_volumes: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

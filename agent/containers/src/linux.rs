@@ -442,7 +442,8 @@ impl Runtime for LinuxRuntime {
         let image = self.image(spec).await?;
         let exposed = image.config.config().iter().flat_map(|config| config.exposed_ports().iter().flatten());
         let exposed_ports = exposed.filter_map(|port| port.trim_end_matches("/tcp").parse().ok()).collect_set();
-        let prepared = Prepared { healthcheck: image.healthcheck, exposed_ports };
+        let has_volumes = volumes::declared_paths(&image.config).next().is_some();
+        let prepared = Prepared { healthcheck: image.healthcheck, exposed_ports, has_volumes };
         self.sent_layers(spec).await?;
         let files = &self.containers.files;
         // Files that arrive after the timeout are found on the next retry.

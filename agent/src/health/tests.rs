@@ -31,7 +31,7 @@ async fn probed_every(
     };
     let (changes, received) = mpsc::channel(4);
     let subject = Subject { task: task.clone(), check, started, taken_back, ports };
-    tokio::spawn(watch(runtime.clone(), subject, Health::Starting, changes, Arc::default()));
+    tokio::spawn(watch(runtime.clone(), subject, Health::Starting, StartAllowance::default(), changes, Arc::default()));
     (runtime, task, received)
 }
 

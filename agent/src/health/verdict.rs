@@ -3,6 +3,9 @@
 //! The rules are Docker's (Dockerfile reference, HEALTHCHECK): a probe starts `interval` after the previous one
 //! finished; `retries` consecutive failures make a container unhealthy; one success makes it healthy. Within
 //! `start_period`, until the container is first healthy, failures do not count and probes run every `start_interval`.
+//!
+//! Docker never replaces an unhealthy container, so few healthchecks allow for a slow start, such as a database's crash
+//! recovery. A container that has never been healthy is therefore replaced later: see [`StartAllowance`].
 
 use std::time::Duration;
 
@@ -86,6 +89,27 @@ pub fn early_interval(age: Duration) -> Duration {
     (age / 4).clamp(Duration::from_millis(100), Duration::from_secs(1)).max(age / 60)
 }
 
+/// Decides how long a container that has never been healthy may run before it is replaced.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StartAllowance {
+    /// The replica's consecutive failures before this container.
+    pub earlier_failures: u32,
+    /// An interrupted start may leave its data half initialized, or begin a recovery all over again.
+    pub has_writable_data: bool,
+}
+
+impl StartAllowance {
+    const MINIMUM_WITH_DATA: Duration = Duration::from_secs(300);
+    /// Keeps a start that really hangs from waiting for days.
+    const MAX_DOUBLINGS: u32 = 6;
+
+    /// `unhealthy_after` is the age at which the container turned unhealthy.
+    fn duration(self, unhealthy_after: Duration) -> Duration {
+        let first = if self.has_writable_data { unhealthy_after.max(Self::MINIMUM_WITH_DATA) } else { unhealthy_after };
+        first.saturating_mul(1 << self.earlier_failures.min(Self::MAX_DOUBLINGS))
+    }
+}
+
 /// The result of one probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProbeResult {
@@ -100,17 +124,21 @@ pub struct Verdict {
     health: Health,
     failures: u32,
     output: String,
+    was_healthy: bool,
+    /// The container's age when it turned unhealthy, if this agent process saw that.
+    unhealthy_after: Option<Duration>,
 }
 
 impl Verdict {
     /// The initial state of a container that started at `started` and has not been probed yet.
     pub fn new(started: BootTime) -> Self {
-        Self { started, health: Health::Starting, failures: 0, output: String::new() }
+        Self::with_health(started, Health::Starting)
     }
 
     /// The state of a container whose health is known from earlier probes.
     pub fn with_health(started: BootTime, health: Health) -> Self {
-        Self { health, ..Self::new(started) }
+        let was_healthy = health == Health::Healthy;
+        Self { started, health, failures: 0, output: String::new(), was_healthy, unhealthy_after: None }
     }
 
     pub fn health(&self) -> Health {
@@ -138,14 +166,23 @@ impl Verdict {
         if finding.passed {
             self.failures = 0;
             self.health = Health::Healthy;
+            self.was_healthy = true;
         } else {
             self.failures = self.failures.saturating_add(u32::from(!self.in_start_period(check, now)));
             self.output = finding.output;
-            if self.failures >= check.retries {
+            if self.failures >= check.retries && before != Health::Unhealthy {
                 self.health = Health::Unhealthy;
+                self.unhealthy_after = Some(now.since(self.started));
             }
         }
         before != self.health
+    }
+
+    /// Whether the container is unhealthy, and gets no more time.
+    pub fn is_final(&self, check: &Check, allowance: StartAllowance, now: BootTime) -> bool {
+        let scheduled = check.start_period.saturating_add(check.interval.saturating_mul(check.retries));
+        let limit = allowance.duration(self.unhealthy_after.unwrap_or(scheduled));
+        self.health == Health::Unhealthy && (self.was_healthy || now.since(self.started) >= limit)
     }
 
     fn in_start_period(&self, check: &Check, now: BootTime) -> bool {

@@ -229,7 +229,7 @@ impl<R: Runtime> Reconciler<R> {
         }
         local.facts.health = change.health;
         local.facts.failed_probe = (!change.passed).then(|| change.output.clone());
-        if change.health == Health::Unhealthy && !local.facts.is_plain {
+        if change.is_final && !local.facts.is_plain {
             if let Some(upkeep) = self.upkeep.get_mut(&change.task) {
                 upkeep.pace.unwell = Some(change.since);
                 upkeep.probes.iter().for_each(AbortHandle::abort);

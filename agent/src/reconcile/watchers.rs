@@ -15,7 +15,7 @@ use tracing::warn;
 
 use super::{Event, Reconciler, local::RETRY};
 use crate::health::{
-    self, Subject,
+    self, StartAllowance, Subject,
     listener::{self, Listener},
     readiness,
 };
@@ -64,10 +64,14 @@ impl<R: Runtime> Reconciler<R> {
         }
         let taken_back = facts.taken_back || judged;
         let subject = Subject { task: task.clone(), check, started: started.since_boot, taken_back, ports: ports() };
+        let allowance = StartAllowance {
+            earlier_failures: facts.restarts.as_ref().map_or(assignment.restarts, |local| local.failures),
+            has_writable_data: prepared.has_volumes || assignment.spec.has_writable_data(),
+        };
         let (runtime, changes, metrics) =
             (self.parts.runtime.clone(), self.changes.0.clone(), self.parts.metrics.clone());
-        upkeep.probes =
-            Some(tokio::spawn(health::watch(runtime, subject, facts.health, changes, metrics)).abort_handle());
+        let watch = health::watch(runtime, subject, facts.health, allowance, changes, metrics);
+        upkeep.probes = Some(tokio::spawn(watch).abort_handle());
     }
 
     /// For a container without a healthcheck. One that was adopted has been serving, and continues to.

@@ -17,13 +17,14 @@ use imbl::{OrdMap, ordmap::DiffItem};
 use parking_lot::Mutex;
 use roster_controller_core::state::{ClusterState, Network};
 use roster_model::{
+    cause::Cause,
     collect::CollectBTree,
     feature::Feature,
     id::{NetworkName, NodeId, ServiceId, TaskId, Version},
     network::NetworkSettings,
     node::NodeState,
     remote::{Host, Hosts, RemoteDiff, RemoteReplica, Replacements, Standing},
-    task::{Desired, Health, Readiness, Task, TaskState},
+    task::{Desired, Readiness, Task, TaskState},
 };
 use roster_proto::wire;
 use tokio::sync::watch;
@@ -125,8 +126,9 @@ fn replica(state: &ClusterState, task: &Task, ready: &BTreeSet<NodeId>) -> Optio
         return None;
     }
     let stays = task.desired == Desired::Run && !task.paused && !task.status.paused;
-    let runs = task.status.state == TaskState::Running
-        && (task.status.health != Health::Unhealthy || task.container.is_some());
+    // An unhealthy task that still gets time to start keeps its own name, which its peers may need.
+    let is_being_replaced = matches!(task.status.cause, Some(Cause::Unhealthy { failures: 1.., .. }));
+    let runs = task.status.state == TaskState::Running && !is_being_replaced;
     let standing = match (stays && runs, task.is_up()) {
         (false, _) => Standing::Hidden,
         (true, _) if task.status.readiness == Readiness::NotReady => {

@@ -35,7 +35,9 @@ pub fn next_step(service: &ServiceId, cause: &Cause) -> String {
         Cause::NotRun { .. } => "Check `command` and `entrypoint`, and the files that they name.".to_owned(),
         Cause::OomKilled { limit: Some(_) } => "Raise `mem_limit` or `deploy.resources.limits.memory`.".to_owned(),
         Cause::Unhealthy { .. } => {
-            format!("If it keeps failing, try the `healthcheck` with `rctl exec {service} COMMAND`.")
+            format!(
+                "If it starts slowly, raise `start_period`. Try the `healthcheck` with `rctl exec {service} COMMAND`."
+            )
         }
         Cause::ImageUnavailable { .. } => "Check `image`; `rctl image ls` lists the cluster's images.".to_owned(),
         Cause::Exited { .. } | Cause::Signaled { .. } => format!("`rctl logs {service}` shows all of its output."),

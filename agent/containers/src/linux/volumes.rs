@@ -62,7 +62,10 @@ use self::import::Imports;
 use super::disk::{self, private_dir};
 use crate::RuntimeError;
 
-pub(super) use self::{declared::with_declared, sources::without_absent_sockets};
+pub(super) use self::{
+    declared::{declared_paths, with_declared},
+    sources::without_absent_sockets,
+};
 pub use self::{import::ImportMode, moves::VolumeMoves, sources::Source, written::WriteScanner};
 
 /// The file system type, in mount(8) and Compose, whose files exist only while it is mounted.

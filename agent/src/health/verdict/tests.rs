@@ -86,3 +86,37 @@ fn the_spec_goes_over_the_image_and_both_over_the_defaults() {
     assert_eq!(resolve(Some(&of(HealthTest::Inherit)), None), None);
     assert_eq!(resolve(None, None), None);
 }
+
+/// The age in seconds at which a container is replaced whose probes, one per second, pass only in the given seconds.
+fn replaced_at(mut verdict: Verdict, allowance: StartAllowance, passes: std::ops::Range<u64>) -> u64 {
+    let check = check(3, 0);
+    let is_final = |second: &u64| {
+        verdict.observe(&check, ProbeResult { passed: passes.contains(second), output: String::new() }, at(*second));
+        verdict.is_final(&check, allowance, at(*second))
+    };
+    (1..100_000).find(is_final).unwrap()
+}
+
+#[test]
+fn the_time_until_a_container_that_was_never_healthy_is_replaced_doubles() {
+    let ages = |has_writable_data| {
+        [0, 1, 2, 6, 40].map(|earlier_failures| {
+            replaced_at(Verdict::new(at(0)), StartAllowance { earlier_failures, has_writable_data }, 0..0)
+        })
+    };
+    assert_eq!(ages(false), [3, 6, 12, 192, 192]);
+    assert_eq!(ages(true), [300, 600, 1200, 19_200, 19_200]);
+}
+
+#[test]
+fn a_container_that_has_been_healthy_is_replaced_on_schedule() {
+    let allowance = StartAllowance { earlier_failures: 3, has_writable_data: true };
+    assert_eq!(replaced_at(Verdict::new(at(0)), allowance, 50..60), 62);
+    assert_eq!(replaced_at(Verdict::with_health(at(0), Health::Healthy), allowance, 0..0), 3);
+}
+
+#[test]
+fn a_restart_of_the_agent_does_not_shorten_the_allowance() {
+    let allowance = StartAllowance { earlier_failures: 1, has_writable_data: true };
+    assert_eq!(replaced_at(Verdict::with_health(at(0), Health::Unhealthy), allowance, 0..0), 600);
+}

@@ -16,7 +16,7 @@ use roster_model::{
     network::{NetworkSettings, NetworkView},
     remote::{Remote, Replacement, Standing},
     spec::{NetworkMode, Protocol},
-    task::{Desired, Health, Readiness},
+    task::{Desired, Readiness},
 };
 
 use super::Partner;
@@ -227,7 +227,8 @@ fn serving_address(assignment: &Assignment, local: &Local) -> Option<Ipv4Addr> {
 
 /// The task's addresses on the networks where its service has a DNS name.
 fn replica(set: &AssignmentSet, assignment: &Assignment, local: &Local) -> Option<Replica> {
-    if local.facts.health == Health::Unhealthy && assignment.spec.plain.is_none() {
+    // One that still gets time to start keeps its own name, which its peers may need.
+    if local.facts.unhealthy.is_some() {
         return None;
     }
     let knows = |network| set.networks.get(network).is_some_and(|view| view.services.contains_key(&assignment.service));

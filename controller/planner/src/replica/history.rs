@@ -9,7 +9,7 @@ use roster_controller_core::{
 use roster_model::{
     cause::Cause,
     id::{NodeId, Slot, Version},
-    task::{Desired, PastRuns, Task, TaskState},
+    task::{Desired, Health, PastRuns, Task, TaskState},
 };
 
 use crate::clock::Clock;
@@ -127,7 +127,9 @@ pub(crate) fn failure(state: &ClusterState, service: &Service, slot: &Slot, cloc
     // Consider only the newest tasks: the same spec may have run in this slot before another one.
     let since = || state.tasks_in(&service.id, slot).rev().take_while(latest);
     let newest = since().next()?;
-    let failed = since().find(|task| has_crashed(state, service, task, clock))?;
+    // A task that has never been healthy runs on for a while after it has turned unhealthy.
+    let is_unhealthy = |task: &Task| task.status.state == TaskState::Running && task.status.health == Health::Unhealthy;
+    let failed = since().find(|task| has_crashed(state, service, task, clock) || is_unhealthy(task))?;
     let needed = service.spec.update.monitor.max(recovery_time(state, service, newest, clock).unwrap_or_default());
     let recovered = state.is_up(newest) && clock.since_transition(newest) >= needed;
     (!recovered).then(|| Arc::clone(failed))

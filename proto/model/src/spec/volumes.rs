@@ -153,6 +153,12 @@ impl TaskSpec {
         })
     }
 
+    /// Whether it can write to a volume or bind mount of its spec.
+    pub fn has_writable_data(&self) -> bool {
+        let is_writable_volume = |mount: &Mount| matches!(mount, Mount::Volume { read_only: false, .. });
+        self.mounts.iter().any(is_writable_volume) || self.writable_sources().next().is_some()
+    }
+
     /// Only those in the spec: the image's `VOLUME`s are not known here.
     pub fn has_anonymous_volumes(&self) -> bool {
         self.mounts.iter().any(|mount| matches!(mount, Mount::Volume { name: None, .. }))

@@ -5,12 +5,15 @@ use std::{borrow::Cow, path::Path, sync::Arc};
 use oci_spec::image::ImageConfiguration;
 use roster_model::{assignment::Assignment, spec::Mount};
 
+pub(in crate::linux) fn declared_paths(image: &ImageConfiguration) -> impl Iterator<Item = &Path> {
+    image.config().as_ref().and_then(|config| config.volumes().as_ref()).into_iter().flatten().map(Path::new)
+}
+
 /// Adds a per-replica volume to the assignment for each `VOLUME` path on which nothing else is mounted.
 pub(in crate::linux) fn with_declared<'a>(
     assignment: &'a Assignment,
     image: &ImageConfiguration,
 ) -> Cow<'a, Assignment> {
-    let declared = image.config().as_ref().and_then(|config| config.volumes().as_ref()).into_iter().flatten();
     let spec = &assignment.spec;
     let is_free = |place: &&Path| {
         let fits = place.is_absolute() && place.file_name().is_some() && !place.iter().any(|part| part == "..");
@@ -19,7 +22,7 @@ pub(in crate::linux) fn with_declared<'a>(
         fits && !taken
     };
     let own = |place: &Path| Mount::volume(None, place.to_owned());
-    let own: Vec<Mount> = declared.map(Path::new).filter(is_free).map(own).collect();
+    let own: Vec<Mount> = declared_paths(image).filter(is_free).map(own).collect();
     if own.is_empty() {
         return Cow::Borrowed(assignment);
     }
