@@ -18,6 +18,7 @@ mod hypervisor;
 mod machine;
 mod processes;
 mod reach;
+mod separate_files;
 mod shaping;
 mod switch;
 
@@ -101,6 +102,10 @@ pub enum Error {
     NoMachines(String),
     #[error("lab {name:?} has hosts of the other kind: deploy/lab down removes it")]
     OtherKind { name: String },
+    #[error("lab {name:?} is running with other files: deploy/lab down removes it")]
+    OtherFiles { name: String },
+    #[error("{} contains the lab or its programs: choose a directory for projects only", .0.display())]
+    HidesLab(PathBuf),
     #[error("the name of a lab is 1 to 16 lower-case letters, digits and '-', beginning with a letter; {0:?} is not")]
     Name(String),
     #[error("{0} cannot be cut off from itself: name another host, or none for all of them")]
@@ -208,6 +213,10 @@ impl Place {
         self.data.join("lab.json")
     }
 
+    fn separate_file(&self) -> PathBuf {
+        self.data.join("separate")
+    }
+
     fn switch_file(&self) -> PathBuf {
         self.run.join("switch")
     }
@@ -261,6 +270,7 @@ impl Lab {
     }
 
     fn load(place: Place, size: Size) -> Result<Self> {
+        let separate = read_value::<PathBuf>(&place.separate_file())?;
         let namespace = |number: u8, address: Address| Host {
             name: format!("h{number}"),
             number,
@@ -272,6 +282,7 @@ impl Lab {
             run: place.run.join(format!("h{number}")),
             cgroup_parent: format!("roster-{}-h{number}", place.name),
             bin: place.bin.clone(),
+            separate: separate.clone(),
             machine: None,
         };
         let machine = |host: Host, number: u8| Host {
@@ -395,6 +406,7 @@ impl Lab {
         mounted.map_err(|error| Error::io("mount a tmpfs on", &host.run)(error.into()))?;
         let file = host.netns_file();
         let netns = Netns::pin(&file).map_err(Error::io("make the network namespace", &file))?;
+        host.mount_own_files()?;
         switch.plug(&host.name, host.number, host.address(), &netns, &file)
     }
 

@@ -58,6 +58,9 @@ enum Verb {
         /// Use small virtual machines with their own kernel and disk as hosts (qemu, with kvm or emulated)
         #[arg(long)]
         vm: bool,
+        /// Give each host its own files below this directory, and hide this machine's from them
+        #[arg(long, value_name = "DIRECTORY", conflicts_with = "vm")]
+        separate: Option<PathBuf>,
     },
     /// Boot one virtual machine from this directory tree, for tests/vm
     #[command(hide = true)]
@@ -174,10 +177,13 @@ fn main() -> ExitCode {
 fn begin(arguments: Arguments) -> Result<()> {
     let directory = bin("rctl").parent().map(PathBuf::from).unwrap_or_default();
     let place = Place::named(&arguments.name, directory)?;
-    if let Verb::Up { hosts, controllers, vm } = arguments.verb {
+    if let Verb::Up { hosts, controllers, vm, ref separate } = arguments.verb {
         let most = if hosts < DEFAULT_CONTROLLERS { 1 } else { DEFAULT_CONTROLLERS };
         let size = Size::new(hosts, controllers.unwrap_or(most))?;
-        let lab = Lab::create(place, if vm { size.of_machines() } else { size })?;
+        let mut lab = Lab::create(place, if vm { size.of_machines() } else { size })?;
+        if let Some(directory) = separate {
+            lab.separate_files(directory)?;
+        }
         return up(&lab);
     }
     if let Verb::TestRunner { tree } = &arguments.verb {

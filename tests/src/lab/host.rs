@@ -57,6 +57,8 @@ pub struct Host {
     pub run: PathBuf,
     pub cgroup_parent: String,
     pub bin: PathBuf,
+    /// The directory below which the host has files of its own.
+    pub separate: Option<PathBuf>,
     /// If set, the paths above are inside this virtual machine.
     pub machine: Option<Machine>,
 }
@@ -176,6 +178,7 @@ impl Host {
         let mut command = self.here()?.command(program);
         command.envs(self.environment()).env("PATH", path_with(&self.bin));
         self.clock.apply_to(&mut command)?;
+        self.enter_mount_namespace(&mut command)?;
         let name = OsString::from(&self.name);
         // SAFETY: between fork and exec only unshare(2) and sethostname(2) are called, which are async-signal-safe and
         // allocate nothing.
