@@ -115,6 +115,7 @@ const DELETE: Kind = Kind { subsystem: NFNL_SUBSYS_CTNETLINK, message: 2 };
 const CTA_TUPLE_ORIG: u16 = 1;
 const CTA_TUPLE_REPLY: u16 = 2;
 const CTA_STATUS: u16 = 3;
+const CTA_PROTOINFO: u16 = 4;
 const CTA_ID: u16 = 12;
 const CTA_ZONE: u16 = 18;
 const CTA_FILTER: u16 = 25;
@@ -127,6 +128,10 @@ const CTA_IP_DST: [u16; 2] = [2, 4];
 const CTA_PROTO_NUM: u16 = 1;
 const CTA_PROTO_SRC_PORT: u16 = 2;
 const CTA_PROTO_DST_PORT: u16 = 3;
+const CTA_PROTOINFO_TCP: u16 = 1;
+const CTA_PROTOINFO_TCP_STATE: u16 = 1;
+/// ESTABLISHED, FIN_WAIT and CLOSE_WAIT (linux/netfilter/nf_conntrack_tcp.h).
+const OPEN_TCP_STATES: [u8; 3] = [3, 4, 5];
 const CTA_FILTER_ORIG_FLAGS: u16 = 1;
 /// In CTA_FILTER_ORIG_FLAGS: the protocol's number must match.
 const FILTER_PROTO_NUM: u32 = 1 << 3;
@@ -170,6 +175,8 @@ impl Filter {
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) flow: Flow,
+    /// It is a TCP connection on which at least one end may still wait for data.
+    pub(super) is_open: bool,
     filter: Filter,
     family: u8,
     /// The reply tuple and the ID, because the client may reuse its port before the deletion. The ID is a hash of the
@@ -210,7 +217,9 @@ pub(super) fn scan(
             {
                 let copy = |kind| Some(DefaultNla::new(nesting(kind), attribute(entry, kind)?.to_vec()));
                 let key = [CTA_TUPLE_REPLY, CTA_ZONE, CTA_ID].into_iter().filter_map(copy).collect();
-                entries.push(Entry { flow, filter, family, key });
+                let state = nested(entry, &[CTA_PROTOINFO, CTA_PROTOINFO_TCP, CTA_PROTOINFO_TCP_STATE]);
+                let is_open = matches!(state, Some([state]) if OPEN_TCP_STATES.contains(state));
+                entries.push(Entry { flow, is_open, filter, family, key });
             }
         })?;
     }

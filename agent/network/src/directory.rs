@@ -9,7 +9,7 @@ use std::{
 
 use roster_model::{
     collect::CollectBTree,
-    id::{NetworkName, NodeId, ServiceId},
+    id::{NetworkName, NodeId, ServiceId, TaskId},
     network::{NetworkSettings, NetworkView},
     remote::TunnelKey,
 };
@@ -43,6 +43,8 @@ pub struct RemoteHosts {
     pub hosts: BTreeMap<Ipv4Addr, Host>,
     /// Maps a container's address to its host.
     pub ways: BTreeMap<Ipv4Addr, Ipv4Addr>,
+    /// Maps the same addresses to their tasks, because a replacement may take over an address.
+    pub tasks: BTreeMap<Ipv4Addr, TaskId>,
     /// Networks that have no container on this host, but that published ports forward to.
     pub networks: BTreeMap<NetworkName, NetworkSettings>,
 }

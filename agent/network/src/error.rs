@@ -59,6 +59,8 @@ pub enum NetworkError {
     Probe(#[source] io::Error),
     #[error("cannot delete TCP conntrack entries: {0}")]
     Conntrack(#[source] io::Error),
+    #[error("cannot trigger TCP keepalive probes: {0}")]
+    Keepalive(#[source] io::Error),
     #[error("cannot open a netlink socket: {0}")]
     Socket(#[source] io::Error),
     #[error("cannot load the nftables rules of table {table}: {source}")]

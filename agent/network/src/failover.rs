@@ -9,18 +9,24 @@
 //!   load-balanced connections are deleted if the service has other backends.
 //! * All connections of an address are deleted when no container has it any more. If another container takes it over,
 //!   on any host, they stay: that container's kernel resets the old ones.
+//! * An end that only waits, such as a database that holds a client's locks, is made to send: see [`keepalive`].
+
+mod keepalive;
 
 use std::{collections::BTreeSet, convert::Infallible, io, net::Ipv4Addr, time::Duration};
 
+use futures::{StreamExt, stream};
 use roster_util::error::Chain;
 use roster_util::task::blocking;
 use tokio::time::sleep;
 use tracing::{debug, warn};
 
+use self::keepalive::Connection;
 use crate::{
     Network, NetworkError, Publication, backends,
     conntrack::{self, Entry, Filter, Flow},
     netfilter::Netfilter,
+    netns,
 };
 
 /// A host is unresponsive four to five intervals after it fails, well before a client retransmits its SYN after 1 s.
@@ -29,6 +35,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long conntrack entries outlive their container, so that its last packets still arrive. Containers that stop
 /// within this time also share one scan.
 const GRACE_PERIOD: Duration = Duration::from_millis(500);
+/// The seconds before each round of keepalive probes. A probe may be lost, and a container that takes over an address
+/// resets its old connections only once it has started.
+const KEEPALIVE_DELAYS: [u64; 8] = [0, 1, 2, 4, 8, 15, 15, 15];
 
 impl Network {
     /// Probes other hosts, and updates load balancing when one stops or resumes responding. Also sends this host's
@@ -81,22 +90,45 @@ impl Network {
 
     /// Deletes the connections of containers as they are removed, or as their host fails.
     pub(crate) async fn delete_stale_connections(&self) -> Infallible {
-        loop {
+        let batches = stream::repeat(()).then(|()| async {
             let released = self.router.take_released().await;
             sleep(GRACE_PERIOD).await;
-            if let Err(error) = self.delete_connections(released).await {
-                warn!("{}; clients of removed containers may hang until they time out", Chain(&error));
+            self.delete_connections(released).await
+        });
+        let probes = batches.for_each_concurrent(None, |survivors| async {
+            if let Err(error) = async { self.trigger_keepalives(survivors?).await }.await {
+                warn!("{}; connections of removed containers may hang until they time out", Chain(&error));
             }
+        });
+        probes.await;
+        unreachable!("the stream of batches has no end")
+    }
+
+    async fn trigger_keepalives(&self, survivors: Survivors) -> Result<(), NetworkError> {
+        if survivors.on_host.is_empty() && survivors.in_router.is_empty() {
+            return Ok(());
         }
+        for delay in KEEPALIVE_DELAYS {
+            sleep(Duration::from_secs(delay)).await;
+            let Some(router) = self.router.open_namespace().await? else { break };
+            let Survivors { on_host, in_router } = survivors.clone();
+            let send = move || {
+                keepalive::trigger(&on_host)?;
+                netns::within(&router, || keepalive::trigger(&in_router))?
+            };
+            blocking(send).await.map_err(NetworkError::Keepalive)?;
+        }
+        Ok(())
     }
 
     /// Deletes the connections of those addresses that no container has, or that are on a failed host.
-    pub(crate) async fn delete_connections(&self, released: BTreeSet<Ipv4Addr>) -> Result<(), NetworkError> {
+    pub(crate) async fn delete_connections(&self, released: BTreeSet<Ipv4Addr>) -> Result<Survivors, NetworkError> {
         // The original destination does not count, because a released address may become a virtual IP.
         let involves = |flow: &Flow, addresses: &BTreeSet<Ipv4Addr>| {
             [flow.from, flow.answers].iter().any(|(address, _)| addresses.contains(&conntrack::v4(*address)))
         };
         let mut scans = self.scan(Filter::Tcp, released.clone(), involves).await?;
+        let survivors = Survivors::find(&scans, &released);
         if scans.iter().any(|scan| !scan.entries.is_empty()) {
             // Checked after the scan, so that no entry can belong to an address's next container.
             let unassigned = self.router.unassigned(released).await?;
@@ -110,11 +142,12 @@ impl Network {
                 scan.entries.retain(|entry| involves(&entry.flow, &unassigned) || entry.flow.is_balanced_to(&failed));
             }
         }
-        delete(scans).await
+        delete(scans).await?;
+        Ok(survivors)
     }
 
     /// Finds the host's entries that published ports have sent to these addresses, and the router's that `in_router`
-    /// selects.
+    /// selects, in this order.
     async fn scan(
         &self,
         filter: Filter,
@@ -136,6 +169,38 @@ impl Network {
 struct Scan {
     socket: Netfilter,
     entries: Vec<Entry>,
+}
+
+/// The open connections of released addresses, by the network namespace that knows their surviving end's view.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Survivors {
+    on_host: Vec<Connection>,
+    in_router: Vec<Connection>,
+}
+
+impl Survivors {
+    fn find(scans: &[Scan], released: &BTreeSet<Ipv4Addr>) -> Self {
+        let [host, router] = scans else { return Self::default() };
+        let open = |scan: &Scan| -> Vec<Flow> {
+            scan.entries.iter().filter(|entry| entry.is_open).map(|entry| entry.flow).collect()
+        };
+        let connection = |flow: &Flow| {
+            let is_released = |(address, _)| released.contains(&conntrack::v4(address));
+            match (is_released(flow.from), is_released(flow.answers)) {
+                (false, true) => Some(Connection { survivor: flow.from.into(), peer: flow.to.into() }),
+                (true, false) => Some(Connection { survivor: flow.answers.into(), peer: flow.answered.into() }),
+                _ => None,
+            }
+        };
+        let (on_host, mut in_router) = (open(host), open(router));
+        // The router sees the connections of published ports too, but not the addresses that their clients use.
+        let published: BTreeSet<_> = on_host.iter().map(|flow| (flow.answered, flow.answers)).collect();
+        in_router.retain(|flow| !published.contains(&(flow.from, flow.to)));
+        Self {
+            on_host: on_host.iter().filter_map(connection).collect(),
+            in_router: in_router.iter().filter_map(connection).collect(),
+        }
+    }
 }
 
 async fn delete(scans: Vec<Scan>) -> Result<(), NetworkError> {

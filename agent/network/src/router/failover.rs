@@ -1,6 +1,6 @@
 //! The router's part of [`crate::failover`]: which hosts are unresponsive, and which addresses were released.
 
-use std::{collections::BTreeSet, io, net::Ipv4Addr};
+use std::{collections::BTreeSet, fs::File, io, net::Ipv4Addr};
 
 use roster_model::collect::CollectBTree;
 use tracing::{info, warn};
@@ -12,7 +12,10 @@ impl Router {
     /// Records how the directory's remote containers differ from the `previous` ones.
     pub(super) fn track_remote_containers(&self, routing: &mut Routing, previous: &RemoteHosts) {
         let routes = &routing.directory.remote_hosts.ways;
-        self.release(previous.ways.keys().copied().filter(|address| !routes.contains_key(address)));
+        let tasks = &routing.directory.remote_hosts.tasks;
+        let is_released =
+            |address: &Ipv4Addr| !routes.contains_key(address) || tasks.get(address) != previous.tasks.get(address);
+        self.release(previous.ways.keys().copied().filter(is_released));
         let peers = routes.values().copied().collect_set();
         let down = routing
             .directory
@@ -100,6 +103,11 @@ impl Router {
         let directory = backends::filter_directory(&routing.directory, &routing.unresponsive_addresses());
         let backends = directory.targets().into_values().flat_map(|target| target.containers).collect_set();
         &routing.addresses_on(routing.liveness.failed()) - &backends
+    }
+
+    pub(crate) async fn open_namespace(&self) -> Result<Option<File>, NetworkError> {
+        let routing = self.routing.lock().await;
+        routing.router.as_ref().map(|router| router.netns.file.try_clone()).transpose().map_err(NetworkError::Socket)
     }
 
     /// A separate socket in the router, so that a long scan needs no lock, and whether the router has IPv6.

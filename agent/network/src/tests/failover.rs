@@ -242,6 +242,51 @@ fn connections_of_a_removed_container_are_reset() {
     }
 }
 
+/// Like [`assert_reset`], for an end that never sends.
+async fn assert_reset_while_idle(mut stream: TcpStream) {
+    let name = format!("{stream:?}");
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let result = blocking(move || stream.read_exact(&mut [0])).await;
+    assert_eq!(result.unwrap_err().kind(), io::ErrorKind::ConnectionReset, "{name}");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn idle_clients_and_servers_learn_that_a_container_was_removed() {
+    for remaining in [&[LOCAL_WEB][..], &[]] {
+        on_a_host(move |dir| async move {
+            let cluster = Cluster::new(&dir).await;
+            cluster.apply(&[WEB], true).await;
+            let established = cluster.connections();
+            disconnect(&cluster.peer);
+            cluster.apply(remaining, false).await;
+            let resets = established.iter().map(|line| assert_reset_while_idle(line.0.try_clone().unwrap()));
+            cluster.run(async { _ = futures::future::join_all(resets).await }).await;
+        });
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn idle_ends_learn_that_a_replacement_took_over_an_address_and_live_connections_stay() {
+    on_a_host(|dir| async move {
+        let mut cluster = Cluster::new(&dir).await;
+        cluster.directory.remote_hosts.tasks.insert(WEB.into(), task("old"));
+        cluster.apply(&[WEB], true).await;
+        let (lost, live) = (cluster.connections(), cluster.connections());
+        // A socket in repair mode closes without a packet, as in a power failure.
+        let survivors = lost.into_iter().map(|Line(survivor, remote)| {
+            nix::sys::socket::setsockopt(&remote, nix::sys::socket::sockopt::TcpRepair, &1).unwrap();
+            survivor
+        });
+        let resets: Vec<_> = survivors.map(assert_reset_while_idle).collect();
+        cluster.directory.remote_hosts.tasks.insert(WEB.into(), task("new"));
+        cluster.apply(&[WEB], true).await;
+        cluster.run(async { _ = futures::future::join_all(resets).await }).await;
+        live.iter().for_each(Line::converse);
+    });
+}
+
 #[test]
 #[ignore = "needs root"]
 fn connections_to_a_failed_host_are_reset_only_if_the_service_has_other_backends() {

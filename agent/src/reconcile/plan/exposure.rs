@@ -14,7 +14,7 @@ use roster_model::{
     collect::CollectBTree,
     id::{Slot, TaskId},
     network::{NetworkSettings, NetworkView},
-    remote::{Remote, Replacement, Standing},
+    remote::{Remote, RemoteReplica, Replacement, Standing},
     spec::{NetworkMode, Protocol},
     task::{Desired, Readiness},
 };
@@ -165,10 +165,12 @@ fn remote_hosts(
     remote_hosts.hosts = others.collect_map();
     // After an address has moved to this host, an outdated remote entry would replace the local container's route.
     let local = set.tasks.values().flat_map(|assignment| &assignment.addresses).collect_set();
-    for replica in remote.replicas.values().filter(|it| !it.addresses.iter().any(|address| local.contains(&address))) {
+    let is_remote = |replica: &RemoteReplica| !replica.addresses.iter().any(|address| local.contains(&address));
+    for (task, replica) in remote.replicas.iter().filter(|(_, replica)| is_remote(replica)) {
         let Some(host) = remote.hosts.others.get(&replica.node).map(|host| host.address) else { continue };
         let here = replica.addresses.iter().filter(|(network, _)| set.networks.contains_key(*network));
         remote_hosts.ways.extend(here.clone().map(|(_, address)| (*address, host)));
+        remote_hosts.tasks.extend(here.clone().map(|(_, address)| (*address, task.clone())));
         let knows = |network| {
             set.networks
                 .get(network)
@@ -190,6 +192,7 @@ fn remote_hosts(
                 Standing::Hidden | Standing::Starting | Standing::NotReady => {}
             }
             remote_hosts.ways.insert(address, host);
+            remote_hosts.tasks.insert(address, task.clone());
             let on = replica.addresses.iter().filter(|(_, own)| **own == address).map(|(network, _)| network);
             let others = on.filter(|network| !set.networks.contains_key(*network));
             let known = others.filter_map(|network| Some((network.clone(), remote.networks.get(network)?.clone())));
