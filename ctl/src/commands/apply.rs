@@ -1,6 +1,7 @@
 //! `apply` and `plan`.
 
 mod addresses;
+mod first_starts;
 mod rollback;
 pub(super) mod sources;
 
@@ -79,8 +80,11 @@ pub(super) async fn apply(args: Apply, options: &ConnectOptions) -> Result<Outco
     let ending = force::updates(args.force.force, services, options, wait).await?;
     // The nodes have pulled their images by now.
     warn(warnings::check_images(&transport, &loaded.stack, unchecked.unwrap_or_default()).await);
-    if ending == Outcome::Done && !args.quiet && !waiting.detach {
-        addresses::print(&client, &loaded.stack).await;
+    if ending == Outcome::Done && !waiting.detach {
+        first_starts::warn_of_interrupted(&client, &plan).await;
+        if !args.quiet {
+            addresses::print(&client, &loaded.stack).await;
+        }
     }
     Ok(ending)
 }
