@@ -62,7 +62,10 @@ fn is_failing(view: &ServiceView, tasks: &[&Task]) -> bool {
 }
 
 fn is_starting(seen: &Seen, view: &ServiceView, tasks: &[&Task]) -> bool {
+    // An update creates no task until the service's dependencies are met.
+    let is_awaited = |other: &ServiceView| !other.converged && view.spec.depends_on.contains_key(&other.id.name);
     let waits_for_others = view.assessment.blocked_update.is_some()
+        || tasks.is_empty() && seen.services.iter().any(is_awaited)
         || tasks.iter().any(|task| matches!(task.status.cause, Some(Cause::Dependencies { .. })));
     seen.is_still_running(view) || !view.converged && !waits_for_others
 }
