@@ -325,7 +325,12 @@ impl Hosts {
     /// Picks the node for services that must run together, each given with its number of unplaced replicas. The first
     /// is being placed now. A full or unreachable node is chosen if no other suits them all, because that is temporary,
     /// whereas data split across two nodes is permanent.
-    pub(crate) fn best_for_all(&self, state: &ClusterState, asks: &[(Requirements<'_>, u64)]) -> Option<NodeId> {
+    pub(crate) fn best_for_all(
+        &self,
+        state: &ClusterState,
+        asks: &[(Requirements<'_>, u64)],
+        preferred: Option<&NodeId>,
+    ) -> Option<NodeId> {
         let (first, _) = asks.first()?;
         let peers: Vec<_> = asks.iter().map(|(ask, _)| peer_counts(state, ask)).collect();
         let total = |of: fn(&Reservations) -> Option<u64>| {
@@ -343,6 +348,7 @@ impl Hosts {
                 asks.iter().filter(leaves_data).count(),
                 filter::rejection(host, first).is_some(),
                 is_full || refuses_any,
+                Some(&host.node.id) != preferred,
                 score::rank(host, peers.iter().filter_map(|counts| counts.get(&host.node.id)).sum()),
             )
         };

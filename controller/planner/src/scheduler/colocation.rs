@@ -1,4 +1,5 @@
 //! Co-location: services that share data must run on one node, so the first of them goes to a node that suits them all.
+//! So do a stack's services with loopback ports if possible, because those are meant for one proxy on the host.
 
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
@@ -9,12 +10,13 @@ use roster_model::{
 };
 
 use super::{Hosts, Requirements};
-use crate::locality::{directories, volumes};
+use crate::locality::{directories, members, volumes};
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Link<'a> {
     Volume(&'a VolumeName),
     Directory(&'a Path),
+    Loopback,
 }
 
 /// The node for a task whose placement decides where some data will be. `None` if it affects no other service, or if no
@@ -23,10 +25,25 @@ pub(crate) fn node(state: &ClusterState, hosts: &Hosts, service: &Service, slot:
     if matches!(slot, Slot::Node(_)) || !decides(state, service, slot) {
         return None;
     }
-    let others = connected(state, service, slot);
+    let with_loopback = state.stack_services(&service.id).any(|other| has_loopback_port(state, other));
+    let node_for =
+        |with_loopback| best_node(state, hosts, service, slot, connected(state, service, slot, with_loopback));
+    node_for(with_loopback).or_else(|| with_loopback.then(|| node_for(false)).flatten())
+}
+
+fn best_node(
+    state: &ClusterState,
+    hosts: &Hosts,
+    service: &Service,
+    slot: &Slot,
+    others: Vec<&Service>,
+) -> Option<NodeId> {
     if others.is_empty() {
         return None;
     }
+    let with_ports = others.iter().filter(|other| has_loopback_port(state, other));
+    let live = with_ports.flat_map(|other| state.tasks_of(&other.id)).filter(|task| !task.status.state.is_terminal());
+    let preferred = live.filter_map(|task| task.node.as_ref()).next();
     let unplaced = |member: &Service| {
         let live = state.tasks_of(&member.id).filter(|task| task.node.is_some() && !task.status.state.is_terminal());
         u64::from(member.replicas().unwrap_or_default()).saturating_sub(live.count() as u64)
@@ -34,25 +51,35 @@ pub(crate) fn node(state: &ClusterState, hosts: &Hosts, service: &Service, slot:
     let members = others.into_iter().map(|other| (other, &Slot::Replica(1)));
     let ask = |(member, slot)| Some((Requirements::of(state, member, slot, member.spec_version)?, unplaced(member)));
     let asks: Vec<(Requirements<'_>, u64)> = [(service, slot)].into_iter().chain(members).filter_map(ask).collect();
-    hosts.best_for_all(state, &asks)
+    hosts.best_for_all(state, &asks, preferred)
+}
+
+/// The members of a replicated database do not count, because they belong on different nodes.
+fn has_loopback_port(state: &ClusterState, service: &Service) -> bool {
+    service.spec.task.ports.iter().any(|port| port.host_ip.is_some_and(|address| address.is_loopback()))
+        && service.is_applied()
+        && !service.spec.task.has_volume_templates()
+        && members::peers(state, service).is_empty()
 }
 
 fn decides(state: &ClusterState, service: &Service, slot: &Slot) -> bool {
     let spec = service.task_spec();
     let has_new_volume = state.volumes_of(spec, slot).any(|volume| volume.spec.is_local() && volume.nodes.is_empty());
-    let has_new_source = spec.sources().next().is_some() && state.tasks_of(&service.id).all(|task| task.node.is_none());
-    (has_new_volume || has_new_source)
+    let is_linked = spec.sources().next().is_some() || has_loopback_port(state, service);
+    (has_new_volume || is_linked && state.tasks_of(&service.id).all(|task| task.node.is_none()))
         && volumes::pins(state, service, spec, slot).iter().all(|pin| pin.nodes.len() > 1)
 }
 
 /// The services that share data with this one, directly or transitively.
-fn connected<'a>(state: &'a ClusterState, service: &'a Service, slot: &Slot) -> Vec<&'a Service> {
+fn connected<'a>(state: &'a ClusterState, service: &'a Service, slot: &Slot, with_loopback: bool) -> Vec<&'a Service> {
     let roots = directories::roots(state, service);
     let links = |member: &'a Service| -> BTreeSet<Link<'a>> {
         let volumes = state.volumes_of(member.task_spec(), slot).filter(|volume| volume.spec.is_local());
         let sources = directories::shared_sources(member).filter(|_| member.id.stack == service.id.stack);
         let directories = sources.flat_map(Path::ancestors).filter(|path| roots.contains(path));
-        volumes.map(|volume| Link::Volume(&volume.name)).chain(directories.map(Link::Directory)).collect()
+        let has_loopback = with_loopback && member.id.stack == service.id.stack && has_loopback_port(state, member);
+        let links = volumes.map(|volume| Link::Volume(&volume.name)).chain(directories.map(Link::Directory));
+        links.chain(has_loopback.then_some(Link::Loopback)).collect()
     };
     let counts = |other: &&Arc<Service>| {
         other.id != service.id && !other.removing && other.is_applied() && other.spec.mode != Mode::Global
