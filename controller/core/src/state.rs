@@ -461,6 +461,7 @@ impl ClusterState {
     /// The task as users see it.
     pub fn task_view(&self, task: &Task) -> Task {
         let mut view = task.clone();
+        view.status.keeps_completing = self.keeps_completing(task);
         let Some(node) = task.node.as_ref().filter(|_| !task.status.state.is_terminal()) else { return view };
         view.status.is_stale = !self.node_is_ready(node);
         if let Some(node) = self.nodes.get(node).filter(|_| view.status.is_stale) {

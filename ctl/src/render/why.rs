@@ -65,8 +65,10 @@ pub fn why(known: &Known, now: Timestamp) -> String {
     }
     for alike in alike(&known.tasks) {
         replicas(&mut out, &alike, &known.choices, now);
-        for (task, warning) in alike.iter().filter_map(|task| Some((task, task.data_warning()?))) {
-            let _ = writeln!(out, "  {BUSY}{} {warning}{BUSY:#}", task.name());
+        for task in &alike {
+            for warning in task.data_warning().into_iter().chain(task.restart_warning()) {
+                let _ = writeln!(out, "  {BUSY}{} {warning}{BUSY:#}", task.name());
+            }
         }
         if let [task] = alike.as_slice()
             && let Some(earlier) = known.earlier.iter().find(|earlier| Some(&earlier.id) == task.replaces.as_ref())

@@ -40,6 +40,9 @@ pub struct TaskView {
     /// Set if it runs without the data that it has written on another node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data_warning: Option<String>,
+    /// Set if it keeps exiting with code 0 and being restarted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restart_warning: Option<String>,
     pub pid: Option<u32>,
     pub address: Option<String>,
     /// Consecutive restarts, which decide the backoff.
@@ -80,6 +83,7 @@ impl From<&Task> for TaskView {
             paused: status.paused,
             cause: status.cause.as_ref().map(Why::from),
             data_warning: task.data_warning(),
+            restart_warning: task.restart_warning(),
             pid: status.pid,
             address: status.address.map(|address| address.to_string()),
             restarts: task.attempt,

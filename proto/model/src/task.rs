@@ -105,6 +105,9 @@ pub struct TaskStatus {
     /// The controller adds this when it lists the task.
     #[serde(skip)]
     pub data_left_behind: Option<Box<DataLeftBehind>>,
+    /// Its last runs exited with code 0 and were restarted. The controller adds this when it lists the task.
+    #[serde(skip)]
+    pub keeps_completing: bool,
 }
 
 /// An anonymous volume that the replica has written to on another node than its present one.
@@ -215,6 +218,12 @@ impl Task {
         ))
     }
 
+    /// Docker Compose does not restart a service without `restart`, so files often omit it for one that runs once.
+    pub fn restart_warning(&self) -> Option<String> {
+        let text = "keeps exiting with code 0: to run it once, add `restart: \"no\"`";
+        self.status.keeps_completing.then(|| text.to_owned())
+    }
+
     /// The replica's restarts since its last update. Earlier releases counted only consecutive ones.
     pub fn total_restarts(&self) -> u32 {
         self.past.restarts.max(self.attempt)
@@ -257,6 +266,7 @@ impl TaskStatus {
             is_stale: false,
             is_listening: false,
             data_left_behind: None,
+            keeps_completing: false,
         }
     }
 

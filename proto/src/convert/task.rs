@@ -152,6 +152,7 @@ impl From<TaskStatus> for wire::TaskStatus {
                 .data_left_behind
                 .map(|left| wire::DataLeftBehind { volume: left.volume.into(), node: left.node.into() }),
             is_stale: status.is_stale,
+            keeps_completing: status.keeps_completing,
             local_restarts: status.local_restarts.map(|restarts| (*restarts).into()),
             paused: status.paused,
         }
@@ -182,6 +183,7 @@ impl TryFrom<wire::TaskStatus> for TaskStatus {
             is_listening: status.is_listening,
             data_left_behind: optional("data_left_behind", status.data_left_behind)?.map(Box::new),
             is_stale: status.is_stale,
+            keeps_completing: status.keeps_completing,
             local_restarts: optional("local_restarts", status.local_restarts)?.map(Box::new),
             paused: status.paused,
         })

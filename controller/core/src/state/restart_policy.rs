@@ -1,6 +1,6 @@
 //! The restart policy that applies to a service, which also depends on the other services of its stack.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use imbl::ordmap::DiffItem;
 use roster_model::{
@@ -8,6 +8,7 @@ use roster_model::{
     collect::CollectBTree,
     id::ServiceId,
     spec::{Condition, RestartCondition, RestartPolicy},
+    task::{Desired, Task, TaskState},
 };
 
 use super::{ClusterState, Service};
@@ -35,6 +36,23 @@ impl ClusterState {
             RestartCondition::Always if self.runs_to_completion(&service.id) => RestartCondition::OnFailure,
             condition => condition,
         }
+    }
+
+    /// Whether the task follows two runs that look like those of a program that is meant to run once.
+    pub(super) fn keeps_completing(&self, task: &Task) -> bool {
+        /// A server that exits after a longer time, such as a worker that limits its lifetime, needs its restart.
+        const MAX_RUN: Duration = Duration::from_secs(1800);
+        let has_completed = |run: &&Arc<Task>| {
+            let duration = run.status.finished.zip(run.status.started).map(|(end, start)| end.since(start));
+            run.spec_version == task.spec_version
+                && run.desired == Desired::Run
+                && run.status.state == TaskState::Complete
+                && duration.is_some_and(|duration| duration < MAX_RUN)
+        };
+        let previous = |task: &Task| self.tasks.get(task.replaces.as_ref()?).filter(has_completed);
+        !task.status.state.is_terminal()
+            && task.container.is_none()
+            && previous(task).is_some_and(|last| previous(last).is_some())
     }
 
     /// Whether all controllers can record the restarts that agents make without a leader.

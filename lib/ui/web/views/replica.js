@@ -37,7 +37,7 @@ const summary = (task, query) =>
     ["Readiness", task.ready !== null && (task.ready ? "ready" : "not ready")],
     ["Restarts", task.total_restarts],
     ["Why not up", why(task.cause)],
-    ["Warning", task.data_warning],
+    ["Warning", task.data_warning ?? task.restart_warning],
     ["Why on this node", resource("choices", query).data?.[task.id]?.message],
   ]);
 

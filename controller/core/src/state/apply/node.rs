@@ -326,6 +326,7 @@ impl Edit<'_> {
             healthy_for,
             is_stale: false,
             data_left_behind: None,
+            keeps_completing: false,
             is_listening: report.status.is_listening && self.state.controllers_support(SAFE_UPDATES),
             ..report.status.clone()
         };
