@@ -8,7 +8,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use roster_controller_core::state::{ClusterState, Directory, Presence, command::Findings};
+use roster_controller_core::state::{ClusterState, Presence, command::Findings};
 use roster_model::{
     collect::CollectBTree,
     feature::Feature,
@@ -23,8 +23,19 @@ use crate::dispatch::broker::{AskError, Broker, Part};
 /// A node that has just failed, or whose file server has failed, must not delay an apply for long.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The bind mount sources that services are pinned to, each with the node that holds it.
-pub(crate) type Sources = BTreeMap<(ServiceId, PathBuf), Option<NodeId>>;
+/// The bind mount sources that services are pinned to.
+pub(crate) type Sources = BTreeMap<(ServiceId, PathBuf), Usage>;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Usage {
+    Owned { holder: Option<NodeId> },
+    Read,
+}
+
+/// The project files that the service only reads.
+pub(crate) fn read_sources(spec: &ServiceSpec) -> impl Iterator<Item = (&Path, Usage)> {
+    spec.pinned_sources().filter(|source| spec.only_reads_project_source(source)).map(|source| (source, Usage::Read))
+}
 
 pub(crate) fn request(asked: Asked) -> wire::request::Request {
     wire::request::Request::Volume(wire::VolumeRequest { request: Some(asked) })
@@ -90,8 +101,10 @@ pub(crate) async fn of_stack(
     let unplaced = |(name, spec): (_, &ServiceSpec)| {
         let id = ServiceId::new(stack.name.clone(), Clone::clone(name));
         let holder = |source| state.last_user_of(state.services.get(&id)?, source);
-        let sources = spec.pinned_sources().filter(|source| with_paths && spec.is_single() && holder(source).is_none());
-        sources.map(|source| ((id.clone(), source.to_owned()), None)).collect::<Vec<_>>()
+        let unused = spec.owned_sources().filter(|source| holder(source).is_none());
+        let unused = unused.map(|source| (source, Usage::Owned { holder: None }));
+        let sources = unused.chain(read_sources(spec)).filter(|_| with_paths);
+        sources.map(|(source, usage)| ((id.clone(), source.to_owned()), usage)).collect::<Vec<_>>()
     };
     let sources: Sources = stack.services.iter().flat_map(unplaced).collect_map();
     let (mut found, directories) = tokio::join!(unrecorded(broker, state, stack), directories(broker, state, &sources));
@@ -129,16 +142,21 @@ pub(crate) async fn directories(broker: &Arc<Broker>, state: &ClusterState, sour
     let mut found = Findings::default();
     let paths: BTreeSet<String> = sources.keys().map(|(_, source)| source.display().to_string()).collect_set();
     let answers = inspect_paths(broker, state, paths.into_iter().collect()).await;
-    for ((id, source), holder) in sources {
+    for ((id, source), usage) in sources {
+        let is_holder = |node: &NodeId| matches!(usage, Usage::Owned { holder: Some(holder) } if holder == node);
         let presence = |listed: &BTreeMap<PathBuf, Presence>, node: &NodeId| match listed.get(source) {
             Some(presence) => *presence,
-            None if state.node_knows(node, Feature::VolumeIdentity) || holder.as_ref() == Some(node) => Presence::Files,
+            None if state.node_knows(node, Feature::VolumeIdentity) || is_holder(node) => Presence::Files,
             // An older agent only reports that the path exists.
             None => Presence::Empty,
         };
         let answers = answers.iter().map(|(listed, node)| (node.clone(), presence(listed, node))).collect_map();
         let before = state.services.get(id).and_then(|service| service.directories.get(source));
-        let next = before.unwrap_or(&Directory::default()).updated(holder.as_ref(), &answers);
+        let known = before.cloned().unwrap_or_default();
+        let next = match usage {
+            Usage::Owned { holder } => known.updated(holder.as_ref(), &answers),
+            Usage::Read => known.updated_for_reader(&answers),
+        };
         if before != Some(&next) {
             found.directories.entry(id.clone()).or_default().insert(source.clone(), next);
         }
@@ -192,6 +210,7 @@ fn presences(answers: Vec<Answer>) -> BTreeMap<PathBuf, Presence> {
             Answer::Empty(list) => (list, Presence::Empty),
             Answer::Created(list) => (list, Presence::Created),
             Answer::List(_)
+            | Answer::Conflicts(_)
             | Answer::Data(_)
             | Answer::MountedWritable(_)
             | Answer::Port(_)

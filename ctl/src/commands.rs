@@ -32,6 +32,7 @@ mod placement;
 mod plain;
 mod port_forward;
 mod project;
+mod project_files;
 mod registry;
 mod remove;
 mod rollout;

@@ -171,6 +171,8 @@ const METHODS: &[Method] = &[
     row("Volumes/Replace", Kind::Agents, Operators, "write to volumes"),
     // The names of a host's paths may be confidential.
     row("Volumes/Missing", Kind::Agents, Operators, "see which paths nodes have"),
+    row("Volumes/Locate", Kind::Agents, Operators, "see which paths nodes have"),
+    row("Volumes/CheckFiles", Kind::Agents, Operators, "compare the files in volumes"),
     row("grpc.health.v1.Health/*", Kind::Own, Anyone, "check the controller's health"),
     row("grpc.reflection.v1.ServerReflection/*", Kind::Own, Viewers, "list the API's methods"),
 ];

@@ -336,6 +336,15 @@ impl LinuxRuntime {
         self.containers.volumes().inspect(source)
     }
 
+    /// Those of a project's files, each with its fingerprint, that a container has changed too. Blocks on disk I/O.
+    pub fn file_conflicts(
+        &self,
+        volume: &VolumeName,
+        files: Vec<(PathBuf, String)>,
+    ) -> Result<Vec<PathBuf>, VolumeError> {
+        self.containers.volumes().conflicts(volume, files)
+    }
+
     /// Writes a volume's files as a tar archive.
     pub async fn export_volume(
         &self,

@@ -1,6 +1,12 @@
 //! Handles requests about this node's volumes, and checks which host paths exist.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{
+    ffi::OsStr,
+    os::unix::ffi::{OsStrExt, OsStringExt},
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
 
 use futures::StreamExt;
 use roster_agent_containers::linux::{ImportMode, LinuxRuntime, Source};
@@ -68,6 +74,16 @@ pub(super) async fn answer(
             import(runtime, wire::ImportOrder { volume: Some(place), ..Default::default() }, archive, answers).await
         }
         Request::ImportOrder(order) => import(runtime, order, archive, answers).await,
+        Request::CheckFiles(wire::CheckFilesRequest { volume, files }) => {
+            let (volume, runtime) = (volume_name(volume)?, Arc::clone(runtime));
+            let files =
+                files.into_iter().map(|file| (OsStr::from_bytes(&file.path).into(), file.fingerprint)).collect();
+            let conflicts = blocking(move || runtime.file_conflicts(&volume, files)).await?;
+            let paths = conflicts.into_iter().map(|path| path.into_os_string().into_vec().into()).collect();
+            // The caller may have disconnected.
+            _ = answers.send(output(Answer::Conflicts(wire::FileConflicts { paths }))).await;
+            Ok(())
+        }
         Request::Missing(wire::PathList { paths }) => {
             let busy = |_| Failure::Unavailable("earlier path lookups are still waiting for a file system".to_owned());
             let (permit, runtime) = (LOOKUPS.try_acquire().map_err(busy)?, Arc::clone(runtime));

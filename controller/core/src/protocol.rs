@@ -104,6 +104,9 @@ pub const LOST_LEDGERS: u32 = 7;
 /// The version that added `revokes_until` to `Command::PutUser`.
 pub const REPLACED_CERTIFICATES: u32 = 8;
 
+/// The version that added `project_sources` and `volume_files` to specs.
+pub const PROJECT_FILES: u32 = 8;
+
 /// The version that a controller needs in order to store a spec with this feature.
 pub fn needed_for(feature: Feature) -> u32 {
     match feature {
@@ -113,6 +116,7 @@ pub fn needed_for(feature: Feature) -> u32 {
         Feature::SecretVariables => SECRET_VARIABLES,
         Feature::ReplicaVolumes => MOVES,
         Feature::VolumeLabels => ANONYMOUS_VOLUMES,
+        Feature::VolumeFiles => PROJECT_FILES,
         _ => FEATURES,
     }
 }

@@ -60,6 +60,7 @@ pub use self::{
         simulate::{Loss, SimulatedNode, lose, simulate, unplaced},
         spec_diff::network_differences,
     },
+    locality::placement::eligible_nodes,
     policy::volume_group::VolumeGroup,
     replica::condition::is_stable,
     scheduler::container::node_for,

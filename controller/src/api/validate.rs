@@ -139,6 +139,7 @@ impl Problems {
         }
         self.pairs(&at("deploy.labels"), &service.labels);
         self.count(&at("expose"), service.expose.len());
+        self.project_files(name, service);
         let LogLimits { max_size, max_files, .. } = service.log_limits;
         let are_allowed = LogLimits::SIZES.contains(&max_size) && LogLimits::FILES.contains(&max_files);
         self.require(are_allowed, &at("logging.options"), || "allows 1 to 100 files of 1 KiB to 1 TiB".to_owned());
@@ -284,6 +285,24 @@ impl Problems {
             let place: Vec<_> = target.components().collect();
             self.require(place.len() > 1, &at, || "nothing can be mounted over / itself".to_owned());
             self.require(seen.insert(place), &at, || format!("{target:?} is mounted twice"));
+        }
+    }
+
+    fn project_files(&mut self, name: &ServiceName, service: &ServiceSpec) {
+        let at = format!("services.{name}.volumes");
+        for (target, files) in &service.task.volume_files {
+            self.check(&at, sent_files::check_id(&files.image).map_err(str::to_owned));
+            let is_its_mount = |mount: &Mount| {
+                matches!(mount, Mount::Volume { name: Some(_), subpath: Some(_), .. }) && mount.target() == target
+            };
+            self.require(service.task.mounts.iter().any(is_its_mount), &at, || {
+                format!("{target:?} has project files, but is not the mount of a named volume's subpath")
+            });
+        }
+        self.count(&at, service.project_sources.len());
+        for (source, digest) in &service.project_sources {
+            self.check(&at, absolute(source));
+            self.require(digest.len() <= 64, &at, || format!("the digest of {source:?} is longer than 64 characters"));
         }
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use roster_controller_core::{
-    protocol::{DATA, JOURNALD, PLAIN, WRITTEN_VOLUMES, needed_for},
+    protocol::{DATA, JOURNALD, PLAIN, PROJECT_FILES, WRITTEN_VOLUMES, needed_for},
     state::{ClusterState, Service},
 };
 use roster_model::{
@@ -74,6 +74,9 @@ pub(super) fn known_to_all(state: &ClusterState, mut stack: StackSpec) -> Result
         if state.controllers.values().any(|controller| controller.protocol < PLAIN) {
             spec.expose.clear();
             spec.log_limits = Default::default();
+        }
+        if !state.controllers_support(PROJECT_FILES) {
+            spec.project_sources.clear();
         }
         spec.log_limits.journald &= state.controllers_support(JOURNALD);
         // Earlier releases did not store that a service is a job. That alone does not count as a change.

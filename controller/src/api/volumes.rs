@@ -4,6 +4,7 @@ mod adopt;
 mod files;
 mod import_order;
 mod moves;
+mod project_files;
 mod view;
 
 use std::{
@@ -189,6 +190,14 @@ impl Volumes for Api {
         request: Request<Streaming<wire::ImportVolumeRequest>>,
     ) -> Reply<wire::ImportVolumeResponse> {
         files::import(&self.cluster, &self.broker, Mode::Replace, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn locate(&self, request: Request<wire::LocateFilesRequest>) -> Reply<wire::LocateFilesResponse> {
+        project_files::locate(&self.broker, &self.cluster.read(), request.into_inner()).await.map(Response::new)
+    }
+
+    async fn check_files(&self, request: Request<wire::CheckFilesRequest>) -> Reply<wire::FileConflicts> {
+        project_files::check(&self.broker, &self.cluster.read(), request.into_inner()).await.map(Response::new)
     }
 
     async fn missing(&self, request: Request<wire::MissingPathsRequest>) -> Reply<wire::MissingPathsResponse> {

@@ -30,7 +30,7 @@ use super::{Stopped, whenever_leading};
 use crate::{
     cluster::Cluster,
     dispatch::broker::Broker,
-    survey::{self, Sources},
+    survey::{self, Sources, Usage},
 };
 
 /// State changes come in bursts, and one round per burst is enough.
@@ -179,10 +179,11 @@ impl Data {
 impl Question {
     fn of(state: &ClusterState) -> Self {
         let mut sources = Sources::new();
-        let counts = |it: &&Arc<Service>| !it.removing && it.is_applied() && it.spec.is_single();
+        let counts = |it: &&Arc<Service>| !it.removing && it.is_applied();
         for service in state.services.values().filter(counts) {
-            for source in service.spec.pinned_sources() {
-                sources.insert((service.id.clone(), source.to_owned()), state.last_user_of(service, source).cloned());
+            let owned = |source| (source, Usage::Owned { holder: state.last_user_of(service, source).cloned() });
+            for (source, usage) in service.spec.owned_sources().map(owned).chain(survey::read_sources(&service.spec)) {
+                sources.insert((service.id.clone(), source.to_owned()), usage);
             }
         }
         let availability = |node: NodeId| (node.clone(), state.nodes.get(&node).map(|node| node.availability));

@@ -55,7 +55,7 @@ pub struct SpecFile {
     #[arg(long, alias = "remove-orphans")]
     pub prune: bool,
 
-    /// Send the files of relative bind mounts to the nodes, as `x-send: true` does
+    /// Copy writable project files that are not in Git, and send read-only ones even if the nodes have them
     #[arg(long)]
     pub send_files: bool,
 }

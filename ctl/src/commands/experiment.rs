@@ -206,6 +206,7 @@ async fn measure(args: &RunExperiment, connect_options: &ConnectOptions) -> Resu
         };
         plan.cells.add_load(generator.as_deref())?;
         plan.cells.sent.upload(&mut client, connect_options).await?;
+        inputs::warn_of_placement(&plan.cells, &mut client).await?;
         let driver = Driver {
             client,
             connect_options,

@@ -1,10 +1,10 @@
-//! `x-send`: packs the sources of bind mounts into images, and loads those into the cluster.
+//! Packs the sources of bind mounts into images, and loads those into the cluster.
 
 mod data;
 mod layer;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -22,8 +22,8 @@ use roster_model::{
 use roster_proto::wire;
 use serde_json::json;
 
-pub(super) use self::data::exclude_data;
 use self::layer::Owner;
+pub(super) use self::{data::exclude_data, layer::is_sendable};
 use super::{distribution::warn_of, image_archive, plain};
 use crate::{
     error::Error,
@@ -37,6 +37,8 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct SentFiles {
     /// By source, and by the checkout's owner if the image does not depend on it.
     images: BTreeMap<(PathBuf, Option<Owner>), Image>,
+    /// The images for copies in volumes, by ID.
+    copies: BTreeMap<String, CopyImage>,
     /// The IDs of the images that the stack mounts now, by service and target.
     deployed: BTreeMap<(ServiceName, PathBuf), String>,
 }
@@ -49,13 +51,33 @@ struct Image {
     size: u64,
 }
 
+#[derive(Debug)]
+struct CopyImage {
+    source: PathBuf,
+    image: Image,
+    fingerprints: Vec<(PathBuf, String)>,
+}
+
+/// A digest of the names and contents of the source's files. `None` if it could not be sent.
+pub(super) fn digest(source: &Path, ignored: &BTreeSet<PathBuf>) -> Option<String> {
+    let mut listing = Vec::new();
+    for (path, fingerprint) in layer::fingerprints(&layer::pack_except(source, ignored).ok()?.0).ok()? {
+        listing.extend([path.as_os_str().as_encoded_bytes(), b"\0", fingerprint.as_bytes(), b"\0"].concat());
+    }
+    Some(image_archive::hex(&listing))
+}
+
 impl Image {
     fn pack(source: &Path, checkout_owner: Option<Owner>) -> Result<Self, Error> {
         let (layer, size) = layer::pack(source, checkout_owner)?;
+        Self::from_layer(source, &layer, size)
+    }
+
+    fn from_layer(source: &Path, layer: &[u8], size: u64) -> Result<Self, Error> {
         // Without an architecture, every node accepts the image as its own.
-        let config = image_archive::config(json!({"config": {}, "os": "linux"}), &layer);
+        let config = image_archive::config(json!({"config": {}, "os": "linux"}), layer);
         let id = format!("sha256:{}", image_archive::hex(config.as_bytes()));
-        let archive = image_archive::archive(&format!("{NAME_PREFIX}{}", short_id(&id)), &config, &layer)
+        let archive = image_archive::archive(&format!("{NAME_PREFIX}{}", short_id(&id)), &config, layer)
             .map_err(|error| Error::io(format!("cannot pack {}", source.display()), error))?;
         Ok(Self { id, archive, size })
     }
@@ -111,6 +133,22 @@ impl SentFiles {
         Ok(id)
     }
 
+    /// Packs a source for its copy in a volume, and returns the ID of the image.
+    pub(super) fn pack_copy(&mut self, source: &Path, ignored: &BTreeSet<PathBuf>) -> Result<String, Error> {
+        let (layer, size) = layer::pack_except(source, ignored)?;
+        let fingerprints = layer::fingerprints(&layer)
+            .map_err(|error| Error::io(format!("cannot pack {}", source.display()), error))?;
+        let image = Image::from_layer(source, &layer, size)?;
+        let id = image.id.clone();
+        self.copies.insert(id.clone(), CopyImage { source: source.to_owned(), image, fingerprints });
+        Ok(id)
+    }
+
+    /// The files of an image from [`Self::pack_copy`].
+    pub(super) fn fingerprints(&self, id: &str) -> &[(PathBuf, String)] {
+        self.copies.get(id).map_or(&[], |copy| &copy.fingerprints)
+    }
+
     /// Lists what is sent, unless `quiet`, and warns about writable mounts.
     pub(super) fn report(&self, loaded: &Loaded, quiet: bool) {
         for SentMount { service, source, target, read_only, .. } in &loaded.sent {
@@ -134,11 +172,12 @@ impl SentFiles {
 
     /// Uploads the images that the cluster does not have yet.
     pub(super) async fn upload(&self, client: &mut Client, options: &ConnectOptions) -> Result<(), Error> {
-        if self.images.is_empty() {
+        if self.images.is_empty() && self.copies.is_empty() {
             return Ok(());
         }
         let mut library = roster_client::library(options).await?;
-        for ((source, _), image) in &self.images {
+        let copies = self.copies.values().map(|copy| (&copy.source, &copy.image));
+        for (source, image) in self.images.iter().map(|((source, _), image)| (source, image)).chain(copies) {
             let request = wire::InspectImageRequest { reference: image.id.clone(), node: String::new() };
             // If the lookup fails for another reason than a missing image, the upload reports it.
             if let Ok(Ok(_)) = tokio::time::timeout(LOOKUP_TIMEOUT, library.inspect(request)).await {

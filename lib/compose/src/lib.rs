@@ -90,7 +90,7 @@ mod tests;
 pub use locate::is_here;
 pub use networks::host_address;
 pub use problem::{Excerpt, Location, Problem, Problems, Severity};
-pub use send::{SentMount, is_never_sent};
+pub use send::{ProjectMount, SentMount, has_content, is_never_sent};
 
 /// Maximum replicas per service. The store and the planner have been benchmarked up to this number.
 pub const MAX_REPLICAS: u32 = 10_000;
@@ -135,6 +135,8 @@ pub struct Loaded {
     pub with_platform: BTreeSet<ServiceName>,
     /// The bind mounts whose files must be sent first. They are still bind mounts in `stack`.
     pub sent: Vec<SentMount>,
+    /// The bind mounts for which rctl decides how their files get to the nodes. Some may be in `sent` too.
+    pub project_mounts: Vec<ProjectMount>,
     /// The project directory: the base of relative paths.
     pub directory: PathBuf,
     pub warnings: Vec<Problem>,
@@ -176,9 +178,11 @@ pub fn load(files: &[impl AsRef<Path>], options: &Options) -> Result<Loaded, Pro
         let directory = given.directory.clone();
         Some((read(given, options, &mut diagnostics)?, directory))
     });
-    let (((stack, Images { builds, settled, always_pulled, with_platform, sent }), directory), warnings) =
-        diagnostics.finish(read)?;
-    Ok(Loaded { stack, builds, settled, always_pulled, with_platform, sent, directory, warnings })
+    let (
+        ((stack, Images { builds, settled, always_pulled, with_platform, sent, project_mounts }), directory),
+        warnings,
+    ) = diagnostics.finish(read)?;
+    Ok(Loaded { stack, builds, settled, always_pulled, with_platform, sent, project_mounts, directory, warnings })
 }
 
 /// Loads a Compose file that a program has generated. Paths are relative to `directory`, whose `.env` is not read.
@@ -208,9 +212,9 @@ pub fn load_input(name: &str, text: String, directory: PathBuf, options: &Option
         let given = Given { files: vec![(source, None)], directory: directory.clone(), variables: BTreeMap::new() };
         read(given, options, &mut diagnostics)
     });
-    let ((stack, Images { builds, settled, always_pulled, with_platform, sent }), warnings) =
+    let ((stack, Images { builds, settled, always_pulled, with_platform, sent, project_mounts }), warnings) =
         diagnostics.finish(read)?;
-    Ok(Loaded { stack, builds, settled, always_pulled, with_platform, sent, directory, warnings })
+    Ok(Loaded { stack, builds, settled, always_pulled, with_platform, sent, project_mounts, directory, warnings })
 }
 
 /// Splits a command line into a program and its arguments, by shell quoting rules.
@@ -296,6 +300,7 @@ struct Images {
     always_pulled: BTreeSet<ServiceName>,
     with_platform: BTreeSet<ServiceName>,
     sent: Vec<SentMount>,
+    project_mounts: Vec<ProjectMount>,
 }
 
 fn read(given: Given, options: &Options, diagnostics: &mut Diagnostics) -> Option<(StackSpec, Images)> {
@@ -416,7 +421,7 @@ fn services(
         }
     }
     ports::check_published(context, &published);
-    images.sent = send::select(context, &fields, options.send_files, directory, &binds);
+    (images.sent, images.project_mounts) = send::select(context, &fields, options.send_files, directory, &binds);
     let is_named = |name: &ServiceName| entries.iter().any(|entry| entry.key == name.as_str());
     for (name, unfit) in sharing::problems(&services, is_named) {
         if let Some(span) = spans.get(&name) {

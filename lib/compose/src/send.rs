@@ -11,7 +11,10 @@ use std::{
 
 use roster_model::{
     id::ServiceName,
-    spec::{Mount, sent_files::KEY},
+    spec::{
+        Mount, is_socket_name,
+        sent_files::{KEY, is_placeholder},
+    },
 };
 
 use super::{
@@ -19,9 +22,6 @@ use super::{
     problem::{Span, quoted},
     yaml::{Node, Value},
 };
-
-/// Files that only keep an otherwise empty directory in a repository.
-const PLACEHOLDERS: [&str; 3] = [".gitignore", ".gitkeep", ".keep"];
 
 /// The value of a mount's `x-send` that selects it as the top-level key does: it is sent unless it holds data.
 pub(super) const AUTO: &str = "auto";
@@ -38,6 +38,17 @@ pub struct SentMount {
     pub is_explicit: bool,
     /// Its position in the service's `volumes`.
     pub(super) index: usize,
+}
+
+/// A bind mount of a path in the project directory, for which the file makes no final choice with `x-send` or `x-pin`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProjectMount {
+    /// The mount, should it be sent.
+    pub mount: SentMount,
+    /// The source, relative to the project directory.
+    pub relative: PathBuf,
+    /// Whether the file selects it, with the top-level key or `x-send: auto`.
+    pub has_key: bool,
 }
 
 /// Whether a file or directory of this name is excluded, because it usually contains credentials.
@@ -72,6 +83,8 @@ enum Unsendable {
     Missing,
     #[error("it is empty")]
     Empty,
+    #[error("it is empty")]
+    EmptyFile,
     #[error("several services write to it ({0})")]
     Shared(String),
     #[error("it is not a regular file or a directory")]
@@ -87,7 +100,9 @@ enum Unsendable {
 impl Unsendable {
     fn help(&self) -> &'static str {
         match self {
-            Self::Missing | Self::Empty => "if it holds data, use a named volume; otherwise add the files",
+            Self::Missing | Self::Empty | Self::EmptyFile => {
+                "if it holds data, use a named volume; otherwise add the files"
+            }
             Self::Shared(_) => "if it holds data, use a named volume; otherwise mount it read-only",
             Self::Special => "write `x-send: false` on the mount to use the path on the node",
             Self::Excluded => "pass variables with `env_file`, and credentials with `secrets`",
@@ -133,28 +148,38 @@ pub(super) fn select(
     send_files: bool,
     directory: &Path,
     binds: &[(ServiceName, Bind)],
-) -> Vec<SentMount> {
-    let send_all = root.get(KEY).and_then(|node| context.boolean(node, KEY)).unwrap_or(false) || send_files;
+) -> (Vec<SentMount>, Vec<ProjectMount>) {
+    let has_key = root.get(KEY).and_then(|node| context.boolean(node, KEY)).unwrap_or(false);
+    let send_all = has_key || send_files;
     let mut writers: BTreeMap<&Path, BTreeSet<&str>> = BTreeMap::new();
     for (service, bind) in binds.iter().filter(|(_, bind)| !bind.read_only) {
         writers.entry(&bind.source).or_default().insert(service.as_str());
     }
-    let mut sent = Vec::new();
+    let (mut sent, mut in_project) = (Vec::new(), Vec::new());
     for (service, bind) in binds {
+        let mount = SentMount {
+            service: service.clone(),
+            source: bind.source.clone(),
+            target: bind.target.clone(),
+            read_only: bind.read_only,
+            is_explicit: bind.send == Some(SendMode::Always),
+            index: bind.index,
+        };
+        let is_open = matches!(bind.send, None | Some(SendMode::Auto));
+        let relative = relative_path(&bind.source, directory).filter(|_| is_open);
+        let is_project_mount = relative.is_some();
+        if let Some(relative) = relative {
+            in_project.push(ProjectMount { mount: mount.clone(), relative, has_key: has_key || bind.send.is_some() });
+        }
         let is_relative = !bind.written.starts_with(['/', '~']);
         if !bind.send.map_or(send_all && is_relative, |mode| mode != SendMode::Never) {
             continue;
         }
-        let (is_explicit, path) = (bind.send == Some(SendMode::Always), quoted(&bind.written));
+        let (is_explicit, path) = (mount.is_explicit, quoted(&bind.written));
         match check(&bind.source, bind.send.is_none().then_some(directory), writers.get(bind.source.as_path())) {
-            Ok(()) => sent.push(SentMount {
-                service: service.clone(),
-                source: bind.source.clone(),
-                target: bind.target.clone(),
-                read_only: bind.read_only,
-                is_explicit,
-                index: bind.index,
-            }),
+            Ok(()) => sent.push(mount),
+            // rctl provides these in another way.
+            Err(Unsendable::Shared(_) | Unsendable::EmptyFile) if is_project_mount => {}
             Err(reason) if is_explicit => {
                 context.error(bind.span, format!("{path} cannot be sent: {reason}")).help(reason.help());
             }
@@ -164,7 +189,32 @@ pub(super) fn select(
             }
         }
     }
-    sent
+    (sent, in_project)
+}
+
+/// `None` if the source is outside the project directory, also by way of a symlink, or is a socket or a device.
+fn relative_path(source: &Path, directory: &Path) -> Option<PathBuf> {
+    let relative = source.strip_prefix(directory).ok().filter(|_| directory.parent().is_some())?;
+    let is_special = is_socket_name(source) || fs::metadata(source).is_ok_and(|it| !it.is_file() && !it.is_dir());
+    let leads_out = match (fs::canonicalize(source), fs::canonicalize(directory)) {
+        (Ok(source), Ok(directory)) => !source.starts_with(directory),
+        _ => false,
+    };
+    (!is_special && !leads_out).then(|| relative.to_owned())
+}
+
+/// Whether the path is a file, or a directory with more than placeholders and files that are never sent.
+pub fn has_content(source: &Path) -> io::Result<bool> {
+    if !fs::metadata(source)?.is_dir() {
+        return Ok(true);
+    }
+    for entry in fs::read_dir(source)? {
+        let name = entry?.file_name();
+        if !is_never_sent(&name) && !is_placeholder(&name) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// With `within`, the source must be in that directory, after symlinks are resolved.
@@ -185,16 +235,9 @@ fn check(source: &Path, within: Option<&Path>, writers: Option<&BTreeSet<&str>>)
     }
     match fs::metadata(source)? {
         file if file.is_file() && file.len() > 0 => Ok(()),
-        file if file.is_file() => Err(Unsendable::Empty),
+        file if file.is_file() => Err(Unsendable::EmptyFile),
         other if !other.is_dir() => Err(Unsendable::Special),
-        _ => {
-            for entry in fs::read_dir(source)? {
-                let name = entry?.file_name();
-                if !is_never_sent(&name) && !PLACEHOLDERS.iter().any(|placeholder| name == *placeholder) {
-                    return Ok(());
-                }
-            }
-            Err(Unsendable::Empty)
-        }
+        _ if has_content(source)? => Ok(()),
+        _ => Err(Unsendable::Empty),
     }
 }

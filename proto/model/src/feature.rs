@@ -67,6 +67,8 @@ pub enum Feature {
     SentFiles,
     /// Fetching images from other nodes, and updating the images that their names refer to. No spec requires it.
     SharedImages,
+    /// [`TaskSpec::volume_files`]
+    VolumeFiles,
     /// Markers that distinguish a volume's data from another directory of the same name. No spec requires it.
     VolumeIdentity,
     /// Imports that protect the files of running containers, or replace a whole volume. No spec requires it.
@@ -83,7 +85,7 @@ pub enum Feature {
 
 impl Feature {
     /// Sorted by name.
-    pub const ALL: [Self; 35] = [
+    pub const ALL: [Self; 36] = [
         Self::Autoscale,
         Self::AvailableSingletons,
         Self::Builds,
@@ -113,6 +115,7 @@ impl Feature {
         Self::Secrets,
         Self::SentFiles,
         Self::SharedImages,
+        Self::VolumeFiles,
         Self::VolumeIdentity,
         Self::VolumeImportModes,
         Self::VolumeLabels,
@@ -153,6 +156,7 @@ impl Feature {
             Self::Secrets => "secrets",
             Self::SentFiles => "sent_files",
             Self::SharedImages => "shared_images",
+            Self::VolumeFiles => "volume_files",
             Self::VolumeIdentity => "volume_identity",
             Self::VolumeImportModes => "volume_import_modes",
             Self::VolumeLabels => "volume_labels",
@@ -184,6 +188,7 @@ impl TaskSpec {
             (self.files.iter().any(|mount| mount.variable.is_some()), Feature::SecretVariables),
             (!self.files.is_empty(), Feature::Secrets),
             (self.sent_files().next().is_some(), Feature::SentFiles),
+            (!self.volume_files.is_empty(), Feature::VolumeFiles),
             (self.mounts.iter().any(is_labelled), Feature::VolumeLabels),
             (volumes, Feature::Volumes),
         ];

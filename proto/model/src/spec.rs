@@ -112,6 +112,10 @@ pub struct ServiceSpec {
     /// `x-pin` of its anonymous volumes, by target.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volume_pins: BTreeMap<PathBuf, bool>,
+    /// The sources of its bind mounts that are in the project directory, which no node may replace with an empty
+    /// directory. For a service that may run to completion, the value is a digest of the files. Otherwise it is empty.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub project_sources: BTreeMap<PathBuf, String>,
     /// Ports that it listens on without publishing them. Changing them replaces no task.
     #[serde(default, skip_serializing_if = "is_default")]
     pub expose: BTreeSet<ExposedPort>,
@@ -173,6 +177,9 @@ pub struct TaskSpec {
     /// Run in order after the replica has left load balancing, and before the stop signal.
     #[serde(default, skip_serializing_if = "is_default")]
     pub pre_stop: Vec<Hook>,
+    /// The project's files that are kept up to date in its volumes, by mount point.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub volume_files: BTreeMap<PathBuf, sent_files::VolumeFiles>,
     pub resources: Resources,
     /// `x-singleton`: at most one instance runs at a time. The container is stopped when its node's lease expires.
     #[serde(default)]
@@ -498,6 +505,7 @@ impl TaskSpec {
             readiness: None,
             post_start: Vec::new(),
             pre_stop: Vec::new(),
+            volume_files: BTreeMap::new(),
             resources: Resources::default(),
             singleton: false,
             outlasts_lease: false,
@@ -547,6 +555,7 @@ impl ServiceSpec {
             job: false,
             pins: BTreeMap::new(),
             volume_pins: BTreeMap::new(),
+            project_sources: BTreeMap::new(),
             expose: BTreeSet::new(),
             log_limits: LogLimits::default(),
         }

@@ -8,7 +8,7 @@ use roster_model::{
     spec::{
         ExposedPort, FailureAction, Limits, LogLimits, Mode, Mount, Names, NetworkMode, Placement, Plain, Port,
         Propagation, Protocol, Reservations, Resources, RestartCondition, RestartPolicy, ServiceSpec, StackSpec,
-        TaskSpec, TmpfsOptions, UpdateOrder, UpdatePolicy,
+        TaskSpec, TmpfsOptions, UpdateOrder, UpdatePolicy, sent_files::VolumeFiles,
     },
 };
 
@@ -95,6 +95,9 @@ impl From<ServiceSpec> for wire::ServiceSpec {
                 .into_iter()
                 .map(|(target, pin)| (target.display().to_string(), pin))
                 .collect_map(),
+            project_sources: (spec.project_sources.into_iter())
+                .map(|(source, digest)| (source.display().to_string(), digest))
+                .collect_map(),
             log_limits: log_limits(spec.log_limits),
             expose: spec.expose.iter().map(ToString::to_string).collect(),
         }
@@ -126,10 +129,24 @@ impl TryFrom<wire::ServiceSpec> for ServiceSpec {
             job: spec.job,
             pins: spec.pins.into_iter().map(|(source, pin)| (source.into(), pin)).collect_map(),
             volume_pins: spec.volume_pins.into_iter().map(|(target, pin)| (target.into(), pin)).collect_map(),
+            project_sources: spec
+                .project_sources
+                .into_iter()
+                .map(|(source, digest)| (source.into(), digest))
+                .collect_map(),
             log_limits: spec.log_limits.map(Into::into).unwrap_or_default(),
             expose: spec.expose.iter().map(|port| exposed(port)).try_collect_set()?,
         })
     }
+}
+
+fn volume_files_to_wire((target, files): (PathBuf, VolumeFiles)) -> (String, wire::VolumeFiles) {
+    (target.display().to_string(), wire::VolumeFiles { image: files.image, service: files.service.to_string() })
+}
+
+fn volume_files((target, files): (String, wire::VolumeFiles)) -> Result<(PathBuf, VolumeFiles), ConvertError> {
+    let service = name("volume_files", &files.service)?;
+    Ok((target.into(), VolumeFiles { image: files.image, service }))
 }
 
 fn strings(values: Vec<String>) -> wire::StringList {
@@ -165,6 +182,7 @@ impl From<TaskSpec> for wire::TaskSpec {
             readiness: spec.readiness.map(Into::into),
             post_start: spec.post_start.into_iter().map(Into::into).collect(),
             pre_stop: spec.pre_stop.into_iter().map(Into::into).collect(),
+            volume_files: spec.volume_files.into_iter().map(volume_files_to_wire).collect_map(),
             resources: Some(spec.resources.into()),
             singleton: spec.singleton,
             outlasts_lease: spec.outlasts_lease,
@@ -211,6 +229,7 @@ impl TryFrom<wire::TaskSpec> for TaskSpec {
             readiness: optional("readiness", spec.readiness)?,
             post_start: spec.post_start.into_iter().map(Into::into).collect(),
             pre_stop: spec.pre_stop.into_iter().map(Into::into).collect(),
+            volume_files: spec.volume_files.into_iter().map(volume_files).try_collect_map()?,
             resources: nested("resources", spec.resources.unwrap_or_default())?,
             singleton: spec.singleton,
             outlasts_lease: spec.outlasts_lease,

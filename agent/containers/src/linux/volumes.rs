@@ -4,6 +4,7 @@
 //! DATA/volumes/NAME/data     its files
 //! DATA/volumes/NAME/mark     its identity: see [`mark`]
 //! DATA/volumes/NAME/initial  see [`written`]
+//! DATA/volumes/NAME/image    see [`renewal`]
 //! DATA/volumes/NAME/labels   see [`labels`]
 //! DATA/volumes/NAME/...      staging for the image's files and for archives: see [`fill`] and [`import`]
 //! RUN/volumes/N              temporary mounts, while a container is created or a volume's files are read
@@ -24,6 +25,8 @@ mod mark;
 mod mounting;
 mod mounts_of;
 mod moves;
+mod project_files;
+mod renewal;
 mod replace;
 mod sources;
 #[cfg(test)]
@@ -372,6 +375,9 @@ impl Volumes {
             Some(_) if import::is_elsewhere(&volume.path).map_err(read())? => None,
             home => home,
         };
+        if let Some(home) = home.filter(|_| name.is_of_replica()) {
+            renewal::empty_if_outdated(home, layers).map_err(failed(format!("renew volume {name}")))?;
+        }
         if !fill::is_wanted(home, &volume.path).map_err(read())? {
             return Ok(());
         }
@@ -380,9 +386,9 @@ impl Volumes {
         fill::mount_image(layers, &place.0).map_err(failed(step()))?;
         let Some(from) = open_within(&place.0, at).map_err(failed(step()))? else { return Ok(()) };
         let filled = match home {
-            Some(home) if name.is_of_replica() => {
-                fill::copy_staged(&from, home, &volume.path).and_then(|()| written::record_initial_files(home))
-            }
+            Some(home) if name.is_of_replica() => fill::copy_staged(&from, home, &volume.path)
+                .and_then(|()| written::record_initial_files(home))
+                .and_then(|()| renewal::record_image(home, layers)),
             Some(home) => fill::copy_staged(&from, home, &volume.path),
             None => fill::copy_to_external(&from, &volume.path),
         };

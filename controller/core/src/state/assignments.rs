@@ -15,7 +15,7 @@ use roster_model::{
     task::{Desired, Task},
 };
 
-use super::{ClusterState, Service, Volume};
+use super::{ClusterState, Presence, Service, Volume};
 use crate::protocol::PROBES;
 
 impl ClusterState {
@@ -143,7 +143,11 @@ fn requiring_data(service: &Service, node: &NodeId, mut spec: Arc<TaskSpec>) -> 
     // Hosts empty these when they boot.
     let is_temporary = |source: &Path| ["/tmp", "/run", "/var/run"].iter().any(|top| source.starts_with(top));
     let is_expected = |source: &Path| {
-        !is_temporary(source) && service.directories.get(source).is_some_and(|record| record.is_expected_on(node))
+        let Some(record) = service.directories.get(source).filter(|_| !is_temporary(source)) else { return false };
+        match service.spec.only_reads_project_source(source) {
+            true => record.presence >= Presence::Files && record.nodes.contains(node),
+            false => record.is_expected_on(node),
+        }
     };
     if spec.sources().any(is_expected) {
         for mount in &mut Arc::make_mut(&mut spec).mounts {

@@ -15,8 +15,8 @@ use super::{
 };
 use crate::protocol::{
     ANONYMOUS_VOLUMES, COLD_START, DATA, FEATURES, IMAGE_ARCHITECTURES, JOURNALD, LATE_RENEWAL, LINKS, MISSED_TAGS,
-    MOVES, PAST_RUNS, PLAIN, PROBES, REPLACED_CERTIFICATES, RESOURCE_CONDITIONS, SAFE_UPDATES, STABLE_ADDRESSES,
-    SUBNET_POOL, WRITTEN_VOLUMES, needed_for,
+    MOVES, PAST_RUNS, PLAIN, PROBES, PROJECT_FILES, REPLACED_CERTIFICATES, RESOURCE_CONDITIONS, SAFE_UPDATES,
+    STABLE_ADDRESSES, SUBNET_POOL, WRITTEN_VOLUMES, needed_for,
 };
 
 impl ClusterState {
@@ -83,6 +83,7 @@ impl ClusterState {
             && self.security.revoked.keys().any(|holder| self.security.is_existing_user(holder));
         let needed = [
             (needs_replaced_certificates, REPLACED_CERTIFICATES),
+            (self.services.values().any(|service| !service.spec.project_sources.is_empty()), PROJECT_FILES),
             (needs_written, WRITTEN_VOLUMES),
             (needs_safe_updates, SAFE_UPDATES),
             (needs_architectures, IMAGE_ARCHITECTURES),

@@ -18,7 +18,7 @@ use super::{ClusterState, Service};
 /// What the nodes reported about a source that a service is pinned to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Directory {
-    /// The node on which the service last ran with this source; `None` if it has not run yet.
+    /// The node on which the service last ran with this source; `None` if it has not run yet, or only reads it.
     pub holder: Option<NodeId>,
     /// What the holder has at the path; without a holder, what `nodes` have.
     pub presence: Presence,
@@ -60,6 +60,14 @@ impl Directory {
         Self { holder: holder.cloned(), presence, nodes: answered.chain(silent).chain(holder).cloned().collect_set() }
     }
 
+    /// Like [`Self::updated`], for project files that a service only reads. Those that no node has any more are still
+    /// expected where they were, or the service would start without them.
+    pub fn updated_for_reader(&self, answers: &BTreeMap<NodeId, Presence>) -> Self {
+        let answers = answers.iter().map(|(node, presence)| (node.clone(), Presence::Files.min(*presence)));
+        let next = self.updated(None, &answers.collect_map());
+        if next.presence < Presence::Files && self.presence >= Presence::Files { self.clone() } else { next }
+    }
+
     /// Whether the node should have the data. A missing source is then not created, or the service would start without
     /// it.
     pub fn is_expected_on(&self, node: &NodeId) -> bool {
@@ -79,7 +87,7 @@ impl ClusterState {
         self.node_with(service, slot, source, |task| task.status.started.is_some() || !task.status.state.is_terminal())
     }
 
-    /// The node on which a single-replica service last used the source, ignoring tasks that have not started yet.
+    /// The node on which a service last used a source that it owns, ignoring tasks that have not started yet.
     pub fn last_user_of<'a>(&'a self, service: &'a Service, source: &Path) -> Option<&'a NodeId> {
         self.node_with(service, None, source, |task| task.status.started.is_some())
     }
@@ -99,7 +107,8 @@ impl ClusterState {
             None => self.slots_of(&service.id).find_map(of_slot),
         };
         // Fall back to the record, because the tasks of a service scaled to zero are removed.
-        by_tasks.or_else(|| service.directories.get(source).filter(|_| service.spec.is_single())?.holder.as_ref())
+        let is_owned = || service.spec.owned_sources().any(|owned| owned == source);
+        by_tasks.or_else(|| service.directories.get(source).filter(|_| is_owned())?.holder.as_ref())
     }
 
     /// Describes the data that a replica leaves behind when it moves. Used in events, so the wording must not change.
@@ -167,6 +176,19 @@ mod tests {
         let before = updated(&Directory::default(), Some("a"), &[("a", Files), ("b", Empty)]);
         let after = updated(&before, Some("a"), &[("a", Nothing), ("b", Empty)]);
         assert_eq!((nodes(&after).as_str(), after.presence), ("a", Files));
+    }
+
+    #[test]
+    fn a_reader_expects_files_where_they_were_last_seen() {
+        let read = |before: &Directory, answers: &[(&str, Presence)]| {
+            before.updated_for_reader(&answers.iter().map(|(name, it)| (name.parse().unwrap(), *it)).collect())
+        };
+        let first = read(&Directory::default(), &[("a", Files), ("b", Empty)]);
+        assert_eq!(nodes(&first), "a");
+        assert_eq!(read(&first, &[("b", Empty)]), first);
+        assert_eq!(read(&first, &[("a", Nothing), ("b", Empty)]), first);
+        assert_eq!(nodes(&read(&first, &[("b", Created)])), "ab");
+        assert_eq!(nodes(&read(&first, &[("a", Nothing), ("b", Files)])), "b");
     }
 
     #[test]

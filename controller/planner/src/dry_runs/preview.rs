@@ -103,10 +103,13 @@ struct Comparison<'a> {
     now: Timestamp,
 }
 
-/// Earlier releases accepted `expose` without storing it, so an unchanged file adds it. It affects no container.
-fn only_adds_expose(before: &Service, asked: &Service) -> bool {
-    let filled = ServiceSpec { expose: asked.spec.expose.clone(), ..before.spec.clone() };
-    before.spec.expose.is_empty() && !asked.spec.expose.is_empty() && !before.stopped && filled == asked.spec
+/// Whether only fields differ that an unchanged file adds to an earlier release's spec, and that affect no container.
+fn only_adds_records(before: &Service, asked: &Service) -> bool {
+    let mut filled = ServiceSpec { project_sources: asked.spec.project_sources.clone(), ..before.spec.clone() };
+    if filled.expose.is_empty() {
+        filled.expose.clone_from(&asked.spec.expose);
+    }
+    before.spec != asked.spec && !before.stopped && filled == asked.spec
 }
 
 impl Comparison<'_> {
@@ -119,7 +122,7 @@ impl Comparison<'_> {
             (_, None) => ServiceAction::Remove,
             (Some(_), Some(_)) if !in_file => ServiceAction::NotInFile,
             (Some(before), Some(asked)) if before.version == asked.version => ServiceAction::Unchanged,
-            (Some(before), Some(asked)) if only_adds_expose(before, asked) => ServiceAction::Unchanged,
+            (Some(before), Some(asked)) if only_adds_records(before, asked) => ServiceAction::Unchanged,
             (Some(_), Some(_)) => ServiceAction::Update,
         };
         let mut fields = match action {
@@ -141,6 +144,7 @@ impl Comparison<'_> {
         let known = before.filter(is_scaled).map(|old| data::warnings(self.before, old, None)).unwrap_or_default();
         warnings.retain(|warning| !known.contains(warning));
         warnings.extend(asked.into_iter().flat_map(|new| data::shared_by_replicas(before.map(Arc::as_ref), new)));
+        warnings.extend(asked.and_then(|service| data::kept_together(self.after, service, &volumes, &directories)));
         warnings.extend(asked.and_then(|service| data::crowding(service, &volumes)));
         warnings.extend(
             settled.filter(|_| self.stack.is_some()).and_then(|service| data::crowded_members(self.after, service)),
@@ -148,6 +152,7 @@ impl Comparison<'_> {
         warnings.extend(asked.into_iter().flat_map(|service| data::left_behind(self.asked, service, &slots)));
         if let Some((old, new)) = before.zip(asked) {
             warnings.extend(data::changed_volumes(self.asked, [old, new], &slots));
+            warnings.extend(data::changed_sources(old, new));
         }
         if before.zip(asked).is_some_and(|(old, new)| {
             placement::allows_no_node(self.asked, new) && !placement::allows_no_node(self.before, old)

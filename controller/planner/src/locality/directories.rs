@@ -3,7 +3,7 @@
 //! A replica that is pinned to a source ([`ServiceSpec::pinned_sources`]) is only placed on nodes that have its data.
 //! Until the nodes have reported which do, that is the node on which it last ran. Other services of its stack that
 //! mount the source, or a path inside it, are placed there too, unless their constraints forbid it: the same path may
-//! mean separate data on each node.
+//! mean separate data on each node. A replica that only reads project files may use any node that has them.
 //!
 //! [`ServiceSpec::pinned_sources`]: roster_model::spec::ServiceSpec::pinned_sources
 
@@ -24,15 +24,22 @@ pub(crate) fn nodes<'a>(
     slot: &Slot,
     source: &Path,
 ) -> BTreeSet<&'a NodeId> {
-    let is_pinned = service.spec.pinned_sources().any(|pinned| pinned == source);
+    let only_reads = service.spec.only_reads_project_source(source);
+    let is_pinned = !only_reads && service.spec.pinned_sources().any(|pinned| pinned == source);
     if let Some(holder) = state.holder_of(service, Some(slot), source).filter(|_| is_pinned) {
         return record(service, source, holder).map_or_else(|| [holder].into(), |record| record.nodes.iter().collect());
     }
     let candidates = owners(state, service, source).flat_map(|(owner, root)| of_owner(state, owner, root));
-    candidates
-        .map(|nodes| placement::allowed(state, service, nodes))
-        .find(|nodes| !nodes.is_empty())
-        .unwrap_or_default()
+    let allowed = candidates.map(|nodes| placement::allowed(state, service, nodes)).find(|nodes| !nodes.is_empty());
+    allowed.unwrap_or_else(|| with_project_files(state, service, source))
+}
+
+/// The nodes that have the files of a project source, even if constraints exclude them all: the replica then waits.
+fn with_project_files<'a>(state: &ClusterState, service: &'a Service, source: &Path) -> BTreeSet<&'a NodeId> {
+    let has_files = |record: &&Directory| record.presence >= Presence::Files;
+    let record = service.directories.get(source).filter(has_files);
+    let record = record.filter(|_| service.spec.project_sources.contains_key(source));
+    record.into_iter().flat_map(|record| &record.nodes).filter(|node| state.nodes.contains_key(*node)).collect()
 }
 
 /// The record of which nodes have the holder's data. `None` if the user pinned the replica to its node regardless of
@@ -59,24 +66,23 @@ fn of_owner<'a>(state: &'a ClusterState, owner: &'a Service, root: &'a Path) -> 
     vec![found(&[Presence::Files, Presence::Created]), first.into_iter().collect(), found(&[Presence::Empty])]
 }
 
-/// The services that are pinned to the source or to a directory above it, each with that directory.
+/// The services that own the source or a directory above it, each with that directory.
 fn owners<'a>(
     state: &'a ClusterState,
     service: &'a Service,
     source: &Path,
 ) -> impl Iterator<Item = (&'a Service, &'a Path)> {
     let shares = shared_sources(service).any(|shared| shared == source);
-    // Only single-replica services are owners: with several replicas, each has its own directory.
-    let owners = of_stack(state, service).filter(move |owner| shares && owner.spec.is_single());
-    let roots = owners.flat_map(|owner| owner.spec.pinned_sources().map(move |root| (&**owner, root)));
+    let owners = of_stack(state, service).filter(move |_| shares);
+    let roots = owners.flat_map(|owner| owner.spec.owned_sources().map(move |root| (&**owner, root)));
     roots.filter(move |(_, root)| source.starts_with(root))
 }
 
 /// The directories of the service's stack whose users must be on one node.
 pub(crate) fn roots<'a>(state: &'a ClusterState, service: &'a Service) -> BTreeSet<&'a Path> {
     let is_local = |owner: &Service, root: &Path| !owner.directories.get(root).is_some_and(Directory::is_shared);
-    let owners = of_stack(state, service).filter(|owner| owner.spec.is_single());
-    let roots = owners.flat_map(|owner| owner.spec.pinned_sources().filter(move |root| is_local(owner, root)));
+    let roots =
+        of_stack(state, service).flat_map(|owner| owner.spec.owned_sources().filter(move |root| is_local(owner, root)));
     if state.tracks_data() { roots.collect() } else { BTreeSet::new() }
 }
 

@@ -1,5 +1,5 @@
-//! Recognizes a database that replicates itself and has a service for each member: services of one stack with the same
-//! image and separate data.
+//! Recognizes a database that replicates itself and has a service for each member: three or more services of one stack with
+//! the same image and separate data. Two have no majority to protect, and are usually unrelated.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -22,7 +22,9 @@ pub(crate) fn peers<'a>(state: &'a ClusterState, service: &'a Service) -> Vec<&'
         !theirs.is_subset(&own) && !own.is_subset(&theirs)
     };
     let others = state.stack_services(&service.id).map(Arc::as_ref);
-    others.filter(|other| repository(other) == repository(service)).filter(has_separate_data).collect()
+    let peers: Vec<_> =
+        others.filter(|other| repository(other) == repository(service)).filter(has_separate_data).collect();
+    if peers.len() < 2 { Vec::new() } else { peers }
 }
 
 /// The node of each of the member's replicas: the one with its data, or else the one that it is assigned to.
@@ -55,5 +57,6 @@ fn written_data<'a>(state: &'a ClusterState, service: &'a Service) -> BTreeSet<D
     let anonymous = service.anonymous_volumes.keys().take_while(|_| spec.is_single()).filter(|name| {
         state.anonymous_volume(name).is_some_and(|volume| volume.node.is_some_and(|node| volume.has_data_on(node)))
     });
-    named.chain(anonymous).map(Data::Volume).chain(spec.pinned_sources().map(Data::Directory)).collect()
+    let sources = spec.pinned_sources().filter(|source| !spec.only_reads_project_source(source));
+    named.chain(anonymous).map(Data::Volume).chain(sources.map(Data::Directory)).collect()
 }

@@ -121,3 +121,10 @@ pub(crate) fn on_unschedulable_nodes(state: &ClusterState) -> ServiceSlots {
 pub(crate) fn is_schedulable(node: &Node) -> bool {
     node.state == NodeState::Ready && node.current_availability() == Availability::Active
 }
+
+/// The nodes that meet the constraints.
+pub fn eligible_nodes<'a>(state: &'a ClusterState, placement: &Placement) -> Vec<&'a NodeId> {
+    let is_eligible =
+        |node: &Node| unmet(placement, node, state.has_controller(node), state.controllers.is_empty()).is_none();
+    state.nodes.iter().filter(|(_, node)| is_eligible(node)).map(|(id, _)| id).collect()
+}

@@ -127,6 +127,7 @@ fn once(of: &ServiceSpec, request: wire::RunRequest) -> Result<ServiceSpec, Stat
         task.image = sources.image;
         for sent in sources.mounts.into_iter().filter(|mount| matches!(mount, Mount::Sent { .. })) {
             task.mounts.retain(|mount| mount.target() != sent.target());
+            task.volume_files.remove(sent.target());
             task.mounts.push(sent);
         }
     }
@@ -170,6 +171,7 @@ fn once(of: &ServiceSpec, request: wire::RunRequest) -> Result<ServiceSpec, Stat
         job: false,
         pins: of.pins.clone(),
         volume_pins: of.volume_pins.clone(),
+        project_sources: of.project_sources.clone(),
     })
 }
 

@@ -17,7 +17,8 @@ use crate::{
     cli::SpecFile,
     commands::{
         self, downloads, plain,
-        sent_files::{SentFiles, exclude_data},
+        project_files::{Consent, ProjectFiles},
+        sent_files::SentFiles,
         service_builds::{Choices, build_services},
     },
     error::Error,
@@ -32,6 +33,8 @@ pub(in crate::commands) struct Sources {
     selected: BTreeSet<ServiceName>,
     /// The controller needs them to check the references between services.
     unselected: BTreeMap<ServiceName, ServiceSpec>,
+    /// `--send-files`
+    send_files: bool,
 }
 
 impl Sources {
@@ -80,7 +83,7 @@ impl Sources {
             })
         };
         let selected = services.iter().map(find).collect::<Result<_, _>>()?;
-        Ok(Self { loaded, selected, unselected: BTreeMap::new() })
+        Ok(Self { loaded, selected, unselected: BTreeMap::new(), send_files: options.send_files })
     }
 
     /// Pins the selected services to their images and files. For a plan, nothing is stored under a name.
@@ -91,8 +94,7 @@ impl Sources {
         client: &mut Client,
         options: &ConnectOptions,
     ) -> Result<(), Error> {
-        // This needs all services, because any of them may write to a directory.
-        exclude_data(&mut self.loaded, client, options).await?;
+        let mut project = ProjectFiles::decide(&mut self.loaded, self.send_files, client, options).await?;
         if !self.selected.is_empty() {
             self.add_dependencies(&plain::listed(client, false).await?);
             self.drop_unselected();
@@ -100,7 +102,15 @@ impl Sources {
         let loaded = &mut self.loaded;
         let mut sent = SentFiles::for_update(loaded, client).await?;
         sent.pack(loaded)?;
+        let consent = match purpose {
+            _ if self.send_files => Consent::Given,
+            Purpose::Plan => Consent::NotNeeded,
+            Purpose::Apply => Consent::Ask,
+        };
+        project.pack(loaded, &mut sent, consent)?;
+        project.check_conflicts(&sent, options).await?;
         sent.report(loaded, quiet);
+        project.report(loaded, quiet);
         let choices = Choices { unnamed: purpose == Purpose::Plan, ..Choices::default() };
         build_services(&mut loaded.stack, &loaded.builds, &choices, quiet, options).await?;
         let shown = if quiet {
@@ -133,7 +143,7 @@ impl Sources {
 
     /// Keeps the builds that those of the selected services use.
     pub(in crate::commands) fn drop_unselected(&mut self) {
-        let Self { loaded, selected, unselected } = self;
+        let Self { loaded, selected, unselected, .. } = self;
         if selected.is_empty() {
             return;
         }

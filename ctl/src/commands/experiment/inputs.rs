@@ -5,20 +5,28 @@ use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 use prost::Message;
 use roster_client::{
     Client, ConnectOptions,
+    apply::{Wanted, request_plan},
     images::{self, Purpose},
+    warnings,
 };
+use roster_compose::Loaded;
 use roster_experiment::Input;
 use roster_model::{
-    spec::{FileSource, StackSpec},
+    spec::{FileSource, ServiceSpec, StackSpec},
     to_compose,
 };
 use roster_proto::wire;
 use tonic::Code;
 
-use super::cells::{Cells, Combination};
+use super::{
+    cells::{Cells, Combination},
+    isolation::LABEL,
+};
 use crate::{
     commands::{
         image_archive::hex,
+        project_files::{Consent, ProjectFiles},
+        sent_files::SentFiles,
         service_builds::{Choices, build_services},
     },
     error::Error,
@@ -36,6 +44,7 @@ pub(super) async fn resolve(
     let mut resolved: BTreeMap<String, (String, Option<String>)> = BTreeMap::new();
     let mut inputs = Vec::new();
     for Combination { cell, loaded, .. } in &mut cells.all {
+        provide_project_files(loaded, &mut cells.sent, inputs.is_empty(), client, options).await?;
         build_services(&mut loaded.stack, &loaded.builds, &Choices::default(), true, options).await?;
         let written: Vec<String> = loaded.stack.services.values().map(|it| it.task.image.clone()).collect();
         if !written.iter().all(|image| resolved.contains_key(image)) {
@@ -54,11 +63,51 @@ pub(super) async fn resolve(
             images.extend(digest.clone().map(|digest| (name.to_owned(), digest)));
         }
         // Unlike the Compose text, this includes the contents of secrets and configs.
-        let mut content = wire::StackSpec::from(loaded.stack.clone()).encode_to_vec();
+        let mut stack = wire::StackSpec::from(loaded.stack.clone());
+        // Earlier releases did not have these, and their experiments can be resumed.
+        stack.services.values_mut().for_each(|service| service.project_sources.clear());
+        let mut content = stack.encode_to_vec();
         content.extend(images.values().flat_map(|digest| digest.bytes()));
         inputs.push(Input { cell: cell.clone(), stack: compose_text(&loaded.stack), images, digest: hex(&content) });
     }
     Ok(inputs)
+}
+
+/// Prints the plan's warnings for the cell with the most replicas, such as that a mount keeps them on one node.
+pub(super) async fn warn_of_placement(cells: &Cells, client: &mut Client) -> Result<(), Error> {
+    let is_affected = |spec: &ServiceSpec| !spec.project_sources.is_empty() || !spec.task.volume_files.is_empty();
+    let replicas = |stack: &&StackSpec| {
+        stack.services.values().filter(|spec| is_affected(spec)).filter_map(ServiceSpec::max_replicas).max()
+    };
+    let largest = cells.all.iter().map(|combination| &combination.loaded.stack).max_by_key(replicas);
+    if let Some(stack) = largest.filter(|stack| replicas(stack) > Some(1)) {
+        let plan = request_plan(client, &Wanted::File(stack.clone().into()), false).await?;
+        plan.services.iter().flat_map(warnings::planned).for_each(|warning| notice::print_warning(&warning));
+    }
+    Ok(())
+}
+
+/// Each run gets a fresh copy of a writable source, which is deleted with the stack.
+async fn provide_project_files(
+    loaded: &mut Loaded,
+    sent: &mut SentFiles,
+    is_reported: bool,
+    client: &Client,
+    options: &ConnectOptions,
+) -> Result<(), Error> {
+    // Those that `x-send` selects are packed already.
+    let packed = std::mem::take(&mut loaded.sent);
+    loaded.project_mounts.retain(|project| !packed.contains(&project.mount));
+    let mut project = ProjectFiles::decide(loaded, false, client, options).await?;
+    sent.pack(loaded)?;
+    project.pack(loaded, sent, Consent::Given)?;
+    if is_reported {
+        project.report(loaded, false);
+    }
+    for volume in loaded.stack.volumes.values_mut().filter(|volume| !volume.external) {
+        volume.labels.insert(LABEL.to_owned(), String::new());
+    }
+    Ok(())
 }
 
 /// The warning for resuming an experiment that has inputs whose content [`resolve`] cannot see.

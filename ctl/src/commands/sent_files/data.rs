@@ -17,11 +17,7 @@ use roster_model::{
 };
 use roster_proto::wire;
 
-use crate::{
-    commands::{distribution::warn_of, plain},
-    error::Error,
-    render::table::clean,
-};
+use crate::{commands::plain, error::Error, render::table::clean};
 
 /// What the cluster knows about the sources.
 #[derive(Debug, Default)]
@@ -34,15 +30,15 @@ struct Deployed {
     mounted_writable: Vec<PathBuf>,
 }
 
-/// Removes the mounts of data from `loaded.sent`, with a warning for each.
+/// Removes the mounts of data from `loaded.sent`, and returns each with a warning.
 pub(in crate::commands) async fn exclude_data(
     loaded: &mut Loaded,
     client: &Client,
     options: &ConnectOptions,
-) -> Result<(), Error> {
+) -> Result<Vec<(SentMount, String)>, Error> {
     let implicit = || loaded.sent.iter().filter(|mount| !mount.is_explicit);
     if implicit().next().is_none() {
-        return Ok(());
+        return Ok(Vec::new());
     }
     let find_created = implicit().filter(|it| !it.read_only).map(|it| it.source.display().to_string()).collect();
     let request = wire::MissingPathsRequest { paths: BTreeMap::new(), find_created };
@@ -56,13 +52,11 @@ pub(in crate::commands) async fn exclude_data(
         [found.created, found.mounted_writable].map(|paths| paths.into_iter().map(PathBuf::from).collect());
     let services = plain::listed(client, true).await?.into_iter();
     let services = services.map(|view| (view.id.clone(), (view.title(), view.spec.task))).collect_map();
-    warn_of(&Deployed { services, created, mounted_writable }.exclude(loaded));
-    Ok(())
+    Ok(Deployed { services, created, mounted_writable }.exclude(loaded))
 }
 
 impl Deployed {
-    /// Returns the warnings.
-    fn exclude(&self, loaded: &mut Loaded) -> Vec<String> {
+    fn exclude(&self, loaded: &mut Loaded) -> Vec<(SentMount, String)> {
         let mut warnings = Vec::new();
         // Writers go first, because what they keep decides for the mounts that read it.
         for why in [Self::why_data, Self::why_shared] {
@@ -70,13 +64,13 @@ impl Deployed {
             let mut reasons = loaded.sent.iter().map(reason).collect::<Vec<_>>().into_iter();
             loaded.sent.retain(|mount| {
                 let Some(reason) = reasons.next().flatten() else { return true };
-                warnings.push(clean(&format!(
+                warnings.push((mount.clone(), clean(&format!(
                     "{}/{}: {} is not sent and stays a bind mount: {reason}; if it holds no data, make all its mounts \
                      read-only or write `x-send: true` on this one; `x-send: false` there turns off this warning",
                     loaded.stack.name,
                     mount.service,
                     mount.source.display()
-                )));
+                ))));
                 false
             });
         }

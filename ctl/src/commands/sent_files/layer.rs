@@ -5,17 +5,18 @@
 //! is followed. Devices, sockets and named pipes are skipped.
 
 use std::{
+    collections::BTreeSet,
     fs::{self, Metadata},
-    io,
+    io::{self, Read},
     os::unix::{ffi::OsStrExt, fs::MetadataExt},
     path::{Path, PathBuf},
 };
 
 use roster_compose::is_never_sent;
-use roster_model::spec::sent_files::ENTRY;
+use roster_model::spec::sent_files::{DIRECTORY_FINGERPRINT, ENTRY, symlink_fingerprint};
 use tar::{Builder, EntryType, Header};
 
-use crate::error::Error;
+use crate::{commands::image_archive::hex, error::Error};
 
 /// The limit for one source, because rctl holds it in memory and each container gets a copy.
 const MAX_MIB: u64 = 100;
@@ -38,9 +39,49 @@ pub(super) fn owner(path: &Path) -> Result<Owner, Error> {
 
 /// Returns the layer, and the total size of its files. `checkout_owner` is for read-only mounts: see [`permissions`].
 pub(super) fn pack(source: &Path, checkout_owner: Option<Owner>) -> Result<(Vec<u8>, u64), Error> {
-    let files = list(source)?;
+    pack_files(source, &list(source, &BTreeSet::new())?, checkout_owner)
+}
+
+/// Like [`pack`], without the `ignored` paths. A source that does not exist becomes an empty directory.
+pub(super) fn pack_except(source: &Path, ignored: &BTreeSet<PathBuf>) -> Result<(Vec<u8>, u64), Error> {
+    if source.try_exists().map_err(unreadable(source))? {
+        return pack_files(source, &list(source, ignored)?, None);
+    }
+    let (mut layer, mut header) = (Builder::new(Vec::new()), Header::new_gnu());
+    header.set_entry_type(EntryType::Directory);
+    header.set_mode(0o755);
+    header.set_size(0);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_mtime(0);
+    layer.append_data(&mut header, ENTRY, io::empty()).map_err(unreadable(source))?;
+    Ok((layer.into_inner().map_err(unreadable(source))?, 0))
+}
+
+/// Whether the source is within the limits, and its directories are readable.
+pub(in crate::commands) fn is_sendable(source: &Path) -> bool {
+    list(source, &BTreeSet::new()).is_ok()
+}
+
+/// The fingerprint of each file in a layer, by its path below the source.
+pub(super) fn fingerprints(layer: &[u8]) -> io::Result<Vec<(PathBuf, String)>> {
+    let mut fingerprints = Vec::new();
+    for entry in tar::Archive::new(layer).entries()? {
+        let (mut entry, mut content) = (entry?, Vec::new());
+        entry.read_to_end(&mut content)?;
+        let fingerprint = match entry.header().entry_type() {
+            EntryType::Directory => DIRECTORY_FINGERPRINT.to_owned(),
+            EntryType::Symlink => symlink_fingerprint(&entry.link_name()?.unwrap_or_default()),
+            _ => hex(&content),
+        };
+        fingerprints.push((entry.path()?.iter().skip(1).collect(), fingerprint));
+    }
+    Ok(fingerprints)
+}
+
+fn pack_files(source: &Path, files: &[File], checkout_owner: Option<Owner>) -> Result<(Vec<u8>, u64), Error> {
     let mut layer = Builder::new(Vec::new());
-    for file in &files {
+    for file in files {
         append(&mut layer, file, checkout_owner).map_err(unreadable(&file.path))?;
     }
     Ok((layer.into_inner().map_err(unreadable(source))?, files.iter().map(File::size).sum()))
@@ -57,7 +98,7 @@ fn unreadable(path: &Path) -> impl Fn(io::Error) -> Error {
 }
 
 /// Lists the files sorted by name, each directory before its contents.
-fn list(source: &Path) -> Result<Vec<File>, Error> {
+fn list(source: &Path, ignored: &BTreeSet<PathBuf>) -> Result<Vec<File>, Error> {
     let metadata = fs::metadata(source).map_err(unreadable(source))?;
     let mut pending = vec![File { path: source.to_owned(), name: ENTRY.into(), metadata }];
     let (mut files, mut total) = (Vec::new(), 0_u64);
@@ -70,8 +111,8 @@ fn list(source: &Path) -> Result<Vec<File>, Error> {
                 source.display()
             )));
         }
-        if file.metadata.is_dir() {
-            pending.extend(children(&file)?);
+        if file.metadata.is_dir() && !ignored.contains(&file.path) {
+            pending.extend(children(&file)?.into_iter().filter(|child| !ignored.contains(&child.path)));
         }
         files.push(file);
     }

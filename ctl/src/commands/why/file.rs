@@ -8,11 +8,7 @@ use roster_views::why::{FileWhy, PlannedPlacement};
 use super::chosen;
 use crate::{
     cli::Why,
-    commands::{
-        now,
-        sent_files::{SentFiles, exclude_data},
-        warn, write_out,
-    },
+    commands::{now, project_files::ProjectFiles, sent_files::SentFiles, warn, write_out},
     error::{Error, Outcome},
     render::why::file,
 };
@@ -25,7 +21,7 @@ where
     let mut loaded = roster_compose::load(&args.files, &args.reading.options())?;
     warn(&loaded.warnings);
     let mut client = connect().await?;
-    exclude_data(&mut loaded, &client, options).await?;
+    ProjectFiles::decide(&mut loaded, false, &client, options).await?;
     // Unlike bind mounts, sent files do not pin a replica to a node.
     SentFiles::for_update(&loaded, &client).await?.pack(&mut loaded)?;
     // Where a replica can run does not depend on its image, so none is built.

@@ -82,12 +82,8 @@ fn the_key_on_a_mount_selects_any_path() {
 #[test]
 fn an_unsendable_source_is_a_warning_unless_the_mount_has_the_key() {
     let project = Project::new();
-    let reasons = [
-        ("./missing", "it does not exist"),
-        ("./data", "it is empty"),
-        ("./acme.json", "it is empty"),
-        ("./.env", "`.git` and `.env` are never sent"),
-    ];
+    let reasons =
+        [("./missing", "it does not exist"), ("./data", "it is empty"), ("./.env", "`.git` and `.env` are never sent")];
     for (source, reason) in reasons {
         let loaded = project.load(&web(&format!("'{source}:/sent'")), true).unwrap();
         assert!(loaded.sent.is_empty());
@@ -109,7 +105,28 @@ fn a_source_that_several_services_write_is_not_sent() {
     assert_eq!(project.load(&with_api("./site:/www:ro"), true).unwrap().sent.len(), 2);
     let loaded = project.load(&with_api("./site:/www"), true).unwrap();
     assert!(loaded.sent.is_empty());
-    assert!(loaded.warnings[0].message.ends_with("several services write to it (api, web)"), "{:?}", loaded.warnings);
+    assert_eq!((loaded.project_mounts.len(), loaded.warnings.len()), (2, 0));
+    let text = format!("{}  api: {{image: api, volumes: ['./site:/www']}}\n", web(&explicit("./site")));
+    let problems = project.load(&text, false).unwrap_err();
+    assert!(problems.found[0].message.ends_with("several services write to it (api, web)"), "{problems}");
+}
+
+#[test]
+fn an_empty_file_is_left_to_rctl_unless_the_mount_has_the_key() {
+    let project = Project::new();
+    let loaded = project.load(&web("'./acme.json:/sent'"), true).unwrap();
+    assert_eq!((loaded.sent.len(), loaded.project_mounts.len(), loaded.warnings.len()), (0, 1, 0));
+    let problems = project.load(&web(&explicit("./acme.json")), false).unwrap_err();
+    assert!(problems.found[0].message.ends_with("cannot be sent: it is empty"), "{problems}");
+}
+
+#[test]
+fn project_mounts_are_inside_the_directory_and_have_no_final_key() {
+    let text = web("'.:/all', './site:/www:ro', './missing:/missing', '../outside:/a', './link:/b', './app.sock:/c', \
+         {type: bind, source: site, target: /d, x-send: false}, {type: bind, source: data, target: /e, x-pin: false}");
+    let loaded = Project::new().load(&text, false).unwrap();
+    let relative: Vec<_> = loaded.project_mounts.iter().map(|mount| mount.relative.to_str().unwrap()).collect();
+    assert_eq!(relative, ["", "missing", "site"]);
 }
 
 #[test]

@@ -2,10 +2,15 @@
 //!
 //! A spec names the image by its ID, which no registry can resolve, and has no local path, so that applying the same
 //! files from another directory changes nothing.
+//!
+//! A writable source gets one copy instead, in a volume. The same images then keep that up to date: see [`VolumeFiles`].
 
-use std::path::Path;
+use std::{ffi::OsStr, path::Path};
+
+use serde::{Deserialize, Serialize};
 
 use super::{Mount, TaskSpec};
+use crate::id::ServiceName;
 
 /// The Compose key.
 pub const KEY: &str = "x-send";
@@ -13,6 +18,28 @@ pub const KEY: &str = "x-send";
 pub const ENTRY: &str = "content";
 /// The start of the images' names. They need a name, because only named images are replicated.
 pub const NAME_PREFIX: &str = "roster-files:";
+
+/// The [fingerprint](symlink_fingerprint) of every directory.
+pub const DIRECTORY_FINGERPRINT: &str = "directory";
+
+/// The project's files for one mount of a volume's subpath. The agent merges them into it before the container starts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeFiles {
+    pub image: String,
+    /// The service in the Compose file. Each merges an image only once, so that its restart or one-off command does not
+    /// undo another service's newer files.
+    pub service: ServiceName,
+}
+
+/// rctl and agents compare files by fingerprints. That of a regular file is its content's SHA-256, in hexadecimal.
+pub fn symlink_fingerprint(target: &Path) -> String {
+    format!("symlink {}", target.as_os_str().as_encoded_bytes().escape_ascii())
+}
+
+/// Whether a file of this name only keeps an otherwise empty directory in a repository.
+pub fn is_placeholder(name: &OsStr) -> bool {
+    [".gitignore", ".gitkeep", ".keep"].iter().any(|placeholder| name == *placeholder)
+}
 
 /// The first 12 digits of an image ID, which are also the image's tag.
 pub fn short_id(image: &str) -> &str {
@@ -29,12 +56,13 @@ pub fn check_id(image: &str) -> Result<(), &'static str> {
 }
 
 impl TaskSpec {
-    /// The mount point and the image of each mount of sent files.
+    /// The mount point and the image of each mount of sent files, and then of the volumes' files.
     pub fn sent_files(&self) -> impl Iterator<Item = (&Path, &str)> {
-        self.mounts.iter().filter_map(|mount| match mount {
+        let mounted = self.mounts.iter().filter_map(|mount| match mount {
             Mount::Sent { image, target, .. } => Some((target.as_path(), image.as_str())),
             Mount::Bind { .. } | Mount::Volume { .. } | Mount::Tmpfs { .. } => None,
-        })
+        });
+        mounted.chain(self.volume_files.iter().map(|(target, files)| (target.as_path(), files.image.as_str())))
     }
 
     /// Every image that a node needs to run the task: the container's, then those of its sent files.

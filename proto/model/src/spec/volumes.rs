@@ -145,6 +145,18 @@ impl TaskSpec {
         })
     }
 
+    pub fn writes_to(&self, source: &Path) -> bool {
+        self.writable_sources().any(|writable| writable == source)
+    }
+
+    /// The named volumes that hold copies of the project's files.
+    pub fn project_volumes(&self) -> impl Iterator<Item = &VolumeName> {
+        self.mounts.iter().filter_map(|mount| match mount {
+            Mount::Volume { name, target, .. } if self.volume_files.contains_key(target) => name.as_ref(),
+            Mount::Bind { .. } | Mount::Volume { .. } | Mount::Tmpfs { .. } | Mount::Sent { .. } => None,
+        })
+    }
+
     /// The named volumes that it can write to.
     pub fn writable_volumes(&self) -> impl Iterator<Item = &VolumeName> {
         self.mounts.iter().filter_map(|mount| match mount {
@@ -184,9 +196,24 @@ impl ServiceSpec {
 
     /// The bind mount sources that pin a replica to the node that has their data.
     pub fn pinned_sources(&self) -> impl Iterator<Item = &Path> {
-        let by_default = |source: &Path| self.is_single() && self.task.writable_sources().any(|it| it == source);
+        let by_default = |source: &Path| {
+            self.project_sources.contains_key(source) || self.is_single() && self.task.writes_to(source)
+        };
         let is_pinned = move |source: &&Path| self.pins.get(*source).copied().unwrap_or_else(|| by_default(source));
         self.task.sources().filter(|_| self.mode != Mode::Global).filter(is_pinned)
+    }
+
+    /// Whether the source has project files that the service only reads, so that any node with them will do.
+    pub fn only_reads_project_source(&self, source: &Path) -> bool {
+        self.project_sources.contains_key(source) && !self.task.writes_to(source)
+    }
+
+    /// The pinned sources that are one directory for all replicas, and for the other services of the stack.
+    pub fn owned_sources(&self) -> impl Iterator<Item = &Path> {
+        self.pinned_sources().filter(|source| match self.project_sources.contains_key(*source) {
+            true => self.task.writes_to(source),
+            false => self.is_single(),
+        })
     }
 
     /// Why the service cannot have a volume for each replica, and what to do instead.

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     spec::{
         BlockIo, Controls, Device, IpcMode, KernelSettings, Limits, MemorySwap, PidMode, Reservations, Resources,
-        Rights, Seccomp, TaskSpec, Ulimit,
+        Rights, Seccomp, TaskSpec, Ulimit, sent_files,
     },
     units::Cpus,
 };
@@ -41,6 +41,7 @@ pub(super) fn put(out: &mut Mapping, task: &TaskSpec, pins: mounts::Pins<'_>) {
         readiness,
         post_start,
         pre_stop,
+        volume_files,
         resources,
         singleton,
         outlasts_lease,
@@ -79,6 +80,9 @@ pub(super) fn put(out: &mut Mapping, task: &TaskSpec, pins: mounts::Pins<'_>) {
     network::put_ports(out, ports);
     network::put_names(out, names);
     mounts::put_mounts(out, mounts, pins);
+    for (target, files) in volume_files {
+        out.put_field(format!("project files in {}", target.display()), sent_files::short_id(&files.image));
+    }
     mounts::put_files(out, files);
     healthcheck.iter().for_each(|check| health::put_check(out, "healthcheck", check));
     readiness.iter().for_each(|check| health::put_check(out, "x-readiness", check));

@@ -31,6 +31,8 @@ pub(super) fn map(spec: &ServiceSpec) -> Mapping {
         job,
         pins,
         volume_pins,
+        // rctl derives it from where the file is; it has no Compose key.
+        project_sources: _,
         expose,
         log_limits,
     } = spec;

@@ -152,6 +152,11 @@ pub(super) fn full_spec() -> ServiceSpec {
                 environment: [("A".into(), "1".into())].into(),
             }],
             pre_stop: vec![Hook { command: vec!["flush".into()], ..Hook::default() }],
+            volume_files: [(
+                "/app".into(),
+                sent_files::VolumeFiles { image: "sha256:5".into(), service: "web".parse().unwrap() },
+            )]
+            .into(),
             resources: Resources {
                 limits: Limits { nano_cpus: Some(5), memory: Some(6), pids: Some(7), disk: Some(8) },
                 reservations: Reservations { nano_cpus: Some(1), memory: Some(2) },
@@ -197,6 +202,7 @@ pub(super) fn full_spec() -> ServiceSpec {
         canary: 2,
         job: true,
         volume_pins: [("/cache".into(), false)].into(),
+        project_sources: [("/srv/shop".into(), "digest".into())].into(),
         pins: [("/srv".into(), false)].into(),
         autoscale: Some(Autoscale {
             min: 2,

@@ -61,6 +61,7 @@ impl Containers {
         // Temporary volume mounts must stay until the container has its own. Mount before taking a permit, so that an
         // unresponsive file server does not delay other starts.
         let existing = super::api_socket::without(assignment);
+        self.volumes.merge_project_files(assignment, image.sent_layers).await?;
         let mut volumes = self.volumes.ready(&without_absent_sockets(&existing), self.layers_of(&image)).await?;
         let sent = SentFiles::new(&assignment.spec, image.sent_layers, &self.layer_dir(&assignment.task));
         volumes.sources.extend(sent.sources());

@@ -32,7 +32,8 @@ struct SentMount {
 impl SentFiles {
     /// `layers` has one layer for each of the spec's sent files. `directory` is the container's.
     pub(super) fn new(spec: &TaskSpec, layers: &[PathBuf], directory: &Path) -> Self {
-        let mounts = spec.sent_files().zip(layers).enumerate().map(|(index, ((target, _), layer))| SentMount {
+        let mounts = spec.sent_files().zip(layers).filter(|((target, _), _)| !spec.volume_files.contains_key(*target));
+        let mounts = mounts.enumerate().map(|(index, ((target, _), layer))| SentMount {
             original: layer.join(ENTRY),
             copy: directory.join(format!("sent-{index}")),
             target: target.to_owned(),

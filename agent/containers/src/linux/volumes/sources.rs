@@ -20,7 +20,7 @@ use std::{
 use nix::sys::statfs::statfs;
 use roster_model::{
     assignment::Assignment,
-    spec::{Mount, is_socket_name},
+    spec::{Mount, is_socket_name, sent_files::is_placeholder},
 };
 use roster_runtime::rootfs::mount_points;
 use roster_util::atomic::{self, Durability};
@@ -134,8 +134,26 @@ impl Volumes {
         if NETWORK_FILE_SYSTEMS.contains(&(file_system as u32)) {
             return Some(Source { was_mounted_writable, ..Source::default() });
         }
-        let is_empty = fs::read_dir(source).is_ok_and(|mut entries| entries.next().is_none());
+        let is_empty = self.has_no_content(source);
         Some(Source { is_empty, is_created: self.record_of(source).exists(), was_mounted_writable })
+    }
+
+    /// Whether it is a directory with nothing but placeholders, and the sources that Roster has created inside it.
+    fn has_no_content(&self, directory: &Path) -> bool {
+        let is_ignored = |entry: io::Result<fs::DirEntry>| {
+            entry.is_ok_and(|entry| is_placeholder(&entry.file_name()) || self.is_created_tree(&entry.path()))
+        };
+        fs::read_dir(directory).is_ok_and(|mut entries| entries.all(is_ignored))
+    }
+
+    /// Whether Roster has created the directory, as a source or as the parent of some.
+    fn is_created_tree(&self, path: &Path) -> bool {
+        if self.record_of(path).exists() {
+            return true;
+        }
+        let Some(entries) = fs::read_dir(path).ok().filter(|_| !path.is_symlink()) else { return false };
+        let mut entries = entries.peekable();
+        entries.peek().is_some() && entries.all(|entry| entry.is_ok_and(|entry| self.is_created_tree(&entry.path())))
     }
 
     fn record_of(&self, source: &Path) -> PathBuf {

@@ -67,6 +67,11 @@ fn is_written(home: &Path) -> bool {
     !Fingerprint::compute(&home.join("data"), initial.files).is_ok_and(|now| now == initial)
 }
 
+/// Whether the volume has files, and all are as they came from an image.
+pub(super) fn has_only_initial_files(home: &Path) -> bool {
+    !is_written(home) && Fingerprint::compute(&home.join("data"), 0).is_ok_and(|found| found.files > 0)
+}
+
 /// Scans anonymous volumes repeatedly, each until it was written to.
 #[derive(Debug)]
 pub struct WriteScanner {

@@ -56,6 +56,49 @@ fn has_own_directories(service: &Service, source: &Path) -> bool {
     !service.spec.is_single() && service.spec.pins.get(source) == Some(&true)
 }
 
+/// Warns if a mount of project files keeps several replicas on one node.
+pub(super) fn kept_together(
+    state: &ClusterState,
+    service: &Service,
+    volumes: &[VolumePin],
+    directories: &[DirectoryPin],
+) -> Option<String> {
+    let spec = &service.spec;
+    if spec.is_single() || state.nodes.len() < 2 {
+        return None;
+    }
+    let is_copy = |pin: &&VolumePin| spec.task.project_volumes().any(|name| *name == pin.volume);
+    let copies = volumes.iter().filter(is_copy).map(|pin| (format!("volume {}", pin.volume), &pin.nodes));
+    let sources = directories.iter().filter(|pin| spec.project_sources.contains_key(&pin.source));
+    let sources = sources.map(|pin| (pin.source.display().to_string(), &pin.nodes));
+    let (files, nodes) = copies.chain(sources).find(|(_, nodes)| nodes.len() == 1)?;
+    Some(format!(
+        "the project files in {files} keep all its replicas on {}. To spread them, write `x-send: true` on the mount if \
+         they only read it, or use a volume on a file server",
+        nodes[0]
+    ))
+}
+
+/// Warns of each path whose data is replaced by another directory of the host, or by sent files.
+pub(super) fn changed_sources(old: &Service, new: &Service) -> Vec<String> {
+    let warning = |mount: &Mount| {
+        let earlier = old.spec.task.mounts.iter().find(|earlier| earlier.target() == mount.target())?;
+        let next = match (earlier, mount) {
+            (Mount::Bind { source: before, .. }, Mount::Bind { source, .. }) if before == source => return None,
+            (_, Mount::Bind { source, .. }) => source.display().to_string(),
+            (Mount::Volume { .. }, Mount::Sent { .. }) => "sent files".to_owned(),
+            _ => return None,
+        };
+        let place = match earlier {
+            Mount::Bind { source, .. } if old.spec.task.writes_to(source) => source.display().to_string(),
+            Mount::Volume { name: Some(name), read_only: false, .. } => format!("volume {name}"),
+            _ => return None,
+        };
+        Some(format!("{} gets {next}; its data stays in {place}", mount.target().display()))
+    };
+    new.spec.task.mounts.iter().filter_map(warning).collect()
+}
+
 /// Warns if replicas get their own volumes on one node, where a single failure affects them all.
 pub(super) fn crowding(service: &Service, pins: &[VolumePin]) -> Option<String> {
     let template = service.spec.task.volumes().find(|name| name.is_template())?;
@@ -116,6 +159,7 @@ pub(super) fn shared_by_replicas(old: Option<&Service>, new: &Service) -> Vec<St
             .task
             .writable_volumes()
             .filter(|it| !it.is_template() && service.spec.max_replicas() > Some(1))
+            .filter(|it| service.spec.task.project_volumes().all(|copy| copy != *it))
             .collect_set()
     }
     let warning = |name| {
@@ -241,8 +285,10 @@ pub(super) fn warnings(state: &ClusterState, service: &Service, file: Option<&St
             ));
         }
     }
+    let is_unused =
+        |source: &Path| !spec.only_reads_project_source(source) && state.holder_of(service, None, source).is_none();
     let is_new = volumes().any(|it| it.spec.file_system.is_none() && it.all_nodes().is_empty())
-        || spec.pinned_sources().any(|source| state.holder_of(service, None, source).is_none());
+        || spec.pinned_sources().any(is_unused);
     if let Some(down) = state.nodes.keys().find(|node| is_new && !state.node_is_ready(node)) {
         warnings.push(format!("node {down} is unreachable: any existing data of this service on it will not be used"));
     }

@@ -1,0 +1,152 @@
+use std::fs;
+
+use roster_compose::{Loaded, Options};
+use tempfile::TempDir;
+
+use super::{
+    super::{candidate, cluster::Nodes},
+    *,
+};
+
+/// A checkout, and a cluster of the nodes `a` and `b`.
+struct Case {
+    directory: TempDir,
+    cluster: Cluster,
+    send_files: bool,
+}
+
+impl Case {
+    fn new() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        for name in ["app/main", "app/static/style", "conf", "data/.gitkeep", ".env"] {
+            fs::create_dir_all(directory.path().join(name).parent().unwrap()).unwrap();
+            fs::write(directory.path().join(name), "# text").unwrap();
+        }
+        let both = || BTreeSet::from(["a".to_owned(), "b".to_owned()]);
+        let nodes = Nodes { eligible: (0..3).map(|n| (format!("s{n}"), both())).collect(), ..Nodes::default() };
+        Self { directory, cluster: Cluster { nodes: Some(nodes), ..Cluster::default() }, send_files: false }
+    }
+
+    fn nodes(&mut self) -> &mut Nodes {
+        self.cluster.nodes.as_mut().unwrap()
+    }
+
+    fn on_nodes(mut self, path: &str, nodes: &str) -> Self {
+        let path = self.directory.path().join(path).components().collect();
+        self.nodes().with_files.insert(path, nodes.chars().map(String::from).collect());
+        self
+    }
+
+    fn deployed(mut self, mounts: &[&str]) -> Self {
+        self.cluster.deployed = self.load(mounts).stack.services;
+        self
+    }
+
+    fn with_option(self) -> Self {
+        Self { send_files: true, ..self }
+    }
+
+    /// Each service has one mount, and after a space perhaps more keys.
+    fn load(&self, mounts: &[&str]) -> Loaded {
+        let mut text = "name: p\nservices:\n".to_owned();
+        for (number, mount) in mounts.iter().enumerate() {
+            let (mount, keys) = mount.split_once(' ').unwrap_or((mount, ""));
+            text += &format!("  s{number}: {{image: a, volumes: ['{mount}'], {keys}}}\n");
+        }
+        let options = Options { send_files: self.send_files, ..Options::default() };
+        roster_compose::load_input("file", text, self.directory.path().into(), &options).unwrap()
+    }
+
+    fn decide(&self, mounts: &[&str]) -> String {
+        let loaded = self.load(mounts);
+        let candidates: Vec<_> = loaded.project_mounts.iter().map(|mount| candidate(mount, &loaded.sent)).collect();
+        let word = |treatment| match treatment {
+            Treatment::Bind { source, .. } if !source.starts_with(self.directory.path()) => {
+                source.display().to_string()
+            }
+            Treatment::Bind { lacks_files: true, .. } => "empty".to_owned(),
+            Treatment::Bind { is_tracked, .. } => if is_tracked { "bind" } else { "untracked" }.to_owned(),
+            Treatment::Copy { root } => format!("copy({})", root.display()),
+            Treatment::KeepSent(_) => "KeepSent".to_owned(),
+            other => format!("{other:?}"),
+        };
+        Vec::from_iter(decide(&loaded.stack, &candidates, &self.cluster, self.send_files).into_iter().map(word))
+            .join(" ")
+    }
+}
+
+#[test]
+fn a_read_only_source_is_sent_if_an_eligible_node_lacks_it() {
+    let mounts = ["./conf:/c:ro"];
+    assert_eq!(Case::new().decide(&mounts), "Send");
+    assert_eq!(Case::new().on_nodes("conf", "a").decide(&mounts), "SendUnlessUnfit");
+    assert_eq!(Case::new().on_nodes("conf", "ab").decide(&mounts), "bind");
+    let mut constrained = Case::new().on_nodes("conf", "a");
+    constrained.nodes().eligible.insert("s0".to_owned(), ["a".to_owned()].into());
+    assert_eq!(constrained.decide(&mounts), "bind");
+}
+
+#[test]
+fn placeholders_are_not_content_and_credentials_are_not_sent() {
+    assert_eq!(Case::new().decide(&["./data:/d", "./data:/d:ro", "./missing:/m"]), "bind bind bind");
+    assert_eq!(Case::new().decide(&["./.env:/e:ro"]), "Refuse");
+    assert_eq!(Case::new().decide(&["./.env:/e"]), "Refuse");
+    assert_eq!(Case::new().on_nodes(".env", "a").decide(&["./.env:/e:ro"]), "bind");
+}
+
+#[test]
+fn a_writable_source_gets_one_copy_for_all_mounts_inside_it() {
+    let mounts = ["./app:/app", "./app/static:/www:ro", "./app/uploads:/uploads"];
+    assert_eq!(Case::new().decide(&mounts), "copy(app) copy(app) copy(app)");
+    assert_eq!(Case::new().with_option().decide(&mounts), "copy(app) copy(app) copy(app)");
+    assert_eq!(Case::new().on_nodes("app/uploads", "b").decide(&mounts), "copy(app) copy(app) bind");
+    assert_eq!(Case::new().on_nodes("app", "a").on_nodes("app/static", "a").decide(&mounts), "bind bind bind");
+}
+
+#[test]
+fn a_global_service_gets_a_copy_on_each_node_unless_a_node_has_data() {
+    let mounts = ["./app:/app deploy: {mode: global}"];
+    let mut case = Case::new().on_nodes("app", "a");
+    assert_eq!(case.decide(&mounts), "copy(app)");
+    let source = case.directory.path().join("app");
+    case.nodes().written.insert(source);
+    assert_eq!(case.decide(&mounts), "bind");
+}
+
+#[test]
+fn an_existing_copy_is_used_even_if_a_node_has_the_path() {
+    let mut case = Case::new().on_nodes("app", "ab");
+    case.cluster.volumes.insert(copies::volume_name(&"p".parse().unwrap(), "app".as_ref()));
+    assert_eq!(case.decide(&["./app:/app", "./app/static:/www:ro", ".:/all"]), "copy(app) copy(app) copy()");
+    case.cluster.nodes = None;
+    assert_eq!(case.decide(&["./app:/app", "./conf:/c:ro"]), "copy(app) bind");
+}
+
+#[test]
+fn deployed_mounts_stay_until_the_option_replaces_an_empty_directory() {
+    let mounts = ["./app:/app", "./conf:/c:ro"];
+    assert_eq!(Case::new().deployed(&mounts).decide(&mounts), "empty empty");
+    assert_eq!(Case::new().deployed(&mounts).with_option().decide(&mounts), "copy(app) Send");
+    assert_eq!(Case::new().deployed(&mounts).on_nodes("app", "a").on_nodes("conf", "a").decide(&mounts), "bind bind");
+    let spread = ["./data:/d deploy: {replicas: 2}"];
+    assert_eq!(Case::new().deployed(&spread).decide(&spread), "untracked");
+}
+
+#[test]
+fn sent_files_stay_sent() {
+    let mut case = Case::new().on_nodes("conf", "ab").deployed(&["./conf:/c:ro"]);
+    let sent = Mount::Sent { image: "sha256:5".to_owned(), target: "/c".into(), read_only: true };
+    case.cluster.deployed.values_mut().for_each(|spec| spec.task.mounts = vec![sent.clone()]);
+    assert_eq!(case.decide(&["./conf:/c:ro"]), "Send");
+    assert_eq!(case.decide(&["./missing:/c:ro"]), "KeepSent");
+}
+
+#[test]
+fn another_checkout_finds_the_same_data_unless_a_node_has_files_in_its_own() {
+    let teammate = || Case::new().deployed(&["/home/ann/shop/data:/d"]).on_nodes("/home/ann/shop/data", "a");
+    let mounts = ["./data:/d", "./data/dumps:/in:ro"];
+    assert_eq!(teammate().decide(&mounts), "/home/ann/shop/data /home/ann/shop/data/dumps");
+    assert_eq!(teammate().on_nodes("data", "a").decide(&mounts), "bind bind");
+    assert_eq!(teammate().decide(&["./other:/d"]), "bind");
+    assert_eq!(Case::new().deployed(&["./old/data:/d"]).on_nodes("old/data", "a").decide(&["./data:/d"]), "bind");
+}

@@ -1,0 +1,53 @@
+//! Makes a service that runs to completion run again when the project files in its bind mounts have changed. Sent and
+//! copied files need no help, because they are part of the task's spec.
+
+use std::path::Path;
+
+use roster_compose::{Loaded, has_content};
+use roster_model::{
+    collect::CollectBTree,
+    id::ServiceName,
+    spec::{Condition, RestartCondition},
+};
+
+use super::{cluster::Cluster, ignored_files};
+use crate::commands::{image_archive::hex, sent_files};
+
+/// A container label. It appears at the first change, so that an upgrade of Roster runs nothing again.
+const LABEL: &str = "roster.project-files";
+
+pub(super) fn track_changes(loaded: &mut Loaded, cluster: &Cluster) {
+    let dependencies = loaded.stack.services.values().flat_map(|spec| &spec.depends_on);
+    let awaited = dependencies.filter(|(_, dependency)| dependency.condition == Condition::Completed);
+    let awaited = awaited.map(|(name, _)| ServiceName::clone(name)).collect_set();
+    for (name, spec) in &mut loaded.stack.services {
+        let deployed = cluster.deployed.get(name);
+        if let Some(label) = deployed.and_then(|deployed| deployed.task.labels.get(LABEL)) {
+            spec.task.labels.insert(LABEL.to_owned(), label.clone());
+        }
+        let is_one_shot = spec.job || awaited.contains(name) || cluster.finished.contains(name);
+        // A scheduled job reads the files at its next run anyway.
+        if spec.schedule.is_some() || !is_one_shot && spec.restart.condition == RestartCondition::Always {
+            continue;
+        }
+        let mut has_changed = false;
+        for (source, digest) in &mut spec.project_sources {
+            let earlier = deployed.and_then(|deployed| deployed.project_sources.get(source));
+            *digest = files_digest(source, spec.task.writes_to(source)).or(earlier.cloned()).unwrap_or_default();
+            has_changed |= earlier.is_some_and(|earlier| !earlier.is_empty() && earlier != digest);
+        }
+        if has_changed && is_one_shot {
+            let digests: String = spec.project_sources.values().map(String::as_str).collect();
+            spec.task.labels.insert(LABEL.to_owned(), format!("{:.12}", hex(digests.as_bytes())));
+        }
+    }
+}
+
+/// `None` if the source is unreadable or too large, or is an empty directory for the service's output.
+fn files_digest(source: &Path, is_writable: bool) -> Option<String> {
+    if is_writable && !has_content(source).ok()? {
+        return None;
+    }
+    let ignored = if is_writable { ignored_files(source).unwrap_or_default() } else { Default::default() };
+    sent_files::digest(source, &ignored)
+}
