@@ -30,6 +30,7 @@ mod operations;
 mod order;
 mod overlay;
 mod plain;
+mod project_files;
 mod readiness;
 mod rebalance;
 mod reboots;

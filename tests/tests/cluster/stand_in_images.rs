@@ -13,7 +13,8 @@ use roster_tests::{cluster::repository, drive::Rctl, lab::cluster::TestCluster};
 /// `traefik` has the program from `PATH`. `debian` (`debian:12-slim`) already has the packages that the recipes install.
 ///
 /// `postgres:15` has a shell and PostgreSQL's client programs. It initializes `/var/lib/postgresql/data` if that is
-/// empty, which requires `POSTGRES_PASSWORD_FILE`. `POSTGRES_USER` and `POSTGRES_DB` are optional.
+/// empty, which requires `POSTGRES_PASSWORD_FILE`. `POSTGRES_USER` and `POSTGRES_DB` are optional. It then runs
+/// `/docker-entrypoint-initdb.d/*.sql`.
 #[track_caller]
 pub(crate) fn load(cluster: &TestCluster, names: &[&str]) {
     let directory = repository().join("target/guestbook");

@@ -69,6 +69,14 @@ fn is_for_tests(attributes: &[Attribute]) -> bool {
     })
 }
 
+fn path_attribute(attributes: &[Attribute]) -> Option<String> {
+    let attribute = attributes.iter().find(|attribute| attribute.path().is_ident("path"))?;
+    match &attribute.meta.require_name_value().ok()?.value {
+        syn::Expr::Lit(syn::ExprLit { lit: syn::Lit::Str(file), .. }) => Some(file.value()),
+        _ => None,
+    }
+}
+
 fn parse(file: &Path) -> Vec<Item> {
     let source = fs::read_to_string(file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
     syn::parse_file(&source).unwrap_or_else(|error| panic!("{}: {error}", file.display())).items
@@ -89,10 +97,14 @@ impl Crate {
                 && !is_for_tests(&child.attrs)
             {
                 let name = child.ident.to_string();
+                // A `#[path]` is relative to the directory of the file that has it.
+                let resolve =
+                    |file| if path.is_empty() { directory.join(file) } else { directory.with_file_name(file) };
+                let file = path_attribute(&child.attrs).map(resolve);
                 let (path, directory) = ([path.clone(), vec![name.clone()]].concat(), directory.join(name));
                 match &child.content {
                     Some((_, items)) => self.add(path, items, &directory),
-                    None => self.add(path, &parse(&directory.with_extension("rs")), &directory),
+                    None => self.add(path, &parse(&file.unwrap_or_else(|| directory.with_extension("rs"))), &directory),
                 }
             }
         }

@@ -26,6 +26,7 @@ mod live;
 mod networks;
 mod nodes;
 mod observing;
+mod one_shots;
 mod past_logs;
 mod plain;
 mod project;

@@ -27,7 +27,9 @@ pub(crate) fn nodes<'a>(
     let only_reads = service.spec.only_reads_project_source(source);
     let is_pinned = !only_reads && service.spec.pinned_sources().any(|pinned| pinned == source);
     if let Some(holder) = state.holder_of(service, Some(slot), source).filter(|_| is_pinned) {
-        return record(service, source, holder).map_or_else(|| [holder].into(), |record| record.nodes.iter().collect());
+        // A single replica may exchange one empty directory for another, but several must stay together.
+        let record = record(service, source, holder).filter(|record| service.spec.is_single() || record.is_shared());
+        return record.map_or_else(|| [holder].into(), |record| record.nodes.iter().collect());
     }
     let candidates = owners(state, service, source).flat_map(|(owner, root)| of_owner(state, owner, root));
     let allowed = candidates.map(|nodes| placement::allowed(state, service, nodes)).find(|nodes| !nodes.is_empty());

@@ -1,7 +1,11 @@
 //! Co-location: services that share data must run on one node, so the first of them goes to a node that suits them all.
 //! So do a stack's services with loopback ports if possible, because those are meant for one proxy on the host.
 
-use std::{collections::BTreeSet, path::Path, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    sync::Arc,
+};
 
 use roster_controller_core::state::{ClusterState, Service};
 use roster_model::{
@@ -25,10 +29,26 @@ pub(crate) fn node(state: &ClusterState, hosts: &Hosts, service: &Service, slot:
     if matches!(slot, Slot::Node(_)) || !decides(state, service, slot) {
         return None;
     }
-    let with_loopback = state.stack_services(&service.id).any(|other| has_loopback_port(state, other));
-    let node_for =
-        |with_loopback| best_node(state, hosts, service, slot, connected(state, service, slot, with_loopback));
-    node_for(with_loopback).or_else(|| with_loopback.then(|| node_for(false)).flatten())
+    let best = |others: &[&Service], preferred| best_node(state, hosts, service, slot, others, preferred);
+    let sharing_data = connected(state, service, slot, false);
+    if !state.stack_services(&service.id).any(|other| has_loopback_port(state, other)) {
+        return best(&sharing_data, None);
+    }
+    let group = connected(state, service, slot, true);
+    match loopback_node(state, &group) {
+        Some(node) => best(&sharing_data, Some(node)),
+        None => best(&group, None).or_else(|| best(&sharing_data, None)),
+    }
+}
+
+/// The node that has most of the group's loopback ports.
+fn loopback_node<'a>(state: &'a ClusterState, group: &[&'a Service]) -> Option<&'a NodeId> {
+    let mut counts: BTreeMap<&NodeId, usize> = BTreeMap::new();
+    for service in group.iter().filter(|service| has_loopback_port(state, service)) {
+        let live = state.tasks_of(&service.id).filter(|task| !task.status.state.is_terminal());
+        live.filter_map(|task| task.node.as_ref()).for_each(|node| *counts.entry(node).or_default() += 1);
+    }
+    counts.into_iter().max_by_key(|(_, count)| *count).map(|(node, _)| node)
 }
 
 fn best_node(
@@ -36,19 +56,17 @@ fn best_node(
     hosts: &Hosts,
     service: &Service,
     slot: &Slot,
-    others: Vec<&Service>,
+    others: &[&Service],
+    preferred: Option<&NodeId>,
 ) -> Option<NodeId> {
-    if others.is_empty() {
+    if others.is_empty() && preferred.is_none() {
         return None;
     }
-    let with_ports = others.iter().filter(|other| has_loopback_port(state, other));
-    let live = with_ports.flat_map(|other| state.tasks_of(&other.id)).filter(|task| !task.status.state.is_terminal());
-    let preferred = live.filter_map(|task| task.node.as_ref()).next();
     let unplaced = |member: &Service| {
         let live = state.tasks_of(&member.id).filter(|task| task.node.is_some() && !task.status.state.is_terminal());
         u64::from(member.replicas().unwrap_or_default()).saturating_sub(live.count() as u64)
     };
-    let members = others.into_iter().map(|other| (other, &Slot::Replica(1)));
+    let members = others.iter().map(|other| (*other, &Slot::Replica(1)));
     let ask = |(member, slot)| Some((Requirements::of(state, member, slot, member.spec_version)?, unplaced(member)));
     let asks: Vec<(Requirements<'_>, u64)> = [(service, slot)].into_iter().chain(members).filter_map(ask).collect();
     hosts.best_for_all(state, &asks, preferred)

@@ -306,7 +306,10 @@ impl Stage {
         let service = &state.services[&service_id(name)];
         let records = service.spec.pinned_sources().map(|source| {
             let before = service.directories.get(source).cloned().unwrap_or_default();
-            (source.to_owned(), before.updated(state.holder_of(service, None, source), &answers))
+            match service.spec.only_reads_project_source(source) {
+                true => (source.to_owned(), before.updated_for_reader(&answers)),
+                false => (source.to_owned(), before.updated(state.holder_of(service, None, source), &answers)),
+            }
         });
         let found = Findings { directories: [(service.id.clone(), records.collect())].into(), ..Findings::default() };
         self.command(Command::NoteFindings { found });

@@ -236,3 +236,19 @@ fn a_stack_stalls_only_with_the_same_failure_after_the_rest_is_up() {
     assert_eq!(stalls_at(0, u32::cast_signed, false), None, "each failure is another one");
     assert_eq!(stalls_at(0, |_| 1, true), None);
 }
+
+#[test]
+fn an_update_stalls_while_a_service_waits_for_a_migration_that_keeps_failing() {
+    use roster_model::spec::{Condition, Dependency};
+    let (mut stall, start) = (stall::Stall::default(), Instant::now());
+    let stalls_at = (1..100).find(|&second| {
+        let (mut migrate, mut web) = (view("hello/migrate", 0, 0), view("hello/web", 0, 0));
+        migrate.assessment.problem = Some(roster_model::service_state::Problem::CrashLooping);
+        let dependency = Dependency { condition: Condition::Completed, restart: false, required: true };
+        web.spec.depends_on.insert(migrate.id.name.clone(), dependency);
+        let backoff = Cause::Backoff { until: NOW, failures: second, last: Box::new(Cause::Exited { code: 1 }) };
+        let tasks = vec![Task { attempt: second, ..task("hello/migrate", 1, TaskState::Pending, Some(backoff)) }];
+        stall.observe(&Seen { services: vec![migrate, web], tasks }, false, start + Duration::from_secs(second.into()))
+    });
+    assert_eq!(stalls_at, Some(6));
+}

@@ -109,6 +109,11 @@ pub(super) fn change_spec(spec: &mut ServiceSpec, options: &[&str]) {
             }
             "binds" => spec.task.mounts = value.split(',').map(bind).collect(),
             "pin" => spec.pins = spec.task.sources().map(|source| (source.to_owned(), value == "true")).collect(),
+            "project" => spec.project_sources = spec.task.sources().map(|it| (it.to_owned(), String::new())).collect(),
+            "loopback" => {
+                let host_ip = Some(std::net::Ipv4Addr::LOCALHOST.into());
+                spec.task.ports = vec![Port { host_ip, ..port(&format!("{value}:80")) }];
+            }
             "cpus" => spec.task.resources.reservations.nano_cpus = Some(cpus(value)),
             "memory" => spec.task.resources.reservations.memory = Some(size(value)),
             "network" => match value {

@@ -188,7 +188,12 @@ fn spec(service: &str, app: App, policy: Policy) -> ServiceSpec {
     let mount = |name: &str| vec![Mount::volume(Some(name.parse().unwrap()), "/data".into())];
     match service {
         "web" => spec.placement.constraints = vec!["node.labels.excluded != yes".parse().unwrap()],
-        "worker" => {}
+        "worker" => {
+            let (source, propagation) = (std::path::PathBuf::from("/shop/conf"), Default::default());
+            spec.project_sources.insert(source.clone(), String::new());
+            let target = source.clone();
+            spec.task.mounts = vec![Mount::Bind { source, target, read_only: true, create_source: true, propagation }];
+        }
         "exporter" => spec.mode = Mode::Global,
         "migration" => (spec.job, spec.restart.condition) = (true, RestartCondition::OnFailure),
         "limited" => {
@@ -205,7 +210,7 @@ fn spec(service: &str, app: App, policy: Policy) -> ServiceSpec {
     }
     match policy {
         // With a volume, this would ask for two writers.
-        Policy::StartFirst if spec.task.mounts.is_empty() => spec.update.order = UpdateOrder::StartFirst,
+        Policy::StartFirst if !spec.task.has_writable_data() => spec.update.order = UpdateOrder::StartFirst,
         Policy::Default | Policy::StartFirst => {}
         Policy::TwoAtOnce => spec.update.parallelism = 2,
         Policy::Canary => spec.canary = 1,
