@@ -17,7 +17,7 @@ use nix::{
         statvfs::fstatvfs,
     },
 };
-use roster_archive::{TreeError, fd, remove::remove};
+use roster_archive::{TreeError, fd, open_beneath, remove::remove};
 
 use crate::error::{Context, Result, SyncError};
 
@@ -46,7 +46,7 @@ impl Node {
 
     fn open(&self, relative: &Path, flags: OFlag) -> Result<Option<Self>> {
         let path = if relative.as_os_str().is_empty() { self.path.clone() } else { self.path.join(relative) };
-        match fd::open_beneath(&self.file, relative, flags | OFlag::O_NOFOLLOW, ResolveFlag::RESOLVE_NO_XDEV) {
+        match open_beneath(&self.file, relative, flags | OFlag::O_NOFOLLOW, ResolveFlag::RESOLVE_NO_XDEV) {
             Ok(file) => Ok(Some(Self { file: file.into(), path })),
             Err(Errno::ENOENT | Errno::ENOTDIR | Errno::ELOOP) => Ok(None),
             Err(Errno::EXDEV) => Err(SyncError::MountPoint { path }),

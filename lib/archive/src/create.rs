@@ -29,7 +29,7 @@ use nix::{
 use tar::EntryType;
 use xattr::FileExt as _;
 
-use crate::{Root, TreeError, Xattrs, error::Context, fd::is_mount_point, read::Entry, root::platform};
+use crate::{Root, TreeError, Xattrs, error::Context, is_mount_point, read::Entry, root::platform};
 
 /// Size of each write. The kernel caches a file in pieces as large as its writes, and each piece has a fixed cost.
 const BUFFER: u64 = 256 << 10;

@@ -17,10 +17,6 @@ use nix::{
     sys::stat::{FileStat, Mode, SFlag, fstatat},
 };
 
-pub use crate::root::platform::is_mount_point;
-#[cfg(all(target_os = "linux", not(feature = "portable")))]
-pub use crate::root::platform::open_beneath;
-
 pub fn file_type(stat: &FileStat) -> SFlag {
     SFlag::from_bits_truncate(stat.st_mode & SFlag::S_IFMT.bits())
 }

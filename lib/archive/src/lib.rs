@@ -35,12 +35,12 @@ mod xattrs;
 mod tests;
 
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
-pub use self::copy::Copier;
+pub use self::{copy::Copier, root::platform::open_beneath};
 pub use self::{
     error::TreeError,
     node::Node,
     pack::{LeftOut, pack},
-    root::Root,
+    root::{Root, platform::is_mount_point},
     unpack::{Target, unpack},
     xattrs::Xattrs,
 };

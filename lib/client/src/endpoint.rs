@@ -1,11 +1,12 @@
 //! The address of a controller, and how to connect to it.
 
-use std::{error::Error as _, fmt, io, path::Path, str::FromStr, time::Duration};
+use std::{error::Error as _, fmt, io, path::Path, str::FromStr, sync::Arc, time::Duration};
 
 use roster_util::error::chain;
+use rustls::ClientConfig;
 use tonic::transport::{self, Channel};
 
-use crate::{Target, ssh::Login};
+use crate::ssh::Login;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// If an endpoint has not connected after this long, the next one is tried in parallel.
@@ -112,16 +113,20 @@ pub(super) struct Failure {
 }
 
 impl Endpoint {
-    pub(super) async fn dial(self, target: &Target) -> Result<Channel, Failure> {
+    pub(super) async fn dial(
+        self,
+        tls: Option<Arc<ClientConfig>>,
+        ssh_config: Option<&Path>,
+    ) -> Result<Channel, Failure> {
         let fail = |reason: String| Failure { endpoint: self.clone(), not_root: false, passes: false, reason };
-        match (&self, target.tls.clone()) {
+        match (&self, tls) {
             (Self::Tls(address), Some(tls)) => {
                 let connected = roster_tls::connect(std::slice::from_ref(address), tls).await;
                 connected.map_err(|error| Failure { passes: error.passes(), ..fail(chain(&error)) })
             }
             // No failure counts as transient, because repeated failed logins get a client banned.
             (Self::Ssh { login, address }, Some(tls)) => {
-                let login = Login::new(&ssh_destination(login), target.ssh_config.as_deref()).await;
+                let login = Login::new(&ssh_destination(login), ssh_config).await;
                 let connected = async { login?.tunnel(address, tls).await };
                 connected.await.map_err(|error| fail(error.to_string()))
             }

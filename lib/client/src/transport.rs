@@ -173,7 +173,8 @@ impl Shared {
         let attempts = order.into_iter().map(|index| {
             let endpoint = self.target.endpoints[index].clone();
             (endpoint.stagger(), async move {
-                endpoint.dial(&self.target).await.map(|channel| (index, channel)).map_err(|failure| (index, failure))
+                let connected = endpoint.dial(self.target.tls.clone(), self.target.ssh_config.as_deref()).await;
+                connected.map(|channel| (index, channel)).map_err(|failure| (index, failure))
             })
         });
         let attempts: Vec<_> = attempts.collect();

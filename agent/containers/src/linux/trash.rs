@@ -17,7 +17,7 @@ use std::{
 };
 
 use nix::libc;
-use roster_archive::{TreeError, fd, remove};
+use roster_archive::{TreeError, remove};
 
 #[derive(Debug)]
 pub(super) struct Trash {
@@ -96,7 +96,7 @@ pub fn empty(dir: &Path) -> io::Result<()> {
 
 pub fn is_mount_point(path: &Path) -> io::Result<bool> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(true) };
-    Ok(fd::is_mount_point(File::open(Path::new(".").join(parent))?, name)?)
+    Ok(roster_archive::is_mount_point(File::open(Path::new(".").join(parent))?, name)?)
 }
 
 pub fn mount_point_error() -> io::Error {

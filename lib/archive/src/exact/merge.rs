@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use nix::{errno::Errno, fcntl::renameat};
 
-use crate::{Node, TreeError, error::Context, fd::is_mount_point};
+use crate::{Node, TreeError, error::Context, is_mount_point};
 
 /// Finds what would make [`merge`] skip an entry or fail halfway. Returns the first file that it would overwrite.
 pub(super) fn check(from: &Node, to: &Node) -> Result<Option<PathBuf>, TreeError> {

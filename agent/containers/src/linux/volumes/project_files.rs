@@ -32,7 +32,7 @@ use nix::{
     sys::stat::{FchmodatFlags, Mode, fchmodat, fstat, mkdirat},
     unistd::{Gid, Uid, UnlinkatFlags, fchownat, syncfs, unlinkat},
 };
-use roster_archive::fd;
+use roster_archive::{fd, open_beneath};
 use roster_model::{
     assignment::Assignment,
     id::VolumeName,
@@ -225,7 +225,7 @@ impl ProjectCopy {
 
     fn open_path(&self, path: &Path) -> nix::Result<OwnedFd> {
         let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
-        fd::open_beneath(&self.root, path, OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, ResolveFlag::empty())
+        open_beneath(&self.root, path, OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, ResolveFlag::empty())
     }
 
     /// `None` if nothing is at the path.
