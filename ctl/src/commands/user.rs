@@ -1,25 +1,38 @@
 //! `user add|ls|rm`.
 
-use std::path::{Path, PathBuf};
+use std::{
+    fs::DirBuilder,
+    io::Write,
+    os::unix::fs::DirBuilderExt,
+    path::{Path, PathBuf},
+};
 
 use roster_client::{ConnectOptions, context::Config};
 use roster_proto::wire;
 use roster_tls::{Identity, KeyAndRequest};
+use tempfile::NamedTempFile;
 
 use super::{now, print_listing, write_out};
 use crate::{
     cli::{User, UserRole},
     error::{Error, Outcome},
-    render::cluster::{self, UserInfo},
+    render::{
+        cluster::{self, UserInfo},
+        notice,
+    },
 };
 
 pub(super) async fn run(args: User, options: &ConnectOptions) -> Result<Outcome, Error> {
     let mut client = roster_client::cluster(options).await?;
     match args {
         User::Add { name, role, out, save_as, ttl } => {
-            // Check the output file first, so that no certificate is issued that cannot be saved.
+            // Check the destination first: a certificate that cannot be saved would still revoke the earlier ones.
             let file = match &save_as {
-                Some(_) => None,
+                Some(_) => {
+                    Config::load()?;
+                    check_writable(&Config::directory()?)?;
+                    None
+                }
                 None => Some(free(out.unwrap_or_else(|| PathBuf::from(format!("{name}.json"))))?),
             };
             let key = KeyAndRequest::generate(&name).map_err(|error| Error::Refused(error.to_string()))?;
@@ -34,8 +47,18 @@ pub(super) async fn run(args: User, options: &ConnectOptions) -> Result<Outcome,
                 signing_request: key.request_der.clone().into(),
                 lifetime: ttl.map_or(0, |ttl| u64::try_from(ttl.as_micros()).unwrap_or(u64::MAX)),
             };
+            let is_replaced = client
+                .list_users(wire::ListUsersRequest {})
+                .await?
+                .get_ref()
+                .users
+                .iter()
+                .any(|user| user.name == name);
             let credentials = client.add_user(request).await?.into_inner();
             let identity = Identity::assemble(key, credentials).map_err(|error| Error::Refused(error.to_string()))?;
+            if is_replaced {
+                notice::note(&format!("the earlier credentials of {name} are revoked"));
+            }
             match (file, save_as) {
                 (Some(file), _) => write_credentials(&identity, &name, role, &file)?,
                 (None, context) => keep(&identity, &name, role, context.unwrap_or_default())?,
@@ -59,12 +82,21 @@ pub(super) async fn run(args: User, options: &ConnectOptions) -> Result<Outcome,
 fn free(file: PathBuf) -> Result<PathBuf, Error> {
     match file.exists() {
         true => Err(Error::Usage(format!("{} already exists: choose another file with --out", file.display()))),
-        false => Ok(file),
+        false => check_writable(file.parent().unwrap_or(&file)).map(|()| file),
     }
 }
 
+/// Creates the directory if necessary.
+fn check_writable(directory: &Path) -> Result<(), Error> {
+    let directory = if directory.as_os_str().is_empty() { Path::new(".") } else { directory };
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(directory);
+    let written = created.and_then(|()| NamedTempFile::new_in(directory)?.write_all(b"test"));
+    let what = format!("nothing was changed, because the credentials cannot be saved in {}", directory.display());
+    written.map_err(|error| Error::io(what, error))
+}
+
 fn write_credentials(identity: &Identity, name: &str, role: &str, file: &Path) -> Result<(), Error> {
-    identity.write(file).map_err(|error| Error::Usage(error.to_string()))?;
+    identity.write(file).map_err(|error| Error::Usage(roster_util::error::chain(&error)))?;
     write_out(&format!(
         "{name} is now {role} of cluster {}. Give {file} to {name}, who uses it with\n    rctl context set NAME --from \
          {file} --use\nAnybody who has the file can act as {name}.\n",

@@ -57,6 +57,10 @@ fn commands_work_over_ssh_and_fail_over_to_another_host() {
     fs::write(path("config"), hosts.concat()).unwrap();
     cluster.ok(&["user", "add", "ann", "--role", "admin", "--out", &path("ann.json")]);
 
+    // A file that cannot be written revokes nothing, so the steps below still work.
+    let refused = cluster.rctl(&["user", "add", "ann", "--role", "admin", "--out", &path("config/ann.json")]);
+    assert!(refused.code == 1 && refused.stderr.contains("nothing was changed"), "{refused:?}");
+
     let (credentials, config) = (path("ann.json"), path("config"));
     laptop.ok(&[
         "context",
