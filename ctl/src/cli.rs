@@ -523,9 +523,9 @@ pub struct Apply {
     /// Ignored: images are always built
     #[arg(long, hide = true)]
     build: bool,
-    /// Ignored: an anonymous volume is renewed from a changed image, unless it was written to
+    /// Has no effect: an anonymous volume is always renewed from a changed image, unless it was written to
     #[arg(short = 'V', long)]
-    renew_anon_volumes: bool,
+    pub renew_anon_volumes: bool,
     /// As in Compose, wait even with --detach
     #[arg(long, hide = true)]
     pub wait: bool,

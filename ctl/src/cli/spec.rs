@@ -55,7 +55,7 @@ pub struct SpecFile {
     #[arg(long, alias = "remove-orphans")]
     pub prune: bool,
 
-    /// Copy writable project files that are not in Git, and send read-only ones even if the nodes have them
+    /// Copy writable project files without asking, outside a Git work tree. Also send files that the nodes have
     #[arg(long)]
     pub send_files: bool,
 }

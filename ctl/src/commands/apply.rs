@@ -50,6 +50,11 @@ pub(super) async fn apply(args: Apply, options: &ConnectOptions) -> Result<Outco
     let mut sources = Sources::from_arguments(&args.spec)?;
     let transport = roster_client::connected(options).await?;
     let mut client = roster_client::control_over(transport.clone());
+    if args.renew_anon_volumes && !args.quiet {
+        notice::note(
+            "an anonymous volume that was written to keeps its data: `rctl rm --volumes` deletes a stack's volumes",
+        );
+    }
     sources.prepare(Purpose::Apply, args.quiet, &mut client, options).await?;
     let (wanted, loaded) = (sources.wanted(), &sources.loaded);
     let mut unchecked = None;

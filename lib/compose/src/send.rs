@@ -40,15 +40,24 @@ pub struct SentMount {
     pub(super) index: usize,
 }
 
-/// A bind mount of a path in the project directory, for which the file makes no final choice with `x-send` or `x-pin`.
+/// A bind mount of a path in the project directory, or of a relative path in its Git work tree, for which
+/// the file makes no final choice with `x-send` or `x-pin`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProjectMount {
     /// The mount, should it be sent.
     pub mount: SentMount,
-    /// The source, relative to the project directory.
-    pub relative: PathBuf,
+    /// The project directory.
+    directory: PathBuf,
     /// Whether the file selects it, with the top-level key or `x-send: auto`.
     pub has_key: bool,
+}
+
+impl ProjectMount {
+    /// A path relative to the project directory, which is the same in every checkout. It may begin with `..`.
+    pub fn relative(&self, path: &Path) -> PathBuf {
+        let common = self.directory.iter().zip(path).take_while(|(one, other)| one == other).count();
+        self.directory.iter().skip(common).map(|_| OsStr::new("..")).chain(path.iter().skip(common)).collect()
+    }
 }
 
 /// Whether a file or directory of this name is excluded, because it usually contains credentials.
@@ -155,6 +164,8 @@ pub(super) fn select(
     for (service, bind) in binds.iter().filter(|(_, bind)| !bind.read_only) {
         writers.entry(&bind.source).or_default().insert(service.as_str());
     }
+    // A Compose file in a subdirectory often mounts `..`.
+    let work_tree = directory.ancestors().find(|ancestor| ancestor.join(".git").exists());
     let (mut sent, mut in_project) = (Vec::new(), Vec::new());
     for (service, bind) in binds {
         let mount = SentMount {
@@ -166,12 +177,13 @@ pub(super) fn select(
             index: bind.index,
         };
         let is_open = matches!(bind.send, None | Some(SendMode::Auto));
-        let relative = relative_path(&bind.source, directory).filter(|_| is_open);
-        let is_project_mount = relative.is_some();
-        if let Some(relative) = relative {
-            in_project.push(ProjectMount { mount: mount.clone(), relative, has_key: has_key || bind.send.is_some() });
-        }
         let is_relative = !bind.written.starts_with(['/', '~']);
+        let top = work_tree.filter(|_| is_relative).unwrap_or(directory);
+        let is_project_mount = is_open && is_inside(&bind.source, top);
+        if is_project_mount {
+            let (mount, directory) = (mount.clone(), directory.to_owned());
+            in_project.push(ProjectMount { mount, directory, has_key: has_key || bind.send.is_some() });
+        }
         if !bind.send.map_or(send_all && is_relative, |mode| mode != SendMode::Never) {
             continue;
         }
@@ -179,7 +191,7 @@ pub(super) fn select(
         match check(&bind.source, bind.send.is_none().then_some(directory), writers.get(bind.source.as_path())) {
             Ok(()) => sent.push(mount),
             // rctl provides these in another way.
-            Err(Unsendable::Shared(_) | Unsendable::EmptyFile) if is_project_mount => {}
+            Err(Unsendable::Shared(_) | Unsendable::EmptyFile | Unsendable::Outside) if is_project_mount => {}
             Err(reason) if is_explicit => {
                 context.error(bind.span, format!("{path} cannot be sent: {reason}")).help(reason.help());
             }
@@ -192,15 +204,14 @@ pub(super) fn select(
     (sent, in_project)
 }
 
-/// `None` if the source is outside the project directory, also by way of a symlink, or is a socket or a device.
-fn relative_path(source: &Path, directory: &Path) -> Option<PathBuf> {
-    let relative = source.strip_prefix(directory).ok().filter(|_| directory.parent().is_some())?;
+/// False for a symlink that leads out, and for a socket or a device.
+fn is_inside(source: &Path, top: &Path) -> bool {
     let is_special = is_socket_name(source) || fs::metadata(source).is_ok_and(|it| !it.is_file() && !it.is_dir());
-    let leads_out = match (fs::canonicalize(source), fs::canonicalize(directory)) {
-        (Ok(source), Ok(directory)) => !source.starts_with(directory),
+    let leads_out = match (fs::canonicalize(source), fs::canonicalize(top)) {
+        (Ok(source), Ok(top)) => !source.starts_with(top),
         _ => false,
     };
-    (!is_special && !leads_out).then(|| relative.to_owned())
+    source.starts_with(top) && top.parent().is_some() && !is_special && !leads_out
 }
 
 /// Whether the path is a file, or a directory with more than placeholders and files that are never sent.

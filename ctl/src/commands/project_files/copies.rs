@@ -39,29 +39,29 @@ const MAX_NAMES: usize = 5;
 pub(super) struct CopiedMount {
     pub(super) project: ProjectMount,
     pub(super) volume: VolumeName,
-    /// The source that the copy was made of, relative to the project directory.
+    /// The source that the copy was made of.
     root: PathBuf,
     is_new: bool,
     /// The image of the source's files, once it is packed.
     image: Option<String>,
-    /// What stays behind, relative to the source.
-    ignored: Vec<PathBuf>,
+    /// What stays behind.
+    ignored: BTreeSet<PathBuf>,
 }
 
-/// The same for every checkout of the project.
+/// `root` is relative to the project directory, so that every checkout gives the same name.
 pub(super) fn volume_name(stack: &StackName, root: &Path) -> VolumeName {
     let readable = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
     let name: String = root.to_string_lossy().chars().map(readable).take(40).collect();
-    let name = if name.is_empty() { "project" } else { &name };
+    let name = Some(name.trim_start_matches('-')).filter(|name| !name.is_empty()).unwrap_or("project");
     let hash = hex(root.as_os_str().as_bytes());
     VolumeName::new(format!("{stack}_{name}-{hash:.8}")).expect("a stack's name is short, and the rest is ASCII")
 }
 
 impl CopiedMount {
     pub(super) fn new(stack: &StackName, project: ProjectMount, root: PathBuf, cluster: &Cluster) -> Self {
-        let volume = volume_name(stack, &root);
+        let volume = volume_name(stack, &project.relative(&root));
         let is_new = !cluster.volumes.contains(&volume);
-        Self { project, volume, root, is_new, image: None, ignored: Vec::new() }
+        Self { project, volume, root, is_new, image: None, ignored: BTreeSet::new() }
     }
 
     pub(super) fn mount(&self) -> Mount {
@@ -81,11 +81,17 @@ impl CopiedMount {
     }
 
     fn subpath(&self) -> PathBuf {
-        Path::new(TOP).iter().chain(self.project.relative.iter().skip(self.root.iter().count())).collect()
+        Path::new(TOP).iter().chain(self.project.mount.source.iter().skip(self.root.iter().count())).collect()
     }
 
     fn shown_root(&self) -> String {
-        format!("./{}", self.root.display())
+        self.shown(&self.root)
+    }
+
+    /// The path as a Compose file would have it.
+    fn shown(&self, path: &Path) -> String {
+        let relative = self.project.relative(path);
+        format!("{}{}", if relative.starts_with("..") { "" } else { "./" }, relative.display())
     }
 }
 
@@ -104,14 +110,14 @@ pub(super) fn pack(
             Some(deployed) if !source.exists() => deployed.to_owned(),
             _ => {
                 let ignored = ignored_files(source);
-                let needs_consent = copy.is_new && !copy.project.has_key && copy.project.relative == copy.root;
+                let needs_consent = copy.is_new && !copy.project.has_key && *source == copy.root;
                 if ignored.is_none() && needs_consent && confirmed.insert(source.clone()) {
                     ask_consent(source, consent)?;
                 }
                 // A read-only mount gets all its files, wherever they come from.
                 let ignored = ignored.filter(|_| !read_only).unwrap_or_default();
                 let image = sent.pack_copy(source, &ignored)?;
-                copy.ignored = ignored.iter().filter_map(|path| Some(path.strip_prefix(source).ok()?.into())).collect();
+                copy.ignored = ignored;
                 copy.image = Some(image.clone());
                 image
             }
@@ -165,14 +171,14 @@ pub(super) fn report(copied: &[CopiedMount], stack: &StackName, quiet: bool) {
             anstream::eprintln!("{}", clean(&line));
         }
         let in_project = |copy: &&CopiedMount| -> Vec<String> {
-            let path = |name| Path::new(".").join(&copy.project.relative).join(name).components().collect::<PathBuf>();
-            let never_sent = copy.project.mount.source.join(".env").exists().then(|| PathBuf::from(".env"));
-            copy.ignored.iter().chain(&never_sent).map(|name| path(name).display().to_string()).collect()
+            let never_sent = Some(copy.project.mount.source.join(".env")).filter(|file| file.exists());
+            copy.ignored.iter().chain(&never_sent).map(|path| copy.shown(path)).collect()
         };
         let left = mounts.iter().flat_map(in_project).collect_set();
         if is_new && !left.is_empty() {
             notice::warn(&format!(
-                "{stack}: `.env` and what Git ignores are not copied; this leaves out {}",
+                "{stack}: the copy leaves out `.env` and what Git ignores: {}. If a service needs one, mount it by its \
+                 own name, or pass `.env` with `env_file`",
                 names(left)
             ));
         }
@@ -191,6 +197,7 @@ pub(super) async fn check_conflicts(
     sent: &SentFiles,
     options: &ConnectOptions,
 ) -> Result<(), Error> {
+    let mut all = Vec::new();
     for copy in copied.iter().filter(|copy| !copy.is_new) {
         let is_changed = |image: &&String| cluster.deployed_image(&copy.project.mount) != Some(image);
         let Some(image) = copy.image.as_ref().filter(is_changed) else { continue };
@@ -218,24 +225,22 @@ pub(super) async fn check_conflicts(
             }
         }
         let inner = |path: &[u8]| Some(Path::new(OsStr::from_bytes(path)).strip_prefix(&subpath).ok()?.to_owned());
-        let conflicts: Vec<PathBuf> = conflicts.iter().filter_map(|path| inner(path)).collect();
-        if !conflicts.is_empty() {
-            return Err(conflict(copy, &conflicts));
-        }
+        all.extend(conflicts.iter().filter_map(|path| Some((&copy.project.mount, inner(path)?))));
     }
-    Ok(())
+    if all.is_empty() { Ok(()) } else { Err(conflict(&all)) }
 }
 
-/// `paths` are relative to the mount.
-fn conflict(copy: &CopiedMount, paths: &[PathBuf]) -> Error {
-    let SentMount { service, source, target, .. } = &copy.project.mount;
-    let below = |top: &Path, path: &PathBuf| top.iter().chain(path).collect::<PathBuf>().display().to_string();
-    let [here, there] = [source, target].map(|top| roster_compose::quoted_word(&below(top, &paths[0])));
+/// Each path is relative to its mount.
+fn conflict(conflicts: &[(&SentMount, PathBuf)]) -> Error {
+    let below = |top: &Path, path: &Path| top.iter().chain(path).collect::<PathBuf>().display().to_string();
+    let files = conflicts.iter().map(|(mount, path)| below(&mount.source, path)).collect_set();
+    let (SentMount { service, source, target, .. }, first) = &conflicts[0];
+    let [here, there] = [source, target].map(|top| roster_compose::quoted_word(&below(top, first)));
     Error::Refused(clean(&format!(
         "{} changed both in this checkout and in a container, so nothing was applied: {}. To keep the container's \
          version, run `rctl cp {service}:{there} {here}`. To use yours, run `rctl cp {here} {service}:{there}`. Then \
          apply again",
-        counted(paths.len(), "file"),
-        names(paths.iter().map(|path| below(source, path)).collect_set()),
+        counted(files.len(), "file"),
+        names(files),
     )))
 }

@@ -51,7 +51,7 @@ pub(super) enum Treatment {
     /// Some node has the files, so a source that cannot be sent stays a bind mount.
     SendUnlessUnfit,
     KeepSent(Mount),
-    /// `root` is the source that the copy was made of, relative to the project directory.
+    /// `root` is the source that the copy was made of.
     Copy {
         root: PathBuf,
     },
@@ -70,7 +70,7 @@ pub(super) fn decide(
         Rules { stack, candidates, cluster, is_sent_by_option, moved: BTreeMap::new(), new_copies: BTreeSet::new() };
     rules.moved = candidates.iter().filter_map(|candidate| rules.earlier_source(candidate)).collect();
     let copied = candidates.iter().filter(|candidate| rules.needs_copy(candidate));
-    rules.new_copies = copied.map(|candidate| candidate.project.relative.as_path()).collect();
+    rules.new_copies = copied.map(|candidate| candidate.project.mount.source.as_path()).collect();
     candidates.iter().map(|candidate| rules.treatment(candidate)).collect()
 }
 
@@ -86,7 +86,7 @@ struct Rules<'a> {
 
 impl<'a> Rules<'a> {
     fn treatment(&self, candidate: &Candidate) -> Treatment {
-        let Candidate { project: ProjectMount { mount, relative, .. }, local, is_selected } = candidate;
+        let Candidate { project: project @ ProjectMount { mount, .. }, local, is_selected } = candidate;
         let deployed = self.cluster.deployed_mount(mount);
         if let Some(sent @ Mount::Sent { read_only, .. }) = deployed {
             match local {
@@ -103,10 +103,10 @@ impl<'a> Rules<'a> {
             return Treatment::Bind { source, is_tracked: self.is_tracked(mount), lacks_files: false };
         }
         let any_has = self.cluster.nodes.as_ref().is_some_and(|nodes| nodes.any_has(&mount.source));
-        let existing = relative.ancestors().find(|root| self.has_copy(root));
-        let new = relative.ancestors().filter(|root| self.new_copies.contains(root)).last();
+        let existing = mount.source.ancestors().find(|root| self.has_copy(&project.relative(root)));
+        let new = mount.source.ancestors().filter(|root| self.new_copies.contains(root)).last();
         // A directory inside a copy is separate if a node has data there.
-        let is_separate = |root: &&Path| *root != relative && any_has && !mount.read_only && !self.uses_copy(mount);
+        let is_separate = |root: &&Path| *root != mount.source && any_has && !mount.read_only && !self.uses_copy(mount);
         if let Some(root) = existing.or(new).filter(|root| !is_separate(root)) {
             return match local {
                 Local::NeverSent => Treatment::Refuse,
@@ -152,10 +152,12 @@ impl<'a> Rules<'a> {
 
     /// The source with the data, if the mount was deployed from another checkout.
     fn earlier_source(&self, candidate: &'a Candidate) -> Option<(&'a Path, &'a Path)> {
-        let ProjectMount { mount, relative, .. } = &candidate.project;
+        let mount = &candidate.project.mount;
+        let relative = candidate.project.relative(&mount.source);
+        let relative: PathBuf = relative.iter().filter(|name| *name != "..").collect();
         let (deployed, earlier) = (self.cluster.deployed.get(&mount.service)?, self.cluster.deployed_source(mount)?);
         let is_same_mount = match relative.file_name() {
-            Some(_) => earlier.ends_with(relative),
+            Some(_) => earlier.ends_with(&relative),
             None => deployed.project_sources.contains_key(earlier),
         };
         // Within one checkout, the file names another directory on purpose.

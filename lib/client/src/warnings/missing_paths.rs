@@ -6,6 +6,7 @@ use std::{
     path::Path,
 };
 
+use roster_compose::has_content;
 use roster_model::{
     collect::CollectBTree,
     report::{SlotAction, StackPlan},
@@ -55,8 +56,11 @@ fn mounted(stack: &StackSpec, plan: &StackPlan, directory: &Path) -> Mounted {
 }
 
 fn beside<'a>(mount: &'a Mount, directory: &Path) -> Option<&'a Path> {
+    // Such as `../shared`, but not `/srv` for a project in a home directory.
+    let is_near =
+        |source: &Path| directory.ancestors().take(3).any(|near| source.starts_with(near) && near.parent().is_some());
     match mount {
-        Mount::Bind { source, .. } if source.starts_with(directory) && source.exists() => Some(source),
+        Mount::Bind { source, .. } if is_near(source) && has_content(source).unwrap_or(false) => Some(source),
         _ => None,
     }
 }
@@ -72,7 +76,7 @@ fn format_warnings(mounted: &Mounted, missing: &BTreeMap<String, wire::PathList>
         let services: BTreeSet<&str> = services.map(String::as_str).collect_set();
         let services: Vec<&str> = services.into_iter().collect();
         format!(
-            "{path} is on this machine, but not on {}, where {} would not find it\n = help: send it with `x-send: true` or `rctl apply --send-files`; for data, use a named volume",
+            "{path} is on this machine, but not on {}, where {} would not find it\n = help: send it with `x-send: true` on the mount; for data, use a named volume",
             nodes.join(", "),
             services.join(", ")
         )
@@ -93,7 +97,7 @@ mod tests {
         let missing = ["vm2", "vm3"].map(|node| (node.to_owned(), list(&["/home/me/shop/web.conf"]))).into();
         insta::assert_snapshot!(format_warnings(&mounted, &missing).join("\n"), @"
         /home/me/shop/web.conf is on this machine, but not on vm2, vm3, where api, web would not find it
-         = help: send it with `x-send: true` or `rctl apply --send-files`; for data, use a named volume
+         = help: send it with `x-send: true` on the mount; for data, use a named volume
         ");
         assert!(format_warnings(&mounted, &BTreeMap::from([("vm2".to_owned(), list(&[]))])).is_empty());
     }

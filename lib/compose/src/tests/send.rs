@@ -124,9 +124,14 @@ fn an_empty_file_is_left_to_rctl_unless_the_mount_has_the_key() {
 fn project_mounts_are_inside_the_directory_and_have_no_final_key() {
     let text = web("'.:/all', './site:/www:ro', './missing:/missing', '../outside:/a', './link:/b', './app.sock:/c', \
          {type: bind, source: site, target: /d, x-send: false}, {type: bind, source: data, target: /e, x-pin: false}");
-    let loaded = Project::new().load(&text, false).unwrap();
-    let relative: Vec<_> = loaded.project_mounts.iter().map(|mount| mount.relative.to_str().unwrap()).collect();
-    assert_eq!(relative, ["", "missing", "site"]);
+    let project = Project::new();
+    let relative = || -> Vec<String> {
+        let mounts = project.load(&text, false).unwrap().project_mounts;
+        mounts.iter().map(|it| it.relative(&it.mount.source).display().to_string()).collect()
+    };
+    assert_eq!(relative(), ["", "missing", "site"]);
+    fs::create_dir(project.0.path().join(".git")).unwrap();
+    assert_eq!(relative(), ["../outside", "", "link", "missing", "site"]);
 }
 
 #[test]

@@ -66,7 +66,9 @@ impl Case {
             }
             Treatment::Bind { lacks_files: true, .. } => "empty".to_owned(),
             Treatment::Bind { is_tracked, .. } => if is_tracked { "bind" } else { "untracked" }.to_owned(),
-            Treatment::Copy { root } => format!("copy({})", root.display()),
+            Treatment::Copy { root } => {
+                format!("copy({})", root.strip_prefix(self.directory.path()).unwrap().display())
+            }
             Treatment::KeepSent(_) => "KeepSent".to_owned(),
             other => format!("{other:?}"),
         };
