@@ -1,5 +1,5 @@
-//! Recognizes a database that replicates itself and has a service for each member: three or more services of one stack with
-//! the same image and separate data. Two have no majority to protect, and are usually unrelated.
+//! Recognizes a database that replicates itself and has a service for each member: services of one stack with the same
+//! image and separate data.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -10,6 +10,9 @@ use roster_model::{
 };
 
 use super::volumes::{self, Data};
+
+/// Two members have no majority to protect, and are usually unrelated.
+const MIN_MEMBERS: u32 = 3;
 
 /// The other members. Empty for most services.
 pub(crate) fn peers<'a>(state: &'a ClusterState, service: &'a Service) -> Vec<&'a Service> {
@@ -24,7 +27,12 @@ pub(crate) fn peers<'a>(state: &'a ClusterState, service: &'a Service) -> Vec<&'
     let others = state.stack_services(&service.id).map(Arc::as_ref);
     let peers: Vec<_> =
         others.filter(|other| repository(other) == repository(service)).filter(has_separate_data).collect();
-    if peers.len() < 2 { Vec::new() } else { peers }
+    let members: u32 = peers.iter().chain([&service]).map(|service| member_count(service)).sum();
+    if members < MIN_MEMBERS { Vec::new() } else { peers }
+}
+
+fn member_count(service: &Service) -> u32 {
+    if service.spec.task.has_volume_templates() { service.replicas().unwrap_or_default() } else { 1 }
 }
 
 /// The node of each of the member's replicas: the one with its data, or else the one that it is assigned to.
