@@ -202,7 +202,7 @@ pub(crate) async fn inspect_paths(
 }
 
 /// A path that is in none of the lists has files.
-fn presences(answers: Vec<Answer>) -> BTreeMap<PathBuf, Presence> {
+pub(crate) fn presences(answers: Vec<Answer>) -> BTreeMap<PathBuf, Presence> {
     let mut presences = BTreeMap::new();
     for answer in answers {
         let (list, presence) = match answer {
@@ -213,6 +213,7 @@ fn presences(answers: Vec<Answer>) -> BTreeMap<PathBuf, Presence> {
             | Answer::Conflicts(_)
             | Answer::Data(_)
             | Answer::MountedWritable(_)
+            | Answer::ParentsOfCreated(_)
             | Answer::Port(_)
             | Answer::Progress(_)
             | Answer::OldContent(_)

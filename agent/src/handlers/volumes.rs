@@ -135,7 +135,7 @@ async fn import(
     Ok(())
 }
 
-fn inspect(runtime: &LinuxRuntime, paths: Vec<String>) -> [Answer; 4] {
+fn inspect(runtime: &LinuxRuntime, paths: Vec<String>) -> [Answer; 5] {
     let found: Vec<_> = paths.into_iter().map(|path| (runtime.inspect_source(Path::new(&path)), path)).collect();
     let those = |wanted: fn(Option<Source>) -> bool| wire::PathList {
         paths: found.iter().filter(|(source, _)| wanted(*source)).map(|(_, path)| path.clone()).collect(),
@@ -144,6 +144,7 @@ fn inspect(runtime: &LinuxRuntime, paths: Vec<String>) -> [Answer; 4] {
         Answer::Missing(those(|source| source.is_none())),
         Answer::Empty(those(|source| source.is_some_and(|source| source.is_empty))),
         Answer::Created(those(|source| source.is_some_and(|source| source.is_created))),
+        Answer::ParentsOfCreated(those(|source| source.is_some_and(|source| source.is_parent_of_created))),
         Answer::MountedWritable(those(|source| {
             source.is_some_and(|source| source.was_mounted_writable && !source.is_empty)
         })),

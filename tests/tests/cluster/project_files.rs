@@ -290,3 +290,30 @@ fn replicas_run_only_where_the_files_are() {
     assert!(!site.on_host("h1").join("large").exists());
     site.cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_directory_above_a_created_source_is_data_only_if_it_has_no_files_of_its_own() {
+    let site = Site::new(|_| {});
+    let checkout = site.checkout();
+    let first = format!("name: shop\nservices:\n  db: {{{SLEEPER}, volumes: ['./volumes/db:/data']}}\n");
+    write(&checkout, &[("compose.yaml", &first), ("main", "code"), ("dev/.gitkeep", "")]);
+    git_init(&checkout);
+    site.apply();
+    site.shell("db", "echo rows > /data/table");
+
+    let second = format!(
+        "{first}  backup: {{{SLEEPER}, volumes: ['./volumes:/all:ro']}}\n  app: {{{SLEEPER}, volumes: ['.:/app:ro']}}\n"
+    );
+    write(&checkout, &[("compose.yaml", &second), ("volumes/db/table", "of the developer")]);
+    site.apply();
+    assert_eq!(site.shell("backup", "cat /all/db/table"), "rows\n");
+    assert_eq!(site.shell("app", "cat /app/main"), "code");
+
+    // A file in a subdirectory mounts the work tree.
+    let third = format!("services:\n  tool: {{{SLEEPER}, volumes: ['../:/app']}}\n");
+    write(&checkout, &[("dev/compose.yaml", &third)]);
+    assert_eq!(site.rctl_in(&checkout.join("dev"), &["apply", "--settle=1s"]).code, 0);
+    assert_eq!(site.shell("tool", "cat /app/main"), "code");
+    site.cluster.down();
+}

@@ -1,14 +1,18 @@
 //! What rctl needs to know before it sends or copies a project's files.
 
-use std::{collections::BTreeSet, path::Path, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    sync::Arc,
+};
 
+use futures::future::join_all;
 use roster_controller_core::{
     protocol::PROJECT_FILES,
     state::{ClusterState, Presence},
 };
 use roster_controller_planner::eligible_nodes;
 use roster_model::{
-    collect::CollectBTree,
     feature::Feature,
     id::{NodeId, VolumeName},
     spec::Placement,
@@ -35,24 +39,33 @@ pub(super) async fn locate(
         let placement = Placement::try_from(placement).map_err(malformed)?;
         response.eligible.insert(service, Nodes { nodes: names(eligible_nodes(state, &placement)) });
     }
-    let (answers, written) = tokio::join!(
-        survey::inspect_paths(broker, state, paths.clone()),
-        survey::mounted_writable(broker, state, paths.clone())
-    );
-    for path in paths {
-        // An answer lists only the paths that do not have a user's files.
-        let with_files = answers
-            .iter()
-            .filter(|(listed, _)| listed.get(Path::new(&path)).is_none_or(|presence| *presence >= Presence::Files));
-        let nodes = names(with_files.map(|(_, node)| node));
-        response.with_files.insert(path, Nodes { nodes });
+    let request = Request::Missing(wire::PathList { paths: paths.clone() });
+    let ask = async |node: NodeId| Some((survey::ask_briefly(broker, &node, request.clone()).await?, node));
+    let (mut responded, mut written) = (BTreeSet::new(), BTreeSet::new());
+    for (answers, node) in join_all(survey::ready(state).into_iter().map(ask)).await.into_iter().flatten() {
+        let add = |lists: &mut BTreeMap<String, Nodes>, path: &String| {
+            lists.entry(path.clone()).or_default().nodes.push(node.to_string());
+        };
+        for answer in &answers {
+            match answer {
+                Answer::MountedWritable(list) => written.extend(list.paths.iter().cloned()),
+                Answer::ParentsOfCreated(list) => {
+                    list.paths.iter().for_each(|path| add(&mut response.with_only_created, path))
+                }
+                _ => {}
+            }
+        }
+        let listed = survey::presences(answers);
+        let has_files =
+            |path: &&String| listed.get(Path::new(path)).is_none_or(|presence| *presence >= Presence::Files);
+        paths.iter().filter(has_files).for_each(|path| add(&mut response.with_files, path));
+        responded.insert(node);
     }
-    let responded: BTreeSet<&NodeId> = answers.iter().map(|(_, node)| node).collect_set();
     let volumes = state.volumes.keys().map(ToString::to_string).filter(|name| name.starts_with(&stack));
     Ok(wire::LocateFilesResponse {
-        written,
-        silent: names(state.nodes.keys().filter(|node| !responded.contains(node))),
-        responded: names(responded),
+        written: written.into_iter().collect(),
+        silent: names(state.nodes.keys().filter(|node| !responded.contains(*node))),
+        responded: names(&responded),
         volumes: volumes.collect(),
         ..response
     })

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fs,
     path::{Path, PathBuf},
 };
 
@@ -10,7 +11,7 @@ use roster_compose::{Loaded, SentMount};
 use roster_model::{
     collect::CollectBTree,
     id::{ServiceName, VolumeName},
-    spec::{Mount, ServiceSpec},
+    spec::{Mount, ServiceSpec, sent_files::is_placeholder},
 };
 use roster_proto::wire;
 use tonic::Code;
@@ -58,13 +59,19 @@ impl Cluster {
             paths: paths.into_iter().map(|path| path.display().to_string()).collect(),
             placements: placements.collect_map(),
         };
-        let found = match roster_client::volumes(options).await?.locate(request).await {
+        let mut found = match roster_client::volumes(options).await?.locate(request).await {
             Ok(response) => response.into_inner(),
             // A viewer may plan but not query the nodes, and an earlier release has only bind mounts.
             Err(status) if matches!(status.code(), Code::PermissionDenied | Code::Unimplemented) => return Ok(this),
             Err(status) => return Err(status.into()),
         };
         this.volumes.extend(found.volumes.iter().filter_map(|name| name.parse().ok()));
+        // Once `./data` was created on a node, `.` exists there too. A directory that only groups such sources is the same.
+        for (path, lacking) in found.with_only_created.iter().filter(|(path, _)| has_own_files(path.as_ref())) {
+            if let Some(list) = found.with_files.get_mut(path) {
+                list.nodes.retain(|node| !lacking.nodes.contains(node));
+            }
+        }
         let names = |list: wire::locate_files_response::Nodes| list.nodes.into_iter().collect_set();
         this.nodes = (!found.responded.is_empty()).then(|| Nodes {
             with_files: found.with_files.into_iter().map(|(path, list)| (path.into(), names(list))).collect_map(),
@@ -91,6 +98,12 @@ impl Cluster {
     pub(super) fn deployed_image(&self, mount: &SentMount) -> Option<&str> {
         Some(&self.deployed.get(&mount.service)?.task.volume_files.get(&mount.target)?.image)
     }
+}
+
+/// Whether the directory has files directly in it.
+fn has_own_files(directory: &Path) -> bool {
+    let mut entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.any(|entry| !entry.path().is_dir() && !is_placeholder(&entry.file_name()))
 }
 
 impl Nodes {

@@ -207,11 +207,9 @@ impl<'a> Rules<'a> {
     /// Whether a node that the reader might run on lacks its files.
     fn is_lacking(&self, mount: &SentMount) -> bool {
         let Some(nodes) = &self.cluster.nodes else { return false };
-        let is_written = self.candidates.iter().any(|other| {
-            !other.project.mount.read_only
-                && !other.is_selected
-                && mount.source.starts_with(&other.project.mount.source)
-        });
+        let writers = self.candidates.iter().filter(|other| !other.project.mount.read_only && !other.is_selected);
+        let mut written = writers.map(|writer| &writer.project.mount.source);
+        let is_written = written.any(|source| mount.source.starts_with(source) || source.starts_with(&mount.source));
         let follows_writer = is_written && !self.is_global(mount) && nodes.eligible_have(mount).any(|has| has);
         !nodes.any_has(&mount.source) || !follows_writer && nodes.eligible_have(mount).any(|has| !has)
     }

@@ -51,6 +51,8 @@ pub struct Source {
     pub is_empty: bool,
     pub is_created: bool,
     pub was_mounted_writable: bool,
+    /// It exists only because Roster has created sources inside it.
+    pub is_parent_of_created: bool,
 }
 
 impl Volumes {
@@ -134,16 +136,12 @@ impl Volumes {
         if NETWORK_FILE_SYSTEMS.contains(&(file_system as u32)) {
             return Some(Source { was_mounted_writable, ..Source::default() });
         }
-        let is_empty = self.has_no_content(source);
-        Some(Source { is_empty, is_created: self.record_of(source).exists(), was_mounted_writable })
-    }
-
-    /// Whether it is a directory with nothing but placeholders, and the sources that Roster has created inside it.
-    fn has_no_content(&self, directory: &Path) -> bool {
-        let is_ignored = |entry: io::Result<fs::DirEntry>| {
-            entry.is_ok_and(|entry| is_placeholder(&entry.file_name()) || self.is_created_tree(&entry.path()))
-        };
-        fs::read_dir(directory).is_ok_and(|mut entries| entries.all(is_ignored))
+        let is_no_content =
+            |entry: io::Result<fs::DirEntry>| entry.is_ok_and(|entry| is_placeholder(&entry.file_name()));
+        let is_empty = fs::read_dir(source).is_ok_and(|mut entries| entries.all(is_no_content));
+        let is_created = self.record_of(source).exists();
+        let is_parent_of_created = !is_created && self.is_created_tree(source);
+        Some(Source { is_empty, is_created, was_mounted_writable, is_parent_of_created })
     }
 
     /// Whether Roster has created the directory, as a source or as the parent of some.

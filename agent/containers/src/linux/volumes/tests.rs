@@ -247,8 +247,8 @@ fn the_agent_knows_which_sources_it_has_created() {
     }
     fs::write(new.join("file"), "").unwrap();
     volumes.record_writable_mount(&old);
-    assert_eq!(volumes.inspect(&new), Some(Source { is_empty: false, is_created: true, was_mounted_writable: false }));
-    assert_eq!(volumes.inspect(&old), Some(Source { is_empty: true, is_created: false, was_mounted_writable: true }));
+    assert_eq!(volumes.inspect(&new), Some(Source { is_created: true, ..Source::default() }));
+    assert_eq!(volumes.inspect(&old), Some(Source { is_empty: true, was_mounted_writable: true, ..Source::default() }));
 }
 
 #[test]

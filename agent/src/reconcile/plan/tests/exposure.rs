@@ -74,6 +74,9 @@ fn a_container_leaves_dns_before_it_stops() {
     add("starting", 3, RUN, Health::Starting);
     add("unhealthy", 4, RUN, Health::Unhealthy);
     add("told", 5, down(), Health::Healthy);
+    add("slow", 6, RUN, Health::Unhealthy);
+    let unhealthy = crate::reconcile::local::Unhealthy { failures: 3, output: String::new() };
+    tasks.get_mut(&id("unhealthy")).unwrap().facts.unhealthy = Some(unhealthy);
     let Some(Step::Publish { exposure, behind }) = publish(&set, &Remote::default(), &[], &tasks, true, None) else {
         panic!("nothing is published")
     };
@@ -81,8 +84,8 @@ fn a_container_leaves_dns_before_it_stops() {
         exposure.directory.replicas.iter().map(|replica| {
             (replica.addresses.iter().find(|(on, _)| *on == network).unwrap().1.octets()[3], replica.ready)
         });
-    assert_eq!(found.collect::<Vec<_>>(), [(2, true), (3, false)]);
-    assert_eq!(behind, [id("healthy"), id("starting")].into());
+    assert_eq!(found.collect::<Vec<_>>(), [(2, true), (6, false), (3, false)]);
+    assert_eq!(behind, [id("healthy"), id("slow"), id("starting")].into());
     // An exposed container is not stopped until it is no longer exposed.
     let reported = tasks.get_mut(&id("told")).unwrap();
     reported.facts.exposed = true;

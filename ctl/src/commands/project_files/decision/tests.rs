@@ -106,6 +106,12 @@ fn a_writable_source_gets_one_copy_for_all_mounts_inside_it() {
 }
 
 #[test]
+fn a_reader_of_a_directory_above_data_stays_with_that_data() {
+    let case = Case::new().on_nodes("app", "a").on_nodes("app/static", "a");
+    assert_eq!(case.decide(&["./app/static:/data", "./app:/backup:ro"]), "bind bind");
+}
+
+#[test]
 fn a_global_service_gets_a_copy_on_each_node_unless_a_node_has_data() {
     let mounts = ["./app:/app deploy: {mode: global}"];
     let mut case = Case::new().on_nodes("app", "a");
