@@ -8,7 +8,7 @@ use std::{
 };
 
 use roster_client::ConnectOptions;
-use roster_compose::{ProjectMount, SentMount};
+use roster_compose::{ProjectMount, SentMount, has_content};
 use roster_model::{
     collect::CollectBTree,
     id::{StackName, VolumeName},
@@ -102,23 +102,29 @@ pub(super) fn pack(
     sent: &mut SentFiles,
     consent: Consent,
 ) -> Result<(), Error> {
+    let mounts = copied.iter().map(|copy| &copy.project.mount);
+    let writable = mounts.filter(|mount| !mount.read_only).map(|mount| mount.source.clone()).collect_set();
     let mut confirmed = BTreeSet::new();
     for copy in copied {
-        let SentMount { service, source, target, read_only, .. } = &copy.project.mount;
+        let SentMount { service, source, target, .. } = &copy.project.mount;
+        let ignored = ignored_files(source);
+        if copy.is_new && *source == copy.root && confirmed.insert(source.clone()) {
+            if cluster.nodes.as_ref().is_some_and(|nodes| nodes.is_any_silent) {
+                ask_consent(source, "a node that does not respond may have data there", consent)?;
+            } else if ignored.is_none() && !copy.project.has_key {
+                let reason = "it is not in a Git work tree, which would tell source files from local data";
+                ask_consent(source, reason, consent)?;
+            }
+        }
+        // A source that is only read gets all its files, as if it were sent.
+        let ignored = ignored.filter(|_| writable.contains(source)).unwrap_or_default();
+        let is_empty = ignored.contains(source) || !source.exists() || has_content(source).is_ok_and(|has| !has);
         let image = match cluster.deployed_image(&copy.project.mount) {
-            // A checkout may lack what Git ignores, which is no reason to delete it from the copy.
-            Some(deployed) if !source.exists() => deployed.to_owned(),
+            // Another checkout lacks the data that the copy began with, which is no reason to delete it.
+            Some(deployed) if is_empty => deployed.to_owned(),
             _ => {
-                let ignored = ignored_files(source);
-                let needs_consent = copy.is_new && !copy.project.has_key && *source == copy.root;
-                if ignored.is_none() && needs_consent && confirmed.insert(source.clone()) {
-                    ask_consent(source, consent)?;
-                }
-                // A read-only mount gets all its files, wherever they come from.
-                let ignored = ignored.filter(|_| !read_only).unwrap_or_default();
                 let image = sent.pack_copy(source, &ignored)?;
-                copy.ignored = ignored;
-                copy.image = Some(image.clone());
+                (copy.ignored, copy.image) = (ignored, Some(image.clone()));
                 image
             }
         };
@@ -129,12 +135,8 @@ pub(super) fn pack(
     Ok(())
 }
 
-fn ask_consent(source: &Path, consent: Consent) -> Result<(), Error> {
-    let source = clean(&source.to_string_lossy());
-    let reason = format!(
-        "{source} is mounted writable, no node has it, and it is not in a Git work tree, which would tell source files \
-         from local data"
-    );
+fn ask_consent(source: &Path, doubt: &str, consent: Consent) -> Result<(), Error> {
+    let reason = clean(&format!("{} is mounted writable and needs a copy on a node, but {doubt}", source.display()));
     match consent {
         Consent::Given => return Ok(()),
         Consent::NotNeeded => {

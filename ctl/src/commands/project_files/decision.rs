@@ -99,7 +99,7 @@ impl<'a> Rules<'a> {
         if self.stays_bound(candidate) {
             return if *is_selected { Treatment::Send } else { self.bind(candidate) };
         }
-        if let Some(source) = self.moved_source(mount) {
+        if let Some(source) = self.moved_source(mount).filter(|_| !self.uses_copy(mount)) {
             return Treatment::Bind { source, is_tracked: self.is_tracked(mount), lacks_files: false };
         }
         let any_has = self.cluster.nodes.as_ref().is_some_and(|nodes| nodes.any_has(&mount.source));
@@ -147,7 +147,7 @@ impl<'a> Rules<'a> {
             || self.cluster.deployed.values().any(|spec| spec.task.writes_to(&mount.source));
         // On request, the files replace a directory that is certainly empty.
         let is_empty = self.cluster.nodes.as_ref().is_some_and(|it| !it.is_any_silent && !it.any_has(&mount.source));
-        is_bound && !(self.is_sent_by_option && is_empty && *local == Local::Content)
+        is_bound && !self.uses_copy(mount) && !(self.is_sent_by_option && is_empty && *local == Local::Content)
     }
 
     /// The source with the data, if the mount was deployed from another checkout.

@@ -1,9 +1,9 @@
 //! Makes a service that runs to completion run again when the project files in its bind mounts have changed. Sent and
 //! copied files need no help, because they are part of the task's spec.
 
-use std::path::Path;
+use std::{collections::BTreeSet, path::Path};
 
-use roster_compose::{Loaded, has_content};
+use roster_compose::{Loaded, SentMount, has_content};
 use roster_model::{
     collect::CollectBTree,
     id::ServiceName,
@@ -20,6 +20,8 @@ pub(super) fn track_changes(loaded: &mut Loaded, cluster: &Cluster) {
     let dependencies = loaded.stack.services.values().flat_map(|spec| &spec.depends_on);
     let awaited = dependencies.filter(|(_, dependency)| dependency.condition == Condition::Completed);
     let awaited = awaited.map(|(name, _)| ServiceName::clone(name)).collect_set();
+    let mounts = loaded.project_mounts.iter().map(|project| &project.mount);
+    let writers: Vec<&SentMount> = mounts.filter(|mount| !mount.read_only).collect();
     for (name, spec) in &mut loaded.stack.services {
         let deployed = cluster.deployed.get(name);
         if let Some(label) = deployed.and_then(|deployed| deployed.task.labels.get(LABEL)) {
@@ -33,7 +35,10 @@ pub(super) fn track_changes(loaded: &mut Loaded, cluster: &Cluster) {
         let mut has_changed = false;
         for (source, digest) in &mut spec.project_sources {
             let earlier = deployed.and_then(|deployed| deployed.project_sources.get(source));
-            *digest = files_digest(source, spec.task.writes_to(source)).or(earlier.cloned()).unwrap_or_default();
+            let overlaps = |other: &Path| other.starts_with(source) || source.starts_with(other);
+            let is_shared = writers.iter().any(|writer| writer.service != *name && overlaps(&writer.source));
+            let current = files_digest(source, spec.task.writes_to(source), is_shared);
+            *digest = current.or(earlier.cloned()).unwrap_or_default();
             has_changed |= earlier.is_some_and(|earlier| !earlier.is_empty() && earlier != digest);
         }
         if has_changed && is_one_shot {
@@ -43,11 +48,16 @@ pub(super) fn track_changes(loaded: &mut Loaded, cluster: &Cluster) {
     }
 }
 
-/// `None` if the source is unreadable or too large, or is an empty directory for the service's output.
-fn files_digest(source: &Path, is_writable: bool) -> Option<String> {
+/// `None` if the source is unreadable or too large, is an empty directory for the service's output, or has another
+/// service's data that Git does not set apart.
+fn files_digest(source: &Path, is_writable: bool, is_shared: bool) -> Option<String> {
     if is_writable && !has_content(source).ok()? {
         return None;
     }
-    let ignored = if is_writable { ignored_files(source).unwrap_or_default() } else { Default::default() };
+    let ignored = match (is_shared, is_writable) {
+        (true, _) => ignored_files(source)?,
+        (false, true) => ignored_files(source).unwrap_or_default(),
+        (false, false) => BTreeSet::new(),
+    };
     sent_files::digest(source, &ignored)
 }

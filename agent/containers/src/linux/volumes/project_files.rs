@@ -38,7 +38,7 @@ use roster_model::{
     id::VolumeName,
     spec::{
         Mount,
-        sent_files::{DIRECTORY_FINGERPRINT, ENTRY, VolumeFiles, symlink_fingerprint},
+        sent_files::{DIRECTORY_FINGERPRINT, ENTRY, VolumeFiles, is_placeholder, symlink_fingerprint},
     },
 };
 use roster_util::{
@@ -154,8 +154,15 @@ impl ProjectCopy {
         }
         let wanted = list(source, subpath)?;
         let is_directory = |original: &Original| original.fingerprint == DIRECTORY_FINGERPRINT;
+        // The image lacks what Git ignores, which a mount inside this one may provide.
+        let mounts = self.images.keys().filter_map(|key| Some(Path::new(key.split_once(' ')?.1)));
+        let nested: Vec<&Path> = mounts.filter(|mount| *mount != subpath && mount.starts_with(subpath)).collect();
+        let is_own = |path: &Path| path.starts_with(subpath) && !nested.iter().any(|mount| path.starts_with(mount));
+        // An empty source may be that of a checkout without the data that the copy began with.
+        let has_content = wanted.keys().any(|path| path != subpath && !path.file_name().is_some_and(is_placeholder));
+        let may_delete = has_content || !source.is_dir();
         let mut obsolete: Vec<PathBuf> = Vec::new();
-        for (path, merged) in self.files.iter().filter(|(path, _)| path.starts_with(subpath)) {
+        for (path, merged) in self.files.iter().filter(|(path, _)| may_delete && is_own(path)) {
             if wanted.get(path).is_none_or(|(_, next)| is_directory(next) != is_directory(merged)) {
                 obsolete.push(path.clone());
             }

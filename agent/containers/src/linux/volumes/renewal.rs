@@ -2,6 +2,7 @@
 //! Compose files use such volumes to keep a directory of the image, such as `node_modules`, visible below a bind mount.
 
 use std::{
+    collections::BTreeSet,
     fs::{self, File},
     io,
     path::{Path, PathBuf},
@@ -13,12 +14,12 @@ use sha2::{Digest, Sha256};
 use super::{mounts_of, replace::inherit_permissions, written};
 use crate::linux::disk::private_dir;
 
-/// Identifies the image that the volume's files came from.
+/// Identifies the image that the volume's files came from, and then their paths.
 const RECORD: &str = "image";
 const OUTDATED: &str = "outdated";
 
 pub(super) fn record_image(home: &Path, layers: &[PathBuf]) -> io::Result<()> {
-    fs::write(home.join(RECORD), image_id(layers))
+    fs::write(home.join(RECORD), format!("{} {}", image_id(layers), paths_digest(&home.join("data"))?))
 }
 
 pub(super) fn empty_if_outdated(home: &Path, layers: &[PathBuf]) -> io::Result<()> {
@@ -26,9 +27,20 @@ pub(super) fn empty_if_outdated(home: &Path, layers: &[PathBuf]) -> io::Result<(
     if outdated.exists() {
         fs::remove_dir_all(&outdated)?;
     }
-    let is_current = fs::read_to_string(home.join(RECORD)).is_ok_and(|recorded| recorded == image_id(layers));
+    let record = match fs::read_to_string(home.join(RECORD)) {
+        // An earlier release filled it, perhaps from this very image.
+        Err(error) if error.kind() == io::ErrorKind::NotFound && written::has_only_initial_files(home) => {
+            return record_image(home, layers);
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        record => record?,
+    };
+    let (image, paths) = record.split_once(' ').unwrap_or_default();
+    if image == image_id(layers) || !written::has_only_initial_files(home) || paths_digest(&data)? != paths {
+        return Ok(());
+    }
     // With `order: start-first`, the earlier container may yet write to it.
-    if is_current || !written::has_only_initial_files(home) || mounts_of::container_with(&data)?.is_some() {
+    if mounts_of::container_with(&data)?.is_some() {
         return Ok(());
     }
     // An exchange, because a half-deleted volume would count as written.
@@ -39,11 +51,32 @@ pub(super) fn empty_if_outdated(home: &Path, layers: &[PathBuf]) -> io::Result<(
     fs::remove_dir_all(&outdated)
 }
 
+/// Shows that no file was moved to another directory, which [`written`] does not notice.
+fn paths_digest(data: &Path) -> io::Result<String> {
+    let (mut files, mut directories) = (BTreeSet::new(), vec![PathBuf::new()]);
+    while let Some(directory) = directories.pop() {
+        for entry in fs::read_dir(data.join(&directory))? {
+            let entry = entry?;
+            let (path, kind) = (directory.join(entry.file_name()), entry.file_type()?);
+            if kind.is_dir() {
+                directories.push(path);
+            } else if kind.is_file() || kind.is_symlink() {
+                files.insert(path);
+            }
+        }
+    }
+    Ok(digest(&files))
+}
+
+fn digest<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> String {
+    let mut hash = Sha256::new();
+    paths.into_iter().for_each(|path| hash.update([path.as_os_str().as_encoded_bytes(), b"\0"].concat()));
+    hex::encode(hash.finalize())
+}
+
 /// A layer's directory is named after its content and that of the layers below it.
 fn image_id(layers: &[PathBuf]) -> String {
-    let mut hash = Sha256::new();
-    layers.iter().for_each(|layer| hash.update(layer.as_os_str().as_encoded_bytes()));
-    hex::encode(hash.finalize())
+    digest(layers)
 }
 
 #[cfg(test)]
@@ -52,21 +85,24 @@ mod tests {
 
     #[test]
     fn only_unwritten_files_of_another_image_are_removed() {
-        let is_emptied = |image: &str, is_written: bool| {
+        let is_emptied = |image: &str, change: fn(&Path) -> io::Result<()>| {
             let home = tempfile::tempdir().unwrap();
             let data = home.path().join("data");
             fs::create_dir(&data).unwrap();
             fs::write(data.join("module"), "from the image").unwrap();
             written::record_initial_files(home.path()).unwrap();
             record_image(home.path(), &["first".into()]).unwrap();
-            if is_written {
-                fs::write(data.join("cache"), "").unwrap();
-            }
+            change(&data).unwrap();
             empty_if_outdated(home.path(), &[image.into()]).unwrap();
             fs::read_dir(data).unwrap().next().is_none()
         };
-        assert!(is_emptied("second", false));
-        assert!(!is_emptied("first", false));
-        assert!(!is_emptied("second", true));
+        assert!(is_emptied("second", |_| Ok(())));
+        assert!(!is_emptied("first", |_| Ok(())));
+        assert!(!is_emptied("second", |data| fs::write(data.join("cache"), "")));
+        assert!(!is_emptied("second", |data| {
+            fs::create_dir(data.join("done"))?;
+            fs::rename(data.join("module"), data.join("done/module"))
+        }));
+        assert!(!is_emptied("second", |data| fs::remove_file(data.with_file_name(RECORD))));
     }
 }

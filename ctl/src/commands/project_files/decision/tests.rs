@@ -141,6 +141,18 @@ fn deployed_mounts_stay_until_the_option_replaces_an_empty_directory() {
 }
 
 #[test]
+fn a_deployed_copy_stays_next_to_a_bind_mount_of_its_source() {
+    let mut case = Case::new().on_nodes("app", "a").deployed(&["./app:/app", "./app:/app"]);
+    let volume = copies::volume_name(&"p".parse().unwrap(), "app".as_ref());
+    let (service, spec) = case.cluster.deployed.iter_mut().next().unwrap();
+    spec.task.mounts = vec![Mount::volume(Some(volume.clone()), "/app".into())];
+    let files = roster_model::spec::sent_files::VolumeFiles { image: "sha256:5".to_owned(), service: service.clone() };
+    spec.task.volume_files.insert("/app".into(), files);
+    case.cluster.volumes.insert(volume);
+    assert_eq!(case.decide(&["./app:/app", "./app:/app"]), "copy(app) bind");
+}
+
+#[test]
 fn sent_files_stay_sent() {
     let mut case = Case::new().on_nodes("conf", "ab").deployed(&["./conf:/c:ro"]);
     let sent = Mount::Sent { image: "sha256:5".to_owned(), target: "/c".into(), read_only: true };

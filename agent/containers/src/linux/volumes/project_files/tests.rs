@@ -114,6 +114,16 @@ fn a_nested_mount_may_come_first() {
 }
 
 #[test]
+fn neither_a_parent_nor_an_empty_source_deletes_the_files_that_it_lacks() {
+    let volume = Volume::with("code=1");
+    volume.merge_as("proxy", "files/dist", "ignored=1");
+    volume.merge("code=2");
+    assert_eq!(volume.content(), "code=2 dist/ignored=1");
+    volume.merge(".gitkeep=");
+    assert_eq!(volume.content(), ".gitkeep= code=2 dist/ignored=1");
+}
+
+#[test]
 fn an_interrupted_merge_is_completed() {
     let volume = Volume::with("a=1 b=1");
     create(volume.0.path(), "files/a=2 incoming=half");
