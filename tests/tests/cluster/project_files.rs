@@ -236,6 +236,7 @@ fn a_copy_keeps_what_containers_wrote_through_conflicts_rollbacks_moves_and_remo
     assert_eq!(site.rctl_in(&teammate, &["plan"]).code, 0);
     write(&checkout, &[("app/code", "3")]);
     site.apply();
+    cluster.ok(&["image", "prune", "--all"]);
     cluster.ok(&["rollback", "--settle=1s", "shop"]);
     assert_eq!(content(), "2cu");
 
@@ -315,5 +316,26 @@ fn a_directory_above_a_created_source_is_data_only_if_it_has_no_files_of_its_own
     write(&checkout, &[("dev/compose.yaml", &third)]);
     assert_eq!(site.rctl_in(&checkout.join("dev"), &["apply", "--settle=1s"]).code, 0);
     assert_eq!(site.shell("tool", "cat /app/main"), "code");
+    site.cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn no_first_copy_is_made_unasked_while_a_node_may_have_the_data() {
+    let site = Site::new(|cluster| cluster.configure(heartbeat::SETTING, heartbeat::DEFAULT));
+    let checkout = site.checkout();
+    let file = format!("name: shop\nservices:\n  db: {{{SLEEPER}, volumes: ['./data:/data']}}\n");
+    write(&checkout, &[("compose.yaml", &file), ("data/table", "of the developer")]);
+    git_init(&checkout);
+    write(&site.on_host("h2"), &[("data/table", "rows")]);
+    site.cluster.kill("h2");
+    site.cluster.until_nodes("Down", &["h2"]);
+    let refused = site.try_apply(&[]);
+    assert!(refused.code == 1 && refused.stderr.contains("a node that does not respond"), "{refused:?}");
+
+    site.cluster.start("h2");
+    site.cluster.until_nodes("Ready", &["h1", "h2", "h3"]);
+    site.apply();
+    assert_eq!(site.shell("db", "cat /data/table"), "rows");
     site.cluster.down();
 }
