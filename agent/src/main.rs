@@ -24,7 +24,8 @@ use roster_agent::{
     handlers::{HostHandlers, examine::Examiner, faults::Faults, history::History},
     ledger,
     membership::Membership,
-    shutdown, telemetry,
+    shutdown::{self, Reporter},
+    telemetry,
 };
 use roster_agent_builder::{BuildError, Builder};
 use roster_agent_containers::{
@@ -252,13 +253,15 @@ async fn sweep(flags: &Flags, purge: bool, stop_only: bool, grace: Option<Durati
         warn!("{}; containers stop together, with the default grace period", Chain(&error));
         None
     });
-    if let (Some(set), (_, Some(remote))) = (&set, ledger::open_remote(&flags.data_dir.join("ledger")))
-        && let Err(error) =
-            shutdown::leave_load_balancing(&*host.runtime, set, &remote, host.network.avoid_unresponsive_hosts()).await
-    {
-        warn!("cannot leave load balancing: {}; some connections may fail", Chain(&error));
-    }
-    let stopped = shutdown::stop_all(&*host.runtime, &set.unwrap_or_default(), grace, &mut left).await;
+    let (set, (_, remote)) = (set.unwrap_or_default(), ledger::open_remote(&flags.data_dir.join("ledger")));
+    let node = flags.node()?;
+    let member = Membership::new(&flags.data_dir, node.clone()).look().unwrap_or_else(|error| {
+        warn!("{}; the leader may not learn of the shutdown", Chain(&error));
+        None
+    });
+    let reporter = Reporter { node, member, controller: &flags.controller, runtime: &host.runtime, set: &set };
+    let stopped =
+        shutdown::run(reporter, remote.as_ref(), host.network.avoid_unresponsive_hosts(), grace, &mut left).await;
     if stop_only {
         info!(containers = stopped, "the containers are stopped");
         return if left.0.is_empty() { Ok(()) } else { Err(StartError::Leftovers(left.0).into()) };

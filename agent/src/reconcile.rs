@@ -67,7 +67,11 @@ use self::{
 };
 use crate::{
     clock::{self, Moment},
-    health::{Change, listener::Listener, readiness::ReadinessChange},
+    health::{
+        Change,
+        listener::{Observation, Wait},
+        readiness::ReadinessChange,
+    },
     ledger::{Journal, LedgerError, SetFile},
     metrics::Metrics,
     notice_file::NoticeFile,
@@ -124,7 +128,7 @@ pub struct Reconciler<R> {
     pending_restarts: PendingRestarts,
     tasks: BTreeMap<TaskId, Local>,
     /// The work in progress for each of `tasks`.
-    upkeep: BTreeMap<TaskId, TaskWork>,
+    task_work: BTreeMap<TaskId, TaskWork>,
     dirty: BTreeSet<TaskId>,
     /// For each task in the set, the tasks that share its namespaces.
     sharers: BTreeMap<TaskId, Vec<TaskId>>,
@@ -146,7 +150,7 @@ pub struct Reconciler<R> {
 #[derive(Debug, Default)]
 struct TaskWork {
     reported: Option<TaskStatus>,
-    pace: TaskTimings,
+    timings: TaskTimings,
     step: Option<AbortHandle>,
     /// Distinguishes the result of the current step from that of a cancelled one.
     step_number: u64,
@@ -154,6 +158,7 @@ struct TaskWork {
     begin_watch: Option<AbortHandle>,
     probes: Option<AbortHandle>,
     readiness_probes: Option<AbortHandle>,
+    listener_wait: Option<Wait>,
     listener_watch: Option<AbortHandle>,
     wake: Option<BootTime>,
     changed: u64,
@@ -173,7 +178,7 @@ enum Event {
     Published { step: Step, took: Duration, result: Result<(), RuntimeError> },
     Ended { task: TaskId, ended: Ended },
     Begun { task: TaskId },
-    Listener { task: TaskId, state: Listener },
+    Listener { task: TaskId, observation: Observation },
     Listed { began: u64, result: Result<Vec<Observed>, RuntimeError> },
     Written { set: Arc<AssignmentSet>, result: Result<(), LedgerError> },
 }
@@ -190,7 +195,7 @@ impl<R: Runtime> Reconciler<R> {
             pending_restarts: PendingRestarts::load(parts.run_dir.join(pending_restarts::FILE_NAME)),
             parts,
             tasks: BTreeMap::new(),
-            upkeep: BTreeMap::new(),
+            task_work: BTreeMap::new(),
             dirty: BTreeSet::new(),
             sharers: BTreeMap::new(),
             moment: 0,
@@ -298,7 +303,7 @@ impl<R: Runtime> Reconciler<R> {
             local.facts.ready.ready = record.ready == Some(true);
         }
         self.tasks.insert(task.clone(), local);
-        self.upkeep.insert(task.clone(), TaskWork::default());
+        self.task_work.insert(task.clone(), TaskWork::default());
     }
 
     fn mark_all(&mut self) {
@@ -346,13 +351,13 @@ impl<R: Runtime> Reconciler<R> {
     }
 
     fn next_wake(&self) -> Option<BootTime> {
-        self.upkeep.values().filter_map(|upkeep| upkeep.wake).chain(self.ports.next_wake()).min()
+        self.task_work.values().filter_map(|work| work.wake).chain(self.ports.next_wake()).min()
     }
 
     fn mark_due(&mut self) {
         let now = BootTime::now();
-        let due = |upkeep: &TaskWork| upkeep.wake.is_some_and(|at| at <= now);
-        self.dirty.extend(self.upkeep.iter().filter(|(_, upkeep)| due(upkeep)).map(|(task, _)| task.clone()));
+        let due = |work: &TaskWork| work.wake.is_some_and(|at| at <= now);
+        self.dirty.extend(self.task_work.iter().filter(|(_, work)| due(work)).map(|(task, _)| task.clone()));
         if self.ports.retry_at.is_some_and(|at| at <= now) {
             self.ports.retry_at = None;
         }
@@ -401,10 +406,10 @@ impl<R: Runtime> Reconciler<R> {
             partner,
         };
         let nothing = AssignmentSet::default();
-        let wish = DesiredTask::of(set.as_deref().unwrap_or(&nothing), task);
-        let next = plan::next(task, wish, context, local, Moment::now());
-        if let Some(upkeep) = self.upkeep.get_mut(task) {
-            upkeep.wake = next.wake;
+        let desired = DesiredTask::of(set.as_deref().unwrap_or(&nothing), task);
+        let next = plan::next(task, desired, context, local, Moment::now());
+        if let Some(work) = self.task_work.get_mut(task) {
+            work.wake = next.wake;
         }
         if let Some(step) = next.step {
             self.dispatch(task, step);
@@ -418,26 +423,26 @@ impl<R: Runtime> Reconciler<R> {
     }
 
     fn dispatch(&mut self, task: &TaskId, step: Step) {
-        let (Some(local), Some(upkeep)) = (self.tasks.get_mut(task), self.upkeep.get_mut(task)) else { return };
+        let (Some(local), Some(work)) = (self.tasks.get_mut(task), self.task_work.get_mut(task)) else { return };
         self.moment += 1;
-        upkeep.changed = self.moment;
+        work.changed = self.moment;
         match step {
             Step::Settle { status, .. } => self.settle(task, status),
             Step::Restart { restarts, .. } => self.restart(task, restarts),
             Step::Abandon { .. } => {
-                upkeep.step.take().inspect(AbortHandle::abort);
-                upkeep.step_number += 1;
+                work.step.take().inspect(AbortHandle::abort);
+                work.step_number += 1;
                 local.abandoned();
                 self.dirty.insert(task.clone());
             }
             Step::Forget { .. } => self.forget(task),
             step => {
                 local.begin(&step, Moment::now());
-                upkeep.step_number += 1;
-                let number = upkeep.step_number;
+                work.step_number += 1;
+                let number = work.step_number;
                 let span = info_span!("step", %task, verb = %step.verb());
                 let (runtime, permits) = (self.parts.runtime.clone(), self.permits.of(step.verb()));
-                let work = async move {
+                let run = async move {
                     let _permit = permits.acquire_owned().await;
                     debug!("starting");
                     let began = Instant::now();
@@ -450,7 +455,7 @@ impl<R: Runtime> Reconciler<R> {
                     );
                     Event::Finished { step, number, took, result }
                 };
-                upkeep.step = Some(self.work.spawn(work.instrument(span)));
+                work.step = Some(self.work.spawn(run.instrument(span)));
                 // Plan again, to set the timer that reports a slow step.
                 self.dirty.insert(task.clone());
             }
@@ -471,7 +476,7 @@ impl<R: Runtime> Reconciler<R> {
     }
 
     fn restart(&mut self, task: &TaskId, restarts: LocalRestarts) {
-        let (Some(local), Some(upkeep)) = (self.tasks.get_mut(task), self.upkeep.get_mut(task)) else { return };
+        let (Some(local), Some(work)) = (self.tasks.get_mut(task), self.task_work.get_mut(task)) else { return };
         info!(%task, failures = restarts.failures, "restarting the container, because there is no leader");
         if let Some(assignment) = self.current.set.as_ref().and_then(|set| set.tasks.get(task))
             && let Some(leader_lost) = *self.parts.leader_lost.borrow()
@@ -488,7 +493,8 @@ impl<R: Runtime> Reconciler<R> {
         }
         local.restart(restarts);
         self.pending_restarts.set(task, true);
-        upkeep.pace = TaskTimings::default();
+        work.timings = TaskTimings::default();
+        work.listener_wait = None;
         self.parts.statuses.forget(task);
         self.dirty.insert(task.clone());
     }
@@ -496,10 +502,10 @@ impl<R: Runtime> Reconciler<R> {
     fn forget(&mut self, task: &TaskId) {
         self.tasks.remove(task);
         self.pending_restarts.set(task, false);
-        if let Some(mut upkeep) = self.upkeep.remove(task) {
-            upkeep.stop_probes();
-            upkeep.end_watch.inspect(AbortHandle::abort);
-            upkeep.begin_watch.inspect(AbortHandle::abort);
+        if let Some(mut work) = self.task_work.remove(task) {
+            work.stop_probes();
+            work.end_watch.inspect(AbortHandle::abort);
+            work.begin_watch.inspect(AbortHandle::abort);
             self.parts.metrics.task_reported(task, None);
         }
         self.parts.statuses.forget(task);
@@ -513,14 +519,14 @@ impl<R: Runtime> Reconciler<R> {
     }
 
     fn report(&mut self, assignment: &Assignment) {
-        let (Some(local), Some(upkeep)) = (self.tasks.get(&assignment.task), self.upkeep.get_mut(&assignment.task))
+        let (Some(local), Some(work)) = (self.tasks.get(&assignment.task), self.task_work.get_mut(&assignment.task))
         else {
             return;
         };
         let Some(mut status) = local::status(assignment, local, BootTime::now()) else { return };
         // Report a task as up only once the ports are published: a client that waits for that connects to them next.
         if status.is_up() && !local.facts.taken_back && self.ports.are_awaited(assignment, status.address) {
-            let before = upkeep.reported.as_ref();
+            let before = work.reported.as_ref();
             let was_starting = before.is_some_and(|before| before.health == Health::Starting);
             if was_starting
                 || status.health == Health::Healthy && before.is_none_or(|before| before.health != Health::Healthy)
@@ -531,12 +537,12 @@ impl<R: Runtime> Reconciler<R> {
                 status.readiness = Readiness::NotReady;
             }
         }
-        if upkeep.reported.as_ref() == Some(&status) {
+        if work.reported.as_ref() == Some(&status) {
             return;
         }
         self.parts.metrics.task_reported(&assignment.task, Some(&status));
-        upkeep.reported = Some(status.clone());
-        let times = upkeep.pace.times(&status, BootTime::now());
+        work.reported = Some(status.clone());
+        let times = work.timings.times(&status, BootTime::now());
         self.parts.statuses.report(&assignment.task, status, times);
     }
 }
@@ -544,6 +550,6 @@ impl<R: Runtime> Reconciler<R> {
 impl<R> Drop for Reconciler<R> {
     fn drop(&mut self) {
         // The rest of the work is dropped with its JoinSet.
-        self.upkeep.values_mut().for_each(TaskWork::stop_probes);
+        self.task_work.values_mut().for_each(TaskWork::stop_probes);
     }
 }

@@ -1,17 +1,28 @@
 //! Stops all containers of a host while its agent does not run, as the agent would: each with its own stop signal and
 //! grace period, and dependents first. Before that, the host leaves load balancing.
 
-use std::{collections::BTreeMap, convert::Infallible, time::Duration};
+mod report;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
+    time::Duration,
+};
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use roster_agent_containers::{Phase, Runtime, RuntimeError};
 use roster_model::{
     assignment::{Assignment, AssignmentSet},
+    collect::CollectBTree,
     id::TaskId,
     remote::Remote,
     spec::{Hook, STOP_GRACE_PERIOD},
 };
+use roster_util::error::Chain;
+use tokio::sync::watch;
+use tracing::warn;
 
+pub use self::report::Reporter;
 use crate::{
     clean::Leftovers,
     hooks,
@@ -21,9 +32,30 @@ use crate::{
 /// Time for other hosts to update their rules, and for requests in progress to complete.
 const WITHDRAWAL_TIME: Duration = Duration::from_secs(1);
 
-/// Takes this host's containers out of load balancing on all hosts, which needs no leader. `announce` must send the
-/// withdrawals for as long as it is polled.
-pub async fn leave_load_balancing<R: Runtime>(
+/// Stops all containers while the leader is kept informed, and returns their number. `grace` overrides their own grace
+/// periods, and `announce` must send the withdrawals for as long as it is polled.
+pub async fn run(
+    reporter: Reporter<'_>,
+    remote: Option<&Remote>,
+    announce: impl Future<Output = Infallible>,
+    grace: Option<Duration>,
+    left: &mut Leftovers,
+) -> usize {
+    let Reporter { runtime, set, .. } = reporter;
+    let (stopping, changes) = watch::channel(set.tasks.keys().cloned().collect_set());
+    let stop = async move {
+        if let Some(remote) = remote
+            && let Err(error) = leave_load_balancing(runtime, set, remote, announce).await
+        {
+            warn!("cannot leave load balancing: {}; some connections may fail", Chain(&error));
+        }
+        stop_all(runtime, set, grace, &stopping, left).await
+    };
+    tokio::join!(stop, reporter.run(changes)).0
+}
+
+/// Takes this host's containers out of load balancing on all hosts, which needs no leader.
+async fn leave_load_balancing<R: Runtime>(
     runtime: &R,
     set: &AssignmentSet,
     remote: &Remote,
@@ -47,19 +79,21 @@ pub async fn leave_load_balancing<R: Runtime>(
     Ok(())
 }
 
-/// Stops and removes the running containers and returns their number. `grace` overrides their own grace periods.
+/// Stops and removes the running containers and returns their number. `stopping` gets those that remain.
 ///
 /// Without the removal, the next agent would treat a container that exits with code 0 as having completed its work.
-pub async fn stop_all<R: Runtime>(
+pub(crate) async fn stop_all<R: Runtime>(
     runtime: &R,
     set: &AssignmentSet,
     grace: Option<Duration>,
+    stopping: &watch::Sender<BTreeSet<TaskId>>,
     left: &mut Leftovers,
 ) -> usize {
-    let found = left.note("list the containers", runtime.list().await).unwrap_or_default();
+    let Some(found) = left.note("list the containers", runtime.list().await) else { return 0 };
     let running = found.iter().filter(|observed| matches!(observed.phase, Phase::Running(_)));
     let mut waiting: Vec<&TaskId> = running.map(|observed| &observed.task).collect();
     let (mut alive, count) = (waiting.clone(), waiting.len());
+    stopping.send_replace(alive.iter().copied().cloned().collect_set());
     let mut stops = FuturesUnordered::new();
     loop {
         let is_needed = |task: &TaskId| {
@@ -80,7 +114,9 @@ pub async fn stop_all<R: Runtime>(
             });
         }
         let Some((task, removed)) = stops.next().await else { return count };
-        left.note(&format!("remove the container of task {task}"), removed);
+        if left.note(&format!("remove the container of task {task}"), removed).is_some() {
+            stopping.send_modify(|tasks| _ = tasks.remove(task));
+        }
         alive.retain(|other| *other != task);
     }
 }
@@ -127,7 +163,9 @@ mod tests {
             set.tasks.insert(assignment.task.clone(), assignment);
         }
         let mut left = Leftovers::default();
-        assert_eq!(stop_all(&runtime, &set, None, &mut left).await, services.len());
+        let stopping = watch::Sender::new(set.tasks.keys().cloned().collect());
+        assert_eq!(stop_all(&runtime, &set, None, &stopping, &mut left).await, services.len());
+        assert!(stopping.borrow().is_empty());
         assert_eq!((left, runtime.list().await.unwrap()), (Leftovers::default(), Vec::new()));
         runtime.calls().into_iter().filter(|call| call.starts_with("stop") || call.starts_with("remove")).collect()
     }

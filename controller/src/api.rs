@@ -41,7 +41,7 @@ mod watch;
 use std::{collections::BTreeSet, future::Future, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use roster_controller_core::{
-    protocol::{MISSED_TAGS, SAFE_UPDATES},
+    protocol::{FALLBACK, MISSED_TAGS, SAFE_UPDATES},
     state::{
         ClusterState, MAX_NODE_LABELS,
         command::{Command, Findings},
@@ -141,7 +141,7 @@ impl Control for Api {
         let state = read(&self.cluster, &request).await?;
         let user = requester(&request)?.name();
         let (metadata, extensions, request) = request.into_parts();
-        let is_file = request.stack.is_some();
+        let (is_file, is_rollback) = (request.stack.is_some(), request.earlier.is_some());
         let is_trusted = !files::is_viewer(&extensions);
         let mut stack = match (request.earlier, request.service) {
             (Some(earlier), _) => version_gate::known_to_all(&state, history::earlier(&state, &earlier)?.0)?,
@@ -159,7 +159,10 @@ impl Control for Api {
         if !is_trusted {
             volumes::ignore_passwords(&state, &mut stack);
         }
-        let found = self.findings(&state, &stack, is_trusted).await;
+        let mut found = self.findings(&state, &stack, is_trusted).await;
+        if is_file || is_rollback {
+            add_apply_rules(&mut found, &state, is_rollback);
+        }
         let warning = if is_file { history::other_user(&state, &stack.name, &user) } else { None };
         Ok(Response::new(self.plan_of(state, stack, request.prune, found, request.choices, warning).await?))
     }
@@ -189,7 +192,8 @@ impl Control for Api {
         let whole = (!request.services.is_empty()).then(|| partial_stack::completed(&state, stack.clone()));
         let record = history::record(&state, whole.as_ref().unwrap_or(&stack), by, again)?;
         let (prune, base) = (request.prune, request.base.map(Version));
-        let found = self.findings(&state, &stack, true).await;
+        let mut found = self.findings(&state, &stack, true).await;
+        add_apply_rules(&mut found, &state, again.is_some());
         let command = Command::PutStack { stack: stack.clone(), prune, base, record, found: Box::new(found.clone()) };
         // Run both concurrently, so that the rollout does not wait for the plan that describes it.
         let plan = self.plan_of(state, stack, prune, found, false, None);
@@ -268,8 +272,8 @@ impl Control for Api {
         let (version, clock) = (state.version.0, self.cluster.clock(&state));
         Ok(self.stream(async move |replies| {
             let tasks = match request.all {
-                true => watch::all_tasks(&state, &selection),
-                false => watch::current_tasks(&state, &selection),
+                true => watch::all_tasks(&state, &selection, &clock),
+                false => watch::current_tasks(&state, &selection, &clock),
             };
             let (mut faults, mut held) = (faults::reported(&state), rollouts::held(&state, &selection));
             let mut warning = state.lost_changes.warning(clock.now);
@@ -464,6 +468,12 @@ impl Api {
         let changed = self.cluster.change_for(requester, command).await?;
         Ok(Response::new(wire::ChangeResponse { version: changed.version.0 }))
     }
+}
+
+/// Enables the rules for applying a file or a revision that older controllers lack.
+fn add_apply_rules(found: &mut Findings, state: &ClusterState, is_rollback: bool) {
+    found.supports_fallback = state.controllers_support(FALLBACK);
+    found.is_rollback = found.supports_fallback && is_rollback;
 }
 
 /// The state to serve a read from: linearizable, unless the caller accepts a stale read.

@@ -21,6 +21,7 @@ mod remote;
 mod route_acks;
 mod session;
 mod sessions;
+mod shutdown;
 #[cfg(test)]
 mod tests;
 
@@ -119,6 +120,14 @@ impl Dispatch for Dispatcher {
     async fn image(&self, request: Request<wire::ImageRequest>) -> Result<Response<Self::ImageStream>, Status> {
         let (_, extensions, request) = request.into_parts();
         Ok(Response::new(images::find(self, extensions.get::<Origin>(), request)?))
+    }
+
+    async fn shutdown(
+        &self,
+        request: Request<wire::ShutdownRequest>,
+    ) -> Result<Response<wire::ShutdownResponse>, Status> {
+        let (_, extensions, request) = request.into_parts();
+        Ok(Response::new(shutdown::record(self, extensions.get::<Origin>(), request).await?))
     }
 
     async fn answer(&self, request: Request<Streaming<wire::AnswerPart>>) -> Result<Response<wire::AnswerAck>, Status> {

@@ -466,8 +466,8 @@ pub struct Waiting {
     #[arg(short, long)]
     pub detach: bool,
 
-    /// How long to wait for the change to take effect, such as 90s or 5m; 0 waits forever [default: 5m after any
-    /// download; on a terminal, only until a failure keeps repeating]
+    /// How long to wait for the change to take effect, such as 90s or 5m; 0 waits forever [default: 5m after the
+    /// last progress; on a terminal, only until a failure keeps repeating]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub timeout: Option<Duration>,
 

@@ -31,11 +31,12 @@ mod volumes;
 mod tests;
 
 use std::{
+    collections::BTreeSet,
     net::{IpAddr, Ipv4Addr},
     time::Duration,
 };
 
-use roster_model::id::InvalidId;
+use roster_model::{id::InvalidId, spec::ExposedPort};
 
 /// A malformed message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -58,6 +59,18 @@ impl ConvertError {
     fn within(self, outer: &str) -> Self {
         Self { field: format!("{outer}.{}", self.field), ..self }
     }
+}
+
+/// Converts ports that are written as `80/tcp`.
+fn exposed_ports(field: &str, texts: &[String]) -> Result<BTreeSet<ExposedPort>, ConvertError> {
+    let mut ports = BTreeSet::new();
+    for text in texts {
+        match ExposedPort::parse(text).and_then(|mut ports| ports.next()) {
+            Some(port) if port.to_string() == *text => _ = ports.insert(port),
+            _ => return Err(ConvertError::new(field, format!("{text:?} is not PORT/PROTOCOL"))),
+        }
+    }
+    Ok(ports)
 }
 
 /// Converts a required field.

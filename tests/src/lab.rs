@@ -451,10 +451,9 @@ impl Lab {
 
     /// Shuts the host down cleanly, in the order of the systemd units.
     pub fn stop(&self, host: &Host) -> Result<()> {
-        for daemon in [Daemon::Agent, Daemon::Controller] {
-            host.signal(daemon, Signal::SIGTERM)?;
-        }
+        host.signal(Daemon::Agent, Signal::SIGTERM)?;
         host.stop_containers()?;
+        host.signal(Daemon::Controller, Signal::SIGTERM)?;
         if let Some(machine) = &host.machine {
             machine.power_off()?;
         }

@@ -30,7 +30,7 @@ use roster_model::{
     assignment::Assignment,
     cause::Cause,
     id::TaskId,
-    spec::{Healthcheck, Hook, TaskSpec},
+    spec::{ExposedPort, Healthcheck, Hook, TaskSpec},
     time::Timestamp,
 };
 use roster_shim::clock::BootTime;
@@ -82,8 +82,12 @@ pub trait Runtime: Send + Sync + 'static {
     /// Opens a TCP connection to a port of the container, from inside its network namespace.
     fn connect(&self, task: &TaskId, port: u16) -> impl Future<Output = io::Result<TcpStream>> + Send;
 
-    /// The TCP ports on which the container accepts connections from outside. Opens no connection.
-    fn listening_ports(&self, task: &TaskId) -> impl Future<Output = io::Result<BTreeSet<u16>>> + Send;
+    /// The TCP ports, and optionally the UDP ports, at which the container can be reached from outside. Opens no connection.
+    fn listening_ports(
+        &self,
+        task: &TaskId,
+        with_udp: bool,
+    ) -> impl Future<Output = io::Result<BTreeSet<ExposedPort>>> + Send;
 
     /// Runs a hook in the container until it exits. Dropping the future kills it. What it leaves running stays.
     fn run_hook(&self, task: &TaskId, hook: &Hook) -> impl Future<Output = Result<Probed, RuntimeError>> + Send;

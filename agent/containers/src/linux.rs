@@ -29,7 +29,7 @@ use std::{
 };
 
 use roster_agent_image::{Image, ImageError, ImageStore};
-use roster_agent_network::{Attachment, HostsEntries, Network, NetworkEndpoint, NetworkError};
+use roster_agent_network::{Attachment, Destinations, HostsEntries, Network, NetworkEndpoint, NetworkError};
 use roster_archive::Root;
 use roster_model::{
     assignment::{Assignment, PublishedPort, VolumeIdentity},
@@ -38,7 +38,7 @@ use roster_model::{
     fault::Squeeze,
     id::{NodeId, ServiceId, TaskId, VolumeName},
     report::NodeVolume,
-    spec::{Hook, NetworkMode, Protocol, TaskSpec},
+    spec::{ExposedPort, Hook, NetworkMode, Protocol, TaskSpec},
 };
 use roster_proto::wire::live_work::Work;
 use roster_shim::{clock::BootTime, external_runtime::ExternalRuntime};
@@ -180,6 +180,14 @@ impl LinuxRuntime {
     /// See [`Network::count_requests`].
     pub async fn count_requests(&self, tasks: &BTreeSet<TaskId>) -> Result<BTreeMap<TaskId, u64>, NetworkError> {
         self.network.count_requests(tasks).await
+    }
+
+    /// The connections that this host has refused for each of the services, since they last changed.
+    pub async fn count_refusals(
+        &self,
+        services: &BTreeMap<ServiceId, Destinations>,
+    ) -> Result<BTreeMap<ServiceId, u64>, NetworkError> {
+        self.network.count_refusals(services).await
     }
 
     /// The metadata of a failed container, if it is kept for inspection.
@@ -528,9 +536,9 @@ impl Runtime for LinuxRuntime {
         self.containers.connect(task, port).await
     }
 
-    async fn listening_ports(&self, task: &TaskId) -> io::Result<BTreeSet<u16>> {
+    async fn listening_ports(&self, task: &TaskId, with_udp: bool) -> io::Result<BTreeSet<ExposedPort>> {
         let (containers, task) = (self.containers.clone(), task.clone());
-        blocking(move || containers.listening_ports(&task)).await
+        blocking(move || containers.listening_ports(&task, with_udp)).await
     }
 
     async fn run_hook(&self, task: &TaskId, hook: &Hook) -> Result<Probed, RuntimeError> {

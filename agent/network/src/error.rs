@@ -45,6 +45,8 @@ pub enum NetworkError {
          with `rctl cluster set overlay-port=N`"
     )]
     TunnelTaken { port: u16 },
+    #[error("cannot count refused connections")]
+    RefusalCounters(#[source] NftError),
     #[error("the kernel rejects the tunnel's BPF shortcut, so packets between hosts take the slower path: {0}")]
     Shortcut(#[source] io::Error),
     #[error("cannot check the host's routes for conflicts with a network's addresses: {0}")]

@@ -43,6 +43,7 @@ mod netfilter;
 mod netlink;
 mod netns;
 mod nft;
+mod refusals;
 mod relay;
 mod repair;
 mod resolv_conf;
@@ -63,7 +64,7 @@ use std::{
 };
 
 use roster_model::{
-    id::TaskId,
+    id::{ServiceId, TaskId},
     spec::{Names, Protocol},
 };
 use roster_util::error::Chain;
@@ -72,7 +73,10 @@ use tokio::sync::{Mutex, MutexGuard, Semaphore, watch};
 use tracing::{debug, warn};
 
 pub use self::wireguard_keys::FILE as KEY_FILE;
-use self::{bridge::Bridge, firewall::Firewall, netlink::Netlink, router::Router};
+use self::{
+    bridge::Bridge, firewall::Firewall, netfilter::Netfilter, netlink::Netlink, refusals::RefusalCounters,
+    router::Router,
+};
 pub use self::{
     directory::{Directory, Host, RemoteHosts, Replica},
     endpoints::{HostsEntries, NetworkEndpoint, endpoints, shared_names},
@@ -81,8 +85,9 @@ pub use self::{
     faults::{DelayError, NetworkFault},
     ifname::{check_table, is_bridge},
     ipv6_addresses::has_ipv6,
-    listening::{listener, listening, listening_ports, reachable_tcp_ports, tcp_listeners},
+    listening::{listener, listening, listening_ports, reachable_ports, tcp_listeners},
     nft::NftError,
+    refusals::Destinations,
     repair::{FirewallWarning, Warnings},
     resolv_conf::ResolvConf,
     rules::Publication,
@@ -149,6 +154,7 @@ pub struct Network {
     /// The ports to publish, including backends on unresponsive hosts. `None`: this process has not published any.
     ports: Mutex<Option<Vec<Publication>>>,
     faults: Faults,
+    refusals: Mutex<RefusalCounters>,
     warnings: watch::Sender<Vec<String>>,
     tasks: [Mutex<()>; TASK_LOCKS],
     attaching: Semaphore,
@@ -171,6 +177,7 @@ impl Network {
             bridge,
             ports: Mutex::default(),
             faults: Faults::new(&config),
+            refusals: Mutex::default(),
             warnings: watch::Sender::default(),
             tasks: std::array::from_fn(|_| Mutex::default()),
             attaching: Semaphore::new(MAX_CONCURRENT_ATTACHES),
@@ -238,6 +245,21 @@ impl Network {
     /// Counts the requests to exactly these tasks, and returns each one's total.
     pub async fn count_requests(&self, tasks: &BTreeSet<TaskId>) -> Result<BTreeMap<TaskId, u64>, NetworkError> {
         self.router.count_requests(tasks).await
+    }
+
+    /// Counts the refused connections to exactly these services, and returns each one's total.
+    pub async fn count_refusals(
+        &self,
+        services: &BTreeMap<ServiceId, Destinations>,
+    ) -> Result<BTreeMap<ServiceId, u64>, NetworkError> {
+        let (netfilter, table) =
+            (Netfilter::open().map_err(NetworkError::Socket)?, format!("{}_refusals", self.config.table));
+        let on_host = self.refusals.lock().await.read(&netfilter, None, &table, services).await;
+        let mut totals = on_host.map_err(NetworkError::RefusalCounters)?;
+        for (service, count) in self.router.count_refusals(services).await? {
+            *totals.entry(service).or_default() += count;
+        }
+        Ok(totals)
     }
 
     /// Removes whatever exists of the task's interfaces and namespace. Continues after errors and returns all of them.
@@ -312,6 +334,7 @@ impl Network {
         }
         *self.ports.lock().await = None;
         errors.extend(self.faults().end_all().await.err());
+        errors.extend(self.count_refusals(&BTreeMap::new()).await.err());
         errors.extend(self.router.remove().await.err());
         errors.extend(self.bridge.remove().await);
         let directory = self.config.netns_directory();

@@ -11,10 +11,13 @@ use std::{
 };
 
 use nix::libc::{AF_INET, AF_INET6, IPPROTO_TCP};
-use roster_model::spec::Protocol;
+use roster_model::spec::{ExposedPort, Protocol};
 use rtnetlink::{packet_core::NLM_F_DUMP, sys::protocols::NETLINK_SOCK_DIAG};
 
-use crate::netlink::synchronous::{Socket, request};
+use crate::{
+    netfilter::attribute,
+    netlink::synchronous::{Socket, request},
+};
 
 /// The state of a TCP socket that listens (linux/net/tcp_states.h), as a number and as `/proc` prints it.
 const TCP_LISTEN: u32 = 10;
@@ -23,6 +26,8 @@ const LISTEN: &str = "0A";
 // linux/sock_diag.h and inet_diag.h.
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const SOCKET_ID_SIZE: usize = 48;
+const MESSAGE_SIZE: usize = 72;
+const INET_DIAG_SKV6ONLY: u16 = 11;
 
 /// Whether a socket listens on the port, on any of the host's addresses. Publishing the port would take its traffic
 /// away from that process. For UDP, any socket bound to the port counts.
@@ -68,20 +73,47 @@ pub fn listening_ports(protocol: Protocol) -> io::Result<BTreeSet<u16>> {
 
 /// The addresses of all listening TCP sockets.
 pub fn tcp_listeners() -> io::Result<BTreeSet<SocketAddr>> {
-    // The kernel may lack the module tcp_diag.
-    tcp_listeners_by_netlink().or_else(|_| listeners_in_proc(Protocol::Tcp))
+    match tcp_listeners_by_netlink() {
+        Ok(listeners) => Ok(listeners.iter().map(|listener| listener.address).collect()),
+        // The kernel may lack the module tcp_diag.
+        Err(_) => listeners_in_proc(Protocol::Tcp),
+    }
 }
 
-/// The TCP ports with a listener that can be reached from outside the network namespace.
-pub fn reachable_tcp_ports() -> io::Result<BTreeSet<u16>> {
-    let is_reachable = |listener: &&SocketAddr| !listener.ip().to_canonical().is_loopback();
-    Ok(tcp_listeners()?.iter().filter(is_reachable).map(SocketAddr::port).collect())
+/// The ports with a listener that can be reached from outside the network namespace. UDP takes longer to list.
+pub fn reachable_ports(with_udp: bool) -> io::Result<BTreeSet<ExposedPort>> {
+    let tcp = match tcp_listeners_by_netlink() {
+        Ok(listeners) if listeners.iter().any(|listener| listener.is_ipv6_only) && !has_global_ipv6_address()? => {
+            listeners.iter().filter(|listener| !listener.is_ipv6_only).map(|listener| listener.address).collect()
+        }
+        Ok(listeners) => listeners.iter().map(|listener| listener.address).collect(),
+        Err(_) => listeners_in_proc(Protocol::Tcp)?,
+    };
+    let udp = if with_udp { listeners_in_proc(Protocol::Udp)? } else { BTreeSet::new() };
+    let mut ports = BTreeSet::new();
+    for (addresses, protocol) in [(tcp, Protocol::Tcp), (udp, Protocol::Udp)] {
+        for address in addresses.iter().filter(|address| !address.ip().to_canonical().is_loopback()) {
+            ports.insert(ExposedPort { port: address.port(), protocol });
+        }
+    }
+    Ok(ports)
+}
+
+fn has_global_ipv6_address() -> io::Result<bool> {
+    // The columns are the address, the interface's index, the prefix length and the scope.
+    let addresses = fs::read_to_string("/proc/thread-self/net/if_inet6")?;
+    Ok(addresses.lines().any(|line| line.split_ascii_whitespace().nth(3) == Some("00")))
+}
+
+struct TcpListenerInfo {
+    address: SocketAddr,
+    is_ipv6_only: bool,
 }
 
 /// Asks for listeners only. For `/proc`, the kernel scans the table of all connections, which takes milliseconds.
-fn tcp_listeners_by_netlink() -> io::Result<BTreeSet<SocketAddr>> {
+fn tcp_listeners_by_netlink() -> io::Result<Vec<TcpListenerInfo>> {
     let socket = Socket::open(NETLINK_SOCK_DIAG)?;
-    let mut listeners = BTreeSet::new();
+    let mut listeners = Vec::new();
     for family in [AF_INET, AF_INET6] {
         // struct inet_diag_req_v2.
         let (header, states) = ([family as u8, IPPROTO_TCP as u8, 0, 0], 1u32 << TCP_LISTEN);
@@ -92,7 +124,9 @@ fn tcp_listeners_by_netlink() -> io::Result<BTreeSet<SocketAddr>> {
             if let [_family, _state, _timer, _retransmits, high, low, _, _, ref source @ ..] = *listener
                 && let Some(address) = source.get(..if family == AF_INET { 4 } else { 16 }).and_then(ip_address)
             {
-                listeners.insert(SocketAddr::new(address, u16::from_be_bytes([high, low])));
+                let is_ipv6_only = listener.get(MESSAGE_SIZE..).and_then(|rest| attribute(rest, INET_DIAG_SKV6ONLY));
+                let address = SocketAddr::new(address, u16::from_be_bytes([high, low]));
+                listeners.push(TcpListenerInfo { address, is_ipv6_only: is_ipv6_only == Some(&[1]) });
             }
         })?;
     }
@@ -190,9 +224,17 @@ mod tests {
             let _client = TcpStream::connect(listeners[0].local_addr().unwrap()).unwrap();
             let _udp = UdpSocket::bind("0.0.0.0:53").unwrap();
             let bound: BTreeSet<_> = listeners.iter().map(|listener| listener.local_addr().unwrap()).collect();
-            assert_eq!(tcp_listeners_by_netlink().unwrap(), bound);
+            assert_eq!(tcp_listeners_by_netlink().unwrap().iter().map(|it| it.address).collect::<BTreeSet<_>>(), bound);
             assert_eq!(listeners_in_proc(Protocol::Tcp).unwrap(), bound);
-            assert_eq!(reachable_tcp_ports().unwrap(), [443, 8080].into());
+            let reachable = || reachable_ports(true).unwrap().iter().map(ToString::to_string).collect::<Vec<_>>();
+            assert_eq!(reachable(), ["53/udp", "443/tcp", "8080/tcp"]);
+
+            fs::write("/proc/sys/net/ipv6/bindv6only", "1").unwrap();
+            let _ipv6_only = TcpListener::bind("[::]:8081").unwrap();
+            assert_eq!(reachable().len(), 3, "nothing reaches it without an IPv6 address");
+            let add = ["-6", "address", "add", "fd00::1/64", "dev", "lo"];
+            assert!(std::process::Command::new("ip").args(add).status().unwrap().success());
+            assert_eq!(reachable().last().unwrap(), "8081/tcp");
         });
     }
 

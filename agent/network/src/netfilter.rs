@@ -12,6 +12,8 @@ use crate::netlink::synchronous::{Socket, request};
 /// NFPROTO_IPV4 and NFPROTO_IPV6 (linux/netfilter.h).
 pub(super) const IPV4: u8 = 2;
 pub(super) const IPV6: u8 = 10;
+/// The family of tables for both IP versions.
+pub(super) const INET: u8 = 1;
 
 // linux/netfilter/nfnetlink.h.
 const BATCH_BEGIN: u16 = 16;

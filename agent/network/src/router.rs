@@ -63,6 +63,7 @@ use super::{
     netlink::{Link, Netlink},
     netns::{self, Netns, Settings},
     nft,
+    refusals::RefusalCounters,
     subnet::Subnet,
 };
 use crate::ipv6_addresses;
@@ -156,6 +157,7 @@ struct OpenRouter {
     tunnel: Option<Tunnel>,
     /// The state of request counting. `None`: unknown, because an earlier agent may have left some.
     counted: Option<requests::Counted>,
+    refusals: RefusalCounters,
     fast_path: Option<FastPath>,
 }
 
@@ -402,6 +404,7 @@ impl Router {
             zones: BTreeMap::new(),
             tunnel: None,
             counted: None,
+            refusals: RefusalCounters::default(),
             fast_path: None,
         };
         if router.netns.is_new {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use roster_agent_containers::linux::{LinuxRuntime, Seen};
+use roster_agent_network::Destinations;
 use roster_model::{collect::CollectBTree, id::TaskId};
 use roster_proto::wire::{self, autoscale::Measure, task_figure::Figure};
 use roster_shim::clock::BootTime;
@@ -21,6 +22,7 @@ pub(super) async fn tell(runtime: &LinuxRuntime, measure: &wire::Measure) -> wir
         asked.iter().filter(|(_, measure)| **measure == Measure::Requests).map(|(task, _)| task.clone()).collect_set();
     let requests = runtime.count_requests(&counted).await;
     let requests = requests.map_err(|error| format!("requests cannot be counted: {}", Chain(&error)));
+    let refused = refused_connections(runtime, &measure.services).await;
     // A task that is not running has no measurement, which is not an error.
     let seen = asked.into_iter().filter_map(|(task, measure)| Some((runtime.see(&task).ok()??, measure)));
     let seen: Vec<(Seen, Measure)> = seen.collect();
@@ -42,9 +44,29 @@ pub(super) async fn tell(runtime: &LinuxRuntime, measure: &wire::Measure) -> wir
             cpu: CpuTimes::read().map(|times| times.busy),
             memory: Memory::read().map(|memory| memory.used),
             tasks,
+            refused,
         }
     })
     .await
+}
+
+/// Without these counts, the autoscaler still has those of the replicas.
+async fn refused_connections(runtime: &LinuxRuntime, services: &[wire::measure::Service]) -> BTreeMap<String, u64> {
+    let mut counted = BTreeMap::new();
+    for wire::measure::Service { service, addresses, ports } in services {
+        let addresses = addresses.iter().flat_map(|address| address.parse()).collect();
+        let ports = ports.iter().flat_map(|port| u16::try_from(*port)).collect();
+        if let Ok(service) = service.parse() {
+            counted.insert(service, Destinations { addresses, ports });
+        }
+    }
+    match runtime.count_refusals(&counted).await {
+        Ok(totals) => totals.into_iter().map(|(service, total)| (service.to_string(), total)).collect_map(),
+        Err(error) => {
+            tracing::debug!("{}", Chain(&error));
+            BTreeMap::new()
+        }
+    }
 }
 
 fn used(seen: &Seen, measure: Measure) -> Figure {

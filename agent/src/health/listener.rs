@@ -1,62 +1,207 @@
-//! A replica without a probe is up once it listens on one of its TCP ports.
+//! A replica is up once it listens where its predecessor did or, on a first start without a probe, on one of its ports.
 //!
 //! The agent reads the container's sockets instead of connecting, which some servers would log or count as an error.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use roster_agent_containers::{Prepared, Runtime};
-use roster_model::{assignment::Assignment, cause::Cause, id::TaskId, spec::RestartCondition};
+use roster_model::{
+    assignment::{Assignment, PublishedPort},
+    cause::Cause,
+    collect::CollectBTree,
+    id::TaskId,
+    listeners::{AwaitedListeners, LISTEN_TIMEOUT, Listeners},
+    spec::{ExposedPort, Protocol, RestartCondition},
+};
 use roster_shim::clock::BootTime;
 
 /// Most programs listen within this time. Their start then takes one report instead of two.
 const REPORT_DELAY: Duration = Duration::from_millis(100);
-/// After this time, a replica that does not listen counts as up.
-const TIMEOUT: Duration = Duration::from_secs(30);
-const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
-const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A port that a running program opens later than this, such as a debugger's, is not expected of its replacement.
+const OBSERVATION_TIME: Duration = Duration::from_secs(300);
 
-/// The wait for a container's listening socket.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The wait for a container's listening sockets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Listener {
-    /// The container has only just started, and has not been reported yet.
+    /// The wait has only just begun, and has not been reported yet.
+    #[default]
     Expected,
     Awaited,
+    /// The replica fails its update, but is up as soon as it listens.
+    Failed,
     /// The replica counts as up, with a warning.
     Overdue,
     Found,
 }
 
+/// What is known of a container's sockets.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Observation {
+    pub state: Listener,
+    /// Says what is missing.
+    pub cause: Option<Cause>,
+    /// Set once the replica is up.
+    pub listeners: Option<Listeners>,
+    /// The sockets need not be read again.
+    pub is_final: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Awaited {
+    Nothing,
+    AnyPort,
+    OneOf(BTreeSet<ExposedPort>),
+    AllOf(BTreeSet<ExposedPort>),
+}
+
+/// The wait for one container.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Wait {
+    awaited: Awaited,
+    timeout: Duration,
+    /// What the assignment asked for.
+    requested: Option<AwaitedListeners>,
+    /// Its published and exposed ports.
+    declared: BTreeSet<ExposedPort>,
+    may_be_job: bool,
+    /// When the container started. `None`: an earlier agent started it.
+    started: Option<BootTime>,
+    /// When the wait began, which is after the container's probes have passed.
+    began: BootTime,
+}
+
 impl Listener {
-    pub fn is_starting(self) -> bool {
-        matches!(self, Self::Expected | Self::Awaited)
+    pub fn is_up(self) -> bool {
+        matches!(self, Self::Overdue | Self::Found)
+    }
+}
+
+impl Wait {
+    /// `first_ports`: see [`expected_ports`]. They are `None` if the container has a probe.
+    pub fn new(
+        assignment: &Assignment,
+        first_ports: Option<BTreeSet<u16>>,
+        started: Option<BootTime>,
+        began: BootTime,
+    ) -> Self {
+        let mut declared = assignment.ports.iter().map(PublishedPort::container_port).collect_set();
+        declared.extend(&assignment.exposed);
+        let replacement = assignment.awaited_listeners.as_ref();
+        let awaited = match (replacement, first_ports) {
+            // An adopted container has been serving, and continues to.
+            _ if started.is_none() && !is_required(assignment) => Awaited::Nothing,
+            (Some(awaited), _) if !awaited.ports.is_empty() => Awaited::AllOf(awaited.ports.clone()),
+            (Some(awaited), Some(_)) if awaited.any => Awaited::AnyPort,
+            (None, Some(ports)) if !ports.is_empty() => {
+                let tcp = ports.into_iter().map(|port| ExposedPort { port, protocol: Protocol::Tcp });
+                Awaited::OneOf(declared.iter().copied().filter(is_udp).chain(tcp).collect_set())
+            }
+            _ => Awaited::Nothing,
+        };
+        let timeout = replacement.map_or(LISTEN_TIMEOUT, |awaited| awaited.timeout);
+        let requested = replacement.cloned();
+        Self { awaited, timeout, requested, declared, may_be_job: may_be_job(assignment), started, began }
     }
 
-    /// The state of a container of this age that does not listen.
-    fn missing(age: Duration) -> Self {
-        if age < REPORT_DELAY {
-            Self::Expected
-        } else if age < TIMEOUT {
-            Self::Awaited
-        } else {
-            Self::Overdue
+    pub fn is_outdated(&self, assignment: &Assignment) -> bool {
+        self.requested != assignment.awaited_listeners
+    }
+
+    /// Polls until the observation differs from `current`, and returns the new one.
+    pub async fn next_observation<R: Runtime>(&self, runtime: &R, task: &TaskId, current: &Observation) -> Observation {
+        let with_udp = self.declared.iter().any(is_udp);
+        loop {
+            let sockets = read_sockets(runtime, task, with_udp).await;
+            let now = BootTime::now();
+            let next = self.observe(current, &sockets, now);
+            if next != *current {
+                return next;
+            }
+            let waited = now.since(self.began);
+            let interval = match next.state {
+                Listener::Expected | Listener::Awaited => (waited / 10).clamp(Duration::from_millis(1), REPORT_DELAY),
+                Listener::Failed => Duration::from_secs(1),
+                Listener::Overdue | Listener::Found => (waited / 4).clamp(REPORT_DELAY, LISTEN_TIMEOUT),
+            };
+            tokio::time::sleep(interval).await;
         }
     }
 
-    pub fn cause(self, ports: &BTreeSet<u16>) -> Option<Cause> {
-        let ports = || ports.iter().map(u16::to_string).collect::<Vec<_>>().join(" or ");
-        let reason = match self {
-            Self::Found => return None,
-            Self::Expected | Self::Awaited => format!("it does not listen on port {} yet", ports()),
-            Self::Overdue => format!(
-                "it does not listen on port {}, or only on localhost; check the port and the program's address",
-                ports()
+    fn observe(&self, current: &Observation, sockets: &BTreeSet<ExposedPort>, now: BootTime) -> Observation {
+        let ports = sockets.intersection(&self.declared).copied().collect_set();
+        // Clients bind UDP ports too.
+        let any = !ports.is_empty() || !sockets.iter().all(is_udp);
+        let is_met = match &self.awaited {
+            Awaited::Nothing => true,
+            Awaited::AnyPort => any,
+            Awaited::OneOf(awaited) => !awaited.is_disjoint(sockets),
+            Awaited::AllOf(awaited) => awaited.is_subset(sockets),
+        };
+        let waited = now.since(self.began);
+        let state = match current.state {
+            Listener::Found => Listener::Found,
+            _ if is_met => Listener::Found,
+            Listener::Overdue => Listener::Overdue,
+            _ if waited < REPORT_DELAY => Listener::Expected,
+            _ if waited < self.timeout => Listener::Awaited,
+            _ if self.requested.as_ref().is_some_and(|requested| requested.is_required) => Listener::Failed,
+            _ => Listener::Overdue,
+        };
+        let cause = self.cause(state, sockets);
+        if !state.is_up() {
+            return Observation { state, cause, listeners: None, is_final: false };
+        }
+        let has_all = any && ports == self.declared;
+        let has_role = any || self.declared.is_empty() && !self.may_be_job;
+        let is_final = state == Listener::Found && (has_all || has_role && waited >= OBSERVATION_TIME);
+        let listeners = match &current.listeners {
+            // A program that is about to exit has closed its sockets.
+            Some(known) if !any || known.any && known.ports == ports => known.clone(),
+            _ => Listeners { ports, any, start_time: self.started.map(|started| now.since(started)) },
+        };
+        Observation { state, cause, listeners: Some(listeners), is_final }
+    }
+
+    fn cause(&self, state: Listener, sockets: &BTreeSet<ExposedPort>) -> Option<Cause> {
+        let missing = match &self.awaited {
+            Awaited::Nothing => return None,
+            Awaited::AnyPort => "any port".to_owned(),
+            Awaited::OneOf(ports) => port_list(ports.iter(), " or "),
+            Awaited::AllOf(ports) => port_list(ports.difference(sockets), " and "),
+        };
+        let reason = match state {
+            Listener::Found => return None,
+            Listener::Expected | Listener::Awaited => format!("it does not listen on {missing} yet"),
+            Listener::Overdue => format!(
+                "it does not listen on {missing}, or only on localhost; check the port and the program's address"
+            ),
+            Listener::Failed => format!(
+                "it does not listen on {missing} after {}s, or only on localhost, but the earlier version answered \
+                 there; check the port and the program's address. Remove a port that is no longer used from the file, \
+                 and give a program that needs longer a probe with a start_period",
+                self.timeout.as_secs()
             ),
         };
         Some(Cause::NotReady { reason })
     }
 }
 
-/// The ports of which the replica should listen on one. Empty if nothing is known.
+fn is_udp(port: &ExposedPort) -> bool {
+    port.protocol == Protocol::Udp
+}
+
+fn port_list<'a>(ports: impl Iterator<Item = &'a ExposedPort>, separator: &str) -> String {
+    let names: Vec<String> =
+        ports.map(|port| if is_udp(port) { port.to_string() } else { port.port.to_string() }).collect();
+    format!("port {}", names.join(separator))
+}
+
+/// Whether the replica fails its update unless it listens where its predecessor did.
+pub fn is_required(assignment: &Assignment) -> bool {
+    assignment.awaited_listeners.as_ref().is_some_and(|awaited| awaited.is_required)
+}
+
+/// The TCP ports of which a replica without a predecessor should listen on one. Empty if nothing is known.
 pub fn expected_ports(assignment: &Assignment, image: &Prepared) -> BTreeSet<u16> {
     // `EXPOSE` describes the image's own command, not a worker that shares a server's image.
     let runs_image_command = assignment.spec.command.is_none() && assignment.spec.entrypoint.is_none();
@@ -66,52 +211,23 @@ pub fn expected_ports(assignment: &Assignment, image: &Prepared) -> BTreeSet<u16
     }
 }
 
-/// Polls until the state differs from `current`, and returns the new one.
-pub async fn next_state<R: Runtime>(
-    runtime: &R,
-    task: &TaskId,
-    ports: &BTreeSet<u16>,
-    started: BootTime,
-    current: Listener,
-) -> Listener {
-    loop {
-        let age = BootTime::now().since(started);
-        let state = if listens(runtime, task, ports).await { Listener::Found } else { Listener::missing(age) };
-        if state != current {
-            return state;
-        }
-        // Once the replica is up, only the warning depends on the result.
-        let longest = if state == Listener::Overdue { TIMEOUT } else { MAX_POLL_INTERVAL };
-        tokio::time::sleep((age / 10).clamp(MIN_POLL_INTERVAL, longest)).await;
-    }
-}
-
 /// Whether only a listening socket tells the replica from work that runs to completion, which must not be rebalanced.
 pub fn may_be_job(assignment: &Assignment) -> bool {
-    assignment.listen_ports.is_some()
-        && assignment.restart_policy.as_ref().is_some_and(|policy| policy.condition == RestartCondition::OnFailure)
+    assignment.restart_policy.as_ref().is_some_and(|policy| policy.condition == RestartCondition::OnFailure)
 }
 
-/// Returns once the container listens on any port.
-pub async fn any_port<R: Runtime>(runtime: &R, task: &TaskId) {
-    let mut interval = MAX_POLL_INTERVAL;
-    while !runtime.listening_ports(task).await.is_ok_and(|ports| !ports.is_empty()) {
-        tokio::time::sleep(interval).await;
-        interval = TIMEOUT.min(interval * 2);
-    }
-}
-
-/// True if there is no port to wait for.
+/// Whether the container listens on one of these TCP ports. True if there is none.
 pub(super) async fn listens<R: Runtime>(runtime: &R, task: &TaskId, ports: &BTreeSet<u16>) -> bool {
-    if ports.is_empty() {
-        return true;
-    }
-    match runtime.listening_ports(task).await {
-        Ok(listening) => !listening.is_disjoint(ports),
+    ports.is_empty() || read_sockets(runtime, task, false).await.iter().any(|socket| ports.contains(&socket.port))
+}
+
+async fn read_sockets<R: Runtime>(runtime: &R, task: &TaskId, with_udp: bool) -> BTreeSet<ExposedPort> {
+    match runtime.listening_ports(task, with_udp).await {
+        Ok(sockets) => sockets,
         // The usual reason is an exit, which has its own watcher.
         Err(error) => {
             tracing::debug!(%task, "cannot list the container's sockets: {error}");
-            false
+            BTreeSet::new()
         }
     }
 }
@@ -120,14 +236,70 @@ pub(super) async fn listens<R: Runtime>(runtime: &R, task: &TaskId, ports: &BTre
 mod tests {
     use std::sync::Arc;
 
-    use super::*;
+    use super::{
+        Listener::{Awaited, Failed, Found, Overdue},
+        *,
+    };
+
+    fn ports(texts: &[&str]) -> BTreeSet<ExposedPort> {
+        texts.iter().flat_map(|text| ExposedPort::parse(text).unwrap()).collect()
+    }
+
+    /// A replica without a probe that exposes 80, 9100 and 53/udp. `awaited`: its predecessor's ports.
+    fn wait(awaited: Option<&[&str]>, is_required: bool) -> Wait {
+        let mut assignment = crate::tests::restartable("a");
+        assignment.exposed = ports(&["80", "9100", "53/udp"]);
+        assignment.awaited_listeners = awaited.map(|texts| AwaitedListeners {
+            ports: ports(texts),
+            any: true,
+            timeout: LISTEN_TIMEOUT,
+            is_required,
+        });
+        Wait::new(&assignment, Some([80, 9100].into()), Some(BootTime(Duration::ZERO)), BootTime(Duration::ZERO))
+    }
+
+    /// The observations of these sockets at these seconds.
+    fn play<const N: usize>(wait: &Wait, samples: [(u64, &[&str]); N]) -> [Observation; N] {
+        let mut current = Observation::default();
+        samples.map(|(seconds, sockets)| {
+            current = wait.observe(&current, &ports(sockets), BootTime(Duration::from_secs(seconds)));
+            current.clone()
+        })
+    }
 
     #[test]
-    fn a_replica_that_never_listens_is_up_after_the_timeout_with_a_warning() {
-        assert!(Listener::missing(TIMEOUT / 2).is_starting());
-        let overdue = Listener::missing(TIMEOUT);
-        assert!(!overdue.is_starting());
-        assert!(overdue.cause(&[80].into()).unwrap().to_string().starts_with("it does not listen on port 80,"));
+    fn a_first_start_is_up_with_any_of_its_ports_or_after_the_timeout() {
+        let seen = play(&wait(None, false), [(1, &["9000"]), (30, &["9000"]), (31, &["80"])]);
+        assert_eq!(seen.each_ref().map(|it| it.state), [Awaited, Overdue, Found]);
+        assert!(
+            seen[1].cause.as_ref().unwrap().to_string().starts_with("it does not listen on port 53/udp or 80 or 9100,")
+        );
+        assert_eq!(play(&wait(None, false), [(1, &["53/udp"])])[0].state, Found);
+    }
+
+    #[test]
+    fn an_update_fails_without_each_port_of_its_predecessor_until_it_has_them() {
+        let samples: [(u64, &[&str]); 3] = [(1, &["9100"]), (30, &["9100", "80/udp"]), (60, &["80", "9100"])];
+        let seen = play(&wait(Some(&["80", "9100"]), true), samples);
+        assert_eq!(seen.each_ref().map(|it| it.state), [Awaited, Failed, Found]);
+        assert!(seen[1].cause.as_ref().unwrap().to_string().starts_with("it does not listen on port 80 after 30s"));
+        assert_eq!(play(&wait(Some(&["80", "9100"]), false), samples)[1].state, Overdue, "a restart");
+    }
+
+    #[test]
+    fn a_replacement_without_known_ports_waits_for_any_tcp_listener() {
+        let seen = play(&wait(Some(&[]), false), [(1, &["40000/udp"]), (2, &["7000"])]);
+        assert_eq!(seen.map(|it| it.state), [Awaited, Found]);
+    }
+
+    #[test]
+    fn ports_are_recorded_as_they_open_but_not_as_the_program_exits() {
+        let seen =
+            play(&wait(None, false), [(1, &["80", "40000"]), (4, &["80", "9100"]), (5, &[]), (300, &["80", "9100"])]);
+        let expected = Listeners { ports: ports(&["80", "9100"]), any: true, start_time: Some(Duration::from_secs(4)) };
+        assert_eq!(seen[0].listeners.as_ref().unwrap().ports, ports(&["80"]));
+        assert!(seen[1..].iter().all(|it| it.listeners.as_ref() == Some(&expected)));
+        assert_eq!(seen.map(|it| it.is_final), [false, false, false, true]);
     }
 
     #[test]

@@ -22,7 +22,7 @@ use super::{
 use crate::{
     clock::Moment,
     health::{
-        listener::{self, Listener},
+        listener::{self, Listener, Observation},
         readiness::ReadyState,
     },
 };
@@ -77,8 +77,8 @@ pub struct Facts {
     /// Its `post_start` hooks have succeeded.
     pub post_started: bool,
     pub ready: ReadyState,
-    /// `None` if the replica has a probe, or no port.
-    pub listener: Option<Listener>,
+    /// `None` until the container's probes have passed or, for an adopted one, its sockets were read.
+    pub listener: Option<Observation>,
     pub stopping: Option<Stopping>,
     /// When the container started or, with a healthcheck, became healthy.
     pub up_since: Option<BootTime>,
@@ -355,8 +355,16 @@ impl Facts {
         Some(Cause::NotReady { reason })
     }
 
+    fn listener_state(&self) -> Option<Listener> {
+        self.listener.as_ref().map(|observation| observation.state)
+    }
+
     fn awaits_listener(&self) -> bool {
-        self.listener.is_some_and(Listener::is_starting)
+        self.listener_state().is_some_and(|state| !state.is_up())
+    }
+
+    pub fn have_probes_passed(&self, spec: &TaskSpec) -> bool {
+        matches!(self.health, Health::None | Health::Healthy) && self.readiness(spec) != Readiness::NotReady
     }
 
     pub fn is_serving(&self, spec: &TaskSpec) -> bool {
@@ -398,7 +406,11 @@ pub fn status(assignment: &Assignment, local: &Local, now: BootTime) -> Option<T
     if let Some(outcome) = &facts.outcome {
         return Some(outcome.clone());
     }
-    let is_about_to_listen = facts.listener == Some(Listener::Expected) && facts.stopping.is_none() && !facts.frozen;
+    let is_undecided = match facts.listener_state() {
+        Some(state) => state == Listener::Expected,
+        None => facts.taken_back && listener::is_required(assignment),
+    };
+    let is_about_to_listen = is_undecided && facts.stopping.is_none() && facts.unhealthy.is_none() && !facts.frozen;
     match &local.phase {
         Some(Phase::Running(_)) if is_about_to_listen => None,
         Some(Phase::Running(started)) => Some(running(assignment, facts, started)),
@@ -415,14 +427,21 @@ fn running(assignment: &Assignment, facts: &Facts, started: &Started) -> TaskSta
         Why::Unhealthy | Why::PostStartFailed | Why::Unwanted => None,
     });
     let failed_probe = || facts.failed_probe.clone().map(|output| Cause::Unhealthy { failures: 0, output });
-    let no_listener = || facts.listener?.cause(&listener::expected_ports(assignment, facts.prepared.as_ref()?));
+    let no_listener = || facts.listener.as_ref()?.cause.clone();
+    let listeners = facts.listener.as_ref().and_then(|observation| observation.listeners.clone());
+    let health = match facts.listener_state() {
+        _ if !facts.awaits_listener() || facts.health == Health::Unhealthy => facts.health,
+        Some(Listener::Failed) if facts.have_probes_passed(&assignment.spec) => Health::Unhealthy,
+        _ => Health::Starting,
+    };
     let cause = cause.or_else(|| facts.unhealthy.as_ref().map(Unhealthy::cause)).or(waits);
     TaskStatus {
         cause: cause.or_else(|| facts.not_ready_cause(&assignment.spec)).or_else(failed_probe).or_else(no_listener),
         readiness: facts.readiness(&assignment.spec),
         flapping: facts.ready.flapping,
-        is_listening: facts.listener == Some(Listener::Found) && listener::may_be_job(assignment),
-        health: if facts.awaits_listener() { Health::Starting } else { facts.health },
+        is_listening: listener::may_be_job(assignment) && listeners.as_ref().is_some_and(|listeners| listeners.any),
+        listeners: listeners.map(Box::new),
+        health,
         pid: Some(started.pid),
         address: started.address,
         started: Some(started.at),

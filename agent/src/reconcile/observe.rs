@@ -50,11 +50,11 @@ impl<R: Runtime> Reconciler<R> {
                     self.dirty.insert(task);
                 }
             }
-            Event::Listener { task, state } => {
-                if let (Some(local), Some(upkeep)) = (self.tasks.get_mut(&task), self.upkeep.get_mut(&task))
-                    && upkeep.listener_watch.take().is_some()
+            Event::Listener { task, observation } => {
+                if let (Some(local), Some(work)) = (self.tasks.get_mut(&task), self.task_work.get_mut(&task))
+                    && work.listener_watch.take().is_some()
                 {
-                    local.facts.listener = Some(state);
+                    local.facts.listener = Some(observation);
                     self.dirty.insert(task);
                 }
             }
@@ -65,21 +65,21 @@ impl<R: Runtime> Reconciler<R> {
 
     fn handle_step(&mut self, step: &Step, number: u64, took: Duration, result: &Result<Done, RuntimeError>) {
         let Some(task) = step.task() else { return };
-        let (Some(local), Some(upkeep)) = (self.tasks.get_mut(task), self.upkeep.get_mut(task)) else { return };
-        if upkeep.step_number != number {
+        let (Some(local), Some(work)) = (self.tasks.get_mut(task), self.task_work.get_mut(task)) else { return };
+        if work.step_number != number {
             return;
         }
         let verb = step.verb();
         self.moment += 1;
-        upkeep.changed = self.moment;
-        upkeep.step = None;
+        work.changed = self.moment;
+        work.step = None;
         let now = BootTime::now();
         local.finish(verb, result, now, rand::random());
         match result {
-            Ok(Done::Prepared(_)) => upkeep.pace.pull = local.facts.preparing_since.map(|since| now.since(since.boot)),
+            Ok(Done::Prepared(_)) => work.timings.pull = local.facts.preparing_since.map(|since| now.since(since.boot)),
             Ok(Done::Started(_)) => {
-                upkeep.pace.start = local.facts.starting_since.map(|since| now.since(since.boot));
-                upkeep.pace.began = Some(now);
+                work.timings.start = local.facts.starting_since.map(|since| now.since(since.boot));
+                work.timings.began = Some(now);
             }
             _ => {}
         }
@@ -133,7 +133,7 @@ impl<R: Runtime> Reconciler<R> {
         // No other host routes to a container that is on no network.
         let is_known = |task| set.tasks.get(task).is_some_and(|assignment| !assignment.addresses.is_empty());
         for (task, local) in &mut self.tasks {
-            let reported = self.upkeep.get(task).and_then(|upkeep| upkeep.reported.as_ref());
+            let reported = self.task_work.get(task).and_then(|work| work.reported.as_ref());
             let is_held_back =
                 |status: &TaskStatus| status.health != local.facts.health || status.readiness == Readiness::NotReady;
             if reported.is_some_and(is_held_back) {
@@ -148,11 +148,11 @@ impl<R: Runtime> Reconciler<R> {
     }
 
     fn handle_exit(&mut self, task: &TaskId, ended: Ended) {
-        let (Some(local), Some(upkeep)) = (self.tasks.get_mut(task), self.upkeep.get_mut(task)) else { return };
+        let (Some(local), Some(work)) = (self.tasks.get_mut(task), self.task_work.get_mut(task)) else { return };
         self.moment += 1;
-        upkeep.changed = self.moment;
-        upkeep.end_watch = None;
-        upkeep.pace.ended(ended.at, clock::now(), BootTime::now());
+        work.changed = self.moment;
+        work.end_watch = None;
+        work.timings.ended(ended.at, clock::now(), BootTime::now());
         if matches!(local.phase, Some(Phase::Running(_))) {
             local.ended(ended);
             self.dirty.insert(task.clone());
@@ -179,7 +179,7 @@ impl<R: Runtime> Reconciler<R> {
         let mut found: BTreeMap<TaskId, Phase> = found.into_iter().map(|one| (one.task, one.phase)).collect_map();
         for (task, local) in &mut self.tasks {
             let phase = found.remove(task);
-            let settled = self.upkeep.get(task).is_some_and(|upkeep| upkeep.changed <= began);
+            let settled = self.task_work.get(task).is_some_and(|work| work.changed <= began);
             if settled && local.facts.busy.is_none() && local.phase != phase {
                 info!(%task, ?phase, "the container is in an unexpected state");
                 local.observe(phase);
@@ -230,9 +230,9 @@ impl<R: Runtime> Reconciler<R> {
         local.facts.health = change.health;
         local.facts.failed_probe = (!change.passed).then(|| change.output.clone());
         if change.is_final && !local.facts.is_plain {
-            if let Some(upkeep) = self.upkeep.get_mut(&change.task) {
-                upkeep.pace.unwell = Some(change.since);
-                upkeep.probes.iter().for_each(AbortHandle::abort);
+            if let Some(work) = self.task_work.get_mut(&change.task) {
+                work.timings.unwell = Some(change.since);
+                work.probes.iter().for_each(AbortHandle::abort);
             }
             local.facts.unhealthy = Some(Unhealthy { failures: change.failures, output: change.output });
         }

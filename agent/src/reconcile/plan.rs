@@ -113,9 +113,9 @@ impl<'a> DesiredTask<'a> {
 }
 
 /// The next step of one task.
-pub fn next(task: &TaskId, wish: DesiredTask<'_>, context: PlanContext, local: &Local, now: Moment) -> Next {
+pub fn next(task: &TaskId, desired: DesiredTask<'_>, context: PlanContext, local: &Local, now: Moment) -> Next {
     let facts = &local.facts;
-    let wanted = wish.assignment;
+    let wanted = desired.assignment;
     if let Some((verb, since)) = facts.busy {
         let over = match wanted {
             Some(assignment) => assignment.desired != Desired::Run,
@@ -129,11 +129,11 @@ pub fn next(task: &TaskId, wish: DesiredTask<'_>, context: PlanContext, local: &
     }
     let step = match wanted {
         None if !context.authoritative => return Next::default(),
-        None => unwanted(task, wish.kept, local, now),
+        None => unwanted(task, desired.kept, local, now),
         Some(assignment) if facts.outcome.is_some() => {
             restart_locally(assignment, context, local, now).unwrap_or_else(|| settled(task, local, now))
         }
-        Some(assignment) => toward(assignment, wish.networks, context, local, now),
+        Some(assignment) => toward(assignment, desired.networks, context, local, now),
     };
     match step {
         Turn::Step(step) => match facts.troubles.get(&step.verb()) {

@@ -1,7 +1,7 @@
 //! Background watchers for a running container: they wait for its exit, probe its health and readiness and, if a user
 //! must attach first, wait for its start.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use roster_agent_containers::{Phase, Runtime};
 use roster_model::{
@@ -9,34 +9,40 @@ use roster_model::{
     id::TaskId,
     task::{Desired, Health},
 };
+use roster_shim::clock::BootTime;
 use roster_util::error::Chain;
 use tokio::task::AbortHandle;
 use tracing::warn;
 
-use super::{Event, Reconciler, local::RETRY};
+use super::{
+    Event, Reconciler,
+    local::{Facts, RETRY},
+};
 use crate::health::{
     self, StartAllowance, Subject,
-    listener::{self, Listener},
+    listener::{self, Observation, Wait},
     readiness,
 };
 
 impl<R: Runtime> Reconciler<R> {
     /// Ensures that running containers, and only those, are watched and probed.
     pub(super) fn start_watchers(&mut self, assignment: &Assignment) {
-        let task = &assignment.task;
-        self.watch_end(task);
+        self.watch_end(&assignment.task);
         self.watch_begin(assignment);
-        let (Some(local), Some(upkeep)) = (self.tasks.get_mut(task), self.upkeep.get_mut(task)) else { return };
+        self.start_probes(assignment);
+        self.watch_listeners(assignment);
+    }
+
+    fn start_probes(&mut self, assignment: &Assignment) {
+        let task = &assignment.task;
+        let (Some(local), Some(work)) = (self.tasks.get_mut(task), self.task_work.get_mut(task)) else { return };
         let facts = &mut local.facts;
-        let moves = !assignment.paused && !facts.frozen;
-        let wanted =
-            assignment.desired == Desired::Run && moves && facts.stopping.is_none() && facts.unhealthy.is_none();
-        let (Some(Phase::Running(started)), true) = (&local.phase, wanted) else {
-            return upkeep.stop_probes();
+        let (Some(Phase::Running(started)), true) = (&local.phase, is_observed(assignment, facts)) else {
+            return work.stop_probes();
         };
         let ports =
             || facts.prepared.as_ref().map(|image| listener::expected_ports(assignment, image)).unwrap_or_default();
-        if upkeep.readiness_probes.is_none()
+        if work.readiness_probes.is_none()
             && !facts.awaits_post_start(&assignment.spec)
             && let Some(check) = assignment.spec.readiness.as_ref().and_then(health::resolve_readiness)
         {
@@ -49,14 +55,11 @@ impl<R: Runtime> Reconciler<R> {
             };
             let (runtime, changes) = (self.parts.runtime.clone(), self.readiness_changes.0.clone());
             let watch = readiness::watch(runtime, subject, facts.ready.clone(), changes, self.parts.metrics.clone());
-            upkeep.readiness_probes = Some(tokio::spawn(watch).abort_handle());
+            work.readiness_probes = Some(tokio::spawn(watch).abort_handle());
         }
-        let Some(prepared) = facts.prepared.as_ref().filter(|_| upkeep.probes.is_none()) else { return };
+        let Some(prepared) = facts.prepared.as_ref().filter(|_| work.probes.is_none()) else { return };
         let spec = assignment.spec.healthcheck.as_ref();
-        let Some(check) = health::resolve(spec, prepared.healthcheck.as_ref()) else {
-            let ports = ports();
-            return self.watch_listener(assignment, ports);
-        };
+        let Some(check) = health::resolve(spec, prepared.healthcheck.as_ref()) else { return };
         // Keep the health that the container had before it was paused, or before the agent restarted.
         let judged = facts.health != Health::None;
         if !judged {
@@ -71,60 +74,81 @@ impl<R: Runtime> Reconciler<R> {
         let (runtime, changes, metrics) =
             (self.parts.runtime.clone(), self.changes.0.clone(), self.parts.metrics.clone());
         let watch = health::watch(runtime, subject, facts.health, allowance, changes, metrics);
-        upkeep.probes = Some(tokio::spawn(watch).abort_handle());
+        work.probes = Some(tokio::spawn(watch).abort_handle());
     }
 
-    /// For a container without a healthcheck. One that was adopted has been serving, and continues to.
-    fn watch_listener(&mut self, assignment: &Assignment, ports: BTreeSet<u16>) {
+    /// Reads a server's sockets from when its probes have passed, until it has opened its ports.
+    fn watch_listeners(&mut self, assignment: &Assignment) {
         let task = assignment.task.clone();
-        let (Some(local), Some(upkeep)) = (self.tasks.get_mut(&task), self.upkeep.get_mut(&task)) else { return };
-        if ports.is_empty() || assignment.spec.readiness.is_some() || local.facts.taken_back {
-            if listener::may_be_job(assignment) && local.facts.listener.is_none() && upkeep.listener_watch.is_none() {
-                let runtime = self.parts.runtime.clone();
-                upkeep.listener_watch = Some(self.work.spawn(async move {
-                    listener::any_port(&*runtime, &task).await;
-                    Event::Listener { task, state: Listener::Found }
-                }));
-            }
+        let (Some(local), Some(work)) = (self.tasks.get_mut(&task), self.task_work.get_mut(&task)) else { return };
+        let (Some(Phase::Running(started)), facts) = (&local.phase, &mut local.facts) else { return };
+        if assignment.listen_ports.is_none() || !is_observed(assignment, facts) {
             return;
         }
-        let state = *local.facts.listener.get_or_insert(Listener::Expected);
-        if let Some(started) = local.facts.up_since
-            && state != Listener::Found
-            && upkeep.listener_watch.is_none()
-        {
+        // The file may have dropped a port, or the ledger may be from before the container was up.
+        let is_up = facts.listener.as_ref().is_some_and(|observation| observation.state.is_up());
+        if !is_up && work.listener_wait.as_ref().is_some_and(|wait| wait.is_outdated(assignment)) {
+            work.listener_watch.take().inspect(AbortHandle::abort);
+            (work.listener_wait, facts.listener) = (None, None);
+        }
+        let wait = match &work.listener_wait {
+            Some(wait) => wait.clone(),
+            None if facts.taken_back => Wait::new(assignment, None, None, BootTime::now()),
+            None if facts.have_probes_passed(&assignment.spec) => {
+                let has_probe = facts.health != Health::None || assignment.spec.readiness.is_some();
+                let first_ports = match &facts.prepared {
+                    Some(image) if !has_probe => Some(listener::expected_ports(assignment, image)),
+                    _ => None,
+                };
+                facts.listener = Some(Observation::default());
+                Wait::new(assignment, first_ports, Some(started.since_boot), BootTime::now())
+            }
+            None => return,
+        };
+        work.listener_wait = Some(wait.clone());
+        let current = facts.listener.clone().unwrap_or_default();
+        if !current.is_final && work.listener_watch.is_none() {
             let runtime = self.parts.runtime.clone();
-            upkeep.listener_watch = Some(self.work.spawn(async move {
-                let state = listener::next_state(&*runtime, &task, &ports, started, state).await;
-                Event::Listener { task, state }
+            work.listener_watch = Some(self.work.spawn(async move {
+                let observation = wait.next_observation(&*runtime, &task, &current).await;
+                Event::Listener { task, observation }
             }));
         }
     }
 
     pub(super) fn watch_end(&mut self, task: &TaskId) {
-        let (Some(local), Some(upkeep)) = (self.tasks.get(task), self.upkeep.get_mut(task)) else { return };
+        let (Some(local), Some(work)) = (self.tasks.get(task), self.task_work.get_mut(task)) else { return };
         if !matches!(local.phase, Some(Phase::Running(_))) {
-            upkeep.end_watch.take().inspect(AbortHandle::abort);
-        } else if upkeep.end_watch.is_none() {
+            work.end_watch.take().inspect(AbortHandle::abort);
+        } else if work.end_watch.is_none() {
             let watch = await_end(self.parts.runtime.clone(), task.clone());
-            upkeep.end_watch = Some(self.work.spawn(watch));
+            work.end_watch = Some(self.work.spawn(watch));
         }
     }
 
     /// Waits for the start of a container that starts only when a user attaches.
     fn watch_begin(&mut self, assignment: &Assignment) {
         let task = &assignment.task;
-        let (Some(local), Some(upkeep)) = (self.tasks.get(task), self.upkeep.get_mut(task)) else { return };
+        let (Some(local), Some(work)) = (self.tasks.get(task), self.task_work.get_mut(task)) else { return };
         let runs = matches!(local.phase, Some(Phase::Running(_)));
-        if assignment.spec.attended && runs && !local.facts.begun && upkeep.begin_watch.is_none() {
+        if assignment.spec.attended && runs && !local.facts.begun && work.begin_watch.is_none() {
             let (runtime, task) = (self.parts.runtime.clone(), task.clone());
             let watch = self.work.spawn(async move {
                 runtime.begun(&task).await;
                 Event::Begun { task }
             });
-            upkeep.begin_watch = Some(watch);
+            work.begin_watch = Some(watch);
         }
     }
+}
+
+/// Whether a running container is meant to serve: it is neither paused nor about to stop.
+fn is_observed(assignment: &Assignment, facts: &Facts) -> bool {
+    assignment.desired == Desired::Run
+        && !assignment.paused
+        && !facts.frozen
+        && facts.stopping.is_none()
+        && facts.unhealthy.is_none()
 }
 
 /// Waits for the container to exit, without a timeout. Retries if the runtime returns an error.

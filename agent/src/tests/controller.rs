@@ -360,6 +360,10 @@ impl Dispatch for Service {
         Err(Status::unimplemented("this controller has no images"))
     }
 
+    async fn shutdown(&self, _: Request<wire::ShutdownRequest>) -> Result<Response<wire::ShutdownResponse>, Status> {
+        Err(Status::unimplemented("a running agent reports no shutdown"))
+    }
+
     async fn files(&self, _: Request<wire::FilesRequest>) -> Result<Response<Self::FilesStream>, Status> {
         Ok(Response::new(Box::pin(futures::stream::empty())))
     }

@@ -75,6 +75,6 @@ async fn pre_stop_runs_when_the_host_shuts_down() {
     bench.controller.want(wanted.clone());
     bench.controller.until_task(&id("a"), |status| status.is_up()).await;
     agent.stop().await;
-    crate::shutdown::stop_all(&*bench.runtime, &wanted, None, &mut Default::default()).await;
+    crate::shutdown::stop_all(&*bench.runtime, &wanted, None, &Default::default(), &mut Default::default()).await;
     assert_eq!(order(&bench), ["start a", "hook a flush", "stop a"]);
 }

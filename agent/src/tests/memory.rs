@@ -25,7 +25,7 @@ use roster_model::{
     cause::Cause,
     id::TaskId,
     report::ImageInfo,
-    spec::{Hook, NetworkMode, TaskSpec},
+    spec::{ExposedPort, Hook, NetworkMode, Protocol, TaskSpec},
 };
 use roster_proto::wire::{
     self, container_answer::Answer, container_request, dispatch_client::DispatchClient, fault_order, live_input::Input,
@@ -281,8 +281,8 @@ impl Runtime for MemoryRuntime {
         Err(std::io::ErrorKind::ConnectionRefused.into())
     }
 
-    async fn listening_ports(&self, _: &TaskId) -> std::io::Result<BTreeSet<u16>> {
-        Ok(self.world().listening.clone())
+    async fn listening_ports(&self, _: &TaskId, _: bool) -> std::io::Result<BTreeSet<ExposedPort>> {
+        Ok(self.world().listening.iter().map(|&port| ExposedPort { port, protocol: Protocol::Tcp }).collect())
     }
 
     /// The hook `false` fails, and `hang` never returns.

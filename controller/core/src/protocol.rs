@@ -107,6 +107,10 @@ pub const REPLACED_CERTIFICATES: u32 = 8;
 /// The version that added `project_sources` and `volume_files` to specs.
 pub const PROJECT_FILES: u32 = 8;
 
+/// The version that added the listeners and predecessors of tasks, the fallback to the version before a failed update,
+/// the successors of pruned services, and `Command::NoteShutdown`.
+pub const FALLBACK: u32 = 8;
+
 /// The version that a controller needs in order to store a spec with this feature.
 pub fn needed_for(feature: Feature) -> u32 {
     match feature {

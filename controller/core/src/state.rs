@@ -22,6 +22,7 @@ mod files;
 mod history;
 mod index;
 mod limits;
+mod listeners;
 mod lost_changes;
 mod machine;
 mod missed_tags;
@@ -86,6 +87,7 @@ pub use self::{
     missed_tags::{MAX_TAGS_PER_NODE, MissedTags, MissedTagsChange},
     networks::Network,
     ports::AUTOMATIC_PORTS,
+    replacements::BROKEN_AFTER,
     requests::{MAX_REQUEST_ID, REQUESTS_KEPT},
     rollout::{Earlier, Rollout},
     security::{AuthorityRecord, Grant, Holder, Secret, Security, TokenRecord, TokenRole, UserRecord, UserRole},
@@ -199,6 +201,10 @@ pub struct Service {
     /// The service is being removed, but stays reachable by name until the services that depend on it have stopped.
     #[serde(default, skip_serializing_if = "is_default")]
     pub stops_last: bool,
+    /// The service is being removed, but keeps running until these are prepared. The same apply has created them, so it may
+    /// have been renamed.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub successors: BTreeSet<ServiceId>,
     /// A user has stopped it. It keeps its slots, which get no new task until it is started.
     #[serde(default, skip_serializing_if = "is_default")]
     pub stopped: bool,
@@ -271,6 +277,7 @@ impl Service {
             directories: BTreeMap::new(),
             has_image_volumes: false,
             stops_last: false,
+            successors: BTreeSet::new(),
             stopped: false,
             container: None,
             volume_templates: BTreeMap::new(),

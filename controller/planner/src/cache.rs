@@ -28,7 +28,7 @@ pub struct PlanCache {
     /// Tracked because constraints can test whether a node has a controller.
     controllers: OrdMap<PeerId, Arc<ControllerInfo>>,
     services: OrdMap<ServiceId, SteadyService>,
-    helpless: Unbalanceable,
+    unbalanceable: Unbalanceable,
     /// The hosts of the last pass that needed them.
     pub(crate) hosts: Arc<Hosts>,
     /// Disables skipping, so that tests can compare cached and uncached plans.
@@ -61,8 +61,8 @@ impl PlanCache {
         self.observe_nodes(state);
         (self.nodes, self.controllers) = (state.nodes.clone(), state.controllers.clone());
         // A node's record changes whenever its assignments do.
-        if self.helpless.base != state.plan_base || !self.helpless.nodes.ptr_eq(&state.nodes) {
-            self.helpless =
+        if self.unbalanceable.base != state.plan_base || !self.unbalanceable.nodes.ptr_eq(&state.nodes) {
+            self.unbalanceable =
                 Unbalanceable { base: state.plan_base, nodes: state.nodes.clone(), services: BTreeSet::new() };
         }
         let gone: Vec<ServiceId> =
@@ -75,8 +75,8 @@ impl PlanCache {
             }
             if runs_as_wanted(state, service, &unfit) && has_no_garbage(state, service) {
                 let is_uneven = movable::is_uneven(state, service);
-                let rest = SteadyService { service: Arc::clone(service), tasks: state.tasks_now(id), is_uneven };
-                self.services.insert(id.clone(), rest);
+                let steady = SteadyService { service: Arc::clone(service), tasks: state.tasks_now(id), is_uneven };
+                self.services.insert(id.clone(), steady);
             } else {
                 self.services.remove(id);
             }
@@ -108,9 +108,9 @@ impl PlanCache {
 
     /// The cache entry for the service, if it is still valid.
     fn known(&self, state: &ClusterState, service: &Arc<Service>) -> Option<&SteadyService> {
-        let rest = self.services.get(&service.id)?;
-        let is_same = Arc::ptr_eq(&rest.service, service) && rest.tasks.is_same(&state.tasks_now(&service.id));
-        is_same.then_some(rest)
+        let steady = self.services.get(&service.id)?;
+        let is_same = Arc::ptr_eq(&steady.service, service) && steady.tasks.is_same(&state.tasks_now(&service.id));
+        is_same.then_some(steady)
     }
 
     /// Whether the service is steady: it needs no change, except perhaps rebalancing.
@@ -130,7 +130,7 @@ impl PlanCache {
     pub(crate) fn uneven(&self, state: &ClusterState) -> Vec<Arc<Service>> {
         let unfit = LazyCell::new(|| on_unschedulable_nodes(state));
         let is_uneven = |service: &&Arc<Service>| match self.known(state, service) {
-            Some(rest) => rest.is_uneven && !self.helpless.services.contains(&service.id),
+            Some(steady) => steady.is_uneven && !self.unbalanceable.services.contains(&service.id),
             None => runs_as_wanted(state, service, &unfit) && movable::is_uneven(state, service),
         };
         let wished = |service: &&Arc<Service>| state.settings.rebalance || service.rebalance.is_some();
@@ -140,7 +140,7 @@ impl PlanCache {
 
     /// Records the services that cannot be rebalanced in the most recently observed state.
     pub(crate) fn remember_unbalanceable(&mut self, services: BTreeSet<ServiceId>) {
-        self.helpless.services.extend(services);
+        self.unbalanceable.services.extend(services);
     }
 }
 

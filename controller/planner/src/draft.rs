@@ -1,6 +1,7 @@
 //! A plan under construction: the changes so far, and the state and free node capacity after them.
 
 pub(crate) mod gate;
+mod placement;
 mod preparation;
 
 use std::{
@@ -11,7 +12,7 @@ use std::{
 };
 
 use roster_controller_core::{
-    protocol::SAFE_UPDATES,
+    protocol::{FALLBACK, PAST_RUNS, SAFE_UPDATES},
     state::{ClusterState, Service, command::Change},
 };
 use roster_model::{
@@ -21,16 +22,12 @@ use roster_model::{
     time::Timestamp,
 };
 
-use self::preparation::Preparations;
+use self::{placement::Unplaced, preparation::Preparations};
 use super::{
     MAX_CHANGES, Plan,
     cache::PlanCache,
     clock::Clock,
-    locality::{
-        members,
-        placement::{self, ServiceSlots},
-        volumes,
-    },
+    locality::placement::{ServiceSlots, on_unschedulable_nodes},
     policy::{
         budget::{Budget, Disruption},
         depends_on::{self, Start},
@@ -39,15 +36,14 @@ use super::{
         wait::Wait,
     },
     replica::{
-        brake,
         desired_slots::DesiredSlots,
+        fallback,
         former_writers::FormerWriters,
-        history::{self, Exit},
         lost::{Reachability, reachability},
-        partner::{self, Partner},
-        replacement,
+        partner::Partner,
+        record::TaskRecord,
     },
-    scheduler::{Hosts, Requirements, colocation},
+    scheduler::{Hosts, Requirements},
 };
 
 /// This many characters of a cause count as one change toward `MAX_CHANGES`.
@@ -65,9 +61,9 @@ pub(crate) struct Draft {
     wake: Option<Timestamp>,
     ids: Ids,
     unplaced: Vec<Unplaced>,
-    /// The service and spec version for which no node was found. Free capacity only shrinks during a pass, so retrying
-    /// is pointless.
-    refused: Option<(ServiceId, Version)>,
+    /// The service and spec version for which no node or no address was found. Both only get scarcer during a pass, so
+    /// retrying is pointless. The exception is a task that is orphaned, which frees its addresses.
+    refused: Option<(ServiceId, Version, placement::Shortage)>,
     /// Cache of the unmet dependencies, by service, spec version and whether the start is a repair.
     waiting: BTreeMap<(ServiceId, Version, bool), Vec<Unmet>>,
     on_unschedulable_nodes: OnceCell<ServiceSlots>,
@@ -93,18 +89,19 @@ impl FreeCapacity {
         self.hosts.get_or_init(|| self.earlier.updated(&self.state))
     }
 
-    fn take(&mut self, state: &ClusterState, ask: &Requirements<'_>) -> Option<NodeId> {
+    fn take(&mut self, state: &ClusterState, requirements: &Requirements<'_>) -> Option<NodeId> {
         self.hosts();
-        self.hosts.get_mut()?.take(state, ask)
+        self.hosts.get_mut()?.take(state, requirements)
     }
 
-    fn take_previous_node(&mut self, state: &ClusterState, ask: &Requirements<'_>) -> Option<NodeId> {
+    fn take_previous_node(&mut self, state: &ClusterState, requirements: &Requirements<'_>) -> Option<NodeId> {
         self.hosts();
-        self.hosts.get_mut()?.take_previous_node(state, ask)
+        self.hosts.get_mut()?.take_previous_node(state, requirements)
     }
 }
 
 /// A task to create for a slot.
+#[derive(Clone)]
 pub(crate) struct Creation {
     pub(crate) service: Arc<Service>,
     pub(crate) slot: Slot,
@@ -112,12 +109,6 @@ pub(crate) struct Creation {
     pub(crate) version: Version,
     pub(crate) attempt: u32,
     pub(crate) replaces: Option<TaskId>,
-}
-
-/// A task that found no node. Its cause is determined at the end of the pass, when the remaining capacity is known.
-enum Unplaced {
-    New(Creation),
-    Existing(Arc<Task>),
 }
 
 impl Draft {
@@ -161,7 +152,7 @@ impl Draft {
             changes_in = update.changes_in;
             update.phase
         };
-        let version = spec_version::next_version(&self.state, service, last.map(Arc::as_ref), phase);
+        let version = spec_version::next_version(&self.state, service, last, &self.clock, phase);
         changes_in.into_iter().for_each(|left| self.wake_in(left));
         match last {
             Some(last) if version != last.spec_version && self.may_change_version(service, last).is_err() => {
@@ -179,21 +170,12 @@ impl Draft {
         }
         self.check_dependencies(service, service.spec_version, false).map_err(Wait::Dependencies)?;
         let mut hosts = self.projected_hosts(service);
-        let has_failed = last.attempt > 0 || history::exit(last) == Some(Exit::ByItself);
+        let record = TaskRecord::new(&self.state, service, last, &self.clock);
         match self.prepare(&mut hosts, service, last, service.spec_version, true) {
             // A version that has only failed is not run again to bridge the wait.
-            Err(Wait::Preparation(_)) if has_failed && !history::has_lasted(service, last, &self.clock) => Ok(()),
+            Err(Wait::Preparation(_)) if record.has_failed() && !record.has_lasted => Ok(()),
             prepared => prepared,
         }
-    }
-
-    /// The service's slots whose next task has found no node in this pass, and may not have been created yet.
-    pub(crate) fn unplaced_slots(&self, service: &Service) -> BTreeSet<&Slot> {
-        let unplaced = self.unplaced.iter().filter_map(|unplaced| match unplaced {
-            Unplaced::New(creation) => (creation.service.id == service.id).then_some(&creation.slot),
-            Unplaced::Existing(task) => (task.service == service.id).then_some(&task.slot),
-        });
-        unplaced.collect()
     }
 
     pub(crate) fn budget(&self, service: &Service, disruption: Disruption<'_>) -> Budget {
@@ -216,7 +198,7 @@ impl Draft {
         if !tasks.all_run(service.spec_version) || !wanted.are_filled(&tasks) {
             return None;
         }
-        let at_risk = self.on_unschedulable_nodes.get_or_init(|| placement::on_unschedulable_nodes(&self.state));
+        let at_risk = self.on_unschedulable_nodes.get_or_init(|| on_unschedulable_nodes(&self.state));
         // Visiting the last slot requests another pass if an earlier slot has filled the plan.
         let slots = tasks.unsteady().chain(tasks.slots().next_back()).map(|(slot, _)| slot);
         let slots: BTreeSet<&Slot> = slots.chain(at_risk.get(&service.id).into_iter().flatten()).collect();
@@ -232,6 +214,9 @@ impl Draft {
     }
 
     pub(crate) fn push(&mut self, change: Change) {
+        if matches!(change, Change::OrphanTask { .. }) {
+            self.refused = None;
+        }
         self.weight += weight(&change);
         self.state.apply_change_silently(self.clock.now, &change);
         self.changes.push(change);
@@ -253,14 +238,6 @@ impl Draft {
 
     pub(crate) fn wake_after(&mut self, wait: &Wait) {
         wait.time_left().into_iter().for_each(|left| self.wake_in(left));
-    }
-
-    /// Creates a task and assigns it at once if a node can take it.
-    pub(crate) fn create(&mut self, creation: Creation) {
-        match self.find_node(&creation.service, &creation.slot, creation.version) {
-            Some(node) => self.create_on(creation, node),
-            None => self.unplaced.push(Unplaced::New(creation)),
-        }
     }
 
     pub(crate) fn create_on(&mut self, creation: Creation, node: NodeId) {
@@ -292,21 +269,20 @@ impl Draft {
     }
 
     fn past_runs(&mut self, Creation { service, slot, version, replaces, .. }: &Creation) -> PastRuns {
-        match replaces.as_ref().and_then(|last| self.state.tasks.get(last)) {
-            Some(last) if last.spec_version == *version => history::past_runs(&self.state, service, last, &self.clock),
-            Some(_) if self.state.controllers_support(SAFE_UPDATES) => {
-                PastRuns { was_broken: self.update(service).broken_before.contains(slot), ..PastRuns::default() }
-            }
-            Some(_) | None => PastRuns::default(),
+        let Some(last) = replaces.as_ref().and_then(|last| self.state.tasks.get(last)) else {
+            return PastRuns::default();
+        };
+        let last = TaskRecord::new(&self.state, service, last, &self.clock);
+        let mut past = PastRuns::default();
+        if last.task.spec_version != *version {
+            past.was_broken =
+                self.state.controllers_support(SAFE_UPDATES) && self.update(service).broken_before.contains(slot);
+        } else if self.state.controllers_support(PAST_RUNS) {
+            past = last.past_runs(&self.clock);
         }
-    }
-
-    /// Assigns a pending task to a node.
-    pub(crate) fn place(&mut self, service: &Arc<Service>, task: &Arc<Task>) {
-        match self.find_node(service, &task.slot, task.spec_version) {
-            Some(node) => self.assign(task.id.clone(), service, &task.slot, task.spec_version, node),
-            None => self.unplaced.push(Unplaced::Existing(Arc::clone(task))),
-        }
+        past.can_fall_back =
+            self.state.controllers_support(FALLBACK) && fallback::is_safe_after(&self.state, service, &last);
+        past
     }
 
     fn assign(&mut self, task: TaskId, service: &Service, slot: &Slot, version: Version, node: NodeId) {
@@ -322,11 +298,11 @@ impl Draft {
         matches!(reachability(&self.state, &self.clock, task), Reachability::Known)
     }
 
-    /// The cause to report if the slot's next task must wait for its dependencies.
-    pub(crate) fn waits_for_dependencies(&mut self, service: &Service, slot: &Slot, version: Version) -> Option<Cause> {
+    /// Whether the dependencies allow the slot's next task to start.
+    pub(crate) fn check_start_order(&mut self, service: &Service, slot: &Slot, version: Version) -> Result<(), Cause> {
         let is_repair =
             !service.spec.depends_on.is_empty() && depends_on::is_repair(&self.state, service, slot, version);
-        self.check_dependencies(service, version, is_repair).err().map(|unmet| Cause::Dependencies { unmet })
+        self.check_dependencies(service, version, is_repair).map_err(|unmet| Cause::Dependencies { unmet })
     }
 
     pub(crate) fn check_dependencies(
@@ -361,167 +337,6 @@ impl Draft {
         if has_changed {
             self.wake_in(Duration::ZERO);
         }
-    }
-
-    /// Picks the best node for a task of the service and reserves capacity on it; `None` if no node fits.
-    pub(crate) fn find_node(&mut self, service: &Arc<Service>, slot: &Slot, version: Version) -> Option<NodeId> {
-        self.find_node_instead(service, slot, version, None)
-    }
-
-    /// Picks a node for a task that may replace a `lost` one, whose addresses then count as free.
-    pub(crate) fn find_node_instead(
-        &mut self,
-        service: &Arc<Service>,
-        slot: &Slot,
-        version: Version,
-        lost: Option<&Task>,
-    ) -> Option<NodeId> {
-        if self.waits_for_dependencies(service, slot, version).is_some()
-            || self.busy_volume(service, slot, version).is_some()
-            || brake::awaited_node(&self.state, &self.clock, service, slot).is_some()
-        {
-            return None;
-        }
-        let kind = (service.id.clone(), version);
-        let beside = match Partner::of(&self.state, service, slot, version) {
-            Partner::None => None,
-            Partner::Runs { node, .. } => Some(node),
-            Partner::Missing(_) => return None,
-        };
-        // These tasks may fit where another replica of the same service did not.
-        let pinned = matches!(slot, Slot::Node(_))
-            || beside.is_some()
-            || service.spec.placement.max_replicas_per_node > 0
-            || volumes::differ_by_slot(&self.state, service);
-        let is_refused = !pinned && self.refused.as_ref() == Some(&kind);
-        let placed = || self.state.tasks_in(&service.id, slot).filter(|task| task.node.is_some());
-        // A job's next run is new work.
-        let is_same_run = |last: &Arc<Task>| !service.spec.is_job() || last.spec_version == version;
-        let restarts =
-            placed().next_back().is_some_and(is_same_run) && placed().all(|task| task.status.state.is_terminal());
-        if is_refused && !restarts || self.lacks_address(service, slot, version, lost).is_some() {
-            return None;
-        }
-        let beside = beside.or_else(|| colocation::node(&self.state, self.room.hosts(), service, slot));
-        let avoided = self.avoided_after_stop(service, slot, version);
-        let ask =
-            Requirements::of(&self.state, service, slot, version)?.beside(beside.as_ref()).avoiding(avoided.as_deref());
-        let node = if is_refused { None } else { self.room.take(&self.state, &ask) };
-        if node.is_none() && !pinned {
-            self.refused = Some(kind);
-        }
-        node.or_else(|| restarts.then(|| self.room.take_previous_node(&self.state, &ask)).flatten())
-    }
-
-    /// Starts a second task of the slot on this node while the current one keeps running; false if that is not
-    /// possible.
-    pub(crate) fn start_beside(&mut self, service: &Arc<Service>, slot: &Slot, node: &NodeId) -> bool {
-        let version = service.spec_version;
-        let replaces = self.state.current_task(&service.id, slot).map(|task| task.id.clone());
-        let ask = Requirements::of(&self.state, service, slot, version).map(|ask| ask.beside(Some(node)));
-        let blocker =
-            self.lacks_address(service, slot, version, None).or_else(|| self.busy_volume(service, slot, version));
-        let taken = ask.filter(|_| blocker.is_none());
-        if taken.and_then(|ask| self.room.take(&self.state, &ask)).is_none() {
-            return false;
-        }
-        let creation = Creation { service: Arc::clone(service), slot: slot.clone(), version, attempt: 0, replaces };
-        self.create_on(creation, node.clone());
-        true
-    }
-
-    /// Records the cause for every task that found no node. Runs after all placements of the pass.
-    pub(crate) fn create_unplaced(&mut self) {
-        let mut explained: Option<((ServiceId, Version), Cause)> = None;
-        for unplaced in std::mem::take(&mut self.unplaced) {
-            if self.full() {
-                return;
-            }
-            let (service, slot, version) = match &unplaced {
-                Unplaced::New(creation) => (creation.service.clone(), creation.slot.clone(), creation.version),
-                Unplaced::Existing(task) => {
-                    let Some(service) = self.state.services.get(&task.service).cloned() else { continue };
-                    (service, task.slot.clone(), task.spec_version)
-                }
-            };
-            // The update may have waited for this slot to get its task.
-            if matches!(unplaced, Unplaced::New(_)) && version != service.spec_version {
-                self.wake_in(Duration::ZERO);
-            }
-            let kind = (service.id.clone(), version);
-            let cause = match &explained {
-                // Global, namespace-sharing and pinned tasks each need a specific node, so their causes differ.
-                Some((known, cause))
-                    if *known == kind
-                        && matches!(slot, Slot::Replica(_))
-                        && !partner::shares(&service)
-                        && service.spec.depends_on.is_empty()
-                        && self.state.brake.is_none()
-                        && !volumes::differ_by_slot(&self.state, &service) =>
-                {
-                    cause.clone()
-                }
-                _ => self.explain(&service, &slot, version),
-            };
-            explained = Some((kind, cause.clone()));
-            match unplaced {
-                Unplaced::New(creation) => {
-                    self.create_pending(creation, None, Some(cause));
-                }
-                Unplaced::Existing(task) if task.status.cause.as_ref() != Some(&cause) => {
-                    self.push(Change::Explain { task: task.id.clone(), cause });
-                }
-                Unplaced::Existing(_) => continue,
-            }
-            // The cause decides whether the other members of a database wait for this one.
-            if !members::peers(&self.state, &service).is_empty() {
-                self.wake_in(Duration::ZERO);
-            }
-        }
-    }
-
-    fn explain(&mut self, service: &Service, slot: &Slot, version: Version) -> Cause {
-        if let Some(cause) = self.waits_for_dependencies(service, slot, version) {
-            return cause;
-        }
-        let awaited = || brake::awaited_node(&self.state, &self.clock, service, slot);
-        if let Some(cause) = self.busy_volume(service, slot, version).or_else(awaited) {
-            return cause;
-        }
-        let beside = match Partner::of(&self.state, service, slot, version) {
-            Partner::None => None,
-            Partner::Runs { node, .. } => Some(node),
-            Partner::Missing(cause) => return cause,
-        };
-        if let Some(cause) = self.lacks_address(service, slot, version, None) {
-            return cause;
-        }
-        let beside = beside.or_else(|| colocation::node(&self.state, self.room.hosts(), service, slot));
-        let ask = Requirements::of(&self.state, service, slot, version).map(|ask| ask.beside(beside.as_ref()));
-        let rejections = ask.map(|ask| self.room.hosts().explain(&ask)).unwrap_or_default();
-        Cause::NoNode { rejections }
-    }
-
-    fn busy_volume(&self, service: &Service, slot: &Slot, version: Version) -> Option<Cause> {
-        let spec = service.specs.get(&version)?;
-        let moving = self.state.busy_volume(service, spec, slot);
-        if moving.is_some() || !service.is_applied() || !replacement::writes_shared_data(spec) {
-            return moving;
-        }
-        self.former_writers.get_or_init(|| FormerWriters::find(&self.state)).awaited_by(
-            &self.state,
-            service,
-            spec,
-            slot,
-        )
-    }
-
-    /// The cause if another task of the slot cannot get an address on each of its networks.
-    fn lacks_address(&self, service: &Service, slot: &Slot, version: Version, lost: Option<&Task>) -> Option<Cause> {
-        let spec = service.specs.get(&version)?;
-        // The task id does not affect whether an address is free.
-        let any = TaskId::new("any").expect("letters are a name");
-        self.state.addresses_for(&service.id, slot, spec, &any, lost).err()
     }
 
     /// The plan, and the hosts if the pass needed them.

@@ -10,7 +10,7 @@
 //! | module | job |
 //! |---|---|
 //! | [`locality`] | which nodes a replica may use |
-//! | [`replica`] | the condition of each replica, and when it restarts |
+//! | [`replica`] | one record of how each replica is doing, and when it restarts |
 //! | [`scheduler`] | which node a task gets |
 //! | [`policy`] | the phase of an update, dependencies, and the disruption budget |
 //! | [`draft`] | the plan under construction |
@@ -48,7 +48,7 @@ pub mod world;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use roster_controller_core::state::{ClusterState, Service, command::Change, preparation::Preparation};
-use roster_model::{id::Version, node::Node, spec::Reservations, task::Task, time::Timestamp};
+use roster_model::{id::Version, node::Node, spec::Reservations, time::Timestamp};
 
 pub use self::{
     cache::PlanCache,
@@ -62,7 +62,7 @@ pub use self::{
     },
     locality::placement::eligible_nodes,
     policy::volume_group::VolumeGroup,
-    replica::condition::is_stable,
+    replica::record::task_condition,
     scheduler::container::node_for,
     status::{
         assessment::never_up,
@@ -74,6 +74,7 @@ pub use self::{
 use self::{
     draft::Draft,
     policy::depends_on,
+    replica::replacement,
     steps::{drain, reap, rebalance, sharing, slot},
 };
 pub use roster_controller_core::state::HISTORY;
@@ -183,24 +184,23 @@ fn pass(state: &ClusterState, clock: &Clock, seed: u64, memory: &mut PlanCache) 
     }
     draft.refresh();
     let stuck = drain::reconcile(&mut draft);
-    let helpless = rebalance::reconcile(&mut draft);
+    let unbalanceable = rebalance::reconcile(&mut draft);
     draft.refresh();
     drain::explain(&mut draft, &stuck);
-    draft.create_unplaced();
+    draft.explain_unplaced();
     draft.recheck_dependencies();
     sharing::reconcile(&mut draft);
     reap::reconcile(&mut draft);
     let (plan, hosts) = draft.finish();
-    memory.remember_unbalanceable(helpless);
+    memory.remember_unbalanceable(unbalanceable);
     hosts.into_iter().for_each(|hosts| memory.hosts = Arc::new(hosts));
     plan
 }
 
 /// Whether a replica with reservations has exited for a replacement that does not exist yet.
 fn has_left_room(state: &ClusterState, service: &Service) -> bool {
-    let has_exited = |task: &Arc<Task>| task.status.state.is_terminal() && task.is_stopped_for_replacement();
     service.task_spec().resources.reservations != Reservations::default()
-        && state.tasks_now(&service.id).unsteady().any(|(_, tasks)| tasks.last().is_some_and(has_exited))
+        && state.tasks_now(&service.id).unsteady().any(|(_, tasks)| replacement::has_left_room(tasks))
 }
 
 /// Plans without the cache, visiting every service and slot.

@@ -3,7 +3,6 @@
 pub(crate) mod budget;
 pub(crate) mod depends_on;
 mod quorum;
-pub(crate) mod removal;
 pub(crate) mod spec_version;
 pub(crate) mod update;
 pub(crate) mod volume_group;

@@ -49,6 +49,7 @@ pub(crate) struct Requirements<'a> {
     only: Option<&'a NodeId>,
     slot: &'a Slot,
     placement: &'a Placement,
+    ignores_constraints: bool,
     /// The node must be able to run one of them. `None`: any CPU architecture.
     architectures: Option<&'a Architectures>,
     resources: &'a Resources,
@@ -130,6 +131,7 @@ impl<'a> Requirements<'a> {
             only,
             slot,
             placement: &service.spec.placement,
+            ignores_constraints: false,
             architectures: service.required_architectures(spec),
             resources: &spec.resources,
             ports,
@@ -149,6 +151,10 @@ impl<'a> Requirements<'a> {
 
     pub(crate) fn avoiding(self, nodes: Option<&'a BTreeSet<NodeId>>) -> Self {
         Self { avoided: nodes, ..self }
+    }
+
+    pub(crate) fn without_constraints(self) -> Self {
+        Self { ignores_constraints: true, ..self }
     }
 
     pub(crate) fn without_ports(self) -> Self {
@@ -184,10 +190,10 @@ impl Hosts {
             let mut host = Host::new(node, has_controller, is_standalone);
             for task in state.tasks_on(&node.id) {
                 let service = state.services.get(&task.service);
-                if let Some(ask) =
+                if let Some(requirements) =
                     service.and_then(|service| Requirements::of_placed(service, &task.slot, task.spec_version))
                 {
-                    host.promise(&ask);
+                    host.promise(&requirements);
                 }
             }
             Host { is_modified: false, ..host }
@@ -202,20 +208,20 @@ impl Hosts {
 
     /// Picks the best node for the task and reserves its resources there. A replica stays on its previous node unless
     /// that leaves its service uneven, so the result does not depend on how many replicas are replaced at once.
-    pub(crate) fn take(&mut self, state: &ClusterState, ask: &Requirements<'_>) -> Option<NodeId> {
-        if let Some(only) = ask.goal() {
-            let host = self
-                .get_mut(only)
-                .filter(|host| filter::rejection(host, ask).is_none() || filter::can_return(host, ask))?;
-            host.promise(ask);
+    pub(crate) fn take(&mut self, state: &ClusterState, requirements: &Requirements<'_>) -> Option<NodeId> {
+        if let Some(only) = requirements.goal() {
+            let host = self.get_mut(only).filter(|host| {
+                filter::rejection(host, requirements).is_none() || filter::can_return(host, requirements)
+            })?;
+            host.promise(requirements);
             self.ranking = None;
             return Some(only.clone());
         }
-        let mut ranking = match self.ranking.take().filter(|ranking| ranking.is_of(ask)) {
+        let mut ranking = match self.ranking.take().filter(|ranking| ranking.is_of(requirements)) {
             Some(ranking) => ranking,
-            None => Ranking::new(&self.hosts, self.homes(state, ask), ask),
+            None => Ranking::new(&self.hosts, self.homes(state, requirements), requirements),
         };
-        let tasks = state.slot(ask.service, ask.slot);
+        let tasks = state.slot(requirements.service, requirements.slot);
         let home = roster_controller_core::state::sticky_node(tasks).and_then(|node| self.place(node));
         home.into_iter().for_each(|home| ranking.remove(home));
         let best = ranking.best(&self.hosts);
@@ -223,19 +229,20 @@ impl Hosts {
         let last_cause = tasks.iter().rfind(|task| task.node.is_some()).and_then(|task| task.status.cause.as_ref());
         let was_rebooted = matches!(last_cause, Some(Cause::ShimLost { .. }));
         let stays = |home: &usize| {
-            let able = self.hosts.get(*home).is_some_and(|host| filter::rejection(host, ask).is_none());
+            let able = self.hosts.get(*home).is_some_and(|host| filter::rejection(host, requirements).is_none());
             able && best.is_none_or(|best| was_rebooted || ranking.crowd(*home) <= ranking.crowd(best))
         };
-        let can_return = |place: &usize| self.hosts.get(*place).is_some_and(|host| filter::can_return(host, ask));
-        let with_data = ask.anonymous_volumes_on.and_then(|node| self.place(node)).filter(can_return);
-        let usual = || self.after_failures(state, tasks, &ranking, ask).or(home.filter(stays)).or(best);
-        let taken = with_data.or_else(|| usual().map(|place| self.unless_avoided(place, home, &ranking, ask)));
+        let can_return =
+            |place: &usize| self.hosts.get(*place).is_some_and(|host| filter::can_return(host, requirements));
+        let with_data = requirements.anonymous_volumes_on.and_then(|node| self.place(node)).filter(can_return);
+        let usual = || self.after_failures(state, tasks, &ranking, requirements).or(home.filter(stays)).or(best);
+        let taken = with_data.or_else(|| usual().map(|place| self.unless_avoided(place, home, &ranking, requirements)));
         if let Some(host) = taken.and_then(|place| self.hosts.get_mut(place)) {
-            host.promise(ask);
+            host.promise(requirements);
         }
         taken.into_iter().for_each(|place| ranking.add(place, 1));
         for place in home.into_iter().chain(taken) {
-            ranking.put(&self.hosts, place, ask);
+            ranking.put(&self.hosts, place, requirements);
         }
         self.ranking = Some(ranking);
         taken.and_then(|place| self.hosts.get(place)).map(|host| host.node.id.clone())
@@ -247,22 +254,28 @@ impl Hosts {
         state: &ClusterState,
         tasks: &[Arc<Task>],
         ranking: &Ranking,
-        ask: &Requirements<'_>,
+        requirements: &Requirements<'_>,
     ) -> Option<usize> {
-        let failed_on = history::nodes_to_avoid(tasks, ask.version);
+        let failed_on = history::nodes_to_avoid(tasks, requirements.version);
         let last = failed_on.last()?;
-        if volumes::may_have_data_on(state, state.services.get(ask.service)?, ask.slot, last) {
+        if volumes::may_have_data_on(state, state.services.get(requirements.service)?, requirements.slot, last) {
             return None;
         }
-        let able = self.hosts.iter().enumerate().filter(|(_, host)| filter::rejection(host, ask).is_none());
+        let able = self.hosts.iter().enumerate().filter(|(_, host)| filter::rejection(host, requirements).is_none());
         let last_failure = |host: &Host| failed_on.iter().rposition(|node| **node == host.node.id);
         able.min_by_key(|(place, host)| (last_failure(host), ranking.crowd(*place), score::rank(host, 0)))
             .map(|it| it.0)
     }
 
     /// The host at `place` or, if the task avoids that, its previous node or else the best other one that can take it.
-    fn unless_avoided(&self, place: usize, home: Option<usize>, ranking: &Ranking, ask: &Requirements<'_>) -> usize {
-        let is_avoided = |host: &Host| ask.avoided.is_some_and(|avoided| avoided.contains(&host.node.id));
+    fn unless_avoided(
+        &self,
+        place: usize,
+        home: Option<usize>,
+        ranking: &Ranking,
+        requirements: &Requirements<'_>,
+    ) -> usize {
+        let is_avoided = |host: &Host| requirements.avoided.is_some_and(|avoided| avoided.contains(&host.node.id));
         if !self.hosts.get(place).is_some_and(is_avoided) {
             return place;
         }
@@ -270,7 +283,7 @@ impl Hosts {
             .hosts
             .iter()
             .enumerate()
-            .filter(|(_, host)| !is_avoided(host) && filter::rejection(host, ask).is_none());
+            .filter(|(_, host)| !is_avoided(host) && filter::rejection(host, requirements).is_none());
         able.min_by_key(|(other, host)| (Some(*other) != home, ranking.crowd(*other), score::rank(host, 0)))
             .map_or(place, |(other, _)| other)
     }
@@ -280,13 +293,13 @@ impl Hosts {
     pub(crate) fn take_after(
         &mut self,
         state: &ClusterState,
-        ask: &Requirements<'_>,
+        requirements: &Requirements<'_>,
         old: &Task,
         may_stay: bool,
     ) -> Result<NodeId, Vec<Rejection>> {
         let occupied = state
             .services
-            .get(ask.service)
+            .get(requirements.service)
             .and_then(|service| Requirements::of_placed(service, &old.slot, old.spec_version));
         let place =
             if old.status.state.is_terminal() { None } else { old.node.as_ref().and_then(|node| self.place(node)) };
@@ -296,28 +309,34 @@ impl Hosts {
             host.release(&occupied);
             before
         });
-        let taken = self.take(state, ask).or_else(|| if may_stay { self.take_previous_node(state, ask) } else { None });
-        let taken = taken.ok_or_else(|| self.explain(ask));
+        let taken = self
+            .take(state, requirements)
+            .or_else(|| if may_stay { self.take_previous_node(state, requirements) } else { None });
+        let taken = taken.ok_or_else(|| self.explain(requirements));
         if let Some((place, nano_cpus, memory)) = before {
             let host = &mut self.hosts[place];
             (host.nano_cpus, host.memory) = (host.nano_cpus.max(nano_cpus), host.memory.max(memory));
-            self.ranking.iter_mut().for_each(|ranking| ranking.put(&self.hosts, place, ask));
+            self.ranking.iter_mut().for_each(|ranking| ranking.put(&self.hosts, place, requirements));
         }
         taken
     }
 
     /// Fallback for a task that no node takes: its predecessor's node, even if that takes no new tasks. Otherwise one
     /// crash on a paused node would stop a database until an operator acts.
-    pub(crate) fn take_previous_node(&mut self, state: &ClusterState, ask: &Requirements<'_>) -> Option<NodeId> {
+    pub(crate) fn take_previous_node(
+        &mut self,
+        state: &ClusterState,
+        requirements: &Requirements<'_>,
+    ) -> Option<NodeId> {
         // A task that was orphaned while a volume move stopped it has no sticky node, but its data is still there.
-        let has_data = |node: &&NodeId| ask.pins.iter().any(|pin| pin.nodes.contains(node));
+        let has_data = |node: &&NodeId| requirements.pins.iter().any(|pin| pin.nodes.contains(node));
         let lost = || {
-            let last = state.slot(ask.service, ask.slot).iter().rfind(|task| task.node.is_some())?;
+            let last = state.slot(requirements.service, requirements.slot).iter().rfind(|task| task.node.is_some())?;
             last.node.as_ref().filter(|_| last.status.state == TaskState::Orphaned).filter(has_data)
         };
-        let home = home(state, ask.service, ask.slot).or_else(lost);
-        let home = home.filter(|home| ask.only.is_none_or(|only| only == *home))?;
-        self.get_mut(home).filter(|host| filter::can_restart(host, ask))?.promise(ask);
+        let home = home(state, requirements.service, requirements.slot).or_else(lost);
+        let home = home.filter(|home| requirements.only.is_none_or(|only| only == *home))?;
+        self.get_mut(home).filter(|host| filter::can_restart(host, requirements))?.promise(requirements);
         self.ranking = None;
         Some(home.clone())
     }
@@ -328,24 +347,27 @@ impl Hosts {
     pub(crate) fn best_for_all(
         &self,
         state: &ClusterState,
-        asks: &[(Requirements<'_>, u64)],
+        group: &[(Requirements<'_>, u64)],
         preferred: Option<&NodeId>,
     ) -> Option<NodeId> {
-        let (first, _) = asks.first()?;
-        let peers: Vec<_> = asks.iter().map(|(ask, _)| peer_counts(state, ask)).collect();
+        let (first, _) = group.first()?;
+        let peers: Vec<_> = group.iter().map(|(requirements, _)| peer_counts(state, requirements)).collect();
         let total = |of: fn(&Reservations) -> Option<u64>| {
-            let each =
-                asks.iter().map(|(ask, count)| of(&ask.resources.reservations).unwrap_or(0).saturating_mul(*count));
+            let each = group.iter().map(|(requirements, count)| {
+                of(&requirements.resources.reservations).unwrap_or(0).saturating_mul(*count)
+            });
             each.fold(0, u64::saturating_add)
         };
         let (nano_cpus, memory) = (total(|it| it.nano_cpus), total(|it| it.memory));
-        let suited = self.hosts.iter().filter(|host| asks.iter().all(|(ask, _)| filter::suits(host, ask)));
+        let suited =
+            self.hosts.iter().filter(|host| group.iter().all(|(requirements, _)| filter::suits(host, requirements)));
         let order = |host: &&Host| {
             let is_full = nano_cpus > host.free_nano_cpus() || memory > host.free_memory();
-            let refuses_any = asks.iter().any(|(ask, count)| *count > 0 && filter::rejection(host, ask).is_some());
-            let leaves_data = |(ask, _): &&(Requirements<'_>, u64)| !filter::can_return(host, ask);
+            let refuses_any =
+                group.iter().any(|(requirements, count)| *count > 0 && filter::rejection(host, requirements).is_some());
+            let leaves_data = |(requirements, _): &&(Requirements<'_>, u64)| !filter::can_return(host, requirements);
             (
-                asks.iter().filter(leaves_data).count(),
+                group.iter().filter(leaves_data).count(),
                 filter::rejection(host, first).is_some(),
                 is_full || refuses_any,
                 Some(&host.node.id) != preferred,
@@ -359,19 +381,22 @@ impl Hosts {
     pub(crate) fn ranks_for_all<'a>(
         &'a self,
         state: &'a ClusterState,
-        asks: &'a [(Requirements<'_>, bool)],
+        group: &'a [(Requirements<'_>, bool)],
     ) -> impl Iterator<Item = (&'a NodeId, Result<Rank, RejectReason>)> {
-        let peers: Vec<_> = asks.iter().map(|(ask, _)| peer_counts(state, ask)).collect();
+        let peers: Vec<_> = group.iter().map(|(requirements, _)| peer_counts(state, requirements)).collect();
         let rank = move |host: &Host| {
             let mut filled = host.clone();
-            for (ask, live) in asks {
-                filter::rejection(&filled, ask).filter(|_| *live || !filter::suits(host, ask)).map_or(Ok(()), Err)?;
+            for (requirements, live) in group {
+                filter::rejection(&filled, requirements)
+                    .filter(|_| *live || !filter::suits(host, requirements))
+                    .map_or(Ok(()), Err)?;
                 if *live {
-                    filled.promise(ask);
+                    filled.promise(requirements);
                 }
             }
             filter::state(host).map_or(Ok(()), Err)?;
-            let is_sibling = |task: &&Arc<Task>| asks.iter().any(|(ask, _)| *ask.service == task.service);
+            let is_sibling =
+                |task: &&Arc<Task>| group.iter().any(|(requirements, _)| *requirements.service == task.service);
             let siblings = state.tasks_on(&host.node.id).filter(is_sibling).count();
             let peers: u32 = peers.iter().filter_map(|counts| counts.get(&host.node.id)).sum();
             Ok(score::rank(host, u32::try_from(siblings).unwrap_or(u32::MAX).saturating_add(peers)))
@@ -380,14 +405,15 @@ impl Hosts {
     }
 
     /// The node's rank for one more replica, among nodes with equal replica counts; `None` if it can take none.
-    pub(crate) fn rank(&self, ask: &Requirements<'_>, node: &NodeId) -> Option<Rank> {
+    pub(crate) fn rank(&self, requirements: &Requirements<'_>, node: &NodeId) -> Option<Rank> {
         let host = self.place(node).and_then(|place| self.hosts.get(place))?;
-        (filter::rejection(host, ask).is_none() && !filter::is_full(host, ask)).then(|| score::rank(host, 0))
+        (filter::rejection(host, requirements).is_none() && !filter::is_full(host, requirements))
+            .then(|| score::rank(host, 0))
     }
 
     /// For each host, how many of the service's slots have it as their sticky node. Its [`members::peers`] count too.
-    fn homes(&self, state: &ClusterState, ask: &Requirements<'_>) -> Vec<u32> {
-        let tasks = state.tasks_now(ask.service);
+    fn homes(&self, state: &ClusterState, requirements: &Requirements<'_>) -> Vec<u32> {
+        let tasks = state.tasks_now(requirements.service);
         // Both are sorted by node name. A sticky node may have been removed from the cluster.
         let mut counts = tasks.sticky_nodes().peekable();
         let count = |host: &Host| {
@@ -398,7 +424,7 @@ impl Hosts {
             }
             0
         };
-        let peers = peer_counts(state, ask);
+        let peers = peer_counts(state, requirements);
         self.hosts
             .iter()
             .map(count)
@@ -407,8 +433,8 @@ impl Hosts {
             .collect()
     }
 
-    fn candidates<'a>(&'a self, ask: &'a Requirements<'_>) -> &'a [Host] {
-        match ask.only {
+    fn candidates<'a>(&'a self, requirements: &'a Requirements<'_>) -> &'a [Host] {
+        match requirements.only {
             None => &self.hosts,
             Some(only) => self.place(only).map_or(&[], |place| &self.hosts[place..=place]),
         }
@@ -438,18 +464,18 @@ impl Host {
         }
     }
 
-    fn promise(&mut self, ask: &Requirements<'_>) {
-        let reserved = &ask.resources.reservations;
+    fn promise(&mut self, requirements: &Requirements<'_>) {
+        let reserved = &requirements.resources.reservations;
         self.nano_cpus = self.nano_cpus.saturating_add(reserved.nano_cpus.unwrap_or(0));
         self.memory = self.memory.saturating_add(reserved.memory.unwrap_or(0));
         self.tasks += 1;
         self.is_modified = true;
-        if ask.placement.max_replicas_per_node > 0 {
-            self.replicas.entry(ask.service.clone()).or_default().insert(ask.slot.clone());
+        if requirements.placement.max_replicas_per_node > 0 {
+            self.replicas.entry(requirements.service.clone()).or_default().insert(requirements.slot.clone());
         }
-        for port in ask.ports {
+        for port in requirements.ports {
             let bindings = self.ports.entry((port.protocol, port.published)).or_default();
-            let binding = Binding { host_ip: port.host_ip, service: ask.service.clone() };
+            let binding = Binding { host_ip: port.host_ip, service: requirements.service.clone() };
             if !bindings.contains(&binding) {
                 bindings.push(binding);
             }
@@ -457,14 +483,14 @@ impl Host {
     }
 
     /// Releases the slot's reservations. Ports stay, because they never conflict with the service that holds them.
-    fn release(&mut self, ask: &Requirements<'_>) {
-        let reserved = &ask.resources.reservations;
+    fn release(&mut self, requirements: &Requirements<'_>) {
+        let reserved = &requirements.resources.reservations;
         self.nano_cpus = self.nano_cpus.saturating_sub(reserved.nano_cpus.unwrap_or(0));
         self.memory = self.memory.saturating_sub(reserved.memory.unwrap_or(0));
         self.tasks = self.tasks.saturating_sub(1);
         self.is_modified = true;
-        if let Some(slots) = self.replicas.get_mut(ask.service) {
-            slots.remove(ask.slot);
+        if let Some(slots) = self.replicas.get_mut(requirements.service) {
+            slots.remove(requirements.slot);
         }
     }
 
@@ -478,8 +504,8 @@ impl Host {
 }
 
 /// How many other members of the task's database each node has.
-fn peer_counts<'a>(state: &'a ClusterState, ask: &Requirements<'_>) -> BTreeMap<&'a NodeId, u32> {
-    let peers = state.services.get(ask.service).into_iter().flat_map(|service| members::peers(state, service));
+fn peer_counts<'a>(state: &'a ClusterState, requirements: &Requirements<'_>) -> BTreeMap<&'a NodeId, u32> {
+    let peers = state.services.get(requirements.service).into_iter().flat_map(|service| members::peers(state, service));
     let mut counts = BTreeMap::new();
     for node in peers.flat_map(|peer| members::nodes(state, peer)) {
         *counts.entry(node).or_default() += 1;

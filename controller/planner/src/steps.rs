@@ -6,6 +6,7 @@ pub(crate) mod failed_update;
 pub(crate) mod hold;
 pub(crate) mod reap;
 pub(crate) mod rebalance;
+pub(crate) mod removal;
 pub(crate) mod rollback;
 pub(crate) mod rollout;
 pub(crate) mod sharing;

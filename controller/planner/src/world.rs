@@ -7,7 +7,7 @@ use std::{
 };
 
 use roster_controller_core::{
-    protocol::SAFE_UPDATES,
+    protocol::{FALLBACK, SAFE_UPDATES},
     state::{
         ClusterState, MoveOptions, MovePhase, MoveStep, OneOff,
         command::{Change, Command, Entry, Findings, Outcome},
@@ -151,6 +151,7 @@ impl World {
         if self.state.controllers_support(SAFE_UPDATES) {
             found.never_up = crate::never_up(&self.state, &stack.name, &self.clock);
         }
+        found.supports_fallback = self.state.controllers_support(FALLBACK);
         self.apply(Command::PutStack { stack, prune, base: None, record: None, found })
     }
 

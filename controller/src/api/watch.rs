@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use roster_controller_core::state::{ClusterState, Service};
-use roster_controller_planner::{Clock, ServiceViews};
+use roster_controller_planner::{Clock, ServiceViews, task_condition};
 use roster_model::{collect::CollectBTree, id::Version, task::Task};
 use roster_proto::wire;
 use tokio::sync::mpsc;
@@ -37,9 +37,10 @@ pub(super) async fn follow(
             states.changed().await.map_err(|_| store_stopped())?;
             continue;
         }
+        let clock = cluster.clock(&state);
         let seen = (
-            services(&state, &selection, &cluster.clock(&state), false).collect::<Vec<_>>(),
-            current_tasks(&state, &selection).collect::<Vec<_>>(),
+            services(&state, &selection, &clock, false).collect::<Vec<_>>(),
+            current_tasks(&state, &selection, &clock).collect::<Vec<_>>(),
         );
         if last.as_ref() != Some(&seen) {
             let (services, tasks) = seen.clone();
@@ -107,9 +108,13 @@ pub(super) fn services<'a>(
 
 /// The current task of each slot, plus any other task still running there: a slot has two while a rollout is in
 /// progress or held. A task selected by id is returned even if it has been replaced.
-pub(super) fn current_tasks<'a>(state: &'a ClusterState, selection: &'a Selection) -> Items<'a, wire::Task> {
+pub(super) fn current_tasks<'a>(
+    state: &'a ClusterState,
+    selection: &'a Selection,
+    clock: &'a Clock,
+) -> Items<'a, wire::Task> {
     if selection.single_task().is_some() {
-        return all_tasks(state, selection);
+        return all_tasks(state, selection, clock);
     }
     // As in Docker, a plain container that has stopped is listed only on request.
     let is_listed = |service: &&Arc<Service>| {
@@ -123,12 +128,16 @@ pub(super) fn current_tasks<'a>(state: &'a ClusterState, selection: &'a Selectio
         let runs = |task: &&Arc<Task>| task.node.is_some() && !task.status.state.is_terminal();
         state.tasks_in(id, slot).filter(move |task| Some(&task.id) == current || runs(task))
     });
-    Box::new(tasks.filter(|task| selection.has_task(task)).map(|task| state.task_view(task).into()))
+    Box::new(tasks.filter(|task| selection.has_task(task)).map(|task| task_view(state, task, clock).into()))
 }
 
 /// All selected tasks, including terminated ones that are still in the state. A plain container has one entry, even if
 /// it has never run, unless the selection names it.
-pub(super) fn all_tasks<'a>(state: &'a ClusterState, selection: &'a Selection) -> Items<'a, wire::Task> {
+pub(super) fn all_tasks<'a>(
+    state: &'a ClusterState,
+    selection: &'a Selection,
+    clock: &'a Clock,
+) -> Items<'a, wire::Task> {
     let services = state.services.values().filter(|service| selection.has_service(&service.id));
     let tasks = services.flat_map(move |service| {
         let last = state.last_run(&service.id).filter(|_| service.container.is_some());
@@ -136,9 +145,15 @@ pub(super) fn all_tasks<'a>(state: &'a ClusterState, selection: &'a Selection) -
             selection.single_service().is_some() || last.is_none_or(|last| last.id == task.id && !service.removing)
         };
         let created = state.placeholder_task(service).filter(|_| last.is_none() && !service.removing);
-        state.tasks_of(&service.id).filter(is_listed).map(|task| state.task_view(task)).chain(created)
+        state.tasks_of(&service.id).filter(is_listed).map(|task| task_view(state, task, clock)).chain(created)
     });
     Box::new(tasks.filter(|task| selection.has_task(task)).map(Into::into))
+}
+
+fn task_view(state: &ClusterState, task: &Arc<Task>, clock: &Clock) -> Task {
+    let mut view = state.task_view(task);
+    view.status.condition = task_condition(state, task, clock);
+    view
 }
 
 #[cfg(test)]
@@ -169,7 +184,7 @@ mod tests {
         world.report(&new, TaskState::Rejected, Some(Cause::ShimLost { host_restarted: false }));
         world.plan();
 
-        let listed: Vec<_> = current_tasks(&world.state, &Selection::default())
+        let listed: Vec<_> = current_tasks(&world.state, &Selection::default(), &world.clock)
             .map(|task| (task.slot.clone(), task.spec_version, task.node.is_some()))
             .collect();
         let (old, new) = (listed[0].1, listed[1].1);

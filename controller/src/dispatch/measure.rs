@@ -1,7 +1,10 @@
-//! Tells a node's agent what to measure: its tasks of autoscaled services.
+//! Tells a node's agent what to measure: its tasks of autoscaled services, and the connections that it refuses.
 
 use roster_controller_core::state::ClusterState;
-use roster_model::id::NodeId;
+use roster_model::{
+    id::NodeId,
+    spec::{Measure, Protocol},
+};
 use roster_proto::wire;
 use tonic::Status;
 
@@ -37,5 +40,16 @@ fn measure(state: &ClusterState, node: &NodeId) -> wire::Measure {
         let measure = wire::autoscale::Measure::from(autoscale.measure).into();
         Some(wire::measure::Task { task: task.id.to_string(), measure })
     });
-    wire::Measure { tasks: tasks.collect() }
+    let mut services = Vec::new();
+    for service in state.services.values().filter(|service| !service.removing && !service.stopped) {
+        if service.spec.autoscale.is_some_and(|autoscale| autoscale.measure == Measure::Requests) {
+            let ports = service.ports.iter().filter(|port| port.protocol == Protocol::Tcp && port.is_shared());
+            services.push(wire::measure::Service {
+                service: service.id.to_string(),
+                addresses: service.addresses.values().map(ToString::to_string).collect(),
+                ports: ports.map(|port| port.published.into()).collect(),
+            });
+        }
+    }
+    wire::Measure { tasks: tasks.collect(), services }
 }

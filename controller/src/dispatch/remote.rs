@@ -93,15 +93,15 @@ impl Overview {
         if *self.hosts != hosts {
             self.hosts = Arc::new(hosts);
         }
-        let mut stopping = BTreeSet::new();
+        let mut interrupted = BTreeSet::new();
         for change in self.tasks.diff(&state.tasks) {
             let (DiffItem::Add(id, task) | DiffItem::Update { new: (id, task), .. }) = change else {
                 let DiffItem::Remove(id, _) = change else { continue };
                 self.replicas.remove(id);
                 continue;
             };
-            if task.desired != Desired::Run {
-                stopping.insert(&task.service);
+            if task.desired != Desired::Run || !state.is_up(task) {
+                interrupted.insert(&task.service);
             }
             match replica(state, task, &self.ready) {
                 Some(replica) if self.replicas.get(id).is_none_or(|known| **known != replica) => {
@@ -111,7 +111,7 @@ impl Overview {
                 None => _ = self.replicas.remove(id),
             }
         }
-        self.interruptions = Arc::new(self.interruptions.updated(state, stopping));
+        self.interruptions = Arc::new(self.interruptions.updated(state, interrupted));
         self.tasks = state.tasks.clone();
         self.networks = state.networks.clone();
         self.version = state.version;

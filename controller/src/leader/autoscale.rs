@@ -121,6 +121,9 @@ impl Autoscaler {
                 UsageSample::Unknown => {}
             }
         }
+        if autoscale.measure == Measure::Requests {
+            load.total = load.total.saturating_add(self.usage.refusal_rate(&service.id, now));
+        }
         let fits_nowhere =
             |task: &&Arc<Task>| task.desired == Desired::Run && matches!(task.status.cause, Some(Cause::NoNode { .. }));
         load.unplaced = state.tasks_of(&service.id).filter(fits_nowhere).count().try_into().unwrap_or(u32::MAX);

@@ -11,7 +11,7 @@ use std::{
 use parking_lot::Mutex;
 use roster_model::{
     collect::CollectBTree,
-    id::{NodeId, TaskId},
+    id::{NodeId, ServiceId, TaskId},
     spec::MILLI,
 };
 use roster_proto::wire::{self, task_figure};
@@ -35,6 +35,8 @@ struct NodeSamples {
     cpu: Series,
     memory: Series,
     tasks: BTreeMap<TaskId, Result<Series, String>>,
+    /// Refused connections.
+    refused: BTreeMap<ServiceId, Series>,
 }
 
 /// Time series of one metric: the time since the host's boot, with the usage up to then.
@@ -74,6 +76,7 @@ impl UsageStore {
             cpu: Series::default(),
             memory: Series::default(),
             tasks: BTreeMap::new(),
+            refused: BTreeMap::new(),
         });
         known.record = now;
         for (course, figure) in [(&mut known.cpu, figures.cpu), (&mut known.memory, figures.memory)] {
@@ -96,6 +99,21 @@ impl UsageStore {
             Some((task, course))
         });
         known.tasks = next.collect_map();
+        let mut before = std::mem::take(&mut known.refused);
+        for (service, count) in figures.refused {
+            let Ok(service) = service.parse() else { continue };
+            let mut series = before.remove(&service).unwrap_or_default();
+            series.note(at, count, TASK_WINDOW);
+            known.refused.insert(service, series);
+        }
+    }
+
+    /// The connections per second that all hosts refuse for the service, in thousandths.
+    pub(super) fn refusal_rate(&self, service: &ServiceId, now: Instant) -> u64 {
+        let all = self.0.lock();
+        let fresh = all.values().filter(|samples| samples.record + STALE > now);
+        let usage = fresh.filter_map(|samples| samples.refused.get(service)?.over(TASK_WINDOW));
+        usage.map(|usage| usage.rate).fold(0, u64::saturating_add)
     }
 
     pub(super) fn of_task(&self, node: &NodeId, task: &TaskId, now: Instant) -> UsageSample {
@@ -149,7 +167,13 @@ mod tests {
     fn reported(seconds: u64, value: u64) -> wire::Figures {
         let figure = Some(task_figure::Figure::Value(value));
         let tasks = vec![wire::TaskFigure { task: "t".to_owned(), figure }];
-        wire::Figures { at: seconds * 1_000_000, cpu: Some(seconds * 500_000_000), memory: Some(7), tasks }
+        wire::Figures {
+            at: seconds * 1_000_000,
+            cpu: Some(seconds * 500_000_000),
+            memory: Some(7),
+            tasks,
+            refused: [("s/web".to_owned(), value)].into(),
+        }
     }
 
     #[test]
@@ -167,6 +191,8 @@ mod tests {
             };
             assert_eq!(look(second), rate, "after {second} s");
         }
+        let refusals = |seconds| figures.refusal_rate(&"s/web".parse().unwrap(), begun + Duration::from_secs(seconds));
+        assert_eq!([4, 7].map(refusals), [100_000, 0]);
         assert_eq!(look(7), UsageSample::Unknown, "the node is silent");
         assert_eq!(figures.of_host(&node, begun + Duration::from_secs(4)), None, "not for long enough");
         // The host has rebooted.

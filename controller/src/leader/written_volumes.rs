@@ -31,7 +31,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The state ignores reports about a volume that is being renamed, so all are requested again after this time.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 /// A log entry has a maximum size.
-const MAX_CHANGES_PER_COMMAND: usize = 1_000;
+pub(crate) const MAX_CHANGES_PER_COMMAND: usize = 1_000;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Scope {

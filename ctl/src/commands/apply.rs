@@ -15,7 +15,7 @@ use roster_client::{
 };
 use roster_model::{
     id::Version,
-    report::{ServiceAction, ServicePlan, StackPlan},
+    report::{ServiceAction, ServicePlan, SlotAction, StackPlan},
 };
 use roster_views::plan::PlanView;
 
@@ -24,7 +24,9 @@ use super::{converge, now, write_out};
 use crate::{
     cli::{Apply, Plan, Reveal, Waiting},
     error::{Error, Outcome},
+    prompt,
     render::{self, notice, screen},
+    terminal,
 };
 
 /// Maximum number of plans before rctl reports that the cluster keeps changing.
@@ -115,7 +117,7 @@ pub(super) async fn plan_and_apply(
     reveal: Option<Reveal>,
     mut look: impl AsyncFnMut(&StackPlan),
 ) -> Result<(Version, StackPlan), Error> {
-    let (mut tries, mut printed) = (0, None);
+    let (mut tries, mut printed, mut is_confirmed) = (0, None, false);
     loop {
         tries += 1;
         let plan = request_plan(client, wanted, prune).await?;
@@ -135,12 +137,40 @@ pub(super) async fn plan_and_apply(
             }
             write_out(printed.insert(text))?;
         }
+        if !is_confirmed {
+            is_confirmed = confirm_stops(&plan)?;
+        }
         match apply_plan(client, wanted, prune, plan.base).await.map_err(Error::from) {
             Ok(version) => return Ok((version, plan)),
             Err(Error::Stale(_)) if tries < MAX_PLANS => {}
             Err(error) => return Err(error),
         }
     }
+}
+
+/// Asks a terminal, and warns a script, if new constraints stop every replica of a service. Returns whether they do.
+fn confirm_stops(plan: &StackPlan) -> Result<bool, Error> {
+    let mut stopped = Vec::new();
+    for ServicePlan { service, fields, slots, .. } in &plan.services {
+        if fields.iter().any(|field| field.path.starts_with("deploy.placement.constraints"))
+            && !slots.is_empty()
+            && slots.iter().all(|slot| slot.action == SlotAction::Stop)
+        {
+            stopped.push(service.to_string());
+        }
+    }
+    if stopped.is_empty() {
+        return Ok(false);
+    }
+    let effect = format!("the new placement constraints stop every replica of {}", stopped.join(", "));
+    if !terminal::is_attended() {
+        notice::warn(&effect);
+    } else if !prompt::is_confirmed(&format!("Continue, although {effect}?"))
+        .map_err(|error| Error::io("cannot read the answer", error))?
+    {
+        return Err(Error::Usage("nothing was changed: correct `placement.constraints`, or label a node".to_owned()));
+    }
+    Ok(true)
 }
 
 /// Waits until the stack matches the plan.
@@ -157,12 +187,11 @@ pub(super) async fn converged(
         return Ok(Outcome::Done);
     }
     let goal = Goal::of_plan(version, &plan);
-    let replaces = plan.services.iter().any(|service| service.action == ServiceAction::Update);
+    let replaces =
+        plan.services.iter().any(|service| service.action == ServiceAction::Update) || rollback::renames(&plan);
     match converge::wait(client, goal, waiting, quiet).await {
         Err(Error::NotConverged { summary, mut details }) if replaces => {
-            details.extend(
-                Rollback::find(client, &plan).await.map(|rollback| format!("\n{}", rollback.advice(&plan.stack))),
-            );
+            details.extend(Rollback::find(client, &plan).await.map(|rollback| format!("\n{}", rollback.advice(&plan))));
             Err(Error::NotConverged { summary, details })
         }
         ending => ending,

@@ -10,7 +10,7 @@ use std::{
 
 use roster_client::{
     Client,
-    converge::{self, Goal, Seen, Verdict, watch},
+    converge::{Goal, Seen, Verdict, watch},
     diagnosis,
 };
 use roster_model::{
@@ -78,12 +78,7 @@ pub(super) async fn wait(client: &mut Client, goal: Goal, waiting: Waiting, quie
             let who: String = goal.undone(&seen).map(who).collect();
             Err(Error::RolledBack(format!("the update was undone (`rctl rollout undo`):{who}")))
         }
-        Some(Verdict::Paused) => {
-            let paused = seen.services.iter().filter(|view| converge::is_paused(view));
-            let reported: String =
-                paused.filter_map(|view| rollout::next(view, now())).map(|it| format!("\n  {it}")).collect();
-            Err(Error::NotConverged { summary: "accepted, but the update is paused:".to_owned(), details: reported })
-        }
+        Some(Verdict::Paused) => Err(explain::hold(client, &seen, &observed.failures).await),
         Some(Verdict::RolledBack) => Err(Error::RolledBack(explain::rollback(client, &goal, &seen).await)),
         Some(verdict) => Err(Error::NotConverged {
             summary: explain::summary(&seen, &verdict, (!observed.has_stalled).then(|| waiting.timeout())),

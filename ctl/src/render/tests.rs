@@ -37,6 +37,7 @@ fn web() -> ServiceId {
 fn task(slot: u32, id: &str, state: TaskState, cause: Option<Cause>) -> Task {
     Task {
         past: Default::default(),
+        predecessor: None,
         container: None,
         id: id.parse().unwrap(),
         service: web(),
@@ -194,6 +195,7 @@ fn services_nodes_images_events() {
         maintenance: None,
         off: false,
         is_overdue: false,
+        shutdown: None,
         busy: 0,
         joined: before(90_000),
     };

@@ -1,12 +1,13 @@
 //! Decides whether the cluster has reached what was applied, and waits for that.
 
+pub mod conditions;
 pub mod settling;
 pub mod stall;
 #[cfg(test)]
 mod tests;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
@@ -15,7 +16,7 @@ use roster_model::{
     id::{ServiceId, Version},
     report::{RolledBack, RolloutHold, ServiceAction, ServicePlan, ServiceView, StackPlan, Undone},
     spec::Condition,
-    task::{Desired, Task},
+    task::{Desired, Task, TaskState},
 };
 use roster_proto::{paging::Versions, wire};
 
@@ -39,6 +40,14 @@ pub struct Seen {
 }
 
 impl Seen {
+    /// How many replicas are up with their latest version, or have finished.
+    pub fn replicas_done(&self) -> usize {
+        let versions: BTreeMap<&ServiceId, Version> =
+            self.services.iter().map(|view| (&view.id, view.spec_version)).collect();
+        let latest = self.tasks.iter().filter(|task| versions.get(&task.service) == Some(&task.spec_version));
+        latest.filter(|task| task.is_up() || task.status.state == TaskState::Complete).count()
+    }
+
     /// Whether a job, or a service that others wait on to complete, is still running, so that its result is not known
     /// yet.
     pub fn is_still_running(&self, view: &ServiceView) -> bool {
@@ -59,7 +68,7 @@ pub enum Verdict {
     RolledBack,
     /// A user undid the update.
     Undone,
-    /// A user paused the update.
+    /// The update is on hold, because a user paused it or it has failed.
     Paused,
     NotYet,
 }

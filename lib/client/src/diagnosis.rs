@@ -53,6 +53,18 @@ pub async fn last_failure(client: &Client, task: &Task) -> Option<Failure> {
     Some(Failure { service: failed.service, name: task.name(), cause, lines: last_lines(client, id).await })
 }
 
+/// The end of the log of the last container that has run the service's latest version.
+pub async fn last_lines_of_update(client: &Client, view: &ServiceView) -> Vec<String> {
+    let filter = wire::Filter { service: Some(view.id.to_string()), ..Default::default() };
+    let response = optional(crate::tasks(client, wire::ListTasksRequest { filter: Some(filter), all: true })).await;
+    let tasks: Vec<Task> = response.and_then(|response| all(response.tasks).ok()).unwrap_or_default();
+    let updated = tasks.iter().filter(|task| task.spec_version == view.spec_version && task.status.started.is_some());
+    match updated.max_by_key(|task| task.created) {
+        Some(task) => last_lines(client, &task.id).await,
+        None => Vec::new(),
+    }
+}
+
 /// The end of a task's log.
 pub async fn last_lines(client: &Client, task: &TaskId) -> Vec<String> {
     let request = wire::LogsRequest {
@@ -74,8 +86,10 @@ pub async fn last_lines(client: &Client, task: &TaskId) -> Vec<String> {
 pub async fn service_downloads(client: &Client, services: &[ServiceView], tasks: &[Task]) -> Vec<wire::Download> {
     let preparing: Vec<&ServiceId> =
         tasks.iter().filter(|task| task.status.state == TaskState::Preparing).map(|task| &task.service).collect();
+    // A service that is being removed may wait for the images of new ones.
+    let is_removing = services.iter().any(|view| view.removing);
     let waiting = services.iter().filter(|view| {
-        !view.converged && view.updated < view.wanted
+        !view.converged && (view.updated < view.wanted || is_removing)
             || view.assessment.blocked_moves.is_some()
             || preparing.contains(&&view.id)
     });

@@ -12,11 +12,13 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::published_port::PublishedPort;
 use crate::{
     collect::CollectBTree,
     id::{ContainerName, NetworkName, ServiceId, ServiceName, Slot, TaskId, Version, VolumeName},
+    listeners::AwaitedListeners,
     network::{NetworkDiff, NetworkView},
-    spec::{FileId, FileSystem, LogLimits, Protocol, RestartPolicy, TaskSpec, is_default},
+    spec::{ExposedPort, FileId, FileSystem, LogLimits, RestartPolicy, TaskSpec, is_default},
     task::Desired,
     time::Timestamp,
 };
@@ -60,10 +62,16 @@ pub struct Assignment {
     /// The policy that the agent applies while it has no leader. `None`: it must not restart the container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart_policy: Option<RestartPolicy>,
-    /// Without a probe, the replica is up only once it listens on one of these TCP ports or, if there is none, on one
-    /// that its image exposes. `None`: it is up when it runs.
+    /// Without a probe or `awaited_listeners`, the replica is up only once it listens on one of these TCP ports or, if
+    /// there is none, on one that its image exposes. `None`: it is up when it runs, and its sockets are not observed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listen_ports: Option<BTreeSet<u16>>,
+    /// The service's `expose`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub exposed: BTreeSet<ExposedPort>,
+    /// Set for a replacement, until it is up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub awaited_listeners: Option<AwaitedListeners>,
     /// The bind mount sources that pin it to the node, whose file systems must therefore be mounted.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub pinned_sources: BTreeSet<PathBuf>,
@@ -78,21 +86,6 @@ pub struct VolumeIdentity {
     pub filled: bool,
     /// Data with an earlier epoch, or with none, was abandoned.
     pub abandoned_before: Option<Version>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct PublishedPort {
-    pub published: u16,
-    pub target: u16,
-    pub protocol: Protocol,
-    #[serde(default, with = "crate::spec::host_ip")]
-    pub host_ip: Option<std::net::IpAddr>,
-    /// Compose's `mode: host`: published only on the hosts that run a replica, each forwarding to its local replicas.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub host_mode: bool,
-    /// Session affinity: a client always reaches the same replica.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub affinity: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -133,14 +126,6 @@ pub struct DiffMismatch {
     pub have: Version,
 }
 
-impl PublishedPort {
-    /// Whether other hosts also serve this port. A port in host mode or on loopback is meant only for the replica's own
-    /// host.
-    pub fn is_shared(&self) -> bool {
-        !self.host_mode && !self.host_ip.is_some_and(|address| address.is_loopback())
-    }
-}
-
 impl Assignment {
     /// A task that should run, with nothing that the controller allocates or looks up: no ports, addresses or volumes.
     pub fn new(task: TaskId, service: ServiceId, slot: Slot, spec: TaskSpec) -> Self {
@@ -162,6 +147,8 @@ impl Assignment {
             restarts: 0,
             restart_policy: None,
             listen_ports: None,
+            exposed: BTreeSet::new(),
+            awaited_listeners: None,
             pinned_sources: BTreeSet::new(),
         }
     }

@@ -8,7 +8,7 @@
 //!   Compose keys, and [`feature`] lists what daemons of earlier releases do not support.
 //! * [`image`]: image references and configurations.
 //! * [`task`], [`node`], [`cause`]: what exists, and why it is in its state.
-//! * [`assignment`], [`remote`], [`network`]: what the controller sends to an agent.
+//! * [`assignment`], [`listeners`], [`remote`], [`network`]: what the controller sends to an agent.
 //! * [`report`], [`incident`], [`choice`]: what the controller reports to clients.
 //!
 //! The Raft log, snapshots and the agent's ledger store these types with their Rust field and variant names. Renaming a
@@ -26,11 +26,13 @@ pub mod feature;
 pub mod id;
 pub mod image;
 pub mod incident;
+pub mod listeners;
 pub mod live;
 pub mod machine;
 pub mod network;
 pub mod node;
 pub mod probe;
+mod published_port;
 pub mod remote;
 pub mod report;
 pub mod seccomp;

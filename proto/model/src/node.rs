@@ -1,12 +1,16 @@
 //! A host as the cluster sees it.
 
-use std::{collections::BTreeMap, fmt, net::Ipv4Addr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    net::Ipv4Addr,
+};
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
     architecture::normalize,
-    id::{NodeId, Version},
+    id::{NodeId, TaskId, Version},
     remote::TunnelKey,
     spec::{
         TaskSpec,
@@ -44,6 +48,10 @@ pub struct Node {
     /// It has been Down for [`crate::spec::ANONYMOUS_VOLUME_WAIT`] under one leader. Only the controllers know this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_overdue: bool,
+    /// Set if it is Down because its host has announced a shutdown: the tasks that have yet to stop there. Only the
+    /// controllers know this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shutdown: Option<BTreeSet<TaskId>>,
     /// Recent CPU or memory utilization, in whole quarters; 0 if unknown. It is coarse so that it rarely changes:
     /// placement depends on it, and plans show users the placement in advance.
     #[serde(default, skip_serializing_if = "is_idle")]
@@ -66,6 +74,16 @@ impl Node {
     /// Whether a singleton with this spec may still be running on the node although it is unreachable.
     pub fn may_still_run(&self, spec: &TaskSpec) -> bool {
         spec.singleton && !self.off && (spec.outlasts_lease || !self.fenced)
+    }
+
+    /// Whether the host is shutting down, and has yet to report what its last containers have written.
+    pub fn is_shutting_down(&self) -> bool {
+        !self.fenced && self.shutdown.is_some()
+    }
+
+    /// Whether the host is shutting down, and has not stopped the task yet. A host that falls silent gets fenced.
+    pub fn is_stopping(&self, task: &TaskId) -> bool {
+        !self.fenced && self.shutdown.as_ref().is_some_and(|tasks| tasks.contains(task))
     }
 
     /// The effective availability: maintenance acts as `Pause`, whatever availability applies afterwards.

@@ -8,6 +8,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::Ipv4Addr,
     sync::Arc,
+    time::Duration,
 };
 
 use serde::{Deserialize, Serialize};
@@ -37,7 +38,7 @@ pub struct Remote {
     pub replacements: Replacements,
 }
 
-/// The tasks that the controller has stopped, and whose replacements are not up yet.
+/// The tasks that have worked and have ended or are about to, and whose replacements are not up yet.
 pub type Replacements = BTreeMap<TaskId, Replacement>;
 
 /// Where new connections wait during a replacement, if they would find no replica.
@@ -45,6 +46,8 @@ pub type Replacements = BTreeMap<TaskId, Replacement>;
 pub struct Replacement {
     pub service: ServiceId,
     pub ports: Vec<PublishedPort>,
+    /// How much longer the task may take to stop. Zero once it has exited.
+    pub stop_time: Duration,
 }
 
 /// The tunnel endpoints at which hosts receive container traffic from each other.

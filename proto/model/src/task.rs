@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     cause::{Cause, StopReason},
     id::{ContainerName, NetworkName, NodeId, ServiceId, Slot, TaskId, Version, VolumeName},
+    listeners::{Listeners, Predecessor},
     spec::is_default,
     time::Timestamp,
 };
@@ -43,6 +44,9 @@ pub struct Task {
     pub container: Option<ContainerName>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub past: PastRuns,
+    /// Kept until the task is up. Only the controllers know this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub predecessor: Option<Box<Predecessor>>,
 }
 
 /// A summary of the slot's earlier tasks with the same spec version, which outlives their records.
@@ -56,6 +60,9 @@ pub struct PastRuns {
     /// The replica has been failing since before its update, with a version that worked in other replicas.
     #[serde(default, skip_serializing_if = "is_default")]
     pub was_broken: bool,
+    /// The version before the update worked in the slot, and no later one has worked there or may have migrated its data.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub can_fall_back: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,6 +115,33 @@ pub struct TaskStatus {
     /// Its last runs exited with code 0 and were restarted. The controller adds this when it lists the task.
     #[serde(skip)]
     pub keeps_completing: bool,
+    /// Where it listens, from when it is up. The controllers keep this after it has terminated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub listeners: Option<Box<Listeners>>,
+    /// The controller adds this when it lists the task, from 0.5.0 on.
+    #[serde(skip)]
+    pub condition: Option<TaskCondition>,
+}
+
+/// The controller's conclusion about whether a task works.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TaskCondition {
+    /// It fits on no node.
+    Unplaced,
+    Starting,
+    /// It is up, but has yet to run for `monitor`.
+    Monitored,
+    Stable,
+    /// It is not up, and has failed or follows a failure.
+    Failing,
+    /// It is up, but has yet to run long enough since a failure.
+    Recovering,
+    Completed,
+    /// It has failed, and is not restarted.
+    Abandoned,
+    /// Its node is Down.
+    Lost,
+    Stopping,
 }
 
 /// An anonymous volume that the replica has written to on another node than its present one.
@@ -267,6 +301,8 @@ impl TaskStatus {
             is_listening: false,
             data_left_behind: None,
             keeps_completing: false,
+            listeners: None,
+            condition: None,
         }
     }
 

@@ -54,6 +54,7 @@ impl TryFrom<wire::Node> for Node {
             joined: Timestamp(node.joined),
             off: node.off,
             is_overdue: false,
+            shutdown: None,
             maintenance: node
                 .maintenance
                 .map(|it| Maintenance { since: Timestamp(it.since), until: Timestamp(it.until) }),

@@ -1,6 +1,6 @@
 //! Wire conversions for the state that nodes receive about each other.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use roster_model::{
     collect::CollectBTree,
@@ -10,7 +10,7 @@ use roster_model::{
 };
 
 use super::{
-    ConvertError, address, list, name,
+    ConvertError, address, list, micros, name,
     networks::{addresses, texts, view},
     port,
 };
@@ -47,18 +47,22 @@ pub(super) fn tunnel_key(bytes: bytes::Bytes) -> Result<TunnelKey, ConvertError>
 }
 
 fn replacements_to_wire(replacements: Replacements) -> wire::remote::Replacements {
-    let convert = |(task, Replacement { service, ports }): (TaskId, _)| wire::remote::Replacement {
+    let convert = |(task, Replacement { service, ports, stop_time }): (TaskId, _)| wire::remote::Replacement {
         task: task.into(),
         service: service.into(),
         ports: ports.into_iter().map(Into::into).collect(),
+        stop_time: micros(stop_time),
     };
     wire::remote::Replacements { tasks: replacements.into_iter().map(convert).collect() }
 }
 
 fn replacements_from_wire(replacements: wire::remote::Replacements) -> Result<Replacements, ConvertError> {
-    let convert = |wire::remote::Replacement { task, service, ports }| {
+    let convert = |wire::remote::Replacement { task, service, ports, stop_time }| {
         let (service, ports) = (name("replacements.service", &service)?, list("replacements.ports", ports)?);
-        Ok((name("replacements.task", &task)?, Replacement { service, ports }))
+        Ok((
+            name("replacements.task", &task)?,
+            Replacement { service, ports, stop_time: Duration::from_micros(stop_time) },
+        ))
     };
     replacements.tasks.into_iter().map(convert).try_collect_map()
 }

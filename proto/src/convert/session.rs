@@ -11,7 +11,7 @@ use roster_model::{
 };
 
 use super::{
-    ConvertError, list, name,
+    ConvertError, exposed_ports, list, name,
     networks::{addresses, texts, views, whole_views},
     optional, port, required, volumes,
 };
@@ -37,6 +37,8 @@ impl From<Assignment> for wire::Assignment {
             restarts: assignment.restarts,
             restart_policy: assignment.restart_policy.map(Into::into),
             pinned_sources: assignment.pinned_sources.iter().map(|source| source.display().to_string()).collect(),
+            exposed: assignment.exposed.iter().map(ToString::to_string).collect(),
+            awaited_listeners: assignment.awaited_listeners.map(Into::into),
             awaits_listener: assignment.listen_ports.is_some(),
             listen_ports: assignment.listen_ports.into_iter().flatten().map(Into::into).collect(),
         }
@@ -64,6 +66,8 @@ impl TryFrom<wire::Assignment> for Assignment {
             container: assignment.container.map(|container| name("container", &container)).transpose()?,
             restarts: assignment.restarts,
             restart_policy: optional("restart_policy", assignment.restart_policy)?,
+            exposed: exposed_ports("exposed", &assignment.exposed)?,
+            awaited_listeners: optional("awaited_listeners", assignment.awaited_listeners)?,
             listen_ports: assignment.awaits_listener.then_some(listen_ports),
             pinned_sources: assignment.pinned_sources.iter().map(Into::into).collect_set(),
             depends_on: assignment.depends_on.iter().map(|it| name("depends_on", it)).try_collect_set()?,

@@ -6,15 +6,15 @@ use roster_model::{
     assignment::PublishedPort,
     collect::CollectBTree,
     spec::{
-        ExposedPort, FailureAction, Limits, LogLimits, Mode, Mount, Names, NetworkMode, Placement, Plain, Port,
-        Propagation, Protocol, Reservations, Resources, RestartCondition, RestartPolicy, ServiceSpec, StackSpec,
-        TaskSpec, TmpfsOptions, UpdateOrder, UpdatePolicy, sent_files::VolumeFiles,
+        FailureAction, Limits, LogLimits, Mode, Mount, Names, NetworkMode, Placement, Plain, Port, Propagation,
+        Protocol, Reservations, Resources, RestartCondition, RestartPolicy, ServiceSpec, StackSpec, TaskSpec,
+        TmpfsOptions, UpdateOrder, UpdatePolicy, sent_files::VolumeFiles,
     },
 };
 
 use super::{
-    ConvertError, enumeration, files, host_address, list, micros, name, nested, optional, order, port, required,
-    twin_enum, volumes,
+    ConvertError, enumeration, exposed_ports, files, host_address, list, micros, name, nested, optional, order, port,
+    required, twin_enum, volumes,
 };
 use crate::wire::{self, update_policy::FailureAction as WireAction};
 
@@ -135,7 +135,7 @@ impl TryFrom<wire::ServiceSpec> for ServiceSpec {
                 .map(|(source, digest)| (source.into(), digest))
                 .collect_map(),
             log_limits: spec.log_limits.map(Into::into).unwrap_or_default(),
-            expose: spec.expose.iter().map(|port| exposed(port)).try_collect_set()?,
+            expose: exposed_ports("expose", &spec.expose)?,
         })
     }
 }
@@ -499,9 +499,4 @@ impl From<wire::LogLimits> for LogLimits {
     fn from(wire::LogLimits { max_size, max_files, journald }: wire::LogLimits) -> Self {
         Self { max_size, max_files, journald }
     }
-}
-
-fn exposed(text: &str) -> Result<ExposedPort, ConvertError> {
-    let port = ExposedPort::parse(text).and_then(|mut ports| ports.next()).filter(|port| port.to_string() == text);
-    port.ok_or_else(|| ConvertError::new("expose", format!("{text:?} is not PORT/PROTOCOL")))
 }

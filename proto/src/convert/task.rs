@@ -5,14 +5,16 @@ use std::time::Duration;
 use roster_model::{
     cause::StopReason,
     id::{Slot, Version},
+    listeners::{AwaitedListeners, Listeners},
     task::{
-        DataLeftBehind, Desired, Health, LocalRestarts, PastRuns, Readiness, Task, TaskReport, TaskState, TaskStatus,
+        DataLeftBehind, Desired, Health, LocalRestarts, PastRuns, Readiness, Task, TaskCondition, TaskReport,
+        TaskState, TaskStatus,
     },
     time::Timestamp,
 };
 
 use super::{
-    ConvertError, address, enumeration, micros, name,
+    ConvertError, address, enumeration, exposed_ports, micros, name,
     networks::{addresses, texts},
     optional, required, twin_enum,
 };
@@ -119,9 +121,11 @@ impl TryFrom<wire::Task> for Task {
                 restarts: task.restarts,
                 last_restart: task.last_restart.map(Timestamp),
                 was_stable: task.was_stable,
-                // Only the planner needs it.
+                // Only the planner needs these.
                 was_broken: false,
+                can_fall_back: false,
             },
+            predecessor: None,
             replaces: task.replaces.map(|id| name("replaces", &id)).transpose()?,
             paused: task.paused,
             shares_with: task.shares_with.map(|id| name("shares_with", &id)).transpose()?,
@@ -154,6 +158,8 @@ impl From<TaskStatus> for wire::TaskStatus {
             is_stale: status.is_stale,
             keeps_completing: status.keeps_completing,
             local_restarts: status.local_restarts.map(|restarts| (*restarts).into()),
+            listeners: status.listeners.map(|listeners| (*listeners).into()),
+            condition: condition_to_wire(status.condition).into(),
             paused: status.paused,
         }
     }
@@ -163,6 +169,8 @@ impl TryFrom<wire::TaskStatus> for TaskStatus {
     type Error = ConvertError;
     fn try_from(status: wire::TaskStatus) -> Result<Self, ConvertError> {
         Ok(Self {
+            condition: condition_from_wire(status.condition()),
+            listeners: optional("listeners", status.listeners)?.map(Box::new),
             state: enumeration::<wire::TaskState, _>("state", status.state)?,
             since: Timestamp(status.since),
             cause: optional("cause", status.cause)?,
@@ -187,6 +195,65 @@ impl TryFrom<wire::TaskStatus> for TaskStatus {
             local_restarts: optional("local_restarts", status.local_restarts)?.map(Box::new),
             paused: status.paused,
         })
+    }
+}
+
+fn condition_to_wire(condition: Option<TaskCondition>) -> wire::TaskCondition {
+    match condition {
+        None => wire::TaskCondition::Unspecified,
+        Some(TaskCondition::Unplaced) => wire::TaskCondition::Unplaced,
+        Some(TaskCondition::Starting) => wire::TaskCondition::Starting,
+        Some(TaskCondition::Monitored) => wire::TaskCondition::Monitored,
+        Some(TaskCondition::Stable) => wire::TaskCondition::Stable,
+        Some(TaskCondition::Failing) => wire::TaskCondition::Failing,
+        Some(TaskCondition::Recovering) => wire::TaskCondition::Recovering,
+        Some(TaskCondition::Completed) => wire::TaskCondition::Completed,
+        Some(TaskCondition::Abandoned) => wire::TaskCondition::Abandoned,
+        Some(TaskCondition::Lost) => wire::TaskCondition::Lost,
+        Some(TaskCondition::Stopping) => wire::TaskCondition::Stopping,
+    }
+}
+
+fn condition_from_wire(condition: wire::TaskCondition) -> Option<TaskCondition> {
+    match condition {
+        wire::TaskCondition::Unspecified => None,
+        wire::TaskCondition::Unplaced => Some(TaskCondition::Unplaced),
+        wire::TaskCondition::Starting => Some(TaskCondition::Starting),
+        wire::TaskCondition::Monitored => Some(TaskCondition::Monitored),
+        wire::TaskCondition::Stable => Some(TaskCondition::Stable),
+        wire::TaskCondition::Failing => Some(TaskCondition::Failing),
+        wire::TaskCondition::Recovering => Some(TaskCondition::Recovering),
+        wire::TaskCondition::Completed => Some(TaskCondition::Completed),
+        wire::TaskCondition::Abandoned => Some(TaskCondition::Abandoned),
+        wire::TaskCondition::Lost => Some(TaskCondition::Lost),
+        wire::TaskCondition::Stopping => Some(TaskCondition::Stopping),
+    }
+}
+
+impl From<Listeners> for wire::Listeners {
+    fn from(Listeners { ports, any, start_time }: Listeners) -> Self {
+        Self { ports: ports.iter().map(ToString::to_string).collect(), any, start_time: start_time.map(micros) }
+    }
+}
+
+impl TryFrom<wire::Listeners> for Listeners {
+    type Error = ConvertError;
+    fn try_from(wire::Listeners { ports, any, start_time }: wire::Listeners) -> Result<Self, ConvertError> {
+        Ok(Self { ports: exposed_ports("ports", &ports)?, any, start_time: start_time.map(Duration::from_micros) })
+    }
+}
+
+impl From<AwaitedListeners> for wire::AwaitedListeners {
+    fn from(AwaitedListeners { ports, any, timeout, is_required }: AwaitedListeners) -> Self {
+        Self { ports: ports.iter().map(ToString::to_string).collect(), any, timeout: micros(timeout), is_required }
+    }
+}
+
+impl TryFrom<wire::AwaitedListeners> for AwaitedListeners {
+    type Error = ConvertError;
+    fn try_from(awaited: wire::AwaitedListeners) -> Result<Self, ConvertError> {
+        let wire::AwaitedListeners { ports, any, timeout, is_required } = awaited;
+        Ok(Self { ports: exposed_ports("ports", &ports)?, any, timeout: Duration::from_micros(timeout), is_required })
     }
 }
 

@@ -13,7 +13,9 @@ use roster_model::{
     assignment::{Assignment, AssignmentSet, PublishedPort},
     cause::{Cause, StopReason},
     id::{NetworkName, Slot, TaskId, Version},
+    listeners::AwaitedListeners,
     network::{Endpoint, NetworkSettings, NetworkView},
+    spec::ExposedPort,
     spec::*,
     task::{Desired, Health, Task, TaskState, TaskStatus},
     time::Timestamp,
@@ -101,7 +103,9 @@ fn every_task_state_survives() {
                     last_restart: Some(Timestamp(9)),
                     was_stable: true,
                     was_broken: false,
+                    can_fall_back: false,
                 },
+                predecessor: None,
                 container: None,
                 id: "k3x9".parse().unwrap(),
                 service: service(),
@@ -161,6 +165,13 @@ fn networks(generation: u64) -> BTreeMap<NetworkName, Arc<NetworkView>> {
 fn a_diff_turns_one_set_into_the_other() {
     let assignment = |id: &str, desired| Assignment {
         listen_ports: Some([80].into()),
+        exposed: ExposedPort::parse("53/udp").unwrap().collect(),
+        awaited_listeners: Some(AwaitedListeners {
+            ports: ExposedPort::parse("80-81").unwrap().collect(),
+            any: true,
+            timeout: std::time::Duration::from_secs(30),
+            is_required: true,
+        }),
         pinned_sources: ["/srv".into()].into(),
         task: id.parse::<TaskId>().unwrap(),
         service: service(),

@@ -157,3 +157,35 @@ fn cpu_is_measured_and_a_missing_metric_is_reported() {
     until_there_are(&cluster, 2);
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn refused_connections_count_as_demand() {
+    let cluster = TestCluster::up(1, 1);
+    let file = "
+name: shop
+services:
+  web:
+    image: roster-hello
+    init: true
+    ports: ['8080:8080']
+    x-readiness: {test: 'false'}
+    x-autoscale: {max: 3, requests: 5, down_after: 3s}
+";
+    cluster.ok(&["apply", "--detach", &cluster.spec(file).to_string_lossy()]);
+    let until_wanted =
+        |count| wait::until("the autoscaler", || Some(replicas(&cluster)).filter(|it| it.0 == count).ok_or(()));
+    let load = Load::on(&cluster, "h1", 40, 120);
+    until_wanted(3);
+    drop(load);
+
+    // Without measured replicas, the count does not fall.
+    cluster.ok(&["rm", "shop"]);
+    cluster.ok(&["apply", "--detach", &cluster.spec(file).to_string_lossy()]);
+    until_wanted(1);
+    let client = "while :; do nc -w 1 web 8080; usleep 20000; done";
+    cluster.ok(&["run", "-d", "--name=client", "--init", "--network=shop_default", "roster-hello", "sh", "-c", client]);
+    until_wanted(3);
+    cluster.ok(&["container", "rm", "-f", "client"]);
+    cluster.down();
+}

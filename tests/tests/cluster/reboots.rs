@@ -1,6 +1,6 @@
 //! Clean shutdowns and short stalls, judged by clients and by the data that replicas serve.
 
-use std::{fs, thread, time::Duration};
+use std::{fs, net::TcpStream, thread, time::Duration};
 
 use nix::sys::signal::Signal;
 use roster_tests::{
@@ -188,5 +188,53 @@ fn a_server_that_restarts_only_on_failure_is_rebalanced() {
     );
     let moves = until_prints(&cluster, &["rebalance", "--dry-run"], "api.2");
     assert!(!moves.contains("batch.2"), "{moves}");
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn connections_wait_for_the_only_replica_while_its_host_shuts_down_or_dies() {
+    let cluster = TestCluster::up_with_short_heartbeat(2, 1);
+    // Without `init`, the server ignores SIGTERM.
+    let file = "name: s\nservices: {web: {image: roster-hello, stop_grace_period: 2s, ports: ['8080:8080']}}";
+    for fail in [TestCluster::stop, TestCluster::kill] {
+        apply_on_h2(&cluster, file);
+        until_served(&cluster, "h1");
+        let (operator, address) = (cluster.done(cluster.lab.operator()), (cluster.host("h1").address(), 8080).into());
+        let connect = || operator.within(|| TcpStream::connect_timeout(&address, Duration::from_secs(30)).map(drop));
+        thread::scope(|scope| {
+            let failure = scope.spawn(|| {
+                fail(&cluster, "h2");
+                cluster.until_tasks("the replacement", 1, |task| is_running(task) && node(task) == "h1");
+            });
+            let mut clients = Vec::new();
+            while !failure.is_finished() {
+                thread::sleep(Duration::from_millis(200));
+                clients.push(scope.spawn(connect));
+            }
+            let results: Vec<_> = clients.into_iter().map(|client| client.join().unwrap()).collect();
+            assert!(results.len() > 5 && results.iter().all(Result::is_ok), "{results:?}");
+        });
+        cluster.start("h2");
+        cluster.until_nodes("Ready", &["h1", "h2"]);
+        cluster.ok(&["rm", "s"]);
+    }
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_replica_that_saves_at_its_stop_signal_waits_for_its_host() {
+    let cluster = TestCluster::up(2, 1);
+    let saves = r#"[sh, -c, "trap 'sleep 1; echo first > /data/note; exit' TERM; httpd -f -p 80 -h /data & wait"]"#;
+    apply_on_h2(&cluster, &NOTES.replace("httpd -f -p 80 -h /data", saves));
+    cluster.stop("h2");
+    assert!(cluster.ok(&["events"]).contains("node h2 is Down: its host is shutting down"));
+    wait::until("the other replica to move", || {
+        Some(task(&cluster, "unused")).filter(|task| is_running(task) && node(task) == "h1").ok_or(())
+    });
+    until_prints(&cluster, &["ps", "notes"], "which has the data of its anonymous volume");
+    cluster.start("h2");
+    until_note_is_served_from(&cluster, "h2");
     cluster.down();
 }

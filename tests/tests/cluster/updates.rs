@@ -2,7 +2,7 @@
 
 use std::{
     io::ErrorKind,
-    net::{SocketAddr, TcpStream},
+    net::{Ipv4Addr, SocketAddr, TcpStream},
     time::Duration,
 };
 
@@ -102,7 +102,7 @@ fn connections_wait_while_the_only_replica_is_replaced() {
     let client = cluster.tasks().into_iter().find(|task| task["service"] != "web").unwrap();
     let inside = Netns::of(pid(&client)).unwrap();
     let lookup = cluster.ok(&["exec", "client", "nslookup", "-type=a", "web."]);
-    let virtual_ip = lookup.split_whitespace().next_back().unwrap().parse().unwrap();
+    let virtual_ip: Ipv4Addr = lookup.split_whitespace().next_back().unwrap().parse().unwrap();
     let get = || clients::get(virtual_ip, PORT, "/").map(drop);
     wait::until("the virtual IP", || inside.within(get));
 
@@ -121,6 +121,12 @@ fn connections_wait_while_the_only_replica_is_replaced() {
     let attempt =
         cluster.done(cluster.lab.operator()).within(|| TcpStream::connect_timeout(&address, Duration::from_secs(5)));
     assert_eq!(attempt.unwrap_err().kind(), ErrorKind::ConnectionRefused);
+    // More than the kernel would send ICMP errors for.
+    for _ in 0..200 {
+        let attempt =
+            inside.within(|| TcpStream::connect_timeout(&(virtual_ip, PORT).into(), Duration::from_millis(900)));
+        assert_eq!(attempt.unwrap_err().kind(), ErrorKind::ConnectionRefused);
+    }
     cluster.ok(&["container", "rm", "-f", "client"]);
     cluster.down();
 }
@@ -161,5 +167,104 @@ fn apply_does_not_succeed_before_an_automatic_rollback() {
         assert!(failed.code == 3 && failed.stderr.contains("rolled back"), "{failed:?}");
         outside(&cluster, &["h1"]);
     }
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn the_earlier_version_returns_after_a_crash_without_a_failed_connection() {
+    let cluster = TestCluster::up(1, 1);
+    let command = "sh -c 'test -e /data/$$NEEDS || { echo missing $$NEEDS; exit 1; }; exec serve'";
+    let version = |needs| json!({"command": command, "environment": {"NEEDS": needs}, "volumes": ["data:/data"]});
+    cluster.apply(&shop(&version(".")));
+    let running = || cluster.ok(&["exec", "web", "sh", "-c", "echo $NEEDS"]);
+    outside(&cluster, &["h1"]).throughout("a failed update and its retry", || {
+        let failed = apply(&cluster, &version("schema"), "--timeout=60s");
+        let parts = ["the earlier version runs", "exited with code 1", "missing schema", "rctl rollback shop 1"];
+        assert!(failed.code == 3 && parts.iter().all(|part| failed.stderr.contains(part)), "{failed:?}");
+        assert_eq!(running(), ".\n");
+        until_services_show(&cluster, "update-failed");
+
+        cluster.ok(&["exec", "web", "touch", "/data/schema"]);
+        cluster.apply(&shop(&version("schema")));
+        assert_eq!(running(), "schema\n");
+    });
+
+    // Another program may have changed the data.
+    let migrates = json!({"command": "sh -c 'touch /data/migrated; exit 1'", "volumes": ["data:/data"]});
+    assert_eq!(apply(&cluster, &migrates, "--detach").code, 0);
+    cluster.until_tasks("several failures", 1, |task| task["restarts"].as_u64() >= Some(3));
+    until_services_show(&cluster, "may have migrated its data");
+    cluster.ok(&["rollout", "undo", "--settle=0s", "web"]);
+    assert_eq!(running(), "schema\n");
+    cluster.ok(&["rm", "--volumes", "shop"]);
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_version_that_lacks_a_port_of_its_predecessor_fails() {
+    let cluster = TestCluster::up(1, 1);
+    let file = |metrics_address: &str| {
+        let service = |port: u16, replicas| {
+            json!({
+                "image": "roster-hello", "init": true, "command": format!("sh -c 'httpd -p {metrics_address}:9100; exec serve'"),
+                "ports": [format!("{port}:8080")], "expose": [9100, 9200], "deploy": {"replicas": replicas},
+            })
+        };
+        json!({"name": "shop", "services": {"web": service(PORT, 3), "single": service(8081, 1)}}).to_string()
+    };
+    cluster.apply(&file("0.0.0.0"));
+    let before = pids(&cluster.json(&["ps", "web", "-o", "json"]));
+    outside(&cluster, &["h1"]).throughout("the update", || {
+        cluster.ok(&["apply", "--detach", &cluster.spec(&file("127.0.0.1")).to_string_lossy()]);
+        until_services_show(&cluster, "the new version failed: it does not listen on port 9100 after");
+        wait::until("both updates to fail", || {
+            let services = cluster.json(&["services", "-o", "json"]);
+            let summary: Vec<_> = services.iter().map(|it| (it["state"].as_str(), it["up"].as_u64())).collect();
+            let expected = [1, 2].map(|up| (Some("update-failed"), Some(up)));
+            if summary == expected { Ok(()) } else { Err(services.clone()) }
+        });
+    });
+    assert_eq!(before.iter().filter(|pid| is_alive(**pid)).count(), 2);
+    let single = cluster.done(cluster.lab.operator()).within(|| clients::get(cluster.host("h1").address(), 8081, "/"));
+    assert_eq!(single.unwrap(), "single.1");
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_renamed_service_runs_until_its_successor_could_start() {
+    let cluster = TestCluster::up(1, 1);
+    cluster.apply(&shop(&json!({})));
+    let renamed = |command| cluster.spec(&shop(&json!({"command": command})).replace("\"web\"", "\"site\""));
+    let refused = cluster.rctl(&["apply", &renamed("serve").to_string_lossy()]);
+    assert!(refused.code == 1 && refused.stderr.contains("--prune if the service was renamed"), "{refused:?}");
+    outside(&cluster, &["h1"]).throughout("a rename with a mistake", || {
+        let failed = cluster.rctl(&["apply", "--prune", "--timeout=3s", &renamed("srve").to_string_lossy()]);
+        assert!(failed.code == 3 && failed.stderr.contains("rctl rollback --prune shop 1"), "{failed:?}");
+        until_services_show(&cluster, "srve");
+    });
+    cluster.ok(&["apply", "--prune", "--settle=0s", &renamed("serve").to_string_lossy()]);
+    ExternalClients { cluster: &cluster, hosts: &["h1"], service: "site", port: PORT }.until_answered();
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_mistyped_constraint_leaves_a_replica_where_it_is_and_a_global_service_is_announced() {
+    let cluster = TestCluster::up(1, 1);
+    let deploy =
+        |mode, constraints: &[&str]| json!({"deploy": {"mode": mode, "placement": {"constraints": constraints}}});
+    cluster.apply(&shop(&deploy("replicated", &[])));
+    assert_eq!(apply(&cluster, &deploy("replicated", &["node.hostname == hl"]), "--detach").code, 0);
+    let before = pids(&cluster.tasks());
+    cluster.ok(&["kill", "web"]);
+    cluster.until_tasks("the restart", 1, |task| task["pid"].is_u64() && !before.contains(&pid(task)));
+    outside(&cluster, &["h1"]);
+
+    cluster.apply(&shop(&deploy("global", &[])));
+    let stopped = apply(&cluster, &deploy("global", &["node.hostname == hl"]), "--quiet");
+    assert!(stopped.code == 0 && stopped.stderr.contains("constraints stop every replica of shop/web"), "{stopped:?}");
     cluster.down();
 }

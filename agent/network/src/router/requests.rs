@@ -12,19 +12,21 @@ use std::{
     fmt::Write,
 };
 
-use roster_model::{collect::CollectBTree, id::TaskId};
+use roster_model::{
+    collect::CollectBTree,
+    id::{ServiceId, TaskId},
+};
 
 use super::{OpenRouter, Router};
 use crate::{
     NetworkError, ifname,
+    netfilter::INET,
     nft::{self, NftError},
+    refusals::Services,
 };
 
 /// A separate table, so that the counters survive the more frequent reloads of the router's own rules.
 const TABLE: &str = "roster_requests";
-
-/// linux/netfilter.h
-const NFPROTO_INET: u8 = 1;
 
 /// The interfaces on which requests are counted.
 pub(super) type Counted = BTreeSet<String>;
@@ -44,9 +46,19 @@ impl Router {
         if by_interface.is_empty() {
             return Ok(BTreeMap::new());
         }
-        let counters = nft::counters(&router.netfilter, NFPROTO_INET, TABLE);
+        let counters = nft::counters(&router.netfilter, INET, TABLE);
         let counters = counters.map_err(|error| failed(NftError::Kernel(error)))?.into_iter();
         Ok(counters.filter_map(|(name, packets)| Some((by_interface.get(&name)?.clone(), packets))).collect_map())
+    }
+
+    /// See [`crate::refusals`].
+    pub(crate) async fn count_refusals(&self, services: &Services) -> Result<BTreeMap<ServiceId, u64>, NetworkError> {
+        let mut routing = self.routing.lock().await;
+        let Some(OpenRouter { refusals, netfilter, netns, .. }) = &mut routing.router else {
+            return Ok(BTreeMap::new());
+        };
+        let totals = refusals.read(netfilter, Some(&netns.file), "roster_refusals", services).await;
+        totals.map_err(NetworkError::RefusalCounters)
     }
 }
 
@@ -56,7 +68,7 @@ impl OpenRouter {
             Some(counted) if *counted == wanted => return Ok(()),
             Some(counted) if !counted.is_empty() && !wanted.is_empty() => change(counted, &wanted),
             // An earlier agent's counters may still exist.
-            _ if wanted.is_empty() => match nft::has_table(&self.netfilter, NFPROTO_INET, TABLE) {
+            _ if wanted.is_empty() => match nft::has_table(&self.netfilter, INET, TABLE) {
                 Ok(true) => format!("delete table inet {TABLE}\n"),
                 Ok(false) => String::new(),
                 Err(error) => return Err(NftError::Kernel(error)),

@@ -7,8 +7,9 @@
 //!   all ports and protocols. A network's gateway is DNATed to the host; for the host itself it is the DNS server. As
 //!   in Docker, the containers' default gateway is DNATed to the host too. `udp_flows` counts the UDP flows to
 //!   addresses on networks; without any, a change of backends needs no scan of conntrack.
-//! - `refuse`: immediately rejects traffic to a virtual address that has no backends. A new connection to one that has
-//!   backends gets here only at the moment when the table is replaced. It is dropped, so that its client retransmits.
+//! - `refuse`: immediately rejects traffic to a virtual address that has no backends. TCP gets a reset, because the kernel
+//!   limits the rate of ICMP errors. A new connection to an address that has backends gets here only at the moment
+//!   when the table is replaced. It is dropped, so that its client retransmits.
 //! - `zones`: a client may connect to two hosts from the same port, and both may forward to the same container.
 //!   Conntrack zones distinguish these connections by the host that they came through, and the second gets another
 //!   port.

@@ -76,10 +76,7 @@ pub fn publish(
     };
     let withdrawn = addresses(set.tasks.values().filter(|assignment| !has_leader && !serves(assignment)));
     let remote_hosts =
-        RemoteHosts { ignores_probes, withdrawn, ..remote_hosts(set, remote, &alone, &mut ports, &mut replicas) };
-    for port in held.iter().flat_map(|held| &held.ports).filter(|port| port.protocol == Protocol::Tcp) {
-        ports.entry(key(port)).or_default();
-    }
+        RemoteHosts { ignores_probes, withdrawn, ..remote_hosts(set, remote, held, &alone, &mut ports, &mut replicas) };
     let with_six: Vec<&NetworkSettings> = set
         .networks
         .values()
@@ -144,10 +141,11 @@ fn lead<'a>(ports: &mut Ports, published: impl IntoIterator<Item = &'a Published
     }
 }
 
-/// Adds the replicas on other hosts, and returns the routes to them.
+/// Adds the held ports and the replicas on other hosts, and returns the routes to those.
 fn remote_hosts(
     set: &AssignmentSet,
     remote: &Remote,
+    held: &[&Replacement],
     alone: &BTreeSet<PortKey>,
     ports: &mut Ports,
     replicas: &mut Vec<Arc<Replica>>,
@@ -155,6 +153,10 @@ fn remote_hosts(
     let hosts = &remote.hosts;
     let remote_hosts = RemoteHosts { port: hosts.port, encrypted: hosts.encrypted, ..RemoteHosts::default() };
     let (mut remote_hosts, mut shared, mut silent) = (remote_hosts, Ports::new(), Ports::new());
+    // A held port has no backend until a replica is ready, not even one on a node that is shutting down.
+    for port in held.iter().flat_map(|held| &held.ports).filter(|port| port.protocol == Protocol::Tcp) {
+        ports.entry(key(port)).or_default();
+    }
     // Without a tunnel address, this host cannot reach any other.
     let Some(own) = remote.hosts.own else { return remote_hosts };
     (remote_hosts.own, remote_hosts.own_key) = (Some(own), hosts.own_key);

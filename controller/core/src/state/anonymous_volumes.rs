@@ -141,6 +141,12 @@ impl ClusterState {
             .collect()
     }
 
+    /// Whether the name is an anonymous volume's, and its record lacks that it was written to on the node.
+    pub fn is_new_write(&self, node: &NodeId, name: &VolumeName) -> bool {
+        self.replica_with_volume(name).is_some()
+            && self.anonymous_volume(name).is_none_or(|volume| volume.record.nodes.get(node) != Some(&true))
+    }
+
     /// The node on which a container of the replica last started. If the service has anonymous volumes, this is known
     /// even after the replica was scaled away.
     pub fn last_node<'a>(&'a self, service: &'a Service, slot: &Slot) -> Option<&'a NodeId> {

@@ -196,6 +196,7 @@ impl ClusterState {
             | Command::RemoveNode { .. }
             | Command::SetNodeFenced { .. }
             | Command::SetNodeOverdue { .. }
+            | Command::NoteShutdown { .. }
             | Command::CreateVolume { .. }
             | Command::BeginRemovingVolumes { .. }
             | Command::ForgetVolumes { .. }
@@ -233,7 +234,10 @@ impl<'a> Edit<'a> {
     fn command(&mut self, command: &Command) -> Result<(), Refusal> {
         match command {
             Command::PutStack { stack, prune, base, record, found } => {
-                self.put_stack(stack, *prune, *base, &found.never_up)?;
+                self.put_stack(stack, *prune, *base, found)?;
+                if found.is_rollback {
+                    self.mark_as_rollback(stack);
+                }
                 if record.as_ref().is_some_and(|record| record.again.is_some()) {
                     let updates = self.events.iter_mut().filter(|event| event.action == Some(Action::Update));
                     updates.for_each(|event| event.action = Some(Action::Rollback));
@@ -306,6 +310,7 @@ impl<'a> Edit<'a> {
             Command::RemoveNode { node, force } => self.remove_node(node, *force),
             Command::SetNodeFenced { node } => self.set_node_fenced(node),
             Command::SetNodeOverdue { node } => self.set_node_overdue(node),
+            Command::NoteShutdown { node, stopping } => self.note_shutdown(node, stopping),
             Command::NoteSignal { tasks, signal } => {
                 self.note_signal(tasks, signal);
                 Ok(())
@@ -393,7 +398,10 @@ impl<'a> Edit<'a> {
                 self.renamed.extend(is.keys().map(|name| (*name).clone()));
             }
             let is_same = before.stops_before().eq(service.stops_before()) && before.directories == service.directories;
-            if self.state.tracks_data() && !is_same || before.spec.log_limits != service.spec.log_limits {
+            if self.state.tracks_data() && !is_same
+                || before.spec.log_limits != service.spec.log_limits
+                || self.state.controllers_support(crate::protocol::FALLBACK) && service.awaits_other_listeners(&before)
+            {
                 let live = self.state.tasks_of(&service.id).filter(|task| !task.status.state.is_terminal());
                 let nodes: BTreeSet<NodeId> = live.filter_map(|task| task.node.clone()).collect_set();
                 nodes.iter().for_each(|node| self.raise_generation(node));

@@ -9,14 +9,13 @@ use roster_model::{
     id::{NodeId, ServiceId, ServiceName, Version},
     node::Node,
     spec::{
-        Mount, NetworkMode, Protocol, TaskSpec,
+        Mount, NetworkMode, TaskSpec,
         placeholders::{self, Values},
     },
     task::{Desired, Task},
 };
 
 use super::{ClusterState, Presence, Service, Volume};
-use crate::protocol::PROBES;
 
 impl ClusterState {
     /// Everything the node should run or still has to stop. Empty, with generation 0, for a node that never registered.
@@ -34,7 +33,7 @@ impl ClusterState {
         for assignment in set.tasks.values_mut() {
             let Some(service) = self.services.get(&assignment.service) else { continue };
             assignment.container = service.container.as_ref().map(|container| container.name.clone());
-            assignment.listen_ports = self.listen_ports(service, assignment);
+            self.add_listener_settings(service, assignment);
             if service.is_applied() {
                 assignment.pinned_sources = service.spec.pinned_sources().map(Path::to_owned).collect_set();
             }
@@ -60,19 +59,6 @@ impl ClusterState {
         // Compose's name for the container, which DNS also resolves.
         (has_default && self.services.contains_key(&hidden))
             .then(|| format!("{:.64}", format!("{}-{default}", hidden.stack)))
-    }
-
-    fn listen_ports(&self, service: &Service, Assignment { spec, ports, .. }: &Assignment) -> Option<BTreeSet<u16>> {
-        let is_server = service.is_applied() && !service.spec.is_job() && !self.runs_to_completion(&service.id);
-        // Another runtime may have its own network stack, whose sockets the agent cannot see.
-        let has_own_sockets = spec.network == NetworkMode::Bridge && spec.runtime.is_none();
-        if !is_server || !has_own_sockets || !self.controllers_support(PROBES) {
-            return None;
-        }
-        let published =
-            ports.iter().filter(|port| port.protocol == Protocol::Tcp).map(|port| port.target).collect_set();
-        let exposed = service.spec.expose.iter().filter(|port| port.protocol == Protocol::Tcp).map(|port| port.port);
-        Some(if published.is_empty() { exposed.collect_set() } else { published })
     }
 
     /// The DNS names that an assigned task has because of a templated host name.
@@ -120,6 +106,8 @@ impl ClusterState {
             restart_policy: None,
             container: None,
             listen_ports: None,
+            exposed: BTreeSet::new(),
+            awaited_listeners: None,
             pinned_sources: BTreeSet::new(),
         })
     }

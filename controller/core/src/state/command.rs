@@ -413,6 +413,11 @@ pub enum Command {
     SetNodeOverdue {
         node: NodeId,
     },
+    /// The node's host is shutting down, and these tasks have yet to stop.
+    NoteShutdown {
+        node: NodeId,
+        stopping: BTreeSet<TaskId>,
+    },
     /// The certificate with this serial number is in use, so a request with the same key is no retry any more.
     ConfirmGrant {
         holder: Holder,
@@ -453,6 +458,13 @@ pub struct Findings {
     /// For an apply: the stack's services that have not come up with the specs that they have had until now.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub never_up: BTreeSet<ServiceName>,
+    /// For an apply: it retries failed updates, and gives pruned services their successors. Older log entries lack this,
+    /// and so keep their meaning.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub supports_fallback: bool,
+    /// For an apply: it returns to an earlier revision.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_rollback: bool,
 }
 
 impl Findings {
@@ -602,6 +614,8 @@ pub enum Change {
     /// Makes a failed update wait for the user, because the tasks that show its failure are about to go.
     HoldUpdate {
         service: ServiceId,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        failure: Option<Cause>,
     },
     /// Completes a requested rebalancing: the service is spread as evenly as possible.
     Balanced {

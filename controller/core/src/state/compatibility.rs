@@ -14,9 +14,9 @@ use super::{
     settings::{is_default_pool, is_default_renewal},
 };
 use crate::protocol::{
-    ANONYMOUS_VOLUMES, COLD_START, DATA, FEATURES, IMAGE_ARCHITECTURES, JOURNALD, LATE_RENEWAL, LINKS, MISSED_TAGS,
-    MOVES, PAST_RUNS, PLAIN, PROBES, PROJECT_FILES, REPLACED_CERTIFICATES, RESOURCE_CONDITIONS, SAFE_UPDATES,
-    STABLE_ADDRESSES, SUBNET_POOL, WRITTEN_VOLUMES, needed_for,
+    ANONYMOUS_VOLUMES, COLD_START, DATA, FALLBACK, FEATURES, IMAGE_ARCHITECTURES, JOURNALD, LATE_RENEWAL, LINKS,
+    MISSED_TAGS, MOVES, PAST_RUNS, PLAIN, PROBES, PROJECT_FILES, REPLACED_CERTIFICATES, RESOURCE_CONDITIONS,
+    SAFE_UPDATES, STABLE_ADDRESSES, SUBNET_POOL, WRITTEN_VOLUMES, needed_for,
 };
 
 impl ClusterState {
@@ -81,7 +81,17 @@ impl ClusterState {
                 .any(|service| !service.anonymous_volumes.is_empty() || !service.spec.volume_pins.is_empty());
         let needs_replaced_certificates = self.controllers_support(REPLACED_CERTIFICATES)
             && self.security.revoked.keys().any(|holder| self.security.is_existing_user(holder));
+        let needs_fallback = self
+            .tasks
+            .values()
+            .any(|task| task.status.listeners.is_some() || task.predecessor.is_some() || task.past.can_fall_back)
+            || self
+                .services
+                .values()
+                .any(|service| service.rollout.failure.is_some() || !service.successors.is_empty())
+            || self.nodes.values().any(|node| node.shutdown.is_some());
         let needed = [
+            (needs_fallback, FALLBACK),
             (needs_replaced_certificates, REPLACED_CERTIFICATES),
             (self.services.values().any(|service| !service.spec.project_sources.is_empty()), PROJECT_FILES),
             (needs_written, WRITTEN_VOLUMES),

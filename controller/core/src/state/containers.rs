@@ -58,6 +58,7 @@ impl ClusterState {
         let container = service.container.as_ref()?;
         Some(Task {
             past: Default::default(),
+            predecessor: None,
             id: TaskId::of_container(&service.id),
             service: service.id.clone(),
             slot: SLOT,

@@ -179,7 +179,8 @@ impl Addresses {
 /// The service's endpoint on each network of its latest spec, as announced to the network's other members.
 pub(super) fn endpoints(service: &Service) -> BTreeMap<&NetworkName, Endpoint> {
     let is_stopped = service.stopped && service.container.is_some();
-    if service.removing && !service.stops_last || service.one_off.is_some() || is_stopped {
+    let is_removed = service.removing && !service.stops_last && service.successors.is_empty();
+    if is_removed || service.one_off.is_some() || is_stopped {
         return BTreeMap::new();
     }
     let name = service.container.as_ref().map(|container| container.name.as_str().to_ascii_lowercase());

@@ -1,36 +1,80 @@
-//! The replicas that are between two containers by Roster's choice, and not because of a failure or a user's stop.
+//! The replicas that have worked and are between two containers. New connections wait for these, and for no others.
 
 use std::sync::Arc;
 
 use roster_model::{
     cause::Cause,
-    id::ServiceId,
-    task::{Desired, Task, TaskState},
+    id::{ServiceId, Slot},
+    node::{Node, NodeState},
+    task::{Desired, Health, Task, TaskState},
 };
 
-use super::ClusterState;
+use super::{ClusterState, Service};
+
+/// A replica that has failed this often in a row is broken.
+pub const BROKEN_AFTER: u32 = 2;
 
 impl ClusterState {
-    /// The service's tasks that were stopped for a replacement, which is neither up nor known to fail yet.
+    /// The service's tasks that have worked and have ended or are about to, while their successors are neither up nor
+    /// known to fail.
     pub fn tasks_being_replaced(&self, id: &ServiceId) -> Vec<Arc<Task>> {
-        if !self.services.get(id).is_some_and(|service| service.is_applied() && !service.stopped && !service.removing) {
+        let Some(service) = self.services.get(id) else { return Vec::new() };
+        if !service.is_applied() || service.stopped || service.removing {
             return Vec::new();
         }
-        self.tasks_now(id).unsteady().filter_map(|(_, tasks)| replaced_task(tasks)).cloned().collect()
+        let tasks = self.tasks_now(id);
+        let mut slots: Vec<&Slot> = tasks.unsteady().map(|(slot, _)| slot).collect();
+        for node in self.nodes.values().filter(|node| node.shutdown.is_some() || may_hold_leases(node)) {
+            slots.extend(self.tasks_on(&node.id).filter(|task| task.service == *id).map(|task| &task.slot));
+        }
+        slots.into_iter().filter_map(|slot| self.replaced_task(service, slot)).cloned().collect()
+    }
+
+    fn replaced_task(&self, service: &Service, slot: &Slot) -> Option<&Arc<Task>> {
+        let newest = self.newest_task(&service.id, slot)?;
+        let worked = self.tasks_in(&service.id, slot).rfind(|task| has_worked(task))?;
+        let is_starting =
+            newest.id != worked.id && !newest.status.state.is_terminal() && newest.desired == Desired::Run;
+        let is_awaited = if is_starting { may_come_up(newest) } else { self.gets_successor(service, newest) };
+        is_awaited.then_some(worked)
+    }
+
+    /// Whether the planner is about to replace the task, and not because it keeps failing.
+    fn gets_successor(&self, service: &Service, task: &Task) -> bool {
+        if task.desired != Desired::Run {
+            return task.is_stopped_for_replacement();
+        }
+        let is_unhealthy = matches!(task.status.cause, Some(Cause::Unhealthy { failures: 1.., .. }));
+        if !task.status.state.is_terminal() && !is_unhealthy {
+            let Some(node) = task.node.as_ref().and_then(|node| self.nodes.get(node)) else { return false };
+            return node.shutdown.is_some()
+                || may_hold_leases(node) && self.task_spec(task).is_some_and(|spec| spec.is_leased());
+        }
+        let has_run_long = match (task.status.started, task.status.finished) {
+            (Some(started), Some(finished)) => finished.since(started) >= service.spec.restart.window(),
+            _ => false,
+        };
+        self.restart_condition(service).restarts(task.status.state == TaskState::Complete)
+            && !matches!(task.status.cause, Some(Cause::GaveUp { .. }))
+            && (task.attempt < BROKEN_AFTER || has_run_long)
     }
 }
 
-fn replaced_task(slot: &[Arc<Task>]) -> Option<&Arc<Task>> {
-    let task = slot.iter().rfind(|task| !is_first_start(task))?;
-    (task.is_stopped_for_replacement() && task.status.started.is_some() && task.status.state != TaskState::Orphaned)
-        .then_some(task)
+fn may_hold_leases(node: &Node) -> bool {
+    node.state == NodeState::Down && !node.fenced
 }
 
-fn is_first_start(task: &Task) -> bool {
-    let status = &task.status;
-    let is_starting = !status.state.is_terminal() && !status.has_come_up();
-    is_starting
-        && task.desired == Desired::Run
-        && task.attempt == 0
-        && !matches!(status.cause, Some(Cause::NoNode { .. }))
+fn has_worked(task: &Task) -> bool {
+    match &task.status.listeners {
+        Some(listeners) => listeners.any,
+        // Agents before 0.5.0 report no listeners, and nor do others for the containers of other runtimes.
+        None => task.status.started.is_some() && task.predecessor.is_none() && task.is_stopped_for_replacement(),
+    }
+}
+
+fn may_come_up(task: &Task) -> bool {
+    !task.status.has_come_up()
+        && task.attempt < BROKEN_AFTER
+        && task.status.health != Health::Unhealthy
+        && !matches!(task.status.cause, Some(Cause::NoNode { .. } | Cause::VolumeMissing { .. }))
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use roster_model::{
+    cause::Cause,
     id::Version,
     report::{Paused, RolledBack, RolloutHold, Undone},
     spec::ServiceSpec,
@@ -27,6 +28,12 @@ pub struct Rollout {
     /// The canary replicas have failed, and are no longer retried. Without `x-canary`, `canary` alone means that.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub canary_failed: bool,
+    /// Why the update is held as failed, if its replicas have gone back to the earlier version.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failure: Option<Cause>,
+    /// The update returns to an earlier revision of the stack.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_rollback: bool,
     /// The earlier spec has secrets or networks of its own, which stay until the update is complete.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub keeps_earlier: bool,

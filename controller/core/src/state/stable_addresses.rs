@@ -86,7 +86,7 @@ impl Reservations {
 
 impl Service {
     /// Whether each replica is on a network, and has data that the service's other replicas do not write to.
-    pub(super) fn needs_stable_addresses(&self) -> bool {
+    pub fn needs_stable_addresses(&self) -> bool {
         let task = self.task_spec();
         let is_only_replica_on_node = self.spec.is_single() || self.spec.mode == Mode::Global;
         let writes = task.writable_volumes().next().is_some() || task.writable_sources().next().is_some();

@@ -70,7 +70,7 @@ impl<'a> Gate<'a> {
     pub(crate) fn reserve_handover(&mut self, draft: &mut Draft, slot: &Slot, version: Version) -> bool {
         let hosts = self.hosts.get_or_insert_with(|| draft.projected_hosts(self.service));
         let fits = Requirements::of(&draft.state, self.service, slot, version)
-            .is_some_and(|ask| hosts.take(&draft.state, &ask).is_some());
+            .is_some_and(|requirements| hosts.take(&draft.state, &requirements).is_some());
         self.handovers_left -= usize::from(fits);
         fits
     }

@@ -22,11 +22,11 @@ use roster_model::{
     task::{Desired, Task, TaskState},
 };
 
-use super::Draft;
+use super::{Draft, placement::StartTime};
 use crate::{
     locality::placement,
     policy::wait::Wait,
-    replica::partner::Partner,
+    replica::desired_slots::DesiredSlots,
     scheduler::{Hosts, Requirements, colocation},
 };
 
@@ -56,11 +56,11 @@ impl Draft {
         }
         for task in &stopping {
             let owner = state.services.get(&task.service);
-            if let Some(ask) =
+            if let Some(requirements) =
                 owner.and_then(|owner| Requirements::of(state, owner, &task.slot, successor_version(owner, task)))
             {
                 // One that no longer fits takes no room.
-                _ = hosts.take_after(state, &ask, task, true);
+                _ = hosts.take_after(state, &requirements, task, true);
             }
         }
         hosts
@@ -83,6 +83,32 @@ impl Draft {
         may_stay: bool,
     ) -> Result<(), Wait> {
         let node = self.predict_node(hosts, service, task, version, may_stay).map_err(Wait::Room)?;
+        self.prepare_node(service, task, version, node)
+    }
+
+    /// Has a node prepared for a new service, before `task` of a service that it may replace is removed. Capacity and
+    /// ports do not count, because the removal may free them.
+    pub(crate) fn prepare_successor(&mut self, successor: &Service, task: &Arc<Task>) -> Result<(), Wait> {
+        let (state, version, slot) = (&self.state, successor.spec_version, Slot::Replica(1));
+        let has_started = state.tasks_of(&successor.id).any(|task| task.status.started.is_some());
+        let Some(requirements) = Requirements::of(state, successor, &slot, version) else { return Ok(()) };
+        if has_started || DesiredSlots::of(state, successor, &self.clock).count() == 0 {
+            return Ok(());
+        }
+        let (hosts, requirements) = (self.room.hosts(), [(requirements.without_ports(), 1)]);
+        match hosts.best_for_all(state, &requirements, task.node.as_ref()) {
+            Some(node) if state.node_is_ready(&node) => self.prepare_node(successor, task, version, node),
+            _ => Err(Wait::Room(Cause::NoNode { rejections: hosts.explain(&requirements[0].0) })),
+        }
+    }
+
+    fn prepare_node(
+        &mut self,
+        service: &Service,
+        task: &Arc<Task>,
+        version: Version,
+        node: NodeId,
+    ) -> Result<(), Wait> {
         if !self.unprepared(service, version).contains(&node) {
             return Ok(());
         }
@@ -102,23 +128,20 @@ impl Draft {
         may_stay: bool,
     ) -> Result<NodeId, Cause> {
         let slot = &task.slot;
-        if let Some(full @ Cause::NetworkFull { .. }) = self.lacks_address(service, slot, version, Some(task)) {
-            return Err(full);
-        }
+        let partner_node = self.check_placement(service, slot, version, StartTime::After(task))?;
         let avoided = match task.desired {
             Desired::Stop(StopReason::Moved) => self.avoided_after_stop(service, slot, version),
             _ => Some(Arc::new(failed_elsewhere(service, task, version))),
         };
         let state = &self.state;
-        let beside = match Partner::of(state, service, slot, version) {
-            Partner::Runs { node, .. } => Some(node),
-            Partner::None | Partner::Missing(_) => colocation::node(state, hosts, service, slot),
-        };
-        let ask = Requirements::of(state, service, slot, version).ok_or(Cause::NoNode { rejections: Vec::new() })?;
-        let ask = ask.beside(beside.as_ref()).avoiding(avoided.as_deref());
+        let beside = partner_node.or_else(|| colocation::node(state, hosts, service, slot));
+        let requirements =
+            Requirements::of(state, service, slot, version).ok_or(Cause::NoNode { rejections: Vec::new() })?;
+        let requirements = requirements.beside(beside.as_ref()).avoiding(avoided.as_deref());
         // Two services that exchange their ports would wait for each other.
-        let ask = if passes_port_on(state, service, task) { ask.without_ports() } else { ask };
-        hosts.take_after(state, &ask, task, may_stay).map_err(|rejections| Cause::NoNode { rejections })
+        let requirements =
+            if passes_port_on(state, service, task) { requirements.without_ports() } else { requirements };
+        hosts.take_after(state, &requirements, task, may_stay).map_err(|rejections| Cause::NoNode { rejections })
     }
 
     /// The nodes that the slot's next task avoids because its predecessor was stopped for a prepared one.

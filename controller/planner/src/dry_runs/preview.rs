@@ -18,7 +18,7 @@ use roster_model::{
     feature::Feature,
     id::{ServiceId, Slot, StackName, Version},
     report::{FieldChange, ServiceAction, ServicePlan, SlotAction, SlotPlan, StackPlan},
-    spec::{ServiceSpec, StackSpec},
+    spec::{Mode, ServiceSpec, StackSpec},
     task::{Desired, Health, Task, TaskReport, TaskState, TaskStatus},
     time::Timestamp,
     to_compose,
@@ -154,10 +154,17 @@ impl Comparison<'_> {
             warnings.extend(data::changed_volumes(self.asked, [old, new], &slots));
             warnings.extend(data::changed_sources(old, new));
         }
-        if before.zip(asked).is_some_and(|(old, new)| {
-            placement::allows_no_node(self.asked, new) && !placement::allows_no_node(self.before, old)
-        }) {
-            warnings.push("no node meets the new `placement.constraints`, so a replica that exits cannot start again: correct them, or label a node".to_owned());
+        if let Some((old, new)) = before.zip(asked)
+            && placement::allows_no_node(self.asked, new)
+            && !placement::allows_no_node(self.before, old)
+        {
+            let effect = match new.spec.mode {
+                Mode::Global => "every replica stops",
+                Mode::Replicated { .. } => "its replicas stay where they are, and get no update",
+            };
+            warnings.push(format!(
+                "no node meets the new `placement.constraints`, so {effect}: correct them, or label a node"
+            ));
         }
         let has_new_limits = before.zip(asked).is_some_and(|(old, new)| old.spec.log_limits != new.spec.log_limits);
         if has_new_limits && slots.iter().any(|slot| slot.action == SlotAction::Keep) {

@@ -67,7 +67,8 @@ pub(crate) fn admits(state: &ClusterState, task: &Task, node: &NodeId) -> bool {
     let slots: BTreeSet<&Slot> = state.tasks_on(&node.id).filter(of_others).map(|other| &other.slot).collect();
     let most = service.spec.placement.max_replicas_per_node;
     let runs = state.task_spec(task).is_none_or(|spec| runs_image(service, spec, node));
-    runs && allows(state, service, node) && (most == 0 || slots.len() < most as usize)
+    let is_allowed = allows(state, service, node) || allows_no_node(state, service);
+    runs && is_allowed && (most == 0 || slots.len() < most as usize)
 }
 
 /// Whether the service has constraints or a per-node replica limit.

@@ -30,6 +30,7 @@ use crate::{
             self, Abandoned, Completed, Failing, Lost, Monitored, Recovering, Stable, Starting, Stopping, Unplaced,
         },
         desired_slots::DesiredSlots,
+        record::Replica,
     },
 };
 
@@ -70,16 +71,18 @@ impl Budget {
     ) -> Self {
         let mut budget =
             Self { parallelism: parallelism(service), quorum: Quorum::new(state, service, clock), ..Self::default() };
-        for slot in DesiredSlots::of(state, service, clock).slots() {
-            let Some((task, mut condition)) = ReplicaCondition::for_slot(state, service, &slot, clock) else {
-                continue;
-            };
-            if !condition.is_up() && condition != Lost && (condition == Unplaced || unplaced.contains(&slot)) {
-                condition =
-                    if state.busy_volume(service, service.task_spec(), &slot).is_some() { Starting } else { Unplaced };
+        let replicas = match disruption {
+            Disruption::Update(update) => &update.replicas,
+            Disruption::Move => &Replica::all(state, service, &DesiredSlots::of(state, service, clock).slots(), clock),
+        };
+        for replica in replicas {
+            let (slot, mut condition) = (replica.slot(), replica.condition());
+            if !condition.is_up() && condition != Lost && (condition == Unplaced || unplaced.contains(slot)) {
+                let waits_for_volume = state.busy_volume(service, service.task_spec(), slot).is_some();
+                condition = if waits_for_volume { Starting } else { Unplaced };
             }
-            budget.handovers += usize::from(is_handing_over(state.slot(&service.id, &slot)));
-            budget.add(service, disruption, task, condition);
+            budget.handovers += usize::from(replica.is_handing_over());
+            budget.add(service, disruption, &replica.serving.task, condition);
         }
         budget
     }
@@ -154,14 +157,6 @@ pub(crate) fn parallelism(service: &Service) -> usize {
         0 => usize::MAX,
         most => most as usize,
     }
-}
-
-/// Whether a slot's newest task is starting for the first time while an older one runs.
-fn is_handing_over(tasks: &[Arc<Task>]) -> bool {
-    let lives = |task: &Arc<Task>| !task.status.state.is_terminal();
-    tasks.split_last().is_some_and(|(newest, older)| {
-        lives(newest) && newest.attempt == 0 && !newest.status.has_come_up() && older.iter().any(lives)
-    })
 }
 
 /// Names the replica that will be reliable soonest. `Ok` if there is none to wait for.

@@ -31,14 +31,12 @@ use crate::{
     replica::{
         condition::ReplicaCondition,
         desired_slots::DesiredSlots,
-        history::BROKEN_AFTER,
+        history::Failures,
+        record::{Replica, TaskRecord},
         replacement,
         restart::{self, Restart, sibling},
     },
 };
-
-/// From this consecutive restart attempt on, a task has certainly been started since its last healthy run.
-const STARTED_SINCE: u32 = 2;
 
 /// How long a repair waits for a dependency that runs but is not up. Its probe may never pass.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
@@ -125,7 +123,7 @@ fn comes_after(service: &Service) -> impl Iterator<Item = ServiceId> {
 }
 
 /// The service's direct and transitive dependencies.
-pub(super) fn transitive<'a>(state: &'a ClusterState, service: &'a Service) -> BTreeSet<&'a ServiceName> {
+pub(crate) fn transitive<'a>(state: &'a ClusterState, service: &'a Service) -> BTreeSet<&'a ServiceName> {
     let (mut found, mut next) = (BTreeSet::new(), Vec::from_iter(service.stops_before()));
     while let Some(name) = next.pop() {
         let id = ServiceId::new(service.id.stack.clone(), name.clone());
@@ -179,18 +177,27 @@ fn standing(
     if again && (condition == Condition::Completed || other.stopped) {
         return ConditionStatus::Met;
     }
-    let mut slots = DesiredSlots::of(state, other, clock).slots();
-    slots.retain(|slot| !again || !is_on_dead_host(state, other, slot, clock));
-    let (mut met, mut coming, mut lacking) = (slots.is_empty(), false, Vec::new());
-    for slot in &slots {
+    let slots = DesiredSlots::of(state, other, clock).slots();
+    let mut replicas: Vec<_> = slots.iter().map(|slot| Replica::new(state, other, slot, clock)).collect();
+    if again {
+        replicas
+            .retain(|replica| !replica.as_ref().is_some_and(|replica| is_on_dead_host(state, other, replica, clock)));
+    }
+    let (mut met, mut coming, mut lacking) = (replicas.is_empty(), false, Vec::new());
+    for replica in &replicas {
+        let Some(replica) = replica else {
+            // The slot is about to get its first task.
+            coming |= start != Start::Repair;
+            continue;
+        };
         let standing = match condition {
-            Condition::Started => started(state, other, slot, again, clock),
-            Condition::Healthy => healthy(state, other, slot, again, clock),
-            Condition::Completed => completed(state, other, slot, clock),
+            Condition::Started => started(state, other, replica, again, clock),
+            Condition::Healthy => healthy(state, other, replica, again, clock),
+            Condition::Completed => completed(state, other, replica, clock),
         };
         match standing {
             ConditionStatus::Met => met = true,
-            _ if start == Start::Repair => coming |= is_returning(state, other, slot, clock),
+            _ if start == Start::Repair => coming |= is_returning(state, other, &replica.serving, clock),
             ConditionStatus::Coming => coming = true,
             ConditionStatus::Lacking(never) => lacking.push(never),
         }
@@ -206,28 +213,28 @@ fn standing(
 }
 
 /// After a cold start, hosts that are still off are expected back.
-fn is_on_dead_host(state: &ClusterState, other: &Service, slot: &Slot, clock: &Clock) -> bool {
-    let node = state.tasks_in(&other.id, slot).rev().find_map(|task| task.node.as_ref());
+fn is_on_dead_host(state: &ClusterState, other: &Service, replica: &Replica, clock: &Clock) -> bool {
+    let node = state.tasks_in(&other.id, replica.slot()).rev().find_map(|task| task.node.as_ref());
     let is_expected = node.and_then(|node| clock.brake_of(state, node)).is_some_and(|brake| brake.cold_start);
-    !is_expected && matches!(ReplicaCondition::for_slot(state, other, slot, clock), Some((_, ReplicaCondition::Lost)))
+    !is_expected && replica.condition() == ReplicaCondition::Lost
 }
 
 /// Whether the replica is starting again with a spec that it has run, and nothing suggests that it will not come up.
-fn is_returning(state: &ClusterState, other: &Service, slot: &Slot, clock: &Clock) -> bool {
-    let Some((task, condition)) = ReplicaCondition::for_slot(state, other, slot, clock) else { return false };
-    let has_run = |earlier: &Arc<Task>| {
-        earlier.status.state.is_terminal()
-            && earlier.status.started.is_some()
-            && has_same_spec(other, earlier, task.spec_version)
-    };
-    let is_stuck = task.status.was_ready
+fn is_returning(state: &ClusterState, other: &Service, record: &TaskRecord, clock: &Clock) -> bool {
+    let task = &record.task;
+    let is_stuck = record.has_lost_readiness()
+        || record.failures == Failures::Several
         || time_to_come_up(task, clock) == Some(Duration::ZERO)
-        || task.attempt >= BROKEN_AFTER
         || matches!(task.status.cause, Some(Cause::NoNode { .. } | Cause::VolumeMissing { .. }));
-    match condition {
+    match record.condition {
         ReplicaCondition::Lost => true,
         ReplicaCondition::Completed | ReplicaCondition::Abandoned => false,
-        _ => !is_stuck && state.tasks_in(&other.id, slot).any(has_run),
+        _ if is_stuck => false,
+        _ => state.tasks_in(&other.id, &task.slot).any(|earlier| {
+            earlier.status.state.is_terminal()
+                && earlier.status.started.is_some()
+                && has_same_spec(other, earlier, task.spec_version)
+        }),
     }
 }
 
@@ -249,52 +256,50 @@ pub(crate) fn repair_time_left(
     unmet.iter().filter_map(time_left).min()
 }
 
-fn started(state: &ClusterState, other: &Service, slot: &Slot, again: bool, clock: &Clock) -> ConditionStatus {
-    let runs = |task: &Task| task.status.state == TaskState::Running;
-    if let Some(standing) = serving(state, other, slot, again, runs) {
+fn started(state: &ClusterState, other: &Service, replica: &Replica, again: bool, clock: &Clock) -> ConditionStatus {
+    if let Some(standing) = serving(state, other, replica.slot(), again, |task| task.status.state == TaskState::Running)
+    {
         return standing;
     }
-    let last = state.tasks_in(&other.id, slot).rfind(|task| task.status.state.is_terminal());
-    let ran = |task: &Arc<Task>| {
+    let last = state.tasks_in(&other.id, replica.slot()).rfind(|task| task.status.state.is_terminal());
+    let has_run = last.is_some_and(|task| {
         task.spec_version == other.spec_version && matches!(task.status.state, TaskState::Complete | TaskState::Failed)
-    };
-    let since = || state.newest_task(&other.id, slot).is_some_and(|newest| newest.attempt >= STARTED_SINCE);
-    match successor(state, other, slot, clock) {
-        standing if !last.is_some_and(ran) => standing,
+    });
+    match successor(state, other, replica, clock) {
+        standing if !has_run => standing,
         // The task started, and has exited since.
         ConditionStatus::Lacking(Some(_)) => ConditionStatus::Met,
-        _ if !again || since() => ConditionStatus::Met,
+        // After several failures, it has certainly been started since its last healthy run.
+        _ if !again || replica.newest.failures == Failures::Several => ConditionStatus::Met,
         standing => standing,
     }
 }
 
-fn healthy(state: &ClusterState, other: &Service, slot: &Slot, again: bool, clock: &Clock) -> ConditionStatus {
-    let well = |task: &Task| task.status.is_confirmed() || again;
-    if let Some(standing) = serving(state, other, slot, again, |task| task.is_up() && well(task)) {
+fn healthy(state: &ClusterState, other: &Service, replica: &Replica, again: bool, clock: &Clock) -> ConditionStatus {
+    let is_healthy = |task: &Task| task.is_up() && (task.status.is_confirmed() || again);
+    if let Some(standing) = serving(state, other, replica.slot(), again, is_healthy) {
         return standing;
     }
+    let newest = &replica.newest;
     // An optional dependency does not delay a start until a replica that has lost its readiness recovers.
-    if state.newest_task(&other.id, slot).is_some_and(|task| task.status.was_ready) {
-        return ConditionStatus::Lacking(None);
-    }
-    let unchecked =
-        |task: &&Arc<Task>| state.is_up(task) && !state.task_spec(task).is_some_and(|spec| spec.has_own_probe());
-    match state.newest_task(&other.id, slot).filter(unchecked) {
-        Some(_) => ConditionStatus::Lacking(Some(Never::NoHealthcheck)),
-        None => successor(state, other, slot, clock),
+    if newest.has_lost_readiness() {
+        ConditionStatus::Lacking(None)
+    } else if state.is_up(&newest.task) && !state.task_spec(&newest.task).is_some_and(|spec| spec.has_own_probe()) {
+        ConditionStatus::Lacking(Some(Never::NoHealthcheck))
+    } else {
+        successor(state, other, replica, clock)
     }
 }
 
-fn completed(state: &ClusterState, other: &Service, slot: &Slot, clock: &Clock) -> ConditionStatus {
-    let done = |task: &&Arc<Task>| {
-        task.spec_version == other.spec_version
-            && task.status.state == TaskState::Complete
-            && task.desired == Desired::Run
-    };
-    match state.newest_task(&other.id, slot).filter(done) {
-        Some(_) => ConditionStatus::Met,
-        None => successor(state, other, slot, clock),
+fn completed(state: &ClusterState, other: &Service, replica: &Replica, clock: &Clock) -> ConditionStatus {
+    let task = &replica.newest.task;
+    if task.spec_version == other.spec_version
+        && task.status.state == TaskState::Complete
+        && task.desired == Desired::Run
+    {
+        return ConditionStatus::Met;
     }
+    successor(state, other, replica, clock)
 }
 
 /// The status of a slot that has a task meeting the condition, else `None`. Before the dependent service first starts,
@@ -316,22 +321,25 @@ fn serving(
 
 /// The status of a slot with no task meeting the condition: whether one will. The result is the same before and after
 /// the next task is created.
-fn successor(state: &ClusterState, other: &Service, slot: &Slot, clock: &Clock) -> ConditionStatus {
-    let lost = |node| !state.node_is_ready(node);
+fn successor(state: &ClusterState, other: &Service, replica: &Replica, clock: &Clock) -> ConditionStatus {
     // The newest task may be a terminated start-first replacement, so look for a live one.
-    let live = state.tasks_in(&other.id, slot).find(|task| !task.status.state.is_terminal());
-    // A slot that keeps its version for now will get the latest one too.
-    let next = |last| next_version(state, other, Some(last), || UpdatePhase::Advancing);
-    let first = match (live, state.newest_task(&other.id, slot)) {
-        (None, None) => true,
-        (Some(live), _) => live.attempt == 0 && !live.node.as_ref().is_some_and(lost),
-        (None, Some(last)) => match restart::decide(state, other, last, next(last), clock) {
-            Restart::Now { attempt } | Restart::After { attempt, .. } => attempt == 0,
-            Restart::Finished | Restart::GiveUp { .. } => {
-                let last = last.status.cause.clone().unwrap_or(Cause::Exited { code: 0 });
-                return ConditionStatus::Lacking(Some(Never::Ended { last: Box::new(last) }));
+    let failures = match state.tasks_in(&other.id, replica.slot()).find(|task| !task.status.state.is_terminal()) {
+        Some(live) if live.node.as_ref().is_some_and(|node| !state.node_is_ready(node)) => {
+            return ConditionStatus::Lacking(None);
+        }
+        Some(live) => Failures::before(live),
+        None => {
+            let last = &replica.newest.task;
+            // A slot that keeps its version for now will get the latest one too.
+            let version = next_version(state, other, Some(last), clock, || UpdatePhase::Advancing);
+            match restart::decide(state, other, last, version, clock) {
+                Restart::Now { attempt } | Restart::After { attempt, .. } => Failures::from_count(attempt),
+                Restart::Finished | Restart::GiveUp { .. } => {
+                    let last = last.status.cause.clone().unwrap_or(Cause::Exited { code: 0 });
+                    return ConditionStatus::Lacking(Some(Never::Ended { last: Box::new(last) }));
+                }
             }
-        },
+        }
     };
-    if first { ConditionStatus::Coming } else { ConditionStatus::Lacking(None) }
+    if failures == Failures::None { ConditionStatus::Coming } else { ConditionStatus::Lacking(None) }
 }

@@ -15,11 +15,15 @@ use std::sync::Arc;
 use roster_controller_core::state::{ClusterState, Service};
 use roster_model::{cause::Cause, task::Task};
 
-use super::{depends_on, update, wait::Wait};
+use super::{depends_on, wait::Wait};
 use crate::{
     Clock,
     locality::{members, volumes},
-    replica::{condition::ReplicaCondition, desired_slots::DesiredSlots, history},
+    replica::{
+        condition::ReplicaCondition,
+        desired_slots::DesiredSlots,
+        record::{Replica, TaskRecord},
+    },
 };
 
 #[derive(Debug, Default)]
@@ -46,7 +50,8 @@ impl Quorum {
                 let Some(node) = state.tasks_in(&member.id, &slot).rev().find_map(|task| task.node.as_ref()) else {
                     continue;
                 };
-                let Some((task, condition)) = ReplicaCondition::for_slot(state, member, &slot, clock) else { continue };
+                let Some(Replica { serving, .. }) = Replica::new(state, member, &slot, clock) else { continue };
+                let (task, condition) = (&serving.task, serving.condition);
                 if condition == ReplicaCondition::Completed {
                     continue;
                 }
@@ -55,29 +60,27 @@ impl Quorum {
                 if condition == ReplicaCondition::Lost && volumes::keeps(state, member, &slot, node).is_some() {
                     quorum.lost = Some(Arc::clone(task));
                 } else if member.id != service.id && !waits_for(state, member, task, service) {
-                    quorum.add_peer(member, task, condition, clock);
+                    quorum.add_peer(member, &serving);
                 }
             }
         }
         quorum
     }
 
-    fn add_peer(&mut self, peer: &Service, task: &Arc<Task>, condition: ReplicaCondition, clock: &Clock) {
-        let has_lasted = history::has_lasted(peer, task, clock);
+    fn add_peer(&mut self, peer: &Service, record: &TaskRecord) {
+        let (task, condition) = (Arc::clone(&record.task), record.condition);
         let is_replaced = condition == ReplicaCondition::Stopping
             || condition == ReplicaCondition::Starting && task.replaces.is_some();
-        let task = Arc::clone(task);
-        match condition.is_up() {
+        if condition.is_up() {
             // It may still be rejoining the others.
-            true if task.replaces.is_some() && (!has_lasted || condition != ReplicaCondition::Stable) => {
-                let left = condition.stable_in().unwrap_or_else(|| update::monitor_left(peer, &task, clock));
+            if task.replaces.is_some() && (!record.has_lasted || condition != ReplicaCondition::Stable) {
+                let left = condition.stable_in().unwrap_or(record.monitor_left(peer));
                 self.replacements.push(Wait::KeepRunning { left, task });
             }
-            true => {}
-            false if !has_lasted && peer.rollout.earlier.is_some() || is_replaced => {
-                self.replacements.push(Wait::Up(task))
-            }
-            false => self.failing = Some(task),
+        } else if is_replaced || !record.has_lasted && peer.rollout.earlier.is_some() {
+            self.replacements.push(Wait::Up(task));
+        } else {
+            self.failing = Some(task);
         }
     }
 

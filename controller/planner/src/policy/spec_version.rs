@@ -1,9 +1,9 @@
 //! Which version of its spec a slot's next task runs during an update.
 //!
 //! A slot that the update has not reached keeps its version through restarts and moves, unless the new version is
-//! working wherever it has been tried.
+//! working wherever it has been tried. When a failed update is put on hold, its failing slots go back to the earlier one.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use roster_controller_core::state::{ClusterState, Service};
 use roster_model::{
@@ -17,7 +17,9 @@ use super::update::UpdatePhase;
 use crate::{
     clock::Clock,
     replica::{
-        history::{self, BROKEN_AFTER, Exit},
+        fallback,
+        history::Failures,
+        record::TaskRecord,
         restart::{self, Restart},
     },
 };
@@ -27,16 +29,16 @@ use crate::{
 pub(crate) fn next_version(
     state: &ClusterState,
     service: &Service,
-    last: Option<&Task>,
+    last: Option<&Arc<Task>>,
+    clock: &Clock,
     phase: impl FnOnce() -> UpdatePhase,
 ) -> Version {
-    let starts_first = service.update_policy().order == UpdateOrder::StartFirst;
     let kept = match last {
         // A job's run always starts with the spec that is current at that time.
         _ if service.runs.is_some() => service.spec_version,
         None => of_new_slot(state, service),
-        Some(last) if service.is_held_as_failed() && starts_first && is_failing_update(service, last) => {
-            service.rollout.needed().filter(|it| can_still_start(state, service, *it)).unwrap_or(service.spec_version)
+        Some(last) if service.is_held_as_failed() && last.spec_version == service.spec_version => {
+            after_failure(state, service, &TaskRecord::new(state, service, last, clock))
         }
         Some(last) if is_begun(state, service, last) => service.spec_version,
         Some(last) => last.spec_version,
@@ -46,28 +48,46 @@ pub(crate) fn next_version(
     }
     // An update of all replicas at once has reached every slot.
     let is_rolling = service.update_policy().parallelism > 0 && is_server(service);
-    let was_working = |last: &Task| {
-        let was_unwanted = [StopReason::ScaledDown, StopReason::Removed].map(Desired::Stop);
-        // The last task with a node decides, so that the result is the same during the backoff that follows it.
-        let placed = state.tasks_in(&service.id, &last.slot).rfind(|task| task.node.is_some());
-        placed.is_some_and(|task| task.attempt < BROKEN_AFTER)
-            && !was_unwanted.contains(&last.desired)
-            && !service.rollout.goes_back()
-    };
     let keeps = is_rolling
         && can_still_start(state, service, kept)
         && match phase() {
             UpdatePhase::Failed => true,
-            UpdatePhase::Trying => last.is_none_or(was_working),
+            UpdatePhase::Trying => last.is_none_or(|last| is_worth_keeping(state, service, last)),
             UpdatePhase::Advancing | UpdatePhase::Monitoring | UpdatePhase::Complete => false,
         };
     if keeps { kept } else { service.spec_version }
 }
 
-/// Whether the task has the latest spec, and has failed, follows a failure or has never come up.
-fn is_failing_update(service: &Service, task: &Task) -> bool {
-    let has_failed = task.attempt > 0 || history::exit(task) == Some(Exit::ByItself);
-    task.spec_version == service.spec_version && (has_failed || !task.status.has_come_up() && !task.past.was_stable)
+/// Whether the version of the slot's last task is a better choice than one that is only being tried.
+fn is_worth_keeping(state: &ClusterState, service: &Service, last: &Task) -> bool {
+    // The last task with a node decides, so that the result is the same during the backoff that follows it.
+    let placed = state.tasks_in(&service.id, &last.slot).rfind(|task| task.node.is_some());
+    placed.is_some_and(|task| Failures::before(task) != Failures::Several)
+        && !matches!(last.desired, Desired::Stop(StopReason::ScaledDown | StopReason::Removed))
+        && !service.rollout.goes_back()
+}
+
+/// The version that follows a task of an update that is held as failed.
+fn after_failure(state: &ClusterState, service: &Service, last: &TaskRecord) -> Version {
+    let is_failing = last.has_failed() || !last.task.status.has_come_up() && !last.task.past.was_stable;
+    let earlier = match service.update_policy().order {
+        _ if !is_failing => None,
+        // The earlier version has been running beside the failed one.
+        UpdateOrder::StartFirst => service.rollout.needed().filter(|version| can_still_start(state, service, *version)),
+        UpdateOrder::StopFirst => fallback(state, service, last),
+    };
+    earlier.unwrap_or(service.spec_version)
+}
+
+/// The version before the update, if it can safely follow this task.
+pub(crate) fn fallback(state: &ClusterState, service: &Service, last: &TaskRecord) -> Option<Version> {
+    let version = service.rollout.earlier.as_ref()?.version;
+    let is_possible = is_server(service)
+        && fallback::is_safe_after(state, service, last)
+        && can_still_start(state, service, version)
+        && !state.runs_to_completion(&service.id)
+        && state.second_writer_after_rollback(&service.id, &BTreeSet::new()).is_none();
+    is_possible.then_some(version)
 }
 
 /// Whether the slot has run the version of its last task, and would simply restart with it if there were no update.

@@ -30,9 +30,11 @@ use super::wait::Wait;
 use crate::{
     clock::Clock,
     replica::{
-        condition::{self, ReplicaCondition},
+        condition::ReplicaCondition,
         desired_slots::DesiredSlots,
-        history, partner, restart,
+        partner,
+        record::{Replica, TaskRecord},
+        restart,
     },
 };
 
@@ -58,40 +60,46 @@ pub(crate) struct Update {
     /// The failing replicas that the update does not wait for: those broken before, and those that its policy tolerates.
     pub(crate) skipped: BTreeSet<Slot>,
     /// A replica has been up with the latest version for the monitor period.
-    has_lasted: bool,
+    pub(crate) has_lasted: bool,
+    /// The wanted replicas that have had a task, in order.
+    pub(crate) replicas: Vec<Replica>,
 }
 
 impl Update {
     pub(crate) fn new(state: &ClusterState, service: &Service, wanted: &DesiredSlots, clock: &Clock) -> Self {
-        let slots = wanted.slots();
+        let replicas = Replica::all(state, service, &wanted.slots(), clock);
         let mut updated = state.tasks_of(&service.id).filter(|task| task.spec_version == service.spec_version);
         let mut update = Self {
-            phase: UpdatePhase::Complete,
+            phase: if replicas.len() < wanted.count() as usize {
+                UpdatePhase::Advancing
+            } else {
+                UpdatePhase::Complete
+            },
             changes_in: None,
             failures: BTreeMap::new(),
-            broken_before: broken_before(state, service, &slots, clock),
+            broken_before: broken_before(state, service, &replicas, clock),
             skipped: BTreeSet::new(),
-            has_lasted: updated.any(|task| history::has_lasted(service, task, clock)),
+            has_lasted: updated.any(|task| TaskRecord::new(state, service, task, clock).has_lasted),
+            replicas: Vec::new(),
         };
-        for slot in slots {
-            update.add_slot(state, service, slot, clock);
+        for replica in &replicas {
+            update.add_replica(state, service, replica, clock);
         }
         if service.update_policy().tolerates(update.failures.len().try_into().unwrap_or(u32::MAX), wanted.count()) {
             update.skipped.extend(update.failures.keys().cloned());
         } else {
             update.phase = UpdatePhase::Failed;
         }
-        update
+        Self { replicas, ..update }
     }
 
-    fn add_slot(&mut self, state: &ClusterState, service: &Service, slot: Slot, clock: &Clock) {
-        let (phase, left) = state
-            .current_task(&service.id, &slot)
-            .map_or((UpdatePhase::Advancing, None), |task| self.phase_of_task(state, service, task, clock));
+    fn add_replica(&mut self, state: &ClusterState, service: &Service, replica: &Replica, clock: &Clock) {
+        let (phase, left) = self.phase_of_task(state, service, &replica.current, clock);
         self.changes_in = self.changes_in.into_iter().chain(left).min();
-        match history::failure(state, service, &slot, clock) {
-            Some(_) if self.broken_before.contains(&slot) => _ = self.skipped.insert(slot),
-            Some(crash) => _ = self.failures.insert(slot, crash),
+        let slot = replica.slot();
+        match &replica.failure {
+            Some(_) if self.broken_before.contains(slot) => _ = self.skipped.insert(slot.clone()),
+            Some(crash) => _ = self.failures.insert(slot.clone(), Arc::clone(crash)),
             None => self.phase = self.phase.min(phase),
         }
     }
@@ -100,20 +108,19 @@ impl Update {
         &self,
         state: &ClusterState,
         service: &Service,
-        task: &Arc<Task>,
+        record: &TaskRecord,
         clock: &Clock,
     ) -> (UpdatePhase, Option<Duration>) {
+        let task = &record.task;
         if task.spec_version != service.spec_version {
             let is_replaced = task.desired == Desired::Stop(StopReason::Updated);
             return (if is_replaced { UpdatePhase::Trying } else { UpdatePhase::Advancing }, None);
         }
         if proves_nothing(state, service, task, clock) {
-            return (
-                if task.status.state.is_terminal() { UpdatePhase::Complete } else { UpdatePhase::Advancing },
-                None,
-            );
+            let has_completed = task.status.state.is_terminal();
+            return (if has_completed { UpdatePhase::Complete } else { UpdatePhase::Advancing }, None);
         }
-        match (self.proof(state, service, task, clock), monitor_left(service, task, clock)) {
+        match (self.proof(service, record), record.monitor_left(service)) {
             (Err(wait), _) => (UpdatePhase::Trying, wait.time_left()),
             (Ok(()), Duration::ZERO) => (UpdatePhase::Complete, None),
             (Ok(()), left) => (UpdatePhase::Monitoring, Some(left)),
@@ -123,27 +130,17 @@ impl Update {
     /// Whether the update may continue after this new task. The first must last for the monitor period, also if a probe
     /// has passed, so that a program that crashes after a moment takes only one batch. Later ones need only be up,
     /// unless they have failed, or have no probe and could still be rolled back.
-    pub(crate) fn proof(
-        &self,
-        state: &ClusterState,
-        service: &Service,
-        task: &Arc<Task>,
-        clock: &Clock,
-    ) -> Result<(), Wait> {
-        let left = match ReplicaCondition::for_task(state, service, task, clock) {
+    pub(crate) fn proof(&self, service: &Service, record: &TaskRecord) -> Result<(), Wait> {
+        let task = &record.task;
+        let left = match record.condition {
             ReplicaCondition::Recovering { left, .. } => left,
             ReplicaCondition::Monitored { left } if service.rollout.on_trial => left,
             condition if !condition.is_up() => return Err(Wait::Up(Arc::clone(task))),
             _ if self.has_lasted => Duration::ZERO,
-            _ => monitor_left(service, task, clock),
+            _ => record.monitor_left(service),
         };
         if left.is_zero() { Ok(()) } else { Err(Wait::Monitor { task: Arc::clone(task), left }) }
     }
-}
-
-/// How much longer a task that is up must run to complete the monitor period.
-pub(crate) fn monitor_left(service: &Service, task: &Task, clock: &Clock) -> Duration {
-    service.update_policy().monitor.saturating_sub(clock.since_transition(task))
 }
 
 /// Whether the task's spec is not to blame that it does not run: it has completed, is a new slot's and fits on no node,
@@ -156,19 +153,18 @@ pub(crate) fn proves_nothing(state: &ClusterState, service: &Service, task: &Tas
 }
 
 /// A replica that an earlier update has broken is not among them. Otherwise each wrong correction would take another.
-fn broken_before(state: &ClusterState, service: &Service, slots: &[Slot], clock: &Clock) -> BTreeSet<Slot> {
-    let stable = state.tasks_of(&service.id).filter(|task| condition::is_stable(state, task, clock));
-    let working_versions = LazyCell::new(|| stable.map(|task| task.spec_version).collect_set());
-    let was_broken = |task: &&Arc<Task>| {
-        let is_outdated_and_broken =
-            task.spec_version != service.spec_version && history::is_broken(state, service, task, clock);
-        is_outdated_and_broken && working_versions.contains(&task.spec_version)
-            || task.past.was_broken && !history::has_lasted(service, task, clock)
-    };
+fn broken_before(state: &ClusterState, service: &Service, replicas: &[Replica], clock: &Clock) -> BTreeSet<Slot> {
+    let records = state.tasks_of(&service.id).map(|task| TaskRecord::new(state, service, task, clock));
+    let stable = records.filter(|record| record.condition == ReplicaCondition::Stable);
+    let working_versions = LazyCell::new(|| stable.map(|record| record.task.spec_version).collect_set());
+    let mut slots = BTreeSet::new();
+    for Replica { newest, .. } in replicas {
+        let version = newest.task.spec_version;
+        if version != service.spec_version && newest.is_broken && working_versions.contains(&version)
+            || newest.task.past.was_broken && !newest.has_lasted
+        {
+            slots.insert(newest.task.slot.clone());
+        }
+    }
     slots
-        .iter()
-        .filter_map(|slot| state.newest_task(&service.id, slot))
-        .filter(was_broken)
-        .map(|task| task.slot.clone())
-        .collect()
 }

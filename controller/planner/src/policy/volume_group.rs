@@ -113,7 +113,7 @@ impl<'a> VolumeGroup<'a> {
             return Err(self.refusal(format!("it is already on {}", self.node)));
         }
         let state = self.state;
-        let asks: Vec<(Requirements<'_>, bool)> = self
+        let group: Vec<(Requirements<'_>, bool)> = self
             .members
             .iter()
             .filter(|member| member.service.is_applied() && !member.service.removing)
@@ -125,7 +125,7 @@ impl<'a> VolumeGroup<'a> {
         let hosts = Hosts::of(state);
         let (mut able, mut unable) = (BTreeSet::new(), Vec::new());
         let is_candidate = |node: &NodeId| node != self.node && wanted.is_none_or(|wanted| wanted == node);
-        for (node, rank) in hosts.ranks_for_all(state, &asks).filter(|(node, _)| is_candidate(node)) {
+        for (node, rank) in hosts.ranks_for_all(state, &group).filter(|(node, _)| is_candidate(node)) {
             if !is_adoption
                 && let Some(volume) = self
                     .volumes

@@ -51,6 +51,11 @@ pub(crate) enum Wait {
 }
 
 impl Wait {
+    /// Whether only the disruption budget is in the way, which `--force` overrides.
+    pub(crate) fn is_for_budget(&self) -> bool {
+        matches!(self, Self::Up(_) | Self::Quorum(_) | Self::KeepRunning { .. })
+    }
+
     /// `None` if the wait is for more than time.
     pub(crate) fn time_left(&self) -> Option<Duration> {
         match self {

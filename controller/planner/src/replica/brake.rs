@@ -24,6 +24,7 @@ pub(crate) fn exempt_task<'a>(state: &'a ClusterState, clock: &Clock, service: &
         let Some(node) = task.node.as_ref().and_then(|node| state.nodes.get(node)) else { return false };
         clock.brake_of(state, &node.id).is_some()
             && node.maintenance.is_none()
+            && !node.is_stopping(&task.id)
             && task.desired == Desired::Run
             && matches!(task.slot, Slot::Replica(_))
             && state.newest_task(&service.id, &task.slot).is_some_and(|newest| newest.id == task.id)

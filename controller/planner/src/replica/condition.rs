@@ -1,10 +1,10 @@
-//! The condition of a replica: the one answer to whether it works. Budgets, updates, drains and the status all use it.
+//! The condition of a replica: whether it works now. [`super::record`] adds its history.
 //!
 //! | from | when | to |
 //! |---|---|---|
 //! | `Unplaced` | a node takes it | `Starting` |
 //! | `Starting` | a probe passes | `Stable` |
-//! | `Starting` | it has no probe, and listens or has no port | `Monitored` |
+//! | `Starting` | it has no probe, and listens where it must | `Monitored` |
 //! | `Monitored` | it has been up for `monitor` | `Stable` |
 //! | any | it crashes, turns unhealthy or loses its readiness | `Failing` |
 //! | `Failing` | its next container is up | `Recovering` |
@@ -13,20 +13,18 @@
 //! | any | its node goes Down | `Lost`, then `Starting` elsewhere |
 //! | any | it is told to stop | `Stopping`, then `Starting` if it is replaced |
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use roster_controller_core::state::{ClusterState, Service};
 use roster_model::{
     cause::Cause,
-    id::Slot,
-    task::{Desired, Health, Task, TaskState},
+    task::{Desired, Health, Task, TaskCondition, TaskState},
 };
 
 use super::{
     history::{self, Exit},
     restart,
 };
-use crate::clock::Clock;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReplicaCondition {
@@ -43,25 +41,19 @@ pub(crate) enum ReplicaCondition {
 }
 
 impl ReplicaCondition {
-    /// The task that represents the slot, with its condition. During a start-first handover, that is the one that serves.
-    pub(crate) fn for_slot<'a>(
-        state: &'a ClusterState,
+    /// `age`: the time since the task came up. `recovery`: see [`history::recovery_time`].
+    pub(super) fn new(
+        state: &ClusterState,
         service: &Service,
-        slot: &Slot,
-        clock: &Clock,
-    ) -> Option<(&'a Arc<Task>, Self)> {
-        let serving = state.tasks_in(&service.id, slot).find(|task| task.desired == Desired::Run && state.is_up(task));
-        let task = serving.or_else(|| state.current_task(&service.id, slot))?;
-        Some((task, Self::for_task(state, service, task, clock)))
-    }
-
-    pub(crate) fn for_task(state: &ClusterState, service: &Service, task: &Task, clock: &Clock) -> Self {
+        task: &Task,
+        age: Duration,
+        recovery: Option<Duration>,
+    ) -> Self {
         let (status, is_wanted) = (&task.status, task.desired == Desired::Run);
-        let recovery = history::recovery_time(state, service, task, clock);
         let (is_looping, follows_failure) = (recovery.is_some(), task.attempt > 0 || recovery.is_some());
         if is_wanted && state.is_up(task) {
             let needed = service.update_policy().monitor.max(recovery.unwrap_or_default());
-            return match needed.saturating_sub(clock.since_transition(task)) {
+            return match needed.saturating_sub(age) {
                 Duration::ZERO => Self::Stable,
                 left if follows_failure => Self::Recovering { left, is_looping },
                 _ if status.is_confirmed() => Self::Stable,
@@ -105,21 +97,21 @@ impl ReplicaCondition {
     }
 }
 
-/// Whether the task is up, and a probe or its uptime shows that it works.
-pub fn is_stable(state: &ClusterState, task: &Task, clock: &Clock) -> bool {
-    state
-        .services
-        .get(&task.service)
-        .is_some_and(|service| ReplicaCondition::for_task(state, service, task, clock) == ReplicaCondition::Stable)
-}
-
-/// Whether the task's spec version works in its slot, or once did.
-pub(crate) fn has_worked(state: &ClusterState, service: &Service, task: &Task, clock: &Clock) -> bool {
-    history::has_lasted(service, task, clock)
-        || matches!(
-            ReplicaCondition::for_task(state, service, task, clock),
-            ReplicaCondition::Stable | ReplicaCondition::Completed
-        )
+impl From<ReplicaCondition> for TaskCondition {
+    fn from(condition: ReplicaCondition) -> Self {
+        match condition {
+            ReplicaCondition::Unplaced => Self::Unplaced,
+            ReplicaCondition::Starting => Self::Starting,
+            ReplicaCondition::Monitored { .. } => Self::Monitored,
+            ReplicaCondition::Stable => Self::Stable,
+            ReplicaCondition::Failing { .. } => Self::Failing,
+            ReplicaCondition::Recovering { .. } => Self::Recovering,
+            ReplicaCondition::Completed => Self::Completed,
+            ReplicaCondition::Abandoned => Self::Abandoned,
+            ReplicaCondition::Lost => Self::Lost,
+            ReplicaCondition::Stopping => Self::Stopping,
+        }
+    }
 }
 
 /// A task without a node counts as lost if its predecessor's node is Down.

@@ -11,10 +11,10 @@ use roster_model::{
     cause::StopReason,
     id::{NodeId, ServiceId, Slot},
     node::{Availability, NodeState},
-    task::{Desired, Health, Task, TaskState},
+    task::{Desired, Task, TaskState},
 };
 
-use super::restart;
+use super::{condition::ReplicaCondition, record::Replica, restart};
 use crate::{clock::Clock, locality::placement};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,17 +24,6 @@ pub(crate) enum DesiredSlots {
     Replicas(BTreeSet<u32>),
     /// Global mode.
     Nodes(BTreeSet<NodeId>),
-}
-
-/// The health of a slot; the worst are removed first when scaling down.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum SlotHealth {
-    Runs,
-    Starts,
-    /// The task is up, but follows a recent failure.
-    Recovers,
-    /// The task is pending or terminated, or its node is unreachable.
-    Lacks,
 }
 
 impl DesiredSlots {
@@ -122,10 +111,10 @@ fn chosen(
     if is_within || service.spec.task.has_volume_templates() {
         return DesiredSlots::First(count);
     }
-    let mut standing: Vec<(SlotHealth, u32)> = state
+    let mut standing: Vec<(u8, u32)> = state
         .slots_of(&service.id)
         .filter(|slot| partner.is_none_or(|partner| partner.contains(slot)))
-        .filter_map(|slot| Some((SlotHealth::of(state, service, slot, clock)?, number(slot)?)))
+        .filter_map(|slot| Some((removal_rank(state, &Replica::new(state, service, slot, clock)?)?, number(slot)?)))
         .collect();
     standing.sort_unstable();
     let mut numbers: BTreeSet<u32> = standing.into_iter().map(|(_, number)| number).take(count as usize).collect();
@@ -138,31 +127,20 @@ fn chosen(
     DesiredSlots::Replicas(numbers)
 }
 
-impl SlotHealth {
-    /// `None` for a slot that was already scaled down or removed.
-    fn of(state: &ClusterState, service: &Service, slot: &Slot, clock: &Clock) -> Option<Self> {
-        let task = state.current_task(&service.id, slot)?;
-        if matches!(task.desired, Desired::Stop(StopReason::ScaledDown | StopReason::Removed)) {
-            return None;
-        }
-        let recovered =
-            |task: &Task| task.attempt == 0 || clock.since_transition(task) >= service.spec.restart.window();
-        let starts = |task: &Arc<Task>| {
-            task.attempt == 0
-                && (TaskState::Assigned..=TaskState::Running).contains(&task.status.state)
-                && task.status.health != Health::Unhealthy
-                && task.node.as_ref().is_some_and(|node| state.node_is_ready(node))
-        };
-        Some(if state.tasks_in(&service.id, slot).any(|task| state.is_up(task) && recovered(task)) {
-            SlotHealth::Runs
-        } else if state.tasks_in(&service.id, slot).any(starts) {
-            SlotHealth::Starts
-        } else if state.tasks_in(&service.id, slot).any(|task| state.is_up(task)) {
-            SlotHealth::Recovers
-        } else {
-            SlotHealth::Lacks
-        })
+/// The replicas with the highest rank are removed first. `None` for one that was already scaled down or removed.
+fn removal_rank(state: &ClusterState, replica: &Replica) -> Option<u8> {
+    if matches!(replica.current.task.desired, Desired::Stop(StopReason::ScaledDown | StopReason::Removed)) {
+        return None;
     }
+    let task = &replica.serving.task;
+    Some(match replica.condition() {
+        ReplicaCondition::Stable | ReplicaCondition::Monitored { .. } => 0,
+        // The plan that stops it for an update must not change which replicas remain.
+        ReplicaCondition::Stopping if state.is_up(task) => 0,
+        ReplicaCondition::Starting if task.node.is_some() && !task.status.state.is_terminal() => 1,
+        ReplicaCondition::Recovering { .. } => 2,
+        _ => 3,
+    })
 }
 
 /// Whether a global service should have a slot on the node. A node that takes new tasks gets one; a paused or

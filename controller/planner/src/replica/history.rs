@@ -2,14 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use roster_controller_core::{
-    protocol::PAST_RUNS,
-    state::{ClusterState, Service},
-};
+use roster_controller_core::state::{BROKEN_AFTER, ClusterState, Service};
 use roster_model::{
     cause::Cause,
-    id::{NodeId, Slot, Version},
-    task::{Desired, Health, PastRuns, Task, TaskState},
+    id::{NodeId, Version},
+    task::{Desired, Health, Task, TaskState},
 };
 
 use crate::clock::Clock;
@@ -17,11 +14,33 @@ use crate::clock::Clock;
 /// Two crashes in a row are a crash loop if the tasks were up for less than this.
 const SHORT_RUN: Duration = Duration::from_secs(180);
 
+/// The least time that an update's task gets to be ready, unless its probe has a `start_period`.
+const READINESS_TIMEOUT: Duration = Duration::from_secs(120);
+
 /// After this many consecutive failures on one node, a replica tries another.
 const FAILURES_PER_NODE: usize = 3;
 
-/// After this many consecutive restarts, a replica is broken.
-pub(crate) const BROKEN_AFTER: u32 = 2;
+/// A replica's consecutive failures.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Failures {
+    None,
+    One,
+    Several,
+}
+
+impl Failures {
+    pub(crate) fn before(task: &Task) -> Self {
+        Self::from_count(task.attempt)
+    }
+
+    pub(crate) fn from_count(count: u32) -> Self {
+        match count {
+            0 => Self::None,
+            count if count < BROKEN_AFTER => Self::One,
+            _ => Self::Several,
+        }
+    }
+}
 
 /// Who ended a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +77,7 @@ fn uptime(task: &Task, clock: &Clock) -> Option<Duration> {
 }
 
 /// If the task is part of a crash loop, how long it must be up to end that: twice as long as the crashed tasks were.
-pub(crate) fn recovery_time(state: &ClusterState, service: &Service, task: &Task, clock: &Clock) -> Option<Duration> {
+pub(super) fn recovery_time(state: &ClusterState, service: &Service, task: &Task, clock: &Clock) -> Option<Duration> {
     if task.total_restarts() == 0 {
         return None;
     }
@@ -79,34 +98,6 @@ pub(crate) fn recovery_time(state: &ClusterState, service: &Service, task: &Task
     (longest < SHORT_RUN && interrupted.is_none_or(|uptime| uptime < needed)).then_some(needed)
 }
 
-/// Whether the task's spec version has ever been up in its slot for the monitor period.
-pub(crate) fn has_lasted(service: &Service, task: &Task, clock: &Clock) -> bool {
-    task.past.was_stable || task.status.was_ready || uptime(task, clock) >= Some(service.update_policy().monitor)
-}
-
-/// Whether the task is the last of several failures in a row, or follows them and has not recovered.
-pub(crate) fn is_broken(state: &ClusterState, service: &Service, task: &Task, clock: &Clock) -> bool {
-    let recovery = recovery_time(state, service, task, clock);
-    let keeps_failing =
-        recovery.is_some() || task.attempt >= BROKEN_AFTER || matches!(task.status.cause, Some(Cause::GaveUp { .. }));
-    keeps_failing && uptime(task, clock) < recovery.max(Some(service.spec.restart.window()))
-}
-
-/// The summary for the task that follows `last` with the same spec version.
-pub(crate) fn past_runs(state: &ClusterState, service: &Service, last: &Task, clock: &Clock) -> PastRuns {
-    if state.controllers.values().any(|controller| controller.protocol < PAST_RUNS) {
-        return PastRuns::default();
-    }
-    let is_restart = matches!(exit(last), Some(Exit::Interrupted | Exit::ByItself));
-    let was_stable = has_lasted(service, last, clock) || last.status.is_confirmed() && last.attempt == 0;
-    PastRuns {
-        restarts: last.total_restarts().saturating_add(is_restart.into()),
-        last_restart: if is_restart { Some(clock.now) } else { last.past.last_restart },
-        was_stable,
-        was_broken: last.past.was_broken && !was_stable,
-    }
-}
-
 /// If the slot should try another node: the nodes of its consecutive failures, oldest first.
 pub(crate) fn nodes_to_avoid(tasks: &[Arc<Task>], version: Version) -> Vec<&NodeId> {
     let placed = || tasks.iter().rev().filter(|task| task.node.is_some());
@@ -120,17 +111,29 @@ pub(crate) fn nodes_to_avoid(tasks: &[Arc<Task>], version: Version) -> Vec<&Node
     nodes
 }
 
-/// The slot's last failed task of the latest spec, unless a newer task has since run for the monitor period.
-pub(crate) fn failure(state: &ClusterState, service: &Service, slot: &Slot, clock: &Clock) -> Option<Arc<Task>> {
-    let latest = |task: &&Arc<Task>| task.spec_version == service.spec_version;
+/// For an update's task that waits for its readiness probe: the time until it has failed.
+pub(crate) fn time_left_to_be_ready(service: &Service, task: &Task, clock: &Clock) -> Option<Duration> {
+    let (spec, status) = (&service.spec.task, &task.status);
+    let (probe, predecessor) = (spec.readiness.as_ref()?, task.predecessor.as_ref()?);
+    // A healthcheck has its own time limit, and `post_start` has none.
+    let is_waiting =
+        status.state == TaskState::Running && status.health != Health::Starting && spec.post_start.is_empty();
+    let timeout = predecessor.timeout().max(probe.start_period.unwrap_or(READINESS_TIMEOUT));
+    (is_waiting && service.is_update_by(task)).then(|| timeout.saturating_sub(clock.since_transition(task)))
+}
 
-    // Consider only the newest tasks: the same spec may have run in this slot before another one.
-    let since = || state.tasks_in(&service.id, slot).rev().take_while(latest);
-    let newest = since().next()?;
+/// The last failed task among a slot's newest ones that have the latest spec. That spec may also have run before another.
+pub(super) fn last_failure<'a>(
+    state: &ClusterState,
+    service: &Service,
+    tasks: &'a [Arc<Task>],
+    clock: &Clock,
+) -> Option<&'a Arc<Task>> {
+    let mut latest = tasks.iter().rev().take_while(|task| task.spec_version == service.spec_version);
     // A task that has never been healthy runs on for a while after it has turned unhealthy.
-    let is_unhealthy = |task: &Task| task.status.state == TaskState::Running && task.status.health == Health::Unhealthy;
-    let failed = since().find(|task| has_crashed(state, service, task, clock) || is_unhealthy(task))?;
-    let needed = service.spec.update.monitor.max(recovery_time(state, service, newest, clock).unwrap_or_default());
-    let recovered = state.is_up(newest) && clock.since_transition(newest) >= needed;
-    (!recovered).then(|| Arc::clone(failed))
+    latest.find(|task| {
+        has_crashed(state, service, task, clock)
+            || time_left_to_be_ready(service, task, clock) == Some(Duration::ZERO)
+            || task.status.state == TaskState::Running && task.status.health == Health::Unhealthy
+    })
 }

@@ -27,6 +27,9 @@ pub(crate) fn reachability(state: &ClusterState, clock: &Clock, task: &Task) -> 
     if node.state == NodeState::Ready {
         return Reachability::Known;
     }
+    if node.is_stopping(&task.id) {
+        return Reachability::Held(Cause::MayStillRun { node: id.clone(), since: node.since });
+    }
     // The brake does not hold tasks that are meant to stop, because orphaning them starts no replacement.
     if let Some(brake) = clock.brake_of(state, id).filter(|_| task.desired == Desired::Run) {
         return Reachability::Held(brake.cause(id));

@@ -1,5 +1,7 @@
 //! Rules for replacing a task: whether it can have a successor, and whether both may run at once.
 
+use std::sync::Arc;
+
 use roster_controller_core::state::ClusterState;
 use roster_model::{
     id::Slot,
@@ -17,6 +19,11 @@ pub(crate) fn is_alone(spec: &TaskSpec) -> bool {
 /// Whether a task on another node could write to the same files.
 pub(crate) fn writes_shared_data(spec: &TaskSpec) -> bool {
     spec.writable_volumes().next().is_some() || spec.writable_sources().next().is_some()
+}
+
+/// Whether the newest of a slot's tasks has exited for a replacement that does not exist yet.
+pub(crate) fn has_left_room(tasks: &[Arc<Task>]) -> bool {
+    tasks.last().is_some_and(|task| task.status.state.is_terminal() && task.is_stopped_for_replacement())
 }
 
 /// Whether the task could get a successor if it were stopped. A global task cannot, on a node that takes no new tasks.

@@ -97,6 +97,16 @@ pub(crate) fn was_interrupted(service: &Service, task: &Task) -> bool {
     service.spec.restart.condition == RestartCondition::Never && (is_lost || interrupted)
 }
 
+/// Whether the replica has failed so often in a row that the default backoff has made it try for a minute.
+pub(crate) fn has_failed_for_long(task: &Task) -> bool {
+    task.attempt >= 7
+}
+
+/// The failure count of the task with this version that replaces one whose node was lost.
+pub(crate) fn attempt_after_loss(lost: &Task, version: Version) -> u32 {
+    if lost.spec_version == version { lost.attempt } else { 0 }
+}
+
 /// The remaining backoff of a task that was created with `not_before`.
 pub(crate) fn left_to_wait(service: &Service, task: &Task, clock: &Clock) -> Duration {
     // Both timestamps come from the leader's clock at task creation. The limit below covers an adjustment between them.

@@ -23,32 +23,44 @@ type SortKey = (ReplicaCounts, Rank, usize);
 
 impl Hosts {
     /// Explains the task's placement in the current state, by evaluating the nodes as if it were placed again.
-    pub(crate) fn choice(&mut self, state: &ClusterState, ask: &Requirements<'_>, task: &Task) -> Option<Choice> {
+    pub(crate) fn choice(
+        &mut self,
+        state: &ClusterState,
+        requirements: &Requirements<'_>,
+        task: &Task,
+    ) -> Option<Choice> {
         let place = self.place(task.node.as_ref()?)?;
-        self.hosts.get_mut(place)?.release(ask);
-        let choice = self.weigh(state, ask, task, place);
-        self.hosts.get_mut(place)?.promise(ask);
+        self.hosts.get_mut(place)?.release(requirements);
+        let choice = self.weigh(state, requirements, task, place);
+        self.hosts.get_mut(place)?.promise(requirements);
         choice
     }
 
-    fn weigh(&mut self, state: &ClusterState, ask: &Requirements<'_>, task: &Task, place: usize) -> Option<Choice> {
+    fn weigh(
+        &mut self,
+        state: &ClusterState,
+        requirements: &Requirements<'_>,
+        task: &Task,
+        place: usize,
+    ) -> Option<Choice> {
         let node = self.hosts.get(place)?.node.id.clone();
         let (mut able, mut rejections) = (Vec::new(), Vec::new());
-        let others = self.candidates(ask).iter().filter(|host| host.node.id != node);
+        let others = self.candidates(requirements).iter().filter(|host| host.node.id != node);
         for host in others {
-            match filter::rejection(host, ask) {
+            match filter::rejection(host, requirements) {
                 None => able.extend(self.place(&host.node.id)),
                 Some(reason) => rejections.push(Rejection { node: host.node.id.clone(), reason }),
             }
         }
         // A global service's spec does not show that it skips these nodes.
-        if matches!(ask.slot, Slot::Node(_)) {
-            let skipped =
-                |host: &Host| Some(Rejection { reason: filter::architecture(host, ask)?, node: host.node.id.clone() });
+        if matches!(requirements.slot, Slot::Node(_)) {
+            let skipped = |host: &Host| {
+                Some(Rejection { reason: filter::architecture(host, requirements)?, node: host.node.id.clone() })
+            };
             rejections.extend(self.hosts.iter().filter_map(skipped).take(MAX_REJECTIONS));
         }
         rejections.truncate(MAX_REJECTIONS);
-        let reason = self.reason(state, ask, task, place, &able)?;
+        let reason = self.reason(state, requirements, task, place, &able)?;
         let able = able.into_iter().take(MAX_REJECTIONS).filter_map(|place| self.hosts.get(place));
         Some(Choice { node, reason, able: able.map(|host| host.node.id.clone()).collect(), rejections })
     }
@@ -56,29 +68,31 @@ impl Hosts {
     fn reason(
         &mut self,
         state: &ClusterState,
-        ask: &Requirements<'_>,
+        requirements: &Requirements<'_>,
         task: &Task,
         place: usize,
         able: &[usize],
     ) -> Option<ChoiceReason> {
-        if matches!(ask.slot, Slot::Node(_)) {
+        if matches!(requirements.slot, Slot::Node(_)) {
             return Some(ChoiceReason::Global);
         }
         if let Some(partner) = task.shares_with.as_ref().and_then(|partner| state.tasks.get(partner)) {
             return Some(ChoiceReason::Partner { task: partner.name() });
         }
-        if let Some(Data::Volume(volume)) = ask.pins.iter().find(|pin| pin.nodes.len() == 1).map(|pin| pin.data) {
+        if let Some(Data::Volume(volume)) =
+            requirements.pins.iter().find(|pin| pin.nodes.len() == 1).map(|pin| pin.data)
+        {
             return Some(ChoiceReason::Volume { volume: volume.clone() });
         }
         if able.is_empty() {
             return Some(ChoiceReason::Sole);
         }
-        let mut ranking = match self.ranking.take().filter(|ranking| ranking.is_of(ask)) {
+        let mut ranking = match self.ranking.take().filter(|ranking| ranking.is_of(requirements)) {
             Some(ranking) => ranking,
-            None => Ranking::new(&self.hosts, self.homes(state, ask), ask),
+            None => Ranking::new(&self.hosts, self.homes(state, requirements), requirements),
         };
         // Do not count the slot's own replica.
-        let home = home(state, ask.service, ask.slot).and_then(|node| self.place(node));
+        let home = home(state, requirements.service, requirements.slot).and_then(|node| self.place(node));
         home.into_iter().for_each(|home| ranking.remove(home));
         let standing = |place: usize| Some(standing(self.hosts.get(place)?, ranking.crowd(place), place));
         let compared = able.iter().filter_map(|place| standing(*place)).min().zip(standing(place));
@@ -87,7 +101,8 @@ impl Hosts {
         let (next, own) = compared?;
         let other = self.hosts.get(next.2)?.node.id.clone();
         let has_returned = || {
-            let (Slot::Replica(number), Some(service)) = (ask.slot, state.services.get(ask.service)) else {
+            let (Slot::Replica(number), Some(service)) = (requirements.slot, state.services.get(requirements.service))
+            else {
                 return false;
             };
             service.last_nodes.get(number).map(|last| &last.node) == task.node.as_ref()
@@ -95,7 +110,7 @@ impl Hosts {
         if has_returned() || own.0 <= next.0 && sticky_node_before(state, task) == task.node.as_ref() {
             return Some(ChoiceReason::Stays);
         }
-        let measure = measure(ask, &own, &next);
+        let measure = measure(requirements, &own, &next);
         Some(match own.cmp(&next) {
             Ordering::Less | Ordering::Equal => ChoiceReason::Best { other, measure },
             Ordering::Greater => ChoiceReason::Earlier { other, measure },
@@ -109,10 +124,10 @@ fn standing(host: &Host, crowd: ReplicaCounts, place: usize) -> SortKey {
 }
 
 /// The first criterion in which the two nodes differ.
-fn measure(ask: &Requirements<'_>, here: &SortKey, there: &SortKey) -> Measure {
+fn measure(requirements: &Requirements<'_>, here: &SortKey, there: &SortKey) -> Measure {
     let ((branches, replicas), (_, reserved, tasks), _) = here;
     let ((other_branches, other_replicas), (_, other_reserved, other_tasks), _) = there;
-    let spread = ask.placement.spread.iter().zip(branches.iter().zip(other_branches));
+    let spread = requirements.placement.spread.iter().zip(branches.iter().zip(other_branches));
     if let Some((over, (here, there))) = spread.into_iter().find(|(_, (here, there))| here != there) {
         return Measure::Spread { over: over.to_string(), here: *here, there: *there };
     }

@@ -67,9 +67,11 @@ fn best_node(
         u64::from(member.replicas().unwrap_or_default()).saturating_sub(live.count() as u64)
     };
     let members = others.iter().map(|other| (*other, &Slot::Replica(1)));
-    let ask = |(member, slot)| Some((Requirements::of(state, member, slot, member.spec_version)?, unplaced(member)));
-    let asks: Vec<(Requirements<'_>, u64)> = [(service, slot)].into_iter().chain(members).filter_map(ask).collect();
-    hosts.best_for_all(state, &asks, preferred)
+    let requirements =
+        |(member, slot)| Some((Requirements::of(state, member, slot, member.spec_version)?, unplaced(member)));
+    let group: Vec<(Requirements<'_>, u64)> =
+        [(service, slot)].into_iter().chain(members).filter_map(requirements).collect();
+    hosts.best_for_all(state, &group, preferred)
 }
 
 /// The members of a replicated database do not count, because they belong on different nodes.

@@ -21,8 +21,8 @@ pub fn node_for(
     let mut service = Service::new(id.clone(), spec.clone(), state.version, Default::default());
     service.image_architectures.extend(architectures.map(|it| (spec.task.image.clone(), it)));
     let (slot, mut hosts) = (Slot::Replica(1), Hosts::of(state));
-    let Some(ask) = Requirements::of(state, &service, &slot, state.version) else {
+    let Some(requirements) = Requirements::of(state, &service, &slot, state.version) else {
         return Err(Cause::NoNode { rejections: Vec::new() });
     };
-    hosts.take(state, &ask).ok_or_else(|| Cause::NoNode { rejections: hosts.explain(&ask) })
+    hosts.take(state, &requirements).ok_or_else(|| Cause::NoNode { rejections: hosts.explain(&requirements) })
 }

@@ -9,11 +9,13 @@ pub(crate) const MAX_REJECTIONS: usize = 64;
 
 impl Hosts {
     /// The first failed check of each node, in name order, except that nodes that have the task's data come first.
-    pub(crate) fn explain(&self, ask: &Requirements<'_>) -> Vec<Rejection> {
-        let (near, far): (Vec<_>, Vec<_>) =
-            self.candidates(ask).iter().partition(|host| ask.pins.iter().all(|pin| pin.nodes.contains(&host.node.id)));
+    pub(crate) fn explain(&self, requirements: &Requirements<'_>) -> Vec<Rejection> {
+        let (near, far): (Vec<_>, Vec<_>) = self
+            .candidates(requirements)
+            .iter()
+            .partition(|host| requirements.pins.iter().all(|pin| pin.nodes.contains(&host.node.id)));
         let rejection = |host: &Host| {
-            let reason = filter::rejection(host, ask)?;
+            let reason = filter::rejection(host, requirements)?;
             Some(Rejection { node: host.node.id.clone(), reason })
         };
         near.into_iter().chain(far).filter_map(rejection).take(MAX_REJECTIONS).collect()

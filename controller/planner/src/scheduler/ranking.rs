@@ -47,24 +47,24 @@ pub(super) type ReplicaCounts = (Vec<u32>, u32);
 
 impl Ranking {
     /// `replicas` holds the current replica count of each host.
-    pub(super) fn new(hosts: &[Host], replicas: Vec<u32>, ask: &Requirements<'_>) -> Self {
+    pub(super) fn new(hosts: &[Host], replicas: Vec<u32>, requirements: &Requirements<'_>) -> Self {
         let mut ranking = Self {
-            service: ask.service.clone(),
-            version: ask.version,
+            service: requirements.service.clone(),
+            version: requirements.version,
             replicas: vec![0; hosts.len()],
             group_of: Vec::with_capacity(hosts.len()),
             groups: Vec::new(),
             branches: Vec::new(),
         };
-        ranking.group(hosts, ask);
+        ranking.group(hosts, requirements);
         for (place, count) in replicas.into_iter().enumerate() {
             ranking.add(place, count);
         }
-        (0..hosts.len()).for_each(|place| ranking.put(hosts, place, ask));
+        (0..hosts.len()).for_each(|place| ranking.put(hosts, place, requirements));
         ranking
     }
 
-    fn group(&mut self, hosts: &[Host], ask: &Requirements<'_>) {
+    fn group(&mut self, hosts: &[Host], requirements: &Requirements<'_>) {
         let mut branches: BTreeMap<Vec<&str>, usize> = BTreeMap::new();
         let mut groups: BTreeMap<Vec<&str>, usize> = BTreeMap::new();
         for host in hosts {
@@ -72,7 +72,7 @@ impl Ranking {
             let value = |attribute: &roster_model::spec::Attribute| {
                 attribute.of(&host.node, host.has_controller).unwrap_or_default()
             };
-            let path: Vec<&str> = ask.placement.spread.iter().map(value).collect();
+            let path: Vec<&str> = requirements.placement.spread.iter().map(value).collect();
             let group = *groups.entry(path).or_insert_with_key(|path| {
                 let branch = |depth| {
                     let next = branches.len();
@@ -86,8 +86,8 @@ impl Ranking {
         self.branches = vec![0; branches.len()];
     }
 
-    pub(super) fn is_of(&self, ask: &Requirements<'_>) -> bool {
-        self.version == ask.version && self.service == *ask.service
+    pub(super) fn is_of(&self, requirements: &Requirements<'_>) -> bool {
+        self.version == requirements.version && self.service == *requirements.service
     }
 
     /// Adds `count` replicas to the host at index `place`.
@@ -112,10 +112,10 @@ impl Ranking {
     }
 
     /// Pushes the host's current rank, if it can take another task.
-    pub(super) fn put(&mut self, hosts: &[Host], place: usize, ask: &Requirements<'_>) {
+    pub(super) fn put(&mut self, hosts: &[Host], place: usize, requirements: &Requirements<'_>) {
         let (Some(host), Some(replicas)) = (hosts.get(place), self.replicas.get(place)) else { return };
-        if filter::rejection(host, ask).is_none()
-            && !filter::is_full(host, ask)
+        if filter::rejection(host, requirements).is_none()
+            && !filter::is_full(host, requirements)
             && let Some(group) = self.group_of.get(place).and_then(|group| self.groups.get_mut(*group))
         {
             group.heap.push(Reverse((score::rank(host, *replicas), place)));

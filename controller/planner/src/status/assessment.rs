@@ -1,42 +1,38 @@
 //! Tells a service that is starting from one with a problem.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
 use roster_controller_core::state::{ClusterState, Service};
 use roster_model::{
     cause::Cause,
     collect::CollectBTree,
-    id::{ServiceName, Slot, StackName},
+    id::{ServiceName, StackName},
     service_state::{Assessment, Problem},
-    task::{Desired, Health, Task, TaskState},
+    task::{Desired, TaskState},
 };
 
 use crate::{
     clock::Clock,
     locality::placement,
     policy::{
-        update::{Update, UpdatePhase, monitor_left},
+        update::{Update, UpdatePhase},
         wait::Wait,
     },
-    replica::{
-        condition::{self, ReplicaCondition},
-        desired_slots::DesiredSlots,
-    },
+    replica::{condition::ReplicaCondition, desired_slots::DesiredSlots, history::Failures, record::TaskRecord},
 };
 
 /// `wait` is what the service's rollout waits for.
 pub(crate) fn assess(
     state: &ClusterState,
     service: &Service,
-    slots: &[Slot],
+    wanted: &DesiredSlots,
     update: &Update,
     wait: Option<&Wait>,
-    clock: &Clock,
 ) -> Assessment {
     let mut assessment = Assessment { is_provisional: service.rollout.is_provisional(), ..Assessment::default() };
-    for (task, condition) in slots.iter().filter_map(|slot| ReplicaCondition::for_slot(state, service, slot, clock)) {
-        assessment.problem = assessment.problem.max(problem(state, task, condition));
-        assessment.stable_in = assessment.stable_in.max(stable_in(service, task, condition, clock));
+    for replica in &update.replicas {
+        assessment.problem = assessment.problem.max(problem(state, &replica.serving));
+        assessment.stable_in = assessment.stable_in.max(stable_in(service, &replica.serving));
     }
     assessment.problem = assessment.problem.max(match wait {
         Some(Wait::Room(_)) => Some(Problem::Unschedulable),
@@ -46,20 +42,20 @@ pub(crate) fn assess(
     if service.rollout.earlier.is_none() || service.spec.is_job() {
         return assessment;
     }
-    let newest = slots.iter().filter_map(|slot| state.newest_task(&service.id, slot));
-    let updated: Vec<&Arc<Task>> = newest.filter(|task| task.spec_version == service.spec_version).collect();
-    let worked = updated.iter().filter(|task| condition::has_worked(state, service, task, clock)).count();
-    assessment.is_monitored = worked < slots.len() || assessment.is_provisional;
+    let newest = update.replicas.iter().map(|replica| &replica.newest);
+    let updated: Vec<&TaskRecord> = newest.filter(|record| record.task.spec_version == service.spec_version).collect();
+    let (worked, total) = (updated.iter().filter(|record| record.has_worked()).count(), wanted.count() as usize);
+    assessment.is_monitored = worked < total || assessment.is_provisional;
     // Once a version has worked, a crash is the update's problem only while it keeps the update from continuing.
-    let is_looping = |task: &&Arc<Task>| ReplicaCondition::for_task(state, service, task, clock).is_crash_looping();
-    let is_to_blame = || worked == 0 || updated.len() < slots.len() && updated.iter().any(is_looping);
-    if service.is_held_as_failed() || update.phase == UpdatePhase::Failed && is_to_blame() {
+    let is_blocking = updated.len() < total && updated.iter().any(|record| record.condition.is_crash_looping());
+    if service.is_held_as_failed() || update.phase == UpdatePhase::Failed && (worked == 0 || is_blocking) {
         assessment.problem = Some(Problem::UpdateFailed);
     }
     assessment
 }
 
-fn problem(state: &ClusterState, task: &Task, condition: ReplicaCondition) -> Option<Problem> {
+fn problem(state: &ClusterState, record: &TaskRecord) -> Option<Problem> {
+    let (task, condition) = (&record.task, record.condition);
     let predecessor = || state.tasks.get(task.replaces.as_ref()?);
     match (condition, &task.status.cause) {
         _ if task.desired != Desired::Run => None,
@@ -75,18 +71,18 @@ fn problem(state: &ClusterState, task: &Task, condition: ReplicaCondition) -> Op
         (ReplicaCondition::Failing { .. }, _) => Some(Problem::Degraded),
         (ReplicaCondition::Starting | ReplicaCondition::Unplaced, _) => {
             let was_lost = predecessor().is_some_and(|last| last.status.state == TaskState::Orphaned);
-            (was_lost || task.attempt > 0).then_some(Problem::Degraded)
+            (was_lost || record.failures != Failures::None).then_some(Problem::Degraded)
         }
         _ => None,
     }
 }
 
 /// How much longer a command waits before it reports the replica as working.
-fn stable_in(service: &Service, task: &Task, condition: ReplicaCondition, clock: &Clock) -> Duration {
-    let left = || monitor_left(service, task, clock);
-    match condition {
-        ReplicaCondition::Monitored { .. } | ReplicaCondition::Recovering { .. } => left(),
-        ReplicaCondition::Stable if service.rollout.is_provisional() || !has_frequent_probe(service) => left(),
+fn stable_in(service: &Service, record: &TaskRecord) -> Duration {
+    let left = record.monitor_left(service);
+    match record.condition {
+        ReplicaCondition::Monitored { .. } | ReplicaCondition::Recovering { .. } => left,
+        ReplicaCondition::Stable if service.rollout.is_provisional() || !has_frequent_probe(service) => left,
         _ => Duration::ZERO,
     }
 }
@@ -109,20 +105,13 @@ pub fn never_up(state: &ClusterState, stack: &StackName, clock: &Clock) -> BTree
         .collect_set()
 }
 
-/// A first start that is up counts at once, because the next apply may follow within the monitor period.
 fn has_come_up(state: &ClusterState, service: &Service, clock: &Clock) -> bool {
-    let versions: Vec<_> =
-        service.specs.iter().filter(|(_, spec)| ***spec == service.spec.task).map(|(version, _)| *version).collect();
-    let is_up_without_failure = |task: &Task| {
-        let was_stopped_while_up = task.status.state == TaskState::Shutdown
-            && task.status.started.is_some()
-            && task.status.health != Health::Starting;
-        task.attempt == 0 && (task.status.has_come_up() || was_stopped_while_up)
-    };
-    let mut tasks = state.tasks_of(&service.id).filter(|task| versions.contains(&task.spec_version));
+    let tasks = state.tasks_of(&service.id);
+    let tasks = tasks.filter(|task| state.task_spec(task).is_some_and(|spec| **spec == service.spec.task));
+    let mut records = tasks.map(|task| TaskRecord::new(state, service, task, clock));
     let wanted = DesiredSlots::of(state, service, clock);
     let update = Update::new(state, service, &wanted, clock);
     !placement::allows_no_node(state, service)
-        && tasks.any(|task| is_up_without_failure(task) || condition::has_worked(state, service, task, clock))
-        && assess(state, service, &wanted.slots(), &update, None, clock).problem != Some(Problem::UpdateFailed)
+        && records.any(|record| record.has_started_well() || record.has_worked())
+        && assess(state, service, &wanted, &update, None).problem != Some(Problem::UpdateFailed)
 }

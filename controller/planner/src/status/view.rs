@@ -16,14 +16,10 @@ use crate::{
     cache::PlanCache,
     clock::Clock,
     draft::Draft,
-    policy::{
-        removal,
-        update::{Update, UpdatePhase},
-        wait::Wait,
-    },
-    replica::{desired_slots::DesiredSlots, restart},
+    policy::update::{Update, UpdatePhase},
+    replica::{desired_slots::DesiredSlots, fallback, restart},
     steps::{
-        cron, drain,
+        cron, drain, removal,
         rollout::{self, Decision},
     },
 };
@@ -47,11 +43,14 @@ impl ServiceViews {
             return Some(view);
         }
         let update = Update::new(&draft.state, service, &wanted, &draft.clock);
-        let decision = rollout::decide(draft, service, &wanted, &update);
+        let mut decision = rollout::decide(draft, service, &wanted, &update);
+        if service.removing {
+            decision.wait = removal::check(draft, service).err();
+        }
         view.waits = waits(&draft.state, service, &wanted, &update, &decision);
         if !service.awaits_run() {
             let Decision { wait, blocked, .. } = decision;
-            view.assessment = assess(&draft.state, service, &wanted.slots(), &update, wait.as_ref(), &draft.clock);
+            view.assessment = assess(&draft.state, service, &wanted, &update, wait.as_ref());
             view.assessment.blocked_moves = drain::blocked(draft, service);
             if !blocked.is_empty() {
                 view.assessment.blocked_update =
@@ -76,8 +75,8 @@ fn waits(
     decision: &Decision,
 ) -> Option<String> {
     let id = &service.id;
-    if let Some(task) = removal::waits_for(state, service) {
-        return Some(format!("waits for {}", Wait::Stop(Arc::clone(task))));
+    if service.removing {
+        return Some(format!("waits for {}", decision.wait.as_ref()?));
     }
     if let Some(Err(error)) = service.spec.schedule.as_ref().map(|schedule| schedule.times()) {
         return Some(format!("invalid schedule: {error}"));
@@ -95,11 +94,30 @@ fn waits(
     let reason = match &decision.hold {
         Some(RolloutHold::Paused(paused)) => format!("paused by {}: {resume} continues", paused.by),
         Some(RolloutHold::Canary { .. }) => format!("{resume} updates the others, {undo} rolls back"),
-        Some(RolloutHold::Failed) => format!("{resume} tries the failed version again, {undo} rolls back"),
+        Some(RolloutHold::Failed) => {
+            let failure = service.rollout.failure.as_ref().map(|cause| format!("the new version failed: {cause}; "));
+            format!("{}{resume} tries the failed version again, {undo} rolls back", failure.unwrap_or_default())
+        }
+        None if may_have_migrated(service, update) => {
+            return Some(format!(
+                "the new version may have migrated its data, so the earlier one does not start by itself: correct the \
+                 file, or {undo} starts the earlier version on that data"
+            ));
+        }
         None => format!("waits for {}", decision.wait.as_ref()?),
     };
     let total = wanted.count() as usize;
     Some(format!("{} of {total} updated, {reason}", total.saturating_sub(decision.outdated)))
+}
+
+/// Whether a failed update has left no replica up, and only their data keeps them from going back.
+fn may_have_migrated(service: &Service, update: &Update) -> bool {
+    let Some(earlier) = &service.rollout.earlier else { return false };
+    update.phase == UpdatePhase::Failed
+        && !update.has_lasted
+        && !service.spec.is_job()
+        && !update.replicas.iter().any(|replica| replica.condition().is_up())
+        && fallback::can_migrate(service, &earlier.spec.task, service.task_spec())
 }
 
 /// `converged` depends on the state alone, not on the clock, so that a watcher of the state never misses it. A slot

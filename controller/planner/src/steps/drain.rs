@@ -95,7 +95,7 @@ fn try_move(draft: &mut Draft, gate: &mut Gate<'_>, service: &Arc<Service>, task
         Ok(Move::StartBeside(version)) => {
             let slot = task.slot.clone();
             let node = if gate.reserve_handover(draft, &slot, version) {
-                draft.find_node(service, &slot, version)
+                draft.find_node(service, &slot, version, None)
             } else {
                 None
             };

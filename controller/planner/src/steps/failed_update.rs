@@ -1,119 +1,237 @@
-//! A failed update stays where it is because its tasks keep failing. When those tasks have to go, it is put on hold
-//! instead, so that it does not take the next replica.
+//! Puts a failed update on hold. Its replicas then keep their version, or go back to the earlier one.
+//!
+//! Usually a failed update needs no hold: it stays where it is because its tasks keep failing. It is held
+//!
+//! * if it leaves no replica up, so that the earlier version runs again, and
+//! * if the failing tasks have to go, so that it does not take the next replica.
 
 use std::{sync::Arc, time::Duration};
 
 use roster_controller_core::{
-    protocol::{HELD_FAILURES, SAFE_UPDATES},
-    state::{Service, command::Change},
+    protocol::{FALLBACK, HELD_FAILURES, SAFE_UPDATES},
+    state::{ClusterState, Service, command::Change},
 };
 use roster_model::{
-    cause::StopReason,
-    id::Slot,
+    cause::{Cause, StopReason},
     node::{Availability, NodeState},
     spec::UpdateOrder,
     task::{Desired, Task, TaskState},
 };
 
 use crate::{
+    clock::Clock,
     draft::Draft,
     locality::placement,
     policy::{
-        spec_version::is_begun,
+        spec_version::{self, is_begun},
         update::{Update, UpdatePhase},
     },
     replica::{
-        condition::{self, ReplicaCondition},
+        condition::ReplicaCondition,
         desired_slots::DesiredSlots,
-        history,
+        history::{self, Failures},
+        record::{Replica, TaskRecord},
+        restart,
     },
 };
 
-/// A new replica that has run this long without coming up counts as failing here.
+/// A replica that has run this long without coming up no longer counts as starting here.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Returns the service after any change.
 pub(crate) fn reconcile(draft: &mut Draft, service: &Arc<Service>, wanted: &DesiredSlots) -> Arc<Service> {
+    wake_at_readiness_timeout(draft, service);
     let can_hold = service.rollout.earlier.is_some()
         && !service.is_held_as_failed()
         && !service.spec.is_job()
         && draft.state.controllers_support(if service.spec.canary == 0 { HELD_FAILURES } else { SAFE_UPDATES });
-    if can_hold
-        && (is_scaled_away(draft, service, wanted) || must_restart_earlier(draft, service, wanted))
-        && !draft.full()
-    {
-        draft.push(Change::HoldUpdate { service: service.id.clone() });
-        return Arc::clone(draft.state.services.get(&service.id).unwrap_or(service));
+    if !can_hold {
+        return Arc::clone(service);
     }
-    Arc::clone(service)
+    let failure = cause_of_outage(draft, service, wanted);
+    let must_hold =
+        failure.is_some() || is_scaled_away(draft, service, wanted) || must_restart_earlier(draft, service, wanted);
+    if must_hold && !draft.full() {
+        draft.push(Change::HoldUpdate { service: service.id.clone(), failure });
+    }
+    Arc::clone(draft.state.services.get(&service.id).unwrap_or(service))
 }
 
-/// If the latest spec has never worked in the slot: how long until that counts as a failure.
-fn fails_in(Draft { state, clock, .. }: &Draft, service: &Service, slot: &Slot) -> Option<Duration> {
-    let task = state.newest_task(&service.id, slot)?;
-    let is_tried = task.desired == Desired::Run && task.spec_version == service.spec_version && !task.past.was_broken;
-    if !is_tried || condition::has_worked(state, service, task, clock) {
+/// No event tells that a task has not become ready in time.
+fn wake_at_readiness_timeout(draft: &mut Draft, service: &Service) {
+    if service.spec.task.readiness.is_none() {
+        return;
+    }
+    let tasks = draft.state.tasks_now(&service.id);
+    let waiting = tasks.unsteady().flat_map(|(_, tasks)| tasks);
+    let times = waiting.filter_map(|task| history::time_left_to_be_ready(service, task, &draft.clock));
+    if let Some(left) = times.filter(|left| !left.is_zero()).min() {
+        draft.wake_in(left);
+    }
+}
+
+/// The update's failure, if it has left no replica up and the earlier version can run again.
+fn cause_of_outage(draft: &mut Draft, service: &Service, wanted: &DesiredSlots) -> Option<Cause> {
+    let (state, clock) = (&draft.state, &draft.clock);
+    if state.tasks_of(&service.id).any(|task| task.desired == Desired::Run && state.is_up(task))
+        || !state.tasks_of(&service.id).any(|task| task.past.can_fall_back)
+        || !state.controllers_support(FALLBACK)
+    {
         return None;
     }
-    if history::failure(state, service, slot, clock).is_some() {
-        return Some(Duration::ZERO);
+    let update = Update::new(state, service, wanted, clock);
+    if update.phase != UpdatePhase::Failed || update.has_lasted {
+        return None;
     }
-    let is_starting = ReplicaCondition::for_task(state, service, task, clock) == ReplicaCondition::Starting;
-    (is_starting && task.status.state == TaskState::Running)
-        .then(|| STALL_TIMEOUT.saturating_sub(clock.since_transition(task)))
+    let failing: Vec<&Replica> = update.replicas.iter().filter(|replica| replica.failure.is_some()).collect();
+    if !failing.iter().all(|replica| spec_version::fallback(state, service, &replica.newest).is_some()) {
+        return None;
+    }
+    let failed = &failing.into_iter().find(|replica| has_failed_for_good(state, service, replica))?.newest;
+    match time_left_for_peers(state, service, failed, clock) {
+        Duration::ZERO => Some(restart::original(&failed.task)),
+        left => {
+            if !failed.task.status.state.is_terminal() {
+                draft.wake_in(left);
+            }
+            None
+        }
+    }
+}
+
+/// Whether a failing replica has had its chance. One crash may be an accident, so it takes a second unless none follows.
+fn has_failed_for_good(state: &ClusterState, service: &Service, replica: &Replica) -> bool {
+    let (record, status) = (&replica.newest, &replica.newest.task.status);
+    let failed_its_healthcheck = matches!(status.cause, Some(Cause::Unhealthy { .. }));
+    if record.task.desired != Desired::Run {
+        false
+    } else if status.state.is_terminal() {
+        failed_its_healthcheck || record.failures != Failures::None || is_last(state, service, record)
+    } else {
+        // A database may be recovering, so its agent decides when to stop it.
+        let has_data = service.has_image_volumes || service.spec.task.has_writable_data();
+        replica.failure.as_ref().is_some_and(|failed| failed.id == record.task.id)
+            && !(failed_its_healthcheck && has_data)
+    }
+}
+
+/// Whether the task has terminated, and is not restarted.
+fn is_last(state: &ClusterState, service: &Service, record: &TaskRecord) -> bool {
+    let status = &record.task.status;
+    status.state.is_terminal()
+        && (restart::finished(state, service, status.state)
+            || service.spec.restart.gives_up_after(1)
+            || matches!(status.cause, Some(Cause::GaveUp { .. })))
+}
+
+/// A program often fails while its database restarts, whether or not it has `depends_on`. So a failure counts only if the
+/// stack's other services were available throughout. Returns when to check again, or zero if it counts.
+fn time_left_for_peers(state: &ClusterState, service: &Service, failed: &TaskRecord, clock: &Clock) -> Duration {
+    let status = &failed.task.status;
+    let run_time = match (status.started, status.finished) {
+        _ if restart::has_failed_for_long(&failed.task) || is_last(state, service, failed) => return Duration::ZERO,
+        (Some(started), Some(finished)) => failed.age + finished.since(started),
+        (Some(_), None) if failed.age < STALL_TIMEOUT => service.update_policy().monitor,
+        _ => return Duration::ZERO,
+    };
+    let mut left = Duration::ZERO;
+    for peer in state.stack_services(&service.id).filter(|peer| peer.id != service.id && peer.is_applied()) {
+        let slots = DesiredSlots::of(state, peer, clock).slots();
+        let replicas =
+            if peer.stopped || peer.spec.is_job() { Vec::new() } else { Replica::all(state, peer, &slots, clock) };
+        let waits = replicas.iter().filter_map(|replica| time_to_be_available(&replica.serving, run_time));
+        left = left.max(waits.min().unwrap_or_default());
+    }
+    left
+}
+
+/// How soon the task will have been up for `uptime`. `None`: it is not on its way there.
+fn time_to_be_available(record: &TaskRecord, uptime: Duration) -> Option<Duration> {
+    match record.condition {
+        ReplicaCondition::Stable | ReplicaCondition::Monitored { .. } => Some(uptime.saturating_sub(record.age)),
+        ReplicaCondition::Starting | ReplicaCondition::Stopping if record.task.node.is_some() => {
+            Some(STALL_TIMEOUT / 10)
+        }
+        _ => None,
+    }
+}
+
+/// If the latest spec has never worked in the replica: how long until that counts as a failure.
+fn fails_in(service: &Service, Replica { newest, failure, .. }: &Replica) -> Option<Duration> {
+    let task = &newest.task;
+    let is_tried = task.desired == Desired::Run && task.spec_version == service.spec_version && !task.past.was_broken;
+    if !is_tried || newest.has_worked() {
+        None
+    } else if failure.is_some() {
+        Some(Duration::ZERO)
+    } else if newest.condition == ReplicaCondition::Starting && task.status.state == TaskState::Running {
+        Some(STALL_TIMEOUT.saturating_sub(newest.age))
+    } else {
+        None
+    }
+}
+
+fn is_too_many(service: &Service, failing: usize, wanted: &DesiredSlots) -> bool {
+    !service.update_policy().tolerates(failing.try_into().unwrap_or(u32::MAX), wanted.count())
 }
 
 /// Whether the failing slots are all surplus, while others have yet to be updated.
-fn is_scaled_away(draft: &Draft, service: &Service, wanted: &DesiredSlots) -> bool {
-    let state = &draft.state;
+fn is_scaled_away(Draft { state, clock, .. }: &Draft, service: &Service, wanted: &DesiredSlots) -> bool {
     if wanted.are_filled(&state.tasks_now(&service.id)) {
         return false;
     }
-    let failing = state
-        .slots_of(&service.id)
-        .filter(|slot| !wanted.contains(slot) && fails_in(draft, service, slot) == Some(Duration::ZERO))
-        .count();
-    let is_outdated =
-        |slot: &Slot| state.newest_task(&service.id, slot).is_some_and(|it| !is_begun(state, service, it));
-    !service.update_policy().tolerates(failing.try_into().unwrap_or(u32::MAX), wanted.count())
-        && wanted.slots().iter().any(is_outdated)
-        && Update::new(state, service, wanted, &draft.clock).phase != UpdatePhase::Failed
+    let surplus: Vec<_> = state.slots_of(&service.id).filter(|slot| !wanted.contains(slot)).cloned().collect();
+    let surplus = Replica::all(state, service, &surplus, clock);
+    let failing = surplus.iter().filter(|replica| fails_in(service, replica) == Some(Duration::ZERO)).count();
+    if !is_too_many(service, failing, wanted) {
+        return false;
+    }
+    let update = Update::new(state, service, wanted, clock);
+    update.phase != UpdatePhase::Failed
+        && update.replicas.iter().any(|replica| !is_begun(state, service, &replica.newest.task))
 }
 
 /// Whether a task that worked beside its failing start-first replacement has exited or must leave its node.
 fn must_restart_earlier(draft: &mut Draft, service: &Service, wanted: &DesiredSlots) -> bool {
-    let (state, tasks) = (&draft.state, draft.state.tasks_now(&service.id));
+    let tasks = draft.state.tasks_now(&service.id);
     let is_settled = tasks.all_run(service.spec_version) && tasks.unsteady().next().is_none();
     if service.update_policy().order != UpdateOrder::StartFirst || is_settled {
         return false;
     }
-    let can_stay = |task: &Task| {
-        let node = task.node.as_ref().and_then(|node| state.nodes.get(node));
-        let is_allowed = node.is_some_and(|it| {
-            it.state == NodeState::Ready
-                && it.current_availability() != Availability::Drain
-                && placement::allows(state, service, it)
-        });
-        is_allowed && task.desired == Desired::Run && !task.status.state.is_terminal()
-    };
-    let must_restart = |slot: &Slot| {
-        let mut earlier = state
-            .tasks_in(&service.id, slot)
-            .filter(|task| state.task_spec(task).is_some_and(|spec| **spec != service.spec.task));
-        let worked = earlier.rfind(|task| condition::has_worked(state, service, task, &draft.clock));
-        worked.is_some_and(|task| task.desired != Desired::Stop(StopReason::Updated) && !can_stay(task))
-    };
-    let slots = wanted.slots();
-    let unproven: Vec<_> = slots.iter().filter_map(|slot| Some((fails_in(draft, service, slot)?, slot))).collect();
-    let failing = unproven.iter().filter(|(left, _)| left.is_zero()).count();
-    match unproven.iter().filter(|(_, slot)| must_restart(slot)).map(|(left, _)| *left).min() {
-        Some(Duration::ZERO) => {
-            !service.update_policy().tolerates(failing.try_into().unwrap_or(u32::MAX), wanted.count())
+    let (mut failing, mut waits) = (0, Vec::new());
+    for replica in Replica::all(&draft.state, service, &wanted.slots(), &draft.clock) {
+        let Some(left) = fails_in(service, &replica) else { continue };
+        failing += usize::from(left.is_zero());
+        if has_lost_earlier_task(draft, service, &replica) {
+            waits.push(left);
         }
+    }
+    match waits.into_iter().min() {
+        Some(Duration::ZERO) => is_too_many(service, failing, wanted),
         Some(left) => {
             draft.wake_in(left);
             false
         }
         None => false,
     }
+}
+
+/// Whether the replica's last task that worked with another spec cannot stay, although the update has not stopped it.
+fn has_lost_earlier_task(Draft { state, clock, .. }: &Draft, service: &Service, replica: &Replica) -> bool {
+    for task in state.tasks_in(&service.id, replica.slot()).rev() {
+        let is_earlier = state.task_spec(task).is_some_and(|spec| **spec != service.spec.task);
+        if is_earlier && TaskRecord::new(state, service, task, clock).has_worked() {
+            return task.desired != Desired::Stop(StopReason::Updated) && !can_stay(state, service, task);
+        }
+    }
+    false
+}
+
+fn can_stay(state: &ClusterState, service: &Service, task: &Task) -> bool {
+    let Some(node) = task.node.as_ref().and_then(|node| state.nodes.get(node)) else { return false };
+    task.desired == Desired::Run
+        && !task.status.state.is_terminal()
+        && node.state == NodeState::Ready
+        && node.current_availability() != Availability::Drain
+        && placement::allows(state, service, node)
 }

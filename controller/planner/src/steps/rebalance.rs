@@ -90,10 +90,10 @@ fn level(draft: &mut Draft, service: &Arc<Service>, free: usize) -> Progress {
     }
     let before = draft.state.clone();
     let any = before.slots_of(&service.id).next();
-    let Some(ask) = any.and_then(|slot| Requirements::of(&before, service, slot, service.spec_version)) else {
+    let Some(requirements) = any.and_then(|slot| Requirements::of(&before, service, slot, service.spec_version)) else {
         return Progress::Stuck;
     };
-    let mut spread = Spread::of(&before, service, |node| draft.room.hosts().rank(&ask, &node.id));
+    let mut spread = Spread::of(&before, service, |node| draft.room.hosts().rank(&requirements, &node.id));
     let mut moves = 0;
     while moves < at_once
         && let Some(way) = spread.next()
@@ -107,7 +107,7 @@ fn level(draft: &mut Draft, service: &Arc<Service>, free: usize) -> Progress {
         if !draft.start_beside(service, slot, &goal.id) {
             break;
         }
-        spread.shift(way, draft.room.hosts().rank(&ask, &goal.id));
+        spread.shift(way, draft.room.hosts().rank(&requirements, &goal.id));
         moves += 1;
     }
     if moves == 0 { Progress::Stuck } else { Progress::Moves(moves) }

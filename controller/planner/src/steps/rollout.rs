@@ -32,6 +32,7 @@ use crate::{
         desired_slots::DesiredSlots,
         former_writers::passes_volume_on,
         partner,
+        record::{Replica, TaskRecord},
         replacement::{can_be_replaced, is_alone},
     },
 };
@@ -58,7 +59,7 @@ enum Action {
 #[derive(Default)]
 struct Progress {
     /// Outdated tasks that can be replaced, in replacement order.
-    candidates: Vec<Arc<Task>>,
+    candidates: Vec<TaskRecord>,
     outdated: usize,
     /// What the batch in progress waits for.
     waits: Vec<Wait>,
@@ -101,7 +102,7 @@ pub(crate) fn decide(draft: &mut Draft, service: &Service, wanted: &DesiredSlots
         return Decision::default();
     }
     let Progress { candidates, outdated, waits, left_over, .. } =
-        Progress::new(&draft.state, service, wanted, update, &draft.clock);
+        Progress::new(&draft.state, service, update, &draft.clock);
     let mut decision = Decision { outdated, ..Decision::default() };
     if outdated == 0 {
         return decision;
@@ -136,12 +137,12 @@ impl Decision {
         draft: &mut Draft,
         service: &Service,
         update: &Update,
-        candidates: &[Arc<Task>],
+        candidates: &[TaskRecord],
         mut size: usize,
     ) {
         let (mut gate, version) = (Gate::new(draft, service, Disruption::Update(update)), service.spec_version);
         let (mut is_preparing, mut skipped) = (false, None);
-        for task in candidates {
+        for TaskRecord { task, .. } in candidates {
             let action = match order(&draft.state, service, task) {
                 UpdateOrder::StopFirst => gate
                     .permit(draft, task, version)
@@ -161,10 +162,9 @@ impl Decision {
                 }
                 Err(wait) => {
                     is_preparing |= matches!(wait, Wait::Preparation(_));
-                    self.blocked.extend(
-                        matches!(wait, Wait::Up(_) | Wait::Quorum(_) | Wait::KeepRunning { .. })
-                            .then(|| task.id.clone()),
-                    );
+                    if wait.is_for_budget() {
+                        self.blocked.push(task.id.clone());
+                    }
                     draft.wake_after(&wait);
                     self.wait.get_or_insert(wait);
                 }
@@ -218,14 +218,17 @@ fn is_still_unplaced(state: &ClusterState, service: &Service, slot: &Slot) -> bo
 }
 
 impl Progress {
-    fn new(state: &ClusterState, service: &Service, wanted: &DesiredSlots, update: &Update, clock: &Clock) -> Self {
+    fn new(state: &ClusterState, service: &Service, update: &Update, clock: &Clock) -> Self {
         let mut progress = Self::default();
-        for slot in wanted
-            .slots()
-            .iter()
-            .filter(|slot| !update.skipped.contains(slot) && !is_still_unplaced(state, service, slot))
-        {
-            progress.observe(state, service, slot, update, clock);
+        for replica in &update.replicas {
+            if update.skipped.contains(replica.slot()) || is_still_unplaced(state, service, replica.slot()) {
+                continue;
+            }
+            if replica.current.task.spec_version == service.spec_version {
+                progress.observe_updated(state, service, replica, update, clock);
+            } else {
+                progress.observe_outdated(state, service, replica, clock);
+            }
         }
         let left = progress.last_up.map_or(Duration::ZERO, |up| service.update_policy().delay.saturating_sub(up));
         if progress.waits.is_empty() && !left.is_zero() {
@@ -233,28 +236,16 @@ impl Progress {
         }
         // Replace tasks that are down first, and last those that would stay if the update were rolled back.
         let earlier = service.rollout.earlier.as_ref().map(|earlier| earlier.version);
-        progress.candidates.sort_by_cached_key(|task| {
-            let condition = ReplicaCondition::for_task(state, service, task, clock);
-            (
-                condition.is_up(),
-                !matches!(condition, ReplicaCondition::Recovering { .. }),
-                Some(task.spec_version) == earlier,
-            )
+        progress.candidates.sort_by_key(|TaskRecord { task, condition, .. }| {
+            let is_recovering = matches!(condition, ReplicaCondition::Recovering { .. });
+            (condition.is_up(), !is_recovering, Some(task.spec_version) == earlier)
         });
         progress
     }
 
-    fn observe(&mut self, state: &ClusterState, service: &Service, slot: &Slot, update: &Update, clock: &Clock) {
-        let Some(current) = state.current_task(&service.id, slot) else { return };
-        let newest = state.newest_task(&service.id, slot).unwrap_or(current);
-        let others_live =
-            state.tasks_in(&service.id, slot).any(|task| !task.status.state.is_terminal() && task.id != current.id);
-        if current.spec_version == service.spec_version {
-            self.outdated += usize::from(others_live);
-            return self.observe_updated(state, service, current, others_live, update, clock);
-        }
+    fn observe_outdated(&mut self, state: &ClusterState, service: &Service, replica: &Replica, clock: &Clock) {
         self.outdated += 1;
-        let current = Arc::clone(current);
+        let (current, newest) = (Arc::clone(&replica.current.task), &replica.newest.task);
         if newest.spec_version == service.spec_version {
             self.waits.push(Wait::FailedReplacement(current));
         } else if partner::is_surplus(state, &current, clock) {
@@ -263,10 +254,10 @@ impl Progress {
             // This slot does not block the others.
         } else if current.status.state.is_terminal() || current.desired != Desired::Run {
             self.waits.push(Wait::Stop(current));
-        } else if others_live {
+        } else if replica.live_tasks > 1 {
             self.waits.push(Wait::OtherTask(current));
         } else if can_be_replaced(state, &current) {
-            self.candidates.push(current);
+            self.candidates.push(replica.current.clone());
         } else {
             self.left_over = Some(current);
         }
@@ -276,20 +267,21 @@ impl Progress {
         &mut self,
         state: &ClusterState,
         service: &Service,
-        task: &Arc<Task>,
-        older_lives: bool,
+        replica: &Replica,
         update: &Update,
         clock: &Clock,
     ) {
+        let (task, has_predecessor) = (&replica.current.task, replica.live_tasks > 1);
+        self.outdated += usize::from(has_predecessor);
         if proves_nothing(state, service, task, clock) {
             return;
         }
-        match update.proof(state, service, task, clock) {
+        match update.proof(service, &replica.current) {
             _ if task.status.state.is_terminal() => self.waits.push(Wait::Failed(Arc::clone(task))),
             _ if task.desired == Desired::Stop(StopReason::Moved) => self.waits.push(Wait::Move(Arc::clone(task))),
             Err(wait) => self.waits.push(wait),
-            Ok(()) if older_lives => self.waits.push(Wait::Predecessor(Arc::clone(task))),
-            Ok(()) => self.last_up = self.last_up.into_iter().chain([clock.since_transition(task)]).min(),
+            Ok(()) if has_predecessor => self.waits.push(Wait::Predecessor(Arc::clone(task))),
+            Ok(()) => self.last_up = self.last_up.into_iter().chain([replica.current.age]).min(),
         }
     }
 }

@@ -7,20 +7,23 @@ use roster_model::{
     cause::{Cause, StopReason},
     id::{NodeId, ServiceId, Slot, TaskId, Version},
     node::NodeState,
+    spec::Reservations,
     task::{Desired, Task, TaskState},
 };
 
-use super::{cron, failed_update, hold, rebalance, rollback, rollout};
+use super::{cron, failed_update, hold, rebalance, removal, rollback, rollout};
 use crate::{
     draft::{Creation, Draft},
     locality::volumes::{self, Data},
-    policy::removal,
     replica::{
         brake,
         condition::ReplicaCondition,
         desired_slots::DesiredSlots,
+        history::Failures,
         lost::{Reachability, reachability},
         partner,
+        record::TaskRecord,
+        replacement,
         restart::{self, Restart},
     },
 };
@@ -34,7 +37,7 @@ const MAX_SLOT_ROUNDS: usize = 3;
 const DEADLINE_TOLERANCE: Duration = Duration::from_secs(1);
 
 pub(crate) fn reconcile_service(draft: &mut Draft, service: &Arc<Service>) {
-    if removal::waits_for(&draft.state, service).is_some() {
+    if removal::check(draft, service).is_err() {
         return stop_unstarted(draft, service);
     }
     if draft.state.is_stopped(service) && !service.removing {
@@ -73,7 +76,17 @@ pub(crate) fn reconcile_service(draft: &mut Draft, service: &Arc<Service>) {
 
 /// Reconciles the slots in order; false if the plan became full first.
 fn reconcile_slots(draft: &mut Draft, service: &Arc<Service>, slots: &[Slot]) -> bool {
+    let mut slots: Vec<&Slot> = slots.iter().collect();
+    if service.spec.placement.max_replicas_per_node > 0
+        || service.task_spec().resources.reservations != Reservations::default()
+    {
+        // The room that a replica has left is for its replacement, not for a replica that has lost its node.
+        slots.sort_by_cached_key(|slot| !replacement::has_left_room(draft.state.slot(&service.id, slot)));
+    }
     for slot in slots {
+        if draft.keep_waiting(service, slot) {
+            continue;
+        }
         for _ in 0..MAX_SLOT_ROUNDS {
             if draft.full() {
                 return false;
@@ -154,10 +167,10 @@ fn keep(draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>) -> bool {
         Reachability::Known if task.spec_version != service.spec_version && hand_over_failed(draft, service, task) => {
             refill(draft, service, &task.slot);
         }
-        // The replacement of a held update never came up, and the task beside it has exited.
+        // The task of a failed update never came up, and the earlier version takes its place.
         Reachability::Known
             if service.is_held_as_failed()
-                && task.attempt == 0
+                && !task.status.has_come_up()
                 && draft.next_version(service, Some(task)) < task.spec_version =>
         {
             stop(draft, task, StopReason::Restarted)
@@ -205,12 +218,11 @@ fn hand_over(draft: &mut Draft, service: &Arc<Service>, older: &[&Arc<Task>], ne
             return false;
         }
     }
-    let condition = |task: &Task| ReplicaCondition::for_task(&draft.state, service, task, &draft.clock);
+    let record = TaskRecord::new(&draft.state, service, newest, &draft.clock);
     let moved = older.iter().find(|older| older.spec_version == newest.spec_version);
-    let proof = match (moved.map(|moved| condition(moved)), condition(newest)) {
-        (None, _) => {
-            draft.update(service).proof(&draft.state, service, newest, &draft.clock).map_err(|wait| wait.time_left())
-        }
+    let moved = moved.map(|moved| TaskRecord::new(&draft.state, service, moved, &draft.clock).condition);
+    let proof = match (moved, record.condition) {
+        (None, _) => draft.update(service).proof(service, &record).map_err(|wait| wait.time_left()),
         (_, ReplicaCondition::Stable) => Ok(()),
         // A move never trades a stable task for one that is not.
         (Some(old), ReplicaCondition::Monitored { .. }) if !by_choice && old != ReplicaCondition::Stable => Ok(()),
@@ -233,7 +245,7 @@ fn hand_over(draft: &mut Draft, service: &Arc<Service>, older: &[&Arc<Task>], ne
 /// Reconciles a task that has no node yet.
 fn wait(draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>) -> bool {
     // A job's pending run keeps its spec, even if the next run will have another, but a failed one is not retried.
-    let is_due_run = service.awaits_run() && task.attempt == 0;
+    let is_due_run = service.awaits_run() && Failures::before(task) == Failures::None;
     if task.spec_version != draft.next_version(service, Some(task)) && !is_due_run {
         stop(draft, task, rollout::outdated(&draft.state, service, task));
         return true;
@@ -301,7 +313,7 @@ fn move_away(draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>, node: 
     if replace_lost(draft, service, task, version) {
         return;
     }
-    if let Some(cause) = draft.waits_for_dependencies(service, &task.slot, version) {
+    if let Err(cause) = draft.check_start_order(service, &task.slot, version) {
         explain(draft, task, cause);
         return;
     }
@@ -317,12 +329,12 @@ fn move_away(draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>, node: 
 /// Orphans the task and creates its replacement; false if no node can take that.
 fn replace_lost(draft: &mut Draft, service: &Arc<Service>, task: &Task, version: Version) -> bool {
     let Some(node) = task.node.clone() else { return false };
-    let Some(other) = draft.find_node_instead(service, &task.slot, version, Some(task)) else { return false };
+    let Some(other) = draft.find_node(service, &task.slot, version, Some(task)) else { return false };
     let creation = Creation {
         service: Arc::clone(service),
         slot: task.slot.clone(),
         version,
-        attempt: if task.spec_version == version { task.attempt } else { 0 },
+        attempt: restart::attempt_after_loss(task, version),
         replaces: Some(task.id.clone()),
     };
     draft.push(Change::OrphanTask { task: task.id.clone(), cause: Cause::NodeLost { node } });

@@ -9,7 +9,10 @@
 //! correct-times [+|-]DURATION           the leader has noticed this step of its clock
 //! maintain NAME DURATION | off NAME      begins maintenance; the user confirms that it is off
 //! apply SERVICE [KEY=VALUE]...          puts the stack with this service changed (see `change_spec`)
+//! rollback SERVICE [KEY=VALUE]...       the same, as the return to an earlier revision
 //! prune SERVICE...                      puts the stack with only these services, and --prune
+//! rename OLD NEW [KEY=VALUE]...         the same, with this service under another name
+//! shutdown NODE [SLOT]...               its host reports a shutdown, in which these replicas have yet to stop
 //! remove SERVICE | scale SERVICE=N | restart SERVICE-or-SLOT...    (a slot: its newest task)
 //! rollout pause|resume|undo SERVICE...
 //! autoscale SERVICE FROM TO             the autoscaler changes the replica count
@@ -21,7 +24,8 @@
 //! plan                                  plans once and applies the plan
 //! run                                   plans and lets the agents obey until nothing moves
 //! obey                                  lets the agents obey, without a plan
-//! state SLOT STATE [healthy|unhealthy|starting] | fail SLOT [exit=N] | reject SLOT | lease-lost SLOT | complete SLOT
+//! state SLOT STATE [healthy|unhealthy|starting|fails-probe|not-ready|listens]
+//! fail SLOT [exit=N] | reject SLOT | lease-lost SLOT | complete SLOT
 //! collide SLOT                          its node rejects it, because a subnet collides there
 //! advance DURATION
 //! clock [+|-]DURATION                   the controller's clock is set, or another controller leads, with another clock
@@ -37,6 +41,7 @@
 //! image IMAGE downloading|missing|unreachable|present     what nodes find when they prepare it
 //! protocol N                             the only controller speaks this version
 //! volume NAME | events TEXT              its record; the events that contain the text
+//! awaits SLOT                            the ports that its newest task must listen on
 //! tasks | addresses | view SERVICE | status SERVICE | why SERVICE | wake | preview SERVICE [KEY=VALUE]...
 //! ```
 
@@ -127,7 +132,13 @@ impl Stage {
             ("correct-times", [step]) => self.command(Command::CorrectTimes { step: signed(step) }),
             ("release-brake", []) => self.command(Command::ReleaseBrake),
             ("apply", [name, options @ ..]) => self.put(name, options),
+            ("rollback", [name, options @ ..]) => self.roll_back(name, options),
             ("prune", names) => self.prune(names),
+            ("rename", [old, new, options @ ..]) => self.rename(old, new, options),
+            ("shutdown", [name, slots @ ..]) => {
+                let stopping = slots.iter().map(|slot| self.current(slot).id.clone()).collect();
+                self.command(Command::NoteShutdown { node: node_id(name), stopping });
+            }
             ("once", [name, of, rm @ ..]) => {
                 let outcome = self.world.once(name, of, rm == ["rm"]);
                 self.tell(outcome);
@@ -223,6 +234,7 @@ impl Stage {
                 "state" | "fail" | "reject" | "lease-lost" | "collide" | "rebooted" | "severed" | "complete",
                 [slot, options @ ..],
             ) => self.report(verb, slot, options),
+            ("awaits", [slot]) => self.awaits(slot),
             ("addresses", []) => self.addresses(),
             ("tasks", []) => self.tasks(),
             ("view", [name]) => self.view(name),
@@ -273,6 +285,12 @@ impl Stage {
             self.specs = specs;
         }
         self.tell(outcome);
+    }
+
+    fn roll_back(&mut self, name: &str, options: &[&str]) {
+        change_spec(self.specs.get_mut(name).expect("a service"), options);
+        let (stack, found) = (stack_of(&list(&self.specs)), Findings { is_rollback: true, ..Findings::default() });
+        self.command(Command::PutStack { stack, prune: false, base: None, record: None, found: found.into() });
     }
 
     fn create(&mut self, name: &str, node: &str, options: &[&str]) {
@@ -346,6 +364,14 @@ impl Stage {
 
     fn prune(&mut self, names: &[&str]) {
         self.specs.retain(|name, _| names.contains(&name.as_str()));
+        let outcome = self.world.put(&list(&self.specs.clone()), true);
+        self.tell(outcome);
+    }
+
+    fn rename(&mut self, old: &str, new: &str, options: &[&str]) {
+        let mut spec = self.specs.remove(old).expect("a service");
+        change_spec(&mut spec, options);
+        self.specs.insert(new.to_owned(), spec);
         let outcome = self.world.put(&list(&self.specs.clone()), true);
         self.tell(outcome);
     }
@@ -424,7 +450,7 @@ impl Stage {
             Change::RollBack { service, task, cause } => {
                 format!("roll back {service}, because {} failed: {cause}", name(task))
             }
-            Change::HoldUpdate { service } => format!("hold the update of {}", service.name),
+            Change::HoldUpdate { service, .. } => format!("hold the update of {}", service.name),
             Change::KeepEarlier { service } => format!("keep what the earlier version of {service} needs"),
             Change::ForgetPreparations { service } => format!("forget the preparations of {service}"),
             Change::Settle { service } => format!("settle {service}"),
@@ -464,6 +490,14 @@ impl Stage {
             _ => self.world.report_status(&task, status(&self.world, options)),
         };
         self.tell(outcome);
+    }
+
+    fn awaits(&mut self, slot: &str) {
+        let task = self.current(slot);
+        let set = self.world.state.assignment_set(task.node.as_ref().expect("a placed task"));
+        let awaited = set.tasks[&task.id].awaited_listeners.as_ref().expect("a predecessor");
+        let ports: Vec<String> = awaited.ports.iter().map(ToString::to_string).collect();
+        self.say(&format!("{ports:?}, required {}, in generation {}", awaited.is_required, set.generation));
     }
 
     fn tasks(&mut self) {

@@ -9,13 +9,13 @@ use roster_controller_core::{
         command::{Command, Refusal},
     },
 };
-use roster_controller_planner::{Clock, VolumeGroup, is_stable};
+use roster_controller_planner::{Clock, VolumeGroup, task_condition};
 use roster_model::{
     cause::StopReason,
     collect::CollectBTree,
     feature::Feature,
     id::{NodeId, ServiceId, Slot, VolumeName},
-    task::{Desired, TaskState},
+    task::{Desired, TaskCondition},
 };
 use roster_proto::wire::{self, volume_move::Phase};
 use tonic::Status;
@@ -204,7 +204,8 @@ pub(super) fn view(api: &Api, state: &ClusterState, moved: &VolumeMove) -> wire:
     };
     let clock = api.cluster.clock(state);
     let is_settling = |(service, slot): &(ServiceId, Slot)| {
-        state.current_task(service, slot).is_some_and(|task| state.is_up(task) && !is_stable(state, task, &clock))
+        let condition = state.current_task(service, slot).and_then(|task| task_condition(state, task, &clock));
+        matches!(condition, Some(TaskCondition::Monitored | TaskCondition::Recovering))
     };
     let not_up =
         |(service, slot): &(ServiceId, Slot)| Some((replica(service, slot), why_not_up(state, service, slot, &clock)?));
@@ -233,14 +234,14 @@ pub(super) fn view(api: &Api, state: &ClusterState, moved: &VolumeMove) -> wire:
 fn why_not_up(state: &ClusterState, id: &ServiceId, slot: &Slot, clock: &Clock) -> Option<String> {
     state.services.get(id).filter(|it| it.is_applied() && !it.removing && !it.stopped && it.replicas() != Some(0))?;
     let task = state.current_task(id, slot)?;
-    let is_surplus = task.desired == Desired::Stop(StopReason::ScaledDown);
-    let has_completed = task.status.state == TaskState::Complete && task.desired == Desired::Run;
-    let (is_up, activity) = match task.attempt {
-        0 => (state.is_up(task), "it is starting"),
-        _ => (is_stable(state, task, clock), "it has failed, and is starting again"),
+    let activity = match task_condition(state, task, clock)? {
+        _ if task.desired == Desired::Stop(StopReason::ScaledDown) => return None,
+        TaskCondition::Monitored | TaskCondition::Stable | TaskCondition::Completed => return None,
+        TaskCondition::Stopping if state.is_up(task) => return None,
+        TaskCondition::Failing | TaskCondition::Recovering => "it has failed, and is starting again",
+        _ => "it is starting",
     };
-    let why = || task.status.cause.as_ref().map_or_else(|| activity.to_owned(), ToString::to_string);
-    (!is_up && !is_surplus && !has_completed).then(why)
+    Some(task.status.cause.as_ref().map_or_else(|| activity.to_owned(), ToString::to_string))
 }
 
 pub(super) fn cancellation(state: &ClusterState, name: &VolumeName) -> Result<Command, Status> {

@@ -1,6 +1,9 @@
 //! Selects the replacements during which a node would have no replica to send connections to.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use roster_controller_core::state::ClusterState;
 use roster_model::{
@@ -21,11 +24,11 @@ pub(super) struct Interruptions {
 }
 
 impl Interruptions {
-    /// The interruptions in a later state. `stopping` has the services with tasks that were stopped since.
-    pub(super) fn updated<'a>(&'a self, state: &ClusterState, mut stopping: BTreeSet<&'a ServiceId>) -> Self {
+    /// The interruptions in a later state. `changed` has the services with a changed task that does not serve.
+    pub(super) fn updated<'a>(&'a self, state: &ClusterState, mut changed: BTreeSet<&'a ServiceId>) -> Self {
         let mut next = Self::default();
-        stopping.extend(&self.services);
-        for service in stopping {
+        changed.extend(&self.services);
+        for service in changed {
             next.add(state, service);
         }
         next
@@ -35,7 +38,11 @@ impl Interruptions {
         let replaced = state.tasks_being_replaced(service);
         let Some(first) = replaced.first() else { return };
         self.services.insert(service.clone());
-        let replacement = |task: &Task| Replacement { service: service.clone(), ports: state.ports_of(task) };
+        let replacement = |task: &Task| Replacement {
+            service: service.clone(),
+            ports: state.ports_of(task),
+            stop_time: stop_time(state, task),
+        };
         if !state.tasks_of(service).any(|task| task.desired == Desired::Run && state.is_up(task)) {
             let mut shared = replacement(first);
             shared.ports.retain(PublishedPort::is_shared);
@@ -57,21 +64,52 @@ impl Interruptions {
     }
 }
 
+fn stop_time(state: &ClusterState, task: &Task) -> Duration {
+    match state.task_spec(task) {
+        // The hooks and the main process each get the grace period.
+        Some(spec) if !task.status.state.is_terminal() => spec.stop_grace_period.saturating_mul(2),
+        _ => Duration::ZERO,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use roster_controller_core::state::command::Command;
     use roster_controller_planner::world::{World, node_id, service_id};
-    use roster_model::{id::Slot, spec::ServiceSpec, task::TaskState};
+    use roster_model::{
+        id::Slot,
+        listeners::Listeners,
+        node::NodeState,
+        spec::ServiceSpec,
+        task::{TaskState, TaskStatus},
+    };
 
     use super::*;
 
-    /// The first replica has been told to stop for an update.
-    fn updating(replicas: u32) -> World {
+    fn serving(replicas: u32) -> World {
+        serving_with(ServiceSpec::of_image("app:1", replicas))
+    }
+
+    fn serving_with(spec: ServiceSpec) -> World {
         let mut world = World::default();
         world.describe("a", Default::default());
-        world.put(&[("web", ServiceSpec::of_image("app:1", replicas))], false);
+        world.put(&[("web", spec)], false);
         world.plan();
-        world.simulate_agents();
+        let listeners = Some(Listeners { any: true, ..Listeners::default() }.into());
+        let status = TaskStatus { listeners, ..TaskStatus::new(TaskState::Running, world.now) };
+        for task in world.state.tasks.clone().values() {
+            world.report_status(task, status.clone());
+        }
+        world
+    }
+
+    fn newest(world: &World) -> Task {
+        Task::clone(world.state.newest_task(&service_id("web"), &Slot::Replica(1)).unwrap())
+    }
+
+    /// The first replica has been told to stop for an update.
+    fn updating(replicas: u32) -> World {
+        let mut world = serving(replicas);
         world.put(&[("web", ServiceSpec::of_image("app:2", replicas))], false);
         world.plan();
         world
@@ -79,6 +117,15 @@ mod tests {
 
     fn connections_wait(world: &World) -> bool {
         !Interruptions::default().updated(&world.state, [&service_id("web")].into()).for_node(&node_id("b")).is_empty()
+    }
+
+    #[test]
+    fn connections_wait_for_the_lease_of_a_singleton() {
+        let mut spec = ServiceSpec::of_image("app:1", 1);
+        spec.task.singleton = true;
+        let mut world = serving_with(spec);
+        world.set_node("a", NodeState::Down);
+        assert!(connections_wait(&world));
     }
 
     #[test]
@@ -102,11 +149,50 @@ mod tests {
 
         let mut broken = updating(1);
         broken.simulate_agents();
-        broken.plan();
-        let replacement = broken.state.newest_task(&service_id("web"), &Slot::Replica(1)).unwrap().clone();
-        broken.report(&replacement, TaskState::Failed, None);
+        let waits = [(); 3].map(|()| {
+            broken.advance(Duration::from_secs(2));
+            broken.plan();
+            broken.report(&newest(&broken), TaskState::Failed, None);
+            connections_wait(&broken)
+        });
+        assert_eq!(waits, [true, true, true], "the earlier version takes over after the second failure");
+        for _ in 0..2 {
+            broken.advance(Duration::from_secs(2));
+            broken.plan();
+            broken.report(&newest(&broken), TaskState::Failed, None);
+        }
         assert!(!connections_wait(&broken));
         broken.plan();
         assert!(!connections_wait(&broken), "while it restarts");
+    }
+
+    #[test]
+    fn connections_wait_after_a_first_crash_and_while_the_host_shuts_down_or_is_lost() {
+        let events: [fn(&mut World); 3] = [
+            |world| _ = world.report(&newest(world), TaskState::Failed, None),
+            |world| {
+                _ = world
+                    .apply(Command::NoteShutdown { node: node_id("a"), stopping: [newest(world).id.clone()].into() })
+            },
+            |world| {
+                world.set_node("a", NodeState::Down);
+                world.plan();
+            },
+        ];
+        for event in events {
+            let mut world = serving(1);
+            world.describe("c", Default::default());
+            assert!(!connections_wait(&world));
+            event(&mut world);
+            assert!(connections_wait(&world));
+            world.plan();
+            assert!(connections_wait(&world));
+            world.apply(Command::NoteShutdown { node: node_id("a"), stopping: [].into() });
+            assert!(connections_wait(&world), "before the next plan");
+            world.plan();
+            assert!(connections_wait(&world), "while its replacement starts");
+            world.simulate_agents();
+            assert!(!connections_wait(&world));
+        }
     }
 }

@@ -47,6 +47,7 @@ fn make(state: &mut ClusterState, change: &Change) {
             let service = format!("s/{}", number % 3).parse().expect("a service");
             let task = Task {
                 past: Default::default(),
+                predecessor: None,
                 container: None,
                 id: name("t", number),
                 service,
@@ -83,6 +84,7 @@ fn make(state: &mut ClusterState, change: &Change) {
                 maintenance: None,
                 off: false,
                 is_overdue: false,
+                shutdown: None,
                 busy: 0,
                 joined: Timestamp(0),
             };

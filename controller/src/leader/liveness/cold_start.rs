@@ -62,7 +62,8 @@ async fn follows_live_leader(cluster: &Cluster) -> bool {
 /// over. Returns false if this must be retried.
 async fn extend_brake(cluster: &Cluster) -> bool {
     let state = cluster.read();
-    if state.brake.is_none() || !state.controllers_support(COLD_START) {
+    let is_waiting = state.brake.is_some() || state.nodes.values().any(|node| node.is_shutting_down());
+    if !is_waiting || !state.controllers_support(COLD_START) {
         return true;
     }
     let result = cluster.change(Command::AwaitNodes { nodes: Vec::new() }).await;

@@ -25,6 +25,7 @@ fn node(id: &str, state: NodeState) -> Node {
         maintenance: None,
         off: false,
         is_overdue: false,
+        shutdown: None,
         busy: 0,
         joined: Timestamp(0),
     }

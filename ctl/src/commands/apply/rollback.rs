@@ -2,7 +2,6 @@
 
 use roster_client::{Client, all, apply::Wanted, converge::Goal};
 use roster_model::{
-    id::StackName,
     report::{FilePlan, Revision, ServiceAction, StackPlan},
     spec::{FileId, FileKind},
 };
@@ -31,12 +30,12 @@ impl Rollback {
         let revisions: Vec<Revision> = all(response.into_inner().revisions).ok()?;
         let (latest, earlier) = revisions.split_last()?;
         // An earlier apply of the same file has made the change.
-        let files =
-            if plan.changes_anything() { plan.files.clone() } else { changed_files(client, earlier.last()?).await? };
+        let is_new = changes_file(plan);
+        let files = if is_new { plan.files.clone() } else { changed_files(client, earlier.last()?).await? };
         let is_changed_secret =
             |file: &&FilePlan| file.file.kind == FileKind::Secret && file.action == ServiceAction::Update;
         if let Some(secret) = files.iter().find(is_changed_secret)
-            && (plan.changes_anything() || !latest.never_up.is_empty())
+            && (is_new || !latest.never_up.is_empty())
         {
             return Some(Self::Undo(secret.file.clone()));
         }
@@ -53,14 +52,30 @@ impl Rollback {
         Some(Self::Revision(target.number))
     }
 
-    pub(super) fn advice(&self, stack: &StackName) -> String {
+    pub(super) fn advice(&self, plan: &StackPlan) -> String {
+        let stack = &plan.stack;
         match self {
+            Self::Revision(number) if renames(plan) => format!("To roll back: rctl rollback --prune {stack} {number}"),
             Self::Revision(number) => format!("To roll back: rctl rollback {stack} {number}"),
             Self::Undo(secret) => {
                 format!("To roll back, with the earlier content of {secret}: rctl rollout undo {stack}")
             }
         }
     }
+}
+
+/// Whether the plan does more than try a failed update again.
+fn changes_file(plan: &StackPlan) -> bool {
+    let mut changes = plan.clone();
+    changes.services.retain(|service| service.action != ServiceAction::Update || !service.fields.is_empty());
+    changes.changes_anything()
+}
+
+/// Whether the plan replaces services by others, which only a rollback with `--prune` undoes.
+pub(super) fn renames(plan: &StackPlan) -> bool {
+    [ServiceAction::Create, ServiceAction::Remove]
+        .iter()
+        .all(|action| plan.services.iter().any(|service| service.action == *action))
 }
 
 /// The changes of secrets and configs since the revision.
@@ -99,12 +114,12 @@ pub(super) async fn wait_or_roll_back(
         Some(Rollback::Revision(revision)) => {
             let wanted = Wanted::Earlier(wire::EarlierStack { stack: stack.to_string(), revision });
             let (version, mut plan) =
-                plan_and_apply(client, &wanted, false, (!quiet).then(Reveal::default), async |_| {}).await?;
+                plan_and_apply(client, &wanted, renames(plan), (!quiet).then(Reveal::default), async |_| {}).await?;
             plan.services.retain(|service| service.action != ServiceAction::NotInFile);
             (Goal::of_plan(version, &plan), format!("revision {revision}"))
         }
     };
-    for added in plan.services.iter().filter(|service| service.action == ServiceAction::Create) {
+    for added in plan.services.iter().filter(|service| service.action == ServiceAction::Create && !renames(plan)) {
         result += &format!("\n  {0} is new, and stays; `rctl rm {0}` removes it", added.service);
     }
     match converge::wait(client, goal, waiting, quiet).await? {

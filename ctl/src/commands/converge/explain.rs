@@ -4,16 +4,22 @@ use std::{collections::BTreeMap, fmt::Write as _, time::Duration};
 
 use roster_client::{
     Client,
-    converge::{Goal, Seen, Verdict, in_the_way},
+    converge::{Goal, Seen, Verdict, in_the_way, is_paused},
     diagnosis,
 };
 use roster_model::{
-    cause::Cause, id::ServiceId, report::ServiceView, spec::RestartCondition, task::Task, units::HumanDuration,
+    cause::Cause,
+    id::ServiceId,
+    report::{RolloutHold, ServiceView},
+    spec::RestartCondition,
+    task::Task,
+    units::HumanDuration,
 };
 
 use crate::{
     commands::now,
-    render::{diagnosis::output, list, table::clean},
+    error::Error,
+    render::{diagnosis::output, list, rollout, table::clean},
 };
 
 /// Maximum number of tasks whose problems are explained in full.
@@ -42,6 +48,23 @@ pub(super) async fn rollback(client: &Client, goal: &Goal, seen: &Seen) -> Strin
     }
     out.truncate(out.trim_end().len());
     out
+}
+
+/// Lists the updates that are on hold. A failed one has its last log lines, unless a failure was `shown` with them.
+pub(super) async fn hold(client: &Client, seen: &Seen, shown: &BTreeMap<ServiceId, Cause>) -> Error {
+    let (mut summary, mut details) = ("accepted, but the update is paused:", "\n".to_owned());
+    for view in seen.services.iter().filter(|view| is_paused(view)) {
+        if view.hold == Some(RolloutHold::Failed) {
+            summary = "accepted, but the update has failed, and the earlier version runs:";
+            let _ = writeln!(details, "  {}", list::service_line(view, &seen.tasks));
+            if !shown.contains_key(&view.id) {
+                details += &output(&diagnosis::last_lines_of_update(client, view).await);
+            }
+        } else if let Some(line) = rollout::next(view, now()) {
+            let _ = writeln!(details, "  {line}");
+        }
+    }
+    Error::NotConverged { summary: summary.to_owned(), details: details.trim_end().to_owned() }
 }
 
 /// `timeout`: `None` if the wait ended because the stack had stalled.

@@ -34,7 +34,7 @@ const NOTE_DELAY: Duration = Duration::from_secs(3);
 pub(super) struct Observer {
     /// The version of the change that the command waits for.
     version: Version,
-    /// The default timeout, if it applies. It counts from the last progress of a download.
+    /// The default timeout, if it applies. It counts from the last progress of a download or of the replicas.
     sliding_timeout: Option<Duration>,
     stops_at_stall: bool,
     state: Mutex<State>,
@@ -45,6 +45,8 @@ struct State {
     progress: Option<Progress>,
     seen: Arc<Seen>,
     deadline: Option<Instant>,
+    /// The highest number so far, so that a crash loop is no progress.
+    replicas_done: usize,
     observed: Observed,
 }
 
@@ -76,6 +78,7 @@ impl Observer {
             progress: (!quiet).then(Progress::on_stderr),
             seen: Arc::default(),
             deadline: (!timeout.is_zero()).then(|| Instant::now() + timeout),
+            replicas_done: 0,
             observed: Observed::default(),
         };
         Self {
@@ -98,6 +101,12 @@ impl Observer {
     pub(super) fn draw(&self, seen: &Seen, settling: Option<Duration>) -> io::Result<()> {
         let mut state = self.state();
         state.seen = Arc::new(seen.clone());
+        let replicas_done = seen.replicas_done();
+        if let Some(timeout) = self.sliding_timeout
+            && replicas_done > state.replicas_done
+        {
+            (state.replicas_done, state.deadline) = (replicas_done, Some(Instant::now() + timeout));
+        }
         state.progress.iter_mut().try_for_each(|progress| progress.draw(&seen.services, &seen.tasks, settling, now()))
     }
 
@@ -180,7 +189,9 @@ async fn notes(client: &Client, seen: &Seen) -> Notes {
     let mut notes: Notes =
         mismatches.into_iter().map(|(service, text)| ((service, Topic::Port), notice::warning(&text))).collect();
     for view in &seen.services {
-        if let (Some(Problem::UpdateFailed), Some(reason), 0) = (view.assessment.problem, &view.waits, view.updated) {
+        if let (Some(Problem::UpdateFailed), Some(reason), 0) = (view.assessment.problem, &view.waits, view.updated)
+            && view.hold.is_none()
+        {
             notes.insert(
                 (view.id.clone(), Topic::Update),
                 clean(&format!("{} keeps its earlier version: {reason}", view.id.name)),

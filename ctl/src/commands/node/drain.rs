@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use roster_client::{Client, ConnectOptions, all, force};
+use roster_client::{Client, ConnectOptions, all, converge::conditions::Conditions, force};
 use roster_model::{
     cause::{Cause, RejectReason},
     collect::CollectBTree,
@@ -16,7 +16,7 @@ use roster_model::{
     report::ServiceView,
     service_state::Problem,
     spec::RestartCondition,
-    task::{Desired, Task, TaskState},
+    task::{Desired, Task, TaskCondition, TaskState},
     units::HumanDuration,
 };
 use roster_proto::wire::{self, node::Availability};
@@ -129,8 +129,7 @@ struct DrainTracker {
     leaving: BTreeMap<(ServiceId, Slot), Task>,
     /// The replacements that were not up at the last poll.
     not_up: Vec<Task>,
-    /// When each replacement was first seen to be up.
-    up_since: BTreeMap<TaskId, Instant>,
+    conditions: Conditions,
     /// The tasks that `--force` may stop. Their replacements are not among them, because these may restart in place.
     forced: BTreeSet<TaskId>,
     /// The services that were crash-looping when the drain began.
@@ -227,24 +226,24 @@ impl DrainTracker {
             )
         });
         // The drain is not to blame for a replica that was failing already.
-        let is_looping = gone.attempt > 0 && self.looping.contains(&view.id);
-        if next.id != gone.id
-            && (is_looping || !next.is_up() && !gone.is_up() && (gone.attempt > 0 || gone.status.was_ready))
-        {
+        let was_failing = match self.conditions.get(gone, view.spec.update.monitor) {
+            TaskCondition::Failing => !next.is_up() || self.looping.contains(&view.id),
+            TaskCondition::Recovering => self.looping.contains(&view.id),
+            _ => false,
+        };
+        if next.id != gone.id && was_failing {
             return Some(format!("{}, but was failing already", moved.as_deref().unwrap_or("has left")));
         }
-        if next.is_up() && !next.is_unknown() {
-            let up = self.up_since.entry(next.id.clone()).or_insert_with(Instant::now).elapsed();
-            if next.status.is_confirmed() || up >= view.spec.update.monitor {
-                return moved;
-            } else if next.attempt == 0 {
-                return None;
+        match self.conditions.get(next, view.spec.update.monitor) {
+            TaskCondition::Stable => moved,
+            TaskCondition::Completed if moved.is_some() && view.finished > 0 => moved,
+            TaskCondition::Monitored => None,
+            TaskCondition::Stopping if next.is_up() => None,
+            _ => {
+                self.not_up.push(next.clone());
+                None
             }
-        } else if moved.is_some() && next.status.state == TaskState::Complete && view.finished > 0 {
-            return moved;
         }
-        self.not_up.push(next.clone());
-        None
     }
 }
 

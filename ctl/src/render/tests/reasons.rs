@@ -84,6 +84,7 @@ fn why_a_node_has_what_it_has() {
         maintenance: None,
         off: false,
         is_overdue: false,
+        shutdown: None,
         busy: 0,
     };
     let event = Event {

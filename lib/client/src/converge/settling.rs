@@ -1,7 +1,7 @@
 //! Decides when the replicas have run long enough to count as working.
 //!
 //! The controller says how long that takes. The client times replicas without a probe itself, for `--settle` and for
-//! controllers before 0.4.0.
+//! controllers before 0.5.0, which send no conditions.
 
 use std::{
     collections::BTreeMap,
@@ -42,7 +42,8 @@ impl Settling {
             (_, Some(_)) => Duration::ZERO,
         };
         let mut over = now.0 + services.iter().map(time_left).max().unwrap_or_default();
-        for task in tasks.iter().filter(|task| task.is_up() && !task.status.is_confirmed()) {
+        let timed = tasks.iter().filter(|task| settle.is_some() || task.status.condition.is_none());
+        for task in timed.filter(|task| task.is_up() && !task.status.is_confirmed()) {
             let Some(view) = services.iter().find(|view| view.id == task.service) else { continue };
             let began = before.get(&task.id).copied().unwrap_or_else(|| began(view, task, since, now));
             self.running.insert(task.id.clone(), began);

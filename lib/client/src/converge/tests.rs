@@ -46,6 +46,7 @@ fn view(name: &str, up: u32, finished: u32) -> ServiceView {
 fn task(service: &str, slot: u32, state: TaskState, cause: Option<Cause>) -> Task {
     Task {
         past: Default::default(),
+        predecessor: None,
         container: None,
         id: format!("task{slot}").parse().unwrap(),
         service: service.parse().unwrap(),

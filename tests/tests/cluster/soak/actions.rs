@@ -9,7 +9,7 @@ use roster_tests::{
     rng::Rng,
     wait,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{
     application::{Behavior, REPLICAS, write_project},
@@ -41,6 +41,7 @@ pub(super) enum Action {
     FailedUpdate(Behavior<'static>),
     UnpreparedUpdate,
     CrashLoop,
+    Fallback,
     UnhealthyOnOneNode,
     DependencyDown,
     Kill,
@@ -75,7 +76,7 @@ impl Action {
         all.extend([Self::Drain, Self::MoveVolume, Self::Rename, Self::Prune, Self::Restore, Self::KillWithoutLeader]);
         all.extend([Self::NewAddress, Self::ClockStep, Self::Suspend, Self::LongBreak, Self::Revert, Self::SlowLink]);
         all.extend([Absence::Stall, Absence::Suspend, Absence::Shutdown].map(Self::Staggered));
-        all.extend([Self::ImportVolume, Self::UnpreparedUpdate, Self::MissedTag]);
+        all.extend([Self::ImportVolume, Self::UnpreparedUpdate, Self::MissedTag, Self::Fallback]);
         all
     }
 
@@ -125,6 +126,7 @@ impl<'a> Soak<'a> {
             Action::FailedUpdate(behavior) => self.fail_update(behavior),
             Action::UnpreparedUpdate => self.update_to_missing_program(),
             Action::CrashLoop => self.update_to_crash_loop(),
+            Action::Fallback => self.fail_update_of_only_replica(),
             Action::UnhealthyOnOneNode => {
                 let host = node(&self.serving_replica(self.version));
                 self.update(Behavior::UnhealthyOn(&host));
@@ -294,6 +296,20 @@ impl<'a> Soak<'a> {
         // The failed version's containers are gone by now.
         retry(self.cluster, &["logs", "--since=1h", "--first-failure", "site/web"]);
         retry(self.cluster, &["stats", "--since=1h", "site"]);
+    }
+
+    /// The earlier version returns, and stays through a kill.
+    fn fail_update_of_only_replica(&self) {
+        let cluster = self.cluster;
+        let apply = |command: &str| {
+            let service = json!({"image": "roster-hello", "init": true, "command": command});
+            let file = cluster.spec(&json!({"name": "single", "services": {"web": service}}).to_string());
+            attempt(cluster, &["apply", WAIT, &file.to_string_lossy()]).code
+        };
+        assert_eq!([apply("serve"), apply("false")], [0, 3]);
+        retry(cluster, &["kill", "single/web"]);
+        retry(cluster, &["exec", "single/web", "wget", "-qO-", "127.0.0.1:8080"]);
+        remove_stacks(cluster, "single");
     }
 
     fn update_without_dependency(&mut self) {

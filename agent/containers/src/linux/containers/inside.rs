@@ -13,7 +13,10 @@ use std::{
 use futures::{StreamExt, stream};
 use nix::sched::{CloneFlags, setns};
 use roster_archive::Root;
-use roster_model::{id::TaskId, spec::Hook};
+use roster_model::{
+    id::TaskId,
+    spec::{ExposedPort, Hook},
+};
 use roster_proto::wire::{self, live_output::Output};
 use roster_runtime::{cgroup::CgroupDirs, sys};
 use roster_shim::{
@@ -71,8 +74,8 @@ impl Containers {
         Err(refused)
     }
 
-    pub(in crate::linux) fn listening_ports(&self, task: &TaskId) -> io::Result<BTreeSet<u16>> {
-        in_network_namespace(&self.init_process(task)?.1, roster_agent_network::reachable_tcp_ports)
+    pub(in crate::linux) fn listening_ports(&self, task: &TaskId, with_udp: bool) -> io::Result<BTreeSet<ExposedPort>> {
+        in_network_namespace(&self.init_process(task)?.1, || roster_agent_network::reachable_ports(with_udp))
     }
 
     pub(in crate::linux) fn tcp_listeners(&self, task: &TaskId) -> io::Result<BTreeSet<SocketAddr>> {
@@ -202,7 +205,7 @@ fn socket_in(process: &OwnedFd, family: IpAddr) -> io::Result<TcpSocket> {
     in_network_namespace(process, if family.is_ipv4() { TcpSocket::new_v4 } else { TcpSocket::new_v6 })
 }
 
-fn in_network_namespace<T>(process: &OwnedFd, work: fn() -> io::Result<T>) -> io::Result<T> {
+fn in_network_namespace<T>(process: &OwnedFd, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     let own = fs::File::open("/proc/thread-self/ns/net")?;
     setns(process, CloneFlags::CLONE_NEWNET)?;
     let result = work();

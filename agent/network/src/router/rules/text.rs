@@ -95,6 +95,7 @@ table {ip} {TABLE} {{
  }}
  chain refuse {{ type filter hook prerouting priority -90;
   ct state new {ip} daddr @served drop
+  {ip} daddr @virtual meta l4proto tcp reject with tcp reset
   {ip} daddr @virtual reject
  }}
  chain forward {{ type filter hook forward priority 0;

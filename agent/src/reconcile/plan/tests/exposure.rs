@@ -89,10 +89,13 @@ fn a_container_leaves_dns_before_it_stops() {
     // An exposed container is not stopped until it is no longer exposed.
     let reported = tasks.get_mut(&id("told")).unwrap();
     reported.facts.exposed = true;
-    let wish = DesiredTask::of(&set, &id("told"));
-    assert_eq!(next(&id("told"), wish, PlanContext::default(), reported, at(NOW)).step, None);
+    let desired = DesiredTask::of(&set, &id("told"));
+    assert_eq!(next(&id("told"), desired, PlanContext::default(), reported, at(NOW)).step, None);
     reported.facts.exposed = false;
-    assert!(matches!(next(&id("told"), wish, PlanContext::default(), reported, at(NOW)).step, Some(Step::Stop { .. })));
+    assert!(matches!(
+        next(&id("told"), desired, PlanContext::default(), reported, at(NOW)).step,
+        Some(Step::Stop { .. })
+    ));
 }
 
 /// DNS includes the replicas that the controller counts on, ports include only ready ones, and all routes are kept.

@@ -225,8 +225,8 @@ fn tell(text: &mut String, scenario: &Scenario) {
     let assignment = scenario.desired.clone().map(|desired| assignment("a", desired));
     let context = PlanContext { authoritative: scenario.authoritative, ..PlanContext::default() };
     let networks = BTreeMap::new();
-    let wish = DesiredTask { assignment: assignment.as_ref(), kept: scenario.kept, networks: &networks };
-    let next = next(&id("a"), wish, context, &scenario.local, at(NOW));
+    let desired = DesiredTask { assignment: assignment.as_ref(), kept: scenario.kept, networks: &networks };
+    let next = next(&id("a"), desired, context, &scenario.local, at(NOW));
     writeln!(text, "{}", scenario.title).unwrap();
     match &next.step {
         Some(Step::Settle { status, .. }) => {
@@ -294,8 +294,8 @@ fn a_singleton_waits_for_a_lease() {
     let mut local = Local::default();
     let step = |local: &Local, leased| {
         let context = PlanContext { authoritative: true, leased, ..PlanContext::default() };
-        let wish = DesiredTask { assignment: Some(&singleton), kept: false, networks: &BTreeMap::new() };
-        next(&id("a"), wish, context, local, at(NOW)).step.map(|step| step.verb())
+        let desired = DesiredTask { assignment: Some(&singleton), kept: false, networks: &BTreeMap::new() };
+        next(&id("a"), desired, context, local, at(NOW)).step.map(|step| step.verb())
     };
     assert_eq!(step(&local, false), Some(Verb::Prepare), "its image may come before");
     prepared(&mut local);
@@ -361,8 +361,8 @@ fn other_hosts_are_waited_for_before_a_stop_but_not_for_ever() {
     up(&mut local);
     local.facts.hidden = Some(at(NOW).boot);
     let next = |local: &Local, now: u64| {
-        let wish = DesiredTask { assignment: Some(&reported), kept: false, networks: &BTreeMap::new() };
-        next(&id("a"), wish, PlanContext::default(), local, at(now))
+        let desired = DesiredTask { assignment: Some(&reported), kept: false, networks: &BTreeMap::new() };
+        next(&id("a"), desired, PlanContext::default(), local, at(now))
     };
     let waits = next(&local, NOW + 10);
     assert_eq!((waits.step, waits.wake), (None, Some(at(NOW + 2_000).boot)));

@@ -11,12 +11,19 @@ use crate::{
 };
 
 impl Edit<'_> {
-    /// Marks the nodes Down, and waits for them and for those that the brake already holds.
+    /// Marks the nodes Down, and waits for them, for those that the brake already holds, and for those whose shutdown
+    /// the controllers did not see to its end.
     pub(super) fn await_nodes(&mut self, silent: &[NodeId]) {
         let earlier = self.state.brake.as_ref();
         let held = earlier.into_iter().flat_map(|brake| &brake.nodes);
-        let nodes: BTreeSet<NodeId> =
-            silent.iter().filter(|id| self.state.node_is_ready(id)).chain(held).cloned().collect_set();
+        let unfinished = self.state.nodes.values().filter(|node| node.is_shutting_down()).map(|node| &node.id);
+        let nodes: BTreeSet<NodeId> = silent
+            .iter()
+            .filter(|id| self.state.node_is_ready(id))
+            .chain(held)
+            .chain(unfinished)
+            .cloned()
+            .collect_set();
         if nodes.is_empty() {
             return;
         }

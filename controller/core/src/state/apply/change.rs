@@ -71,7 +71,7 @@ impl Edit<'_> {
             Change::KeepEarlier { service } => self.keep_earlier(service),
             Change::ForgetPreparations { service } => self.forget_preparations(service),
             Change::Settle { service } => self.settle(service),
-            Change::HoldUpdate { service } => self.hold_update(service),
+            Change::HoldUpdate { service, failure } => self.hold_update(service, failure.as_ref()),
             Change::Balanced { service } => self.end_rebalancing(service),
         }
     }
@@ -104,6 +104,7 @@ impl Edit<'_> {
             attempt: *attempt,
             replaces: replaces.clone(),
             past: *past,
+            predecessor: self.state.predecessor(service, slot).map(Box::new),
             paused: false,
             shares_with: None,
             addresses: BTreeMap::new(),

@@ -1,11 +1,15 @@
 //! Commands about nodes: registration, state, availability, labels, removal and task reports.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use roster_model::{
     cause::Cause,
     event::Action,
-    id::{NodeId, Version},
+    id::{NodeId, TaskId, Version},
+    listeners::Listeners,
     node::{Availability, Node, NodeDescription, NodeState},
     spec::Placement,
     task::{Desired, Health, LocalRestarts, PastRuns, Readiness, Task, TaskReport, TaskState, TaskStatus},
@@ -13,7 +17,7 @@ use roster_model::{
 
 use super::Edit;
 use crate::{
-    protocol::{RESOURCE_CONDITIONS, SAFE_UPDATES},
+    protocol::{FALLBACK, RESOURCE_CONDITIONS, SAFE_UPDATES},
     state::{
         ClusterState, Holder, MAX_LABEL_NAME, MAX_LABEL_VALUE, MAX_NODE_LABELS, MAX_NODES, Presence, Volume,
         command::Refusal,
@@ -65,6 +69,7 @@ impl Edit<'_> {
             maintenance: None,
             off: false,
             is_overdue: false,
+            shutdown: None,
             busy: 0,
         });
         self.emit_node(Action::Join, id, || format!("node {id} has joined"));
@@ -102,6 +107,10 @@ impl Edit<'_> {
         next.state = state;
         next.since = self.at;
         (next.fenced, next.off, next.is_overdue) = (false, false, false);
+        if state == NodeState::Ready {
+            next.shutdown = None;
+        }
+        let reason = if next.shutdown.is_some() { "its host is shutting down" } else { "it no longer answers" };
         self.put_node(next);
         match state {
             NodeState::Ready => {
@@ -116,7 +125,7 @@ impl Edit<'_> {
                 let expected = self.state.nodes.get(id).is_some_and(|node| node.maintenance.is_some());
                 self.emit_node(if expected { Action::Maintenance } else { Action::Down }, id, || {
                     let stay = if expected { "; under maintenance, it keeps its tasks" } else { "" };
-                    format!("node {id} is Down: it no longer answers{stay}")
+                    format!("node {id} is Down: {reason}{stay}")
                 });
                 // A node under maintenance is expected to go down, so it does not count toward the brake.
                 if !expected {
@@ -135,6 +144,21 @@ impl Edit<'_> {
             self.emit_node(Action::Fence, id, || format!("every lease of node {id} has run out"));
         }
         Ok(())
+    }
+
+    pub(super) fn note_shutdown(&mut self, id: &NodeId, stopping: &BTreeSet<TaskId>) -> Result<(), Refusal> {
+        let node = self.state.nodes.get(id).ok_or_else(|| Refusal::NoSuchNode(id.clone()))?;
+        // A host's reports may overtake each other, and no container starts during a shutdown.
+        let stopping = match &node.shutdown {
+            Some(known) => known & stopping,
+            None => stopping.clone(),
+        };
+        let has_stopped_all = stopping.is_empty();
+        if node.shutdown.as_ref() != Some(&stopping) {
+            self.put_node(Node { shutdown: Some(stopping), ..Node::clone(node) });
+        }
+        self.set_nodes_down(std::slice::from_ref(id));
+        if has_stopped_all { self.set_node_fenced(id) } else { Ok(()) }
     }
 
     pub(super) fn set_node_overdue(&mut self, id: &NodeId) -> Result<(), Refusal> {
@@ -327,6 +351,8 @@ impl Edit<'_> {
             is_stale: false,
             data_left_behind: None,
             keeps_completing: false,
+            condition: None,
+            listeners: listeners(self.state, task, &report.status),
             is_listening: report.status.is_listening && self.state.controllers_support(SAFE_UPDATES),
             ..report.status.clone()
         };
@@ -341,6 +367,9 @@ impl Edit<'_> {
             self.count_local_restarts(node, &mut next, restarts);
         }
         next.status = status;
+        if next.status.has_come_up() {
+            next.predecessor = None;
+        }
         self.put_task(next.clone());
         if before.state != next.status.state {
             self.emit_task(state_action(&next.status), &next, || {
@@ -364,6 +393,21 @@ impl Edit<'_> {
         if let Some((action, change)) = readiness_change(&before, &next.status) {
             self.emit_task(action, &next, || format!("{} {change} on {node}", next.name()));
         }
+    }
+}
+
+/// The task's listeners after a report. They outlive its container, for its replacement.
+fn listeners(state: &ClusterState, task: &Task, reported: &TaskStatus) -> Option<Box<Listeners>> {
+    let known = &task.status.listeners;
+    if !reported.has_come_up() || !state.controllers_support(FALLBACK) {
+        return known.clone();
+    }
+    match &reported.listeners {
+        // An agent that has adopted the container knows less than the one that started it.
+        Some(listeners) if listeners.start_time.is_some() || !known.as_ref().is_some_and(|known| known.any) => {
+            Some(listeners.clone())
+        }
+        _ => known.clone(),
     }
 }
 

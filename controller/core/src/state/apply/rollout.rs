@@ -3,10 +3,11 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use roster_model::{
+    cause::Cause,
     event::Action,
     id::ServiceId,
     report::Paused,
-    spec::{FailureAction, ServiceSpec},
+    spec::{FailureAction, ServiceSpec, StackSpec},
     task::Task,
 };
 
@@ -65,6 +66,8 @@ impl Edit<'_> {
             canary,
             keeps_earlier,
             canary_failed,
+            failure: None,
+            is_rollback: rollout.is_rollback && same_task,
             paused: rollout.paused.clone(),
             rolled_back: None,
             undone: None,
@@ -131,21 +134,45 @@ impl Edit<'_> {
     }
 
     /// Holds the update as a canary update that gets no canaries. Unlike a pause, that does not hold back a corrected file.
-    pub(super) fn hold_update(&mut self, id: &ServiceId) {
+    pub(super) fn hold_update(&mut self, id: &ServiceId, failure: Option<&Cause>) {
         let Some(service) = self.state.services.get(id).filter(|service| !service.is_held_as_failed()) else { return };
-        let rollout = Rollout { canary: true, canary_failed: service.spec.canary > 0, ..service.rollout.clone() };
+        let canary_failed = service.spec.canary > 0;
+        let rollout = Rollout { canary: true, canary_failed, failure: failure.cloned(), ..service.rollout.clone() };
         self.put_service(Service { rollout, ..Service::clone(service) });
-        self.emit_service(Action::GiveUp, id, || {
-            format!("the failed update of {id} is on hold, and is no longer retried")
-        });
+        match failure {
+            Some(cause) => {
+                let message = format!("{id} runs its earlier version again, because its update has failed");
+                self.emit_service_with_cause(Action::GiveUp, id, message, cause);
+            }
+            None => self.emit_service(Action::GiveUp, id, || {
+                format!("the failed update of {id} is on hold, and is no longer retried")
+            }),
+        }
+    }
+
+    /// Marks the updates that the command has begun. They reach all replicas: an earlier revision has had its canaries.
+    pub(super) fn mark_as_rollback(&mut self, stack: &StackSpec) {
+        for name in stack.services.keys() {
+            let id = ServiceId::new(stack.name.clone(), name.clone());
+            if let Some(service) = self.state.services.get(&id)
+                && service.version == self.version
+            {
+                let rollout = Rollout { canary: false, is_rollback: true, ..service.rollout.clone() };
+                self.put_service(Service { rollout, ..Service::clone(service) });
+            }
+        }
     }
 
     /// Resumes the rollout. A paused or failed one continues only to its canary hold, and waits there again.
     fn resume_rollout(&mut self, id: &ServiceId, by: &str) {
         let Some(service) = self.state.services.get(id).filter(|service| service.rollout.is_held()) else { return };
-        let canary = service.rollout.canary && (service.rollout.paused.is_some() || service.rollout.canary_failed);
+        // A service without more replicas than canaries is updated without a hold.
+        let has_others =
+            service.rollout.failure.is_none() || service.replicas().is_none_or(|count| count > service.spec.canary);
+        let retries_canaries = service.rollout.canary_failed && has_others;
+        let canary = service.rollout.canary && (service.rollout.paused.is_some() || retries_canaries);
         let canary_failed = service.rollout.canary_failed && service.rollout.paused.is_some();
-        let rollout = Rollout { paused: None, canary, canary_failed, ..service.rollout.clone() };
+        let rollout = Rollout { paused: None, canary, canary_failed, failure: None, ..service.rollout.clone() };
         self.put_service(Service { rollout, ..Service::clone(service) });
         self.emit_service(Action::Resume, id, || format!("{by} resumed the rollout of {id}"));
     }

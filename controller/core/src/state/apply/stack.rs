@@ -7,7 +7,7 @@ use std::{
 
 use roster_model::{
     event::Action,
-    id::{ServiceId, ServiceName, StackName, Version},
+    id::{ServiceId, StackName, Version},
     report::Subject,
     spec::{Mode, ServiceSpec, StackSpec},
 };
@@ -15,7 +15,7 @@ use roster_model::{
 use super::Edit;
 use crate::state::{
     MAX_REPLICAS, MAX_SERVICES, MAX_TOTAL_REPLICAS, Rollout, Service,
-    command::{ContainerChange, Refusal},
+    command::{ContainerChange, Findings, Refusal},
     ports::Taken,
 };
 
@@ -25,7 +25,7 @@ impl Edit<'_> {
         stack: &StackSpec,
         prune: bool,
         base: Option<Version>,
-        never_up: &BTreeSet<ServiceName>,
+        found: &Findings,
     ) -> Result<(), Refusal> {
         // `base` is a `plan_base`, which the controller's own plans raise too. Compare it with `intent_base`, so that
         // those do not make a user's plan stale.
@@ -34,14 +34,7 @@ impl Edit<'_> {
         }
         self.refuse_stack_of_containers(&stack.name)?;
         if prune {
-            let named =
-                |id: &ServiceId| stack.services.contains_key(&id.name) || stack.disabled_services.contains(&id.name);
-            for id in self.services_of(&stack.name).into_iter().filter(|id| !named(id)) {
-                // One-offs are never in the Compose file, so they are not pruned.
-                if self.refuse_one_off(&id).is_ok() {
-                    self.begin_removal(&id);
-                }
-            }
+            self.prune(stack, found);
         }
         self.put_networks(stack)?;
         self.declare_volumes(stack)?;
@@ -54,7 +47,7 @@ impl Edit<'_> {
             self.refuse_one_off(&id)?;
             refuse_too_many(&id, &spec.mode, spec.task.singleton)?;
             let spec = self.with_contents(&id, spec)?;
-            if let Some((service, message)) = self.next_service(&id, &spec, never_up.contains(name)) {
+            if let Some((service, message)) = self.next_service(&id, &spec, found) {
                 touched.insert(id.clone());
                 versions.extend(self.state.services.get(&id).map(|before| (id.clone(), before.spec_version)));
                 let before = self.state.services.get(&id).map(|before| before.spec.placement.clone());
@@ -85,6 +78,37 @@ impl Edit<'_> {
         });
         self.restart_dependents(touched);
         Ok(())
+    }
+
+    /// Removes the stack's services that the file does not have.
+    fn prune(&mut self, stack: &StackSpec, found: &Findings) {
+        let mut successors = BTreeSet::new();
+        for name in stack.services.keys() {
+            let id = ServiceId::new(stack.name.clone(), name.clone());
+            if found.supports_fallback && !self.state.services.contains_key(&id) {
+                successors.insert(id);
+            }
+        }
+        for id in self.services_of(&stack.name) {
+            let is_in_file = stack.services.contains_key(&id.name) || stack.disabled_services.contains(&id.name);
+            // One-offs are never in the Compose file, so they are not pruned.
+            if is_in_file || self.refuse_one_off(&id).is_err() {
+                continue;
+            }
+            let Some(service) = self.state.services.get(&id).cloned() else { continue };
+            if !service.removing {
+                self.begin_removal(&id);
+                self.set_successors(&id, successors.clone());
+            } else if !service.successors.is_empty() {
+                self.set_successors(&id, &service.successors | &successors);
+            }
+        }
+    }
+
+    fn set_successors(&mut self, id: &ServiceId, successors: BTreeSet<ServiceId>) {
+        if let Some(service) = self.state.services.get(id).filter(|service| service.successors != successors) {
+            self.put_service(Service { successors, ..Service::clone(service) });
+        }
     }
 
     pub(super) fn remove_stack(&mut self, stack: &StackName) -> Result<(), Refusal> {
@@ -157,6 +181,7 @@ impl Edit<'_> {
     }
 
     pub(super) fn begin_removal(&mut self, id: &ServiceId) {
+        self.set_successors(id, BTreeSet::new());
         let Some(service) = self.state.services.get(id).filter(|service| !service.removing) else { return };
         let mut next = Service::clone(service);
         next.removing = true;
@@ -173,17 +198,19 @@ impl Edit<'_> {
 
     /// The service with its new spec, and the event message; `None` if nothing changes. Its ports are not allocated
     /// yet.
-    fn next_service(&self, id: &ServiceId, spec: &ServiceSpec, was_never_up: bool) -> Option<(Service, String)> {
+    fn next_service(&self, id: &ServiceId, spec: &ServiceSpec, found: &Findings) -> Option<(Service, String)> {
         let Some(before) = self.state.services.get(id) else {
             let service = Service::new(id.clone(), spec.clone(), self.version, self.at);
             let service = Service { runs: self.runs_of(None, spec), ..service };
             return Some((service, format!("{id} is created")));
         };
-        if before.spec == *spec && !before.removing && !before.stopped {
+        let is_retry = found.supports_fallback && before.is_held_as_failed();
+        if before.spec == *spec && !before.removing && !before.stopped && !is_retry {
             return None;
         }
         let mut next = Service::clone(before);
         (next.removing, next.stops_last, next.stopped) = (false, false, false);
+        next.successors.clear();
         next.version = self.version;
         next.updated_at = self.at;
         if before.spec.task != spec.task {
@@ -196,7 +223,8 @@ impl Edit<'_> {
             next.spec_version = earlier.map(|earlier| earlier.version).filter(runs).unwrap_or(self.version);
             next.specs.entry(next.spec_version).or_insert_with(|| Arc::new(spec.task.clone()));
         }
-        next.rollout = self.next_rollout(before, spec, was_never_up);
+        next.rollout = self.next_rollout(before, spec, found.never_up.contains(&id.name));
+        next.rollout.canary_failed &= !is_retry;
         next.runs = self.runs_of(Some(before), spec);
         next.put_spec(spec.clone());
         let verb = if before.removing { "is brought back" } else { "is updated" };

@@ -120,7 +120,10 @@ pub enum Refusal {
     OnSchedule(ServiceId),
     #[error("service {0} is being removed: apply its stack again to bring it back")]
     BeingRemoved(ServiceId),
-    #[error("service {service} cannot publish port {port}: service {holder} already does; choose another port")]
+    #[error(
+        "service {service} cannot publish port {port}: service {holder} already does; choose another port{}",
+        if service.stack == holder.stack { ", or apply with --prune if the service was renamed" } else { "" }
+    )]
     PortTaken { service: ServiceId, port: String, holder: ServiceId },
     #[error("service {service} needs a free host port and {first} to {last} are all taken")]
     NoFreePort { service: ServiceId, first: u16, last: u16 },

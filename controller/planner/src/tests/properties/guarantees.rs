@@ -86,6 +86,22 @@ fn the_guarantees_hold_without_spare_replicas() {
 }
 
 #[test]
+fn a_single_replica_serves_again_after_each_failed_update() {
+    for app in [App::NeverStarts, App::ExitsAtOnce, App::NeverListens, App::NeverHealthy] {
+        let mut simulation = Simulation::new();
+        repair(&mut simulation);
+        for service in ["limited", "db"] {
+            perform(&mut simulation, Action::Apply { service, app, policy: Policy::Default });
+        }
+        simulation.run(400);
+        let serving =
+            |name| simulation.hosts.containers.iter().find(|it| it.service == service_id(name) && it.serves());
+        assert_eq!(serving("limited").map(|it| it.app), Some(App::StopsSlowly), "{app:?}");
+        assert_eq!(serving("db").is_some(), app == App::NeverStarts, "{app:?} on a volume");
+    }
+}
+
+#[test]
 fn every_command_has_an_action() {
     let (mut runner, mut seen) = (TestRunner::deterministic(), BTreeSet::new());
     for _ in 0..20 {

@@ -3,13 +3,16 @@
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use roster_model::{
+    cause::Cause,
     id::ServiceName,
+    listeners::Listeners,
     node::{Capacity, NodeDescription},
     spec::{
-        Autoscale, Condition, DOWN_AFTER, Dependency, FailureAction, HealthTest, Healthcheck, MILLI, Measure, Mode,
-        Mount, NetworkMode, Overlap, PidMode, Port, Protocol, RestartCondition, Schedule, ServiceSpec, UpdateOrder,
+        Autoscale, Condition, DOWN_AFTER, Dependency, ExposedPort, FailureAction, HealthTest, Healthcheck, MILLI,
+        Measure, Mode, Mount, NetworkMode, Overlap, PidMode, Port, Protocol, RestartCondition, Schedule, ServiceSpec,
+        UpdateOrder, UpdatePolicy,
     },
-    task::{Health, TaskState, TaskStatus},
+    task::{Health, Readiness, TaskState, TaskStatus},
 };
 
 use crate::world::{World, connection};
@@ -33,6 +36,18 @@ pub(super) fn status(world: &World, options: &[&str]) -> TaskStatus {
         ["unhealthy"] => Health::Unhealthy,
         _ => Health::None,
     };
+    match health {
+        ["listens"] => {
+            let ports = [ExposedPort { port: 80, protocol: Protocol::Tcp }].into();
+            status.listeners = Some(Listeners { ports, any: true, start_time: Some(Duration::ZERO) }.into());
+        }
+        ["not-ready"] => status.readiness = Readiness::NotReady,
+        ["fails-probe"] => {
+            status.health = Health::Unhealthy;
+            status.cause = Some(Cause::Unhealthy { failures: 0, output: "recovering".to_owned() });
+        }
+        _ => {}
+    }
     status
 }
 
@@ -57,6 +72,9 @@ pub(super) fn change_spec(spec: &mut ServiceSpec, options: &[&str]) {
             "parallelism" => spec.update.parallelism = number(),
             "update-delay" => spec.update.delay = duration(value),
             "monitor" => spec.update.monitor = duration(value),
+            "rollback-monitor" => {
+                spec.rollback = Some(UpdatePolicy { monitor: duration(value), ..spec.update.clone() })
+            }
             "failure" => {
                 spec.update.failure_action = match value {
                     "rollback" => FailureAction::Rollback,
@@ -72,6 +90,12 @@ pub(super) fn change_spec(spec: &mut ServiceSpec, options: &[&str]) {
             "healthcheck" => {
                 let test = HealthTest::Shell(value.to_owned());
                 spec.task.healthcheck = Some(Healthcheck { test, ..Healthcheck::default() });
+            }
+            // The value is its `start_period`, or `default`.
+            "readiness" => {
+                let start_period = (value != "default").then(|| duration(value));
+                let test = HealthTest::Shell("true".to_owned());
+                spec.task.readiness = Some(Healthcheck { test, start_period, ..Healthcheck::default() });
             }
             "shares" => spec.task.rights.pid = PidMode::Service(value.parse().expect("a name")),
             "devices" => spec.task.rights.cdi = value.split(',').map(str::to_owned).collect(),

@@ -23,6 +23,7 @@ fn node() -> Node {
         maintenance: None,
         off: false,
         is_overdue: false,
+        shutdown: None,
         busy: 0,
         joined: Timestamp(0),
     }

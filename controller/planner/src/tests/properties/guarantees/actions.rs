@@ -1,6 +1,10 @@
 //! The users' commands, and the faults of hosts and applications.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use proptest::{prelude::*, sample::select};
 use roster_controller_core::state::{
@@ -12,7 +16,7 @@ use roster_model::{
     cause::Cause,
     container::Container,
     fault::{Fault, What},
-    id::{ServiceId, Slot, VolumeName},
+    id::{NodeId, ServiceId, Slot, VolumeName},
     node::{Availability, Capacity, NodeDescription, NodeState},
     spec::{
         Condition, Dependency, FailureAction, HealthTest, Healthcheck, Mode, Mount, Plain, RestartCondition,
@@ -21,7 +25,10 @@ use roster_model::{
     task::{LocalRestarts, TaskState},
 };
 
-use super::{hosts::App, simulation::Simulation};
+use super::{
+    hosts::{App, Hosts, PORT},
+    simulation::Simulation,
+};
 use crate::{
     tests::properties::acts::NODES,
     world::{connection, node_id, service_id, stack_of},
@@ -66,6 +73,8 @@ pub(super) enum Policy {
     StartFirst,
     Canary,
     OnFailure(FailureAction),
+    /// Rolls back automatically, with other settings.
+    RollbackConfig,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -100,6 +109,11 @@ pub(super) enum NodeAction {
     Exclude,
     Maintain,
     PowerOff,
+    /// Its host reports a shutdown, and then that its containers have stopped.
+    ShutDown,
+    /// Its containers keep running, but nothing reaches them.
+    Partition,
+    /// Also ends a partition.
     PowerOn,
     Fence,
     Remove,
@@ -127,7 +141,7 @@ pub(super) fn action() -> impl Strategy<Value = Action> {
     let (service, node, volume) = (|| select(&SERVICES[..]), || select(&NODES[..]), || select(&VOLUMES[..]));
     let policy = prop_oneof![
         Just(Policy::Default),
-        select(&[Policy::TwoAtOnce, Policy::StartFirst, Policy::Canary][..]),
+        select(&[Policy::TwoAtOnce, Policy::StartFirst, Policy::Canary, Policy::RollbackConfig][..]),
         select(&[FailureAction::Pause, FailureAction::Rollback, FailureAction::Continue][..])
             .prop_map(Policy::OnFailure),
     ];
@@ -147,6 +161,9 @@ pub(super) fn action() -> impl Strategy<Value = Action> {
                 N::Exclude,
                 N::Maintain,
                 N::PowerOff,
+                N::ShutDown,
+                N::Partition,
+                N::PowerOn,
                 N::PowerOn,
                 N::Fence,
                 N::Remove,
@@ -182,6 +199,7 @@ fn spec(service: &str, app: App, policy: Policy) -> ServiceSpec {
     };
     let mut spec = ServiceSpec::of_image(app.image(), replicas);
     spec.task.networks = vec![connection("large")];
+    spec.expose.insert(PORT);
     let probe = Healthcheck { test: HealthTest::Shell("probe".to_owned()), ..Healthcheck::default() };
     spec.task.healthcheck = (!matches!(service, "worker" | "exporter" | "migration")).then_some(probe);
     spec.task.resources.reservations.memory = (app == App::FitsNowhere).then_some(1 << 40);
@@ -214,6 +232,11 @@ fn spec(service: &str, app: App, policy: Policy) -> ServiceSpec {
         Policy::Default | Policy::StartFirst => {}
         Policy::TwoAtOnce => spec.update.parallelism = 2,
         Policy::Canary => spec.canary = 1,
+        Policy::RollbackConfig => {
+            spec.rollback =
+                Some(UpdatePolicy { parallelism: 2, monitor: Duration::from_secs(1), ..spec.update.clone() });
+            spec.update.failure_action = FailureAction::Rollback;
+        }
         Policy::OnFailure(failure_action) => spec.update = UpdatePolicy { failure_action, ..spec.update },
     }
     spec
@@ -225,8 +248,11 @@ fn current_name(simulation: &Simulation, service: &'static str) -> &'static str 
 
 pub(super) fn apply_file(simulation: &mut Simulation) {
     let services: Vec<_> = simulation.file.clone().into_iter().collect();
-    let outcome = simulation.world.put(&services, true);
+    let Simulation { world, hosts, .. } = simulation;
+    let outcome = world.put(&services, true);
     assert!(!matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
+    let is_new = |id: &ServiceId| world.state.services.get(id).is_some_and(|it| it.spec_version == world.state.version);
+    hosts.disturbed.retain(|service| !is_new(service) || hosts.broken.contains(service));
 }
 
 fn apply_without_profile(Simulation { world, file, .. }: &mut Simulation) {
@@ -336,8 +362,11 @@ fn on_replica(
     index: usize,
     action: ReplicaAction,
 ) {
-    hosts.disturbed.insert(service.clone());
-    let Some(container) = hosts.running().filter(|it| it.service == *service).take(index + 1).last() else { return };
+    let running = hosts.containers.iter_mut().filter(|it| it.service == *service && it.exit.is_none());
+    let Some(container) = running.take(index + 1).last() else { return };
+    if container.version == world.state.services[service].spec_version {
+        hosts.disturbed.insert(service.clone());
+    }
     let tasks = || [container.task.clone()].into();
     match action {
         ReplicaAction::Kill => container.exit = Some((TaskState::Failed, Cause::Signaled { signal: 9 })),
@@ -371,15 +400,32 @@ fn on_node(simulation: &mut Simulation, name: &str, action: NodeAction) {
             Command::SetNodeLabels { node, put: [("excluded".to_owned(), "yes".to_owned())].into(), remove: Vec::new() }
         }
         NodeAction::Maintain => Command::BeginMaintenance { node, until: world.now.plus(Duration::from_secs(60)) },
-        NodeAction::PowerOff => {
-            let lost = Some((TaskState::Failed, Cause::ShimLost { host_restarted: true }));
-            hosts.running().filter(|it| it.node == node).for_each(|it| it.exit.clone_from(&lost));
-            hosts.off.insert(node.clone());
+        NodeAction::PowerOff | NodeAction::Partition => {
+            disconnect(hosts, &node, matches!(action, NodeAction::Partition));
             world.set_node(name, NodeState::Down);
             Command::SetNodeFenced { node }
         }
+        NodeAction::ShutDown if hosts.off.contains(&node) => return,
+        NodeAction::ShutDown => {
+            let stopping: BTreeSet<_> = world.state.tasks_on(&node).map(|task| task.id.clone()).collect();
+            disconnect(hosts, &node, false);
+            world.apply(Command::NoteShutdown { node: node.clone(), stopping: stopping.clone() });
+            simulation.run(0);
+            let is_kept =
+                |task| simulation.world.state.tasks.get(task).is_some_and(|it| !it.status.state.is_terminal());
+            assert!(stopping.iter().all(is_kept), "a replica was given up while its host was stopping it");
+            return drop(simulation.world.apply(Command::NoteShutdown { node, stopping: BTreeSet::new() }));
+        }
         NodeAction::PowerOn => {
             hosts.off.remove(&node);
+            for container in hosts.containers.iter_mut().filter(|it| it.node == node && it.is_isolated) {
+                container.is_isolated = false;
+                // The agent stops those that were given up before its node is Ready.
+                if world.state.tasks.get(&container.task).is_some_and(|task| !task.status.state.is_terminal()) {
+                    container.exit = None;
+                }
+            }
+            hosts.containers.retain(|it| world.state.services.contains_key(&it.service));
             simulation.run_agents();
             let capacity = Capacity { nano_cpus: 1_000_000_000, memory: 1 << 30 };
             let architecture = if name == NODES[2] { "aarch64" } else { "x86_64" }.to_owned();
@@ -401,6 +447,14 @@ fn on_node(simulation: &mut Simulation, name: &str, action: NodeAction) {
         NodeAction::ToggleContainer => return toggle_container(simulation, name),
     };
     world.apply(command);
+}
+
+fn disconnect(hosts: &mut Hosts, node: &NodeId, keeps_running: bool) {
+    for container in hosts.containers.iter_mut().filter(|container| container.node == *node) {
+        container.is_isolated = keeps_running && (container.is_isolated || container.exit.is_none());
+        container.exit.get_or_insert((TaskState::Failed, Cause::ShimLost { host_restarted: true }));
+    }
+    hosts.off.insert(node.clone());
 }
 
 fn toggle_container(Simulation { world, .. }: &mut Simulation, node: &str) {

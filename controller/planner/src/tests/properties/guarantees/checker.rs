@@ -50,6 +50,24 @@ impl Checker<'_> {
         is_allowed && has_variant && is_active && !self.hosts.off.contains(&node.id)
     }
 
+    /// The reasons that exempt a stop from the other rules must follow from what users have asked for.
+    pub(super) fn check_stop_reason(&self, stopped: &Container) {
+        let (state, service) = (&self.world.state, &self.world.state.services[&stopped.service]);
+        let is_true = match (&stopped.slot, stopped.stop.as_ref().map(|(reason, _)| reason)) {
+            (_, Some(StopReason::Removed)) => service.removing,
+            (Slot::Replica(_), Some(StopReason::ScaledDown)) => {
+                let tasks = state.slots_of(&service.id).filter_map(|slot| state.current_task(&service.id, slot));
+                let remaining = tasks.filter(|task| task.desired != Desired::Stop(StopReason::ScaledDown));
+                service.replicas().is_some_and(|wanted| remaining.count() >= wanted as usize)
+            }
+            (Slot::Node(node), Some(StopReason::Moved | StopReason::ScaledDown)) => {
+                !self.accepts(&state.nodes[node], &service.spec)
+            }
+            _ => true,
+        };
+        self.require(is_true, "a replica is surplus only if it is not wanted", &service.id);
+    }
+
     /// Roster has chosen to stop a container that served.
     pub(super) fn check_stop(&self, stopped: &Container) {
         let (service, spec) = (&stopped.service, self.spec(&stopped.service));
@@ -94,7 +112,11 @@ impl Checker<'_> {
                 && (last.exit.is_none() || last.has_crashed() && has_node)
         };
         let down = replicas.values().filter(is_down).count();
-        let parallelism = spec.update.parallelism as usize;
+        let parallelism = self.world.state.services[service].update_policy().parallelism as usize;
+        if stopped.volume.is_some() && parallelism == 1 && count >= 3 {
+            let serving = self.serving(service);
+            self.require(2 * serving > count || 2 * (serving + 1) <= count, "a database keeps its majority", service);
+        }
         self.require(down <= parallelism, "at most `parallelism` replicas are down after a stop", service);
         let has_spare = count > parallelism;
         self.require(!is_move || !has_spare || self.serving(service) > 0, "a move leaves a replica serving", service);
@@ -114,8 +136,9 @@ impl Checker<'_> {
     fn will_not_recover(&self, runs: &[&Container]) -> bool {
         let service = &self.world.state.services[&runs[0].service];
         let crashes = || runs.iter().filter(|run| run.exit.is_some() && run.stop.is_none()).map(|run| run.version);
-        let task = self.world.state.newest_task(&service.id, &runs[0].slot);
-        task.is_some_and(|task| matches!(task.status.cause, Some(Cause::GaveUp { .. })))
+        let exits = runs.iter().rev().take_while(|run| run.exit.is_some() && run.stop.is_none());
+        let failures: u32 = exits.map(|run| 1 + run.local_restarts.as_ref().map_or(0, |it| it.count)).sum();
+        service.spec.restart.max_attempts.is_some_and(|most| failures > most)
             || crashes().filter(|version| *version != service.spec_version).count() >= 2
     }
 
@@ -155,11 +178,55 @@ impl Checker<'_> {
     pub(super) fn check_data(&self, new: &Container) {
         let service = &new.service;
         if let Some(volume) = &new.volume {
-            let has_writer = self.hosts.containers.iter().any(|it| it.volume == new.volume && it.exit.is_none());
+            let has_writer = self
+                .hosts
+                .containers
+                .iter()
+                .any(|it| it.volume == new.volume && (it.exit.is_none() || it.is_isolated && it.node == new.node));
             self.require(!has_writer, "a volume has one writer", service);
             let has_data = self.hosts.data.get(volume).is_none_or(|node| *node == new.node);
             self.require(has_data, "a container starts with its data", service);
+            let record = &self.world.state.services[service];
+            let is_fallback = record.is_held_as_failed() && new.version < record.spec_version;
+            let last = self.hosts.containers.iter().rfind(|it| it.volume == new.volume && it.age > 0);
+            let has_migrated = last.is_some_and(|last| last.version > new.version && last.image != new.image);
+            self.require(!is_fallback || !has_migrated, "no fallback runs on data that another image has had", service);
         }
+    }
+
+    /// A container is about to start with what its agent was told to wait for.
+    pub(super) fn check_listener_rule(&self, new: &Container) {
+        let service = &self.world.state.services[&new.service];
+        let mut all = self.hosts.containers.iter().filter(|it| it.service == new.service);
+        let last = all.clone().rfind(|it| it.slot == new.slot && it.age > it.start_time());
+        let replaces_server = last.is_some_and(|last| last.app.works() && last.version < new.version && !last.is_job)
+            && !all.any(|it| it.app == App::NeverListens && it.version < new.version);
+        let is_update = new.version == service.spec_version
+            && !service.rollout.goes_back()
+            && service.spec.update.failure_action != FailureAction::Continue;
+        let is_required = new.awaited.as_ref().is_some_and(|awaited| awaited.is_required);
+        self.require(!replaces_server || !is_update || is_required, "a replacement must listen", &new.service);
+    }
+
+    /// A failed update has not left the service without a replica for minutes, if its earlier version could run.
+    fn check_fallback(&self, service: &Service) {
+        let replicas = self.hosts.replicas(&service.id);
+        let is_stuck = |runs: &Vec<&Container>| {
+            let Some(index) = runs.iter().rposition(|run| run.version != service.spec_version) else { return false };
+            let (earlier, failed) = (runs[index], &runs[index + 1..]);
+            let fails_early = |run: &&Container| run.has_crashed() && run.age < service.spec.update.monitor.as_secs();
+            earlier.app.works()
+                && earlier.age > earlier.start_time() + service.spec.update.monitor.as_secs()
+                && matches!(earlier.stop, Some((StopReason::Updated, _)))
+                && service.rollout.earlier.as_ref().is_some_and(|it| it.version == earlier.version)
+                && earlier.volume.is_none()
+                && !earlier.is_job
+                && failed.len() > 8
+                && failed.iter().all(fails_early)
+        };
+        let is_exempt = service.spec.update.failure_action == FailureAction::Continue || service.is_held_as_failed();
+        let is_down = !replicas.is_empty() && replicas.values().all(is_stuck);
+        self.require(is_exempt || !is_down, "the earlier version runs again after a failed update", &service.id);
     }
 
     /// The planner has just chosen the node and the version of this container.
@@ -241,6 +308,7 @@ impl Checker<'_> {
             let answering = replicas.values().filter(|runs| runs.iter().any(|it| it.answers())).count();
             self.require((self.serving(id)..=answering).contains(&(view.up as usize)), "the count is true", id);
             self.check_verdict(service);
+            self.check_fallback(service);
             self.check_repairs(service);
         }
     }

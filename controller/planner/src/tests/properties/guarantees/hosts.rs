@@ -1,10 +1,15 @@
 //! What is really on the hosts: containers of applications that misbehave, and the data of volumes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use roster_model::{
     cause::{Cause, StopReason},
     id::{NodeId, ServiceId, Slot, TaskId, Version, VolumeName},
+    listeners::{AwaitedListeners, LISTEN_TIMEOUT, Listeners},
+    spec::{ExposedPort, Protocol},
     task::{Health, LocalRestarts, Readiness, TaskState, TaskStatus},
     time::Timestamp,
 };
@@ -20,6 +25,7 @@ const LATE: u64 = 12;
 const SHORT: u64 = 3;
 const DOWNLOAD: u64 = 20;
 
+pub(super) const PORT: ExposedPort = ExposedPort { port: 80, protocol: Protocol::Tcp };
 pub(super) const BAD_NODE: &str = "b";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,13 +41,15 @@ pub(super) enum App {
     NeverReady,
     UnhealthyOnBadNode,
     StartsSlowly,
+    /// Its probes pass, because they use localhost.
+    NeverListens,
     DownloadsSlowly,
     MissingImage,
     FitsNowhere,
 }
 
 impl App {
-    pub(super) const ALL: [Self; 13] = [
+    pub(super) const ALL: [Self; 14] = [
         Self::Works,
         Self::StopsSlowly,
         Self::NeverStarts,
@@ -52,6 +60,7 @@ impl App {
         Self::NeverReady,
         Self::UnhealthyOnBadNode,
         Self::StartsSlowly,
+        Self::NeverListens,
         Self::DownloadsSlowly,
         Self::MissingImage,
         Self::FitsNowhere,
@@ -87,6 +96,10 @@ pub(super) struct Container {
     /// It started while its replica had another container with the same version.
     pub(super) is_move: bool,
     pub(super) is_overloaded: bool,
+    /// What its assignment tells its agent to wait for.
+    pub(super) awaited: Option<AwaitedListeners>,
+    /// It keeps running, but its host is partitioned from the others. `exit` is what they observe.
+    pub(super) is_isolated: bool,
     pub(super) local_restarts: Option<Box<LocalRestarts>>,
     /// Why it was told to stop, and at what age.
     pub(super) stop: Option<(StopReason, u64)>,
@@ -100,15 +113,21 @@ impl Container {
     }
 
     fn is_healthy(&self) -> bool {
-        self.age >= self.start_time() && !self.is_never_healthy()
+        self.age >= self.start_time() && !self.is_never_healthy() && !self.lacks_required_port()
     }
 
-    /// The age at which it listens, or passes its first probe.
+    fn lacks_required_port(&self) -> bool {
+        self.app == App::NeverListens && self.awaited.as_ref().is_some_and(|awaited| awaited.is_required)
+    }
+
+    /// The age at which it listens and has passed its first probe, or at which its agent stops waiting for that.
     pub(super) fn start_time(&self) -> u64 {
-        match self.app {
-            App::StartsSlowly => SHORT,
-            _ if self.has_probes => PROBE_INTERVAL,
-            _ => 0,
+        let probe_time = if self.has_probes { PROBE_INTERVAL } else { 0 };
+        match (self.app, &self.awaited) {
+            (App::StartsSlowly, _) => SHORT,
+            (App::NeverListens, Some(awaited)) if !awaited.ports.is_empty() => probe_time + awaited.timeout.as_secs(),
+            (App::NeverListens, None) if !self.has_probes => LISTEN_TIMEOUT.as_secs(),
+            _ => probe_time,
         }
     }
 
@@ -179,6 +198,16 @@ impl Container {
         } else if !self.is_healthy() {
             status.health = Health::Starting;
         }
+        if self.lacks_required_port() && self.age >= self.start_time() {
+            status.health = Health::Unhealthy;
+            status.cause = Some(Cause::NotReady { reason: "it does not listen".to_owned() });
+        }
+        if self.answers() && !self.is_job {
+            let any = self.app != App::NeverListens;
+            let (ports, start_time) =
+                (any.then_some(PORT).into_iter().collect(), Duration::from_secs(self.start_time()));
+            status.listeners = Some(Listeners { ports, any, start_time: Some(start_time) }.into());
+        }
         status
     }
 }
@@ -192,7 +221,7 @@ pub(super) struct Hosts {
     pub(super) data: BTreeMap<VolumeName, NodeId>,
     /// The services whose new containers exit at once, whatever their version.
     pub(super) broken: BTreeSet<ServiceId>,
-    /// The services that have had a fault for which no version is to blame.
+    /// The services whose latest version has had a fault for which it is not to blame.
     pub(super) disturbed: BTreeSet<ServiceId>,
     /// The seconds until each node has the image that downloads slowly.
     pub(super) downloads: BTreeMap<NodeId, u64>,

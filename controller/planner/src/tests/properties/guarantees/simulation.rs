@@ -90,7 +90,7 @@ impl Simulation {
         let exists = |it: &Container| {
             state.newest_task(&it.service, &it.slot).is_some() && !state.services[&it.service].removing
         };
-        self.hosts.containers.retain(|it| it.exit.is_none() || exists(it));
+        self.hosts.containers.retain(|it| it.exit.is_none() || it.is_isolated || exists(it));
         self.run_agents() || has_changed
     }
 
@@ -108,6 +108,7 @@ impl Simulation {
 
     fn check_stops(&mut self) {
         for container in self.signal_stops() {
+            self.checker().check_stop_reason(&container);
             self.checker().check_stop(&container);
         }
     }
@@ -165,6 +166,8 @@ impl Simulation {
             task.name()
         );
         let app = App::from_image(&spec.image);
+        let mut set = self.world.state.assignment_set(node);
+        self.world.state.add_start_settings(node, &mut set);
         let container = Container {
             task: task.id.clone(),
             service: task.service.clone(),
@@ -182,6 +185,8 @@ impl Simulation {
                 .running()
                 .any(|it| (&it.service, &it.slot, it.version) == (&task.service, &task.slot, task.spec_version)),
             is_overloaded: false,
+            awaited: set.tasks[&task.id].awaited_listeners.clone(),
+            is_isolated: false,
             local_restarts: None,
             stop: if let Desired::Stop(reason) = &task.desired { Some((reason.clone(), 0)) } else { None },
             exit: None,
@@ -191,6 +196,7 @@ impl Simulation {
         }
         if is_just_assigned {
             self.checker().check_start(&container, task);
+            self.checker().check_listener_rule(&container);
         }
         if let Some(volume) = container
             .volume

@@ -1,0 +1,299 @@
+//! Finds a node for a task, or the cause for which there is none.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use roster_controller_core::state::{Service, command::Change};
+use roster_model::{
+    cause::Cause,
+    id::{NodeId, Slot, TaskId, Version},
+    task::Task,
+};
+
+use super::{Creation, Draft};
+use crate::{
+    locality::{members, placement, volumes},
+    replica::{
+        brake,
+        former_writers::FormerWriters,
+        partner::{self, Partner},
+        replacement,
+    },
+    scheduler::{Requirements, colocation},
+};
+
+/// When a task would start.
+#[derive(Clone, Copy)]
+pub(super) enum StartTime<'a> {
+    /// The addresses of the `lost` task that it replaces count as free.
+    Now { lost: Option<&'a Task> },
+    /// Once this task has stopped. What only delays a start does not count.
+    After(&'a Task),
+}
+
+/// What a task has found none of.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Shortage {
+    Nodes,
+    Addresses,
+}
+
+/// A task that found no node. Its cause is determined at the end of the pass, when the remaining capacity is known.
+pub(super) enum Unplaced {
+    New(Creation),
+    Existing(Arc<Service>, Arc<Task>),
+}
+
+impl Unplaced {
+    fn parts(&self) -> (&Arc<Service>, &Slot, Version) {
+        match self {
+            Self::New(creation) => (&creation.service, &creation.slot, creation.version),
+            Self::Existing(service, task) => (service, &task.slot, task.spec_version),
+        }
+    }
+
+    fn is_like(&self, other: &Self) -> bool {
+        let ((service, _, version), (other_service, _, other_version)) = (self.parts(), other.parts());
+        version == other_version && service.id == other_service.id
+    }
+}
+
+impl Draft {
+    /// Checks everything that a task needs except a node with room. Returns the node that it must use, if there is one.
+    pub(super) fn check_placement(
+        &mut self,
+        service: &Service,
+        slot: &Slot,
+        version: Version,
+        start_time: StartTime<'_>,
+    ) -> Result<Option<NodeId>, Cause> {
+        let (is_now, predecessor) = match start_time {
+            StartTime::Now { lost } => (true, lost),
+            StartTime::After(task) => (false, Some(task)),
+        };
+        if is_now {
+            self.check_start_order(service, slot, version)?;
+            self.check_volumes(service, slot, version)?;
+            if let Some(cause) = brake::awaited_node(&self.state, &self.clock, service, slot) {
+                return Err(cause);
+            }
+        }
+        let partner_node = match Partner::of(&self.state, service, slot, version) {
+            Partner::Runs { node, .. } => Some(node),
+            Partner::Missing(cause) if is_now => return Err(cause),
+            Partner::Missing(_) | Partner::None => None,
+        };
+        match self.check_addresses(service, slot, version, predecessor) {
+            Err(cause) if is_now || matches!(cause, Cause::NetworkFull { .. }) => Err(cause),
+            Err(_) | Ok(()) => Ok(partner_node),
+        }
+    }
+
+    fn check_volumes(&self, service: &Service, slot: &Slot, version: Version) -> Result<(), Cause> {
+        let Some(spec) = service.specs.get(&version) else { return Ok(()) };
+        if let Some(cause) = self.state.busy_volume(service, spec, slot) {
+            return Err(cause);
+        }
+        if !service.is_applied() || !replacement::writes_shared_data(spec) {
+            return Ok(());
+        }
+        let former_writers = self.former_writers.get_or_init(|| FormerWriters::find(&self.state));
+        former_writers.awaited_by(&self.state, service, spec, slot).map_or(Ok(()), Err)
+    }
+
+    fn check_addresses(
+        &self,
+        service: &Service,
+        slot: &Slot,
+        version: Version,
+        predecessor: Option<&Task>,
+    ) -> Result<(), Cause> {
+        let Some(spec) = service.specs.get(&version) else { return Ok(()) };
+        // The task id does not affect whether an address is free.
+        let any = TaskId::new("any").expect("letters are a name");
+        self.state.addresses_for(&service.id, slot, spec, &any, predecessor).map(drop)
+    }
+
+    /// Picks the best node for a task that may replace a `lost` one, and reserves capacity there.
+    pub(crate) fn find_node(
+        &mut self,
+        service: &Service,
+        slot: &Slot,
+        version: Version,
+        lost: Option<&Task>,
+    ) -> Option<NodeId> {
+        let is_restart = self.is_restart(service, slot, version);
+        let shortage = self.shortage(service, version);
+        // A restart has had a node, and a lost task leaves its addresses.
+        match shortage {
+            Some(Shortage::Nodes) if !is_restart => return None,
+            Some(Shortage::Addresses) if !is_restart && lost.is_none() => return None,
+            _ => {}
+        }
+        let partner_node = match self.check_placement(service, slot, version, StartTime::Now { lost }) {
+            Ok(node) => node,
+            Err(cause) => {
+                // Searching a full network takes a step for each of its addresses.
+                if matches!(cause, Cause::NetworkFull { .. }) && !service.needs_stable_addresses() {
+                    self.refuse(service, slot, version, Shortage::Addresses);
+                }
+                return None;
+            }
+        };
+        let only = partner_node.or_else(|| colocation::node(&self.state, self.room.hosts(), service, slot));
+        let avoided = self.avoided_after_stop(service, slot, version);
+        let requirements =
+            Requirements::of(&self.state, service, slot, version)?.beside(only.as_ref()).avoiding(avoided.as_deref());
+        if shortage != Some(Shortage::Nodes)
+            && let Some(node) = self.room.take(&self.state, &requirements)
+        {
+            return Some(node);
+        }
+        let node = match is_restart {
+            true if placement::allows_no_node(&self.state, service) => {
+                self.room.take_previous_node(&self.state, &requirements.without_constraints())
+            }
+            true => self.room.take_previous_node(&self.state, &requirements),
+            false => None,
+        };
+        self.refuse(service, slot, version, Shortage::Nodes);
+        node
+    }
+
+    /// Whether the slot has had a node, and has no task there now. A job's next run is new work.
+    fn is_restart(&self, service: &Service, slot: &Slot, version: Version) -> bool {
+        let mut placed = self.state.tasks_in(&service.id, slot).rev().filter(|task| task.node.is_some()).peekable();
+        placed.peek().is_some_and(|last| !service.spec.is_job() || last.spec_version == version)
+            && placed.all(|task| task.status.state.is_terminal())
+    }
+
+    fn shortage(&self, service: &Service, version: Version) -> Option<Shortage> {
+        match &self.refused {
+            Some((id, refused, shortage)) if *refused == version && *id == service.id => Some(*shortage),
+            _ => None,
+        }
+    }
+
+    /// Records that the service's other replicas need not be tried, unless one of them may fit where this one did not.
+    fn refuse(&mut self, service: &Service, slot: &Slot, version: Version, shortage: Shortage) {
+        if self.are_replicas_alike(service, slot, version) && service.spec.placement.max_replicas_per_node == 0 {
+            self.refused = Some((service.id.clone(), version, shortage));
+        }
+    }
+
+    /// Global, namespace-sharing and pinned replicas each need a specific node.
+    fn are_replicas_alike(&self, service: &Service, slot: &Slot, version: Version) -> bool {
+        matches!(slot, Slot::Replica(_))
+            && matches!(Partner::of(&self.state, service, slot, version), Partner::None)
+            && !volumes::differ_by_slot(&self.state, service)
+    }
+
+    /// Creates a task and assigns it at once if a node can take it.
+    pub(crate) fn create(&mut self, creation: Creation) {
+        match self.find_node(&creation.service, &creation.slot, creation.version, None) {
+            Some(node) => self.create_on(creation, node),
+            None => self.unplaced.push(Unplaced::New(creation)),
+        }
+    }
+
+    /// Assigns a pending task to a node.
+    pub(crate) fn place(&mut self, service: &Arc<Service>, task: &Arc<Task>) {
+        match self.find_node(service, &task.slot, task.spec_version, None) {
+            Some(node) => self.assign(task.id.clone(), service, &task.slot, task.spec_version, node),
+            None => self.unplaced.push(Unplaced::Existing(Arc::clone(service), Arc::clone(task))),
+        }
+    }
+
+    /// A shortcut for a slot whose first task waits like another that has just found no node. Returns whether it applies.
+    pub(crate) fn keep_waiting(&mut self, service: &Arc<Service>, slot: &Slot) -> bool {
+        if self.shortage(service, service.spec_version).is_none() {
+            return false;
+        }
+        let [task] = self.state.slot(&service.id, slot) else { return false };
+        let is_waiting = task.node.is_none() && !task.status.state.is_terminal() && task.not_before.is_none();
+        if !is_waiting || task.spec_version != service.spec_version || service.rollout.is_held() {
+            return false;
+        }
+        self.unplaced.push(Unplaced::Existing(Arc::clone(service), Arc::clone(task)));
+        true
+    }
+
+    /// Starts a second task of the slot on this node while the current one keeps running; false if that is not
+    /// possible.
+    pub(crate) fn start_beside(&mut self, service: &Arc<Service>, slot: &Slot, node: &NodeId) -> bool {
+        let version = service.spec_version;
+        if self.check_placement(service, slot, version, StartTime::Now { lost: None }).is_err() {
+            return false;
+        }
+        let Some(requirements) = Requirements::of(&self.state, service, slot, version) else { return false };
+        if self.room.take(&self.state, &requirements.beside(Some(node))).is_none() {
+            return false;
+        }
+        let replaces = self.state.current_task(&service.id, slot).map(|task| task.id.clone());
+        let creation = Creation { service: Arc::clone(service), slot: slot.clone(), version, attempt: 0, replaces };
+        self.create_on(creation, node.clone());
+        true
+    }
+
+    /// The service's slots whose next task has found no node in this pass, and may not have been created yet.
+    pub(crate) fn unplaced_slots(&self, service: &Service) -> BTreeSet<&Slot> {
+        let own = self.unplaced.iter().map(Unplaced::parts).filter(|(owner, ..)| owner.id == service.id);
+        own.map(|(_, slot, _)| slot).collect()
+    }
+
+    /// Records the cause for every task that found no node. Runs after all placements of the pass.
+    pub(crate) fn explain_unplaced(&mut self) {
+        for group in std::mem::take(&mut self.unplaced).chunk_by(Unplaced::is_like) {
+            let (service, slot, version) = group[0].parts();
+            let are_alike = self.are_replicas_alike(service, slot, version) && !partner::shares(service);
+            // Dependencies and the brake treat a replica differently once it has had a node.
+            let history_matters = !service.spec.depends_on.is_empty() || self.state.brake.is_some();
+            let (changes_before, mut common_cause) = (self.changes.len(), None);
+            for unplaced in group {
+                if self.full() {
+                    return;
+                }
+                let slot = unplaced.parts().1;
+                if !are_alike || history_matters && self.state.tasks_in(&service.id, slot).any(|it| it.node.is_some()) {
+                    let cause = self.explain(service, slot, version);
+                    self.record_cause(unplaced, &cause);
+                } else {
+                    let cause = common_cause.get_or_insert_with(|| self.explain(service, slot, version));
+                    self.record_cause(unplaced, cause);
+                }
+            }
+            // The cause decides whether the other members of a database wait for this one.
+            if self.changes.len() > changes_before && !members::peers(&self.state, service).is_empty() {
+                self.wake_in(Duration::ZERO);
+            }
+        }
+    }
+
+    fn record_cause(&mut self, unplaced: &Unplaced, cause: &Cause) {
+        match unplaced {
+            Unplaced::New(creation) => {
+                // The update may have waited for this slot to get its task.
+                if creation.version != creation.service.spec_version {
+                    self.wake_in(Duration::ZERO);
+                }
+                self.create_pending(creation.clone(), None, Some(cause.clone()));
+            }
+            Unplaced::Existing(_, task) if task.status.cause.as_ref() != Some(cause) => {
+                self.push(Change::Explain { task: task.id.clone(), cause: cause.clone() });
+            }
+            Unplaced::Existing(..) => {}
+        }
+    }
+
+    fn explain(&mut self, service: &Service, slot: &Slot, version: Version) -> Cause {
+        let partner_node = match self.check_placement(service, slot, version, StartTime::Now { lost: None }) {
+            Ok(node) => node,
+            Err(cause) => return cause,
+        };
+        let only = partner_node.or_else(|| colocation::node(&self.state, self.room.hosts(), service, slot));
+        let rejections = match Requirements::of(&self.state, service, slot, version) {
+            Some(requirements) => self.room.hosts().explain(&requirements.beside(only.as_ref())),
+            None => Vec::new(),
+        };
+        Cause::NoNode { rejections }
+    }
+}

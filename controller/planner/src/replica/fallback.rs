@@ -1,0 +1,45 @@
+//! Whether a replica can go back to the version that it had before a failed update.
+
+use roster_controller_core::state::{ClusterState, Service};
+use roster_model::{
+    cause::StopReason,
+    spec::TaskSpec,
+    task::{Desired, Task, TaskState},
+};
+
+use super::{
+    history::{self, Exit},
+    record::TaskRecord,
+};
+
+/// Whether the earlier version may follow this task. The slot's next task stores the result, because the tasks that it
+/// depends on are soon removed.
+pub(crate) fn is_safe_after(state: &ClusterState, service: &Service, last: &TaskRecord) -> bool {
+    let (Some(earlier), Some(spec)) = (&service.rollout.earlier, state.task_spec(&last.task)) else { return false };
+    let task = &last.task;
+    if matches!(task.desired, Desired::Stop(StopReason::Requested | StopReason::ScaledDown | StopReason::Removed)) {
+        return false;
+    }
+    if **spec == earlier.spec.task {
+        let has_worked = last.has_lasted || last.has_started_well();
+        return task.status.state != TaskState::Complete && (has_worked || task.past.can_fall_back);
+    }
+    // After a reboot, the clocks may not show how long the task has run.
+    let was_interrupted = history::exit(task) == Some(Exit::Interrupted) || task.status.state == TaskState::Orphaned;
+    let may_have_lasted = last.has_lasted || was_interrupted && task.status.started.is_some();
+    task.past.can_fall_back && !may_have_lasted && !may_have_migrated(service, &earlier.spec.task, spec, task)
+}
+
+fn may_have_migrated(service: &Service, earlier: &TaskSpec, spec: &TaskSpec, task: &Task) -> bool {
+    // A task that has not terminated may be starting at this moment, and a lost one may have started unseen.
+    let is_unknown = !task.status.state.is_terminal() || task.status.state == TaskState::Orphaned;
+    let may_have_run = task.status.started.is_some() || task.node.is_some() && is_unknown;
+    may_have_run && can_migrate(service, earlier, spec)
+}
+
+/// Whether the spec runs another program than the earlier one, on data that both can write.
+pub(crate) fn can_migrate(service: &Service, earlier: &TaskSpec, spec: &TaskSpec) -> bool {
+    let has_data = service.has_image_volumes || earlier.has_writable_data() && spec.has_writable_data();
+    has_data
+        && (spec.image != earlier.image || spec.command != earlier.command || spec.entrypoint != earlier.entrypoint)
+}

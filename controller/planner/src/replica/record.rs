@@ -1,0 +1,160 @@
+//! What the planner concludes about a replica and its tasks. Budgets, updates, dependencies, scaling and the status read
+//! these records, and judge no task themselves.
+
+use std::{sync::Arc, time::Duration};
+
+use roster_controller_core::state::{ClusterState, Service};
+use roster_model::{
+    cause::Cause,
+    id::Slot,
+    task::{Desired, Health, PastRuns, Task, TaskCondition, TaskState},
+};
+
+use super::{
+    condition::ReplicaCondition,
+    history::{self, Exit, Failures},
+};
+use crate::clock::Clock;
+
+/// A slot that has had a task. Its three tasks differ only during a start-first handover.
+#[derive(Clone, Debug)]
+pub(crate) struct Replica {
+    /// The task that represents the replica: the one that serves, or else the current one.
+    pub(crate) serving: TaskRecord,
+    /// The newest task that has not terminated, or else the newest.
+    pub(crate) current: TaskRecord,
+    pub(crate) newest: TaskRecord,
+    /// The last failed task of the latest version, unless the replica has recovered since.
+    pub(crate) failure: Option<Arc<Task>>,
+    /// How many of its tasks have not terminated.
+    pub(crate) live_tasks: usize,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct TaskRecord {
+    pub(crate) task: Arc<Task>,
+    pub(crate) condition: ReplicaCondition,
+    /// The replica's consecutive failures before this task.
+    pub(crate) failures: Failures,
+    /// The time since it came up or, if it has not, since it entered its state.
+    pub(crate) age: Duration,
+    /// Its spec version has been up in its slot for the monitor period, now or earlier.
+    pub(crate) has_lasted: bool,
+    /// It is the last of several failures in a row, or follows them and has not recovered.
+    pub(crate) is_broken: bool,
+}
+
+impl Replica {
+    pub(crate) fn new(state: &ClusterState, service: &Service, slot: &Slot, clock: &Clock) -> Option<Self> {
+        let tasks = state.slot(&service.id, slot);
+        let newest = TaskRecord::new(state, service, tasks.last()?, clock);
+        let current = match tasks.iter().rfind(|task| !task.status.state.is_terminal()) {
+            Some(task) if task.id != newest.task.id => TaskRecord::new(state, service, task, clock),
+            _ => newest.clone(),
+        };
+        let serving = match tasks.iter().find(|task| task.desired == Desired::Run && state.is_up(task)) {
+            Some(task) if task.id != current.task.id => TaskRecord::new(state, service, task, clock),
+            _ => current.clone(),
+        };
+        let failure = match newest.condition {
+            ReplicaCondition::Stable => None,
+            _ => history::last_failure(state, service, tasks, clock).cloned(),
+        };
+        let live_tasks = tasks.iter().filter(|task| !task.status.state.is_terminal()).count();
+        Some(Self { serving, current, newest, failure, live_tasks })
+    }
+
+    /// The replicas in these slots.
+    pub(crate) fn all(state: &ClusterState, service: &Service, slots: &[Slot], clock: &Clock) -> Vec<Self> {
+        slots.iter().filter_map(|slot| Self::new(state, service, slot, clock)).collect()
+    }
+
+    pub(crate) fn slot(&self) -> &Slot {
+        &self.newest.task.slot
+    }
+
+    pub(crate) fn condition(&self) -> ReplicaCondition {
+        self.serving.condition
+    }
+
+    /// Whether its newest task is starting for the first time while an older one runs.
+    pub(crate) fn is_handing_over(&self) -> bool {
+        let status = &self.newest.task.status;
+        self.live_tasks > 1
+            && self.newest.failures == Failures::None
+            && !status.state.is_terminal()
+            && !status.has_come_up()
+    }
+}
+
+impl TaskRecord {
+    pub(crate) fn new(state: &ClusterState, service: &Service, task: &Arc<Task>, clock: &Clock) -> Self {
+        let (failures, age) = (Failures::before(task), clock.since_transition(task));
+        let recovery_time = history::recovery_time(state, service, task, clock);
+        let uptime = if task.status.has_come_up() { Some(age) } else { clock.up_for(task) };
+        let keeps_failing = recovery_time.is_some()
+            || failures == Failures::Several
+            || matches!(task.status.cause, Some(Cause::GaveUp { .. }));
+        Self {
+            task: Arc::clone(task),
+            condition: ReplicaCondition::new(state, service, task, age, recovery_time),
+            failures,
+            age,
+            has_lasted: task.past.was_stable
+                || task.status.was_ready
+                // A task keeps its predecessor until it comes up.
+                || task.predecessor.is_none() && uptime >= Some(service.update_policy().monitor),
+            is_broken: keeps_failing && uptime < recovery_time.max(Some(service.spec.restart.window())),
+        }
+    }
+
+    /// Whether its spec version works in its slot, or once did.
+    pub(crate) fn has_worked(&self) -> bool {
+        self.has_lasted || matches!(self.condition, ReplicaCondition::Stable | ReplicaCondition::Completed)
+    }
+
+    /// Whether it has exited by itself, or follows a task that has.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.failures != Failures::None || history::exit(&self.task) == Some(Exit::ByItself)
+    }
+
+    /// Whether it is up or was stopped while it was, without an earlier failure. That is all that is known of a task if the
+    /// next apply follows within the monitor period.
+    pub(crate) fn has_started_well(&self) -> bool {
+        let status = &self.task.status;
+        let was_stopped_while_up = status.state == TaskState::Shutdown
+            && status.started.is_some()
+            && !matches!(status.health, Health::Starting | Health::Unhealthy)
+            && self.task.predecessor.is_none();
+        self.failures == Failures::None && (status.has_come_up() || was_stopped_while_up)
+    }
+
+    /// The summary for the task that follows this one with the same spec version.
+    pub(crate) fn past_runs(&self, clock: &Clock) -> PastRuns {
+        let task = &self.task;
+        let is_restart = matches!(history::exit(task), Some(Exit::Interrupted | Exit::ByItself));
+        let was_stable = self.has_lasted || task.status.is_confirmed() && self.failures == Failures::None;
+        PastRuns {
+            restarts: task.total_restarts().saturating_add(is_restart.into()),
+            last_restart: if is_restart { Some(clock.now) } else { task.past.last_restart },
+            was_stable,
+            was_broken: task.past.was_broken && !was_stable,
+            can_fall_back: false,
+        }
+    }
+
+    pub(crate) fn has_lost_readiness(&self) -> bool {
+        self.task.status.was_ready
+    }
+
+    /// How much longer a task that is up must run to complete the monitor period.
+    pub(crate) fn monitor_left(&self, service: &Service) -> Duration {
+        service.update_policy().monitor.saturating_sub(self.age)
+    }
+}
+
+/// The condition that the API reports. `None` if the task's service no longer exists.
+pub fn task_condition(state: &ClusterState, task: &Arc<Task>, clock: &Clock) -> Option<TaskCondition> {
+    let service = state.services.get(&task.service)?;
+    Some(TaskRecord::new(state, service, task, clock).condition.into())
+}

@@ -1,0 +1,59 @@
+//! Decides when the tasks of a service that is being removed may stop.
+
+use std::sync::Arc;
+
+use roster_controller_core::state::{ClusterState, Service};
+use roster_model::task::Task;
+
+use crate::{
+    draft::Draft,
+    policy::{depends_on, wait::Wait},
+};
+
+/// What the service's tasks wait for, if it is being removed. Adds no change to the draft.
+pub(crate) fn check(draft: &mut Draft, service: &Service) -> Result<(), Wait> {
+    check_successors(draft, service)?;
+    match running_dependent(&draft.state, service) {
+        Some(task) => Err(Wait::Stop(Arc::clone(task))),
+        None => Ok(()),
+    }
+}
+
+/// A service that may have been renamed keeps serving until its successors could start.
+fn check_successors(draft: &mut Draft, service: &Service) -> Result<(), Wait> {
+    if service.successors.is_empty() {
+        return Ok(());
+    }
+    let Some(task) = draft.state.tasks_of(&service.id).find(|task| draft.state.is_up(task)).cloned() else {
+        return Ok(());
+    };
+    let mut result = Ok(());
+    for id in &service.successors {
+        if let Some(successor) = draft.state.services.get(id).cloned()
+            && !successor.removing
+            && !successor.stopped
+        {
+            result = result.and(draft.prepare_successor(&successor, &task));
+        }
+    }
+    result
+}
+
+/// Services that are removed together stop in reverse start order.
+fn running_dependent<'a>(state: &'a ClusterState, service: &Service) -> Option<&'a Arc<Task>> {
+    if !service.stops_last {
+        return None;
+    }
+    // Specs from before and after a change may form a dependency cycle, which must not deadlock.
+    let needed = depends_on::transitive(state, service);
+    for other in state.services.values().filter(|other| other.removing && other.id.stack == service.id.stack) {
+        if needed.contains(&other.id.name) || other.stops_before().all(|name| *name != service.id.name) {
+            continue;
+        }
+        let mut live = state.tasks_of(&other.id).filter(|task| !task.status.state.is_terminal());
+        if let Some(task) = live.find(|task| task.node.as_ref().is_some_and(|node| state.node_is_ready(node))) {
+            return Some(task);
+        }
+    }
+    None
+}

@@ -1,0 +1,61 @@
+//! Records the reports of a host that is shutting down. Its agent has exited, so it has no session.
+
+use std::collections::BTreeSet;
+
+use roster_controller_core::{
+    protocol::{FALLBACK, WRITTEN_VOLUMES},
+    state::command::{Command, Findings},
+};
+use roster_model::{
+    collect::CollectBTree,
+    id::{NodeId, TaskId, VolumeName},
+};
+use roster_proto::wire;
+use tonic::Status;
+
+use super::{
+    Dispatcher,
+    session::{check_origin, micros},
+};
+use crate::{
+    forward::Origin,
+    leader::written_volumes::MAX_CHANGES_PER_COMMAND,
+    status::{invalid_id, retry_safe},
+};
+
+pub(super) async fn record(
+    dispatcher: &Dispatcher,
+    origin: Option<&Origin>,
+    request: wire::ShutdownRequest,
+) -> Result<wire::ShutdownResponse, Status> {
+    let node = NodeId::new(request.node).map_err(invalid_id)?;
+    check_origin(origin, &node)?;
+    if !dispatcher.lead(None).await? {
+        return Err(retry_safe("no controller leads now: try again"));
+    }
+    // The caller may be a clone of the host that has the node.
+    if dispatcher.sessions.get(&node).is_some() {
+        return Err(retry_safe(format!("the agent of node {node} is still connected: try again")));
+    }
+    dispatcher.liveness.heard(&node);
+    let state = dispatcher.cluster.read();
+    let mut written = Vec::new();
+    for name in request.written {
+        let name = VolumeName::new(name).map_err(invalid_id)?;
+        if state.controllers_support(WRITTEN_VOLUMES) && state.is_new_write(&node, &name) {
+            written.push((node.clone(), name, Some(true)));
+        }
+    }
+    // The volumes come first, because the replicas that have stopped are placed by them.
+    for written in written.chunks(MAX_CHANGES_PER_COMMAND) {
+        let found = Findings { written: written.to_vec(), ..Findings::default() };
+        dispatcher.commit(&node, Command::NoteFindings { found }).await?;
+    }
+    let stopping: BTreeSet<TaskId> =
+        request.stopping.into_iter().map(TaskId::new).try_collect_set().map_err(invalid_id)?;
+    let command = Command::NoteShutdown { node: node.clone(), stopping };
+    if state.controllers_support(FALLBACK) && !dispatcher.is_redundant(&node, &command) {
+        dispatcher.commit(&node, command).await?;
+    }
+    Ok(wire::ShutdownResponse { heartbeat_period: micros(dispatcher.liveness.period()) })
+}

@@ -1,0 +1,129 @@
+//! Where a replica listens, and what that requires of its replacement.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{collect::CollectBTree, id::Version, published_port::PublishedPort, spec::ExposedPort};
+
+/// How long any replica may take to listen. A replacement also gets twice the time that its predecessor took.
+pub const LISTEN_TIMEOUT: Duration = Duration::from_secs(30);
+/// The timeout if the predecessor's start was not observed.
+const UNKNOWN_START_TIMEOUT: Duration = Duration::from_secs(120);
+/// The predecessor may have been late because it waited for something else, so its time counts only up to these limits.
+const MAX_REQUIRED_TIMEOUT: Duration = Duration::from_secs(1800);
+const MAX_OPTIONAL_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The sockets of a container that other containers can reach.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Listeners {
+    /// Only published and exposed ports, because programs also listen on random ones.
+    pub ports: BTreeSet<ExposedPort>,
+    /// It listens on one of those, or on any other TCP port.
+    pub any: bool,
+    /// The time from its start until it listened. `None`: its agent started later.
+    pub start_time: Option<Duration>,
+}
+
+/// The last task that was up in a replica's place.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Predecessor {
+    pub version: Version,
+    pub listeners: Listeners,
+    /// The host ports behind which it listened.
+    pub published: BTreeSet<ExposedPort>,
+}
+
+/// What a replacement waits for before it is up.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AwaitedListeners {
+    /// It must listen on all of these container ports.
+    pub ports: BTreeSet<ExposedPort>,
+    /// Without such ports, it must listen on any port.
+    pub any: bool,
+    pub timeout: Duration,
+    /// After the timeout, it has failed. Otherwise it then counts as up, with a warning.
+    pub is_required: bool,
+}
+
+impl Predecessor {
+    pub fn new(version: Version, listeners: Listeners, ports: &[PublishedPort]) -> Self {
+        let served = ports.iter().filter(|port| listeners.ports.contains(&port.container_port()));
+        Self { version, published: served.map(PublishedPort::host_port).collect_set(), listeners }
+    }
+
+    /// How long a replacement may take to start.
+    pub fn timeout(&self) -> Duration {
+        let Some(start_time) = self.listeners.start_time else { return UNKNOWN_START_TIMEOUT };
+        let twice = Duration::from_secs(start_time.as_secs()).saturating_mul(2);
+        LISTEN_TIMEOUT.saturating_add(twice).min(MAX_REQUIRED_TIMEOUT)
+    }
+
+    /// What a replacement with these ports waits for. Only `is_update` makes a missing listener a failure.
+    pub fn awaited_by(
+        &self,
+        published: &[PublishedPort],
+        exposed: &BTreeSet<ExposedPort>,
+        is_update: bool,
+    ) -> AwaitedListeners {
+        let mut ports = exposed.intersection(&self.listeners.ports).copied().collect_set();
+        for port in published {
+            if self.published.contains(&port.host_port()) || self.listeners.ports.contains(&port.container_port()) {
+                ports.insert(port.container_port());
+            }
+        }
+        let is_required = is_update && !ports.is_empty();
+        let timeout = if is_required { self.timeout() } else { self.timeout().min(MAX_OPTIONAL_TIMEOUT) };
+        AwaitedListeners { ports, any: self.listeners.any, timeout, is_required }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::spec::Protocol::{self, Tcp, Udp};
+
+    fn published(ports: &[(u16, u16, Protocol)]) -> Vec<PublishedPort> {
+        let port = |&(published, target, protocol)| PublishedPort {
+            published,
+            target,
+            protocol,
+            host_ip: None,
+            host_mode: false,
+            affinity: false,
+        };
+        ports.iter().map(port).collect()
+    }
+
+    /// It published 8080:80, 53:53/udp and 53:53/tcp, exposed 9100, and used all but the TCP port 53.
+    fn predecessor(start_time: Option<Duration>) -> Predecessor {
+        let ports = [(80, Tcp), (53, Udp), (9100, Tcp)].map(|(port, protocol)| ExposedPort { port, protocol }).into();
+        let listeners = Listeners { ports, any: true, start_time };
+        Predecessor::new(Version(1), listeners, &published(&[(8080, 80, Tcp), (53, 53, Udp), (53, 53, Tcp)]))
+    }
+
+    #[test]
+    fn a_replacement_waits_for_the_ports_that_were_used_and_are_still_declared() {
+        let awaited = |ports: &[_], exposed: &[u16]| {
+            let exposed = exposed.iter().map(|&port| ExposedPort { port, protocol: Tcp }).collect();
+            let awaited = predecessor(None).awaited_by(&published(ports), &exposed, true);
+            assert_eq!(awaited.is_required, !awaited.ports.is_empty());
+            awaited.ports.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!(awaited(&[(8080, 80, Tcp)], &[9100, 9200]), "80/tcp 9100/tcp");
+        assert_eq!(awaited(&[(8080, 3000, Tcp)], &[]), "3000/tcp", "another container port");
+        assert_eq!(awaited(&[(8081, 80, Tcp)], &[]), "80/tcp", "another host port");
+        assert_eq!(awaited(&[(53, 53, Udp), (53, 53, Tcp)], &[]), "53/udp");
+        assert_eq!(awaited(&[(8081, 3000, Tcp)], &[]), "");
+    }
+
+    #[test]
+    fn the_timeout_grows_with_the_start_time_of_the_predecessor() {
+        let timeout = |seconds: Option<u64>, is_update| {
+            let predecessor = predecessor(seconds.map(Duration::from_secs));
+            predecessor.awaited_by(&published(&[(8080, 80, Tcp)]), &BTreeSet::new(), is_update).timeout.as_secs()
+        };
+        assert_eq!([Some(0), Some(60), Some(86_400), None].map(|it| timeout(it, true)), [30, 150, 1800, 120]);
+        assert_eq!(timeout(Some(86_400), false), 300);
+    }
+}
