@@ -3,6 +3,7 @@
 //! Each of the [`systems`] runs alone in a [`sandbox`], where the same [`observer`] gives it the same workload. The
 //! observer is this program, started again with `--observe`.
 
+mod application;
 mod deployment;
 mod mistakes;
 mod observer;
@@ -39,7 +40,7 @@ pub fn measure(
         ];
         let observed = sandbox::run(&system.software()?, &options).and_then(|json| {
             Ok(match bench {
-                "mistakes" => mistakes::rows(serde_json::from_str(&json)?),
+                "mistakes" => mistakes::rows(&serde_json::from_str::<Vec<_>>(&json)?),
                 "redeploy" => redeploy::rows(serde_json::from_str(&json)?),
                 _ => rows(serde_json::from_str(&json)?),
             })
@@ -48,7 +49,7 @@ pub fn measure(
     };
     let ours = run(System::Roster)?;
     let mut theirs = Vec::new();
-    for peer in peers.iter().filter(|peer| bench != "redeploy" || peer.has_port()) {
+    for peer in peers.iter().filter(|peer| BENCHES.contains(&bench) || peer.has_port()) {
         match peer.software().map(|_| run(*peer)) {
             Ok(Ok(rows)) => theirs.push((peer.name(), rows)),
             Ok(Err(error)) => failures.push(error),

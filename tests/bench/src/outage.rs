@@ -2,7 +2,8 @@
 //!
 //! Four hosts run one replica each of an echo server. One client uses a surviving host's published port from outside,
 //! and one in a container on that host uses the service's name. Neither retries. Each host also has a container that
-//! ignores its stop signal, so that a shutdown outlasts the echo server.
+//! ignores its stop signal, so that a shutdown outlasts the echo server. In the last cases, the server has
+//! only the replica on the failing host.
 
 use std::{
     io::{self, ErrorKind, Read, Write},
@@ -33,8 +34,11 @@ const CONNECT_INTERVAL: Duration = Duration::from_millis(25);
 const BEFORE_FAILURE: Duration = Duration::from_secs(1);
 /// Long enough for the lost replica's replacement to start.
 const DURATION: Duration = Duration::from_secs(8);
+/// The same for an only replica, which may first use up its grace period.
+const SINGLE_DURATION: Duration = Duration::from_secs(15);
 /// A connection that hangs counts with this time.
 const TIMEOUT: Duration = Duration::from_secs(10);
+const SINGLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy)]
 struct Case {
@@ -42,14 +46,32 @@ struct Case {
     controllers: u8,
     is_leader: bool,
     is_shutdown: bool,
+    server: Server,
 }
 
-const CASES: [Case; 5] = [
-    Case { name: "worker", controllers: CONTROLLERS, is_leader: false, is_shutdown: false },
-    Case { name: "leader", controllers: CONTROLLERS, is_leader: true, is_shutdown: false },
-    Case { name: "worker shutdown", controllers: CONTROLLERS, is_leader: false, is_shutdown: true },
-    Case { name: "leader shutdown", controllers: CONTROLLERS, is_leader: true, is_shutdown: true },
-    Case { name: "only controller shutdown", controllers: 1, is_leader: true, is_shutdown: true },
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Server {
+    OnEveryHost,
+    Single,
+    SingleIgnoringSigterm,
+}
+
+const WORKER: Case = Case {
+    name: "worker",
+    controllers: CONTROLLERS,
+    is_leader: false,
+    is_shutdown: false,
+    server: Server::OnEveryHost,
+};
+const CASES: [Case; 8] = [
+    WORKER,
+    Case { name: "leader", is_leader: true, ..WORKER },
+    Case { name: "worker shutdown", is_shutdown: true, ..WORKER },
+    Case { name: "leader shutdown", is_leader: true, is_shutdown: true, ..WORKER },
+    Case { name: "only controller shutdown", controllers: 1, is_leader: true, is_shutdown: true, ..WORKER },
+    Case { name: "only replica", server: Server::Single, ..WORKER },
+    Case { name: "only replica shutdown", is_shutdown: true, server: Server::Single, ..WORKER },
+    Case { name: "shutdown ignoring SIGTERM", is_shutdown: true, server: Server::SingleIgnoringSigterm, ..WORKER },
 ];
 
 /// One client's results of all rounds. Times are in seconds.
@@ -65,7 +87,7 @@ struct Results {
 
 pub fn measure(programs: &Path, rounds: usize) -> Result<Vec<Row>, String> {
     let mut rows = Vec::new();
-    for case @ Case { name: host, controllers, is_shutdown, .. } in CASES {
+    for case @ Case { name: host, controllers, is_shutdown, server, .. } in CASES {
         let mut results: [Results; 2] = Default::default();
         for _ in 0..rounds {
             let cluster = TestCluster::up_of(HOSTS, controllers, programs);
@@ -78,8 +100,12 @@ pub fn measure(programs: &Path, rounds: usize) -> Result<Vec<Row>, String> {
                 Row::new("outage", &format!("{host}, {client}: {metric}"), value, None, Aim::AtMost(most))
                     .samples(samples)
             };
+            rows.push(row("failed new connections", (failed as f64, ""), 0.0, new.len()));
+            if server != Server::OnEveryHost {
+                rows.push(row("slowest new connection", longest(&new), SINGLE_TIMEOUT.as_secs_f64(), new.len()));
+                continue;
+            }
             rows.extend([
-                row("failed new connections", (failed as f64, ""), 0.0, new.len()),
                 row("slowest new connection", longest(&new), 1.5, new.len()),
                 row("established, last reset", longest(&broken), 8.0, broken.len()),
             ]);
@@ -94,32 +120,48 @@ pub fn measure(programs: &Path, rounds: usize) -> Result<Vec<Row>, String> {
 
 fn lose_host(
     cluster: &TestCluster,
-    Case { is_leader, is_shutdown, .. }: Case,
+    Case { is_leader, is_shutdown, server, .. }: Case,
     results: &mut [Results; 2],
 ) -> io::Result<()> {
     let (leader, hosts) = (cluster.leader(), &cluster.lab.hosts);
     let victim = if is_leader { &leader } else { &hosts[usize::from(CONTROLLERS)].name };
     let survivor = hosts.iter().find(|host| host.name != leader).expect("the lab has several hosts");
-    cluster.apply(&format!(
+    let (replicas, duration, timeout) = match server {
+        Server::OnEveryHost => (HOSTS, DURATION, TIMEOUT),
+        Server::Single | Server::SingleIgnoringSigterm => (1, SINGLE_DURATION, SINGLE_TIMEOUT),
+    };
+    let init = server != Server::SingleIgnoringSigterm;
+    let file = format!(
         "name: bench\nservices:\n  slow: {{image: roster-hello, stop_grace_period: 4s, deploy: {{mode: global}}}}\n  \
-         echo: {{image: roster-hello, init: true, command: nc -ll -p {PORT} -e cat, \
-         ports: ['{PORT}:{PORT}'], deploy: {{replicas: {HOSTS}}}}}\n  client: {{image: roster-hello, \
+         echo: {{image: roster-hello, init: {init}, command: nc -ll -p {PORT} -e cat, \
+         ports: ['{PORT}:{PORT}'], deploy: {{replicas: {replicas}}}}}\n  client: {{image: roster-hello, \
          command: sleep inf, deploy: {{placement: {{constraints: [node.hostname == {}]}}}}}}\n",
         survivor.name
-    ));
+    );
+    if replicas == 1 {
+        // A replica stays where it is when a constraint is removed.
+        cluster
+            .apply(&file.replace("replicas: 1", &format!("placement: {{constraints: [node.hostname == {victim}]}}")));
+    }
+    cluster.apply(&file);
     wait::until("every host to know all containers", || cluster.all_reach_all());
     let task = cluster.tasks().into_iter().find(|task| task["name"] == "client.1");
     let container = Netns::of(pid(&task.ok_or_else(|| io::Error::other("the client's container is missing"))?))?;
     let mut clients = [
-        Client { netns: cluster.done(cluster.lab.operator()), host: Some(survivor.address()), established: Vec::new() },
-        Client { netns: container, host: None, established: Vec::new() },
+        Client {
+            netns: cluster.done(cluster.lab.operator()),
+            host: Some(survivor.address()),
+            established: Vec::new(),
+            timeout,
+        },
+        Client { netns: container, host: None, established: Vec::new(), timeout },
     ];
     for client in &mut clients {
         let open = |_| client.connect().and_then(|stream| echo(&stream).map(|()| stream));
         client.established = client.netns.within(|| (0..ESTABLISHED).map(open).collect::<io::Result<_>>())?;
     }
     thread::scope(|scope| {
-        let running = clients.each_ref().map(|client| scope.spawn(|| client.netns.within(|| client.run())));
+        let running = clients.each_ref().map(|client| scope.spawn(|| client.netns.within(|| client.run(duration))));
         sleep(BEFORE_FAILURE);
         // The link goes first, which gives the failure a known time: killing the processes takes longer.
         let before_failure = Instant::now();
@@ -155,6 +197,7 @@ struct Client {
     /// Without a host, the client resolves the service's name for each connection.
     host: Option<Ipv4Addr>,
     established: Vec<TcpStream>,
+    timeout: Duration,
 }
 
 /// One request on a new connection.
@@ -167,8 +210,8 @@ struct Attempt {
 impl Client {
     /// Returns the new connections, and when and how established ones broke. Each connection has its own thread, so
     /// that one that hangs delays no other.
-    fn run(&self) -> (Vec<Attempt>, Vec<(Instant, ErrorKind)>) {
-        let end = Instant::now() + DURATION;
+    fn run(&self, duration: Duration) -> (Vec<Attempt>, Vec<(Instant, ErrorKind)>) {
+        let end = Instant::now() + duration;
         thread::scope(|scope| {
             let sending = self.established.iter().map(|stream| scope.spawn(move || send_until(stream, end)));
             let (sending, mut attempts) = (sending.collect::<Vec<_>>(), Vec::new());
@@ -193,8 +236,8 @@ impl Client {
             Some(address) => address,
             None => DnsClient::within(&self.netns)?.ask("echo")?.pop_first().ok_or(ErrorKind::NotFound)?,
         };
-        let stream = TcpStream::connect_timeout(&(address, PORT).into(), TIMEOUT)?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
+        let stream = TcpStream::connect_timeout(&(address, PORT).into(), self.timeout)?;
+        stream.set_read_timeout(Some(self.timeout))?;
         Ok(stream)
     }
 }

@@ -23,19 +23,12 @@ pub(super) struct Deployment {
     pub replicas: usize,
     pub image: String,
     pub command: Vec<String>,
-    /// 0 creates the service. The containers get it as a variable, so every update replaces them.
+    /// 0 creates the service. The containers get it as a variable, so every update replaces them. Swarm gets no updates.
     pub version: u32,
     /// Without a grace period or a restart delay.
     pub is_immediate: bool,
-    pub reserved_mib: Option<u64>,
-    /// The value that the node's label `disk` must have.
-    pub disk_label: Option<&'static str>,
     /// A healthcheck in Roster and a readiness probe in Kubernetes.
     pub has_probe: bool,
-    /// Only for Roster.
-    pub has_volume: bool,
-    /// A key of Roster's `update_config`, and its value.
-    pub update_setting: Option<(&'static str, &'static str)>,
 }
 
 impl Deployment {
@@ -81,33 +74,18 @@ impl Deployment {
             service["stop_grace_period"] = json!("0s");
             service["deploy"]["restart_policy"]["delay"] = json!("0s");
         }
-        if let Some(mib) = self.reserved_mib {
-            service["deploy"]["resources"]["reservations"]["memory"] = json!(format!("{mib}M"));
-        }
-        if let Some(label) = self.disk_label {
-            service["deploy"]["placement"]["constraints"] = json!([format!("node.labels.disk=={label}")]);
-        }
-        if let Some((key, value)) = self.update_setting {
-            service["deploy"]["update_config"][key] = json!(value);
-        }
         if self.has_probe {
             service["healthcheck"]["test"] = json!(PROBE.join(" "));
-        }
-        if self.has_volume {
-            service["volumes"] = json!(["data:/data"]);
-            file["volumes"]["data"] = json!({});
         }
         file
     }
 
     fn nomad_job(&self) -> Value {
-        let constraints =
-            self.disk_label.map(|label| json!([{"LTarget": "${meta.disk}", "Operand": "=", "RTarget": label}]));
         let task = json!({
             "Name": "s", "Driver": "docker", "Config": {"image": self.image, "args": self.command},
-            "Env": {"V": self.version.to_string()}, "Constraints": constraints,
+            "Env": {"V": self.version.to_string()},
             "KillSignal": self.is_immediate.then_some("SIGKILL"), "LogConfig": {"MaxFiles": 1, "MaxFileSizeMB": 1},
-            "Resources": {"CPU": 20, "MemoryMB": self.reserved_mib.unwrap_or(NOMAD_MEMORY_MIB)},
+            "Resources": {"CPU": 20, "MemoryMB": NOMAD_MEMORY_MIB},
         });
         json!({"Job": {"ID": self.name(), "TaskGroups": [{
             "Name": "s", "Count": self.replicas, "Tasks": [task], "EphemeralDisk": {"SizeMB": 10},
@@ -118,13 +96,11 @@ impl Deployment {
     fn kubernetes_deployment(&self) -> Value {
         let container = json!({
             "name": "s", "image": self.image, "args": self.command, "env": [{"name": "V", "value": self.version.to_string()}],
-            "resources": self.reserved_mib.map(|mib| json!({"requests": {"memory": format!("{mib}Mi")}})),
             "readinessProbe": self.has_probe.then(|| json!({"exec": {"command": PROBE}})),
         });
         let pod = json!({
             "containers": [container], "automountServiceAccountToken": false,
             "terminationGracePeriodSeconds": self.is_immediate.then_some(0),
-            "nodeSelector": self.disk_label.map(|label| json!({"disk": label})),
         });
         let labels = json!({"app": self.name()});
         json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": self.name()}, "spec": {
@@ -143,26 +119,18 @@ impl Deployment {
         // With a name instead of the ID, Swarm would ask a registry for every task.
         let id = run(&format!("docker images --quiet --no-trunc {}", self.image))?;
         let image = if id.trim().is_empty() { &self.image } else { id.trim() };
-        let verb = if self.version == 0 { "create" } else { "update" };
         let mut docker =
-            command(&format!("docker service {verb} --detach --no-resolve-image --replicas={}", self.replicas));
-        docker.args(self.reserved_mib.map(|mib| format!("--reserve-memory={mib}M")));
+            command(&format!("docker service create --detach --no-resolve-image --replicas={}", self.replicas));
         if self.is_immediate {
             docker.args(["--restart-delay=0s", "--stop-grace-period=0s"]);
         }
-        if self.version == 0 {
-            docker.args((system == System::Swarm).then_some("--network=bench"));
-            docker.args(["--name", &self.name(), image]).args(&self.command);
-        } else {
-            docker.args(self.disk_label.map(|label| format!("--constraint-add=node.labels.disk=={label}")));
-            docker.args([format!("--args='{}'", self.command.join("' '")), format!("--env-add=V={}", self.version)]);
-            docker.args(["--image", image, &self.name()]);
-        }
+        docker.args((system == System::Swarm).then_some("--network=bench"));
+        docker.args(["--name", &self.name(), image]).args(&self.command);
         Ok(docker)
     }
 }
 
-pub(super) fn shell(script: &str) -> Vec<String> {
+fn shell(script: &str) -> Vec<String> {
     ["sh", "-c", script].map(str::to_owned).into()
 }
 

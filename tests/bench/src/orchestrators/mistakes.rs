@@ -1,85 +1,194 @@
-//! `mistakes`: how many services have no server after an update with an ordinary mistake.
+//! `mistakes`: how many services still answer correctly after an update with an ordinary mistake, with default settings.
 
-use std::{thread::sleep, time::Duration};
+use std::{
+    fs,
+    io::{self, ErrorKind},
+    process::Child,
+    thread::{self, sleep},
+    time::{Duration, Instant},
+};
 
-use roster_tests::processes::sleepers;
+use roster_tests::clients::get;
+use serde::{Deserialize, Serialize};
 
 use super::{
-    deployment::{Deployment, FIRST_PORT, shell, stoppable},
+    application::{Application, SCRIPT},
+    deployment::FIRST_PORT,
     observer::until,
-    sandbox::Result,
-    systems::System,
+    sandbox::{ADDRESS, Result},
+    systems::{self, System, command},
 };
-use crate::{
-    report::{Aim, Row},
-    service::script,
-};
+use crate::report::{Aim, Row};
 
 /// Longer than every system's period for judging new replicas.
 const BEFORE_UPDATE: Duration = Duration::from_secs(15);
-const AFTER_UPDATE: Duration = Duration::from_secs(45);
+/// Longer than a healthcheck with the default settings takes to fail.
+const AFTER_UPDATE: Duration = Duration::from_secs(140);
+/// The updates are independent, and should not compete for the CPUs.
+const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 const REPLICAS: [usize; 2] = [1, 3];
+/// Round robin takes each of these to another replica.
+const REQUESTS: usize = 4;
 
-type Edit = fn(&mut Deployment);
+type Edit = fn(&mut Application);
 
-const MISTAKES: [(&str, Edit); 5] = [
-    ("a missing tag", |service| service.image = "localhost/web:2".to_owned()),
-    ("a mistyped command", |service| service.command = vec!["srve".to_owned()]),
-    ("an exit after 2 s", |service| service.command = shell("httpd -p 80 -h /www; sleep 2; exit 1")),
-    ("900 GiB of memory", |service| service.reserved_mib = Some(900 << 10)),
-    ("an unknown label", |service| service.disk_label = Some("sdd")),
+/// Its name, what the first version needs for it, and the mistake.
+type Mistake = (&'static str, Edit, Edit);
+
+const PLAIN: Edit = |_| {};
+const WITH_DATA: Edit = |app| app.data = Some("/data");
+
+/// Roster's rules for updates were designed with these in mind.
+const KNOWN: [Mistake; 20] = [
+    ("container port mistyped", PLAIN, |app| app.target = 8000),
+    ("PORT changed, but not the ports", PLAIN, |app| app.set("PORT", "3000")),
+    ("binds 127.0.0.1", PLAIN, |app| app.set("BIND", "127.0.0.1")),
+    ("empty variable", PLAIN, |app| app.set("DB_URL", "")),
+    ("wrong database host", |app| with_database(app, "WAIT_FOR"), |app| app.set("WAIT_FOR", "dv")),
+    ("wrong variable, answers 500", PLAIN, |app| app.set("DB_URL", "bad")),
+    ("broken config", PLAIN, |app| app.config = "workers 2\n"),
+    ("constraint mistyped", PLAIN, |app| app.node = Some("sandbx")),
+    ("memory limit too low", PLAIN, |app| app.memory_limit_mib = Some(10)),
+    ("volume path changed", WITH_DATA, |app| app.data = Some("/date")),
+    ("service renamed", PLAIN, |app| app.service = "site"),
+    ("network renamed in one service", |app| with_database(app, "NEEDS"), |app| app.is_on_other_network = true),
+    ("healthcheck needs curl", PLAIN, |app| app.probe = Some("curl -f localhost:8080")),
+    ("migration fails", |app| app.migration = Some("true"), |app| app.migration = Some("exit 1")),
+    ("read-only root", PLAIN, |app| app.is_read_only = true),
+    ("user lacks permission", PLAIN, |app| app.is_unprivileged = true),
+    ("secret removed", PLAIN, |app| app.secret = None),
+    ("wrong secret", PLAIN, |app| app.secret = Some("oops")),
+    ("program daemonizes", PLAIN, |app| app.set("DAEMON", "1")),
+    ("bind mount mistyped", PLAIN, |app| app.code = Some("/run/bench/cdoe")),
 ];
 
-/// Each with the number of services that it may lose. Other systems than Roster run only the first.
-const SETTINGS: [(&str, Edit, f64); 4] = [
-    ("default settings", |_| {}, 1.0),
-    ("a volume", |service| service.has_volume = true, 1.0),
-    ("rollback", |service| service.update_setting = Some(("failure_action", "rollback")), 0.0),
-    ("start-first", |service| service.update_setting = Some(("order", "start-first")), 0.0),
+/// These were written after the rules.
+const NEW: [Mistake; 10] = [
+    ("host and container port swapped", PLAIN, |app| (app.published, app.target) = (app.id + 1000, app.id)),
+    ("port declared as UDP", PLAIN, |app| app.is_udp = true),
+    ("typo in a shell command", PLAIN, |app| app.script = "exec htpd -f".to_owned()),
+    ("command only migrates", PLAIN, |app| app.script = "echo migrated".to_owned()),
+    ("wrong working directory", PLAIN, |app| app.working_directory = "/tmp"),
+    ("healthcheck with the wrong port", PLAIN, |app| app.probe = Some("wget -qO- 127.0.0.1:80")),
+    ("readiness with the wrong path", PLAIN, |app| app.readiness_path = Some("/helth")),
+    ("empty volume hides the code", PLAIN, |app| app.code = None),
+    ("all capabilities dropped", PLAIN, |app| app.drops_capabilities = true),
+    ("new program rejects its data", WITH_DATA, |app| app.script = format!("[ ! -e /data/rows ] || exit 1\n{SCRIPT}")),
 ];
 
-/// The number of services without a server, for each of the settings.
-pub(super) fn measure(system: System) -> Result<Vec<usize>> {
-    let settings = if matches!(system, System::Roster | System::Previous) { &SETTINGS[..] } else { &SETTINGS[..1] };
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Outcome {
+    replicas: usize,
+    serves: bool,
+    /// The update reported success, but the port accepts no connections. Only Roster's update waits for a result.
+    is_false_success: Option<bool>,
+}
+
+struct Case {
+    name: &'static str,
+    application: Application,
+    mistake: Edit,
+    /// The response of the first version.
+    expected: &'static str,
+}
+
+fn with_database(application: &mut Application, variable: &'static str) {
+    application.has_database = true;
+    application.set(variable, "db");
+}
+
+/// The outcomes of the known mistakes, and then those of the new ones.
+pub(super) fn measure(system: System) -> Result<Vec<Outcome>> {
+    fs::create_dir_all("code")?;
+    fs::write("code/main", "")?;
     let mut cases = Vec::new();
-    for (index, (_, configure, _)) in settings.iter().enumerate() {
-        for (mistake, replicas) in MISTAKES.iter().flat_map(|mistake| REPLICAS.map(|replicas| (mistake, replicas))) {
-            let port = FIRST_PORT + u16::try_from(cases.len())?;
-            let mut service = Deployment::new(port, replicas, &stoppable(&script(&port.to_string())));
-            configure(&mut service);
-            service.submit(system)?;
-            until("the replicas to listen", || Ok(servers(&service) == replicas))?;
-            cases.push((index, mistake, service));
+    for (name, prepare, mistake) in KNOWN.into_iter().chain(NEW) {
+        for replicas in REPLICAS {
+            let mut application = Application::new(FIRST_PORT + u16::try_from(cases.len())?, replicas);
+            prepare(&mut application);
+            if !submit(system, &application, "--detach")?.wait()?.success() {
+                return Err(format!("cannot create {application:?}").into());
+            }
+            let expected = if application.data.is_some() { "ok rows" } else { "ok" };
+            cases.push(Case { name, application, mistake, expected });
         }
     }
+    for case in &cases {
+        until(case.name, || Ok(case.request().is_ok()))?;
+    }
     sleep(BEFORE_UPDATE);
-    for (_, (_, make_mistake), service) in &mut cases {
-        service.version += 1;
-        make_mistake(service);
-        service.submit(system)?;
+    let mut updates = Vec::new();
+    for Case { application, mistake, .. } in &mut cases {
+        application.set("V", "1");
+        mistake(application);
+        updates.push(submit(system, application, &format!("--timeout={}s", AFTER_UPDATE.as_secs()))?);
+        sleep(UPDATE_INTERVAL);
     }
-    sleep(AFTER_UPDATE);
-    let mut down = vec![0; settings.len()];
-    for (index, (mistake, _), service) in cases.iter().filter(|(_, _, service)| servers(service) == 0) {
-        eprintln!(
-            "bench: {} with {}: 0 of {} left after {mistake}",
-            system.name(),
-            settings[*index].0,
-            service.replicas
-        );
-        down[*index] += 1;
-    }
-    Ok(down)
+    let end = Instant::now() + AFTER_UPDATE;
+    let codes = updates.iter_mut().map(|update| Ok(update.wait()?.code())).collect::<Result<Vec<_>>>()?;
+    sleep(end.saturating_duration_since(Instant::now()));
+    Ok(thread::scope(|scope| {
+        let judges: Vec<_> =
+            cases.iter().zip(codes).map(|(case, code)| scope.spawn(move || case.judge(system, code))).collect();
+        judges.into_iter().map(|judge| judge.join().expect("a client does not panic")).collect()
+    }))
 }
 
-fn servers(service: &Deployment) -> usize {
-    sleepers(&service.port.to_string()).len()
-}
-
-pub(super) fn rows(down: Vec<usize>) -> Vec<Row> {
-    let row = |((name, _, most), down): ((&str, Edit, f64), usize)| {
-        Row::new("mistakes", &format!("services down, with {name}"), (down as f64, ""), None, Aim::AtMost(most))
-            .samples(MISTAKES.len() * REPLICAS.len())
+/// `option` is for rctl.
+fn submit(system: System, application: &Application, option: &str) -> Result<Child> {
+    let (line, spec) = match system {
+        System::Kubernetes => ("kubectl apply --validate=false -f".to_owned(), application.kubernetes_objects()),
+        _ => (format!("rctl apply -q {option}"), application.compose_file()),
     };
-    SETTINGS.into_iter().zip(down).map(row).collect()
+    let file = format!("./{}.json", application.id);
+    fs::write(&file, spec.to_string())?;
+    systems::spawn(command(&format!("{line} {file}")))
+}
+
+impl Case {
+    /// A wrong response is an error of the kind `Other`.
+    fn request(&self) -> io::Result<()> {
+        for _ in 0..REQUESTS {
+            let response = get(ADDRESS, self.application.id, "/cgi-bin/status")?;
+            if response != self.expected {
+                return Err(io::Error::other(format!("answered {response:?}")));
+            }
+        }
+        Ok(())
+    }
+
+    fn judge(&self, system: System, code: Option<i32>) -> Outcome {
+        let (result, replicas) = (self.request(), self.application.replicas);
+        if let Err(error) = &result {
+            eprintln!("bench: {}: {} with {replicas}: exit code {code:?}, {error}", system.name(), self.name);
+        }
+        let is_closed = result.as_ref().is_err_and(|error| error.kind() != ErrorKind::Other);
+        let is_false_success = (system != System::Kubernetes).then_some(is_closed && code == Some(0));
+        Outcome { replicas, serves: result.is_ok(), is_false_success }
+    }
+}
+
+pub(super) fn rows(outcomes: &[Outcome]) -> Vec<Row> {
+    let (known, new) = outcomes.split_at(KNOWN.len() * REPLICAS.len());
+    let mut rows = Vec::new();
+    for (set, outcomes, aims) in
+        [("known", known, [Aim::AtMost(6.0), Aim::AtMost(0.0)]), ("new", new, [Aim::Stated; 2])]
+    {
+        let mut add = |metric: &str, counted: Vec<bool>, aim| {
+            let count = counted.iter().filter(|is_counted| **is_counted).count() as f64;
+            if !counted.is_empty() {
+                rows.push(
+                    Row::new("mistakes", &format!("{set}: {metric}"), (count, ""), None, aim).samples(counted.len()),
+                );
+            }
+        };
+        add("services down", outcomes.iter().map(|it| !it.serves).collect(), aims[0]);
+        add(
+            "of these, with one replica",
+            outcomes.iter().filter(|it| it.replicas == 1).map(|it| !it.serves).collect(),
+            Aim::Stated,
+        );
+        add("closed ports after exit code 0", outcomes.iter().filter_map(|it| it.is_false_success).collect(), aims[1]);
+    }
+    rows
 }

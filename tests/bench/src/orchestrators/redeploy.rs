@@ -22,13 +22,26 @@ use crate::{
 };
 
 const DOWNLOAD: Duration = Duration::from_secs(20);
-/// The replicas, and whether they have a probe. The cases run at the same time.
-const CASES: [(usize, bool); 4] = [(1, false), (3, false), (1, true), (3, true)];
+/// The cases run at the same time.
+const CASES: [Case; 5] = [
+    Case { name: "1 without a probe", replicas: 1, has_probe: false, ignores_sigterm: false },
+    Case { name: "3 without a probe", replicas: 3, has_probe: false, ignores_sigterm: false },
+    Case { name: "1 with a probe", replicas: 1, has_probe: true, ignores_sigterm: false },
+    Case { name: "3 with a probe", replicas: 3, has_probe: true, ignores_sigterm: false },
+    Case { name: "1 that ignores SIGTERM", replicas: 1, has_probe: false, ignores_sigterm: true },
+];
 /// Longer than every system's default probe interval.
 const BEFORE_UPDATE: Duration = Duration::from_secs(35);
 const CONNECTION_INTERVAL: Duration = Duration::from_millis(50);
-const CLIENT_TIMEOUT: Duration = Duration::from_secs(15);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(300);
+
+struct Case {
+    name: &'static str,
+    replicas: usize,
+    has_probe: bool,
+    ignores_sigterm: bool,
+}
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Outcome {
@@ -59,8 +72,9 @@ pub(super) fn measure(system: System) -> Result<Vec<Outcome>> {
 }
 
 fn deployments(version: u32) -> Vec<Deployment> {
-    let deployment = |(port, (replicas, has_probe))| {
-        let script = stoppable(&format!("sleep 2; {}", script(&marker(port, version))));
+    let deployment = |(port, Case { replicas, has_probe, ignores_sigterm, .. })| {
+        let script = format!("sleep 2; {}", script(&marker(port, version)));
+        let script = if ignores_sigterm { script } else { stoppable(&script) };
         Deployment { version, has_probe, ..Deployment::new(port, replicas, &script) }
     };
     (FIRST_PORT..).zip(CASES).map(deployment).collect()
@@ -97,11 +111,8 @@ fn connect_until_replaced(service: &Deployment) -> Option<Outcome> {
 }
 
 pub(super) fn rows(outcomes: Vec<Outcome>) -> Vec<Row> {
-    let rows = |((replicas, has_probe), outcome): ((usize, bool), Outcome)| {
-        let probe = if has_probe { "with" } else { "without" };
-        let row = |metric, value, aim| {
-            Row::new("redeploy", &format!("{replicas} {probe} a probe: {metric}"), value, None, aim)
-        };
+    let rows = |(Case { name, .. }, outcome): (Case, Outcome)| {
+        let row = |metric, value, aim| Row::new("redeploy", &format!("{name}: {metric}"), value, None, aim);
         [
             row("failed connections", (outcome.failed as f64, ""), Aim::AtMost(0.0)).samples(outcome.connections),
             row("slowest response", (outcome.slowest.as_secs_f64(), "s"), Aim::Stated),
