@@ -102,6 +102,13 @@ pub(super) fn plan_text(plan: &StackPlan, reveal: Reveal) -> String {
     screen::wrapped(&render::plan::plan(&plan, now()))
 }
 
+/// A rollback has no file, so only the controller's warnings apply.
+pub(super) fn warn_of_rollback(plan: &StackPlan) {
+    for service in plan.services.iter().filter(|service| warnings::is_changed(service)) {
+        warnings::planned(service).for_each(|warning| notice::print_warning(&warning));
+    }
+}
+
 /// Returns the services that could not be checked.
 fn warn(report: Report) -> Vec<ServicePlan> {
     report.warnings.iter().for_each(notice::print_warning);
@@ -122,6 +129,9 @@ pub(super) async fn plan_and_apply(
         tries += 1;
         let plan = request_plan(client, wanted, prune).await?;
         look(&plan).await;
+        if matches!(wanted, Wanted::Earlier(_)) && tries == 1 {
+            warn_of_rollback(&plan);
+        }
         // Applying it would only add a revision, as after an automatic rollback.
         if matches!(wanted, Wanted::Earlier(_)) && !plan.changes_anything() {
             if reveal.is_some() {

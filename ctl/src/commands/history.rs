@@ -81,6 +81,7 @@ pub(super) async fn roll_back(args: Rollback, client: &mut Client, options: &Con
     let wanted = Wanted::Earlier(wire::EarlierStack { stack: args.stack, revision: args.revision.unwrap_or_default() });
     if args.dry_run {
         let plan = request_plan(client, &wanted, args.prune).await?;
+        apply::warn_of_rollback(&plan);
         write_out(&apply::plan_text(&plan, args.reveal))?;
         return Ok(if plan.changes_anything() { Outcome::Changes } else { Outcome::Done });
     }

@@ -42,7 +42,7 @@ pub struct Report {
 
 /// Selects the services that an apply warns about: repeating the warnings of unchanged ones would hide new ones.
 pub fn is_changed(service: &ServicePlan) -> bool {
-    matches!(service.action, ServiceAction::Create | ServiceAction::Update)
+    matches!(service.action, ServiceAction::Create | ServiceAction::Update | ServiceAction::Remove)
 }
 
 /// All warnings about the `selected` services of the plan for `stack`. `directory` is that of its Compose file, if it has

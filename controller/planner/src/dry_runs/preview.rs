@@ -5,6 +5,7 @@
 mod data;
 #[cfg(test)]
 mod tests;
+mod unmounted;
 
 use std::{cell::LazyCell, collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -24,6 +25,7 @@ use roster_model::{
     to_compose,
 };
 
+use self::unmounted::ServiceChange;
 use super::spec_diff;
 use crate::{
     MAX_CHANGES,
@@ -150,9 +152,10 @@ impl Comparison<'_> {
             settled.filter(|_| self.stack.is_some()).and_then(|service| data::crowded_members(self.after, service)),
         );
         warnings.extend(asked.into_iter().flat_map(|service| data::left_behind(self.asked, service, &slots)));
-        if let Some((old, new)) = before.zip(asked) {
-            warnings.extend(data::changed_volumes(self.asked, [old, new], &slots));
-            warnings.extend(data::changed_sources(old, new));
+        if let Some(old) = before {
+            warnings.extend(ServiceChange::new(self.before, self.asked, old).warnings(&slots));
+        } else if let Some(new) = asked {
+            warnings.extend(data::left_by_removed_stacks(self.before, new, &volumes));
         }
         if let Some((old, new)) = before.zip(asked)
             && placement::allows_no_node(self.asked, new)

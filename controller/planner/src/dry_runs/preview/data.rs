@@ -8,7 +8,7 @@ use roster_model::{
     id::{NodeId, Slot, VolumeName},
     report::{DirectoryPin, SlotAction, SlotPlan, VolumePin},
     spec::ANONYMOUS_VOLUME_WAIT,
-    spec::{Mode, Mount, StackSpec, Storage, UpdateOrder},
+    spec::{Mode, StackSpec, Storage, UpdateOrder},
 };
 
 use crate::{
@@ -79,24 +79,25 @@ pub(super) fn kept_together(
     ))
 }
 
-/// Warns of each path whose data is replaced by another directory of the host, or by sent files.
-pub(super) fn changed_sources(old: &Service, new: &Service) -> Vec<String> {
-    let warning = |mount: &Mount| {
-        let earlier = old.spec.task.mounts.iter().find(|earlier| earlier.target() == mount.target())?;
-        let next = match (earlier, mount) {
-            (Mount::Bind { source: before, .. }, Mount::Bind { source, .. }) if before == source => return None,
-            (_, Mount::Bind { source, .. }) => source.display().to_string(),
-            (Mount::Volume { .. }, Mount::Sent { .. }) => "sent files".to_owned(),
-            _ => return None,
-        };
-        let place = match earlier {
-            Mount::Bind { source, .. } if old.spec.task.writes_to(source) => source.display().to_string(),
-            Mount::Volume { name: Some(name), read_only: false, .. } => format!("volume {name}"),
-            _ => return None,
-        };
-        Some(format!("{} gets {next}; its data stays in {place}", mount.target().display()))
-    };
-    new.spec.task.mounts.iter().filter_map(warning).collect()
+/// Warns if a new volume has the same key as one that a removed stack has left, as after renaming a project's directory.
+pub(super) fn left_by_removed_stacks(before: &ClusterState, service: &Service, pins: &[VolumePin]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for pin in pins.iter().filter(|pin| pin.is_new) {
+        let Some(key) = pin.volume.as_str().strip_prefix(service.id.stack.as_str()) else { continue };
+        for volume in before.volumes.values().filter(|volume| volume.has_data()) {
+            if let Some(stack) = &volume.stack
+                && volume.name.as_str().strip_prefix(stack.as_str()) == Some(key)
+                && before.services.keys().all(|id| id.stack != *stack)
+            {
+                warnings.push(format!(
+                    "volume {} starts empty, and the removed stack {stack} has left data in {}; to use that, write \
+                     `name: {stack}` in the file",
+                    pin.volume, volume.name
+                ));
+            }
+        }
+    }
+    warnings
 }
 
 /// Warns if replicas get their own volumes on one node, where a single failure affects them all.
@@ -183,67 +184,6 @@ pub(super) fn left_behind(state: &ClusterState, service: &Service, slots: &[Slot
     };
     let starts = |slot: &&SlotPlan| matches!(slot.action, SlotAction::Start | SlotAction::Replace);
     slots.iter().filter(|_| service.has_anonymous_volumes()).filter(starts).filter_map(warning).collect()
-}
-
-/// Warns of each path that gets another volume, which lacks the data that was there.
-pub(super) fn changed_volumes(state: &ClusterState, [old, new]: [&Service; 2], slots: &[SlotPlan]) -> Vec<String> {
-    let node_with_data = |name: &VolumeName, slot: &Slot| {
-        let volume = state.volumes.get(name)?;
-        match slot {
-            Slot::Node(node) => volume.per_node.get(node),
-            Slot::Replica(_) if volume.has_data() => volume.nodes.keys().next(),
-            Slot::Replica(_) => None,
-        }
-    };
-    let warning = |mount: &Mount, slot: &Slot, to: Option<&NodeId>| {
-        let Mount::Volume { name, target, .. } = mount else { return None };
-        let in_slot = |name: Option<&VolumeName>| {
-            name.map_or_else(|| VolumeName::of_replica(&new.id, slot, target), |name| name.for_slot(slot))
-        };
-        let (next, path) = (in_slot(name.as_ref()), target.display());
-        if node_with_data(&next, slot).is_some() {
-            return None;
-        }
-        let (earlier, condition) = match old.spec.task.mounts.iter().find(|it| it.target() == target) {
-            Some(Mount::Volume { name, .. }) => (in_slot(name.as_ref()), ""),
-            Some(Mount::Bind { source, read_only: false, .. }) => {
-                return Some(format!("{path} gets the new volume {next}; its data stays in {}", source.display()));
-            }
-            // Only the nodes know the paths of an image's volumes.
-            None if old.has_image_volumes => (in_slot(None), "if the image has a VOLUME there, "),
-            _ => return None,
-        };
-        if next == earlier {
-            return None;
-        }
-        if state.volumes.get(&earlier).is_some_and(|volume| !volume.spec.is_local()) {
-            return Some(format!(
-                "{path} gets the volume {next}; its data stays in {earlier}, on that volume's file server"
-            ));
-        }
-        let from = match slot {
-            _ if !earlier.is_of_replica() => node_with_data(&earlier, slot)?,
-            Slot::Node(node) => node,
-            Slot::Replica(_) => state.last_node(old, slot)?,
-        };
-        let (id, to) = (&new.id, to.unwrap_or(from));
-        let copy = name.as_ref().map(|_| {
-            format!(
-                ". To copy it: `rctl stop {id}`, `rctl volume export --node {from} {earlier} | rctl volume import \
-             --node {to} {next} -`, then apply"
-            )
-        });
-        let copy = copy.unwrap_or_default();
-        Some(format!("{path} gets the new volume {next}; {condition}its data stays in {earlier} on {from}{copy}"))
-    };
-    // A scheduled job, or a service that is scaled to 0, has no slots in the plan.
-    let kept = slots.iter().filter(|it| it.action != SlotAction::Stop).map(|it| (&it.slot, it.node.as_ref()));
-    let replicas = kept.chain(slots.is_empty().then_some((&Slot::Replica(1), None)));
-    let changed = new.spec.task.mounts.iter().filter(|mount| !old.spec.task.mounts.contains(mount));
-    let warnings = changed.flat_map(|mount| replicas.clone().filter_map(move |(slot, to)| warning(mount, slot, to)));
-    let mut warnings: Vec<String> = warnings.collect();
-    warnings.dedup();
-    warnings
 }
 
 pub(super) fn warnings(state: &ClusterState, service: &Service, file: Option<&StackSpec>) -> Vec<String> {

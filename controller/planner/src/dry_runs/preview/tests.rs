@@ -1,6 +1,6 @@
 //! The warnings of a plan about data.
 
-use roster_controller_core::state::command::Command;
+use roster_controller_core::state::command::{Command, Findings};
 use roster_model::{
     node::NodeDescription,
     spec::{Mount, ServiceSpec},
@@ -41,6 +41,56 @@ fn a_changed_volume_is_reported_with_the_commands_that_copy_it() {
     assert!(change(None, Some("new")).contains("export --node a _s_db.1_"));
     assert!(change(Some("old"), None).ends_with("its data stays in old on a"));
     assert_eq!(change(Some("db-1"), Some("db-{{.Task.Slot}}")), "");
+}
+
+#[test]
+fn a_return_to_an_earlier_volume_names_the_later_one() {
+    let mut world = running(spec(Some("old"), 1));
+    world.put(&[("db", spec(Some("new"), 1))], false);
+    for _ in 0..4 {
+        world.plan();
+        world.simulate_agents();
+    }
+    assert_eq!(
+        warnings(&world, &[("db", spec(Some("old"), 1))], false),
+        "/data gets the existing volume old; its data stays in new on a"
+    );
+}
+
+#[test]
+fn a_renamed_service_names_the_data_that_it_leaves() {
+    let rename = |old, new| warnings(&running(spec(old, 1)), &[("pg", spec(new, 1))], true);
+    assert!(rename(None, None).contains("; its data stays in _s_db.1_"));
+    assert!(rename(Some("old"), Some("new")).contains("its data stays in old on a. To copy it: `rctl stop s/db`"));
+    assert!(rename(Some("db-{{.Task.Slot}}"), Some("pg-{{.Task.Slot}}")).contains("export --node a db-1 |"));
+    assert_eq!(rename(Some("db-{{.Task.Slot}}"), Some("db-{{.Task.Slot}}")), "");
+}
+
+#[test]
+fn a_removed_mount_or_replica_names_its_data() {
+    let change = |old, new| warnings(&running(old), &[("db", new)], false);
+    let own = |replicas| spec(Some("db-{{.Task.Slot}}"), replicas);
+    assert_eq!(
+        change(spec(Some("data"), 1), ServiceSpec::of_image("db:1", 1)),
+        "/data is no longer mounted; its data stays in data on a"
+    );
+    assert_eq!(change(own(2), own(1)), "/data is no longer mounted; its data stays in db-2 on a");
+    assert_eq!(change(spec(Some("data"), 1), spec(Some("data"), 0)), "");
+}
+
+#[test]
+fn a_written_volume_of_the_image_is_named_when_a_mount_covers_it_or_its_service_goes() {
+    let mut world = running(ServiceSpec::of_image("db:1", 1));
+    let found = Findings { anonymous: [service_id("db")].into(), ..Findings::default() };
+    world.apply(Command::NoteFindings { found });
+    let task = world.state.tasks.values().next().unwrap().clone();
+    world.report_volume(&task, false);
+    let renamed = [("pg", ServiceSpec::of_image("db:1", 1))];
+    assert_eq!(warnings(&world, &renamed, true), "");
+    world.report_volume(&task, true);
+    assert!(warnings(&world, &renamed, true).starts_with("an anonymous volume is no longer mounted; its data stays"));
+    assert!(warnings(&world, &[("db", spec(Some("new"), 1))], false).contains("new; its data stays in _s_db.1_"));
+    assert_eq!(warnings(&world, &[("db", ServiceSpec::of_image("db:2", 1))], false), "");
 }
 
 #[test]

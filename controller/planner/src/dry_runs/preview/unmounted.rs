@@ -1,0 +1,240 @@
+//! Names every volume or directory with data that is mounted before a change, and not after it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use roster_controller_core::state::{ClusterState, Service};
+use roster_model::{
+    id::{NodeId, Slot, VolumeName},
+    report::{SlotAction, SlotPlan},
+    spec::Mount,
+};
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Source {
+    Volume(VolumeName),
+    Directory(PathBuf),
+}
+
+impl Source {
+    fn new(service: &Service, mount: &Mount, slot: &Slot) -> Option<Self> {
+        match mount {
+            Mount::Volume { name: Some(name), .. } => Some(Self::Volume(name.for_slot(slot))),
+            Mount::Volume { name: None, target, .. } => {
+                Some(Self::Volume(VolumeName::of_replica(&service.id, slot, target)))
+            }
+            Mount::Bind { source, .. } => Some(Self::Directory(source.clone())),
+            Mount::Tmpfs { .. } | Mount::Sent { .. } => None,
+        }
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Volume(name) => name.fmt(f),
+            Self::Directory(path) => path.display().fmt(f),
+        }
+    }
+}
+
+/// A source that a replica can write to before the change.
+struct Written<'a> {
+    source: Source,
+    /// `None`: a `VOLUME` of the image, whose path only the nodes know.
+    target: Option<&'a Path>,
+    /// It exists only if the image has a `VOLUME` at `target`.
+    is_uncertain: bool,
+}
+
+/// What a change does to one service.
+pub(super) struct ServiceChange<'a> {
+    before: &'a ClusterState,
+    /// The state after the command, before any planning.
+    asked: &'a ClusterState,
+    old: &'a Service,
+    /// `None`: it is removed.
+    new: Option<&'a Service>,
+}
+
+impl<'a> ServiceChange<'a> {
+    pub(super) fn new(before: &'a ClusterState, asked: &'a ClusterState, old: &'a Service) -> Self {
+        let new = asked.services.get(&old.id).filter(|service| !service.removing).map(Arc::as_ref);
+        Self { before, asked, old, new }
+    }
+
+    pub(super) fn warnings(&self, slots: &[SlotPlan]) -> Vec<String> {
+        // A scheduled job, or a service that is scaled to 0, has no slots in the plan.
+        let first = [SlotPlan { slot: Slot::Replica(1), action: SlotAction::Keep, node: None, cause: None }];
+        let (mut named, mut warnings) = (BTreeSet::new(), Vec::new());
+        for plan in if slots.is_empty() { &first } else { slots } {
+            // A stopped service still has its volumes.
+            let stays = self.new.is_some_and(|new| new.stopped || plan.action != SlotAction::Stop);
+            if stays && self.new.is_some_and(|new| new.spec.task.mounts == self.old.spec.task.mounts) {
+                continue;
+            }
+            for written in self.written(&plan.slot) {
+                if !self.is_still_mounted(&written, &plan.slot, stays)
+                    && let Some(location) = self.location(&written.source, &plan.slot)
+                    && named.insert((written.source.clone(), location))
+                {
+                    warnings.push(self.warning(&written, location, plan, stays));
+                }
+            }
+        }
+        warnings
+    }
+
+    fn written(&self, slot: &Slot) -> Vec<Written<'a>> {
+        let (old, mut written) = (self.old, Vec::new());
+        for mount in old.spec.task.mounts.iter().filter(|mount| is_writable(old, mount)) {
+            if let Some(source) = Source::new(old, mount, slot) {
+                written.push(Written { source, target: Some(mount.target()), is_uncertain: false });
+            }
+        }
+        if !old.has_image_volumes {
+            return written;
+        }
+        let mut covered = BTreeMap::new();
+        for target in self.new.iter().flat_map(|new| &new.spec.task.mounts).map(Mount::target) {
+            if mount_at(old, target).is_none() {
+                covered.insert(VolumeName::of_replica(&old.id, slot, target), target);
+            }
+        }
+        let mut recorded = self.before.anonymous_volumes(old, slot);
+        recorded.retain(|volume| volume.service.id == old.id);
+        for volume in &recorded {
+            let source = Source::Volume(volume.name.clone());
+            if written.iter().all(|known| known.source != source) {
+                written.push(Written { source, target: covered.get(volume.name).copied(), is_uncertain: false });
+            }
+        }
+        // Global replicas have no records, and nor have those of agents before 0.4.0.
+        for (name, target) in covered.into_iter().filter(|_| recorded.is_empty()) {
+            written.push(Written { source: Source::Volume(name), target: Some(target), is_uncertain: true });
+        }
+        written
+    }
+
+    /// Whether the service keeps the source, or another one of the stack can write to it.
+    fn is_still_mounted(&self, written: &Written<'_>, slot: &Slot, stays: bool) -> bool {
+        if let Some(new) = self.new {
+            // No replica has the number 0, so only the sources that all replicas share match.
+            let slot = if stays { slot } else { &Slot::Replica(0) };
+            if new.spec.task.mounts.iter().any(|mount| Source::new(new, mount, slot).as_ref() == Some(&written.source))
+            {
+                return true;
+            }
+            let is_anonymous = matches!(&written.source, Source::Volume(name) if name.is_of_replica());
+            let is_covered = written.target.is_some_and(|target| mount_at(new, target).is_some());
+            if stays && is_anonymous && new.has_image_volumes && !is_covered {
+                return true;
+            }
+        }
+        self.other_services().any(|other| {
+            let mut mounts = other.spec.task.mounts.iter().filter(|mount| is_writable(other, mount));
+            mounts.any(|mount| Source::new(other, mount, slot).as_ref() == Some(&written.source))
+        })
+    }
+
+    fn other_services(&self) -> impl Iterator<Item = &'a Service> {
+        let services = self.asked.stack_services(&self.old.id).map(Arc::as_ref);
+        services.filter(|other| other.id != self.old.id && other.is_applied() && !other.removing)
+    }
+
+    /// `None`: the source has no data.
+    fn location<'s>(&self, source: &Source, slot: &'s Slot) -> Option<Location<'s>>
+    where
+        'a: 's,
+    {
+        let Source::Volume(name) = source else { return Some(Location::Unknown) };
+        if name.is_of_replica() {
+            let node = match slot {
+                Slot::Node(node) => node,
+                Slot::Replica(_) => self.before.last_node(self.old, slot)?,
+            };
+            let has_data = self.before.anonymous_volume(name).is_none_or(|volume| volume.has_data_on(node));
+            return has_data.then_some(Location::Node(node));
+        }
+        let volume = self.asked.volumes.get(name).or_else(|| self.before.volumes.get(name))?;
+        match slot {
+            _ if !volume.spec.is_local() => Some(Location::FileServer),
+            Slot::Node(node) => volume.per_node.get(node).map(Location::Node),
+            Slot::Replica(_) if volume.has_data() => volume.nodes.keys().next().map(Location::Node),
+            Slot::Replica(_) => None,
+        }
+    }
+
+    /// The mount that takes the place of the source, in the service or in a new one that replaces it.
+    fn replacement(&self, target: &Path, stays: bool) -> Option<(&'a Service, &'a Mount)> {
+        if let Some(new) = self.new {
+            return mount_at(new, target).filter(|_| stays).map(|mount| (new, mount));
+        }
+        let mut created = self.other_services().filter(|other| !self.before.services.contains_key(&other.id));
+        created.find_map(|other| Some((other, mount_at(other, target)?)))
+    }
+
+    fn warning(&self, written: &Written<'_>, location: Location<'_>, plan: &SlotPlan, stays: bool) -> String {
+        let (source, slot) = (&written.source, &plan.slot);
+        let condition = if written.is_uncertain { "if the image has a VOLUME there, " } else { "" };
+        let data = format!("{condition}its data stays in {source}{location}");
+        let Some(target) = written.target else { return format!("an anonymous volume is no longer mounted; {data}") };
+        let path = target.display();
+        let Some((service, mount)) = self.replacement(target, stays) else {
+            return format!("{path} is no longer mounted; {data}");
+        };
+        let next = match (Source::new(service, mount, slot), mount) {
+            (Some(Source::Volume(next)), _) => next,
+            (Some(directory), _) => return format!("{path} gets {directory}; {data}"),
+            (None, Mount::Tmpfs { .. }) => return format!("{path} gets a tmpfs; {data}"),
+            (None, _) => return format!("{path} gets sent files; {data}"),
+        };
+        if !next.is_of_replica() && self.location(&Source::Volume(next.clone()), slot).is_some() {
+            return format!("{path} gets the existing volume {next}; {data}");
+        }
+        let mut warning = format!("{path} gets the new volume {next}; {data}");
+        if let Location::Node(from) = location
+            && !next.is_of_replica()
+        {
+            let (id, to) = (&self.old.id, plan.node.as_ref().unwrap_or(from));
+            warning += &format!(
+                ". To copy it: `rctl stop {id}`, `rctl volume export --node {from} {source} | rctl volume import \
+                 --node {to} {next} -`, then apply"
+            );
+        }
+        warning
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Location<'a> {
+    Node(&'a NodeId),
+    FileServer,
+    Unknown,
+}
+
+impl fmt::Display for Location<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Node(node) => write!(f, " on {node}"),
+            Self::FileServer => f.write_str(", on that volume's file server"),
+            Self::Unknown => Ok(()),
+        }
+    }
+}
+
+fn is_writable(service: &Service, mount: &Mount) -> bool {
+    match mount {
+        Mount::Volume { read_only, .. } => !read_only,
+        Mount::Bind { source, .. } => service.spec.task.writes_to(source),
+        Mount::Tmpfs { .. } | Mount::Sent { .. } => false,
+    }
+}
+
+fn mount_at<'a>(service: &'a Service, target: &Path) -> Option<&'a Mount> {
+    service.spec.task.mounts.iter().find(|mount| mount.target() == target)
+}
