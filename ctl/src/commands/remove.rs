@@ -2,8 +2,12 @@
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
-use roster_client::{Client, ConnectOptions, all, converge::Goal, lookup, stop::dependencies};
-use roster_model::{id::Version, report::ServiceView, task::Task};
+use roster_client::{Client, ConnectOptions, Volumes, all, converge::Goal, lookup, stop::dependencies};
+use roster_model::{
+    id::{ServiceId, Version},
+    report::{ServiceView, VolumeView},
+    task::Task,
+};
 use roster_proto::wire;
 
 use super::{Failures, converge, plain, volume, write_out};
@@ -23,10 +27,13 @@ pub(super) async fn run(args: Rm, options: &ConnectOptions) -> Result<Outcome, E
     let (containers, services): (Vec<_>, Vec<_>) =
         plain::listed(client, true).await?.into_iter().partition(|view| view.container.is_some());
     // Resolve all names before anything is removed.
-    let (mut to_remove, mut of_containers) = (Vec::new(), Vec::new());
+    let (mut to_remove, mut of_containers, mut removed_stacks) = (Vec::new(), Vec::new(), Vec::new());
     for target in &args.targets {
         match (resolve_target(target, &services), plain::among(&containers, target)?) {
             (Err(Error::NotFound(_)), Some(container)) => of_containers.push((target, container)),
+            (Err(Error::NotFound(_)), None) if args.volumes && has_left_volumes(target, options).await? => {
+                removed_stacks.push(target);
+            }
             (Err(missing @ Error::NotFound(_)), None) => {
                 let task = task(client, target).await?.ok_or(missing)?;
                 match containers.iter().find(|view| view.id == task.service) {
@@ -58,6 +65,12 @@ pub(super) async fn run(args: Rm, options: &ConnectOptions) -> Result<Outcome, E
         removed.map_or(Ok(()), |()| write_out(&format!("{target}\n")))?;
     }
     failures.finish()?;
+    for stack in removed_stacks {
+        let client = &mut roster_client::volumes(options).await?;
+        let volumes = volume::listed(client, Vec::new(), false).await?;
+        let services = former_services(&volumes, stack);
+        remove_volumes(client, volumes, stack, &services).await?;
+    }
     if to_remove.is_empty() {
         return Ok(Outcome::Done);
     }
@@ -90,17 +103,46 @@ pub(super) async fn run(args: Rm, options: &ConnectOptions) -> Result<Outcome, E
     if args.volumes && matches!(ending, Outcome::Done) {
         let client = &mut roster_client::volumes(options).await?;
         for stack in stacks {
-            let (names, kept) = volume::of_stack(volume::listed(client, Vec::new(), false).await?, &stack, &gone);
-            write_out(&kept)?;
-            if !names.is_empty() {
-                volume::remove(client, names, false).await?;
-            }
+            let volumes = volume::listed(client, Vec::new(), false).await?;
+            remove_volumes(client, volumes, &stack, &gone).await?;
         }
     }
     Ok(ending)
 }
 
-/// A volume cannot be removed during a move, and the command cannot be repeated once the stack is gone.
+async fn remove_volumes(
+    client: &mut Volumes,
+    volumes: Vec<VolumeView>,
+    stack: &str,
+    services: &BTreeSet<ServiceId>,
+) -> Result<(), Error> {
+    let (names, kept) = volume::of_stack(volumes, stack, services);
+    write_out(&kept)?;
+    if names.is_empty() { Ok(()) } else { volume::remove(client, names, false).await }
+}
+
+/// Whether a stack of this name was removed without its volumes.
+async fn has_left_volumes(stack: &str, options: &ConnectOptions) -> Result<bool, Error> {
+    let volumes = volume::listed(&mut roster_client::volumes(options).await?, Vec::new(), false).await?;
+    let is_declared = |volume: &VolumeView| volume.stack.as_ref().is_some_and(|owner| owner.as_str() == stack);
+    Ok(volumes.iter().any(is_declared) || !former_services(&volumes, stack).is_empty())
+}
+
+/// The services of a removed stack that have left anonymous volumes. A name that could be another stack's is skipped.
+fn former_services(volumes: &[VolumeView], stack: &str) -> BTreeSet<ServiceId> {
+    let mut services = BTreeSet::new();
+    for volume in volumes {
+        let mut owners = volume.name.possible_owners();
+        if let (Some(owner), None) = (owners.next(), owners.next())
+            && owner.stack.as_str() == stack
+        {
+            services.insert(owner);
+        }
+    }
+    services
+}
+
+/// A volume cannot be removed during a move.
 async fn refuse_moving(stacks: &[String], options: &ConnectOptions) -> Result<(), Error> {
     let mut moving = volume::listed(&mut roster_client::volumes(options).await?, Vec::new(), false).await?;
     moving.retain(|volume| volume.moving_to.is_some());

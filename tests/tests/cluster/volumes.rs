@@ -476,3 +476,42 @@ fn the_data_of_a_global_replica_is_not_lost_or_left_silently() {
     assert!(data.join("starts").exists());
     cluster.down();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn the_volumes_of_a_removed_stack_are_named_by_a_new_one_and_can_still_be_removed() {
+    let cluster = Cluster::start();
+    cluster.apply(&spec(""));
+    until_starts(&cluster, 1);
+    cluster.ok(&["rm", "shop"]);
+    let renamed = cluster.spec(&spec("").replace("name: shop", "name: store"));
+    let plan = cluster.rctl(&["plan", &renamed.to_string_lossy()]);
+    assert!(plan.stderr.contains("the removed stack shop has left data in shop_data"), "{plan:?}");
+
+    assert!(refusal(&cluster, &["rm", "shop"]).contains("there is no stack"));
+    assert_eq!(cluster.ok(&["rm", "--volumes", "shop"]).matches("removed ").count(), 2);
+    assert_eq!(cluster.ok(&["volume", "ls", "-q"]), "");
+    assert!(refusal(&cluster, &["rm", "--volumes", "shop"]).contains("there is no stack"));
+    cluster.down();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_rollback_and_a_rename_name_the_data_that_they_leave() {
+    let cluster = Cluster::start();
+    cluster.apply(&spec(""));
+    cluster.apply(&spec("").replace("{labels: {keep: forever}}", "{name: new}"));
+    let rollback = cluster.rctl(&["rollback", "--settle=0s", "shop"]);
+    let warning = "/data gets the existing volume shop_data; its data stays in new on ";
+    assert!(rollback.code == 0 && rollback.stderr.contains(warning), "{rollback:?}");
+    until_starts(&cluster, 2);
+
+    let renamed = cluster.spec(&spec("").replace("  db:", "  database:"));
+    wait::until("the node to report the write", || {
+        let plan = cluster.rctl(&["plan", "--prune", &renamed.to_string_lossy()]);
+        if plan.stderr.contains("its data stays in _shop_db.1_") { Ok(()) } else { Err(plan) }
+    });
+    cluster.ok(&["rm", "shop"]);
+    cluster.ok(&["volume", "prune", "--all", "--yes"]);
+    cluster.down();
+}
