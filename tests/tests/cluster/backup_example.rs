@@ -106,9 +106,22 @@ fn a_backup_restores_into_a_new_cluster_and_failed_runs_save_no_snapshot() {
         assert_eq!(sql(&cluster, "SELECT count(*), sum(id) FROM orders"), "1000|500500");
     };
     restore();
-    // A restore also replaces tables that exist.
-    sql(&cluster, "DELETE FROM orders WHERE id > 10");
+    // A restore also undoes a migration, and keeps what it replaces.
+    sql(&cluster, "DELETE FROM orders WHERE id > 10; CREATE VIEW recent AS SELECT * FROM orders");
     restore();
+    assert_eq!(sql(&cluster, "SELECT to_regclass('recent') IS NULL"), "t");
+    let replaced = sql(&cluster, "SELECT max(datname) FROM pg_database WHERE datname LIKE 'shop_replaced_%'");
+    let count = ["exec", "db", "psql", "-U", "shop", "-d", &replaced, "-At", "-c", "SELECT count(*) FROM recent"];
+    assert_eq!(cluster.ok(&count), "10\n");
+
+    // A connected client makes it fail, and nothing changes.
+    let databases = || sql(&cluster, "SELECT count(*) FROM pg_database");
+    let before = databases();
+    cluster.ok(&["exec", "--detach", "db", "psql", "-U", "shop", "-c", "SELECT pg_sleep(600)"]);
+    let refused = cluster.rctl(&["run", "--rm", "backup", "restore"]);
+    assert!(refused.code != 0 && refused.stderr.contains("being accessed by other users"), "{refused:?}");
+    assert_eq!(databases(), before);
+    sql(&cluster, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE wait_event = 'PgSleep'");
     cluster.ok(&["rm", "--volumes", "shop"]);
     cluster.down();
 }
