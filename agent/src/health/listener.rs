@@ -176,9 +176,8 @@ impl Wait {
                 "it does not listen on {missing}, or only on localhost; check the port and the program's address"
             ),
             Listener::Failed => format!(
-                "it does not listen on {missing} after {}s, or only on localhost, but the earlier version answered \
-                 there; check the port and the program's address. Remove a port that is no longer used from the file, \
-                 and give a program that needs longer a probe with a start_period",
+                "it does not listen on {missing} after {}s, or only on localhost; check the port and the program's \
+                 address, remove an unused port from the file, or give a slow program a probe with a start_period",
                 self.timeout.as_secs()
             ),
         };

@@ -180,7 +180,7 @@ fn check_orphan(state: &ClusterState, id: &TaskId, clock: &Clock) -> Option<Viol
     let task = state.tasks.get(id)?;
     let node = task.node.as_ref().and_then(|node| state.nodes.get(node))?;
     let spec = state.task_spec(task);
-    if spec.is_some_and(|spec| node.may_still_run(spec)) {
+    if spec.is_some_and(|spec| node.may_still_run(&task.id, spec)) {
         return Some(Violation::SingletonNotFenced { task: id.clone() });
     }
     let exempt = brake::exempt_task(state, clock, state.services.get(&task.service)?);

@@ -50,6 +50,7 @@ struct Overview {
     /// The tasks from which `replicas` was derived.
     tasks: OrdMap<TaskId, Arc<Task>>,
     ready: Arc<BTreeSet<NodeId>>,
+    shut_down: Arc<BTreeSet<NodeId>>,
     /// Services with session affinity: a client is always routed to the same replica.
     affine: Arc<BTreeSet<ServiceId>>,
     interruptions: Arc<Interruptions>,
@@ -75,11 +76,13 @@ impl Overview {
             state.nodes.values().filter(|node| node.state == NodeState::Ready).map(|node| node.id.clone()).collect();
         let affine: BTreeSet<ServiceId> =
             state.services.values().filter(|service| service.spec.affinity).map(|service| service.id.clone()).collect();
-        if (&*self.ready, &*self.affine) != (&ready, &affine) {
+        let shut_down: BTreeSet<NodeId> =
+            state.nodes.values().filter(|node| node.shutdown.is_some()).map(|node| node.id.clone()).collect();
+        if (&*self.ready, &*self.shut_down, &*self.affine) != (&ready, &shut_down, &affine) {
             // This changes which replicas are usable, and how, so recompute them all.
             self.replicas.clear();
             self.tasks.clear();
-            (self.ready, self.affine) = (Arc::new(ready), Arc::new(affine));
+            (self.ready, self.shut_down, self.affine) = (Arc::new(ready), Arc::new(shut_down), Arc::new(affine));
         }
         let hosts = state.nodes.values().filter_map(|node| {
             // Hosts probe each other over IPv6.
@@ -125,7 +128,9 @@ fn replica(state: &ClusterState, task: &Task, ready: &BTreeSet<NodeId>) -> Optio
     if task.addresses.is_empty() || task.status.state.is_terminal() {
         return None;
     }
-    let stays = task.desired == Desired::Run && !task.paused && !task.status.paused;
+    // A silent node may have lost only its agent, but one that has shut down serves nothing.
+    let is_shut_down = state.nodes.get(&node).is_some_and(|node| node.shutdown.is_some());
+    let stays = task.desired == Desired::Run && !task.paused && !task.status.paused && !is_shut_down;
     // An unhealthy task that still gets time to start keeps its own name, which its peers may need.
     let is_being_replaced = matches!(task.status.cause, Some(Cause::Unhealthy { failures: 1.., .. }));
     let runs = task.status.state == TaskState::Running && !is_being_replaced;

@@ -10,7 +10,7 @@ use roster_model::{
     choice::Choice,
     collect::CollectBTree,
     id::ServiceId,
-    report::{Event, Revision, ServiceView, Subject},
+    report::{Event, Revision, RolloutHold, ServiceView, Subject},
     task::Task,
 };
 use roster_proto::wire;
@@ -99,11 +99,12 @@ async fn diagnose(client: &Client, filter: wire::Filter, tasks: &[Task]) -> Resu
     let mut text = String::new();
     for view in services.iter().filter(|view| !view.converged || view.assessment.problem.is_some()) {
         let failed = tasks.iter().filter(|task| task.service == view.id && diagnosis::failed_task(task).is_some());
-        if let Some(task) = failed.max_by_key(|task| task.created) {
-            text.extend(
-                diagnosis::last_failure(client, task).await.map(|failure| render::diagnosis::failure(&failure, now())),
-            );
-        }
+        let failure = match failed.max_by_key(|task| task.created) {
+            Some(task) => diagnosis::last_failure(client, task).await,
+            None if view.hold == Some(RolloutHold::Failed) => diagnosis::failure_of_update(client, view).await,
+            None => None,
+        };
+        text.extend(failure.map(|failure| render::diagnosis::failure(&failure, now())));
     }
     text.extend(
         diagnosis::port_mismatches(client, &services, tasks)

@@ -53,16 +53,20 @@ pub async fn last_failure(client: &Client, task: &Task) -> Option<Failure> {
     Some(Failure { service: failed.service, name: task.name(), cause, lines: last_lines(client, id).await })
 }
 
-/// The end of the log of the last container that has run the service's latest version.
-pub async fn last_lines_of_update(client: &Client, view: &ServiceView) -> Vec<String> {
+/// The last container of an update that is held as failed.
+pub async fn failure_of_update(client: &Client, view: &ServiceView) -> Option<Failure> {
     let filter = wire::Filter { service: Some(view.id.to_string()), ..Default::default() };
-    let response = optional(crate::tasks(client, wire::ListTasksRequest { filter: Some(filter), all: true })).await;
-    let tasks: Vec<Task> = response.and_then(|response| all(response.tasks).ok()).unwrap_or_default();
-    let updated = tasks.iter().filter(|task| task.spec_version == view.spec_version && task.status.started.is_some());
-    match updated.max_by_key(|task| task.created) {
-        Some(task) => last_lines(client, &task.id).await,
-        None => Vec::new(),
-    }
+    let request = wire::ListTasksRequest { filter: Some(filter), all: true };
+    let mut tasks: Vec<Task> = all(optional(crate::tasks(client, request)).await?.tasks).ok()?;
+    tasks.retain(|task| task.spec_version == view.spec_version && task.status.started.is_some() && !task.is_up());
+    let task = tasks.into_iter().max_by_key(|task| task.created)?;
+    let cause = match &task.status.cause {
+        Some(Cause::Stopped { .. } | Cause::Stopping { .. }) | None => {
+            Cause::NotReady { reason: "it did not come up".to_owned() }
+        }
+        Some(cause) => cause.clone(),
+    };
+    Some(Failure { service: view.id.clone(), name: task.name(), cause, lines: last_lines(client, &task.id).await })
 }
 
 /// The end of a task's log.

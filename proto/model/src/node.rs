@@ -71,9 +71,14 @@ pub struct Maintenance {
 }
 
 impl Node {
-    /// Whether a singleton with this spec may still be running on the node although it is unreachable.
-    pub fn may_still_run(&self, spec: &TaskSpec) -> bool {
-        spec.singleton && !self.off && (spec.outlasts_lease || !self.fenced)
+    /// Whether the task is a singleton that may still be running on the node although it is unreachable.
+    pub fn may_still_run(&self, task: &TaskId, spec: &TaskSpec) -> bool {
+        spec.singleton && !self.off && (spec.outlasts_lease || !self.fenced && !self.has_stopped(task))
+    }
+
+    /// Whether the host has reported a shutdown, in which the task no longer runs.
+    pub fn has_stopped(&self, task: &TaskId) -> bool {
+        self.shutdown.as_ref().is_some_and(|tasks| !tasks.contains(task))
     }
 
     /// Whether the host is shutting down, and has yet to report what its last containers have written.

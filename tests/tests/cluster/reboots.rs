@@ -1,6 +1,6 @@
 //! Clean shutdowns and short stalls, judged by clients and by the data that replicas serve.
 
-use std::{fs, net::TcpStream, thread, time::Duration};
+use std::{fs, io::ErrorKind, net::TcpStream, thread, time::Duration};
 
 use nix::sys::signal::Signal;
 use roster_tests::{
@@ -234,6 +234,10 @@ fn a_replica_that_saves_at_its_stop_signal_waits_for_its_host() {
         Some(task(&cluster, "unused")).filter(|task| is_running(task) && node(task) == "h1").ok_or(())
     });
     until_prints(&cluster, &["ps", "notes"], "which has the data of its anonymous volume");
+    wait::within(Duration::from_secs(90), "connections to be refused", || match request(&cluster, "h1", "/") {
+        Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(()),
+        other => Err(other),
+    });
     cluster.start("h2");
     until_note_is_served_from(&cluster, "h2");
     cluster.down();

@@ -241,8 +241,10 @@ fn a_renamed_service_runs_until_its_successor_could_start() {
     let refused = cluster.rctl(&["apply", &renamed("serve").to_string_lossy()]);
     assert!(refused.code == 1 && refused.stderr.contains("--prune if the service was renamed"), "{refused:?}");
     outside(&cluster, &["h1"]).throughout("a rename with a mistake", || {
-        let failed = cluster.rctl(&["apply", "--prune", "--timeout=3s", &renamed("srve").to_string_lossy()]);
-        assert!(failed.code == 3 && failed.stderr.contains("rctl rollback --prune shop 1"), "{failed:?}");
+        for command in ["serv", "srve"] {
+            let failed = cluster.rctl(&["apply", "--prune", "--timeout=3s", &renamed(command).to_string_lossy()]);
+            assert!(failed.code == 3 && failed.stderr.contains("rctl rollback --prune shop 1"), "{failed:?}");
+        }
         until_services_show(&cluster, "srve");
     });
     cluster.ok(&["apply", "--prune", "--settle=0s", &renamed("serve").to_string_lossy()]);

@@ -166,6 +166,9 @@ fn a_crash_is_explained_and_rolled_back() {
         terminal.until("\n");
         assert!(terminal.shown().lines().all(|line| line.chars().count() <= 80), "{}", terminal.shown());
     }
+    // Otherwise the earlier version would return, which ends the wait.
+    let retried = "deploy: {update_config: {failure_action: continue}}, init:";
+    project.write("compose.yaml", &compose("echo no module $$((6*7)); exit 1").replace("init:", retried));
     let mut interrupted = project.on_terminal("apply --timeout 5m");
     interrupted.until("| no module 42");
     interrupted.type_in(&[3]);

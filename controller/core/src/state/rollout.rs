@@ -31,6 +31,10 @@ pub struct Rollout {
     /// Why the update is held as failed, if its replicas have gone back to the earlier version.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failure: Option<Cause>,
+    /// Applying the same file tries the held update again. Not for a hold from before 0.5.0, because that apply must
+    /// restart nothing after an upgrade.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub retries_on_apply: bool,
     /// The update returns to an earlier revision of the stack.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_rollback: bool,

@@ -29,7 +29,7 @@ pub(crate) fn exempt_task<'a>(state: &'a ClusterState, clock: &Clock, service: &
             && matches!(task.slot, Slot::Replica(_))
             && state.newest_task(&service.id, &task.slot).is_some_and(|newest| newest.id == task.id)
             && !restart::runs_once(service, task)
-            && state.task_spec(task).is_some_and(|spec| !node.may_still_run(spec))
+            && state.task_spec(task).is_some_and(|spec| !node.may_still_run(&task.id, spec))
             && !volumes::may_have_data_on(state, service, &task.slot, &node.id)
             && !has_unseen_writes(state, brake, service, &task.slot)
     })

@@ -31,7 +31,7 @@ use crate::{
         desired_slots::DesiredSlots,
         history::{self, Failures},
         record::{Replica, TaskRecord},
-        restart,
+        restart::{self, Restart},
     },
 };
 
@@ -87,7 +87,7 @@ fn cause_of_outage(draft: &mut Draft, service: &Service, wanted: &DesiredSlots) 
     if !failing.iter().all(|replica| spec_version::fallback(state, service, &replica.newest).is_some()) {
         return None;
     }
-    let failed = &failing.into_iter().find(|replica| has_failed_for_good(state, service, replica))?.newest;
+    let failed = &failing.into_iter().find(|replica| has_failed_for_good(state, service, replica, clock))?.newest;
     match time_left_for_peers(state, service, failed, clock) {
         Duration::ZERO => Some(restart::original(&failed.task)),
         left => {
@@ -100,13 +100,13 @@ fn cause_of_outage(draft: &mut Draft, service: &Service, wanted: &DesiredSlots) 
 }
 
 /// Whether a failing replica has had its chance. One crash may be an accident, so it takes a second unless none follows.
-fn has_failed_for_good(state: &ClusterState, service: &Service, replica: &Replica) -> bool {
+fn has_failed_for_good(state: &ClusterState, service: &Service, replica: &Replica, clock: &Clock) -> bool {
     let (record, status) = (&replica.newest, &replica.newest.task.status);
     let failed_its_healthcheck = matches!(status.cause, Some(Cause::Unhealthy { .. }));
     if record.task.desired != Desired::Run {
         false
     } else if status.state.is_terminal() {
-        failed_its_healthcheck || record.failures != Failures::None || is_last(state, service, record)
+        failed_its_healthcheck || record.failures != Failures::None || is_last(state, service, &record.task, clock)
     } else {
         // A database may be recovering, so its agent decides when to stop it.
         let has_data = service.has_image_volumes || service.spec.task.has_writable_data();
@@ -116,12 +116,12 @@ fn has_failed_for_good(state: &ClusterState, service: &Service, replica: &Replic
 }
 
 /// Whether the task has terminated, and is not restarted.
-fn is_last(state: &ClusterState, service: &Service, record: &TaskRecord) -> bool {
-    let status = &record.task.status;
-    status.state.is_terminal()
-        && (restart::finished(state, service, status.state)
-            || service.spec.restart.gives_up_after(1)
-            || matches!(status.cause, Some(Cause::GaveUp { .. })))
+fn is_last(state: &ClusterState, service: &Service, task: &Task, clock: &Clock) -> bool {
+    task.status.state.is_terminal()
+        && matches!(
+            restart::decide(state, service, task, task.spec_version, clock),
+            Restart::Finished | Restart::GiveUp { .. }
+        )
 }
 
 /// A program often fails while its database restarts, whether or not it has `depends_on`. So a failure counts only if the
@@ -129,7 +129,9 @@ fn is_last(state: &ClusterState, service: &Service, record: &TaskRecord) -> bool
 fn time_left_for_peers(state: &ClusterState, service: &Service, failed: &TaskRecord, clock: &Clock) -> Duration {
     let status = &failed.task.status;
     let run_time = match (status.started, status.finished) {
-        _ if restart::has_failed_for_long(&failed.task) || is_last(state, service, failed) => return Duration::ZERO,
+        _ if restart::has_failed_for_long(&failed.task) || is_last(state, service, &failed.task, clock) => {
+            return Duration::ZERO;
+        }
         (Some(started), Some(finished)) => failed.age + finished.since(started),
         (Some(_), None) if failed.age < STALL_TIMEOUT => service.update_policy().monitor,
         _ => return Duration::ZERO,

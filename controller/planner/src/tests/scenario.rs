@@ -494,7 +494,9 @@ impl Stage {
 
     fn awaits(&mut self, slot: &str) {
         let task = self.current(slot);
-        let set = self.world.state.assignment_set(task.node.as_ref().expect("a placed task"));
+        let node = task.node.as_ref().expect("a placed task");
+        let mut set = self.world.state.assignment_set(node);
+        self.world.state.add_start_settings(node, &mut set);
         let awaited = set.tasks[&task.id].awaited_listeners.as_ref().expect("a predecessor");
         let ports: Vec<String> = awaited.ports.iter().map(ToString::to_string).collect();
         self.say(&format!("{ports:?}, required {}, in generation {}", awaited.is_required, set.generation));

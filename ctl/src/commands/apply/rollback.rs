@@ -2,6 +2,7 @@
 
 use roster_client::{Client, all, apply::Wanted, converge::Goal};
 use roster_model::{
+    id::StackName,
     report::{FilePlan, Revision, ServiceAction, StackPlan},
     spec::{FileId, FileKind},
 };
@@ -18,7 +19,8 @@ use crate::{
 /// How to get back to what worked.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Rollback {
-    Revision(u32),
+    /// `prunes`: services were renamed since.
+    Revision { number: u32, prunes: bool },
     /// Revisions do not have the earlier content of this secret, but the services' last versions do.
     Undo(FileId),
 }
@@ -31,7 +33,7 @@ impl Rollback {
         let (latest, earlier) = revisions.split_last()?;
         // An earlier apply of the same file has made the change.
         let is_new = changes_file(plan);
-        let files = if is_new { plan.files.clone() } else { changed_files(client, earlier.last()?).await? };
+        let files = if is_new { plan.files.clone() } else { changes_since(client, earlier.last()?).await?.files };
         let is_changed_secret =
             |file: &&FilePlan| file.file.kind == FileKind::Secret && file.action == ServiceAction::Update;
         if let Some(secret) = files.iter().find(is_changed_secret)
@@ -49,14 +51,14 @@ impl Rollback {
             // Controllers before 0.4.0 mark no revision.
             None => earlier.last()?,
         };
-        Some(Self::Revision(target.number))
+        let prunes = changes_since(client, target).await.is_some_and(|changes| renames(&changes));
+        Some(Self::Revision { number: target.number, prunes })
     }
 
-    pub(super) fn advice(&self, plan: &StackPlan) -> String {
-        let stack = &plan.stack;
+    pub(super) fn advice(&self, stack: &StackName) -> String {
         match self {
-            Self::Revision(number) if renames(plan) => format!("To roll back: rctl rollback --prune {stack} {number}"),
-            Self::Revision(number) => format!("To roll back: rctl rollback {stack} {number}"),
+            Self::Revision { number, prunes: true } => format!("To roll back: rctl rollback --prune {stack} {number}"),
+            Self::Revision { number, prunes: false } => format!("To roll back: rctl rollback {stack} {number}"),
             Self::Undo(secret) => {
                 format!("To roll back, with the earlier content of {secret}: rctl rollout undo {stack}")
             }
@@ -78,10 +80,9 @@ pub(super) fn renames(plan: &StackPlan) -> bool {
         .all(|action| plan.services.iter().any(|service| service.action == *action))
 }
 
-/// The changes of secrets and configs since the revision.
-async fn changed_files(client: &mut Client, since: &Revision) -> Option<Vec<FilePlan>> {
+async fn changes_since(client: &mut Client, since: &Revision) -> Option<StackPlan> {
     let request = wire::CompareRevisionsRequest { stack: since.stack.to_string(), before: since.number, after: 0 };
-    Some(StackPlan::try_from(client.compare_revisions(request).await.ok()?.into_inner().changes?).ok()?.files)
+    StackPlan::try_from(client.compare_revisions(request).await.ok()?.into_inner().changes?).ok()
 }
 
 /// Waits for an apply. If that fails, rolls the stack back, and fails too.
@@ -98,7 +99,9 @@ pub(super) async fn wait_or_roll_back(
     };
     anstream::eprintln!("{}", screen::wrapped(&render::error(&failure)));
     let stack = &plan.stack;
-    let (goal, mut result) = match Rollback::find(client, plan).await {
+    let rollback = Rollback::find(client, plan).await;
+    let prunes = matches!(rollback, Some(Rollback::Revision { prunes: true, .. }));
+    let (goal, mut result) = match rollback {
         None => {
             return Err(Error::Missed(format!(
                 "stack {stack} was not rolled back: no earlier revision is known to work better"
@@ -111,15 +114,15 @@ pub(super) async fn wait_or_roll_back(
             let (version, services) = rollout::change(client, &format!("{stack}/"), Action::Undo).await?;
             (Goal { version, services, gone: Default::default() }, "its earlier secrets and services".to_owned())
         }
-        Some(Rollback::Revision(revision)) => {
+        Some(Rollback::Revision { number: revision, .. }) => {
             let wanted = Wanted::Earlier(wire::EarlierStack { stack: stack.to_string(), revision });
             let (version, mut plan) =
-                plan_and_apply(client, &wanted, renames(plan), (!quiet).then(Reveal::default), async |_| {}).await?;
+                plan_and_apply(client, &wanted, prunes, (!quiet).then(Reveal::default), async |_| {}).await?;
             plan.services.retain(|service| service.action != ServiceAction::NotInFile);
             (Goal::of_plan(version, &plan), format!("revision {revision}"))
         }
     };
-    for added in plan.services.iter().filter(|service| service.action == ServiceAction::Create && !renames(plan)) {
+    for added in plan.services.iter().filter(|service| service.action == ServiceAction::Create && !prunes) {
         result += &format!("\n  {0} is new, and stays; `rctl rm {0}` removes it", added.service);
     }
     match converge::wait(client, goal, waiting, quiet).await? {

@@ -19,7 +19,7 @@ use roster_model::{
 use crate::{
     commands::now,
     error::Error,
-    render::{diagnosis::output, list, rollout, table::clean},
+    render::{self, diagnosis::output, list, rollout, table::clean},
 };
 
 /// Maximum number of tasks whose problems are explained in full.
@@ -57,8 +57,10 @@ pub(super) async fn hold(client: &Client, seen: &Seen, shown: &BTreeMap<ServiceI
         if view.hold == Some(RolloutHold::Failed) {
             summary = "accepted, but the update has failed, and the earlier version runs:";
             let _ = writeln!(details, "  {}", list::service_line(view, &seen.tasks));
-            if !shown.contains_key(&view.id) {
-                details += &output(&diagnosis::last_lines_of_update(client, view).await);
+            if !shown.contains_key(&view.id)
+                && let Some(failure) = diagnosis::failure_of_update(client, view).await
+            {
+                details += &format!("  {}", render::diagnosis::failure(&failure, now()));
             }
         } else if let Some(line) = rollout::next(view, now()) {
             let _ = writeln!(details, "  {line}");

@@ -254,7 +254,8 @@ impl Edit<'_> {
         if node.state == NodeState::Ready && !emptied && !force {
             return Err(Refusal::NodeBusy { node: id.clone(), tasks: tasks.len() });
         }
-        let may_run = |task: &&Arc<Task>| self.state.task_spec(task).is_some_and(|spec| node.may_still_run(spec));
+        let may_run =
+            |task: &&Arc<Task>| self.state.task_spec(task).is_some_and(|spec| node.may_still_run(&task.id, spec));
         if let Some(task) = tasks.iter().find(may_run).filter(|_| !force) {
             return Err(Refusal::NotFenced { node: id.clone(), task: task.name() });
         }

@@ -13,7 +13,7 @@ use roster_model::{
 
 use super::Edit;
 use crate::{
-    protocol::FEATURES,
+    protocol::{FALLBACK, FEATURES},
     state::{
         Earlier, Rollout, Service,
         command::{Refusal, RolloutAction},
@@ -67,6 +67,7 @@ impl Edit<'_> {
             keeps_earlier,
             canary_failed,
             failure: None,
+            retries_on_apply: false,
             is_rollback: rollout.is_rollback && same_task,
             paused: rollout.paused.clone(),
             rolled_back: None,
@@ -136,8 +137,13 @@ impl Edit<'_> {
     /// Holds the update as a canary update that gets no canaries. Unlike a pause, that does not hold back a corrected file.
     pub(super) fn hold_update(&mut self, id: &ServiceId, failure: Option<&Cause>) {
         let Some(service) = self.state.services.get(id).filter(|service| !service.is_held_as_failed()) else { return };
-        let canary_failed = service.spec.canary > 0;
-        let rollout = Rollout { canary: true, canary_failed, failure: failure.cloned(), ..service.rollout.clone() };
+        let rollout = Rollout {
+            canary: true,
+            canary_failed: service.spec.canary > 0,
+            failure: failure.cloned(),
+            retries_on_apply: self.state.controllers_support(FALLBACK),
+            ..service.rollout.clone()
+        };
         self.put_service(Service { rollout, ..Service::clone(service) });
         match failure {
             Some(cause) => {

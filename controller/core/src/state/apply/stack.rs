@@ -204,7 +204,7 @@ impl Edit<'_> {
             let service = Service { runs: self.runs_of(None, spec), ..service };
             return Some((service, format!("{id} is created")));
         };
-        let is_retry = found.supports_fallback && before.is_held_as_failed();
+        let is_retry = before.rollout.retries_on_apply && before.is_held_as_failed();
         if before.spec == *spec && !before.removing && !before.stopped && !is_retry {
             return None;
         }
