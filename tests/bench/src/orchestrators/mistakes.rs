@@ -26,6 +26,7 @@ const BEFORE_UPDATE: Duration = Duration::from_secs(15);
 const AFTER_UPDATE: Duration = Duration::from_secs(140);
 /// The updates are independent, and should not compete for the CPUs.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const REPLICAS: [usize; 2] = [1, 3];
 /// Round robin takes each of these to another replica.
 const REQUESTS: usize = 4;
@@ -121,7 +122,7 @@ pub(super) fn measure(system: System) -> Result<Vec<Outcome>> {
     for Case { application, mistake, .. } in &mut cases {
         application.set("V", "1");
         mistake(application);
-        updates.push(submit(system, application, &format!("--timeout={}s", AFTER_UPDATE.as_secs()))?);
+        updates.push(update(system, application)?);
         sleep(UPDATE_INTERVAL);
     }
     let end = Instant::now() + AFTER_UPDATE;
@@ -132,6 +133,21 @@ pub(super) fn measure(system: System) -> Result<Vec<Outcome>> {
             cases.iter().zip(codes).map(|(case, code)| scope.spawn(move || case.judge(system, code))).collect();
         judges.into_iter().map(|judge| judge.join().expect("a client does not panic")).collect()
     }))
+}
+
+/// Returns once the system has accepted the update, because one that is lost would count as survived.
+fn update(system: System, application: &Application) -> Result<Child> {
+    let mut child = submit(system, application, &format!("--timeout={}s", AFTER_UPDATE.as_secs()))?;
+    let is_accepted = || systems::run(&format!("rctl history s{} 2", application.id)).is_ok();
+    loop {
+        match child.try_wait()? {
+            None if system != System::Kubernetes && is_accepted() => return Ok(child),
+            None => sleep(POLL_INTERVAL),
+            // Both systems refuse a renamed service, because the old one has its port.
+            Some(status) if status.code() != Some(1) || application.service != "web" => return Ok(child),
+            Some(_) => return Err(format!("cannot update {application:?}").into()),
+        }
+    }
 }
 
 /// `option` is for rctl.
@@ -159,9 +175,8 @@ impl Case {
 
     fn judge(&self, system: System, code: Option<i32>) -> Outcome {
         let (result, replicas) = (self.request(), self.application.replicas);
-        if let Err(error) = &result {
-            eprintln!("bench: {}: {} with {replicas}: exit code {code:?}, {error}", system.name(), self.name);
-        }
+        let text = result.as_ref().map_or_else(ToString::to_string, |()| "serves".to_owned());
+        eprintln!("bench: {}: {} with {replicas}: exit code {code:?}, {text}", system.name(), self.name);
         let is_closed = result.as_ref().is_err_and(|error| error.kind() != ErrorKind::Other);
         let is_false_success = (system != System::Kubernetes).then_some(is_closed && code == Some(0));
         Outcome { replicas, serves: result.is_ok(), is_false_success }
