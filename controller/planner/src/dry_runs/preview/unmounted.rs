@@ -193,8 +193,10 @@ impl<'a> ServiceChange<'a> {
             (None, Mount::Tmpfs { .. }) => return format!("{path} gets a tmpfs; {data}"),
             (None, _) => return format!("{path} gets sent files; {data}"),
         };
-        if !next.is_of_replica() && self.location(&Source::Volume(next.clone()), slot).is_some() {
-            return format!("{path} gets the existing volume {next}; {data}");
+        match self.location(&Source::Volume(next.clone()), slot).filter(|_| !next.is_of_replica()) {
+            Some(Location::FileServer) => return format!("{path} gets the volume {next}; {data}"),
+            Some(_) => return format!("{path} gets the existing volume {next}; {data}"),
+            None => {}
         }
         let mut warning = format!("{path} gets the new volume {next}; {data}");
         if let Location::Node(from) = location
