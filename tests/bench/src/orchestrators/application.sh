@@ -7,7 +7,7 @@ grep -qx 'workers = [0-9]*' /conf/app.conf || die "syntax error in app.conf"
 grep -q '^key-' /run/secrets/key || die "no valid key"
 [ -f code/main ] || die "cannot open code/main"
 dd if=/dev/zero of=/dev/null bs=24M count=1 2> /dev/null || exit
-mkdir -p /var/cache/app && chown www /var/cache/app || die "cannot write to /var/cache/app"
+{ mkdir -p /var/cache/app && chown www /var/cache/app; } || die "cannot write to /var/cache/app"
 [ ! -d /data ] || [ "$V" != 0 ] || echo rows > /data/rows
 tries=0
 while [ -n "$WAIT_FOR" ] && ! timeout 2 wget -qO /dev/null "http://$WAIT_FOR:8080/" 2> /dev/null; do
