@@ -201,7 +201,9 @@ impl Checker<'_> {
         let last = all.clone().rfind(|it| it.slot == new.slot && it.age > it.start_time());
         let replaces_server = last.is_some_and(|last| last.app.works() && last.version < new.version && !last.is_job)
             && !all.any(|it| it.app == App::NeverListens && it.version < new.version);
+        let is_restart = last.is_some_and(|last| service.specs.get(&last.version) == service.specs.get(&new.version));
         let is_update = new.version == service.spec_version
+            && !is_restart
             && !service.rollout.goes_back()
             && service.spec.update.failure_action != FailureAction::Continue;
         let is_required = new.awaited.as_ref().is_some_and(|awaited| awaited.is_required);
