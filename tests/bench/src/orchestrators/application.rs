@@ -7,8 +7,9 @@ use serde_json::{Value, json};
 use super::sandbox::IMAGE;
 
 pub(super) const SCRIPT: &str = include_str!("application.sh");
-const CONTAINER_PORT: u16 = 8080;
-const DATABASE: [&str; 3] = ["sh", "-c", "trap exit TERM; serve & wait"];
+/// Not 8080: a pod's sandbox container has the same image, and serves there.
+const CONTAINER_PORT: u16 = 8088;
+const DATABASE: [&str; 3] = ["sh", "-c", "trap exit TERM; touch /www/index.html; httpd -f -p 8088 -h /www & wait"];
 /// The user `www` of the image.
 const UNPRIVILEGED_USER: u32 = 33;
 

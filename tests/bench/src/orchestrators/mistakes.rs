@@ -53,7 +53,7 @@ const KNOWN: [Mistake; 20] = [
     ("volume path changed", WITH_DATA, |app| app.data = Some("/date")),
     ("service renamed", PLAIN, |app| app.service = "site"),
     ("network renamed in one service", |app| with_database(app, "NEEDS"), |app| app.is_on_other_network = true),
-    ("healthcheck needs curl", PLAIN, |app| app.probe = Some("curl -f localhost:8080")),
+    ("healthcheck needs curl", PLAIN, |app| app.probe = Some("curl -f localhost:8088")),
     ("migration fails", |app| app.migration = Some("true"), |app| app.migration = Some("exit 1")),
     ("read-only root", PLAIN, |app| app.is_read_only = true),
     ("user lacks permission", PLAIN, |app| app.is_unprivileged = true),
